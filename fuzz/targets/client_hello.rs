@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use std::sync::Once;
-use holdfast_types::limits::CLIENT_HELLO;
+use holdfast_types::limits::CLIENT_HELLO_BYTES;
 
 /// The reader itself, which is private to the edge.
 #[path = "../../crates/edge/src"]
@@ -27,7 +27,7 @@ fn read(bytes: &[u8], piece: usize) -> Result<Progress, Error> {
                 return Ok(name);
             }
         }
-        assert!(fed < CLIENT_HELLO, "a full reader has decided");
+        assert!(fed < CLIENT_HELLO_BYTES, "a full reader has decided");
     }
     Ok(Progress::Incomplete)
 }
@@ -49,7 +49,7 @@ fuzz_target!(|input: (u8, &[u8])| {
     static PROVIDER: Once = Once::new();
     PROVIDER.call_once(|| drop(rustls::crypto::ring::default_provider().install_default()));
     let (piece, bytes) = input;
-    let whole = read(bytes, CLIENT_HELLO);
+    let whole = read(bytes, CLIENT_HELLO_BYTES);
     let in_pieces = read(bytes, usize::from(piece) + 1);
     assert_eq!(whole, in_pieces, "how it was cut changes nothing");
     if let (Ok(Progress::Name(ours)), Some(theirs)) = (&whole, by_rustls(bytes)) {

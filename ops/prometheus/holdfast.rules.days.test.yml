@@ -1,4 +1,4 @@
-# Alerts that take a day, looked at less often: promtool test rules holdfast.rules.days.test.yml
+# Alerts that take a day, evaluated less often: promtool test rules holdfast.rules.days.test.yml
 rule_files:
   - holdfast.rules.yml
 evaluation_interval: 5m
@@ -21,7 +21,7 @@ tests:
               cluster: prod
               holdfast_cluster: 1a
             exp_annotations:
-              summary: "No control plane takes writes; what runs goes on."
+              summary: "No server accepts writes; running instances are not affected."
               runbook: docs/runbooks/control-plane-down.md
   - name: HoldfastBackupNone fires
     interval: 4m
@@ -35,7 +35,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "No backup was ever made of this cluster."
+              summary: "This cluster has never been backed up."
               runbook: docs/runbooks/backup-failing.md
   - name: HoldfastBackupNone is silent
     interval: 4m

@@ -15,7 +15,7 @@ tests:
           - exp_labels:
               severity: critical
             exp_annotations:
-              summary: "No control plane takes writes; what runs goes on."
+              summary: "No server accepts writes; running instances are not affected."
               runbook: docs/runbooks/control-plane-down.md
   - name: HoldfastControlPlaneDown is silent
     interval: 15s
@@ -57,7 +57,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The server a:7070 does not answer."
+              summary: "Server a:7070 is down."
               runbook: docs/runbooks/member-down.md
   - name: HoldfastServerDown is silent
     interval: 15s
@@ -85,7 +85,7 @@ tests:
               job: holdfast-server
               view: apps
             exp_annotations:
-              summary: "The view apps of a:7070 does not keep up: reads of it are old."
+              summary: "View apps on a:7070 is lagging: reads are stale."
               runbook: docs/runbooks/views-behind.md
   - name: HoldfastViewBehind is silent
     interval: 15s
@@ -113,7 +113,7 @@ tests:
               job: holdfast-server
               view: apps
             exp_annotations:
-              summary: "The view apps of a:7070 was set aside: it stands still."
+              summary: "View apps on a:7070 is quarantined and no longer updated."
               runbook: docs/runbooks/views-behind.md
   - name: HoldfastViewQuarantined is silent
     interval: 15s
@@ -140,7 +140,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "A deploy is past its deadline and has not ended."
+              summary: "A deploy is still running after its deadline."
               runbook: docs/runbooks/deploy-stuck.md
   - name: HoldfastDeployStuck is silent
     interval: 15s
@@ -165,7 +165,7 @@ tests:
           - exp_labels:
               severity: critical
             exp_annotations:
-              summary: "No member hears a majority: nothing can be written."
+              summary: "The cluster has no quorum: writes fail."
               runbook: docs/runbooks/majority-lost.md
   - name: HoldfastNoQuorum is silent
     interval: 15s
@@ -190,7 +190,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "The lead went from member to member more than three times in an hour."
+              summary: "The leader changed more than 3 times in the last hour."
               runbook: docs/runbooks/leader-lost.md
   - name: HoldfastLeaderChanges is silent
     interval: 15s
@@ -217,7 +217,7 @@ tests:
               member: nod_1
               name: two
             exp_annotations:
-              summary: "A member does not keep up, as a:7070 sees it."
+              summary: "a:7070 reports replication lag."
               runbook: docs/runbooks/replication-lag.md
   - name: HoldfastReplicationLag is silent
     interval: 15s
@@ -246,7 +246,7 @@ tests:
               member: nod_1
               name: two
             exp_annotations:
-              summary: "The member two was not heard by a:7070 for half a minute."
+              summary: "Member two has been unreachable from a:7070 for 30 seconds."
               runbook: docs/runbooks/member-down.md
   - name: HoldfastMemberSilent is silent
     interval: 15s
@@ -275,7 +275,7 @@ tests:
               member: nod_2
               name: two
             exp_annotations:
-              summary: "The clock of the member two is off by 2h 0m 0s."
+              summary: "The clock of member two is off by 2h 0m 0s."
               runbook: docs/runbooks/clock-wrong.md
   - name: HoldfastClockWrong is silent
     interval: 15s
@@ -300,7 +300,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "Nodes hold plans that this log never made: nothing is pushed to them."
+              summary: "Nodes have plans that are not from this log: they receive no updates."
               runbook: docs/runbooks/nodes-apart.md
   - name: HoldfastNodesApart is silent
     interval: 15s
@@ -325,7 +325,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The log of a:7070 was damaged and repaired: look at its disk."
+              summary: "The log on a:7070 was corrupted and has been repaired: check the disk."
               runbook: docs/runbooks/damaged-record.md
   - name: HoldfastLogDamaged is silent
     interval: 15s
@@ -350,7 +350,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "No secret opens on a:7070: its master key is missing, or another one."
+              summary: "a:7070 cannot decrypt secrets: its master key is missing or wrong."
               runbook: docs/runbooks/secrets-closed.md
   - name: HoldfastSecretsClosed is silent
     interval: 15s
@@ -377,7 +377,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The disk of the log of a:7070 is more than four fifths full."
+              summary: "The log disk on a:7070 is more than 80% full."
               runbook: docs/runbooks/disk-full.md
   - name: HoldfastDiskFilling is silent
     interval: 15s
@@ -404,7 +404,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The disk of the log of a:7070 is full: it refuses writes."
+              summary: "The log disk on a:7070 is full: the server rejects writes."
               runbook: docs/runbooks/disk-full.md
   - name: HoldfastDiskFull is silent
     interval: 15s
@@ -431,7 +431,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The disk of the log of a:7070 does not answer: a write waits for it."
+              summary: "The log disk on a:7070 is not responding: a write is blocked."
               runbook: docs/runbooks/disk-hangs.md
   - name: HoldfastDiskHangs is silent
     interval: 15s
@@ -466,7 +466,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The disk of the log of a:7070 is slow: one write of a hundred takes longer than half a second."
+              summary: "The log disk on a:7070 is slow: p99 sync latency is above 500 ms."
               runbook: docs/runbooks/disk-hangs.md
   - name: HoldfastDiskSlow is silent
     interval: 15s
@@ -497,7 +497,7 @@ tests:
               instance: a:7073
               job: holdfast-agent
             exp_annotations:
-              summary: "The disk of the host a:7073 is more than four fifths full."
+              summary: "The disk of host a:7073 is more than 80% full."
               runbook: docs/runbooks/host-disk-full.md
   - name: HoldfastHostDiskFilling is silent
     interval: 15s
@@ -524,7 +524,7 @@ tests:
               instance: a:7073
               job: holdfast-agent
             exp_annotations:
-              summary: "The host a:7073 takes no new instances: its disk is full."
+              summary: "The disk of host a:7073 is full: it accepts no new instances."
               runbook: docs/runbooks/host-disk-full.md
   - name: HoldfastHostDiskFull is silent
     interval: 15s
@@ -550,7 +550,7 @@ tests:
               job: holdfast-agent
               to: syslog+tcp://logs:514
             exp_annotations:
-              summary: "syslog+tcp://logs:514 has taken no logs of the host a:7073 for five minutes."
+              summary: "Log delivery to syslog+tcp://logs:514 from host a:7073 has been stalled for 5 minutes."
               runbook: docs/runbooks/logs-not-delivered.md
   - name: HoldfastLogsNotDelivered is silent
     interval: 15s
@@ -575,7 +575,7 @@ tests:
               instance: a:7073
               job: holdfast-agent
             exp_annotations:
-              summary: "The firewall rules of instances on a:7073 cannot be loaded: they may be open to each other."
+              summary: "Firewall rules on a:7073 failed to load: instances may not be isolated from each other."
               runbook: docs/runbooks/firewall-down.md
   - name: HoldfastFirewallDown is silent
     interval: 15s
@@ -600,7 +600,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "Snapshots of a:7070 are not made: its next start takes longer and longer."
+              summary: "Snapshots on a:7070 are failing or overdue: its next start will be slow."
               runbook: docs/runbooks/snapshot-old.md
   - name: HoldfastSnapshotOld is silent
     interval: 15s
@@ -631,7 +631,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "a:7070 cannot write down what is attempted: it refuses guarded acts."
+              summary: "a:7070 cannot write its audit log: it rejects guarded actions."
               runbook: docs/runbooks/audit-unwritable.md
   - name: HoldfastAuditUnwritable is silent
     interval: 15s
@@ -658,7 +658,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "A file of the audit of a:7070 was moved, deleted or cut short under the server."
+              summary: "An audit log file on a:7070 was moved, deleted or truncated."
               runbook: docs/runbooks/audit-lines-missing.md
   - name: HoldfastAuditFileTaken fires for lines that are missing after a start
     interval: 15s
@@ -676,7 +676,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "A file of the audit of a:7070 was moved, deleted or cut short under the server."
+              summary: "An audit log file on a:7070 was moved, deleted or truncated."
               runbook: docs/runbooks/audit-lines-missing.md
   - name: HoldfastAuditFileTaken is silent
     interval: 15s
@@ -706,7 +706,7 @@ tests:
               name: host-1
               role: agent
             exp_annotations:
-              summary: "The agent of host-1 is silent: nothing new starts there, and what crashes stays down."
+              summary: "The agent on host-1 is unreachable: no instances are started or restarted there."
               runbook: docs/runbooks/agent-down.md
   - name: HoldfastAgentDown is silent
     interval: 15s
@@ -736,7 +736,7 @@ tests:
               name: host-1
               role: edge
             exp_annotations:
-              summary: "The edge of host-1 is silent: if it is down, its clients cannot connect."
+              summary: "The edge on host-1 is unreachable: if it is down, its clients cannot connect."
               runbook: docs/runbooks/edge-down.md
   - name: HoldfastEdgeDown is silent
     interval: 15s
@@ -761,7 +761,7 @@ tests:
               instance: a:7072
               route: rte_1
             exp_annotations:
-              summary: "The edge a:7072 turns clients of rte_1 away: no backend accepts."
+              summary: "Edge a:7072 rejects connections for rte_1: no backend is available."
               runbook: docs/runbooks/backends-lost.md
   - name: HoldfastBackendsLost is silent
     interval: 15s
@@ -786,7 +786,7 @@ tests:
               instance: a:7073
               job: holdfast-agent
             exp_annotations:
-              summary: "a:7073 does not hear the control plane: it goes on with its last plan."
+              summary: "a:7073 cannot reach the control plane and keeps running its last plan."
               runbook: docs/runbooks/node-cut-off.md
   - name: HoldfastNodeCutOff is silent
     interval: 15s
@@ -813,7 +813,7 @@ tests:
               instance: a:7073
               job: holdfast-agent
             exp_annotations:
-              summary: "a:7073 cannot fetch images: deploys that need one wait."
+              summary: "a:7073 cannot pull images: deploys that need them are blocked."
               runbook: docs/runbooks/registry-gone.md
   - name: HoldfastImagesMissing is silent
     interval: 15s
@@ -841,7 +841,7 @@ tests:
               job: holdfast-server
               step: backup
             exp_annotations:
-              summary: "The step backup of backups fails."
+              summary: "Backup step backup is failing."
               runbook: docs/runbooks/backup-failing.md
   - name: HoldfastBackupFailing is silent
     interval: 15s
@@ -893,7 +893,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The log is not archived: what is written now would be lost with its disks."
+              summary: "Log archiving is behind: recent writes would be lost if the disks fail."
               runbook: docs/runbooks/backup-failing.md
   - name: HoldfastArchiveOld is silent
     interval: 15s
@@ -918,7 +918,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "No backup was restored for a trial in two weeks."
+              summary: "No restore drill has succeeded in two weeks."
               runbook: docs/runbooks/backup-failing.md
   - name: HoldfastDrillOld is silent
     interval: 15s
@@ -1010,7 +1010,7 @@ tests:
           - exp_labels:
               severity: critical
             exp_annotations:
-              summary: "A certificate that is served expires within 12 hours, or has expired."
+              summary: "A certificate in use expires within 12 hours, or has expired."
               runbook: docs/runbooks/certificate-failing.md
   - name: HoldfastCertificateAlmostExpired is silent
     interval: 15s
@@ -1033,7 +1033,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "A webhook does not take what it is sent: it is tried every few minutes, and what is for it waits."
+              summary: "A webhook is suspended after failed deliveries: events are queued and retried every few minutes."
               runbook: docs/runbooks/webhook-suspended.md
   - name: HoldfastWebhookSuspended is silent
     interval: 15s
@@ -1058,7 +1058,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "A change of configuration was published by break-glass, without approval."
+              summary: "A configuration change was published with break-glass, without approval."
               runbook: docs/runbooks/published-unreviewed.md
   - name: HoldfastPublishedUnreviewed is silent
     interval: 15s
@@ -1085,7 +1085,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "A namespace of configuration lets something through that had to be reviewed before."
+              summary: "The review requirements of a configuration namespace were lowered."
               runbook: docs/runbooks/reviews-lowered.md
   - name: HoldfastReviewsLowered is silent
     interval: 15s
@@ -1114,7 +1114,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "Events wait for a webhook, and none has arrived for a quarter of an hour."
+              summary: "Webhook events are queued, and none was delivered in the last 15 minutes."
               runbook: docs/runbooks/webhook-suspended.md
   - name: HoldfastWebhookWaiting is silent
     interval: 15s
@@ -1154,7 +1154,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "A release of configuration is paused: the clients that have it keep it until a user resumes or aborts it."
+              summary: "A configuration rollout is paused: updated clients keep the release until a user resumes or aborts it."
               runbook: docs/runbooks/rollout-paused.md
   - name: HoldfastRolloutPaused is silent
     interval: 15s
@@ -1177,7 +1177,7 @@ tests:
           - exp_labels:
               severity: warning
             exp_annotations:
-              summary: "Clients of configuration say that they are not well: some may go on with old values."
+              summary: "Configuration clients report being unhealthy: some may be using stale values."
               runbook: docs/runbooks/old-configuration.md
   - name: HoldfastConfigClientsUnwell is silent
     interval: 15s
@@ -1202,7 +1202,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "A node is offline: its instances are replaced where there is room, except unique ones."
+              summary: "A node is offline: its instances are rescheduled if there is capacity, except unique ones."
               runbook: docs/runbooks/host-lost.md
   - name: HoldfastNodeDown is silent
     interval: 15s
@@ -1228,7 +1228,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "Most nodes are silent at once: nothing is replaced until they return or are confirmed as lost."
+              summary: "Most nodes became unreachable at once: rescheduling is paused until they return or are confirmed lost."
               runbook: docs/runbooks/nodes-silent.md
   - name: HoldfastSuspicion is silent
     interval: 15s
@@ -1280,7 +1280,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "A drain cannot go on: its instances keep serving where they are."
+              summary: "A drain is stuck: its instances keep running on the node."
               runbook: docs/runbooks/drain-stuck.md
   - name: HoldfastDrainStuck is silent
     interval: 15s
@@ -1306,7 +1306,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "Too many instances were moved in one hour: those of offline nodes are not replaced."
+              summary: "The hourly limit of moves is reached: instances of offline nodes are not rescheduled."
               runbook: docs/runbooks/scheduler.md
   - name: HoldfastMoveLimit is silent
     interval: 15s
@@ -1358,7 +1358,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "A node is under disk pressure: it takes no new instances or volumes."
+              summary: "A node is under disk pressure: it accepts no new instances or volumes."
               runbook: docs/runbooks/host-disk-full.md
   - name: HoldfastDiskPressure is silent
     interval: 15s
@@ -1384,7 +1384,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The backup of a volume fails; holdfast volumes list says which."
+              summary: "A volume backup is failing; see holdfast volumes list."
               runbook: docs/runbooks/volume-backup-failed.md
   - name: HoldfastVolumeBackupFailed is silent
     interval: 15s
@@ -1410,7 +1410,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "The backup of a volume failed its verification, or its last proven copy is too old."
+              summary: "A volume backup failed verification, or the last verified backup is too old."
               runbook: docs/runbooks/volume-backup-failed.md
   - name: HoldfastVolumeUnproven is silent
     interval: 15s
@@ -1436,7 +1436,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "A volume is nearly full; holdfast volumes list says which."
+              summary: "A volume is nearly full; see holdfast volumes list."
               runbook: docs/runbooks/volume-full.md
   - name: HoldfastVolumeNearlyFull is silent
     interval: 15s
@@ -1488,7 +1488,7 @@ tests:
               instance: a:7070
               job: holdfast-server
             exp_annotations:
-              summary: "A node with volumes is offline: their processes start nowhere else."
+              summary: "A node with volumes is offline: their processes are not rescheduled."
               runbook: docs/runbooks/node-with-volumes-lost.md
   - name: HoldfastVolumeNodeLost is silent
     interval: 15s

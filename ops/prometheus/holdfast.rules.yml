@@ -1,15 +1,15 @@
-# Alerts about Holdfast. Each names the page that says what to do: docs/runbooks/.
-# Tried by holdfast.rules.test.yml, each firing and each silent: promtool test rules holdfast.rules.test.yml
+# Alerts for Holdfast. Each links to its runbook in docs/runbooks/.
+# Each is tested firing and not firing: promtool test rules holdfast.rules.test.yml
 #
-# One Prometheus may scrape several clusters, so each expression keeps them apart: whatever brings series together does it
-# by (cluster, holdfast_cluster). The first label is yours, from the scrape configuration; servers add the second by
-# themselves. A test gives each alert a cluster that is ill beside one that is well (crates/holdfast/tests/monitoring.rs).
+# One Prometheus may scrape several clusters, so every aggregation is by (cluster, holdfast_cluster). The first label
+# comes from your scrape configuration; servers add the second. Each alert is tested with a failing and a healthy cluster
+# (crates/holdfast/tests/monitoring.rs).
 groups:
   - name: holdfast-control
     rules:
       - alert: HoldfastControlPlaneDown
-        # Also for a cluster of which no server answers any more: for a day it is known by what was scraped before. A server
-        # that is there under new labels was renamed, not lost.
+        # Also fires for a day after all servers of a cluster have disappeared. A server that reappears with new labels
+        # was relabelled, not lost.
         expr: |
           group by (cluster, holdfast_cluster) (
             holdfast_writable
@@ -26,7 +26,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No control plane takes writes; what runs goes on."
+          summary: "No server accepts writes; running instances are not affected."
           runbook: docs/runbooks/control-plane-down.md
       - alert: HoldfastServerDown
         expr: 'up{job="holdfast-server"} == 0'
@@ -34,7 +34,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The server {{ $labels.instance }} does not answer."
+          summary: "Server {{ $labels.instance }} is down."
           runbook: docs/runbooks/member-down.md
       - alert: HoldfastViewBehind
         expr: |
@@ -45,7 +45,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The view {{ $labels.view }} of {{ $labels.instance }} does not keep up: reads of it are old."
+          summary: "View {{ $labels.view }} on {{ $labels.instance }} is lagging: reads are stale."
           runbook: docs/runbooks/views-behind.md
       - alert: HoldfastViewQuarantined
         expr: holdfast_view_quarantined == 1
@@ -53,7 +53,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The view {{ $labels.view }} of {{ $labels.instance }} was set aside: it stands still."
+          summary: "View {{ $labels.view }} on {{ $labels.instance }} is quarantined and no longer updated."
           runbook: docs/runbooks/views-behind.md
       - alert: HoldfastDeployStuck
         expr: holdfast_deploy_overdue_seconds > 60 and holdfast_leads == 1
@@ -61,7 +61,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A deploy is past its deadline and has not ended."
+          summary: "A deploy is still running after its deadline."
           runbook: docs/runbooks/deploy-stuck.md
   - name: holdfast-cluster
     rules:
@@ -71,7 +71,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "No member hears a majority: nothing can be written."
+          summary: "The cluster has no quorum: writes fail."
           runbook: docs/runbooks/majority-lost.md
       - alert: HoldfastLeaderChanges
         expr: max by (cluster, holdfast_cluster) (increase(holdfast_leader_changes_total[1h])) > 3
@@ -79,7 +79,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The lead went from member to member more than three times in an hour."
+          summary: "The leader changed more than 3 times in the last hour."
           runbook: docs/runbooks/leader-lost.md
       - alert: HoldfastReplicationLag
         expr: holdfast_member_behind_entries > 1000 or holdfast_read_age_seconds > 10
@@ -87,7 +87,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A member does not keep up, as {{ $labels.instance }} sees it."
+          summary: "{{ $labels.instance }} reports replication lag."
           runbook: docs/runbooks/replication-lag.md
       - alert: HoldfastMemberSilent
         expr: holdfast_member_contact_age_seconds > 30
@@ -95,7 +95,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The member {{ $labels.name }} was not heard by {{ $labels.instance }} for half a minute."
+          summary: "Member {{ $labels.name }} has been unreachable from {{ $labels.instance }} for 30 seconds."
           runbook: docs/runbooks/member-down.md
       - alert: HoldfastClockWrong
         # Every member measures all of them: one alert for each clock.
@@ -104,7 +104,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The clock of the member {{ $labels.name }} is off by {{ $value | humanizeDuration }}."
+          summary: "The clock of member {{ $labels.name }} is off by {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/clock-wrong.md
       - alert: HoldfastNodesApart
         expr: holdfast_nodes_apart > 0
@@ -112,7 +112,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Nodes hold plans that this log never made: nothing is pushed to them."
+          summary: "Nodes have plans that are not from this log: they receive no updates."
           runbook: docs/runbooks/nodes-apart.md
       - alert: HoldfastLogDamaged
         expr: holdfast_log_damaged == 1
@@ -120,7 +120,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The log of {{ $labels.instance }} was damaged and repaired: look at its disk."
+          summary: "The log on {{ $labels.instance }} was corrupted and has been repaired: check the disk."
           runbook: docs/runbooks/damaged-record.md
       - alert: HoldfastSecretsClosed
         expr: holdfast_secrets_closed == 1
@@ -128,7 +128,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "No secret opens on {{ $labels.instance }}: its master key is missing, or another one."
+          summary: "{{ $labels.instance }} cannot decrypt secrets: its master key is missing or wrong."
           runbook: docs/runbooks/secrets-closed.md
   - name: holdfast-disk
     rules:
@@ -138,7 +138,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The disk of the log of {{ $labels.instance }} is more than four fifths full."
+          summary: "The log disk on {{ $labels.instance }} is more than 80% full."
           runbook: docs/runbooks/disk-full.md
       - alert: HoldfastDiskFull
         expr: holdfast_disk_short == 1
@@ -146,7 +146,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The disk of the log of {{ $labels.instance }} is full: it refuses writes."
+          summary: "The log disk on {{ $labels.instance }} is full: the server rejects writes."
           runbook: docs/runbooks/disk-full.md
       - alert: HoldfastDiskHangs
         expr: holdfast_disk_silent_seconds > 0
@@ -154,16 +154,16 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The disk of the log of {{ $labels.instance }} does not answer: a write waits for it."
+          summary: "The log disk on {{ $labels.instance }} is not responding: a write is blocked."
           runbook: docs/runbooks/disk-hangs.md
       - alert: HoldfastDiskSlow
-        # A write is as slow as the second fastest disk of three. etcd warns at the same figure.
+        # A write is as slow as the second fastest disk of three. etcd warns at the same threshold.
         expr: histogram_quantile(0.99, rate(holdfast_log_sync_seconds_bucket[5m])) > 0.5
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "The disk of the log of {{ $labels.instance }} is slow: one write of a hundred takes longer than half a second."
+          summary: "The log disk on {{ $labels.instance }} is slow: p99 sync latency is above 500 ms."
           runbook: docs/runbooks/disk-hangs.md
       - alert: HoldfastHostDiskFilling
         expr: 1 - holdfast_agent_disk_free_bytes / holdfast_agent_disk_size_bytes > 0.8
@@ -171,7 +171,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The disk of the host {{ $labels.instance }} is more than four fifths full."
+          summary: "The disk of host {{ $labels.instance }} is more than 80% full."
           runbook: docs/runbooks/host-disk-full.md
       - alert: HoldfastHostDiskFull
         expr: holdfast_agent_disk_short == 1
@@ -179,7 +179,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The host {{ $labels.instance }} takes no new instances: its disk is full."
+          summary: "The disk of host {{ $labels.instance }} is full: it accepts no new instances."
           runbook: docs/runbooks/host-disk-full.md
       - alert: HoldfastLogsNotDelivered
         expr: holdfast_agent_log_stalled_seconds > 300
@@ -187,7 +187,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.to }} has taken no logs of the host {{ $labels.instance }} for five minutes."
+          summary: "Log delivery to {{ $labels.to }} from host {{ $labels.instance }} has been stalled for 5 minutes."
           runbook: docs/runbooks/logs-not-delivered.md
       - alert: HoldfastSnapshotOld
         expr: |
@@ -200,7 +200,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Snapshots of {{ $labels.instance }} are not made: its next start takes longer and longer."
+          summary: "Snapshots on {{ $labels.instance }} are failing or overdue: its next start will be slow."
           runbook: docs/runbooks/snapshot-old.md
       - alert: HoldfastAuditUnwritable
         expr: holdfast_audit_writable == 0
@@ -208,7 +208,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} cannot write down what is attempted: it refuses guarded acts."
+          summary: "{{ $labels.instance }} cannot write its audit log: it rejects guarded actions."
           runbook: docs/runbooks/audit-unwritable.md
       - alert: HoldfastAuditFileTaken
         expr: holdfast_audit_missing_lines > 0 or increase(holdfast_audit_files_taken_total[1d]) > 0
@@ -216,7 +216,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A file of the audit of {{ $labels.instance }} was moved, deleted or cut short under the server."
+          summary: "An audit log file on {{ $labels.instance }} was moved, deleted or truncated."
           runbook: docs/runbooks/audit-lines-missing.md
   - name: holdfast-data-plane
     rules:
@@ -226,7 +226,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The agent of {{ $labels.name }} is silent: nothing new starts there, and what crashes stays down."
+          summary: "The agent on {{ $labels.name }} is unreachable: no instances are started or restarted there."
           runbook: docs/runbooks/agent-down.md
       - alert: HoldfastEdgeDown
         expr: 'holdfast_lease_age_seconds{role="edge"} > 30'
@@ -234,7 +234,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The edge of {{ $labels.name }} is silent: if it is down, its clients cannot connect."
+          summary: "The edge on {{ $labels.name }} is unreachable: if it is down, its clients cannot connect."
           runbook: docs/runbooks/edge-down.md
       - alert: HoldfastBackendsLost
         expr: sum by (cluster, holdfast_cluster, instance, route) (increase(holdfast_edge_route_closed_total[5m])) > 0
@@ -242,7 +242,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The edge {{ $labels.instance }} turns clients of {{ $labels.route }} away: no backend accepts."
+          summary: "Edge {{ $labels.instance }} rejects connections for {{ $labels.route }}: no backend is available."
           runbook: docs/runbooks/backends-lost.md
       - alert: HoldfastNodeCutOff
         expr: holdfast_agent_control_age_seconds > 60 or holdfast_edge_control_age_seconds > 60
@@ -250,7 +250,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not hear the control plane: it goes on with its last plan."
+          summary: "{{ $labels.instance }} cannot reach the control plane and keeps running its last plan."
           runbook: docs/runbooks/node-cut-off.md
       - alert: HoldfastImagesMissing
         expr: increase(holdfast_agent_pull_failures_total[15m]) > 3
@@ -258,7 +258,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot fetch images: deploys that need one wait."
+          summary: "{{ $labels.instance }} cannot pull images: deploys that need them are blocked."
           runbook: docs/runbooks/registry-gone.md
       - alert: HoldfastFirewallDown
         expr: holdfast_agent_firewalled == 0
@@ -266,7 +266,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The firewall rules of instances on {{ $labels.instance }} cannot be loaded: they may be open to each other."
+          summary: "Firewall rules on {{ $labels.instance }} failed to load: instances may not be isolated from each other."
           runbook: docs/runbooks/firewall-down.md
   - name: holdfast-scheduler
     rules:
@@ -276,7 +276,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A node is offline: its instances are replaced where there is room, except unique ones."
+          summary: "A node is offline: its instances are rescheduled if there is capacity, except unique ones."
           runbook: docs/runbooks/host-lost.md
       - alert: HoldfastSuspicion
         expr: 'holdfast_alert_raised{condition="scheduler.suspicion"} == 1'
@@ -284,7 +284,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Most nodes are silent at once: nothing is replaced until they return or are confirmed as lost."
+          summary: "Most nodes became unreachable at once: rescheduling is paused until they return or are confirmed lost."
           runbook: docs/runbooks/nodes-silent.md
       - alert: HoldfastOverlayPartition
         expr: 'holdfast_alert_raised{condition="overlay.partition"} == 1'
@@ -300,7 +300,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A drain cannot go on: its instances keep serving where they are."
+          summary: "A drain is stuck: its instances keep running on the node."
           runbook: docs/runbooks/drain-stuck.md
       - alert: HoldfastMoveLimit
         expr: 'holdfast_alert_raised{condition="scheduler.move_limit"} == 1'
@@ -308,7 +308,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "Too many instances were moved in one hour: those of offline nodes are not replaced."
+          summary: "The hourly limit of moves is reached: instances of offline nodes are not rescheduled."
           runbook: docs/runbooks/scheduler.md
       - alert: HoldfastReconcilerRestarted
         expr: 'holdfast_alert_raised{condition="scheduler.restarted"} == 1'
@@ -326,7 +326,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A change of configuration was published by break-glass, without approval."
+          summary: "A configuration change was published with break-glass, without approval."
           runbook: docs/runbooks/published-unreviewed.md
       - alert: HoldfastReviewsLowered
         expr: min by (cluster, holdfast_cluster) (holdfast_config_reviews_lowered_age_seconds) < 3600
@@ -334,7 +334,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A namespace of configuration lets something through that had to be reviewed before."
+          summary: "The review requirements of a configuration namespace were lowered."
           runbook: docs/runbooks/reviews-lowered.md
       - alert: HoldfastWebhookSuspended
         expr: max by (cluster, holdfast_cluster) (holdfast_webhooks_suspended) > 0
@@ -342,7 +342,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A webhook does not take what it is sent: it is tried every few minutes, and what is for it waits."
+          summary: "A webhook is suspended after failed deliveries: events are queued and retried every few minutes."
           runbook: docs/runbooks/webhook-suspended.md
       - alert: HoldfastWebhookWaiting
         expr: |
@@ -355,7 +355,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Events wait for a webhook, and none has arrived for a quarter of an hour."
+          summary: "Webhook events are queued, and none was delivered in the last 15 minutes."
           runbook: docs/runbooks/webhook-suspended.md
       - alert: HoldfastRolloutPaused
         expr: max by (cluster, holdfast_cluster) (holdfast_config_rollouts_paused) > 0
@@ -363,7 +363,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A release of configuration is paused: the clients that have it keep it until a user resumes or aborts it."
+          summary: "A configuration rollout is paused: updated clients keep the release until a user resumes or aborts it."
           runbook: docs/runbooks/rollout-paused.md
       - alert: HoldfastConfigClientsUnwell
         expr: max by (cluster, holdfast_cluster) (holdfast_config_clients_unwell) > 0
@@ -371,7 +371,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Clients of configuration say that they are not well: some may go on with old values."
+          summary: "Configuration clients report being unhealthy: some may be using stale values."
           runbook: docs/runbooks/old-configuration.md
   - name: holdfast-backups
     rules:
@@ -381,7 +381,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The step {{ $labels.step }} of backups fails."
+          summary: "Backup step {{ $labels.step }} is failing."
           runbook: docs/runbooks/backup-failing.md
       - alert: HoldfastBackupOld
         expr: min by (cluster, holdfast_cluster) (holdfast_backup_age_seconds) > 172800
@@ -392,7 +392,7 @@ groups:
           summary: "The last backup is more than two days old."
           runbook: docs/runbooks/backup-failing.md
       - alert: HoldfastBackupNone
-        # Over an hour, so that a restart or a change of the lead does not begin the day anew.
+        # Over an hour, so that a restart or a leader change does not reset the timer.
         expr: |
           max by (cluster, holdfast_cluster) (max_over_time(holdfast_leads[1h])) == 1
           unless
@@ -401,7 +401,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "No backup was ever made of this cluster."
+          summary: "This cluster has never been backed up."
           runbook: docs/runbooks/backup-failing.md
       - alert: HoldfastArchiveOld
         expr: holdfast_archive_age_seconds > 300 and holdfast_leads == 1
@@ -409,7 +409,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The log is not archived: what is written now would be lost with its disks."
+          summary: "Log archiving is behind: recent writes would be lost if the disks fail."
           runbook: docs/runbooks/backup-failing.md
       - alert: HoldfastDrillOld
         expr: min by (cluster, holdfast_cluster) (holdfast_backup_drill_age_seconds) > 1209600
@@ -417,7 +417,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "No backup was restored for a trial in two weeks."
+          summary: "No restore drill has succeeded in two weeks."
           runbook: docs/runbooks/backup-failing.md
   - name: holdfast-certificates
     rules:
@@ -451,7 +451,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "A certificate that is served expires within 12 hours, or has expired."
+          summary: "A certificate in use expires within 12 hours, or has expired."
           runbook: docs/runbooks/certificate-failing.md
   - name: holdfast-volumes
     rules:
@@ -461,7 +461,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A node is under disk pressure: it takes no new instances or volumes."
+          summary: "A node is under disk pressure: it accepts no new instances or volumes."
           runbook: docs/runbooks/host-disk-full.md
       - alert: HoldfastVolumeBackupFailed
         expr: holdfast_alert_raised{condition="volume.backup_failed"} == 1
@@ -469,7 +469,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "The backup of a volume fails; holdfast volumes list says which."
+          summary: "A volume backup is failing; see holdfast volumes list."
           runbook: docs/runbooks/volume-backup-failed.md
       - alert: HoldfastVolumeUnproven
         expr: holdfast_alert_raised{condition="volume.unproven"} == 1
@@ -477,7 +477,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The backup of a volume failed its verification, or its last proven copy is too old."
+          summary: "A volume backup failed verification, or the last verified backup is too old."
           runbook: docs/runbooks/volume-backup-failed.md
       - alert: HoldfastVolumeNearlyFull
         expr: holdfast_alert_raised{condition="volume.nearly_full"} == 1
@@ -485,7 +485,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "A volume is nearly full; holdfast volumes list says which."
+          summary: "A volume is nearly full; see holdfast volumes list."
           runbook: docs/runbooks/volume-full.md
       - alert: HoldfastVolumeDamaged
         expr: holdfast_alert_raised{condition="volume.damaged"} == 1
@@ -501,5 +501,5 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "A node with volumes is offline: their processes start nowhere else."
+          summary: "A node with volumes is offline: their processes are not rescheduled."
           runbook: docs/runbooks/node-with-volumes-lost.md

@@ -1,7 +1,7 @@
-# A start for a Prometheus beside Holdfast: the jobs that the alerts and the dashboard go by.
+# A sample configuration with the job names that the alerts and the dashboard expect.
 # Several clusters: give the targets of each a label `cluster` (static_configs: labels), and alerts name it. Without one they
-# are told apart by `holdfast_cluster`, which servers add.
-# Servers, agents and edges serve their figures on loopback: run this on each machine, or bring the ports to it.
+# are distinguished by `holdfast_cluster`, which servers add.
+# Servers, agents and edges serve metrics on loopback: run this on each machine, or forward the ports.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -84,6 +84,6 @@ fn no_account(error: Error) -> Error {
     if error.cause != Cause::Refused {
         return error;
     }
-    let cure = "check --acme-email, --acme-eab-kid and --acme-eab-key-file";
-    Error { cause: Cause::Unavailable, message: format!("no account: {error}; {cure}"), ..error }
+    let hint = "check --acme-email, --acme-eab-kid and --acme-eab-key-file";
+    Error { cause: Cause::Unavailable, message: format!("no account: {error}; {hint}"), ..error }
 }

@@ -23,14 +23,14 @@ fn part(whole: DurationMs, divisor: u64) -> DurationMs {
 }
 
 /// The longest wait that leaves ten tries in the last third of a lifetime. It grows once the certificate has expired.
-pub(crate) fn patience(facts: &Facts, now: Timestamp) -> DurationMs {
+pub(crate) fn max_wait(facts: &Facts, now: Timestamp) -> DurationMs {
     part(facts.lifetime(), 30).max(part(now.since(facts.not_after), 4)).max(SECOND)
 }
 
 /// The wait after so many failures in a row, less a random part of up to a quarter.
-pub(crate) fn wait(failures: u32, most: DurationMs, random: u64) -> DurationMs {
+pub(crate) fn wait(failures: u32, max: DurationMs, random: u64) -> DurationMs {
     let grown = ACME_RETRY.as_ms().saturating_mul(4_u64.saturating_pow(failures.saturating_sub(1)));
-    let whole = grown.min(most.as_ms());
+    let whole = grown.min(max.as_ms());
     DurationMs::from_ms(whole - random % (whole / 4 + 1))
 }
 
@@ -52,13 +52,13 @@ pub(crate) fn failed(
     now: Timestamp,
     random: u64,
 ) -> Renewal {
-    let most = match failure.cause {
+    let max = match failure.cause {
         Cause::Setup | Cause::Dns | Cause::Unavailable | Cause::RateLimit => ACME_RECHECK_MAX,
         Cause::DnsCommand | Cause::Validation | Cause::Refused => ACME_RETRY_MAX,
     };
-    let most = wanted.certificate.as_ref().map_or(most, |facts| most.min(patience(facts, now)));
+    let max = wanted.certificate.as_ref().map_or(max, |facts| max.min(max_wait(facts, now)));
     let renewal = noted(&wanted.renewal, failure, directory, now);
-    Renewal { retry_at: now.plus(wait(renewal.failures, most, random)), ..renewal }
+    Renewal { retry_at: now.plus(wait(renewal.failures, max, random)), ..renewal }
 }
 
 /// After a try that brought a certificate. The rest keeps a wrong clock or a wrong suggestion from causing a flood.
@@ -86,6 +86,6 @@ pub(crate) fn suggestion(
 
 /// How long until the CA is asked for its suggestion again.
 pub(crate) fn next_suggestion(facts: &Facts, retry_after: Option<DurationMs>) -> DurationMs {
-    let [least, default, most] = ACME_RENEWAL_INFO_INTERVALS;
-    retry_after.unwrap_or(default).clamp(least, most).min(part(facts.lifetime(), 4).max(SECOND))
+    let [min, default, max] = ACME_RENEWAL_INFO_INTERVALS;
+    retry_after.unwrap_or(default).clamp(min, max).min(part(facts.lifetime(), 4).max(SECOND))
 }

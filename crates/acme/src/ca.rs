@@ -116,7 +116,7 @@ impl Ca {
             sent += 1;
             let has_time = sent < sends && began.elapsed() < std::time::Duration::from(ACME_REQUEST_TIMEOUT);
             match answer {
-                Err(error) if has_time && is_passing(&error) => {
+                Err(error) if has_time && is_transient(&error) => {
                     let retry_after = error.retry_after.map(Duration::from).unwrap_or_default();
                     tokio::time::sleep(self.pause(sent - 1).max(retry_after)).await;
                 }
@@ -127,13 +127,13 @@ impl Ca {
 
     async fn send_once(&self, request: &Request<Bytes>) -> Result<(Parts, Bytes), Error> {
         let away = |error: &dyn std::error::Error| {
-            let why = holdfast_egress::whole(error);
-            let cure = if why.contains(holdfast_egress::UNTRUSTED) {
+            let why = holdfast_egress::error_chain(error);
+            let hint = if why.contains(holdfast_egress::UNTRUSTED) {
                 "; if that is your CA, pass its root as --acme-ca-file"
             } else {
                 ""
             };
-            Error::new(Cause::Unavailable, format!("cannot reach the CA at {}: {why}{cure}", self.url))
+            Error::new(Cause::Unavailable, format!("cannot reach the CA at {}: {why}{hint}", self.url))
         };
         let url = Url::parse(&request.uri().to_string()).map_err(|error| away(&error))?;
         let builder =
@@ -161,7 +161,7 @@ impl Ca {
 }
 
 /// Whether the same request may succeed in a moment.
-pub(crate) fn is_passing(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     let is_soon = error.retry_after.is_none_or(|wait| wait <= ACME_REQUEST_BACKOFF_MAX);
     error.cause == Cause::Unavailable && is_soon && !error.message.contains(holdfast_egress::UNTRUSTED)
 }

@@ -22,7 +22,7 @@ use tokio::{
 /// Bytes of the end of the DNS command's standard error that are kept.
 const ACME_DNS_COMMAND_STDERR_BYTES: usize = 1000;
 /// How long standard error is read after the program has ended. A child of it may keep the pipe open.
-const LAST_WORDS: Duration = Duration::from_millis(200);
+const STDERR_DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy)]
 pub(crate) enum Action {
@@ -53,8 +53,8 @@ pub(crate) async fn run(
         Action::Cleanup => "cleanup",
     };
     let record = format!("_acme-challenge.{name}.");
-    let failed = |how: String| {
-        Error::new(Cause::DnsCommand, format!("`{} {action} {record}` {how}", program.display()))
+    let failed = |failure: String| {
+        Error::new(Cause::DnsCommand, format!("`{} {action} {record}` {failure}", program.display()))
     };
     let mut command = Command::new(program);
     command.args([action, &record, value]).process_group(0);
@@ -68,7 +68,7 @@ pub(crate) async fn run(
             () = read_tail(&mut stderr, &mut tail) => child.wait().await,
         }
     };
-    let how = match timeout(within.into(), ended).await {
+    let failure = match timeout(within.into(), ended).await {
         Ok(Ok(status)) => {
             group.0 = None;
             if status.success() {
@@ -80,9 +80,13 @@ pub(crate) async fn run(
         Err(_) => format!("timed out after {within}"),
     };
     drop(group);
-    timeout(LAST_WORDS, read_tail(&mut stderr, &mut tail)).await.ok();
+    timeout(STDERR_DRAIN_TIMEOUT, read_tail(&mut stderr, &mut tail)).await.ok();
     let stderr_text = String::from_utf8_lossy(&tail);
-    Err(failed(if stderr_text.trim().is_empty() { how } else { format!("{how}: {}", stderr_text.trim()) }))
+    Err(failed(if stderr_text.trim().is_empty() {
+        failure
+    } else {
+        format!("{failure}: {}", stderr_text.trim())
+    }))
 }
 
 async fn read_tail(stderr: &mut ChildStderr, tail: &mut Vec<u8>) {

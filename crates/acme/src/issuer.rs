@@ -138,7 +138,7 @@ impl<H: Host> Shared<H> {
             Err(_) => ACME_RECHECK_MAX,
         };
         let until = self.host.now().plus(rest);
-        self.memory.lock().resting.insert(wanted.name.clone(), until);
+        self.memory.lock().paused_until.insert(wanted.name.clone(), until);
         wanted.name
     }
 
@@ -152,9 +152,9 @@ impl<H: Host> Shared<H> {
         let (failure, now) = (error.failure(), self.host.now());
         tracing::warn!(%name, error = failure.message, "no certificate");
         // No field says what a limit is about, but CAs name the domain if it is about one.
-        let is_of_all = error.cause == Cause::Unavailable
+        let affects_all_names = error.cause == Cause::Unavailable
             || (error.is("rateLimited") && !error.message.contains(rate_limit::registered_domain(name)));
-        if is_of_all {
+        if affects_all_names {
             self.memory.lock().ca_failed(failure.clone(), began, now, random());
             *self.directory.lock() = None;
         } else if matches!(error.cause, Cause::Validation | Cause::Refused) {
@@ -162,9 +162,10 @@ impl<H: Host> Shared<H> {
         }
         let mut renewal = backoff::failed(wanted, failure, &self.config.directory, now, random());
         if let Some(wait) = error.retry_after {
-            let until = now.plus(if is_of_all { wait.min(ACME_RETRY_MAX) } else { wait });
+            let until = now.plus(if affects_all_names { wait.min(ACME_RETRY_MAX) } else { wait });
             let spent = Ledger(
-                [(rate_limit::retry_after_entry(&self.config, (!is_of_all).then_some(name)), until)].into(),
+                [(rate_limit::retry_after_entry(&self.config, (!affects_all_names).then_some(name)), until)]
+                    .into(),
             );
             self.ledger.lock().merge(&spent, now);
             self.host.spend(spent).await?;
@@ -173,7 +174,7 @@ impl<H: Host> Shared<H> {
         // Waiting here keeps the CA's error on show, in place of a note about the limit.
         renewal.retry_at =
             renewal.retry_at.max(Limit::FailedValidations(name).room_at(&self.ledger.lock(), 1));
-        match attempt.failed_way {
+        match attempt.failed_method {
             Some(Validation::Http) => renewal.validation = Some(Validation::TlsAlpn),
             Some(Validation::TlsAlpn) => renewal.validation = Some(Validation::Http),
             Some(Validation::Dns) | None => {}

@@ -32,12 +32,12 @@ const NAME_CHECK_ADDRESSES: usize = 8;
 
 /// What is at an address, the most telling first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Found {
+pub(crate) enum ProbeResult {
     Edge,
     /// An edge, but not by HTTP.
     EdgeByTls,
     Other,
-    Silence,
+    NoResponse,
 }
 
 /// The ways of validation, the best first, and what could not be confirmed.
@@ -48,13 +48,13 @@ pub(crate) async fn check<H: Host>(
 ) -> Result<(Vec<Validation>, Option<String>), Error> {
     let edges = shared.host.edges();
     let mut found = Vec::new();
-    let doubt = match resolve::addresses(host, shared.config.resolver).await {
+    let warning = match resolve::addresses(host, shared.config.resolver).await {
         None => Some(format!("this server could not look up {host}")),
         Some(addresses) => {
             let is_known = |address: &IpAddr| !address.is_unspecified() && edges.addresses.contains(address);
             let (known, mut unknown): (Vec<_>, Vec<_>) = addresses.into_iter().partition(is_known);
             unknown.truncate(NAME_CHECK_ADDRESSES);
-            found.extend(known.into_iter().map(|address| (address, Found::Edge)));
+            found.extend(known.into_iter().map(|address| (address, ProbeResult::Edge)));
             if !unknown.is_empty() {
                 let random = || format!("{:016x}{:016x}", crate::random(), crate::random());
                 let challenge =
@@ -65,27 +65,28 @@ pub(crate) async fn check<H: Host>(
                 );
                 shared.host.withdraw(host).await?;
             }
-            judge(host, &found, &edges.addresses).map_err(|message| Error::new(Cause::Dns, message))?
+            evaluate(host, &found, &edges.addresses).map_err(|message| Error::new(Cause::Dns, message))?
         }
     };
-    let by_tls = found.iter().any(|(_, found)| *found == Found::EdgeByTls).then_some(Validation::TlsAlpn);
-    let ways = [edges.http_port.map(|_| Validation::Http), edges.tls_port.map(|_| Validation::TlsAlpn)];
-    let mut ways: Vec<_> = ways.into_iter().flatten().collect();
-    if ways.is_empty() {
+    let by_tls =
+        found.iter().any(|(_, found)| *found == ProbeResult::EdgeByTls).then_some(Validation::TlsAlpn);
+    let methods = [edges.http_port.map(|_| Validation::Http), edges.tls_port.map(|_| Validation::TlsAlpn)];
+    let mut methods: Vec<_> = methods.into_iter().flatten().collect();
+    if methods.is_empty() {
         return Err(Error::new(Cause::Setup, "the last edge has stopped listening"));
     }
-    ways.sort_by_key(|way| Some(*way) != preferred.or(by_tls));
-    Ok((ways, doubt))
+    methods.sort_by_key(|method| Some(*method) != preferred.or(by_tls));
+    Ok((methods, warning))
 }
 
 /// Refuses on evidence; otherwise returns what is in doubt.
-pub(crate) fn judge(
+pub(crate) fn evaluate(
     host: &HostName,
-    found: &[(IpAddr, Found)],
+    found: &[(IpAddr, ProbeResult)],
     known: &[IpAddr],
 ) -> Result<Option<String>, String> {
     let list = |addresses: &[IpAddr]| addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(", ");
-    let those = |kinds: &[Found]| -> Vec<IpAddr> {
+    let addresses_with = |kinds: &[ProbeResult]| -> Vec<IpAddr> {
         found.iter().filter(|(_, found)| kinds.contains(found)).map(|(address, _)| *address).collect()
     };
     let known: Vec<IpAddr> = known.iter().copied().filter(|address| !address.is_unspecified()).collect();
@@ -95,20 +96,23 @@ pub(crate) fn judge(
             "{host} has no address in DNS, so the CA was not asked; add an A or AAAA record for {edges}"
         ));
     }
-    let (ours, silent) = (those(&[Found::Edge, Found::EdgeByTls]), those(&[Found::Silence]));
+    let (ours, silent) = (
+        addresses_with(&[ProbeResult::Edge, ProbeResult::EdgeByTls]),
+        addresses_with(&[ProbeResult::NoResponse]),
+    );
     // NAT explains silence only at a public address, and only if the edges have no other.
     let is_elsewhere = |address: &IpAddr| {
         holdfast_egress::is_inside(*address)
             || known.iter().any(|own| !holdfast_egress::is_inside(*own) && own.is_ipv4() == address.is_ipv4())
     };
-    let is_nowhere = ours.is_empty() && silent.iter().all(is_elsewhere);
-    if is_nowhere || !those(&[Found::Other]).is_empty() {
+    let has_no_edge = ours.is_empty() && silent.iter().all(is_elsewhere);
+    if has_no_edge || !addresses_with(&[ProbeResult::Other]).is_empty() {
         let besides = if ours.is_empty() { String::new() } else { format!("{}, but also to ", list(&ours)) };
         return Err(format!(
             "{host} leads to {besides}{}, where no edge of this cluster answers, so the CA was not asked; point its A \
              and AAAA records at {edges}, or, if an address does lead to an edge, pass it to the server as \
              --public-address",
-            list(&those(&[Found::Other, Found::Silence]))
+            list(&addresses_with(&[ProbeResult::Other, ProbeResult::NoResponse]))
         ));
     }
     Ok((!silent.is_empty())
@@ -116,25 +120,25 @@ pub(crate) fn judge(
 }
 
 /// Asks at the CA's ports, and at the edges' own, which a private CA may use.
-async fn probe(challenge: &Challenge, edges: &Edges, address: IpAddr) -> (IpAddr, Found) {
+async fn probe(challenge: &Challenge, edges: &Edges, address: IpAddr) -> (IpAddr, ProbeResult) {
     // The metadata services of clouds are there.
     if matches!(address, IpAddr::V4(four) if four.is_link_local()) || address.is_unspecified() {
-        return (address, Found::Silence);
+        return (address, ProbeResult::NoResponse);
     }
-    let places = |own: Option<u16>, standard| {
+    let endpoints = |own: Option<u16>, standard| {
         let ports = own.map(|own| [Some(own), (own != standard).then_some(standard)]);
         ports.into_iter().flatten().flatten().map(move |port| SocketAddr::new(address, port))
     };
     let within = NAME_CHECK_TIMEOUT.into();
     let (http, tls) = tokio::join!(
-        join_all(places(edges.http_port, 80).map(|at| timeout(within, by_http(challenge, at)))),
-        join_all(places(edges.tls_port, 443).map(|at| timeout(within, by_tls(challenge, at)))),
+        join_all(endpoints(edges.http_port, 80).map(|at| timeout(within, by_http(challenge, at)))),
+        join_all(endpoints(edges.tls_port, 443).map(|at| timeout(within, by_tls(challenge, at)))),
     );
     let found = http.into_iter().chain(tls).filter_map(|found| found.ok().flatten()).min();
-    (address, found.unwrap_or(Found::Silence))
+    (address, found.unwrap_or(ProbeResult::NoResponse))
 }
 
-async fn by_http(challenge: &Challenge, at: SocketAddr) -> Option<Found> {
+async fn by_http(challenge: &Challenge, at: SocketAddr) -> Option<ProbeResult> {
     let (host, expected) = (challenge.host.as_str(), challenge.key_authorization.as_bytes());
     let path = format!("/.well-known/acme-challenge/{}", challenge.key_authorization.split('.').next()?);
     // A CDN may send the CA to HTTPS first, where the CA accepts any certificate. No other redirect is followed.
@@ -152,15 +156,15 @@ async fn by_http(challenge: &Challenge, at: SocketAddr) -> Option<Found> {
     {
         body.extend_from_slice(&chunk);
     }
-    Some(if body.trim_ascii_end() == expected { Found::Edge } else { Found::Other })
+    Some(if body.trim_ascii_end() == expected { ProbeResult::Edge } else { ProbeResult::Other })
 }
 
-async fn by_tls(challenge: &Challenge, at: SocketAddr) -> Option<Found> {
-    let looker = Arc::new(Looker {
+async fn by_tls(challenge: &Challenge, at: SocketAddr) -> Option<ProbeResult> {
+    let verifier = Arc::new(ChallengeVerifier {
         digest: Sha256::digest(&challenge.key_authorization).into(),
         found: OnceLock::new(),
     });
-    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(looker.clone());
+    let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(verifier.clone());
     let mut config = config.with_no_client_auth();
     config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
     let name = ServerName::try_from(challenge.host.to_string()).ok()?;
@@ -170,17 +174,17 @@ async fn by_tls(challenge: &Challenge, at: SocketAddr) -> Option<Found> {
         error.get_ref().and_then(|inner| inner.downcast_ref()),
         Some(rustls::Error::AlertReceived(_))
     );
-    looker.found.get().copied().or(is_alert.then_some(Found::Other))
+    verifier.found.get().copied().or(is_alert.then_some(ProbeResult::Other))
 }
 
 /// Looks for a challenge's digest in a certificate, and ends the handshake.
 #[derive(Debug)]
-struct Looker {
+struct ChallengeVerifier {
     digest: [u8; 32],
-    found: OnceLock<Found>,
+    found: OnceLock<ProbeResult>,
 }
 
-impl ServerCertVerifier for Looker {
+impl ServerCertVerifier for ChallengeVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -190,7 +194,7 @@ impl ServerCertVerifier for Looker {
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let is_ours = certificate.windows(self.digest.len()).any(|bytes| bytes == self.digest);
-        self.found.get_or_init(|| if is_ours { Found::EdgeByTls } else { Found::Other });
+        self.found.get_or_init(|| if is_ours { ProbeResult::EdgeByTls } else { ProbeResult::Other });
         Err(rustls::Error::HandshakeNotComplete)
     }
 
@@ -223,21 +227,32 @@ mod tests {
 
     #[test]
     fn no_response_fails_check_unless_behind_nat() {
-        let judged = |found: &[(&str, Found)], known: &str| {
+        let evaluated = |found: &[(&str, ProbeResult)], known: &str| {
             let found: Vec<_> =
                 found.iter().map(|(address, found)| (address.parse().unwrap(), *found)).collect();
-            judge(&"shop.example".parse().unwrap(), &found, &[known.parse().unwrap()])
+            evaluate(&"shop.example".parse().unwrap(), &found, &[known.parse().unwrap()])
         };
         let (public, six) = ("93.184.215.14", "2606:2800::1");
-        assert!(judged(&[(public, Found::Silence)], "10.0.0.5").unwrap().unwrap().contains(public));
         assert!(
-            judged(&[(public, Found::Silence)], "93.184.215.15").unwrap_err().contains("--public-address")
+            evaluated(&[(public, ProbeResult::NoResponse)], "10.0.0.5").unwrap().unwrap().contains(public)
         );
-        assert!(judged(&[(public, Found::Other)], "0.0.0.0").is_err());
+        assert!(
+            evaluated(&[(public, ProbeResult::NoResponse)], "93.184.215.15")
+                .unwrap_err()
+                .contains("--public-address")
+        );
+        assert!(evaluated(&[(public, ProbeResult::Other)], "0.0.0.0").is_err());
         // This server may lack IPv6. An AAAA record at which another server answers is stale.
         assert!(
-            judged(&[(public, Found::Edge), (six, Found::Silence)], public).unwrap().unwrap().contains(six)
+            evaluated(&[(public, ProbeResult::Edge), (six, ProbeResult::NoResponse)], public)
+                .unwrap()
+                .unwrap()
+                .contains(six)
         );
-        assert!(judged(&[(public, Found::Edge), (six, Found::Other)], public).unwrap_err().contains(six));
+        assert!(
+            evaluated(&[(public, ProbeResult::Edge), (six, ProbeResult::Other)], public)
+                .unwrap_err()
+                .contains(six)
+        );
     }
 }

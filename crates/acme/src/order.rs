@@ -9,7 +9,7 @@
 
 use crate::{
     Certificate, Host, Secret, Wanted, account, backoff,
-    ca::{Transport, is_passing, with_nonces},
+    ca::{Transport, is_transient, with_nonces},
     dns_command::{self, Action},
     error::Error,
     issuer::Shared,
@@ -60,12 +60,12 @@ pub(crate) struct Attempt<'a, H> {
     wanted: &'a Wanted,
     stored: Option<Stored>,
     /// The way of validation that the CA has just failed at.
-    pub failed_way: Option<Validation>,
+    pub failed_method: Option<Validation>,
 }
 
 impl<'a, H: Host> Attempt<'a, H> {
     pub fn new(shared: &'a Shared<H>, wanted: &'a Wanted) -> Self {
-        Self { shared, wanted, stored: None, failed_way: None }
+        Self { shared, wanted, stored: None, failed_method: None }
     }
 
     /// Gets a certificate and stores it.
@@ -106,10 +106,10 @@ impl<'a, H: Host> Attempt<'a, H> {
         };
         let transport = shared.transport().await?;
         let mut account = shared.account(&transport, None).await?;
-        let mut order = match self.place(&transport, &account).await {
+        let mut order = match self.create_order(&transport, &account).await {
             Err(error) if account::is_gone(&error) => {
                 account = shared.account(&transport, Some(account.id())).await?;
-                self.place(&transport, &account).await?
+                self.create_order(&transport, &account).await?
             }
             placed => placed?,
         };
@@ -142,7 +142,7 @@ impl<'a, H: Host> Attempt<'a, H> {
     }
 
     /// Places a new order. Each one that the CA may have taken is counted.
-    async fn place(&self, transport: &Transport, account: &Account) -> Result<Order, Error> {
+    async fn create_order(&self, transport: &Transport, account: &Account) -> Result<Order, Error> {
         let Self { shared, wanted, .. } = *self;
         let identifiers = [Identifier::Dns(wanted.name.to_string())];
         let is_ours = wanted.renewal.issued_by.as_ref() == Some(&shared.config.directory);
@@ -168,7 +168,7 @@ impl<'a, H: Host> Attempt<'a, H> {
             if error.cause == Cause::Refused && !account::is_gone(&error) && replaces.take().is_some() {
                 continue;
             }
-            if !is_passing(&error)
+            if !is_transient(&error)
                 || sent >= ACME_REQUEST_ATTEMPTS_MAX
                 || began.elapsed() > std::time::Duration::from(ACME_REQUEST_TIMEOUT)
             {
@@ -276,11 +276,12 @@ impl<'a, H: Host> Attempt<'a, H> {
                 if state.status == AuthorizationStatus::Invalid { Cause::Validation } else { Cause::Refused };
             return Err(Error::new(cause, format!("the CA's authorization is {:?}", state.status)));
         };
-        self.failed_way = self.stored().ways.iter().copied().find(|way| challenge_type(*way) == *kind);
-        let way = self.failed_way.map(|way| format!(" by {way}")).unwrap_or_default();
+        self.failed_method =
+            self.stored().ways.iter().copied().find(|method| challenge_type(*method) == *kind);
+        let method = self.failed_method.map(|method| format!(" by {method}")).unwrap_or_default();
         let mut error = Error::of_problem(
             Cause::Validation,
-            &format!("the CA could not validate the name{way}"),
+            &format!("the CA could not validate the name{method}"),
             problem,
         );
         error.message.extend(self.stored().doubt.iter().map(|doubt| format!("; {doubt}")));
@@ -292,19 +293,20 @@ impl<'a, H: Host> Attempt<'a, H> {
     async fn answer(&mut self, order: &mut Order) -> Result<Option<Error>, Error> {
         let mut all = order.authorizations();
         let mut state = authorization(&mut all).await?;
-        let status = |way: &Validation| {
+        let status = |method: &Validation| {
             state
                 .challenges
                 .iter()
-                .find(|challenge| challenge.r#type == challenge_type(*way))
+                .find(|challenge| challenge.r#type == challenge_type(*method))
                 .map(|found| found.status)
         };
         let ways = &self.stored().ways;
-        let begun =
-            ways.iter().find(|way| status(way).is_some_and(|status| status != ChallengeStatus::Pending));
-        let (is_begun, way) =
-            (begun.is_some(), begun.or_else(|| ways.iter().find(|way| status(way).is_some())));
-        let Some(mut challenge) = way.and_then(|way| state.challenge(challenge_type(*way))) else {
+        let begun = ways
+            .iter()
+            .find(|method| status(method).is_some_and(|status| status != ChallengeStatus::Pending));
+        let (is_begun, method) =
+            (begun.is_some(), begun.or_else(|| ways.iter().find(|method| status(method).is_some())));
+        let Some(mut challenge) = method.and_then(|method| state.challenge(challenge_type(*method))) else {
             let ways: Vec<String> = ways.iter().map(Validation::to_string).collect();
             return Err(Error::new(Cause::Refused, format!("the CA does not offer {}", ways.join(" or "))));
         };
@@ -385,8 +387,8 @@ async fn authorization<'a>(all: &'a mut Authorizations<'_>) -> Result<Authorizat
         .ok_or_else(|| Error::new(Cause::Refused, "the CA's order has no authorization"))??)
 }
 
-const fn challenge_type(way: Validation) -> ChallengeType {
-    match way {
+const fn challenge_type(method: Validation) -> ChallengeType {
+    match method {
         Validation::Http => ChallengeType::Http01,
         Validation::TlsAlpn => ChallengeType::TlsAlpn01,
         Validation::Dns => ChallengeType::Dns01,

@@ -13,7 +13,7 @@ use x509_parser::prelude::{ASN1Time, GeneralName, ParsedExtension, X509Certifica
 /// Bytes of a chain of certificates in PEM.
 pub const CHAIN_PEM_BYTES: usize = 32 * 1024;
 /// Characters of an issuer's name that are kept.
-const NAME_SHOWN: usize = 128;
+const NAME_CHARS_MAX: usize = 128;
 
 /// A certificate whose key fits it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,9 +53,9 @@ pub fn check_upload(chain: &str, key: &str, now: Timestamp) -> Result<Certificat
 /// Checks all but the time.
 pub(crate) fn read(chain: &str, key: &str) -> Result<Certificate, ReadError> {
     let key_limit = if key == chain { CHAIN_PEM_BYTES } else { limits::KEY_PEM_BYTES };
-    for (what, size, most) in [("chain", chain.len(), CHAIN_PEM_BYTES), ("key", key.len(), key_limit)] {
-        if size > most {
-            return refuse(format!("the {what} is too large: {size} bytes (maximum {most})"));
+    for (what, size, max) in [("chain", chain.len(), CHAIN_PEM_BYTES), ("key", key.len(), key_limit)] {
+        if size > max {
+            return refuse(format!("the {what} is too large: {size} bytes (maximum {max})"));
         }
     }
     // The parser's errors quote lines, which may be those of a key.
@@ -142,7 +142,7 @@ fn shown(name: &X509Name<'_>) -> String {
         (_, Some(only)) | (Some(only), None) => only.to_owned(),
         (None, None) => "unnamed".to_owned(),
     };
-    text.chars().filter(|letter| !letter.is_control()).take(NAME_SHOWN).collect()
+    text.chars().filter(|letter| !letter.is_control()).take(NAME_CHARS_MAX).collect()
 }
 
 /// The key in PEM, if it is that of `leaf`.

@@ -14,7 +14,8 @@ pub async fn addresses(host: &HostName, server: Option<SocketAddr>) -> Option<Ve
     let lookup = async {
         match server {
             Some(server) => {
-                let (four, six) = tokio::join!(ask(server, host, TYPE::A), ask(server, host, TYPE::AAAA));
+                let (four, six) =
+                    tokio::join!(query_server(server, host, TYPE::A), query_server(server, host, TYPE::AAAA));
                 Some([four?, six?].concat())
             }
             // The final dot keeps search domains out, which the CA does not have.
@@ -31,7 +32,7 @@ pub async fn addresses(host: &HostName, server: Option<SocketAddr>) -> Option<Ve
     Some(found)
 }
 
-async fn ask(server: SocketAddr, host: &HostName, kind: TYPE) -> Option<Vec<IpAddr>> {
+async fn query_server(server: SocketAddr, host: &HostName, kind: TYPE) -> Option<Vec<IpAddr>> {
     let id = crate::random() as u16;
     let mut query = Packet::new_query(id);
     query.set_flags(PacketFlag::RECURSION_DESIRED);

@@ -39,7 +39,7 @@ pub(crate) struct Memory {
     pub started: Timestamp,
     pub running: BTreeMap<HostPattern, Job>,
     /// Names whose last result could not be stored, and until when they rest.
-    pub resting: BTreeMap<HostPattern, Timestamp>,
+    pub paused_until: BTreeMap<HostPattern, Timestamp>,
     pub outage: Option<Outage>,
     /// When to ask for a certificate's renewal information again.
     pub suggestion_at: BTreeMap<Digest, Timestamp>,
@@ -77,28 +77,28 @@ pub(crate) struct Plan<'a> {
 impl<'a> View<'a> {
     pub fn plan(&self) -> Plan<'a> {
         let mut wake = self.now.plus(ACME_RETRY_MAX);
-        let mut has_come = |at: Timestamp| {
+        let mut is_due = |at: Timestamp| {
             wake = if at > self.now { wake.min(at) } else { wake };
             at <= self.now
         };
         let outage_end = self.outage_end();
         let (mut orders, mut others) = (Vec::new(), Vec::new());
         // One at a time: these are never urgent, and one answer may show that the others are needless.
-        let mut is_asking = self.memory.running.values().any(|job| *job == Job::Suggestion);
+        let mut is_fetching_suggestion = self.memory.running.values().any(|job| *job == Job::Suggestion);
         for wanted in self.wanted.iter().filter(|wanted| !self.memory.running.contains_key(&wanted.name)) {
-            if !has_come(self.memory.resting.get(&wanted.name).copied().unwrap_or_default()) {
+            if !is_due(self.memory.paused_until.get(&wanted.name).copied().unwrap_or_default()) {
                 continue;
             }
-            if !has_come(self.due(wanted)) {
-                if has_come(self.suggestion_due(wanted).max(outage_end)) && !is_asking {
-                    is_asking = true;
+            if !is_due(self.due(wanted)) {
+                if is_due(self.suggestion_due(wanted).max(outage_end)) && !is_fetching_suggestion {
+                    is_fetching_suggestion = true;
                     others.push((wanted, Job::Suggestion));
                 }
-            } else if let Some((failure, until)) = self.obstacle(wanted, outage_end) {
-                has_come(until);
+            } else if let Some((failure, until)) = self.blocker(wanted, outage_end) {
+                is_due(until);
                 let last = wanted.renewal.failure().filter(|last| last.cause == failure.cause);
-                let is_told = last.is_some_and(|last| failure.cause != Cause::Setup || *last == failure);
-                if !is_told {
+                let is_reported = last.is_some_and(|last| failure.cause != Cause::Setup || *last == failure);
+                if !is_reported {
                     others.push((wanted, Job::Note(failure, if until == NEVER { self.now } else { until })));
                 }
             } else {
@@ -113,7 +113,7 @@ impl<'a> View<'a> {
     /// Those of the names that may be ordered now, the most urgent first.
     fn first_orders(&self, mut names: Vec<&'a Wanted>) -> Vec<&'a Wanted> {
         let running = self.memory.running.values().filter(|job| **job == Job::Order).count();
-        let most = if self.memory.outage.is_some() {
+        let max = if self.memory.outage.is_some() {
             // In turns, or a name that makes the CA fail would hold up all others.
             names.sort_by_key(|wanted| wanted.renewal.last_try.as_ref().map(|last| last.at));
             1
@@ -125,7 +125,7 @@ impl<'a> View<'a> {
             };
             (1..=ACME_JOBS).take_while(has_room).count()
         };
-        names.truncate(most.saturating_sub(running));
+        names.truncate(max.saturating_sub(running));
         names
     }
 
@@ -134,13 +134,13 @@ impl<'a> View<'a> {
         // A certificate of another CA, such as a staging one, is replaced at once.
         let is_ours = renewal.issued_by.as_ref().is_none_or(|by| by == directory);
         let present = wanted.certificate.as_ref().filter(|_| is_ours);
-        let is_void = renewal.last_try.as_ref().is_some_and(|last| {
+        let is_obsolete = renewal.last_try.as_ref().is_some_and(|last| {
             // New flags may be the cure, and they come with a restart.
-            let curable = [Cause::Setup, Cause::Dns, Cause::DnsCommand, Cause::Unavailable];
-            let is_curable = last.failure.as_ref().is_some_and(|failure| curable.contains(&failure.cause));
-            last.directory != *directory || (is_curable && last.at < self.memory.started)
+            let fixable = [Cause::Setup, Cause::Dns, Cause::DnsCommand, Cause::Unavailable];
+            let is_fixable = last.failure.as_ref().is_some_and(|failure| fixable.contains(&failure.cause));
+            last.directory != *directory || (is_fixable && last.at < self.memory.started)
         });
-        if is_void {
+        if is_obsolete {
             return holdfast_types::certificate::Renewal { retry_at: Timestamp::ZERO, ..renewal.clone() }
                 .due(present);
         }
@@ -161,8 +161,8 @@ impl<'a> View<'a> {
     fn outage_end(&self) -> Timestamp {
         let Some(outage) = &self.memory.outage else { return Timestamp::ZERO };
         let certificates = self.wanted.iter().filter_map(|wanted| wanted.certificate.as_ref());
-        let most = certificates.map(|facts| backoff::patience(facts, outage.last_at));
-        outage.last_at.plus(backoff::wait(outage.count, most.fold(ACME_RECHECK_MAX, Ord::min), outage.random))
+        let max = certificates.map(|facts| backoff::max_wait(facts, outage.last_at));
+        outage.last_at.plus(backoff::wait(outage.count, max.fold(ACME_RECHECK_MAX, Ord::min), outage.random))
     }
 
     fn retry_after(&self, name: Option<&HostPattern>) -> Timestamp {
@@ -170,7 +170,7 @@ impl<'a> View<'a> {
     }
 
     /// Why a name that is due is not tried now, and until when.
-    fn obstacle(&self, wanted: &Wanted, outage_end: Timestamp) -> Option<(Failure, Timestamp)> {
+    fn blocker(&self, wanted: &Wanted, outage_end: Timestamp) -> Option<(Failure, Timestamp)> {
         let name = &wanted.name;
         if let Some(message) = self.lacks_setup(name) {
             return Some((Failure { cause: Cause::Setup, message }, NEVER));
@@ -219,7 +219,7 @@ impl<'a> View<'a> {
 impl Memory {
     /// Forgets what concerns names and certificates that are gone.
     pub fn prune(&mut self, wanted: &[Wanted], now: Timestamp) {
-        self.resting.retain(|_, until| *until > now);
+        self.paused_until.retain(|_, until| *until > now);
         if self.suggestion_at.len() > 2 * wanted.len() {
             let present: BTreeSet<_> =
                 wanted.iter().filter_map(|one| Some(&one.certificate.as_ref()?.fingerprint)).collect();

@@ -132,7 +132,7 @@ impl holdfast_client::Server for ConfigServer {
         Ok(self.client.config_stream(&[&self.org, &self.namespace], query).await?.boxed())
     }
 
-    async fn say(&self, word: &holdfast_api::ClientWord) -> Result<(), holdfast_api::ClientError> {
-        self.client.say_config(&[&self.org, &self.namespace], word).await.map(drop)
+    async fn send_heartbeat(&self, word: &holdfast_api::ClientWord) -> Result<(), holdfast_api::ClientError> {
+        self.client.config_heartbeat(&[&self.org, &self.namespace], word).await.map(drop)
     }
 }

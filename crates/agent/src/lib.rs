@@ -43,7 +43,7 @@ pub use logs::{Receiver, UnknownReceiver};
 pub use network::{
     firewall::is_firewalled,
     ipam::{RangeError, address_overlap, host_networks},
-    outbound_check::{Outward, outward},
+    outbound_check::{OutboundStatus, check_outbound},
     relay::relay,
 };
 pub use overlay::{Overlay, OverlayConfig, SilentHosts};

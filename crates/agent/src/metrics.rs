@@ -22,7 +22,7 @@ pub(crate) struct Gauges {
     pub(crate) unconfirmed: usize,
     pub(crate) disk_short: bool,
     pub(crate) firewalled: bool,
-    pub(crate) addresses_sound: bool,
+    pub(crate) addresses_valid: bool,
     pub(crate) space: Option<Space>,
     pub(crate) control_silent: Duration,
     pub(crate) pulls: Pulls,
@@ -48,7 +48,7 @@ pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery
     page.gauge("firewalled", help, u8::from(gauges.firewalled));
     let help = "0 while the IPv4 addresses of instances overlap with another network of the host, or differ \
         from the configured range.";
-    page.gauge("addresses_sound", help, u8::from(gauges.addresses_sound));
+    page.gauge("addresses_sound", help, u8::from(gauges.addresses_valid));
     let mut count = |name, help, counter: &AtomicU64| page.counter(name, help, counter.load(Relaxed));
     count("starts_total", "Instances started.", &counts.starts);
     count("start_failures_total", "Starts that failed.", &counts.start_failures);
@@ -67,7 +67,7 @@ pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery
     count("image_failures_total", help, &counts.image_failures);
     page.counter("pulls_total", "Image pulls attempted.", gauges.pulls.started);
     page.counter("pull_failures_total", "Image pulls that failed.", gauges.pulls.failed);
-    let resolves = gauges.resolver.report.is_some() && gauges.resolver.trouble.is_none();
+    let resolves = gauges.resolver.report.is_some() && gauges.resolver.error.is_none();
     page.gauge("resolver_up", "1 while the DNS resolver for instances is healthy.", u8::from(resolves));
     if let Some(report) = &gauges.resolver.report {
         let help = "DNS queries from instances since the resolver started.";
@@ -101,8 +101,8 @@ fn volumes(page: &mut Page, gauges: &Gauges) {
         Condition::Deleted => "deleted",
     };
     let count = |wanted| (wanted, gauges.volumes.iter().filter(|found| name(found) == wanted).count());
-    let metric = ("volumes", "gauge", "Volumes of the plan, by their condition.");
-    page.by(metric, "condition", ["creating", "failed", "ready", "damaged"].map(count));
+    let help = "Volumes of the plan, by their condition.";
+    page.by("volumes", "gauge", help, "condition", ["creating", "failed", "ready", "damaged"].map(count));
     let help = "Space available for new volumes.";
     page.gauge("volume_room_bytes", help, gauges.volume_room.bytes());
     for (name, help, count) in &gauges.volume_jobs {
@@ -113,7 +113,7 @@ fn volumes(page: &mut Page, gauges: &Gauges) {
 /// The metrics of log deliveries.
 fn logs(page: &mut Page, deliveries: &[Arc<Delivery>]) {
     let mut add = |name, kind, help, value: fn(&Delivery) -> u64| {
-        page.by((name, kind, help), "to", deliveries.iter().map(|of| (of.to.address(), value(of))));
+        page.by(name, kind, help, "to", deliveries.iter().map(|of| (of.to.address(), value(of))));
     };
     let help = "Log lines delivered to a receiver.";
     add("log_lines_delivered_total", "counter", help, |of| of.lines.load(Relaxed));

@@ -267,14 +267,14 @@ async fn a_registry_may_not_redirect_to_private_addresses_by_default() {
         if path.ends_with(manifest.hex()) {
             from(path)
         } else {
-            Answer::Elsewhere(format!("http://127.0.0.1:{port}{path}"))
+            Answer::Redirect(format!("http://127.0.0.1:{port}{path}"))
         }
     });
     let image = pin(format!("127.0.0.1:{}/shop:1", outer.port), &wanted);
     let error = bench.store().ensure(&image).await.expect_err("a blob is inside");
     assert_eq!(error.reason(), Reason::ImageUnavailable);
     assert!(error.to_string().contains("--egress-allow"), "{error}");
-    assert_eq!(inner.asked(), 0);
+    assert_eq!(inner.connections(), 0);
     let allowed = Policy::new(vec!["127.0.0.1".parse().expect("a network")]);
     let store = ImageStore::open(&bench.images(), allowed).expect("opened");
     store.ensure(&image).await.expect("pulled from where the registry says");
@@ -300,7 +300,7 @@ async fn concurrent_requests_for_an_image_cause_one_pull() {
     for each in all {
         assert!(Arc::ptr_eq(&first, &each.await.expect("not cancelled").expect("pulled")));
     }
-    assert_eq!(fake.asked(), 4, "a manifest, a configuration and two layers");
+    assert_eq!(fake.connections(), 4, "a manifest, a configuration and two layers");
 }
 
 #[tokio::test]
@@ -435,7 +435,7 @@ async fn concurrent_pulls_fetch_shared_layer_once() {
     for (pull, name) in pulls.into_iter().zip(["one", "two"]) {
         assert_eq!(text(&pull.await.expect("not cancelled").expect("pulled"), "name"), name);
     }
-    assert_eq!(fake.asked(), 7, "two manifests, two configurations, three layers");
+    assert_eq!(fake.connections(), 7, "two manifests, two configurations, three layers");
 }
 
 #[tokio::test]

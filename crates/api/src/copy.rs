@@ -133,19 +133,19 @@ pub fn produce(
 ) -> impl Stream<Item = Bytes> + Send + 'static {
     let (sender, frames) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
     std::thread::spawn(move || {
-        let mut writer = BufWriter::with_capacity(VOLUME_COPY_CHUNK_BYTES, Sending(&sender));
+        let mut writer = BufWriter::with_capacity(VOLUME_COPY_CHUNK_BYTES, FrameWriter(&sender));
         let written = write(&mut writer).and_then(|()| writer.flush());
         // After a failure, what is buffered must not make the archive look whole.
         drop(writer.into_parts());
         let last = written.map_or_else(|error| Frame::Failed(error.to_string()), |()| Frame::End);
-        let _nobody_reads = sender.blocking_send(last);
+        let _receiver_dropped = sender.blocking_send(last);
     });
     encode(frames)
 }
 
-struct Sending<'a>(&'a mpsc::Sender<Frame>);
+struct FrameWriter<'a>(&'a mpsc::Sender<Frame>);
 
-impl Write for Sending<'_> {
+impl Write for FrameWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let piece = &bytes[..bytes.len().min(VOLUME_COPY_CHUNK_BYTES)];
         let sent = self.0.blocking_send(Frame::Data(Bytes::copy_from_slice(piece)));

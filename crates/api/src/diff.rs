@@ -6,7 +6,7 @@
 
 /// The work limit, in lines and paths examined. Beyond it, everything between the first and last differing line is
 /// shown as replaced.
-const WORK: usize = 1 << 20;
+const STEPS_MAX: usize = 1 << 20;
 
 /// The lines of both texts in order, marked ` ` if unchanged, `-` if deleted and `+` if inserted.
 pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
@@ -22,8 +22,8 @@ pub(crate) fn between<'a>(before: &'a [String], after: &'a [String]) -> Vec<(cha
 /// The shortest edit script; none if it exceeds the work limit.
 fn fewest<'a>(before: &'a [String], after: &'a [String]) -> Option<Vec<(char, &'a str)>> {
     let (mut rows, mut work): (Vec<Vec<usize>>, usize) = (Vec::new(), 0);
-    let mut is_through = false;
-    while !is_through {
+    let mut is_done = false;
+    while !is_done {
         let edits = rows.len();
         let mut row = Vec::with_capacity(edits + 1);
         for at in 0..=edits {
@@ -32,9 +32,9 @@ fn fewest<'a>(before: &'a [String], after: &'a [String]) -> Option<Vec<(char, &'
             let same = before.iter().skip(from).zip(after.iter().skip(past));
             let same = same.take_while(|(one, other)| one == other).count();
             row.push(from + same);
-            is_through |= from + same >= before.len() && past + same >= after.len();
+            is_done |= from + same >= before.len() && past + same >= after.len();
             work += 1 + same;
-            if work > WORK {
+            if work > STEPS_MAX {
                 return None;
             }
         }
@@ -46,21 +46,21 @@ fn fewest<'a>(before: &'a [String], after: &'a [String]) -> Option<Vec<(char, &'
 /// Where the last edit of the furthest path ends, and whether it is an insertion.
 fn entered(rows: &[Vec<usize>], edits: usize, at: usize) -> (usize, bool) {
     let last = edits.checked_sub(1).map(|less| rows[less].as_slice()).unwrap_or_default();
-    let put_in = last.get(at).map(|past| (*past, true));
-    let taken_out = at.checked_sub(1).map(|less| (last[less] + 1, false));
-    put_in.max(taken_out).unwrap_or_default()
+    let inserted = last.get(at).map(|past| (*past, true));
+    let removed = at.checked_sub(1).map(|less| (last[less] + 1, false));
+    inserted.max(removed).unwrap_or_default()
 }
 
 /// Traces the complete path back from its end.
 fn traced<'a>(rows: &[Vec<usize>], before: &'a [String], after: &'a [String]) -> Vec<(char, &'a str)> {
     let (mut old, mut new, mut script) = (before.len(), after.len(), Vec::new());
     for edits in (0..rows.len()).rev() {
-        let (from, is_put_in) = entered(rows, edits, (old + edits - new) / 2);
+        let (from, is_inserted) = entered(rows, edits, (old + edits - new) / 2);
         while old > from {
             (old, new) = (old - 1, new - 1);
             script.push((' ', before[old].as_str()));
         }
-        if edits > 0 && is_put_in {
+        if edits > 0 && is_inserted {
             new -= 1;
             script.push(('+', after[new].as_str()));
         } else if edits > 0 {

@@ -276,7 +276,7 @@ mod tests {
         ValueBody { kind: Some(kind), value, description: None, tags: None }
     }
 
-    fn told(before: Option<&ValueBody>, after: Option<&ValueBody>) -> String {
+    fn rendered(before: Option<&ValueBody>, after: Option<&ValueBody>) -> String {
         let key: ConfigKey = "db/pool".parse().expect("a key");
         lines(&key, before.map(Side::from), after.map(Side::from)).join("\n")
     }
@@ -284,11 +284,11 @@ mod tests {
     #[test]
     fn short_value_renders_on_one_line() {
         let (ten, yes) = (body(ValueKind::Number, json!(10)), body(ValueKind::Boolean, json!(true)));
-        assert_eq!(told(None, Some(&ten)), "  + db/pool = 10");
-        assert_eq!(told(Some(&ten), None), "  - db/pool = 10");
-        assert_eq!(told(Some(&ten), Some(&yes)), "  ~ db/pool = 10 → true  (boolean, was number)");
+        assert_eq!(rendered(None, Some(&ten)), "  + db/pool = 10");
+        assert_eq!(rendered(Some(&ten), None), "  - db/pool = 10");
+        assert_eq!(rendered(Some(&ten), Some(&yes)), "  ~ db/pool = 10 → true  (boolean, was number)");
         let typed = body(ValueKind::Secret, json!("hunter2"));
-        assert_eq!(told(Some(&ten), Some(&typed)), "  ~ db/pool = 10 → (secret)  (secret, was number)");
+        assert_eq!(rendered(Some(&ten), Some(&typed)), "  ~ db/pool = 10 → (secret)  (secret, was number)");
         let bytes = body(ValueKind::Binary, json!("AP8="));
         assert_eq!(
             (&*Side::from(&bytes).bytes(), Side::from(&bytes).short()),
@@ -322,30 +322,31 @@ mod tests {
         h
       - i
       + j";
-        assert_eq!(told(Some(&before), Some(&after)), expected);
+        assert_eq!(rendered(Some(&before), Some(&after)), expected);
         let expected = "  ~ db/pool\n      … 2 unchanged lines\n      ! trailing newline removed";
-        assert_eq!(told(Some(&text("a\nb\n")), Some(&text("a\nb"))), expected);
-        assert!(told(Some(&text("a\nb\n")), Some(&text("a\r\nb\n"))).contains("- a\n      + a\r\n"));
+        assert_eq!(rendered(Some(&text("a\nb\n")), Some(&text("a\nb"))), expected);
+        assert!(rendered(Some(&text("a\nb\n")), Some(&text("a\r\nb\n"))).contains("- a\n      + a\r\n"));
     }
 
     #[test]
     fn diff_includes_description_and_tags() {
-        let said = |description: &str, tags: &[&str]| {
+        let annotated = |description: &str, tags: &[&str]| {
             let tags = tags.iter().map(|tag| tag.parse().expect("a name")).collect();
             let (description, tags) = (Some(description.to_owned()), Some(tags));
             ValueBody { description, tags, ..body(ValueKind::Number, json!(1)) }
         };
-        let (before, after) = (said("machines", &["db"]), said("machines\n  - x = 1", &["db", "size"]));
+        let (before, after) =
+            (annotated("machines", &["db"]), annotated("machines\n  - x = 1", &["db", "size"]));
         let expected = "  ~ db/pool = 1
       description: \"machines\" → \"machines\\n  - x = 1\"
       tags: \"db\" → \"db size\"";
-        assert_eq!(told(Some(&before), Some(&after)), expected);
+        assert_eq!(rendered(Some(&before), Some(&after)), expected);
         assert_eq!(
-            told(None, Some(&before)),
+            rendered(None, Some(&before)),
             "  + db/pool = 1\n      description: \"machines\"\n      tags: \"db\""
         );
         let silent = body(ValueKind::Number, json!(2));
-        assert_eq!(told(Some(&before), Some(&silent)), "  ~ db/pool = 1 → 2", "what is not said stays");
+        assert_eq!(rendered(Some(&before), Some(&silent)), "  ~ db/pool = 1 → 2", "what is not said stays");
         assert!(Side::from(&before).has(Side::from(&body(ValueKind::Number, json!(1)))));
         assert!(!Side::from(&before).has(Side::from(&after)));
     }
@@ -356,7 +357,7 @@ mod tests {
             let (key, kind) = ("a", ValueKind::Text);
             json!({ "key": key, "kind": kind, "value": value, "from": from, "version": 1, "release": 1, "event": 5 })
         };
-        let told = |stage: &str, proposed: &str, inherited: Json| {
+        let rendered = |stage: &str, proposed: &str, inherited: Json| {
             let change = json!({ "id": holdfast_types::ChangeId::from_u128(1), "namespace": "shop/prod", "title": "less",
                 "author": { "id": "tok_1", "name": "ann" }, "stage": stage, "revision": 1, "keys": 1, "approvals": 0,
                 "needed": 1, "drafted": 1, "changed": 2, "event": 9 });
@@ -368,12 +369,15 @@ mod tests {
         };
         let gone = "  - a (text)\n      - one\n      - two\n      ";
         let nothing = format!("{gone}there is no inherited value");
-        assert_eq!(told("in_review", "delete", Json::Null), nothing);
-        assert_eq!(told("in_review", "inherit", Json::Null), nothing);
+        assert_eq!(rendered("in_review", "delete", Json::Null), nothing);
+        assert_eq!(rendered("in_review", "inherit", Json::Null), nothing);
         let above = row(json!("one\n"), "shop");
         let shows = "  ~ a\n        one\n      - two\n      the value from shop applies again";
-        assert_eq!(told("in_review", "inherit", above.clone()), shows);
-        assert_eq!(told("published", "inherit", above), format!("{gone}the inherited value applies again"));
+        assert_eq!(rendered("in_review", "inherit", above.clone()), shows);
+        assert_eq!(
+            rendered("published", "inherit", above),
+            format!("{gone}the inherited value applies again")
+        );
     }
 
     #[test]
@@ -381,7 +385,7 @@ mod tests {
         let text = |line: &str| body(ValueKind::Text, json!(format!("{line}\n").repeat(100)));
         let (before, after) = (text("old"), text("new"));
         for (before, lines) in [(None, 100), (Some(&before), 200)] {
-            assert_eq!(told(before, Some(&after)).lines().count(), 1 + lines);
+            assert_eq!(rendered(before, Some(&after)).lines().count(), 1 + lines);
             let key = "db/pool".parse().expect("a key");
             let short = preview(&key, before.map(Side::from), Some(Side::from(&after)));
             assert_eq!(short.len(), 1 + LINES + 1);

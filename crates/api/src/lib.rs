@@ -5,7 +5,7 @@
 //! - [`routes`]: every operation, declared once (see [`operation`]).
 //! - [`Problem`] and [`Code`]: every way in which a call can fail.
 //! - [`Client`]: for people and programs, with a bearer token. It never repeats a request.
-//! - [`Sending`]: a write that is sent once, and whose outcome is looked up if the answer is lost.
+//! - [`WriteAttempt`]: a write that is sent once, and whose outcome is looked up if the answer is lost.
 //! - [`NodeClient`]: for agents and edges, with a node's credential.
 //! - [`pagination`]: pages of lists, and their columns on the command line and in the web console.
 
@@ -129,4 +129,4 @@ pub use volumes::{
     VolumesQuery, proven_copy, rounded_duration, rounded_size,
 };
 pub use webhooks::{DeliveryRow, DeliveryState, WebhookMessage, WebhookRequest, WebhookRow};
-pub use write_outcome::{Sending, WriteResult};
+pub use write_outcome::{WriteAttempt, WriteResult};

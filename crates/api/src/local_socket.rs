@@ -94,8 +94,8 @@ pub fn listen(address: SocketAddr) -> io::Result<LocalSocket> {
 /// # Errors
 /// There is none, or another user could have made or replaced it.
 pub(crate) fn check(socket: &Path) -> Result<(), String> {
-    let found = look_at(socket)?;
-    if found.uid() != 0 || !found.file_type().is_socket() {
+    let metadata = stat(socket)?;
+    if metadata.uid() != 0 || !metadata.file_type().is_socket() {
         return Err(format!("{} is not a socket owned by root", socket.display()));
     }
     socket.parent().map_or(Ok(()), check_directories)
@@ -104,14 +104,14 @@ pub(crate) fn check(socket: &Path) -> Result<(), String> {
 /// The directories protect a socket from being replaced; the socket itself is writable by all users.
 fn check_directories(dir: &Path) -> Result<(), String> {
     for dir in dir.ancestors() {
-        let found = look_at(dir)?;
-        if found.uid() != 0 || found.mode() & 0o022 != 0 {
+        let metadata = stat(dir)?;
+        if metadata.uid() != 0 || metadata.mode() & 0o022 != 0 {
             return Err(format!("{} is writable by users other than root", dir.display()));
         }
     }
     Ok(())
 }
 
-fn look_at(path: &Path) -> Result<Metadata, String> {
+fn stat(path: &Path) -> Result<Metadata, String> {
     fs::symlink_metadata(path).map_err(|error| format!("{}: {error}", path.display()))
 }

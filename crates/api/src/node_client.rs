@@ -35,7 +35,7 @@ impl NodeClient {
 
     /// Adds servers that an earlier client has learned: see [`Self::learned`].
     #[must_use]
-    pub fn knowing(self, learned: &[String]) -> Self {
+    pub fn with_learned(self, learned: &[String]) -> Self {
         self.servers.learn(learned);
         self
     }
@@ -51,19 +51,19 @@ impl NodeClient {
     }
 
     /// Waits until the client switches to another server, and returns it.
-    pub async fn goes_over(&self) -> String {
-        self.servers.left(&self.wire()).await;
+    pub async fn server_switched(&self) -> String {
+        self.servers.switched_from(&self.wire()).await;
         self.server()
     }
 
     pub(crate) fn wire(&self) -> Wire {
-        self.servers.asked()
+        self.servers.current()
     }
 
     /// A call that nodes make at rest. It uses a kept connection, except after a failed renewal: a change of the
     /// network may have broken all of them unnoticed.
     pub(crate) fn routine(&self, wire: &Wire, method: Method, path: &str) -> RequestBuilder {
-        if self.servers.is_failing() { wire.call(method, path) } else { wire.repeated(method, path) }
+        if self.servers.is_failing() { wire.call(method, path) } else { wire.call_keep_alive(method, path) }
     }
 
     /// Enrolls a node with a join token, which can be used once.
@@ -89,7 +89,7 @@ impl NodeClient {
     ) -> Result<impl Stream<Item = Result<NodeMessage, ClientError>> + Send + use<H>, ClientError> {
         let (wire, query) = (self.wire(), NodeStreamQuery::of(held.into(), false));
         let response = wire.send(wire.stream(routes::AGENT_STREAM.path()).query(&query)).await?;
-        let messages = wire.messages(response).take_until(self.servers.left(&wire));
+        let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.filter_map(|message| async move {
             let (wire, message) = match message {
                 Ok(message) => message,
@@ -115,7 +115,7 @@ impl NodeClient {
     ) -> Result<impl Stream<Item = Result<EdgePlan, ClientError>> + Send + use<H>, ClientError> {
         let (wire, query) = (self.wire(), NodeStreamQuery::of(held.into(), false));
         let response = wire.send(wire.stream(routes::EDGE_STREAM.path()).query(&query)).await?;
-        let messages = wire.messages(response).take_until(self.servers.left(&wire));
+        let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.filter_map(|message| async move {
             match message {
                 Ok((wire, message)) if message.event == "plan" => Some(wire.read(&message.data)),
@@ -180,7 +180,7 @@ impl NodeClient {
     ) -> Result<impl Stream<Item = Result<ConfigNews, ClientError>> + Send + use<>, ClientError> {
         let (wire, path) = (self.wire(), routes::NODE_CONFIG.filled(path));
         let response = wire.send(wire.stream(&path).query(query)).await?;
-        let messages = wire.messages(response).take_until(self.servers.left(&wire));
+        let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.map(|message| message.and_then(|(wire, message)| wire.read(&message.data))))
     }
 
@@ -188,13 +188,13 @@ impl NodeClient {
     ///
     /// # Errors
     /// As any call.
-    pub async fn say_config(
+    pub async fn config_heartbeat(
         &self,
         path: PathParams<'_>,
-        word: &ClientWord,
+        heartbeat: &ClientWord,
     ) -> Result<ClientHeard, ClientError> {
         let (wire, path) = (self.wire(), routes::NODE_CONFIG.filled(path));
-        wire.json(wire.call(Method::POST, &path).json(word)).await
+        wire.json(wire.call(Method::POST, &path).json(heartbeat)).await
     }
 
     /// Renews the lease of one role of this node. If that fails, the client switches to another server.
@@ -205,8 +205,8 @@ impl NodeClient {
         let wire = self.wire();
         let renewal = self.routine(&wire, Method::POST, routes::LEASE.path());
         let renewal = renewal.timeout(self.servers.lease_timeout()).json(lease);
-        let (answer, ()) = tokio::join!(wire.json(renewal), self.servers.look_home());
-        self.servers.heard(&wire, &answer);
+        let (answer, ()) = tokio::join!(wire.json(renewal), self.servers.try_failback());
+        self.servers.record_renewal(&wire, &answer);
         answer
     }
 

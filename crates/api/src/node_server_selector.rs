@@ -32,21 +32,21 @@ pub(crate) struct Servers {
     named: Vec<String>,
     /// Those learned last.
     learned: watch::Sender<Vec<String>>,
-    turn: watch::Sender<Turn>,
+    selection: watch::Sender<Selection>,
     /// Derived from the node, so that nodes which lose a server spread over the others.
     spread: u8,
 }
 
 /// The current server.
 #[derive(Clone, Debug)]
-struct Turn {
+struct Selection {
     wire: Wire,
     /// Consecutive refusals of the lease.
     refused: u32,
     /// Switches since a lease was renewed.
-    moves: usize,
+    switches: usize,
     /// `home` is not checked before.
-    look: Instant,
+    failback_at: Instant,
     /// When the last renewal was answered; none if it has failed.
     renewed: Option<Instant>,
 }
@@ -64,20 +64,20 @@ impl Servers {
         let mut each = servers.split(',').map(str::trim).filter(|server| !server.is_empty());
         let first = each.next().unwrap_or_default();
         let home = Wire::new(first, Some(credential.to_owned()), limits::CLIENT_RESPONSE_TIMEOUT.into())?
-            .keeping()?;
+            .with_keep_alive()?;
         let now = Instant::now();
         let named = each.map(|server| match server.parse::<ServerAddress>() {
-            Ok(place) => Ok(place.to_string()),
+            Ok(address) => Ok(address.to_string()),
             Err(why) => Err(ClientError::NotSent { server: server.to_owned(), why }),
         });
         Ok(Self {
             named: named.collect::<Result<_, _>>()?,
             learned: watch::Sender::new(Vec::new()),
-            turn: watch::Sender::new(Turn {
+            selection: watch::Sender::new(Selection {
                 wire: home.clone(),
                 refused: 0,
-                moves: 0,
-                look: now,
+                switches: 0,
+                failback_at: now,
                 renewed: Some(now),
             }),
             spread: Sha256::digest(credential.as_bytes())[0],
@@ -86,18 +86,18 @@ impl Servers {
     }
 
     /// The current server.
-    pub(crate) fn asked(&self) -> Wire {
-        self.turn.borrow().wire.clone()
+    pub(crate) fn current(&self) -> Wire {
+        self.selection.borrow().wire.clone()
     }
 
     /// Whether the last renewal has failed.
     pub(crate) fn is_failing(&self) -> bool {
-        self.turn.borrow().renewed.is_none()
+        self.selection.borrow().renewed.is_none()
     }
 
     /// The timeout of the next renewal. After a failure a slow server gets all of it.
     pub(crate) fn lease_timeout(&self) -> Duration {
-        timeout_after(self.turn.borrow().renewed.map_or(Duration::ZERO, |at| at.elapsed()))
+        timeout_after(self.selection.borrow().renewed.map_or(Duration::ZERO, |at| at.elapsed()))
     }
 
     /// The learned servers, as they change.
@@ -109,14 +109,15 @@ impl Servers {
     /// machine.
     pub(crate) fn learn(&self, learned: &[String]) {
         let is_here = self.home.server.starts_with("http://");
-        let places = learned.iter().filter_map(|server| server.parse::<ServerAddress>().ok());
-        let places = places.filter(|place| is_here || place.url.starts_with("https://"));
-        let places: Vec<String> = places.take(limits::MEMBERS).map(|place| place.to_string()).collect();
+        let addresses = learned.iter().filter_map(|server| server.parse::<ServerAddress>().ok());
+        let addresses = addresses.filter(|address| is_here || address.url.starts_with("https://"));
+        let addresses: Vec<String> =
+            addresses.take(limits::MEMBERS).map(|address| address.to_string()).collect();
         // An empty list is not authoritative.
-        if !places.is_empty() {
+        if !addresses.is_empty() {
             self.learned.send_if_modified(|known| {
-                let is_new = *known != places;
-                *known = places;
+                let is_new = *known != addresses;
+                *known = addresses;
                 is_new
             });
         }
@@ -124,44 +125,45 @@ impl Servers {
 
     /// Handles the result of a lease renewal: switches servers at once after a transport failure, and after repeated
     /// refusals.
-    pub(crate) fn heard(&self, request: &Wire, answer: &Result<LeaseAnswer, ClientError>) {
+    pub(crate) fn record_renewal(&self, request: &Wire, answer: &Result<LeaseAnswer, ClientError>) {
         if let Ok(answer) = answer {
             self.learn(&answer.servers);
         }
-        self.turn.send_if_modified(|turn| {
-            if turn.wire.place() != request.place() {
+        self.selection.send_if_modified(|selection| {
+            if selection.wire.pinned_url() != request.pinned_url() {
                 return false;
             }
-            turn.renewed = answer.is_ok().then(Instant::now);
+            selection.renewed = answer.is_ok().then(Instant::now);
             match answer {
-                Ok(_) => (turn.refused, turn.moves) = (0, 0),
-                Err(ClientError::Problem(_)) => turn.refused += 1,
-                Err(_) => turn.refused = u32::MAX,
+                Ok(_) => (selection.refused, selection.switches) = (0, 0),
+                Err(ClientError::Problem(_)) => selection.refused += 1,
+                Err(_) => selection.refused = u32::MAX,
             }
-            turn.refused >= self.refusal_limit(turn.moves) && self.go_on(turn)
+            selection.refused >= self.refusal_limit(selection.switches) && self.switch_to_next(selection)
         });
     }
 
     /// How many refusals cause a switch. If all servers refuse, for example without a leader, frequent switches would
     /// only interrupt streams.
-    fn refusal_limit(&self, moves: usize) -> u32 {
-        LEASE_REFUSALS << (moves / self.all().len()).min(3)
+    fn refusal_limit(&self, switches: usize) -> u32 {
+        LEASE_REFUSALS << (switches / self.all().len()).min(3)
     }
 
     /// Switches to the next server, if there is one.
-    fn go_on(&self, turn: &mut Turn) -> bool {
-        turn.refused = 0;
-        let (all, last) = (self.all(), turn.wire.place());
+    fn switch_to_next(&self, selection: &mut Selection) -> bool {
+        selection.refused = 0;
+        let (all, last) = (self.all(), selection.wire.pinned_url());
         let after = all.iter().position(|server| *server == last).map_or(0, |at| at + 1);
         let mut others = all.iter().cycle().skip(after).take(all.len()).filter(|server| **server != last);
         let wire = |server: &String| {
             Wire::new(server, self.home.secret.clone(), limits::CLIENT_RESPONSE_TIMEOUT.into())
                 .ok()?
-                .keeping()
+                .with_keep_alive()
                 .ok()
         };
         let Some(next) = others.find_map(wire) else { return false };
-        (turn.wire, turn.look, turn.moves) = (next, Instant::now() + self.rest(), turn.moves + 1);
+        (selection.wire, selection.failback_at, selection.switches) =
+            (next, Instant::now() + self.failback_delay(), selection.switches + 1);
         true
     }
 
@@ -170,7 +172,7 @@ impl Servers {
         let learned = self.learned.borrow().clone();
         let begin = usize::from(self.spread) % learned.len().max(1);
         let learned = learned.iter().cycle().skip(begin).take(learned.len());
-        let mut all = vec![self.home.place()];
+        let mut all = vec![self.home.pinned_url()];
         for server in self.named.iter().chain(learned) {
             if !all.contains(server) {
                 all.push(server.clone());
@@ -180,42 +182,43 @@ impl Servers {
     }
 
     /// How long to wait before checking `home`.
-    fn rest(&self) -> Duration {
+    fn failback_delay(&self) -> Duration {
         let half = Duration::from(NODE_FAILBACK_INTERVAL) / 2;
         half + half * u32::from(self.spread) / u32::from(u8::MAX)
     }
 
-    fn home_is_due(&self) -> bool {
-        let turn = self.turn.borrow();
-        turn.wire.place() != self.home.place() && Instant::now() >= turn.look
+    fn is_failback_due(&self) -> bool {
+        let selection = self.selection.borrow();
+        selection.wire.pinned_url() != self.home.pinned_url() && Instant::now() >= selection.failback_at
     }
 
     /// Switches back if `home` is ready.
-    pub(crate) async fn look_home(&self) {
-        if !self.home_is_due() {
+    pub(crate) async fn try_failback(&self) {
+        if !self.is_failback_due() {
             return;
         }
-        let look = self
+        let probe = self
             .home
             .call(Method::GET, routes::HEALTH_READY.path())
             .timeout(NODE_FAILBACK_CHECK_TIMEOUT.into());
-        let is_ready = self.home.send(look).await.is_ok();
-        self.turn.send_if_modified(|turn| {
-            turn.look = Instant::now() + self.rest();
+        let is_ready = self.home.send(probe).await.is_ok();
+        self.selection.send_if_modified(|selection| {
+            selection.failback_at = Instant::now() + self.failback_delay();
             if is_ready {
-                (turn.wire, turn.refused) = (self.home.clone(), 0);
+                (selection.wire, selection.refused) = (self.home.clone(), 0);
             }
             is_ready
         });
     }
 
     /// Completes when the client switches to another server.
-    pub(crate) fn left(&self, wire: &Wire) -> impl Future<Output = ()> + Send + use<> {
-        let (mut turn, from) = (self.turn.subscribe(), wire.place());
+    pub(crate) fn switched_from(&self, wire: &Wire) -> impl Future<Output = ()> + Send + use<> {
+        let (mut selection, from) = (self.selection.subscribe(), wire.pinned_url());
         async move {
-            let is_left = turn.wait_for(|turn| turn.wire.place() != from).await.is_ok();
+            let has_switched =
+                selection.wait_for(|selection| selection.wire.pinned_url() != from).await.is_ok();
             // A stream may outlive its client.
-            if !is_left {
+            if !has_switched {
                 std::future::pending::<()>().await;
             }
         }
@@ -261,14 +264,14 @@ mod tests {
 
     /// Applies the result of a lease renewal and returns the selected server.
     fn after(servers: &Servers, answer: Result<LeaseAnswer, ClientError>) -> String {
-        servers.heard(&servers.asked(), &answer);
-        servers.asked().place()
+        servers.record_renewal(&servers.current(), &answer);
+        servers.current().pinned_url()
     }
 
     #[tokio::test]
     async fn fails_over_to_each_other_server_in_turn() {
         let servers = servers(&format!("{ONE}, {TWO}/"));
-        assert_eq!(servers.asked().place(), ONE, "the first is home");
+        assert_eq!(servers.current().pinned_url(), ONE, "the first is home");
         let pin = format!("https://10.0.0.3:7070#sha256={}", "ab".repeat(32));
         assert_eq!(after(&servers, renewed(&[ONE, &pin])), ONE);
         assert_eq!(*servers.learned().borrow(), [ONE, &pin]);
@@ -289,8 +292,8 @@ mod tests {
             assert_eq!(after(&servers, refused()), ONE, "counted from the last good answer on");
         }
         assert_eq!(after(&servers, refused()), TWO);
-        servers.heard(&self::servers(ONE).asked(), &lost());
-        assert_eq!(servers.asked().place(), TWO, "what comes late of another server moves nobody");
+        servers.record_renewal(&self::servers(ONE).current(), &lost());
+        assert_eq!(servers.current().pinned_url(), TWO, "what comes late of another server moves nobody");
     }
 
     #[tokio::test]
@@ -298,7 +301,7 @@ mod tests {
         let servers = servers(&format!("{ONE},{TWO}"));
         let mut refusals = Vec::new();
         for _ in 0..8 {
-            let (before, mut count) = (servers.asked().place(), 1);
+            let (before, mut count) = (servers.current().pinned_url(), 1);
             while after(&servers, refused()) == before {
                 count += 1;
             }
@@ -306,9 +309,9 @@ mod tests {
         }
         assert_eq!(refusals, [1, 1, 2, 2, 4, 4, 8, 8]);
         after(&servers, renewed(&[]));
-        let before = servers.asked().place();
+        let before = servers.current().pinned_url();
         (0..LEASE_REFUSALS).for_each(|_| drop(after(&servers, refused())));
-        assert_ne!(servers.asked().place(), before, "after a good answer it is as it was");
+        assert_ne!(servers.current().pinned_url(), before, "after a good answer it is as it was");
     }
 
     #[test]
@@ -344,7 +347,7 @@ mod tests {
         let mut used = Vec::new();
         for result in [renewed(&[]), renewed(&[]), lost(), renewed(&[])] {
             let wire = client.wire();
-            client.servers.heard(&wire, &result);
+            client.servers.record_renewal(&wire, &result);
             used.push(wire.json::<u8>(client.routine(&wire, Method::GET, "/")).await.expect("an answer"));
             // The connection returns to its pool in another task.
             tokio::task::yield_now().await;
@@ -355,11 +358,11 @@ mod tests {
 
     #[tokio::test]
     async fn ignores_loopback_address_learned_from_remote_server() {
-        let far = servers("https://10.0.0.1:7070");
-        far.learn(&["http://127.0.0.1:7070".into(), "nonsense".into(), "https://10.0.0.2:7070".into()]);
-        assert_eq!(*far.learned().borrow(), ["https://10.0.0.2:7070"]);
-        far.learn(&[]);
-        assert_eq!(far.learned().borrow().len(), 1, "a server that knows of none takes none away");
+        let remote = servers("https://10.0.0.1:7070");
+        remote.learn(&["http://127.0.0.1:7070".into(), "nonsense".into(), "https://10.0.0.2:7070".into()]);
+        assert_eq!(*remote.learned().borrow(), ["https://10.0.0.2:7070"]);
+        remote.learn(&[]);
+        assert_eq!(remote.learned().borrow().len(), 1, "a server that knows of none takes none away");
         assert!(Servers::new(&format!("{ONE},http://10.0.0.1:7070"), "hf_credential").is_err());
     }
 
@@ -371,16 +374,16 @@ mod tests {
         socket.set_nonblocking(true).expect("a socket");
         let listener = UnixListener::from_std(socket.try_clone().expect("a socket")).expect("a socket");
         let servers = servers(&format!("{home},{TWO}"));
-        let mut at_home = Box::pin(servers.left(&servers.asked()));
+        let mut at_home = Box::pin(servers.switched_from(&servers.current()));
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(at_home.as_mut().poll(&mut context).is_pending());
         assert_eq!(after(&servers, lost()), TWO);
         at_home.await;
-        let away = servers.left(&servers.asked());
-        servers.look_home().await;
-        assert_eq!(servers.asked().place(), TWO, "it is left alone for a while");
+        let away = servers.switched_from(&servers.current());
+        servers.try_failback().await;
+        assert_eq!(servers.current().pinned_url(), TWO, "it is left alone for a while");
 
-        servers.turn.send_modify(|turn| turn.look = Instant::now());
+        servers.selection.send_modify(|selection| selection.failback_at = Instant::now());
         let answer = async {
             let (mut socket, _) = listener.accept().await.expect("a look");
             let mut head = vec![0; 4096];
@@ -388,8 +391,8 @@ mod tests {
             assert!(head[..read].starts_with(b"GET /health/ready "));
             socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await.expect("it listens");
         };
-        tokio::join!(servers.look_home(), answer);
-        assert_eq!(servers.asked().place(), home);
+        tokio::join!(servers.try_failback(), answer);
+        assert_eq!(servers.current().pinned_url(), home);
         away.await;
     }
 }

@@ -75,7 +75,7 @@ impl NodeClient {
         let call = self.routine(&wire, Method::GET, routes::NODE_OVERLAY.path()).query(&query).timeout(wait);
         tokio::select! {
             answer = wire.json_or_nothing(call) => answer,
-            _ = self.goes_over() => Ok(None),
+            _ = self.server_switched() => Ok(None),
         }
     }
 

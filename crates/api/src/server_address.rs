@@ -141,7 +141,7 @@ impl ServerAddress {
 
     /// Whether both have the same address, ignoring fingerprints.
     pub fn is_at(&self, other: &Self) -> bool {
-        let at = |place: &Self| place.url.split_once("://").map(|(_, at)| at.to_owned());
+        let at = |address: &Self| address.url.split_once("://").map(|(_, at)| at.to_owned());
         at(self) == at(other)
     }
 }
@@ -154,11 +154,11 @@ fn is_loopback(host: &str) -> bool {
 /// How to connect to a server that is known by a fingerprint.
 pub(crate) fn pinned(pin: Fingerprint) -> Result<ClientConfig, Error> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let known = Arc::new(Known { pin, provider: Arc::clone(&provider) });
+    let verifier = Arc::new(PinVerifier { pin, provider: Arc::clone(&provider) });
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(known)
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
@@ -166,12 +166,12 @@ pub(crate) fn pinned(pin: Fingerprint) -> Result<ClientConfig, Error> {
 
 /// Trusts one authority or one certificate.
 #[derive(Debug)]
-struct Known {
+struct PinVerifier {
     pin: Fingerprint,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for Known {
+impl ServerCertVerifier for PinVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -238,8 +238,9 @@ mod tests {
         ] {
             assert_eq!(read(&text).expect("a place").to_string(), text);
         }
-        let place = read(&format!("https://10.0.0.5:7070/#sha256={}", pin.to_uppercase())).expect("a place");
-        assert_eq!(place.to_string(), format!("https://10.0.0.5:7070#sha256={pin}"));
+        let address =
+            read(&format!("https://10.0.0.5:7070/#sha256={}", pin.to_uppercase())).expect("a place");
+        assert_eq!(address.to_string(), format!("https://10.0.0.5:7070#sha256={pin}"));
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub struct SseParser {
     bound: usize,
     line: Vec<u8>,
     /// The previous line ended in a carriage return, which a line feed may follow.
-    after_return: bool,
+    after_cr: bool,
     /// At the beginning, where a byte order mark is allowed.
     at_start: bool,
     message: SseMessage,
@@ -53,7 +53,7 @@ impl SseParser {
         Self {
             bound,
             line: Vec::new(),
-            after_return: false,
+            after_cr: false,
             at_start: true,
             message: SseMessage::default(),
             has_data: false,
@@ -67,11 +67,11 @@ impl SseParser {
     pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<SseMessage>, SseError> {
         let mut whole = Vec::new();
         for &byte in bytes {
-            let follows_return = std::mem::take(&mut self.after_return);
+            let follows_cr = std::mem::take(&mut self.after_cr);
             match byte {
-                b'\n' if follows_return => {}
+                b'\n' if follows_cr => {}
                 b'\n' | b'\r' => {
-                    self.after_return = byte == b'\r';
+                    self.after_cr = byte == b'\r';
                     whole.extend(self.end_line()?);
                 }
                 _ => {

@@ -18,7 +18,7 @@ use std::{net::SocketAddr, time::Duration};
 
 /// A write, and the servers that may know its outcome.
 #[derive(Clone, Copy, Debug)]
-pub struct Sending<'a> {
+pub struct WriteAttempt<'a> {
     /// Its request id.
     pub id: RequestId,
     /// The server that it is sent to.
@@ -37,7 +37,7 @@ pub enum WriteResult<T> {
     /// The server answered.
     Answered(T),
     /// The answer was lost, and the log has the outcome.
-    Found {
+    Recovered {
         /// The state of the request in the log.
         state: Box<RequestState>,
         /// The server that reported it.
@@ -45,7 +45,7 @@ pub enum WriteResult<T> {
     },
 }
 
-impl Sending<'_> {
+impl WriteAttempt<'_> {
     /// Sends the write and finds out its outcome. Calls `doubt` if the answer was lost, before other servers are
     /// asked.
     ///
@@ -54,19 +54,19 @@ impl Sending<'_> {
     pub async fn once<T>(
         &self,
         call: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
-        doubt: impl FnOnce(&ClientError),
+        on_lost_response: impl FnOnce(&ClientError),
     ) -> Result<WriteResult<T>, Box<Problem>> {
         let error = match call(self.to).await {
             Ok(answer) => return Ok(WriteResult::Answered(answer)),
             Err(error) => error,
         };
-        if let Some(problem) = surely_not(&error) {
+        if let Some(problem) = not_executed(&error) {
             return Err(Box::new(Problem { request_id: problem.request_id.or(Some(self.id)), ..problem }));
         }
-        doubt(&error);
+        on_lost_response(&error);
         match tokio::time::timeout(self.lookup_timeout, self.ask()).await {
             Ok((state, by)) => {
-                executed(state).map(|state| WriteResult::Found { state: Box::new(state), by: by.clone() })
+                executed(state).map(|state| WriteResult::Recovered { state: Box::new(state), by: by.clone() })
             }
             Err(_) => Err(Box::new(unknown(self.id, &error, self.next))),
         }
@@ -75,7 +75,7 @@ impl Sending<'_> {
     /// Polls all servers until one has a final state.
     async fn ask(&self) -> (RequestState, &Client) {
         let servers = std::iter::once(self.to).chain(self.others);
-        let asking = servers.map(|server| {
+        let lookups = servers.map(|server| {
             Box::pin(async move {
                 let client = server.clone().with_timeout(self.lookup_timeout);
                 loop {
@@ -88,15 +88,15 @@ impl Sending<'_> {
                 }
             })
         });
-        select_all(asking).await.0
+        select_all(lookups).await.0
     }
 }
 
 impl ClientError {
     /// The hint for a server that could not be reached.
-    pub fn starts_server(&self) -> String {
+    pub fn unreachable_hint(&self) -> String {
         let Self::NotSent { server, why } = self else { return "the same command".to_owned() };
-        if self.is_of_clocks() {
+        if self.is_clock_skew() {
             return "timedatectl (here and on the server, to find the unsynchronized clock)".to_owned();
         }
         let address = server.strip_prefix("http://").and_then(|address| address.parse::<SocketAddr>().ok());
@@ -114,11 +114,11 @@ impl ClientError {
 }
 
 /// The problem of a write that was not executed.
-fn surely_not(error: &ClientError) -> Option<Problem> {
+fn not_executed(error: &ClientError) -> Option<Problem> {
     match error {
         ClientError::NotSent { .. } => {
             let problem = Problem::new(Code::Unavailable, format!("{error}; nothing was sent"));
-            Some(problem.with_hint(error.starts_server()))
+            Some(problem.with_hint(error.unreachable_hint()))
         }
         ClientError::Problem(problem) if problem.outcome == Outcome::NotExecuted => Some((**problem).clone()),
         // The server cannot know whether there was an earlier copy.

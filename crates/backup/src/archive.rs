@@ -89,8 +89,8 @@ impl Archiver {
         let newest = list(&store).await?.pop();
         let newest = newest.ok_or_else(|| VerifyError::None { store: store.to_string() })?;
         let manifest = Manifest::fetch(&store, &key, &cluster, newest.id).await?;
-        let trail = Trail::begin(&store, manifest.head.head()).await?;
-        let archived = trail.find_end(&store, &key, &cluster).await?;
+        let cursor = ArchiveCursor::begin(&store, manifest.head.head()).await?;
+        let archived = cursor.find_end(&store, &key, &cluster).await?;
         Ok(Self { store, key, source, cluster, archived, entries: None })
     }
 
@@ -182,13 +182,13 @@ pub(crate) fn span(name: &str) -> Option<(Index, Index)> {
 
 /// The archived parts after a backup, in order.
 #[derive(Debug)]
-pub(crate) struct Trail {
+pub(crate) struct ArchiveCursor {
     /// Before, last, name.
     all: Vec<(Index, Index, String)>,
     head: Head,
 }
 
-impl Trail {
+impl ArchiveCursor {
     /// Stands at the end of a backup.
     pub(crate) async fn begin(store: &Store, head: Head) -> Result<Self, ObjectError> {
         let mut all = Vec::new();
@@ -204,7 +204,7 @@ impl Trail {
         self.head
     }
 
-    pub(crate) fn went_to(&mut self, head: Head) {
+    pub(crate) fn advance_to(&mut self, head: Head) {
         self.head = head;
     }
 
@@ -273,7 +273,7 @@ impl Trail {
 async fn fetch(store: &Store, key: &Key, cluster: &str, name: &str) -> Result<(Part, u64), ObjectError> {
     let bytes = store.get(name, BACKUP_OBJECT_BYTES).await?;
     let content = encryption::open(key, Binding { cluster, name }, &bytes, BACKUP_OBJECT_BYTES)
-        .map_err(|error| store.unopened(name, error, key.id()))?;
+        .map_err(|error| store.open_error(name, error, key.id()))?;
     let part = Part::read(content).map_err(|why| store.damaged(name, 0, why))?;
     if span(name) != Some((part.before.index, part.end.index)) {
         return Err(store.damaged(name, 0, "its entries do not match its name"));

@@ -33,7 +33,7 @@ enum Conditions {
 struct Slow {
     inner: InMemory,
     conditions: Conditions,
-    dice: AtomicU64,
+    rng: AtomicU64,
     /// Every word that was ever written about whose place it is.
     owners: Mutex<BTreeSet<Vec<u8>>>,
 }
@@ -46,17 +46,17 @@ impl fmt::Display for Slow {
 
 impl Slow {
     fn new(conditions: Conditions, seed: u64) -> Self {
-        let dice = AtomicU64::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
-        Self { inner: InMemory::new(), conditions, dice, owners: Mutex::default() }
+        let rng = AtomicU64::new(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1);
+        Self { inner: InMemory::new(), conditions, rng, owners: Mutex::default() }
     }
 
     fn roll(&self) -> u64 {
-        let mut dice = self.dice.load(Ordering::SeqCst);
-        dice ^= dice << 13;
-        dice ^= dice >> 7;
-        dice ^= dice << 17;
-        self.dice.store(dice, Ordering::SeqCst);
-        dice >> 32
+        let mut rng = self.rng.load(Ordering::SeqCst);
+        rng ^= rng << 13;
+        rng ^= rng >> 7;
+        rng ^= rng << 17;
+        self.rng.store(rng, Ordering::SeqCst);
+        rng >> 32
     }
 
     async fn wait(&self) {
@@ -132,10 +132,10 @@ async fn claimed(store: &Arc<Slow>, clusters: u64, killed: bool) -> Vec<String> 
     let claims = (0..clusters).map(|nth| {
         let slow = Arc::clone(store);
         tokio::spawn(async move {
-            let place = Store::on(Arc::clone(&slow) as Arc<dyn ObjectStore>, "a place".into());
+            let destination = Store::on(Arc::clone(&slow) as Arc<dyn ObjectStore>, "a place".into());
             slow.wait().await;
             let cluster = format!("cluster {nth}");
-            place.claim(&Key::new([1; 32]), &cluster).await.map(|()| cluster)
+            destination.claim(&Key::new([1; 32]), &cluster).await.map(|()| cluster)
         })
     });
     let claims: Vec<_> = claims.collect();
@@ -164,8 +164,8 @@ async fn fm_b2_concurrent_claims_have_one_winner_on_any_store() {
             let (clusters, killed) = (2 + seed % 3, seed % 4 == 3);
             let store = Arc::new(Slow::new(conditions, seed));
             let owners = claimed(&store, clusters, killed).await;
-            let words = store.owners.lock().expect("no panic").len();
-            assert!(words <= 1 && owners.len() <= 1, "{conditions:?} {seed}: {owners:?}");
+            let markers = store.owners.lock().expect("no panic").len();
+            assert!(markers <= 1 && owners.len() <= 1, "{conditions:?} {seed}: {owners:?}");
             if killed {
                 continue;
             }
@@ -182,10 +182,10 @@ async fn stale_claim_is_reported_and_own_claim_ignored() {
     let store = Arc::new(Slow::new(Conditions::Ignored, 1));
     let left = "holdfast backup\nversion 1\ncluster gone\n";
     store.inner.put(&"claims/0".into(), left.into()).await.expect("put");
-    let place = Store::on(Arc::clone(&store) as Arc<dyn ObjectStore>, "a place".into());
+    let destination = Store::on(Arc::clone(&store) as Arc<dyn ObjectStore>, "a place".into());
     let key = Key::new([1; 32]);
-    let error = place.claim(&key, "new").await.expect_err("it is claimed").to_string();
+    let error = destination.claim(&key, "new").await.expect_err("it is claimed").to_string();
     assert!(error.contains("cluster gone claims a place") && error.contains("ends after 1h"), "{error}");
-    place.claim(&key, "gone").await.expect("it is its own");
-    assert_eq!(place.owner().await.expect("marked").cluster, "gone");
+    destination.claim(&key, "gone").await.expect("it is its own");
+    assert_eq!(destination.owner().await.expect("marked").cluster, "gone");
 }

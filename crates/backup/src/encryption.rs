@@ -25,7 +25,7 @@ const HEADER: usize = 8 + 8 + 32;
 const CHUNK: usize = 64 << 10;
 const TAG: usize = 16;
 /// The minimum size of a sealed object: one without content.
-pub(crate) const SHORTEST: usize = HEADER + TAG;
+pub(crate) const MIN_SEALED_BYTES: usize = HEADER + TAG;
 /// Fast, and within 10 % of the size that slow levels reach on event records.
 const LEVEL: i32 = 3;
 
@@ -117,7 +117,7 @@ pub(crate) fn peek(key: &Key, sealed: &[u8], limit: usize) -> Result<Bytes, Open
 
 /// The key of a sealed object; `None` if it is not one.
 pub(crate) fn key_of(sealed: &[u8]) -> Option<KeyId> {
-    let is_one = sealed.len() >= SHORTEST && sealed[..8] == *MAGIC;
+    let is_one = sealed.len() >= MIN_SEALED_BYTES && sealed[..8] == *MAGIC;
     is_one.then(|| KeyId(sealed[8..16].try_into().expect("a range of eight bytes")))
 }
 
@@ -130,7 +130,7 @@ fn unseal(
     each: impl Fn(&LessSafeKey, u64, bool, &mut [u8]) -> Option<usize>,
 ) -> Result<Bytes, OpenError> {
     let damaged = |offset: usize, why| Err(OpenError::Damaged { offset: offset as u64, why });
-    if sealed.len() < SHORTEST {
+    if sealed.len() < MIN_SEALED_BYTES {
         return damaged(sealed.len(), "it is truncated");
     }
     match key_of(sealed) {

@@ -61,10 +61,10 @@ pub enum KeyError {
         why: String,
     },
     /// What was read is no key.
-    #[error("invalid key from {place}: expected 32 bytes in base64, as from `openssl rand -base64 32`")]
+    #[error("invalid key from {origin}: expected 32 bytes in base64, as from `openssl rand -base64 32`")]
     NoKey {
         /// Where it was read.
-        place: String,
+        origin: String,
     },
 }
 
@@ -112,8 +112,8 @@ impl Key {
         Self::parse(&text_of_command(program, arguments).await?, || format!("`{program}`"))
     }
 
-    fn parse(text: &[u8], place: impl FnOnce() -> String) -> Result<Self, KeyError> {
-        bytes_of(text).map(Self::new).ok_or_else(|| KeyError::NoKey { place: place() })
+    fn parse(text: &[u8], origin: impl FnOnce() -> String) -> Result<Self, KeyError> {
+        bytes_of(text).map(Self::new).ok_or_else(|| KeyError::NoKey { origin: origin() })
     }
 
     /// Its name.
@@ -207,12 +207,12 @@ mod tests {
         assert_ne!(key.id(), Key::new([8; 32]).id());
         assert!(!format!("{key:?}").contains(&text), "a key is never shown");
 
-        let said = |text: &str| vec!["-c".to_owned(), text.to_owned()];
-        let key = Key::from_command("sh", &said(&format!("echo {text}"))).await.expect("a key");
+        let shell_args = |text: &str| vec!["-c".to_owned(), text.to_owned()];
+        let key = Key::from_command("sh", &shell_args(&format!("echo {text}"))).await.expect("a key");
         assert_eq!(key.id(), Key::new([7; 32]).id());
-        let failed = Key::from_command("sh", &said("echo no; exit 3")).await.expect_err("it fails");
+        let failed = Key::from_command("sh", &shell_args("echo no; exit 3")).await.expect_err("it fails");
         assert!(failed.to_string().contains("exit status: 3"), "{failed}");
-        let short = Key::from_command("sh", &said("echo c2hvcnQ=")).await.expect_err("it is too short");
+        let short = Key::from_command("sh", &shell_args("echo c2hvcnQ=")).await.expect_err("it is too short");
         assert!(matches!(short, KeyError::NoKey { .. }));
         assert!(Key::from_command("/nowhere/at/all", &[]).await.is_err());
     }

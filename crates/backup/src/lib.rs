@@ -37,11 +37,11 @@ mod claims_tests;
 
 pub use archive::{ArchiveError, Archiver, Step};
 pub use key::{Key, KeyError, KeyId};
-pub use manifest::{Digest, Id, IdError, Listed, Surveyed, Whose, list, survey};
+pub use manifest::{Digest, Id, IdError, Listed, Origin, Surveyed, list, survey};
 pub use object_store::aws::AmazonS3Builder;
 pub use owner::Owner;
 pub use prune::{Pruned, prune};
-pub use repair::{Parting, RepairError, Share, parting, repair};
+pub use repair::{RepairError, RepairPlan, Share, plan_repair, repair};
 pub use restore::{
     Drilled, Fingerprinter, NewIdentity, RestoreError, Restored, To, clear_drill, drill, restore,
 };

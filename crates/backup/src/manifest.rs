@@ -4,7 +4,7 @@ use crate::{
     encryption::{self, Binding},
     key::{Key, KeyId, sha256},
     repair::BACKUP_OBJECT_BYTES,
-    store::{Found, ObjectError, Store},
+    store::{ObjectError, ObjectInfo, Store},
 };
 use bytes::Bytes;
 use holdfast_log::Head;
@@ -26,12 +26,12 @@ pub struct Id {
     index: Index,
     event: EventId,
     time: Timestamp,
-    dice: u32,
+    nonce: u32,
 }
 
 impl Id {
-    pub(crate) fn new(head: &Head, time: Timestamp, dice: u32) -> Self {
-        Self { index: head.index, event: head.event, time, dice }
+    pub(crate) fn new(head: &Head, time: Timestamp, nonce: u32) -> Self {
+        Self { index: head.index, event: head.event, time, nonce }
     }
 
     /// The last event it has.
@@ -56,8 +56,8 @@ impl Id {
 
 impl fmt::Display for Id {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { index, event, time, dice } = self;
-        write!(f, "{:016}-{:016}-{:015}-{dice:08x}", index.get(), event.get(), time.as_ms())
+        let Self { index, event, time, nonce } = self;
+        write!(f, "{:016}-{:016}-{:015}-{nonce:08x}", index.get(), event.get(), time.as_ms())
     }
 }
 
@@ -79,9 +79,9 @@ impl FromStr for Id {
             let mut parts = text.split('-');
             let mut number = || parts.next()?.parse::<u64>().ok();
             let (index, event, time) = (number()?, number()?, number()?);
-            let dice = u32::from_str_radix(parts.next()?, 16).ok()?;
+            let nonce = u32::from_str_radix(parts.next()?, 16).ok()?;
             let (index, event) = (Index::new(index), EventId::new(event));
-            let id = Self { index, event, time: Timestamp::from_ms(time), dice };
+            let id = Self { index, event, time: Timestamp::from_ms(time), nonce };
             (id.to_string() == text).then_some(id)
         };
         parse().ok_or_else(|| IdError(text.into()))
@@ -130,8 +130,8 @@ impl<'de> Deserialize<'de> for Digest {
         if text.len() != 64 || !text.is_ascii() {
             return Err(wrong());
         }
-        for (place, byte) in out.iter_mut().enumerate() {
-            *byte = u8::from_str_radix(&text[2 * place..2 * place + 2], 16).map_err(|_| wrong())?;
+        for (index, byte) in out.iter_mut().enumerate() {
+            *byte = u8::from_str_radix(&text[2 * index..2 * index + 2], 16).map_err(|_| wrong())?;
         }
         Ok(Self(out))
     }
@@ -209,7 +209,7 @@ impl Object {
             return Err(store.damaged(&name, bytes.len() as u64, why));
         }
         let content = encryption::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_OBJECT_BYTES)
-            .map_err(|error| store.unopened(&name, error, key.id()))?;
+            .map_err(|error| store.open_error(&name, error, key.id()))?;
         if content.len() as u64 != self.plain || sha256(&content) != self.sha256.0 {
             return Err(store.damaged(&name, 0, "it does not match the manifest"));
         }
@@ -273,12 +273,12 @@ impl Manifest {
         let bytes = store.get(&name, BACKUP_MANIFEST).await?;
         let text = match encryption::open(key, Binding { cluster, name: &name }, &bytes, BACKUP_MANIFEST) {
             Ok(text) => text,
-            Err(error) => match whose(key, &name, &bytes) {
-                other @ Whose::Cluster(_) => {
+            Err(error) => match origin_of(key, &name, &bytes) {
+                other @ Origin::Cluster(_) => {
                     let (store, owner) = (store.to_string(), cluster.to_owned());
                     return Err(ObjectError::Mixed { store, owner, object: name, other });
                 }
-                _ => return Err(store.unopened(&name, error, key.id())),
+                _ => return Err(store.open_error(&name, error, key.id())),
             },
         };
         #[derive(Deserialize)]
@@ -300,9 +300,9 @@ impl Manifest {
     }
 }
 
-/// Whose a backup is.
+/// The cluster or key that a backup belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Whose {
+pub enum Origin {
     /// This cluster's: proven by the key.
     Cluster(String),
     /// It is sealed with a different key.
@@ -311,13 +311,13 @@ pub enum Whose {
     Damaged,
 }
 
-impl Whose {
+impl Origin {
     pub(crate) fn is(&self, cluster: &str) -> bool {
         matches!(self, Self::Cluster(of) if of == cluster)
     }
 }
 
-impl fmt::Display for Whose {
+impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cluster(cluster) => write!(f, "of cluster {cluster}"),
@@ -335,7 +335,7 @@ pub struct Surveyed {
     /// When it was written, by the clock of the store.
     pub written: Timestamp,
     /// Whose it is.
-    pub of: Whose,
+    pub of: Origin,
 }
 
 /// All backups in a store with their clusters, in the order of [`list`].
@@ -357,27 +357,29 @@ pub async fn survey(store: &Store, key: &Key) -> Result<Vec<Surveyed>, ObjectErr
 pub(crate) async fn survey_one(store: &Store, key: &Key, id: Id) -> Result<Surveyed, ObjectError> {
     let name = id.object();
     match store.get_dated(&name, BACKUP_MANIFEST).await {
-        Ok((bytes, written)) => Ok(Surveyed { id, written, of: whose(key, &name, &bytes) }),
-        Err(ObjectError::Damaged { .. }) => Ok(Surveyed { id, written: Timestamp::ZERO, of: Whose::Damaged }),
+        Ok((bytes, written)) => Ok(Surveyed { id, written, of: origin_of(key, &name, &bytes) }),
+        Err(ObjectError::Damaged { .. }) => {
+            Ok(Surveyed { id, written: Timestamp::ZERO, of: Origin::Damaged })
+        }
         Err(error) => Err(error),
     }
 }
 
 /// The cluster named in a manifest, if the manifest opens as a backup of that cluster.
-fn whose(key: &Key, name: &str, bytes: &[u8]) -> Whose {
+fn origin_of(key: &Key, name: &str, bytes: &[u8]) -> Origin {
     #[derive(Deserialize)]
     struct Header {
         cluster: String,
     }
     let text = match encryption::peek(key, bytes, BACKUP_MANIFEST) {
-        Err(encryption::OpenError::OtherKey(other)) => return Whose::Key(other),
+        Err(encryption::OpenError::OtherKey(other)) => return Origin::Key(other),
         text => text.ok(),
     };
     let header = text.and_then(|text| serde_json::from_slice::<Header>(&text).ok());
     let proven = header.filter(|Header { cluster }| {
         encryption::open(key, Binding { cluster, name }, bytes, BACKUP_MANIFEST).is_ok()
     });
-    proven.map_or(Whose::Damaged, |header| Whose::Cluster(header.cluster))
+    proven.map_or(Origin::Damaged, |header| Origin::Cluster(header.cluster))
 }
 
 /// A backup that is in a store.
@@ -396,7 +398,7 @@ pub struct Listed {
 /// # Errors
 /// The store failed, or something lies there that is no backup.
 pub async fn list(store: &Store) -> Result<Vec<Listed>, ObjectError> {
-    let listed = |Found { name, bytes, written }: Found| {
+    let listed = |ObjectInfo { name, bytes, written }: ObjectInfo| {
         let id = name.strip_prefix(MANIFESTS).and_then(|name| name.strip_prefix('/'));
         let id = id.and_then(|id| id.parse().ok());
         let id = id.ok_or_else(|| store.damaged(&name, 0, "invalid backup name"))?;

@@ -17,7 +17,7 @@
 use crate::{
     key::Key,
     manifest::{Manifest, list, survey},
-    store::{Found, ObjectError, Put, Store},
+    store::{ObjectError, ObjectInfo, Put, Store},
 };
 use holdfast_rt::{OsRandom, Random};
 use holdfast_types::{DurationMs, Timestamp, limits};
@@ -25,14 +25,14 @@ use holdfast_types::{DurationMs, Timestamp, limits};
 /// How long a cluster that claims a backup destination waits for competing claims to be withdrawn.
 const BACKUP_CLAIM_CONFLICT_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// The timeout for claiming a place for backups; well below [`BACKUP_CLAIM_TTL`].
-const CLAIM: DurationMs = DurationMs::from_secs(600);
+const CLAIM_TIMEOUT: DurationMs = DurationMs::from_secs(600);
 /// Older claims are ignored: their server was killed.
 pub(crate) const BACKUP_CLAIM_TTL: DurationMs = DurationMs::from_secs(3600);
 const CLUSTER: &str = "cluster";
 const CLAIMS: &str = "claims";
 const TITLE: &str = "holdfast backup\nversion 1\n";
 /// The most that such an object may have.
-const BYTES: usize = 4 << 10;
+const MAX_OBJECT_BYTES: usize = 4 << 10;
 
 /// Whose backups a place holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl Store {
     }
 
     async fn marked(&self, name: &str) -> Result<Owner, ObjectError> {
-        let (text, since) = self.get_dated(name, BYTES).await?;
+        let (text, since) = self.get_dated(name, MAX_OBJECT_BYTES).await?;
         let text = std::str::from_utf8(&text).ok().and_then(|text| text.strip_prefix(TITLE));
         let cluster = text.and_then(|text| text.strip_prefix("cluster ")?.strip_suffix('\n'));
         let cluster = cluster
@@ -77,12 +77,13 @@ impl Store {
         if owner.cluster == cluster {
             return Ok(());
         }
-        let (store, asked, Owner { cluster: owner, since }) = (self.to_string(), cluster.to_owned(), owner);
+        let (store, requested, Owner { cluster: owner, since }) =
+            (self.to_string(), cluster.to_owned(), owner);
         let has_ours = survey(self, key).await.is_ok_and(|all| all.iter().any(|one| one.of.is(cluster)));
         Err(if has_ours {
-            ObjectError::Overtaken { store, owner, since, asked }
+            ObjectError::Overtaken { store, owner, since, requested }
         } else {
-            ObjectError::OtherCluster { store, owner, since, asked }
+            ObjectError::OtherCluster { store, owner, since, requested }
         })
     }
 
@@ -97,7 +98,7 @@ impl Store {
         if let Some(newest) = list(self).await?.pop() {
             Manifest::fetch(self, key, cluster, newest.id).await?;
         }
-        match tokio::time::timeout(CLAIM.into(), self.compete(key, cluster)).await {
+        match tokio::time::timeout(CLAIM_TIMEOUT.into(), self.compete(key, cluster)).await {
             Ok(done) => done,
             Err(late) => {
                 let source = object_store::Error::Generic { store: "claim", source: late.into() };
@@ -109,7 +110,7 @@ impl Store {
     async fn compete(&self, key: &Key, cluster: &str) -> Result<(), ObjectError> {
         let claim = format!("{CLAIMS}/{:032x}", OsRandom.u128());
         self.put(&claim, mark(cluster).into(), Put::Over).await?;
-        let settled = match self.outlast(&claim, cluster).await {
+        let settled = match self.wait_for_rivals(&claim, cluster).await {
             Err(error) => Some(Err(error)),
             Ok(()) => match self.is_of(key, cluster).await {
                 Err(ObjectError::Missing { .. }) => None,
@@ -132,7 +133,7 @@ impl Store {
     }
 
     /// Waits until no other cluster has a claim.
-    async fn outlast(&self, claim: &str, cluster: &str) -> Result<(), ObjectError> {
+    async fn wait_for_rivals(&self, claim: &str, cluster: &str) -> Result<(), ObjectError> {
         let deadline = tokio::time::Instant::now() + BACKUP_CLAIM_CONFLICT_TIMEOUT.into();
         loop {
             let claims = self.list(CLAIMS).await?;
@@ -158,8 +159,8 @@ impl Store {
     /// The first valid claim of another cluster.
     async fn rival(
         &self,
-        claims: &[Found],
-        own: &Found,
+        claims: &[ObjectInfo],
+        own: &ObjectInfo,
         cluster: &str,
     ) -> Result<Option<(String, Owner)>, ObjectError> {
         for found in claims {

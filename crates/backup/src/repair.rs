@@ -15,9 +15,9 @@ use crate::{
     encryption::{self, Binding},
     key::{Key, sha256},
     manifest::BACKUP_MANIFEST,
-    manifest::{Id, MANIFESTS, Manifest, OBJECTS, Surveyed, Whose, survey},
+    manifest::{Id, MANIFESTS, Manifest, OBJECTS, Origin, Surveyed, survey},
     owner::Owner,
-    store::{Found, ObjectError, Store},
+    store::{ObjectError, ObjectInfo, Store},
     verify::{self, VerifyError},
     write::Sum,
 };
@@ -45,12 +45,12 @@ pub enum RepairError {
         clusters: Vec<String>,
     },
     /// Of this cluster there is nothing.
-    #[error("{store} holds no backup of cluster {asked} that this key opens")]
+    #[error("{store} holds no backup of cluster {requested} that this key opens")]
     NotThere {
         /// Where.
         store: String,
         /// It.
-        asked: String,
+        requested: String,
     },
 }
 
@@ -64,16 +64,16 @@ impl From<ObjectError> for RepairError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Share {
     /// Whose it is.
-    pub of: Whose,
+    pub of: Origin,
     /// Its backups, the oldest first.
     pub backups: Vec<Id>,
     /// The place within this one that they go to.
     pub to: String,
 }
 
-/// How a place is to be parted.
+/// How the backups in a shared store are to be separated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parting {
+pub struct RepairPlan {
     /// The cluster that the place is given to.
     pub owner: String,
     /// Its backups, the oldest first.
@@ -84,7 +84,7 @@ pub struct Parting {
     pub others: Vec<Share>,
 }
 
-impl Parting {
+impl RepairPlan {
     /// Whether it is as it should be.
     pub fn is_done(&self) -> bool {
         self.others.is_empty() && self.marked.as_ref().is_some_and(|marked| marked.cluster == self.owner)
@@ -102,7 +102,7 @@ impl Parting {
 ///
 /// # Errors
 /// There are none, or of several clusters; or the store failed.
-pub async fn parting(store: &Store, key: &Key, owner: Option<&str>) -> Result<Parting, RepairError> {
+pub async fn plan_repair(store: &Store, key: &Key, owner: Option<&str>) -> Result<RepairPlan, RepairError> {
     let marked = match store.owner().await {
         Ok(marked) => Some(marked),
         Err(ObjectError::Missing { .. } | ObjectError::Damaged { .. }) => None,
@@ -111,39 +111,39 @@ pub async fn parting(store: &Store, key: &Key, owner: Option<&str>) -> Result<Pa
     let all = survey(store, key).await?;
     let owner = match owner {
         Some(owner) => owner.to_owned(),
-        None => only(store, key, &all)?,
+        None => only_cluster(store, key, &all)?,
     };
     let Some(others) = shares(&all, &owner) else {
-        return Err(RepairError::NotThere { store: store.to_string(), asked: owner });
+        return Err(RepairError::NotThere { store: store.to_string(), requested: owner });
     };
     let backups = all.iter().filter(|one| one.of.is(&owner)).map(|one| one.id).collect();
-    Ok(Parting { owner, backups, marked, others })
+    Ok(RepairPlan { owner, backups, marked, others })
 }
 
 /// The backups of other clusters; `None` if the owner has none.
 pub(crate) fn shares(all: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
     // In the order of the log.
     let first = all.iter().find(|one| one.of.is(owner))?;
-    let mut shares: BTreeMap<&Whose, Vec<Id>> = BTreeMap::new();
+    let mut shares: BTreeMap<&Origin, Vec<Id>> = BTreeMap::new();
     for one in all {
         // The owner may have used another key before its first backup under this one. Copying a store changes
         // the time of all objects.
         let is_older = one.written <= first.written || one.id.time() <= first.id.time();
         let former = is_older && one.id.index() <= first.id.index();
-        let anothers = match &one.of {
-            Whose::Cluster(of) => of != owner,
-            Whose::Key(_) => !former,
-            Whose::Damaged => false,
+        let is_foreign = match &one.of {
+            Origin::Cluster(of) => of != owner,
+            Origin::Key(_) => !former,
+            Origin::Damaged => false,
         };
-        if anothers {
+        if is_foreign {
             shares.entry(&one.of).or_default().push(one.id);
         }
     }
-    let share = |(of, backups): (&Whose, _)| {
+    let share = |(of, backups): (&Origin, _)| {
         let name = match of {
-            Whose::Cluster(cluster) => cluster.clone(),
-            Whose::Key(key) => format!("key-{key}"),
-            Whose::Damaged => "damaged".to_owned(),
+            Origin::Cluster(cluster) => cluster.clone(),
+            Origin::Key(key) => format!("key-{key}"),
+            Origin::Damaged => "damaged".to_owned(),
         };
         Share { of: of.clone(), backups, to: format!("{OTHERS}/{name}") }
     };
@@ -151,10 +151,10 @@ pub(crate) fn shares(all: &[Surveyed], owner: &str) -> Option<Vec<Share>> {
 }
 
 /// The only cluster that has backups there.
-fn only(store: &Store, key: &Key, all: &[Surveyed]) -> Result<String, RepairError> {
+fn only_cluster(store: &Store, key: &Key, all: &[Surveyed]) -> Result<String, RepairError> {
     let mut clusters: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for one in all {
-        if let Whose::Cluster(of) = &one.of {
+        if let Origin::Cluster(of) = &one.of {
             let oldest = clusters.entry(of).or_insert(one.written);
             *oldest = one.written.min(*oldest);
         }
@@ -164,7 +164,7 @@ fn only(store: &Store, key: &Key, all: &[Surveyed]) -> Result<String, RepairErro
     match (&clusters[..], all.last()) {
         ([(only, _)], _) => Ok((*only).to_owned()),
         ([], None) => Err(VerifyError::None { store: store.to_string() }.into()),
-        ([], Some(Surveyed { id, of: Whose::Key(wanted), .. })) => Err(ObjectError::OtherKey {
+        ([], Some(Surveyed { id, of: Origin::Key(wanted), .. })) => Err(ObjectError::OtherKey {
             store: store.to_string(),
             object: id.object(),
             wanted: *wanted,
@@ -184,31 +184,31 @@ fn only(store: &Store, key: &Key, all: &[Surveyed]) -> Result<String, RepairErro
 /// # Errors
 /// The newest backup of the owner is not right: then nothing was changed. Or the store failed on the way, or
 /// another cluster still uses the place.
-pub async fn repair(store: &Store, key: &Key, parting: &Parting) -> Result<Sum, RepairError> {
-    let newest = *parting.backups.last().ok_or_else(|| VerifyError::None { store: store.to_string() })?;
-    let manifest = Manifest::fetch(store, key, &parting.owner, newest).await?;
+pub async fn repair(store: &Store, key: &Key, plan: &RepairPlan) -> Result<Sum, RepairError> {
+    let newest = *plan.backups.last().ok_or_else(|| VerifyError::None { store: store.to_string() })?;
+    let manifest = Manifest::fetch(store, key, &plan.owner, newest).await?;
     verify::objects(store, key, &manifest).await?;
-    store.mark(&parting.owner).await?;
+    store.mark(&plan.owner).await?;
     let mut copied = Sum::default();
-    for share in &parting.others {
+    for share in &plan.others {
         for object in objects(store, key, share).await? {
             copy(store, &store.within(&share.to), &object, &mut copied).await?;
         }
     }
-    if !parting.others.is_empty() {
-        parts(store, key, &parting.others, &mut copied).await?;
+    if !plan.others.is_empty() {
+        parts(store, key, &plan.others, &mut copied).await?;
     }
-    for share in &parting.others {
-        let place = store.within(&share.to);
-        if let Whose::Cluster(cluster) = &share.of {
-            place.mark(cluster).await?;
+    for share in &plan.others {
+        let destination = store.within(&share.to);
+        if let Origin::Cluster(cluster) = &share.of {
+            destination.mark(cluster).await?;
         }
         for id in &share.backups {
-            copy(store, &place, &id.object(), &mut copied).await?;
+            copy(store, &destination, &id.object(), &mut copied).await?;
             store.remove(&id.object()).await?;
         }
     }
-    store.is_of(key, &parting.owner).await?;
+    store.is_of(key, &plan.owner).await?;
     Ok(copied)
 }
 
@@ -216,7 +216,7 @@ pub async fn repair(store: &Store, key: &Key, parting: &Parting) -> Result<Sum, 
 async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<String>, ObjectError> {
     let mut names = BTreeSet::new();
     match &share.of {
-        Whose::Cluster(cluster) => {
+        Origin::Cluster(cluster) => {
             for id in &share.backups {
                 match Manifest::fetch(store, key, cluster, *id).await {
                     Ok(manifest) => names.extend(manifest.objects().map(|object| object.name())),
@@ -226,16 +226,17 @@ async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<Str
                 }
             }
         }
-        Whose::Key(other) => {
-            let sealed = |found: &Found| found.bytes >= encryption::SHORTEST as u64;
+        Origin::Key(other) => {
+            let sealed = |found: &ObjectInfo| found.bytes >= encryption::MIN_SEALED_BYTES as u64;
             for found in store.list(OBJECTS).await?.into_iter().filter(sealed) {
-                if encryption::key_of(&store.start(&found.name, encryption::SHORTEST).await?) == Some(*other)
+                if encryption::key_of(&store.start(&found.name, encryption::MIN_SEALED_BYTES).await?)
+                    == Some(*other)
                 {
                     names.insert(found.name);
                 }
             }
         }
-        Whose::Damaged => {}
+        Origin::Damaged => {}
     }
     Ok(names)
 }
@@ -243,7 +244,7 @@ async fn objects(store: &Store, key: &Key, share: &Share) -> Result<BTreeSet<Str
 /// Moves what was archived of others.
 async fn parts(store: &Store, key: &Key, others: &[Share], copied: &mut Sum) -> Result<(), ObjectError> {
     for found in store.list(LOG).await? {
-        let Some(bytes) = here(store.get(&found.name, BACKUP_OBJECT_BYTES).await)? else { continue };
+        let Some(bytes) = if_present(store.get(&found.name, BACKUP_OBJECT_BYTES).await)? else { continue };
         let Some(share) = others.iter().find(|share| is_of(key, &share.of, &found.name, &bytes)) else {
             continue;
         };
@@ -253,13 +254,13 @@ async fn parts(store: &Store, key: &Key, others: &[Share], copied: &mut Sum) -> 
     Ok(())
 }
 
-fn is_of(key: &Key, whose: &Whose, name: &str, bytes: &[u8]) -> bool {
-    match whose {
-        Whose::Cluster(cluster) => {
+fn is_of(key: &Key, origin: &Origin, name: &str, bytes: &[u8]) -> bool {
+    match origin {
+        Origin::Cluster(cluster) => {
             encryption::open(key, Binding { cluster, name }, bytes, BACKUP_OBJECT_BYTES).is_ok()
         }
-        Whose::Key(other) => encryption::key_of(bytes) == Some(*other),
-        Whose::Damaged => false,
+        Origin::Key(other) => encryption::key_of(bytes) == Some(*other),
+        Origin::Damaged => false,
     }
 }
 
@@ -270,13 +271,13 @@ async fn copy(from: &Store, to: &Store, name: &str, copied: &mut Sum) -> Result<
     if to.size(name).await? == Some(size) {
         return Ok(());
     }
-    let Some(bytes) = here(from.get(name, limit).await)? else { return Ok(()) };
+    let Some(bytes) = if_present(from.get(name, limit).await)? else { return Ok(()) };
     to.put_verified(name, bytes).await?;
     copied.add(size);
     Ok(())
 }
 
-fn here(found: Result<Bytes, ObjectError>) -> Result<Option<Bytes>, ObjectError> {
+fn if_present(found: Result<Bytes, ObjectError>) -> Result<Option<Bytes>, ObjectError> {
     match found {
         Err(ObjectError::Missing { .. }) => Ok(None),
         found => found.map(Some),

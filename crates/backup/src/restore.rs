@@ -11,7 +11,7 @@
 //!   counts as a log.
 
 use crate::{
-    archive::Trail,
+    archive::ArchiveCursor,
     key::Key,
     manifest::{Digest, Id, Manifest},
     part::{Part, Walk},
@@ -61,10 +61,10 @@ pub enum RestoreError {
         source: ObjectError,
     },
     /// There is no such event.
-    #[error("asked for event {asked}, but the backup and what was archived since end at event {ends}")]
+    #[error("asked for event {requested}, but the backup and what was archived since end at event {ends}")]
     Beyond {
         /// The event.
-        asked: EventId,
+        requested: EventId,
         /// The last there is.
         ends: EventId,
     },
@@ -200,20 +200,20 @@ pub async fn restore(
     identity: &NewIdentity,
     time_of: impl Fn(&Record) -> Option<Timestamp>,
 ) -> Result<Restored, RestoreError> {
-    let all = Room { disk, dir, leaves: ByteSize::default() };
+    let all = Destination { disk, dir, leaves: ByteSize::default() };
     restore_into(store, key, id, all, to, identity, time_of).await
 }
 
 /// Where a log is restored to.
-struct Room<'a> {
+struct Destination<'a> {
     disk: Arc<dyn Disk>,
     dir: &'a Path,
     /// How much free space must remain.
     leaves: ByteSize,
 }
 
-impl Room<'_> {
-    fn takes(&self, bytes: usize) -> Result<(), RestoreError> {
+impl Destination<'_> {
+    fn check_space(&self, bytes: usize) -> Result<(), RestoreError> {
         if self.leaves == ByteSize::default() {
             return Ok(());
         }
@@ -229,7 +229,7 @@ async fn restore_into(
     store: &Store,
     key: &Key,
     id: Option<Id>,
-    room: Room<'_>,
+    destination: Destination<'_>,
     to: To,
     identity: &NewIdentity,
     time_of: impl Fn(&Record) -> Option<Timestamp>,
@@ -239,12 +239,12 @@ async fn restore_into(
     if cluster == manifest.cluster {
         return Err(RestoreError::SameCluster { cluster });
     }
-    let log = NewLog::begin(Arc::clone(&room.disk), room.dir, &cluster, node)?;
+    let log = NewLog::begin(Arc::clone(&destination.disk), destination.dir, &cluster, node)?;
     let mut filling = Filling {
         store,
         key,
         manifest: &manifest,
-        room: &room,
+        destination: &destination,
         log,
         to,
         time_of,
@@ -269,7 +269,7 @@ async fn restore_into(
         }
     };
     drop(log);
-    let (wal, recovered) = Wal::open(room.disk, room.dir, Options::default())?;
+    let (wal, recovered) = Wal::open(destination.disk, destination.dir, Options::default())?;
     assert!(recovered.head == end, "what was read back ends where it was written to");
     wal.close()?;
     let (from, of) = (manifest.id, manifest.cluster);
@@ -281,7 +281,7 @@ struct Filling<'a, F> {
     store: &'a Store,
     key: &'a Key,
     manifest: &'a Manifest,
-    room: &'a Room<'a>,
+    destination: &'a Destination<'a>,
     log: NewLog,
     to: To,
     time_of: F,
@@ -293,17 +293,19 @@ struct Filling<'a, F> {
 impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
     /// Adds the backup and the archive up to the requested point, and returns the event of the snapshot.
     async fn fill(&mut self) -> Result<Option<EventId>, RestoreError> {
-        let stopped = self.take_backup().await? == Walk::Stop || self.take_trail().await? == Walk::Stop;
+        let stopped = self.take_backup().await? == Walk::Stop || self.take_archive().await? == Walk::Stop;
         let ends = self.log.head().event;
         match self.to {
-            To::Event(asked) if !stopped && ends < asked => Err(RestoreError::Beyond { asked, ends }),
+            To::Event(requested) if !stopped && ends < requested => {
+                Err(RestoreError::Beyond { requested, ends })
+            }
             _ => self.snapshot().await,
         }
     }
 
     async fn take_backup(&mut self) -> Result<Walk, RestoreError> {
         for run in &self.manifest.log {
-            if self.is_there() {
+            if self.has_reached_target() {
                 return Ok(Walk::Stop);
             }
             let content = run.object.fetch(self.store, self.key, &self.manifest.cluster).await;
@@ -318,10 +320,10 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
         Ok(Walk::On)
     }
 
-    async fn take_trail(&mut self) -> Result<Walk, RestoreError> {
-        let mut trail = Trail::begin(self.store, self.log.head()).await?;
-        while !self.is_there() {
-            let next = trail.next(self.store, self.key, &self.manifest.cluster).await;
+    async fn take_archive(&mut self) -> Result<Walk, RestoreError> {
+        let mut cursor = ArchiveCursor::begin(self.store, self.log.head()).await?;
+        while !self.has_reached_target() {
+            let next = cursor.next(self.store, self.key, &self.manifest.cluster).await;
             let Some((part, name, bytes)) = next.map_err(|error| self.broken(error))? else {
                 return Ok(Walk::On);
             };
@@ -329,13 +331,13 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
             if self.take(&part, &name)? == Walk::Stop {
                 return Ok(Walk::Stop);
             }
-            trail.went_to(self.log.head());
+            cursor.advance_to(self.log.head());
         }
         Ok(Walk::Stop)
     }
 
     /// Whether the requested event is the last one, so that no more objects are needed.
-    fn is_there(&self) -> bool {
+    fn has_reached_target(&self) -> bool {
         // The entries before the first event are always needed.
         matches!(self.to, To::Event(target) if target != EventId::ZERO && target == self.log.head().event)
     }
@@ -348,7 +350,7 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
     }
 
     fn take(&mut self, part: &Part, name: &str) -> Result<Walk, RestoreError> {
-        self.room.takes(part.content.len())?;
+        self.destination.check_space(part.content.len())?;
         let mut failed = None;
         let (mut stopped, mut inside) = (Walk::On, None);
         let Self { log, to, time_of, fingerprint, .. } = self;
@@ -451,8 +453,8 @@ pub async fn drill(
     let node = NodeId::from_u128(1);
     let cluster = format!("a drill at {started}");
     let identity = NewIdentity { cluster, node };
-    let room = Room { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_MIN_FREE_BYTES };
-    let restored = restore_into(store, key, None, room, To::Last, &identity, |_| None).await?;
+    let destination = Destination { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_MIN_FREE_BYTES };
+    let restored = restore_into(store, key, None, destination, To::Last, &identity, |_| None).await?;
     let (wal, _) = Wal::open(disk, &dir.0, Options::default())?;
     let mut read_back = Fingerprinter::default();
     let mut cursor = EventId::ZERO;

@@ -9,7 +9,7 @@
 //! others/<cluster>/…             the same once more, of a cluster that used this place by mistake
 //! ```
 
-use crate::{encryption, key::KeyId, manifest::Whose, owner::BACKUP_CLAIM_TTL};
+use crate::{encryption, key::KeyId, manifest::Origin, owner::BACKUP_CLAIM_TTL};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use holdfast_store::Location;
@@ -58,7 +58,7 @@ pub enum ObjectError {
     /// The place is another cluster's.
     #[error(
         "another cluster's backups are here: {store} belongs to cluster {owner} (since {since}), and this is \
-         cluster {asked}. Use another directory or prefix; a restored or recovered cluster needs a new one too"
+         cluster {requested}. Use another directory or prefix; a restored or recovered cluster needs a new one too"
     )]
     OtherCluster {
         /// Where.
@@ -68,12 +68,12 @@ pub enum ObjectError {
         /// When that was written there.
         since: Timestamp,
         /// Who wanted to use it.
-        asked: String,
+        requested: String,
     },
     /// The store belonged to this cluster until another one took it over.
     #[error(
         "another cluster has taken {store}: it is marked as owned by cluster {owner} (since {since}), but \
-         holds backups of this one, {asked}. Give the other cluster another destination, then reclaim this \
+         holds backups of this one, {requested}. Give the other cluster another destination, then reclaim this \
          one: holdfast cluster repair-backups"
     )]
     Overtaken {
@@ -84,7 +84,7 @@ pub enum ObjectError {
         /// When.
         since: Timestamp,
         /// Whose it was.
-        asked: String,
+        requested: String,
     },
     /// The store contains backups of several clusters.
     #[error(
@@ -99,7 +99,7 @@ pub enum ObjectError {
         /// A backup of another.
         object: String,
         /// Whose that is.
-        other: Whose,
+        other: Origin,
     },
     /// Another cluster is claiming the store.
     #[error(
@@ -147,7 +147,7 @@ pub enum ObjectError {
 
 /// The metadata of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct ObjectInfo {
     pub name: String,
     pub bytes: u64,
     /// When it was written, by the clock of the store.
@@ -200,16 +200,16 @@ impl Store {
     ///
     /// # Errors
     /// It is neither, or cannot be used. A bucket is not asked yet.
-    pub fn open(place: &str) -> Result<Self, OpenStoreError> {
-        Location::open(place, AmazonS3Builder::from_env).map(Self::from)
+    pub fn open(location: &str) -> Result<Self, OpenStoreError> {
+        Location::open(location, AmazonS3Builder::from_env).map(Self::from)
     }
 
     /// The same, but a directory must exist. So a mistyped or unmounted path is an error.
     ///
     /// # Errors
     /// As above, and if there is no such directory.
-    pub fn existing(place: &str) -> Result<Self, OpenStoreError> {
-        Location::existing(place, AmazonS3Builder::from_env).map(Self::from)
+    pub fn existing(location: &str) -> Result<Self, OpenStoreError> {
+        Location::existing(location, AmazonS3Builder::from_env).map(Self::from)
     }
 
     /// Limits the average rate, in bytes per second.
@@ -341,7 +341,7 @@ impl Store {
     }
 
     /// Lists a folder of the store, by name.
-    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<Found>, ObjectError> {
+    pub(crate) async fn list(&self, folder: &str) -> Result<Vec<ObjectInfo>, ObjectError> {
         let mut found = Vec::new();
         let mut all = self.inner.list(Some(&self.at(folder)));
         while let Some(meta) = all.try_next().await.map_err(self.failed(folder))? {
@@ -350,7 +350,7 @@ impl Store {
             }
             let Some(last) = meta.location.filename() else { continue };
             let (name, written) = (format!("{folder}/{last}"), written(&meta));
-            found.push(Found { name, bytes: meta.size, written });
+            found.push(ObjectInfo { name, bytes: meta.size, written });
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
@@ -370,7 +370,7 @@ impl Store {
     }
 
     /// Describes why an object could not be opened.
-    pub(crate) fn unopened(&self, object: &str, error: encryption::OpenError, given: KeyId) -> ObjectError {
+    pub(crate) fn open_error(&self, object: &str, error: encryption::OpenError, given: KeyId) -> ObjectError {
         match error {
             encryption::OpenError::OtherKey(wanted) => {
                 ObjectError::OtherKey { store: self.shown.clone(), object: object.into(), wanted, given }

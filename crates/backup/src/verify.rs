@@ -1,9 +1,9 @@
 //! Verifies backups: opens and checks every object, and the hash chain of all entries.
 
 use crate::{
-    archive::Trail,
+    archive::ArchiveCursor,
     key::Key,
-    manifest::{self, Id, Manifest, Surveyed, Whose, list},
+    manifest::{self, Id, Manifest, Origin, Surveyed, list},
     part::{self, Part},
     store::{ObjectError, Store},
     write::Sum,
@@ -56,18 +56,18 @@ pub struct Verified {
 pub async fn verify(store: &Store, key: &Key, id: Option<Id>) -> Result<Verified, VerifyError> {
     let manifest = choose(store, key, id).await?;
     let mut read = objects(store, key, &manifest).await?;
-    let mut trail = Trail::begin(store, manifest.head.head()).await?;
+    let mut cursor = ArchiveCursor::begin(store, manifest.head.head()).await?;
     let newest = list(store).await?.last().is_none_or(|listed| listed.id == manifest.id);
-    if !newest && trail.is_cut_off() {
-        return Ok(Verified { id: manifest.id, head: trail.head(), reach: trail.head(), read });
+    if !newest && cursor.is_cut_off() {
+        return Ok(Verified { id: manifest.id, head: cursor.head(), reach: cursor.head(), read });
     }
-    while let Some((part, name, bytes)) = trail.next(store, key, &manifest.cluster).await? {
+    while let Some((part, name, bytes)) = cursor.next(store, key, &manifest.cluster).await? {
         read.add(bytes);
-        let from = trail.head();
+        let from = cursor.head();
         let end = part::check(store, &name, part, from).await?;
-        trail.went_to(end);
+        cursor.advance_to(end);
     }
-    Ok(Verified { id: manifest.id, head: manifest.head.head(), reach: trail.head(), read })
+    Ok(Verified { id: manifest.id, head: manifest.head.head(), reach: cursor.head(), read })
 }
 
 /// The newest backup of this cluster, if there is one. Only its manifest is opened.
@@ -91,9 +91,9 @@ pub(crate) async fn choose(store: &Store, key: &Key, id: Option<Id>) -> Result<M
         None => newest_of_one(store, key).await?,
     };
     let cluster = match chosen.of {
-        Whose::Cluster(cluster) => cluster,
+        Origin::Cluster(cluster) => cluster,
         // Fetching the manifest reports the error.
-        Whose::Key(_) | Whose::Damaged => owner,
+        Origin::Key(_) | Origin::Damaged => owner,
     };
     Ok(Manifest::fetch(store, key, &cluster, chosen.id).await?)
 }
@@ -104,8 +104,8 @@ async fn newest_of_one(store: &Store, key: &Key) -> Result<(Surveyed, String), V
         owner => owner?.cluster,
     };
     let mut all = manifest::survey(store, key).await?;
-    let anothers = |one: &&Surveyed| matches!(one.of, Whose::Cluster(_)) && !one.of.is(&owner);
-    if let Some(one) = all.iter().find(anothers) {
+    let is_foreign = |one: &&Surveyed| matches!(one.of, Origin::Cluster(_)) && !one.of.is(&owner);
+    if let Some(one) = all.iter().find(is_foreign) {
         let (store, object, other) = (store.to_string(), one.id.object(), one.of.clone());
         return Err(ObjectError::Mixed { store, owner, object, other }.into());
     }

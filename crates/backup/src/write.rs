@@ -142,10 +142,10 @@ pub async fn backup(
     let (log, entries) = sender.log(entries, head, previous).await?;
     let snapshot = sender.snapshot(entries, head.event).await?;
     let (sent, reused) = (sender.sent, sender.reused);
-    let dice = OsRandom.u128() as u32;
+    let nonce = OsRandom.u128() as u32;
     let manifest = Manifest {
         version: VERSION,
-        id: Id::new(&head, started, dice),
+        id: Id::new(&head, started, nonce),
         cluster: identity.cluster,
         node: identity.node,
         log_version: identity.version,

@@ -31,7 +31,7 @@ pub enum BootstrapError {
     Disk(#[from] DiskError),
     /// It is no document of values.
     #[error("the bootstrap file {}: {why}", path.display())]
-    Unsound {
+    Invalid {
         /// Which file.
         path: PathBuf,
         /// What is wrong, and where.
@@ -48,27 +48,27 @@ pub(crate) fn read(
     path: &Path,
     namespace: &NamespacePath,
 ) -> Result<Document, BootstrapError> {
-    let unsound = |why: String| BootstrapError::Unsound { path: path.to_owned(), why };
+    let invalid = |why: String| BootstrapError::Invalid { path: path.to_owned(), why };
     let size = disk.open_read(path)?.size()?;
     if size > CONFIG_BOOTSTRAP_BYTES {
-        return Err(unsound(format!("too large: {size} bytes (maximum {})", CONFIG_BOOTSTRAP_BYTES)));
+        return Err(invalid(format!("too large: {size} bytes (maximum {})", CONFIG_BOOTSTRAP_BYTES)));
     }
     let bytes = disk.read(path)?;
-    let text = std::str::from_utf8(&bytes).map_err(|error| unsound(error.to_string()))?;
+    let text = std::str::from_utf8(&bytes).map_err(|error| invalid(error.to_string()))?;
     let ending = path.extension().unwrap_or_default().to_string_lossy().to_lowercase();
     let format = match ending.as_str() {
         "toml" => Format::Toml,
         "yaml" | "yml" => Format::Yaml,
         _ => Format::Json,
     };
-    let fields = holdfast_formats::read(format, text).map_err(|fault| unsound(fault.to_string()))?.fields;
+    let fields = holdfast_formats::read(format, text).map_err(|fault| invalid(fault.to_string()))?.fields;
     let value = |(key, value): (String, Value)| {
         let key: ConfigKey =
-            key.parse().map_err(|error: holdfast_types::ParseError| unsound(error.to_string()))?;
+            key.parse().map_err(|error: holdfast_types::ParseError| invalid(error.to_string()))?;
         if exact_json::is_lost(&value) {
-            return Err(unsound(format!("{key}: {}", exact_json::LOST)));
+            return Err(invalid(format!("{key}: {}", exact_json::LOST)));
         }
-        let annotated = Annotated::read(value).map_err(|why| unsound(format!("{key}: {why}")))?;
+        let annotated = Annotated::read(value).map_err(|why| invalid(format!("{key}: {why}")))?;
         Ok((key.clone(), Arc::new(row(key, annotated, namespace))))
     };
     let values = fields.into_iter().map(value).collect::<Result<_, BootstrapError>>()?;
@@ -98,7 +98,7 @@ mod tests {
     use holdfast_rt::RealDisk;
     use serde_json::json;
 
-    fn said(name: &str, text: &str) -> Result<Document, String> {
+    fn load(name: &str, text: &str) -> Result<Document, String> {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join(name);
         std::fs::write(&path, text).expect("written");
@@ -108,9 +108,9 @@ mod tests {
 
     #[test]
     fn all_formats_parse_to_same_values() {
-        let json = said("b.json", r#"{"db/host": "h", "db/pool": 8, "on": true, "f": {"a": ["3.10"]}}"#);
-        let toml = said("b.toml", "\"db/host\" = \"h\"\n\"db/pool\" = 8\non = true\nf = { a = [3.10] }\n");
-        let yaml = said("b.yaml", "db/host: h\ndb/pool: 8\non: true\nf: {a: [3.10]}\n");
+        let json = load("b.json", r#"{"db/host": "h", "db/pool": 8, "on": true, "f": {"a": ["3.10"]}}"#);
+        let toml = load("b.toml", "\"db/host\" = \"h\"\n\"db/pool\" = 8\non = true\nf = { a = [3.10] }\n");
+        let yaml = load("b.yaml", "db/host: h\ndb/pool: 8\non: true\nf: {a: [3.10]}\n");
         assert_eq!((&json, &json), (&toml, &yaml));
         let document = json.expect("a document");
         assert_eq!(document.values["db/pool"].value, json!(8));
@@ -126,7 +126,7 @@ mod tests {
             ("b.json", "[1]", "not an object"),
             ("b.json", r#"{"a": 1, "b": [123456789012345678901]}"#, "b: it contains an integer longer"),
         ] {
-            let error = said(name, text).expect_err(text);
+            let error = load(name, text).expect_err(text);
             assert!(error.contains(why) && error.contains(name), "{text}: {error}");
         }
     }

@@ -27,7 +27,7 @@ const MAGIC: &str = "holdfast-config 1 ";
 
 /// What a copy is of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Of {
+pub(crate) struct CacheKey {
     pub(crate) org: Name,
     pub(crate) namespace: NamespacePath,
     pub(crate) prefix: Option<String>,
@@ -38,14 +38,14 @@ pub(crate) struct Of {
 pub(crate) struct Cache {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    of: Of,
+    of: CacheKey,
     /// Held from the first write on.
     lock: Option<Box<dyn DiskLock>>,
 }
 
 /// What was found.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Found {
+pub(crate) enum CacheLookup {
     Nothing,
     Copy { document: Document, confirmed: Timestamp },
 }
@@ -66,7 +66,7 @@ struct Stored {
     values: Vec<Arc<ValueRow>>,
 }
 
-impl Of {
+impl CacheKey {
     /// The name of the file: names have no dots, so no two copies share one.
     fn file(&self) -> String {
         let namespace = self.namespace.as_str().replace('/', ".");
@@ -81,16 +81,16 @@ impl Of {
 
 impl Cache {
     /// The cache in this directory, which is created if necessary.
-    pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, of: Of) -> Result<Self, DiskError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, of: CacheKey) -> Result<Self, DiskError> {
         disk.create_dir(dir)?;
         Ok(Self { disk, path: dir.join(of.file()), of, lock: None })
     }
 
     /// The last stored copy, if it is intact and of this namespace.
-    pub(crate) fn load(&mut self) -> Result<Found, DiskError> {
+    pub(crate) fn load(&mut self) -> Result<CacheLookup, DiskError> {
         let size = match self.disk.open_read(&self.path) {
             Ok(file) => file.size()?,
-            Err(error) if error.is_not_found() => return Ok(Found::Nothing),
+            Err(error) if error.is_not_found() => return Ok(CacheLookup::Nothing),
             Err(error) => return Err(error),
         };
         let read = if size > limits::CONFIG_CACHE_BYTES {
@@ -99,15 +99,15 @@ impl Cache {
             self.decode(&self.disk.read(&self.path)?)
         };
         match read {
-            Ok((document, confirmed)) => Ok(Found::Copy { document, confirmed }),
+            Ok((document, confirmed)) => Ok(CacheLookup::Copy { document, confirmed }),
             Err(why) => {
-                self.put_aside(&why);
-                Ok(Found::Nothing)
+                self.quarantine(&why);
+                Ok(CacheLookup::Nothing)
             }
         }
     }
 
-    fn put_aside(&mut self, why: &str) {
+    fn quarantine(&mut self, why: &str) {
         let mut name = self.path.file_name().expect("a copy has a name").to_os_string();
         name.push(".bad");
         let aside = self.path.with_file_name(name);
@@ -135,7 +135,7 @@ impl Cache {
         }
         let stored: Stored = serde_json::from_slice(body).map_err(|error| error.to_string())?;
         let Stored { org, namespace, prefix, log, epoch, event, release, confirmed, values } = stored;
-        let of = Of { org, namespace, prefix };
+        let of = CacheKey { org, namespace, prefix };
         if of != self.of {
             return Err(format!("it belongs to {} in {}", of.namespace, of.org));
         }
@@ -148,7 +148,7 @@ impl Cache {
         if !self.take_lock() {
             return Ok(false);
         }
-        let Of { org, namespace, prefix } = self.of.clone();
+        let CacheKey { org, namespace, prefix } = self.of.clone();
         let stored = Stored {
             org,
             namespace,
@@ -179,15 +179,15 @@ mod tests {
     use serde_json::json;
     use std::os::unix::fs::PermissionsExt as _;
 
-    fn of(namespace: &str, prefix: Option<&str>) -> Of {
-        Of {
+    fn of(namespace: &str, prefix: Option<&str>) -> CacheKey {
+        CacheKey {
             org: "main".parse().expect("a name"),
             namespace: namespace.parse().expect("a namespace"),
             prefix: prefix.map(str::to_owned),
         }
     }
 
-    fn open(dir: &Path, of: Of) -> Cache {
+    fn open(dir: &Path, of: CacheKey) -> Cache {
         Cache::open(Arc::new(RealDisk), dir, of).expect("opened")
     }
 
@@ -203,15 +203,18 @@ mod tests {
     fn cache_round_trips_with_owner_only_permissions() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut cache = open(dir.path(), of("shop/prod", None));
-        assert_eq!(cache.load().expect("read"), Found::Nothing);
+        assert_eq!(cache.load().expect("read"), CacheLookup::Nothing);
         assert!(cache.store(&sample(), NOW).expect("kept"));
         let mode = std::fs::metadata(&cache.path).expect("there").permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         // Another program reads it and leaves the writing to the first.
         let mut other = open(dir.path(), of("shop/prod", None));
-        assert_eq!(other.load().expect("read"), Found::Copy { document: sample(), confirmed: NOW });
+        assert_eq!(other.load().expect("read"), CacheLookup::Copy { document: sample(), confirmed: NOW });
         assert!(!other.store(&Document::default(), NOW).expect("no trouble"));
-        assert_eq!(open(dir.path(), of("shop/prod", Some("db/"))).load().expect("read"), Found::Nothing);
+        assert_eq!(
+            open(dir.path(), of("shop/prod", Some("db/"))).load().expect("read"),
+            CacheLookup::Nothing
+        );
     }
 
     #[test]
@@ -221,19 +224,19 @@ mod tests {
         cache.store(&sample(), NOW).expect("kept");
         let good = std::fs::read(&cache.path).expect("read");
         let aside = dir.path().join("main.shop.prod.config.bad");
-        for place in [0, 20, 90, good.len() / 2, good.len() - 1] {
+        for offset in [0, 20, 90, good.len() / 2, good.len() - 1] {
             let mut bad = good.clone();
-            bad[place] ^= 1;
+            bad[offset] ^= 1;
             std::fs::write(&cache.path, &bad).expect("written");
-            assert_eq!(cache.load().expect("read"), Found::Nothing, "byte {place}");
+            assert_eq!(cache.load().expect("read"), CacheLookup::Nothing, "byte {offset}");
             assert_eq!(std::fs::read(&aside).expect("put aside"), bad);
             assert!(!cache.path.exists());
         }
         std::fs::write(&cache.path, &good[..good.len() - 9]).expect("written");
-        assert_eq!(cache.load().expect("read"), Found::Nothing, "cut off");
+        assert_eq!(cache.load().expect("read"), CacheLookup::Nothing, "cut off");
         let mut foreign = open(dir.path(), of("shop/test", None));
         std::fs::write(&foreign.path, &good).expect("written");
-        assert_eq!(foreign.load().expect("read"), Found::Nothing, "of another namespace");
+        assert_eq!(foreign.load().expect("read"), CacheLookup::Nothing, "of another namespace");
     }
 
     #[test]

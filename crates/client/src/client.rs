@@ -2,14 +2,14 @@
 
 use crate::{
     bootstrap::{self, BootstrapError},
-    cache::{Cache, Found, Of},
+    cache::{Cache, CacheKey, CacheLookup},
     document::{Change, Document},
     follow::CONFIG_CACHE_WRITE_INTERVAL,
     follow::{Follower, Publisher, confirmed},
     heartbeat::Heartbeat,
     server::Server,
     server_selector::ServerSelector,
-    snapshot::{Config, Freshness, Known, Source},
+    snapshot::{Config, Freshness, Snapshot, Source},
 };
 use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, blocking};
 use holdfast_types::{ClientId, DurationMs, Epoch, EventId, Name, NamespacePath, Timestamp, limits};
@@ -122,22 +122,22 @@ impl Client {
     ) -> Result<(Self, Config), OpenError> {
         let Platform { disk, clock, random } = platform;
         let now = clock.now();
-        let (cache, found) = cached(&settings, &disk);
+        let (cache, lookup) = cached(&settings, &disk);
         let read =
             || settings.bootstrap.as_ref().map(|path| bootstrap::read(&*disk, path, &settings.namespace));
-        let (document, source, since) = match (found, read()) {
-            (Found::Copy { document, confirmed }, bootstrap) => {
+        let (document, source, since) = match (lookup, read()) {
+            (CacheLookup::Copy { document, confirmed }, bootstrap) => {
                 if let Some(Err(error)) = bootstrap {
                     tracing::warn!(%error, "ignored because the configuration is cached");
                 }
                 // A clock that was set back must not make the values look fresher.
                 (document, Source::Cached { since: confirmed.min(now) }, confirmed.min(now))
             }
-            (Found::Nothing, Some(bootstrap)) => (bootstrap?, Source::Bootstrap, now),
-            (Found::Nothing, None) => (Document::default(), Source::Nothing, now),
+            (CacheLookup::Nothing, Some(bootstrap)) => (bootstrap?, Source::Bootstrap, now),
+            (CacheLookup::Nothing, None) => (Document::default(), Source::Nothing, now),
         };
-        let kept = (document.log.clone(), (document.epoch, document.event), since);
-        let known = Known {
+        let on_disk = (document.log.clone(), (document.epoch, document.event), since);
+        let snapshot = Snapshot {
             document: Arc::new(document),
             source,
             freshness: Freshness::Fresh,
@@ -145,25 +145,27 @@ impl Client {
             confirmed: since,
             step: 0,
         };
-        let known = Arc::new(watch::Sender::new(known));
+        let snapshot = Arc::new(watch::Sender::new(snapshot));
         let feed = broadcast::Sender::new(CONFIG_READER_BACKLOG_MAX);
         let trouble = Arc::new(watch::Sender::new(None));
         let heartbeat = Heartbeat {
             client: settings.client.clone(),
             quiet: settings.quiet,
             servers: servers.clone(),
-            known: known.subscribe(),
+            snapshot: snapshot.subscribe(),
             trouble: trouble.subscribe(),
             stays: settings.stays,
-            heard: None,
+            last_sent: None,
         };
         let config =
-            Config { known: known.subscribe(), feed: feed.downgrade(), clock: clock.clone(), trouble };
+            Config { snapshot: snapshot.subscribe(), feed: feed.downgrade(), clock: clock.clone(), trouble };
+        let cache_writer =
+            CacheWriter { cache, snapshot: snapshot.subscribe(), clock: clock.clone(), on_disk };
         let client = Self {
             heartbeat,
-            cache_writer: CacheWriter { cache, known: known.subscribe(), clock: clock.clone(), kept },
+            cache_writer,
             staleness_monitor: StalenessMonitor {
-                known: known.clone(),
+                snapshot: snapshot.clone(),
                 bound: settings.stale_after,
                 clock: clock.clone(),
                 call: None,
@@ -175,7 +177,7 @@ impl Client {
                 namespace: settings.namespace,
                 prefix: settings.prefix,
                 client: settings.client,
-                publisher: Publisher { known, feed, clock, on_change: None, begun: None },
+                publisher: Publisher { snapshot, feed, clock, on_change: None, begun: None },
                 failed_attempts: 0,
             },
         };
@@ -218,20 +220,20 @@ impl Client {
 }
 
 /// The copy on disk, if there can be one.
-fn cached(settings: &Settings, disk: &Arc<dyn Disk>) -> (Option<Arc<Mutex<Cache>>>, Found) {
-    let Some(dir) = &settings.cache else { return (None, Found::Nothing) };
-    let of = Of {
+fn cached(settings: &Settings, disk: &Arc<dyn Disk>) -> (Option<Arc<Mutex<Cache>>>, CacheLookup) {
+    let Some(dir) = &settings.cache else { return (None, CacheLookup::Nothing) };
+    let of = CacheKey {
         org: settings.org.clone(),
         namespace: settings.namespace.clone(),
         prefix: settings.prefix.clone(),
     };
     let opened = Cache::open(disk.clone(), dir, of).and_then(|mut cache| {
-        let found = cache.load()?;
-        Ok((Some(Arc::new(Mutex::new(cache))), found))
+        let lookup = cache.load()?;
+        Ok((Some(Arc::new(Mutex::new(cache))), lookup))
     });
     opened.unwrap_or_else(|error| {
         tracing::warn!(%error, "configuration is not cached on disk");
-        (None, Found::Nothing)
+        (None, CacheLookup::Nothing)
     })
 }
 
@@ -239,16 +241,16 @@ fn cached(settings: &Settings, disk: &Arc<dyn Disk>) -> (Option<Arc<Mutex<Cache>
 struct CacheWriter {
     /// Locked only by the thread that writes.
     cache: Option<Arc<Mutex<Cache>>>,
-    known: watch::Receiver<Known>,
+    snapshot: watch::Receiver<Snapshot>,
     clock: Arc<dyn Clock>,
     /// What is on disk, and when it was last confirmed.
-    kept: (Arc<str>, (Epoch, EventId), Timestamp),
+    on_disk: (Arc<str>, (Epoch, EventId), Timestamp),
 }
 
 impl CacheWriter {
     async fn run(&mut self) {
         loop {
-            let changed = timeout(CONFIG_CACHE_TOUCH_INTERVAL.into(), self.known.changed()).await;
+            let changed = timeout(CONFIG_CACHE_TOUCH_INTERVAL.into(), self.snapshot.changed()).await;
             if matches!(changed, Ok(Err(_))) || self.cache.is_none() {
                 return std::future::pending().await;
             }
@@ -258,23 +260,25 @@ impl CacheWriter {
 
     /// Writes the values if they differ from the disk's, or were confirmed this much later.
     async fn keep(&mut self, note: DurationMs) {
-        let (Some(cache), known) = (&self.cache, self.known.borrow_and_update().clone()) else { return };
-        if matches!(known.source, Source::Bootstrap | Source::Nothing) {
+        let (Some(cache), snapshot) = (&self.cache, self.snapshot.borrow_and_update().clone()) else {
+            return;
+        };
+        if matches!(snapshot.source, Source::Bootstrap | Source::Nothing) {
             return;
         }
-        let since = confirmed(&known, self.clock.now());
-        let (log, event, noted) = &self.kept;
-        let reached = (known.document.epoch, known.document.event);
-        let is_same = (&known.document.log, &reached) == (log, event);
+        let since = confirmed(&snapshot, self.clock.now());
+        let (log, event, noted) = &self.on_disk;
+        let reached = (snapshot.document.epoch, snapshot.document.event);
+        let is_same = (&snapshot.document.log, &reached) == (log, event);
         if is_same && (since <= *noted || since.since(*noted) < note) {
             return;
         }
-        let (cache, document) = (cache.clone(), known.document.clone());
+        let (cache, document) = (cache.clone(), snapshot.document.clone());
         let written =
             blocking(move || cache.lock().unwrap_or_else(PoisonError::into_inner).store(&document, since));
         match written.await {
             Ok(Ok(_)) => {
-                self.kept = (known.document.log.clone(), reached, since);
+                self.on_disk = (snapshot.document.log.clone(), reached, since);
             }
             Ok(Err(error)) => tracing::warn!(%error, "cannot update the configuration cache"),
             Err(gone) => tracing::warn!(%gone, "cannot update the configuration cache"),
@@ -288,7 +292,7 @@ impl CacheWriter {
 
 /// Reports when the values become stale.
 struct StalenessMonitor {
-    known: Arc<watch::Sender<Known>>,
+    snapshot: Arc<watch::Sender<Snapshot>>,
     bound: DurationMs,
     clock: Arc<dyn Clock>,
     call: Option<OnFreshness>,
@@ -296,21 +300,22 @@ struct StalenessMonitor {
 
 impl StalenessMonitor {
     async fn run(&mut self) {
-        let (mut seen, mut reported) = (self.known.subscribe(), Freshness::Fresh);
+        let (mut seen, mut reported) = (self.snapshot.subscribe(), Freshness::Fresh);
         // A cached copy may be old at startup: report that only if no server responds soon.
-        let live = seen.wait_for(|known| known.source == Source::Live);
+        let live = seen.wait_for(|snapshot| snapshot.source == Source::Live);
         let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), live).await.is_err();
         loop {
             let (is_live, since) = {
-                let known = seen.borrow_and_update();
-                (known.source == Source::Live, known.confirmed)
+                let snapshot = seen.borrow_and_update();
+                (snapshot.source == Source::Live, snapshot.confirmed)
             };
             let age = self.clock.now().since(since);
             let is_stale = !is_live && age >= self.bound;
             let now = if is_stale { Freshness::Stale { since } } else { Freshness::Fresh };
             if now != reported {
                 reported = now;
-                self.known.send_if_modified(|known| std::mem::replace(&mut known.freshness, now) != now);
+                self.snapshot
+                    .send_if_modified(|snapshot| std::mem::replace(&mut snapshot.freshness, now) != now);
                 if let Some(call) = &mut self.call {
                     call(now);
                 }

@@ -7,7 +7,7 @@ use crate::{
     document::{Change, Document, OutOfDate},
     server::Server,
     server_selector::{Next, ServerSelector, Transport},
-    snapshot::{Freshness, Known, NumberedChange, Source, Trouble},
+    snapshot::{Freshness, NumberedChange, Snapshot, Source, Trouble},
 };
 use futures_util::StreamExt;
 use holdfast_api::{ClientError, Code, ConfigNews, ConfigNewsPage, Problem, WatchQuery};
@@ -27,7 +27,7 @@ pub(crate) type OnChange = Box<dyn FnMut(&Change) + Send>;
 
 /// Applies changes, and publishes them to readers.
 pub(crate) struct Publisher {
-    pub(crate) known: Arc<watch::Sender<Known>>,
+    pub(crate) snapshot: Arc<watch::Sender<Snapshot>>,
     pub(crate) feed: broadcast::Sender<NumberedChange>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) on_change: Option<OnChange>,
@@ -81,34 +81,34 @@ enum Wait {
 }
 
 /// When the values were last confirmed: a lost connection may go unnoticed for a while.
-pub(crate) fn confirmed(known: &Known, now: Timestamp) -> Timestamp {
-    match known.source {
-        Source::Live => known.confirmed.max(now.minus(limits::STREAM_READ_TIMEOUT)).min(now),
-        _ => known.confirmed,
+pub(crate) fn confirmed(snapshot: &Snapshot, now: Timestamp) -> Timestamp {
+    match snapshot.source {
+        Source::Live => snapshot.confirmed.max(now.minus(limits::STREAM_READ_TIMEOUT)).min(now),
+        _ => snapshot.confirmed,
     }
 }
 
 /// Marks the values as cached after the connection was lost.
-fn mark_cached(known: &mut Known, now: Timestamp) {
-    if known.source == Source::Live {
-        known.confirmed = confirmed(known, now);
-        known.source = Source::Cached { since: known.confirmed };
+fn mark_cached(snapshot: &mut Snapshot, now: Timestamp) {
+    if snapshot.source == Source::Live {
+        snapshot.confirmed = confirmed(snapshot, now);
+        snapshot.source = Source::Cached { since: snapshot.confirmed };
     }
 }
 
 impl Publisher {
     fn document(&self) -> Arc<Document> {
-        self.known.borrow().document.clone()
+        self.snapshot.borrow().document.clone()
     }
 
     /// Replaces the document, and publishes the change if there is one.
     fn step(&mut self, document: Document, change: Change) {
         let is_new = !change.keys.is_empty();
         let mut step = 0;
-        self.known.send_modify(|known| {
-            known.document = Arc::new(document);
-            known.step += u64::from(is_new);
-            step = known.step;
+        self.snapshot.send_modify(|snapshot| {
+            snapshot.document = Arc::new(document);
+            snapshot.step += u64::from(is_new);
+            step = snapshot.step;
         });
         if is_new {
             if let Some(call) = &mut self.on_change {
@@ -153,9 +153,9 @@ impl Publisher {
     /// Applies a page. Values from a server that is cut off are better than none, but other servers may have newer
     /// ones.
     fn take_page(&mut self, page: ConfigNewsPage) -> Result<(), FollowError> {
-        let (age, held) = (page.age_ms.map(DurationMs::from_ms), self.document());
+        let (age, current) = (page.age_ms.map(DurationMs::from_ms), self.document());
         // Its log may have been replaced by the one known here, and a partitioned server would not know.
-        if age.is_some() && held.event > EventId::ZERO && *held.log != *page.log {
+        if age.is_some() && current.event > EventId::ZERO && *current.log != *page.log {
             return Err(FollowError::CutOff);
         }
         page.news.into_iter().try_for_each(|news| self.take(news))?;
@@ -166,27 +166,27 @@ impl Publisher {
     /// Records that the values are current, or their age.
     fn confirm(&mut self, age: Option<DurationMs>) {
         let now = self.clock.now();
-        self.known.send_modify(|known| match age {
+        self.snapshot.send_modify(|snapshot| match age {
             None => {
-                (known.source, known.freshness) = (Source::Live, Freshness::Fresh);
-                (known.confirmed, known.trouble) = (now, None);
+                (snapshot.source, snapshot.freshness) = (Source::Live, Freshness::Fresh);
+                (snapshot.confirmed, snapshot.trouble) = (now, None);
             }
             Some(age) => {
-                let since = match known.source {
+                let since = match snapshot.source {
                     // Another server may have confirmed them later.
-                    Source::Live | Source::Cached { .. } => known.confirmed.max(now.minus(age)).min(now),
+                    Source::Live | Source::Cached { .. } => snapshot.confirmed.max(now.minus(age)).min(now),
                     Source::Bootstrap | Source::Nothing => now.minus(age),
                 };
-                (known.source, known.confirmed) = (Source::Cached { since }, since);
+                (snapshot.source, snapshot.confirmed) = (Source::Cached { since }, since);
             }
         });
     }
 
     fn lost(&mut self, trouble: Trouble) {
         let now = self.clock.now();
-        self.known.send_modify(|known| {
-            mark_cached(known, now);
-            known.trouble = Some(Arc::new(trouble));
+        self.snapshot.send_modify(|snapshot| {
+            mark_cached(snapshot, now);
+            snapshot.trouble = Some(Arc::new(trouble));
         });
     }
 }
@@ -195,7 +195,7 @@ impl Drop for Publisher {
     /// After the client has ended, its values are not live.
     fn drop(&mut self) {
         let now = self.clock.now();
-        self.known.send_modify(|known| mark_cached(known, now));
+        self.snapshot.send_modify(|snapshot| mark_cached(snapshot, now));
     }
 }
 
@@ -205,12 +205,12 @@ impl Follower {
         loop {
             match self.selector.next(Instant::now()) {
                 Next::Wait(wait) => sleep(wait).await,
-                Next::Try(place) => {
-                    let lost = match self.attend(place).await {
+                Next::Try(index) => {
+                    let lost = match self.follow_server(index).await {
                         Err(lost) => lost,
                         Ok(never) => match never {},
                     };
-                    let server = self.servers[place].name();
+                    let server = self.servers[index].name();
                     tracing::debug!(server, %lost, "stopped watching configuration on this server");
                     self.failed_attempts += 1;
                     // Usually another server takes over at once, which is not worth reporting.
@@ -227,10 +227,10 @@ impl Follower {
                         }
                         _ => None,
                     };
-                    if refusal.is_none() && self.publisher.known.borrow().source == Source::Nothing {
-                        self.selector.shorten_backoff(place);
+                    if refusal.is_none() && self.publisher.snapshot.borrow().source == Source::Nothing {
+                        self.selector.shorten_backoff(index);
                     }
-                    self.selector.failed(place, Instant::now(), &*self.random);
+                    self.selector.failed(index, Instant::now(), &*self.random);
                     self.publisher.lost(Trouble { server, why: lost.to_string(), refusal });
                 }
             }
@@ -238,75 +238,75 @@ impl Follower {
     }
 
     fn query(&self, wait: Wait) -> WatchQuery {
-        let held = self.publisher.document();
-        let has_cursor = held.event > EventId::ZERO;
+        let current = self.publisher.document();
+        let has_cursor = current.event > EventId::ZERO;
         WatchQuery {
-            after: has_cursor.then_some(held.event),
-            epoch: has_cursor.then_some(held.epoch),
-            log: (has_cursor && !held.log.is_empty()).then(|| held.log.to_string()),
+            after: has_cursor.then_some(current.event),
+            epoch: has_cursor.then_some(current.epoch),
+            log: (has_cursor && !current.log.is_empty()).then(|| current.log.to_string()),
             prefix: self.prefix.clone(),
             client: self.client.clone(),
             wait: wait == Wait::ForNews,
         }
     }
 
-    async fn attend(&mut self, place: usize) -> Result<Infallible, FollowError> {
-        let server = self.servers[place].clone();
+    async fn follow_server(&mut self, index: usize) -> Result<Infallible, FollowError> {
+        let server = self.servers[index].clone();
         self.publisher.begun = None;
         self.page(&*server, Wait::No).await?;
-        self.selector.succeeded(place);
+        self.selector.succeeded(index);
         if std::mem::take(&mut self.failed_attempts) > self.servers.len() {
             tracing::info!(namespace = %self.namespace, "configuration watch resumed");
         }
-        if self.selector.transport(place) == Transport::Stream {
+        if self.selector.transport(index) == Transport::Stream {
             let began = Instant::now();
-            let (brought, lost) = self.stream(&*server).await;
-            if !was_let_through(brought, &lost, began.elapsed()) {
+            let (received, lost) = self.stream(&*server).await;
+            if !is_streaming_usable(received, &lost, began.elapsed()) {
                 tracing::info!(server = server.name(), %lost,
                     "streaming from this server does not work; falling back to polling");
-                self.selector.set_transport(place, Transport::Poll);
+                self.selector.set_transport(index, Transport::Poll);
             }
             return Err(lost);
         }
         let polled = self.poll(&*server).await;
-        self.selector.set_transport(place, Transport::Stream);
+        self.selector.set_transport(index, Transport::Stream);
         polled
     }
 
     /// Reads the changes since the last page; a server of another log sends all values.
     async fn page(&mut self, server: &dyn Server, wait: Wait) -> Result<usize, FollowError> {
         let page = server.page(&self.query(wait)).await?;
-        let brought = page.news.len();
+        let received = page.news.len();
         self.publisher.take_page(page)?;
-        Ok(brought)
+        Ok(received)
     }
 
     /// Reads a stream to its end, and returns the number of changes.
     async fn stream(&mut self, server: &dyn Server) -> (usize, FollowError) {
-        let mut brought = 0;
+        let mut received = 0;
         let query = self.query(Wait::ForNews);
         let opened = timeout(limits::CONFIG_RESPONSE_TIMEOUT.into(), server.stream(&query));
         let mut news = match opened.await {
-            Err(_) => return (brought, FollowError::Slow),
-            Ok(Err(error)) => return (brought, error.into()),
+            Err(_) => return (received, FollowError::Slow),
+            Ok(Err(error)) => return (received, error.into()),
             Ok(Ok(news)) => news,
         };
         while let Some(message) = news.next().await {
             let taken = message.map_err(FollowError::from).and_then(|news| self.publisher.take(news));
             if let Err(lost) = taken {
-                return (brought, lost);
+                return (received, lost);
             }
             self.publisher.confirm(None);
-            brought += 1;
+            received += 1;
         }
-        (brought, FollowError::Ended)
+        (received, FollowError::Ended)
     }
 
     async fn poll(&mut self, server: &dyn Server) -> Result<Infallible, FollowError> {
         loop {
             let began = Instant::now();
-            let brought = self.page(server, Wait::ForNews).await?;
-            if brought == 0 && began.elapsed() < Duration::from(CONFIG_CACHE_WRITE_INTERVAL) {
+            let received = self.page(server, Wait::ForNews).await?;
+            if received == 0 && began.elapsed() < Duration::from(CONFIG_CACHE_WRITE_INTERVAL) {
                 // Limits the rate if the server does not wait.
                 sleep(CONFIG_CACHE_WRITE_INTERVAL.into()).await;
             }
@@ -321,11 +321,11 @@ fn is_refusal(problem: &Problem) -> bool {
 
 /// Whether a lost stream ever got through. It did not if it timed out before the first keep-alive, or failed to open
 /// although the server responds.
-fn was_let_through(brought: usize, lost: &FollowError, lasted: Duration) -> bool {
+fn is_streaming_usable(received: usize, lost: &FollowError, duration: Duration) -> bool {
     let silence = Duration::from(limits::STREAM_READ_TIMEOUT);
-    let is_silent = (silence..silence + Duration::from(limits::STREAM_PING)).contains(&lasted);
+    let is_silent = (silence..silence + Duration::from(limits::STREAM_PING)).contains(&duration);
     match lost {
-        _ if brought > 0 => true,
+        _ if received > 0 => true,
         FollowError::Slow => false,
         FollowError::Call(ClientError::BadAnswer { .. }) => false,
         FollowError::Call(ClientError::Problem(problem)) => problem.code != Code::StreamLimit,

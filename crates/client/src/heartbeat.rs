@@ -3,7 +3,7 @@
 use crate::{
     follow::CONFIG_CACHE_WRITE_INTERVAL,
     server::Server,
-    snapshot::{Known, Source},
+    snapshot::{Snapshot, Source},
 };
 use holdfast_api::ClientWord;
 use holdfast_types::{ClientId, DurationMs, limits};
@@ -25,10 +25,10 @@ pub(crate) struct Heartbeat {
     /// Whether servers should expect further heartbeats.
     pub(crate) stays: bool,
     pub(crate) servers: Vec<Arc<dyn Server>>,
-    pub(crate) known: watch::Receiver<Known>,
+    pub(crate) snapshot: watch::Receiver<Snapshot>,
     pub(crate) trouble: watch::Receiver<Option<String>>,
     /// What a server has heard last, or may have.
-    pub(crate) heard: Option<ClientWord>,
+    pub(crate) last_sent: Option<ClientWord>,
 }
 
 impl Heartbeat {
@@ -40,10 +40,10 @@ impl Heartbeat {
         // The heartbeat before a restart is valid until then.
         drop(timeout(self.quiet.into(), self.trouble.wait_for(Option::is_some)).await);
         while self.is_live().await {
-            let release = self.say(limits::CONFIG_RESPONSE_TIMEOUT.into()).await;
+            let release = self.send_heartbeat(limits::CONFIG_RESPONSE_TIMEOUT.into()).await;
             // Limits the rate.
             sleep(CONFIG_CACHE_WRITE_INTERVAL.into()).await;
-            let another = self.known.wait_for(|known| known.document.release != release);
+            let another = self.snapshot.wait_for(|snapshot| snapshot.document.release != release);
             tokio::select! {
                 _ = another => {}
                 Ok(()) = self.trouble.changed() => {}
@@ -58,39 +58,39 @@ impl Heartbeat {
     pub(crate) async fn end(&mut self) {
         self.stays = false;
         let trouble = self.trouble.borrow().as_deref().map(short);
-        let is_heard = match &self.heard {
-            Some(word) => !word.stays && word.trouble == trouble,
+        let is_reported = match &self.last_sent {
+            Some(heartbeat) => !heartbeat.stays && heartbeat.trouble == trouble,
             // The heartbeat before a restart is still valid.
             None => trouble.is_none(),
         };
-        if !is_heard {
+        if !is_reported {
             // A server that does not respond must leave time for the others.
             let each = Duration::from(CONFIG_LAST_HEARTBEAT_TIMEOUT) / self.servers.len().max(1) as u32;
-            self.say(each).await;
+            self.send_heartbeat(each).await;
         }
     }
 
     /// Waits until the client is connected. False: the client has ended.
     async fn is_live(&mut self) -> bool {
-        self.known.wait_for(|known| known.source == Source::Live).await.is_ok()
+        self.snapshot.wait_for(|snapshot| snapshot.source == Source::Live).await.is_ok()
     }
 
     /// Sends a heartbeat to the first server that accepts it, each within this time, and returns the reported
     /// release.
-    async fn say(&mut self, time_limit: Duration) -> u32 {
-        let document = self.known.borrow().document.clone();
+    async fn send_heartbeat(&mut self, time_limit: Duration) -> u32 {
+        let document = self.snapshot.borrow().document.clone();
         let (event, release) = (document.event, document.release);
         let trouble = self.trouble.borrow_and_update().as_deref().map(short);
         let Some(client) = self.client.clone() else { return release };
-        let word = ClientWord { client, event, release, trouble, stays: self.stays };
+        let heartbeat = ClientWord { client, event, release, trouble, stays: self.stays };
         if self.stays {
             // From now on servers may expect heartbeats, even if no answer arrives.
-            self.heard.get_or_insert_with(|| word.clone());
+            self.last_sent.get_or_insert_with(|| heartbeat.clone());
         }
-        for place in 0..self.servers.len() {
-            if let Ok(Ok(())) = timeout(time_limit, self.servers[place].say(&word)).await {
-                self.heard = Some(word);
-                self.servers.rotate_left(place);
+        for index in 0..self.servers.len() {
+            if let Ok(Ok(())) = timeout(time_limit, self.servers[index].send_heartbeat(&heartbeat)).await {
+                self.last_sent = Some(heartbeat);
+                self.servers.rotate_left(index);
                 break;
             }
         }

@@ -1,10 +1,10 @@
 //! A client of configuration that always has an answer.
 //!
 //! ```text
-//!   servers ──news──▶ Follower ──▶ Known (in memory) ──▶ Config: reads, changes, freshness
-//!                                    │      ▲
-//!                                    ▼      │ at the start
-//!                                  copy on disk, or a bootstrap file
+//!   servers ──news──▶ Follower ──▶ Snapshot (in memory) ──▶ Config: reads, changes, freshness
+//!                                     │      ▲
+//!                                     ▼      │ at the start
+//!                                   copy on disk, or a bootstrap file
 //! ```
 //! [`Client::open`] reads the last good copy; [`Client::run`] keeps it up to date while the program runs; [`Config`] is
 //! the cheap handle for readers. Invariants:
@@ -31,7 +31,7 @@ mod server;
 mod server_selector;
 mod snapshot;
 
-pub use crate::snapshot::{Changes, Config, Freshness, Known, Source, Trouble};
+pub use crate::snapshot::{Changes, Config, Freshness, Snapshot, Source, Trouble};
 pub use bootstrap::BootstrapError;
 pub use client::{Client, OpenError, Platform, Settings};
 pub use document::{Change, Document, KeyChange};

@@ -2,7 +2,7 @@
 
 use crate::{
     document::Document,
-    snapshot::{Config, Known, Source},
+    snapshot::{Config, Snapshot, Source},
 };
 use holdfast_types::{ConfigKey, EventId};
 use serde::de::DeserializeOwned;
@@ -38,14 +38,14 @@ pub enum ReadError {
     },
 }
 
-impl Known {
+impl Snapshot {
     /// One value as the requested type. Binary values are base64, and a secret is `null`. Numeric text can be read as a
     /// number: `0.50` is stored as text to keep its spelling.
     ///
     /// # Errors
     /// There is none, or it is something else.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Answer<T>, ReadError> {
-        let row = self.sound()?.values.get(key).ok_or_else(|| ReadError::Missing(key.to_owned()))?;
+        let row = self.loaded()?.values.get(key).ok_or_else(|| ReadError::Missing(key.to_owned()))?;
         let value = T::deserialize(&row.value).or_else(|source| {
             let number = row.value.as_str().and_then(|text| text.parse::<Number>().ok());
             number.and_then(|number| T::deserialize(number).ok()).ok_or(source)
@@ -58,13 +58,13 @@ impl Known {
     /// # Errors
     /// They do not fit.
     pub fn group<T: DeserializeOwned>(&self, prefix: &str) -> Result<Answer<T>, ReadError> {
-        let found = self.sound()?.under(prefix);
+        let found = self.loaded()?.under(prefix);
         let fields: Map<String, Value> = found.map(|(key, value)| (key.to_owned(), value.clone())).collect();
         let value = T::deserialize(Value::Object(fields));
         self.answer(value.map_err(|source| ReadError::Unfit { key: prefix.to_owned(), source })?)
     }
 
-    fn sound(&self) -> Result<&Document, ReadError> {
+    fn loaded(&self) -> Result<&Document, ReadError> {
         if self.source == Source::Nothing { Err(ReadError::Nothing) } else { Ok(&self.document) }
     }
 
@@ -74,20 +74,20 @@ impl Known {
 }
 
 impl Config {
-    /// See [`Known::get`].
+    /// See [`Snapshot::get`].
     ///
     /// # Errors
     /// There is none, or it is something else.
     pub fn get<T: DeserializeOwned>(&self, key: &str) -> Result<Answer<T>, ReadError> {
-        self.known().get(key)
+        self.snapshot().get(key)
     }
 
-    /// See [`Known::group`].
+    /// See [`Snapshot::group`].
     ///
     /// # Errors
     /// They do not fit.
     pub fn group<T: DeserializeOwned>(&self, prefix: &str) -> Result<Answer<T>, ReadError> {
-        self.known().group(prefix)
+        self.snapshot().group(prefix)
     }
 }
 

@@ -23,7 +23,7 @@ pub trait Server: Send + Sync + fmt::Debug + 'static {
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError>;
 
     /// Reports this client's release and health. Implementations may ignore it.
-    async fn say(&self, _word: &ClientWord) -> Result<(), ClientError> {
+    async fn send_heartbeat(&self, _heartbeat: &ClientWord) -> Result<(), ClientError> {
         Ok(())
     }
 }
@@ -67,7 +67,10 @@ impl Server for Remote {
         Ok(self.client.config_stream(&[&self.org, &self.namespace], query).await?.boxed())
     }
 
-    async fn say(&self, word: &ClientWord) -> Result<(), ClientError> {
-        self.client.post(routes::CONFIG_CLIENT_HEARD, &[&self.org, &self.namespace], word).await.map(drop)
+    async fn send_heartbeat(&self, heartbeat: &ClientWord) -> Result<(), ClientError> {
+        self.client
+            .post(routes::CONFIG_CLIENT_HEARD, &[&self.org, &self.namespace], heartbeat)
+            .await
+            .map(drop)
     }
 }

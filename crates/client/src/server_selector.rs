@@ -79,47 +79,47 @@ impl ServerSelector {
         }
         let count = self.servers.len();
         let in_turn = (0..count).map(|step| (self.at + step) % count);
-        let first = in_turn.min_by_key(|place| self.servers[*place].not_before.max(now));
+        let first = in_turn.min_by_key(|index| self.servers[*index].not_before.max(now));
         match first {
-            Some(place) if self.servers[place].not_before <= now => Next::Try(place),
-            Some(place) => Next::Wait(self.servers[place].not_before - now),
+            Some(index) if self.servers[index].not_before <= now => Next::Try(index),
+            Some(index) => Next::Wait(self.servers[index].not_before - now),
             None => Next::Wait(limits::CONFIG_RETRY_MAX.into()),
         }
     }
 
     /// How changes are received from this server.
-    pub(crate) fn transport(&self, place: usize) -> Transport {
-        self.servers[place].transport
+    pub(crate) fn transport(&self, index: usize) -> Transport {
+        self.servers[index].transport
     }
 
     /// Sets how changes are received from this server.
-    pub(crate) fn set_transport(&mut self, place: usize, transport: Transport) {
-        self.servers[place].transport = transport;
+    pub(crate) fn set_transport(&mut self, index: usize, transport: Transport) {
+        self.servers[index].transport = transport;
     }
 
     /// The server has answered.
-    pub(crate) fn succeeded(&mut self, place: usize) {
-        self.servers[place].failures = 0;
-        self.at = place;
+    pub(crate) fn succeeded(&mut self, index: usize) {
+        self.servers[index].failures = 0;
+        self.at = index;
     }
 
     /// Limits the backoff while the client has no values at all.
-    pub(crate) fn shorten_backoff(&mut self, place: usize) {
-        let failures = &mut self.servers[place].failures;
+    pub(crate) fn shorten_backoff(&mut self, index: usize) {
+        let failures = &mut self.servers[index].failures;
         *failures = (*failures).min(CONFIG_BREAKER_FAILURES - 1);
     }
 
     /// The server has failed: the next one is tried.
-    pub(crate) fn failed(&mut self, place: usize, now: Instant, random: &dyn Random) {
-        let was_good = self.servers[place].failures == 0;
-        let found = &mut self.servers[place];
-        found.failures = found.failures.saturating_add(1);
-        let doubled = CONFIG_RETRY_MIN.as_ms() << found.failures.min(16);
-        let least =
-            if found.failures >= CONFIG_BREAKER_FAILURES { CONFIG_BREAKER_COOLDOWN.as_ms() } else { 0 };
-        let wait = DurationMs::from_ms(doubled.clamp(least, limits::CONFIG_RETRY_MAX.as_ms()));
-        found.not_before = now + jittered(wait.into(), random);
-        self.at = (place + 1) % self.servers.len();
+    pub(crate) fn failed(&mut self, index: usize, now: Instant, random: &dyn Random) {
+        let was_good = self.servers[index].failures == 0;
+        let server = &mut self.servers[index];
+        server.failures = server.failures.saturating_add(1);
+        let doubled = CONFIG_RETRY_MIN.as_ms() << server.failures.min(16);
+        let min =
+            if server.failures >= CONFIG_BREAKER_FAILURES { CONFIG_BREAKER_COOLDOWN.as_ms() } else { 0 };
+        let wait = DurationMs::from_ms(doubled.clamp(min, limits::CONFIG_RETRY_MAX.as_ms()));
+        server.not_before = now + jittered(wait.into(), random);
+        self.at = (index + 1) % self.servers.len();
         if was_good {
             let part = (random.u128() % 1024) as u32;
             self.paused_until = now + Duration::from(CONFIG_RECONNECT_JITTER) * part / 1024;
@@ -132,10 +132,10 @@ mod tests {
     use super::*;
     use holdfast_rt::SimRandom;
 
-    fn asked(selector: &ServerSelector, now: &mut Instant) -> usize {
+    fn next_server(selector: &ServerSelector, now: &mut Instant) -> usize {
         loop {
             match selector.next(*now) {
-                Next::Try(place) => return place,
+                Next::Try(index) => return index,
                 Next::Wait(wait) => {
                     assert!(wait > Duration::ZERO, "a wait that is none would be a loop");
                     *now += wait;
@@ -148,13 +148,13 @@ mod tests {
     fn skips_failing_server_while_others_respond() {
         let (random, mut now) = (SimRandom::new(1), Instant::now());
         let mut selector = ServerSelector::new(3, now, &random);
-        let first = asked(&selector, &mut now);
+        let first = next_server(&selector, &mut now);
         selector.failed(first, now, &random);
-        let second = asked(&selector, &mut now);
+        let second = next_server(&selector, &mut now);
         assert_ne!(first, second);
         selector.succeeded(second);
         now += Duration::from_secs(3600);
-        assert_eq!(asked(&selector, &mut now), second, "whoever answers is asked again");
+        assert_eq!(next_server(&selector, &mut now), second, "whoever answers is asked again");
     }
 
     #[test]
@@ -164,15 +164,15 @@ mod tests {
             let (random, begin) = (SimRandom::new(seed), Instant::now());
             let (mut now, mut selector) = (begin, ServerSelector::new(1, begin, &random));
             for _ in 0..10 {
-                let place = asked(&selector, &mut now);
-                selector.failed(place, now, &random);
+                let index = next_server(&selector, &mut now);
+                selector.failed(index, now, &random);
             }
             let before = now;
-            asked(&selector, &mut now);
+            next_server(&selector, &mut now);
             waits.push(now - before);
         }
-        let most = Duration::from(limits::CONFIG_RETRY_MAX);
-        assert!(waits.iter().all(|wait| *wait >= most / 2 && *wait <= most), "{waits:?}");
+        let max = Duration::from(limits::CONFIG_RETRY_MAX);
+        assert!(waits.iter().all(|wait| *wait >= max / 2 && *wait <= max), "{waits:?}");
         waits.sort();
         waits.dedup();
         assert!(waits.len() > 40, "50 clients come back at {} different times", waits.len());
@@ -184,7 +184,7 @@ mod tests {
             .map(|seed| {
                 let now = Instant::now();
                 match ServerSelector::new(3, now, &SimRandom::new(seed)).next(now) {
-                    Next::Try(place) => place,
+                    Next::Try(index) => index,
                     Next::Wait(wait) => panic!("{wait:?}"),
                 }
             })

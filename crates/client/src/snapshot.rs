@@ -69,7 +69,7 @@ impl std::fmt::Display for Trouble {
 
 /// All that is known at one moment. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Known {
+pub struct Snapshot {
     /// The values.
     pub document: Arc<Document>,
     /// Where they come from.
@@ -84,7 +84,7 @@ pub struct Known {
     pub(crate) step: u64,
 }
 
-impl Known {
+impl Snapshot {
     /// The time since a server last confirmed the values: zero while connected, and unknown if no server has confirmed
     /// them with a known age.
     pub fn age(&self, now: Timestamp) -> Option<DurationMs> {
@@ -102,7 +102,7 @@ pub(crate) type NumberedChange = (u64, Arc<Change>);
 /// A reader's handle to a client. It still answers after the client has ended.
 #[derive(Clone, Debug)]
 pub struct Config {
-    pub(crate) known: watch::Receiver<Known>,
+    pub(crate) snapshot: watch::Receiver<Snapshot>,
     /// Only for subscribing. Weak, so that subscribers notice when the client ends.
     pub(crate) feed: broadcast::WeakSender<NumberedChange>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -111,36 +111,36 @@ pub struct Config {
 
 impl Config {
     /// All that is known now.
-    pub fn known(&self) -> Known {
-        self.known.borrow().clone()
+    pub fn snapshot(&self) -> Snapshot {
+        self.snapshot.borrow().clone()
     }
 
-    /// How old the values may be; see [`Known::age`].
+    /// How old the values may be; see [`Snapshot::age`].
     pub fn age(&self) -> Option<DurationMs> {
-        self.known.borrow().age(self.clock.now())
+        self.snapshot.borrow().age(self.clock.now())
     }
 
     /// Waits until there are values, wherever they come from. `None`: the client ended before.
-    pub async fn ready(&self) -> Option<Known> {
-        self.wait_until(|known| known.source != Source::Nothing).await
+    pub async fn ready(&self) -> Option<Snapshot> {
+        self.wait_until(|snapshot| snapshot.source != Source::Nothing).await
     }
 
     /// Waits until the condition is true. `None`: the client ended first.
-    pub async fn wait_until(&self, wanted: impl FnMut(&Known) -> bool) -> Option<Known> {
-        self.known.clone().wait_for(wanted).await.ok().map(|known| known.clone())
+    pub async fn wait_until(&self, wanted: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
+        self.snapshot.clone().wait_for(wanted).await.ok().map(|snapshot| snapshot.clone())
     }
 
     /// Waits for a random part of `spread`, and returns the values then. All clients get a change at once, so use this
     /// before a disruptive reaction.
-    pub async fn settle(&self, spread: DurationMs, random: &dyn Random) -> Known {
+    pub async fn settle(&self, spread: DurationMs, random: &dyn Random) -> Snapshot {
         let part = random.u128() % (u128::from(spread.as_ms()) + 1);
         tokio::time::sleep(Duration::from_millis(part as u64)).await;
-        self.known()
+        self.snapshot()
     }
 
     /// Reports a problem with the newest release to the servers, or clears it. A rollout pauses if too many clients are
     /// unhealthy. Needs a client id.
-    pub fn say(&self, trouble: Option<&str>) {
+    pub fn report_error(&self, trouble: Option<&str>) {
         self.trouble.send_if_modified(|current| {
             let is_new = current.as_deref() != trouble;
             *current = trouble.map(str::to_owned);
@@ -152,16 +152,22 @@ impl Config {
     pub fn changes(&self) -> Changes {
         // Subscribe first: a change that arrives in between is recognized by its number and skipped.
         let feed = self.feed.upgrade().map(|feed| feed.subscribe());
-        let known = self.known();
-        Changes { step: known.step, held: (*known.document).clone(), known: self.known.clone(), feed }
+        let snapshot = self.snapshot();
+        Changes {
+            step: snapshot.step,
+            document: (*snapshot.document).clone(),
+            snapshot: self.snapshot.clone(),
+            feed,
+        }
     }
 
     /// The freshness of the values: now, and whenever it changes.
     pub fn freshness(&self) -> impl Stream<Item = Freshness> + Send + use<> {
-        let begin = (self.known.clone(), None);
-        futures_util::stream::unfold(begin, |(mut known, reported)| async move {
-            let now = known.wait_for(|known| Some(known.freshness) != reported).await.ok()?.freshness;
-            Some((now, (known, Some(now))))
+        let begin = (self.snapshot.clone(), None);
+        futures_util::stream::unfold(begin, |(mut snapshot, reported)| async move {
+            let now =
+                snapshot.wait_for(|snapshot| Some(snapshot.freshness) != reported).await.ok()?.freshness;
+            Some((now, (snapshot, Some(now))))
         })
     }
 }
@@ -169,17 +175,17 @@ impl Config {
 /// Changes as they come, each once and in order.
 #[derive(Debug)]
 pub struct Changes {
-    known: watch::Receiver<Known>,
+    snapshot: watch::Receiver<Snapshot>,
     feed: Option<broadcast::Receiver<NumberedChange>>,
     /// The result of all changes returned so far.
-    held: Document,
+    document: Document,
     step: u64,
 }
 
 impl Changes {
     /// The values after all changes returned so far; initially, those at subscription.
     pub fn document(&self) -> &Document {
-        &self.held
+        &self.document
     }
 
     /// The next change; several as one, if more than `CONFIG_READER_BACKLOG_MAX` came since the last.
@@ -190,14 +196,14 @@ impl Changes {
                 Ok((step, _)) if step <= self.step => {}
                 Ok((step, change)) => {
                     self.step = step;
-                    self.held.follow(&change);
+                    self.document.follow(&change);
                     return Some(change);
                 }
                 Err(RecvError::Lagged(_)) => {
                     // The current values include all missed changes, and some that are still queued.
-                    let known = self.known.borrow().clone();
-                    let change = known.document.since(&self.held);
-                    (self.step, self.held) = (known.step, (*known.document).clone());
+                    let snapshot = self.snapshot.borrow().clone();
+                    let change = snapshot.document.since(&self.document);
+                    (self.step, self.document) = (snapshot.step, (*snapshot.document).clone());
                     return Some(Arc::new(change));
                 }
                 Err(RecvError::Closed) => return None,

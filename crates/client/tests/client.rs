@@ -28,7 +28,7 @@ struct History {
     values: Mutex<Vec<(String, u64)>>,
     head: watch::Sender<u64>,
     /// What clients said of themselves.
-    heard: Mutex<Vec<ClientWord>>,
+    heartbeats: Mutex<Vec<ClientWord>>,
 }
 
 impl History {
@@ -37,7 +37,7 @@ impl History {
             log: log.into(),
             values: Mutex::default(),
             head: watch::Sender::new(0),
-            heard: Mutex::default(),
+            heartbeats: Mutex::default(),
         })
     }
 
@@ -98,14 +98,14 @@ struct Fake {
     history: Mutex<Arc<History>>,
     /// Moves on when its connections are to end.
     up: watch::Sender<bool>,
-    lets_streams_through: AtomicBool,
+    allows_streams: AtomicBool,
     /// So many events it has not heard of.
     lag: AtomicU64,
     /// Since when it is cut off from the other servers, if it is.
     alone: Mutex<Option<Instant>>,
     pages: AtomicU64,
     /// It hears what clients say, and its answers are lost.
-    is_mute: AtomicBool,
+    is_unresponsive: AtomicBool,
 }
 
 impl Fake {
@@ -114,11 +114,11 @@ impl Fake {
             name,
             history: Mutex::new(history.clone()),
             up: watch::Sender::new(true),
-            lets_streams_through: AtomicBool::new(true),
+            allows_streams: AtomicBool::new(true),
             lag: AtomicU64::new(0),
             alone: Mutex::new(None),
             pages: AtomicU64::new(0),
-            is_mute: AtomicBool::new(false),
+            is_unresponsive: AtomicBool::new(false),
         })
     }
 
@@ -181,7 +181,7 @@ impl Server for Fake {
 
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError> {
         let (history, first) = self.look(query)?;
-        if !self.lets_streams_through.load(Ordering::Relaxed) {
+        if !self.allows_streams.load(Ordering::Relaxed) {
             // It opens, nothing comes, and after a while it is taken for lost.
             let lost = ClientError::Unknown { server: self.name.into(), why: "timed out".into() };
             return Ok(futures_util::stream::once(async {
@@ -213,10 +213,10 @@ impl Server for Fake {
         Ok(futures_util::stream::iter(first).chain(later).map(Ok).boxed())
     }
 
-    async fn say(&self, word: &ClientWord) -> Result<(), ClientError> {
+    async fn send_heartbeat(&self, heartbeat: &ClientWord) -> Result<(), ClientError> {
         let (history, _) = self.look(&WatchQuery::default())?;
-        history.heard.lock().expect("no panic").push(word.clone());
-        if self.is_mute.load(Ordering::Relaxed) {
+        history.heartbeats.lock().expect("no panic").push(heartbeat.clone());
+        if self.is_unresponsive.load(Ordering::Relaxed) {
             std::future::pending::<()>().await;
         }
         Ok(())
@@ -274,7 +274,7 @@ fn clock() -> Arc<TokioClock> {
 }
 
 async fn reaches(config: &Config, event: u64) {
-    let there = config.wait_until(|known| known.document.event.get() >= event);
+    let there = config.wait_until(|snapshot| snapshot.document.event.get() >= event);
     tokio::time::timeout(Duration::from_secs(120), there).await.expect("in time").expect("it runs");
 }
 
@@ -299,8 +299,8 @@ async fn changes_arrive_once_in_order_despite_server_failures() {
         down.back();
         other.lag.store(0, Ordering::Relaxed);
     }
-    assert_eq!(changes.document(), &*running.config.known().document);
-    assert_eq!(running.config.known().source, Source::Live);
+    assert_eq!(changes.document(), &*running.config.snapshot().document);
+    assert_eq!(running.config.snapshot().source, Source::Live);
 }
 
 #[tokio::test(start_paused = true)]
@@ -321,8 +321,8 @@ async fn starts_offline_from_cache_then_catches_up() {
     let age = running.config.age().expect("it has one").as_ms();
     assert!((3_600_000..3_660_000).contains(&age), "{age}");
     let mut changes = running.config.changes();
-    let known = running.config.wait_until(|known| known.trouble.is_some()).await.expect("it runs");
-    assert!(known.trouble.expect("trouble").to_string().contains("a: cannot reach"));
+    let snapshot = running.config.wait_until(|snapshot| snapshot.trouble.is_some()).await.expect("it runs");
+    assert!(snapshot.trouble.expect("trouble").to_string().contains("a: cannot reach"));
     history.write("host");
     server.back();
     let change = changes.next().await.expect("it runs");
@@ -341,7 +341,7 @@ async fn empty_client_connects_soon_after_server_starts() {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
         server.back();
         let found = tokio::time::timeout(Duration::from_secs(3), running.config.ready()).await;
-        assert!(found.is_ok_and(|known| known.is_some()), "it came up after {seconds} s");
+        assert!(found.is_ok_and(|snapshot| snapshot.is_some()), "it came up after {seconds} s");
         running.end().await;
     }
 }
@@ -380,7 +380,7 @@ async fn the_bootstrap_file_is_for_the_first_start_only() {
 async fn falls_back_to_polling_when_stream_is_blocked() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
-    server.lets_streams_through.store(false, Ordering::Relaxed);
+    server.allows_streams.store(false, Ordering::Relaxed);
     let running = begin(open(settings(None), std::slice::from_ref(&server), &clock()));
     for number in 1..=20 {
         history.write("port");
@@ -407,17 +407,23 @@ async fn resyncs_on_new_log_and_ignores_lagging_server() {
     server.lag.store(3, Ordering::Relaxed);
     server.cut();
     server.back();
-    let known = running.config.wait_until(|known| known.trouble.is_some()).await.expect("it runs");
-    assert_eq!((known.document.event.get(), known.document.values.len()), (5, 5), "nothing is given up");
+    let snapshot = running.config.wait_until(|snapshot| snapshot.trouble.is_some()).await.expect("it runs");
+    assert_eq!(
+        (snapshot.document.event.get(), snapshot.document.values.len()),
+        (5, 5),
+        "nothing is given up"
+    );
     server.lag.store(0, Ordering::Relaxed);
     restored.write("new");
     *server.history.lock().expect("no panic") = restored.clone();
     server.cut();
     server.back();
-    let known = running.config.wait_until(|known| &*known.document.log == "two").await.expect("it runs");
-    assert!(known.document.log.len() == 3);
-    let known = running.config.wait_until(|known| known.document.event.get() == 1).await.expect("it runs");
-    let keys: Vec<&str> = known.document.values.keys().map(|key| key.as_str()).collect();
+    let snapshot =
+        running.config.wait_until(|snapshot| &*snapshot.document.log == "two").await.expect("it runs");
+    assert!(snapshot.document.log.len() == 3);
+    let snapshot =
+        running.config.wait_until(|snapshot| snapshot.document.event.get() == 1).await.expect("it runs");
+    let keys: Vec<&str> = snapshot.document.values.keys().map(|key| key.as_str()).collect();
     assert_eq!(keys, ["new"]);
 }
 
@@ -428,10 +434,10 @@ async fn notifies_subscriber_of_stale_and_fresh_values() {
     history.write("port");
     let settings = Settings { stale_after: DurationMs::from_secs(60), ..settings(None) };
     let (client, config) = open(settings, std::slice::from_ref(&server), &clock());
-    let (heard, mut updates) = watch::channel(Vec::new());
+    let (sender, mut updates) = watch::channel(Vec::new());
     let changed = Arc::new(AtomicU64::new(0));
     let count = changed.clone();
-    let client = client.on_freshness(move |now| heard.send_modify(|updates| updates.push(now))).on_change(
+    let client = client.on_freshness(move |now| sender.send_modify(|updates| updates.push(now))).on_change(
         move |change| {
             count.fetch_add(change.keys.len() as u64, Ordering::Relaxed);
         },
@@ -440,13 +446,13 @@ async fn notifies_subscriber_of_stale_and_fresh_values() {
     let mut freshness = running.config.freshness().boxed();
     assert_eq!(freshness.next().await, Some(Freshness::Fresh));
     reaches(&running.config, 1).await;
-    let (cut, before) = (Instant::now(), running.config.known());
+    let (cut, before) = (Instant::now(), running.config.snapshot());
     server.cut();
     let stale = freshness.next().await.expect("it runs");
     assert!(matches!(stale, Freshness::Stale { .. }), "{stale:?}");
     let waited = cut.elapsed().as_secs();
     assert!((30..=61).contains(&waited), "stale after {waited} s");
-    assert_eq!(running.config.known().document, before.document, "stale values are still answers");
+    assert_eq!(running.config.snapshot().document, before.document, "stale values are still answers");
     server.back();
     assert_eq!(freshness.next().await, Some(Freshness::Fresh));
     let both =
@@ -467,11 +473,11 @@ async fn partitioned_server_is_used_only_as_last_resort() {
 
     let settings = || Settings { stale_after: DurationMs::from_secs(60), ..settings(None) };
     let running = begin(open(settings(), std::slice::from_ref(&alone), &clock));
-    let known = running.config.ready().await.expect("it runs");
-    assert_eq!(known.document.event.get(), 1, "what it knows");
+    let snapshot = running.config.ready().await.expect("it runs");
+    assert_eq!(snapshot.document.event.get(), 1, "what it knows");
     let age = running.config.age().expect("it has one").as_ms();
-    assert!((20_000..21_000).contains(&age), "{age}: {}", known.source);
-    let stale = running.config.wait_until(|known| known.freshness != Freshness::Fresh);
+    assert!((20_000..21_000).contains(&age), "{age}: {}", snapshot.source);
+    let stale = running.config.wait_until(|snapshot| snapshot.freshness != Freshness::Fresh);
     tokio::time::timeout(Duration::from_secs(60), stale).await.expect("in time").expect("it runs");
     let before = alone.pages.load(Ordering::Relaxed);
     tokio::time::sleep(Duration::from_secs(300)).await;
@@ -481,9 +487,9 @@ async fn partitioned_server_is_used_only_as_last_resort() {
 
     for servers in [[&alone, &good], [&good, &alone]] {
         let running = begin(open(settings(), &servers.map(Arc::clone), &clock));
-        let live = running.config.wait_until(|known| known.source == Source::Live);
-        let known = tokio::time::timeout(Duration::from_secs(2), live).await.expect("in time");
-        assert_eq!(known.expect("it runs").document.event, EventId::new(2), "what the other knows");
+        let live = running.config.wait_until(|snapshot| snapshot.source == Source::Live);
+        let snapshot = tokio::time::timeout(Duration::from_secs(2), live).await.expect("in time");
+        assert_eq!(snapshot.expect("it runs").document.event, EventId::new(2), "what the other knows");
         running.end().await;
     }
 }
@@ -496,12 +502,12 @@ async fn ignores_partitioned_server_with_abandoned_log() {
     recovered.write("new");
     old.leave_alone(true);
     let running = begin(open(settings(None), &[old, good.clone()], &clock()));
-    let live = running.config.wait_until(|known| known.source == Source::Live).await.expect("it runs");
+    let live = running.config.wait_until(|snapshot| snapshot.source == Source::Live).await.expect("it runs");
     assert_eq!(&*live.document.log, "two");
     good.cut();
     let of_old = running
         .config
-        .wait_until(|known| known.trouble.as_ref().is_some_and(|trouble| trouble.server == "a"));
+        .wait_until(|snapshot| snapshot.trouble.as_ref().is_some_and(|trouble| trouble.server == "a"));
     assert_eq!(of_old.await.expect("it runs").document, live.document, "nothing is given up");
 }
 
@@ -512,12 +518,12 @@ async fn values_age_after_client_stops_or_panics() {
     history.write("port");
     let grows_old = async |config: &Config| {
         tokio::time::sleep(Duration::from_secs(60)).await;
-        let (source, age) = (config.known().source, config.age().expect("it has one"));
+        let (source, age) = (config.snapshot().source, config.age().expect("it has one"));
         assert!(age >= DurationMs::from_secs(60), "{source}, {age}");
     };
     let open = || open(settings(None), std::slice::from_ref(&server), &clock);
     let live = async |running: &Running| {
-        running.config.wait_until(|known| known.source == Source::Live).await.expect("it runs");
+        running.config.wait_until(|snapshot| snapshot.source == Source::Live).await.expect("it runs");
     };
     let running = begin(open());
     live(&running).await;
@@ -540,16 +546,16 @@ async fn slow_subscriber_gets_one_coalesced_change() {
     let running = begin(open(settings(None), &[server], &clock()));
     reaches(&running.config, 1).await;
     let mut changes = running.config.changes();
-    let most = holdfast_client::CONFIG_READER_BACKLOG_MAX as u64;
-    for number in 0..2 * most {
+    let max = holdfast_client::CONFIG_READER_BACKLOG_MAX as u64;
+    for number in 0..2 * max {
         history.write(&format!("key{}", number % 10));
     }
-    reaches(&running.config, 2 * most + 1).await;
+    reaches(&running.config, 2 * max + 1).await;
     let change = changes.next().await.expect("it runs");
-    assert_eq!((change.event.get(), change.keys.len()), (2 * most + 1, 10));
-    assert_eq!(history.write("last"), 2 * most + 2);
+    assert_eq!((change.event.get(), change.keys.len()), (2 * max + 1, 10));
+    assert_eq!(history.write("last"), 2 * max + 2);
     let change = changes.next().await.expect("it runs");
-    assert_eq!((change.event.get(), change.keys.len()), (2 * most + 2, 1), "nothing is told twice");
+    assert_eq!((change.event.get(), change.keys.len()), (2 * max + 2, 1), "nothing is told twice");
 }
 
 #[tokio::test(start_paused = true)]
@@ -560,42 +566,42 @@ async fn named_client_reports_release_and_health() {
     let running = begin(open(settings, &servers, &clock()));
     history.write("port");
     reaches(&running.config, 1).await;
-    let said = async |seconds: u64| {
+    let heartbeats_after = async |seconds: u64| {
         tokio::time::sleep(Duration::from_secs(seconds)).await;
-        std::mem::take(&mut *history.heard.lock().expect("no panic"))
+        std::mem::take(&mut *history.heartbeats.lock().expect("no panic"))
     };
-    let words = said(100).await;
-    assert!((3..=6).contains(&words.len()), "{words:?}");
-    let last = words.last().expect("a word");
+    let sent = heartbeats_after(100).await;
+    assert!((3..=6).contains(&sent.len()), "{sent:?}");
+    let last = sent.last().expect("a word");
     assert_eq!((last.client.as_str(), last.release, &last.trouble), ("web-1", 1, &None));
-    assert!(words.iter().all(|word| word.stays), "it is missed if it falls silent: {words:?}");
+    assert!(sent.iter().all(|heartbeat| heartbeat.stays), "it is missed if it falls silent: {sent:?}");
     servers[0].cut();
-    running.config.say(Some("orders fail"));
-    let words = said(5).await;
-    assert_eq!(words.last().expect("a word").trouble.as_deref(), Some("orders fail"), "{words:?}");
+    running.config.report_error(Some("orders fail"));
+    let sent = heartbeats_after(5).await;
+    assert_eq!(sent.last().expect("a word").trouble.as_deref(), Some("orders fail"), "{sent:?}");
     history.write("port");
-    running.config.say(None);
-    let words = said(5).await;
-    let last = words.last().expect("a word");
-    assert_eq!((last.event.get(), last.release, &last.trouble), (2, 2, &None), "{words:?}");
+    running.config.report_error(None);
+    let sent = heartbeats_after(5).await;
+    let last = sent.last().expect("a word");
+    assert_eq!((last.event.get(), last.release, &last.trouble), (2, 2, &None), "{sent:?}");
     running.end().await;
-    let words = said(0).await;
-    assert!(words.last().is_some_and(|word| !word.stays), "it says that it ends: {words:?}");
+    let sent = heartbeats_after(0).await;
+    assert!(sent.last().is_some_and(|heartbeat| !heartbeat.stays), "it says that it ends: {sent:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn reports_shutdown_before_first_heartbeat_is_answered() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
-    server.is_mute.store(true, Ordering::Relaxed);
+    server.is_unresponsive.store(true, Ordering::Relaxed);
     history.write("port");
     let settings = Settings { client: Some("web-1".parse().expect("an id")), ..settings(None) };
     let running = begin(open(settings, &[server], &clock()));
     reaches(&running.config, 1).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     running.end().await;
-    let heard = history.heard.lock().expect("no panic");
-    assert_eq!(heard.iter().map(|word| word.stays).collect::<Vec<_>>(), [true, false]);
+    let heartbeats = history.heartbeats.lock().expect("no panic");
+    assert_eq!(heartbeats.iter().map(|heartbeat| heartbeat.stays).collect::<Vec<_>>(), [true, false]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -607,10 +613,10 @@ async fn shutdown_report_fails_over_to_another_server() {
     let running = begin(open(settings, &servers, &clock()));
     reaches(&running.config, 1).await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    servers[0].is_mute.store(true, Ordering::Relaxed);
+    servers[0].is_unresponsive.store(true, Ordering::Relaxed);
     running.end().await;
-    let heard = history.heard.lock().expect("no panic");
-    assert_eq!(heard.iter().map(|word| word.stays).collect::<Vec<_>>(), [true, false, false]);
+    let heartbeats = history.heartbeats.lock().expect("no panic");
+    assert_eq!(heartbeats.iter().map(|heartbeat| heartbeat.stays).collect::<Vec<_>>(), [true, false, false]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -624,8 +630,8 @@ async fn error_at_exit_persists_until_next_start_is_stable() {
         begin(open(settings, std::slice::from_ref(&server), &clock()))
     };
     let troubles = || {
-        let heard = history.heard.lock().expect("no panic");
-        heard.iter().map(|word| word.trouble.clone()).collect::<Vec<_>>()
+        let heartbeats = history.heartbeats.lock().expect("no panic");
+        heartbeats.iter().map(|heartbeat| heartbeat.trouble.clone()).collect::<Vec<_>>()
     };
     let crashed = Some("it crashed".to_owned());
     for times in 1..=2 {
@@ -633,7 +639,7 @@ async fn error_at_exit_persists_until_next_start_is_stable() {
         reaches(&running.config, 1).await;
         tokio::time::sleep(Duration::from_secs(5)).await;
         assert_eq!(troubles().len(), times - 1, "so soon nobody knows how it is");
-        running.config.say(crashed.as_deref());
+        running.config.report_error(crashed.as_deref());
         running.end().await;
         assert_eq!(troubles(), vec![crashed.clone(); times]);
     }

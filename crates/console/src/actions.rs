@@ -100,9 +100,9 @@ impl Action {
 
     /// The path of the API call.
     pub(crate) fn path(&self, form: &FormData, org: &str) -> String {
-        let places =
+        let placeholders =
             self.operation.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-        let values = places.map(|name| if name == "org" { org } else { form.get(name) });
+        let values = placeholders.map(|name| if name == "org" { org } else { form.get(name) });
         routes::fill(self.operation.path, &values.collect::<Vec<_>>())
     }
 

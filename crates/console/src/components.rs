@@ -90,8 +90,8 @@ pub(crate) fn table<'a, T: 'a>(
                         tbody {
                             @for row in rows {
                                 tr {
-                                    @for (nth, (_, cell)) in columns.iter().enumerate() {
-                                        @if nth == 0 { th scope="row" { (cell(row)) } } @else { td { (cell(row)) } }
+                                    @for (index, (_, cell)) in columns.iter().enumerate() {
+                                        @if index == 0 { th scope="row" { (cell(row)) } } @else { td { (cell(row)) } }
                                     }
                                 }
                             }
@@ -124,8 +124,8 @@ fn cell(cell: &Cell, now: Timestamp) -> Markup {
         Cell::Id(id) => html! { span .id { (id) } },
         Cell::Time(at) | Cell::Ago(at) => time(*at, now),
         Cell::Environments(all) => html! {
-            @for (nth, (app, env)) in all.iter().enumerate() {
-                @if nth > 0 { ", " }
+            @for (index, (app, env)) in all.iter().enumerate() {
+                @if index > 0 { ", " }
                 (env_link(app.as_str(), env.as_str()))
             }
         },

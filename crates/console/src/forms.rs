@@ -85,16 +85,16 @@ impl FormData {
 
     /// The value of a field exactly as it was entered.
     pub(crate) fn exact(&self, name: &str) -> &str {
-        self.0.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
+        self.0.iter().find(|(key, _)| key == name).map_or("", |(_, value)| value)
     }
 
     pub(crate) fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|(known, _)| known == name)
+        self.0.iter().any(|(key, _)| key == name)
     }
 
     /// All values of a repeated field.
     pub(crate) fn all(&self, name: &str) -> Vec<&str> {
-        self.0.iter().filter(|(known, _)| known == name).map(|(_, value)| value.trim()).collect()
+        self.0.iter().filter(|(key, _)| key == name).map(|(_, value)| value.trim()).collect()
     }
 
     /// Whether its value is or could be a secret.
@@ -111,7 +111,7 @@ impl FormData {
 
 /// A refused form that goes back to its page.
 #[derive(Clone)]
-pub(crate) struct Returned {
+pub(crate) struct RejectedForm {
     pub(crate) action: &'static Action,
     pub(crate) form: FormData,
     pub(crate) problem: Problem,

@@ -115,12 +115,12 @@ pub(crate) fn with_status(mut response: Response, problem: &Problem) -> Response
 impl PageContext {
     /// Renders a page, or the problem that prevents it.
     pub(crate) fn render(&self, title: &str, refresh: Refresh, content: ApiResult<Markup>) -> Response {
-        match (content, &self.returned) {
+        match (content, &self.rejected) {
             (Ok(content), None) => document(title, Some(&self.csrf), self.body(refresh, &content)),
-            (Ok(content), Some(returned)) => document(
+            (Ok(content), Some(rejected)) => document(
                 title,
                 Some(&self.csrf),
-                self.body(Refresh::Never, &submit_results::refused(returned, &content)),
+                self.body(Refresh::Never, &submit_results::refused(rejected, &content)),
             ),
             (Err(problem), _) => {
                 let content = html! {

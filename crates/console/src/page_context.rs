@@ -3,7 +3,7 @@
 use super::{
     Console,
     actions::Action,
-    forms::{FormData, Returned},
+    forms::{FormData, RejectedForm},
     layout, login,
     pages::events,
     session_path,
@@ -52,7 +52,7 @@ pub(crate) struct PageContext {
     pub(crate) now: Timestamp,
     pub(crate) url: PageUrl,
     /// The refused form that this page is rendered again for.
-    pub(crate) returned: Option<Returned>,
+    pub(crate) rejected: Option<RejectedForm>,
     freshness: Mutex<Freshness>,
 }
 
@@ -85,14 +85,14 @@ impl PageUrl {
 
     /// The decoded value of a query parameter; empty if it is missing.
     pub(crate) fn param(&self, name: &str) -> String {
-        let found = self.params().into_iter().find(|(known, _)| known == name);
+        let found = self.params().into_iter().find(|(key, _)| key == name);
         found.map(|(_, value)| value).unwrap_or_default()
     }
 
     /// This URL with another value of one query parameter.
     pub(crate) fn with(&self, name: &str, value: &str) -> String {
         let params = self.params();
-        let others = params.iter().filter(|(known, _)| known != name);
+        let others = params.iter().filter(|(key, _)| key != name);
         let mut pairs: Vec<(&str, &(dyn Display + Sync))> = vec![(name, &value)];
         pairs.extend(others.map(|(name, value)| (name.as_str(), value as _)));
         format!("{}?{}", self.path, query(&pairs))
@@ -146,34 +146,34 @@ impl PageContext {
     pub(crate) async fn get<T: DeserializeOwned>(
         &self,
         operation: &Operation<(), T>,
-        places: &[&str],
+        path_params: &[&str],
         query: &str,
     ) -> ApiResult<T> {
-        parse(&self.read(operation.path(), places, query).await?)
+        parse(&self.read(operation.path(), path_params, query).await?)
     }
 
     /// One page of a list, from the cursor in this page's URL.
     pub(crate) async fn list<T: DeserializeOwned>(
         &self,
         operation: &List<T>,
-        places: &[&str],
+        path_params: &[&str],
     ) -> ApiResult<Page<T>> {
         let query = query(&[("limit", &ROWS), ("cursor", &self.url.param("cursor"))]);
-        self.get(operation, places, &query).await
+        self.get(operation, path_params, &query).await
     }
 
     /// Reads the body of a `GET`.
-    pub(crate) async fn read(&self, path: &str, places: &[&str], query: &str) -> ApiResult<Bytes> {
+    pub(crate) async fn read(&self, path: &str, path_params: &[&str], query: &str) -> ApiResult<Bytes> {
         let is_stale = self.url.query.split('&').any(|pair| pair == "consistency=stale");
         let stale = if is_stale { "&consistency=stale" } else { "" };
-        let path = format!("{}?{query}{stale}", self.path(path, places));
+        let path = format!("{}?{query}{stale}", self.path(path, path_params));
         body_of(self.send(Request::get(path).body(Body::empty())).await?).await
     }
 
     /// An API path with its places filled; `{org}` is the user's.
-    pub(crate) fn path(&self, path: &str, places: &[&str]) -> String {
+    pub(crate) fn path(&self, path: &str, path_params: &[&str]) -> String {
         let org = path.contains("/{org}").then(|| self.org());
-        routes::fill(path, &org.into_iter().chain(places.iter().copied()).collect::<Vec<_>>())
+        routes::fill(path, &org.into_iter().chain(path_params.iter().copied()).collect::<Vec<_>>())
     }
 
     /// Sends one request in the user's name.
@@ -200,11 +200,11 @@ impl PageContext {
     }
 
     /// Renders the page of a refused form again, with the user's input. None if the page no longer exists.
-    pub(crate) async fn render_again(&self, page: &str, returned: Returned) -> Option<Response> {
+    pub(crate) async fn render_again(&self, page: &str, rejected: RejectedForm) -> Option<Response> {
         let mut request = Request::get(page).body(Body::empty()).ok()?;
         request.headers_mut().clone_from(&self.headers);
         *request.extensions_mut() = connection_of(&self.connection);
-        request.extensions_mut().insert(returned);
+        request.extensions_mut().insert(rejected);
         let pages = self.console.pages.clone();
         let response = pages.oneshot(request).await.unwrap_or_else(|never| match never {});
         response.status().is_success().then_some(response)
@@ -212,8 +212,8 @@ impl PageContext {
 
     /// What the user entered into the form of an action that was refused.
     pub(crate) fn entered(&self, action: &Action) -> Option<&FormData> {
-        let returned = self.returned.as_ref().filter(|returned| returned.action.key == action.key);
-        returned.map(|returned| &returned.form)
+        let rejected = self.rejected.as_ref().filter(|rejected| rejected.action.key == action.key);
+        rejected.map(|rejected| &rejected.form)
     }
 
     pub(crate) fn org(&self) -> &str {
@@ -278,7 +278,7 @@ impl FromRequestParts<Console> for PageContext {
             user,
             now: http.core().now(),
             url,
-            returned: parts.extensions.get::<Returned>().cloned(),
+            rejected: parts.extensions.get::<RejectedForm>().cloned(),
             freshness: Mutex::default(),
         })
     }

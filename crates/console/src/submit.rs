@@ -2,7 +2,7 @@
 
 use super::{
     actions::{self, Action, IF_MATCH},
-    forms::{self, FormData, KIND_UNKNOWN, Returned},
+    forms::{self, FormData, KIND_UNKNOWN, RejectedForm},
     layout::{self, Refresh},
     login,
     page_context::{ApiResult, PageContext, body_of, encoded, parse},
@@ -76,13 +76,14 @@ fn incomplete(page: &PageContext, action: &Action, problem: Problem) -> Response
 /// Sets the kind of a value that keeps its kind. It stays empty where the API infers the same, so that a new value that
 /// is sent again is the same request.
 async fn keep_kind(page: &PageContext, action: &Action, form: &mut FormData) -> ApiResult<()> {
-    let place = [form.get("namespace"), form.get("key")];
-    if !action.takes_value() || !form.has("kind") || !form.get("kind").is_empty() || place.contains(&"") {
+    let path_params = [form.get("namespace"), form.get("key")];
+    if !action.takes_value() || !form.has("kind") || !form.get("kind").is_empty() || path_params.contains(&"")
+    {
         return Ok(());
     }
     let has_lines = form.exact("value").contains(char::is_control);
     let inferred = if has_lines { ValueKind::Text } else { ValueKind::String };
-    match page.get(&routes::VALUE, &place, "").await {
+    match page.get(&routes::VALUE, &path_params, "").await {
         Ok(row) if row.kind != inferred => {
             form.0.retain(|(name, _)| name != "kind");
             form.0.push(("kind".to_owned(), row.kind.to_string()));
@@ -154,8 +155,8 @@ async fn refuse(
         form.0.push((KIND_UNKNOWN.to_owned(), "yes".to_owned()));
     }
     let again = if form.get(EXPLAINED).is_empty() && problem.outcome == Outcome::NotExecuted {
-        let returned = Returned { action, form: form.without_secret(), problem: problem.clone() };
-        page.render_again(form.get(forms::PAGE), returned).await
+        let rejected = RejectedForm { action, form: form.without_secret(), problem: problem.clone() };
+        page.render_again(form.get(forms::PAGE), rejected).await
     } else {
         None
     };

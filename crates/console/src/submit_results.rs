@@ -3,7 +3,7 @@
 use super::{
     actions::{ACKNOWLEDGE, Action},
     components::{self, event_link, table},
-    forms::{self, FormData, Returned},
+    forms::{self, FormData, RejectedForm},
     layout::MENU,
     page_context::{PageContext, encoded},
 };
@@ -36,12 +36,12 @@ pub(crate) fn explanation(
             (forms::hidden_fields(page, &kept(form)))
             input type="hidden" name=(EXPLAINED) value="yes";
             input type="hidden" name=(CONFIRM) value=(explained.token);
-            @for (nth, each) in explained.overrides.iter().enumerate() {
+            @for (index, each) in explained.overrides.iter().enumerate() {
                 p {
-                    label for={ "acknowledge-" (nth) } {
+                    label for={ "acknowledge-" (index) } {
                         "This overrides " strong { (each.invariant) } ". Type " code { (each.type_this) } " to acknowledge it"
                     }
-                    input id={ "acknowledge-" (nth) } name=(ACKNOWLEDGE) required autocomplete="off" spellcheck="false";
+                    input id={ "acknowledge-" (index) } name=(ACKNOWLEDGE) required autocomplete="off" spellcheck="false";
                 }
             }
             @if !form.get("reason").is_empty() { p { "Reason: " (form.get("reason")) } }
@@ -181,7 +181,7 @@ pub(crate) fn failed(
 }
 
 /// The page of a refused form, with the reason above it.
-pub(crate) fn refused(Returned { action, form, problem }: &Returned, page: &Markup) -> Markup {
+pub(crate) fn refused(RejectedForm { action, form, problem }: &RejectedForm, page: &Markup) -> Markup {
     let id = format!("{}-summary", action.key);
     html! {
         (components::problem(&with_known_request(action, problem)))
@@ -273,10 +273,10 @@ mod tests {
     #[test]
     fn reports_when_rejected_form_is_missing_from_page() {
         let problem = Problem::new(holdfast_api::Code::Conflict, "it is published <b>");
-        let returned = Returned { action: action("scale"), form: sent(), problem };
-        let text = refused(&returned, &html! { summary #scale-summary { "Scale" } }).into_string();
+        let rejected = RejectedForm { action: action("scale"), form: sent(), problem };
+        let text = refused(&rejected, &html! { summary #scale-summary { "Scale" } }).into_string();
         assert!(text.contains("href=\"#scale-summary\"") && !text.contains("<b>"), "{text}");
-        let text = refused(&returned, &html! { p { "nothing" } }).into_string();
+        let text = refused(&rejected, &html! { p { "nothing" } }).into_string();
         assert!(text.contains("no longer available") && !text.contains("#scale"), "{text}");
     }
 

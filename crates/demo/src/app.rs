@@ -56,7 +56,7 @@ const LINGER: Duration = Duration::from_secs(4);
 /// How long a TLS client may take for its handshake.
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// The timeout of both requests of `/asks` together.
-const ASKING: Duration = Duration::from_secs(5);
+const UPSTREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of one allocation of `/eat`.
 const ALLOCATION: usize = 1 << 20;
 
@@ -191,9 +191,9 @@ fn take(
         // Errors mean that the client has gone.
         let _ = stream.set_nodelay(true);
         let _ = match acceptor {
-            None => converse(&app, stream).await,
+            None => serve_connection(&app, stream).await,
             Some(acceptor) => match timeout(HANDSHAKE, acceptor.accept(stream)).await {
-                Ok(Ok(stream)) => converse(&app, stream).await,
+                Ok(Ok(stream)) => serve_connection(&app, stream).await,
                 Ok(Err(_)) | Err(_) => Ok(()),
             },
         };
@@ -215,7 +215,7 @@ enum Keep {
 }
 
 /// Answers requests on one connection until the client, an error or SIGTERM ends it.
-async fn converse(app: &App, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
+async fn serve_connection(app: &App, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
     let mut buffer = Vec::new();
     while let Some(request) = next_request(app, &mut stream, &mut buffer).await? {
         let (status, body) = answer(app, &request).await;
@@ -300,17 +300,19 @@ async fn answer(app: &App, request: &Request) -> (&'static str, Vec<u8>) {
     let path = request.path.split('?').next().unwrap_or("/");
     match path {
         "/" => ("200 OK", name(app)),
-        "/asks" => match timeout(ASKING, ask_both()).await {
+        "/asks" => match timeout(UPSTREAM_TIMEOUT, call_upstreams()).await {
             Ok(Ok(())) => ("200 OK", name(app)),
             Ok(Err(error)) => ("502 Bad Gateway", format!("{error}\n").into_bytes()),
-            Err(_) => ("504 Gateway Timeout", format!("no answer within {ASKING:?}\n").into_bytes()),
+            Err(_) => {
+                ("504 Gateway Timeout", format!("no answer within {UPSTREAM_TIMEOUT:?}\n").into_bytes())
+            }
         },
         "/version" => ("200 OK", format!("{}\n", app.version).into_bytes()),
         "/ready" if app.stopping.borrow().is_some() => ("503 Service Unavailable", b"stopping\n".to_vec()),
         "/ready" if app.broken.is_some() => ("503 Service Unavailable", b"broken on purpose\n".to_vec()),
         "/ready" => ("200 OK", b"ready\n".to_vec()),
         "/echo" => ("200 OK", request.body.clone()),
-        "/given" => ("200 OK", given(&app.host).into_bytes()),
+        "/given" => ("200 OK", config_page(&app.host).into_bytes()),
         "/crash" => std::process::abort(),
         "/hang" => {
             app.hanging.store(true, Ordering::Relaxed);
@@ -329,27 +331,27 @@ fn name(app: &App) -> Vec<u8> {
 }
 
 /// Sends a request to the database in `DEMO_DATABASE`, and one to the HTTP server in `DEMO_OUTSIDE`.
-async fn ask_both() -> io::Result<()> {
-    let ask = async |variable: &str, question: &[u8], wanted: &str| {
-        let place =
+async fn call_upstreams() -> io::Result<()> {
+    let call = async |variable: &str, request: &[u8], wanted: &str| {
+        let address =
             std::env::var(variable).map_err(|_| io::Error::other(format!("{variable} is not set")))?;
-        let failed = |error: io::Error| io::Error::other(format!("{place}: {error}"));
-        let mut stream = TcpStream::connect(&place).await.map_err(failed)?;
-        stream.write_all(question).await.map_err(failed)?;
+        let failed = |error: io::Error| io::Error::other(format!("{address}: {error}"));
+        let mut stream = TcpStream::connect(&address).await.map_err(failed)?;
+        stream.write_all(request).await.map_err(failed)?;
         let mut answer = [0; 64];
         let length = stream.read(&mut answer).await.map_err(failed)?;
         if answer[..length].starts_with(wanted.as_bytes()) {
             Ok(())
         } else {
-            Err(io::Error::other(format!("{place} answers something else")))
+            Err(io::Error::other(format!("{address} answers something else")))
         }
     };
-    ask("DEMO_DATABASE", b"PING\r\n", "+PONG").await?;
-    ask("DEMO_OUTSIDE", b"GET /version HTTP/1.1\r\nConnection: close\r\n\r\n", "HTTP/1.1 200").await
+    call("DEMO_DATABASE", b"PING\r\n", "+PONG").await?;
+    call("DEMO_OUTSIDE", b"GET /version HTTP/1.1\r\nConnection: close\r\n\r\n", "HTTP/1.1 200").await
 }
 
 /// The current configuration and the fingerprint of the secret.
-fn given(host: &str) -> String {
+fn config_page(host: &str) -> String {
     let greeting = fs::read_to_string("/run/config/demo/values/greeting").ok();
     let secrets = fs::read_to_string("/run/secrets/platform.env").unwrap_or_default();
     let key = secrets.lines().find_map(|line| line.strip_prefix("API_KEY='")?.strip_suffix('\''));

@@ -1,10 +1,10 @@
 //! The phases of the demo on three hosts. Host 0 has the server, hosts 0 and 1 have an edge, and all run instances.
 
 use crate::{
-    scenario::{dependencies, indent, say},
+    scenario::{dependencies, heading, indent},
     summary::{BOOT_WAIT_S, START_S, Summary},
 };
-use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, net::Way};
+use holdfast_testkit::{Failure, Hosts, Outcome, Process, Site, Traffic, net::Direction};
 use std::{
     path::Path,
     process::Command,
@@ -17,7 +17,7 @@ const DETECTION: Duration = Duration::from_secs(2);
 /// How long a state is kept, to count requests in it.
 const HOLD: Duration = Duration::from_secs(5);
 /// The page for which the app asks its database by name, and a server outside.
-const ASKS: &str = "/asks";
+const UPSTREAM_PATH: &str = "/asks";
 
 /// A run of the demo.
 pub struct Scenario {
@@ -34,10 +34,10 @@ fn ms(since: Instant) -> u64 {
 impl Scenario {
     /// Builds the images and the network.
     pub fn prepare(binary: &Path, dir: &Path) -> Outcome<Self> {
-        say("making images, and network namespaces for three hosts and a client");
+        heading("making images, and network namespaces for three hosts and a client");
         let site = Site::new(binary, dir)?;
         let mut command = Command::new(holdfast_testkit::demo_app());
-        site.hosts.client().place(command.env("DEMO_VERSION", "outside"));
+        site.hosts.client().run_here(command.env("DEMO_VERSION", "outside"));
         let _outside = Process::start(dir, "outside", &mut command)?;
         Ok(Self { summary: Summary::default(), _outside, site })
     }
@@ -46,7 +46,7 @@ impl Scenario {
     pub fn run(&mut self) -> Outcome {
         self.join()?;
         self.deploy()?;
-        self.ask_by_name()?;
+        self.call_by_name()?;
         self.drain()?;
         self.kill_host()?;
         self.bring_back()?;
@@ -82,18 +82,18 @@ impl Scenario {
     }
 
     fn join(&mut self) -> Outcome {
-        say("holdfast up on h0; holdfast join on h1, and on h2 without an edge");
+        heading("holdfast up on h0; holdfast join on h1, and on h2 without an edge");
         self.site.hosts.start(0)?;
         self.site.hosts.wait_ready(0)?;
-        for at in 1..self.site.hosts.count() {
+        for index in 1..self.site.hosts.count() {
             let start = Instant::now();
-            self.site.hosts.start(at)?;
-            self.site.hosts.wait_ready(at)?;
+            self.site.hosts.start(index)?;
+            self.site.hosts.wait_ready(index)?;
             self.site.hosts.wait("its links", || {
-                let links = self.site.hosts.node(at).ok()?["links"].as_array()?.clone();
-                (links.iter().filter(|link| link["round_trip_us"].is_u64()).count() == at).then_some(())
+                let links = self.site.hosts.node(index).ok()?["links"].as_array()?.clone();
+                (links.iter().filter(|link| link["round_trip_us"].is_u64()).count() == index).then_some(())
             })?;
-            println!("   {} is ready and linked after {} ms", Hosts::name(at), ms(start));
+            println!("   {} is ready and linked after {} ms", Hosts::name(index), ms(start));
             self.summary.join_ms = self.summary.join_ms.max(Some(ms(start)));
         }
         self.site.wait_linked()?;
@@ -108,7 +108,7 @@ impl Scenario {
     }
 
     fn deploy(&mut self) -> Outcome {
-        say("deploy v1 with three replicas; then v2 under load through both edges");
+        heading("deploy v1 with three replicas; then v2 under load through both edges");
         let start = Instant::now();
         self.site.hosts.apply(&self.manifest("v1"), &["--no-wait"])?.executed()?;
         self.site.wait_answering("/")?;
@@ -122,14 +122,14 @@ impl Scenario {
         self.record("deploy across hosts", "a rolling deploy")
     }
 
-    fn ask_by_name(&mut self) -> Outcome {
+    fn call_by_name(&mut self) -> Outcome {
         let manifest = dependencies::database(&self.site.hosts.dir().join("store"))?;
         self.site.hosts.cli(&["nodes", "label", "h0", "disk=ssd"])?.executed()?;
         let placement = "\n[processes.redis.placement]\nrequire = { disk = \"ssd\" }\n";
         self.site.hosts.apply(&(manifest + placement), &[])?.executed()?;
         println!("   it is on h0; for each request all instances ask it as {}", dependencies::DATABASE);
-        self.site.wait_answering(ASKS)?;
-        let before = self.site.start_load(ASKS)?;
+        self.site.wait_answering(UPSTREAM_PATH)?;
+        let before = self.site.start_load(UPSTREAM_PATH)?;
         self.site.wait_spread()?;
         sleep(HOLD);
         let tally = [before, self.site.take()?].into_iter().sum();
@@ -138,7 +138,7 @@ impl Scenario {
     }
 
     fn drain(&mut self) -> Outcome {
-        say("drain h2, activate it, and spread the instances again");
+        heading("drain h2, activate it, and spread the instances again");
         self.show(&["nodes", "drain", "h2", "--wait"])?;
         self.site.wait_empty(2)?;
         self.site.wait_full_strength(&[0, 1])?;
@@ -148,7 +148,7 @@ impl Scenario {
     }
 
     fn kill_host(&mut self) -> Outcome {
-        say("h2 dies: it drops all packets, and all its processes get SIGKILL");
+        heading("h2 dies: it drops all packets, and all its processes get SIGKILL");
         let start = Instant::now();
         self.site.hosts.kill(2)?;
         self.site.wait_full_strength(&[0, 1])?;
@@ -159,7 +159,7 @@ impl Scenario {
     }
 
     fn bring_back(&mut self) -> Outcome {
-        say("h2 boots again, with its old plan");
+        heading("h2 boots again, with its old plan");
         let current = self.site.ready_on(&[0, 1])?;
         self.site.hosts.start(2)?;
         self.site.wait_state(2, "active")?;
@@ -175,9 +175,9 @@ impl Scenario {
     }
 
     fn cut_control_plane(&mut self) -> Outcome {
-        say("h1 cannot reach the server, for longer than its lease");
+        heading("h1 cannot reach the server, for longer than its lease");
         let own = self.site.ready_on(&[1])?;
-        self.site.hosts.cut(1, Traffic::Control, Way::Both);
+        self.site.hosts.cut(1, Traffic::Control, Direction::Both);
         self.site.wait_state(1, "offline")?;
         sleep(HOLD);
         self.site.wait_answers_from(1, &own)?;
@@ -194,9 +194,9 @@ impl Scenario {
     }
 
     fn cut_edge(&mut self) -> Outcome {
-        say("the edge on h1 cannot reach other hosts: UDP is dropped");
+        heading("the edge on h1 cannot reach other hosts: UDP is dropped");
         let start = Instant::now();
-        self.site.hosts.cut(1, Traffic::Overlay, Way::Both);
+        self.site.hosts.cut(1, Traffic::Overlay, Direction::Both);
         sleep(2 * HOLD);
         self.show(&["nodes", "links"])?;
         self.site.hosts.heal();
@@ -205,11 +205,11 @@ impl Scenario {
     }
 
     fn cut_power(&mut self) -> Outcome {
-        say("power cut of all three; h2 and h1 boot first, h0 with the server last");
+        heading("power cut of all three; h2 and h1 boot first, h0 with the server last");
         let (all, first) = (self.site.ready_on(&[0, 1, 2])?, self.site.ready_on(&[1, 2])?);
         self.site.hosts.kill_all()?;
         let start = Instant::now();
-        [2, 1].into_iter().try_for_each(|at| self.site.hosts.start(at))?;
+        [2, 1].into_iter().try_for_each(|index| self.site.hosts.start(index))?;
         for (name, target) in self.site.routes(1)? {
             self.site
                 .hosts
@@ -222,7 +222,7 @@ impl Scenario {
         if self.site.wait_full_strength(&[0, 1, 2])? != all {
             return Err(Failure("an instance was replaced after the power cut".into()));
         }
-        self.site.wait_answering(ASKS)?;
+        self.site.wait_answering(UPSTREAM_PATH)?;
         let tally = self.site.take()?;
         let why = "h2 and h1 wait for a server and start their instances, then h0 does";
         self.summary.add_outage("power cut of all hosts", &tally, 2 * (BOOT_WAIT_S + START_S), why);

@@ -32,12 +32,12 @@ fn main() -> ExitCode {
         (Some(other), _) => Err(Failure(format!("the demo runs on 1 or 3 hosts, not on {other}"))),
     };
     match result {
-        Ok(complaints) if complaints.is_empty() => {
+        Ok(violations) if violations.is_empty() => {
             println!("\nthe demo passed");
             ExitCode::SUCCESS
         }
-        Ok(complaints) => {
-            println!("\nthe demo failed:\n  {}", complaints.join("\n  "));
+        Ok(violations) => {
+            println!("\nthe demo failed:\n  {}", violations.join("\n  "));
             ExitCode::FAILURE
         }
         Err(failure) => {
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
 
 fn run(keep: bool) -> Outcome<Vec<String>> {
     let start = Instant::now();
-    let (binary, dir) = places()?;
+    let (binary, dir) = paths()?;
     clear(&dir)?;
     let outage = std::env::var("DEMO_OUTAGE_S").ok().and_then(|text| text.parse().ok()).unwrap_or(OUTAGE_S);
     let mut scenario = Scenario::prepare(&binary, &dir, Duration::from_secs(outage.max(OUTAGE_S)))?;
@@ -64,12 +64,12 @@ fn run(keep: bool) -> Outcome<Vec<String>> {
 
 fn run_on_hosts() -> Outcome<Vec<String>> {
     let start = Instant::now();
-    let (binary, dir) = places()?;
+    let (binary, dir) = paths()?;
     clear(&dir)?;
     let mut scenario = many_hosts::Scenario::prepare(&binary, &dir)?;
     let result = scenario.run();
     scenario.summary.finish(&dir, start.elapsed())?;
-    result.map(|()| scenario.summary.complaints())
+    result.map(|()| scenario.summary.violations())
 }
 
 fn finish(mut scenario: Scenario, keep: bool, dir: &Path) -> Outcome<Vec<String>> {
@@ -80,11 +80,11 @@ fn finish(mut scenario: Scenario, keep: bool, dir: &Path) -> Outcome<Vec<String>
     } else {
         scenario.platform.stop()?;
     }
-    Ok(summary.complaints())
+    Ok(summary.violations())
 }
 
 /// The `holdfast` program in the same directory as this one, and the directory of the demo.
-fn places() -> Outcome<(PathBuf, PathBuf)> {
+fn paths() -> Outcome<(PathBuf, PathBuf)> {
     let own = std::env::current_exe().map_err(|error| Failure::new("find myself", error))?;
     let binary = own.with_file_name("holdfast");
     if !binary.exists() {

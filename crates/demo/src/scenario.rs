@@ -5,8 +5,8 @@ mod configuration;
 pub mod dependencies;
 mod https;
 
-use crate::summary::{ENOUGH, START_S, Summary};
-use configuration::Given;
+use crate::summary::{MIN_REQUESTS, START_S, Summary};
+use configuration::Expected;
 use dependencies::Outside;
 use holdfast_testkit::{
     Authority, CLOSED_FIRST, Failure, Load, Manifest, Metrics, OPEN, Outcome, Platform, Registry, Role,
@@ -24,7 +24,7 @@ use std::{
 /// The host name of the app.
 const HOST: &str = "demo.example";
 /// The timeout for expected results.
-const SOON: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A run of the demo.
 pub struct Scenario {
@@ -34,20 +34,20 @@ pub struct Scenario {
     load: Option<Load>,
     routes: Routes,
     https: Https,
-    given: Given,
+    expected: Expected,
     outage: Duration,
     /// A server that the app connects to.
     _outside: Outside,
 }
 
-pub fn say(line: &str) {
+pub fn heading(line: &str) {
     println!("\n── {line}");
 }
 
 impl Scenario {
     /// Builds the images, and starts the registry and the platform.
     pub fn prepare(binary: &Path, dir: &Path, outage: Duration) -> Outcome<Self> {
-        say("making images v1, v2 and a broken v3, and a registry for them");
+        heading("making images v1, v2 and a broken v3, and a registry for them");
         let authority = Authority::new()?;
         let recipes = [
             Recipe { version: "v1", behaviour: Behaviour::Healthy },
@@ -60,16 +60,16 @@ impl Scenario {
         for recipe in &recipes {
             println!("   pushed {}", registry.push(&layout, recipe.version, "demo")?);
         }
-        say("starting server, agent and edge as three processes");
+        heading("starting server, agent and edge as three processes");
         let mut platform = Platform::new(binary, dir)?;
         let https = Https::start(dir, &mut platform, outage)?;
         platform.start()?;
         println!("   API at {}", platform.url());
         let routes = platform.routes(HOST, authority.der())?;
-        let (summary, given) = Default::default();
+        let (summary, expected) = Default::default();
         let _outside = Outside::start(dir)?;
         let scenario =
-            Self { platform, registry, summary, load: None, routes, https, given, outage, _outside };
+            Self { platform, registry, summary, load: None, routes, https, expected, outage, _outside };
         scenario.deploy_database(&dir.join("store"))?;
         Ok(scenario)
     }
@@ -114,11 +114,11 @@ impl Scenario {
             &format!("{}\n[[routes]]", dependencies::variables()),
             1,
         );
-        text + &https::route() + &configuration::wanted(version)
+        text + &https::route() + &configuration::manifest_section(version)
     }
 
     /// Waits until the app answers on both routes.
-    fn answered(&self, within: Duration) -> Outcome {
+    fn wait_responding(&self, within: Duration) -> Outcome {
         for (name, target) in [("by server name", &self.routes.tls), ("by port", &self.routes.tcp)] {
             wait_for(&format!("an answer {name}"), within, || {
                 let answer = get_blocking(target, "/", Duration::from_secs(3)).ok()?;
@@ -139,11 +139,11 @@ impl Scenario {
     }
 
     /// Waits until only this version answers.
-    fn only(&self, version: &str) -> Outcome {
-        wait_for(&format!("{version} alone to answer"), SOON, || {
-            let before = self.load().ok()?.look();
+    fn wait_only_version(&self, version: &str) -> Outcome {
+        wait_for(&format!("{version} alone to answer"), TIMEOUT, || {
+            let before = self.load().ok()?.peek();
             self.load().ok()?.settle().ok()?;
-            let after = self.load().ok()?.look();
+            let after = self.load().ok()?.peek();
             let grew: Vec<&String> = after
                 .versions
                 .iter()
@@ -156,18 +156,18 @@ impl Scenario {
 
     /// Waits until both replicas are ready according to the control plane.
     fn converged(&self) -> Outcome {
-        wait_for("both replicas to be ready, by the control plane", SOON, || {
+        wait_for("both replicas to be ready, by the control plane", TIMEOUT, || {
             let status = self.platform.cli(&["status", "--app", "demo", "--json"]).ok()?.json().ok()?;
             (status["converged"] == true).then_some(())
         })
     }
 
     fn deploy_first(&mut self) -> Outcome {
-        say("deploy v1 with two replicas: holdfast apply");
+        heading("deploy v1 with two replicas: holdfast apply");
         self.make_namespace()?;
         let start = Instant::now();
         let receipt = self.platform.apply(&self.manifest("v1"))?.executed()?;
-        self.answered(SOON)?;
+        self.wait_responding(TIMEOUT)?;
         self.summary.ready_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
         println!("{}", indent(&receipt.stdout));
         println!("   every route answers after {} ms", self.summary.ready_ms);
@@ -177,52 +177,54 @@ impl Scenario {
     }
 
     fn serve(&mut self) -> Outcome {
-        say("requests through the edge, by HTTPS, by server name and by port, on new and on keep-alive \
-             connections");
+        heading(
+            "requests through the edge, by HTTPS, by server name and by port, on new and on keep-alive \
+             connections",
+        );
         sleep(Duration::from_secs(4));
         self.record("requests by server name and by port", 0, "the platform is idle")
     }
 
     fn deploy_broken(&mut self) -> Outcome {
-        say("deploy v3, which exits at start");
+        heading("deploy v3, which exits at start");
         let output = self.platform.apply(&self.manifest("v3"))?;
         let text = format!("{}{}", output.stdout, output.stderr);
         println!("{}", indent(&text));
         if output.code != 1 || !text.contains("exited") {
             return Err(Failure(format!("a broken deploy exited with {} and no reason", output.code)));
         }
-        self.only("v2")?;
+        self.wait_only_version("v2")?;
         self.record("broken v3 fails with its reason", 0, "v2 stays until v3 is ready, which it never is")
     }
 
     fn roll_back(&mut self) -> Outcome {
-        say("roll back to v1: holdfast rollback 1");
+        heading("roll back to v1: holdfast rollback 1");
         let receipt = self.platform.cli(&["rollback", "1", "--app", "demo", "--yes"])?.executed()?;
         println!("{}", indent(&receipt.stdout));
-        self.only("v1")?;
+        self.wait_only_version("v1")?;
         self.converged()?;
         self.record("roll back to v1", 0, "a rollback is a rolling deploy")
     }
 
     fn kill_instance(&mut self) -> Outcome {
-        say("kill one instance: SIGKILL of its process");
+        heading("kill one instance: SIGKILL of its process");
         let before = self.platform.metrics()?;
         let victim = self.victim(|_| true)?;
         println!("   {} (pid {})", victim.instance, victim.main().pid);
         victim.main().kill(libc::SIGKILL);
-        self.comes_back(&victim, &before, "an instance is killed and comes back")
+        self.check_recovery(&victim, &before, "an instance is killed and comes back")
     }
 
     fn eat_memory(&mut self) -> Outcome {
-        say("an instance allocates memory until the kernel kills it at its limit of 64Mi");
+        heading("an instance allocates memory until the kernel kills it at its limit of 64Mi");
         let before = self.platform.metrics()?;
         let running = self.instances();
         let answer = get_blocking(&self.routes.tcp, "/eat", Duration::from_secs(5))?;
         println!("   {}", String::from_utf8_lossy(&answer.body).trim());
-        let victim = wait_for("the instance to be OOM-killed", SOON, || {
+        let victim = wait_for("the instance to be OOM-killed", TIMEOUT, || {
             running.iter().find(|running| !running.main().runs()).cloned()
         })?;
-        let named = wait_for("the reason oom_killed in the events", SOON, || {
+        let named = wait_for("the reason oom_killed in the events", TIMEOUT, || {
             let events = self.platform.cli(&["events", "--limit", "500", "--json"]).ok()?.stdout;
             let line = events.lines().find(|line| line.contains("oom_killed"))?;
             Some(line.contains(&victim.instance))
@@ -231,7 +233,7 @@ impl Scenario {
             return Err(Failure(format!("oom_killed was not reported for {}", victim.instance)));
         }
         println!("   {} is reported as oom_killed", victim.instance);
-        self.comes_back(&victim, &before, "an instance is OOM-killed at its limit")
+        self.check_recovery(&victim, &before, "an instance is OOM-killed at its limit")
     }
 
     fn victim(&self, fits: impl Fn(&Running) -> bool) -> Outcome<Running> {
@@ -244,13 +246,13 @@ impl Scenario {
 
     /// Checks that an instance that was killed runs and gets requests again, and that not more requests failed than the edge
     /// has counted interrupted connections.
-    fn comes_back(&mut self, victim: &Running, before: &Metrics, name: &str) -> Outcome {
+    fn check_recovery(&mut self, victim: &Running, before: &Metrics, name: &str) -> Outcome {
         let id = victim.instance.as_str();
-        wait_for("the instance to run again", SOON, || {
+        wait_for("the instance to run again", TIMEOUT, || {
             let now = self.platform.running();
             now.iter().find(|running| running.instance == id && running.main() != victim.main()).map(drop)
         })?;
-        wait_for("the edge to send to it again", SOON, || {
+        wait_for("the edge to send to it again", TIMEOUT, || {
             (self.platform.metrics().ok()?.of_instance(OPEN, id) > 0).then_some(())
         })?;
         self.load()?.settle()?;
@@ -265,7 +267,7 @@ impl Scenario {
 
     fn lose_server(&mut self) -> Outcome {
         let seconds = self.outage.as_secs();
-        say(&format!("SIGKILL of the server for {seconds} s, then its restart"));
+        heading(&format!("SIGKILL of the server for {seconds} s, then its restart"));
         let before = self.platform.running();
         self.platform.kill_hard(Role::Server);
         sleep(self.outage);
@@ -281,7 +283,7 @@ impl Scenario {
     }
 
     fn cut_power(&mut self) -> Outcome {
-        say(
+        heading(
             "power cut: SIGKILL of server, CA, agent, edge and every instance; only agent and edge start again",
         );
         let before = self.platform.running();
@@ -293,8 +295,8 @@ impl Scenario {
         let start = Instant::now();
         self.platform.start_agent()?;
         self.platform.start_edge()?;
-        self.answered(SOON)?;
-        wait_for("an answer over HTTPS, with the certificate from disk", SOON, || self.https.served())?;
+        self.wait_responding(TIMEOUT)?;
+        wait_for("an answer over HTTPS, with the certificate from disk", TIMEOUT, || self.https.served())?;
         self.summary.cold_start_ms = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
         println!(
             "   every route answers {} ms after agent and edge were started",
@@ -304,15 +306,15 @@ impl Scenario {
         let tally = self.load()?.take();
         let why = "agent and edge start, then the instances; a single host waits for no server";
         self.summary.add_outage("power cut", &tally, 2 * START_S, why);
-        wait_for("both instances to run", SOON, || (self.instances().len() == 2).then_some(()))?;
-        self.all_have_what_was_given()?;
+        wait_for("both instances to run", TIMEOUT, || (self.instances().len() == 2).then_some(()))?;
+        self.wait_expected_values()?;
         println!("   both have their secret and the last configuration, and no server is there to ask");
         sleep(Duration::from_secs(3));
         self.record("after the power cut, still no server", 0, "what is on disk is enough")
     }
 
     fn rebuild_views(&mut self) -> Outcome {
-        say("the server is back; every view is rebuilt from the log");
+        heading("the server is back; every view is rebuilt from the log");
         self.platform.start_server()?;
         self.converged()?;
         let rebuilt = self.platform.cli(&["views", "rebuild", "--json"])?.executed()?.json()?;
@@ -321,13 +323,13 @@ impl Scenario {
     }
 
     fn explain(&mut self) -> Outcome {
-        say("holdfast explain");
+        heading("holdfast explain");
         let output = self.platform.cli(&["explain", "--app", "demo"])?.executed()?;
         println!("{}", indent(&output.stdout));
         let counted = self.summary.requests();
         wait_for("enough requests in all", Duration::from_secs(60), || {
-            let now = self.load().ok()?.look().requests;
-            (counted + now >= ENOUGH).then_some(())
+            let now = self.load().ok()?.peek().requests;
+            (counted + now >= MIN_REQUESTS).then_some(())
         })?;
         self.record("explain", 0, "a read; the load goes on until enough requests are counted")?;
         if let Some(load) = self.load.take() {

@@ -5,10 +5,10 @@ use serde::Serialize;
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 /// The minimum number of requests of a complete run.
-pub const ENOUGH: u64 = 50_000;
+pub const MIN_REQUESTS: u64 = 50_000;
 
 /// The same with several hosts, whose load is lighter.
-const ENOUGH_WITH_HOSTS: u64 = 10_000;
+const MIN_REQUESTS_WITH_HOSTS: u64 = 10_000;
 
 /// Seconds to start an instance and route to it. An idle machine needs less than one; the rest is for a busy one.
 pub const START_S: u64 = 10;
@@ -44,7 +44,7 @@ pub struct Phase {
 
 impl Phase {
     /// Whether the phase stayed within its limit.
-    pub fn kept(&self) -> bool {
+    pub fn passed(&self) -> bool {
         match self.limit {
             Limit::Failures { allowed } => self.failed <= allowed,
             Limit::Outage { outage_s, allowed_s } => outage_s <= allowed_s as f64,
@@ -108,14 +108,14 @@ impl Summary {
     fn push(&mut self, name: &str, tally: &Tally, limit: Limit, why: String) {
         let phase =
             Phase { name: name.to_owned(), requests: tally.requests, failed: tally.failed, limit, why };
-        let verdict = if phase.kept() { "kept" } else { "BROKEN" };
+        let verdict = if phase.passed() { "kept" } else { "BROKEN" };
         let slowest = tally.slowest.as_millis();
         println!("   {} requests, {}: {verdict}; slowest {slowest} ms", phase.requests, phase.result());
         let mut kinds = BTreeMap::<&str, u64>::new();
         for (reason, count) in &tally.reasons {
             // A reason ends with its cause. The client and the context matter only in a broken phase.
             let cause = reason.trim_end_matches([':', ' ']).rsplit(": ").next().unwrap_or_default().trim();
-            *kinds.entry(if phase.kept() { cause } else { reason.as_str() }).or_default() += count;
+            *kinds.entry(if phase.passed() { cause } else { reason.as_str() }).or_default() += count;
         }
         for (kind, count) in kinds {
             println!("     {count} × {kind}");
@@ -151,21 +151,21 @@ impl Summary {
     }
 
     /// The failed expectations.
-    pub fn complaints(&self) -> Vec<String> {
-        let mut found: Vec<String> = self
+    pub fn violations(&self) -> Vec<String> {
+        let mut violations: Vec<String> = self
             .phases
             .iter()
-            .filter(|phase| !phase.kept())
+            .filter(|phase| !phase.passed())
             .map(|phase| format!("{}: {}", phase.name, phase.result()))
             .collect();
-        let enough = if self.join_ms.is_some() { ENOUGH_WITH_HOSTS } else { ENOUGH };
-        if self.requests() < enough {
-            found.push(format!("only {} requests in all; wanted {enough}", self.requests()));
+        let min = if self.join_ms.is_some() { MIN_REQUESTS_WITH_HOSTS } else { MIN_REQUESTS };
+        if self.requests() < min {
+            violations.push(format!("only {} requests in all; wanted {min}", self.requests()));
         }
         if !self.fingerprints_equal {
-            found.push("a rebuilt view differs from the live one".into());
+            violations.push("a rebuilt view differs from the live one".into());
         }
-        found
+        violations
     }
 
     fn write(&self, path: &Path) -> Outcome {
@@ -177,7 +177,7 @@ impl Summary {
     fn print(&self, total: Duration) {
         println!("\n{:<44} {:>9} {:>7} {:>8} {:>8}", "phase", "requests", "failed", "outage", "allowed");
         for phase in &self.phases {
-            let mark = if phase.kept() { "" } else { "  BROKEN" };
+            let mark = if phase.passed() { "" } else { "  BROKEN" };
             let (outage, allowed) = match phase.limit {
                 Limit::Failures { allowed } => (String::new(), allowed.to_string()),
                 Limit::Outage { outage_s, allowed_s } => {
@@ -219,11 +219,16 @@ mod tests {
     fn too_long_outage_is_a_complaint() {
         let start = Instant::now();
         let outage_end = Some(start + Duration::from_secs(11));
-        let tally =
-            Tally { requests: ENOUGH, failed: 1, failed_at: vec![start], outage_end, ..Tally::default() };
+        let tally = Tally {
+            requests: MIN_REQUESTS,
+            failed: 1,
+            failed_at: vec![start],
+            outage_end,
+            ..Tally::default()
+        };
         let mut summary = Summary { fingerprints_equal: true, ..Summary::default() };
         summary.add_outage("within", &tally, 11, "a test");
         summary.add_outage("too long", &tally, 10, "a test");
-        assert_eq!(summary.complaints(), ["too long: 1 failed, outage 11.0 s, 10 s allowed"]);
+        assert_eq!(summary.violations(), ["too long: 1 failed, outage 11.0 s, 10 s allowed"]);
     }
 }

@@ -1,22 +1,22 @@
 //! The demo's chapter on volumes: PostgreSQL on `h1`, and a client that writes numbers through the edge on `h0`.
 
 use crate::{
-    scenario::{indent, say},
+    scenario::{heading, indent},
     summary::{BOOT_WAIT_S, START_S, Summary},
 };
-use holdfast_testkit::{Database, Failure, Numbers, Outcome, Traffic, VolumeSite, net::Way};
+use holdfast_testkit::{Database, Failure, Numbers, Outcome, Traffic, VolumeSite, net::Direction};
 use std::path::Path;
 
 const DATABASE: Database = Database::Postgres;
 const APP: &str = DATABASE.name();
 /// Numbers that are written after each change, before the check.
-const AFTERWARDS: usize = 100;
+const WRITES_PER_PHASE: usize = 100;
 /// The node lease that [`VolumeSite`] sets, in seconds.
 const LEASE_S: u64 = 6;
 /// Seconds to explain, confirm and restore a backup.
 const RESTORE_S: u64 = 20;
 
-struct Chapter<'a> {
+struct VolumeScenario<'a> {
     numbers: Numbers,
     site: VolumeSite,
     summary: &'a mut Summary,
@@ -24,21 +24,21 @@ struct Chapter<'a> {
 
 /// Runs all phases on two hosts of their own.
 pub fn run(binary: &Path, dir: &Path, summary: &mut Summary) -> Outcome {
-    say("volumes: two hosts with disks of their own; PostgreSQL on h1, and a client that writes numbers");
+    heading("volumes: two hosts with disks of their own; PostgreSQL on h1, and a client that writes numbers");
     let site = VolumeSite::start(binary, dir, 2)?;
     let numbers = site.deploy(DATABASE)?;
-    let mut chapter = Chapter { numbers, site, summary };
-    chapter.show(&["list"])?;
-    chapter.record("volume: PostgreSQL takes numbers", "no faults are injected")?;
-    chapter.redeploy()?;
-    chapter.kill()?;
-    chapter.cut_power()?;
-    chapter.back_up()?;
-    let old = chapter.lose_host()?;
-    chapter.bring_back(&old)
+    let mut scenario = VolumeScenario { numbers, site, summary };
+    scenario.show(&["list"])?;
+    scenario.record("volume: PostgreSQL takes numbers", "no faults are injected")?;
+    scenario.redeploy()?;
+    scenario.kill()?;
+    scenario.cut_power()?;
+    scenario.back_up()?;
+    let old = scenario.lose_host()?;
+    scenario.bring_back(&old)
 }
 
-impl Chapter<'_> {
+impl VolumeScenario<'_> {
     fn show(&self, arguments: &[&str]) -> Outcome {
         println!("   $ holdfast volumes {}", arguments.join(" "));
         println!("{}", indent(&self.site.volumes(APP, arguments)?.executed()?.stdout));
@@ -46,7 +46,7 @@ impl Chapter<'_> {
     }
 
     fn check(&self) -> Outcome {
-        self.numbers.wait_written(AFTERWARDS)?;
+        self.numbers.wait_written(WRITES_PER_PHASE)?;
         println!("   all {} numbers that were acknowledged are there", self.numbers.check()?);
         Ok(())
     }
@@ -66,17 +66,17 @@ impl Chapter<'_> {
     }
 
     /// Checks that PostgreSQL runs once, on this host.
-    fn runs_on(&self, at: usize) -> Outcome {
-        let hosts: Vec<usize> = self.site.running(APP).into_iter().map(|(at, _)| at).collect();
-        if hosts == [at] {
+    fn runs_on(&self, index: usize) -> Outcome {
+        let hosts: Vec<usize> = self.site.running(APP).into_iter().map(|(index, _)| index).collect();
+        if hosts == [index] {
             Ok(())
         } else {
-            Err(Failure(format!("PostgreSQL should run on host {at} alone, and runs on {hosts:?}")))
+            Err(Failure(format!("PostgreSQL should run on host {index} alone, and runs on {hosts:?}")))
         }
     }
 
     fn redeploy(&mut self) -> Outcome {
-        say("redeploy: the old instance stops, and hands the volume to the new one");
+        heading("redeploy: the old instance stops, and hands the volume to the new one");
         let applied = self.site.hosts.apply(&self.site.manifest(DATABASE, "2"), &[])?.executed()?;
         println!("{}", indent(&applied.stdout));
         let gap = self.site.gap_ms(APP)?;
@@ -91,13 +91,13 @@ impl Chapter<'_> {
     }
 
     fn kill(&mut self) -> Outcome {
-        say("SIGKILL of all processes of PostgreSQL");
+        heading("SIGKILL of all processes of PostgreSQL");
         self.site.kill(APP)?;
         self.record_outage("volume: SIGKILL", START_S, "PostgreSQL restarts and recovers")
     }
 
     fn cut_power(&mut self) -> Outcome {
-        say("power cut of h1: its disk loses all that was not synced; then it boots");
+        heading("power cut of h1: its disk loses all that was not synced; then it boots");
         self.site.hosts.kill(1)?;
         self.site.hosts.start(1)?;
         self.record_outage(
@@ -108,11 +108,11 @@ impl Chapter<'_> {
     }
 
     fn back_up(&mut self) -> Outcome {
-        say("a snapshot, while the client writes");
+        heading("a snapshot, while the client writes");
         self.site.wait_state(APP, "data", "in_use")?;
         self.show(&["snapshot", "data"])?;
         self.record("volume: snapshot", "writers wait for a moment")?;
-        say("a backup, verified by a test restore");
+        heading("a backup, verified by a test restore");
         self.show(&["backup", "data"])?;
         self.show(&["verify", "data"])?;
         self.show(&["show", "data"])?;
@@ -121,7 +121,7 @@ impl Chapter<'_> {
 
     /// Returns the id of the old volume.
     fn lose_host(&mut self) -> Outcome<String> {
-        say("h1 is lost; PostgreSQL is not started elsewhere until a person confirms what is lost");
+        heading("h1 is lost; PostgreSQL is not started elsewhere until a person confirms what is lost");
         self.site.hosts.kill(1)?;
         let old = self.site.wait_state(APP, "data", "node_lost")?;
         self.show(&["list"])?;
@@ -141,8 +141,8 @@ impl Chapter<'_> {
     }
 
     fn bring_back(&mut self, old: &str) -> Outcome {
-        say("h1 returns with its old plan, at first without reaching the server");
-        self.site.hosts.cut(1, Traffic::Control, Way::Both);
+        heading("h1 returns with its old plan, at first without reaching the server");
+        self.site.hosts.cut(1, Traffic::Control, Direction::Both);
         self.site.hosts.start(1)?;
         self.site.hosts.wait("its old instance to start", || self.site.hosts.running(1).pop())?;
         self.check()?;

@@ -28,7 +28,7 @@ const NOW: Timestamp = Timestamp::from_ms(1_800_000_000_000);
 struct Cluster {
     state: State,
     observed: Observed,
-    dice: u128,
+    rng_state: u128,
 }
 
 fn name(text: impl AsRef<str>) -> Name {
@@ -52,8 +52,9 @@ impl Cluster {
     }
 
     fn submit(&mut self, command: &Command) {
-        self.dice = self.dice.wrapping_mul(0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645).wrapping_add(1);
-        let (actor, random) = (Actor::System, self.dice >> 13);
+        self.rng_state =
+            self.rng_state.wrapping_mul(0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645).wrapping_add(1);
+        let (actor, random) = (Actor::System, self.rng_state >> 13);
         let context = Context { now: NOW, actor, judged: None, request: None, cause: None, random };
         let decision = decide(&self.state, command, &context).expect("no step of a round is refused");
         decision.events.into_iter().for_each(|event| self.write(event));
@@ -161,7 +162,7 @@ impl Cluster {
 
 /// The figures for apps of this many replicas, as members of a JSON object.
 fn measure(replicas: u32) -> String {
-    let mut cluster = Cluster { dice: 11, ..Cluster::default() };
+    let mut cluster = Cluster { rng_state: 11, ..Cluster::default() };
     cluster.observed.since = NOW;
     let owner = NewToken { name: name("first"), hash: [1; 32], expires: None };
     cluster.submit(&Command::Cluster(ClusterCommand::Bootstrap {

@@ -26,14 +26,15 @@ const REPLICAS: u64 = 4;
 struct Writer {
     state: State,
     log: Vec<Vec<u8>>,
-    dice: u128,
+    rng_state: u128,
     now: Timestamp,
 }
 
 impl Writer {
-    fn roll(&mut self) -> u128 {
-        self.dice = self.dice.wrapping_mul(0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645).wrapping_add(1);
-        self.dice >> 13
+    fn next_random(&mut self) -> u128 {
+        self.rng_state =
+            self.rng_state.wrapping_mul(0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645).wrapping_add(1);
+        self.rng_state >> 13
     }
 
     fn write(&mut self, event: Event) {
@@ -91,11 +92,11 @@ struct App {
 
 fn deploy(writer: &mut Writer, app: &mut App, nodes: &[NodeId]) {
     app.number += 1;
-    let (release, deploy) =
-        (ReleaseId::from_parts(writer.now, writer.roll()), DeployId::from_parts(writer.now, writer.roll()));
+    let release = ReleaseId::from_parts(writer.now, writer.next_random());
+    let deploy = DeployId::from_parts(writer.now, writer.next_random());
     let manifest = Box::new(manifest(&app.name, app.number));
     let mut content = [0; 32];
-    content[..16].copy_from_slice(&writer.roll().to_be_bytes());
+    content[..16].copy_from_slice(&writer.next_random().to_be_bytes());
     let image =
         PinnedImage { reference: manifest.image.reference.clone(), digest: Digest::from_sha256(content) };
     writer.write(Event::ReleaseCreated {
@@ -116,7 +117,7 @@ fn deploy(writer: &mut Writer, app: &mut App, nodes: &[NodeId]) {
         deadline,
         attempts: 3,
     });
-    let request = RequestId::from_parts(writer.now, writer.roll());
+    let request = RequestId::from_parts(writer.now, writer.next_random());
     let verdict =
         Verdict::Executed(Done { summary: "deploying".into(), deploy: Some(deploy), ..Done::default() });
     let principal = Actor::Token(TokenId::from_u128(1));
@@ -125,8 +126,8 @@ fn deploy(writer: &mut Writer, app: &mut App, nodes: &[NodeId]) {
     let mut fresh = Vec::new();
     let mut old = std::mem::take(&mut app.running).into_iter();
     for _ in 0..REPLICAS {
-        let instance = InstanceId::from_parts(writer.now, writer.roll());
-        let node = nodes[(writer.roll() % u128::from(NODES)) as usize];
+        let instance = InstanceId::from_parts(writer.now, writer.next_random());
+        let node = nodes[(writer.next_random() % u128::from(NODES)) as usize];
         let address = Ipv6Addr::from(instance.as_u128());
         let process = name("web");
         writer.write(Event::InstanceAllocated {
@@ -160,7 +161,7 @@ fn deploy(writer: &mut Writer, app: &mut App, nodes: &[NodeId]) {
 
 fn generate() -> Vec<Vec<u8>> {
     let now = Timestamp::from_ms(1_800_000_000_000);
-    let mut writer = Writer { state: State::default(), log: Vec::with_capacity(EVENTS), dice: 11, now };
+    let mut writer = Writer { state: State::default(), log: Vec::with_capacity(EVENTS), rng_state: 11, now };
     let org = OrgId::from_u128(1);
     writer.write(Event::ClusterCreated { cluster: "bench".into() });
     writer.write(Event::OrgCreated { org, name: name("acme") });
@@ -203,10 +204,10 @@ fn generate() -> Vec<Vec<u8>> {
     writer.log
 }
 
-fn each(log: &[Vec<u8>], mut look: impl FnMut(Envelope)) {
-    for (place, bytes) in log.iter().enumerate() {
-        let id = EventId::new(place as u64 + 1);
-        look(codec::decode(id, Epoch::new(1), bytes).expect("it was just written"));
+fn each(log: &[Vec<u8>], mut visit: impl FnMut(Envelope)) {
+    for (index, bytes) in log.iter().enumerate() {
+        let id = EventId::new(index as u64 + 1);
+        visit(codec::decode(id, Epoch::new(1), bytes).expect("it was just written"));
     }
 }
 

@@ -99,8 +99,8 @@ impl BackupNote {
 
 /// Records the result of a backup step. A recovery is recorded only after a failure.
 pub(crate) fn decide(state: &State, note: &BackupNote, context: &Context) -> Result<Decision, Rejection> {
-    let is_news = !matches!(note, BackupNote::Recovered { step } if !state.backups.is_failing(*step));
-    if context.actor != Actor::System || !is_news {
+    let is_new = !matches!(note, BackupNote::Recovered { step } if !state.backups.is_failing(*step));
+    if context.actor != Actor::System || !is_new {
         return Ok(Decision::default());
     }
     let texts: &[&String] = match note {

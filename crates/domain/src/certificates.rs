@@ -163,7 +163,7 @@ pub enum CertificateCommand {
     Delete { org: OrgId, fingerprint: Digest, confirmed: Confirmed },
     /// From the ACME worker: stores a step of an order, unless the org has no route for its host any more.
     Record(CertificateEvent),
-    /// From the platform: see [`is_untidy`].
+    /// From the platform: see [`needs_cleanup`].
     Tidy,
 }
 
@@ -192,7 +192,7 @@ pub(crate) fn decide(
         }
         CertificateCommand::Record(event) => Ok(record(state, event)),
         CertificateCommand::Tidy => {
-            let events = tidying(state, context.now).into_iter().take(limits::COMMAND_EVENTS);
+            let events = cleanup_events(state, context.now).into_iter().take(limits::COMMAND_EVENTS);
             Ok(done(events.map(Event::Certificate).collect(), "tidied certificates"))
         }
     }
@@ -235,7 +235,7 @@ fn renew(state: &State, org: OrgId, host: &HostPattern) -> Result<Decision, Reje
 fn record(state: &State, event: &CertificateEvent) -> Decision {
     use CertificateEvent::{AccountStored, Challenged, Issued, LimitsUsed, OrderStored, Scheduled};
     let stored = &state.certificates;
-    let is_news = match event {
+    let is_new = match event {
         OrderStored { org, host, sealed: None } => stored.orders.contains_key(&(*org, host.clone())),
         Challenged { org, host, key_authorization: None } => {
             stored.challenges.contains_key(&(*org, host.clone()))
@@ -246,16 +246,16 @@ fn record(state: &State, event: &CertificateEvent) -> Decision {
         }
         other => matches!(other, AccountStored { .. } | LimitsUsed { .. }),
     };
-    done(is_news.then(|| Event::Certificate(event.clone())).into_iter().collect(), event.kind())
+    done(is_new.then(|| Event::Certificate(event.clone())).into_iter().collect(), event.kind())
 }
 
 /// Whether [`CertificateCommand::Tidy`] has work: a certificate has aged, a challenge is too old, or something is stored
 /// for a name that does not need it.
-pub fn is_untidy(state: &State, now: Timestamp) -> bool {
-    !tidying(state, now).is_empty()
+pub fn needs_cleanup(state: &State, now: Timestamp) -> bool {
+    !cleanup_events(state, now).is_empty()
 }
 
-fn tidying(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
+fn cleanup_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
     let (stored, mut events) = (&state.certificates, Vec::new());
     let aged = stored.all().filter(|(_, found)| found.age != Age::of(found.facts(), now));
     let aged: BTreeMap<_, _> =

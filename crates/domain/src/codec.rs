@@ -36,21 +36,21 @@ struct Stored<'a>(Timestamp, Actor, Option<RequestId>, Option<EventId>, u64, &'a
 /// The stored form of an envelope, without id and epoch: the log knows those.
 pub fn encode(envelope: &Envelope) -> Vec<u8> {
     let Envelope { at, actor, request, cause, sequence, event, .. } = envelope;
-    let mut bytes = Vec::with_capacity(USUAL);
+    let mut bytes = Vec::with_capacity(ENCODE_BUFFER_BYTES);
     bytes.push(VERSION);
     let stored = Stored(*at, *actor, *request, *cause, *sequence, event);
-    postcard::serialize_with_flavor(&stored, Plain(bytes))
+    postcard::serialize_with_flavor(&stored, VecFlavor(bytes))
         .expect("an event has no type that postcard refuses")
 }
 
 /// Room for most events; the others grow.
-const USUAL: usize = 384;
+const ENCODE_BUFFER_BYTES: usize = 384;
 
 /// Writes into a vector with what is in it before. Postcard's own way to do that goes through an iterator for each
 /// byte, of which ids have many: half of the time that an event took.
-struct Plain(Vec<u8>);
+struct VecFlavor(Vec<u8>);
 
-impl postcard::ser_flavors::Flavor for Plain {
+impl postcard::ser_flavors::Flavor for VecFlavor {
     type Output = Vec<u8>;
 
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {

@@ -51,7 +51,7 @@ pub struct Context {
 
 impl Context {
     /// Randomness for the `nth` fresh id of this decision. Weyl steps keep them apart.
-    pub(crate) const fn dice(&self, nth: u64) -> u128 {
+    pub(crate) const fn random_bits(&self, nth: u64) -> u128 {
         self.random.wrapping_add((nth as u128).wrapping_mul(0x9E37_79B9_7F4A_7C15_F39C_C060_5CED_C835))
     }
 }

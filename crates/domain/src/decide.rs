@@ -78,7 +78,7 @@ pub enum Handled {
 /// are still returned, but nothing new is decided.
 pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
     let Some((request, body)) = context.request else {
-        if let Err(rejection) = entitled(state, command, context) {
+        if let Err(rejection) = check_actor(state, command, context) {
             return Handled::Rejected(rejection);
         }
         let outcome = decide(state, command, context);
@@ -94,7 +94,7 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
         };
     }
     let may_run =
-        entitled(state, command, context).and_then(|()| requests::acceptable(state, request, context));
+        check_actor(state, command, context).and_then(|()| requests::acceptable(state, request, context));
     if let Err(rejection) = may_run {
         return Handled::Rejected(rejection);
     }
@@ -114,10 +114,10 @@ pub fn handle(state: &State, command: &Command, context: &Context) -> Handled {
 
 /// Whether the caller's token or user is still valid and unchanged since it was authorized. Join tokens are
 /// checked where they are used.
-fn entitled(state: &State, command: &Command, context: &Context) -> Result<(), Rejection> {
+fn check_actor(state: &State, command: &Command, context: &Context) -> Result<(), Rejection> {
     let ended = match context.actor {
         Actor::Token(id) => state.tokens.get(&id).is_some_and(|token| !token.lives(context.now)),
-        Actor::Person(id) => !state.people.get(&id).is_some_and(Person::is_there),
+        Actor::Person(id) => !state.people.get(&id).is_some_and(Person::is_present),
         Actor::System | Actor::Node(_) => false,
     };
     if ended
@@ -128,11 +128,11 @@ fn entitled(state: &State, command: &Command, context: &Context) -> Result<(), R
     {
         return Err(Rejection::TokenDead);
     }
-    asker(state, context.actor).map_or(Ok(()), |person| unmoved(person, context))
+    user_of(state, context.actor).map_or(Ok(()), |person| check_user_unchanged(person, context))
 }
 
 /// The user behind an actor: a session, or a token of the user.
-pub(crate) fn asker(state: &State, actor: Actor) -> Option<&Person> {
+pub(crate) fn user_of(state: &State, actor: Actor) -> Option<&Person> {
     let person = match actor {
         Actor::Person(id) => id,
         Actor::Token(id) => match state.tokens.get(&id)?.holder {
@@ -145,7 +145,7 @@ pub(crate) fn asker(state: &State, actor: Actor) -> Option<&Person> {
 }
 
 /// Whether a user is unchanged since the request was authorized.
-pub(crate) fn unmoved(person: &Person, context: &Context) -> Result<(), Rejection> {
+pub(crate) fn check_user_unchanged(person: &Person, context: &Context) -> Result<(), Rejection> {
     if context.judged.is_some_and(|judged| person.changed > judged) {
         Err(Rejection::AuthorityMoved(person.name.clone()))
     } else {

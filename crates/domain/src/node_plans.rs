@@ -1,6 +1,7 @@
 //! Plans for agents and edges, derived from the state: the same state gives the same plan.
 
 use crate::{
+    deploys::releases::ReleaseSpec,
     state::{Instance, InstanceState, NodeState, Release, Route, State},
     volumes::plans::{mounted, mounts, planned},
 };
@@ -8,8 +9,8 @@ use holdfast_types::{
     Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId, limits,
     manifest::{self, EnvLabel, HttpVersion, Manifest, Process, ProxyProtocol, RouteMode},
     plan::{
-        Backend, Defaults, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, PinnedImage,
-        RouteMatch, RoutedPort,
+        Backend, Defaults, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, RouteMatch,
+        RoutedPort,
     },
     plan_lineage::Held,
     volume::Mount,
@@ -34,7 +35,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         let Some(org) = state.orgs.get(&app.org) else { continue };
         let gone =
             instance.released || matches!(instance.state, InstanceState::Failed | InstanceState::Stopped);
-        let names = (org.name.clone(), app.name.clone(), env.name.clone());
+        let names = EnvNames { org: org.name.clone(), app: app.name.clone(), env: env.name.clone() };
         let spec =
             specification(names, instance, release, process, mounts(state, instance_id, &release.manifest));
         let desired = if gone { Desired::Stopped } else { Desired::Running };
@@ -92,17 +93,25 @@ fn allowed(state: &State, node: NodeId) -> BTreeMap<EnvId, BTreeSet<EnvId>> {
     envs.iter().filter_map(|env| of(*env)).collect()
 }
 
+/// The names of an environment, its app and its org.
+struct EnvNames {
+    org: Name,
+    app: Name,
+    env: Name,
+}
+
 /// What an instance runs, by its release alone: nothing else that is declared later may change it, or it is started
 /// anew.
 fn specification(
-    (org, app, env): (Name, Name, Name),
+    names: EnvNames,
     instance: &Instance,
     release: &Release,
     process: &Process,
     volumes: Vec<Mount>,
 ) -> InstanceSpec {
+    let EnvNames { org, app, env } = names;
     let has_more = release.defaults != Defaults::First;
-    let asks_nothing = process.health.is_none() && process.ports.is_empty();
+    let has_no_probe = process.health.is_none() && process.ports.is_empty();
     InstanceSpec {
         org,
         app,
@@ -127,8 +136,8 @@ fn specification(
         init: has_more && process.init,
         shm: process.shm,
         open_files: process.open_files,
-        pids_limit: Some(process.pids_limit).filter(|most| *most != limits::INSTANCE_PIDS),
-        stable: (has_more && asks_nothing).then_some(release.manifest.deploy.settling()),
+        pids_limit: Some(process.pids_limit).filter(|limit| *limit != limits::INSTANCE_PIDS),
+        stable: (has_more && has_no_probe).then_some(release.manifest.deploy.settling()),
         routed: if has_more { routed(&release.manifest, &instance.process) } else { BTreeMap::new() },
         volumes,
     }
@@ -136,15 +145,12 @@ fn specification(
 
 /// Whether an instance of a process under one manifest and image is as good as one under another: all that makes its
 /// [`specification`] is equal. Numbers of instances, placement, policies of deploys and other processes do not matter.
-pub(crate) fn runs_alike(
-    (one, image): (&Manifest, &PinnedImage),
-    (other, wanted): (&Manifest, &PinnedImage),
-    name: &Name,
-) -> bool {
+pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &Name) -> bool {
+    let (one, other) = (old.manifest, new.manifest);
     let [Some(was), Some(is)] = [one, other].map(|manifest| manifest.processes.get(name)) else {
         return false;
     };
-    image == wanted
+    old.image == new.image
         && one.config == other.config
         && routed(one, name) == routed(other, name)
         && mounted(one, name) == mounted(other, name)
@@ -194,7 +200,7 @@ pub fn name(state: &State, identity: &str, generation: Generation) -> Held {
 
 /// How instances of one release are spoken to through a route.
 #[derive(Clone, Copy)]
-struct Speech {
+struct BackendProtocol {
     port: u16,
     proxy_protocol: ProxyProtocol,
     version: HttpVersion,
@@ -212,7 +218,7 @@ fn declared<'a>(release: &'a Release, process: &Name, route: &Route) -> Option<&
 /// protocol at cutover only, and until then instances of both releases answer through it. A release
 /// that does not lead this route to this process is taken to listen as the route says now, unless
 /// it has TLS on that port where the route needs plain HTTP, or the reverse.
-fn speech(release: &Release, process: &Name, route: &Route) -> Option<Speech> {
+fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<BackendProtocol> {
     let (manifest, own) = (&release.manifest, declared(release, process, route));
     let is_opposite = |other: &manifest::Route| {
         let modes = [other.mode, Some(route.matches.mode())];
@@ -226,12 +232,17 @@ fn speech(release: &Release, process: &Name, route: &Route) -> Option<Speech> {
     let (name, proxy_protocol) =
         own.map_or((&route.port, route.proxy_protocol), |own| (&own.port, own.proxy_protocol));
     let port = manifest.processes.get(process)?.port(name)?.port;
-    Some(Speech { port, proxy_protocol, version: version_of(manifest, process, name) })
+    Some(BackendProtocol { port, proxy_protocol, version: version_of(manifest, process, name) })
 }
 
 /// The routes that lead to instances of this process and release, as far as the serving release or the one
 /// being deployed declares them. A failed deploy may have left others.
-pub(crate) fn ways(state: &State, env: EnvId, release: &Release, process: &Name) -> BTreeSet<RouteId> {
+pub(crate) fn served_routes(
+    state: &State,
+    env: EnvId,
+    release: &Release,
+    process: &Name,
+) -> BTreeSet<RouteId> {
     let deploys = state.envs.get(&env).map_or([None, None], |env| [env.serving, env.rolling]);
     let counted = |route: &Route| {
         let releases = deploys.iter().flatten().filter_map(|id| state.deploys.get(id));
@@ -241,7 +252,7 @@ pub(crate) fn ways(state: &State, env: EnvId, release: &Release, process: &Name)
     state
         .routes_of(env)
         .filter(|(_, route)| {
-            route.process == *process && speech(release, process, route).is_some() && counted(route)
+            route.process == *process && backend_protocol(release, process, route).is_some() && counted(route)
         })
         .map(|(id, _)| id)
         .collect()
@@ -279,19 +290,19 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
                 instance.state == InstanceState::Ready && instance.process == route.process
             })
             .filter_map(|(instance_id, instance)| {
-                let speech = *known.entry(instance.release).or_insert_with(|| {
-                    speech(state.releases.get(&instance.release)?, &instance.process, route)
+                let backend_protocol = *known.entry(instance.release).or_insert_with(|| {
+                    backend_protocol(state.releases.get(&instance.release)?, &instance.process, route)
                 });
-                let speech = speech?;
-                let address = SocketAddr::from((instance.address, speech.port));
-                let proxy_protocol =
-                    (speech.proxy_protocol != route.proxy_protocol).then_some(speech.proxy_protocol);
+                let backend_protocol = backend_protocol?;
+                let address = SocketAddr::from((instance.address, backend_protocol.port));
+                let proxy_protocol = (backend_protocol.proxy_protocol != route.proxy_protocol)
+                    .then_some(backend_protocol.proxy_protocol);
                 Some(Backend {
                     instance: instance_id,
                     env: instance.env,
                     address,
                     proxy_protocol,
-                    version: speech.version,
+                    version: backend_protocol.version,
                 })
             })
             .collect();

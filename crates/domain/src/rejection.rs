@@ -5,7 +5,7 @@ use crate::{
     routes::{ports::PortRefusal, server_names::HostRefusal},
     secrets::SecretRefusal,
 };
-use holdfast_types::{Name, RequestId, manifest::Unsound};
+use holdfast_types::{Name, RequestId, manifest::ValidationError};
 
 /// The rule that forbids a command, with what the caller needs to go on.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -14,7 +14,7 @@ pub enum Rejection {
     #[error("{what} does not exist")]
     NotFound { what: String },
     #[error("{0}")]
-    Manifest(#[from] Unsound),
+    Manifest(#[from] ValidationError),
     #[error("{route} already belongs to another environment")]
     RouteTaken { route: String },
     #[error("the name {name} is taken by another {what}")]

@@ -216,7 +216,12 @@ impl State {
     }
 
     /// The instance beside which none of this process and release may be placed: `unique_runs_once`.
-    pub(crate) fn rival(&self, env: EnvId, release: &Arc<Release>, process: &Name) -> Option<InstanceId> {
+    pub(crate) fn blocking_instance(
+        &self,
+        env: EnvId,
+        release: &Arc<Release>,
+        process: &Name,
+    ) -> Option<InstanceId> {
         // Instances are many and releases few.
         let mut releases = self.envs.get(&env)?.releases.iter();
         releases.find(|id| Self::declares_unique(self.releases.get(*id), process))?;
@@ -224,9 +229,10 @@ impl State {
         let others = self
             .instances_of(env)
             .filter(|(id, other)| other.process == *process && !self.is_fenced_off(*id));
-        let rivals = others.filter(|(_, other)| self.may_run(other) && (is_unique || self.is_unique(other)));
+        let blockers =
+            others.filter(|(_, other)| self.may_run(other) && (is_unique || self.is_unique(other)));
         // One on an offline node takes longest.
-        rivals.max_by_key(|(_, other)| self.scheduler.offline.contains_key(&other.node)).map(|(id, _)| id)
+        blockers.max_by_key(|(_, other)| self.scheduler.offline.contains_key(&other.node)).map(|(id, _)| id)
     }
 
     /// Notes what an event means to the scheduler. Called before the event is applied.

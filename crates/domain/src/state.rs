@@ -166,10 +166,10 @@ impl State {
 
     fn apply_config(&mut self, envelope: &Envelope, event: &ConfigEvent) {
         // A namespace has its place before it is deleted, and after it is made.
-        let before = self.config.place(event.namespace());
+        let before = self.config.org_and_path(event.namespace());
         self.config.apply(event, envelope);
-        if let Some((org, path)) = before.or_else(|| self.config.place(event.namespace())) {
-            self.webhooks.hear((org, &path), event.kind(), envelope.id);
+        if let Some((org, path)) = before.or_else(|| self.config.org_and_path(event.namespace())) {
+            self.webhooks.enqueue_matching(org, &path, event.kind(), envelope.id);
         }
     }
 

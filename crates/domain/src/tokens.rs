@@ -57,7 +57,7 @@ pub(crate) fn decide(
 
 /// Creates a token that belongs to no user. Join tokens have no org.
 pub(crate) fn create(org: Option<OrgId>, role: Role, new: &NewToken, context: &Context) -> Decision {
-    let token = TokenId::from_parts(context.now, context.dice(0));
+    let token = TokenId::from_parts(context.now, context.random_bits(0));
     let summary = match role {
         Role::Join => format!("created join token {token}"),
         Role::MemberJoin => format!("created join token {token} for a server"),
@@ -95,7 +95,7 @@ fn issue(
         }
         Holder::Service(scopes) => at_most("scopes of one token", scopes.len(), SCOPES)?,
     }
-    let token = TokenId::from_parts(context.now, context.dice(0));
+    let token = TokenId::from_parts(context.now, context.random_bits(0));
     let NewToken { name, hash, expires } = new.clone();
     let summary = format!("created token {token} ({name})");
     let issued = Event::TokenIssued { token, org, name, role, holder: holder.clone(), hash, expires };

@@ -33,7 +33,7 @@ use std::sync::Arc;
 /// Webhooks of one org.
 const WEBHOOKS: usize = 32;
 /// The longest URL of a webhook.
-const WEBHOOK_URL: usize = 2048;
+const WEBHOOK_URL_BYTES: usize = 2048;
 /// Kinds of events that one webhook names.
 const WEBHOOK_KINDS: usize = 32;
 /// Events that wait for one webhook; past it the oldest is given up.
@@ -254,7 +254,7 @@ impl Webhook {
     /// last delivery: receivers drop older events unless a user asked for them.
     pub fn again(&self, by: Who) -> Vec<EventId> {
         match by {
-            Who::Platform => self.missed().map(|gone| gone.event).collect(),
+            Who::Platform => self.missed().map(|dead_letter| dead_letter.event).collect(),
             Who::Person(_) | Who::Token(_) => self.given_up.keys().copied().collect(),
         }
     }
@@ -268,9 +268,9 @@ impl Webhook {
             self.last = Some((event, at));
             self.in_a_row = 0;
         }
-        for gone in given_up {
-            self.waiting.remove(&gone.event);
-            self.given_up.insert(gone.event, gone.clone());
+        for dead_letter in given_up {
+            self.waiting.remove(&dead_letter.event);
+            self.given_up.insert(dead_letter.event, dead_letter.clone());
             self.in_a_row += 1;
             if self.given_up.len() > WEBHOOK_DEAD_LETTERS_MAX {
                 let oldest = self.given_up.get_min().map(|(event, _)| *event);
@@ -308,7 +308,7 @@ impl Webhooks {
 
     /// Queues an event of a namespace for each webhook that wants it. Every write calls this, so it looks at
     /// the webhooks of the org only.
-    pub(crate) fn hear(&mut self, (org, path): (OrgId, &NamespacePath), kind: &str, event: EventId) {
+    pub(crate) fn enqueue_matching(&mut self, org: OrgId, path: &NamespacePath, kind: &str, event: EventId) {
         if self.all.is_empty() {
             return;
         }
@@ -424,7 +424,7 @@ pub(crate) fn decide(
     let by = author_of(state, context.actor);
     match command {
         WebhookCommand::Create { org, name, url, kinds, below } => {
-            create(state, (*org, name), url, (kinds, below.as_ref()), context)
+            create(state, NewWebhook { org: *org, name, url }, kinds, below.as_ref(), context)
         }
         WebhookCommand::ChangeKey { webhook } => {
             let found = find_webhook(state, *webhook)?;
@@ -455,7 +455,7 @@ pub(crate) fn decide(
             ))
         }
         WebhookCommand::CreateChannel { org, name, url, alerts, channel } => {
-            create_channel(state, (*org, name), url, alerts, channel, context)
+            create_channel(state, NewWebhook { org: *org, name, url }, alerts, channel, context)
         }
         WebhookCommand::DeleteChannel { webhook, confirmed } => {
             let found = find_webhook(state, *webhook)?;
@@ -478,15 +478,24 @@ fn find_webhook(state: &State, id: WebhookId) -> Result<&Arc<Webhook>, Rejection
     state.webhooks.all.get(&id).ok_or_else(|| missing(format!("webhook {id}")))
 }
 
+/// A webhook or a notification channel to create.
+#[derive(Clone, Copy)]
+struct NewWebhook<'a> {
+    org: OrgId,
+    name: &'a Name,
+    url: &'a Arc<str>,
+}
+
 fn create(
     state: &State,
-    (org, name): (OrgId, &Name),
-    url: &Arc<str>,
-    (kinds, below): (&[Arc<str>], Option<&NamespacePath>),
+    new: NewWebhook<'_>,
+    kinds: &[Arc<str>],
+    below: Option<&NamespacePath>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let NewWebhook { org, name, url } = new;
     let is_taken = state.webhooks.names.contains_key(&(org, name.clone()));
-    check_new(state, org, ("webhook", is_taken), name, url)?;
+    check_new(state, new, "webhook", is_taken)?;
     at_most("event kinds of a webhook", kinds.len(), WEBHOOK_KINDS)?;
     let is_in = |kind: &str, wanted: &str| {
         kind == wanted || kind.split_once('.').is_some_and(|(family, _)| family == wanted)
@@ -499,7 +508,7 @@ fn create(
             why: "is not a configuration event kind, such as change.published or change",
         });
     }
-    let webhook = WebhookId::from_parts(context.now, context.dice(0));
+    let webhook = WebhookId::from_parts(context.now, context.random_bits(0));
     let by = author_of(state, context.actor);
     let (name, url, kinds, below) = (name.clone(), url.clone(), kinds.to_vec(), below.cloned());
     let summary = format!("created webhook {name}");
@@ -509,33 +518,33 @@ fn create(
 /// Checks a new webhook or channel. They share the limits, not the names.
 fn check_new(
     state: &State,
-    org: OrgId,
-    (what, is_taken): (&'static str, bool),
-    name: &Name,
-    url: &str,
+    new: NewWebhook<'_>,
+    what: &'static str,
+    is_taken: bool,
 ) -> Result<(), Rejection> {
+    let NewWebhook { org, name, url } = new;
     state.has_org(org)?;
     if is_taken {
         return Err(Rejection::NameTaken { what, name: name.clone() });
     }
     let count = state.webhooks.all.values().filter(|found| found.org == org).count();
     at_most("webhooks and channels of an org", count + 1, WEBHOOKS)?;
-    at_most("bytes of a webhook's URL", url.len(), WEBHOOK_URL)
+    at_most("bytes of a webhook's URL", url.len(), WEBHOOK_URL_BYTES)
 }
 
 fn create_channel(
     state: &State,
-    (org, name): (OrgId, &Name),
-    url: &Arc<str>,
+    new: NewWebhook<'_>,
     alerts: &[Arc<str>],
     channel: &Channel,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let NewWebhook { org, name, url } = new;
     if state.format < 3 {
         return Err(Rejection::NotUpgraded);
     }
     let is_taken = state.webhooks.channels.contains_key(&(org, name.clone()));
-    check_new(state, org, ("notification channel", is_taken), name, url)?;
+    check_new(state, new, "notification channel", is_taken)?;
     if alerts.is_empty()
         || alerts.len() > ALERTS.len()
         || alerts.iter().any(|alert| !ALERTS.contains(&&**alert))
@@ -546,7 +555,7 @@ fn create_channel(
                    volume.node_lost";
         return Err(Rejection::Invalid { what: "the channel's event list".to_owned(), why });
     }
-    let webhook = WebhookId::from_parts(context.now, context.dice(0));
+    let webhook = WebhookId::from_parts(context.now, context.random_bits(0));
     let (by, name, url) = (author_of(state, context.actor), name.clone(), url.clone());
     let summary = format!("created channel {name}");
     let (alerts, channel) = (alerts.to_vec(), channel.clone());
@@ -565,15 +574,15 @@ fn serve(
     let delivered: Vec<EventId> =
         delivered.iter().filter(|event| found.waiting.contains(*event)).copied().collect();
     let given_up: Vec<GivenUp> =
-        given_up.iter().filter(|gone| found.waiting.contains(&gone.event)).cloned().collect();
+        given_up.iter().filter(|dead_letter| found.waiting.contains(&dead_letter.event)).cloned().collect();
     if context.actor != Actor::System || delivered.is_empty() && given_up.is_empty() {
         return Ok(Decision::default());
     }
-    let longest = given_up.iter().map(|gone| gone.why.chars().count()).max().unwrap_or(0);
+    let longest = given_up.iter().map(|dead_letter| dead_letter.why.chars().count()).max().unwrap_or(0);
     at_most("characters of a delivery error", longest, limits::WEBHOOK_ERROR_CHARS)?;
     let before = if delivered.is_empty() { found.in_a_row } else { 0 };
     let in_a_row = before + given_up.len() as u32;
-    let last = given_up.last().map(|gone| gone.why.clone());
+    let last = given_up.last().map(|dead_letter| dead_letter.why.clone());
     let summary =
         format!("{} of {} events reached {}", delivered.len(), delivered.len() + given_up.len(), found.name);
     let mut events = vec![Event::Webhook(WebhookEvent::Served { webhook, delivered, given_up })];

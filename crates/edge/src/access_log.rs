@@ -59,7 +59,7 @@ impl AccessLog {
         let batch = batches.entry(network).or_default();
         let before = batch.text.len();
         access_log::push(&mut batch.text, instance, line);
-        if batch.text.len() <= limits::ACCESS_LOG_BATCH {
+        if batch.text.len() <= limits::ACCESS_LOG_BATCH_BYTES {
             batch.lines += 1;
         } else {
             batch.text.truncate(before);

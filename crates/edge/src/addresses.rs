@@ -5,7 +5,7 @@ use crate::edge::Config;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// One address of each family that only a default route leads to. Both are reserved for documentation.
-const FAR_AWAY: [IpAddr; 2] =
+const DEFAULT_ROUTE_PROBES: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(203, 0, 113, 113)), IpAddr::V6(Ipv6Addr::new(0x3fff, 0xfff, 0, 0, 0, 0, 0, 1))];
 
 /// The source addresses of this machine's default routes, IPv4 first. No packet is sent.
@@ -18,7 +18,7 @@ pub fn own_addresses() -> Vec<IpAddr> {
         Some(socket.local_addr().ok()?.ip())
     };
     let is_link_local = |address: &IpAddr| matches!(address, IpAddr::V6(six) if six.is_unicast_link_local());
-    FAR_AWAY.into_iter().filter_map(source).filter(|address| !is_link_local(address)).collect()
+    DEFAULT_ROUTE_PROBES.into_iter().filter_map(source).filter(|address| !is_link_local(address)).collect()
 }
 
 /// The configured addresses, or else those of this machine that the listener accepts connections at.

@@ -5,11 +5,11 @@
 //! handshake message that it has assembled from the records.
 //!
 //! Invariants:
-//! - it keeps at most [`CLIENT_HELLO`] raw bytes, and its time is linear in them;
+//! - it keeps at most [`CLIENT_HELLO_BYTES`] raw bytes, and its time is linear in them;
 //! - it never panics;
 //! - it skips extensions other than `server_name` by their length, so GREASE, ECH and future extensions work.
 
-use holdfast_types::{HostName, limits::CLIENT_HELLO};
+use holdfast_types::{HostName, limits::CLIENT_HELLO_BYTES};
 
 /// The result of reading some bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub enum Error {
     #[error("the server name is not a host name")]
     BadName,
     /// The maximum length was reached before the name was known.
-    #[error("the ClientHello is longer than {CLIENT_HELLO} bytes")]
+    #[error("the ClientHello is longer than {CLIENT_HELLO_BYTES} bytes")]
     TooLong,
 }
 
@@ -61,7 +61,7 @@ pub struct Reader {
 impl Reader {
     /// How many more bytes it accepts.
     pub fn room(&self) -> usize {
-        CLIENT_HELLO - self.raw.len()
+        CLIENT_HELLO_BYTES - self.raw.len()
     }
 
     /// Reads the next bytes, at most [`Self::room`].

@@ -127,7 +127,7 @@ impl Outcome {
 
 thread_local! {
     /// The buffer for first bytes. One in each task would stay allocated as long as its connection.
-    static CHUNK: RefCell<[u8; limits::CLIENT_HELLO]> = const { RefCell::new([0; limits::CLIENT_HELLO]) };
+    static CHUNK: RefCell<[u8; limits::CLIENT_HELLO_BYTES]> = const { RefCell::new([0; limits::CLIENT_HELLO_BYTES]) };
 }
 
 /// The beginning of a TLS connection.
@@ -262,7 +262,7 @@ async fn read_hello(client: &mut TcpStream) -> Result<Hello, Outcome> {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => &[],
                 Err(_) => return Err(Outcome::ClientLeft),
             };
-            if !is_postgres && reader.room() == limits::CLIENT_HELLO && postgres::begins(bytes) {
+            if !is_postgres && reader.room() == limits::CLIENT_HELLO_BYTES && postgres::begins(bytes) {
                 of_postgres = Some(bytes.to_vec());
                 return Ok(client_hello::Progress::Incomplete);
             }

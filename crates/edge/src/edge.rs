@@ -151,7 +151,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Whether most of the allowed connections are open.
-    pub fn is_crowded(&self) -> bool {
+    pub fn is_near_connection_limit(&self) -> bool {
         self.free_slots.available_permits() < self.config.max_connections / 8
     }
 

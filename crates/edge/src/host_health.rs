@@ -59,7 +59,7 @@ pub struct Host {
     /// Its /64. 0 for loopback and IPv4 addresses.
     prefix: u64,
     /// Unset until the kernel has a route to it.
-    place: OnceLock<Place>,
+    locality: OnceLock<Locality>,
     is_silent: AtomicBool,
     /// When it fell silent, while it is.
     silent_since: Mutex<Option<Instant>>,
@@ -68,7 +68,7 @@ pub struct Host {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum Locality {
     Local,
     Remote,
 }
@@ -95,8 +95,8 @@ pub fn prefix_of(address: IpAddr) -> u64 {
 impl Host {
     /// A host that is assumed to answer.
     pub fn new(prefix: u64) -> Self {
-        let place = if prefix == 0 { Place::Local.into() } else { OnceLock::new() };
-        Self { prefix, place, ..Self::default() }
+        let locality = if prefix == 0 { Locality::Local.into() } else { OnceLock::new() };
+        Self { prefix, locality, ..Self::default() }
     }
 
     /// Its own address in the overlay.
@@ -115,7 +115,7 @@ impl Host {
 
     /// Whether it is probed.
     pub fn is_remote(&self) -> bool {
-        self.place.get() == Some(&Place::Remote)
+        self.locality.get() == Some(&Locality::Remote)
     }
 
     /// Whether it has stopped answering.
@@ -162,7 +162,7 @@ impl Host {
     }
 
     fn is_local(&self) -> bool {
-        self.place.get() == Some(&Place::Local)
+        self.locality.get() == Some(&Locality::Local)
     }
 
     fn targets(&self) -> Vec<Arc<Target>> {
@@ -187,13 +187,13 @@ pub async fn watch(shared: Arc<Shared>) {
     let mut probes = JoinSet::new();
     loop {
         let mut unknown = shared.active.hosts();
-        unknown.retain(|host| host.place.get().is_none());
+        unknown.retain(|host| host.locality.get().is_none());
         if !unknown.is_empty() {
             // Without the list nothing is probed, and backends are still ejected one by one.
             let routes = tokio::fs::read_to_string(ROUTES).await.unwrap_or_default();
             unknown.retain(|host| {
-                let Some(place) = place_of(host.prefix, &routes) else { return true };
-                if *host.place.get_or_init(|| place) == Place::Remote {
+                let Some(locality) = locality_of(host.prefix, &routes) else { return true };
+                if *host.locality.get_or_init(|| locality) == Locality::Remote {
                     probes.spawn(probe(Arc::clone(&shared), Arc::downgrade(host)));
                 }
                 false
@@ -210,17 +210,19 @@ pub async fn watch(shared: Arc<Shared>) {
 
 /// Where a prefix is. A line of `routes` begins with a destination and its length, in hexadecimal, and ends with an
 /// interface. Only this host's own addresses and instances have routes of their own.
-fn place_of(prefix: u64, routes: &str) -> Option<Place> {
-    let (prefix, mut place) = (format!("{prefix:016x}"), None);
+fn locality_of(prefix: u64, routes: &str) -> Option<Locality> {
+    let (prefix, mut locality) = (format!("{prefix:016x}"), None);
     for line in routes.lines().filter(|line| line.starts_with(&prefix)) {
         let mut fields = line.split_ascii_whitespace();
         match (fields.nth(1), fields.next_back()) {
-            (Some("80"), Some(interface)) if interface.starts_with("hf") => return Some(Place::Local),
-            (Some("40"), Some(interface)) if interface.starts_with(OVERLAY) => place = Some(Place::Remote),
+            (Some("80"), Some(interface)) if interface.starts_with("hf") => return Some(Locality::Local),
+            (Some("40"), Some(interface)) if interface.starts_with(OVERLAY) => {
+                locality = Some(Locality::Remote)
+            }
             _ => {}
         }
     }
-    place
+    locality
 }
 
 /// Probes a host for as long as a plan or a connection refers to it.
@@ -249,11 +251,11 @@ async fn probe(shared: Arc<Shared>, host: Weak<Host>) {
                     shared.meter.host_ejections.fetch_add(1, Relaxed);
                     tracing::warn!(host = %host.address(), "host does not answer; its backends are ejected");
                 }
-                open.push(ask(host.address().into()));
+                open.push(probe_address(host.address().into()));
                 // The host's own firewall may drop what is for the host itself, and still forward to instances.
                 let targets = if missed > 0 { host.targets() } else { Vec::new() };
                 if let Some(target) = targets.get(missed % targets.len().max(1)) {
-                    open.push(ask(target.address.ip()));
+                    open.push(probe_address(target.address.ip()));
                 }
                 missed += 1;
                 next = Instant::now() + Duration::from(HOST_PROBE_INTERVAL);
@@ -269,7 +271,7 @@ enum Answer {
     NotSent,
 }
 
-async fn ask(address: IpAddr) -> Answer {
+async fn probe_address(address: IpAddr) -> Answer {
     match timeout(BACKEND_CONNECT.into(), connect::dial(SocketAddr::new(address, PROBE_PORT), false)).await {
         Ok(Ok(_)) => Answer::Alive,
         Ok(Err(error)) if connect::is_local(&error) => Answer::NotSent,
@@ -319,7 +321,10 @@ mod tests {
             line(4, 0, "40", "eth0"),
             line(0, 0, "00", "eth0"),
         ];
-        let places = [1, 2, 3, 4, 5].map(|prefix| place_of(prefix, &routes.concat()));
-        assert_eq!(places, [Some(Place::Remote), Some(Place::Local), Some(Place::Local), None, None]);
+        let localities = [1, 2, 3, 4, 5].map(|prefix| locality_of(prefix, &routes.concat()));
+        assert_eq!(
+            localities,
+            [Some(Locality::Remote), Some(Locality::Local), Some(Locality::Local), None, None]
+        );
     }
 }

@@ -73,8 +73,8 @@ impl Meter {
 
     /// Counts a request that got no route.
     pub fn refused(&self, status: u16) {
-        if let Some(place) = REFUSALS.iter().position(|known| *known == status) {
-            self.refused[place].fetch_add(1, Relaxed);
+        if let Some(index) = REFUSALS.iter().position(|known| *known == status) {
+            self.refused[index].fetch_add(1, Relaxed);
         }
     }
 
@@ -115,9 +115,9 @@ pub fn render(shared: &Shared) -> String {
         ("tcp", read(&meter.accepted_tcp)),
         ("http", read(&meter.accepted_http)),
     ];
-    page.by(("accepted_total", "counter", "Connections accepted, by listener."), "listener", accepted);
+    page.by("accepted_total", "counter", "Connections accepted, by listener.", "listener", accepted);
     let ended = Outcome::ALL.map(|outcome| (outcome.as_str(), meter.count(outcome)));
-    page.by(("connections_total", "counter", "Closed connections, by result."), "result", ended);
+    page.by("connections_total", "counter", "Closed connections, by result.", "result", ended);
     let table = shared.active.table();
     page.gauge("open_connections", "Connections being served.", shared.open_connections());
     page.gauge("max_connections", "Limit on open_connections.", shared.config.max_connections);
@@ -151,7 +151,7 @@ fn routes(page: &mut Page, table: &Table) {
     page.gauge("routes_left_out", "Active routes omitted from the per-route metrics.", left_out);
     let mut add = |name, kind, help, value: fn(&Route) -> u64| {
         let shown = routes.iter().take(METRICS_ROUTES_MAX);
-        page.by((name, kind, help), "route", shown.map(|route| (route.id, value(route))));
+        page.by(name, kind, help, "route", shown.map(|route| (route.id, value(route))));
     };
     add("route_backends", "gauge", "Backends of a route.", |route| route.backends.len() as u64);
     let help = "Backends of a route that are currently ejected.";
@@ -178,7 +178,7 @@ fn hosts(page: &mut Page, meter: &Meter, table: &Table) {
         .map(|host| (host.address(), u64::from(host.is_silent())))
         .collect();
     let help = "Whether a remote host with backends is unresponsive, by overlay address.";
-    page.by(("host_silent", "gauge", help), "address", remote.into_iter().take(METRICS_INSTANCES_MAX));
+    page.by("host_silent", "gauge", help, "address", remote.into_iter().take(METRICS_INSTANCES_MAX));
 }
 
 fn http(page: &mut Page, shared: &Shared, table: &Table) {
@@ -190,7 +190,7 @@ fn http(page: &mut Page, shared: &Shared, table: &Table) {
     );
     let refused =
         REFUSALS.iter().zip(&shared.meter.refused).map(|(status, count)| (status, count.load(Relaxed)));
-    page.by(("http_unrouted_total", "counter", "Requests that got no route, by status."), "status", refused);
+    page.by("http_unrouted_total", "counter", "Requests that got no route, by status.", "status", refused);
     let routes = table.routes().into_iter().filter(|route| route.matches.mode() == RouteMode::Http);
     let named =
         |route: &'_ Route| (route.id.to_string(), route.matches.to_string(), Arc::clone(&route.counters));
@@ -223,7 +223,7 @@ fn instances(page: &mut Page, shared: &Shared) {
     let shown = shared.active.instance_metrics();
     let mut add = |name, kind, help, value: fn(&InstanceMetrics) -> u64| {
         let shown = shown.iter().take(METRICS_INSTANCES_MAX);
-        page.by((name, kind, help), "instance", shown.map(|shown| (shown.counters.instance, value(shown))));
+        page.by(name, kind, help, "instance", shown.map(|shown| (shown.counters.instance, value(shown))));
     };
     add("backend_open", "gauge", "Connections open to an instance.", |shown| shown.counters.open());
     let help = "Connections opened to an instance.";

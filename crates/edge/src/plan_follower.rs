@@ -52,10 +52,10 @@ pub struct Follower {
 impl Follower {
     /// Applies the stored plan.
     pub fn new(shared: Arc<Shared>, store: PlanStore) -> Self {
-        let held = store.held().cloned();
+        let current = store.current().cloned();
         let reserved = shared.ports.by_servers.subscribe();
         let follower = Self { shared, store: Some(store), ports: BTreeMap::new(), http: None, reserved };
-        if let Some(plan) = held {
+        if let Some(plan) = current {
             follower.apply(&plan);
         }
         follower
@@ -167,7 +167,7 @@ impl Follower {
         if let Err(error) = self.with_store(move |store| store.reserve(reserved)).await {
             tracing::warn!(%error, "the reserved ports and names cannot be stored for the next start");
         }
-        if let Some(plan) = self.store().held().cloned() {
+        if let Some(plan) = self.store().current().cloned() {
             self.activate(&plan);
             self.open_ports();
         }

@@ -71,10 +71,10 @@ pub enum Refused {
     #[error(transparent)]
     Misfit(#[from] Misfit),
     /// It has the generation of the plan held, but another content.
-    #[error("it has the same generation {held} as the stored plan, but different content")]
+    #[error("it has the same generation {current} as the stored plan, but different content")]
     Differs {
         /// The generation of both.
-        held: Generation,
+        current: Generation,
     },
     /// It cannot be stored.
     #[error("it cannot be stored: {0}")]
@@ -94,7 +94,7 @@ pub enum Accepted {
 #[derive(Debug)]
 pub struct PlanStore {
     slot: Slot,
-    held: Option<Arc<EdgePlan>>,
+    current: Option<Arc<EdgePlan>>,
     reserved: Reserved,
 }
 
@@ -115,12 +115,12 @@ impl PlanStore {
             Err(error) => return Err(error.into()),
         };
         let stored = bytes.map(|bytes| decode(&bytes, slot.path())).transpose()?;
-        let (held, reserved) = stored
+        let (current, reserved) = stored
             .map(|stored| {
                 (Arc::new(stored.plan), Reserved { ports: stored.reserved, names: stored.server_names })
             })
             .unzip();
-        Ok(Self { slot, held, reserved: reserved.unwrap_or_default() })
+        Ok(Self { slot, current, reserved: reserved.unwrap_or_default() })
     }
 
     /// What servers have reserved, as it was stored.
@@ -134,7 +134,7 @@ impl PlanStore {
     /// It cannot be stored. It is stored with the next plan.
     pub fn reserve(&mut self, reserved: Reserved) -> Result<(), SlotError> {
         self.reserved = reserved;
-        self.held.clone().map_or(Ok(()), |plan| self.store(&plan))
+        self.current.clone().map_or(Ok(()), |plan| self.store(&plan))
     }
 
     fn store(&mut self, plan: &EdgePlan) -> Result<(), SlotError> {
@@ -144,13 +144,13 @@ impl PlanStore {
     }
 
     /// The plan held.
-    pub fn held(&self) -> Option<&Arc<EdgePlan>> {
-        self.held.as_ref()
+    pub fn current(&self) -> Option<&Arc<EdgePlan>> {
+        self.current.as_ref()
     }
 
     /// The name of the plan held, or the default if there is none.
     pub fn name(&self) -> Held {
-        self.held.as_ref().map_or_else(Held::default, |plan| plan.name())
+        self.current.as_ref().map_or_else(Held::default, |plan| plan.name())
     }
 
     /// Checks and stores a plan. Blocks on the disk.
@@ -158,21 +158,21 @@ impl PlanStore {
     /// # Errors
     /// [`Refused`]. The plan held stays.
     pub fn accept(&mut self, plan: EdgePlan) -> Result<Accepted, Refused> {
-        if let Some(held) = &self.held {
-            follows(&held.name(), &plan.name(), plan.adoption.as_ref())?;
-            if plan.generation == held.generation {
+        if let Some(current) = &self.current {
+            follows(&current.name(), &plan.name(), plan.adoption.as_ref())?;
+            if plan.generation == current.generation {
                 // Plans stored by older versions have no epoch.
-                let same = **held == EdgePlan { epoch: held.epoch, ..plan };
+                let same = **current == EdgePlan { epoch: current.epoch, ..plan };
                 return if same {
                     Ok(Accepted::Same)
                 } else {
-                    Err(Refused::Differs { held: held.generation })
+                    Err(Refused::Differs { current: current.generation })
                 };
             }
         }
         self.store(&plan)?;
         let plan = Arc::new(plan);
-        self.held = Some(Arc::clone(&plan));
+        self.current = Some(Arc::clone(&plan));
         Ok(Accepted::New(plan))
     }
 }

@@ -54,13 +54,13 @@ impl Side {
 }
 
 /// Copies bytes in both directions until the connection ends. The backend gets `first_bytes` before the client's data.
-/// Tells `spoke_first` whose data came first, as soon as any has. Returns which side ended the connection first.
+/// Tells `on_first_data` whose data came first, as soon as any has. Returns which side ended the connection first.
 pub async fn relay(
     client: &mut TcpStream,
     backend: &mut TcpStream,
     first_bytes: Vec<u8>,
     half_closed_wait: Duration,
-    spoke_first: impl FnOnce(Side),
+    on_first_data: impl FnOnce(Side),
 ) -> Side {
     let mut relay = Relay {
         up: Direction::new(Side::Client, first_bytes),
@@ -71,14 +71,14 @@ pub async fn relay(
     };
     // Most connections end before TCP would check their peer, and so save the four system calls that ask for it.
     let mut young = pin!(Some(sleep(KEEPALIVE_IDLE)));
-    let mut spoke_first = Some(spoke_first);
+    let mut on_first_data = Some(on_first_data);
     poll_fn(|context| {
         let polled = relay.poll(context, client, backend);
         // If both have sent, the backend's data was read before it got the client's.
         if let Some(speaker) = [&relay.down, &relay.up].into_iter().find(|direction| direction.carried > 0)
-            && let Some(tell) = spoke_first.take()
+            && let Some(callback) = on_first_data.take()
         {
-            tell(speaker.source);
+            callback(speaker.source);
         }
         if polled.is_pending()
             && young.as_mut().as_pin_mut().is_some_and(|young| young.poll(context).is_ready())
@@ -210,7 +210,7 @@ impl Direction {
     /// Sends pending data, as much as the other side accepts now.
     fn poll_send(&mut self, context: &mut Context<'_>, to: &TcpStream) -> Poll<()> {
         if ready!(to.poll_write_ready(context)).is_err() {
-            self.drop_the_rest();
+            self.discard_remaining();
             return Poll::Ready(());
         }
         match to.try_write(&self.pending[self.sent..]) {
@@ -223,7 +223,7 @@ impl Direction {
                 }
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Err(_) => self.drop_the_rest(),
+            Err(_) => self.discard_remaining(),
         }
         Poll::Ready(())
     }
@@ -267,7 +267,7 @@ impl Direction {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.pending.extend_from_slice(&scratch[..read]);
                 }
-                Err(_) => self.drop_the_rest(),
+                Err(_) => self.discard_remaining(),
             }
             Poll::Ready(Ok(()))
         })
@@ -280,7 +280,7 @@ impl Direction {
 
     /// Handles that the other side accepts no more data. If it is the backend, data of the client is dropped from now
     /// on, so that the backend's response still arrives. If it is the client, the direction ends.
-    fn drop_the_rest(&mut self) {
+    fn discard_remaining(&mut self) {
         self.ended_by.get_or_insert(self.source.other());
         self.pending = Vec::new();
         self.sent = 0;

@@ -254,8 +254,8 @@ impl Table {
                     Some(parent) => self.wildcards.entry(parent.to_owned()).or_default(),
                     None => self.http.entry(host).or_default(),
                 };
-                let place = paths.0.partition_point(|(other, _)| other.as_str().len() > path.as_str().len());
-                paths.0.insert(place, (path, route));
+                let index = paths.0.partition_point(|(other, _)| other.as_str().len() > path.as_str().len());
+                paths.0.insert(index, (path, route));
             }
         }
     }

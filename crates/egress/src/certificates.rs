@@ -81,7 +81,7 @@ impl ServerCertVerifier for Verifier {
 /// The object identifiers of names, and the maximum length of a name in messages.
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 const ORGANIZATION: &[u8] = &[0x55, 0x04, 0x0a];
-const SHOWN: usize = 80;
+const NAME_CHARS_MAX: usize = 80;
 
 /// The name of a certificate's issuer: its common name or organization (RFC 5280, 4.1.2.4).
 fn issuer(certificate: &[u8]) -> Option<String> {
@@ -119,7 +119,7 @@ fn issuer(certificate: &[u8]) -> Option<String> {
         }
     }
     let name = found.0.or(found.1)?;
-    Some(format!("{:?}", name.chars().take(SHOWN).collect::<String>()))
+    Some(format!("{:?}", name.chars().take(NAME_CHARS_MAX).collect::<String>()))
 }
 
 #[cfg(test)]

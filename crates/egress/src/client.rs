@@ -169,7 +169,7 @@ impl Client {
             }
             Transport::Proxied => builder,
         };
-        builder.build().map_err(|error| whole(&error))
+        builder.build().map_err(|error| error_chain(&error))
     }
 }
 
@@ -221,8 +221,8 @@ impl Checker {
     /// Resolves a name to its allowed addresses.
     async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, Refused> {
         let unknown = |why: String| Refused::Unknown { host: host.to_owned(), why };
-        let name: Name = host.parse().map_err(|error| unknown(whole(&error)))?;
-        let found = self.policy.look_up(name).await.map_err(|error| unknown(whole(&*error)))?;
+        let name: Name = host.parse().map_err(|error| unknown(error_chain(&error)))?;
+        let found = self.policy.look_up(name).await.map_err(|error| unknown(error_chain(&*error)))?;
         let found: Vec<SocketAddr> = found.collect();
         let named = self.policy.names_host(host);
         let is_neighbour = self.neighbours.lock().contains(host);
@@ -259,7 +259,7 @@ pub fn address(url: &Url) -> Option<IpAddr> {
 }
 
 /// An error and its causes in one line, with a hint if the clock may be wrong.
-pub fn whole(error: &dyn Error) -> String {
+pub fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
     while let Some(cause) = next {
@@ -289,12 +289,12 @@ mod tests {
     }
 
     /// Answers each lookup with the next of these addresses, and all later ones with the last.
-    struct Changing(&'static [&'static str], AtomicUsize);
+    struct ChangingResolver(&'static [&'static str], AtomicUsize);
 
-    impl Resolve for Changing {
+    impl Resolve for ChangingResolver {
         fn resolve(&self, _: Name) -> Resolving {
-            let place = self.1.fetch_add(1, Ordering::SeqCst).min(self.0.len() - 1);
-            let found: Vec<SocketAddr> = self.0[place]
+            let index = self.1.fetch_add(1, Ordering::SeqCst).min(self.0.len() - 1);
+            let found: Vec<SocketAddr> = self.0[index]
                 .split_whitespace()
                 .map(|each| (each.parse::<IpAddr>().expect("an address"), 0).into())
                 .collect();
@@ -303,7 +303,7 @@ mod tests {
     }
 
     fn changing(answers: &'static [&'static str]) -> Policy {
-        Policy::default().looking_up(Arc::new(Changing(answers, AtomicUsize::new(0))))
+        Policy::default().looking_up(Arc::new(ChangingResolver(answers, AtomicUsize::new(0))))
     }
 
     #[test]
@@ -369,10 +369,10 @@ mod tests {
             proxies: Some(Matcher::builder().all("http://proxy.example:3128").build()),
             ..Client::new(policy, |builder| builder)
         };
-        let place = || url("https://some.example/");
-        let inside = behind(changing(&["10.0.0.1"])).request(Method::GET, place(), None).await;
+        let target = || url("https://some.example/");
+        let inside = behind(changing(&["10.0.0.1"])).request(Method::GET, target(), None).await;
         assert!(matches!(inside, Err(Refused::Inside { .. })));
-        let unknown = behind(changing(&[""])).request(Method::GET, place(), None).await;
+        let unknown = behind(changing(&[""])).request(Method::GET, target(), None).await;
         assert!(unknown.is_ok(), "the proxy may know it");
     }
 
@@ -383,9 +383,9 @@ mod tests {
         listener.set_nonblocking(true).expect("set");
         let port = listener.local_addr().expect("bound").port();
         let client = Client::new(changing(&["1.1.1.1", "127.0.0.1"]), |builder| builder);
-        let place = url(&format!("http://some.example:{port}/"));
-        client.check(&place).await.expect("on the internet");
-        let request = client.request(Method::GET, place, None).await.expect("a name");
+        let target = url(&format!("http://some.example:{port}/"));
+        client.check(&target).await.expect("on the internet");
+        let request = client.request(Method::GET, target, None).await.expect("a name");
         let error = request.send().await.expect_err("it leads inside now");
         assert!(matches!(Refused::of(&error), Some(Refused::Inside { .. })), "{error:?}");
         listener.accept().expect_err("no connection");

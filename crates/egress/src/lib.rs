@@ -13,6 +13,6 @@ mod network;
 mod policy;
 
 pub use certificates::{UNTRUSTED, certificates};
-pub use client::{Client, Refused, address, whole};
+pub use client::{Client, Refused, address, error_chain};
 pub use network::{Network, is_inside};
 pub use policy::Policy;

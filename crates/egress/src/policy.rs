@@ -48,8 +48,8 @@ impl Policy {
 
     /// Whether the host and port of a URL are allowed explicitly.
     pub(crate) fn names(&self, url: &Url) -> bool {
-        let place = |url: &Url| (url.host_str().map(str::to_owned), url.port_or_known_default());
-        self.named.iter().any(|named| place(named) == place(url))
+        let host_and_port = |url: &Url| (url.host_str().map(str::to_owned), url.port_or_known_default());
+        self.named.iter().any(|named| host_and_port(named) == host_and_port(url))
     }
 
     pub(crate) fn names_host(&self, host: &str) -> bool {

@@ -135,7 +135,7 @@ pub fn read(text: &str) -> Result<Vec<Variable>, Fault> {
     let mut found: BTreeMap<String, Variable> = BTreeMap::new();
     let (mut rest, mut line, mut is_for_shell) = (text, 1, false);
     while !rest.is_empty() {
-        let fault = |what: &str| Fault { place: Some((line, 1)), what: what.to_owned() };
+        let fault = |what: &str| Fault { position: Some((line, 1)), what: what.to_owned() };
         let (first, mut after) = rest.split_once('\n').unwrap_or((rest, ""));
         if !first.trim().is_empty() && !first.trim_start().starts_with('#') {
             let start = rest.trim_start();

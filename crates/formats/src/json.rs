@@ -16,7 +16,7 @@ pub(crate) fn read(text: &str) -> Result<Read, Fault> {
         let what = error.to_string();
         // The message ends with its position.
         let what = what.split(" at line ").next().unwrap_or_default().to_owned();
-        Fault { place: (error.line() > 0).then(|| (error.line(), error.column())), what }
+        Fault { position: (error.line() > 0).then(|| (error.line(), error.column())), what }
     })?;
     let Json::Object(fields) = value else { return Err(Fault::new("it is not an object")) };
     Ok(Read { fields, respelled: respelled(text) })
@@ -24,17 +24,17 @@ pub(crate) fn read(text: &str) -> Result<Read, Fault> {
 
 fn respelled(text: &str) -> Vec<Respelled> {
     let (mut found, mut key, mut done) = (Vec::new(), "", 0);
-    for place in json_numbers(text.as_bytes()) {
+    for span in json_numbers(text.as_bytes()) {
         // The name is after the previous number.
-        if let Some((before, _)) = text[done..place.start].rsplit_once("\":") {
+        if let Some((before, _)) = text[done..span.start].rsplit_once("\":") {
             key = before.rsplit('"').next().unwrap_or_default();
         }
-        let spelled = &text[place.clone()];
+        let spelled = &text[span.clone()];
         // Integers of more than 64 bits are marked, and refused with their key.
         if long_numbers(spelled.as_bytes()).is_empty() {
-            found.extend(Respelled::of(|| key.to_owned(), place.start, spelled));
+            found.extend(Respelled::of(|| key.to_owned(), span.start, spelled));
         }
-        done = place.end;
+        done = span.end;
     }
     with_lines(text, found)
 }

@@ -95,14 +95,14 @@ impl Respelled {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Fault {
     /// Line and column, from 1.
-    pub place: Option<(usize, usize)>,
+    pub position: Option<(usize, usize)>,
     /// The error.
     pub what: String,
 }
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.place {
+        match self.position {
             Some((line, column)) => write!(f, "line {line}, column {column}: {}", self.what),
             None => f.write_str(&self.what),
         }
@@ -111,7 +111,7 @@ impl fmt::Display for Fault {
 
 impl Fault {
     fn new(what: impl Into<String>) -> Self {
-        Self { place: None, what: what.into() }
+        Self { position: None, what: what.into() }
     }
 
     /// An error at a byte of a text.
@@ -119,7 +119,7 @@ impl Fault {
         let before = &text.as_bytes()[..byte.min(text.len())];
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let column = before.iter().rev().take_while(|byte| **byte != b'\n').count() + 1;
-        Self { place: Some((line, column)), what: what.into() }
+        Self { position: Some((line, column)), what: what.into() }
     }
 }
 
@@ -149,7 +149,7 @@ pub fn read(format: Format, text: &str) -> Result<Read, Fault> {
 }
 
 /// The maximum number of names in a message.
-const NAMED: usize = 10;
+const LISTED_NAMES_MAX: usize = 10;
 
 /// A document as text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -166,8 +166,8 @@ impl Written {
     /// Messages about values that not every parser reads correctly.
     pub fn lost(&self) -> Vec<String> {
         let named = |names: &[String]| match names.len() {
-            0..=NAMED => names.join(", "),
-            all => format!("{} and {} more", names[..NAMED].join(", "), all - NAMED),
+            0..=LISTED_NAMES_MAX => names.join(", "),
+            all => format!("{} and {} more", names[..LISTED_NAMES_MAX].join(", "), all - LISTED_NAMES_MAX),
         };
         let mut lost = Vec::new();
         if !self.shell_only.is_empty() {

@@ -17,14 +17,14 @@ pub fn levels(fields: Fields) -> Result<Fields, Unwritable> {
     }
     let mut root = Fields::new();
     for (key, value) in fields {
-        let (mut place, mut names) = (&mut root, key.split('/').peekable());
+        let (mut parent, mut names) = (&mut root, key.split('/').peekable());
         while let Some(name) = names.next() {
             if names.peek().is_none() {
-                place.insert(name.to_owned(), value);
+                parent.insert(name.to_owned(), value);
                 break;
             }
-            let next = place.entry(name).or_insert_with(|| Json::Object(Fields::new()));
-            place = next.as_object_mut().expect("no value is above another");
+            let next = parent.entry(name).or_insert_with(|| Json::Object(Fields::new()));
+            parent = next.as_object_mut().expect("no value is above another");
         }
     }
     Ok(root)

@@ -12,10 +12,10 @@ use std::{borrow::Cow, collections::BTreeMap, fmt::Write as _};
 
 /// The maximum length of a simple key in bytes: parsers look for its colon within 1024 characters. A longer one is written
 /// with a question mark.
-const KEY: usize = 1000;
+const SIMPLE_KEY_BYTES: usize = 1000;
 
 /// Words that some parser reads as a boolean or null, in any case.
-const WORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
+const RESERVED_WORDS: [&str; 9] = ["y", "n", "yes", "no", "on", "off", "true", "false", "null"];
 
 pub(crate) fn read(text: &str) -> Result<Read, Fault> {
     let mut builder = Builder::default();
@@ -30,7 +30,7 @@ pub(crate) fn read(text: &str) -> Result<Read, Fault> {
 }
 
 fn fault(at: Marker, what: String) -> Fault {
-    Fault { place: Some((at.line(), at.col() + 1)), what }
+    Fault { position: Some((at.line(), at.col() + 1)), what }
 }
 
 /// Builds a document from the events of the parser.
@@ -228,7 +228,7 @@ pub(crate) fn write(fields: &Fields) -> String {
 fn mapping(out: &mut String, fields: &Fields, indent: usize) {
     for (name, value) in fields {
         let name = text(name);
-        let _infallible = if name.len() > KEY {
+        let _infallible = if name.len() > SIMPLE_KEY_BYTES {
             write!(out, "{:indent$}? {name}\n{:indent$}:", "", "")
         } else {
             write!(out, "{:indent$}{name}:", "")
@@ -304,7 +304,7 @@ fn text(text: &str) -> Cow<'_, str> {
         && text.bytes().all(is_clear)
         && !text.ends_with([' ', ':'])
         && !text.contains(": ")
-        && !WORDS.iter().any(|word| text.eq_ignore_ascii_case(word));
+        && !RESERVED_WORDS.iter().any(|word| text.eq_ignore_ascii_case(word));
     if is_plain {
         return text.into();
     }

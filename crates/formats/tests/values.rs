@@ -203,7 +203,10 @@ fn parses_handwritten_yaml_within_limits() {
         ("a: [1,\nb: 2\n", None, ""),
     ] {
         let fault = read(Format::Yaml, text).expect_err(text);
-        assert!(fault.what.contains(why) && (place.is_none() || fault.place == place), "{text}: {fault:?}");
+        assert!(
+            fault.what.contains(why) && (place.is_none() || fault.position == place),
+            "{text}: {fault:?}"
+        );
     }
 }
 
@@ -232,7 +235,7 @@ fn parses_handwritten_dotenv() {
         ("A='x' hunter2", 1, "after the closing quote"),
     ] {
         let fault = dotenv::read(text).expect_err(text);
-        assert_eq!(fault.place, Some((line, 1)), "{text:?}");
+        assert_eq!(fault.position, Some((line, 1)), "{text:?}");
         assert!(fault.what.contains(why) && !fault.what.contains("hunter2"), "{fault:?}");
     }
 }

@@ -101,7 +101,7 @@ fn lose_host(site: &mut Site, delay: Duration) -> Outcome<(Instant, Duration, Ta
     for edge in Site::EDGES {
         for (name, target) in site.routes(edge)? {
             let mut instances = BTreeSet::new();
-            wait_for(&format!("all instances on the {name} route of edge {edge}"), Hosts::SOON, || {
+            wait_for(&format!("all instances on the {name} route of edge {edge}"), Hosts::TIMEOUT, || {
                 let body = String::from_utf8(site.hosts.get(&target, "/").ok()?.body).ok()?;
                 instances.insert(word_after(&body, "host=")?.to_owned());
                 (instances.len() == Site::REPLICAS).then_some(())
@@ -147,7 +147,7 @@ impl Link {
     /// Starts a server, and waits until it listens on a TCP port.
     fn serve(&self, dir: &Path, words: &str, port: u16) -> Outcome<Process> {
         let mut process = Process::start(dir, &self.ipv4, &mut inside(&self.server, words))?;
-        process.wait_until("its listener", Hosts::SOON, || {
+        process.wait_until("its listener", Hosts::TIMEOUT, || {
             let listeners = image::run(&mut inside(&self.server, &format!("ss -Hltn sport = :{port}")));
             (!listeners.ok()?.is_empty()).then_some(())
         })?;

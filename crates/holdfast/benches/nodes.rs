@@ -27,7 +27,7 @@ use std::{
 use tokio::{runtime::Runtime, sync::watch};
 
 /// How long the server rests: every node reports its links at least once in this time.
-const REST: Duration = Duration::from_secs(60);
+const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The timeout for plans to reach all nodes.
 const PLANS: Duration = Duration::from_secs(300);
 
@@ -285,7 +285,7 @@ fn measure(nodes: usize) -> Value {
     let routed = cluster.deploy("shop", &image, route);
     cluster.settle();
     eprintln!("{nodes} nodes are at rest");
-    let rest = cluster.cost(|| std::thread::sleep(REST));
+    let rest = cluster.cost(|| std::thread::sleep(IDLE_TIME));
     let row = json!({
         "nodes": nodes,
         "at_rest": rest,

@@ -38,7 +38,7 @@ struct Served {
 
 /// What one run of `wrk` found.
 #[derive(Clone, Copy, Debug)]
-struct Found {
+struct Measurement {
     per_second: f64,
     p99_ms: f64,
 }
@@ -85,7 +85,7 @@ fn main() {
     holdfast_testkit::bench::report("values", &report);
 }
 
-fn compared([own, theirs]: [Found; 2], peer: &str) -> serde_json::Value {
+fn compared([own, theirs]: [Measurement; 2], peer: &str) -> serde_json::Value {
     serde_json::json!({
         "holdfast_per_second": own.per_second.round(),
         format!("{peer}_per_second"): theirs.per_second.round(),
@@ -96,7 +96,7 @@ fn compared([own, theirs]: [Found; 2], peer: &str) -> serde_json::Value {
 }
 
 /// Runs both in turns, so that whatever else the machine does meets both, and takes the medians.
-fn in_turns(scripts: [(&Served, &str); 2], dir: &Path, connections: usize) -> [Found; 2] {
+fn in_turns(scripts: [(&Served, &str); 2], dir: &Path, connections: usize) -> [Measurement; 2] {
     let mut found = [Vec::new(), Vec::new()];
     for run in 0..RUNS {
         for ((server, script), found) in scripts.iter().zip(&mut found) {
@@ -104,21 +104,21 @@ fn in_turns(scripts: [(&Served, &str); 2], dir: &Path, connections: usize) -> [F
         }
     }
     found.map(|runs| {
-        let median = |of: fn(&Found) -> f64| {
+        let median = |of: fn(&Measurement) -> f64| {
             let mut all: Vec<f64> = runs.iter().map(of).collect();
             all.sort_by(f64::total_cmp);
             all[RUNS / 2]
         };
-        Found { per_second: median(|run| run.per_second), p99_ms: median(|run| run.p99_ms) }
+        Measurement { per_second: median(|run| run.per_second), p99_ms: median(|run| run.p99_ms) }
     })
 }
 
-fn wrk(server: &Served, script: &Path, connections: usize, run: usize) -> Found {
+fn wrk(server: &Served, script: &Path, connections: usize, run: usize) -> Measurement {
     let threads = connections.min(2);
     let salt = format!("{}", OsRandom.u128() as u16);
     let mut command = Command::new("wrk");
     if let Some(machine) = &server.on {
-        machine.place(&mut command);
+        machine.run_here(&mut command);
     }
     let output = command
         .args(["--latency", &format!("-t{threads}"), &format!("-c{connections}"), &format!("-d{SECONDS}s")])
@@ -133,7 +133,7 @@ fn wrk(server: &Served, script: &Path, connections: usize, run: usize) -> Found 
         line.unwrap_or_else(|| panic!("no {word} in\n{text}")).trim().to_owned()
     };
     let per_second = after("Requests/sec:").parse().expect("a number");
-    Found { per_second, p99_ms: milliseconds(&after("99%")) }
+    Measurement { per_second, p99_ms: milliseconds(&after("99%")) }
 }
 
 fn milliseconds(text: &str) -> f64 {
@@ -173,11 +173,11 @@ fn prepare(dir: &Path, url: &str, token: String) {
 }
 
 /// Both with three members, each asked where its leader is.
-fn three_members(dir: &Path) -> [Found; 2] {
+fn three_members(dir: &Path) -> [Measurement; 2] {
     let dir = dir.join("three");
     fs::create_dir(&dir).expect("a directory");
     let cluster = Cluster::of_three();
-    let machine = cluster.host(cluster.leader_among(&MEMBERS)).clone();
+    let machine = cluster.host(cluster.wait_leader(&MEMBERS)).clone();
     let own = Served {
         url: format!("http://{}", holdfast_testkit::cluster::http_client::API),
         on: Some(machine.clone()),

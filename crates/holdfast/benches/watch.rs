@@ -38,17 +38,17 @@ const RUNS: usize = 5;
 const ROUNDS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Between two values: what is still written for the last one must not count for the next.
-const REST: Duration = Duration::from_millis(100);
+const PAUSE: Duration = Duration::from_millis(100);
 /// Connections that are opened in one go, and how long that may take at least: no server is to refuse some.
-const OPENED: usize = 500;
-const OPENED_IN: Duration = Duration::from_millis(700);
+const CONNECT_BATCH: usize = 500;
+const CONNECT_BATCH_INTERVAL: Duration = Duration::from_millis(700);
 
 /// Files beside those of watchers.
-const BESIDE: usize = holdfast_server::SERVER_RESERVED_FDS;
+const RESERVED_FDS: usize = holdfast_server::SERVER_RESERVED_FDS;
 const ORG: &str = "/v1/orgs/main/config";
 
 /// How a server is watched.
-enum Speaks {
+enum Protocol {
     /// Holdfast: server-sent events, with this token.
     Events(String),
     /// etcd: gRPC, as its own clients do.
@@ -61,7 +61,7 @@ enum Speaks {
 struct Side {
     address: SocketAddr,
     process: Process,
-    speaks: Speaks,
+    protocol: Protocol,
     _dir: tempfile::TempDir,
 }
 
@@ -100,14 +100,14 @@ impl Side {
             output.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token").to_owned();
         let mut server = program(&["server", "--listen", &local(api).to_string()]);
         let process = Process::start(dir.path(), "server", &mut server).expect("a server");
-        let side = Self { address: local(api), process, speaks: Speaks::Events(token), _dir: dir };
+        let side = Self { address: local(api), process, protocol: Protocol::Events(token), _dir: dir };
         let made = || side.post(ORG, &json!({ "path": "bench" })).filter(|status| *status == 200);
         wait_for("a namespace", TIMEOUT, made).expect("a server that takes it");
         assert!(side.publish(0), "the first value was not taken");
         side
     }
 
-    fn etcd(speaks: Speaks) -> Self {
+    fn etcd(protocol: Protocol) -> Self {
         let (dir, [client, peer]) = (dir(), free_ports().expect("ports"));
         let (client_url, peer_url) = (format!("http://{}", local(client)), format!("http://{}", local(peer)));
         let mut command = Command::new("etcd");
@@ -116,7 +116,7 @@ impl Side {
         command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
         command.args(["--initial-cluster", &format!("one={peer_url}")]);
         let process = Process::start(dir.path(), "etcd", &mut command).expect("make setup installs etcd");
-        let side = Self { address: local(client), process, speaks, _dir: dir };
+        let side = Self { address: local(client), process, protocol, _dir: dir };
         wait_for("etcd", TIMEOUT, || side.publish(0).then_some(())).expect("etcd answers");
         side
     }
@@ -132,12 +132,12 @@ impl Side {
     }
 
     fn request(&self, method: &str, path: &str, body: &str) -> String {
-        let own = match &self.speaks {
-            Speaks::Events(token) => {
+        let own = match &self.protocol {
+            Protocol::Events(token) => {
                 let id = RequestId::from_parts(SystemClock.now(), OsRandom.u128());
                 format!("authorization: Bearer {token}\r\nidempotency-key: {id}\r\n")
             }
-            Speaks::Grpc | Speaks::Json => String::new(),
+            Protocol::Grpc | Protocol::Json => String::new(),
         };
         let length = body.len();
         format!(
@@ -148,12 +148,12 @@ impl Side {
 
     fn publish(&self, number: usize) -> bool {
         let value = value(number);
-        let status = match self.speaks {
-            Speaks::Events(_) => {
+        let status = match self.protocol {
+            Protocol::Events(_) => {
                 let edit = json!({ "key": "watched", "put": { "set": { "value": value } } });
                 self.post(&format!("{ORG}/bench/values"), &json!({ "edits": [edit] }))
             }
-            Speaks::Grpc | Speaks::Json => {
+            Protocol::Grpc | Protocol::Json => {
                 let pair = json!({ "key": STANDARD.encode(KEY), "value": STANDARD.encode(value) });
                 self.post("/v3/kv/put", &pair)
             }
@@ -163,10 +163,10 @@ impl Side {
 
     /// What a watcher sends to see the first value and all that come after it.
     fn watch(&self) -> Vec<u8> {
-        match self.speaks {
-            Speaks::Events(_) => self.request("GET", &format!("{ORG}/bench/watch"), "").into(),
-            Speaks::Grpc => grpc_watch(),
-            Speaks::Json => {
+        match self.protocol {
+            Protocol::Events(_) => self.request("GET", &format!("{ORG}/bench/watch"), "").into(),
+            Protocol::Grpc => grpc_watch(),
+            Protocol::Json => {
                 let create = json!({ "key": STANDARD.encode(KEY), "start_revision": 1 });
                 self.request("POST", "/v3/watch", &json!({ "create_request": create }).to_string()).into()
             }
@@ -174,9 +174,9 @@ impl Side {
     }
 
     fn wanted(&self, number: usize) -> Vec<u8> {
-        match self.speaks {
-            Speaks::Events(_) | Speaks::Grpc => value(number).into_bytes(),
-            Speaks::Json => STANDARD.encode(value(number)).into_bytes(),
+        match self.protocol {
+            Protocol::Events(_) | Protocol::Grpc => value(number).into_bytes(),
+            Protocol::Json => STANDARD.encode(value(number)).into_bytes(),
         }
     }
 
@@ -219,18 +219,18 @@ fn grpc_watch() -> Vec<u8> {
 }
 
 /// Reads until this stands in what came.
-async fn until(stream: &mut TcpStream, wanted: &[u8], kept: &mut Vec<u8>) {
+async fn until(stream: &mut TcpStream, wanted: &[u8], buffer: &mut Vec<u8>) {
     loop {
-        if let Some(at) = kept.windows(wanted.len()).position(|part| part == wanted) {
-            kept.drain(..at + wanted.len());
+        if let Some(at) = buffer.windows(wanted.len()).position(|part| part == wanted) {
+            buffer.drain(..at + wanted.len());
             return;
         }
-        let keep = kept.len().min(wanted.len());
-        kept.drain(..kept.len() - keep);
+        let keep = buffer.len().min(wanted.len());
+        buffer.drain(..buffer.len() - keep);
         let mut piece = [0; 4096];
         let count = stream.read(&mut piece).await.expect("a stream that goes on");
         assert!(count > 0, "a watch was ended");
-        kept.extend_from_slice(&piece[..count]);
+        buffer.extend_from_slice(&piece[..count]);
     }
 }
 
@@ -238,12 +238,12 @@ async fn until(stream: &mut TcpStream, wanted: &[u8], kept: &mut Vec<u8>) {
 async fn watcher(side: Arc<Side>, ready: Arc<AtomicUsize>, seen: Arc<AtomicUsize>) -> Vec<Instant> {
     let mut stream = TcpStream::connect(side.address).await.expect("a connection");
     stream.write_all(&side.watch()).await.expect("it is taken");
-    let mut kept = Vec::new();
-    until(&mut stream, &side.wanted(0), &mut kept).await;
+    let mut buffer = Vec::new();
+    until(&mut stream, &side.wanted(0), &mut buffer).await;
     ready.fetch_add(1, Ordering::Relaxed);
     let mut times = Vec::with_capacity(RUNS * ROUNDS);
     for number in 1..=RUNS * ROUNDS {
-        until(&mut stream, &side.wanted(number), &mut kept).await;
+        until(&mut stream, &side.wanted(number), &mut buffer).await;
         times.push(Instant::now());
         seen.fetch_add(1, Ordering::Relaxed);
     }
@@ -275,15 +275,15 @@ fn measure(runtime: &Runtime, side: Side, watchers: usize) -> Figures {
     while all.len() < watchers {
         let begun = Instant::now();
         let one = || runtime.spawn(watcher(side.clone(), ready.clone(), seen.clone()));
-        all.extend(std::iter::repeat_with(one).take(OPENED.min(watchers - all.len())));
+        all.extend(std::iter::repeat_with(one).take(CONNECT_BATCH.min(watchers - all.len())));
         let open = || (ready.load(Ordering::Relaxed) == all.len()).then_some(());
         wait_for("watches to be open", TIMEOUT, open).expect("all are taken");
-        std::thread::sleep(OPENED_IN.saturating_sub(begun.elapsed()));
+        std::thread::sleep(CONNECT_BATCH_INTERVAL.saturating_sub(begun.elapsed()));
     }
     let memory = side.memory().saturating_sub(before) / watchers as u64;
     let mut published = Vec::new();
     for number in 1..=RUNS * ROUNDS {
-        std::thread::sleep(REST);
+        std::thread::sleep(PAUSE);
         published.push(Instant::now());
         assert!(side.publish(number), "value {number} was not taken");
         let begun = Instant::now();
@@ -325,11 +325,11 @@ fn main() {
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
-    let (most, files) = (SIZES[SIZES.len() - 1], SIZES[SIZES.len() - 1] + BESIDE);
+    let (max, files) = (SIZES[SIZES.len() - 1], SIZES[SIZES.len() - 1] + RESERVED_FDS);
     let allowed = holdfast_rt::open_files(files);
     assert!(
         allowed >= files,
-        "{most} watchers need {files} open files, and this process may have {allowed}: raise it with ulimit -n"
+        "{max} watchers need {files} open files, and this process may have {allowed}: raise it with ulimit -n"
     );
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let mut rows = Vec::new();
@@ -340,8 +340,8 @@ fn main() {
             rows.push(json!({ "watchers": watchers, "holdfast": own.shown(), "before": before.shown() }));
             continue;
         }
-        let etcd = measure(&runtime, Side::etcd(Speaks::Grpc), watchers);
-        let gateway = measure(&runtime, Side::etcd(Speaks::Json), watchers);
+        let etcd = measure(&runtime, Side::etcd(Protocol::Grpc), watchers);
+        let gateway = measure(&runtime, Side::etcd(Protocol::Json), watchers);
         let ratio = |peer: &Figures| (own.p99 / peer.p99 * 100.0).round() / 100.0;
         let row = json!({
             "watchers": watchers,

@@ -21,7 +21,7 @@ fn main() {
     let mut cluster = Cluster::of_three();
     let (mut gaps, mut all) = (Vec::new(), Ledger::default());
     while gaps.len() < kills {
-        let leader = cluster.leader_among(&ALL);
+        let leader = cluster.wait_leader(&ALL);
         let (gap, ledger) = kill(&mut cluster, leader);
         all.0.extend(ledger.0);
         // None where another led by then: that was no kill of a leader.
@@ -29,7 +29,7 @@ fn main() {
         gaps.push(gap);
         eprintln!("kill {}: {} ms", gaps.len(), gap.as_millis());
     }
-    let count = all.agrees(&cluster, &ALL);
+    let count = all.verify(&cluster, &ALL);
     gaps.sort();
     let ms = |share: f64| {
         let last = gaps.len() - 1;
@@ -54,17 +54,17 @@ fn main() {
 fn kill(cluster: &mut Cluster, leader: usize) -> (Option<Duration>, Ledger) {
     let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
     let writers = Writers::start(cluster, &rest);
-    writers.more(20);
+    writers.wait_executed(20);
     if !cluster.leads(leader) {
         return (None, writers.stop());
     }
     let killed = Instant::now();
     cluster.signal(leader, libc::SIGKILL);
-    writers.more(20);
+    writers.wait_executed(20);
     cluster.kill(leader);
     cluster.start(leader);
-    cluster.all_vote(3);
-    writers.more(20);
+    cluster.wait_voters(3);
+    writers.wait_executed(20);
     let ledger = writers.stop();
     let first = ledger.first_after(killed).expect("writes went on");
     cluster.caught_up(&ALL);

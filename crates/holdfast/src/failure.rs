@@ -103,8 +103,8 @@ impl Failure {
     }
 
     fn unreachable(error: &ClientError) -> Self {
-        let up = error.starts_server();
-        let hint = if error.is_stranger() {
+        let up = error.unreachable_hint();
+        let hint = if error.is_fingerprint_mismatch() {
             // A recovered cluster has another authority; only an operator knows that it was recovered.
 
             "holdfast cluster status, on the machine of a server, shows its fingerprint; only if it is this one: \

@@ -1,7 +1,7 @@
 //! Ctrl-C and SIGTERM during a command: the message and the exit code say what is known at that moment.
 //!
 //! A write without an answer may have been executed, and only its request id can tell. At a prompt nothing was done. Only
-//! commands that have called [`means`] handle these signals; any other ends as usual.
+//! commands that have called [`set_failure`] handle these signals; any other ends as usual.
 
 use crate::{failure::Failure, output::Form};
 use std::sync::{
@@ -21,7 +21,7 @@ fn now() -> MutexGuard<'static, Option<(Failure, Form)>> {
 }
 
 /// From now on an interruption is reported as this failure.
-pub fn means(failure: Failure, form: Form) {
+pub fn set_failure(failure: Failure, form: Form) {
     *now() = Some((failure, form));
     HANDLER.call_once(|| {
         let (ready, installed) = sync_channel(1);
@@ -32,7 +32,7 @@ pub fn means(failure: Failure, form: Form) {
 }
 
 /// From now on an interruption ends the process without a message.
-pub fn means_nothing() {
+pub fn clear_failure() {
     *now() = None;
 }
 

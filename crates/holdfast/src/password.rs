@@ -64,7 +64,7 @@ impl<T: AsFd> Drop for Restore<T> {
 fn line(from: impl BufRead) -> Result<Password, Failure> {
     let mut text = String::new();
     // More than the limit, so that a longer one is refused instead of cut.
-    let bound = limits::PASSWORD_MAX_BYTES.max(limits::SECRET_VALUE) as u64 + 3;
+    let bound = limits::PASSWORD_MAX_BYTES.max(limits::SECRET_VALUE_BYTES) as u64 + 3;
     from.take(bound).read_line(&mut text).map_err(unreadable)?;
     let text = text.strip_suffix('\n').unwrap_or(&text);
     let text = text.strip_suffix('\r').unwrap_or(text);

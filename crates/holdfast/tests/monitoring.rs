@@ -16,7 +16,7 @@ use std::{
 };
 
 /// How long a wait for something that must happen may take.
-const SOON: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 /// Series of one role of a small installation, at most: a label without a bound shows here.
 const SERIES: usize = 500;
 
@@ -275,7 +275,7 @@ impl MonitoringFixture {
 impl Drop for MonitoringFixture {
     fn drop(&mut self) {
         if let Some(up) = self.up.take() {
-            up.terminate(SOON).ok();
+            up.terminate(TIMEOUT).ok();
         }
         holdfast_testkit::clear_host(self.dir.path()).ok();
     }
@@ -340,7 +340,7 @@ fn rules_and_dashboard_use_exported_metrics() {
         "holdfast_backup_drill_age_seconds{",
         "holdfast_archive_age_seconds{",
     ];
-    let pages = wait_for("the figures of all roles, a backup and a drill", SOON, || {
+    let pages = wait_for("the figures of all roles, a backup and a drill", TIMEOUT, || {
         // The owner's token is handed over by way of the saved context.
         let pages = fixture.pages().filter(|_| fixture.dir.path().join("context.toml").exists())?;
         let leases = pages[0].matches("\nholdfast_lease_age_seconds{").count() == 2;

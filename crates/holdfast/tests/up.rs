@@ -21,7 +21,7 @@ use std::{
 
 const HOST: &str = "shop.example";
 /// How long a wait for something that must happen may take.
-const SOON: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Which roles `up` starts.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -96,7 +96,7 @@ impl UpFixture {
 
     /// Waits for a fact while `up` runs.
     fn until<T>(&mut self, what: &str, fact: impl FnMut() -> Option<T>) -> T {
-        self.running_up().wait_until(what, SOON, fact).expect("up goes on")
+        self.running_up().wait_until(what, TIMEOUT, fact).expect("up goes on")
     }
 
     fn until_said(&mut self, words: &str) {
@@ -152,7 +152,7 @@ impl UpFixture {
 
     /// SIGTERM, and how it ended.
     fn stop(&mut self) -> ExitStatus {
-        self.up.take().expect("up was started").terminate(SOON).expect("an end")
+        self.up.take().expect("up was started").terminate(TIMEOUT).expect("an end")
     }
 
     /// What a power cut leaves of processes: nothing.
@@ -165,7 +165,7 @@ impl UpFixture {
             }
             up.kill_hard();
         }
-        wait_for("the roles to be gone", SOON, || {
+        wait_for("the roles to be gone", TIMEOUT, || {
             children.iter().all(|(_, child)| !child.runs()).then_some(())
         })
         .expect("nothing survives SIGKILL");
@@ -347,7 +347,8 @@ fn a_second_up_on_a_taken_port_does_not_join_the_first() {
     let mut command = second.up();
     command.env("HOLDFAST_CONFIG", first.context());
     second.start_as(&mut command);
-    let ended = wait_for("the second up to give up", SOON, || second.running_up().ended()).expect("an end");
+    let ended =
+        wait_for("the second up to give up", TIMEOUT, || second.running_up().ended()).expect("an end");
     assert_eq!(ended.code(), Some(1), "{}", second.said());
     assert!(second.said().contains("the port is taken"), "{}", second.said());
     assert!(!second.data.join("node.toml").exists());
@@ -362,7 +363,7 @@ fn first_start_with_port_conflict_creates_nothing() {
         let mut fixture = UpFixture::new(Roles::WithoutAgent);
         let _taken = TcpListener::bind(("127.0.0.1", fixture.ports[port])).expect("the port");
         fixture.start();
-        let ended = wait_for("up to give up", SOON, || fixture.running_up().ended()).expect("an end");
+        let ended = wait_for("up to give up", TIMEOUT, || fixture.running_up().ended()).expect("an end");
         assert_eq!(ended.code(), Some(1), "{}", fixture.said());
         let output = fixture.said();
         assert!(output.contains("the port is taken") && output.contains(flag), "{output}");
@@ -388,7 +389,7 @@ fn rejects_listen_port_zero() {
     let mut fixture = UpFixture::new(Roles::WithoutAgent);
     fixture.ports[0] = 0;
     fixture.start();
-    let ended = wait_for("up to refuse", SOON, || fixture.running_up().ended()).expect("an end");
+    let ended = wait_for("up to refuse", TIMEOUT, || fixture.running_up().ended()).expect("an end");
     assert_eq!(ended.code(), Some(2), "{}", fixture.said());
     assert!(fixture.said().contains("--listen 127.0.0.1:7070"), "{}", fixture.said());
     assert!(!fixture.data.exists(), "nothing was begun");
@@ -420,7 +421,7 @@ fn all_roles_of_exposed_up_use_tls() {
                 fixture.command().args(["nodes", "list", "--json"]).output().expect("the program runs");
             serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_default()
         };
-        let node_list = wait_for("both roles to be heard", SOON, || {
+        let node_list = wait_for("both roles to be heard", TIMEOUT, || {
             let node_list = nodes(&fixture);
             let is_heard = |plan: &str| node_list[0][plan].is_u64();
             (is_heard("acknowledged") && is_heard("edge_acknowledged")).then_some(())

@@ -32,7 +32,7 @@ pub(crate) struct Reading {
     /// The earliest time it can show.
     pub reached: Timestamp,
     /// The uncertainty of the reading.
-    pub give: DurationMs,
+    pub uncertainty: DurationMs,
 }
 
 /// What one member knows of the clocks.
@@ -65,7 +65,7 @@ impl Clocks {
         let Some(time) = time else { return unknown };
         let is_near = |reading: &Reading, within: DurationMs| {
             let apart = reading.reached.since(time).max(time.since(reading.reached));
-            apart.as_ms() <= within.as_ms() + reading.give.as_ms()
+            apart.as_ms() <= within.as_ms() + reading.uncertainty.as_ms()
         };
         let near: Vec<NodeId> = votes
             .iter()
@@ -75,8 +75,8 @@ impl Clocks {
         let is_off = |(id, reading): &(&NodeId, &Reading)| {
             let within = limits::CLOCK_SKEW_MAX.as_ms() / if before.contains(id) { 2 } else { 1 };
             // The answers of the other members may be late, so allow for their uncertainty.
-            let late = votes.iter().map(|(_, other)| other.give).max().unwrap_or_default();
-            let reading = Reading { give: late.max(reading.give), ..**reading };
+            let late = votes.iter().map(|(_, other)| other.uncertainty).max().unwrap_or_default();
+            let reading = Reading { uncertainty: late.max(reading.uncertainty), ..**reading };
             near.iter().filter(|other| other != id).count() >= majority
                 && !is_near(&reading, DurationMs::from_ms(within))
         };
@@ -110,16 +110,17 @@ mod tests {
     }
 
     /// The result for member 0 with these clocks, in milliseconds after noon.
-    fn look_after(clocks: &[i64], give: u64, voters: usize, before: &[usize]) -> Clocks {
-        let give = |nth| DurationMs::from_ms(if nth == 0 { 0 } else { give });
-        let reading = |(nth, ms): (usize, &i64)| (id(nth), Reading { reached: at(*ms), give: give(nth) });
+    fn evaluate_with(clocks: &[i64], uncertainty: u64, voters: usize, before: &[usize]) -> Clocks {
+        let uncertainty = |nth| DurationMs::from_ms(if nth == 0 { 0 } else { uncertainty });
+        let reading =
+            |(nth, ms): (usize, &i64)| (id(nth), Reading { reached: at(*ms), uncertainty: uncertainty(nth) });
         let all = clocks.iter().enumerate().map(reading).collect();
         let (voters, before) = ((0..voters).map(id).collect(), before.iter().copied().map(id).collect());
         Clocks::of(&Known { node: id(0), all, voters: &voters, before: &before, is_mixed: false })
     }
 
-    fn look(clocks: &[i64], voters: usize) -> Clocks {
-        look_after(clocks, 3, voters, &[])
+    fn evaluate(clocks: &[i64], voters: usize) -> Clocks {
+        evaluate_with(clocks, 3, voters, &[])
     }
 
     #[test]
@@ -131,7 +132,7 @@ mod tests {
                 (&[wrong, 0, 10, 20, wrong], vec![0, 4]),
                 (&[wrong, 0, -wrong, 20, 10], vec![0, 2]),
             ] {
-                let found = look(clocks, clocks.len());
+                let found = evaluate(clocks, clocks.len());
                 let time = found.time.expect("all are known");
                 assert!(time >= at(0) && time <= at(20) && found.agree, "{clocks:?}: {found:?}");
                 assert_eq!(found.is_off, off[0] == 0);
@@ -143,30 +144,30 @@ mod tests {
     #[test]
     fn earlier_of_two_clocks_wins_and_neither_is_flagged() {
         for (clocks, voters) in [([DAY, 0], 3), ([0, DAY], 3), ([0, DAY], 2)] {
-            let found = look(&clocks, voters);
+            let found = evaluate(&clocks, voters);
             assert_eq!((found.time, found.agree, found.off.len()), (Some(at(0)), false, 0), "{clocks:?}");
         }
-        assert!(look(&[0, 3], 3).agree);
+        assert!(evaluate(&[0, 3], 3).agree);
     }
 
     #[test]
     fn sole_member_uses_own_clock_and_minority_has_no_time() {
-        let alone = look(&[DAY], 1);
+        let alone = evaluate(&[DAY], 1);
         assert_eq!((alone.time, alone.agree, alone.is_off), (Some(at(DAY)), true, false));
-        assert_eq!(look(&[DAY], 3).time, None);
-        assert_eq!(look(&[DAY, 0], 5).time, None);
+        assert_eq!(evaluate(&[DAY], 3).time, None);
+        assert_eq!(evaluate(&[DAY, 0], 5).time, None);
     }
 
     #[test]
     fn non_voter_clock_is_ignored_but_can_be_flagged() {
-        let found = look(&[0, 0, 0, DAY], 3);
+        let found = evaluate(&[0, 0, 0, DAY], 3);
         assert_eq!((found.time, found.off), (Some(at(0)), [id(3)].into()));
         assert_eq!(found.members[&id(3)], DAY);
     }
 
     #[test]
     fn clock_status_does_not_flap_at_threshold() {
-        let is_off = |own, before: &[usize]| look_after(&[own, 0, 0], 0, 3, before).is_off;
+        let is_off = |own, before: &[usize]| evaluate_with(&[own, 0, 0], 0, 3, before).is_off;
         assert!(!is_off(OFF, &[]) && is_off(OFF + 1, &[]) && is_off(OFF, &[0]));
         assert!(!is_off(OFF / 2, &[0]));
     }
@@ -174,7 +175,7 @@ mod tests {
     /// After a pause of this process, the age of the answers is unknown.
     #[test]
     fn slow_response_does_not_flag_clock_skew() {
-        let found = look_after(&[0, -20_000, -20_000], 20_000, 3, &[]);
+        let found = evaluate_with(&[0, -20_000, -20_000], 20_000, 3, &[]);
         assert!(found.off.is_empty() && found.agree, "{found:?}");
     }
 }

@@ -38,7 +38,7 @@ struct State {
 #[derive(Debug, PartialEq, Eq)]
 enum Behaviour {
     Works,
-    Held,
+    Paused,
     Stopped,
 }
 
@@ -78,7 +78,7 @@ impl MemoryLog {
 
     /// Delays all appends from now on.
     pub fn hold(&self) {
-        self.lock().disk = Behaviour::Held;
+        self.lock().disk = Behaviour::Paused;
     }
 
     /// Completes the delayed appends, in order, and stops delaying.
@@ -110,8 +110,8 @@ impl MemoryLog {
         state.disk = if fatal { Behaviour::Stopped } else { Behaviour::Works };
         state.queued = state.head.event;
         let rest = if fatal { error.clone() } else { AppendError::HeadMoved { head: state.head.event } };
-        for (place, (_, pending)) in state.queue.drain(..).enumerate() {
-            pending.answer(Err(if place == 0 { error.clone() } else { rest.clone() }));
+        for (index, (_, pending)) in state.queue.drain(..).enumerate() {
+            pending.answer(Err(if index == 0 { error.clone() } else { rest.clone() }));
         }
     }
 
@@ -127,8 +127,8 @@ impl MemoryLog {
             entry::put_events(&mut payload, &batch.events);
             advance(&mut state.head, self.node, Kind::Batch, &payload, batch.events.len() as u32);
             let epoch = state.head.epoch;
-            for (place, bytes) in batch.events.into_iter().enumerate() {
-                state.records.push(Record { id: first.plus(place as u64), epoch, bytes });
+            for (index, bytes) in batch.events.into_iter().enumerate() {
+                state.records.push(Record { id: first.plus(index as u64), epoch, bytes });
             }
             answers.push((pending, Appended { first, last: state.head.event, index: state.head.index }));
         }

@@ -761,7 +761,7 @@ fn removes_members_once_and_never_last_voter() {
     let leader = cluster.board.leader();
     let status = leader.status();
     assert_eq!((status.epoch, status.committed), (leader.head().epoch, leader.head().index));
-    assert!(status.heard.is_some_and(|age| age < PATIENCE));
+    assert!(status.last_contact.is_some_and(|age| age < PATIENCE));
     cluster.board.cut(leader.node());
     let added = leader.add_learner(id(9), Member::default(), Duration::from_millis(300));
     let added = cluster.runtime.block_on(added);
@@ -773,7 +773,7 @@ fn removes_members_once_and_never_last_voter() {
     });
     let others: Vec<NodeId> = (1..=3).map(id).filter(|node| *node != leader.node()).collect();
     for node in &others {
-        soon("a follower to hear the leader", || cluster.board.member(*node).status().heard);
+        soon("a follower to hear the leader", || cluster.board.member(*node).status().last_contact);
         for _ in 0..2 {
             cluster.runtime.block_on(leader.remove(*node, PATIENCE)).expect("removed");
         }

@@ -223,7 +223,7 @@ fn member_blocked_on_disk_does_not_block_others() {
     cluster.start(again);
     let since = tokio::time::Instant::now();
     soon("the third to be asked again and again", || {
-        (leader.peer_health().get(&third)?.asked > since + Duration::from_secs(2)).then_some(())
+        (leader.peer_health().get(&third)?.requested_at > since + Duration::from_secs(2)).then_some(())
     });
 }
 
@@ -330,7 +330,7 @@ fn catch_up_is_throttled_and_not_reported_current() {
     soon("it to be current", || {
         follower.age(follower.head().event).filter(|age| *age < Duration::from_secs(1))
     });
-    assert!(follower.status().heard.is_some());
+    assert!(follower.status().last_contact.is_some());
 }
 
 /// Three times as far as a heartbeat lasts, and a little less than a lost message takes.

@@ -43,7 +43,7 @@ impl Others for Asked<'_> {
         async move { peer?.answer(question).await.map_err(TransportError::Refused) }.boxed()
     }
 
-    fn tell(&self, _how: &str) {}
+    fn report_status(&self, _how: &str) {}
 }
 
 /// Three members, each on a disk of its own.

@@ -11,15 +11,15 @@ pub(crate) fn digest_of(bytes: &[u8]) -> Digest {
 
 /// The check of one blob.
 pub(crate) struct Check<'a> {
-    place: &'a str,
+    location: &'a str,
     expected: &'a Descriptor,
     received: u64,
     hash: Sha256,
 }
 
 impl<'a> Check<'a> {
-    pub(crate) fn new(place: &'a str, expected: &'a Descriptor) -> Self {
-        Self { place, expected, received: 0, hash: Sha256::new() }
+    pub(crate) fn new(location: &'a str, expected: &'a Descriptor) -> Self {
+        Self { location, expected, received: 0, hash: Sha256::new() }
     }
 
     /// The number of bytes so far.
@@ -46,12 +46,16 @@ impl<'a> Check<'a> {
         if found == self.expected.digest {
             return Ok(());
         }
-        Err(FetchError::Mismatch { place: self.place.into(), wanted: self.expected.digest.clone(), found })
+        Err(FetchError::Mismatch {
+            location: self.location.into(),
+            wanted: self.expected.digest.clone(),
+            found,
+        })
     }
 
     fn wrong_size(&self, how: &str) -> FetchError {
         let Descriptor { digest, size, .. } = self.expected;
         let why = format!("the manifest says {size} bytes but the source {how}; push the image again");
-        FetchError::invalid(self.place, digest, why)
+        FetchError::invalid(self.location, digest, why)
     }
 }

@@ -111,9 +111,9 @@ impl DockerConfig {
         let named = env::var_os("REGISTRY_AUTH_FILE").map(PathBuf::from);
         let docker = env::var_os("DOCKER_CONFIG").map(|dir| Path::new(&dir).join("config.json"));
         let podman = env::var_os("XDG_RUNTIME_DIR").map(|dir| Path::new(&dir).join(PODMAN));
-        let places =
+        let candidates =
             [named, docker, Some(home.join(DOCKER)), podman, Some(home.join(".config").join(PODMAN))];
-        let found = places.into_iter().flatten().find(|path| path.exists());
+        let found = candidates.into_iter().flatten().find(|path| path.exists());
         Self { path: found.unwrap_or_else(|| home.join(DOCKER)) }
     }
 
@@ -147,23 +147,23 @@ impl DockerConfig {
         let Some(file) = self.read()? else { return Ok(None) };
         let helper = file.cred_helpers.iter().find(|(key, _)| registry_name(key) == registry);
         if let Some((_, helper)) = helper {
-            return self.ask(helper, registry).await.map(Some);
+            return self.run_helper(helper, registry).await.map(Some);
         }
         // Podman also stores logins for parts of a registry. The longest match is used.
         let whole = format!("{registry}/{repository}");
-        let place = |key: &str| {
+        let match_length = |key: &str| {
             let path = key.split_once("://").map_or(key, |(_, rest)| rest);
             let below = path.split_once('/').map_or("", |(_, below)| below.trim_end_matches('/'));
             // Keys of Docker can end with the version of the registry protocol.
             let below = if matches!(below, "v1" | "v2") { "" } else { below };
-            let place = format!("{}/{below}", registry_name(key));
-            let rest = whole.strip_prefix(place.trim_end_matches('/'));
-            rest.filter(|rest| rest.is_empty() || rest.starts_with('/')).map(|_| place.len())
+            let prefix = format!("{}/{below}", registry_name(key));
+            let rest = whole.strip_prefix(prefix.trim_end_matches('/'));
+            rest.filter(|rest| rest.is_empty() || rest.starts_with('/')).map(|_| prefix.len())
         };
-        let entries = file.auths.iter().filter_map(|(key, entry)| Some((place(key)?, entry)));
+        let entries = file.auths.iter().filter_map(|(key, entry)| Some((match_length(key)?, entry)));
         let Some((_, entry)) = entries.max_by_key(|(length, _)| *length) else { return Ok(None) };
         match (entry.credential(), &file.creds_store) {
-            (None, Some(store)) => self.ask(store, registry).await.map(Some),
+            (None, Some(store)) => self.run_helper(store, registry).await.map(Some),
             (found, _) => Ok(found),
         }
     }
@@ -179,7 +179,7 @@ impl DockerConfig {
     }
 
     /// Runs a credential helper.
-    async fn ask(&self, helper: &str, registry: &str) -> Result<Credential, DockerConfigError> {
+    async fn run_helper(&self, helper: &str, registry: &str) -> Result<Credential, DockerConfigError> {
         let fail = |why: String| DockerConfigError::Helper {
             path: self.path.clone(),
             helper: helper.to_owned(),

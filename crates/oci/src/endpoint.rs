@@ -4,11 +4,11 @@
 //! the content of responses, because the reader may have no access to it.
 
 use crate::{
-    FetchError, Login, Registries, RegistryName, Standing,
+    FetchError, Login, Registries, RegistryName, Trust,
     authorization::{self, Challenge, Service},
     registries::{Account, Authorization, now},
 };
-use holdfast_egress::{Client, Refused, UNTRUSTED, whole};
+use holdfast_egress::{Client, Refused, UNTRUSTED, error_chain};
 use holdfast_types::{
     DurationMs, Timestamp, limits,
     registry::{Credential, DOCKER_HUB, registry_name},
@@ -30,7 +30,7 @@ const IMAGE_READ_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 
 /// A registry or mirror.
 pub(crate) struct Endpoint {
-    place: String,
+    location: String,
     /// Its name for logins: `docker.io` for all names of Docker Hub.
     name: String,
     repository: String,
@@ -51,7 +51,7 @@ pub(crate) struct Wanted<'a> {
     /// `manifests` or `blobs`.
     pub(crate) kind: &'a str,
     /// A tag or a digest.
-    pub(crate) which: &'a str,
+    pub(crate) reference: &'a str,
     pub(crate) accept: &'a str,
     /// The first and last byte, if only a part is needed.
     pub(crate) part: Option<(u64, u64)>,
@@ -74,7 +74,7 @@ impl Endpoint {
     pub(crate) fn of_registry(
         name: &RegistryName,
         registries: &Registries,
-        standing: Standing,
+        trust: Trust,
         login: Login,
     ) -> Result<Self, FetchError> {
         let setting = registries.setting(&name.registry);
@@ -89,13 +89,13 @@ impl Endpoint {
         })?;
         let is_loopback = name.is_loopback() && !setting.http;
         let uses_tls = is_loopback && !setting.authorities.is_empty();
-        let policy = match standing {
-            Standing::Named => registries.policy.clone().naming(&base),
-            Standing::Unknown => registries.policy.clone(),
+        let policy = match trust {
+            Trust::Trusted => registries.policy.clone().naming(&base),
+            Trust::Untrusted => registries.policy.clone(),
         };
         let client = client(policy).trusting(setting.authorities).with_proxies();
         Ok(Self {
-            place: format!("the registry {}", name.registry),
+            location: format!("the registry {}", name.registry),
             name: registry_name(&name.registry),
             repository: name.repository.clone(),
             base,
@@ -121,7 +121,7 @@ impl Endpoint {
             let client =
                 client(registries.policy.clone().naming(&mirror)).trusting(authorities).with_proxies();
             Some(Self {
-                place: format!("the mirror {host}"),
+                location: format!("the mirror {host}"),
                 name: registry_name(&host),
                 repository: format!("{below}{}", name.repository),
                 base,
@@ -136,8 +136,8 @@ impl Endpoint {
         made.collect()
     }
 
-    pub(crate) fn place(&self) -> &str {
-        &self.place
+    pub(crate) fn location(&self) -> &str {
+        &self.location
     }
 
     /// Sends no requests to it for a while.
@@ -148,14 +148,14 @@ impl Endpoint {
 
     /// Requests a manifest or blob. The response can be complete even if a part was requested.
     pub(crate) async fn get(&self, wanted: &Wanted<'_>) -> Result<Response, FetchError> {
-        let path = format!("{}/{}", wanted.kind, wanted.which);
+        let path = format!("{}/{}", wanted.kind, wanted.reference);
         let scope = format!("repository:{}:pull", self.repository);
         let request = Request { accept: wanted.accept, part: wanted.part, ..Default::default() };
         let response = self.send_authorized(&path, request, Some(&scope)).await?;
         match response.status() {
             StatusCode::OK => Ok(response),
             StatusCode::PARTIAL_CONTENT if wanted.part.is_some() => Ok(response),
-            _ => Err(self.refusal(wanted.which, &response)),
+            _ => Err(self.refusal(wanted.reference, &response)),
         }
     }
 
@@ -177,13 +177,13 @@ impl Endpoint {
         if let Some(until) = self.registries.paused(&account) {
             return Err(self.limited(until));
         }
-        let of = (account, scope.unwrap_or_default().to_owned());
-        let known = self.registries.authorization(&of);
+        let key = (account, scope.unwrap_or_default().to_owned());
+        let known = self.registries.authorization(&key);
         let response = self.send_first(path, Request { by: known.as_ref(), ..request }).await?;
         if response.status() != StatusCode::UNAUTHORIZED {
             return Ok(response);
         }
-        let user = of.0.1.as_ref();
+        let user = key.0.1.as_ref();
         let fresh = match Challenge::of(&response) {
             Some(Challenge::Bearer(service)) => self.token(&service, scope, user, &response).await?,
             Some(Challenge::Basic) => user
@@ -194,7 +194,7 @@ impl Endpoint {
         let Some((by, lifetime)) = fresh else { return Ok(response) };
         let repeated = self.follow(&self.url(path), Request { by: Some(&by), ..request }, None).await?;
         if repeated.status() != StatusCode::UNAUTHORIZED {
-            self.registries.store_authorization(of, by, lifetime);
+            self.registries.store_authorization(key, by, lifetime);
         }
         Ok(repeated)
     }
@@ -340,17 +340,17 @@ impl Endpoint {
         Ok(Some(bytes))
     }
 
-    pub(crate) fn what(&self, which: &str) -> String {
-        let mark = if which.starts_with("sha256:") { '@' } else { ':' };
-        format!("{}{mark}{which}", self.repository)
+    pub(crate) fn what(&self, reference: &str) -> String {
+        let mark = if reference.starts_with("sha256:") { '@' } else { ':' };
+        format!("{}{mark}{reference}", self.repository)
     }
 
-    fn refusal(&self, which: &str, response: &Response) -> FetchError {
+    fn refusal(&self, reference: &str, response: &Response) -> FetchError {
         let status = response.status();
-        let (place, what) = (&self.place, self.what(which));
+        let (location, what) = (&self.location, self.what(reference));
         match status.as_u16() {
             404 | 410 => {
-                FetchError::not_found(place, what, "check the name and the tag, and that it was pushed")
+                FetchError::not_found(location, what, "check the name and the tag, and that it was pushed")
             }
             401 | 403 => self.unauthorized(status),
             429 | 503 if status.as_u16() == 429 || response.headers().contains_key(header::RETRY_AFTER) => {
@@ -361,15 +361,15 @@ impl Endpoint {
                 self.limited(until)
             }
             408 | 300..=399 | 500..=599 => self.unreachable(&format!("it returned {status}")),
-            _ => FetchError::invalid(place, what, format_args!("unexpected status {status}")),
+            _ => FetchError::invalid(location, what, format_args!("unexpected status {status}")),
         }
     }
 
     fn unauthorized(&self, status: StatusCode) -> FetchError {
-        let (user, trouble) = self.user.get().cloned().unwrap_or_default();
+        let (user, login_error) = self.user.get().cloned().unwrap_or_default();
         let login = format!("holdfast registries login {}", self.name);
-        let why = match (user, trouble) {
-            (_, Some(trouble)) => format!("{trouble}; or log in with {login}"),
+        let why = match (user, login_error) {
+            (_, Some(login_error)) => format!("{login_error}; or log in with {login}"),
             (Some(user), _) if status == StatusCode::FORBIDDEN => {
                 format!("the user {:?} may not pull {}, or it does not exist", user.username, self.repository)
             }
@@ -386,7 +386,7 @@ impl Endpoint {
                 )
             }
         };
-        FetchError::Unauthorized { place: self.place.clone(), status: status.as_u16(), why }
+        FetchError::Unauthorized { location: self.location.clone(), status: status.as_u16(), why }
     }
 
     fn limited(&self, until: Timestamp) -> FetchError {
@@ -397,19 +397,19 @@ impl Endpoint {
             }
             _ => "",
         };
-        FetchError::Limited { place: self.place.clone(), until, hint }
+        FetchError::Limited { location: self.location.clone(), until, hint }
     }
 
     /// The error for a URL that the policy does not allow. `is_sent`: it came from a redirect.
     fn refused(&self, refused: &Refused, is_sent: bool) -> FetchError {
-        let place = &self.place;
+        let location = &self.location;
         let why = match refused {
             Refused::Inside { .. } if !is_sent => format!(
-                "{place} is not on the internet; it is allowed once an operator has deployed from it, or where \
+                "{location} is not on the internet; it is allowed once an operator has deployed from it, or where \
                  servers are started with --egress-allow NETWORK"
             ),
             Refused::Inside { host, .. } => format!(
-                "{place} redirects to {host}, which is not on the internet; to allow that, start servers \
+                "{location} redirects to {host}, which is not on the internet; to allow that, start servers \
                  and agents with --egress-allow NETWORK"
             ),
             _ if is_sent => return self.unreachable(&format!("redirect refused: {refused}")),
@@ -420,17 +420,17 @@ impl Endpoint {
 
     /// The error for a failed connection. It does not contain the URL, which can have credentials.
     pub(crate) fn broken(&self, error: reqwest::Error) -> FetchError {
-        let why = whole(&error.without_url());
+        let why = error_chain(&error.without_url());
         if why.contains(UNTRUSTED) {
-            let (place, why) =
-                (self.place.clone(), why.rsplit("other error: ").next().unwrap_or(&why).to_owned());
-            return FetchError::Untrusted { place, why, name: self.name.clone() };
+            let (location, why) =
+                (self.location.clone(), why.rsplit("other error: ").next().unwrap_or(&why).to_owned());
+            return FetchError::Untrusted { location, why, name: self.name.clone() };
         }
         self.unreachable(&why)
     }
 
     pub(crate) fn unreachable(&self, why: &str) -> FetchError {
-        FetchError::unreachable(&self.place, why)
+        FetchError::unreachable(&self.location, why)
     }
 }
 

@@ -7,10 +7,10 @@ use std::fmt::Display;
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// There was no answer in time, or a server error. A retry may succeed.
-    #[error("{place} cannot be reached: {why}; check that it runs and that this machine can reach it")]
+    #[error("{location} cannot be reached: {why}; check that it runs and that this machine can reach it")]
     Unreachable {
         /// The registry or layout.
-        place: String,
+        location: String,
         /// The cause.
         why: String,
     },
@@ -24,88 +24,90 @@ pub enum FetchError {
     },
     /// Its certificate is from an unknown authority.
     #[error(
-        "{place} cannot be trusted: {why}; if that authority is yours, put its certificate at \
+        "{location} cannot be trusted: {why}; if that authority is yours, put its certificate at \
          /etc/docker/certs.d/{name}/ca.crt on every server and host"
     )]
     Untrusted {
         /// The registry.
-        place: String,
+        location: String,
         /// The issuer of the certificate.
         why: String,
         /// The registry's name in that path.
         name: String,
     },
     /// The registry requires a login, or refuses the one that was used.
-    #[error("{place} denied the pull ({status}): {why}")]
+    #[error("{location} denied the pull ({status}): {why}")]
     Unauthorized {
         /// The registry.
-        place: String,
+        location: String,
         /// The HTTP status.
         status: u16,
         /// The problem and its remedy.
         why: String,
     },
     /// The rate limit of the registry is reached. No requests are sent before that time.
-    #[error("{place} returned 429 (too many requests); retry at {}{hint}", clock(*until))]
+    #[error("{location} returned 429 (too many requests); retry at {}{hint}", clock(*until))]
     Limited {
         /// The registry.
-        place: String,
+        location: String,
         /// When requests are allowed again.
         until: Timestamp,
         /// Advice, if there is any.
         hint: &'static str,
     },
     /// It does not exist.
-    #[error("{place} does not have {what}: {why}")]
+    #[error("{location} does not have {what}: {why}")]
     NotFound {
         /// The registry or layout.
-        place: String,
+        location: String,
         /// The repository and tag or digest.
         what: String,
         /// The cause and advice.
         why: String,
     },
     /// It is not an image that can be used here, or it exceeds a limit.
-    #[error("{what} from {place} cannot be used: {why}")]
+    #[error("{what} from {location} cannot be used: {why}")]
     Invalid {
         /// The registry or layout, or `the reference` if that is invalid.
-        place: String,
+        location: String,
         /// The repository and tag or digest.
         what: String,
         /// The problem.
         why: String,
     },
     /// The content has another digest.
-    #[error("{place} sent content with a wrong digest: expected {wanted}, got {found}; push the image again")]
+    #[error(
+        "{location} sent content with a wrong digest: expected {wanted}, got {found}; push the image again"
+    )]
     Mismatch {
         /// The registry or layout.
-        place: String,
+        location: String,
         /// The expected digest.
         wanted: Digest,
         /// The digest of the content.
         found: Digest,
     },
     /// The content could not be stored.
-    #[error("cannot store content from {place}: {source}")]
+    #[error("cannot store content from {location}: {source}")]
     Store {
         /// The registry or layout.
-        place: String,
+        location: String,
         /// The system error.
         source: std::io::Error,
     },
 }
 
 impl FetchError {
-    pub(crate) fn unreachable(place: &str, why: impl Display) -> Self {
-        Self::Unreachable { place: place.to_owned(), why: why.to_string() }
+    pub(crate) fn unreachable(location: &str, why: impl Display) -> Self {
+        Self::Unreachable { location: location.to_owned(), why: why.to_string() }
     }
 
-    pub(crate) fn not_found(place: &str, what: impl Display, why: impl Display) -> Self {
-        Self::NotFound { place: place.to_owned(), what: what.to_string(), why: why.to_string() }
+    pub(crate) fn not_found(location: &str, what: impl Display, why: impl Display) -> Self {
+        Self::NotFound { location: location.to_owned(), what: what.to_string(), why: why.to_string() }
     }
 
-    pub(crate) fn invalid(place: &str, what: impl Display, why: impl Display) -> Self {
-        Self::Invalid { place: place.to_owned(), what: what.to_string(), why: why.to_string() }
+    pub(crate) fn invalid(location: &str, what: impl Display, why: impl Display) -> Self {
+        Self::Invalid { location: location.to_owned(), what: what.to_string(), why: why.to_string() }
     }
 }
 

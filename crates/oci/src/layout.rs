@@ -1,10 +1,10 @@
 //! An OCI layout: a directory with `index.json` and `blobs/sha256/…`.
 //!
 //! The path comes from users who may have no account on this machine, and this program usually runs as root. Instances can
-//! create layouts in their own files too. So only regular files inside the layout are read, and with [`Standing::Unknown`]
+//! create layouts in their own files too. So only regular files inside the layout are read, and with [`Trust::Untrusted`]
 //! only layouts in directories that all users of the machine can enter.
 
-use crate::{FetchError, LayoutName, Standing};
+use crate::{FetchError, LayoutName, Trust};
 use holdfast_types::{Digest, limits};
 use rustix::{
     fd::OwnedFd,
@@ -20,8 +20,8 @@ use tokio::{fs::File, io::AsyncReadExt};
 /// An OCI layout.
 pub(crate) struct Layout {
     name: LayoutName,
-    place: String,
-    standing: Standing,
+    location: String,
+    trust: Trust,
 }
 
 const DIR: OFlags = OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -32,13 +32,13 @@ const DEPTH: usize = 2048;
 const ENTER: u32 = 0o001;
 
 impl Layout {
-    pub(crate) fn new(name: LayoutName, standing: Standing) -> Self {
-        let place = format!("the OCI layout {}", name.path.display());
-        Self { name, place, standing }
+    pub(crate) fn new(name: LayoutName, trust: Trust) -> Self {
+        let location = format!("the OCI layout {}", name.path.display());
+        Self { name, location, trust }
     }
 
-    pub(crate) fn place(&self) -> &str {
-        &self.place
+    pub(crate) fn location(&self) -> &str {
+        &self.location
     }
 
     pub(crate) fn tag(&self) -> Option<&str> {
@@ -63,8 +63,8 @@ impl Layout {
     }
 
     async fn file(&self, below: &str, what: &str) -> Result<File, FetchError> {
-        let (dir, below, standing) = (self.name.path.clone(), below.to_owned(), self.standing);
-        let opened = tokio::task::spawn_blocking(move || open(&dir, &below, standing)).await;
+        let (dir, below, trust) = (self.name.path.clone(), below.to_owned(), self.trust);
+        let opened = tokio::task::spawn_blocking(move || open(&dir, &below, trust)).await;
         let opened = opened.unwrap_or_else(|error| Err(Error::other(error)));
         opened.map(File::from_std).map_err(|error| self.failure(what, &error))
     }
@@ -72,23 +72,23 @@ impl Layout {
     fn failure(&self, what: &str, error: &Error) -> FetchError {
         match error.kind() {
             // The message must not reveal whether it exists.
-            _ if self.standing == Standing::Unknown && error.kind() == ErrorKind::PermissionDenied => {
+            _ if self.trust == Trust::Untrusted && error.kind() == ErrorKind::PermissionDenied => {
                 let why = "it does not exist, or its directory is not accessible to all users on the \
                     server, as required for developers; push the image to a registry, open its directories \
                     with chmod o+x, or ask an operator to deploy it";
-                FetchError::not_found(&self.place, what, why)
+                FetchError::not_found(&self.location, what, why)
             }
             ErrorKind::NotFound | ErrorKind::NotADirectory => {
                 let why = "there is no such file on this machine; copy the layout to every host that will \
                     run it, or push the image to a registry";
-                FetchError::not_found(&self.place, what, why)
+                FetchError::not_found(&self.location, what, why)
             }
             _ => self.unreachable(error),
         }
     }
 
     pub(crate) fn unreachable(&self, error: &Error) -> FetchError {
-        FetchError::unreachable(&self.place, error)
+        FetchError::unreachable(&self.location, error)
     }
 
     async fn bounded(&self, file: File, what: &str) -> Result<Vec<u8>, FetchError> {
@@ -97,7 +97,7 @@ impl Layout {
         file.take(limit + 1).read_to_end(&mut bytes).await.map_err(|error| self.unreachable(&error))?;
         if bytes.len() as u64 > limit {
             let why = format!("it has more than {}", limits::IMAGE_METADATA_BYTES);
-            return Err(FetchError::invalid(&self.place, what, why));
+            return Err(FetchError::invalid(&self.location, what, why));
         }
         Ok(bytes)
     }
@@ -105,14 +105,14 @@ impl Layout {
 
 /// Opens a regular file of a layout. The path of the layout may contain links, except magic links of `/proc`. Links inside
 /// the layout must not lead out of it.
-fn open(layout: &Path, below: &str, standing: Standing) -> Result<std::fs::File, Error> {
+fn open(layout: &Path, below: &str, trust: Trust) -> Result<std::fs::File, Error> {
     let dir = openat2(CWD, layout, DIR, Mode::empty(), ResolveFlags::NO_MAGICLINKS);
     if dir.as_ref().is_err_and(|error| *error == Errno::NOSYS) {
         return Err(Error::other(
             "reading a layout requires the openat2 system call: use Linux 5.6 or newer",
         ));
     }
-    if standing == Standing::Unknown && !dir.as_ref().is_ok_and(is_open_to_all) {
+    if trust == Trust::Untrusted && !dir.as_ref().is_ok_and(is_open_to_all) {
         return Err(ErrorKind::PermissionDenied.into());
     }
     // Opening pipes and devices must not block. They are refused below.

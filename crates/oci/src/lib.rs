@@ -28,9 +28,9 @@ pub use crate::manifest::{Descriptor, ImageConfig, ImageManifest, Platform};
 pub use error::{FetchError, ResolveError};
 pub use reference::{LayoutName, Reference, RegistryName};
 pub use registries::{Login, Registries};
-pub use resolve::resolve;
+pub use resolve::{RegistryAccess, resolve};
 pub use settings::{Settings, SettingsError};
-pub use source::{Source, Standing};
+pub use source::{Source, Trust};
 
 // Limits that tests and benchmarks go by.
 pub use manifest::IMAGE_LAYERS;

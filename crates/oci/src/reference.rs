@@ -88,8 +88,8 @@ fn registry(text: &str) -> Result<RegistryName, &'static str> {
     };
     let (registry, repository) = split_registry(path);
     let registry = registry.unwrap_or(DOCKER_HUB);
-    let is_sound = repository.len() <= REPOSITORY_CHARS && repository.split('/').all(is_component);
-    if !is_sound || !tag.is_none_or(is_tag) {
+    let is_valid = repository.len() <= REPOSITORY_CHARS && repository.split('/').all(is_component);
+    if !is_valid || !tag.is_none_or(is_tag) {
         return Err(WHY);
     }
     let (registry, repository) = match registry.strip_prefix('[') {

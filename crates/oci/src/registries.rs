@@ -1,8 +1,7 @@
 //! The state of a process for all registries: egress policy, settings, logins and rate limits.
 
 use crate::{
-    DockerConfig, FetchError, Reference, RegistryName, Settings, Standing, endpoint::Endpoint,
-    settings::Setting,
+    DockerConfig, FetchError, Reference, RegistryName, Settings, Trust, endpoint::Endpoint, settings::Setting,
 };
 use holdfast_egress::Policy;
 use holdfast_types::{
@@ -89,7 +88,7 @@ impl Registries {
         &self,
         registry: &str,
         credential: Credential,
-        standing: Standing,
+        trust: Trust,
     ) -> Result<(), FetchError> {
         let parsed = format!("{registry}/login").parse();
         let Ok(Reference::Registry(RegistryName { registry, .. })) = parsed else {
@@ -97,7 +96,7 @@ impl Registries {
             return Err(FetchError::invalid("the login", format_args!("{registry:.80}"), why));
         };
         let name = RegistryName { registry, repository: String::new(), tag: None, digest: None };
-        Endpoint::of_registry(&name, self, standing, Login::User(credential))?.check().await
+        Endpoint::of_registry(&name, self, trust, Login::User(credential))?.check().await
     }
 
     pub(crate) fn setting(&self, registry: &str) -> Setting {
@@ -117,21 +116,21 @@ impl Registries {
     }
 
     /// An authorization that the registry has accepted for a repository and that has not expired.
-    pub(crate) fn authorization(&self, of: &(Account, String)) -> Option<Authorization> {
+    pub(crate) fn authorization(&self, key: &(Account, String)) -> Option<Authorization> {
         let authorized = self.shared.authorized.lock();
-        authorized.get(of).filter(|(_, end)| Instant::now() < *end).map(|(found, _)| found.clone())
+        authorized.get(key).filter(|(_, end)| Instant::now() < *end).map(|(found, _)| found.clone())
     }
 
     pub(crate) fn store_authorization(
         &self,
-        of: (Account, String),
+        key: (Account, String),
         authorization: Authorization,
         lifetime: Duration,
     ) {
         let (mut authorized, now) = (self.shared.authorized.lock(), Instant::now());
         authorized.retain(|_, (_, end)| now < *end);
         if authorized.len() < limits::REGISTRY_TOKENS {
-            authorized.insert(of, (authorization, now + lifetime));
+            authorized.insert(key, (authorization, now + lifetime));
         }
     }
 

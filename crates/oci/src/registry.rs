@@ -4,7 +4,7 @@
 //! see only errors of the registry.
 
 use crate::{
-    FetchError, Login, Registries, RegistryName, Standing,
+    FetchError, Login, Registries, RegistryName, Trust,
     endpoint::{Endpoint, Wanted},
     manifest::DOCUMENTS,
 };
@@ -36,15 +36,15 @@ impl Registry {
     pub(crate) fn new(
         name: RegistryName,
         registries: &Registries,
-        standing: Standing,
+        trust: Trust,
         login: Login,
     ) -> Result<Self, FetchError> {
         let mirrors = Endpoint::mirrors(&name, registries);
-        Ok(Self { own: Endpoint::of_registry(&name, registries, standing, login)?, mirrors, name })
+        Ok(Self { own: Endpoint::of_registry(&name, registries, trust, login)?, mirrors, name })
     }
 
-    pub(crate) fn place(&self) -> &str {
-        self.own.place()
+    pub(crate) fn location(&self) -> &str {
+        self.own.location()
     }
 
     /// The digest of the reference, or its tag.
@@ -62,7 +62,7 @@ impl Registry {
 
     /// The content of a manifest or index, not verified.
     pub(crate) async fn document(&self, tag_or_digest: &str) -> Result<Vec<u8>, FetchError> {
-        let wanted = Wanted { kind: "manifests", which: tag_or_digest, accept: DOCUMENTS, part: None };
+        let wanted = Wanted { kind: "manifests", reference: tag_or_digest, accept: DOCUMENTS, part: None };
         for mirror in &self.mirrors {
             let fetched = async { mirror.read(mirror.get(&wanted).await?).await };
             match tokio::time::timeout(MIRROR_RESPONSE_TIMEOUT.into(), fetched).await {
@@ -73,13 +73,13 @@ impl Registry {
         }
         let bytes = self.own.read(self.own.get(&wanted).await?).await?;
         let why = format!("its manifest has more than {}", limits::IMAGE_METADATA_BYTES);
-        bytes.ok_or_else(|| FetchError::invalid(self.place(), self.own.what(tag_or_digest), why))
+        bytes.ok_or_else(|| FetchError::invalid(self.location(), self.own.what(tag_or_digest), why))
     }
 
     /// Requests a blob without its first `have` bytes. The content is not verified.
     pub(crate) async fn blob(&self, digest: &Digest, have: u64, size: u64) -> Result<Blob<'_>, FetchError> {
         let part = (have > 0).then(|| (have, size.saturating_sub(1)));
-        let wanted = Wanted { kind: "blobs", which: digest.as_str(), accept: "*/*", part };
+        let wanted = Wanted { kind: "blobs", reference: digest.as_str(), accept: "*/*", part };
         for from in &self.mirrors {
             match tokio::time::timeout(MIRROR_RESPONSE_TIMEOUT.into(), from.get(&wanted)).await {
                 Ok(Ok(response)) if known(&response, have).is_some() => {

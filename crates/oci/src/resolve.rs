@@ -3,7 +3,7 @@
 //! The result is never an index. So all agents run the same image.
 
 use crate::{
-    Descriptor, FetchError, Login, Platform, Registries, ResolveError, Source, Standing,
+    Descriptor, FetchError, Login, Platform, Registries, ResolveError, Source, Trust,
     digest_check::digest_of,
     manifest::{Document, choose},
     registries::now,
@@ -22,24 +22,34 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(200), Duration::from_millis
 /// The annotation with the tag of an image in an OCI layout.
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
+/// How a registry is accessed.
+pub struct RegistryAccess<'a> {
+    /// The policy, settings and cached tokens.
+    pub registries: &'a Registries,
+    /// Whether an operator has approved the image's location.
+    pub trust: Trust,
+    /// The login to use.
+    pub login: Login,
+}
+
 /// Returns the digest of the image manifest for `platform`. The manifest is fetched and checked. If `pinned` is given, that
 /// image is checked and used, even if the tag has changed.
 ///
 /// # Errors
-/// See [`ResolveError`]. Takes at most [`limits::IMAGE_RESOLVE`].
+/// See [`ResolveError`]. Takes at most [`limits::IMAGE_RESOLVE_TIMEOUT`].
 pub async fn resolve(
     reference: &str,
     pinned: Option<Digest>,
     platform: &Platform,
-    (registries, standing, login): (&Registries, Standing, Login),
+    access: RegistryAccess<'_>,
 ) -> Result<PinnedImage, ResolveError> {
-    let source = Source::new(reference, registries, standing, login)?;
-    let end = Instant::now() + Duration::from(limits::IMAGE_RESOLVE);
+    let source = Source::new(reference, access.registries, access.trust, access.login)?;
+    let end = Instant::now() + Duration::from(limits::IMAGE_RESOLVE_TIMEOUT);
     let (mut pauses, mut may_wait) = (PAUSES.into_iter(), true);
     loop {
         let found = timeout_at(end, find(&source, pinned.as_ref(), platform)).await.unwrap_or_else(|_| {
-            let why = format!("no complete answer within {}", limits::IMAGE_RESOLVE);
-            Err(FetchError::unreachable(source.place(), why))
+            let why = format!("no complete answer within {}", limits::IMAGE_RESOLVE_TIMEOUT);
+            Err(FetchError::unreachable(source.location(), why))
         });
         let pause = match &found {
             Err(FetchError::Unreachable { .. }) => pauses.next(),
@@ -125,6 +135,6 @@ fn tagged<'a>(
         let known: Vec<&str> = entries.iter().filter_map(name).take(10).collect();
         let what = tag.map_or("an untagged or single image".into(), |tag| format!("the tag {tag}"));
         let why = format!("it has the tags {known:?}; name one of them after a colon");
-        FetchError::not_found(source.place(), what, why)
+        FetchError::not_found(source.location(), what, why)
     })
 }

@@ -19,13 +19,13 @@ use tokio::{
 /// How often in a row a download may break without a new byte before it fails.
 const IMAGE_DOWNLOAD_FAILURES_MAX: u32 = 5;
 
-/// Whether an operator has configured or approved the place of an image.
+/// Whether an operator has configured or approved the location of an image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Standing {
+pub enum Trust {
     /// The policy applies to registries. Layouts must be in directories that all users of this machine can enter.
-    Unknown,
-    /// All places are allowed. The policy still applies to redirects.
-    Named,
+    Untrusted,
+    /// All locations are allowed. The policy still applies to redirects.
+    Trusted,
 }
 
 /// The registry or layout of an image.
@@ -46,7 +46,7 @@ impl Source {
     pub fn new(
         reference: &str,
         registries: &Registries,
-        standing: Standing,
+        trust: Trust,
         login: Login,
     ) -> Result<Self, FetchError> {
         let parsed = reference.parse().map_err(|error: holdfast_types::ParseError| {
@@ -54,17 +54,17 @@ impl Source {
         })?;
         Ok(Self(match parsed {
             Reference::Registry(name) => {
-                Backend::Registry(Box::new(Registry::new(name, registries, standing, login)?))
+                Backend::Registry(Box::new(Registry::new(name, registries, trust, login)?))
             }
-            Reference::Layout(name) => Backend::Layout(Layout::new(name, standing)),
+            Reference::Layout(name) => Backend::Layout(Layout::new(name, trust)),
         }))
     }
 
     /// The name of the registry or layout, for messages.
-    pub fn place(&self) -> &str {
+    pub fn location(&self) -> &str {
         match &self.0 {
-            Backend::Registry(registry) => registry.place(),
-            Backend::Layout(layout) => layout.place(),
+            Backend::Registry(registry) => registry.location(),
+            Backend::Layout(layout) => layout.location(),
         }
     }
 
@@ -108,7 +108,7 @@ impl Source {
         wanted: &Descriptor,
         into: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), FetchError> {
-        self.download(Check::new(self.place(), wanted), wanted, into).await
+        self.download(Check::new(self.location(), wanted), wanted, into).await
     }
 
     /// Writes the rest of a blob. `have`: the start, written by an earlier call. The whole content is checked.
@@ -121,7 +121,7 @@ impl Source {
         mut have: File,
         into: &mut (impl AsyncWrite + Unpin),
     ) -> Result<(), FetchError> {
-        let mut check = Check::new(self.place(), wanted);
+        let mut check = Check::new(self.location(), wanted);
         loop {
             let read = spawn_blocking(move || {
                 let mut buffer = vec![0; BUFFER];
@@ -188,7 +188,7 @@ impl Source {
         match (check.finish(), &self.0) {
             // The error may come from a mirror. The next attempt uses the registry itself.
             (Err(FetchError::Mismatch { .. }), Backend::Registry(registry)) if registry.pause_mirrors() => {
-                Err(FetchError::unreachable(self.place(), "one of its mirrors sent wrong content"))
+                Err(FetchError::unreachable(self.location(), "one of its mirrors sent wrong content"))
             }
             (result, _) => result,
         }
@@ -224,7 +224,7 @@ impl Source {
     }
 
     fn store(&self, source: std::io::Error) -> FetchError {
-        FetchError::Store { place: self.place().into(), source }
+        FetchError::Store { location: self.location().into(), source }
     }
 
     /// Fetches and checks a manifest or index.
@@ -237,7 +237,7 @@ impl Source {
         if found == *digest {
             return Ok(bytes);
         }
-        Err(FetchError::Mismatch { place: self.place().into(), wanted: digest.clone(), found })
+        Err(FetchError::Mismatch { location: self.location().into(), wanted: digest.clone(), found })
     }
 
     pub(crate) fn parse(&self, what: &str, bytes: &[u8]) -> Result<Document, FetchError> {
@@ -245,6 +245,6 @@ impl Source {
     }
 
     pub(crate) fn invalid(&self, what: &str, why: &str) -> FetchError {
-        FetchError::invalid(self.place(), what, why)
+        FetchError::invalid(self.location(), what, why)
     }
 }

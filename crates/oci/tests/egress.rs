@@ -2,15 +2,20 @@
 //! not allowed must get no connection.
 
 use holdfast_egress::{Network, Policy};
-use holdfast_oci::{FetchError, Login, Platform, Source, Standing, resolve};
+use holdfast_oci::{FetchError, Login, Platform, RegistryAccess, Source, Trust, resolve};
 use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, digest};
 use rcgen::{CertificateParams, KeyPair};
 use std::{fs, process::Command, sync::Arc};
 
-async fn pinned(reference: &str, policy: Policy, standing: Standing) -> Result<String, FetchError> {
-    resolve(reference, None, &Platform::host(), (&policy.into(), standing, Login::None))
-        .await
-        .map(|pinned| pinned.digest.to_string())
+async fn pinned(reference: &str, policy: Policy, trust: Trust) -> Result<String, FetchError> {
+    resolve(
+        reference,
+        None,
+        &Platform::host(),
+        RegistryAccess { registries: &policy.into(), trust, login: Login::None },
+    )
+    .await
+    .map(|pinned| pinned.digest.to_string())
 }
 
 fn allowing(networks: &[&str]) -> Policy {
@@ -32,15 +37,15 @@ async fn a_private_registry_is_used_only_if_named_or_allowed() {
     let listener = Fake::start(|_| Answer::Status("200 OK"));
     for host in ["127.0.0.1", "localhost", "2130706433", "127.1", "0x7f.1", "[::ffff:127.0.0.1]", "[::1]"] {
         let reference = format!("{host}:{}/x:1", listener.port);
-        is_inside(pinned(&reference, Policy::default(), Standing::Unknown).await, host);
+        is_inside(pinned(&reference, Policy::default(), Trust::Untrusted).await, host);
     }
-    assert_eq!(listener.asked(), 0);
+    assert_eq!(listener.connections(), 0);
     let registry = Registry::start(dir.path());
     let reference = registry.push(&layout, "1", "team/shop");
-    is_inside(pinned(&reference, Policy::default(), Standing::Unknown).await, "not named");
-    is_inside(pinned(&reference, allowing(&["10.0.0.0/8"]), Standing::Unknown).await, "another network");
-    let named = pinned(&reference, Policy::default(), Standing::Named).await;
-    let allowed = pinned(&reference, allowing(&["127.0.0.1"]), Standing::Unknown).await;
+    is_inside(pinned(&reference, Policy::default(), Trust::Untrusted).await, "not named");
+    is_inside(pinned(&reference, allowing(&["10.0.0.0/8"]), Trust::Untrusted).await, "another network");
+    let named = pinned(&reference, Policy::default(), Trust::Trusted).await;
+    let allowed = pinned(&reference, allowing(&["127.0.0.1"]), Trust::Untrusted).await;
     assert_eq!([named.expect("named"), allowed.expect("allowed")], [one.to_string(), one.to_string()]);
 }
 
@@ -90,29 +95,29 @@ async fn registry_redirect_to_private_address_needs_allowlist() {
             Answer::TokenAt(format!("http://127.0.0.1:{port}/token"), manifest.clone())
         }
         path if path.ends_with("/manifests/name") => {
-            Answer::Elsewhere(format!("http://localhost:{port}{path}"))
+            Answer::Redirect(format!("http://localhost:{port}{path}"))
         }
-        path => Answer::Elsewhere(format!("http://127.0.0.1:{port}{path}")),
+        path => Answer::Redirect(format!("http://127.0.0.1:{port}{path}")),
     });
     let reference = |tag: &str| format!("127.0.0.1:{}/x:{tag}", outer.port);
     for tag in ["redirect", "token", "name"] {
-        is_inside(pinned(&reference(tag), Policy::default(), Standing::Named).await, tag);
+        is_inside(pinned(&reference(tag), Policy::default(), Trust::Trusted).await, tag);
     }
-    let source = Source::new(&reference("1"), &Policy::default().into(), Standing::Named, Login::None)
+    let source = Source::new(&reference("1"), &Policy::default().into(), Trust::Trusted, Login::None)
         .expect("a source");
     let layer = parts.layer_from(&source).await.expect_err("a redirect");
     assert!(matches!(layer, FetchError::Inside { .. }), "{layer:?}");
-    assert_eq!(inner.asked(), 0, "nothing was asked inside");
+    assert_eq!(inner.connections(), 0, "nothing was asked inside");
 
     let allowed = || allowing(&["127.0.0.0/8"]);
     for tag in ["redirect", "token", "name"] {
-        let found = pinned(&reference(tag), allowed(), Standing::Unknown).await.expect(tag);
+        let found = pinned(&reference(tag), allowed(), Trust::Untrusted).await.expect(tag);
         assert_eq!(found, parts.image.to_string());
     }
     let source =
-        Source::new(&reference("1"), &allowed().into(), Standing::Unknown, Login::None).expect("a source");
+        Source::new(&reference("1"), &allowed().into(), Trust::Untrusted, Login::None).expect("a source");
     parts.layer_from(&source).await.expect("allowed");
-    assert_eq!(inner.asked(), 4);
+    assert_eq!(inner.connections(), 4);
 }
 
 #[tokio::test]
@@ -120,12 +125,12 @@ async fn registry_responses_are_not_quoted_in_errors() {
     let inner = Fake::start(|_| Answer::Cut(b"a secret of another service, half of it".to_vec()));
     let port = inner.port;
     let outer = Fake::start(move |path| match path.rsplit('/').next().expect("a path") {
-        "cut" => Answer::Elsewhere(format!("http://127.0.0.1:{port}/?signature=opens-it")),
-        _ => Answer::Elsewhere("http://127.0.0.1:1/?signature=opens-it".into()),
+        "cut" => Answer::Redirect(format!("http://127.0.0.1:{port}/?signature=opens-it")),
+        _ => Answer::Redirect("http://127.0.0.1:1/?signature=opens-it".into()),
     });
     for tag in ["cut", "refused"] {
         let reference = format!("127.0.0.1:{}/x:{tag}", outer.port);
-        let error = pinned(&reference, allowing(&["127.0.0.1"]), Standing::Named).await.expect_err(tag);
+        let error = pinned(&reference, allowing(&["127.0.0.1"]), Trust::Trusted).await.expect_err(tag);
         let text = error.to_string();
         assert!(!text.contains("secret") && !text.contains("opens-it"), "{text}");
     }
@@ -184,19 +189,19 @@ async fn private_registry() {
         ];
         move |path: &str| {
             let place = places.iter().find(|(tag, _)| path.ends_with(tag)).expect("a tag of this test");
-            Answer::Elsewhere(format!("{}{path}", place.1))
+            Answer::Redirect(format!("{}{path}", place.1))
         }
     };
     let private = Fake::start_at("10.9.0.1", Some(tls.clone()), sends.clone());
     let public = Fake::start_at("203.0.113.1", Some(tls), sends);
     let ask = async |address: &str, port: u16, tag: &str| {
-        pinned(&format!("{address}:{port}/x:{tag}"), Policy::default(), Standing::Named).await
+        pinned(&format!("{address}:{port}/x:{tag}"), Policy::default(), Trust::Trusted).await
     };
     is_inside(ask("203.0.113.1", public.port, "storage").await, "a public registry stays outside");
-    assert_eq!(storage.asked(), 0);
+    assert_eq!(storage.connections(), 0);
     let found = ask("10.9.0.1", private.port, "storage").await;
     assert_eq!(found.expect("a neighbour"), parts.image.to_string());
     is_inside(ask("10.9.0.1", private.port, "here").await, "this machine is none");
     ask("10.9.0.1", private.port, "plain").await.expect_err("without TLS");
-    assert_eq!([here.asked(), plain.asked()], [0, 0]);
+    assert_eq!([here.connections(), plain.connections()], [0, 0]);
 }

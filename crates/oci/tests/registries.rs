@@ -2,7 +2,8 @@
 
 use holdfast_egress::Policy;
 use holdfast_oci::{
-    Descriptor, DockerConfig, FetchError, Login, Platform, Registries, Settings, Source, Standing, resolve,
+    Descriptor, DockerConfig, FetchError, Login, Platform, Registries, RegistryAccess, Settings, Source,
+    Trust, resolve,
 };
 use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Ranges, Registry, USER, digest};
 use holdfast_types::{Digest, registry::Credential};
@@ -19,8 +20,8 @@ fn user(name: &str, secret: &str) -> Credential {
 }
 
 async fn pinned(reference: &str, registries: &Registries, login: Login) -> Result<Digest, FetchError> {
-    let by = (registries, Standing::Named, login);
-    resolve(reference, None, &Platform::host(), by).await.map(|pinned| pinned.digest)
+    let access = RegistryAccess { registries, trust: Trust::Trusted, login };
+    resolve(reference, None, &Platform::host(), access).await.map(|pinned| pinned.digest)
 }
 
 /// A certificate authority, and a certificate for a registry on loopback.
@@ -83,8 +84,8 @@ async fn private_registry_works_and_reports_missing_settings() {
         );
         assert!(!text.contains("hunter"), "{text}");
     }
-    known.check(&host, wrong, Standing::Named).await.expect_err("a wrong password");
-    known.check(&host, right.clone(), Standing::Named).await.expect("the right one");
+    known.check(&host, wrong, Trust::Trusted).await.expect_err("a wrong password");
+    known.check(&host, right.clone(), Trust::Trusted).await.expect("the right one");
     assert_eq!(pinned(&reference, &known, Login::User(right)).await.expect("let in"), one);
 
     // A login written by `docker login` is used at once, also for a mirror of another registry.
@@ -109,12 +110,12 @@ async fn download_resumes_with_or_without_range_support() {
         let whole = bytes.clone();
         let fake = Fake::start(move |_| Answer::Pieces(whole.clone(), cut, ranges));
         let reference = format!("127.0.0.1:{}/x:1", fake.port);
-        let source = Source::new(&reference, &Policy::default().into(), Standing::Named, Login::None)
+        let source = Source::new(&reference, &Policy::default().into(), Trust::Trusted, Login::None)
             .expect("a source");
         let mut came = Vec::new();
         source.blob(&wanted, &mut came).await.expect("in the end");
         assert!(came == bytes, "{ranges:?}");
-        assert_eq!(fake.asked(), bytes.len().div_ceil(cut), "{ranges:?}: nothing comes twice");
+        assert_eq!(fake.connections(), bytes.len().div_ceil(cut), "{ranges:?}: nothing comes twice");
         let dir = tempfile::tempdir().expect("a directory");
         let half = dir.path().join("half");
         fs::write(&half, &bytes[..CUT + 1]).expect("written");
@@ -137,23 +138,23 @@ async fn retry_after_of_a_registry_is_respected() {
     let manifest = fs::read(layout.blob_path(&one)).expect("written");
     let (request_count, bytes) = (AtomicUsize::new(0), manifest.clone());
     let soon = Fake::start(move |_| match request_count.fetch_add(1, Ordering::SeqCst) {
-        0 => Answer::Later("1".into()),
+        0 => Answer::RetryAfter("1".into()),
         _ => Answer::Bytes(bytes.clone()),
     });
     let (registries, begun) = (Registries::from(Policy::default()), Instant::now());
     let reference = format!("127.0.0.1:{}/x:1", soon.port);
     assert_eq!(pinned(&reference, &registries, Login::None).await.expect("after a second"), one);
-    assert!(begun.elapsed() >= Duration::from_secs(1) && soon.asked() == 2);
+    assert!(begun.elapsed() >= Duration::from_secs(1) && soon.connections() == 2);
 
     // A date, as some proxies send it. It is far in the future, so the test does not wait for it.
-    let late = Fake::start(|_| Answer::Later("Fri, 31 Dec 2100 23:59:59 GMT".into()));
+    let late = Fake::start(|_| Answer::RetryAfter("Fri, 31 Dec 2100 23:59:59 GMT".into()));
     let reference = format!("127.0.0.1:{}/x:1", late.port);
     for _ in 0..3 {
         let limited = pinned(&reference, &registries, Login::None).await.expect_err("limited");
         assert!(matches!(limited, FetchError::Limited { .. }), "{limited:?}");
         assert!(limited.to_string().contains("retry at"), "{limited}");
     }
-    assert_eq!(late.asked(), 1, "it is not asked before its time");
+    assert_eq!(late.connections(), 1, "it is not asked before its time");
 }
 
 #[tokio::test]
@@ -169,12 +170,12 @@ async fn tokens_use_credentials_and_are_cached_until_expiry() {
         (user("ci", "hunter2"), "authorization: Basic Y2k6aHVudGVyMg=="),
         (Credential::identity_token("long lived".into()), "refresh_token=long+lived"),
     ] {
-        fake.heard.lock().expect("no test panics here").clear();
+        fake.requests.lock().expect("no test panics here").clear();
         for _ in 0..2 {
             let found = pinned(&reference, &registries, Login::User(login.clone())).await;
             assert_eq!(found.expect("with a token"), one);
         }
-        let heard = fake.heard.lock().expect("no test panics here").clone();
+        let heard = fake.requests.lock().expect("no test panics here").clone();
         let token_requests: Vec<&String> =
             heard.iter().filter(|request| request.contains(" /token")).collect();
         assert_eq!(token_requests.len(), 1, "one token for both: {heard:?}");
@@ -200,8 +201,8 @@ async fn a_resolved_digest_is_deployed_although_its_tag_moves() {
     registry.push_as(&layout, "2", &reference);
     assert_eq!(pinned(&reference, &registries, Login::None).await.expect("there"), newer);
     let again = async |digest: Digest| {
-        let by = (&registries, Standing::Named, Login::None);
-        resolve(&reference, Some(digest), &Platform::host(), by).await.map(|pinned| pinned.digest)
+        let access = RegistryAccess { registries: &registries, trust: Trust::Trusted, login: Login::None };
+        resolve(&reference, Some(digest), &Platform::host(), access).await.map(|pinned| pinned.digest)
     };
     assert_eq!(again(shown.clone()).await.expect("still there"), shown);
     let gone = again(digest(b"never pushed")).await.expect_err("not there");

@@ -1,14 +1,14 @@
 //! Resolving references to digests: from layouts, from a real registry, and from faulty ones.
 
 use holdfast_egress::Policy;
-use holdfast_oci::{FetchError, Login, Platform, Standing, resolve};
+use holdfast_oci::{FetchError, Login, Platform, RegistryAccess, Trust, resolve};
 use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, architecture, digest};
 use std::fs;
 
 async fn pinned(reference: &str) -> Result<String, FetchError> {
     let registries = Policy::default().into();
-    let by = (&registries, Standing::Named, Login::None);
-    resolve(reference, None, &Platform::host(), by).await.map(|pinned| {
+    let access = RegistryAccess { registries: &registries, trust: Trust::Trusted, login: Login::None };
+    resolve(reference, None, &Platform::host(), access).await.map(|pinned| {
         assert_eq!(pinned.reference, reference);
         pinned.digest.to_string()
     })

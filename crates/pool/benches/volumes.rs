@@ -25,9 +25,9 @@ struct Scale {
 }
 
 /// A directory in which nothing stays running or mounted.
-struct Place(tempfile::TempDir);
+struct WorkDir(tempfile::TempDir);
 
-impl Place {
+impl WorkDir {
     fn run(&self, script: &str) -> String {
         let ended = self.shell(script).output().expect("a shell");
         assert!(ended.status.success(), "{script}: {}", String::from_utf8_lossy(&ended.stderr));
@@ -43,7 +43,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for WorkDir {
     fn drop(&mut self) {
         let stop = "for at in volume hand host; do pg pg_ctl -D $at/db -m immediate stop || true; done
             umount -l volume hand hand-pool";
@@ -58,11 +58,11 @@ fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// Transactions per second on a volume, by hand, and on the host.
-fn pgbench(place: &Place, pool: &Pool, scale: &Scale) -> [f64; 3] {
+fn pgbench(work_dir: &WorkDir, pool: &Pool, scale: &Scale) -> [f64; 3] {
     let id = VolumeId::from_u128(1);
     pool.create(id, ByteSize::from_mib(1024)).expect("a volume");
     let data = pool.mount(id).expect("mounted");
-    place.run(&format!(
+    work_dir.run(&format!(
         "mkdir volume hand hand-pool host && mount --bind {} volume
         attach() {{ at=$(losetup -f --show -b 4096 --direct-io=on $1); mount -o $3 $at $2; losetup -d $at; }}
         fallocate -l 1536M hand.img && mkfs.btrfs -q -K --mixed hand.img
@@ -71,21 +71,21 @@ fn pgbench(place: &Place, pool: &Pool, scale: &Scale) -> [f64; 3] {
         attach hand-pool/image hand noinit_itable",
         data.display()
     ));
-    let places = ["volume", "hand", "host"];
+    let targets = ["volume", "hand", "host"];
     let with_server = |at: &str, script: &str| {
-        place.run(&format!(
+        work_dir.run(&format!(
             r#"pg pg_ctl -D {at}/db -l {at}/log -w -o "-h '' -k $PWD/{at}" start >/dev/null
             pg pgbench -h $PWD/{at} {script} postgres
             pg pg_ctl -D {at}/db -w stop"#
         ))
     };
-    for at in places {
-        place.run(&format!("chown postgres {at} && pg initdb --no-sync -D {at}/db && sync -f {at}"));
+    for at in targets {
+        work_dir.run(&format!("chown postgres {at} && pg initdb --no-sync -D {at}/db && sync -f {at}"));
         with_server(at, "-i -q -s 4");
     }
     let mut rates = [const { Vec::new() }; 3];
     for _ in 0..scale.runs {
-        for (at, rates) in places.into_iter().zip(&mut rates) {
+        for (at, rates) in targets.into_iter().zip(&mut rates) {
             let output = with_server(at, &format!("-n -c 4 -T {}", scale.seconds));
             let rate = output.split("tps = ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
             rates.push(rate.expect("pgbench prints its rate"));
@@ -150,11 +150,11 @@ fn main() {
         None => Scale { runs: 5, seconds: 10, volume_mib: 2048, random_writes: 200_000, snapshots: 21 },
     };
     // Not below `target`, which PostgreSQL's user may be unable to reach.
-    let place =
-        Place(tempfile::Builder::new().prefix("holdfast-volumes-").tempdir_in("/var/tmp").expect("made"));
-    fs::set_permissions(place.0.path(), fs::Permissions::from_mode(0o755)).expect("opened");
-    let pool = Pool::open(&place.0.path().join("pool"));
-    let [volume, hand, host] = pgbench(&place, &pool, &scale);
+    let work_dir =
+        WorkDir(tempfile::Builder::new().prefix("holdfast-volumes-").tempdir_in("/var/tmp").expect("made"));
+    fs::set_permissions(work_dir.0.path(), fs::Permissions::from_mode(0o755)).expect("opened");
+    let pool = Pool::open(&work_dir.0.path().join("pool"));
+    let [volume, hand, host] = pgbench(&work_dir, &pool, &scale);
     let (to_hand, to_host) = (volume / hand, volume / host);
     println!(
         "pgbench on a volume {volume:.0} /s: {to_hand:.2} of by hand (target 0.95), {to_host:.2} of the host"

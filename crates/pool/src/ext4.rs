@@ -5,7 +5,7 @@ use crate::{
     error::{Context, Error},
     layout::DATA,
     limits,
-    program::{self, GIVEN_IMAGE},
+    program::{self, STDIN_IMAGE_PATH},
     sys::{self, field, put},
 };
 use holdfast_types::ByteSize;
@@ -109,7 +109,7 @@ pub(crate) fn make(image: &File, scratch: &Path) -> Result<(), Error> {
         "-q -F -T default -b 4096 -I 256 -i 16384 -m 0 -E lazy_itable_init=1,lazy_journal_init=1 -d";
     let mut arguments: Vec<&OsStr> = options.split(' ').map(OsStr::new).collect();
     arguments.push(skeleton.as_os_str());
-    arguments.extend(["-O", FEATURES, GIVEN_IMAGE].map(OsStr::new));
+    arguments.extend(["-O", FEATURES, STDIN_IMAGE_PATH].map(OsStr::new));
     program::run("mkfs.ext4", &arguments, Some(image))?.success()?;
     fs::remove_dir_all(&skeleton).context("remove", &skeleton)
 }
@@ -123,7 +123,7 @@ pub(crate) fn check(path: &Path, depth: Depth) -> Result<(), Error> {
     if depth == Depth::BeforeMount && superblock.inodes_used > limits::FULL_CHECK_INODES {
         return Ok(());
     }
-    let (image, arguments) = (sys::open(path)?, ["-f", "-n", GIVEN_IMAGE]);
+    let (image, arguments) = (sys::open(path)?, ["-f", "-n", STDIN_IMAGE_PATH]);
     if !superblock.needs_recovery {
         return e2fsck(&arguments, &image);
     }
@@ -145,7 +145,8 @@ pub(crate) fn grown_copy(path: &Path, size: u64) -> Result<File, Error> {
     check(path, Depth::Full)?;
     let copy = recovered_copy(path)?;
     let length = copy.metadata().context("inspect a copy of", path)?.len();
-    program::run("resize2fs", &["-f", GIVEN_IMAGE, &(size / BLOCK).to_string()], Some(&copy))?.success()?;
+    program::run("resize2fs", &["-f", STDIN_IMAGE_PATH, &(size / BLOCK).to_string()], Some(&copy))?
+        .success()?;
     // resize2fs cuts the file to the size of the file system.
     copy.set_len(length).and_then(|()| copy.sync_all()).context("sync a copy of", path)?;
     Ok(copy)
@@ -157,7 +158,7 @@ fn recovered_copy(path: &Path) -> Result<File, Error> {
     let copy = rustix::fs::open(path.parent().unwrap_or(path), flags, Mode::RUSR | Mode::WUSR);
     let copy = File::from(copy.context("copy", path)?);
     rustix::fs::ioctl_ficlone(&copy, sys::open(path)?).context("copy", path)?;
-    e2fsck(&["-p", "-E", "journal_only", GIVEN_IMAGE], &copy)?;
+    e2fsck(&["-p", "-E", "journal_only", STDIN_IMAGE_PATH], &copy)?;
     Ok(copy)
 }
 

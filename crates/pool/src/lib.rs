@@ -32,7 +32,7 @@ pub use error::{Error, Fault};
 pub use ext4::Usage;
 pub use layout::{Image, Snapshot};
 pub use pool::{Pool, cut_power, release};
-pub use snapshots::Taken;
+pub use snapshots::SnapshotStats;
 
 /// The name of the pool's directory in an agent's data directory.
 pub const DIRECTORY: &str = "pool";

@@ -17,7 +17,7 @@ use std::{
 
 /// The path under which a program finds the image that it was given. A program that outlives a killed agent thus never
 /// opens a later file of the same name.
-pub(crate) const GIVEN_IMAGE: &str = "/proc/self/fd/0";
+pub(crate) const STDIN_IMAGE_PATH: &str = "/proc/self/fd/0";
 
 /// The programs that a pool needs, and their packages.
 pub(crate) const NEEDED: [(&str, &str); 5] = [
@@ -58,7 +58,7 @@ pub(crate) fn find(program: &str) -> Result<PathBuf, Error> {
     })
 }
 
-/// Runs a program to its end. It finds `image` at [`GIVEN_IMAGE`].
+/// Runs a program to its end. It finds `image` at [`STDIN_IMAGE_PATH`].
 pub(crate) fn run(
     program: &'static str,
     arguments: &[impl AsRef<OsStr>],
@@ -83,7 +83,7 @@ pub(crate) fn run(
     let code = child.wait().context("wait for", &path)?.code();
     let mut text = [0; limits::PROGRAM_OUTPUT_BYTES];
     output.read_exact_at(&mut text, 0).context("read the output of", &path)?;
-    let text = String::from_utf8_lossy(&text).replace(GIVEN_IMAGE, "image").replace('\0', "");
+    let text = String::from_utf8_lossy(&text).replace(STDIN_IMAGE_PATH, "image").replace('\0', "");
     let lines = text.lines().filter(|line| !line.starts_with("Pass ") && !line.starts_with("e2fsck 1."));
     Ok(Ended { program, code, output: lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ") })
 }

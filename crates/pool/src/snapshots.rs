@@ -23,7 +23,7 @@ use std::{
 
 /// A snapshot that was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Taken {
+pub struct SnapshotStats {
     /// How long writers had to wait.
     pub pause: Duration,
     /// The room that it reserved: what was written since the volume's previous snapshot.
@@ -40,7 +40,7 @@ impl Pool {
     ///
     /// [`Error::NoRoom`] if the volume could not be overwritten completely afterwards. [`Error::Damaged`] if its file
     /// system has met errors.
-    pub fn snapshot(&self, id: VolumeId, which: Snapshot) -> Result<Taken, Error> {
+    pub fn snapshot(&self, id: VolumeId, which: Snapshot) -> Result<SnapshotStats, Error> {
         let _lock = self.lock(id.into());
         let (root, entry) = (self.root_with(Entry::Ready(id.into()))?, Entry::Snapshot(id, which));
         match which {
@@ -109,13 +109,13 @@ impl Pool {
         done.map(|()| pause)
     }
 
-    fn take(&self, root: &File, entry: Entry, access: Access) -> Result<Taken, Error> {
+    fn take(&self, root: &File, entry: Entry, access: Access) -> Result<SnapshotStats, Error> {
         let (id, path) = (entry.volume(), self.layout.subvolume(entry));
         let source = sys::open(&self.layout.subvolume(Entry::Ready(id.into())))?;
         let take = || btrfs::snapshot(&source, root, &entry.to_string(), access).context("create", &path);
         let Some(dir) = self.attached(id.into())? else {
             let (_room, reserved) = self.reserve_snapshot(id)?;
-            return take().map(|()| Taken { pause: Duration::ZERO, reserved });
+            return take().map(|()| SnapshotStats { pause: Duration::ZERO, reserved });
         };
         let mount_point = self.layout.mount_point(id.into());
         if let Some(text) = ext4::errors(&dir, &mount_point)? {
@@ -137,7 +137,7 @@ impl Pool {
         if let Err(error) = self.reserve(0) {
             tracing::warn!(%error, volume = %id, "a snapshot used more space than reserved");
         }
-        Ok(Taken { pause, reserved })
+        Ok(SnapshotStats { pause, reserved })
     }
 
     fn reserve_snapshot(&self, id: VolumeId) -> Result<(Reservation<'_>, ByteSize), Error> {

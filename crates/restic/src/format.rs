@@ -84,9 +84,9 @@ impl Key {
     }
 }
 
-/// Decompresses at most `most` bytes.
-pub(crate) fn unpack(packed: &[u8], most: u64) -> Option<Vec<u8>> {
+/// Decompresses at most `max_bytes` bytes.
+pub(crate) fn unpack(packed: &[u8], max_bytes: u64) -> Option<Vec<u8>> {
     let mut plain = Vec::new();
-    zstd::Decoder::with_buffer(packed).ok()?.take(most).read_to_end(&mut plain).ok()?;
+    zstd::Decoder::with_buffer(packed).ok()?.take(max_bytes).read_to_end(&mut plain).ok()?;
     Some(plain)
 }

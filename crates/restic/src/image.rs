@@ -70,8 +70,9 @@ impl Content {
 /// # Errors
 /// It cannot be read, or `cancel` was cancelled.
 pub fn content_hash(image: &Path, cancel: &CancellationToken) -> Result<Digest> {
-    let go_on = |_: &[(Id, &[u8])]| if cancel.is_cancelled() { Err(Error::Cancelled) } else { Ok(()) };
-    Ok(read(image, &|_, _| (), go_on)?.digest())
+    let check_cancelled =
+        |_: &[(Id, &[u8])]| if cancel.is_cancelled() { Err(Error::Cancelled) } else { Ok(()) };
+    Ok(read(image, &|_, _| (), check_cancelled)?.digest())
 }
 
 /// Gives `take` all chunks that are not zeros, a few at a time and from several threads.

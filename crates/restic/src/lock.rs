@@ -27,7 +27,7 @@ const REPOSITORY_LOCK_LOST: DurationMs = DurationMs::from_secs(22 * 60);
 const REPOSITORY_LOCK_STALE: DurationMs = DurationMs::from_secs(30 * 60);
 
 /// The locks that this process holds. Others with its pid could not be removed when their work ended.
-static HELD: Mutex<BTreeSet<Id>> = Mutex::new(BTreeSet::new());
+static OWN_LOCKS: Mutex<BTreeSet<Id>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -59,7 +59,7 @@ impl LockFile {
     fn is_stale(&self, id: &Id, now: Timestamp) -> bool {
         let has_ended = |pid| {
             if pid == rustix::process::getpid() {
-                !guard(&HELD).contains(id)
+                !guard(&OWN_LOCKS).contains(id)
             } else {
                 test_kill_process(pid) == Err(rustix::io::Errno::SRCH)
             }
@@ -129,17 +129,17 @@ impl Holder {
             pid: rustix::process::getpid().as_raw_pid(),
         });
         let id = hash(&bytes);
-        guard(&HELD).insert(id);
-        self.objects.put(Kind::Lock, &id, bytes).inspect_err(|_| _ = guard(&HELD).remove(&id))?;
+        guard(&OWN_LOCKS).insert(id);
+        self.objects.put(Kind::Lock, &id, bytes).inspect_err(|_| _ = guard(&OWN_LOCKS).remove(&id))?;
         Ok((id, now))
     }
 
     /// Removes a lock file, also after the work was cancelled, but does not wait long for a store that is down.
     fn remove(&self, id: &Id) {
-        guard(&HELD).remove(id);
+        guard(&OWN_LOCKS).remove(id);
         let mut objects = self.objects.clone();
         objects.cancel = CancellationToken::new();
-        objects.cancel_after(limits::CLIENT_CONNECT.into());
+        objects.cancel_after(limits::CLIENT_CONNECT_TIMEOUT.into());
         if let Err(error) = objects.remove(Kind::Lock, id) {
             tracing::debug!(%error, "cannot remove a repository lock; retrying at the next backup");
         }

@@ -29,7 +29,7 @@ use std::{
 const GAP: u64 = 1 << 20;
 
 /// A blob, its pack in the index, and an offset in the image where it belongs.
-struct Use<'a> {
+struct BlobUse<'a> {
     blob: &'a Blob,
     pack: usize,
     at: u64,
@@ -103,7 +103,7 @@ impl Repository {
     }
 
     /// All blobs of the image in a tree.
-    fn uses<'a>(&self, index: &'a Index, tree: &Id, size: u64) -> Result<Vec<Use<'a>>> {
+    fn uses<'a>(&self, index: &'a Index, tree: &Id, size: u64) -> Result<Vec<BlobUse<'a>>> {
         let find = |kind, id: &Id| {
             let missing = || self.objects.damaged(format!("blob {id} is not in any intact, indexed pack"));
             index.get(kind, id).ok_or_else(missing)
@@ -119,7 +119,7 @@ impl Repository {
             if blob.plain_length().max(blob.length.into()) > VOLUME_BACKUP_PACK as u64 {
                 return Err(self.bad_blob(&index.packs[*pack], blob));
             }
-            uses.push(Use { blob, pack: *pack, at });
+            uses.push(BlobUse { blob, pack: *pack, at });
             at += blob.plain_length();
         }
         if at == size {
@@ -146,9 +146,9 @@ fn create(path: &Path, size: u64) -> io::Result<File> {
 }
 
 /// Splits sorted uses into runs that one request reads.
-fn reads<'a>(uses: &'a [Use<'a>]) -> Vec<&'a [Use<'a>]> {
+fn reads<'a>(uses: &'a [BlobUse<'a>]) -> Vec<&'a [BlobUse<'a>]> {
     let mut start = uses.first().map_or(0, |first| first.blob.range().start);
-    let together = |a: &Use<'_>, b: &Use<'_>| {
+    let together = |a: &BlobUse<'_>, b: &BlobUse<'_>| {
         let (last, next) = (a.blob.range(), b.blob.range());
         let is_near = a.pack == b.pack && next.start <= last.end + GAP;
         let fits = is_near && next.start - start <= VOLUME_BACKUP_PACK as u64;
@@ -159,6 +159,6 @@ fn reads<'a>(uses: &'a [Use<'a>]) -> Vec<&'a [Use<'a>]> {
 }
 
 /// The bytes of its pack that a run needs.
-fn span(read: &[Use<'_>]) -> std::ops::Range<u64> {
+fn span(read: &[BlobUse<'_>]) -> std::ops::Range<u64> {
     read[0].blob.range().start..read.iter().map(|each| each.blob.range().end).max().unwrap_or(0)
 }

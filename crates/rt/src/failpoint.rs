@@ -136,7 +136,7 @@ impl Failpoint {
     #[inline]
     pub fn reached(self) {
         #[cfg(debug_assertions)]
-        armed::look(self);
+        armed::trigger(self);
     }
 }
 
@@ -151,7 +151,7 @@ mod armed {
     };
 
     /// Parses the file: the failpoint, its count, and what to do instead of kill.
-    fn asked(text: &str) -> Option<(&str, u32, &str)> {
+    fn parse(text: &str) -> Option<(&str, u32, &str)> {
         let mut words = text.split_whitespace();
         let name = words.next()?;
         let rest: Vec<&str> = words.collect();
@@ -160,7 +160,7 @@ mod armed {
         Some((name, times, action.unwrap_or_default()))
     }
 
-    pub(super) fn look(at: Failpoint) {
+    pub(super) fn trigger(at: Failpoint) {
         static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
         // Serializes the counting of failpoints that are reached concurrently.
         static COUNTING: Mutex<()> = Mutex::new(());
@@ -169,7 +169,7 @@ mod armed {
         };
         let counting = COUNTING.lock().unwrap_or_else(PoisonError::into_inner);
         let text = fs::read_to_string(file).unwrap_or_default();
-        let Some((name, times, action)) = asked(&text).filter(|(name, ..)| *name == at.name()) else {
+        let Some((name, times, action)) = parse(&text).filter(|(name, ..)| *name == at.name()) else {
             return;
         };
         if times > 1 {
@@ -199,10 +199,10 @@ mod armed {
 
         #[test]
         fn parses_failpoint_name_count_and_action() {
-            assert_eq!(asked(""), None);
-            assert_eq!(asked("vote.own\n"), Some(("vote.own", 1, "")));
-            assert_eq!(asked("promotion.told 3"), Some(("promotion.told", 3, "")));
-            assert_eq!(asked("act.ended 2 stop"), Some(("act.ended", 2, "stop")));
+            assert_eq!(parse(""), None);
+            assert_eq!(parse("vote.own\n"), Some(("vote.own", 1, "")));
+            assert_eq!(parse("promotion.told 3"), Some(("promotion.told", 3, "")));
+            assert_eq!(parse("act.ended 2 stop"), Some(("act.ended", 2, "stop")));
         }
 
         #[test]

@@ -92,7 +92,9 @@ impl Page {
     /// A metric with one line for each value of a label.
     pub fn by<K: Display, V: Display>(
         &mut self,
-        (name, kind, help): (&str, &str, &str),
+        name: &str,
+        kind: &str,
+        help: &str,
         label: &str,
         lines: impl IntoIterator<Item = (K, V)>,
     ) {

@@ -30,8 +30,8 @@ impl SealingKey {
 
     /// Encrypts bytes and binds them to a context. Returns the nonce, the ciphertext and the tag.
     pub fn seal(&self, context: &[u8], plain: &[u8], random: &dyn Random) -> Vec<u8> {
-        let dice = random.u128().to_le_bytes();
-        let nonce: [u8; NONCE_LEN] = dice[..NONCE_LEN].try_into().expect("a range of that length");
+        let bytes = random.u128().to_le_bytes();
+        let nonce: [u8; NONCE_LEN] = bytes[..NONCE_LEN].try_into().expect("a range of that length");
         let mut body = plain.to_vec();
         self.0
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(context), &mut body)

@@ -203,9 +203,9 @@ impl Inner {
         self.operations += 1;
         let mut fault = self.faults.remove(&self.operations);
         if fault.is_none()
-            && let Some(place) = self.next_faults.iter().position(|(next, _)| *next == operation)
+            && let Some(index) = self.next_faults.iter().position(|(next, _)| *next == operation)
         {
-            fault = Some(self.next_faults.remove(place).1);
+            fault = Some(self.next_faults.remove(index).1);
         }
         self.faulted += u64::from(fault.is_some());
         if fault == Some(Fault::Crash) {

@@ -49,7 +49,7 @@ struct Inner {
     killed: RefCell<BTreeSet<Process>>,
     current: Cell<Process>,
     random: SimRandom,
-    dice: SimRandom,
+    task_random: SimRandom,
     trace: Cell<u64>,
     polls: Cell<u64>,
     panics: RefCell<Vec<(Process, String)>>,
@@ -122,7 +122,7 @@ impl SimTasks {
             stopped: RefCell::default(),
             killed: RefCell::default(),
             current: Cell::default(),
-            dice: SimRandom::new(random.u64()),
+            task_random: SimRandom::new(random.u64()),
             random,
             trace: Cell::new(seed),
             polls: Cell::new(0),
@@ -141,8 +141,8 @@ impl SimTasks {
     }
 
     /// Randomness for simulated code, separate from the scheduler's.
-    pub fn dice(&self) -> u64 {
-        self.0.dice.u64()
+    pub fn random_u64(&self) -> u64 {
+        self.0.task_random.u64()
     }
 
     /// A number that depends on everything that has happened so far: which task ran when, and what was
@@ -191,13 +191,13 @@ impl SimTasks {
         handle
     }
 
-    /// Suspends the process until [`Self::go_on`].
+    /// Suspends the process until [`Self::resume`].
     pub fn stop(&self, process: Process) {
         self.0.stopped.borrow_mut().insert(process);
     }
 
     /// Resumes the process.
-    pub fn go_on(&self, process: Process) {
+    pub fn resume(&self, process: Process) {
         self.0.stopped.borrow_mut().remove(&process);
     }
 
@@ -248,9 +248,9 @@ impl SimTasks {
 
     /// Runs tasks of the current process until none is ready or the condition is true. For code that blocks its thread
     /// on another thread.
-    pub fn settle(&self, is_so: impl Fn() -> bool) {
+    pub fn settle(&self, is_done: impl Fn() -> bool) {
         let process = self.process();
-        while !is_so() && self.step(|other| other == process) {}
+        while !is_done() && self.step(|other| other == process) {}
     }
 
     /// Starts a task in place of a thread.
@@ -328,12 +328,12 @@ impl SimTasks {
             let slot = &slots[task];
             slot.future.is_some() && of(slot.process) && !stopped.contains(&slot.process)
         };
-        let places: Vec<usize> =
-            ready.iter().enumerate().filter(|(_, task)| may(task)).map(|(place, _)| place).collect();
-        if places.is_empty() {
+        let eligible: Vec<usize> =
+            ready.iter().enumerate().filter(|(_, task)| may(task)).map(|(index, _)| index).collect();
+        if eligible.is_empty() {
             return None;
         }
-        let task = ready.remove(places[self.0.random.below(places.len() as u64) as usize]);
+        let task = ready.remove(eligible[self.0.random.below(eligible.len() as u64) as usize]);
         let slot = slots.get_mut(&task).expect("ready tasks have a slot");
         let future = slot.future.take().expect("only those with a future were chosen from");
         Some((task, slot.process, future, Arc::clone(&slot.wake)))
@@ -371,11 +371,11 @@ mod tests {
     }
 
     /// Several tasks that wait for each other by tokio's means, two of which are stopped and killed.
-    fn story(seed: u64) -> (u64, Vec<u32>) {
+    fn run_scenario(seed: u64) -> (u64, Vec<u32>) {
         let tasks = SimTasks::new(seed);
         let inside = tasks.clone();
         let seen = runtime().block_on(tasks.run(async move {
-            let (tell, receiver) = tokio::sync::watch::channel(0_u32);
+            let (sender, receiver) = tokio::sync::watch::channel(0_u32);
             let (send, mut got) = tokio::sync::mpsc::channel(100);
             for number in 0..10_u32 {
                 let (mut receiver, send) = (receiver.clone(), send.clone());
@@ -389,16 +389,16 @@ mod tests {
                 });
             }
             for round in 0..5 {
-                tell.send_replace(round);
+                sender.send_replace(round);
                 match round {
                     1 => inside.stop(Process(1)),
                     2 => inside.kill(Process(2)),
-                    3 => inside.go_on(Process(1)),
+                    3 => inside.resume(Process(1)),
                     _ => {}
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            drop((tell, send));
+            drop((sender, send));
             let mut all = Vec::new();
             while let Some(number) = got.recv().await {
                 all.push(number);
@@ -411,14 +411,14 @@ mod tests {
     #[test]
     fn seed_determines_task_order() {
         for seed in 0..20 {
-            assert_eq!(story(seed), story(seed));
+            assert_eq!(run_scenario(seed), run_scenario(seed));
         }
-        assert_ne!(story(1), story(2));
+        assert_ne!(run_scenario(1), run_scenario(2));
     }
 
     #[test]
     fn process_can_be_paused_resumed_and_killed() {
-        let (_, seen) = story(3);
+        let (_, seen) = run_scenario(3);
         let of = |process: u32| seen.iter().filter(|number| **number % 3 == process - 1).count();
         assert_eq!(of(3), 15, "undisturbed");
         assert_eq!(of(1), 4 * 3, "told three times while it was stopped, it sees the last");
@@ -430,10 +430,10 @@ mod tests {
         let tasks = SimTasks::new(1);
         let inside = tasks.clone();
         let answer = runtime().block_on(tasks.run(async move {
-            let (tell, receiver) = std::sync::mpsc::sync_channel(1);
+            let (sender, receiver) = std::sync::mpsc::sync_channel(1);
             inside.spawn(async move {
                 crate::yield_now().await;
-                tell.send(7).expect("somebody waits");
+                sender.send(7).expect("somebody waits");
             });
             inside.settle(|| false);
             receiver.try_recv()

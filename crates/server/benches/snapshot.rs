@@ -71,7 +71,7 @@ fn manifest() -> Manifest {
 }
 
 /// Everything that the instances belong to.
-fn ground(at: Timestamp) -> Vec<Event> {
+fn setup_events(at: Timestamp) -> Vec<Event> {
     let (org, app, env) = (OrgId::from_u128(1), AppId::from_u128(1), EnvId::from_u128(1));
     let mut events = vec![
         Event::ClusterCreated { cluster: "bench".into() },
@@ -119,7 +119,7 @@ fn instance(nth: u64) -> Event {
 async fn fill(log: &ClusterLog, at: Timestamp) {
     let mut state = State::default();
     let epoch = Epoch::new(1);
-    let mut events = ground(at).into_iter().chain((0..AGGREGATES).map(instance)).peekable();
+    let mut events = setup_events(at).into_iter().chain((0..AGGREGATES).map(instance)).peekable();
     while events.peek().is_some() {
         let head = state.head;
         let batch = events.by_ref().take(FILL as usize).map(|event| {
@@ -137,8 +137,8 @@ async fn fill(log: &ClusterLog, at: Timestamp) {
 
 /// How long each command took, in microseconds, in order.
 async fn commands(core: &Core, number: &mut u64) -> Vec<u64> {
-    let (begun, mut took) = (Instant::now(), Vec::new());
-    while begun.elapsed() < TURN {
+    let (started, mut durations) = (Instant::now(), Vec::new());
+    while started.elapsed() < TURN {
         *number += 1;
         let mut hash = [0; 32];
         hash[..8].copy_from_slice(&number.to_le_bytes());
@@ -148,19 +148,19 @@ async fn commands(core: &Core, number: &mut u64) -> Vec<u64> {
         let requested_at = Instant::now();
         let answer = core.submit(command, Actor::System, None).await;
         assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
-        took.push(requested_at.elapsed().as_micros() as u64);
+        durations.push(requested_at.elapsed().as_micros() as u64);
     }
-    took.sort_unstable();
-    took
+    durations.sort_unstable();
+    durations
 }
 
-fn p99(took: &[u64]) -> f64 {
-    took[took.len() * 99 / 100] as f64
+fn p99(durations: &[u64]) -> f64 {
+    durations[durations.len() * 99 / 100] as f64
 }
 
-fn median(mut of: Vec<f64>) -> f64 {
-    of.sort_by(f64::total_cmp);
-    of[of.len() / 2]
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
 }
 
 async fn measure(dir: &Path) -> String {
@@ -178,21 +178,21 @@ async fn measure(dir: &Path) -> String {
     let (mut alone, mut beside, mut snapshots, mut number) = (Vec::new(), Vec::new(), Vec::new(), 0);
     for _ in 0..TURNS {
         alone.push(p99(&commands(&core, &mut number).await));
-        let over = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::new(AtomicBool::new(false));
         let saving = tokio::task::spawn_blocking({
-            let (core, over) = (core.clone(), Arc::clone(&over));
+            let (core, stopped) = (core.clone(), Arc::clone(&stopped));
             move || {
-                let mut took = Vec::new();
-                while !over.load(Ordering::Relaxed) {
-                    let begun = Instant::now();
+                let mut durations = Vec::new();
+                while !stopped.load(Ordering::Relaxed) {
+                    let started = Instant::now();
                     core.save_snapshot().expect("saved");
-                    took.push(begun.elapsed().as_secs_f64());
+                    durations.push(started.elapsed().as_secs_f64());
                 }
-                took
+                durations
             }
         });
         beside.push(p99(&commands(&core, &mut number).await));
-        over.store(true, Ordering::Relaxed);
+        stopped.store(true, Ordering::Relaxed);
         snapshots.extend(saving.await.expect("saves"));
     }
     stop.cancel();

@@ -98,9 +98,9 @@ impl Acme {
                 core.wait_for_clocks().await;
                 let leader = Leader { core: core.clone(), acme: self.clone(), seen: Mutex::default() };
                 // A new leader has not heard of any edge yet, which is no reason to fail an order.
-                let heard =
+                let edge_reported =
                     leader.until(|state, observed, now| live_edges(state, observed, now).next().is_some());
-                let _late = tokio::time::timeout(limits::LEASE_SUSPECT.into(), heard).await;
+                let _late = tokio::time::timeout(limits::LEASE_SUSPECT.into(), edge_reported).await;
                 match issuer.run(Arc::new(leader)).await {}
             };
             shutdown.run_until_cancelled(core.while_leading(term, || self.repeated.lock().clear())).await;
@@ -156,19 +156,19 @@ impl Leader {
     }
 
     /// What a secret is encrypted for. The account belongs to no org.
-    fn place(&self, which: &Secret) -> Result<(OrgId, String), HostError> {
-        Ok(match which {
+    fn secret_context(&self, secret: &Secret) -> Result<(OrgId, String), HostError> {
+        Ok(match secret {
             Secret::Account(directory) => (OrgId::from_u128(0), format!("ACME account {directory}")),
             Secret::Order(host) => (self.org(host)?, format!("ACME order {host}")),
         })
     }
 
     /// Returns when something holds of what edges have reported.
-    async fn until(&self, holds: impl Fn(&State, &Observed, Timestamp) -> bool) {
+    async fn until(&self, condition: impl Fn(&State, &Observed, Timestamp) -> bool) {
         let mut reported = self.core.heartbeats().changed();
         loop {
             let (observed, now) = self.core.observed();
-            if holds(&self.core.state(), &observed, now) {
+            if condition(&self.core.state(), &observed, now) {
                 return;
             }
             let _tick = tokio::time::timeout(TICK, reported.changed()).await;
@@ -176,7 +176,7 @@ impl Leader {
     }
 
     /// Whether names or edges may have changed since the last call.
-    fn has_news(&self) -> bool {
+    fn has_changes(&self) -> bool {
         let (state, edges) = (self.core.state(), holdfast_acme::Host::edges(self));
         let (old, old_edges) = std::mem::replace(&mut *self.seen.lock(), (state.clone(), edges.clone()));
         let (is, was) = (&state.certificates, &old.certificates);
@@ -194,16 +194,16 @@ pub(crate) async fn seal(
     read: holdfast_acme::Certificate,
 ) -> Result<Arc<Certificate>, KeyError> {
     let holdfast_acme::Certificate { facts, pem } = read;
-    let sealed = core.encrypt_password((org, &place(&facts.fingerprint)), &pem.key).await?;
+    let sealed = core.encrypt_password(org, &certificate_context(&facts.fingerprint), &pem.key).await?;
     Ok(Arc::new(Certificate { facts, chain: pem.chain, sealed }))
 }
 
 /// What a private key is encrypted for. No registry has a name with a space.
-pub(crate) fn place(fingerprint: &Digest) -> String {
+pub(crate) fn certificate_context(fingerprint: &Digest) -> String {
     format!("certificate {fingerprint}")
 }
 
-fn sealed_off(error: KeyError) -> HostError {
+fn key_error(error: KeyError) -> HostError {
     HostError(format!("{error}; see `holdfast help secrets_sealed`"))
 }
 
@@ -213,7 +213,7 @@ impl holdfast_acme::Host for Leader {
     }
 
     async fn wait(&self, until: Timestamp) {
-        while self.core.now() < until && !self.has_news() {
+        while self.core.now() < until && !self.has_changes() {
             let tick = TICK.max(TICK_PER_NODE * self.core.state().nodes.len() as u32);
             tokio::time::sleep(tick.min(until.since(self.core.now()).into())).await;
         }
@@ -253,23 +253,23 @@ impl holdfast_acme::Host for Leader {
         self.record(CertificateEvent::LimitsUsed { spent }).await
     }
 
-    async fn secret(&self, which: &Secret) -> Result<Option<String>, HostError> {
-        let (state, (org, place)) = (self.core.state(), self.place(which)?);
-        let sealed = match which {
+    async fn secret(&self, secret: &Secret) -> Result<Option<String>, HostError> {
+        let (state, (org, context)) = (self.core.state(), self.secret_context(secret)?);
+        let sealed = match secret {
             Secret::Account(directory) => state.certificates.accounts.get(directory),
             Secret::Order(host) => state.certificates.orders.get(&(org, host.clone())),
         };
         let Some(sealed) = sealed else { return Ok(None) };
-        self.core.decrypt_password((org, &place), sealed).await.map(Some).map_err(sealed_off)
+        self.core.decrypt_password(org, &context, sealed).await.map(Some).map_err(key_error)
     }
 
-    async fn store_secret(&self, which: &Secret, text: Option<String>) -> Result<(), HostError> {
-        let (org, place) = self.place(which)?;
+    async fn store_secret(&self, secret: &Secret, text: Option<String>) -> Result<(), HostError> {
+        let (org, context) = self.secret_context(secret)?;
         let sealed = match text {
-            Some(text) => Some(self.core.encrypt_password((org, &place), &text).await.map_err(sealed_off)?),
+            Some(text) => Some(self.core.encrypt_password(org, &context, &text).await.map_err(key_error)?),
             None => None,
         };
-        let event = match which.clone() {
+        let event = match secret.clone() {
             Secret::Account(directory) => CertificateEvent::AccountStored { directory, sealed },
             Secret::Order(host) => CertificateEvent::OrderStored { org, host, sealed },
         };
@@ -294,7 +294,7 @@ impl holdfast_acme::Host for Leader {
     ) -> Result<(), HostError> {
         let (org, host, renewal) = (self.org(name)?, name.clone(), Arc::new(renewal));
         Failpoint::CertificateReceived.reached();
-        let certificate = seal(&self.core, org, certificate).await.map_err(sealed_off)?;
+        let certificate = seal(&self.core, org, certificate).await.map_err(key_error)?;
         self.record(CertificateEvent::Issued { org, host, certificate, renewal }).await
     }
 
@@ -302,7 +302,8 @@ impl holdfast_acme::Host for Leader {
         let (host, key_authorization) = (challenge.host.into(), Some(challenge.key_authorization));
         self.record(CertificateEvent::Challenged { org: self.org(&host)?, host, key_authorization }).await?;
         let generation = self.core.state().edge_generation;
-        let all = self.until(|state, observed, now| plan::let_go(state, observed, now, generation));
+        let all =
+            self.until(|state, observed, now| plan::edges_acknowledged(state, observed, now, generation));
         let _late = tokio::time::timeout(CHALLENGE_EDGES_WAIT.into(), all).await;
         Failpoint::ChallengeOffered.reached();
         // A dead edge must not stop renewals.

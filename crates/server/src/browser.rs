@@ -108,11 +108,11 @@ impl FormOutcome {
         let Self { actor, problem } = self;
         let ended = problem.as_ref().map_or(Some(Ended::Executed), |problem| kind(problem))?;
         let path = parts.uri.path_and_query().map_or("/", |whole| whole.as_str());
-        let (mut request, hidden) = audit::request(None, parts.method.as_str(), path, b"", true);
+        let (mut request, secrets) = audit::request(None, parts.method.as_str(), path, b"", true);
         request.cut = Some("form fields are not recorded".to_owned());
         let outcome = problem.as_ref().map_or(Outcome::Executed, |problem| problem.outcome);
         let why = problem.as_ref().map_or(String::new(), |problem| problem.detail.clone());
-        let reason = audit::scrubbed(why, &request, &hidden);
+        let reason = audit::scrubbed(why, &request, &secrets);
         let source = source(parts);
         let may_flood = ended != Ended::Executed;
         let flood = may_flood.then(|| source.clone().unwrap_or_else(|| "unknown sources".to_owned()));

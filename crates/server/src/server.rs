@@ -181,10 +181,10 @@ impl Server {
     /// As [`Self::start`]; or it was stopped.
     pub async fn start_unless(config: Config, stop: CancellationToken) -> Result<Self, ServerError> {
         // Bound first, so that no log is initialised by a server that cannot be reached.
-        let unheard = |source| ServerError::Listen { address: config.listen, source };
-        let port = TcpListener::bind(config.listen).await.map_err(unheard)?;
-        let address = port.local_addr().map_err(unheard)?;
-        let listener = Arc::new(Listener::with_socket(port).map_err(unheard)?);
+        let listen_error = |source| ServerError::Listen { address: config.listen, source };
+        let port = TcpListener::bind(config.listen).await.map_err(listen_error)?;
+        let address = port.local_addr().map_err(listen_error)?;
+        let listener = Arc::new(Listener::with_socket(port).map_err(listen_error)?);
         let cluster = open(&config, Arc::clone(&listener), stop).await?;
         let peers = listen_for_members(&cluster, &config).await?;
         let stop_peers = CancellationToken::new();
@@ -192,8 +192,8 @@ impl Server {
             let (cluster, stop) = (cluster.clone(), stop_peers.clone());
             tokio::spawn(async move { cluster.serve(peers, stop).await });
         }
-        let begun = match shown(&cluster, &config) {
-            Ok(tls) => fold_and_begin(&cluster, &config.org, config.master_key.clone())
+        let begun = match api_tls(&cluster, &config) {
+            Ok(tls) => replay_and_bootstrap(&cluster, &config.org, config.master_key.clone())
                 .await
                 .map(|begun| (begun, tls)),
             Err(error) => Err(error),
@@ -253,7 +253,7 @@ impl Server {
         let mut parts = JoinSet::new();
         reconciler::spawn_all(&mut parts, &self.core, &stop);
         let (audit, recording) = record(&self.cluster, &self.core);
-        let (shown, pin) = self.tls.unzip();
+        let (certificates, pin) = self.tls.unzip();
         let names = self.config.names();
         let webhooks = Webhooks::new(self.config.webhooks, self.config.egress.clone());
         let options = http::Options {
@@ -285,7 +285,7 @@ impl Server {
         parts.spawn(cluster.clone().monitor_health(stop.clone()));
         parts.spawn(http::serve::serve_with(
             self.listener,
-            transport(self.address, shown),
+            transport(self.address, certificates),
             router,
             stop.clone(),
         ));
@@ -319,7 +319,10 @@ impl Server {
 
 /// The certificate of the API. Required on addresses that other machines can reach, because plain HTTP would expose
 /// tokens.
-fn shown(cluster: &Cluster, config: &Config) -> Result<Option<(ApiCertificates, Fingerprint)>, ServerError> {
+fn api_tls(
+    cluster: &Cluster,
+    config: &Config,
+) -> Result<Option<(ApiCertificates, Fingerprint)>, ServerError> {
     let (dir, identity, address) = (cluster.data_dir(), cluster.identity(), config.listen);
     let clock = Arc::new(MajorityClock(cluster.clone()));
     let of = || {
@@ -335,7 +338,7 @@ fn shown(cluster: &Cluster, config: &Config) -> Result<Option<(ApiCertificates, 
         ))
     };
     match of() {
-        Ok(shown) => Ok(Some(shown)),
+        Ok(api_tls) => Ok(Some(api_tls)),
         Err(error) if address.ip().is_loopback() => {
             tracing::warn!(%error, "only plain HTTP is served");
             Ok(None)
@@ -345,10 +348,10 @@ fn shown(cluster: &Cluster, config: &Config) -> Result<Option<(ApiCertificates, 
 }
 
 /// The protocols that are accepted at an address.
-fn transport(address: SocketAddr, shown: Option<ApiCertificates>) -> Transport {
-    match shown {
-        Some(shown) if address.ip().is_loopback() => Transport::Either(shown),
-        Some(shown) => Transport::Tls(shown),
+fn transport(address: SocketAddr, certificates: Option<ApiCertificates>) -> Transport {
+    match certificates {
+        Some(certificates) if address.ip().is_loopback() => Transport::Either(certificates),
+        Some(certificates) => Transport::Tls(certificates),
         None => Transport::Plain,
     }
 }
@@ -369,7 +372,7 @@ impl Clock for MajorityClock {
 }
 
 /// The certificate for clients before the log is open, if the data directory has one.
-fn known_before(config: &Config) -> Option<ApiCertificates> {
+fn stored_certificates(config: &Config) -> Option<ApiCertificates> {
     let (dir, settings) = (&config.data_dir, Settings::load(&config.data_dir).ok()?.unwrap_or_default());
     let (name, identity) = stored_identity(dir)?;
     ApiCertificates::of(dir, &name, &identity, settings.hosts(&config.names()), Arc::new(SystemClock)).ok()
@@ -409,8 +412,8 @@ async fn open(
     let (stop, done) = (stop.child_token(), CancellationToken::new());
     let (_stops, _ends) = (stop.clone().drop_guard(), done.clone().drop_guard());
     let repairing = RepairProgress::new(stop);
-    let transport = transport(config.listen, known_before(config));
-    let telling = tokio::spawn(http::repair_mode::serve_meanwhile(
+    let transport = transport(config.listen, stored_certificates(config));
+    let status_server = tokio::spawn(http::repair_mode::serve_meanwhile(
         listener,
         transport,
         repairing.subscribe(),
@@ -419,7 +422,7 @@ async fn open(
     let (dir, runtime) = (config.data_dir.clone(), Handle::current());
     let opened = tokio::task::spawn_blocking(move || Cluster::open(&dir, runtime, Some(&repairing))).await;
     done.cancel();
-    if let Err(error) = telling.await {
+    if let Err(error) = status_server.await {
         tracing::error!(%error, "the status server of the repair failed");
     }
     let failed = |source| ServerError::Log { dir: config.data_dir.clone(), source };
@@ -476,7 +479,7 @@ pub async fn init(
         settings.save(&dir).map(|()| cluster).map_err(OpenError::from)
     });
     let cluster = opened.await.expect("opening does not panic").map_err(failed)?;
-    let begun = fold_and_begin(&cluster, &org, master_key).await;
+    let begun = replay_and_bootstrap(&cluster, &org, master_key).await;
     let (name, node) = (cluster.name().to_owned(), cluster.node_id());
     let pin = cluster.identity().fingerprint().ok().map(Fingerprint);
     let ended = match begun {
@@ -500,7 +503,7 @@ async fn listen_for_members(cluster: &Cluster, config: &Config) -> Result<Option
 }
 
 /// Replays the log, starts the writer, and initialises a new log.
-async fn fold_and_begin(
+async fn replay_and_bootstrap(
     cluster: &Cluster,
     org: &Name,
     master_key: Option<Source>,
@@ -520,11 +523,11 @@ async fn fold_and_begin(
         }
     }
     let log: Arc<dyn Log> = Arc::new(cluster.log().clone());
-    let folded = tokio::task::spawn_blocking(move || {
+    let replayed = tokio::task::spawn_blocking(move || {
         Core::open(log, Arc::new(SystemClock) as Arc<dyn Clock>, Arc::new(OsRandom) as Arc<dyn Random>)
     });
-    let folded = folded.await.expect("folding does not panic");
-    let (core, driver) = folded.map_err(|source| ServerError::Fold { dir: dir.to_owned(), source })?;
+    let replayed = replayed.await.expect("folding does not panic");
+    let (core, driver) = replayed.map_err(|source| ServerError::Fold { dir: dir.to_owned(), source })?;
     core.set_cluster_id(cluster.name());
     let source = master_key.unwrap_or_else(|| Source::of(dir));
     if is_alone && let Err(error) = source.create_if_first(core.random(), &core.state()) {
@@ -532,7 +535,7 @@ async fn fold_and_begin(
     }
     core.set_keyring(Keyring::new(source).await);
     // Without the right master key the server runs, and cannot decrypt secrets.
-    if let Some(closed) = core.keyring().ok().and_then(|sealing| sealing.error(&core.state())) {
+    if let Some(closed) = core.keyring().ok().and_then(|keyring| keyring.error(&core.state())) {
         tracing::error!(why = %closed, "cannot decrypt secrets; see holdfast help secrets_sealed");
     }
     let writer = Task::spawn("the log writer", |stop| driver.run(stop));
@@ -542,7 +545,7 @@ async fn fold_and_begin(
         return Err(ServerError::Begin(why.to_owned()));
     }
     if !is_alone || !elected {
-        return Ok((core, writer, kept_secret(dir)));
+        return Ok((core, writer, stored_owner_token(dir)));
     }
     match begin(&core, dir, org, cluster.name().to_owned()).await {
         Ok(owner) => Ok((core, writer, owner)),
@@ -556,13 +559,13 @@ async fn fold_and_begin(
 /// Stores the secret of the first owner token until it is handed over, so that a crash cannot lock out all users.
 const OWNER_FILE: &str = "owner-token";
 
-fn kept_secret(dir: &Path) -> Option<Secret> {
+fn stored_owner_token(dir: &Path) -> Option<Secret> {
     let text = std::fs::read_to_string(dir.join(OWNER_FILE)).ok()?;
     Some(Secret::from_text(text.trim()))
 }
 
 async fn begin(core: &Core, dir: &Path, org: &Name, cluster: String) -> Result<Option<Secret>, String> {
-    let kept = kept_secret(dir);
+    let kept = stored_owner_token(dir);
     if !core.state().cluster.is_empty() {
         return Ok(kept);
     }
@@ -580,7 +583,7 @@ async fn begin(core: &Core, dir: &Path, org: &Name, cluster: String) -> Result<O
         .await
     {
         // The existing log has become visible meanwhile.
-        Answer::Refused { .. } if !core.state().cluster.is_empty() => Ok(kept_secret(dir)),
+        Answer::Refused { .. } if !core.state().cluster.is_empty() => Ok(stored_owner_token(dir)),
         answer => answer.failure().map_or(Ok(Some(secret)), Err),
     }
 }

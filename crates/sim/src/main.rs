@@ -34,7 +34,7 @@ use std::{
 /// Lines of a failed round's narrative that are shown.
 const LINES: usize = 80;
 /// Every counter must be nonzero after this many rounds.
-const MANY: u64 = 200;
+const COVERAGE_MIN_ROUNDS: u64 = 200;
 /// The name of the violation for a round that panicked. Such a round has no narrative.
 const PANICKED: &str = "round_panicked";
 
@@ -78,8 +78,8 @@ fn clusters(seeds: &Range<u64>) -> Outcome {
     let outcome = Outcome { failures, never: sum.never() };
     if let Some((seed, invariant)) = outcome.first() {
         println!("cluster, seed {seed}, with the fewest faults:");
-        let (only, round) = cluster::least(seed, None, invariant);
-        tell(&round.story, LINES);
+        let (only, round) = cluster::shrink(seed, None, invariant);
+        print_timeline(&round.timeline, LINES);
         println!("  again: KIND=cluster FROM={seed} ONLY={} make sim SEEDS=1", join(&only, ","));
     }
     outcome
@@ -95,7 +95,10 @@ fn of_hosts(seeds: &Range<u64>) -> Outcome {
     let outcome = Outcome { failures, never: sum.never() };
     if let Some((seed, _)) = outcome.first() {
         println!("hosts, seed {seed}:");
-        tell(&hosts_round(seed, None).story, if seeds.end - seeds.start == 1 { usize::MAX } else { LINES });
+        print_timeline(
+            &hosts_round(seed, None).timeline,
+            if seeds.end - seeds.start == 1 { usize::MAX } else { LINES },
+        );
     }
     outcome
 }
@@ -104,8 +107,8 @@ fn join<'a>(numbers: impl IntoIterator<Item = &'a u64>, separator: &str) -> Stri
     numbers.into_iter().map(u64::to_string).collect::<Vec<_>>().join(separator)
 }
 
-fn tell(story: &[String], lines: usize) {
-    for line in &story[story.len().saturating_sub(lines)..] {
+fn print_timeline(timeline: &[String], lines: usize) {
+    for line in &timeline[timeline.len().saturating_sub(lines)..] {
         println!("  {line}");
     }
 }
@@ -116,7 +119,7 @@ fn only(seed: u64, text: &str) -> Result<bool, String> {
     let troubles = numbers.collect::<Result<BTreeSet<u64>, _>>();
     let troubles = troubles.map_err(|_| format!("ONLY must be comma-separated numbers, not {text:?}"))?;
     let round = cluster_round(seed, None, &Some(troubles));
-    tell(&round.story, LINES);
+    print_timeline(&round.timeline, LINES);
     match &round.violation {
         Some(violation) => println!("cluster, seed {seed}: {violation}"),
         None => println!("cluster, seed {seed}: every invariant holds"),
@@ -130,7 +133,7 @@ fn sum_up(kind: &str, seeds: &Range<u64>, Outcome { failures, never }: &Outcome)
         println!("{kind}, seeds {seeds:?}: {} failed: {}", failures.len(), join(failures.keys(), ", "));
         return true;
     }
-    if seeds.end - seeds.start >= MANY && !never.is_empty() {
+    if seeds.end - seeds.start >= COVERAGE_MIN_ROUNDS && !never.is_empty() {
         println!("{kind}, seeds {seeds:?}: never exercised {never:?}; the harness is broken");
         return true;
     }

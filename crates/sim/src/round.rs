@@ -150,7 +150,7 @@ impl Machine {
         self.tally.tails_cut += u64::from(recovered.dropped.is_some());
         let records = self.read_all(&wal)?;
         append_only::check(&self.history, &records)?;
-        request_runs_once::places(&records)?;
+        request_runs_once::event_ranges(&records)?;
         let state = fold(&records)?;
         let snapshot = self.load_snapshot(&wal)?;
         acked_is_durable::check(&self.history, &state, snapshot)?;

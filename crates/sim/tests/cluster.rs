@@ -16,8 +16,8 @@ fn hold(part: u64) {
     let count = seeds.end - seeds.start;
     let mut sum = Tally::default();
     for seed in seeds {
-        let Round { violation, story, tally, .. } = cluster_round(seed, None, &None);
-        assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", story.join("\n"));
+        let Round { violation, timeline, tally, .. } = cluster_round(seed, None, &None);
+        assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", timeline.join("\n"));
         sum = sum.plus(&tally);
     }
     // The rounds must have been what they claim to be; a handful of them shows nothing of the kind.
@@ -123,7 +123,7 @@ fn detects_response_timestamped_at_read() {
 
 fn holds(seed: u64) {
     let round = cluster_round(seed, None, &None);
-    assert!(round.violation.is_none(), "{:?}\n{}", round.violation, round.story.join("\n"));
+    assert!(round.violation.is_none(), "{:?}\n{}", round.violation, round.timeline.join("\n"));
 }
 
 /// Found by the simulator: commands that came while the lead was lost for a moment kept the writer from

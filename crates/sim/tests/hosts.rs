@@ -15,8 +15,8 @@ const SEEDS: u64 = 40;
 fn every_invariant_of_hosts_holds() {
     let mut sum = Tally::default();
     for seed in 0..SEEDS {
-        let Round { violation, story, tally } = hosts_round(seed, None);
-        assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", story.join("\n"));
+        let Round { violation, timeline, tally } = hosts_round(seed, None);
+        assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", timeline.join("\n"));
         sum = sum.plus(&tally);
     }
     assert_eq!(sum.never(), Vec::<&str>::new(), "{sum}");
@@ -26,7 +26,7 @@ fn every_invariant_of_hosts_holds() {
 #[test]
 fn hosts_round_is_deterministic() {
     assert_eq!(hosts_round(1, None), hosts_round(1, None));
-    assert_ne!(hosts_round(1, None).story, hosts_round(2, None).story);
+    assert_ne!(hosts_round(1, None).timeline, hosts_round(2, None).timeline);
 }
 
 /// This invariant notices the mistake within 200 rounds.

@@ -16,7 +16,7 @@ fn at_each(cut: impl Fn(u64) -> Cut, first: u64, expected: impl Fn(&CutShort) ->
         let mut happened = false;
         for seed in 0..SEEDS {
             let came = cut_short(seed * MOST + operation, cut(operation));
-            let story = || came.round.story.join("\n");
+            let story = || came.round.timeline.join("\n");
             assert!(
                 came.round.violation.is_none(),
                 "{operation}, {seed}: {:?}\n{}",
@@ -87,7 +87,7 @@ fn slow_to_commit_epoch_is_opened_once() {
     let mut slow = 0;
     for seed in 0..12 {
         let came = slow_epoch(seed, false);
-        let story = came.round.story.join("\n");
+        let story = came.round.timeline.join("\n");
         assert!(came.round.violation.is_none(), "{seed}: {:?}\n{story}", came.round.violation);
         assert!(
             !came.happened || came.opened == 1,
@@ -104,7 +104,7 @@ fn leader_can_lead_again_after_failed_epoch() {
     let mut lost = 0;
     for seed in 0..12 {
         let came = slow_epoch(seed, true);
-        let story = came.round.story.join("\n");
+        let story = came.round.timeline.join("\n");
         assert!(came.round.violation.is_none(), "{seed}: {:?}\n{story}", came.round.violation);
         assert!(came.leads_again, "{seed}\n{story}");
         lost += u64::from(came.happened);

@@ -128,7 +128,7 @@ impl Location {
         let allow_http = settings.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
         let options = ClientOptions::new()
             .with_timeout(BACKUP_REQUEST_TIMEOUT.into())
-            .with_connect_timeout(limits::CLIENT_CONNECT.into())
+            .with_connect_timeout(limits::CLIENT_CONNECT_TIMEOUT.into())
             .with_allow_http(allow_http.as_deref() == Some("true"));
         let objects = settings
             .with_bucket_name(bucket)

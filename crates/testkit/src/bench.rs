@@ -6,10 +6,10 @@ use std::{env, fs, path::PathBuf};
 ///
 /// # Panics
 /// The file cannot be written.
-pub fn report(name: &str, figures: &serde_json::Value) {
+pub fn report(name: &str, results: &serde_json::Value) {
     let default = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/bench");
     let dir = PathBuf::from(env::var_os("HOLDFAST_BENCH_DIR").unwrap_or_else(|| default.into()));
-    println!("{figures:#}");
+    println!("{results:#}");
     fs::create_dir_all(&dir).expect("a directory for figures");
-    fs::write(dir.join(format!("{name}.json")), format!("{figures:#}\n")).expect("figures are written");
+    fs::write(dir.join(format!("{name}.json")), format!("{results:#}\n")).expect("figures are written");
 }

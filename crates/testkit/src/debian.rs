@@ -27,12 +27,12 @@ pub struct Debian<'a> {
 /// Directories that are links into `/usr` on Debian.
 const MERGED: [&str; 4] = ["bin", "sbin", "lib", "lib64"];
 /// Directories that no program needs.
-const LEFT_OUT: [&str; 5] =
+const EXCLUDED: [&str; 5] =
     ["/usr/share/doc/", "/usr/share/man/", "/usr/share/locale/", "/usr/share/info/", "/usr/share/lintian/"];
 /// Parts of the paths of large files that no program needs: PostgreSQL's optional JIT compiler, and sources of locales.
 const OPTIONAL: [&str; 5] = ["/libLLVM", "/libz3", "/llvmjit", "/lib/bitcode/", "/usr/share/i18n/"];
 /// Files made by the installation that belong to no package: users, alternatives, certificates.
-const LEFT_BEHIND: [&str; 5] = [
+const GENERATED: [&str; 5] = [
     "/etc/passwd",
     "/etc/group",
     "/etc/alternatives",
@@ -62,11 +62,11 @@ impl Debian<'_> {
                 .any(|name| path[1..].strip_prefix(name).is_some_and(|rest| rest.starts_with('/')));
             let is_root = MERGED.contains(&&path[1..]);
             let is_optional = OPTIONAL.iter().any(|part| path.contains(part));
-            if !is_root && !is_optional && !LEFT_OUT.iter().any(|left| path.starts_with(left)) {
+            if !is_root && !is_optional && !EXCLUDED.iter().any(|prefix| path.starts_with(prefix)) {
                 files.insert(if merged { format!("/usr{path}") } else { path.to_owned() });
             }
         }
-        files.extend(LEFT_BEHIND.map(str::to_owned));
+        files.extend(GENERATED.map(str::to_owned));
         let mut list = String::new();
         for path in files.iter().filter(|path| fs::symlink_metadata(path).is_ok()) {
             writeln!(list, ".{path}").expect("memory takes it");
@@ -96,7 +96,7 @@ impl Debian<'_> {
                 installed.filter(|row| row[0] == wanted || names(row[3]).iter().any(|name| name == wanted));
             installed.next()
         };
-        let mut found = BTreeSet::new();
+        let mut packages = BTreeSet::new();
         let mut todo: Vec<String> = ["base-files", "dash", "coreutils", "findutils", "sed", "grep"]
             .iter()
             .chain(self.packages)
@@ -104,7 +104,7 @@ impl Debian<'_> {
             .collect();
         while let Some(wanted) = todo.pop() {
             match find(&wanted) {
-                Some(row) if found.insert(row[0].to_owned()) => todo.extend(names(row[2])),
+                Some(row) if packages.insert(row[0].to_owned()) => todo.extend(names(row[2])),
                 Some(_) => {}
                 None if self.packages.contains(&wanted.as_str()) => {
                     return Err(Failure(format!(
@@ -115,7 +115,7 @@ impl Debian<'_> {
                 None => {}
             }
         }
-        Ok(found)
+        Ok(packages)
     }
 }
 

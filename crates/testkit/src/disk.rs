@@ -20,19 +20,20 @@ const WITHOUT_FLUSH: u32 = 2;
 /// `LOOP_CLR_FD` of `linux/loop.h`. A device in use is detached when its last user ends.
 const DETACH: libc::Ioctl = 0x4C01;
 /// How long the kernel may take to release a loop device.
-const RELEASE: Duration = Duration::from_secs(60);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An ext4 file system in a sparse file next to its mount point. It is unmounted when dropped.
 pub struct Disk {
-    at: PathBuf,
+    mount_point: PathBuf,
     image: PathBuf,
 }
 
 impl Disk {
-    /// Creates it, and mounts it at `at`.
-    pub fn new(at: &Path, mebibytes: u64) -> Outcome<Self> {
-        let disk = Self { at: at.to_owned(), image: at.with_extension("disk") };
-        let made = fs::create_dir_all(at).and_then(|()| File::create(&disk.image)?.set_len(mebibytes << 20));
+    /// Creates it, and mounts it at `mount_point`.
+    pub fn new(mount_point: &Path, mebibytes: u64) -> Outcome<Self> {
+        let disk = Self { mount_point: mount_point.to_owned(), image: mount_point.with_extension("disk") };
+        let made = fs::create_dir_all(mount_point)
+            .and_then(|()| File::create(&disk.image)?.set_len(mebibytes << 20));
         made.map_err(|error| Failure::new(format!("make {}", disk.image.display()), error))?;
         let options = ["-q", "-m0", "-b4096", "-E", "lazy_journal_init=1"];
         run(Command::new("mkfs.ext4").args(options).arg(&disk.image))?;
@@ -42,7 +43,8 @@ impl Disk {
 
     /// From now on nothing reaches the disk, and what is only in memory is lost.
     pub fn cut_power(&self) -> Outcome {
-        control(&self.at, SHUT_DOWN, WITHOUT_FLUSH).map_err(|error| Failure::new("shut a disk down", error))
+        control(&self.mount_point, SHUT_DOWN, WITHOUT_FLUSH)
+            .map_err(|error| Failure::new("shut a disk down", error))
     }
 
     /// Mounts it again, as a boot does. Nothing may use it any more.
@@ -55,7 +57,7 @@ impl Disk {
     pub fn fill(&self) -> Outcome {
         let failed = |error| Failure::new("fill a disk", error);
         let mut file =
-            File::options().create(true).append(true).open(self.at.join("fill")).map_err(failed)?;
+            File::options().create(true).append(true).open(self.mount_point.join("fill")).map_err(failed)?;
         let mut length = file.metadata().map_err(failed)?.len() as i64;
         for step in [64 << 20, 1 << 20, 4096] {
             // SAFETY: a plain system call with an open descriptor.
@@ -69,15 +71,16 @@ impl Disk {
 
     /// Frees what [`Disk::fill`] took.
     pub fn empty(&self) -> Outcome {
-        fs::remove_file(self.at.join("fill")).map_err(|error| Failure::new("empty a disk", error))
+        fs::remove_file(self.mount_point.join("fill")).map_err(|error| Failure::new("empty a disk", error))
     }
 
     fn mount(&self) -> Outcome {
-        run(Command::new("mount").args(["-o", "loop,noinit_itable"]).arg(&self.image).arg(&self.at)).map(drop)
+        run(Command::new("mount").args(["-o", "loop,noinit_itable"]).arg(&self.image).arg(&self.mount_point))
+            .map(drop)
     }
 
     fn unmount(&self) -> Outcome {
-        release(|path| path.starts_with(&self.at) || path == self.image)
+        release(|path| path.starts_with(&self.mount_point) || path == self.image)
     }
 }
 
@@ -91,7 +94,7 @@ impl Drop for Disk {
 fn mounts(is_wanted: impl Fn(&Path) -> bool) -> Vec<PathBuf> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let all = table.lines().filter_map(|line| line.split(' ').nth(4)).map(PathBuf::from);
-    all.filter(|at| is_wanted(at)).collect()
+    all.filter(|mount_point| is_wanted(mount_point)).collect()
 }
 
 /// Thaws the file systems below `dir`. A process that waits for a frozen one cannot be killed.
@@ -100,9 +103,9 @@ pub(crate) fn thaw_below(dir: &Path) {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     for line in table.lines() {
         let is_ours = |device: &LoopDevice| line.contains(&format!(" /dev/{} ", device.name));
-        if let Some(at) = line.split(' ').nth(4).filter(|_| devices.iter().any(is_ours)) {
+        if let Some(mount_point) = line.split(' ').nth(4).filter(|_| devices.iter().any(is_ours)) {
             // This fails if it is not frozen.
-            control(Path::new(at), THAW, 0).ok();
+            control(Path::new(mount_point), THAW, 0).ok();
         }
     }
 }
@@ -119,13 +122,14 @@ pub(crate) fn release(is_ours: impl Fn(&Path) -> bool) -> Outcome {
             unsafe { libc::ioctl(file.as_raw_fd(), DETACH, 0) };
         }
     }
-    for at in mounts(&is_ours).into_iter().rev() {
-        let path = CString::new(at.as_os_str().as_encoded_bytes()).expect("the kernel's paths have no zero");
+    for mount_point in mounts(&is_ours).into_iter().rev() {
+        let path = CString::new(mount_point.as_os_str().as_encoded_bytes())
+            .expect("the kernel's paths have no zero");
         // SAFETY: the path is a valid C string for the length of the call.
         unsafe { libc::umount2(path.as_ptr(), libc::MNT_DETACH) };
     }
     for device in devices {
-        wait_for(&format!("/dev/{} to be released", device.name), RELEASE, || {
+        wait_for(&format!("/dev/{} to be released", device.name), RELEASE_TIMEOUT, || {
             (!device.is_attached()).then_some(())
         })?;
     }
@@ -161,8 +165,8 @@ fn loop_devices(is_ours: impl Fn(&Path) -> bool) -> Vec<LoopDevice> {
 }
 
 /// Sends a request to the file system at a mount point.
-fn control(at: &Path, request: libc::Ioctl, mut argument: u32) -> std::io::Result<()> {
-    let directory = File::open(at)?;
+fn control(mount_point: &Path, request: libc::Ioctl, mut argument: u32) -> std::io::Result<()> {
+    let directory = File::open(mount_point)?;
     // SAFETY: the requests of this file take a pointer to 32 bits, which outlive the call.
     match unsafe { libc::ioctl(directory.as_raw_fd(), request, &raw mut argument) } {
         0 => Ok(()),

@@ -163,14 +163,14 @@ fn parse(buffer: &mut Vec<u8>) -> io::Result<Option<Answer>> {
 ///
 /// # Errors
 /// The page does not answer within the time, or not with HTTP.
-pub async fn get_once(target: &Target, path: &str, within: Duration) -> Outcome<Answer> {
-    let ask = async {
+pub async fn get_once(target: &Target, path: &str, limit: Duration) -> Outcome<Answer> {
+    let exchange = async {
         let mut connection = target.connect().await?;
         let answer = connection.get(path).await?;
         connection.close().await;
         Ok::<_, io::Error>(answer)
     };
-    match timeout(within, ask).await {
+    match timeout(limit, exchange).await {
         Ok(Ok(answer)) => Ok(answer),
         Ok(Err(error)) => Err(Failure::new(format!("GET {path} at {}", target.address), error)),
         Err(_) => Err(Failure::new(format!("GET {path} at {}", target.address), "no answer in time")),
@@ -181,19 +181,19 @@ pub async fn get_once(target: &Target, path: &str, within: Duration) -> Outcome<
 ///
 /// # Errors
 /// As [`get_once`].
-pub fn get_plain(address: &str, path: &str, within: Duration) -> Outcome<Answer> {
+pub fn get_plain(address: &str, path: &str, limit: Duration) -> Outcome<Answer> {
     let address = address.parse().map_err(|error| Failure::new(address, error))?;
-    get_blocking(&Target { address, tls: None }, path, within)
+    get_blocking(&Target { address, tls: None }, path, limit)
 }
 
 /// [`get_once`] for blocking code.
 ///
 /// # Errors
 /// As [`get_once`].
-pub fn get_blocking(target: &Target, path: &str, within: Duration) -> Outcome<Answer> {
+pub fn get_blocking(target: &Target, path: &str, limit: Duration) -> Outcome<Answer> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .map_err(|error| Failure::new("start a client", error))?;
-    runtime.block_on(get_once(target, path, within))
+    runtime.block_on(get_once(target, path, limit))
 }

@@ -25,13 +25,13 @@ impl Running {
     /// All instances of the agent with this data directory, sorted by id.
     pub fn find(agent: &Path) -> Vec<Self> {
         let parents = parents();
-        let mut found: Vec<Self> = shims(agent)
+        let mut instances: Vec<Self> = shims(agent)
             .into_iter()
             .map(|(instance, shim)| Self { instance, shim, processes: descendants(&parents, shim.pid) })
             .filter(|running| !running.processes.is_empty())
             .collect();
-        found.sort_by(|a, b| a.instance.cmp(&b.instance));
-        found
+        instances.sort_by(|a, b| a.instance.cmp(&b.instance));
+        instances
     }
 
     /// Its first process.
@@ -83,11 +83,11 @@ fn descendants(parents: &BTreeMap<u32, u32>, root: u32) -> Vec<Stamp> {
 /// Every process below `root`.
 pub(crate) fn family(parents: &BTreeMap<u32, u32>, root: u32) -> Vec<Stamp> {
     let mut family = vec![root];
-    let mut at = 0;
-    while at < family.len() {
-        let parent = family[at];
+    let mut index = 0;
+    while index < family.len() {
+        let parent = family[index];
         family.extend(parents.iter().filter(|(_, of)| **of == parent).map(|(pid, _)| *pid));
-        at += 1;
+        index += 1;
     }
     family.into_iter().skip(1).filter_map(Stamp::of).collect()
 }

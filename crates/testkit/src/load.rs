@@ -2,7 +2,7 @@
 //!
 //! Each route has clients with a new connection for each request, with pooled connections, and with connections that last
 //! until the server closes them. Each request is counted in the phase in which it ends. It fails if the connection cannot be
-//! opened, ends early, or there is no answer with status 200 within [`PATIENCE`]. Requests are not repeated.
+//! opened, ends early, or there is no answer with status 200 within [`REQUEST_TIMEOUT`]. Requests are not repeated.
 //!
 //! If an answer has `Connection: close`, the client opens a new connection, which is not a failure. If a connection ends
 //! without this, the next request on it fails.
@@ -22,11 +22,11 @@ use std::{
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 /// The timeout of a request.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a pooled connection is used, as in common HTTP clients. An instance that stops waits for its open connections for
 /// a while, and then closes them.
-pub const LIFE: Duration = Duration::from_secs(6);
+pub const POOL_LIFETIME: Duration = Duration::from_secs(6);
 
 /// The routes to the app.
 #[derive(Clone)]
@@ -96,7 +96,7 @@ impl std::iter::Sum for Tally {
 enum Style {
     /// For one request.
     New,
-    /// For [`LIFE`].
+    /// For [`POOL_LIFETIME`].
     Pooled,
     /// Until the server closes it.
     Lasting,
@@ -202,7 +202,7 @@ impl Load {
     }
 
     /// The results of the current phase so far.
-    pub fn look(&self) -> Tally {
+    pub fn peek(&self) -> Tally {
         self.shared.tally.lock().clone()
     }
 
@@ -214,7 +214,7 @@ impl Load {
         // Two more for each client, because the first one may have started before.
         let read = || self.shared.done.iter().map(|done| done.load(SeqCst)).collect::<Vec<_>>();
         let before = read();
-        crate::wait_for("every client to end two more requests", 3 * PATIENCE, || {
+        crate::wait_for("every client to end two more requests", 3 * REQUEST_TIMEOUT, || {
             read().iter().zip(&before).all(|(now, before)| *now >= before + 2).then_some(())
         })
     }
@@ -245,7 +245,7 @@ async fn run_all(shared: Arc<Shared>, groups: Vec<ClientGroup>) {
     while clients.join_next().await.is_some() {}
 }
 
-async fn run_one(shared: Arc<Shared>, place: usize, group: Arc<ClientGroup>) {
+async fn run_one(shared: Arc<Shared>, index: usize, group: Arc<ClientGroup>) {
     let mut ticks = interval(group.every);
     // No bursts after a delay.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -254,11 +254,11 @@ async fn run_one(shared: Arc<Shared>, place: usize, group: Arc<ClientGroup>) {
         ticks.tick().await;
         let start = Instant::now();
         if let Some(old) =
-            connection.take_if(|connection| group.style == Style::Pooled && connection.age() > LIFE)
+            connection.take_if(|connection| group.style == Style::Pooled && connection.age() > POOL_LIFETIME)
         {
             old.close().await;
         }
-        let result = match timeout(PATIENCE, request(&group, &mut connection)).await {
+        let result = match timeout(REQUEST_TIMEOUT, request(&group, &mut connection)).await {
             Ok(result) => result,
             Err(_) => {
                 connection = None;
@@ -266,7 +266,7 @@ async fn run_one(shared: Arc<Shared>, place: usize, group: Arc<ClientGroup>) {
             }
         };
         shared.count(group.name, start, &result);
-        shared.done[place].fetch_add(1, SeqCst);
+        shared.done[index].fetch_add(1, SeqCst);
     }
 }
 

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// Every namespace of these tests begins with this.
-const MARK: &str = "hfc";
+const PREFIX: &str = "hfc";
 /// The table that cuts are rules of.
 const TABLE: &str = "add table inet cut
     add chain inet cut in { type filter hook input priority 0; }
@@ -24,7 +24,7 @@ const TABLE: &str = "add table inet cut
 
 /// Which way packets do not go any more, seen from the machine that the rule is on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     /// Nothing comes in.
     In,
     /// Nothing goes out.
@@ -64,26 +64,26 @@ impl Net {
     pub fn new(count: usize) -> Outcome<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         sweep();
-        let own = format!("{MARK}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let own = format!("{PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let mut net = Self { bridge: format!("{own}b"), own, hosts: Vec::new() };
         let bridge = net.bridge.clone();
         ip(&format!("netns add {bridge}"))?;
         ip(&format!("-n {bridge} link add br0 type bridge"))?;
         ip(&format!("-n {bridge} link set br0 up"))?;
-        for at in 0..count {
-            net.add(at)?;
+        for index in 0..count {
+            net.add(index)?;
         }
         Ok(net)
     }
 
-    fn add(&mut self, at: usize) -> Outcome {
-        let number = u8::try_from(at + 1).expect("a few machines");
+    fn add(&mut self, index: usize) -> Outcome {
+        let number = u8::try_from(index + 1).expect("a few machines");
         let (bridge, name) = (&self.bridge, format!("{}-{number}", self.own));
         let address = Ipv4Addr::new(10, 77, 0, number);
         ip(&format!("netns add {name}"))?;
         let entry = File::open(format!("/run/netns/{name}"));
         let entry = entry.map_err(|error| Failure::new(format!("open {name}"), error))?;
-        self.hosts.insert(at, Host { name: name.clone(), address, entry: Arc::new(entry) });
+        self.hosts.insert(index, Host { name: name.clone(), address, entry: Arc::new(entry) });
         // The same hardware address after a reboot, so that the neighbours' caches stay valid.
         let mac = format!("02:77:00:00:00:{number:02x}");
         ip(&format!("-n {name} link add eth0 address {mac} type veth peer name m{number} netns {bridge}"))?;
@@ -95,15 +95,15 @@ impl Net {
     }
 
     /// Gives a machine a new namespace: interfaces, routes, rules and connections are gone, as after a reboot.
-    pub fn reboot(&mut self, at: usize) -> Outcome {
-        ip(&format!("-n {} link del m{}", self.bridge, at + 1))?;
-        ip(&format!("netns del {}", self.hosts.remove(at).name))?;
-        self.add(at)
+    pub fn reboot(&mut self, index: usize) -> Outcome {
+        ip(&format!("-n {} link del m{}", self.bridge, index + 1))?;
+        ip(&format!("netns del {}", self.hosts.remove(index).name))?;
+        self.add(index)
     }
 
     /// The machine with this index.
-    pub fn host(&self, at: usize) -> &Host {
-        &self.hosts[at]
+    pub fn host(&self, index: usize) -> &Host {
+        &self.hosts[index]
     }
 }
 
@@ -119,7 +119,7 @@ impl Drop for Net {
 fn sweep() {
     for entry in std::fs::read_dir("/run/netns").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        let pid = name.strip_prefix(MARK).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
+        let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse::<u32>().ok());
         if pid.is_some_and(|pid| !crate::alive(pid)) {
             let parents = instances::parents();
             for process in processes_in(&name) {
@@ -134,7 +134,7 @@ fn sweep() {
 
 /// The processes in a namespace, except this one.
 fn processes_in(name: &str) -> Vec<Stamp> {
-    let id = |path: String| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    let id = |path: String| std::fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
     let Some(wanted) = id(format!("/run/netns/{name}")) else { return Vec::new() };
     let others = instances::pids().into_iter().filter(|pid| *pid != std::process::id());
     others.filter(|pid| id(format!("/proc/{pid}/ns/net")) == Some(wanted)).filter_map(Stamp::of).collect()
@@ -154,7 +154,7 @@ impl Host {
     /// Runs a shell script on this machine and returns its output.
     pub fn shell(&self, script: &str) -> Outcome<String> {
         let mut command = Command::new("sh");
-        self.place(command.args(["-ec", script]));
+        self.run_here(command.args(["-ec", script]));
         crate::image::run(&mut command)
     }
 
@@ -164,22 +164,22 @@ impl Host {
     }
 
     /// Drops what comes from or goes to one other machine.
-    pub fn cut_from(&self, other: &Self, way: Way) {
+    pub fn cut_from(&self, other: &Self, direction: Direction) {
         let address = other.address;
-        if way != Way::Out {
+        if direction != Direction::Out {
             self.nft(&format!("add rule inet cut in ip saddr {address} drop"));
         }
-        if way != Way::In {
+        if direction != Direction::In {
             self.nft(&format!("add rule inet cut out ip daddr {address} drop"));
         }
     }
 
     /// Drops what comes from or goes to every other machine. Its own clients still reach it.
-    pub fn cut(&self, way: Way) {
-        if way != Way::Out {
+    pub fn cut(&self, direction: Direction) {
+        if direction != Direction::Out {
             self.nft("add rule inet cut in iifname eth0 drop");
         }
-        if way != Way::In {
+        if direction != Direction::In {
             self.nft("add rule inet cut out oifname eth0 drop");
         }
     }
@@ -199,7 +199,7 @@ impl Host {
     }
 
     /// Has a program run on this machine, and end with the thread that started it.
-    pub fn place(&self, command: &mut Command) {
+    pub fn run_here(&self, command: &mut Command) {
         use std::os::unix::process::CommandExt;
         let entry = self.entry.as_raw_fd();
         // SAFETY: only two system calls, with plain numbers, between fork and exec.

@@ -280,13 +280,13 @@ pub enum Answer {
     /// Clients without this token are sent to `/token`.
     NeedsToken(Vec<u8>),
     /// A redirect to this URL.
-    Elsewhere(String),
+    Redirect(String),
     /// These bytes, for clients with a token from this URL.
     TokenAt(String, Vec<u8>),
     /// These bytes, with a limit for each connection.
     Pieces(Vec<u8>, usize, Ranges),
     /// Too many requests, with this `Retry-After`.
-    Later(String),
+    RetryAfter(String),
 }
 
 /// How a server handles range requests.
@@ -304,10 +304,10 @@ pub enum Ranges {
 pub struct Fake {
     /// Its port on loopback.
     pub port: u16,
-    /// The number of requests so far.
-    pub asked: Arc<AtomicUsize>,
+    /// The number of connections so far.
+    pub connections: Arc<AtomicUsize>,
     /// The head and body of each request.
-    pub heard: Arc<Mutex<Vec<String>>>,
+    pub requests: Arc<Mutex<Vec<String>>>,
     stop: Arc<AtomicBool>,
 }
 
@@ -327,36 +327,36 @@ impl Fake {
     ) -> Self {
         let listener = TcpListener::bind((address, 0)).expect("a port");
         let port = listener.local_addr().expect("bound").port();
-        let (asked, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-        let (count, end, answer) = (asked.clone(), stop.clone(), Arc::new(answer));
-        let heard = Arc::<Mutex<Vec<String>>>::default();
-        let hears = heard.clone();
+        let (connections, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+        let (count, end, answer) = (connections.clone(), stop.clone(), Arc::new(answer));
+        let requests = Arc::<Mutex<Vec<String>>>::default();
+        let recorded = requests.clone();
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 if end.load(Ordering::SeqCst) {
                     return;
                 }
                 let (Ok(stream), answer, tls) = (stream, answer.clone(), tls.clone()) else { return };
-                let hears = hears.clone();
+                let recorded = recorded.clone();
                 count.fetch_add(1, Ordering::SeqCst);
                 std::thread::spawn(move || {
                     // The client may close early, so errors are ignored.
                     let _closed = match tls {
-                        None => serve(stream, port, &*answer, &hears),
+                        None => serve(stream, port, &*answer, &recorded),
                         Some(tls) => {
                             let session = rustls::ServerConnection::new(tls).expect("a sound configuration");
-                            serve(rustls::StreamOwned::new(session, stream), port, &*answer, &hears)
+                            serve(rustls::StreamOwned::new(session, stream), port, &*answer, &recorded)
                         }
                     };
                 });
             }
         });
-        Self { port, asked, heard, stop }
+        Self { port, connections, requests, stop }
     }
 
     /// The number of connections.
-    pub fn asked(&self) -> usize {
-        self.asked.load(Ordering::SeqCst)
+    pub fn connections(&self) -> usize {
+        self.connections.load(Ordering::SeqCst)
     }
 }
 
@@ -383,10 +383,10 @@ fn serve<S: Read + Write>(
     mut stream: S,
     port: u16,
     answer: &dyn Fn(&str) -> Answer,
-    heard: &Mutex<Vec<String>>,
+    requests: &Mutex<Vec<String>>,
 ) -> std::io::Result<()> {
     let request = request(&mut stream)?;
-    heard.lock().expect("no test panics here").push(request.clone());
+    requests.lock().expect("no test panics here").push(request.clone());
     let path = request.split(' ').nth(1).unwrap_or_default().to_owned();
     let authorized = request.contains(&format!("Bearer {TOKEN}"));
     let range = request.to_ascii_lowercase();
@@ -412,7 +412,7 @@ fn serve<S: Read + Write>(
             head(&mut stream, "401 Unauthorized", &challenge(&format!("http://127.0.0.1:{port}/token")))
         }
         Answer::TokenAt(url, _) => head(&mut stream, "401 Unauthorized", &challenge(&url)),
-        Answer::Elsewhere(url) => {
+        Answer::Redirect(url) => {
             let more = format!("Location: {url}\r\nContent-Length: 0\r\n");
             head(&mut stream, "307 Temporary Redirect", &more)
         }
@@ -420,7 +420,7 @@ fn serve<S: Read + Write>(
             head(&mut stream, "200 OK", &format!("Content-Length: {}\r\n", bytes.len()))?;
             stream.write_all(&bytes[..bytes.len() / 2])
         }
-        Answer::Later(after) => head(
+        Answer::RetryAfter(after) => head(
             &mut stream,
             "429 Too Many Requests",
             &format!("Retry-After: {after}\r\nContent-Length: 0\r\n"),

@@ -14,7 +14,7 @@ use std::{
 };
 
 /// How long a start or an answer may take.
-const WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a [`Pebble`] behaves.
 #[derive(Clone, Debug)]
@@ -94,11 +94,11 @@ impl Pebble {
             let target = Target::tls(port, "localhost", authority.der()).ok()?;
             // On a thread of its own, so that asynchronous tests can call this too.
             let answer =
-                std::thread::scope(|scope| scope.spawn(|| get_blocking(&target, path, WITHIN)).join());
+                std::thread::scope(|scope| scope.spawn(|| get_blocking(&target, path, TIMEOUT)).join());
             answer.ok()?.ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
         };
-        server.wait_until("its directory", WITHIN, || get(api, "/dir"))?;
-        let root = server.wait_until("its root", WITHIN, || get(management, "/roots/0"))?;
+        server.wait_until("its directory", TIMEOUT, || get(api, "/dir"))?;
+        let root = server.wait_until("its root", TIMEOUT, || get(management, "/roots/0"))?;
         Ok(Self {
             directory: format!("https://{}/dir", local(api)),
             address: local(api),
@@ -151,7 +151,7 @@ impl Pebble {
     pub fn manage_dns(&self, action: &str, body: &Value) -> Outcome {
         let (body, mut answer) = (body.to_string(), String::new());
         let result = TcpStream::connect(local(self.dns_management)).and_then(|mut stream| {
-            stream.set_read_timeout(Some(WITHIN))?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             write!(stream, "POST /{action} HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}", body.len())?;
             stream.read_to_string(&mut answer)
         });
@@ -170,7 +170,7 @@ fn start_dns(dir: &Path, port: u16, management: u16) -> Outcome<Process> {
     command.args(["-dns01", &local(port).to_string(), "-management", &local(management).to_string()]);
     let mut process = Process::start(dir, "pebble-dns", &mut command)?;
     for port in [port, management] {
-        process.wait_until("its listeners", WITHIN, || TcpStream::connect(local(port)).ok())?;
+        process.wait_until("its listeners", TIMEOUT, || TcpStream::connect(local(port)).ok())?;
     }
     Ok(process)
 }

@@ -12,9 +12,9 @@ use std::{
 };
 
 /// The timeout for the start of a role.
-const START: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout for the end of a role after SIGTERM.
-const STOP: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The name of the owner's context, the default of the command line here.
 const OWNER: &str = "context";
@@ -189,7 +189,7 @@ impl Platform {
     }
 
     /// The file that makes the server stop at a failpoint. The server deletes it when it gets there.
-    fn stops_at(&self) -> PathBuf {
+    fn failpoint_file(&self) -> PathBuf {
         self.dir.join("stops-at")
     }
 
@@ -197,23 +197,23 @@ impl Platform {
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn stop_server_at(&self, boundary: &str) -> Outcome {
-        self.end_server(&format!("{boundary} stop"))
+    pub fn stop_server_at(&self, failpoint: &str) -> Outcome {
+        self.set_failpoint(&format!("{failpoint} stop"))
     }
 
     /// Makes the server kill itself at this failpoint.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn kill_server_at(&self, boundary: &str) -> Outcome {
-        self.end_server(boundary)
+    pub fn kill_server_at(&self, failpoint: &str) -> Outcome {
+        self.set_failpoint(failpoint)
     }
 
-    fn end_server(&self, how: &str) -> Outcome {
+    fn set_failpoint(&self, action: &str) -> Outcome {
         // Renamed, because the server may read it at any time.
         let unfinished = self.dir.join("stops-at.unfinished");
-        let written = fs::write(&unfinished, how);
-        let written = written.and_then(|()| fs::rename(&unfinished, self.stops_at()));
+        let written = fs::write(&unfinished, action);
+        let written = written.and_then(|()| fs::rename(&unfinished, self.failpoint_file()));
         written.map_err(|error| Failure::new("set the failpoint of the server", error))
     }
 
@@ -221,9 +221,9 @@ impl Platform {
     ///
     /// # Errors
     /// It does not get there in time.
-    pub fn server_stopped(&self) -> Outcome {
-        crate::wait_for("the server to stop at the failpoint", START, || {
-            (!self.stops_at().exists()).then_some(())
+    pub fn wait_server_stopped(&self) -> Outcome {
+        crate::wait_for("the server to stop at the failpoint", START_TIMEOUT, || {
+            (!self.failpoint_file().exists()).then_some(())
         })
     }
 
@@ -231,7 +231,7 @@ impl Platform {
     ///
     /// # Errors
     /// No server was started.
-    pub fn server_goes_on(&self) -> Outcome {
+    pub fn resume_server(&self) -> Outcome {
         let server =
             self.processes.get(&Role::Server).ok_or_else(|| Failure("no server was started".into()))?;
         crate::kill(server.pid(), libc::SIGCONT);
@@ -250,13 +250,13 @@ impl Platform {
             .args(&self.server_flags)
             // Its one host is stopped for a while on purpose, often on a busy machine.
             .env("HOLDFAST_NODE_LEASE", "30s")
-            .env("HOLDFAST_KILL_AT", self.stops_at());
+            .env("HOLDFAST_KILL_AT", self.failpoint_file());
         if !self.server_flags.iter().any(|flag| flag.starts_with("--acme-directory")) {
             command.args(["--acme-directory", "off"]);
         }
         let mut process = Process::start(&self.dir, "server", &mut command)?;
         let address = format!("127.0.0.1:{}", self.api);
-        process.wait_until("its readiness", START, || {
+        process.wait_until("its readiness", START_TIMEOUT, || {
             let answer = crate::get_plain(&address, "/health/ready", Duration::from_secs(1)).ok()?;
             // The first start also saves the context with the owner's token.
             (answer.status == 200 && self.context().exists()).then_some(())
@@ -288,7 +288,9 @@ impl Platform {
         command.args(["--tls-listen", &tls, "--tcp-address", "127.0.0.1", "--edge-metrics", &metrics]);
         command.args(["--http-listen", &format!("127.0.0.1:{}", self.http)]);
         let mut edge = self.enrolled(Role::Edge, &mut command)?;
-        edge.wait_until("its listeners", START, || TcpStream::connect(self.figures_at(Role::Edge)).ok())?;
+        edge.wait_until("its listeners", START_TIMEOUT, || {
+            TcpStream::connect(self.metrics_address(Role::Edge)).ok()
+        })?;
         self.processes.insert(Role::Edge, edge);
         Ok(())
     }
@@ -307,7 +309,7 @@ impl Platform {
     fn enrolled(&self, role: Role, command: &mut Command) -> Outcome<Process> {
         let mut process = Process::start(&self.dir, role.as_str(), command)?;
         let identity = self.data(role).join("node.toml");
-        process.wait_until("its enrolment", START, || identity.exists().then_some(()))?;
+        process.wait_until("its enrolment", START_TIMEOUT, || identity.exists().then_some(()))?;
         Ok(process)
     }
 
@@ -344,8 +346,8 @@ impl Platform {
         self.context_of(OWNER)
     }
 
-    fn context_of(&self, who: &str) -> PathBuf {
-        self.dir.join(format!("{who}.toml"))
+    fn context_of(&self, user: &str) -> PathBuf {
+        self.dir.join(format!("{user}.toml"))
     }
 
     /// The URL of the API.
@@ -365,9 +367,9 @@ impl Platform {
     ///
     /// # Errors
     /// As [`Platform::cli`].
-    pub fn cli_as(&self, who: &str, arguments: &[&str], input: &str) -> Outcome<Cli> {
+    pub fn cli_as(&self, user: &str, arguments: &[&str], input: &str) -> Outcome<Cli> {
         let mut command = self.command();
-        command.env("HOLDFAST_CONFIG", self.context_of(who)).args(arguments).args(["--server", &self.url()]);
+        command.env("HOLDFAST_CONFIG", self.context_of(user)).args(arguments).args(["--server", &self.url()]);
         Cli::run(&mut command, input)
     }
 
@@ -425,7 +427,7 @@ impl Platform {
     }
 
     /// The address of a role's metrics.
-    pub fn figures_at(&self, role: Role) -> String {
+    pub fn metrics_address(&self, role: Role) -> String {
         let port = match role {
             Role::Server => self.api,
             Role::Agent => self.agent_metrics,
@@ -449,7 +451,7 @@ impl Platform {
     pub fn stop(&mut self) -> Outcome {
         // The edge first, the server last.
         while let Some((_, process)) = self.processes.pop_last() {
-            process.terminate(STOP)?;
+            process.terminate(STOP_TIMEOUT)?;
         }
         clear_host(&self.dir)
     }

@@ -16,7 +16,7 @@ const FIRST: u16 = 20_000;
 const COUNT: u16 = 12_000;
 
 /// The number of ports that this process has tried.
-static LOOKED_AT: AtomicU16 = AtomicU16::new(0);
+static TRIED: AtomicU16 = AtomicU16::new(0);
 
 /// One lock for each port that this process has returned.
 static TAKEN: Mutex<Vec<UnixDatagram>> = Mutex::new(Vec::new());
@@ -37,20 +37,20 @@ fn take(port: u16) -> bool {
 pub fn free_ports<const N: usize>() -> Outcome<[u16; N]> {
     // Processes start at different ports, so that they rarely try the same one.
     let start = std::process::id() % u32::from(COUNT);
-    let mut found = Vec::new();
-    while found.len() < N {
-        let step = LOOKED_AT.fetch_add(1, Ordering::Relaxed);
+    let mut ports = Vec::new();
+    while ports.len() < N {
+        let step = TRIED.fetch_add(1, Ordering::Relaxed);
         if step >= COUNT {
             return Err(Failure("no free loopback port".into()));
         }
-        let place = (start + u32::from(step)) % u32::from(COUNT);
-        let port = FIRST + u16::try_from(place).expect("below the count");
+        let offset = (start + u32::from(step)) % u32::from(COUNT);
+        let port = FIRST + u16::try_from(offset).expect("below the count");
         let is_free = |address| TcpListener::bind((address, port)).is_ok();
         if take(port) && is_free("127.0.0.1") && is_free("::") {
-            found.push(port);
+            ports.push(port);
         }
     }
-    Ok(found.try_into().expect("exactly as many as asked for"))
+    Ok(ports.try_into().expect("exactly as many as asked for"))
 }
 
 #[cfg(test)]

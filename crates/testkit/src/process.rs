@@ -28,21 +28,21 @@ pub fn interrupt_on_signals() {
     }
 }
 
-/// Waits until `fact` returns a value. Fails after `within`.
-pub fn wait_for<T>(what: &str, within: Duration, mut fact: impl FnMut() -> Option<T>) -> Outcome<T> {
+/// Waits until `condition` returns a value. Fails after `timeout`.
+pub fn wait_for<T>(what: &str, timeout: Duration, mut condition: impl FnMut() -> Option<T>) -> Outcome<T> {
     let start = Instant::now();
     loop {
         let check = Instant::now();
-        if let Some(found) = fact() {
-            return Ok(found);
+        if let Some(value) = condition() {
+            return Ok(value);
         }
         if INTERRUPTED.load(Ordering::Relaxed) {
             return Err(Failure(format!("interrupted while waiting for: {what}")));
         }
-        if start.elapsed() > within {
+        if start.elapsed() > timeout {
             return Err(Failure(format!(
                 "timeout after {} s while waiting for: {what}",
-                within.as_secs_f32()
+                timeout.as_secs_f32()
             )));
         }
         // Many checks start a program. Without a longer pause, each waiting test would use a whole core.
@@ -159,7 +159,7 @@ impl Process {
     }
 
     /// The end of its output, for messages.
-    pub fn last_words(&self) -> String {
+    pub fn log_tail(&self) -> String {
         let text = fs::read(&self.log).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).into_owned();
         let lines: Vec<&str> = text.lines().collect();
@@ -186,30 +186,30 @@ impl Process {
         self.child.wait().map_err(|error| Failure::new(format!("wait for {name}"), error))
     }
 
-    /// Waits until `fact` returns a value.
+    /// Waits until `condition` returns a value.
     ///
     /// # Errors
     /// The process has ended, or the time is over. The message has the end of its log.
     pub fn wait_until<T>(
         &mut self,
         what: &str,
-        within: Duration,
-        mut fact: impl FnMut() -> Option<T>,
+        timeout: Duration,
+        mut condition: impl FnMut() -> Option<T>,
     ) -> Outcome<T> {
         let start = Instant::now();
         loop {
-            if let Some(found) = fact() {
-                return Ok(found);
+            if let Some(value) = condition() {
+                return Ok(value);
             }
             let end = self.ended();
-            if end.is_some() || start.elapsed() > within {
+            if end.is_some() || start.elapsed() > timeout {
                 let how = end.map_or("is too slow".to_owned(), |status| {
                     status
                         .signal()
                         .map_or(format!("ended ({status})"), |signal| format!("was killed ({signal})"))
                 });
-                let (name, words) = (&self.name, self.last_words());
-                return Err(Failure(format!("{name} {how}, waiting for {what}; its log ends:\n{words}")));
+                let (name, tail) = (&self.name, self.log_tail());
+                return Err(Failure(format!("{name} {how}, waiting for {what}; its log ends:\n{tail}")));
             }
             sleep(PAUSE_MIN);
         }

@@ -16,6 +16,6 @@ pub fn demo_app() -> PathBuf {
 /// Programs are in `target/PROFILE`; tests and benchmarks are in `deps` below it.
 fn built(name: &str) -> PathBuf {
     let own = env::current_exe().expect("the path of this program");
-    let found = own.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
-    found.unwrap_or_else(|| panic!("{name} is not built; run: make build"))
+    let path = own.ancestors().skip(1).take(2).map(|dir| dir.join(name)).find(|path| path.is_file());
+    path.unwrap_or_else(|| panic!("{name} is not built; run: make build"))
 }

@@ -2,7 +2,7 @@
 
 use crate::{
     Name, ParseError, limits,
-    name::{Wrong, checked_text},
+    name::{TextError, checked_text},
 };
 use serde::{Deserialize, Serialize};
 use std::{fmt, ops::Range, str::FromStr};
@@ -14,17 +14,17 @@ const CONFIG_DEPTH: usize = 8;
 /// The longest id of a client.
 const CONFIG_CLIENT_ID_BYTES: usize = 128;
 
-fn path(text: &str) -> Result<(), Wrong> {
+fn path(text: &str) -> Result<(), TextError> {
     if text.is_empty() || text.len() > CONFIG_PATH_BYTES {
         return Err("expected 1 to 255 characters".into());
     }
     if text.split('/').count() > CONFIG_DEPTH {
         return Err("expected at most 8 names joined by slashes".into());
     }
-    for (part, place) in text.split('/').zip(1..) {
+    for (part, number) in text.split('/').zip(1..) {
         if part.parse::<Name>().is_err() {
-            return Err(Wrong {
-                part: place,
+            return Err(TextError {
+                part: number,
                 why: "expected names of lower-case letters, digits and hyphens, joined by slashes",
             });
         }
@@ -32,21 +32,21 @@ fn path(text: &str) -> Result<(), Wrong> {
     Ok(())
 }
 
-fn key(text: &str) -> Result<(), Wrong> {
+fn key(text: &str) -> Result<(), TextError> {
     if text.is_empty() || text.len() > limits::CONFIG_KEY_BYTES {
         return Err("expected 1 to 256 characters".into());
     }
-    for (part, place) in text.split('/').zip(1..) {
+    for (part, number) in text.split('/').zip(1..) {
         if part.is_empty() {
-            return Err(Wrong { part: place, why: "must not have a leading, trailing or double slash" });
+            return Err(TextError { part: number, why: "must not have a leading, trailing or double slash" });
         }
         if part.bytes().all(|byte| byte == b'.') {
-            return Err(Wrong { part: place, why: "must not have a segment of only dots" });
+            return Err(TextError { part: number, why: "must not have a segment of only dots" });
         }
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         if !part.bytes().all(fits) {
-            return Err(Wrong {
-                part: place,
+            return Err(TextError {
+                part: number,
                 why: "expected letters, digits, dots, underscores, hyphens and slashes",
             });
         }
@@ -64,7 +64,7 @@ checked_text!(
     ConfigKey, "configuration key", key
 );
 
-fn client(text: &str) -> Result<(), Wrong> {
+fn client(text: &str) -> Result<(), TextError> {
     if text.is_empty() || text.len() > CONFIG_CLIENT_ID_BYTES {
         return Err("expected 1 to 128 characters".into());
     }
@@ -147,8 +147,8 @@ pub const LONG_NUMBER: &str =
 
 /// The positions of integers in JSON that do not fit into 64 bits. JSON readers would round them.
 pub fn long_numbers(json: &[u8]) -> Vec<Range<usize>> {
-    let is_long = |place: &Range<usize>| {
-        let number = &json[place.clone()];
+    let is_long = |span: &Range<usize>| {
+        let number = &json[span.clone()];
         let digits = number.strip_prefix(b"-").unwrap_or(number);
         let text = std::str::from_utf8(number).unwrap_or_default();
         digits.len() > 18
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn finds_numbers_exceeding_64_bits_outside_strings() {
         let found = |json: &str| -> Vec<String> {
-            long_numbers(json.as_bytes()).into_iter().map(|place| json[place].to_owned()).collect()
+            long_numbers(json.as_bytes()).into_iter().map(|span| json[span].to_owned()).collect()
         };
         let long = "123456789012345678901";
         assert_eq!(found(&format!(r#"{{"a":[{long},1],"b\\":-{long}}}"#)), [long, &format!("-{long}")]);
@@ -218,8 +218,8 @@ mod tests {
         for bad in ["", "/", "shop/", "/shop", "shop//eu", "Shop", "a/b/c/d/e/f/g/h/i", &"x/".repeat(200)] {
             assert!(bad.parse::<NamespacePath>().is_err(), "{bad:?}");
         }
-        let wrong = "shop/Prod/eu".parse::<NamespacePath>().expect_err("upper case");
-        assert!(wrong.to_string().contains("Prod (part 2 of shop/Prod/eu)"), "{wrong}");
+        let error = "shop/Prod/eu".parse::<NamespacePath>().expect_err("upper case");
+        assert!(error.to_string().contains("Prod (part 2 of shop/Prod/eu)"), "{error}");
     }
 
     #[test]
@@ -230,9 +230,9 @@ mod tests {
         for bad in ["", "/a", "a/", "a//b", "..", "a/./b", "a b", "ä", &"k".repeat(257)] {
             assert!(bad.parse::<ConfigKey>().is_err(), "{bad:?}");
         }
-        let wrong = "a/../b".parse::<ConfigKey>().expect_err("dots");
-        assert!(wrong.to_string().contains(".. (part 2 of a/../b)"), "{wrong}");
-        let wrong = "a//b".parse::<ConfigKey>().expect_err("nothing between slashes");
-        assert!(wrong.to_string().starts_with("\"a//b\" is not"), "{wrong}");
+        let error = "a/../b".parse::<ConfigKey>().expect_err("dots");
+        assert!(error.to_string().contains(".. (part 2 of a/../b)"), "{error}");
+        let error = "a//b".parse::<ConfigKey>().expect_err("nothing between slashes");
+        assert!(error.to_string().starts_with("\"a//b\" is not"), "{error}");
     }
 }

@@ -12,8 +12,8 @@ const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 
 fn encode(value: u128) -> [u8; 26] {
     let mut out = [0; 26];
-    for (place, byte) in out.iter_mut().enumerate() {
-        *byte = ALPHABET[(value >> (125 - 5 * place)) as usize & 31];
+    for (index, byte) in out.iter_mut().enumerate() {
+        *byte = ALPHABET[(value >> (125 - 5 * index)) as usize & 31];
     }
     out
 }
@@ -170,8 +170,8 @@ const UUID: usize = 36;
 
 fn uuid_of_version_7(text: &str) -> Option<RequestId> {
     let mut bits = 0;
-    for (place, character) in text.bytes().enumerate() {
-        match place {
+    for (index, character) in text.bytes().enumerate() {
+        match index {
             8 | 13 | 18 | 23 if character == b'-' => {}
             8 | 13 | 18 | 23 => return None,
             _ => bits = bits << 4 | u128::from(char::from(character).to_digit(16)?),

@@ -24,7 +24,7 @@ pub const STREAM_PING: DurationMs = DurationMs::from_secs(10);
 /// The read timeout of a stream.
 pub const STREAM_READ_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// How long a client waits for a connection to a server.
-pub const CLIENT_CONNECT: DurationMs = DurationMs::from_secs(5);
+pub const CLIENT_CONNECT_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// The default response timeout of a client.
 pub const CLIENT_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 /// The largest answer a client takes into memory.
@@ -61,7 +61,7 @@ pub const REGISTRY_SECRET_BYTES: usize = 16 << 10;
 /// Registry tokens and rate limits that a process caches.
 pub const REGISTRY_TOKENS: usize = 512;
 /// A ClientHello: more than this before the server name is known closes the connection.
-pub const CLIENT_HELLO: usize = 8 << 10;
+pub const CLIENT_HELLO_BYTES: usize = 8 << 10;
 /// The default limit of concurrent connections of an edge.
 pub const EDGE_CONNECTIONS: usize = 8192;
 /// How long an edge lets open connections finish after SIGTERM.
@@ -115,9 +115,9 @@ pub const SESSION_TTL: DurationMs = DurationMs::from_secs(12 * 3600);
 /// How long a session may create tokens, users and roles after its user has logged in again.
 pub const REAUTHENTICATION_TTL: DurationMs = DurationMs::from_secs(5 * 60);
 /// The longest URL of an OpenID provider, in bytes.
-pub const ISSUER: usize = 512;
+pub const OIDC_ISSUER_BYTES: usize = 512;
 /// The longest subject of a provider, in bytes: what OpenID Connect Core 1.0, section 2, lets it be.
-pub const SUBJECT: usize = 255;
+pub const OIDC_SUBJECT_BYTES: usize = 255;
 /// How long a client of configuration waits for a server's first answer before it asks another.
 pub const CONFIG_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// How long a program that has a copy waits for a live answer before it starts with the copy.
@@ -133,7 +133,7 @@ pub const CONFIG_KEY_BYTES: usize = 256;
 /// The largest value.
 pub const CONFIG_VALUE_BYTES: usize = 1 << 20;
 /// The longest description of a value, a namespace or a release, in bytes.
-pub const CONFIG_DESCRIPTION: usize = 1024;
+pub const CONFIG_DESCRIPTION_BYTES: usize = 1024;
 /// Tags of one value.
 pub const CONFIG_TAGS: usize = 16;
 /// Values of one namespace, unless it is given less.
@@ -161,11 +161,11 @@ pub const CONFIG_CLIENT_ERROR_BYTES: usize = 256;
 /// Secrets of one environment.
 pub const SECRETS: usize = 256;
 /// One secret value.
-pub const SECRET_VALUE: usize = 64 << 10;
+pub const SECRET_VALUE_BYTES: usize = 64 << 10;
 /// All secret values of one environment.
 pub const SECRETS_BYTES: usize = 1 << 20;
 /// The bytes that an edge holds for one agent, besides the batch that it is sending. Further lines are dropped.
-pub const ACCESS_LOG_BATCH: usize = 2 << 20;
+pub const ACCESS_LOG_BATCH_BYTES: usize = 2 << 20;
 /// How long an edge collects lines before it sends them, and waits before it tries again.
 pub const ACCESS_LOG_SEND_INTERVAL: DurationMs = DurationMs::from_ms(50);
 /// Bytes of a private key in PEM.
@@ -221,7 +221,7 @@ pub const IMAGES_REPORTED_MAX: usize = 200;
 /// The longest such wait.
 pub const LINK_RETRY_MAX: DurationMs = DurationMs::from_secs(5);
 /// How long finding an image's digest may take before a deploy is decided.
-pub const IMAGE_RESOLVE: DurationMs = DurationMs::from_secs(12);
+pub const IMAGE_RESOLVE_TIMEOUT: DurationMs = DurationMs::from_secs(12);
 /// Certificates that an edge fetches with one request.
 pub const CERTIFICATE_FETCH_BATCH_MAX: usize = 64;
 /// The default UDP port of WireGuard.

@@ -11,7 +11,7 @@ pub mod stored_v1;
 mod string_values;
 mod volume;
 
-pub use check::Unsound;
+pub use check::ValidationError;
 pub use placement::Placement;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
 pub(crate) use string_values::as_text;
@@ -70,9 +70,9 @@ impl<'de> Deserialize<'de> for Manifest {
     /// Fills in the modes of routes, so that a stored release keeps its modes if a default changes.
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         let mut manifest = Self::deserialize(from)?;
-        for place in 0..manifest.routes.len() {
-            let default = manifest.default_mode(&manifest.routes[place]);
-            manifest.routes[place].mode.get_or_insert(default);
+        for index in 0..manifest.routes.len() {
+            let default = manifest.default_mode(&manifest.routes[index]);
+            manifest.routes[index].mode.get_or_insert(default);
         }
         Ok(manifest)
     }

@@ -20,31 +20,31 @@ impl ParseError {
 }
 
 /// Why a text is refused, and which of its parts between slashes is wrong: counted from 1, zero for all of it.
-pub(crate) struct Wrong {
+pub(crate) struct TextError {
     pub(crate) part: usize,
     pub(crate) why: &'static str,
 }
 
-impl From<&'static str> for Wrong {
+impl From<&'static str> for TextError {
     fn from(why: &'static str) -> Self {
         Self { part: 0, why }
     }
 }
 
-impl Wrong {
+impl TextError {
     pub(crate) fn in_text(self, what: &'static str, text: &str) -> ParseError {
-        let Self { part: place, why } = self;
-        let part = place.checked_sub(1).and_then(|nth| text.split('/').nth(nth));
+        let Self { part: number, why } = self;
+        let part = number.checked_sub(1).and_then(|nth| text.split('/').nth(nth));
         match part {
             Some(part) if text.contains('/') && !part.is_empty() => {
-                ParseError::new(what, &format!("{part} (part {place} of {text})"), why)
+                ParseError::new(what, &format!("{part} (part {number} of {text})"), why)
             }
             _ => ParseError::new(what, text, why),
         }
     }
 }
 
-/// A text type that is checked when it is made. The check returns a [`Wrong`], or only why.
+/// A text type that is checked when it is made. The check returns a [`TextError`], or only why.
 macro_rules! checked_text {
     ($(#[$doc:meta])* $name:ident, $what:literal, $check:path) => {
         $(#[$doc])*
@@ -61,7 +61,7 @@ macro_rules! checked_text {
         impl std::str::FromStr for $name {
             type Err = crate::ParseError;
             fn from_str(text: &str) -> Result<Self, crate::ParseError> {
-                $check(text).map_err(|wrong| crate::name::Wrong::from(wrong).in_text($what, text))?;
+                $check(text).map_err(|error| crate::name::TextError::from(error).in_text($what, text))?;
                 Ok(Self(text.into()))
             }
         }

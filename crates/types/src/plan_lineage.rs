@@ -31,7 +31,7 @@ pub struct Held {
 impl Held {
     /// Whether it is a valid plan identity: the log's identity is one line of bounded length, and the generation has
     /// room to grow.
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         self.cluster.len() <= limits::IDENTITY_BYTES
             && !self.cluster.chars().any(char::is_control)
             && self.generation <= GENERATION_MAX

@@ -53,7 +53,7 @@ impl Inner {
                                 }
                             }
                             Ok(NodeMessage::Logs(request)) => self.answer_logs(request, &readers),
-                            Ok(NodeMessage::Copy(ask)) => self.shared.volumes.copy(ask),
+                            Ok(NodeMessage::Copy(request)) => self.shared.volumes.copy(request),
                             Err(error) => {
                                 self.link_failed("plan stream", &error);
                                 break;

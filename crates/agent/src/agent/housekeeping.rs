@@ -106,15 +106,15 @@ impl Inner {
         loop {
             let dir = &self.config.data_dir;
             let before = *self.pressure.borrow();
-            let mut found = disk_pressure::judge(before, disk_pressure::space(dir));
+            let mut found = disk_pressure::evaluate(before, disk_pressure::space(dir));
             if found.is_some() || cleaned.elapsed() > Duration::from(IMAGE_GC_INTERVAL) {
                 cleaned = Instant::now();
                 self.evict_images(Evict::AsNeeded).await;
-                found = disk_pressure::judge(before, disk_pressure::space(dir));
+                found = disk_pressure::evaluate(before, disk_pressure::space(dir));
             }
             if found.is_some() {
                 self.evict_logs().await;
-                found = disk_pressure::judge(before, disk_pressure::space(dir));
+                found = disk_pressure::evaluate(before, disk_pressure::space(dir));
             }
             if found.is_none()
                 && let Err(error) = self.reserve.refill()

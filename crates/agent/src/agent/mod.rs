@@ -162,8 +162,8 @@ impl Agent {
         make_dirs(disk.as_ref(), &paths)?;
         let plans = PlanStore::open(Arc::clone(&disk), &config.data_dir, config.node, &config.cluster)?;
         let plan = plans.current().cloned();
-        let held = (config.node, plan.as_deref());
-        let secrets = Arc::new(Secrets::open(&disk, &paths, held, Arc::clone(&link))?);
+        let secrets =
+            Arc::new(Secrets::open(&disk, &paths, config.node, plan.as_deref(), Arc::clone(&link))?);
         let journal = Journal::open(Arc::clone(&disk), &config.data_dir, SystemClock.now())?;
         plan.iter().for_each(|plan| journal.report_to(plan, SystemClock.now()));
         let metrics = bind_metrics(config.metrics).await?;
@@ -172,8 +172,8 @@ impl Agent {
         let containers =
             Containers::open(tools.clone(), paths.clone(), cgroups, &config, policy, link.servers()).await?;
         let containers = Arc::new(containers);
-        let parts = (Arc::clone(&containers), images.clone(), Arc::clone(&secrets));
-        let volumes = open_volumes(&config, disk, Arc::clone(&link), parts, plan.clone()).await;
+        let deps = VolumeDeps { containers: &containers, images: &images, secrets: &secrets };
+        let volumes = open_volumes(&config, disk, Arc::clone(&link), deps, plan.clone()).await;
         let helper =
             |role| Some(Helper { role, directory: paths.helper(role), program: config.program.clone()? });
         let shared = Shared {
@@ -286,15 +286,24 @@ async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<Metrics>, St
     }
 }
 
+/// The parts of the agent that volume jobs use.
+struct VolumeDeps<'a> {
+    containers: &'a Arc<Containers>,
+    images: &'a ImageStore,
+    secrets: &'a Arc<Secrets>,
+}
+
 /// Opens the pool and the records of the planned volumes. The containers are open already, which has removed those that
 /// held temporary copies in the pool.
 async fn open_volumes(
     config: &Config,
     disk: Arc<dyn Disk>,
     link: Arc<dyn ControlLink>,
-    (containers, images, secrets): (Arc<Containers>, ImageStore, Arc<Secrets>),
+    deps: VolumeDeps<'_>,
     plan: Option<Arc<NodePlan>>,
 ) -> Arc<Volumes> {
+    let (containers, secrets) = (Arc::clone(deps.containers), Arc::clone(deps.secrets));
+    let images = deps.images.clone();
     let (node, paths) = (config.node, AgentPaths::new(&config.data_dir));
     let open = move || {
         Volumes::open(volumes::Context {
@@ -317,9 +326,9 @@ async fn open_volumes(
 /// Detects and logs which limits this machine supports.
 fn detect_cgroups(paths: &AgentPaths) -> Result<Cgroups, PreflightError> {
     let cgroups = Cgroups::detect(paths.name.clone())?;
-    let abilities = cgroups.abilities();
-    tracing::info!(?abilities, "control groups");
-    if !abilities.swap {
+    let features = cgroups.features();
+    tracing::info!(abilities = ?features, "control groups");
+    if !features.swap {
         tracing::warn!(
             "this kernel cannot limit swap (boot with swapaccount=1); instances may swap beyond their memory limit"
         );
@@ -361,7 +370,7 @@ impl Inner {
         let supervised: Vec<_> =
             self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
         let (shared, plan) = (&self.shared, self.plan.borrow().clone());
-        let dns_problem = shared.dns.status().trouble;
+        let dns_problem = shared.dns.status().error;
         let note = |(id, status): (InstanceId, Arc<Mutex<InstanceStatus>>)| {
             let spec = plan.as_ref().and_then(|plan| Some(&plan.instances.get(&id)?.spec));
             if !status.lock().is_running {
@@ -396,7 +405,7 @@ impl Inner {
             unconfirmed: shared.journal.unconfirmed().len(),
             disk_short: self.pressure.borrow().is_some(),
             firewalled: network.is_firewalled(),
-            addresses_sound: network.addresses.are_sound(),
+            addresses_valid: network.addresses.are_valid(),
             space: disk_pressure::space(&self.config.data_dir),
             control_silent: self.last_answer.lock().elapsed(),
             pulls: shared.images.pulls(),

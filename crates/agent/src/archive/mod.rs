@@ -10,7 +10,7 @@ use rustix::{
 };
 use std::{
     cell::Cell,
-    collections::{HashMap, hash_map::Entry as Known},
+    collections::{HashMap, hash_map::Entry as MapEntry},
     ffi::OsStr,
     fs::File,
     io::{self, Read, Write},
@@ -89,7 +89,7 @@ pub fn pack(top: &File, path: &Path, to: &mut dyn Write) -> io::Result<()> {
     let kind = fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW).map_err(|error| at(path)(error.into()))?;
     let is_failed = Cell::new(false);
     let mut packing =
-        Packing { archive: Builder::new(Until { to, is_failed: &is_failed }), links: HashMap::new() };
+        Packing { archive: Builder::new(FusedWriter { to, is_failed: &is_failed }), links: HashMap::new() };
     let packed = match FileType::from_raw_mode(kind.st_mode) {
         FileType::Directory => packing.content(&open_dir(&dir, name)?, Path::new("")),
         FileType::RegularFile | FileType::Symlink => {
@@ -102,12 +102,12 @@ pub fn pack(top: &File, path: &Path, to: &mut dyn Write) -> io::Result<()> {
 }
 
 /// Takes nothing after a failure: a dropped builder writes the end mark, as if the archive were whole.
-struct Until<'a> {
+struct FusedWriter<'a> {
     to: &'a mut dyn Write,
     is_failed: &'a Cell<bool>,
 }
 
-impl Write for Until<'_> {
+impl Write for FusedWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.is_failed.get() { Ok(0) } else { self.to.write(bytes) }
     }
@@ -160,8 +160,8 @@ impl<W: Write> Packing<W> {
         }
         if meta.nlink() > 1 {
             match self.links.entry((meta.dev(), meta.ino())) {
-                Known::Vacant(first) => drop(first.insert(path.into())),
-                Known::Occupied(first) => {
+                MapEntry::Vacant(first) => drop(first.insert(path.into())),
+                MapEntry::Occupied(first) => {
                     header.set_entry_type(EntryType::Link);
                     return self.archive.append_link(&mut header, path, first.get()).map(|()| None);
                 }

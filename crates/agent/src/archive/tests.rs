@@ -6,7 +6,7 @@ use std::{
 use tempfile::TempDir;
 
 /// A directory with `from/`, `to/` and `outside/secret`.
-fn places() -> (TempDir, PathBuf, PathBuf, PathBuf) {
+fn temp_dirs() -> (TempDir, PathBuf, PathBuf, PathBuf) {
     let dir = tempfile::tempdir().unwrap();
     let [from, to, outside] = ["from", "to", "outside"].map(|name| dir.path().join(name));
     [&from, &to, &outside].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
@@ -25,7 +25,7 @@ fn unpacked(mut archive: &[u8], top: &Path, path: &str) -> io::Result<()> {
 
 #[test]
 fn files_links_holes_and_modes_survive() {
-    let (_dir, from, to, _) = places();
+    let (_dir, from, to, _) = temp_dirs();
     let long = format!("a/{}", "n".repeat(200));
     fs::create_dir_all(from.join("a/empty")).unwrap();
     fs::write(from.join(&long), "text").unwrap();
@@ -49,7 +49,7 @@ fn files_links_holes_and_modes_survive() {
 
 #[test]
 fn nothing_is_read_through_a_link() {
-    let (_dir, from, _, outside) = places();
+    let (_dir, from, _, outside) = temp_dirs();
     symlink(&outside, from.join("door")).unwrap();
     symlink(outside.join("secret"), from.join("window")).unwrap();
     for path in ["", "door", "window"] {
@@ -61,7 +61,7 @@ fn nothing_is_read_through_a_link() {
 
 #[test]
 fn nothing_is_written_through_a_link() {
-    let (_dir, from, to, outside) = places();
+    let (_dir, from, to, outside) = temp_dirs();
     symlink(&outside, to.join("door")).unwrap();
     symlink(outside.join("secret"), to.join("window")).unwrap();
     fs::write(from.join("window"), "new").unwrap();
@@ -87,7 +87,7 @@ fn nothing_is_written_through_a_link() {
 
 #[test]
 fn truncated_archive_fails_and_keeps_old_file() {
-    let (_dir, from, to, _) = places();
+    let (_dir, from, to, _) = temp_dirs();
     fs::write(from.join("file"), [7; 2048]).unwrap();
     fs::write(to.join("file"), "old").unwrap();
     let archive = packed(&from, "file").unwrap();

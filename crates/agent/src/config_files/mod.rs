@@ -104,7 +104,7 @@ impl ConfigFiles {
                 timeout(limits::CONFIG_RESPONSE_TIMEOUT.into(), is_written.wait_for(|written| *written))
                     .await;
             if !matches!(written, Ok(Ok(_))) {
-                let known = config.known();
+                let known = config.snapshot();
                 let why = match (&known.trouble, known.source) {
                     (Some(trouble), Source::Nothing) => trouble.to_string(),
                     (None, Source::Nothing) => "no server has sent it yet".to_owned(),
@@ -216,7 +216,7 @@ struct ReportedProblem(Config);
 
 impl Drop for ReportedProblem {
     fn drop(&mut self) {
-        self.0.say(None);
+        self.0.report_error(None);
     }
 }
 
@@ -229,7 +229,7 @@ async fn write_updates(
 ) {
     let (mut written, mut problem) = (None, None);
     loop {
-        let is_new = |known: &holdfast_client::Known| {
+        let is_new = |known: &holdfast_client::Snapshot| {
             let same = written.as_ref().is_some_and(|old| Arc::ptr_eq(old, &known.document));
             known.source != Source::Nothing && !same
         };
@@ -254,7 +254,7 @@ async fn write_updates(
             }
             Ok(Err(error)) => {
                 tracing::warn!(%namespace, %error, "cannot update the configuration files of instances; retrying");
-                config.say(Some(&format!("its files cannot be written: {error}")));
+                config.report_error(Some(&format!("its files cannot be written: {error}")));
                 problem.get_or_insert_with(|| ReportedProblem(config.clone()));
                 sleep(Duration::from(limits::CONFIG_RESPONSE_TIMEOUT)).await;
             }
@@ -317,7 +317,7 @@ mod tests {
             Ok(stream::pending().boxed())
         }
 
-        async fn say(&self, word: &ClientWord) -> Result<(), ClientError> {
+        async fn send_heartbeat(&self, word: &ClientWord) -> Result<(), ClientError> {
             self.0.send_replace(word.trouble.clone());
             Ok(())
         }
@@ -336,12 +336,12 @@ mod tests {
         // A file is where the directories of sets are to be.
         let mounts = dir.path().join("mounts");
         fs::write(&mounts, "").expect("written");
-        let (tell, mut there) = watch::channel(false);
-        let writing = tokio::spawn(write_updates(mounts.join("set"), namespace, config, tell));
+        let (written_tx, mut written) = watch::channel(false);
+        let writing = tokio::spawn(write_updates(mounts.join("set"), namespace, config, written_tx));
         let trouble = problem.wait_for(Option::is_some).await.expect("it runs").clone();
         assert!(trouble.is_some_and(|text| text.starts_with("its files cannot be written: ")));
         fs::remove_file(&mounts).expect("it was there");
-        there.wait_for(|there| *there).await.expect("it is tried again");
+        written.wait_for(|written| *written).await.expect("it is tried again");
         problem.wait_for(Option::is_none).await.expect("it runs");
         writing.abort();
         running.abort();

@@ -4,7 +4,7 @@
 //! gets an empty answer. Before 1.2.4 it ignores the truncation flag, so truncated answers contain as many addresses as
 //! fit, and answers about instances are always short.
 
-use super::table::Found;
+use super::table::Lookup;
 use simple_dns::{
     CLASS, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, RCODE, ResourceRecord, TYPE,
     rdata::{A, AAAA, OPT, PTR, RData, TXT},
@@ -59,8 +59,8 @@ impl<'a> Question<'a> {
     }
 
     /// The answer about an internal name. `rotation` selects the address that comes first.
-    pub(super) fn answer(&self, found: Found, rotation: usize) -> Vec<u8> {
-        let Found::Addresses(all) = found else { return self.refuse(RCODE::NameError) };
+    pub(super) fn answer(&self, found: Lookup, rotation: usize) -> Vec<u8> {
+        let Lookup::Addresses(all) = found else { return self.refuse(RCODE::NameError) };
         let wanted = self.packet.questions[0].qtype;
         let is_wanted = |kind| wanted == QTYPE::ANY || wanted == QTYPE::TYPE(kind);
         let record = |address: IpAddr| match address {
@@ -154,11 +154,11 @@ fn address(name: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use simple_dns::Question as Asked;
+    use simple_dns::Question as DnsQuestion;
 
-    fn ask(name: &str, kind: TYPE) -> Vec<u8> {
+    fn build_query(name: &str, kind: TYPE) -> Vec<u8> {
         let mut packet = Packet::new_query(7);
-        packet.questions.push(Asked::new(
+        packet.questions.push(DnsQuestion::new(
             Name::new(name).expect("a name"),
             kind.into(),
             CLASS::IN.into(),
@@ -180,16 +180,16 @@ mod tests {
         let many: Vec<IpAddr> =
             (1..=40_u16).map(|last| IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, last])).collect();
         let name = "web.a-name-that-is-about-as-long-as-names-are.internal";
-        let query = ask(name, TYPE::AAAA);
+        let query = build_query(name, TYPE::AAAA);
         let question = parse(&query);
-        let answer = |turn| question.answer(Found::Addresses(many.clone()), turn);
+        let answer = |turn| question.answer(Lookup::Addresses(many.clone()), turn);
         let (first, second) = (answer(0), answer(1));
         assert!(first.len() <= 512, "{}", first.len());
         assert_eq!(read(&first).answers.len(), ADDRESSES);
         assert_ne!(read(&first).answers[0].rdata, read(&second).answers[0].rdata);
-        let other = parse(&ask(name, TYPE::A)).answer(Found::Addresses(many.clone()), 0);
+        let other = parse(&build_query(name, TYPE::A)).answer(Lookup::Addresses(many.clone()), 0);
         assert_eq!((read(&other).rcode(), read(&other).answers.len()), (RCODE::NoError, 0));
-        assert_eq!(read(&question.answer(Found::Nothing, 0)).rcode(), RCODE::NameError);
+        assert_eq!(read(&question.answer(Lookup::Nothing, 0)).rcode(), RCODE::NameError);
     }
 
     #[test]

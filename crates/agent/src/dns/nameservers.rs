@@ -72,7 +72,7 @@ impl Preferred {
 }
 
 /// Queries one nameserver after the other until one answers.
-pub(super) async fn ask(
+pub(super) async fn forward(
     servers: &[SocketAddr],
     preferred: &Preferred,
     question: &[u8],

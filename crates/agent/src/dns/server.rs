@@ -4,7 +4,7 @@ use super::{
     RESOLVER_UPSTREAM_TIMEOUT,
     message::Question,
     nameservers::{self, NoAnswer, Protocol},
-    table::{Entry, Found, Table},
+    table::{Entry, Lookup, Table},
 };
 use crate::process::helper;
 use holdfast_types::DurationMs;
@@ -115,7 +115,7 @@ pub(super) struct Server {
     rotation: AtomicUsize,
     /// The number of running queries of each client.
     running: Mutex<HashMap<IpAddr, usize>>,
-    asked: AtomicU64,
+    queries: AtomicU64,
     silent: AtomicU64,
     refused: AtomicU64,
 }
@@ -158,7 +158,7 @@ impl Server {
             preferred: nameservers::Preferred::default(),
             rotation: AtomicUsize::new(0),
             running: Mutex::default(),
-            asked: AtomicU64::new(0),
+            queries: AtomicU64::new(0),
             silent: AtomicU64::new(0),
             refused: AtomicU64::new(0),
         })
@@ -229,7 +229,7 @@ impl Server {
             let mut files = self.files.lock();
             (files.table.read(), files.nameservers.read())
         };
-        let Some(asker) = table.at(from) else {
+        let Some(client) = table.at(from) else {
             // Only instances may query names, and only the agent the status.
             return Some(if from == self.own && question.is_status() {
                 question.answer_text(&self.report(&servers))
@@ -237,8 +237,8 @@ impl Server {
                 question.refuse(RCODE::Refused)
             });
         };
-        self.asked.fetch_add(1, Ordering::Relaxed);
-        if let Some(answer) = self.own_answer(&table, asker, &question) {
+        self.queries.fetch_add(1, Ordering::Relaxed);
+        if let Some(answer) = self.own_answer(&table, client, &question) {
             return Some(answer);
         }
         let Some(_permit) = self.admit(from) else { return Some(question.refuse(RCODE::ServerFailure)) };
@@ -248,7 +248,7 @@ impl Server {
         let answer = if servers.is_empty() {
             Err(NoAnswer)
         } else {
-            nameservers::ask(&servers, &self.preferred, bytes, protocol).await
+            nameservers::forward(&servers, &self.preferred, bytes, protocol).await
         };
         Some(match answer {
             Ok(answer) if protocol == Protocol::Udp => question.fit(answer),
@@ -261,14 +261,14 @@ impl Server {
     }
 
     /// The answer to a query about instances; `None` if a nameserver of the host must answer.
-    fn own_answer(&self, table: &Table, asker: &Entry, question: &Question<'_>) -> Option<Vec<u8>> {
+    fn own_answer(&self, table: &Table, client: &Entry, question: &Question<'_>) -> Option<Vec<u8>> {
         if let Some(address) = question.address() {
-            let name = table.name_of(asker, address);
+            let name = table.name_of(client, address);
             return (name.is_some() || is_local(address, self.own))
                 .then(|| question.answer_name(name.as_deref()));
         }
-        match table.find(asker, &question.name()) {
-            Found::Foreign => None,
+        match table.find(client, &question.name()) {
+            Lookup::Foreign => None,
             found => Some(question.answer(found, self.rotation.fetch_add(1, Ordering::Relaxed))),
         }
     }
@@ -276,7 +276,7 @@ impl Server {
     fn report(&self, servers: &[SocketAddr]) -> String {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let report = Report {
-            asked: count(&self.asked),
+            asked: count(&self.queries),
             silent: count(&self.silent),
             refused: count(&self.refused),
             servers: servers.to_vec(),

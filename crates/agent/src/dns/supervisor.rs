@@ -38,7 +38,7 @@ pub(crate) struct Status {
     /// Its last report; `None` while it does not answer.
     pub(crate) report: Option<Report>,
     /// Why names do not resolve, and the remedy.
-    pub(crate) trouble: Option<String>,
+    pub(crate) error: Option<String>,
 }
 
 /// Supervises the resolver of an agent.
@@ -157,9 +157,9 @@ impl ResolverSupervisor {
                     running = Some(process);
                     backoff.reset();
                 }
-                Err(trouble) => {
-                    tracing::error!("{trouble}");
-                    *self.status.lock() = Status { report: None, trouble: Some(trouble) };
+                Err(error) => {
+                    tracing::error!("{error}");
+                    *self.status.lock() = Status { report: None, error: Some(error) };
                     running = None;
                     self.is_started.send_replace(true);
                     tokio::time::sleep(backoff.next_wait()).await;
@@ -185,9 +185,9 @@ impl ResolverSupervisor {
     async fn watch(&self, process: &Process) {
         let mut silent = None;
         loop {
-            let report = timeout(Duration::from(RESOLVER_UPSTREAM_TIMEOUT), self.ask()).await;
+            let report = timeout(Duration::from(RESOLVER_UPSTREAM_TIMEOUT), self.fetch_report()).await;
             let report = report.ok().and_then(Result::ok);
-            let trouble = match (&report, silent) {
+            let error = match (&report, silent) {
                 (Some(report), Some(before)) if report.silent > before => {
                     let servers = report.servers.iter().map(|server| server.ip().to_string());
                     let servers = servers.collect::<Vec<_>>().join(", ");
@@ -200,20 +200,20 @@ impl ResolverSupervisor {
                 _ => None,
             };
             silent = report.as_ref().map(|report| report.silent).or(silent);
-            let has_changed = self.status.lock().trouble != trouble;
-            match &trouble {
-                Some(trouble) if has_changed => tracing::error!("{trouble}"),
+            let has_changed = self.status.lock().error != error;
+            match &error {
+                Some(error) if has_changed => tracing::error!("{error}"),
                 None if has_changed => tracing::info!("the DNS resolver is healthy"),
                 _ => {}
             }
-            *self.status.lock() = Status { report, trouble };
+            *self.status.lock() = Status { report, error };
             if timeout(Duration::from(AGENT_RECONCILE), process.ended()).await.is_ok() {
                 return;
             }
         }
     }
 
-    async fn ask(&self) -> io::Result<Report> {
+    async fn fetch_report(&self) -> io::Result<Report> {
         let socket = UdpSocket::bind((self.gateway, 0)).await?;
         socket.connect((self.gateway, PORT)).await?;
         let mut question = Packet::new_query(1);

@@ -55,7 +55,7 @@ impl Entry {
 
 /// The result of a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum Lookup {
     /// The process exists. The addresses are those of its ready instances.
     Addresses(Vec<IpAddr>),
     /// There is no such name.
@@ -94,35 +94,35 @@ impl Table {
 
     /// Looks up a name in lower case for an instance: `PROCESS.internal` is in its own environment, and
     /// `PROCESS.APP.internal` in the environment with the same name of another app of its org.
-    pub(crate) fn find(&self, asker: &Entry, name: &str) -> Found {
+    pub(crate) fn find(&self, client: &Entry, name: &str) -> Lookup {
         let labels: Vec<&str> = name.trim_end_matches('.').split('.').collect();
         let (process, app) = match labels[..] {
-            [TOP] => return Found::Addresses(Vec::new()),
-            [process, TOP] => (process, asker.app.as_str()),
+            [TOP] => return Lookup::Addresses(Vec::new()),
+            [process, TOP] => (process, client.app.as_str()),
             [process, app, TOP] => (process, app),
             // Cloud providers use names with more labels in this domain.
-            _ => return Found::Foreign,
+            _ => return Lookup::Foreign,
         };
-        let is_near = |entry: &&Entry| entry.org == asker.org && entry.app.as_str() == app;
+        let is_near = |entry: &&Entry| entry.org == client.org && entry.app.as_str() == app;
         let mut near = self.instances.iter().filter(is_near).peekable();
         if near.peek().is_none() {
             // For example `metadata.google.internal`.
-            return if labels.len() == 2 { Found::Nothing } else { Found::Foreign };
+            return if labels.len() == 2 { Lookup::Nothing } else { Lookup::Foreign };
         }
         let mut all =
-            near.filter(|entry| entry.env == asker.env && entry.process.as_str() == process).peekable();
+            near.filter(|entry| entry.env == client.env && entry.process.as_str() == process).peekable();
         if all.peek().is_none() {
-            return Found::Nothing;
+            return Lookup::Nothing;
         }
-        Found::Addresses(
+        Lookup::Addresses(
             all.filter(|entry| entry.is_ready).flat_map(|entry| &entry.addresses).copied().collect(),
         )
     }
 
     /// The name of an address for this instance, if it belongs to an instance of the same environment.
-    pub(crate) fn name_of(&self, asker: &Entry, address: IpAddr) -> Option<String> {
-        let entry = self.at(address).filter(|entry| entry.org == asker.org && entry.env == asker.env)?;
-        Some(if entry.app == asker.app {
+    pub(crate) fn name_of(&self, client: &Entry, address: IpAddr) -> Option<String> {
+        let entry = self.at(address).filter(|entry| entry.org == client.org && entry.env == client.env)?;
+        Some(if entry.app == client.app {
             format!("{}.{TOP}", entry.process)
         } else {
             format!("{}.{}.{TOP}", entry.process, entry.app)
@@ -176,22 +176,22 @@ pub(super) mod tests {
             ],
         };
         let at = |text: &str| text.parse::<IpAddr>().expect("an address");
-        let asker = table.at(at("10.0.0.1")).expect("it is known");
-        let found = |name: &str| table.find(asker, name);
-        let one = |text: &str| Found::Addresses(vec![at(text)]);
+        let client = table.at(at("10.0.0.1")).expect("it is known");
+        let found = |name: &str| table.find(client, name);
+        let one = |text: &str| Lookup::Addresses(vec![at(text)]);
         assert_eq!(found("db.internal."), one("fd00::2"));
         assert_eq!(found("db.shop.internal"), one("fd00::2"));
         assert_eq!(found("db.orders.internal"), one("fd00::5"));
-        assert_eq!(found("slow.internal"), Found::Addresses(vec![]));
-        assert_eq!(found("nope.internal"), Found::Nothing);
-        assert_eq!(found("api.orders.internal"), Found::Nothing, "it is in another environment");
+        assert_eq!(found("slow.internal"), Lookup::Addresses(vec![]));
+        assert_eq!(found("nope.internal"), Lookup::Nothing);
+        assert_eq!(found("api.orders.internal"), Lookup::Nothing, "it is in another environment");
         for name in
             ["metadata.google.internal", "ip-10-0-0-1.eu-west-1.compute.internal", "db", "example.org"]
         {
-            assert_eq!(found(name), Found::Foreign, "{name}");
+            assert_eq!(found(name), Lookup::Foreign, "{name}");
         }
-        assert_eq!(table.name_of(asker, at("fd00::2")).as_deref(), Some("db.internal"));
-        assert_eq!(table.name_of(asker, at("fd00::5")).as_deref(), Some("db.orders.internal"));
-        assert_eq!(table.name_of(asker, at("fd00::7")), None);
+        assert_eq!(table.name_of(client, at("fd00::2")).as_deref(), Some("db.internal"));
+        assert_eq!(table.name_of(client, at("fd00::5")).as_deref(), Some("db.orders.internal"));
+        assert_eq!(table.name_of(client, at("fd00::7")), None);
     }
 }

@@ -69,7 +69,7 @@ impl TestResolver {
         let tcp = std::net::TcpListener::bind(address).expect("the same port");
         let resolver = Self { dir, address, from: own(2) };
         resolver.write("resolv.conf", "");
-        resolver.tell(&Table {
+        resolver.set_table(&Table {
             instances: vec![entry("acme/shop/prod/web", &[&resolver.from.to_string()], true)],
         });
         let server =
@@ -88,15 +88,15 @@ impl TestResolver {
         std::fs::rename(self.file("new"), self.file(name)).expect("renamed");
     }
 
-    fn tell(&self, table: &Table) {
+    fn set_table(&self, table: &Table) {
         self.write("table.json", &serde_json::to_string(table).expect("JSON"));
     }
 
-    async fn ask(&self, name: &'static str, kind: TYPE) -> Packet<'static> {
-        self.ask_from(self.from, &question(name, kind)).await
+    async fn query(&self, name: &'static str, kind: TYPE) -> Packet<'static> {
+        self.query_from(self.from, &question(name, kind)).await
     }
 
-    async fn ask_from(&self, from: Ipv4Addr, question: &Packet<'static>) -> Packet<'static> {
+    async fn query_from(&self, from: Ipv4Addr, question: &Packet<'static>) -> Packet<'static> {
         let socket = UdpSocket::bind((from, 0)).await.expect("a port");
         socket.send_to(&question.build_bytes_vec().expect("encoded"), self.address).await.expect("sent");
         let mut answer = vec![0; 4096];
@@ -105,7 +105,7 @@ impl TestResolver {
         own_packet(&answer[..length])
     }
 
-    async fn ask_by_tcp(&self, questions: &[Packet<'static>]) -> Vec<Packet<'static>> {
+    async fn query_by_tcp(&self, questions: &[Packet<'static>]) -> Vec<Packet<'static>> {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.bind((self.from, 0).into()).expect("a port");
         let mut stream = socket.connect(self.address).await.expect("connected");
@@ -158,30 +158,30 @@ async fn external_names_use_the_current_nameservers_of_the_host() {
     let _second = Nameserver::start(own(12), &["--host-record=only4.test,192.0.2.99"]);
     resolver.write("resolv.conf", &format!("nameserver {}\nnameserver {}\n", own(11), own(12)));
 
-    let answer = resolver.ask("only4.test", TYPE::A).await;
+    let answer = resolver.query("only4.test", TYPE::A).await;
     assert_eq!(addresses(&answer), ["192.0.2.7"]);
-    let other = resolver.ask("only4.test", TYPE::AAAA).await;
+    let other = resolver.query("only4.test", TYPE::AAAA).await;
     assert_eq!((other.rcode(), other.answers.len()), (RCODE::NoError, 0), "musl needs that");
-    assert_eq!(resolver.ask("nope.test", TYPE::A).await.rcode(), RCODE::NameError);
+    assert_eq!(resolver.query("nope.test", TYPE::A).await.rcode(), RCODE::NameError);
 
     // Clients without TCP get a truncated answer; others get the complete one.
-    let cut = resolver.ask("many.test", TYPE::A).await;
+    let cut = resolver.query("many.test", TYPE::A).await;
     assert!(cut.has_flags(PacketFlag::TRUNCATION) && cut.answers.len() > 20, "{}", cut.answers.len());
     let mut wide = question("many.test", TYPE::A);
     *wide.opt_mut() = Some(OPT { opt_codes: vec![], udp_packet_size: 1232, version: 0 });
-    assert!(resolver.ask_from(resolver.from, &wide).await.answers.len() > 60);
-    let whole = resolver.ask_by_tcp(&[question("many.test", TYPE::A), question("old.test", TYPE::A)]).await;
+    assert!(resolver.query_from(resolver.from, &wide).await.answers.len() > 60);
+    let whole = resolver.query_by_tcp(&[question("many.test", TYPE::A), question("old.test", TYPE::A)]).await;
     assert_eq!(whole.iter().map(|answer| answer.answers.len()).collect::<Vec<_>>(), [200, 1]);
 
     // If the first nameserver fails, the next one is used, and is preferred from then on.
     drop(first);
-    assert_eq!(addresses(&resolver.ask("only4.test", TYPE::A).await), ["192.0.2.99"]);
+    assert_eq!(addresses(&resolver.query("only4.test", TYPE::A).await), ["192.0.2.99"]);
     // If none responds, the client gets an error before its timeout. A changed configuration is used at once.
     resolver.write("resolv.conf", &format!("nameserver {}\n", own(13)));
-    let none = resolver.ask("only4.test", TYPE::A).await;
+    let none = resolver.query("only4.test", TYPE::A).await;
     assert_eq!(none.rcode(), RCODE::ServerFailure);
     resolver.write("resolv.conf", &format!("nameserver {}\n", own(12)));
-    assert_eq!(addresses(&resolver.ask("only4.test", TYPE::A).await).len(), 1);
+    assert_eq!(addresses(&resolver.query("only4.test", TYPE::A).await).len(), 1);
 }
 
 #[tokio::test]
@@ -189,18 +189,18 @@ async fn instance_names_are_internal_and_follow_the_agent() {
     let resolver = TestResolver::new();
     let web = entry("acme/shop/prod/web", &[&resolver.from.to_string(), "fd00::1"], true);
     let db = entry("acme/shop/prod/db", &["fd00::2", "10.9.0.2"], true);
-    resolver.tell(&Table { instances: vec![web.clone(), db.clone()] });
+    resolver.set_table(&Table { instances: vec![web.clone(), db.clone()] });
     let both = [question("DB.internal", TYPE::A), question("db.internal", TYPE::AAAA)];
-    let both = resolver.ask_by_tcp(&both).await;
+    let both = resolver.query_by_tcp(&both).await;
     let found: Vec<String> = both.iter().flat_map(addresses).collect();
     assert_eq!(found, ["10.9.0.2", "fd00::2"]);
-    let name = resolver.ask("2.0.9.10.in-addr.arpa", TYPE::PTR).await;
+    let name = resolver.query("2.0.9.10.in-addr.arpa", TYPE::PTR).await;
     assert!(matches!(&name.answers[0].rdata, RData::PTR(name) if name.0.to_string() == "db.internal"));
 
-    resolver.tell(&Table { instances: vec![web, super::Entry { is_ready: false, ..db }] });
-    let gone = resolver.ask("db.internal", TYPE::AAAA).await;
+    resolver.set_table(&Table { instances: vec![web, super::Entry { is_ready: false, ..db }] });
+    let gone = resolver.query("db.internal", TYPE::AAAA).await;
     assert_eq!((gone.rcode(), gone.answers.len()), (RCODE::NoError, 0));
-    assert_eq!(resolver.ask("x.internal", TYPE::A).await.rcode(), RCODE::NameError);
-    let stranger = resolver.ask_from(own(3), &question("web.internal", TYPE::AAAA)).await;
-    assert_eq!(stranger.rcode(), RCODE::Refused);
+    assert_eq!(resolver.query("x.internal", TYPE::A).await.rcode(), RCODE::NameError);
+    let unknown_client = resolver.query_from(own(3), &question("web.internal", TYPE::AAAA)).await;
+    assert_eq!(unknown_client.rcode(), RCODE::Refused);
 }

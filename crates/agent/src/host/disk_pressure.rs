@@ -19,7 +19,7 @@ pub(crate) fn space(dir: &Path) -> Option<Space> {
 }
 
 /// The new state. On small file systems the limit is a twentieth of the size.
-pub(crate) fn judge(before: Option<Reason>, space: Option<Space>) -> Option<Reason> {
+pub(crate) fn evaluate(before: Option<Reason>, space: Option<Space>) -> Option<Reason> {
     let space = space?;
     let limit = match before {
         None => limits::DISK_LOW_FREE_BYTES.bytes().min(space.total / 20),
@@ -35,12 +35,12 @@ mod tests {
     #[test]
     fn pressure_starts_and_ends_at_different_limits() {
         let with = |free_mib: u64| Some(Space { free: free_mib << 20, total: 100 << 30 });
-        assert_eq!(judge(None, with(600)), None);
-        assert_eq!(judge(None, with(500)), Some(Reason::DiskFull));
-        assert_eq!(judge(Some(Reason::DiskFull), with(600)), Some(Reason::DiskFull));
-        assert_eq!(judge(Some(Reason::DiskFull), with(800)), None);
+        assert_eq!(evaluate(None, with(600)), None);
+        assert_eq!(evaluate(None, with(500)), Some(Reason::DiskFull));
+        assert_eq!(evaluate(Some(Reason::DiskFull), with(600)), Some(Reason::DiskFull));
+        assert_eq!(evaluate(Some(Reason::DiskFull), with(800)), None);
         let small = Some(Space { free: 4 << 20, total: 64 << 20 });
-        assert_eq!(judge(None, small), None, "a small disk is not short for being small");
-        assert_eq!(judge(None, None), None);
+        assert_eq!(evaluate(None, small), None, "a small disk is not short for being small");
+        assert_eq!(evaluate(None, None), None);
     }
 }

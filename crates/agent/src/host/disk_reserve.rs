@@ -33,7 +33,7 @@ pub(crate) struct Reserve {
 
 /// A disk or file whose writes may use the reserve.
 #[derive(Debug)]
-struct Backed<T> {
+struct WithReserve<T> {
     inner: T,
     reserve: Arc<Reserve>,
 }
@@ -45,7 +45,7 @@ impl Reserve {
 
     /// The same disk, with the right to use the reserve.
     pub(crate) fn back(self: &Arc<Self>, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
-        Arc::new(Backed { inner: disk, reserve: Arc::clone(self) })
+        Arc::new(WithReserve { inner: disk, reserve: Arc::clone(self) })
     }
 
     /// Brings the reserve to its full size. For times without pressure.
@@ -84,13 +84,13 @@ impl Reserve {
     }
 }
 
-impl Backed<Arc<dyn Disk>> {
+impl WithReserve<Arc<dyn Disk>> {
     fn file(&self, inner: Box<dyn DiskFile>) -> Box<dyn DiskFile> {
-        Box::new(Backed { inner, reserve: Arc::clone(&self.reserve) })
+        Box::new(WithReserve { inner, reserve: Arc::clone(&self.reserve) })
     }
 }
 
-impl Disk for Backed<Arc<dyn Disk>> {
+impl Disk for WithReserve<Arc<dyn Disk>> {
     fn open(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
         self.inner.open(path).map(|file| self.file(file))
     }
@@ -140,7 +140,7 @@ impl Disk for Backed<Arc<dyn Disk>> {
     }
 }
 
-impl DiskFile for Backed<Box<dyn DiskFile>> {
+impl DiskFile for WithReserve<Box<dyn DiskFile>> {
     fn size(&self) -> Result<u64, DiskError> {
         self.inner.size()
     }

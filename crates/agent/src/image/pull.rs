@@ -15,7 +15,7 @@ use super::{
     tree::Tree,
     unpack,
 };
-use holdfast_oci::{Descriptor, ImageConfig, ImageManifest, Platform, Source, Standing};
+use holdfast_oci::{Descriptor, ImageConfig, ImageManifest, Platform, Source, Trust};
 use holdfast_types::{Digest, plan::PinnedImage, registry::Credential};
 use std::{fs, io::Read, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
@@ -54,7 +54,7 @@ pub(crate) async fn pull(
     login: Option<Credential>,
 ) -> Result<(Record, Vec<Arc<Layer>>), PullError> {
     // The server has checked the address of the registry. Redirects are checked here.
-    let source = Arc::new(Source::new(&image.reference, &store.registries, Standing::Named, login.into())?);
+    let source = Arc::new(Source::new(&image.reference, &store.registries, Trust::Trusted, login.into())?);
     let manifest = manifest(store, &source, &image.digest).await?;
     let config = config(store, &source, &manifest).await?;
     let mut chains: Vec<Digest> = Vec::new();

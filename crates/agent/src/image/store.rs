@@ -51,7 +51,7 @@ pub struct UnpackedImage {
     pub config: ImageConfig,
     reference: String,
     /// Keeps the layers from being deleted.
-    held: Vec<Arc<Layer>>,
+    pinned_layers: Vec<Arc<Layer>>,
 }
 
 /// How many unused images are evicted.
@@ -270,14 +270,14 @@ impl State {
 
     fn stored(&self) -> StoredImages {
         let mut images_with = BTreeMap::<&Path, usize>::new();
-        for layer in self.images.values().flat_map(|cached| &cached.image.held) {
+        for layer in self.images.values().flat_map(|cached| &cached.image.pinned_layers) {
             *images_with.entry(&layer.dir).or_default() += 1;
         }
         let size = |layers: &mut dyn Iterator<Item = &Arc<Layer>>| {
             ByteSize::from_bytes(layers.map(|layer| layer.marker.disk.bytes()).sum())
         };
         let image = |(digest, cached): (&Digest, &CachedImage)| {
-            let layers = &cached.image.held;
+            let layers = &cached.image.pinned_layers;
             let since = cached.last_used.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             StoredImage {
                 reference: cached.image.reference.clone(),
@@ -438,18 +438,19 @@ impl State {
         &mut self,
         dir: &Path,
         record: Record,
-        held: Vec<Arc<Layer>>,
+        pinned_layers: Vec<Arc<Layer>>,
         last_used: SystemTime,
     ) -> Arc<UnpackedImage> {
         let Record { reference, digest, config, .. } = record;
         if let Some(found) = self.find(&digest) {
             return found;
         }
-        let mut layers = layer::visible(&held);
+        let mut layers = layer::visible(&pinned_layers);
         if layers.is_empty() {
             layers.push(dir.join("empty"));
         }
-        let image = Arc::new(UnpackedImage { digest: digest.clone(), reference, layers, config, held });
+        let image =
+            Arc::new(UnpackedImage { digest: digest.clone(), reference, layers, config, pinned_layers });
         self.images.insert(digest, CachedImage { image: image.clone(), last_used });
         image
     }

@@ -156,10 +156,10 @@ impl Supervisor {
                 self.stop(run.take()).await;
             }
             let is_adopted = run.is_some();
-            let held = match run.take() {
-                Some(held) => held,
+            let active = match run.take() {
+                Some(active) => active,
                 None => match self.start(&spec).await {
-                    Started::Running(held) => *held,
+                    Started::Running(active) => *active,
                     Started::GoalChanged => continue,
                     Started::Failed => {
                         self.goal_changed().await;
@@ -169,17 +169,17 @@ impl Supervisor {
             };
             self.running(self.shared.containers.notes(self.id));
             let began = Instant::now();
-            match self.watch(&spec, &held, is_adopted).await {
-                Watched::GoalChanged => run = Some(held),
+            match self.watch(&spec, &active, is_adopted).await {
+                Watched::GoalChanged => run = Some(active),
                 Watched::Revoked(why) => {
-                    self.stop(Some(held)).await;
+                    self.stop(Some(active)).await;
                     self.shared.containers.discard(self.id).await;
                     if !self.has_new_goal() {
                         self.waits(why);
                     }
                 }
                 Watched::Ended(exit) => {
-                    drop(held.volumes);
+                    drop(active.volumes);
                     self.ended();
                     self.crashed(exit);
                     self.shared.containers.discard(self.id).await;
@@ -459,7 +459,7 @@ impl Supervisor {
         let Run { process, volumes, .. } = run;
         let was_ready = is_adopted && self.last_report() == Some(Change::Ready);
         let Self { shared, status, id, .. } = self;
-        let Ok(prober) = Prober::of(shared, *id, spec, (status, process.pid())) else {
+        let Ok(prober) = Prober::of(shared, *id, spec, status, process.pid()) else {
             process.ended().await;
             return self.exit(process).await;
         };
@@ -494,7 +494,7 @@ impl Supervisor {
     async fn stop(&self, run: Option<Run>) {
         let Some(Run { process, volumes, _image }) = run else { return };
         let containers = &self.shared.containers;
-        let Stop { signal, grace, programs } = containers.how_to_stop(self.id, process.pid());
+        let Stop { signal, grace, programs } = containers.stop_settings(self.id, process.pid());
         let survivors = containers.survivors(self.id, process.pid());
         volumes.iter().for_each(Attachment::stopping);
         process.signal(signal);

@@ -7,12 +7,12 @@ use holdfast_types::{EventId, plan::Reason};
 
 /// Serves one value, which is the number of its event.
 #[derive(Debug, Default)]
-pub(super) struct Board {
+pub(super) struct FakeConfig {
     port: watch::Sender<u64>,
     is_gone: AtomicBool,
 }
 
-impl Board {
+impl FakeConfig {
     fn news(&self, after: Option<EventId>) -> Result<Vec<ConfigNews>, ClientError> {
         let event = *self.port.borrow();
         if self.is_gone.load(Ordering::Relaxed) || event == 0 {
@@ -51,10 +51,10 @@ impl Board {
 
 /// The configuration API, as the agent calls it.
 #[derive(Debug)]
-pub(super) struct Asked(pub(super) Arc<Board>);
+pub(super) struct FakeConfigServer(pub(super) Arc<FakeConfig>);
 
 #[async_trait]
-impl Server for Asked {
+impl Server for FakeConfigServer {
     fn name(&self) -> String {
         "test".into()
     }
@@ -72,9 +72,9 @@ impl Server for Asked {
     }
 
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError> {
-        let (board, at) = (Arc::clone(&self.0), query.after);
+        let (fake_config, at) = (Arc::clone(&self.0), query.after);
         let later = tokio_stream(self.0.port.subscribe()).flat_map(move |_| {
-            let news = board
+            let news = fake_config
                 .news(at)
                 .map_or_else(|error| vec![Err(error)], |news| news.into_iter().map(Ok).collect());
             futures_util::stream::iter(news)
@@ -100,7 +100,7 @@ async fn reads(spec: &InstanceSpec, port: u64) {
         if text.ends_with(&format!("\r\n\r\n{port}")) {
             return;
         }
-        assert!(start.elapsed() < PATIENCE, "it never reads {port}: {text}");
+        assert!(start.elapsed() < TIMEOUT, "it never reads {port}: {text}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
@@ -119,28 +119,28 @@ async fn fm_cfg9_config_updates_live_and_survives_power_loss() {
     let mut host = Host::new();
     let number = number();
     let (id, spec) = (InstanceId::from_u128(number), reader(number));
-    let board = Arc::clone(&host.control.config);
+    let fake_config = Arc::clone(&host.control.config);
     host.start_agent().await;
     host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
     let waits = |change: &Change| matches!(change, Change::Waiting { reason: Reason::ConfigMissing, .. });
     let why = host.control.wait_for(id, "waiting for its values", waits).await;
     assert!(format!("{why:?}").contains("configuration shop/prod is not available yet"), "{why:?}");
-    board.port.send_replace(1);
+    fake_config.port.send_replace(1);
     host.control.wait_ready(id).await;
     reads(&spec, 1).await;
     let pid = host.pid(id);
-    board.port.send_replace(2);
+    fake_config.port.send_replace(2);
     reads(&spec, 2).await;
     assert_eq!(host.pid(id), pid, "not restarted");
     let (_, older) = copy(&host, 2).await;
     host.kill_agent().await;
-    board.port.send_replace(3);
+    fake_config.port.send_replace(3);
     reads(&spec, 2).await;
     host.start_agent().await;
     reads(&spec, 3).await;
     assert_eq!(host.pid(id), pid, "adopted, and up to date again");
     let (path, _) = copy(&host, 3).await;
-    board.is_gone.store(true, Ordering::Relaxed);
+    fake_config.is_gone.store(true, Ordering::Relaxed);
     host.control.is_gone.store(true, Ordering::Relaxed);
     // The files are written from the copy. An older copy does not replace newer files.
     let mounts = host.paths().config.join("mounts");

@@ -7,7 +7,7 @@ use std::{fs, io::Write};
 #[tokio::test]
 async fn fm_j1_full_disk_blocks_only_new_instances_and_recovers() {
     let mut host = Host::new();
-    host.small_disk = Some(Small::mount(host.data()));
+    host.small_disk = Some(SmallDisk::mount(host.data()));
     let numbers = [number(), number()];
     let [old, new] = numbers.map(|number| (InstanceId::from_u128(number), Desired::Running, web(number)));
     host.start_agent().await;
@@ -46,7 +46,7 @@ async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
     let (image, data) = (host.dir.path().join("disk.img"), host.data());
     let script = r#"mkdir "$1" && mkfs.ext4 -q -m 0 -b 4096 "$0" 384M && mount -o loop "$0" "$1""#;
     let made = std::process::Command::new("sh").args(["-c", script]).args([&image, &data]).output();
-    host.small_disk = Some(Small(data.clone()));
+    host.small_disk = Some(SmallDisk(data.clone()));
     assert!(made.as_ref().is_ok_and(|made| made.status.success()), "{made:?}");
     let (pool, volume) = (holdfast_pool::Pool::open(&host.paths().pool), VolumeId::from_u128(1));
     pool.create(volume, ByteSize::from_mib(32)).expect("created");

@@ -64,12 +64,12 @@ pub(super) async fn own_network() -> Machine {
 
 /// Runs a function in the network namespace of a process.
 pub(super) fn within<T: Send>(pid: i32, act: impl FnOnce() -> T + Send) -> T {
-    let there = move || {
+    let in_namespace = move || {
         let namespace = File::open(format!("/proc/{pid}/ns/net")).expect("it runs");
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may");
         act()
     };
-    std::thread::scope(|scope| scope.spawn(there).join().expect("it does not panic"))
+    std::thread::scope(|scope| scope.spawn(in_namespace).join().expect("it does not panic"))
 }
 
 /// The index of an instance's interface, which link-local addresses need.
@@ -129,16 +129,16 @@ impl TestNetwork {
         let (other, link) = (self.blue.1, eth0(self.red.0));
         within(self.red.0, move || {
             let socket = UdpSocket::bind("[::]:0").expect("a socket");
-            let everybody = SocketAddrV6::new(ALL, port, 0, link);
+            let all_nodes = SocketAddrV6::new(ALL, port, 0, link);
             // A refusal is reported by this call or the next one.
             let _ = socket.send_to(b"datagram to its host", (HOST, port));
-            let _ = socket.send_to(b"datagram to all on its link", everybody);
-            let feigned =
+            let _ = socket.send_to(b"datagram to all on its link", all_nodes);
+            let spoofed =
                 rustix::net::socket(rustix::net::AddressFamily::INET6, rustix::net::SocketType::DGRAM, None)
                     .expect("a socket");
-            set_ipv6_freebind(&feigned, true).expect("this needs no privilege");
-            rustix::net::bind(&feigned, &SocketAddrV6::new(other, 0, 0, 0)).expect("nor this");
-            let _ = UdpSocket::from(feigned).send_to(b"datagram in the name of another", (HOST, port));
+            set_ipv6_freebind(&spoofed, true).expect("this needs no privilege");
+            rustix::net::bind(&spoofed, &SocketAddrV6::new(other, 0, 0, 0)).expect("nor this");
+            let _ = UdpSocket::from(spoofed).send_to(b"datagram in the name of another", (HOST, port));
         });
         let known =
             ["datagram to its host", "datagram to all on its link", "datagram in the name of another"];

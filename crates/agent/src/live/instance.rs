@@ -170,10 +170,10 @@ async fn a_hostile_plan_changes_nothing() {
             plan
         },
     ];
-    for (place, plan) in hostile.into_iter().enumerate() {
+    for (index, plan) in hostile.into_iter().enumerate() {
         host.control.plan.send_replace(Some(plan));
-        let wanted = format!("holdfast_agent_plans_refused_total {}\n", place + 1);
-        eventually!(format!("plan {place} is refused"), host.metrics().await.contains(&wanted));
+        let wanted = format!("holdfast_agent_plans_refused_total {}\n", index + 1);
+        eventually!(format!("plan {index} is refused"), host.metrics().await.contains(&wanted));
     }
     assert_eq!(host.pid(id), pid);
     assert!(fetch(&spec, "/").await.is_ok());

@@ -8,15 +8,15 @@ impl Host {
     /// The agent's response to a request for all stored output of an instance.
     async fn log(&self, ask: u64, instance: InstanceId, select: Option<LogSelect>) -> String {
         let ask = LogsAsk { ask, instance, tail_lines: u32::MAX, follow: false, select };
-        self.control.asks.send_replace(Some(ask));
+        self.control.log_requests.send_replace(Some(ask));
         let is_answered = || self.control.answered.lock().contains(&ask.ask);
         wait_until("the log was answered", is_answered).await;
         self.answer(ask.ask)
     }
 
-    fn answer(&self, ask: u64) -> String {
+    fn answer(&self, request_id: u64) -> String {
         let answers = self.control.answers.lock();
-        String::from_utf8_lossy(answers.get(&ask).map_or(&[], Vec::as_slice)).into_owned()
+        String::from_utf8_lossy(answers.get(&request_id).map_or(&[], Vec::as_slice)).into_owned()
     }
 }
 
@@ -32,7 +32,7 @@ async fn logs_are_followed_and_outlive_runs_and_instances() {
     let log = &host.paths().instance(id).log;
     let printed = |text: &str| std::fs::read_to_string(log).unwrap_or_default().contains(text);
     wait_until("it printed", || printed("F 3\n") && printed("stderr F id: ")).await;
-    host.control.asks.send_replace(Some(LogsAsk {
+    host.control.log_requests.send_replace(Some(LogsAsk {
         ask: 1,
         instance: id,
         tail_lines: 4,

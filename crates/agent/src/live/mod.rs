@@ -3,10 +3,10 @@
 
 /// Waits until this expression, which may contain `.await`, is true.
 macro_rules! eventually {
-    ($what:expr, $fact:expr) => {
+    ($what:expr, $condition:expr) => {
         let start = Instant::now();
-        while !$fact {
-            assert!(start.elapsed() < PATIENCE, "never: {}", $what);
+        while !$condition {
+            assert!(start.elapsed() < TIMEOUT, "never: {}", $what);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -57,7 +57,7 @@ use tokio::{sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 /// The timeout of conditions that a test waits for.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
@@ -71,7 +71,7 @@ fn number() -> u128 {
 #[derive(Default)]
 struct Control {
     plan: watch::Sender<Option<NodePlan>>,
-    asks: watch::Sender<Option<LogsAsk>>,
+    log_requests: watch::Sender<Option<LogsAsk>>,
     answers: Mutex<BTreeMap<u64, Vec<u8>>>,
     /// Requests whose response has ended.
     answered: Mutex<BTreeSet<u64>>,
@@ -80,7 +80,7 @@ struct Control {
     is_gone: AtomicBool,
     /// By version. Others are unknown.
     secrets: Mutex<BTreeMap<u32, NodeSecrets>>,
-    config: Arc<config::Board>,
+    config: Arc<config::FakeConfig>,
     /// The volumes of the next plan.
     planned_volumes: Mutex<BTreeMap<VolumeId, VolumePlan>>,
     /// The newest report of each volume.
@@ -145,7 +145,7 @@ impl Control {
             if let Some(found) = self.seen(id).into_iter().find(&wanted) {
                 return found;
             }
-            assert!(start.elapsed() < PATIENCE, "{id} never was {what}; it was {:#?}", self.seen(id));
+            assert!(start.elapsed() < TIMEOUT, "{id} never was {what}; it was {:#?}", self.seen(id));
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -174,9 +174,9 @@ impl ControlLink for Arc<Control> {
             plan.filter(|plan| plan.generation > held.generation)
                 .map(|plan| Ok(NodeMessage::Plan(Box::new(plan))))
         });
-        let asks = tokio_stream(self.asks.subscribe())
-            .filter_map(|ask| async move { ask.map(|ask| Ok(NodeMessage::Logs(ask))) });
-        Ok(futures_util::stream::select(plans.boxed(), asks.boxed()).boxed())
+        let log_requests = tokio_stream(self.log_requests.subscribe())
+            .filter_map(|request| async move { request.map(|request| Ok(NodeMessage::Logs(request))) });
+        Ok(futures_util::stream::select(plans.boxed(), log_requests.boxed()).boxed())
     }
 
     async fn renew(&self, lease: &Lease) -> Result<LeaseAnswer, ClientError> {
@@ -235,11 +235,15 @@ impl ControlLink for Arc<Control> {
         Ok(NodeRegistry::default())
     }
 
-    async fn answer_logs(&self, ask: u64, mut text: BoxStream<'static, Bytes>) -> Result<(), ClientError> {
+    async fn answer_logs(
+        &self,
+        request_id: u64,
+        mut text: BoxStream<'static, Bytes>,
+    ) -> Result<(), ClientError> {
         while let Some(bytes) = text.next().await {
-            self.answers.lock().entry(ask).or_default().extend_from_slice(&bytes);
+            self.answers.lock().entry(request_id).or_default().extend_from_slice(&bytes);
         }
-        self.answered.lock().insert(ask);
+        self.answered.lock().insert(request_id);
         Ok(())
     }
 
@@ -252,7 +256,7 @@ impl ControlLink for Arc<Control> {
         _: &holdfast_types::Name,
         _: &holdfast_types::NamespacePath,
     ) -> Vec<Arc<dyn holdfast_client::Server>> {
-        vec![Arc::new(config::Asked(Arc::clone(&self.config)))]
+        vec![Arc::new(config::FakeConfigServer(Arc::clone(&self.config)))]
     }
 }
 
@@ -282,13 +286,13 @@ struct Host {
     services: Vec<std::net::SocketAddr>,
     /// The IPv4 addresses of its instances.
     range: Option<ipnet::Ipv4Net>,
-    small_disk: Option<Small>,
+    small_disk: Option<SmallDisk>,
 }
 
 /// A small file system over a host's data directory.
-struct Small(PathBuf);
+struct SmallDisk(PathBuf);
 
-impl Small {
+impl SmallDisk {
     fn mount(at: PathBuf) -> Self {
         std::fs::create_dir_all(&at).expect("a directory");
         let flags = rustix::mount::MountFlags::empty();
@@ -297,7 +301,7 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for SmallDisk {
     fn drop(&mut self) {
         let _ = rustix::mount::unmount(&self.0, rustix::mount::UnmountFlags::DETACH);
     }
@@ -508,8 +512,8 @@ fn web(number: u128) -> InstanceSpec {
     spec
 }
 
-async fn wait_until(what: &str, fact: impl Fn() -> bool) {
-    eventually!(what, fact());
+async fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    eventually!(what, condition());
 }
 
 /// The ids of a new instance.

@@ -5,7 +5,7 @@ use super::{
     firewall::{HOST, HOST_FOUR, MACHINE, MACHINE_FOUR, Machine, must, own_network, within},
     *,
 };
-use crate::{Outward, network::ipam::Endpoint};
+use crate::{OutboundStatus, network::ipam::Endpoint};
 use std::{
     io::{Read as _, Write as _},
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream},
@@ -19,7 +19,7 @@ const SIX: &str = "/proc/sys/net/ipv6/conf/all/forwarding";
 const CLOUD: Ipv4Addr = Ipv4Addr::new(169, 254, 169, 254);
 
 /// Returns to each client its address, in the network namespace of this thread.
-fn who(port: u16) -> SocketAddr {
+fn serve_peer_address(port: u16) -> SocketAddr {
     let listener = TcpListener::bind(("::", port)).expect("a free port");
     let address = listener.local_addr().expect("bound");
     std::thread::spawn(move || {
@@ -43,20 +43,20 @@ fn mark(listener: &TcpListener, mark: u32) {
 /// The address that a server sees when a process connects, or the error. The agent of the test continues meanwhile.
 async fn arrives(pid: i32, to: impl Into<SocketAddr>) -> Result<String, String> {
     let to = to.into();
-    let ask = move || -> std::io::Result<String> {
+    let connect = move || -> std::io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
         let mut text = String::new();
         stream.read_to_string(&mut text)?;
         Ok(text)
     };
-    let tried = tokio::task::spawn_blocking(move || within(pid, ask));
+    let tried = tokio::task::spawn_blocking(move || within(pid, connect));
     tried.await.expect("it does not panic").map_err(|error| error.to_string())
 }
 
 async fn connects(pid: i32, to: impl Into<SocketAddr>) -> bool {
     let to = to.into();
-    let ask = move || TcpStream::connect_timeout(&to, Duration::from_secs(2)).is_ok();
-    tokio::task::spawn_blocking(move || within(pid, ask)).await.expect("it does not panic")
+    let connect = move || TcpStream::connect_timeout(&to, Duration::from_secs(2)).is_ok();
+    tokio::task::spawn_blocking(move || within(pid, connect)).await.expect("it does not panic")
 }
 
 /// The number of addresses on which a process can connect to the web server of an instance.
@@ -109,9 +109,9 @@ async fn host_of_a_cloud() -> (Machine, u16) {
         must("ip", &format!("address add {CLOUD}/32 dev lo"));
         // The metadata service, and a control plane.
         for port in [80, 7070] {
-            who(port);
+            serve_peer_address(port);
         }
-        who(0).port()
+        serve_peer_address(0).port()
     });
     (machine, port)
 }
@@ -141,7 +141,7 @@ async fn instances_reach_only_their_environment_and_the_internet() {
 
     assert_eq!(reached(red.pid, &sister.addresses).await, 2);
     assert_eq!(reached(red.pid, &blue.addresses).await, 0);
-    let service = who(0).port();
+    let service = serve_peer_address(0).port();
     for own in [gateway.into(), HOST_FOUR.into(), IpAddr::from(HOST)] {
         assert!(!connects(red.pid, (own, service)).await, "a service of its host at {own}");
     }
@@ -150,7 +150,7 @@ async fn instances_reach_only_their_environment_and_the_internet() {
     assert!(!connects(red.pid, (HOST_FOUR, edge_port)).await);
     mark(&edge, holdfast_types::limits::EDGE_MARK);
     assert!(connects(red.pid, (HOST_FOUR, edge_port)).await, "routes lead to other apps, by this way too");
-    who(53);
+    serve_peer_address(53);
     assert_eq!(arrives(red.pid, (gateway, 53)).await, Ok(red.addresses[1].to_string()), "its resolver");
     assert!(!connects(red.pid, (CLOUD, 80)).await, "credentials of its host");
     assert!(!connects(red.pid, (MACHINE_FOUR, 7070)).await, "the control plane");
@@ -200,18 +200,18 @@ async fn forwarding_is_instance_only_unless_enabled_externally() {
     assert_eq!(read("/proc/sys/net/ipv6/conf/lan/accept_ra"), "2", "or the host would lose its way out");
     must("ip", &format!("route add default via {MACHINE_FOUR}"));
     let data = host.data();
-    let outward = || {
+    let check_outbound = || {
         let data = data.clone();
         async move {
-            tokio::task::spawn_blocking(move || crate::network::outbound_check::outward(&data))
+            tokio::task::spawn_blocking(move || crate::network::outbound_check::check_outbound(&data))
                 .await
                 .expect("no panic")
         }
     };
-    assert_eq!(outward().await, Some(Outward::Open));
+    assert_eq!(check_outbound().await, Some(OutboundStatus::Open));
     must("nft", "add table inet strict");
     must("nft", "add chain inet strict dropped { type filter hook forward priority 0; policy drop; }");
-    assert!(matches!(outward().await, Some(Outward::Blocked { .. })), "as ufw does");
+    assert!(matches!(check_outbound().await, Some(OutboundStatus::Blocked { .. })), "as ufw does");
     must("nft", "flush ruleset");
     eventually!("addresses are masked again", arrives(pid, (MACHINE_FOUR, port)).await.is_ok());
     for setting in [FOUR, SIX] {

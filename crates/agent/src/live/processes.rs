@@ -45,15 +45,15 @@ async fn init_reaps_orphans_forwards_signals_reports_early_exit() {
     let reaped = "for n in 1 2 3 4 5 6 7 8; do sh -c 'sleep 0.1 & exit'; done; echo all; exec sleep 1000";
     let mut named = with_init(numbers[1], "trap 'exit 5' 37; echo up; while :; do sleep 0.05; done");
     named.stop_signal = Some("SIGRTMIN+3".parse().expect("a signal"));
-    let mut eats = with_init(numbers[2], "tail -c 400m /dev/zero; echo goes on; exec sleep 1000");
-    eats.memory = ByteSize::from_mib(16);
+    let mut memory_hog = with_init(numbers[2], "tail -c 400m /dev/zero; echo goes on; exec sleep 1000");
+    memory_hog.memory = ByteSize::from_mib(16);
     let mut daemon = with_init(numbers[3], "");
     daemon.command = ["nginx", "-e", "stderr", "-c", "/etc/nginx.conf"].map(str::to_owned).to_vec();
     let absent = InstanceSpec { command: vec!["server".into()], ..with_init(numbers[4], "") };
     let all = [
         (orphans, with_init(numbers[0], reaped)),
         (signal, named),
-        (worker, eats),
+        (worker, memory_hog),
         (background, daemon),
         (missing, absent),
     ];

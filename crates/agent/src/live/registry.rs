@@ -36,7 +36,7 @@ impl Registry {
         self.process = Some(process);
         let start = Instant::now();
         while std::net::TcpStream::connect(("127.0.0.1", self.port)).is_err() {
-            assert!(start.elapsed() < PATIENCE, "the registry never answered");
+            assert!(start.elapsed() < TIMEOUT, "the registry never answered");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
@@ -98,11 +98,11 @@ async fn fm_k_running_and_cached_images_survive_registry_outage() {
     let (cached, missing) = (registry.push("cached", "cached"), registry.push("missing", "missing"));
     let mut host = Host::new();
     let numbers = [number(), number(), number()];
-    let of = |place: usize, image: &PinnedImage| {
-        let mut spec = web(numbers[place]);
+    let of = |index: usize, image: &PinnedImage| {
+        let mut spec = web(numbers[index]);
         spec.image = image.clone();
         spec.command = Vec::new();
-        (InstanceId::from_u128(numbers[place]), Desired::Running, spec)
+        (InstanceId::from_u128(numbers[index]), Desired::Running, spec)
     };
     let (first, second, third) = (of(0, &cached), of(1, &cached), of(2, &missing));
     host.start_agent().await;

@@ -7,7 +7,7 @@ use holdfast_types::plan::Reason;
 const VALUE: &str = "correct horse 'battery' staple";
 
 impl Control {
-    pub(super) fn knows(&self, version: u32, value: &str) {
+    pub(super) fn set_secret(&self, version: u32, value: &str) {
         let secrets = [("API_KEY".parse().expect("a name"), SecretText::new(value))].into();
         self.secrets.lock().insert(version, NodeSecrets { secrets });
     }
@@ -60,7 +60,7 @@ pub(super) fn holding(dir: &Path, text: &str) -> Vec<PathBuf> {
 async fn secrets_are_in_memory_and_survive_power_loss_offline() {
     let mut host = Host::new();
     with_tools(&host);
-    host.control.knows(3, VALUE);
+    host.control.set_secret(3, VALUE);
     let number = number();
     let (id, spec) = (InstanceId::from_u128(number), reader(number, 3));
     host.start_agent().await;
@@ -101,7 +101,7 @@ async fn fm_i2_missing_secrets_block_only_the_affected_instance() {
     };
     host.control.wait_for(poor_id, "waiting for its secrets", waits).await;
     let crashes = |change: &Change| matches!(change, Change::Crashed { .. } | Change::Failed { .. });
-    host.control.knows(7, VALUE);
+    host.control.set_secret(7, VALUE);
     host.control.wait_ready(poor_id).await;
     assert_eq!(host.control.count(poor_id, crashes), 0, "it waited, and never crashed");
     assert_eq!(host.control.count(rich_id, waits), 0);
@@ -119,7 +119,7 @@ async fn fm_i2_missing_secrets_block_only_the_affected_instance() {
             if detail.contains("the copy on this node cannot be decrypted"))
     };
     host.control.wait_for(poor_id, "waiting with its reason", damaged).await;
-    host.control.knows(7, VALUE);
+    host.control.set_secret(7, VALUE);
     wait_until("it is ready again", || host.control.seen(poor_id).last() == Some(&Change::Ready)).await;
     assert!(fetch(&web(rich), "/").await.is_ok(), "the other never noticed");
 }

@@ -53,7 +53,7 @@ impl Host {
         self.plan_volume(&all.iter().collect::<Vec<_>>(), change);
     }
 
-    fn ask(&self, task: Task) -> u64 {
+    fn submit(&self, task: Task) -> u64 {
         let mut number = 0;
         self.change_volume(|plan| {
             number = plan.tasks.keys().last().map_or(1, |last| last + 1);
@@ -68,7 +68,7 @@ impl Host {
     }
 
     async fn task(&self, task: Task) -> TaskResult {
-        self.result(self.ask(task)).await
+        self.result(self.submit(task)).await
     }
 
     fn report(&self) -> VolumeReport {
@@ -148,7 +148,7 @@ async fn snapshot_runs_between_hooks_and_post_hook_always_runs() {
 
     std::fs::remove_file(host.in_volume("notes")).expect("removed");
     std::fs::rename(host.in_volume("refuse"), host.in_volume("hold")).expect("renamed");
-    let interrupted = host.ask(Task::Snapshot);
+    let interrupted = host.submit(Task::Snapshot);
     let pid_file = host.paths().instance(a.0).bundle.join(format!("{VOLUME}.pid"));
     wait_until("the first command runs", || exists(&pid_file)).await;
     // After SIGKILL the command goes on. An agent that is only dropped would kill it, if it found its process id.
@@ -187,7 +187,7 @@ async fn only_the_last_snapshots_of_handovers_are_kept() {
 async fn a_backup_is_verified_in_a_container_of_the_app_and_restored() {
     let (mut host, mut a) = (Host::new(), writer("a", 1));
     (a.2.secrets, a.2.variables) = (Some(1), [("MODE".into(), "fast".into())].into());
-    host.control.knows(1, "secret");
+    host.control.set_secret(1, "secret");
     host.start_agent().await;
     host.plan_volume(&[&a], |plan| (plan.writer, plan.size) = (Some(a.0), ByteSize::from_mib(24)));
     host.wait_log("+a").await;
@@ -306,7 +306,7 @@ async fn interrupted_jobs_rerun_without_blocking_snapshots() {
     let slow =
         policy(3600, &[]).map(|policy| BackupPolicy { rate: Some(ByteSize::from_bytes(16 << 10)), ..policy });
     host.change_volume(|plan| plan.backup = slow);
-    let backup = host.ask(Task::Backup);
+    let backup = host.submit(Task::Backup);
     let entries = host.paths().pool.join("mnt");
     let has_snapshot = || {
         holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &entries)

@@ -76,9 +76,16 @@ impl Host {
         eventually!(format!("{text}; it is {}", self.starts_and_ends()), self.starts_and_ends() == text);
     }
 
-    pub(super) async fn wait_report(&self, what: &str, fact: impl Fn(&VolumeReport) -> bool) -> VolumeReport {
+    pub(super) async fn wait_report(
+        &self,
+        what: &str,
+        condition: impl Fn(&VolumeReport) -> bool,
+    ) -> VolumeReport {
         let report = || self.control.volumes.lock().get(&VOLUME).cloned();
-        eventually!(format!("{what}; it is {:?}", report()), report().is_some_and(|report| fact(&report)));
+        eventually!(
+            format!("{what}; it is {:?}", report()),
+            report().is_some_and(|report| condition(&report))
+        );
         report().expect("it was reported")
     }
 
@@ -289,7 +296,7 @@ async fn fenced_volume_is_never_written_and_kept_until_deleted() {
 #[tokio::test]
 async fn reports_volume_that_does_not_fit() {
     let (mut host, a) = (Host::new(), writer("a", 1));
-    host.small_disk = Some(Small::mount(host.paths().pool));
+    host.small_disk = Some(SmallDisk::mount(host.paths().pool));
     host.start_agent().await;
     host.plan_volume(&[&a], |plan| plan.writer = Some(a.0));
     host.wait_report("failed", |report| matches!(report.condition, Condition::Failed(_))).await;

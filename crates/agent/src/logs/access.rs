@@ -62,7 +62,7 @@ async fn take(store: &Arc<Store>, mut edge: UnixStream) -> io::Result<()> {
         return Ok(());
     }
     let mut batch = String::new();
-    let mut bounded = (&mut edge).take(limits::ACCESS_LOG_BATCH as u64);
+    let mut bounded = (&mut edge).take(limits::ACCESS_LOG_BATCH_BYTES as u64);
     timeout(ACCESS_LOG_READ_TIMEOUT.into(), bounded.read_to_string(&mut batch)).await??;
     let store = Arc::clone(store);
     let refused = tokio::task::spawn_blocking(move || append(&store, &batch)).await?;

@@ -74,6 +74,13 @@ pub(crate) enum Step {
     Ended,
 }
 
+/// The store and the instance whose log a cursor reads.
+pub(crate) struct LogSource {
+    pub(crate) store: Arc<Store>,
+    pub(crate) id: InstanceId,
+    pub(crate) env: Option<EnvId>,
+}
+
 /// A reader of the log of an instance.
 pub(crate) struct Cursor {
     store: Arc<Store>,
@@ -98,11 +105,12 @@ impl Cursor {
     /// # Errors
     /// The files cannot be listed or opened.
     pub(crate) fn open(
-        (store, id, env): (Arc<Store>, InstanceId, Option<EnvId>),
+        source: LogSource,
         log: Log,
         from: Position,
         since: Option<Timestamp>,
     ) -> io::Result<Self> {
+        let LogSource { store, id, env } = source;
         let mut cursor = Self {
             store,
             id,
@@ -191,10 +199,10 @@ impl Cursor {
     /// Reads more, and calls `each` for each complete record, with the position after it.
     pub(crate) fn step(&mut self, each: &mut dyn FnMut(Position, Record<'_>)) -> io::Result<Step> {
         let Some(file) = self.files.get_mut(self.current) else { return self.reopen() };
-        let held = self.raw.len();
-        self.raw.resize(held + CHUNK, 0);
-        let count = file.read(&mut self.raw[held..]);
-        self.raw.truncate(held + *count.as_ref().unwrap_or(&0));
+        let buffered = self.raw.len();
+        self.raw.resize(buffered + CHUNK, 0);
+        let count = file.read(&mut self.raw[buffered..]);
+        self.raw.truncate(buffered + *count.as_ref().unwrap_or(&0));
         let complete = self.raw.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
         if count? == 0 && complete == 0 {
             if file.is_closed {

@@ -70,11 +70,11 @@ fn nanoseconds(time: &[u8]) -> Option<u64> {
 
 /// Joins records to lines.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Joiner {
+pub(crate) struct LineJoiner {
     open: [Option<Line>; 3],
 }
 
-impl Joiner {
+impl LineJoiner {
     /// Adds a record. Returns the line if the record ends it, or if it is long enough to be split.
     pub(crate) fn join(&mut self, record: Record<'_>) -> Option<Line> {
         let open = &mut self.open[record.stream as usize];
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn partial_lines_are_joined_per_stream() {
-        let mut joiner = Joiner::default();
+        let mut joiner = LineJoiner::default();
         let mut lines = Vec::new();
         let time = "2026-11-20T22:20:19.461297084+00:00";
         for record in

@@ -16,12 +16,12 @@ pub(crate) use store::Store;
 
 use crate::logs::deliver::LOG_SIZE_CHECK_INTERVAL;
 use bytes::Bytes;
-use cursor::{Cursor, Step};
+use cursor::{Cursor, LogSource, Step};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use holdfast_api::{LogLine, LogRow, LogStream, LogsAsk};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{ByteSize, DurationMs};
-use lines::{Joiner, Line};
+use lines::{Line, LineJoiner};
 use std::{
     collections::VecDeque,
     io,
@@ -44,12 +44,12 @@ const PART: usize = 64 << 10;
 const MAX_IDLE: u32 = 3;
 
 /// The answer to a request: the last lines of an instance and, if requested, new ones, or a list of all logs.
-pub(crate) fn answer(store: Arc<Store>, ask: LogsAsk) -> BoxStream<'static, Bytes> {
-    if let Some(select) = ask.select.filter(|select| select.list) {
+pub(crate) fn answer(store: Arc<Store>, request: LogsAsk) -> BoxStream<'static, Bytes> {
+    if let Some(select) = request.select.filter(|select| select.list) {
         let list = async move { tokio::task::spawn_blocking(move || list(&store, select.env)).await };
         return stream::once(async { list.await.unwrap_or_default() }).boxed();
     }
-    let open = tokio::task::spawn_blocking(move || Merged::open(&store, ask));
+    let open = tokio::task::spawn_blocking(move || Merged::open(&store, request));
     let reader = stream::once(open).filter_map(|opened| async {
         match opened.ok()? {
             Ok(reader) => reader,
@@ -144,21 +144,21 @@ struct Merged {
     logs: Vec<LogReader>,
     /// The number of lines to skip, because each log begins with as many last lines as were requested of both.
     skip: usize,
-    ask: LogsAsk,
+    request: LogsAsk,
 }
 
 impl Merged {
     /// Opens the logs and finds the last lines. `None` if there is no log.
-    fn open(store: &Arc<Store>, ask: LogsAsk) -> io::Result<Option<Self>> {
-        let writers: &[Writer] = match ask.select.and_then(|select| select.stream) {
+    fn open(store: &Arc<Store>, request: LogsAsk) -> io::Result<Option<Self>> {
+        let writers: &[Writer] = match request.select.and_then(|select| select.stream) {
             None => &[Writer::Monitor, Writer::Edge],
             Some(LogStream::Access) => &[Writer::Edge],
             Some(LogStream::Stdout | LogStream::Stderr) => &[Writer::Monitor],
         };
-        let logs = writers.iter().map(|writer| LogReader::open(Arc::clone(store), ask, *writer));
+        let logs = writers.iter().map(|writer| LogReader::open(Arc::clone(store), request, *writer));
         let Some(logs) = logs.collect::<io::Result<Option<Vec<_>>>>()? else { return Ok(None) };
-        let skip = logs.iter().map(|log| log.tail).sum::<usize>().saturating_sub(ask.tail_lines as usize);
-        Ok(Some(Self { logs, skip, ask }))
+        let skip = logs.iter().map(|log| log.tail).sum::<usize>().saturating_sub(request.tail_lines as usize);
+        Ok(Some(Self { logs, skip, request }))
     }
 
     /// The next part of the text.
@@ -175,7 +175,7 @@ impl Merged {
             };
             match self.skip.checked_sub(1) {
                 Some(rest) => self.skip = rest,
-                None => write(&self.ask, &line, &mut text),
+                None => write(&self.request, &line, &mut text),
             }
         }
         (text, Step::More)
@@ -185,7 +185,7 @@ impl Merged {
 /// Reads the lines of one log.
 struct LogReader {
     cursor: Cursor,
-    joiner: Joiner,
+    joiner: LineJoiner,
     /// Lines that are read, and the result of the last read.
     lines: VecDeque<Line>,
     step: Step,
@@ -195,7 +195,7 @@ struct LogReader {
     tail: usize,
     /// The number of lines to skip before the requested last ones.
     skip: usize,
-    ask: LogsAsk,
+    request: LogsAsk,
     /// Whether the reader has reached the end that the log had at the start.
     is_following: bool,
     /// Consecutive reads without new text.
@@ -204,16 +204,16 @@ struct LogReader {
 
 impl LogReader {
     /// Opens the log and finds the last lines. `None` if there is no log.
-    fn open(store: Arc<Store>, ask: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
-        let env = ask.select.map(|select| select.env);
-        let Some(log) = store.find(ask.instance, env) else { return Ok(None) };
+    fn open(store: Arc<Store>, request: LogsAsk, writer: Writer) -> io::Result<Option<Self>> {
+        let env = request.select.map(|select| select.env);
+        let Some(log) = store.find(request.instance, env) else { return Ok(None) };
         let origin = store::origin(&log.dir);
         let env = env.or(origin.as_ref().map(|origin| origin.env_id));
-        let since = ask.select.and_then(|select| select.since);
-        let mut cursor =
-            Cursor::open((store, ask.instance, env), log.of(writer), Position::default(), since)?;
+        let since = request.select.and_then(|select| select.since);
+        let source = LogSource { store, id: request.instance, env };
+        let mut cursor = Cursor::open(source, log.of(writer), Position::default(), since)?;
         let (mut end, mut before) = (cursor.end(), u64::MAX);
-        let is_previous = ask.select.is_some_and(|select| select.previous);
+        let is_previous = request.select.is_some_and(|select| select.previous);
         if let Some(store::Origin { run: Some(run), run_began, .. }) = origin.filter(|_| is_previous) {
             match writer {
                 Writer::Monitor => end = run.min(end),
@@ -221,23 +221,33 @@ impl LogReader {
             }
         }
         cursor.set_end(Some(end));
-        let (joiner, lines, step) = (Joiner::default(), VecDeque::new(), Step::More);
-        let mut reader =
-            Self { cursor, joiner, lines, step, before, tail: 0, skip: 0, ask, is_following: false, idle: 0 };
+        let (joiner, lines, step) = (LineJoiner::default(), VecDeque::new(), Step::More);
+        let mut reader = Self {
+            cursor,
+            joiner,
+            lines,
+            step,
+            before,
+            tail: 0,
+            skip: 0,
+            request,
+            is_following: false,
+            idle: 0,
+        };
         reader.find_tail()?;
         Ok(Some(reader))
     }
 
     /// Goes back file by file until there are enough lines.
     fn find_tail(&mut self) -> io::Result<()> {
-        let (wanted, mut start, mut back) = (self.ask.tail_lines as usize, self.cursor.files(), 1);
+        let (wanted, mut start, mut back) = (self.request.tail_lines as usize, self.cursor.files(), 1);
         loop {
             start = start.saturating_sub(back);
             back *= 2;
             self.cursor.seek_file(start)?;
             let mut count = 0;
             while self.read(&mut |_| count += 1)? != Step::Ended {}
-            self.joiner.flush().for_each(|line| count += usize::from(matches(&self.ask, &line)));
+            self.joiner.flush().for_each(|line| count += usize::from(matches(&self.request, &line)));
             // The first line of each stream may be incomplete.
             if start == 0 || count >= wanted.saturating_add(2) {
                 self.tail = count.min(wanted);
@@ -248,9 +258,10 @@ impl LogReader {
     }
 
     fn read(&mut self, each: &mut dyn FnMut(Line)) -> io::Result<Step> {
-        let Self { cursor, joiner, ask, before, .. } = self;
+        let Self { cursor, joiner, request, before, .. } = self;
         cursor.step(&mut |_, record| {
-            if let Some(line) = joiner.join(record).filter(|line| line.at < *before && matches(ask, line)) {
+            if let Some(line) = joiner.join(record).filter(|line| line.at < *before && matches(request, line))
+            {
                 each(line);
             }
         })
@@ -259,13 +270,13 @@ impl LogReader {
     /// Reads until there is a line, or no more text.
     fn fill(&mut self) {
         while self.lines.is_empty() && self.step == Step::More {
-            let (mut lines, follow) = (Vec::new(), self.ask.follow);
+            let (mut lines, follow) = (Vec::new(), self.request.follow);
             let step = self.read(&mut |line| lines.push(line)).unwrap_or_else(|error| {
                 tracing::warn!(%error, "a log cannot be read to its end");
                 Step::Ended
             });
             if step == Step::Ended || step == Step::Idle && self.idle >= MAX_IDLE {
-                lines.extend(self.joiner.flush().filter(|line| matches(&self.ask, line)));
+                lines.extend(self.joiner.flush().filter(|line| matches(&self.request, line)));
             }
             self.idle = if step == Step::Idle { self.idle + 1 } else { 0 };
             let skipped = self.skip.min(lines.len());
@@ -284,15 +295,15 @@ impl LogReader {
 }
 
 /// Whether the request includes a line.
-fn matches(ask: &LogsAsk, line: &Line) -> bool {
-    ask.select.is_none_or(|select| {
+fn matches(request: &LogsAsk, line: &Line) -> bool {
+    request.select.is_none_or(|select| {
         select.stream.is_none_or(|stream| stream == line.stream)
             && select.since.is_none_or(|since| line.at / 1_000_000 >= since.as_ms())
     })
 }
 
-fn write(ask: &LogsAsk, line: &Line, into: &mut Vec<u8>) {
-    if !ask.select.is_some_and(|select| select.lines) {
+fn write(request: &LogsAsk, line: &Line, into: &mut Vec<u8>) {
+    if !request.select.is_some_and(|select| select.lines) {
         into.extend_from_slice(line.stream.mark().as_bytes());
         into.extend_from_slice(&line.text);
         into.extend(line.ends.then_some(b'\n'));

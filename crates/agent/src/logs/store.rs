@@ -18,7 +18,7 @@
 //! Invariants: the newest [`INSTANCE_LOG_RETAINED_BYTES`] of text can always be read, however fast an instance writes. A file
 //! that the monitor may still open is never deleted: the monitor would exit, and the instance with it.
 
-use super::lines::{Joiner, Record};
+use super::lines::{LineJoiner, Record};
 use super::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES};
 use crate::{
     config::{AgentPaths, InstancePaths},
@@ -41,7 +41,7 @@ const LOG_BUSY_CHECK_INTERVAL: DurationMs = DurationMs::from_ms(25);
 /// How long the output of instances that are gone is kept.
 const LOG_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 /// Compressed logs of removed instances that a host keeps per environment.
-const ENV_LOGS: ByteSize = ByteSize::from_mib(64);
+const ENV_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(64);
 /// Compressed logs of removed instances that a host keeps in total.
 const HOST_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(1024);
 /// The length of time, stream and tag before the text of each record.
@@ -144,7 +144,7 @@ fn access_paths(own: InstancePaths) -> InstancePaths {
 
 /// An instance that has a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ListedLog {
     pub(crate) id: InstanceId,
     pub(crate) writer: Writer,
     /// Its environment, if it is deleted.
@@ -316,8 +316,8 @@ impl Store {
             // Readers find only files that have their second name.
             let _ = name_files(&own);
             let _ = Self::adopt(&own);
-            let is_its = env.is_none_or(|env| origin(&own.logs).is_some_and(|found| found.env_id == env));
-            return is_its.then(|| Log {
+            let is_in_env = env.is_none_or(|env| origin(&own.logs).is_some_and(|found| found.env_id == env));
+            return is_in_env.then(|| Log {
                 dir: own.logs.clone(),
                 instance: Some(own),
                 writer: Writer::Monitor,
@@ -343,13 +343,13 @@ impl Store {
     }
 
     /// The logs of all instances.
-    pub(crate) fn ids(&self) -> Vec<Listed> {
+    pub(crate) fn ids(&self) -> Vec<ListedLog> {
         let both = |id| [(id, Writer::Monitor), (id, Writer::Edge)];
         let present = self.present().into_iter().flat_map(both).filter_map(|(id, writer)| {
             let own = self.paths.instance(id);
             let log =
                 fs::metadata(if writer == Writer::Edge { access_paths(own).log } else { own.log }).ok()?;
-            Some(Listed { id, writer, env: None, version: (log.ino(), log.len()) })
+            Some(ListedLog { id, writer, env: None, version: (log.ino(), log.len()) })
         });
         let gone = names(&self.paths.logs).into_iter().filter_map(|name| name.parse::<EnvId>().ok());
         let gone = gone.flat_map(|env| {
@@ -358,7 +358,7 @@ impl Store {
             logs.filter(move |(id, writer)| {
                 *writer == Writer::Monitor || self.archived(env, *id).join(ACCESS).exists()
             })
-            .map(move |(id, writer)| Listed { id, writer, env: Some(env), version: (0, 0) })
+            .map(move |(id, writer)| ListedLog { id, writer, env: Some(env), version: (0, 0) })
         });
         present.chain(gone).collect()
     }
@@ -414,7 +414,7 @@ fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBu
         else {
             return surplus;
         };
-        if total <= HOST_LOG_ARCHIVE_BYTES.bytes() / share && size <= ENV_LOGS.bytes() / share {
+        if total <= HOST_LOG_ARCHIVE_BYTES.bytes() / share && size <= ENV_LOG_ARCHIVE_BYTES.bytes() / share {
             return surplus;
         }
         surplus.extend(largest.pop().map(|log| log.path));
@@ -524,7 +524,7 @@ fn end_lines(log: &Path) -> io::Result<()> {
     if last.last().is_some_and(|byte| *byte != b'\n') {
         log.write_all(b"\n")?;
     }
-    let (mut joiner, mut time) = (Joiner::default(), String::new());
+    let (mut joiner, mut time) = (LineJoiner::default(), String::new());
     for raw in last.split(|byte| *byte == b'\n').skip(usize::from(size > tail)) {
         let Some(record) = Record::parse(raw) else { continue };
         joiner.join(record);

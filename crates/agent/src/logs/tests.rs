@@ -53,7 +53,7 @@ pub(super) fn store(dir: &Path) -> (Arc<Store>, InstancePaths) {
     (Arc::new(Store::new(paths)), own)
 }
 
-fn ask(tail_lines: u32) -> LogsAsk {
+fn tail_request(tail_lines: u32) -> LogsAsk {
     LogsAsk { ask: 1, instance: ID, tail_lines, follow: false, select: None }
 }
 
@@ -62,26 +62,26 @@ fn select() -> LogSelect {
     LogSelect { env, list: false, lines: false, previous: false, since: None, stream: None }
 }
 
-async fn read(store: &Arc<Store>, ask: LogsAsk) -> String {
-    let parts: Vec<Bytes> = answer(Arc::clone(store), ask).collect().await;
+async fn read(store: &Arc<Store>, request: LogsAsk) -> String {
+    let parts: Vec<Bytes> = answer(Arc::clone(store), request).collect().await;
     String::from_utf8(parts.concat()).expect("text")
 }
 
 async fn chosen(store: &Arc<Store>, select: LogSelect) -> String {
-    read(store, LogsAsk { select: Some(select), ..ask(100) }).await
+    read(store, LogsAsk { select: Some(select), ..tail_request(100) }).await
 }
 
 #[tokio::test]
 async fn the_last_lines_are_read_across_files_runs_and_versions() {
     let dir = tempfile::tempdir().expect("a directory");
     let (store, own) = store(dir.path());
-    assert_eq!(read(&store, ask(10)).await, "", "nothing printed yet");
+    assert_eq!(read(&store, tail_request(10)).await, "", "nothing printed yet");
     std::fs::write(&own.log_before, "t stdout F one\nt stdout F two\n").expect("an earlier version's file");
     let mut monitor = Monitor::begin(own.clone());
     for (stream, tag, text) in [("stdout", "P", "thr"), ("stderr", "F", "fo ur"), ("stdout", "F", "ee")] {
         monitor.print(stream, tag, text);
     }
-    assert_eq!(read(&store, ask(10)).await, "one\ntwo\nfo ur\nthree\n");
+    assert_eq!(read(&store, tail_request(10)).await, "one\ntwo\nfo ur\nthree\n");
     store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
     monitor.reopen();
     store.rotate(ID).expect("rotated");
@@ -93,7 +93,7 @@ async fn the_last_lines_are_read_across_files_runs_and_versions() {
         (3, "three\nfive\npassword: "),
         (9, "one\ntwo\nfo ur\nthree\nfive\npassword: "),
     ] {
-        assert_eq!(read(&store, ask(lines)).await, expected);
+        assert_eq!(read(&store, tail_request(lines)).await, expected);
     }
 }
 
@@ -129,7 +129,7 @@ async fn follow_spans_files_and_drains_removed_instance() {
     store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
     let mut monitor = Monitor::begin(own.clone());
     monitor.line("old");
-    let mut text = answer(Arc::clone(&store), LogsAsk { follow: true, ..ask(0) });
+    let mut text = answer(Arc::clone(&store), LogsAsk { follow: true, ..tail_request(0) });
     let mut next = async || {
         let text = tokio::time::timeout(Duration::from_secs(20), text.next()).await.expect("it goes on");
         text.map(|text| String::from_utf8(text.to_vec()).expect("text"))
@@ -142,11 +142,11 @@ async fn follow_spans_files_and_drains_removed_instance() {
     monitor.line("last of this file");
     monitor.reopen();
     monitor.line("next file");
-    let mut came = String::new();
-    while !came.ends_with("next file\n") {
-        came += &next().await.expect("it goes on");
+    let mut received = String::new();
+    while !received.ends_with("next file\n") {
+        received += &next().await.expect("it goes on");
     }
-    assert_eq!(came, "last of this file\nnext file\n");
+    assert_eq!(received, "last of this file\nnext file\n");
     monitor.line("goodbye");
     store.archive(ID, Timestamp::ZERO).expect("archived");
     std::fs::remove_dir_all(&own.dir).expect("removed");
@@ -169,7 +169,7 @@ async fn a_monitor_buffers_output_without_an_agent() {
             monitor.reopen();
         }
     }
-    assert_eq!(read(&store, ask(10)).await, "one\ntwo\nthree\n");
+    assert_eq!(read(&store, tail_request(10)).await, "one\ntwo\nthree\n");
 }
 
 /// Sends a batch as an edge does. Returns the number of lines that were not stored.
@@ -214,7 +214,7 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
     };
     store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
     let mut monitor = Monitor::begin(own.clone());
-    let mut followed = answer(Arc::clone(&store), LogsAsk { follow: true, ..ask(9) });
+    let mut followed = answer(Arc::clone(&store), LogsAsk { follow: true, ..tail_request(9) });
     monitor.line("one");
     assert_eq!(followed.next().await.expect("a line"), "one\n");
     request("01.5", "a");
@@ -223,7 +223,7 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
     store.begin(ID, &fixtures::spec(1), Timestamp::from_ms(1_795_212_002_100)).expect("begun again");
     request("02.5", "b");
     monitor.line("three");
-    assert_eq!(read(&store, ask(3)).await, "two\n[access] b\nthree\n");
+    assert_eq!(read(&store, tail_request(3)).await, "two\n[access] b\nthree\n");
     assert_eq!(chosen(&store, LogSelect { previous: true, ..select() }).await, "one\n[access] a\ntwo\n");
     let only = |stream| LogSelect { stream: Some(stream), ..select() };
     assert_eq!(chosen(&store, only(LogStream::Access)).await, "[access] a\n[access] b\n");
@@ -233,7 +233,7 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
     request("05.0", "last");
     store.archive(ID, Timestamp::ZERO).expect("archived");
     std::fs::remove_dir_all(&own.dir).expect("removed");
-    let kept = read(&store, LogsAsk { select: Some(select()), ..ask(u32::MAX) }).await;
+    let kept = read(&store, LogsAsk { select: Some(select()), ..tail_request(u32::MAX) }).await;
     let kept: Vec<&str> = kept.lines().map(|line| line.get(..13).unwrap_or(line)).collect();
     assert_eq!(
         kept,

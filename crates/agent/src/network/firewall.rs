@@ -315,8 +315,8 @@ fn drop_others(family: Family) -> String {
 
 /// The address in the URL of a server: `https://192.0.2.7:7070#…`. `None` for host names and loopback addresses.
 pub(crate) fn socket_of(url: &str) -> Option<SocketAddr> {
-    let place = url.split_once("://")?.1.split(['/', '#']).next()?;
-    place.parse().ok().filter(|to: &SocketAddr| !to.ip().is_loopback())
+    let authority = url.split_once("://")?.1.split(['/', '#']).next()?;
+    authority.parse().ok().filter(|to: &SocketAddr| !to.ip().is_loopback())
 }
 
 /// Whether the firewall of the agent with this data directory is in force; `None` if no instance is connected. Works also

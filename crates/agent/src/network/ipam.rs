@@ -41,7 +41,7 @@ const NETWORKS: [(Ipv4Addr, u8); 5] = [
     (Ipv4Addr::new(198, 18, 0, 0), 15),
 ];
 /// Routes with a shorter prefix are default routes. Some VPNs use one for each half of the address space.
-const EVERYWHERE: u8 = 7;
+const DEFAULT_ROUTE_BITS: u8 = 7;
 /// Routes with a shorter prefix, such as that of a VPN to 10.0.0.0/8, summarise networks: the overlay may take a part.
 const LAN_BITS: u8 = 16;
 /// The metric of the *unreachable* route to each instance, with which connections fail immediately while it is down.
@@ -139,14 +139,14 @@ pub(crate) struct Route {
 
 impl Route {
     /// Whether it leads anywhere, instead of blocking packets.
-    fn leads(&self) -> bool {
+    fn is_forwarding(&self) -> bool {
         !["unreachable", "blackhole", "prohibit", "throw"].contains(&&*self.kind)
     }
 
     /// Its destination, unless it is a default route or blocks packets.
     fn network(&self) -> Option<Ipv4Net> {
         let network = self.dst.parse().or_else(|_| self.dst.parse::<Ipv4Addr>().map(Ipv4Net::from)).ok()?;
-        (self.leads() && network.prefix_len() > EVERYWHERE).then_some(network)
+        (self.is_forwarding() && network.prefix_len() > DEFAULT_ROUTE_BITS).then_some(network)
     }
 
     /// Whether it was created by an agent with this range.
@@ -291,7 +291,8 @@ pub fn host_networks() -> BTreeMap<IpPrefix, String> {
         let route = Route { dst, dev, kind, gateway: None };
         let single = |length: u8| format!("{}/{length}", route.dst).parse::<IpPrefix>();
         let network = route.dst.parse().or_else(|_| single(128)).or_else(|_| single(32)).ok()?;
-        let counts = route.leads() && network.length() > EVERYWHERE && !route.dev.starts_with("hf");
+        let counts =
+            route.is_forwarding() && network.length() > DEFAULT_ROUTE_BITS && !route.dev.starts_with("hf");
         counts.then(|| (network, format!("on {}", route.dev)))
     };
     let mut all: Vec<(IpPrefix, String)> =
@@ -396,7 +397,7 @@ impl AddressPool {
     }
 
     /// Whether the range is the configured one and nothing overlaps with it.
-    pub(crate) fn are_sound(&self) -> bool {
+    pub(crate) fn are_valid(&self) -> bool {
         self.refusal.is_none() && self.overlap.lock().is_none()
     }
 
@@ -517,7 +518,7 @@ mod tests {
         Route { dst: dst.into(), dev: dev.into(), kind: kind.into(), gateway: None }
     }
 
-    fn ask(routes: &[Route]) -> RangeRequest<'_> {
+    fn range_request(routes: &[Route]) -> RangeRequest<'_> {
         RangeRequest {
             configured: None,
             stored: None,
@@ -532,52 +533,58 @@ mod tests {
     fn chooses_range_unused_by_host() {
         let usual =
             [route("default", "eth0", ""), route("10.128.0.0/9", "vpn", ""), route("0.0.0.0/1", "vpn", "")];
-        let (range, trouble) = ask(&usual).choose().expect("there is one");
+        let (range, warning) = range_request(&usual).choose().expect("there is one");
         assert!(net("10.0.0.0/9").contains(&range) && range.prefix_len() == BITS, "{range}");
-        assert_eq!(trouble, None);
-        assert_eq!(ask(&usual).choose().expect("the same").0, range);
-        let other = RangeRequest { seed: 8, ..ask(&usual) };
+        assert_eq!(warning, None);
+        assert_eq!(range_request(&usual).choose().expect("the same").0, range);
+        let other = RangeRequest { seed: 8, ..range_request(&usual) };
         assert_ne!(other.choose().expect("there is one").0, range);
         let private = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"].map(|dst| route(dst, "vpn", ""));
-        assert!(net("198.18.0.0/15").contains(&ask(&private).choose().expect("there is one").0));
+        assert!(net("198.18.0.0/15").contains(&range_request(&private).choose().expect("there is one").0));
         let nowhere = private.clone().map(|route| Route { kind: "unreachable".into(), ..route });
-        assert!(net("10.128.0.0/9").contains(&ask(&nowhere).choose().expect("there is one").0));
+        assert!(net("10.128.0.0/9").contains(&range_request(&nowhere).choose().expect("there is one").0));
     }
 
     #[test]
     fn conflicting_range_is_rejected_and_current_range_kept() {
         let routes = [route("10.200.4.0/24", "eth0", "")];
-        let named = RangeRequest { configured: Some(net("10.200.0.0/20")), ..ask(&routes) };
+        let named = RangeRequest { configured: Some(net("10.200.0.0/20")), ..range_request(&routes) };
         let refused = named.choose().expect_err("it is taken").to_string();
         assert!(
             refused.contains("10.200.4.0/24 on eth0") && refused.contains("--instance-range 10."),
             "{refused}"
         );
-        let had = net("10.130.0.0/20");
-        let (range, trouble) =
-            RangeRequest { has_instances: true, stored: Some(had), ..named }.choose().expect("it goes on");
-        assert_eq!((range, trouble), (had, Some(refused)));
+        let previous = net("10.130.0.0/20");
+        let (range, warning) = RangeRequest { has_instances: true, stored: Some(previous), ..named }
+            .choose()
+            .expect("it goes on");
+        assert_eq!((range, warning), (previous, Some(refused)));
         for unfit in ["10.0.0.0/8", "10.0.0.0/30", "127.0.0.0/16", "224.0.0.0/20", "169.254.0.0/16"] {
-            let refused = RangeRequest { configured: Some(net(unfit)), ..ask(&[]) }.choose();
+            let refused = RangeRequest { configured: Some(net(unfit)), ..range_request(&[]) }.choose();
             assert_eq!(refused, Err(RangeError::Unfit(net(unfit))));
         }
     }
 
     #[test]
     fn range_in_use_is_kept_and_later_conflict_reported() {
-        let had = net("10.130.0.0/20");
+        let previous = net("10.130.0.0/20");
         let own = [route("10.130.0.1", "lo", "local"), route("10.130.0.2", "hf0123", "")];
-        let serving = RangeRequest { stored: Some(had), is_in_use: true, has_instances: true, ..ask(&own) };
-        assert_eq!(serving.choose(), Ok((had, None)));
+        let serving = RangeRequest {
+            stored: Some(previous),
+            is_in_use: true,
+            has_instances: true,
+            ..range_request(&own)
+        };
+        assert_eq!(serving.choose(), Ok((previous, None)));
         let later = [own.as_slice(), &[route("10.130.0.0/16", "vpn", "")]].concat();
-        assert_eq!(RangeRequest { routes: &later, ..serving }.choose(), Ok((had, None)));
-        assert!(overlap(had, &later).is_some_and(|text| text.contains("10.130.0.0/16 on vpn")));
-        assert_eq!(overlap(had, &own), None);
-        let (range, trouble) =
+        assert_eq!(RangeRequest { routes: &later, ..serving }.choose(), Ok((previous, None)));
+        assert!(overlap(previous, &later).is_some_and(|text| text.contains("10.130.0.0/16 on vpn")));
+        assert_eq!(overlap(previous, &own), None);
+        let (range, warning) =
             RangeRequest { configured: Some(net("10.9.0.0/20")), ..serving }.choose().expect("it goes on");
-        assert!(range == had && trouble.is_some_and(|text| text.contains("drain")));
+        assert!(range == previous && warning.is_some_and(|text| text.contains("drain")));
         let after_reboot = RangeRequest { routes: &later, is_in_use: false, ..serving };
-        assert_ne!(after_reboot.choose().expect("there is one").0, had, "nobody has an address of it");
+        assert_ne!(after_reboot.choose().expect("there is one").0, previous, "nobody has an address of it");
     }
 
     #[test]

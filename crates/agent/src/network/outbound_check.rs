@@ -23,7 +23,7 @@ const RESOLV_CONF: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv
 
 /// The result of the check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outward {
+pub enum OutboundStatus {
     /// Instances can connect to other machines.
     Open,
     /// They cannot, but the host can.
@@ -39,19 +39,19 @@ pub enum Outward {
 
 /// Connects from an instance of the agent with this data directory to another machine. `None` if no instance is connected.
 /// Takes at most a few seconds.
-pub fn outward(data_dir: &Path) -> Option<Outward> {
+pub fn check_outbound(data_dir: &Path) -> Option<OutboundStatus> {
     let paths = AgentPaths::new(&data_dir.canonicalize().ok()?);
     let connected = |id: &InstanceId| exists(&host_end(*id));
     let id = paths.on_disk().ok()?.into_iter().find(connected)?;
     let pid = std::fs::read_to_string(paths.instance(id).bundle.join("pid")).ok()?;
     let namespace = File::open(format!("/proc/{}/ns/net", pid.trim())).ok()?;
-    let Some(at) = nearby().into_iter().find(|to| answers(*to)) else { return Some(Outward::Unknown) };
+    let Some(at) = nearby().into_iter().find(|to| answers(*to)) else { return Some(OutboundStatus::Unknown) };
     let connect_from_instance = || {
         let moved = move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network));
         moved.is_err() || answers(at)
     };
     let is_open = std::thread::scope(|scope| scope.spawn(connect_from_instance).join()).unwrap_or(true);
-    Some(if is_open { Outward::Open } else { Outward::Blocked { at, next: remedy() } })
+    Some(if is_open { OutboundStatus::Open } else { OutboundStatus::Blocked { at, next: remedy() } })
 }
 
 /// Machines that probably answer: nameservers and routers.

@@ -136,9 +136,9 @@ async fn follow(
     plans: &watch::Sender<Option<Arc<OverlayPlan>>>,
 ) {
     loop {
-        let held = plans.borrow().clone();
-        let is_newer = |plan: &OverlayPlan| held.as_ref().is_none_or(|held| plan.follows(held));
-        let delay = match client.overlay_poll(held.as_deref()).await {
+        let current = plans.borrow().clone();
+        let is_newer = |plan: &OverlayPlan| current.as_ref().is_none_or(|current| plan.follows(current));
+        let delay = match client.overlay_poll(current.as_deref()).await {
             Ok(None) => continue,
             Ok(Some(plan)) if plan.role != config.role => return,
             Ok(Some(plan)) if plan.node == config.node && is_newer(&plan) => {

@@ -56,8 +56,8 @@ impl Pinger {
             };
             let Ok((12, from)) = received else { continue };
             let nth = usize::from(u16::from_be_bytes([reply[6], reply[7]]));
-            let is_asked = probes.get(nth).is_some_and(|(address, _)| IpAddr::V6(*address) == from.ip());
-            if reply[0] == ECHO_REPLY && reply[8..] == call.to_be_bytes() && is_asked {
+            let is_expected = probes.get(nth).is_some_and(|(address, _)| IpAddr::V6(*address) == from.ip());
+            if reply[0] == ECHO_REPLY && reply[8..] == call.to_be_bytes() && is_expected {
                 times[nth].get_or_insert(sent[nth].elapsed());
             }
         }

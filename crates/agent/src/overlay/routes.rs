@@ -58,9 +58,11 @@ impl Routes {
 
     /// The commands that route exactly these prefixes into an interface, each with its MTU. A route keeps its MTU
     /// until that is measured, and a new one starts with the smallest.
-    pub(super) fn steer(
+    pub(super) fn sync_commands(
         &self,
-        (name, role, source): (&str, NodeRole, Ipv6Addr),
+        name: &str,
+        role: NodeRole,
+        source: Ipv6Addr,
         wanted: &BTreeMap<&String, Option<u16>>,
     ) -> String {
         // If an agent and an edge are two nodes on one host, instances need the agent's tunnel.

@@ -191,9 +191,9 @@ impl Tunnel {
             wanted.insert(key, wireguard::Peer { endpoint: Some(*endpoint), prefixes, ..Default::default() });
         }
         let key = &self.keys.as_ref().expect("the caller has opened them").current;
-        device.configure(name, (key, port), &wanted, &reset).await?;
+        device.configure(name, key, port, &wanted, &reset).await?;
         self.applied = applied;
-        routes::run(&Routes::read().await?.steer((name, self.config.role, address), &mtus)).await
+        routes::run(&Routes::read().await?.sync_commands(name, self.config.role, address, &mtus)).await
     }
 
     /// Runs one round of probes. Returns whether the tunnel should be reconciled now.

@@ -150,7 +150,8 @@ impl Device {
     pub(super) async fn configure(
         &self,
         name: &str,
-        (key, port): (&KeyPair, u16),
+        key: &KeyPair,
+        port: u16,
         wanted: &BTreeMap<String, Peer>,
         reset: &BTreeSet<String>,
     ) -> Result<(), ToolError> {

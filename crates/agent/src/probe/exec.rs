@@ -39,13 +39,21 @@ enum Keep {
     End,
 }
 
+/// How long a program may take to start, and then to run.
+#[derive(Clone, Copy)]
+struct Timeouts {
+    start: DurationMs,
+    run: Duration,
+}
+
 /// Runs a probe with this command of the runtime, which writes the process id into `pid_file`.
 ///
 /// # Errors
 /// The program could not be started, has failed, or did not end in time. The message has the start of its output.
 pub(crate) async fn run(runtime: Command, pid_file: &Path, limit: Duration) -> Result<(), String> {
     let _slot = SLOTS.acquire().await.expect("the semaphore is never closed");
-    supervise("the probe", runtime, pid_file, (PROBE_EXEC_OVERHEAD_TIMEOUT, limit), Keep::Start).await
+    let timeouts = Timeouts { start: PROBE_EXEC_OVERHEAD_TIMEOUT, run: limit };
+    supervise("the probe", runtime, pid_file, timeouts, Keep::Start).await
 }
 
 /// The same for another command, called `name` in errors. These have the end of its output, where the cause usually is.
@@ -55,16 +63,18 @@ pub(crate) async fn run_command(
     pid_file: &Path,
     limit: DurationMs,
 ) -> Result<(), String> {
-    supervise(name, runtime, pid_file, (AGENT_COMMAND_TIMEOUT, limit.into()), Keep::End).await
+    let timeouts = Timeouts { start: AGENT_COMMAND_TIMEOUT, run: limit.into() };
+    supervise(name, runtime, pid_file, timeouts, Keep::End).await
 }
 
 async fn supervise(
     name: &str,
     mut runtime: Command,
     pid_file: &Path,
-    (start_limit, limit): (DurationMs, Duration),
+    timeouts: Timeouts,
     keep: Keep,
 ) -> Result<(), String> {
+    let Timeouts { start: start_limit, run: limit } = timeouts;
     let broken = |error: std::io::Error| format!("{name} could not be started: {error}");
     let _ = std::fs::remove_file(pid_file);
     // A runtime that was killed while it wrote that file has left this one, and the next would refuse to run.

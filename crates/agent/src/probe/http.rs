@@ -75,8 +75,8 @@ where
     let head = headers.into_values().fold(head, |head, (name, value)| head.header(name, value));
     let sent = head.body(String::new()).map_err(|error| format!("GET {path}: {error}"))?;
     let failed = |error: hyper::Error| format!("GET {path} in HTTP/2: {error}; {NOT_HTTP2}");
-    let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-    let (mut sender, connection) = shaken.await.map_err(failed)?;
+    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
+    let (mut sender, connection) = handshake.await.map_err(failed)?;
     // It ends when the sender is dropped.
     tokio::spawn(connection);
     let (head, mut body) = sender.send_request(sent).await.map_err(failed)?.into_parts();
@@ -270,7 +270,7 @@ mod tests {
 
     #[tokio::test]
     async fn probes_http2_server_over_http2() {
-        let ask = async |path| {
+        let probe_path = async |path| {
             let (near, far) = duplex(64 << 10);
             let service = hyper::service::service_fn(|request: hyper::Request<_>| {
                 let status = if request.uri() == "http://shop.test/up" { 200 } else { 503 };
@@ -283,8 +283,8 @@ mod tests {
             let _ = served.await.expect("no panic");
             result
         };
-        assert_eq!(ask("/up").await, Ok(()));
-        assert_eq!(ask("/down").await.expect_err("503"), "GET /down: status 503; expected 200-399");
+        assert_eq!(probe_path("/up").await, Ok(()));
+        assert_eq!(probe_path("/down").await.expect_err("503"), "GET /down: status 503; expected 200-399");
         let settings = exchange(b"\0\0\0\x04\0\0\0\0\0", plain()).await.0;
         assert!(settings.expect_err("HTTP/2").contains("h2c"));
     }

@@ -21,7 +21,7 @@ mod protocol;
 mod tls;
 
 pub(crate) use namespace::Namespace;
-pub(crate) use ports::Own;
+pub(crate) use ports::InstanceAddresses;
 pub(crate) use prober::Prober;
 
 use crate::runtime::exit_reason::Exit;

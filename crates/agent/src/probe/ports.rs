@@ -17,7 +17,7 @@ struct Reach {
 
 /// The addresses of an instance.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Own {
+pub(crate) struct InstanceAddresses {
     pub(crate) ipv6: Ipv6Addr,
     /// Instances of earlier versions may have none.
     pub(crate) ipv4: Option<Ipv4Addr>,
@@ -26,7 +26,7 @@ pub(crate) struct Own {
 /// The open ports in the network namespace of a process.
 #[derive(Clone, Debug)]
 pub(crate) struct Ports {
-    own: Own,
+    own: InstanceAddresses,
     /// Ports that are open only on localhost have an empty [`Reach`].
     all: BTreeMap<u16, Reach>,
 }
@@ -41,7 +41,7 @@ impl Ports {
     ///
     /// # Errors
     /// The process has ended.
-    pub(crate) fn of_tcp(pid: i32, own: Own) -> io::Result<Self> {
+    pub(crate) fn of_tcp(pid: i32, own: InstanceAddresses) -> io::Result<Self> {
         let mut ports = Self { own, all: BTreeMap::new() };
         for table in ["tcp", "tcp6"] {
             ports.read(&format!("/proc/{pid}/net/{table}"), LISTENING)?;
@@ -53,7 +53,7 @@ impl Ports {
     ///
     /// # Errors
     /// The process has ended.
-    pub(crate) fn of_all(pid: i32, own: Own) -> io::Result<Self> {
+    pub(crate) fn of_all(pid: i32, own: InstanceAddresses) -> io::Result<Self> {
         let mut ports = Self::of_tcp(pid, own)?;
         for table in ["udp", "udp6"] {
             ports.read(&format!("/proc/{pid}/net/{table}"), UNCONNECTED)?;
@@ -125,8 +125,8 @@ impl Ports {
 
     /// Those of these ports that are open only for IPv4.
     pub(crate) fn by_ipv4_only(&self, ports: impl IntoIterator<Item = u16>) -> BTreeSet<u16> {
-        let is_it = |port: &u16| self.all.get(port).is_some_and(|reach| reach.ipv4 && !reach.ipv6);
-        ports.into_iter().filter(is_it).collect()
+        let is_ipv4_only = |port: &u16| self.all.get(port).is_some_and(|reach| reach.ipv4 && !reach.ipv6);
+        ports.into_iter().filter(is_ipv4_only).collect()
     }
 }
 
@@ -169,8 +169,8 @@ mod tests {
     use super::*;
     use std::net::{TcpListener, UdpSocket};
 
-    fn own() -> Own {
-        Own { ipv6: Ipv6Addr::LOCALHOST, ipv4: Some(Ipv4Addr::new(127, 0, 0, 9)) }
+    fn own() -> InstanceAddresses {
+        InstanceAddresses { ipv6: Ipv6Addr::LOCALHOST, ipv4: Some(Ipv4Addr::new(127, 0, 0, 9)) }
     }
 
     fn pid() -> i32 {
@@ -195,7 +195,7 @@ mod tests {
         assert!(ports.address_of(inner).expect_err("localhost").contains("0.0.0.0"));
         assert!(ports.address_of(1).expect_err("closed").contains("nothing listens on port 1;"));
         assert_eq!(ports.by_ipv4_only([both, old, inner, 1]), [old].into());
-        let bare = Ports { own: Own { ipv4: None, ..own() }, ..ports };
+        let bare = Ports { own: InstanceAddresses { ipv4: None, ..own() }, ..ports };
         assert!(bare.address_of(old).expect_err("no IPv4").contains("deploy again"));
         let ports = Ports::of_all(pid(), own()).expect("this process lives");
         assert!(ports.address_of(question).is_ok() && ports.address_of(both).is_ok());

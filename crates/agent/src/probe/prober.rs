@@ -4,7 +4,7 @@ use super::{
     HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict, exec,
     http::{self, Request},
     namespace::Namespace,
-    ports::{Own, Ports},
+    ports::{InstanceAddresses, Ports},
     protocol::{self, Protocol},
     tls,
 };
@@ -46,7 +46,7 @@ pub(crate) struct Prober<'a> {
     /// Its first process. The supervisor holds it, so that the id is not reused.
     pid: i32,
     namespace: Namespace,
-    own: Own,
+    own: InstanceAddresses,
     started: Instant,
 }
 
@@ -57,9 +57,10 @@ impl<'a> Prober<'a> {
         shared: &'a Shared,
         id: InstanceId,
         spec: &'a InstanceSpec,
-        (status, pid): (&'a Mutex<InstanceStatus>, i32),
+        status: &'a Mutex<InstanceStatus>,
+        pid: i32,
     ) -> io::Result<Self> {
-        let own = Own {
+        let own = InstanceAddresses {
             ipv6: spec.address,
             ipv4: shared.containers.network.addresses.of(id).map(|endpoint| endpoint.address),
         };
@@ -279,16 +280,16 @@ impl<'a> Prober<'a> {
             expected: &health.status,
             is_proxied: routed.is_some_and(|port| port.proxy_protocol != ProxyProtocol::Off),
         };
-        let shaken = async |stream| {
+        let handshake = async |stream| {
             tls::handshake(stream, host).await.map_err(|why| format!("{target}: {}", why.text()))
         };
         match (health.kind, health.scheme) {
             (HealthKind::Http, Scheme::Http) if is_http2 => http::get_http2(stream, request).await,
             (HealthKind::Http, Scheme::Http) => http::get(stream, request).await,
-            (HealthKind::Http, Scheme::Https) => http::get(shaken(stream).await?, request).await,
+            (HealthKind::Http, Scheme::Https) => http::get(handshake(stream).await?, request).await,
             (HealthKind::Tls, _) => {
                 // Servers log an error if a TLS connection is not closed correctly.
-                let _ = shaken(stream).await?.shutdown().await;
+                let _ = handshake(stream).await?.shutdown().await;
                 Ok(())
             }
             (HealthKind::Tcp | HealthKind::Exec, _) => Ok(()),

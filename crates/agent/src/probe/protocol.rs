@@ -21,7 +21,7 @@ const HTTP2: Protocol = Protocol::Http(HttpVersion::Http2);
 /// The preface of a client, with empty settings (RFC 9113, 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// The acknowledgement of settings, and GOAWAY without an error.
-const GOODBYE: &[u8] = b"\0\0\0\x04\x01\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
+const SETTINGS_ACK_AND_GOAWAY: &[u8] = b"\0\0\0\x04\x01\0\0\0\0\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
 const POSTGRES_PORT: u16 = 5432;
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
@@ -61,7 +61,9 @@ pub(crate) async fn speaks_http(
     stream.read_exact(&mut first).await?;
     let speaks = match version {
         HttpVersion::Http1 => first.starts_with(b"HTTP/1."),
-        HttpVersion::Http2 => first[3..] == [4, 0, 0, 0, 0, 0] && stream.write_all(GOODBYE).await.is_ok(),
+        HttpVersion::Http2 => {
+            first[3..] == [4, 0, 0, 0, 0, 0] && stream.write_all(SETTINGS_ACK_AND_GOAWAY).await.is_ok()
+        }
     };
     // Some apps log an error if they cannot send the rest.
     let (mut rest, mut stream) = (Vec::new(), stream.take(PROBE_RESPONSE_HEAD_BYTES as u64));

@@ -70,7 +70,7 @@ pub(crate) fn prepare(
     user: &Identity,
 ) -> Result<Vec<Bind>, StartError> {
     let mut prepared = Vec::new();
-    let is_apart = access == Access::Writer || are_apart(&binds, root);
+    let is_disjoint = access == Access::Writer || are_disjoint(&binds, root);
     for bind in binds {
         let path = &bind.mount.path;
         let invalid =
@@ -84,8 +84,8 @@ pub(crate) fn prepare(
         let content = open_in(root, path, OFlags::DIRECTORY, ResolveFlags::empty()).map_err(|error| {
             invalid(&format!("the path is not a directory in the image ({error}); choose another path"))
         })?;
-        let top = Top { dir: &bind.source, content, owner, user };
-        if top.prepare(access).map_err(|error| unavailable(path, &error))? && is_apart {
+        let top = VolumeRoot { dir: &bind.source, content, owner, user };
+        if top.prepare(access).map_err(|error| unavailable(path, &error))? && is_disjoint {
             prepared.push(bind);
         }
     }
@@ -94,7 +94,7 @@ pub(crate) fn prepare(
 
 /// Whether no mount of the container can lie in a volume. Otherwise the runtime, as root, would work in directories that
 /// the volume's writer changes at the same time.
-fn are_apart(binds: &[Bind], root: &Path) -> bool {
+fn are_disjoint(binds: &[Bind], root: &Path) -> bool {
     let is_plain = |path: &str| open_in(root, path, OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_ok();
     binds.iter().map(|bind| &bind.mount.path).all(|path| {
         is_plain(path)
@@ -127,7 +127,7 @@ fn open_in(root: &Path, path: &str, kind: OFlags, how: ResolveFlags) -> io::Resu
 }
 
 /// The top directory of a volume.
-struct Top<'a> {
+struct VolumeRoot<'a> {
     dir: &'a Path,
     /// The directory that the image has at its path.
     content: Option<OwnedFd>,
@@ -137,7 +137,7 @@ struct Top<'a> {
     user: &'a Identity,
 }
 
-impl Top<'_> {
+impl VolumeRoot<'_> {
     /// Returns false if it needs a change that this instance may not make yet.
     fn prepare(&self, access: Access) -> io::Result<bool> {
         let found = fs::symlink_metadata(self.dir)?;
@@ -160,14 +160,14 @@ impl Top<'_> {
             return Ok(false);
         }
         if is_empty {
-            self.fill(content.as_deref(), (uid, gid))?
+            self.fill(content.as_deref(), uid, gid)?
         } else {
             lchown(self.dir, Some(uid), Some(gid))?
         }
         Ok(true)
     }
 
-    fn fill(&self, content: Option<&Path>, (uid, gid): (u32, u32)) -> io::Result<()> {
+    fn fill(&self, content: Option<&Path>, uid: u32, gid: u32) -> io::Result<()> {
         let new = self.dir.with_file_name(UNFINISHED);
         rootfs::remove_tree(&new)?;
         let filled = || {

@@ -31,7 +31,7 @@ struct Hierarchy {
 
 /// Which limits can be set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Abilities {
+pub(crate) struct CgroupFeatures {
     /// Swap, together with memory.
     pub(crate) swap: bool,
     /// Shares of CPU time.
@@ -78,11 +78,11 @@ impl Cgroups {
     }
 
     /// Which limits this machine supports besides memory.
-    pub(crate) fn abilities(&self) -> Abilities {
+    pub(crate) fn features(&self) -> CgroupFeatures {
         let has = |controller| self.root_of(controller).is_some();
         let counts_swap = |root: &Path| root.join("memory.memsw.limit_in_bytes").exists();
         let mapped = std::fs::read_to_string("/proc/self/gid_map").unwrap_or_default();
-        Abilities {
+        CgroupFeatures {
             swap: self.is_unified || self.root_of("memory").is_some_and(counts_swap),
             cpu: has("cpu"),
             pids: has("pids"),

@@ -345,7 +345,7 @@ impl Containers {
             secrets: secrets.is_some().then_some(&own.secrets),
             volumes: &volumes,
             cgroup: self.cgroups.path(id),
-            abilities: self.cgroups.abilities(),
+            features: self.cgroups.features(),
             config: config_files::mount_source(&self.paths.config, spec),
             init: self.needs_init(id, spec, image)?.then_some(&self.tools.init),
             max_open_files: self.max_open_files,
@@ -474,7 +474,7 @@ impl Containers {
     }
 
     /// How to stop a running instance: with the signal of its manifest, of its image, or of its program, in this order.
-    pub(crate) fn how_to_stop(&self, id: InstanceId, pid: i32) -> Stop {
+    pub(crate) fn stop_settings(&self, id: InstanceId, pid: i32) -> Stop {
         let Some(Started { spec, stop_signal, .. }) = self.started_with(id) else {
             return Stop { signal: StopSignal::TERM, grace: limits::STOP_GRACE, programs: Vec::new() };
         };
@@ -599,7 +599,7 @@ fn programs(pid: i32) -> Vec<String> {
 fn max_open_files() -> u64 {
     let own = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let can_raise = rustix::thread::capabilities(None)
-        .is_ok_and(|held| held.effective.contains(rustix::thread::CapabilitySet::SYS_RESOURCE));
+        .is_ok_and(|sets| sets.effective.contains(rustix::thread::CapabilitySet::SYS_RESOURCE));
     let all = std::fs::read_to_string("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
     if can_raise { all.unwrap_or(own) } else { own }
 }

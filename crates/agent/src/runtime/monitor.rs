@@ -157,11 +157,11 @@ impl Process {
     pub(crate) fn hold(pid: i32) -> io::Result<Self> {
         let known = Pid::from_raw(pid).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
         let handle = rustix::process::pidfd_open(known, PidfdFlags::NONBLOCK)?;
-        Ok(Self { pid, ..Self::held(handle)? })
+        Ok(Self { pid, ..Self::from_pidfd(handle)? })
     }
 
     /// Uses a pidfd that another process has opened. The process id is unknown.
-    pub(crate) fn held(handle: OwnedFd) -> io::Result<Self> {
+    pub(crate) fn from_pidfd(handle: OwnedFd) -> io::Result<Self> {
         // SAFETY: the descriptor is owned by the `AsyncFd` and stays open as long as that is registered.
         let handle = unsafe { AsyncFd::register_with_interest(handle, tokio::io::Interest::READABLE)? };
         Ok(Self { pid: 0, handle, started: None, survivors: Survivors::default() })

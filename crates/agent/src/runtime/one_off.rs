@@ -129,7 +129,7 @@ impl Containers {
             config: config_files::mount_source(&self.paths.config, &spec).filter(|dir| dir.exists()),
             volumes: &volumes,
             cgroup: self.one_off_cgroups().path(id),
-            abilities: self.cgroups.abilities(),
+            features: self.cgroups.features(),
             init: self.tools.init.exists().then_some(&self.tools.init),
             max_open_files: self.max_open_files,
         };

@@ -112,7 +112,7 @@ fn elf(root: &Path, program: String, file: &File, start: &[u8]) -> Result<(), Un
     };
     let hosts: &[u64] = if cfg!(target_arch = "x86_64") { &[62, 3] } else { &[183, 40] };
     let machine = number(18, 2).unwrap_or_default();
-    if !hosts.contains(&machine) && !runs_others() {
+    if !hosts.contains(&machine) && !has_binfmt_handlers() {
         let host = if cfg!(target_arch = "x86_64") { "x86-64" } else { "arm64" };
         return Err(Unrunnable::OtherProcessor { program, built: processor(machine), host });
     }
@@ -143,7 +143,7 @@ fn elf(root: &Path, program: String, file: &File, start: &[u8]) -> Result<(), Un
 }
 
 /// Whether this host can run programs for other processors, for example with `qemu-user`.
-fn runs_others() -> bool {
+fn has_binfmt_handlers() -> bool {
     let known = std::fs::read_dir("/proc/sys/fs/binfmt_misc").into_iter().flatten().flatten();
     known.into_iter().any(|entry| entry.file_name() != "register" && entry.file_name() != "status")
 }
@@ -198,7 +198,7 @@ mod tests {
         let mut other = own[..4096].to_vec();
         other[18..20].copy_from_slice(&22_u16.to_le_bytes());
         put(root, "d", 0o755, &other);
-        if !runs_others() {
+        if !has_binfmt_handlers() {
             assert!(check("/d").contains("built for s390x"), "{}", check("/d"));
         }
     }

@@ -4,7 +4,7 @@
 //! masked kernel paths. Resource limits use the names of cgroup version 1, which `runc` translates for version 2. Process
 //! limits never exceed those that the agent can set, because the start would fail.
 
-use super::{bind_mounts::Bind, cgroup::Abilities, seccomp, user::Identity};
+use super::{bind_mounts::Bind, cgroup::CgroupFeatures, seccomp, user::Identity};
 use crate::{config_files, image::ImageConfig, secrets};
 use holdfast_types::{
     ByteSize, InstanceId, limits,
@@ -44,7 +44,7 @@ pub(crate) struct SpecInput<'a> {
     pub(crate) config: Option<PathBuf>,
     pub(crate) volumes: &'a [Bind],
     pub(crate) cgroup: String,
-    pub(crate) abilities: Abilities,
+    pub(crate) features: CgroupFeatures,
     /// The init program on the host, if process 1 is an init.
     pub(crate) init: Option<&'a PathBuf>,
     /// The highest limit of open files that the agent can set.
@@ -150,13 +150,13 @@ pub(crate) fn environment(
 pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let has_more = input.spec.defaults != Defaults::First;
     let mut namespaces = vec!["pid", "ipc", "uts", "mount", "network"];
-    if has_more && input.abilities.unified {
+    if has_more && input.features.unified {
         namespaces.push("cgroup");
     }
     let namespaces: Vec<Value> = namespaces.iter().map(|kind| json!({"type": kind})).collect();
     // Low ports need no protection in a separate network namespace.
     let mut sysctl = json!({"net.ipv4.ip_unprivileged_port_start": "0"});
-    if has_more && input.abilities.groups {
+    if has_more && input.features.groups {
         // Allows `ping` without raw sockets.
         sysctl["net.ipv4.ping_group_range"] = json!("0 2147483647");
     }
@@ -181,7 +181,7 @@ pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
 fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     let Identity { uid, gid, groups } = input.identity;
     // Only root has capabilities.
-    let held: &[&str] = if *uid == 0 { &CAPABILITIES } else { &[] };
+    let capabilities: &[&str] = if *uid == 0 { &CAPABILITIES } else { &[] };
     let mut args = command(input.spec, input.image)?;
     if input.init.is_some() {
         args.splice(..0, [INIT.to_owned(), "--".to_owned()]);
@@ -195,7 +195,7 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
         "env": env,
         "cwd": working_dir(input.image),
         "noNewPrivileges": true,
-        "capabilities": {"bounding": CAPABILITIES, "permitted": held, "effective": held},
+        "capabilities": {"bounding": CAPABILITIES, "permitted": capabilities, "effective": capabilities},
     });
     if let Some((soft, hard)) = open_files(input.spec, input.max_open_files) {
         // Core dumps would fill the scratch layer.
@@ -259,17 +259,16 @@ fn mounts(input: &SpecInput<'_>) -> Value {
 fn resources(input: &SpecInput<'_>) -> Value {
     let cap = input.spec.memory.bytes();
     // `swap` is the sum of memory and swap, so this allows no swap.
-    let memory =
-        if input.abilities.swap { json!({"limit": cap, "swap": cap}) } else { json!({"limit": cap}) };
+    let memory = if input.features.swap { json!({"limit": cap, "swap": cap}) } else { json!({"limit": cap}) };
     let mut all = json!({"memory": memory});
-    if input.abilities.devices {
+    if input.features.devices {
         all["devices"] = json!([{"allow": false, "access": "rwm"}]);
     }
-    if input.abilities.cpu {
+    if input.features.cpu {
         // A core is 1024 shares. The kernel's minimum is 2.
         all["cpu"] = json!({"shares": (u64::from(input.spec.cpu.get()) * 1024 / 1000).clamp(2, 262_144)});
     }
-    if input.abilities.pids {
+    if input.features.pids {
         all["pids"] = json!({"limit": input.spec.pids_limit.unwrap_or(limits::INSTANCE_PIDS)});
     }
     all
@@ -290,7 +289,7 @@ mod tests {
         }
     }
 
-    fn rendered(spec: &InstanceSpec, identity: &Identity, abilities: Abilities) -> Value {
+    fn rendered(spec: &InstanceSpec, identity: &Identity, features: CgroupFeatures) -> Value {
         let image = ImageConfig { env: vec!["MODE=slow".into(), "OWN=1".into()], ..ImageConfig::default() };
         let init = PathBuf::from("/usr/bin/tini-static");
         let input = SpecInput {
@@ -303,7 +302,7 @@ mod tests {
             files: Path::new("/f"),
             secrets: None,
             cgroup: "/p/i".into(),
-            abilities,
+            features,
             config: None,
             init: spec.init.then_some(&init),
             max_open_files: 20_000,
@@ -311,8 +310,8 @@ mod tests {
         render(&input).expect("there is a command")
     }
 
-    const ALL: Abilities =
-        Abilities { swap: true, cpu: true, pids: true, devices: true, groups: true, unified: true };
+    const ALL: CgroupFeatures =
+        CgroupFeatures { swap: true, cpu: true, pids: true, devices: true, groups: true, unified: true };
 
     #[test]
     fn memory_is_limited_without_swap() {
@@ -323,8 +322,14 @@ mod tests {
         assert_eq!(resources["pids"]["limit"], limits::INSTANCE_PIDS);
         assert_eq!(made["process"]["noNewPrivileges"], true);
         assert!(made["process"].get("rlimits").is_none());
-        let none =
-            Abilities { swap: false, cpu: false, pids: false, devices: false, groups: false, unified: false };
+        let none = CgroupFeatures {
+            swap: false,
+            cpu: false,
+            pids: false,
+            devices: false,
+            groups: false,
+            unified: false,
+        };
         let made = rendered(&sample(), &Identity::default(), none);
         assert_eq!(made["linux"]["resources"], json!({"memory": {"limit": 64 << 20}}));
     }

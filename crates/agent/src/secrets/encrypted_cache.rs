@@ -151,11 +151,11 @@ mod tests {
 
     #[test]
     fn a_copy_is_decrypted_only_on_its_node_for_its_instance() {
-        let (disk, dice) = (Arc::new(SimDisk::new(1)), SimRandom::new(2));
+        let (disk, rng) = (Arc::new(SimDisk::new(1)), SimRandom::new(2));
         let kept = open(&disk, 1);
         let (one, two) = (wanted(1), wanted(2));
         assert_eq!(kept.get(one).expect("none yet"), None);
-        kept.put(one, "A='hunter2'\n", &dice).expect("kept");
+        kept.put(one, "A='hunter2'\n", &rng).expect("kept");
         assert_eq!(open(&disk, 1).get(one).expect("after a restart").as_deref(), Some("A='hunter2'\n"));
         // After a restore, the log has another version 5, for another instance.
         assert_eq!(kept.get(two).expect("none"), None);
@@ -172,13 +172,13 @@ mod tests {
 
     #[test]
     fn a_shared_copy_is_split_among_its_instances() {
-        let (disk, dice) = (Arc::new(SimDisk::new(1)), SimRandom::new(2));
+        let (disk, rng) = (Arc::new(SimDisk::new(1)), SimRandom::new(2));
         let kept = open(&disk, 1);
         let all = BTreeSet::from([wanted(1), wanted(2)]);
         let (path, home) = kept.shared(wanted(1));
-        let sealed = kept.key.seal(&home, b"A='b'\n", &dice);
+        let sealed = kept.key.seal(&home, b"A='b'\n", &rng);
         replace_file(disk.as_ref(), &path, &sealed).expect("as it was kept before");
-        kept.split_shared(&all, &dice).expect("shared out");
+        kept.split_shared(&all, &rng).expect("shared out");
         kept.retain(&all).expect("removed");
         assert!(!disk.exists(&path).expect("a good disk"));
         for each in all {

@@ -62,7 +62,8 @@ impl Secrets {
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         paths: &AgentPaths,
-        (node, plan): (NodeId, Option<&NodePlan>),
+        node: NodeId,
+        plan: Option<&NodePlan>,
         link: Arc<dyn ControlLink>,
     ) -> Result<Self, DiskError> {
         let open = |dir: &Path| SealedStore::open(Arc::clone(disk), dir.to_owned(), node, &OsRandom);

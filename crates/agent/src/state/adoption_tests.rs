@@ -95,48 +95,50 @@ fn agent_without_volume_support_rejects_plan_with_volumes() {
 #[test]
 fn reports_all_instances_again_after_log_takeover() {
     let disk = SimDisk::new(1);
-    let book = journal(&disk);
-    book.report_to(&fixtures::plan(5, &[1, 2]), NOW);
+    let reports_journal = journal(&disk);
+    reports_journal.report_to(&fixtures::plan(5, &[1, 2]), NOW);
     [Change::Preparing, Change::Booting, Change::Ready]
         .into_iter()
-        .for_each(|change| book.note(ID, NOW, change));
-    [Change::Stopped, Change::Collected].into_iter().for_each(|change| book.note(OTHER, NOW, change));
-    book.store().expect("stored");
-    book.confirm(&BTreeMap::from([(ID, 3), (OTHER, 2)]));
-    assert!(book.unconfirmed().is_empty());
-    book.note(OTHER, NOW, Change::Preparing);
-    book.note(OTHER, NOW, Change::Collected);
-    book.report_to(&fixtures::plan(6, &[1, 2]), NOW);
-    book.store().expect("stored");
-    assert_eq!(book.unconfirmed().len(), 2, "the same log gets only the unconfirmed reports");
+        .for_each(|change| reports_journal.note(ID, NOW, change));
+    [Change::Stopped, Change::Collected]
+        .into_iter()
+        .for_each(|change| reports_journal.note(OTHER, NOW, change));
+    reports_journal.store().expect("stored");
+    reports_journal.confirm(&BTreeMap::from([(ID, 3), (OTHER, 2)]));
+    assert!(reports_journal.unconfirmed().is_empty());
+    reports_journal.note(OTHER, NOW, Change::Preparing);
+    reports_journal.note(OTHER, NOW, Change::Collected);
+    reports_journal.report_to(&fixtures::plan(6, &[1, 2]), NOW);
+    reports_journal.store().expect("stored");
+    assert_eq!(reports_journal.unconfirmed().len(), 2, "the same log gets only the unconfirmed reports");
     // The plan is stored, and a power failure happens before the journal is.
-    drop(book);
+    drop(reports_journal);
     disk.restart();
-    let book = journal(&disk);
-    book.report_to(&adopting(7, 6), NOW);
-    book.store().expect("stored");
-    let reports: Vec<_> = book
+    let reports_journal = journal(&disk);
+    reports_journal.report_to(&adopting(7, 6), NOW);
+    reports_journal.store().expect("stored");
+    let reports: Vec<_> = reports_journal
         .unconfirmed()
         .into_iter()
         .map(|report| (report.instance, report.sequence, report.change))
         .collect();
     assert_eq!(reports, [(ID, 4, Change::Ready)], "the reports for the other log are dropped");
-    assert_eq!(book.last(OTHER), None, "nothing of it is left: if it is wanted again it is new");
-    drop(book);
-    let book = journal(&disk);
-    book.report_to(&adopting(8, 6), NOW);
-    assert_eq!(book.unconfirmed().len(), 1, "said once");
+    assert_eq!(reports_journal.last(OTHER), None, "nothing of it is left: if it is wanted again it is new");
+    drop(reports_journal);
+    let reports_journal = journal(&disk);
+    reports_journal.report_to(&adopting(8, 6), NOW);
+    assert_eq!(reports_journal.unconfirmed().len(), 1, "said once");
 }
 
 #[test]
 fn fm_b_agent_switches_log_atomically() {
-    let mut came_over = 0;
+    let mut adopted_rounds = 0;
     for seed in 0..400 {
-        let (disk, dice) = (SimDisk::new(seed), SimRandom::new(seed ^ 0xB));
+        let (disk, rng) = (SimDisk::new(seed), SimRandom::new(seed ^ 0xB));
         open(&disk).expect("an empty disk").accept(fixtures::plan(5, &[1, 2])).expect("the first plan");
         let mut acted_on_new = false;
         for _ in 0..3 {
-            disk.fail_in(1 + (dice.u128() as u64) % 60, Fault::Crash);
+            disk.fail_in(1 + (rng.u128() as u64) % 60, Fault::Crash);
             if let Ok(mut plans) = open(&disk) {
                 assert!(!acted_on_new || plans.held().cluster == "new", "seed {seed}: it went back");
                 acted_on_new |= plans.accept(adopting(6, 5)).is_ok();
@@ -145,12 +147,12 @@ fn fm_b_agent_switches_log_atomically() {
             disk.restart();
         }
         let plans = open(&disk).expect("a crash never spoils the plan");
-        let held = plans.current().expect("one of them");
+        let current = plans.current().expect("one of them");
         assert!(
-            **held == fixtures::plan(5, &[1, 2]) && !acted_on_new || **held == adopting(6, 5),
+            **current == fixtures::plan(5, &[1, 2]) && !acted_on_new || **current == adopting(6, 5),
             "seed {seed}"
         );
-        came_over += u32::from(acted_on_new);
+        adopted_rounds += u32::from(acted_on_new);
     }
-    assert!(came_over > 50, "the rounds did what they are for: {came_over}");
+    assert!(adopted_rounds > 50, "the rounds did what they are for: {adopted_rounds}");
 }

@@ -412,8 +412,8 @@ mod tests {
 
     #[test]
     fn agent_starts_and_sends_new_reports_after_corruption() {
-        type Spoil = fn(&mut Vec<u8>);
-        let spoils: [Spoil; 3] = [
+        type Corrupt = fn(&mut Vec<u8>);
+        let corruptions: [Corrupt; 3] = [
             |bytes| bytes[40] ^= 1,
             |bytes| bytes.truncate(3),
             // Whole by its checksum, and no book: the length and the sum are of other content.
@@ -425,7 +425,7 @@ mod tests {
             },
         ];
         for names in [&["reports"][..], &["reports", "reports.previous"]] {
-            for spoil in spoils {
+            for corrupt in corruptions {
                 let (disk, mut server) = (Arc::new(SimDisk::new(1)), Vec::new());
                 let journal = open(&disk);
                 for round in 0..20 {
@@ -435,7 +435,7 @@ mod tests {
                 }
                 drop(journal);
                 for name in names {
-                    disk.damage(&Path::new("/data").join(name), spoil);
+                    disk.damage(&Path::new("/data").join(name), corrupt);
                 }
                 let journal = open(&disk);
                 journal.note_crash(ID, Timestamp::from_ms(50), Reason::Exited, String::new());
@@ -446,10 +446,10 @@ mod tests {
                 journal.note(ID, Timestamp::from_ms(52), Change::Booting);
                 send(&journal, &mut server);
                 let of = |report: &&Transition| report.instance == ID && report.at.as_ms() >= 50;
-                let heard: Vec<&Change> = server.iter().filter(of).map(|report| &report.change).collect();
+                let received: Vec<&Change> = server.iter().filter(of).map(|report| &report.change).collect();
                 assert!(
-                    matches!(heard[..], [Change::Crashed { .. }, Change::Booting]),
-                    "{names:?}: the server heard {heard:?}"
+                    matches!(received[..], [Change::Crashed { .. }, Change::Booting]),
+                    "{names:?}: the server heard {received:?}"
                 );
                 let aside = disk.list(Path::new("/data")).expect("listed");
                 let kept = aside.iter().filter(|name| name.contains("damaged")).count();

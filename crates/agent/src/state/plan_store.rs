@@ -136,9 +136,9 @@ impl PlanStore {
             return Err(Refusal::OtherNode(plan.node));
         }
         follows(&self.held(), &plan.name(), plan.adoption.as_ref())?;
-        if let Some(held) = self.current.as_ref().filter(|held| held.generation == plan.generation) {
+        if let Some(current) = self.current.as_ref().filter(|current| current.generation == plan.generation) {
             // Plans stored by older versions have no epoch.
-            let same = **held == NodePlan { epoch: held.epoch, ..plan.clone() };
+            let same = **current == NodePlan { epoch: current.epoch, ..plan.clone() };
             return if same { Ok(None) } else { Err(Refusal::Ambiguous(plan.generation)) };
         }
         check(&plan)?;

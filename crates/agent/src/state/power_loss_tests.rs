@@ -28,25 +28,25 @@ fn open_journal(disk: &SimDisk) -> Journal {
         .expect("a crash never spoils the reports")
 }
 
-fn roll(dice: &SimRandom) -> u64 {
-    dice.u128() as u64
+fn roll(rng: &SimRandom) -> u64 {
+    rng.u128() as u64
 }
 
 /// A random disk failure, a few operations from now.
-fn next_fault(dice: &SimRandom) -> (u64, Fault) {
-    let fault = match roll(dice) % 4 {
+fn next_fault(rng: &SimRandom) -> (u64, Fault) {
+    let fault = match roll(rng) % 4 {
         0 => Fault::NoSpace,
         1 => Fault::Io,
         _ => Fault::Crash,
     };
-    (1 + roll(dice) % 24, fault)
+    (1 + roll(rng) % 24, fault)
 }
 
 #[test]
 fn fm_a2_agent_plan_survives_power_loss_on_faulty_disk() {
     for seed in 0..ROUNDS {
         let disk = SimDisk::new(seed);
-        let dice = SimRandom::new(seed ^ 0xA2);
+        let rng = SimRandom::new(seed ^ 0xA2);
         let mut acknowledged = Generation::ZERO;
         let mut offered = 0;
         for _ in 0..CRASHES {
@@ -57,7 +57,7 @@ fn fm_a2_agent_plan_survives_power_loss_on_faulty_disk() {
             if let Some(plan) = plans.current() {
                 assert_eq!(**plan, sample(held.get()), "seed {seed}: the plan is whole");
             }
-            let (after, fault) = next_fault(&dice);
+            let (after, fault) = next_fault(&rng);
             disk.fail_in(after, fault);
             for _ in 0..6 {
                 offered += 1;
@@ -89,17 +89,17 @@ fn fm_a2_agent_reports_exactly_once_on_faulty_disk() {
     let ids = [InstanceId::from_u128(1), InstanceId::from_u128(2)];
     for seed in 0..ROUNDS {
         let disk = SimDisk::new(seed);
-        let dice = SimRandom::new(seed ^ 0x0B);
+        let rng = SimRandom::new(seed ^ 0x0B);
         // The reports on the server: a sequence number is never used for two different reports.
         let mut server: BTreeMap<(InstanceId, u64), Transition> = BTreeMap::new();
         for _ in 0..CRASHES {
             let journal = open_journal(&disk);
-            let (after, fault) = next_fault(&dice);
+            let (after, fault) = next_fault(&rng);
             disk.fail_in(after, fault);
             for step in 0..8 {
-                let id = ids[(roll(&dice) % 2) as usize];
-                let at = Timestamp::from_ms(roll(&dice) % 1_000_000);
-                match roll(&dice) % 3 {
+                let id = ids[(roll(&rng) % 2) as usize];
+                let at = Timestamp::from_ms(roll(&rng) % 1_000_000);
+                match roll(&rng) % 3 {
                     0 => journal.note(id, at, Change::Booting),
                     1 => journal.note(id, at, Change::Ready),
                     _ => journal.note_crash(id, at, Reason::Exited, format!("step {step}")),
@@ -116,7 +116,7 @@ fn fm_a2_agent_reports_exactly_once_on_faulty_disk() {
                     accepted.insert(report.instance, report.sequence);
                 }
                 // A response may be lost. Then the same reports are sent again.
-                if roll(&dice).is_multiple_of(2) {
+                if roll(&rng).is_multiple_of(2) {
                     journal.confirm(&accepted);
                 }
             }

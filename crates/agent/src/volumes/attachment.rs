@@ -68,14 +68,13 @@ impl Attachment {
         let began = Instant::now();
         loop {
             let mut changes = Changes::of(volumes.iter());
-            let Some((volume, obstacle)) =
-                volumes.iter().find_map(|volume| Some((volume, volume.obstacle()?)))
+            let Some((volume, blocker)) = volumes.iter().find_map(|volume| Some((volume, volume.blocker()?)))
             else {
                 return;
             };
             let is_new = volume.record().report.condition == Condition::Creating;
             if !is_new || began.elapsed() >= Duration::from(VOLUME_CHECK_INTERVAL) {
-                report(obstacle);
+                report(blocker);
             }
             changes.next(VOLUME_CHECK_INTERVAL).await;
         }
@@ -106,8 +105,8 @@ impl Attachment {
     pub(crate) async fn take(&mut self) -> Result<(), StartError> {
         loop {
             let mut changes = Changes::of(self.volumes());
-            if let Some(obstacle) = self.volumes().find_map(|volume| volume.obstacle()) {
-                return Err(obstacle);
+            if let Some(blocker) = self.volumes().find_map(|volume| volume.blocker()) {
+                return Err(blocker);
             }
             if self.try_take() == Access::Writer {
                 return Ok(());
@@ -181,7 +180,7 @@ impl Attachment {
                 tracing::warn!(volume = %volume.id, %error, "cannot record the volume's writer");
             }
         }
-        self.volumes().find_map(|volume| volume.obstacle()).map_or(Ok(()), Err)
+        self.volumes().find_map(|volume| volume.blocker()).map_or(Ok(()), Err)
     }
 
     /// The instance is ready. That ends a hand-over.

@@ -43,29 +43,29 @@ impl Drop for Running {
 
 impl Volumes {
     /// Runs a copy in a task of its own.
-    pub(crate) fn copy(&self, ask: CopyAsk) {
+    pub(crate) fn copy(&self, request: CopyAsk) {
         let Some(client) = self.context.link.copies() else { return };
-        let running = self.begin_copy(ask.volume);
+        let running = self.begin_copy(request.volume);
         tokio::spawn(async move {
-            let answered = match (running, ask.direction) {
+            let answered = match (running, request.direction) {
                 (Ok(running), Direction::Out) => {
-                    let path = ask.path.clone();
-                    client.answer_copy(&ask, copy::produce(move |to| copy_out(&running, &path, to))).await
+                    let path = request.path.clone();
+                    client.answer_copy(&request, copy::produce(move |to| copy_out(&running, &path, to))).await
                 }
                 (running, _) => {
                     let (outcome, frames) = mpsc::channel(1);
                     let work = async {
                         let last = match running {
-                            Ok(running) => copy_in(&running.volume, &client, &ask).await,
+                            Ok(running) => copy_in(&running.volume, &client, &request).await,
                             Err(why) => Frame::Refused(why),
                         };
                         let _client_has_left = { outcome }.send(last).await;
                     };
-                    tokio::join!(client.answer_copy(&ask, copy::encode(frames)), work).0
+                    tokio::join!(client.answer_copy(&request, copy::encode(frames)), work).0
                 }
             };
             if let Err(error) = answered {
-                tracing::warn!(volume = %ask.volume, %error, "cannot deliver the copy response");
+                tracing::warn!(volume = %request.volume, %error, "cannot deliver the copy response");
             }
         });
     }
@@ -101,24 +101,24 @@ fn copy_out(Running { volume, .. }: &Running, path: &str, to: &mut dyn Write) ->
 }
 
 /// Returns the last frame of the answer.
-async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, ask: &CopyAsk) -> Frame {
+async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -> Frame {
     let claim = match volume.claim_for_copy().await {
         Ok(claim) => claim,
         Err(why) => return Frame::Refused(why),
     };
-    let input = match client.copy_input(ask).await {
+    let input = match client.copy_input(request).await {
         Ok(input) => input,
         Err(error) => return Frame::Refused(error.to_string()),
     };
-    let (dir, path) = (claim.data(), ask.path.clone());
-    let owners = if ask.keep_owners { Owners::Archive } else { Owners::Directory };
+    let (dir, path) = (claim.data(), request.path.clone());
+    let owners = if request.keep_owners { Owners::Archive } else { Owners::Directory };
     let stored = copy::consume(input.take_until(claim.revoked()), move |from| {
         let top = open_top(&dir)?;
         let unpacked = archive::unpack(from, &top, path.as_ref(), owners);
         unpacked.and(rustix::fs::syncfs(&top).map_err(io::Error::from))
     });
-    match (stored.await, volume.obstacle()) {
-        (_, Some(obstacle)) => Frame::Failed(obstacle.detail),
+    match (stored.await, volume.blocker()) {
+        (_, Some(blocker)) => Frame::Failed(blocker.detail),
         (Err(why), None) => Frame::Failed(why),
         (Ok(()), None) => Frame::End,
     }

@@ -22,7 +22,7 @@ use std::{
 
 const POOL: &str = "/pool";
 const SEEDS: u64 = 300;
-const LIVES: u64 = 12;
+const RESTARTS: u64 = 12;
 const STEPS: u64 = 10;
 
 /// A volume in the model.
@@ -109,7 +109,7 @@ impl Storage for Pool {
 }
 
 /// What the world outside the node knows of a volume.
-struct Known {
+struct VolumeModel {
     id: VolumeId,
     plan: VolumePlan,
     /// Every report that the agent could have sent.
@@ -131,8 +131,8 @@ struct Agent {
 struct SimHost {
     seed: u64,
     disk: SimDisk,
-    dice: SimRandom,
-    volumes: Vec<Known>,
+    rng: SimRandom,
+    volumes: Vec<VolumeModel>,
 }
 
 impl SimHost {
@@ -142,7 +142,7 @@ impl SimHost {
             Origin::Snapshot { volume: VolumeId::from_u128(9), number: 1 },
             Origin::Backup { repository: "/backups".into(), id: "latest".into(), cluster: None },
         ];
-        let known = |(origin, number)| Known {
+        let known = |(origin, number)| VolumeModel {
             id: VolumeId::from_u128(number),
             plan: VolumePlan {
                 env: EnvId::from_u128(1),
@@ -166,26 +166,26 @@ impl SimHost {
         Self {
             seed,
             disk,
-            dice: SimRandom::new(seed ^ 0x20),
+            rng: SimRandom::new(seed ^ 0x20),
             volumes: origins.into_iter().zip(1..).map(known).collect(),
         }
     }
 
     fn roll(&self, sides: u64) -> u64 {
-        self.dice.u128() as u64 % sides
+        self.rng.u128() as u64 % sides
     }
 
     fn start(&mut self) -> Agent {
         // The clock stands still: sequence numbers must not depend on it.
         let clock = Arc::new(SimClock::new(Timestamp::ZERO));
-        let open = |known: &Known| {
+        let open = |known: &VolumeModel| {
             RecordStore::open(Arc::new(self.disk.clone()), clock.clone(), Path::new("/volumes"), known.id)
                 .expect("a crash never spoils a record")
         };
         let pool = Pool { disk: self.disk.clone(), is_dirty: Cell::new(true), is_mounted: Cell::new(false) };
         let agent = Agent { pool, records: self.volumes.iter().map(open).collect() };
         for (known, record) in self.volumes.iter_mut().zip(&agent.records) {
-            known.hear(self.seed, record);
+            known.record_report(self.seed, record);
             known.check(self.seed, record, read(&self.disk, known.id).expect("the disk is well"));
         }
         agent
@@ -224,7 +224,7 @@ impl SimHost {
         if let (Some(Ok(false)), Ok(Some(_))) = (was_there, read(&self.disk, known.id)) {
             panic!("seed {}: a lost volume was made again", self.seed);
         }
-        known.hear(self.seed, record);
+        known.record_report(self.seed, record);
     }
 
     /// Without further failures each volume becomes what its plan says.
@@ -247,7 +247,7 @@ impl SimHost {
     }
 }
 
-impl Known {
+impl VolumeModel {
     /// What the worker of a volume does.
     fn advance(&mut self, pool: &Pool, record: &RecordStore, load: Load) -> Result<Next, StepError> {
         let life = Lifecycle { id: self.id, plan: &self.plan, storage: pool, record, now: Timestamp::ZERO };
@@ -261,7 +261,7 @@ impl Known {
     }
 
     /// Takes the report that the agent would send now.
-    fn hear(&mut self, seed: u64, record: &RecordStore) {
+    fn record_report(&mut self, seed: u64, record: &RecordStore) {
         let report = record.get().report.clone();
         let newest = self.reports.keys().next_back().copied().unwrap_or(0);
         assert!(report.sequence >= newest, "seed {seed}: report {newest} was sent, {report:?} is here");
@@ -291,7 +291,7 @@ fn fm_j1_volumes_and_reports_survive_power_loss() {
     let mut faults = 0;
     for seed in 0..seeds {
         let mut host = SimHost::new(seed);
-        for _ in 0..LIVES {
+        for _ in 0..RESTARTS {
             let agent = host.start();
             let fault = [Fault::NoSpace, Fault::Io, Fault::Crash, Fault::Crash][host.roll(4) as usize];
             host.disk.fail_in(1 + host.roll(60), fault);

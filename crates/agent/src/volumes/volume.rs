@@ -172,7 +172,7 @@ impl Volume {
     }
 
     /// Why nothing may start to write to it now, with or without a claim.
-    pub(super) fn obstacle(&self) -> Option<StartError> {
+    pub(super) fn blocker(&self) -> Option<StartError> {
         self.revocation().or_else(|| {
             let why = match &self.record().report.condition {
                 Condition::Ready => return None,
@@ -258,7 +258,7 @@ impl Volume {
                 && planned.spec.volumes.iter().any(|mount| mount.volume == self.id)
         });
         let pool = &self.context.pool;
-        if (is_wanted && self.obstacle().is_none()) || !pool.is_mounted(self.id) || self.load() == Load::InUse
+        if (is_wanted && self.blocker().is_none()) || !pool.is_mounted(self.id) || self.load() == Load::InUse
         {
             return Ok(());
         }
@@ -301,15 +301,15 @@ impl Volume {
 
     fn mount(&self) -> Result<(), StartError> {
         let _turn = self.operation.lock();
-        if let Some(obstacle) = self.obstacle() {
-            return Err(obstacle);
+        if let Some(blocker) = self.blocker() {
+            return Err(blocker);
         }
         let Err(error) = self.context.pool.mount(self.id) else { return Ok(()) };
         if let holdfast_pool::Error::Damaged(why) = &error {
             self.note_damage(why.clone());
         }
         let other = || self.error(Reason::VolumeUnavailable, &format!("cannot be mounted: {error}"));
-        Err(self.obstacle().unwrap_or_else(other))
+        Err(self.blocker().unwrap_or_else(other))
     }
 }
 

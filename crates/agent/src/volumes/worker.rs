@@ -48,7 +48,7 @@ pub(super) async fn run(volume: Arc<Volume>) {
             tracing::error!(volume = %volume.id, ?ended, "volume jobs exited; restarting them");
             running = None;
         }
-        let is_writable = is_planned && volume.obstacle().is_none();
+        let is_writable = is_planned && volume.blocker().is_none();
         if let Some(jobs) = running.take_if(|_| !is_writable) {
             jobs.stop().await;
         }
@@ -62,7 +62,7 @@ pub(super) async fn run(volume: Arc<Volume>) {
             }
             Err(_logged_when_due) => {}
         }
-        if running.is_none() && is_planned && volume.obstacle().is_none() {
+        if running.is_none() && is_planned && volume.blocker().is_none() {
             running = Some(Jobs::start(&volume));
         }
         let _ = timeout(VOLUME_CHECK_INTERVAL.into(), changes.changed()).await;

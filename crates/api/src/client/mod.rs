@@ -31,7 +31,7 @@ use tokio::net::TcpStream;
 /// How long a node keeps an idle connection to its server; less than [`super::REQUEST_HEAD_WAIT`].
 const NODE_CONNECTION_IDLE: DurationMs = DurationMs::from_secs(20);
 /// Smaller clock differences are ignored: an answer has the time in whole seconds, and takes a while.
-const CLOCKS_DIFFER: DurationMs = DurationMs::from_secs(30);
+const CLOCK_SKEW_THRESHOLD: DurationMs = DurationMs::from_secs(30);
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -69,12 +69,12 @@ pub enum ClientError {
 
 impl ClientError {
     /// Whether the server has another fingerprint than the expected one.
-    pub fn is_stranger(&self) -> bool {
+    pub fn is_fingerprint_mismatch(&self) -> bool {
         matches!(self, Self::NotSent { why, .. } if why.contains(crate::server_address::EXPECTED))
     }
 
     /// Whether the certificate was rejected because this machine's clock differs.
-    pub fn is_of_clocks(&self) -> bool {
+    pub fn is_clock_skew(&self) -> bool {
         matches!(self, Self::NotSent { why, .. } if why.contains("this machine's clock"))
     }
 
@@ -141,7 +141,7 @@ impl Client {
 
     /// The server's URL with its fingerprint, as [`Self::new`] takes it.
     pub fn server(&self) -> String {
-        self.wire.place()
+        self.wire.pinned_url()
     }
 }
 
@@ -161,8 +161,8 @@ pub(crate) struct Wire {
     http: reqwest::Client,
     /// For event streams, with a read timeout.
     streams: reqwest::Client,
-    /// Keeps its connections open; see [`Self::keeping`].
-    kept: Option<reqwest::Client>,
+    /// Keeps its connections open; see [`Self::with_keep_alive`].
+    keep_alive: Option<reqwest::Client>,
 }
 
 impl std::fmt::Debug for Wire {
@@ -174,10 +174,10 @@ impl std::fmt::Debug for Wire {
 
 impl Wire {
     pub(crate) fn new(server: &str, secret: Option<String>, timeout: Duration) -> Result<Self, ClientError> {
-        let place = server.parse::<ServerAddress>();
-        let place = place.map_err(|why| ClientError::NotSent { server: server.to_owned(), why })?;
-        let local = place.local().map(|address| Arc::new((address, local_socket::path(address))));
-        let ServerAddress { url: server, pin } = place;
+        let parsed = server.parse::<ServerAddress>();
+        let parsed = parsed.map_err(|why| ClientError::NotSent { server: server.to_owned(), why })?;
+        let local = parsed.local().map(|address| Arc::new((address, local_socket::path(address))));
+        let ServerAddress { url: server, pin } = parsed;
         let not_sent = |why: String| ClientError::NotSent { server: server.clone(), why };
         // Fails only if a provider is installed already.
         let _ = rustls::crypto::ring::default_provider().install_default();
@@ -187,7 +187,7 @@ impl Wire {
         Ok(Self {
             http: build(builder()?)?,
             streams: build(builder()?.read_timeout(limits::STREAM_READ_TIMEOUT.into()))?,
-            kept: None,
+            keep_alive: None,
             server,
             pin,
             local,
@@ -199,7 +199,7 @@ impl Wire {
     }
 
     /// The server's URL with its fingerprint, as [`Self::new`] takes it.
-    pub(crate) fn place(&self) -> String {
+    pub(crate) fn pinned_url(&self) -> String {
         ServerAddress { url: self.server.clone(), pin: self.pin }.to_string()
     }
 
@@ -208,40 +208,42 @@ impl Wire {
         self.open(method, path).timeout(self.timeout)
     }
 
-    /// Keeps the connections of [`Self::repeated`] calls open: one for a long poll, and one for the others.
-    pub(crate) fn keeping(self) -> Result<Self, ClientError> {
-        let kept = builder(self.pin, self.local.as_deref().map(|(_, socket)| socket)).and_then(|builder| {
-            let idle = Duration::from(NODE_CONNECTION_IDLE);
-            let builder = builder.pool_max_idle_per_host(2).pool_idle_timeout(idle);
-            // The kernel would go on sending a renewal that was given up, and it could extend a lease much later.
-            let builder = builder.tcp_user_timeout(Duration::from(LEASE_RESPONSE_TIMEOUT));
-            builder.build().map_err(|error| innermost(&error))
-        });
-        let kept = kept.map_err(|why| ClientError::NotSent { server: self.server.clone(), why })?;
-        Ok(Self { kept: Some(kept), ..self })
+    /// Keeps the connections of [`Self::call_keep_alive`] calls open: one for a long poll, and one for the others.
+    pub(crate) fn with_keep_alive(self) -> Result<Self, ClientError> {
+        let keep_alive =
+            builder(self.pin, self.local.as_deref().map(|(_, socket)| socket)).and_then(|builder| {
+                let idle = Duration::from(NODE_CONNECTION_IDLE);
+                let builder = builder.pool_max_idle_per_host(2).pool_idle_timeout(idle);
+                // The kernel would go on sending a renewal that was given up, and it could extend a lease much later.
+                let builder = builder.tcp_user_timeout(Duration::from(LEASE_RESPONSE_TIMEOUT));
+                builder.build().map_err(|error| innermost(&error))
+            });
+        let keep_alive =
+            keep_alive.map_err(|why| ClientError::NotSent { server: self.server.clone(), why })?;
+        Ok(Self { keep_alive: Some(keep_alive), ..self })
     }
 
     /// A call that is repeated all the time, so that a TLS handshake would be most of its cost. Others get a new
     /// connection: on an old one, a failure never proves that nothing was sent.
-    pub(crate) fn repeated(&self, method: Method, path: &str) -> RequestBuilder {
-        let http = self.kept.as_ref().unwrap_or(&self.http);
-        self.dress(http.request(method, format!("{}{path}", self.server))).timeout(self.timeout)
+    pub(crate) fn call_keep_alive(&self, method: Method, path: &str) -> RequestBuilder {
+        let http = self.keep_alive.as_ref().unwrap_or(&self.http);
+        self.authorize(http.request(method, format!("{}{path}", self.server))).timeout(self.timeout)
     }
 
     /// A call without a timeout, for streamed bodies and answers.
     pub(crate) fn open(&self, method: Method, path: &str) -> RequestBuilder {
-        let takes_old = self.aged.is_some() && method == Method::GET;
-        let request = self.dress(self.http.request(method, format!("{}{path}", self.server)));
-        if takes_old { request.query(&[("consistency", "stale")]) } else { request }
+        let allows_stale = self.aged.is_some() && method == Method::GET;
+        let request = self.authorize(self.http.request(method, format!("{}{path}", self.server)));
+        if allows_stale { request.query(&[("consistency", "stale")]) } else { request }
     }
 
     /// A call that opens an event stream.
     pub(crate) fn stream(&self, path: &str) -> RequestBuilder {
         let request = self.streams.get(format!("{}{path}", self.server));
-        self.dress(request.header("accept", "text/event-stream"))
+        self.authorize(request.header("accept", "text/event-stream"))
     }
 
-    fn dress(&self, request: RequestBuilder) -> RequestBuilder {
+    fn authorize(&self, request: RequestBuilder) -> RequestBuilder {
         match &self.secret {
             Some(secret) => request.bearer_auth(secret),
             None => request,
@@ -287,7 +289,7 @@ impl Wire {
         let since = httpdate::parse_http_date(date).ok()?.duration_since(UNIX_EPOCH).ok()?;
         let (server, own) = (Timestamp::from_ms(since.as_secs() * 1000), now());
         let (ahead, behind) = (server.since(own), own.since(server));
-        let differs = ahead.max(behind) > CLOCKS_DIFFER;
+        let differs = ahead.max(behind) > CLOCK_SKEW_THRESHOLD;
         let noted = if differs { server.as_ms().cast_signed() - own.as_ms().cast_signed() } else { 0 };
         self.ahead.store(noted, Ordering::Relaxed);
         let how = if ahead > behind { "behind" } else { "ahead of" };
@@ -296,7 +298,8 @@ impl Wire {
 
     /// Nothing was sent, because there is no server at the socket. Reports whether another program uses its port.
     async fn unproven(&self, address: SocketAddr, why: String) -> ClientError {
-        let connect = tokio::time::timeout(limits::CLIENT_CONNECT.into(), TcpStream::connect(address));
+        let connect =
+            tokio::time::timeout(limits::CLIENT_CONNECT_TIMEOUT.into(), TcpStream::connect(address));
         let why = match connect.await {
             Ok(Ok(_)) => format!(
                 "the program listening there does not prove that it is a local Holdfast server ({why}); \
@@ -304,7 +307,7 @@ impl Wire {
                  run as root, pass its fingerprint: https://{address}#sha256=…"
             ),
             Ok(Err(error)) => innermost(&error),
-            Err(_) => format!("no answer within {}", limits::CLIENT_CONNECT),
+            Err(_) => format!("no answer within {}", limits::CLIENT_CONNECT_TIMEOUT),
         };
         ClientError::NotSent { server: self.server.clone(), why }
     }
@@ -365,7 +368,7 @@ impl Wire {
     /// A page of changes of configuration. It can contain all values of a namespace, so only the time to the first
     /// byte and pauses are limited.
     pub(crate) async fn news(&self, path: &str, query: &WatchQuery) -> Result<ConfigNewsPage, ClientError> {
-        let request = self.dress(self.streams.get(format!("{}{path}", self.server))).query(query);
+        let request = self.authorize(self.streams.get(format!("{}{path}", self.server))).query(query);
         // A long poll is silent until there are changes.
         let timeout = if query.wait { limits::STREAM_READ_TIMEOUT } else { limits::CONFIG_RESPONSE_TIMEOUT };
         let response = tokio::time::timeout(timeout.into(), self.send(request)).await.map_err(|_| {
@@ -381,14 +384,14 @@ impl Wire {
         self.body_within(response, limits::CLIENT_RESPONSE_BYTES).await
     }
 
-    async fn body_within(&self, response: Response, most: usize) -> Result<Vec<u8>, ClientError> {
+    async fn body_within(&self, response: Response, max_bytes: usize) -> Result<Vec<u8>, ClientError> {
         let status = response.status();
         let mut whole = Vec::new();
         let mut bytes = response.bytes_stream();
         while let Some(piece) = bytes.next().await {
             whole.extend_from_slice(&piece.map_err(|error| self.failed(&error))?);
-            if whole.len() > most {
-                return Err(self.bad(status, format!("it is larger than {most} bytes")));
+            if whole.len() > max_bytes {
+                return Err(self.bad(status, format!("it is larger than {max_bytes} bytes")));
             }
         }
         Ok(whole)
@@ -419,7 +422,7 @@ impl Wire {
 fn builder(pin: Option<Fingerprint>, socket: Option<&PathBuf>) -> Result<reqwest::ClientBuilder, String> {
     let builder = reqwest::Client::builder()
         .user_agent(concat!("holdfast/", env!("CARGO_PKG_VERSION")))
-        .connect_timeout(limits::CLIENT_CONNECT.into())
+        .connect_timeout(limits::CLIENT_CONNECT_TIMEOUT.into())
         .tcp_keepalive(Duration::from(limits::STREAM_PING))
         .pool_max_idle_per_host(0)
         .redirect(reqwest::redirect::Policy::none())

@@ -48,8 +48,8 @@ impl NamespaceSettings {
     /// Describes how values are written under these settings.
     pub fn written(&self) -> String {
         // The four-eyes rule requires at least one approval.
-        let least = u8::from(self.four_eyes == Some(true));
-        match (self.direct, self.approvals.unwrap_or_default().max(least)) {
+        let min = u8::from(self.four_eyes == Some(true));
+        match (self.direct, self.approvals.unwrap_or_default().max(min)) {
             (Some(true), _) => "directly".to_owned(),
             (_, 0) => "as changes, without an approval".to_owned(),
             (_, 1) => "after 1 approval".to_owned(),

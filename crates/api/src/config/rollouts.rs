@@ -172,14 +172,14 @@ impl ClientRow {
     pub fn totals(rows: &[Self]) -> Vec<String> {
         let mut totals = BTreeMap::<(&NamespacePath, u32), (usize, usize)>::new();
         for row in rows {
-            let (all, unwell) = totals.entry((&row.namespace, row.release)).or_default();
+            let (all, unhealthy) = totals.entry((&row.namespace, row.release)).or_default();
             *all += 1;
-            *unwell += usize::from(row.trouble.is_some());
+            *unhealthy += usize::from(row.trouble.is_some());
         }
-        let lines = totals.into_iter().map(|((namespace, release), (all, unwell))| {
+        let lines = totals.into_iter().map(|((namespace, release), (all, unhealthy))| {
             let clients = if all == 1 { "client" } else { "clients" };
-            let unwell = if unwell == 0 { String::new() } else { format!(", {unwell} unhealthy") };
-            format!("release {release} of {namespace}: {all} {clients}{unwell}")
+            let unhealthy = if unhealthy == 0 { String::new() } else { format!(", {unhealthy} unhealthy") };
+            format!("release {release} of {namespace}: {all} {clients}{unhealthy}")
         });
         lines.collect()
     }

@@ -124,11 +124,11 @@ operations! {
     /// Copy files out of a snapshot of a volume
     VOLUME_COPY_OUT: Text =
         text("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-out", May(Deploy), crate::copy::MEDIA)
-            .method("POST").query(&["path"]).by_asked();
+            .method("POST").query(&["path"]).by_local();
     /// Copy files into a volume that no instance has
     VOLUME_COPY_IN: Operation<Bytes> =
         nothing("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-in", May(Deploy))
-            .bytes().query(&["path", "keep_owners"]).by_asked();
+            .bytes().query(&["path", "keep_owners"]).by_local();
     /// Restore a volume from a snapshot or a backup, and fence the old copy
     VOLUME_RESTORE: Act<crate::VolumeRestoreRequest> =
         guarded("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/restore");
@@ -156,7 +156,7 @@ operations! {
     /// Delete a certificate and its key
     CERTIFICATE_DELETE: Act = guarded("/v1/orgs/{org}/certificates/{host}/delete");
     /// List the stored logs of an environment
-    ENV_LOGS: One<LogList> = get("/v1/orgs/{org}/apps/{app}/envs/{env}/logs", May(ReadLogs)).by_asked();
+    ENV_LOGS: One<LogList> = get("/v1/orgs/{org}/apps/{app}/envs/{env}/logs", May(ReadLogs)).by_local();
     /// Read the log of an instance
     LOGS: Text =
         log("/v1/orgs/{org}/instances/{id}/logs", ReadLogs)
@@ -215,7 +215,7 @@ operations! {
     NODE_CONFIG_HEARD: Operation<ClientWord, ClientHeard> = post("/v1/node/config/{org}/{namespace}", Node);
     /// Wait for the node's next overlay plan
     NODE_OVERLAY: One<data_plane::OverlayPlan> =
-        get("/v1/node/overlay", Node).by_asked().query(&["after", "cluster", "epoch", "event", "poll"]);
+        get("/v1/node/overlay", Node).by_local().query(&["after", "cluster", "epoch", "event", "poll"]);
     /// Report the node's WireGuard key, endpoint and links
     NODE_OVERLAY_REPORT: Operation<crate::OverlayReport> =
         nothing("/v1/node/overlay", Node).body::<crate::OverlayReport>();
@@ -229,7 +229,7 @@ operations! {
     /// Get the backup store of a volume on the node
     NODE_BACKUP_STORE: One<crate::NodeBackupStore> = get("/v1/node/volumes/{volume}/backup-store", Node).by_leader();
     /// Respond to a request for a log or a copy
-    ASK: Operation<Bytes> = nothing("/v1/node/asks/{ask}", Node).bytes().by_asked();
+    ASK: Operation<Bytes> = nothing("/v1/node/asks/{ask}", Node).bytes().by_local();
     /// Read the files that a client copies into a volume
     ASK_INPUT: Text = text("/v1/node/asks/{ask}/input", Node, crate::copy::MEDIA);
     /// List or stream events
@@ -240,7 +240,7 @@ operations! {
         stream::<_, AuditNews>("/v1/audit", May(ReadAccess))
             .query(&["cursor", "last", "limit", "actor", "type", "outcome", "since"]);
     /// Verify the audit journals of all members
-    AUDIT_VERIFY: List<AuditVerified> = list("/v1/audit/verify", ReadAccess).query(&[]).by_asked();
+    AUDIT_VERIFY: List<AuditVerified> = list("/v1/audit/verify", ReadAccess).query(&[]).by_local();
     /// Watch a namespace, starting with all its values
     CONFIG_WATCH: Stream<ConfigNewsPage> =
         stream::<_, ConfigNews>("/v1/orgs/{org}/config/{namespace}/watch", May(Read))
@@ -250,27 +250,27 @@ operations! {
     /// Void a request that has not been seen
     REQUEST_VOID: One<RequestState> = start("/v1/requests/{id}/void", May(Deploy));
     /// List read views
-    VIEWS: List<ViewRow> = list("/v1/views", Read).by_asked();
+    VIEWS: List<ViewRow> = list("/v1/views", Read).by_local();
     /// Rebuild a view and compare it with the live one
-    VIEW_REBUILD: One<RebuildAnswer> = start("/v1/views/{name}/rebuild", May(Operate)).by_asked();
+    VIEW_REBUILD: One<RebuildAnswer> = start("/v1/views/{name}/rebuild", May(Operate)).by_local();
     /// Get the cluster status
-    CLUSTER: One<ClusterStatus> = get("/v1/cluster", May(Read)).by_asked();
+    CLUSTER: One<ClusterStatus> = get("/v1/cluster", May(Read)).by_local();
     /// Create a join token for one cluster member
     CLUSTER_JOIN_TOKENS: Operation<MemberJoinRequest, MemberJoinSecret> =
         post("/v1/cluster/join-tokens", May(Enlarge)).with_verdict().reauthenticated();
     /// Promote a member after the leader is lost
-    CLUSTER_PROMOTE: Act<ClusterActRequest> = guarded("/v1/cluster/promote").without_verdict().by_asked();
+    CLUSTER_PROMOTE: Act<ClusterActRequest> = guarded("/v1/cluster/promote").without_verdict().by_local();
     /// Transfer leadership to another member
     CLUSTER_HANDOVER: Act<ClusterActRequest> =
-        guarded("/v1/cluster/handover").without_verdict().by_asked();
+        guarded("/v1/cluster/handover").without_verdict().by_local();
     /// Fence a member until it learns of a higher epoch
-    CLUSTER_FENCE: Act<ClusterActRequest> = guarded("/v1/cluster/fence").without_verdict().by_asked();
+    CLUSTER_FENCE: Act<ClusterActRequest> = guarded("/v1/cluster/fence").without_verdict().by_local();
     /// Adopt nodes whose plans this log did not produce
-    CLUSTER_ADOPT: Act<ClusterActRequest> = guarded("/v1/cluster/adopt").by_asked();
+    CLUSTER_ADOPT: Act<ClusterActRequest> = guarded("/v1/cluster/adopt").by_local();
     /// Remove a member from the cluster permanently
-    CLUSTER_REMOVE: Act<ClusterActRequest> = guarded("/v1/cluster/remove").by_asked();
+    CLUSTER_REMOVE: Act<ClusterActRequest> = guarded("/v1/cluster/remove").by_local();
     /// Take a snapshot now
-    CLUSTER_SNAPSHOT: One<SnapshotDone> = start("/v1/cluster/snapshot", May(Operate)).by_asked();
+    CLUSTER_SNAPSHOT: One<SnapshotDone> = start("/v1/cluster/snapshot", May(Operate)).by_local();
     /// Start a backup now
     CLUSTER_BACKUP: One<BackupAsked> = start("/v1/cluster/backup", May(Operate));
     /// Check liveness
@@ -284,7 +284,7 @@ operations! {
     /// Get the server version
     VERSION: One<Version> = get("/v1/version", Open);
     /// Get the caller's identity
-    WHOAMI: One<Whoami> = get("/v1/whoami", May(Read)).by_asked();
+    WHOAMI: One<Whoami> = get("/v1/whoami", May(Read)).by_local();
     /// Change the caller's password
     OWN_PASSWORD: Write<PasswordChange> = write("/v1/whoami/password", Own);
     /// List the caller's tokens
@@ -294,9 +294,9 @@ operations! {
     /// Revoke a personal token
     OWN_TOKEN_REVOKE: Order = order("/v1/whoami/tokens/{id}", Own).method("DELETE");
     /// Log in and get a session cookie
-    LOGIN: Operation<LoginRequest, LoginAnswer> = post("/v1/login", Open).by_asked();
+    LOGIN: Operation<LoginRequest, LoginAnswer> = post("/v1/login", Open).by_local();
     /// Log out
-    LOGOUT: Operation = nothing("/v1/logout", May(Own)).by_asked();
+    LOGOUT: Operation = nothing("/v1/logout", May(Own)).by_local();
     /// List the users of the org
     MEMBERS: List<PersonRow> = list("/v1/members", ReadAccess);
     /// Add a user

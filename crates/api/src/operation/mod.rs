@@ -113,7 +113,7 @@ impl Permission {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServedBy {
     /// The one that was contacted: the answer is about this server.
-    Asked,
+    Local,
     /// Any server whose data is fresh enough.
     Any,
     /// The leader, because only it has the leases of nodes. If it does not answer, as [`Self::Any`].
@@ -255,7 +255,7 @@ pub(crate) const fn list<T: ToSchema>(path: &'static str, may: Permission) -> Li
 /// A page of type `T`, or a stream of messages of type `M`.
 pub(crate) const fn stream<T: ToSchema, M: ToSchema>(path: &'static str, access: Access) -> Stream<T> {
     let answer = Answer::Stream(Shape::of::<T>(), Shape::of::<M>(), None);
-    Operation::new("GET", path, access, answer).by_asked()
+    Operation::new("GET", path, access, answer).by_local()
 }
 
 pub(crate) const fn text(path: &'static str, access: Access, media: &'static str) -> Text {
@@ -263,7 +263,7 @@ pub(crate) const fn text(path: &'static str, access: Access, media: &'static str
 }
 
 pub(crate) const fn log(path: &'static str, may: Permission) -> Text {
-    Operation::new("GET", path, Access::May(may), Answer::Log).by_asked()
+    Operation::new("GET", path, Access::May(may), Answer::Log).by_local()
 }
 
 pub(crate) const fn write<T: ToSchema>(path: &'static str, may: Permission) -> Write<T> {
@@ -306,7 +306,7 @@ impl<I, O> Operation<I, O> {
         let served_by = match access {
             _ if !is_read => ServedBy::Leader,
             Access::May(_) => ServedBy::Any,
-            Access::Open | Access::Node => ServedBy::Asked,
+            Access::Open | Access::Node => ServedBy::Local,
         };
         let declared = Declared {
             method,
@@ -398,8 +398,8 @@ impl<I, O> Operation<I, O> {
         self
     }
 
-    pub(crate) const fn by_asked(mut self) -> Self {
-        self.declared.served_by = ServedBy::Asked;
+    pub(crate) const fn by_local(mut self) -> Self {
+        self.declared.served_by = ServedBy::Local;
         self
     }
 

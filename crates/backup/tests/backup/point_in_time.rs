@@ -103,7 +103,9 @@ async fn fm_b_restore_stops_at_last_batch_before_event_or_time() {
         }
     }
     let beyond = fixture.restore("beyond", To::Event(last.next())).await.expect_err("there is no such event");
-    assert!(matches!(beyond, RestoreError::Beyond { asked, ends } if asked == last.next() && ends == last));
+    assert!(
+        matches!(beyond, RestoreError::Beyond { requested, ends } if requested == last.next() && ends == last)
+    );
     assert_no_log(&fixture.dir("beyond"));
     assert_eq!(
         fixture.restore("all", To::Time(Timestamp::from_ms(u64::MAX))).await.expect("all").head.event,

@@ -2,8 +2,8 @@
 
 use crate::{damage::Failing, fixture::*};
 use holdfast_backup::{
-    Archiver, BackupError, Key, ObjectError, RepairError, Reuse, Store, To, Whose, backup, list, parting,
-    prune, repair, restore, survey, verify,
+    Archiver, BackupError, Key, ObjectError, Origin, RepairError, Reuse, Store, To, backup, list,
+    plan_repair, prune, repair, restore, survey, verify,
 };
 use holdfast_log::wal::Wal;
 use holdfast_rt::SystemClock;
@@ -121,7 +121,7 @@ async fn taken_over_destination_fails_without_further_loss() {
         assert!(files(&fixture.objects) == before, "something was changed");
         // In need, one can be named: it says itself whose it is.
         let all = survey(&fixture.store, &key()).await.expect("reads");
-        let last = all.iter().rfind(|one| one.of == Whose::Cluster(CLUSTER.into())).expect("one").id;
+        let last = all.iter().rfind(|one| one.of == Origin::Cluster(CLUSTER.into())).expect("one").id;
         let (to, new, identity) = (To::Event(last.event()), fixture.dir("new"), new_identity());
         let restored =
             restore(&fixture.store, &key(), Some(last), disk(), &new, to, &identity, time_of).await;
@@ -134,7 +134,7 @@ async fn part_bit_by_bit(fixture: &BackupFixture, owner: Option<&str>) {
     for calls in 0..10_000 {
         let inner = LocalFileSystem::new_with_prefix(&fixture.objects).expect("a store");
         let failing = Store::on(Arc::new(Failing::after(inner, calls)), "a store that fails".into());
-        let Ok(found) = parting(&failing, &key(), owner).await else { continue };
+        let Ok(found) = plan_repair(&failing, &key(), owner).await else { continue };
         if repair(&failing, &key(), &found).await.is_ok() {
             assert!(calls > 10, "it was tried at {calls} calls");
             return;
@@ -148,16 +148,16 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
     for others_key in [key(), Key::new([8; 32])] {
         let (fixture, other) = taken(&others_key).await;
         let shares_key = others_key.id() == key().id();
-        let found = parting(&fixture.store, &key(), None).await;
+        let found = plan_repair(&fixture.store, &key(), None).await;
         if shares_key {
             assert!(matches!(&found, Err(RepairError::Several { clusters, .. }) if clusters.len() == 2))
         } else {
             assert_eq!(found.expect("one cluster").owner, CLUSTER)
         }
-        let missing = parting(&fixture.store, &key(), Some("nobody")).await;
+        let missing = plan_repair(&fixture.store, &key(), Some("nobody")).await;
         assert!(matches!(missing, Err(RepairError::NotThere { .. })), "{missing:?}");
         part_bit_by_bit(&fixture, Some(CLUSTER)).await;
-        assert!(parting(&fixture.store, &key(), None).await.expect("one cluster").is_done());
+        assert!(plan_repair(&fixture.store, &key(), None).await.expect("one cluster").is_done());
 
         // The owner has all it had, and goes on.
         assert_eq!(list(&fixture.store).await.expect("lists").len(), 2);
@@ -174,7 +174,7 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
         let name = if shares_key { OTHER.to_owned() } else { format!("key-{}", others_key.id()) };
         let moved = Store::directory(&fixture.objects.join("others").join(name)).expect("a store");
         if !shares_key {
-            let found = parting(&moved, &others_key, None).await.expect("one cluster");
+            let found = plan_repair(&moved, &others_key, None).await.expect("one cluster");
             repair(&moved, &others_key, &found).await.expect("marked");
         }
         let all = verify(&moved, &others_key, None).await.expect("verifies");
@@ -195,7 +195,7 @@ async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
     let object = fixture.stored().into_iter().find(|name| name.starts_with("objects/")).expect("one");
     let good = fs::read(fixture.objects.join(&object)).expect("reads");
     fs::write(fixture.objects.join(&object), &good[1..]).expect("writes");
-    let found = parting(&fixture.store, &key(), None).await.expect("one cluster");
+    let found = plan_repair(&fixture.store, &key(), None).await.expect("one cluster");
     assert!(!found.is_done() && found.others.is_empty());
     let before = files(&fixture.objects);
     repair(&fixture.store, &key(), &found).await.expect_err("its backup is damaged");
@@ -218,7 +218,7 @@ async fn old_key_backups_belong_to_owner_in_copied_store() {
     let manifest = fs::File::options().write(true).open(fixture.objects.join(format!("manifests/{oldest}")));
     let later = SystemTime::now() + Duration::from_secs(60);
     manifest.and_then(|manifest| manifest.set_modified(later)).expect("dated");
-    assert!(parting(&fixture.store, &key(), None).await.expect("one cluster").is_done());
+    assert!(plan_repair(&fixture.store, &key(), None).await.expect("one cluster").is_done());
     let (one, now) = (NonZeroUsize::MIN, DurationMs::from_ms(0));
     let pruned = prune(&fixture.store, &key(), &SystemClock, one, now).await.expect("prunes");
     assert_eq!(pruned.removed, [oldest]);

@@ -51,9 +51,9 @@ struct Environment {
 
 /// `GET /apps/{app}/{env}`
 pub(crate) async fn show(page: PageContext, Path((app, env)): Path<(String, String)>) -> Response {
-    let content = collect(&page, &[&app, &env]).await.map(|found| {
-        let status = &found.status;
-        let releases = found.releases.rows.iter().filter(|release| !release.current);
+    let content = collect(&page, &[&app, &env]).await.map(|data| {
+        let status = &data.status;
+        let releases = data.releases.rows.iter().filter(|release| !release.current);
         let releases =
             releases.map(|row| (row.number, format!("release {}: {}", row.number, row.image.reference)));
         let image = status.release.as_ref().map_or("", |release| release.image.reference.as_str());
@@ -63,7 +63,7 @@ pub(crate) async fn show(page: PageContext, Path((app, env)): Path<(String, Stri
             .choices("process", status.processes.iter().map(|process| (&process.process, &process.process)))
             .choices("release", releases)
             .value("image", image);
-        html! { (render(&found)) (forms.show(&page, ACTIONS)) }
+        html! { (render(&data)) (forms.show(&page, ACTIONS)) }
     });
     page.render(&format!("{app}/{env}"), Refresh::OnEventsAndTimer, content)
 }
@@ -79,8 +79,8 @@ async fn collect(page: &PageContext, env: &[&str]) -> ApiResult<Environment> {
     })
 }
 
-fn render(found: &Environment) -> Markup {
-    let (status, explanation, now) = (&found.status, &found.explanation, found.now);
+fn render(data: &Environment) -> Markup {
+    let (status, explanation, now) = (&data.status, &data.explanation, data.now);
     let (app, env) = (status.app.as_str(), status.env.as_str());
     // Ended instances keep their pages.
     let running = |row: &&InstanceRow| !matches!(row.state.as_str(), "stopped" | "collected");
@@ -106,7 +106,7 @@ fn render(found: &Environment) -> Markup {
             }
         }
         (list("processes", "Processes", &status.processes, now))
-        (table("instances", "Instances", "none", found.instances.rows.iter().filter(running), &[
+        (table("instances", "Instances", "none", data.instances.rows.iter().filter(running), &[
             ("Instance", &|instance: &InstanceRow| html! {
                 a .id href={ "/apps/" (app) "/" (env) "/instances/" (instance.id) } { (instance.id) }
             }),
@@ -118,10 +118,10 @@ fn render(found: &Environment) -> Markup {
             ("Since", &|instance| time(instance.since, now)),
             ("Reason", &|instance| html! { (reason(instance)) }),
         ]))
-        @if found.instances.next.is_some() { p { "There are more: " code { "holdfast ps" } } }
+        @if data.instances.next.is_some() { p { "There are more: " code { "holdfast ps" } } }
         (routes_table(&status.routes))
         @if !status.volumes.is_empty() { (volumes_table(&status.volumes, now)) }
-        (table("deploys", "Deploys, newest first", "none", &found.deploys.rows, &[
+        (table("deploys", "Deploys, newest first", "none", &data.deploys.rows, &[
             ("Deploy", &|deploy| html! {
                 a .id href={ "/apps/" (app) "/" (env) "/deploys/" (deploy.id) } { (deploy.id) }
             }),
@@ -132,7 +132,7 @@ fn render(found: &Environment) -> Markup {
             ("Ended", &|deploy| maybe_time(deploy.ended, now, "in progress")),
             ("Reason", &|deploy| html! { (deploy.reason.as_deref().unwrap_or_default()) }),
         ]))
-        (table("releases", "Releases, newest first", "none", &found.releases.rows, &[
+        (table("releases", "Releases, newest first", "none", &data.releases.rows, &[
             ("Release", &|release| html! { (release.number) @if release.current { " (current)" } }),
             ("State", &|release| html! { (release.state) }),
             ("Created", &|release| time(release.created, now)),
@@ -157,14 +157,14 @@ pub(crate) async fn deploy(
         let forms = Forms::default().hidden("app", &app).hidden("env", &env);
         let rollback = ACTIONS.iter().filter(|action| action.key == "rollback");
         html! {
-            (render_deploy(&deploy, (&app, &env), page.now))
+            (render_deploy(&deploy, &app, &env, page.now))
             @if deploy.way_back.is_some() { (forms.show(&page, rollback)) }
         }
     });
     page.render(&format!("Deploy of {app}/{env}"), Refresh::OnEventsAndTimer, content)
 }
 
-fn render_deploy(deploy: &DeployRow, (app, env): (&str, &str), now: Timestamp) -> Markup {
+fn render_deploy(deploy: &DeployRow, app: &str, env: &str, now: Timestamp) -> Markup {
     html! {
         h1 { "Deploy of " (env_link(app, env)) }
         section #deploy data-renewed data-state=(deploy.state) aria-labelledby="deploy-heading" {
@@ -202,7 +202,7 @@ mod tests {
             "release": 3, "node": "one", "state": "booting", "reason": "image_unavailable",
             "detail": "<script>x</script>", "restarts": 2, "address": "fd00::1", "since": 1000 }]);
         let empty = json!({ "rows": [] });
-        let found = Environment {
+        let data = Environment {
             now: Timestamp::from_ms(61_000),
             status: status(),
             explanation: serde_json::from_value(json!({ "summary": "<i>one</i> way", "lines": [
@@ -212,7 +212,7 @@ mod tests {
             releases: serde_json::from_value(empty.clone()).expect("none"),
             deploys: serde_json::from_value(empty).expect("none"),
         };
-        let text = render(&found).into_string();
+        let text = render(&data).into_string();
         for part in [
             "&lt;i&gt;one&lt;/i&gt; way",
             "href=\"/events?after=4\"",
@@ -224,7 +224,7 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(!text.contains("<script>") && !text.contains("<u>"), "{text}");
-        assert_eq!(differences(&found.status).into_string().matches("&lt;b&gt;").count(), 1);
+        assert_eq!(differences(&data.status).into_string().matches("&lt;b&gt;").count(), 1);
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
             "way_back": "holdfast rollback 1", "steps": ["decided at", "given up <b>"]
         }))
         .expect("a deploy");
-        let text = render_deploy(&deploy, ("shop", "prod"), Timestamp::from_ms(6000)).into_string();
+        let text = render_deploy(&deploy, "shop", "prod", Timestamp::from_ms(6000)).into_string();
         for part in [
             "Failed",
             "&lt;i&gt;its",

@@ -38,11 +38,11 @@ pub(super) fn drawing(all: &[NodeRow]) -> Markup {
             @if !nodes.is_empty() {
                 div .scroll role="region" aria-label="Drawing of hosts and links" tabindex="0" {
                     svg .hosts role="img" aria-label=(summary) width=(width) height=(nodes.len() * STEP) {
-                        @for (from, to, link) in &links { (arc((*from, *to), reach(*from, *to), link)) }
+                        @for (from, to, link) in &links { (arc(*from, *to, reach(*from, *to), link)) }
                         @for (from, to, link) in links.iter().filter(|(.., link)| !is_crowded || !link.is_up()) {
                             text .label x=(BOX_WIDTH + reach(*from, *to) + 6) y=((middle(*from) + middle(*to)) / 2) { (label(link)) }
                         }
-                        @for (nth, node) in nodes.iter().enumerate() { (host(nth, node)) }
+                        @for (index, node) in nodes.iter().enumerate() { (host(index, node)) }
                     }
                 }
             }
@@ -58,11 +58,11 @@ fn worse<'a>(one: &'a NodeRow, other: &'a NodeRow) -> Option<&'a Link> {
     links.max_by_key(|link| (!link.is_up(), link.loss_percent, link.round_trip_us))
 }
 
-const fn middle(nth: usize) -> usize {
-    nth * STEP + BOX_HEIGHT / 2
+const fn middle(index: usize) -> usize {
+    index * STEP + BOX_HEIGHT / 2
 }
 
-fn arc((from, to): (usize, usize), reach: usize, link: &Link) -> Markup {
+fn arc(from: usize, to: usize, reach: usize, link: &Link) -> Markup {
     let (top, bottom) = (middle(from), middle(to));
     let path = format!("M{BOX_WIDTH} {top}A{reach} {} 0 0 1 {BOX_WIDTH} {bottom}", (bottom - top) / 2);
     html! { path .down[!link.is_up()] d=(path) {} }
@@ -80,7 +80,7 @@ pub(super) fn round_trip(link: &Link) -> Option<String> {
     link.round_trip_us.map(|us| format!("{}.{} ms", us / 1000, us % 1000 / 100))
 }
 
-fn host(nth: usize, node: &NodeRow) -> Markup {
+fn host(index: usize, node: &NodeRow) -> Markup {
     let state = if node.is_ready() { "ready" } else { &node.state };
     let zone = node.labels.iter().find(|(name, _)| name.as_str() == holdfast_types::ZONE_LABEL);
     let zone = zone.map(|(_, zone)| format!(", zone {zone}")).unwrap_or_default();
@@ -94,9 +94,9 @@ fn host(nth: usize, node: &NodeRow) -> Markup {
         more => lines.push(format!("and {more} more instances")),
     }
     html! {
-        rect .down[node.is_offline()] x="1" y=(nth * STEP + 1) width=(BOX_WIDTH - 1) height=(BOX_HEIGHT) rx="4" {}
+        rect .down[node.is_offline()] x="1" y=(index * STEP + 1) width=(BOX_WIDTH - 1) height=(BOX_HEIGHT) rx="4" {}
         @for (at, line) in lines.iter().enumerate() {
-            text .name[at == 0] x="12" y=(nth * STEP + 4 + (at + 1) * LINE_HEIGHT) { (shortened(line, LINE_CHARS)) }
+            text .name[at == 0] x="12" y=(index * STEP + 4 + (at + 1) * LINE_HEIGHT) { (shortened(line, LINE_CHARS)) }
         }
     }
 }
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn a_large_cluster_is_drawn_in_part() {
         let nodes: Vec<NodeRow> =
-            (0..100).map(|nth| node(&format!("h{nth}"), "active", &json!([]))).collect();
+            (0..100).map(|index| node(&format!("h{index}"), "active", &json!([]))).collect();
         let text = drawing(&nodes).into_string();
         assert!(text.matches("<rect").count() == HOSTS && text.contains("of 100 hosts"), "{text}");
     }

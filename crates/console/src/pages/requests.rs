@@ -31,7 +31,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
             }
         })
     };
-    let content = content.map(|found| html! { h1 { "Requests" } (search(&id)) (found) });
+    let content = content.map(|result| html! { h1 { "Requests" } (search(&id)) (result) });
     page.render("Requests", Refresh::OnEvents, content)
 }
 

@@ -40,8 +40,8 @@ pub(crate) fn routes_table(rows: &[RouteRow]) -> Markup {
             ("Backends", &|route| {
                 html! {
                     @if route.backends.is_empty() { "none" }
-                    @for (nth, backend) in route.backends.iter().enumerate() {
-                        @if nth > 0 { br; }
+                    @for (index, backend) in route.backends.iter().enumerate() {
+                        @if index > 0 { br; }
                         span .id { (backend.address) }
                     }
                 }

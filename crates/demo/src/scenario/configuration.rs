@@ -1,7 +1,7 @@
 //! The phases with secrets and configuration. The app gets both as files. It reads a new value without a restart, and after the
 //! power failure it gets both without a server.
 
-use super::{SOON, Scenario, indent, say};
+use super::{Scenario, TIMEOUT, heading, indent};
 use holdfast_testkit::{Failure, Outcome, fingerprint, get_blocking, wait_for};
 use serde_json::Value;
 use std::{
@@ -19,13 +19,13 @@ const REVIEWER: &str = "bob";
 const PASSWORD: &str = "correct horse battery\n";
 
 /// The expected values in the answers of all instances.
-pub(super) struct Given {
+pub(super) struct Expected {
     greeting: &'static str,
     /// The secret's fingerprint.
     secret: String,
 }
 
-impl Default for Given {
+impl Default for Expected {
     fn default() -> Self {
         Self { greeting: "none", secret: "none".to_owned() }
     }
@@ -33,7 +33,7 @@ impl Default for Given {
 
 /// The part of the manifest about both: all versions read configuration, and all except the first require a
 /// secret.
-pub(super) fn wanted(version: &str) -> String {
+pub(super) fn manifest_section(version: &str) -> String {
     let secrets = if version == "v1" { "" } else { "\n[secrets]\nrequired = [\"API_KEY\"]\n" };
     format!("\n[config]\nnamespaces = [\"demo\"]\n{secrets}")
 }
@@ -41,10 +41,10 @@ pub(super) fn wanted(version: &str) -> String {
 impl Scenario {
     /// Deploys a version that requires a secret, waits until the deploy is blocked, sets the secret, and waits for its end.
     pub(super) fn deploy_with_secret(&mut self) -> Outcome {
-        say("deploy v2 under load; it requires a secret that is not set");
+        heading("deploy v2 under load; it requires a secret that is not set");
         let before = self.platform.running();
         self.platform.apply_with(&self.manifest("v2"), &["--no-wait"])?.executed()?;
-        let why = wait_for("the deploy to say which secret it waits for", SOON, || {
+        let why = wait_for("the deploy to say which secret it waits for", TIMEOUT, || {
             let status = self.platform.cli(&["status", "--app", "demo", "--json"]).ok()?.json().ok()?;
             let mut why = status["why"].as_array()?.iter().filter_map(Value::as_str);
             why.find(|line| line.contains("holdfast secrets set API_KEY")).map(str::to_owned)
@@ -57,11 +57,11 @@ impl Scenario {
         let set = ["secrets", "set", "API_KEY", "--app", "demo"];
         let receipt = self.platform.cli_as("context", &set, &secret)?.executed()?;
         println!("{}", indent(&receipt.stdout));
-        self.only("v2")?;
+        self.wait_only_version("v2")?;
         self.converged()?;
-        self.given.secret = fingerprint(&secret);
-        self.all_have_what_was_given()?;
-        println!("   both instances have it: they report its fingerprint, {}", self.given.secret);
+        self.expected.secret = fingerprint(&secret);
+        self.wait_expected_values()?;
+        println!("   both instances have it: they report its fingerprint, {}", self.expected.secret);
         self.record("deploy v2, which waits for its secret", 0, "a rolling deploy drains before it stops")
     }
 
@@ -79,16 +79,16 @@ impl Scenario {
 
     /// Changes a value, and waits until instances answer with it without a restart.
     pub(super) fn publish_value(&mut self) -> Outcome {
-        say("ann drafts a value and bob approves it; the running app reads it from a file");
+        heading("ann drafts a value and bob approves it; the running app reads it from a file");
         let before = self.platform.running();
         let change = self.draft("hello")?;
         let own = self.platform.cli_as(AUTHOR, &["config", "approve", &change, "--yes", "--json"], "")?;
-        let no: Value = serde_json::from_str(&own.stderr)
+        let problem: Value = serde_json::from_str(&own.stderr)
             .map_err(|error| Failure::new(format!("read as a problem: {}", own.stderr.trim()), error))?;
-        if no["code"] != "four_eyes" {
-            return Err(Failure(format!("ann's approval of what she wrote was answered with {no}")));
+        if problem["code"] != "four_eyes" {
+            return Err(Failure(format!("ann's approval of what she wrote was answered with {problem}")));
         }
-        println!("   ann cannot approve it herself: {}", no["detail"].as_str().unwrap_or_default());
+        println!("   ann cannot approve it herself: {}", problem["detail"].as_str().unwrap_or_default());
         self.summary.config_seen_ms = Some(self.publish(&change, "hello")?);
         if self.platform.running() != before {
             return Err(Failure("an instance was restarted for a new value".into()));
@@ -99,7 +99,7 @@ impl Scenario {
 
     /// Checks that configuration reaches the instances after the power failure.
     pub(super) fn publish_another(&mut self) -> Outcome {
-        say("another value, now that the server is back");
+        heading("another value, now that the server is back");
         let change = self.draft("welcome-back")?;
         self.publish(&change, "welcome-back")?;
         self.record("another value after the power cut", 0, "a file is replaced, and nothing is restarted")
@@ -121,18 +121,18 @@ impl Scenario {
         println!("   bob: holdfast config approve");
         let start = Instant::now();
         self.platform.cli_as(REVIEWER, &["config", "publish", change], "")?.executed()?;
-        self.given.greeting = greeting;
-        self.all_have_what_was_given()?;
+        self.expected.greeting = greeting;
+        self.wait_expected_values()?;
         let took = u64::try_from(start.elapsed().as_millis()).unwrap_or(u64::MAX);
         println!("   bob: holdfast config publish; {took} ms later both instances answer with it");
         Ok(took)
     }
 
     /// Waits until both instances answer with the expected configuration and secret.
-    pub(super) fn all_have_what_was_given(&self) -> Outcome {
-        let wanted = format!("greeting={} secret={}", self.given.greeting, self.given.secret);
+    pub(super) fn wait_expected_values(&self) -> Outcome {
+        let wanted = format!("greeting={} secret={}", self.expected.greeting, self.expected.secret);
         let mut replies = BTreeMap::new();
-        let all = wait_for(&format!("both instances to have {wanted}"), SOON, || {
+        let all = wait_for(&format!("both instances to have {wanted}"), TIMEOUT, || {
             let answer = get_blocking(&self.routes.tcp, "/given", Duration::from_secs(3)).ok()?;
             let text = String::from_utf8(answer.body).ok()?;
             let (host, rest) = text.trim_end().split_once(' ')?;

@@ -4,7 +4,7 @@
 //! The database is redis from Debian. The other machine is a network namespace with an address for documentation (RFC 5737),
 //! connected with a pair of interfaces.
 
-use super::{Scenario, indent, say};
+use super::{Scenario, heading, indent};
 use holdfast_testkit::{Debian, Failure, Outcome, Process, image, wait_for};
 use std::{path::Path, process::Command};
 
@@ -41,7 +41,9 @@ impl Outside {
             .arg(holdfast_testkit::demo_app())
             .env("DEMO_VERSION", "outside");
         outside.server = Some(Process::start(dir, "outside", &mut command)?);
-        wait_for("the server outside", super::SOON, || std::net::TcpStream::connect(OUTSIDE).ok().map(drop))?;
+        wait_for("the server outside", super::TIMEOUT, || {
+            std::net::TcpStream::connect(OUTSIDE).ok().map(drop)
+        })?;
         Ok(outside)
     }
 }
@@ -67,7 +69,7 @@ impl Scenario {
 
 /// Builds the image of the database, and returns its manifest.
 pub fn database(layout: &Path) -> Outcome<String> {
-    say("deploy redis, as Debian packages it, as another app");
+    heading("deploy redis, as Debian packages it, as another app");
     let settings = ["--config.cmd", "redis-server", "--config.user", "redis"];
     Debian { packages: &["redis-server"], files: &[], config: &settings }.build(layout, "redis")?;
     Ok(format!(
@@ -99,7 +101,7 @@ pub(super) fn variables() -> String {
 
 /// Waits until the demo app can connect to both.
 pub(super) fn wait_until_connected(scenario: &Scenario) -> Outcome {
-    wait_for("an answer of the database and of the server outside", super::SOON, || {
+    wait_for("an answer of the database and of the server outside", super::TIMEOUT, || {
         let answer =
             holdfast_testkit::get_blocking(&scenario.routes.tcp, "/asks", std::time::Duration::from_secs(6))
                 .ok()?;

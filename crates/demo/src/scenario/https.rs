@@ -1,6 +1,6 @@
 //! HTTPS by itself: a name gets its certificate from Debian's `pebble`, a real ACME server, and a new one in time.
 
-use super::{SOON, Scenario, indent, say};
+use super::{Scenario, TIMEOUT, heading, indent};
 use holdfast_testkit::{Load, Outcome, Pebble, PebbleOptions, Platform, Target, get_blocking, wait_for};
 use std::{
     path::Path,
@@ -50,8 +50,8 @@ pub(super) fn route() -> String {
 impl Scenario {
     /// Waits for the first certificate. From then on the load has HTTPS clients too.
     pub(super) fn get_certificate(&mut self) -> Outcome {
-        say(&format!("{HOST} has an HTTP route, so it gets a certificate from pebble: holdfast certs"));
-        wait_for("an answer over HTTPS with a certificate of pebble", SOON, || self.https.served())?;
+        heading(&format!("{HOST} has an HTTP route, so it gets a certificate from pebble: holdfast certs"));
+        wait_for("an answer over HTTPS with a certificate of pebble", TIMEOUT, || self.https.served())?;
         self.show_certificates()?;
         let next = Load::start_with(&self.routes, Some("/asks"), Some(&self.https.target))?;
         let tally = self.load.replace(next).map(Load::stop).unwrap_or_default();
@@ -62,11 +62,11 @@ impl Scenario {
     /// Waits until the server has renewed the certificate by itself.
     pub(super) fn renew_certificate(&mut self) -> Outcome {
         let lifetime = self.https.lifetime;
-        say(&format!(
+        heading(&format!(
             "the certificate is valid for {} s, and is renewed after two thirds of that",
             lifetime.as_secs()
         ));
-        let (start, old) = (Instant::now(), wait_for("the certificate", SOON, || self.https.served())?);
+        let (start, old) = (Instant::now(), wait_for("the certificate", TIMEOUT, || self.https.served())?);
         wait_for("a new certificate", lifetime, || self.https.served().filter(|new| *new != old))?;
         println!("   the edge serves a new one after {} s", start.elapsed().as_secs());
         self.show_certificates()?;

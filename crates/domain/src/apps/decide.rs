@@ -81,8 +81,8 @@ pub fn deletion_events(state: &State, envs: impl IntoIterator<Item = EnvId>) -> 
 /// The events that delete an environment.
 fn deletion(state: &State, id: EnvId, confirmed: Option<&Confirmed>) -> Result<Vec<Event>, Rejection> {
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
-    let under_way = state.envs.get(&id).and_then(|env| env.rolling);
-    let failed = under_way.map(|deploy| Event::DeployFailed { deploy, failure: DeployFailure::Deleted });
+    let in_progress = state.envs.get(&id).and_then(|env| env.rolling);
+    let failed = in_progress.map(|deploy| Event::DeployFailed { deploy, failure: DeployFailure::Deleted });
     let routes = state.routes_of(id).map(|(route, _)| Event::RouteRemoved { route });
     let deleted = Event::EnvironmentDeleted { env: id, org, confirmed: confirmed.cloned() };
     Ok(failed.into_iter().chain(routes).chain([deleted]).collect())

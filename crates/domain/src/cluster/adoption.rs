@@ -210,7 +210,7 @@ pub(super) fn adopt(
     at_most("logs to adopt", taken.len(), ADOPTED_LOGS)?;
     at_most("instances that do not run", absent.len(), ADOPT_ABSENT_INSTANCES_MAX)?;
     let held = |each: &Taken| Held { cluster: each.cluster.clone(), ..Held::from(each.generation) };
-    let is_log = |held: &Held| held.is_sound() && !held.cluster.is_empty();
+    let is_log = |held: &Held| held.is_valid() && !held.cluster.is_empty();
     let own = Held { cluster: cluster.to_owned(), ..Held::default() };
     if !is_log(&own) || !taken.iter().all(|each| is_log(&held(each))) {
         let what = "the name of a plan".to_owned();

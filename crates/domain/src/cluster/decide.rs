@@ -28,7 +28,7 @@ pub(crate) fn decide(
         ClusterCommand::Bootstrap { cluster, org, owner } => bootstrap(state, cluster, org, owner, context),
         ClusterCommand::CreateJoin { token } => Ok(create(None, Role::MemberJoin, token, context)),
         ClusterCommand::FoundMember { node, member, recovered } => {
-            found(state, (*node, member), *recovered, context)
+            add_first_member(state, *node, member, *recovered, context)
         }
         ClusterCommand::AdmitMember { secret, member } => admit(state, *secret, member, context),
         ClusterCommand::RemoveMember { node, confirmed } => remove(state, *node, confirmed, context),
@@ -52,8 +52,8 @@ fn bootstrap(
     if !state.cluster.is_empty() {
         return Err(Rejection::Begun);
     }
-    let org = OrgId::from_parts(context.now, context.dice(0));
-    let token = TokenId::from_parts(context.now, context.dice(1));
+    let org = OrgId::from_parts(context.now, context.random_bits(0));
+    let token = TokenId::from_parts(context.now, context.random_bits(1));
     let events = vec![
         Event::ClusterCreated { cluster: cluster.to_owned() },
         Event::OrgCreated { org, name: org_name.clone() },
@@ -65,9 +65,10 @@ fn bootstrap(
 }
 
 /// The member that began the cluster, under the id that its log was made with.
-fn found(
+fn add_first_member(
     state: &State,
-    (node, new): (NodeId, &NewMember),
+    node: NodeId,
+    new: &NewMember,
     recovered: bool,
     context: &Context,
 ) -> Result<Decision, Rejection> {
@@ -78,7 +79,7 @@ fn found(
     if context.actor != Actor::System || is_begun {
         return Err(Rejection::Begun);
     }
-    acceptable(state, new)?;
+    check_member(state, new)?;
     Ok(done(vec![admitted(node, new, None)], format!("added the first member {}", new.name)).with_node(node))
 }
 
@@ -86,8 +87,8 @@ fn found(
 fn admit(state: &State, secret: [u8; 32], new: &NewMember, context: &Context) -> Result<Decision, Rejection> {
     let join = state.token_hashes.get(&secret).copied().ok_or(Rejection::TokenDead)?;
     usable(state, join, Role::MemberJoin, context.now)?;
-    acceptable(state, new)?;
-    let node = NodeId::from_parts(context.now, context.dice(0));
+    check_member(state, new)?;
+    let node = NodeId::from_parts(context.now, context.random_bits(0));
     let decision = done(vec![admitted(node, new, Some(join))], format!("admitted member {}", new.name));
     Ok(decision.with_node(node))
 }
@@ -97,13 +98,13 @@ fn admitted(node: NodeId, new: &NewMember, join: Option<TokenId>) -> Event {
     Event::MemberAdmitted { node, name, peer, api, votes, join }
 }
 
-fn acceptable(state: &State, new: &NewMember) -> Result<(), Rejection> {
+fn check_member(state: &State, new: &NewMember) -> Result<(), Rejection> {
     let NewMember { name, peer, api, .. } = new;
     peer_address(peer)?;
     let is_url = |text: &str| text.starts_with("http://") || text.starts_with("https://");
     if !api.is_empty() && (!is_url(api) || !is_plain(api)) {
         return Err(Rejection::Invalid {
-            what: format!("the address {:?} of its API", shown(api)),
+            what: format!("the address {:?} of its API", truncated(api)),
             why: "must be empty, or a URL with http:// or https:// of at most 300 characters",
         });
     }
@@ -120,17 +121,17 @@ fn acceptable(state: &State, new: &NewMember) -> Result<(), Rejection> {
 
 /// `host:port`, with IPv6 addresses in brackets.
 fn peer_address(peer: &str) -> Result<(), Rejection> {
-    let sound = peer.rsplit_once(':').is_some_and(|(host, port)| {
+    let is_valid = peer.rsplit_once(':').is_some_and(|(host, port)| {
         let bracketed = host.starts_with('[') && host.ends_with(']');
         !host.is_empty()
             && (bracketed || !host.contains(':'))
             && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
-    if sound && is_plain(peer) {
+    if is_valid && is_plain(peer) {
         Ok(())
     } else {
         Err(Rejection::Invalid {
-            what: format!("the address {:?} for peers", shown(peer)),
+            what: format!("the address {:?} for peers", truncated(peer)),
             why: "must be host:port, of at most 300 characters",
         })
     }
@@ -140,7 +141,7 @@ fn is_plain(text: &str) -> bool {
     text.len() <= ADDRESS_CHARS && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-fn shown(text: &str) -> String {
+fn truncated(text: &str) -> String {
     text.chars().take(80).collect()
 }
 

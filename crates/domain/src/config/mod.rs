@@ -29,8 +29,8 @@ pub use command::{ChangeStep, ConfigCommand, Edit, Expect, Inherits, NamespaceCh
 pub use event::{Based, ConfigEvent, Put, Reviewers, Setting, Settings, Stage, Who};
 pub use rejection::{ConfigRefusal, Mismatch};
 pub(crate) use review_rules::Rules;
-pub use schema::{NotASchema, Schema, Violation};
-pub use value::{Blob, Unfit, Value, canonical, control_character};
+pub use schema::{Schema, SchemaError, Violation};
+pub use value::{Blob, InvalidValue, Value, canonical, control_character};
 
 /// The longest schema of a namespace.
 pub const CONFIG_SCHEMA_BYTES: usize = 256 << 10;

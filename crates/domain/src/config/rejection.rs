@@ -1,6 +1,6 @@
 //! Why a command about configuration is rejected.
 
-use super::{schema::NotASchema, value::Unfit};
+use super::{schema::SchemaError, value::InvalidValue};
 use holdfast_types::{ConfigKey, EventId, NamespacePath};
 
 /// A key whose version is not the expected one.
@@ -43,7 +43,7 @@ pub enum ConfigRefusal {
     #[error("the manifest of {env} uses {path}: deploy {env} without it, or delete {env} first")]
     Named { path: NamespacePath, env: String },
     #[error("the value of {key} is not valid: {why}")]
-    Unfit { key: ConfigKey, why: Unfit },
+    InvalidValue { key: ConfigKey, why: InvalidValue },
     #[error("{}", listed(.0))]
     Versions(Vec<Mismatch>),
     #[error("{what} has changed: {}", now(.event))]
@@ -59,7 +59,7 @@ pub enum ConfigRefusal {
     #[error("this server is still reading schemas; try again")]
     Unread,
     #[error("the schema is not valid: {0}")]
-    NotASchema(#[from] NotASchema),
+    InvalidSchema(#[from] SchemaError),
     #[error("the change is at revision {now}, not {seen}: review it again")]
     OtherRevision { seen: u32, now: u32 },
     #[error("the hash does not match revision {revision}: review it again")]
@@ -96,13 +96,13 @@ impl ConfigRefusal {
             Self::NoParent { .. } => "not_found",
             Self::Cycle(_) => "inheritance_cycle",
             Self::Inherited { .. } | Self::Named { .. } => "conflict",
-            Self::Unfit { .. } => "invalid_value",
+            Self::InvalidValue { .. } => "invalid_value",
             Self::Versions(_) => "version_conflict",
             Self::OtherState { .. } => "precondition_failed",
             Self::ReviewOnly { .. } => "review_required",
             Self::Violates { .. } | Self::Breaks { .. } | Self::BreaksBelow { .. } => "schema_violated",
             Self::Unread => "unavailable",
-            Self::NotASchema(_) => "invalid_schema",
+            Self::InvalidSchema(_) => "invalid_schema",
             Self::OtherRevision { .. } | Self::OtherContent { .. } | Self::BaseMoved(_) => "base_moved",
             Self::OwnChange { .. } | Self::NoMember { .. } => "four_eyes",
             Self::NotAReviewer { .. } | Self::TakesNoPart { .. } | Self::NotTheAuthor { .. } => {

@@ -25,9 +25,11 @@ impl Rules {
         let four_eyes = chain.iter().find_map(|own| own.four_eyes).unwrap_or(false);
         let is_reviewed = approvals > 0 || four_eyes;
         // A namespace that requires reviews forbids direct writes, unless it or a nearer one allows them.
-        let asks =
+        let requires_review =
             |own: &Settings| own.approvals.is_some_and(|count| count > 0) || own.four_eyes == Some(true);
-        let direct = chain.iter().find_map(|own| own.direct.or((is_reviewed && asks(own)).then_some(false)));
+        let direct = chain
+            .iter()
+            .find_map(|own| own.direct.or((is_reviewed && requires_review(own)).then_some(false)));
         let reviewers = chain.iter().find_map(|own| own.reviewers.clone());
         Self {
             parent,
@@ -42,13 +44,13 @@ impl Rules {
     /// change with fewer approvals, a change approved by a new reviewer alone, or the values of another
     /// parent.
     pub(crate) fn are_looser_than(&self, before: &Self) -> bool {
-        let eyes = |of: &Self| of.approvals.max(u8::from(of.four_eyes));
+        let required_approvals = |of: &Self| of.approvals.max(u8::from(of.four_eyes));
         let (now, then) = (&self.reviewers, &before.reviewers);
         let has_new = !now.roles.is_subset(&then.roles) || !now.people.is_subset(&then.people);
         self.direct && !before.direct
-            || eyes(self) < eyes(before)
+            || required_approvals(self) < required_approvals(before)
             || before.four_eyes && !self.four_eyes
-            || has_new && eyes(before) > 0 && !self.four_eyes
+            || has_new && required_approvals(before) > 0 && !self.four_eyes
             || self.parent != before.parent && !before.direct
     }
 }

@@ -27,9 +27,10 @@ const CONFIG_SCHEMA_EXPLAIN_STEPS: u64 = 200_000;
 const CONFIG_SCHEMA_PATTERN_BYTES: usize = 32 << 20;
 const DRAFT: &str = "https://json-schema.org/draft/2020-12/schema";
 /// Keywords about several keys at once, which cannot work when keys are validated separately.
-const OF_MANY: [&str; 4] = ["minProperties", "maxProperties", "dependentRequired", "dependentSchemas"];
+const MULTI_KEY_KEYWORDS: [&str; 4] =
+    ["minProperties", "maxProperties", "dependentRequired", "dependentSchemas"];
 /// Keywords without constraints: a root with only these and a reference equals the reference's target.
-const ASIDE: [&str; 10] = [
+const ANNOTATION_KEYWORDS: [&str; 10] = [
     "$schema",
     "$id",
     "$comment",
@@ -42,20 +43,20 @@ const ASIDE: [&str; 10] = [
     "deprecated",
 ];
 /// Keywords whose value is data, not schema.
-const DATA: [&str; 4] = ["enum", "const", "default", "examples"];
+const DATA_KEYWORDS: [&str; 4] = ["enum", "const", "default", "examples"];
 /// Keywords that map names to schemas. The names are not keywords, not even `default`.
-const NAMED: [&str; 4] = ["properties", "patternProperties", "$defs", "dependentSchemas"];
+const SCHEMA_MAP_KEYWORDS: [&str; 4] = ["properties", "patternProperties", "$defs", "dependentSchemas"];
 /// The maximum length of a chain of references.
-const DEEPEST: usize = 256;
+const REFERENCE_DEPTH_MAX: usize = 256;
 /// The longest text about one fault.
 const MESSAGE_CHARS: usize = 300;
 
 /// Why a text is no schema that can be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("at {place}: {why}")]
-pub struct NotASchema {
+#[error("at {location}: {why}")]
+pub struct SchemaError {
     /// A JSON pointer into it, or a line and column.
-    pub place: String,
+    pub location: String,
     /// What is wrong there.
     pub why: String,
 }
@@ -81,7 +82,7 @@ pub struct Schema {
     text: Arc<str>,
     /// The compiled form, built on first use.
     #[serde(skip)]
-    ready: Arc<OnceLock<Option<Ready>>>,
+    ready: Arc<OnceLock<Option<Compiled>>>,
     /// The required keys, cached separately: a deletion asks many schemas for only this.
     #[serde(skip)]
     required: Arc<OnceLock<BTreeSet<ConfigKey>>>,
@@ -94,7 +95,7 @@ impl PartialEq for Schema {
 }
 
 #[derive(Debug)]
-struct Ready {
+struct Compiled {
     validator: Validator,
     /// The cost for each key that the schema names.
     own: BTreeMap<String, Cost>,
@@ -108,23 +109,23 @@ struct Cost {
     /// For each part of it.
     steps: usize,
     /// The cost per character: the positions of all patterns.
-    places: usize,
+    pattern_size: usize,
 }
 
 impl Cost {
-    const STEP: Self = Self { steps: 1, places: 0 };
+    const STEP: Self = Self { steps: 1, pattern_size: 0 };
 
     const fn and(self, other: Self) -> Self {
         Self {
             steps: self.steps.saturating_add(other.steps),
-            places: self.places.saturating_add(other.places),
+            pattern_size: self.pattern_size.saturating_add(other.pattern_size),
         }
     }
 
     const fn without(self, other: Self) -> Self {
         Self {
             steps: self.steps.saturating_sub(other.steps),
-            places: self.places.saturating_sub(other.places),
+            pattern_size: self.pattern_size.saturating_sub(other.pattern_size),
         }
     }
 }
@@ -139,11 +140,11 @@ impl Schema {
     ///
     /// # Errors
     /// The text is not a valid schema, or exceeds the limits.
-    pub fn parse(text: &Arc<str>) -> Result<Self, NotASchema> {
-        let ready = Arc::new(OnceLock::from(Some(Ready::read(text)?)));
+    pub fn parse(text: &Arc<str>) -> Result<Self, SchemaError> {
+        let ready = Arc::new(OnceLock::from(Some(Compiled::read(text)?)));
         // Checked only for new schemas: those set before this rule stay valid.
         let whole = whole(text).unwrap_or_default();
-        looks_at_one(&whole, "#", &whole)?;
+        check_single_key(&whole, "#", &whole)?;
         Ok(Self { ready, ..Self::stored(text.clone()) })
     }
 
@@ -157,8 +158,8 @@ impl Schema {
         self.ready.get().map_or(self.text.len() as u64, |_| 0)
     }
 
-    fn ready(&self) -> Option<&Ready> {
-        self.ready.get_or_init(|| Ready::read(&self.text).ok()).as_ref()
+    fn ready(&self) -> Option<&Compiled> {
+        self.ready.get_or_init(|| Compiled::read(&self.text).ok()).as_ref()
     }
 
     /// The violation of a key's value; none if it is valid.
@@ -194,9 +195,9 @@ impl Schema {
             return 0;
         }
         let Some(ready) = self.ready() else { return 0 };
-        let letters = key.as_str().len() + value.bytes.as_bytes().len();
+        let length = key.as_str().len() + value.bytes.as_bytes().len();
         // An invalid value is read twice: to detect the violation, and to describe it.
-        let read = (letters as u64).saturating_mul(ready.cost(key).places as u64).saturating_mul(2);
+        let read = (length as u64).saturating_mul(ready.cost(key).pattern_size as u64).saturating_mul(2);
         ready.steps(key, value).saturating_add(read)
     }
 
@@ -209,7 +210,7 @@ impl Schema {
     }
 }
 
-impl Ready {
+impl Compiled {
     fn cost(&self, key: &ConfigKey) -> Cost {
         self.common.and(self.own.get(key.as_str()).copied().unwrap_or_default())
     }
@@ -227,13 +228,13 @@ impl Ready {
         (parts as u64).saturating_mul(self.cost(key).steps as u64).saturating_add(self.own.len() as u64)
     }
 
-    fn read(text: &str) -> Result<Self, NotASchema> {
-        let refused = |place: String, why: &str| NotASchema { place, why: why.to_owned() };
+    fn read(text: &str) -> Result<Self, SchemaError> {
+        let refused = |location: String, why: &str| SchemaError { location, why: why.to_owned() };
         if text.len() > CONFIG_SCHEMA_BYTES {
             return Err(refused("its end".into(), "it is longer than 256 KiB"));
         }
-        let mut schema = whole(text).map_err(|error| NotASchema {
-            place: format!("line {} column {}", error.line(), error.column()),
+        let mut schema = whole(text).map_err(|error| SchemaError {
+            location: format!("line {} column {}", error.line(), error.column()),
             why: format!("it is not JSON: {error}"),
         })?;
         let Some(fields) = schema.as_object_mut() else {
@@ -244,7 +245,7 @@ impl Ready {
             return Err(refused("#/$schema".into(), "only JSON Schema 2020-12 is supported"));
         }
         // Required keys are kept apart, see [`Schema::required`].
-        let _sound = required(fields.remove("required").as_ref())?;
+        let _valid = required(fields.remove("required").as_ref())?;
         draft202012::meta::validate(&schema).map_err(|error| at(&error))?;
         let mut walk = Walk { root: &schema, within: Vec::new(), known: BTreeMap::new(), patterns: 0 };
         let cost = walk.cost("#", &schema)?;
@@ -260,8 +261,8 @@ impl Ready {
         let patterns = PatternOptions::regex().size_limit(size).dfa_size_limit(size);
         let options = draft202012::options().with_pattern_options(patterns);
         // What is no pattern at all was found before.
-        let validator = options.build(&schema).map_err(|error| NotASchema {
-            place: format!("#{}", error.schema_path()),
+        let validator = options.build(&schema).map_err(|error| SchemaError {
+            location: format!("#{}", error.schema_path()),
             why: format!("{}: patterns allow no lookaround and at most 32 MiB in total", shortened(&error)),
         })?;
         Ok(Self { validator, own, common })
@@ -274,8 +275,8 @@ fn whole(text: &str) -> serde_json::Result<serde_json::Value> {
     let mut schema: serde_json::Value = serde_json::from_str(text)?;
     let mut root = &schema;
     // Cycles are refused when references are followed.
-    for _ in 0..DEEPEST {
-        let Some(next) = leads(root).and_then(|place| schema.pointer(place)) else { break };
+    for _ in 0..REFERENCE_DEPTH_MAX {
+        let Some(next) = sole_reference(root).and_then(|location| schema.pointer(location)) else { break };
         root = next;
     }
     if std::ptr::eq(root, &schema) {
@@ -292,40 +293,43 @@ fn whole(text: &str) -> serde_json::Result<serde_json::Value> {
 }
 
 /// The target of a schema that is only a reference.
-fn leads(schema: &serde_json::Value) -> Option<&str> {
+fn sole_reference(schema: &serde_json::Value) -> Option<&str> {
     let fields = schema.as_object()?;
-    let place = fields.get("$ref")?.as_str()?.strip_prefix('#')?;
-    let is_alone = fields.keys().all(|name| name == "$ref" || ASIDE.contains(&name.as_str()));
-    (is_alone && !place.contains('%')).then_some(place)
+    let location = fields.get("$ref")?.as_str()?.strip_prefix('#')?;
+    let is_alone = fields.keys().all(|name| name == "$ref" || ANNOTATION_KEYWORDS.contains(&name.as_str()));
+    (is_alone && !location.contains('%')).then_some(location)
 }
 
 /// Refuses keywords about several keys anywhere in the schema: no value could be written, because each is validated
 /// alone. Following references terminates, as counting the steps has shown.
-fn looks_at_one(
+fn check_single_key(
     whole: &serde_json::Value,
-    place: &str,
+    location: &str,
     schema: &serde_json::Value,
-) -> Result<(), NotASchema> {
+) -> Result<(), SchemaError> {
     for (name, value) in schema.as_object().into_iter().flatten() {
-        let inside = inside(place, name);
+        let inside = inside(location, name);
         match name.as_str() {
-            "required" if place == "#" => {}
+            "required" if location == "#" => {}
             "required" => {
                 let why = "each key is validated separately: list required keys at the root";
-                return Err(NotASchema { place: inside, why: why.to_owned() });
+                return Err(SchemaError { location: inside, why: why.to_owned() });
             }
-            name if OF_MANY.contains(&name) => {
-                return Err(NotASchema { place: inside, why: "each key is validated separately".to_owned() });
+            name if MULTI_KEY_KEYWORDS.contains(&name) => {
+                return Err(SchemaError {
+                    location: inside,
+                    why: "each key is validated separately".to_owned(),
+                });
             }
             "$ref" => {
-                let place = value.as_str().unwrap_or_default();
-                let target = place.strip_prefix('#').and_then(|place| whole.pointer(place));
-                target.map_or(Ok(()), |target| looks_at_one(whole, place, target))?;
+                let location = value.as_str().unwrap_or_default();
+                let target = location.strip_prefix('#').and_then(|location| whole.pointer(location));
+                target.map_or(Ok(()), |target| check_single_key(whole, location, target))?;
             }
-            "not" | "if" | "then" | "else" => looks_at_one(whole, &inside, value)?,
+            "not" | "if" | "then" | "else" => check_single_key(whole, &inside, value)?,
             "allOf" | "anyOf" | "oneOf" => {
                 for (nth, part) in value.as_array().into_iter().flatten().enumerate() {
-                    looks_at_one(whole, &format!("{inside}/{nth}"), part)?;
+                    check_single_key(whole, &format!("{inside}/{nth}"), part)?;
                 }
             }
             _ => {}
@@ -334,8 +338,8 @@ fn looks_at_one(
     Ok(())
 }
 
-fn at(error: &ValidationError<'_>) -> NotASchema {
-    NotASchema { place: format!("#{}", error.instance_path()), why: shortened(error) }
+fn at(error: &ValidationError<'_>) -> SchemaError {
+    SchemaError { location: format!("#{}", error.instance_path()), why: shortened(error) }
 }
 
 fn shortened(what: impl fmt::Display) -> String {
@@ -346,8 +350,8 @@ fn shortened(what: impl fmt::Display) -> String {
     }
 }
 
-fn required(value: Option<&serde_json::Value>) -> Result<BTreeSet<ConfigKey>, NotASchema> {
-    let refused = |why: String| NotASchema { place: "#/required".into(), why };
+fn required(value: Option<&serde_json::Value>) -> Result<BTreeSet<ConfigKey>, SchemaError> {
+    let refused = |why: String| SchemaError { location: "#/required".into(), why };
     let Some(value) = value else { return Ok(BTreeSet::new()) };
     let keys = Vec::<String>::deserialize(value).map_err(|_| refused("expected a list of keys".into()))?;
     keys.iter().map(|key| key.parse().map_err(|error| refused(format!("{error}")))).collect()
@@ -363,55 +367,55 @@ struct Walk<'s> {
 }
 
 impl<'s> Walk<'s> {
-    fn cost(&mut self, place: &str, schema: &'s serde_json::Value) -> Result<Cost, NotASchema> {
-        if let Some(cost) = self.known.get(place) {
+    fn cost(&mut self, location: &str, schema: &'s serde_json::Value) -> Result<Cost, SchemaError> {
+        if let Some(cost) = self.known.get(location) {
             return Ok(*cost);
         }
-        let refused = |why: &str| NotASchema { place: place.to_owned(), why: why.to_owned() };
-        if self.within.iter().any(|outer| outer == place) {
+        let refused = |why: &str| SchemaError { location: location.to_owned(), why: why.to_owned() };
+        if self.within.iter().any(|outer| outer == location) {
             return Err(refused("it refers to itself, so validation might never end"));
         }
-        if self.within.len() > DEEPEST {
+        if self.within.len() > REFERENCE_DEPTH_MAX {
             return Err(refused("references are nested too deeply"));
         }
-        self.within.push(place.to_owned());
+        self.within.push(location.to_owned());
         let mut cost = Cost::STEP;
         match schema {
             serde_json::Value::Object(fields) => {
                 for (name, value) in fields {
                     let more = match value {
                         serde_json::Value::Array(options) if name == "enum" => {
-                            Cost { steps: compared(options), places: 0 }
+                            Cost { steps: compared(options), pattern_size: 0 }
                         }
-                        _ if DATA.contains(&name.as_str()) => Cost::default(),
-                        serde_json::Value::Object(named) if NAMED.contains(&name.as_str()) => {
-                            self.each(place, name, named)?
+                        _ if DATA_KEYWORDS.contains(&name.as_str()) => Cost::default(),
+                        serde_json::Value::Object(named) if SCHEMA_MAP_KEYWORDS.contains(&name.as_str()) => {
+                            self.each(location, name, named)?
                         }
-                        _ => self.field(place, name, value)?,
+                        _ => self.field(location, name, value)?,
                     };
                     cost = cost.and(more);
                 }
             }
             serde_json::Value::Array(items) => {
                 for (nth, item) in items.iter().enumerate() {
-                    cost = cost.and(self.cost(&format!("{place}/{nth}"), item)?);
+                    cost = cost.and(self.cost(&format!("{location}/{nth}"), item)?);
                 }
             }
             _ => {}
         }
         self.within.pop();
-        self.known.insert(place.to_owned(), cost);
+        self.known.insert(location.to_owned(), cost);
         Ok(cost)
     }
 
     fn each(
         &mut self,
-        place: &str,
+        location: &str,
         keyword: &str,
         named: &'s serde_json::Map<String, serde_json::Value>,
-    ) -> Result<Cost, NotASchema> {
+    ) -> Result<Cost, SchemaError> {
         named.iter().try_fold(Cost::STEP, |cost, (name, schema)| {
-            let inside = inside(&format!("{place}/{keyword}"), name);
+            let inside = inside(&format!("{location}/{keyword}"), name);
             let read = match keyword {
                 "patternProperties" => self.pattern(&inside, name)?,
                 _ => Cost::default(),
@@ -421,10 +425,11 @@ impl<'s> Walk<'s> {
     }
 
     /// The cost of a pattern per character.
-    fn pattern(&mut self, place: &str, pattern: &str) -> Result<Cost, NotASchema> {
+    fn pattern(&mut self, location: &str, pattern: &str) -> Result<Cost, SchemaError> {
         self.patterns += 1;
-        let refused = || NotASchema { place: place.to_owned(), why: "unsupported regex flag x".to_owned() };
-        Ok(Cost { steps: 0, places: places(pattern).ok_or_else(refused)? })
+        let refused =
+            || SchemaError { location: location.to_owned(), why: "unsupported regex flag x".to_owned() };
+        Ok(Cost { steps: 0, pattern_size: pattern_size(pattern).ok_or_else(refused)? })
     }
 
     /// The cost of each schema under a root keyword, after the walk.
@@ -435,9 +440,14 @@ impl<'s> Walk<'s> {
         names.filter_map(|name| Some((name.clone(), cost(name)?))).collect()
     }
 
-    fn field(&mut self, place: &str, name: &str, value: &'s serde_json::Value) -> Result<Cost, NotASchema> {
-        let inside = inside(place, name);
-        let refused = |why: &str| NotASchema { place: inside.clone(), why: why.to_owned() };
+    fn field(
+        &mut self,
+        location: &str,
+        name: &str,
+        value: &'s serde_json::Value,
+    ) -> Result<Cost, SchemaError> {
+        let inside = inside(location, name);
+        let refused = |why: &str| SchemaError { location: inside.clone(), why: why.to_owned() };
         let Some(text) = value.as_str() else { return self.cost(&inside, value) };
         match name {
             "pattern" => Ok(Cost::STEP.and(self.pattern(&inside, text)?)),
@@ -449,7 +459,7 @@ impl<'s> Walk<'s> {
             }
             "$ref" => Err(refused("expected a reference within this schema, as in #/$defs/port")),
             "$dynamicRef" | "$recursiveRef" => Err(refused("only $ref within this schema is supported")),
-            "$id" | "$anchor" | "$dynamicAnchor" if place != "#" => {
+            "$id" | "$anchor" | "$dynamicAnchor" if location != "#" => {
                 Err(refused("subschemas cannot have an id or anchor; refer to them by JSON pointer"))
             }
             _ => Ok(Cost::STEP),
@@ -464,23 +474,23 @@ fn compared(options: &[serde_json::Value]) -> usize {
 
 /// The positions of a pattern with its repetitions expanded, an upper bound on the attempts per character:
 /// `a[ab]{900}c` has 902. None if the flag `x` changes its syntax.
-fn places(pattern: &str) -> Option<usize> {
+fn pattern_size(pattern: &str) -> Option<usize> {
     // What is in front of each group that is open; then, of this one, all but its last piece, and that.
     let (mut outer, mut front, mut last) = (Vec::new(), 0usize, 0usize);
-    let mut letters = pattern.chars().peekable();
-    while let Some(letter) = letters.next() {
-        match letter {
+    let mut chars = pattern.chars().peekable();
+    while let Some(character) = chars.next() {
+        match character {
             '(' => {
                 outer.push(front.saturating_add(last));
                 (front, last) = (0, 0);
                 let is_flag = |next: &char| next.is_ascii_alphabetic() || *next == '-';
-                if letters.next_if_eq(&'?').is_some() {
-                    while let Some(flag) = letters.next_if(is_flag) {
+                if chars.next_if_eq(&'?').is_some() {
+                    while let Some(flag) = chars.next_if(is_flag) {
                         if flag == 'x' {
                             return None;
                         }
                     }
-                    let _colon = letters.next_if_eq(&':');
+                    let _colon = chars.next_if_eq(&':');
                 }
                 continue;
             }
@@ -490,19 +500,19 @@ fn places(pattern: &str) -> Option<usize> {
                 continue;
             }
             '{' => {
-                let counts: String = letters.by_ref().take_while(|letter| *letter != '}').collect();
+                let counts: String = chars.by_ref().take_while(|character| *character != '}').collect();
                 let digits = |count: &str| count.chars().filter(char::is_ascii_digit).collect::<String>();
-                let most = counts.split(',').filter_map(|count| digits(count).parse::<usize>().ok()).max();
-                last = last.saturating_mul(most.unwrap_or(1).max(1));
+                let max = counts.split(',').filter_map(|count| digits(count).parse::<usize>().ok()).max();
+                last = last.saturating_mul(max.unwrap_or(1).max(1));
                 continue;
             }
             '*' | '+' | '?' => continue,
-            '[' => skip_class(&mut letters),
+            '[' => skip_class(&mut chars),
             '\\' => {
                 // As in \p{L} and \u{e9}: these braces do not repeat.
-                let is_named = letters.next().is_some_and(|kind| "pPxuU".contains(kind));
-                if is_named && letters.peek() == Some(&'{') {
-                    letters.by_ref().take_while(|letter| *letter != '}').for_each(drop);
+                let is_named = chars.next().is_some_and(|kind| "pPxuU".contains(kind));
+                if is_named && chars.peek() == Some(&'{') {
+                    chars.by_ref().take_while(|character| *character != '}').for_each(drop);
                 }
             }
             _ => {}
@@ -513,12 +523,12 @@ fn places(pattern: &str) -> Option<usize> {
 }
 
 /// Skips a character class whose `[` was read. Further `[` in it are plain characters.
-fn skip_class(letters: &mut impl Iterator<Item = char>) {
-    while let Some(letter) = letters.next() {
-        match letter {
+fn skip_class(chars: &mut impl Iterator<Item = char>) {
+    while let Some(character) = chars.next() {
+        match character {
             ']' => return,
             '\\' => {
-                letters.next();
+                chars.next();
             }
             _ => {}
         }
@@ -526,15 +536,15 @@ fn skip_class(letters: &mut impl Iterator<Item = char>) {
 }
 
 /// The JSON pointer of a named child.
-fn inside(place: &str, name: &str) -> String {
-    format!("{place}/{}", name.replace('~', "~0").replace('/', "~1"))
+fn inside(location: &str, name: &str) -> String {
+    format!("{location}/{}", name.replace('~', "~0").replace('/', "~1"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parse(text: &str) -> Result<Schema, NotASchema> {
+    fn parse(text: &str) -> Result<Schema, SchemaError> {
         Schema::parse(&Arc::from(text))
     }
 
@@ -596,7 +606,7 @@ mod tests {
             ("a{99999}{99999}{99999}{99999}", Some(usize::MAX)),
             ("(?i-x)a", None),
         ] {
-            assert_eq!(places(pattern), wanted, "{pattern}");
+            assert_eq!(pattern_size(pattern), wanted, "{pattern}");
         }
     }
 
@@ -616,7 +626,7 @@ mod tests {
         let doubling = format!(
             r##"{{"$defs": {{{doubling} "d30": {{}}}}, "properties": {{"a": {{"$ref": "#/$defs/d0"}}}}}}"##
         );
-        for (text, place) in [
+        for (text, location) in [
             ("{\n", "line 2 column 0"),
             ("[]", "#"),
             (r#"{"properties": {"a": {"type": "strange"}}}"#, "#/properties/a/type"),
@@ -648,7 +658,7 @@ mod tests {
             (&heavy, "#/properties/a/allOf/0/pattern"),
         ] {
             let refused = parse(text).expect_err(text);
-            assert_eq!(refused.place, place, "{refused}");
+            assert_eq!(refused.location, location, "{refused}");
         }
     }
 }

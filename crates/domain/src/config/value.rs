@@ -87,12 +87,12 @@ pub struct Value {
 /// Why bytes are no value of a kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is not {wanted}: {why}")]
-pub struct Unfit {
+pub struct InvalidValue {
     wanted: &'static str,
     why: String,
 }
 
-impl Unfit {
+impl InvalidValue {
     /// A value that is not what was wanted, and why.
     pub fn new(wanted: &'static str, why: impl Into<String>) -> Self {
         Self { wanted, why: why.into() }
@@ -104,7 +104,12 @@ impl Value {
     ///
     /// # Errors
     /// The bytes are not of that kind, or something of it is too long.
-    pub fn new(kind: ValueKind, bytes: &[u8], description: &str, tags: &[Name]) -> Result<Self, Unfit> {
+    pub fn new(
+        kind: ValueKind,
+        bytes: &[u8],
+        description: &str,
+        tags: &[Name],
+    ) -> Result<Self, InvalidValue> {
         let mut sorted = tags.to_vec();
         sorted.sort();
         sorted.dedup();
@@ -131,27 +136,32 @@ impl Value {
     ///
     /// # Errors
     /// What of it is not.
-    pub(crate) fn check(&self) -> Result<(), Unfit> {
+    pub(crate) fn check(&self) -> Result<(), InvalidValue> {
         if self.kind == ValueKind::Secret {
-            let most = limits::SECRET_VALUE + SECRET_SEAL_OVERHEAD_BYTES;
-            let is_sealed = self.as_sealed().is_some_and(|sealed| sealed.as_bytes().len() <= most);
-            is_sealed.then_some(()).ok_or_else(|| Unfit::new("a sealed secret", "it is not encrypted"))?;
+            let max = limits::SECRET_VALUE_BYTES + SECRET_SEAL_OVERHEAD_BYTES;
+            let is_sealed = self.as_sealed().is_some_and(|sealed| sealed.as_bytes().len() <= max);
+            is_sealed
+                .then_some(())
+                .ok_or_else(|| InvalidValue::new("a sealed secret", "it is not encrypted"))?;
         } else if canonical(self.kind, self.bytes.as_bytes())? != self.bytes.as_bytes() {
-            return Err(Unfit::new("in its canonical form", "it was not normalized for its type"));
+            return Err(InvalidValue::new("in its canonical form", "it was not normalized for its type"));
         }
         if !self.tags.is_sorted_by(|one, next| one < next) {
-            return Err(Unfit::new("in its canonical form", "its tags are not sorted"));
+            return Err(InvalidValue::new("in its canonical form", "its tags are not sorted"));
         }
         self.check_notes()
     }
 
-    fn check_notes(&self) -> Result<(), Unfit> {
-        if self.description.len() > limits::CONFIG_DESCRIPTION {
+    fn check_notes(&self) -> Result<(), InvalidValue> {
+        if self.description.len() > limits::CONFIG_DESCRIPTION_BYTES {
             let why = format!("it has {} bytes", self.description.len());
-            return Err(Unfit::new("described in at most 1024 bytes", why));
+            return Err(InvalidValue::new("described in at most 1024 bytes", why));
         }
         if self.tags.len() > limits::CONFIG_TAGS {
-            return Err(Unfit::new("tagged with at most 16 names", format!("it has {}", self.tags.len())));
+            return Err(InvalidValue::new(
+                "tagged with at most 16 names",
+                format!("it has {}", self.tags.len()),
+            ));
         }
         Ok(())
     }
@@ -189,22 +199,22 @@ pub fn control_character(text: &str) -> Option<usize> {
 ///
 /// # Errors
 /// The bytes are not of that kind, or are too many.
-pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
+pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, InvalidValue> {
     if bytes.len() > limits::CONFIG_VALUE_BYTES {
-        return Err(Unfit::new("at most 1 MiB", format!("it has {} bytes", bytes.len())));
+        return Err(InvalidValue::new("at most 1 MiB", format!("it has {} bytes", bytes.len())));
     }
     let text = |wanted| {
         std::str::from_utf8(bytes)
-            .map_err(|error| Unfit::new(wanted, format!("byte {} is not UTF-8", error.valid_up_to())))
+            .map_err(|error| InvalidValue::new(wanted, format!("byte {} is not UTF-8", error.valid_up_to())))
     };
     match kind {
         ValueKind::Binary => return Ok(bytes.to_vec()),
         ValueKind::String => {
             let wanted = "a string";
             match control_character(text(wanted)?) {
-                Some(place) => {
-                    let why = format!("character {place} is a control character; use type text for newlines");
-                    return Err(Unfit::new(wanted, why));
+                Some(index) => {
+                    let why = format!("character {index} is a control character; use type text for newlines");
+                    return Err(InvalidValue::new(wanted, why));
                 }
                 None => return Ok(bytes.to_vec()),
             }
@@ -212,7 +222,7 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
         ValueKind::Text => {
             let wanted = "text";
             return if text(wanted)?.contains('\0') {
-                Err(Unfit::new(wanted, "it contains a NUL character"))
+                Err(InvalidValue::new(wanted, "it contains a NUL character"))
             } else {
                 Ok(bytes.to_vec())
             };
@@ -223,10 +233,10 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
                 text if text.contains('\0') => {
                     "it contains a NUL character; encode binary data, for example in base64"
                 }
-                text if text.len() > limits::SECRET_VALUE => "it has more than 64 KiB",
+                text if text.len() > limits::SECRET_VALUE_BYTES => "it has more than 64 KiB",
                 _ => return Ok(bytes.to_vec()),
             };
-            return Err(Unfit::new(wanted, why));
+            return Err(InvalidValue::new(wanted, why));
         }
         ValueKind::Number | ValueKind::Boolean | ValueKind::Json => {}
     }
@@ -235,20 +245,21 @@ pub fn canonical(kind: ValueKind, bytes: &[u8]) -> Result<Vec<u8>, Unfit> {
         ValueKind::Boolean => "a boolean",
         _ => "JSON",
     };
-    let json: Json = serde_json::from_slice(bytes).map_err(|error| Unfit::new(wanted, error.to_string()))?;
+    let json: Json =
+        serde_json::from_slice(bytes).map_err(|error| InvalidValue::new(wanted, error.to_string()))?;
     match (kind, &json) {
         (ValueKind::Number, Json::Leaf(serde_json::Value::Number(_)))
         | (ValueKind::Boolean, Json::Leaf(serde_json::Value::Bool(_)))
         | (ValueKind::Json, _) => {}
-        _ => return Err(Unfit::new(wanted, "it is JSON of another type")),
+        _ => return Err(InvalidValue::new(wanted, "it is JSON of another type")),
     }
     if !holdfast_types::long_numbers(bytes).is_empty() {
-        return Err(Unfit::new(wanted, holdfast_types::LONG_NUMBER));
+        return Err(InvalidValue::new(wanted, holdfast_types::LONG_NUMBER));
     }
     let mut out = Vec::with_capacity(bytes.len());
     json.write(&mut out);
     if out.len() > limits::CONFIG_VALUE_BYTES {
-        Err(Unfit::new("at most 1 MiB", format!("its canonical form has {} bytes", out.len())))
+        Err(InvalidValue::new("at most 1 MiB", format!("its canonical form has {} bytes", out.len())))
     } else {
         Ok(out)
     }

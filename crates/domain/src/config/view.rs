@@ -106,11 +106,11 @@ pub struct Outgoing {
 
 /// How many are before a place, of what is in order.
 fn before<T: Clone>(all: &Vector<T>, is_before: impl Fn(&T) -> bool) -> usize {
-    let place = all.binary_search_by(|one| {
+    let index = all.binary_search_by(|one| {
         if is_before(one) { std::cmp::Ordering::Less } else { std::cmp::Ordering::Greater }
     });
-    let (Ok(place) | Err(place)) = place;
-    place
+    let (Ok(index) | Err(index)) = index;
+    index
 }
 
 impl Outgoing {

@@ -4,17 +4,17 @@
 //! new release changes or drops of existing routes happens at cutover, when its instances serve:
 //! until then the old ones answer as before.
 
-use super::{DeployCommand, DeployFailure, DeployKind, requirements};
+use super::{DeployCommand, DeployFailure, DeployKind, releases::ReleaseSpec, requirements};
 use crate::{
     codec::as_text,
     command::Context,
     decide::{Decision, at_most, conflict, done, missing},
     event::Event,
-    plan::spare_host,
+    plan::spare_host::{self, Demand},
     rejection::Rejection,
     requests::Done,
     routes::{
-        decide::{changed_routes, new_routes},
+        decide::{RouteRequest, changed_routes, new_routes},
         ports::Ports,
     },
     secrets::decide::schedule,
@@ -36,7 +36,8 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         DeployCommand::Apply { org, env, manifest, image, ports } => {
-            apply(state, (*org, env), (manifest, image), ports, context)
+            let spec = ReleaseSpec { manifest, image };
+            apply(state, ApplyRequest { org: *org, env_name: env, spec, ports }, context)
         }
         DeployCommand::Scale { env, process, replicas } => scale(state, *env, process, *replicas),
         DeployCommand::Restart { env, ports } => restart(state, *env, ports, context),
@@ -56,16 +57,22 @@ struct Target {
     events: Vec<Event>,
 }
 
-fn place(state: &State, org: OrgId, app: &Name, env: &Name, context: &Context) -> Result<Target, Rejection> {
+fn resolve_target(
+    state: &State,
+    org: OrgId,
+    app: &Name,
+    env: &Name,
+    context: &Context,
+) -> Result<Target, Rejection> {
     state.has_org(org)?;
     let mut events = Vec::new();
     let app_id = state.app_names.get(&(org, app.clone())).copied().unwrap_or_else(|| {
-        let id = AppId::from_parts(context.now, context.dice(0));
+        let id = AppId::from_parts(context.now, context.random_bits(0));
         events.push(Event::AppCreated { app: id, org, name: app.clone() });
         id
     });
     let env_id = state.env_names.get(&(app_id, env.clone())).copied().unwrap_or_else(|| {
-        let id = EnvId::from_parts(context.now, context.dice(1));
+        let id = EnvId::from_parts(context.now, context.random_bits(1));
         events.push(Event::EnvironmentCreated { env: id, app: app_id, name: env.clone() });
         id
     });
@@ -87,13 +94,18 @@ pub(crate) fn content(manifest: &Manifest, image: &PinnedImage) -> [u8; 32] {
     Sha256::digest(bytes.expect("a manifest has no type that postcard refuses")).into()
 }
 
-/// The event that writes a release down, in the newest format that every member reads.
-fn created(
-    state: &State,
-    (release, env, number): (ReleaseId, EnvId, u32),
-    (manifest, image): (&Manifest, &PinnedImage),
+/// The identity of a release to create.
+struct NewRelease {
+    release: ReleaseId,
+    env: EnvId,
+    number: u32,
     content: [u8; 32],
-) -> Result<Event, Rejection> {
+}
+
+/// The event that writes a release down, in the newest format that every member reads.
+fn created(state: &State, new: NewRelease, spec: ReleaseSpec<'_>) -> Result<Event, Rejection> {
+    let NewRelease { release, env, number, content } = new;
+    let ReleaseSpec { manifest, image } = spec;
     if state.format < 4 && !manifest.network.ipv4 {
         return Err(Rejection::NotUpgraded);
     }
@@ -115,33 +127,39 @@ fn created(
     }
 }
 
+/// A manifest to deploy to an environment, which is created if needed.
+struct ApplyRequest<'a> {
+    org: OrgId,
+    env_name: &'a Name,
+    spec: ReleaseSpec<'a>,
+    ports: &'a Ports,
+}
+
 /// Brings an environment to a manifest.
-fn apply(
-    state: &State,
-    (org, env_name): (OrgId, &Name),
-    (manifest, image): (&Manifest, &PinnedImage),
-    ports: &Ports,
-    context: &Context,
-) -> Result<Decision, Rejection> {
+fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<Decision, Rejection> {
+    let ApplyRequest { org, env_name, spec, ports } = request;
+    let ReleaseSpec { manifest, image } = spec;
     manifest.check()?;
     requirements::config(state, org, manifest)?;
     requirements::store(state, org, manifest)?;
-    let Target { app, env, mut events } = place(state, org, &manifest.app, env_name, context)?;
+    let Target { app, env, mut events } = resolve_target(state, org, &manifest.app, env_name, context)?;
     let existing = state.envs.get(&env);
-    spare_host::check(state, (org, env), (manifest, state.replicas(existing.map(Arc::as_ref), manifest)))?;
+    let counts = state.replicas(existing.map(Arc::as_ref), manifest);
+    spare_host::check(state, org, env, Demand { manifest, counts })?;
     let content = content(manifest, image);
     let is_same = |id: &ReleaseId| state.releases.get(id).is_some_and(|known| known.content == content);
     let same = existing.and_then(|found| found.releases.iter().rev().copied().find(is_same));
-    let release = same.unwrap_or_else(|| ReleaseId::from_parts(context.now, context.dice(2)));
+    let release = same.unwrap_or_else(|| ReleaseId::from_parts(context.now, context.random_bits(2)));
     let number = match same.and_then(|id| state.releases.get(&id)) {
         Some(known) => known.number,
         None => existing.map_or(0, |found| found.releases.len() as u32) + 1,
     };
     if same.is_none() {
-        events.push(created(state, (release, env, number), (manifest, image), content)?);
+        events.push(created(state, NewRelease { release, env, number, content }, spec)?);
         events.push(Event::ReleaseAvailable { release });
     }
-    events.extend(new_routes(state, (org, env), manifest, (ports, DeployKind::Apply), context)?);
+    let routes = RouteRequest { org, env, manifest, ports, kind: DeployKind::Apply };
+    events.extend(new_routes(state, routes, context)?);
     let confirmed = ports.confirmed_by(&events);
     let scaled = if state.format >= 2 {
         scaled(state, existing, manifest)
@@ -172,7 +190,7 @@ fn apply(
         });
     }
     if let Some(found) = existing {
-        requirements::room(state, (env, found), (manifest, image), DeployKind::Apply)?;
+        requirements::room(state, env, found, spec, DeployKind::Apply)?;
     }
     let deploy = start(state, env, release, manifest, DeployKind::Apply, &mut events, context);
     events.extend(schedule(state, env, manifest, deploy));
@@ -198,10 +216,10 @@ pub(crate) fn start(
     events: &mut Vec<Event>,
     context: &Context,
 ) -> DeployId {
-    let deploy = DeployId::from_parts(context.now, context.dice(3));
-    if let Some(under_way) = state.envs.get(&env).and_then(|found| found.rolling) {
+    let deploy = DeployId::from_parts(context.now, context.random_bits(3));
+    if let Some(in_progress) = state.envs.get(&env).and_then(|found| found.rolling) {
         let failure = DeployFailure::Superseded { by: deploy };
-        events.push(Event::DeployFailed { deploy: under_way, failure });
+        events.push(Event::DeployFailed { deploy: in_progress, failure });
     }
     let deadline = context.now.plus(manifest.deploy.deadline);
     events.push(Event::DeployStarted {
@@ -239,11 +257,11 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     if let Some((org, manifest)) = state.org_of(id).zip(manifest) {
         let mut counts = state.replicas(Some(env), manifest);
         counts.insert(process.clone(), replicas);
-        spare_host::check(state, (org, id), (manifest, counts))?;
+        spare_host::check(state, org, id, Demand { manifest, counts })?;
     }
-    let serves_so = env.scale.get(process).is_none_or(|has| *has == replicas);
-    let is_so = serves_so && state.wanted(env).get(process) == Some(&replicas);
-    let decision = if is_so {
+    let is_same_scale = env.scale.get(process).is_none_or(|has| *has == replicas);
+    let is_unchanged = is_same_scale && state.wanted(env).get(process) == Some(&replicas);
+    let decision = if is_unchanged {
         done(Vec::new(), format!("{process} is already at {replicas}"))
     } else {
         let set = Event::ScaleSet { env: id, process: process.clone(), replicas };
@@ -259,7 +277,7 @@ fn restart(state: &State, id: EnvId, ports: &Ports, context: &Context) -> Result
         let what = format!("environment {}", state.env_label(id));
         return Err(conflict(what, "not deployed yet", "restart"));
     };
-    redeploy(state, (id, env), wanted.release, DeployKind::Restart, ports, context)
+    redeploy(state, Redeploy { id, env, release: wanted.release, kind: DeployKind::Restart }, ports, context)
 }
 
 /// Back to a release: the named one; else what serves, if something newer is under way or has
@@ -276,8 +294,9 @@ fn rollback(
     let serving = find(env.serving).map(|deploy| deploy.release);
     let rolling = find(env.rolling);
     // A repeated rollback means the one under way, not a rollback of that.
-    let turning = rolling.filter(|deploy| deploy.kind == DeployKind::Rollback).map(|deploy| deploy.release);
-    let previous = || if env.is_unsettled() { turning.or(serving) } else { state.release_before(env) };
+    let rolling_back =
+        rolling.filter(|deploy| deploy.kind == DeployKind::Rollback).map(|deploy| deploy.release);
+    let previous = || if env.is_unsettled() { rolling_back.or(serving) } else { state.release_before(env) };
     let Some(release) = to.or_else(previous) else {
         let what = format!("environment {}", state.env_label(id));
         return Err(conflict(what, "at its first release", "roll back"));
@@ -296,24 +315,32 @@ fn rollback(
         decision.done = Done { app, env: Some(id), release: Some(release), deploy, ..decision.done };
         return Ok(decision);
     }
-    redeploy(state, (id, env), release, DeployKind::Rollback, ports, context)
+    redeploy(state, Redeploy { id, env, release, kind: DeployKind::Rollback }, ports, context)
+}
+
+/// An existing release to deploy again.
+struct Redeploy<'a> {
+    id: EnvId,
+    env: &'a Environment,
+    release: ReleaseId,
+    kind: DeployKind,
 }
 
 fn redeploy(
     state: &State,
-    (id, env): (EnvId, &Environment),
-    release: ReleaseId,
-    kind: DeployKind,
+    request: Redeploy<'_>,
     ports: &Ports,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let Redeploy { id, env, release, kind } = request;
     let known = state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?;
     if let Some(app) = state.apps.get(&env.app) {
         requirements::config(state, app.org, &known.manifest)?;
     }
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
-    let mut events = new_routes(state, (org, id), &known.manifest, (ports, kind), context)?;
-    requirements::room(state, (id, env), (&known.manifest, &known.image), kind)?;
+    let routes = RouteRequest { org, env: id, manifest: &known.manifest, ports, kind };
+    let mut events = new_routes(state, routes, context)?;
+    requirements::room(state, id, env, known.spec(), kind)?;
     let unknown = known.manifest.processes.iter().filter(|(name, _)| !env.scale.contains_key(*name));
     for (name, process) in unknown.filter(|_| state.format < 2) {
         events.push(Event::ScaleSet { env: id, process: name.clone(), replicas: process.replicas });

@@ -4,7 +4,7 @@ use super::{DeployFailure, DeployKind};
 use crate::state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State};
 use crate::{
     event::{Envelope, Event, Role},
-    node_plans::runs_alike,
+    node_plans::has_same_spec,
 };
 use holdfast_types::{
     DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId,
@@ -81,7 +81,7 @@ impl State {
         let alike = || {
             let releases = [instance.release, deploy.release].map(|release| self.releases.get(&release));
             let [Some(one), Some(other)] = releases else { return false };
-            runs_alike((&one.manifest, &one.image), (&other.manifest, &other.image), &instance.process)
+            has_same_spec(one.spec(), other.spec(), &instance.process)
         };
         instance.deploy == id
             || (!restarts

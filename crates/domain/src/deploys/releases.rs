@@ -63,14 +63,25 @@ pub struct Release {
     pub sequence: u64,
 }
 
+/// What a release runs: a manifest and its pinned image.
+#[derive(Clone, Copy)]
+pub(crate) struct ReleaseSpec<'a> {
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) image: &'a PinnedImage,
+}
+
 impl Release {
+    pub(crate) fn spec(&self) -> ReleaseSpec<'_> {
+        ReleaseSpec { manifest: &self.manifest, image: &self.image }
+    }
+
     /// How long an instance of a process must have been ready before a deploy relies on it. One without ports or a
     /// check has already run that long when it becomes ready.
     pub fn settling(&self, process: &Name) -> DurationMs {
         let policy = &self.manifest.deploy;
-        let asks_nothing = |process: &manifest::Process| process.health.is_none() && process.ports.is_empty();
+        let has_no_probe = |process: &manifest::Process| process.health.is_none() && process.ports.is_empty();
         match self.defaults {
-            Defaults::Second if self.manifest.processes.get(process).is_some_and(asks_nothing) => {
+            Defaults::Second if self.manifest.processes.get(process).is_some_and(has_no_probe) => {
                 DurationMs::from_ms(0)
             }
             _ => policy.settling(),

@@ -1,15 +1,14 @@
 //! Checks before a deploy: memory, a store for backups, and namespaces of configuration.
 
-use super::DeployKind;
+use super::{DeployKind, releases::ReleaseSpec};
 use crate::{
-    node_plans::runs_alike,
+    node_plans::has_same_spec,
     rejection::Rejection,
     state::{Environment, Instance, Node, State},
 };
 use holdfast_types::{
     EnvId, InstanceId, NamespacePath, NodeId, OrgId,
-    manifest::{Manifest, Strategy, Unsound},
-    plan::PinnedImage,
+    manifest::{Manifest, Strategy, ValidationError},
 };
 use std::sync::Arc;
 
@@ -17,10 +16,12 @@ use std::sync::Arc;
 /// they fit nowhere, the deploy waits for a node.
 pub(crate) fn room(
     state: &State,
-    (id, env): (EnvId, &Environment),
-    (manifest, image): (&Manifest, &PinnedImage),
+    id: EnvId,
+    env: &Environment,
+    spec: ReleaseSpec<'_>,
     kind: DeployKind,
 ) -> Result<(), Rejection> {
+    let manifest = spec.manifest;
     let recreates = kind != DeployKind::Apply && state.strategy(env) == Strategy::Recreate;
     if recreates || manifest.deploy.strategy == Strategy::Recreate {
         return Ok(());
@@ -38,15 +39,15 @@ pub(crate) fn room(
         }
         let is_kept = |found: &Instance| {
             let release = state.releases.get(&found.release).filter(|_| kind != DeployKind::Restart);
-            release.is_some_and(|own| runs_alike((&own.manifest, &own.image), (manifest, image), name))
+            release.is_some_and(|own| has_same_spec(own.spec(), spec, name))
         };
         let is_replaced = |found: &Instance| found.env == id && found.process == *name && !is_kept(found);
         // The free memory of a node with the old instances, and without them.
         let left = |(node, found): (&NodeId, &Arc<Node>)| {
             let there = state.instances_on(*node).filter(|(_, found)| remains(found));
             let (old, others): (Vec<_>, Vec<_>) = there.partition(|(_, found)| is_replaced(found));
-            let sum = |held: Vec<(InstanceId, &Arc<Instance>)>| {
-                held.iter().map(|(_, found)| found.memory.bytes()).sum::<u64>()
+            let sum = |instances: Vec<(InstanceId, &Arc<Instance>)>| {
+                instances.iter().map(|(_, found)| found.memory.bytes()).sum::<u64>()
             };
             let instead = found.capacity.memory.bytes().saturating_sub(sum(others));
             (instead.saturating_sub(sum(old)), instead)
@@ -63,11 +64,11 @@ pub(crate) fn room(
 
 /// Rejects a manifest that asks for backups in an org that has no store for them.
 pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<(), Rejection> {
-    let place = manifest.volumes.iter().position(|volume| volume.backup.is_some());
-    let Some(place) = place.filter(|_| !state.volumes.stores.contains_key(&org)) else { return Ok(()) };
+    let index = manifest.volumes.iter().position(|volume| volume.backup.is_some());
+    let Some(index) = index.filter(|_| !state.volumes.stores.contains_key(&org)) else { return Ok(()) };
     let problem =
         "this org has no backup store: set one with holdfast volumes store set, or leave backup out";
-    Err(Unsound { path: format!("volumes[{place}].backup"), problem: problem.to_owned() }.into())
+    Err(ValidationError { path: format!("volumes[{index}].backup"), problem: problem.to_owned() }.into())
 }
 
 /// Whether the org has every namespace of configuration that a manifest names.
@@ -75,10 +76,10 @@ pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest) -> Result<(
     let missing = |path: &&NamespacePath| state.config.at(org, path).is_none();
     match manifest.config.namespaces.iter().zip(0..).find(|(path, _)| missing(path)) {
         None => Ok(()),
-        Some((path, place)) => {
+        Some((path, index)) => {
             let problem =
                 format!("there is no namespace {path} in this org: create it first, or leave it out");
-            Err(Unsound { path: format!("config.namespaces[{place}]"), problem }.into())
+            Err(ValidationError { path: format!("config.namespaces[{index}]"), problem }.into())
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use super::{
     InstanceCommand,
-    handover::{self, Seat},
+    handover::{self, Allocation, ReplicaSlot},
 };
 use crate::{
     command::Context,
     decide::{Decision, conflict, done, missing},
     event::Event,
-    node_plans::ways,
+    node_plans::served_routes,
     nodes::NodeHealth,
     rejection::Rejection,
     state::{Instance, InstanceState, Release, State},
@@ -34,7 +34,9 @@ pub(crate) fn decide(
             allocate(state, *env, process, *deploy, *node, context)
         }
         InstanceCommand::AllocateReplica { env, process, replica, deploy, node } => {
-            allocate_replica(state, *env, (process, *replica), *deploy, *node, context)
+            let request =
+                ReplicaRequest { env: *env, process, replica: *replica, deploy: *deploy, node: *node };
+            allocate_replica(state, request, context)
         }
         InstanceCommand::HandOver { instance } => handover::hand_over(state, *instance),
         InstanceCommand::Drain { instance } => drain(state, *instance),
@@ -63,15 +65,22 @@ fn target<'a>(
     }
 }
 
+/// A replica with volumes to allocate on a node.
+struct ReplicaRequest<'a> {
+    env: EnvId,
+    process: &'a Name,
+    replica: u32,
+    deploy: DeployId,
+    node: NodeId,
+}
+
 /// Places one instance with its volumes.
 fn allocate_replica(
     state: &State,
-    env: EnvId,
-    (process, replica): (&Name, u32),
-    deploy: DeployId,
-    node: NodeId,
+    request: ReplicaRequest<'_>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let ReplicaRequest { env, process, replica, deploy, node } = request;
     let (release, Release { manifest, .. }) =
         target(state, env, process, deploy).map(|(id, it)| (id, it.as_ref()))?;
     let is_wanted = state.wanted(&state.envs[&env]).get(process).is_some_and(|wanted| replica < *wanted);
@@ -82,9 +91,9 @@ fn allocate_replica(
             "be placed",
         ));
     }
-    let instance = InstanceId::from_parts(context.now, context.dice(0));
-    let seat = Seat { env, manifest, process, replica };
-    let mut events = handover::allocate(state, (seat, deploy), (instance, node), context)?;
+    let instance = InstanceId::from_parts(context.now, context.random_bits(0));
+    let replica_slot = ReplicaSlot { env, manifest, process, replica };
+    let mut events = handover::allocate(state, replica_slot, Allocation { instance, deploy, node }, context)?;
     let (process, address) = (process.clone(), address_of(state.nodes[&node].prefix, instance));
     events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node, address });
     Ok(done(events, "placed"))
@@ -104,8 +113,8 @@ fn allocate(
     if release.manifest.volumes_of(process).next().is_some() {
         return Err(conflict(format!("process {process}"), "declared with volumes", "run without them"));
     }
-    if let Some(rival) = state.rival(env, release, process) {
-        let is = format!("unique and instance {rival} may still run");
+    if let Some(blocker) = state.blocking_instance(env, release, process) {
+        let is = format!("unique and instance {blocker} may still run");
         return Err(conflict(format!("process {process}"), is, "get another instance"));
     }
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
@@ -123,7 +132,7 @@ fn allocate(
         let node_name = node.name.to_string();
         return Err(Rejection::NoMemory { node: node_name, free: node.free(), wanted: wanted.memory });
     }
-    let instance = InstanceId::from_parts(context.now, context.dice(0));
+    let instance = InstanceId::from_parts(context.now, context.random_bits(0));
     let allocated = Event::InstanceAllocated {
         instance,
         env,
@@ -197,7 +206,7 @@ fn needed(state: &State, id: InstanceId, instance: &Instance) -> Result<(), Reje
         .for_each(|(_, found)| *others.entry(found.release).or_default() += 1);
     let reached = |release: &ReleaseId| {
         let release = state.releases.get(release);
-        release.map_or_else(BTreeSet::new, |own| ways(state, instance.env, own, &instance.process))
+        release.map_or_else(BTreeSet::new, |own| served_routes(state, instance.env, own, &instance.process))
     };
     let answering = |route: &RouteId| {
         others.iter().filter(|(release, _)| reached(release).contains(route)).map(|(_, count)| count).sum()

@@ -33,22 +33,22 @@ pub struct Predecessors {
 
 /// One replica of a process with volumes, as a release declares it.
 #[derive(Clone, Copy)]
-pub(crate) struct Seat<'a> {
+pub(crate) struct ReplicaSlot<'a> {
     pub(crate) env: EnvId,
     pub(crate) manifest: &'a Manifest,
     pub(crate) process: &'a Name,
     pub(crate) replica: u32,
 }
 
-/// The volumes of a [`Seat`].
-pub(crate) struct Home {
+/// The volumes of a [`ReplicaSlot`].
+pub(crate) struct VolumeAffinity {
     /// The node of those that exist.
     pub(crate) node: Option<NodeId>,
     /// The sum of the sizes of the others.
     pub(crate) missing: ByteSize,
 }
 
-impl Seat<'_> {
+impl ReplicaSlot<'_> {
     /// Those of its volumes that exist.
     pub(crate) fn volumes(self, state: &State) -> Vec<(VolumeId, &Arc<volumes::Volume>)> {
         let declared = self.manifest.volumes_of(self.process);
@@ -56,7 +56,7 @@ impl Seat<'_> {
     }
 
     /// Where it has to run. Rejects volumes that are on different nodes.
-    pub(crate) fn home(self, state: &State) -> Result<Home, Rejection> {
+    pub(crate) fn affinity(self, state: &State) -> Result<VolumeAffinity, Rejection> {
         let existing = self.volumes(state);
         let first = existing.first().map(|(_, volume)| *volume);
         if let Some(first) = first
@@ -73,23 +73,23 @@ impl Seat<'_> {
         let declared = self.manifest.volumes_of(self.process);
         let absent = declared.filter(|it| existing.iter().all(|(_, volume)| volume.name != it.name));
         let missing = ByteSize::from_bytes(absent.map(|it| it.size.bytes()).sum());
-        Ok(Home { node: first.map(|volume| volume.node), missing })
+        Ok(VolumeAffinity { node: first.map(|volume| volume.node), missing })
     }
 
     /// The instances that have one of its volumes or one that a restore replaced, are of the same replica, or must not
     /// run beside it because of `unique`. Rejects one that may run on an offline node.
-    pub(crate) fn rivals(self, state: &State) -> Result<Vec<InstanceId>, Rejection> {
+    pub(crate) fn blockers(self, state: &State) -> Result<Vec<InstanceId>, Rejection> {
         let is_unique = self.manifest.processes[self.process].unique;
         let is_own = |volume: &volumes::Volume| {
             volume.replica == self.replica
                 && self.manifest.volumes_of(self.process).any(|it| it.name == volume.name)
         };
-        let mut rivals = Vec::new();
+        let mut blockers = Vec::new();
         for (id, other) in state.instances_of(self.env) {
-            let is_rival = state.volumes.of_instance(id).any(|(_, volume)| is_own(volume))
+            let is_blocker = state.volumes.of_instance(id).any(|(_, volume)| is_own(volume))
                 || (other.process == *self.process
                     && (is_unique || state.is_unique(other) || state.replica_of(id) == Some(self.replica)));
-            if !is_rival || !state.may_run(other) || state.is_fenced_off(id) {
+            if !is_blocker || !state.may_run(other) || state.is_fenced_off(id) {
                 continue;
             }
             if !state.is_reachable(other.node) {
@@ -101,16 +101,16 @@ impl Seat<'_> {
                     cannot,
                 ));
             }
-            rivals.push(id);
+            blockers.push(id);
         }
-        Ok(rivals)
+        Ok(blockers)
     }
 
     /// The predecessors of an instance on this node: the rivals, or else an instance from before the process had
     /// volumes.
-    pub(crate) fn predecessors(self, state: &State, rivals: &[InstanceId], node: NodeId) -> Predecessors {
-        let mut awaited = rivals.to_vec();
-        if !rivals.iter().any(|id| state.instances[id].is_live()) {
+    pub(crate) fn predecessors(self, state: &State, blockers: &[InstanceId], node: NodeId) -> Predecessors {
+        let mut awaited = blockers.to_vec();
+        if !blockers.iter().any(|id| state.instances[id].is_live()) {
             let bare = state.instances_of(self.env).filter(|(id, other)| {
                 other.process == *self.process
                     && other.is_live()
@@ -149,7 +149,7 @@ impl State {
     }
 
     /// What its node gets back when an instance stops.
-    pub(super) fn freed_by(&self, id: InstanceId, instance: &Instance) -> ByteSize {
+    pub(super) fn memory_freed_by(&self, id: InstanceId, instance: &Instance) -> ByteSize {
         let kept = self.sharer(id).and_then(|other| self.instances.get(&other));
         ByteSize::from_bytes(instance.memory.bytes().saturating_sub(kept.map_or(0, |it| it.memory.bytes())))
     }
@@ -196,8 +196,8 @@ impl State {
         let Some(Release { manifest, .. }) = self.release_of(self.placed_for(env)).map(Arc::as_ref) else {
             return false;
         };
-        let seat = Seat { env: instance.env, manifest, process: &instance.process, replica };
-        seat.volumes(self).iter().any(|(_, volume)| volume.instances.contains(&id))
+        let replica_slot = ReplicaSlot { env: instance.env, manifest, process: &instance.process, replica };
+        replica_slot.volumes(self).iter().any(|(_, volume)| volume.instances.contains(&id))
             && self.wanted(env).get(&instance.process).is_some_and(|wanted| replica < *wanted)
     }
 
@@ -233,15 +233,22 @@ impl State {
 }
 
 /// Rejects a node for an instance. Volumes that exist outweigh placement rules and a drain: it can run nowhere else.
-pub(crate) fn check_node(state: &State, seat: Seat<'_>, home: &Home, id: NodeId) -> Result<(), Rejection> {
+pub(crate) fn check_node(
+    state: &State,
+    replica_slot: ReplicaSlot<'_>,
+    affinity: &VolumeAffinity,
+    id: NodeId,
+) -> Result<(), Rejection> {
     let node = state.nodes.get(&id).ok_or_else(|| missing(format!("node {id}")))?;
-    let is = match (home.node, node.state) {
-        (Some(home), _) if home != id => "not the node of its volumes",
+    let is = match (affinity.node, node.state) {
+        (Some(required), _) if required != id => "not the node of its volumes",
         _ if node.health == NodeHealth::Offline => "offline",
         (_, NodeState::Disabled) => "disabled",
-        (Some(_), NodeState::Draining) if home.missing.bytes() == 0 => return Ok(()),
+        (Some(_), NodeState::Draining) if affinity.missing.bytes() == 0 => return Ok(()),
         _ if !node.takes_instances() => "not active",
-        (None, _) if !seat.manifest.processes[seat.process].placement.allows(&node.labels) => {
+        (None, _)
+            if !replica_slot.manifest.processes[replica_slot.process].placement.allows(&node.labels) =>
+        {
             "without a required label"
         }
         _ => return Ok(()),
@@ -249,29 +256,37 @@ pub(crate) fn check_node(state: &State, seat: Seat<'_>, home: &Home, id: NodeId)
     Err(conflict(format!("node {}", node.name), is, "take this instance"))
 }
 
+/// A new instance, with its deploy and its node.
+pub(super) struct Allocation {
+    pub(super) instance: InstanceId,
+    pub(super) deploy: DeployId,
+    pub(super) node: NodeId,
+}
+
 /// Places the instance of one replica, and creates the volumes that it lacks.
 pub(super) fn allocate(
     state: &State,
-    (seat, deploy): (Seat<'_>, DeployId),
-    (instance, node): (InstanceId, NodeId),
+    replica_slot: ReplicaSlot<'_>,
+    allocation: Allocation,
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
-    let Seat { env, manifest, process, replica } = seat;
-    check_node(state, seat, &seat.home(state)?, node)?;
-    let rivals = seat.rivals(state)?;
-    let is_twin = |id: &&InstanceId| {
+    let Allocation { instance, deploy, node } = allocation;
+    let ReplicaSlot { env, manifest, process, replica } = replica_slot;
+    check_node(state, replica_slot, &replica_slot.affinity(state)?, node)?;
+    let blockers = replica_slot.blockers(state)?;
+    let is_duplicate = |id: &&InstanceId| {
         let other = &state.instances[*id];
         other.is_live() && other.deploy == deploy && state.replica_of(**id) == Some(replica)
     };
-    if let Some(twin) = rivals.iter().find(is_twin) {
+    if let Some(twin) = blockers.iter().find(is_duplicate) {
         return Err(conflict(
             format!("replica {replica} of {process}"),
             format!("placed as {twin}"),
             "be placed again",
         ));
     }
-    let predecessors = seat.predecessors(state, &rivals, node);
-    let (free, wanted) = (state.nodes[&node].free(), seat.charge(state, &predecessors));
+    let predecessors = replica_slot.predecessors(state, &blockers, node);
+    let (free, wanted) = (state.nodes[&node].free(), replica_slot.charge(state, &predecessors));
     if free < wanted {
         return Err(Rejection::NoMemory { node: state.node_name(node), free, wanted });
     }
@@ -282,7 +297,7 @@ pub(super) fn allocate(
             None => {
                 let (name, size) = (declared.name.clone(), declared.size);
                 volumes::decide::may_create(state, env, size)?;
-                let volume = VolumeId::from_parts(context.now, context.dice(nth));
+                let volume = VolumeId::from_parts(context.now, context.random_bits(nth));
                 events.push(VolumeEvent::Created { volume, env, name, replica, node, size });
                 volume
             }

@@ -363,7 +363,7 @@ impl State {
         if !found.holds_memory() {
             return;
         }
-        let (node, memory, cpu) = (found.node, self.freed_by(id, found), found.cpu);
+        let (node, memory, cpu) = (found.node, self.memory_freed_by(id, found), found.cpu);
         self.step_instance(envelope, id, Draining);
         self.step_instance(envelope, id, Stopped);
         if self.instances.get(&id).is_some_and(|found| !found.holds_memory()) {

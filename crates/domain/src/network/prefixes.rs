@@ -85,7 +85,8 @@ impl Addressing {
 /// get IPv4 prefixes once there are two of them.
 pub(crate) fn assign(
     state: &State,
-    (id, roles): (NodeId, &BTreeSet<NodeRole>),
+    id: NodeId,
+    roles: &BTreeSet<NodeRole>,
     addressing: &Addressing,
     context: &Context,
 ) -> Result<(Ipv6Addr, Option<Event>), Rejection> {
@@ -110,7 +111,7 @@ pub(crate) fn assign(
         }
     }
     // A random one, so that clusters on one machine or network do not collide.
-    let (range, random) = (ranges.ipv6.unwrap_or(IPV6_RANGE), context.dice(2) >> 72);
+    let (range, random) = (ranges.ipv6.unwrap_or(IPV6_RANGE), context.random_bits(2) >> 72);
     let Some(IpAddr::V6(prefix)) = free(state, range, NODE_IPV6_BITS, random).next().map(IpPrefix::address)
     else {
         return Err(RangeRefusal::Exhausted { range }.into());

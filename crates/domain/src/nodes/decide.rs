@@ -27,15 +27,15 @@ pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) ->
     match command {
         NodeCommand::CreateJoin { token } => Ok(create(None, Role::Join, token, context)),
         NodeCommand::Enrol { join, name, roles, capacity, labels, addressing, credential } => {
-            let mut decision =
-                enrol(state, *join, (name, roles, *capacity), addressing, *credential, context)?;
+            let new = NewNode { name, roles, capacity: *capacity, credential: *credential };
+            let mut decision = enrol(state, *join, new, addressing, context)?;
             if let Some(node) = decision.done.node.filter(|_| !labels.is_empty()) {
                 decision.events.push(configured(state, node, labels.clone(), DRAIN_PARALLEL)?);
             }
             Ok(decision)
         }
         NodeCommand::Configure { node, set, remove, drain_parallel } => {
-            configure(state, *node, (set, remove), *drain_parallel)
+            configure(state, *node, set, remove, *drain_parallel)
         }
         NodeCommand::Drain { node } => drain(state, *node),
         NodeCommand::Activate { node } => activate(state, *node),
@@ -45,22 +45,30 @@ pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) ->
     }
 }
 
+/// A node to enrol.
+struct NewNode<'a> {
+    name: &'a Name,
+    roles: &'a BTreeSet<NodeRole>,
+    capacity: Capacity,
+    credential: [u8; 32],
+}
+
 /// Makes a node, its credential, and uses the join token up.
 fn enrol(
     state: &State,
     join: TokenId,
-    (name, roles, capacity): (&Name, &BTreeSet<NodeRole>, Capacity),
+    new: NewNode<'_>,
     addressing: &Addressing,
-    credential: [u8; 32],
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let NewNode { name, roles, capacity, credential } = new;
     usable(state, join, Role::Join, context.now)?;
     if state.node_names.contains_key(name) {
         return Err(Rejection::NameTaken { what: "node", name: name.clone() });
     }
-    let node = NodeId::from_parts(context.now, context.dice(0));
-    let token = TokenId::from_parts(context.now, context.dice(1));
-    let (prefix, assigned) = prefixes::assign(state, (node, roles), addressing, context)?;
+    let node = NodeId::from_parts(context.now, context.random_bits(0));
+    let token = TokenId::from_parts(context.now, context.random_bits(1));
+    let (prefix, assigned) = prefixes::assign(state, node, roles, addressing, context)?;
     let mut events = vec![
         Event::NodeEnrolled { node, name: name.clone(), roles: roles.clone(), capacity, prefix, join },
         Event::TokenCreated {
@@ -99,7 +107,8 @@ fn configured(state: &State, node: NodeId, labels: Labels, drain_parallel: u32) 
 fn configure(
     state: &State,
     id: NodeId,
-    (set, remove): (&Labels, &BTreeSet<Name>),
+    set: &Labels,
+    remove: &BTreeSet<Name>,
     drain_parallel: Option<u32>,
 ) -> Result<Decision, Rejection> {
     let node = find(state, id)?;

@@ -10,8 +10,8 @@ impl Content {
         let mut content = Self::default();
         if let Some(node) = state.nodes.get(&id) {
             content.add("state", format!("{:?}", node.state).to_lowercase());
-            let held = state.instances_on(id).filter(|(_, instance)| instance.holds_memory());
-            content.add("instances", counted(held.map(|(id, _)| id)));
+            let instances = state.instances_on(id).filter(|(_, instance)| instance.holds_memory());
+            content.add("instances", counted(instances.map(|(id, _)| id)));
         }
         content
     }

@@ -143,8 +143,8 @@ impl State {
 
     /// What it had is nowhere any more, and its credential opens nothing.
     fn remove_node(&mut self, envelope: &Envelope, id: NodeId) {
-        let held: Vec<InstanceId> = self.instances_on(id).map(|(instance, _)| instance).collect();
-        for instance in held {
+        let instances: Vec<InstanceId> = self.instances_on(id).map(|(instance, _)| instance).collect();
+        for instance in instances {
             self.step_instance(envelope, instance, InstanceState::Draining);
             self.forget_instance(envelope, instance);
         }

@@ -50,9 +50,11 @@ impl ClientReport {
     /// reads the namespace any more.
     fn is_missing(&self, state: &State, namespace: NamespaceId, now: Timestamp) -> bool {
         let reads = |node: NodeId| {
-            let place = state.config.namespaces.get(&namespace);
+            let config_namespace = state.config.namespaces.get(&namespace);
             state.nodes.get(&node).is_some_and(|found| found.state == NodeState::Active)
-                && place.is_some_and(|place| names_config(state, node, place.org, &place.path))
+                && config_namespace.is_some_and(|config_namespace| {
+                    names_config(state, node, config_namespace.org, &config_namespace.path)
+                })
         };
         self.stays
             && now.since(self.at) >= CONFIG_HEARTBEAT_TIMEOUT
@@ -76,42 +78,51 @@ pub struct ClientReports {
 #[derive(Debug, Default)]
 struct Health {
     all: usize,
-    unwell: usize,
+    unhealthy: usize,
     /// Of one of the unwell ones.
-    words: Option<String>,
+    example: Option<String>,
 }
 
 impl Health {
     /// Whether too many clients with the release are unhealthy.
     fn is_bad(&self) -> bool {
-        self.unwell * 100 > self.all * CONFIG_UNHEALTHY_PERCENT
+        self.unhealthy * 100 > self.all * CONFIG_UNHEALTHY_PERCENT
     }
 
     fn describe(&self) -> String {
-        let (unwell, all, words) = (self.unwell, self.all, self.words.as_deref().unwrap_or("no details"));
-        format!("{unwell} of {all} clients that have it are unhealthy, for example {words}")
+        let (unhealthy, all, example) =
+            (self.unhealthy, self.all, self.example.as_deref().unwrap_or("no details"));
+        format!("{unhealthy} of {all} clients that have it are unhealthy, for example {example}")
     }
+}
+
+/// The time span in which client reports count.
+struct Window {
+    since: Timestamp,
+    now: Timestamp,
 }
 
 /// The health of the clients that have a namespace's release, directly or by inheritance, from reports since this time.
 fn health(
     state: &State,
     clients: &ClientReports,
-    (id, rollout): (NamespaceId, &Rollout),
-    (since, now): (Timestamp, Timestamp),
+    id: NamespaceId,
+    rollout: &Rollout,
+    window: Window,
 ) -> Health {
-    let (mut words, mut claims, mut waiting) = (Vec::new(), BTreeMap::new(), vec![id]);
+    let Window { since, now } = window;
+    let (mut reports, mut claims, mut waiting) = (Vec::new(), BTreeMap::new(), vec![id]);
     while let Some(below) = waiting.pop() {
         waiting.extend(state.config.children_of(below));
         for (client, report) in clients.reports.get(&below).into_iter().flatten() {
             let first = claims.entry(client).or_insert(report.claim());
             *first = report.claim().min(*first);
-            words.push((below, client, report));
+            reports.push((below, client, report));
         }
     }
     let mut health = Health::default();
-    for (below, client, report) in words {
-        let speaks = claims.get(client).is_some_and(|(_, _, by)| *by == report.by);
+    for (below, client, report) in reports {
+        let is_owner = claims.get(client).is_some_and(|(_, _, by)| *by == report.by);
         let Some(reached) = rollout.reached(id, client.as_str()) else { continue };
         let is_missing = report.is_missing(state, below, now);
         let (has_it, known) = if is_missing {
@@ -121,18 +132,18 @@ fn health(
         } else {
             (report.event >= rollout.begun, report.at)
         };
-        if !speaks || !has_it || known < since {
+        if !is_owner || !has_it || known < since {
             continue;
         }
         health.all += 1;
         let trouble = match (&report.trouble, is_missing) {
             (Some(trouble), _) => Some(trouble.clone()),
             (None, true) => Some("it stopped reporting".to_owned()),
-            (None, false) => fallen(state, below, report.by, rollout.since),
+            (None, false) => instance_failure(state, below, report.by, rollout.since),
         };
         if let Some(trouble) = trouble {
-            health.unwell += 1;
-            health.words.get_or_insert_with(|| format!("{client}: {trouble}"));
+            health.unhealthy += 1;
+            health.example.get_or_insert_with(|| format!("{client}: {trouble}"));
         }
     }
     health
@@ -140,12 +151,12 @@ fn health(
 
 /// The problem of a node that reports itself healthy: a ready instance that reads the namespace went down after the
 /// release reached its stage. Earlier failures do not count, since the release may be their fix.
-fn fallen(state: &State, namespace: NamespaceId, by: Actor, since: Timestamp) -> Option<String> {
+fn instance_failure(state: &State, namespace: NamespaceId, by: Actor, since: Timestamp) -> Option<String> {
     let Actor::Node(node) = by else { return None };
-    let place = state.config.namespaces.get(&namespace)?;
+    let config_namespace = state.config.namespaces.get(&namespace)?;
     let (_, instance) = state.instances_on(node).find(|(_, found)| {
         found.fallen_since().is_some_and(|fell| fell >= since)
-            && reads_config(state, found, place.org, &place.path)
+            && reads_config(state, found, config_namespace.org, &config_namespace.path)
     })?;
     let why = instance.reason.as_ref().map_or_else(String::new, |(reason, _)| format!(": {reason}"));
     Some(format!("{} of {} was ready and is down{why}", instance.process, state.env_label(instance.env)))
@@ -156,24 +167,25 @@ fn fallen(state: &State, namespace: NamespaceId, by: Actor, since: Timestamp) ->
 /// Silence counts as good health only after this server has listened for as long as healthy clients may be
 /// silent, or for the whole stage if that is shorter.
 pub fn staging(state: &State, clients: &ClientReports, now: Timestamp) -> Vec<Step> {
-    let goes_out = state.config.staged.iter().filter_map(|id| Some((*id, state.config.rollout(*id)?)));
+    let rollouts = state.config.staged.iter().filter_map(|id| Some((*id, state.config.rollout(*id)?)));
     let step = |(id, rollout): (NamespaceId, &Rollout)| {
         let (release, cause) = (rollout.release, rollout.changed);
         let command = |step| Command::Config(ConfigCommand::Rollout { namespace: id, release, step });
         // After a pause only new reports count.
-        let lately = health(state, clients, (id, rollout), (rollout.since, now));
-        if lately.is_bad() {
-            let why = lately.describe();
+        let recent = health(state, clients, id, rollout, Window { since: rollout.since, now });
+        if recent.is_bad() {
+            let why = recent.describe();
             let command = command(RolloutStep::Pause { why: why.as_str().into() });
             return Some(Step { command, cause, why });
         }
         let bake = rollout.now()?.bake?;
         let listened = now.since(clients.since) >= bake.min(limits::CONFIG_HEARTBEAT_INTERVAL);
         let is_time = now.since(rollout.since) >= bake && listened;
-        let is_well = || !health(state, clients, (id, rollout), (Timestamp::ZERO, now)).is_bad();
+        let is_healthy =
+            || !health(state, clients, id, rollout, Window { since: Timestamp::ZERO, now }).is_bad();
         let why = format!("release {release} was in stage {} for {bake}", rollout.stage + 1);
         let command = command(RolloutStep::Promote { stage: rollout.stage });
-        (is_time && is_well()).then_some(Step { command, cause, why })
+        (is_time && is_healthy()).then_some(Step { command, cause, why })
     };
-    goes_out.filter(|(_, rollout)| rollout.paused.is_none()).filter_map(step).take(PLAN_STEPS).collect()
+    rollouts.filter(|(_, rollout)| rollout.paused.is_none()).filter_map(step).take(PLAN_STEPS).collect()
 }

@@ -17,7 +17,7 @@ pub fn publishing(state: &State, now: Timestamp) -> Vec<Step> {
     let due = state.config.due.iter().take_while(|(at, _)| *at <= now);
     let step = |(at, change): &(Timestamp, holdfast_types::ChangeId)| {
         let found = state.config.changes.get(change)?;
-        if state.config.holds_up(found, now).is_some() {
+        if state.config.blocking_rollout(found, now).is_some() {
             return None;
         }
         let cause = found.changed;

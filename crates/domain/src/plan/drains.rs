@@ -5,7 +5,7 @@
 
 use super::{
     Observed,
-    environment_inventory::{Group, Mode, Replica, Survey},
+    environment_inventory::{Group, Inventory, Mode, Replica},
     explain::{placing_text, replica_text},
     explain_volumes::staying_text,
     fresh,
@@ -34,18 +34,18 @@ pub struct Drain {
 /// The progress of a node's drain; none if it is not draining.
 pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> Option<Drain> {
     let node = state.nodes.get(&id).filter(|node| node.state == NodeState::Draining)?;
-    let held = || state.instances_on(id).filter(|(_, instance)| instance.holds_memory());
-    let left = held().count() as u32;
+    let instances = || state.instances_on(id).filter(|(_, instance)| instance.holds_memory());
+    let left = instances().count() as u32;
     if left > 0 && (node.health == NodeHealth::Offline || !fresh(observed.agent(id), now)) {
         let why = "its agent is unreachable and cannot stop instances; if the host is gone, disable and remove \
              the node";
         return Some(Drain { left, stuck: vec![why.to_owned()] });
     }
     let mut stuck = Vec::new();
-    for env in held().map(|(_, instance)| instance.env).collect::<BTreeSet<EnvId>>() {
-        let Some(survey) = Survey::new(state, env, observed, now) else { continue };
-        stuck.extend(survey.groups.iter().filter_map(|(name, group)| {
-            Some(format!("{} {name}: {}", state.env_label(env), obstacle(&survey, name, group, id)?))
+    for env in instances().map(|(_, instance)| instance.env).collect::<BTreeSet<EnvId>>() {
+        let Some(inventory) = Inventory::new(state, env, observed, now) else { continue };
+        stuck.extend(inventory.groups.iter().filter_map(|(name, group)| {
+            Some(format!("{} {name}: {}", state.env_label(env), obstacle(&inventory, name, group, id)?))
         }));
         if stuck.len() >= DRAIN_REASONS {
             break;
@@ -56,26 +56,26 @@ pub fn drain(state: &State, id: NodeId, observed: &Observed, now: Timestamp) -> 
 }
 
 /// Why the instances of a process do not leave a node.
-fn obstacle(survey: &Survey<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
-    let is_late = |since: Timestamp| survey.now >= since.plus(DRAIN_STUCK);
+fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: NodeId) -> Option<String> {
+    let is_late = |since: Timestamp| inventory.now >= since.plus(DRAIN_STUCK);
     let is_here = |replica: &&Replica<'_>| replica.instance.node == node;
     let mut leaving = group.draining.iter().filter(is_here);
-    if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(survey.open_wait(it.instance)))) {
-        return Some(replica_text(survey, late));
+    if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(inventory.open_wait(it.instance)))) {
+        return Some(replica_text(inventory, late));
     }
-    if let Some(text) = staying_text(survey, group, node) {
+    if let Some(text) = staying_text(inventory, group, node) {
         return Some(text);
     }
     group.old.iter().find(is_here)?;
-    if matches!(survey.mode, Mode::Idle) {
+    if matches!(inventory.mode, Mode::Idle) {
         return Some(
             "its first deploy failed, so nothing replaces it; apply again, or disable the node".to_owned(),
         );
     }
     let is_failing = |it: &&Replica<'_>| it.instance.reason.is_some() || is_late(it.instance.since);
     let failing = group.keep.iter().filter(|it| !it.available).find(is_failing);
-    placing_text(survey, name, group)
-        .or_else(|| Some(format!("waits for {}", replica_text(survey, failing?))))
+    placing_text(inventory, name, group)
+        .or_else(|| Some(format!("waits for {}", replica_text(inventory, failing?))))
 }
 
 /// The moves under way on draining nodes: those in the state, and those that were planned since.
@@ -84,31 +84,33 @@ pub(super) struct Moves(BTreeMap<NodeId, u32>);
 
 impl Moves {
     /// A draining node of the group that has as many moves as it may.
-    pub(super) fn at_limit(&mut self, survey: &Survey<'_>, group: &Group<'_>) -> Option<NodeId> {
-        let state = survey.state;
-        sources(survey, group).into_iter().find(|id| *self.on(state, *id) >= state.nodes[id].drain_parallel)
+    pub(super) fn at_limit(&mut self, inventory: &Inventory<'_>, group: &Group<'_>) -> Option<NodeId> {
+        let state = inventory.state;
+        sources(inventory, group)
+            .into_iter()
+            .find(|id| *self.on(state, *id) >= state.nodes[id].drain_parallel)
     }
 
     /// Counts a move of the group.
-    pub(super) fn begin(&mut self, survey: &Survey<'_>, group: &Group<'_>) {
-        sources(survey, group).into_iter().for_each(|id| *self.on(survey.state, id) += 1);
+    pub(super) fn begin(&mut self, inventory: &Inventory<'_>, group: &Group<'_>) {
+        sources(inventory, group).into_iter().for_each(|id| *self.on(inventory.state, id) += 1);
     }
 
     fn on(&mut self, state: &State, node: NodeId) -> &mut u32 {
-        self.0.entry(node).or_insert_with(|| under_way(state, node))
+        self.0.entry(node).or_insert_with(|| moves_in_progress(state, node))
     }
 }
 
 /// The draining nodes that a move of the group counts against.
-fn sources(survey: &Survey<'_>, group: &Group<'_>) -> BTreeSet<NodeId> {
+fn sources(inventory: &Inventory<'_>, group: &Group<'_>) -> BTreeSet<NodeId> {
     let is_limited = |id: &NodeId| {
-        matches!(survey.mode, Mode::Steady(_))
-            && survey.state.nodes.get(id).is_some_and(|node| node.state == NodeState::Draining)
+        matches!(inventory.mode, Mode::Steady(_))
+            && inventory.state.nodes.get(id).is_some_and(|node| node.state == NodeState::Draining)
     };
     group.old.iter().map(|replica| replica.instance.node).filter(is_limited).collect()
 }
 
-fn under_way(state: &State, node: NodeId) -> u32 {
+fn moves_in_progress(state: &State, node: NodeId) -> u32 {
     let is_reachable = |id| state.nodes.get(&id).is_some_and(|node| node.health == NodeHealth::Reachable);
     let mut moving = BTreeSet::new();
     for (_, instance) in state.instances_on(node).filter(|(id, _)| state.replica_of(*id).is_none()) {

@@ -15,7 +15,12 @@ use holdfast_types::{Generation, InstanceId, Name, NodeId, Timestamp, plan::Node
 use std::collections::BTreeSet;
 
 /// Whether every edge that counts acts on a plan at least this new.
-pub fn let_go(state: &State, observed: &Observed, now: Timestamp, generation: Generation) -> bool {
+pub fn edges_acknowledged(
+    state: &State,
+    observed: &Observed,
+    now: Timestamp,
+    generation: Generation,
+) -> bool {
     Edges::new(state, observed, now).acknowledged(generation)
 }
 
@@ -88,9 +93,9 @@ fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<Strin
     };
     let is_edge = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.roles.contains(&NodeRole::Edge));
     let all = state.nodes.keys().filter(|id| active(id) && is_edge(id)).count();
-    let heard = edge_nodes(state, observed).filter(|(id, _, expiry)| active(id) && now < *expiry).count();
-    let silent = all - heard;
-    (heard * 2 < all).then(|| {
+    let online = edge_nodes(state, observed).filter(|(id, _, expiry)| active(id) && now < *expiry).count();
+    let silent = all - online;
+    (online * 2 < all).then(|| {
         format!(
             "{silent} of {all} edges are offline at once and may still serve: their backends are kept \
              until they reconnect or are drained (holdfast nodes drain NODE)"

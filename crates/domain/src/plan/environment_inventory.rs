@@ -9,7 +9,7 @@ use super::{
     rollout::ask,
 };
 use crate::{
-    node_plans::ways,
+    node_plans::served_routes,
     nodes::NodeHealth,
     state::{Deploy, DeployState, Environment, Instance, InstanceState, NodeState, Release, State},
 };
@@ -50,7 +50,7 @@ pub(super) struct Replica<'a> {
     /// When it will have been ready for as long as is relied on; `None` while it is not ready.
     pub(super) stable: Option<Timestamp>,
     /// The routes that reach it when it is ready.
-    pub(super) ways: BTreeSet<RouteId>,
+    pub(super) routes: BTreeSet<RouteId>,
 }
 
 impl Replica<'_> {
@@ -65,7 +65,7 @@ impl Replica<'_> {
 
     /// Where it is counted: among all, and by each route.
     fn counted(&self) -> impl Iterator<Item = Option<RouteId>> {
-        std::iter::once(None).chain(self.ways.iter().copied().map(Some))
+        std::iter::once(None).chain(self.routes.iter().copied().map(Some))
     }
 }
 
@@ -75,21 +75,23 @@ pub(super) struct Available {
     /// How many have to be left.
     pub(super) least: u32,
     /// By route; `None` counts all.
-    ways: BTreeMap<Option<RouteId>, u32>,
+    routes: BTreeMap<Option<RouteId>, u32>,
 }
 
 impl Available {
     /// Removes a seat and returns the remaining count, if enough remain on each of its routes.
     pub(super) fn spare(&mut self, replica: &Replica<'_>) -> Option<u32> {
-        let count = |way: &Option<RouteId>| self.ways.get(way).copied().unwrap_or(0);
-        let left =
-            replica.counted().map(|way| count(&way).saturating_sub(u32::from(replica.available))).min()?;
+        let count = |route: &Option<RouteId>| self.routes.get(route).copied().unwrap_or(0);
+        let left = replica
+            .counted()
+            .map(|route| count(&route).saturating_sub(u32::from(replica.available)))
+            .min()?;
         if left < self.least {
             return None;
         }
         if replica.available {
-            for way in replica.counted() {
-                *self.ways.entry(way).or_default() -= 1;
+            for route in replica.counted() {
+                *self.routes.entry(route).or_default() -= 1;
             }
         }
         Some(left)
@@ -102,13 +104,13 @@ pub(super) struct Group<'a> {
     /// How many are wanted.
     pub(super) desired: u32,
     /// How many may stay: until a deploy cuts over, also as many as there were before.
-    pub(super) most: u32,
+    pub(super) max: u32,
     /// The target's manifest has this process.
     pub(super) declared: bool,
     /// The target gives it volumes.
     pub(super) has_volumes: bool,
     /// The routes through which the target's instances are reached.
-    pub(super) ways: BTreeSet<RouteId>,
+    pub(super) routes: BTreeSet<RouteId>,
     /// A route leads to old ones that the target's do not answer: it moves, or goes, at cutover, and
     /// until then only the old ones serve it.
     pub(super) held: bool,
@@ -125,7 +127,7 @@ pub(super) struct Group<'a> {
     /// The target, or an instance that may run, declares the process `unique`.
     pub(super) unique: bool,
     /// The instance that has to stop before another is placed, because one of the two is unique.
-    pub(super) rival: Option<InstanceId>,
+    pub(super) blocker: Option<InstanceId>,
     /// Can never run.
     pub(super) failed: Vec<Replica<'a>>,
     /// Take no new connection; not released yet.
@@ -144,11 +146,11 @@ impl Group<'_> {
     }
 
     pub(super) fn available(&self) -> Available {
-        let mut ways = BTreeMap::<Option<RouteId>, u32>::new();
+        let mut routes = BTreeMap::<Option<RouteId>, u32>::new();
         for replica in self.keep.iter().chain(&self.old).filter(|replica| replica.available) {
-            replica.counted().for_each(|way| *ways.entry(way).or_default() += 1);
+            replica.counted().for_each(|route| *routes.entry(route).or_default() += 1);
         }
-        Available { least: self.desired, ways }
+        Available { least: self.desired, routes }
     }
 
     /// Whether one of the instances to keep is stable.
@@ -161,7 +163,7 @@ impl Group<'_> {
         let wanted =
             self.keep.iter().filter(|replica| replica.index.is_none_or(|index| index < self.desired));
         let relied_on = wanted.filter(|replica| replica.available && replica.is_stable(now)).count() as u32;
-        (self.desired..=self.most).contains(&(self.keep.len() as u32))
+        (self.desired..=self.max).contains(&(self.keep.len() as u32))
             && relied_on >= self.desired
             && (self.old.is_empty() || self.held)
             && self.useless.is_empty()
@@ -170,7 +172,7 @@ impl Group<'_> {
 }
 
 /// Everything about one environment that a pass decides on.
-pub(super) struct Survey<'a> {
+pub(super) struct Inventory<'a> {
     pub(super) state: &'a State,
     pub(super) env_id: EnvId,
     pub(super) env: &'a Arc<Environment>,
@@ -188,10 +190,10 @@ pub(super) struct Survey<'a> {
     pub(super) misplaced: BTreeSet<InstanceId>,
     pub(super) groups: BTreeMap<Name, Group<'a>>,
     /// The routes through which a process of a release is reached. Instances are many, releases few.
-    ways: BTreeMap<(ReleaseId, Name), BTreeSet<RouteId>>,
+    routes: BTreeMap<(ReleaseId, Name), BTreeSet<RouteId>>,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> Inventory<'a> {
     pub(super) fn new(
         state: &'a State,
         env_id: EnvId,
@@ -226,22 +228,23 @@ impl<'a> Survey<'a> {
             group.declared = true;
             group.has_volumes =
                 release.is_some_and(|release| release.manifest.volumes_of(name).next().is_some());
-            group.rival = release.and_then(|release| state.rival(env_id, release, name));
-            group.unique = process.unique || group.rival.is_some();
+            group.blocker = release.and_then(|release| state.blocking_instance(env_id, release, name));
+            group.unique = process.unique || group.blocker.is_some();
             group.desired = wanted.get(name).copied().unwrap_or(process.replicas);
-            group.most = match mode {
+            group.max = match mode {
                 Mode::Rolling(_, deploy) if deploy.state != DeployState::Cutover && env.serving.is_some() => {
                     group.desired.max(env.scale.get(name).copied().unwrap_or(0))
                 }
                 _ => group.desired,
             };
-            group.ways = release.map_or_else(BTreeSet::new, |release| ways(state, env_id, release, name));
+            group.routes =
+                release.map_or_else(BTreeSet::new, |release| served_routes(state, env_id, release, name));
         }
         let misplaced = state.misplaced(env_id);
-        let ways = BTreeMap::new();
+        let routes = BTreeMap::new();
         let waiting = waiting.map(|(id, deploy)| (id, deploy.as_ref()));
         let strategy = state.strategy(env);
-        let mut survey = Self {
+        let mut inventory = Self {
             state,
             env_id,
             env,
@@ -254,18 +257,18 @@ impl<'a> Survey<'a> {
             edges,
             misplaced,
             groups,
-            ways,
+            routes,
         };
         for (id, instance) in state.instances_of(env_id) {
-            survey.replica(id, instance);
+            inventory.replica(id, instance);
         }
-        Some(survey)
+        Some(inventory)
     }
 
     fn replica(&mut self, id: InstanceId, instance: &'a Arc<Instance>) {
         let (release, process) = (self.state.releases.get(&instance.release), &instance.process);
         let node = self.state.nodes.get(&instance.node);
-        let stranded = node.is_some_and(|node| is_offline(self.observed, (instance.node, node), self.now));
+        let stranded = node.is_some_and(|node| is_offline(self.observed, instance.node, node, self.now));
         let available =
             instance.state == InstanceState::Ready && !stranded && self.edges.acknowledged(instance.routed);
         let index = release
@@ -278,9 +281,9 @@ impl<'a> Survey<'a> {
             Mode::Steady(id) | Mode::Rolling(id, _) => Some(id),
         };
         let rolling = matches!(self.mode, Mode::Rolling(..));
-        let reached = || Some(ways(self.state, self.env_id, release?, process));
-        let known = self.ways.entry((instance.release, process.clone()));
-        let ways = known.or_insert_with(|| reached().unwrap_or_default()).clone();
+        let reached = || Some(served_routes(self.state, self.env_id, release?, process));
+        let known = self.routes.entry((instance.release, process.clone()));
+        let routes = known.or_insert_with(|| reached().unwrap_or_default()).clone();
         // What serves is relied on as soon as it is ready, a deploy's instances only when they have stayed so.
         let tried = release.filter(|_| rolling && !self.is_cut_over());
         let settling = tried.map_or_else(Default::default, |release| release.settling(process));
@@ -288,16 +291,18 @@ impl<'a> Survey<'a> {
         let lingers = self.lingers(instance);
         let recreate = self.strategy == Strategy::Recreate && target.is_some();
         // An unresponsive instance stays only if it belongs to the serving release, since it may recover.
-        let sound = instance.state == InstanceState::Ready || self.is_wanted(instance);
-        let fits = sound && target.is_some_and(|id| self.state.is_as_of(instance, id));
+        let is_viable = instance.state == InstanceState::Ready || self.is_wanted(instance);
+        let fits = is_viable && target.is_some_and(|id| self.state.is_as_of(instance, id));
         let group = self.groups.entry(instance.process.clone()).or_default();
         let recreate = recreate || group.unique || group.has_volumes || (index.is_some() && target.is_some());
         // An instance of a failed deploy that serves is kept until the next deploy.
-        let serves_on =
-            !rolling && !recreate && instance.state == InstanceState::Ready && group.ways.is_subset(&ways);
-        let is_held = rolling && group.declared && !ways.is_subset(&group.ways);
-        let replica = Replica { id, instance, index, available, stable, ways };
-        let place = match instance.state {
+        let serves_on = !rolling
+            && !recreate
+            && instance.state == InstanceState::Ready
+            && group.routes.is_subset(&routes);
+        let is_held = rolling && group.declared && !routes.is_subset(&group.routes);
+        let replica = Replica { id, instance, index, available, stable, routes };
+        let list = match instance.state {
             InstanceState::Stopped => return,
             InstanceState::Failed => &mut group.failed,
             InstanceState::Draining if instance.released => {
@@ -317,7 +322,7 @@ impl<'a> Survey<'a> {
                 &mut group.old
             }
         };
-        place.push(replica);
+        list.push(replica);
         group.lingering += u32::from(lingers);
     }
 
@@ -349,11 +354,11 @@ impl<'a> Survey<'a> {
     /// still recover.
     fn is_useless(&self, instance: &Instance) -> bool {
         let wanted = self.is_wanted(instance);
-        let hopeless = match self.mode {
+        let cannot_recover = match self.mode {
             Mode::Rolling(..) => !instance.was_ready,
             Mode::Steady(_) | Mode::Idle => true,
         };
-        !wanted && hopeless && instance.state != InstanceState::Ready
+        !wanted && cannot_recover && instance.state != InstanceState::Ready
     }
 
     /// A host that changes from a `tls` route to an HTTP route and has no certificate yet. Its old instances have one.
@@ -382,7 +387,7 @@ impl<'a> Survey<'a> {
         if group.has_volumes {
             return self.vacancies(group).len() as u32;
         }
-        if group.rival.is_some() {
+        if group.blocker.is_some() {
             return 0;
         }
         let missing = group.desired.saturating_sub(group.keep.len() as u32 + self.unmoved(group));
@@ -392,7 +397,7 @@ impl<'a> Survey<'a> {
         if group.held {
             return missing;
         }
-        missing.min((group.most + 1).saturating_sub(group.live()))
+        missing.min((group.max + 1).saturating_sub(group.live()))
     }
 
     /// Whether an instance of the same process as the old ones may run on an offline node.
@@ -405,8 +410,7 @@ impl<'a> Survey<'a> {
     /// How many instances on offline nodes may not be replaced now.
     fn unmoved(&self, group: &Group<'_>) -> u32 {
         let nodes: BTreeSet<_> = group.stranded.iter().map(|replica| replica.instance.node).collect();
-        let is_held =
-            |node: &_| move_hold(self.state, self.observed, (self.env_id, *node), self.now).is_some();
+        let is_held = |node: &_| move_hold(self.state, self.observed, self.env_id, *node, self.now).is_some();
         let held: BTreeSet<_> = nodes.into_iter().filter(is_held).collect();
         group.stranded.iter().filter(|replica| held.contains(&replica.instance.node)).count() as u32
     }
@@ -428,7 +432,7 @@ impl<'a> Survey<'a> {
     }
 
     /// Why what is missing would find no place even if what it replaces were gone; `None` if it would.
-    pub(super) fn unplaced_alone(&self) -> Option<Unplaced> {
+    pub(super) fn unplaced_without_old(&self) -> Option<Unplaced> {
         let kept: BTreeSet<InstanceId> =
             self.groups.values().flat_map(|group| &group.keep).map(|replica| replica.id).collect();
         let mut fleet = Fleet::new(self.state, self.observed, self.now);

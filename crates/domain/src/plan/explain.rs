@@ -2,7 +2,7 @@
 
 use super::{
     Observed,
-    environment_inventory::{Group, Mode, Replica, Survey},
+    environment_inventory::{Group, Inventory, Mode, Replica},
     explain_placement::{moving_text, spare_host_lines},
     explain_volumes::{self, hand_over_text, snapshots_text, volume_lines},
     fresh,
@@ -23,7 +23,7 @@ use holdfast_types::{
 use std::collections::BTreeMap;
 
 /// Instances named in one line; the rest is counted.
-const NAMED: usize = 4;
+const LISTED_INSTANCES_MAX: usize = 4;
 
 /// What a [`Difference`] says of the environment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,41 +58,41 @@ impl Difference {
 
 /// Why an environment is not as declared, and its other problems. Empty if it is healthy.
 pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Difference> {
-    let Some(survey) = Survey::new(state, env, observed, now) else { return Vec::new() };
+    let Some(inventory) = Inventory::new(state, env, observed, now) else { return Vec::new() };
     let mut lines = Vec::new();
-    deploy_line(&survey, &mut lines);
-    lines.extend(secrets_line(&survey));
-    for (name, group) in &survey.groups {
-        lines.extend(process_line(&survey, name, group));
+    deploy_line(&inventory, &mut lines);
+    lines.extend(secrets_line(&inventory));
+    for (name, group) in &inventory.groups {
+        lines.extend(process_line(&inventory, name, group));
     }
-    lines.extend(volume_lines(&survey));
-    route_lines(&survey, &mut lines);
-    node_lines(&survey, &mut lines);
-    lines.extend(spare_host_lines(&survey));
+    lines.extend(volume_lines(&inventory));
+    route_lines(&inventory, &mut lines);
+    node_lines(&inventory, &mut lines);
+    lines.extend(spare_host_lines(&inventory));
     lines
 }
 
-fn deploy_line(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
-    let Some(id) = survey.env.latest else { return };
-    let Some(deploy) = survey.state.deploys.get(&id) else { return };
-    let number = survey.state.releases.get(&deploy.release).map_or(0, |release| release.number);
+fn deploy_line(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
+    let Some(id) = inventory.env.latest else { return };
+    let Some(deploy) = inventory.state.deploys.get(&id) else { return };
+    let number = inventory.state.releases.get(&deploy.release).map_or(0, |release| release.number);
     let (actual, why) = match (deploy.state, &deploy.failure) {
         (DeployState::Succeeded, _) => return,
         (DeployState::Failed, failure) => {
             let cause = failure.as_ref().map_or_else(String::new, failure_text);
-            let back = way_back(survey.state, id).unwrap_or_default();
+            let back = rollback_hint(inventory.state, id).unwrap_or_default();
             ("failed".to_owned(), [cause, back].join(" — ").trim_matches([' ', '—']).to_owned())
         }
-        (DeployState::Cutover, _) => ("cut over".to_owned(), waiting(survey)),
-        _ if survey.waiting.is_some_and(|(waiting, _)| waiting == id) => {
-            let left = deploy.deadline.since(survey.now).as_ms() / 1000;
-            let wanted = secrets_wanted(survey.state, deploy);
+        (DeployState::Cutover, _) => ("cut over".to_owned(), waiting(inventory)),
+        _ if inventory.waiting.is_some_and(|(waiting, _)| waiting == id) => {
+            let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
+            let wanted = secrets_wanted(inventory.state, deploy);
             ("waiting".to_owned(), format!("{wanted}; gives up in {left}s"))
         }
         (state, _) => {
             let tries = format!("{} of {} attempts failed", deploy.failures, deploy.attempts);
-            let left = deploy.deadline.since(survey.now).as_ms() / 1000;
-            let text = format!("{}; {tries}; gives up in {left}s", waiting(survey));
+            let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
+            let text = format!("{}; {tries}; gives up in {left}s", waiting(inventory));
             (format!("{state:?}").to_lowercase(), text)
         }
     };
@@ -102,7 +102,7 @@ fn deploy_line(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
         desired: format!("release {number}"),
         actual,
         why,
-        since: survey.env.changed,
+        since: inventory.env.changed,
     });
 }
 
@@ -117,11 +117,11 @@ pub(super) fn secrets_wanted(state: &State, deploy: &Deploy) -> String {
 }
 
 /// Instances that have other secrets than the newest: a rollout of them is under way, or has stopped.
-fn secrets_line(survey: &Survey<'_>) -> Option<Difference> {
-    let bundle = survey.state.secrets.bundles.get(&survey.env_id)?;
+fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
+    let bundle = inventory.state.secrets.bundles.get(&inventory.env_id)?;
     let newest = bundle.newest();
     let mut counts = BTreeMap::<Option<u32>, usize>::new();
-    let live = survey.state.instances_of(survey.env_id).filter(|(_, instance)| instance.is_live());
+    let live = inventory.state.instances_of(inventory.env_id).filter(|(_, instance)| instance.is_live());
     live.for_each(|(_, instance)| *counts.entry(instance.secrets).or_default() += 1);
     if counts.keys().all(|version| *version == Some(newest)) {
         return None;
@@ -131,7 +131,7 @@ fn secrets_line(survey: &Survey<'_>) -> Option<Difference> {
         None => format!("none on {count}"),
     };
     let carried = |deploy: &Deploy| deploy.secrets == Some(newest) && deploy.state.is_active();
-    let rolling = survey.env.rolling.and_then(|id| survey.state.deploys.get(&id));
+    let rolling = inventory.env.rolling.and_then(|id| inventory.state.deploys.get(&id));
     let why = match rolling {
         Some(deploy) if carried(deploy) => "instances are replaced one by one".to_owned(),
         Some(_) => "the pending deploy will apply it".to_owned(),
@@ -163,11 +163,11 @@ fn failure_text(failure: &DeployFailure) -> String {
 }
 
 /// What to do about a deploy that failed, or whose instances crash; none for a healthy one.
-pub fn way_back(state: &State, id: DeployId) -> Option<String> {
+pub fn rollback_hint(state: &State, id: DeployId) -> Option<String> {
     let deploy = state.deploys.get(&id)?;
     let env = state.envs.get(&deploy.env)?;
     let serves = serves(state, deploy.env);
-    let way = match deploy.state {
+    let hint = match deploy.state {
         DeployState::Failed if env.serving.is_none() => Some(format!("{serves}; fix and apply again")),
         DeployState::Failed if deploy.kind == DeployKind::Secrets => {
             Some(format!("{serves}; holdfast secrets rollback, or set them again"))
@@ -179,7 +179,7 @@ pub fn way_back(state: &State, id: DeployId) -> Option<String> {
         }
         _ => None,
     }?;
-    Some(snapshots_text(state, deploy).map(|snapshots| format!("{way}; {snapshots}")).unwrap_or(way))
+    Some(snapshots_text(state, deploy).map(|snapshots| format!("{hint}; {snapshots}")).unwrap_or(hint))
 }
 
 /// What answers now in an environment, by release.
@@ -206,22 +206,22 @@ pub fn serves(state: &State, env_id: EnvId) -> String {
 }
 
 /// What a deploy is waiting for, in words.
-pub(super) fn waiting(survey: &Survey<'_>) -> String {
-    let mut waits: Vec<String> = if survey.is_cut_over() {
-        unfinished(survey)
+pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
+    let mut waits: Vec<String> = if inventory.is_cut_over() {
+        unfinished(inventory)
     } else {
-        survey
+        inventory
             .groups
             .iter()
-            .filter(|(_, group)| group.declared && !group.is_rolled(survey.now))
+            .filter(|(_, group)| group.declared && !group.is_rolled(inventory.now))
             .map(|(name, group)| {
                 let count = format!("{name}: {} of {} available", group.kept_available(), group.desired);
-                let why = troubles(survey, name, group).join("; ");
+                let why = problems(inventory, name, group).join("; ");
                 if why.is_empty() { count } else { format!("{count}: {why}") }
             })
             .collect()
     };
-    if let Some(host) = survey.uncertified() {
+    if let Some(host) = inventory.uncertified() {
         waits.push(format!("a certificate for {host}, whose tls route serves until then (holdfast certs)"));
     }
     if waits.is_empty() {
@@ -235,27 +235,30 @@ pub(super) fn waiting(survey: &Survey<'_>) -> String {
     text
 }
 
-fn process_line(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
-    let mut troubles = troubles(survey, name, group);
+fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
+    let mut problems = problems(inventory, name, group);
     let ready = group.keep.iter().chain(&group.old).filter(|replica| replica.ready()).count();
-    let is_well = troubles.is_empty() && (group.is_rolled(survey.now) || matches!(survey.mode, Mode::Idle));
+    let is_healthy =
+        problems.is_empty() && (group.is_rolled(inventory.now) || matches!(inventory.mode, Mode::Idle));
     let crashes = group.keep.iter().chain(&group.old).filter(|replica| replica.ready());
-    let crashes: Vec<(&Replica<'_>, &Crash)> =
-        crashes.filter_map(|replica| Some((replica, replica.instance.recent_crash(survey.now)?))).collect();
-    if is_well && crashes.is_empty() {
+    let crashes: Vec<(&Replica<'_>, &Crash)> = crashes
+        .filter_map(|replica| Some((replica, replica.instance.recent_crash(inventory.now)?)))
+        .collect();
+    if is_healthy && crashes.is_empty() {
         return None;
     }
     let is_looping = crashes.iter().any(|(_, crash)| crash.in_a_row > 1);
-    troubles.extend(crashes.iter().take(NAMED).map(|(replica, crash)| crash_text(replica, crash)));
+    problems
+        .extend(crashes.iter().take(LISTED_INSTANCES_MAX).map(|(replica, crash)| crash_text(replica, crash)));
     let replicas = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
     let since = replicas.into_iter().flatten().map(|replica| replica.instance.changed).max();
-    let since = since.unwrap_or(survey.env.changed);
+    let since = since.unwrap_or(inventory.env.changed);
     Some(Difference {
-        severity: if is_well && !is_looping { Severity::Info } else { Severity::Problem },
+        severity: if is_healthy && !is_looping { Severity::Info } else { Severity::Problem },
         subject: name.to_string(),
         desired: format!("{} wanted", group.desired),
         actual: format!("{ready} ready"),
-        why: troubles.join("; "),
+        why: problems.join("; "),
         since,
     })
 }
@@ -270,24 +273,24 @@ fn crash_text(replica: &Replica<'_>, crash: &Crash) -> String {
 }
 
 /// Everything that keeps a process from being as wanted.
-fn troubles(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Vec<String> {
+fn problems(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Vec<String> {
     let mut texts = Vec::new();
-    let unready = group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(survey.now));
+    let unready = group.keep.iter().filter(|replica| !replica.available || !replica.is_stable(inventory.now));
     let old = group.old.iter().filter(|replica| !replica.ready());
     let others = old.chain(&group.evicted).chain(&group.failed).chain(&group.draining);
     let named: Vec<&Replica<'_>> = unready.chain(others).collect();
-    texts.extend(named.iter().take(NAMED).map(|replica| replica_text(survey, replica)));
-    if named.len() > NAMED {
-        texts.push(format!("and {} more like these", named.len() - NAMED));
+    texts.extend(named.iter().take(LISTED_INSTANCES_MAX).map(|replica| replica_text(inventory, replica)));
+    if named.len() > LISTED_INSTANCES_MAX {
+        texts.push(format!("and {} more like these", named.len() - LISTED_INSTANCES_MAX));
     }
-    if let Some(text) = placing_text(survey, name, group) {
+    if let Some(text) = placing_text(inventory, name, group) {
         texts.push(text);
     }
     if group.has_volumes {
-        texts.extend(hand_over_text(survey, group));
+        texts.extend(hand_over_text(inventory, group));
     } else {
-        texts.extend(rival_text(survey, group));
-        texts.extend(moving_text(survey, name, group));
+        texts.extend(blocker_text(inventory, group));
+        texts.extend(moving_text(inventory, name, group));
     }
     if group.has_volumes && !group.stranded.is_empty() {
         texts.push(format!(
@@ -304,27 +307,30 @@ fn troubles(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Vec<String> 
 }
 
 /// Why what is missing of a process is not placed.
-pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
-    if !group.has_volumes && (survey.strategy == Strategy::Recreate || group.unique) && !group.old.is_empty()
+pub(super) fn placing_text(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
+    if !group.has_volumes
+        && (inventory.strategy == Strategy::Recreate || group.unique)
+        && !group.old.is_empty()
     {
-        let unplaced = survey.unplaced_alone()?;
+        let unplaced = inventory.unplaced_without_old()?;
         return Some(format!("even without the old instances, which keep running, {unplaced}"));
     }
-    if survey.room(group) == 0 {
+    if inventory.room(group) == 0 {
         return None;
     }
-    if let Some(until) = survey.held_until() {
-        let row = survey.env.failed_in_a_row;
+    if let Some(until) = inventory.held_until() {
+        let row = inventory.env.failed_in_a_row;
         return Some(format!("{row} failures in a row: the next is placed at {until}"));
     }
     if group.has_volumes {
-        return explain_volumes::placing_text(survey, name, group);
+        return explain_volumes::placing_text(inventory, name, group);
     }
-    let mut fleet = Fleet::new(survey.state, survey.observed, survey.now);
-    let placed = fleet.place(survey.state, &ask(survey, name, survey.room(group))?);
+    let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
+    let placed = fleet.place(inventory.state, &ask(inventory, name, inventory.room(group))?);
     let unplaced = placed.unplaced?;
-    let is_cramped =
-        survey.strategy == Strategy::Rolling && !group.old.is_empty() && survey.unplaced_alone().is_none();
+    let is_cramped = inventory.strategy == Strategy::Rolling
+        && !group.old.is_empty()
+        && inventory.unplaced_without_old().is_none();
     let hint = if is_cramped {
         "; there would be if the old ones stopped first: strategy = \"recreate\" below [deploy]"
     } else {
@@ -334,9 +340,9 @@ pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) 
 }
 
 /// What a unique process waits for before it starts again.
-fn rival_text(survey: &Survey<'_>, group: &Group<'_>) -> Option<String> {
-    let id = group.rival.filter(|_| (group.keep.len() as u32) < group.desired)?;
-    let node = survey.state.nodes.get(&survey.state.instances.get(&id)?.node)?;
+fn blocker_text(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<String> {
+    let id = group.blocker.filter(|_| (group.keep.len() as u32) < group.desired)?;
+    let node = inventory.state.nodes.get(&inventory.state.instances.get(&id)?.node)?;
     let waits =
         format!("it is unique: the next starts when {} reports that {} stopped", node.name, short(id));
     Some(match node.health {
@@ -348,29 +354,29 @@ fn rival_text(survey: &Survey<'_>, group: &Group<'_>) -> Option<String> {
 }
 
 /// What an instance is doing, or waiting for.
-pub(super) fn replica_text(survey: &Survey<'_>, replica: &Replica<'_>) -> String {
+pub(super) fn replica_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> String {
     let instance = replica.instance;
-    let node = survey.state.nodes.get(&instance.node);
+    let node = inventory.state.nodes.get(&instance.node);
     let mut text = format!("{} {}", short(replica.id), format!("{:?}", instance.state).to_lowercase());
     if let Some(node) = node {
         text.push_str(&format!(" on {}", node.name));
     }
     match instance.state {
         InstanceState::Ready => {
-            let behind = survey.edges.behind(instance.routed);
-            match replica.stable.filter(|at| behind.is_empty() && survey.now < *at) {
+            let behind = inventory.edges.behind(instance.routed);
+            match replica.stable.filter(|at| behind.is_empty() && inventory.now < *at) {
                 Some(at) => {
-                    let (so_far, all) = (survey.now.since(instance.since), at.since(instance.since));
+                    let (so_far, all) = (inventory.now.since(instance.since), at.since(instance.since));
                     text.push_str(&format!(": stable when ready for {all}, so far {}", so_far.roughly()));
                 }
                 None => text.push_str(&format!(": {}", behind.join(", "))),
             }
         }
-        InstanceState::Draining if survey.edges.holds(replica.id) => {
+        InstanceState::Draining if inventory.edges.holds(replica.id) => {
             text.push_str(": connections are still open")
         }
         InstanceState::Draining => {
-            let behind = survey.edges.behind(instance.routed);
+            let behind = inventory.edges.behind(instance.routed);
             if !behind.is_empty() {
                 text.push_str(&format!(": {}", behind.join(", ")));
             }
@@ -390,7 +396,7 @@ pub(super) fn replica_text(survey: &Survey<'_>, replica: &Replica<'_>) -> String
             }
         }
     }
-    let agent = survey.observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
+    let agent = inventory.observed.nodes.get(&instance.node).and_then(|node| node.agent.as_ref());
     let notes = agent.and_then(|agent| agent.notes.get(&replica.id));
     if let Some(note) =
         notes.and_then(|notes| notes.first()).filter(|_| instance.state != InstanceState::Ready)
@@ -401,13 +407,13 @@ pub(super) fn replica_text(survey: &Survey<'_>, replica: &Replica<'_>) -> String
     text
 }
 
-fn route_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
-    for (_, route) in survey.state.routes_of(survey.env_id) {
-        let (actual, why) = match ports::closed(survey.state, survey.observed, route) {
+fn route_lines(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
+    for (_, route) in inventory.state.routes_of(inventory.env_id) {
+        let (actual, why) = match ports::closed(inventory.state, inventory.observed, route) {
             Some(why) => ("closed".to_owned(), why),
             None if route.state == RouteState::Active => continue,
             None => {
-                let behind = survey.edges.behind(route.routed).join(", ");
+                let behind = inventory.edges.behind(route.routed).join(", ");
                 (format!("{:?}", route.state).to_lowercase(), behind)
             }
         };
@@ -417,36 +423,37 @@ fn route_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
             desired: "active".to_owned(),
             actual,
             why,
-            since: survey.state.event_of(route.routed).unwrap_or(survey.state.head),
+            since: inventory.state.event_of(route.routed).unwrap_or(inventory.state.head),
         });
     }
 }
 
 /// Unhealthy nodes that have instances of this environment.
-fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
-    let here = survey.state.instances_of(survey.env_id);
+fn node_lines(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
+    let here = inventory.state.instances_of(inventory.env_id);
     let mut nodes: std::collections::BTreeSet<NodeId> =
         here.filter(|(_, instance)| instance.holds_memory()).map(|(_, instance)| instance.node).collect();
     // Its edge may route this environment, and its agent run what this log does not know.
-    nodes.extend(survey.observed.nodes.iter().filter(|(_, seen)| seen.apart.is_some()).map(|(id, _)| *id));
+    nodes.extend(inventory.observed.nodes.iter().filter(|(_, seen)| seen.apart.is_some()).map(|(id, _)| *id));
     for id in nodes {
-        let Some(node) = survey.state.nodes.get(&id) else { continue };
-        let pressure = survey.observed.agent(id).and_then(|seen| seen.pressure);
-        let apart = survey.observed.nodes.get(&id).and_then(|seen| seen.apart.clone());
-        let mut own = survey.state.volumes.of_env(survey.env_id);
+        let Some(node) = inventory.state.nodes.get(&id) else { continue };
+        let pressure = inventory.observed.agent(id).and_then(|seen| seen.pressure);
+        let apart = inventory.observed.nodes.get(&id).and_then(|seen| seen.apart.clone());
+        let mut own = inventory.state.volumes.of_env(inventory.env_id);
         let has_volumes = own.any(|(_, volume)| volume.node == id && volume.is_current());
         // The environment does not need the node any more, which may stay offline for good.
         let is_replaced = node.health == NodeHealth::Offline
             && apart.is_none()
             && !has_volumes
-            && !survey.state.instances_on(id).any(|(_, it)| it.env == survey.env_id && it.is_live());
+            && !inventory.state.instances_on(id).any(|(_, it)| it.env == inventory.env_id && it.is_live());
         let (actual, mut why) = match (node.health, node.state, pressure) {
             _ if apart.is_some() => ("apart".to_owned(), apart.unwrap_or_default()),
             _ if is_replaced => {
                 ("offline".to_owned(), "its old instances are stopped when it returns".to_owned())
             }
             (NodeHealth::Offline, _, _) => {
-                let hold = move_hold(survey.state, survey.observed, (survey.env_id, id), survey.now);
+                let hold =
+                    move_hold(inventory.state, inventory.observed, inventory.env_id, id, inventory.now);
                 let lost = "its instances are replaced where there is room".to_owned();
                 ("offline".to_owned(), hold.unwrap_or(lost))
             }
@@ -459,7 +466,7 @@ fn node_lines(survey: &Survey<'_>, lines: &mut Vec<Difference>) {
             (_, _, Some(reason)) => {
                 ("under pressure".to_owned(), format!("{reason}: nothing new is placed there"))
             }
-            _ if !fresh(survey.observed.agent(id), survey.now) => {
+            _ if !fresh(inventory.observed.agent(id), inventory.now) => {
                 (Difference::SILENT.to_owned(), "its agent has not reported yet".to_owned())
             }
             _ => continue,

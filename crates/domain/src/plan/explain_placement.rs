@@ -4,7 +4,7 @@
 use super::{
     Difference, Observed, Severity,
     drains::Moves,
-    environment_inventory::{Group, Survey},
+    environment_inventory::{Group, Inventory},
     placement::{Ask, Fleet},
     rollout::{ask, short},
     spare_host::shortfalls,
@@ -29,10 +29,10 @@ pub struct Candidate {
 /// For each process the nodes that run it, then those that could, then the others; at most
 /// [`limits::EXPLAINED_NODES`] of them.
 pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Candidate> {
-    let Some(survey) = Survey::new(state, env, observed, now) else { return Vec::new() };
+    let Some(inventory) = Inventory::new(state, env, observed, now) else { return Vec::new() };
     let (fleet, mut rows) = (Fleet::new(state, observed, now), Vec::new());
-    for (name, group) in &survey.groups {
-        let Some(ask) = ask(&survey, name, 1) else { continue };
+    for (name, group) in &inventory.groups {
+        let Some(ask) = ask(&inventory, name, 1) else { continue };
         let mut running = BTreeMap::<NodeId, Vec<InstanceId>>::new();
         for replica in group.keep.iter().chain(&group.old).chain(&group.stranded) {
             running.entry(replica.instance.node).or_default().push(replica.id);
@@ -83,19 +83,19 @@ fn matched(state: &State, node: &Node, ask: &Ask) -> Vec<String> {
 }
 
 /// Why an old instance has to move, or has not begun to.
-pub(super) fn moving_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
+pub(super) fn moving_text(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
     if group.live() <= group.desired
-        && let Some(id) = Moves::default().at_limit(survey, group)
+        && let Some(id) = Moves::default().at_limit(inventory, group)
     {
-        let node = &survey.state.nodes[&id];
+        let node = &inventory.state.nodes[&id];
         return Some(format!(
             "waits for its turn: the drain of {} moves {} at a time",
             node.name, node.drain_parallel
         ));
     }
-    let rules = &survey.process(name)?.placement;
-    let replica = group.old.iter().find(|replica| survey.misplaced.contains(&replica.id))?;
-    let node = survey.state.nodes.get(&replica.instance.node)?;
+    let rules = &inventory.process(name)?.placement;
+    let replica = group.old.iter().find(|replica| inventory.misplaced.contains(&replica.id))?;
+    let node = inventory.state.nodes.get(&replica.instance.node)?;
     let why = if rules.allows(&node.labels) {
         "has another instance (one_per_host)".to_owned()
     } else {
@@ -105,19 +105,19 @@ pub(super) fn moving_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -
 }
 
 /// Processes that ask for a spare host and have none.
-pub(super) fn spare_host_lines(survey: &Survey<'_>) -> Vec<Difference> {
-    let mut processes = survey.release.iter().flat_map(|release| release.manifest.processes.values());
+pub(super) fn spare_host_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
+    let mut processes = inventory.release.iter().flat_map(|release| release.manifest.processes.values());
     if !processes.any(|process| process.placement.spare_host) {
         return Vec::new();
     }
-    let own = shortfalls(survey.state, None).into_iter().filter(|((env, _), _)| *env == survey.env_id);
+    let own = shortfalls(inventory.state, None).into_iter().filter(|((env, _), _)| *env == inventory.env_id);
     own.map(|((_, name), shortfall)| Difference {
         severity: Severity::Info,
         subject: format!("spare host of {name}"),
         desired: "room for the loss of one host".to_owned(),
         actual: "not enough room".to_owned(),
         why: format!("{shortfall}; add a node or free memory"),
-        since: survey.env.changed,
+        since: inventory.env.changed,
     })
     .collect()
 }

@@ -3,10 +3,10 @@
 use super::{ALERT_LISTED_NODES_MAX, PLAN_STEPS};
 use super::{
     Difference, Severity,
-    environment_inventory::{Group, Survey},
+    environment_inventory::{Group, Inventory},
     placement::Fleet,
     rollout::short,
-    volume_placement::Sites,
+    volume_placement::VolumePlacer,
 };
 use crate::{
     state::{Deploy, State},
@@ -18,14 +18,14 @@ use holdfast_types::{ByteSize, DurationMs, Name, NodeId, VolumeId, volume::Condi
 const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
 
 /// Why the first replica that is not placed is not.
-pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
-    if survey.awaits_others() {
+pub(super) fn placing_text(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
+    if inventory.awaits_others() {
         return Some("old instances of other processes stop first (recreate)".to_owned());
     }
-    let mut fleet = Fleet::new(survey.state, survey.observed, survey.now);
-    let (mut sites, mut chosen) = (Sites::new(survey.observed), Vec::new());
-    for replica in survey.vacancies(group).into_iter().take(PLAN_STEPS) {
-        match sites.take(survey, &mut fleet, survey.seat(name, replica)?, &chosen) {
+    let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
+    let (mut placer, mut chosen) = (VolumePlacer::new(inventory.observed), Vec::new());
+    for replica in inventory.vacancies(group).into_iter().take(PLAN_STEPS) {
+        match placer.take(inventory, &mut fleet, inventory.replica_slot(name, replica)?, &chosen) {
             Ok(node) => chosen.push((replica, node)),
             Err(why) => return Some(format!("replica {replica}: {why}")),
         }
@@ -34,21 +34,21 @@ pub(super) fn placing_text(survey: &Survey<'_>, name: &Name, group: &Group<'_>) 
 }
 
 /// What the next hand-over waits for.
-pub(super) fn hand_over_text(survey: &Survey<'_>, group: &Group<'_>) -> Option<String> {
-    let next = group.keep.iter().find(|it| survey.state.awaited(it.id).next().is_some())?;
-    let (old, found) = survey.state.awaited(next.id).max_by_key(|(_, it)| it.is_live())?;
+pub(super) fn hand_over_text(inventory: &Inventory<'_>, group: &Group<'_>) -> Option<String> {
+    let next = group.keep.iter().find(|it| inventory.state.awaited(it.id).next().is_some())?;
+    let (old, found) = inventory.state.awaited(next.id).max_by_key(|(_, it)| it.is_live())?;
     let (new, old) = (short(next.id), short(old));
-    Some(match survey.hand_over_wait(group, next).filter(|_| found.is_live()) {
+    Some(match inventory.hand_over_wait(group, next).filter(|_| found.is_live()) {
         Some(why) => format!("{old} keeps running until {new} can take over: {why}"),
         None => format!("{new} starts when {old} has stopped"),
     })
 }
 
 /// Why instances of a process stay on a draining node.
-pub(super) fn staying_text(survey: &Survey<'_>, group: &Group<'_>, node: NodeId) -> Option<String> {
+pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: NodeId) -> Option<String> {
     let mut here = group.keep.iter().chain(&group.old).filter(|it| it.instance.node == node);
-    let stays = here.find(|it| survey.state.is_pinned(it.id, it.instance))?;
-    let name = survey.state.volumes.of_instance(stays.id).next()?.1.short_name();
+    let stays = here.find(|it| inventory.state.is_pinned(it.id, it.instance))?;
+    let name = inventory.state.volumes.of_instance(stays.id).next()?.1.short_name();
     Some(format!(
         "it stays, because volume {name} is on this node; to move it, scale it to 0, run holdfast volumes backup \
          {name}, then holdfast volumes restore {name} --backup latest --to NODE"
@@ -70,37 +70,33 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
 }
 
 /// The volumes of wanted replicas that cannot be used, or do not have their size.
-pub(super) fn volume_lines(survey: &Survey<'_>) -> Vec<Difference> {
+pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
     let mut lines = Vec::new();
-    for declared in survey.release.iter().flat_map(|release| &release.manifest.volumes) {
-        for replica in 0..survey.groups.get(&declared.process).map_or(0, |group| group.desired) {
-            let Some((id, volume)) = survey.state.volumes.named(survey.env_id, &declared.name, replica)
+    for declared in inventory.release.iter().flat_map(|release| &release.manifest.volumes) {
+        for replica in 0..inventory.groups.get(&declared.process).map_or(0, |group| group.desired) {
+            let Some((id, volume)) = inventory.state.volumes.named(inventory.env_id, &declared.name, replica)
             else {
                 continue;
             };
             let size = declared.size.max(volume.size);
-            let trouble = unusable(survey.state, (id, volume), &declared.process);
+            let trouble = unusable(inventory.state, id, volume, &declared.process);
             let trouble = trouble.map(|(actual, why)| ("ready".to_owned(), actual.to_owned(), why));
             let small =
-                || Some((size.to_string(), volume.report.size.to_string(), small(survey, volume, size)?));
+                || Some((size.to_string(), volume.report.size.to_string(), small(inventory, volume, size)?));
             lines.extend(trouble.or_else(small).map(|(desired, actual, why)| Difference {
                 severity: Severity::Problem,
                 subject: format!("volume {}", volume.short_name()),
                 desired,
                 actual,
                 why,
-                since: survey.env.changed,
+                since: inventory.env.changed,
             }));
         }
     }
     lines
 }
 
-fn unusable(
-    state: &State,
-    (id, volume): (VolumeId, &Volume),
-    process: &Name,
-) -> Option<(&'static str, String)> {
+fn unusable(state: &State, id: VolumeId, volume: &Volume, process: &Name) -> Option<(&'static str, String)> {
     let (name, node) = (volume.short_name(), state.node_name(volume.node));
     let restore = |to: &str| match (
         state.volumes.replacement(id),
@@ -142,10 +138,10 @@ fn unusable(
 }
 
 /// Why a volume has not grown to this size.
-fn small(survey: &Survey<'_>, volume: &Volume, size: ByteSize) -> Option<String> {
+fn small(inventory: &Inventory<'_>, volume: &Volume, size: ByteSize) -> Option<String> {
     if size == volume.size {
         return volume.report.grow_error.clone();
     }
     let more = ByteSize::from_bytes(size.bytes() - volume.size.bytes());
-    Some(Rooms::of(survey.observed).fits(survey.state, volume.node, more).err()?.to_string())
+    Some(Rooms::of(inventory.observed).fits(inventory.state, volume.node, more).err()?.to_string())
 }

@@ -3,24 +3,24 @@
 
 use super::{
     PLAN_STEPS,
-    environment_inventory::{Group, Mode, Replica, Survey},
+    environment_inventory::{Group, Inventory, Mode, Replica},
     placement::Fleet,
     rollout::{Pass, short},
-    volume_placement::Sites,
+    volume_placement::VolumePlacer,
 };
 use crate::{
     InstanceCommand,
     command::Command,
-    instances::handover::{Seat, obstacle},
+    instances::handover::{ReplicaSlot, obstacle},
     volumes::{Rooms, Volume, VolumeCommand},
 };
 use holdfast_types::{ByteSize, DeployId, Name, VolumeId, manifest::Strategy, volume::Condition};
 use std::collections::BTreeSet;
 
-impl<'a> Survey<'a> {
+impl<'a> Inventory<'a> {
     /// A replica as the target declares it.
-    pub(super) fn seat<'s>(&'s self, process: &'s Name, replica: u32) -> Option<Seat<'s>> {
-        Some(Seat { env: self.env_id, manifest: &self.release?.manifest, process, replica })
+    pub(super) fn replica_slot<'s>(&'s self, process: &'s Name, replica: u32) -> Option<ReplicaSlot<'s>> {
+        Some(ReplicaSlot { env: self.env_id, manifest: &self.release?.manifest, process, replica })
     }
 
     /// The wanted replicas that have no instance of the target. One on an offline node keeps its place.
@@ -71,8 +71,8 @@ impl<'a> Survey<'a> {
 impl Pass<'_, '_> {
     /// Grows one volume to its declared size. The next pass sees what room is left then.
     pub(super) fn grow_volume(&mut self) {
-        let Survey { state, observed, env, .. } = *self.survey;
-        for (volume, found, size) in self.survey.undersized() {
+        let Inventory { state, observed, env, .. } = *self.inventory;
+        for (volume, found, size) in self.inventory.undersized() {
             let (rooms, more) =
                 (Rooms::of(observed), ByteSize::from_bytes(size.bytes() - found.size.bytes()));
             if rooms.fits(state, found.node, more).is_ok() {
@@ -85,10 +85,10 @@ impl Pass<'_, '_> {
     pub(super) fn reconcile_volumes(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
         self.retire(group);
         self.fill(name, group, target);
-        let survey = self.survey;
+        let inventory = self.inventory;
         let mut queued =
-            group.keep.iter().filter(|it| survey.state.is_queued(it.id) && !is_surplus(it, group.most));
-        if let Some(next) = queued.find(|it| survey.hand_over_wait(group, it).is_none()) {
+            group.keep.iter().filter(|it| inventory.state.is_queued(it.id) && !is_surplus(it, group.max));
+        if let Some(next) = queued.find(|it| inventory.hand_over_wait(group, it).is_none()) {
             let command = Command::Instance(InstanceCommand::HandOver { instance: next.id });
             self.push(command, next.instance.changed, "it is prepared, and waits for its volumes");
         }
@@ -96,7 +96,7 @@ impl Pass<'_, '_> {
 
     /// Stops what no hand-over replaces. Volumes are only detached.
     fn retire(&mut self, group: &Group<'_>) {
-        let Survey { state, now, .. } = *self.survey;
+        let Inventory { state, now, .. } = *self.inventory;
         let wanted = group.keep.iter().filter(|it| it.available && !is_surplus(it, group.desired));
         let is_replaced = wanted.count() as u32 >= group.desired && group.is_proven(now);
         let surplus = |it: &Replica<'_>| {
@@ -105,7 +105,7 @@ impl Pass<'_, '_> {
         let mut available = group.available();
         for replica in &group.keep {
             let is_far = |node| node != replica.instance.node && !state.is_reachable(node);
-            if is_surplus(replica, group.most) {
+            if is_surplus(replica, group.max) {
                 self.drain(replica, surplus(replica));
             } else if state.awaited(replica.id).any(|(_, other)| is_far(other.node)) {
                 self.drain(replica, "it waits for an instance on an offline node");
@@ -114,7 +114,7 @@ impl Pass<'_, '_> {
         for replica in group.old.iter().filter(|it| !state.is_awaited(it.id)) {
             if state.is_queued(replica.id) {
                 self.drain(replica, "it waits for a hand-over, and is no longer wanted");
-            } else if is_surplus(replica, if is_replaced { group.desired } else { group.most }) {
+            } else if is_surplus(replica, if is_replaced { group.desired } else { group.max }) {
                 self.drain(replica, surplus(replica));
             } else if is_replaced
                 && !state.is_pinned(replica.id, replica.instance)
@@ -138,21 +138,23 @@ impl Pass<'_, '_> {
 
     /// Places an instance for each replica that has none of the target.
     fn fill(&mut self, name: &Name, group: &Group<'_>, deploy: DeployId) {
-        let survey = self.survey;
-        let Survey { state, observed, now, env_id: env, .. } = *survey;
-        if survey.held_until().is_some() || survey.awaits_others() {
+        let inventory = self.inventory;
+        let Inventory { state, observed, now, env_id: env, .. } = *inventory;
+        if inventory.held_until().is_some() || inventory.awaits_others() {
             return;
         }
         let mut chosen = Vec::new();
-        for replica in survey.vacancies(group) {
-            let Some(seat) = survey.seat(name, replica).filter(|_| self.steps.len() < PLAN_STEPS) else {
+        for replica in inventory.vacancies(group) {
+            let Some(replica_slot) =
+                inventory.replica_slot(name, replica).filter(|_| self.steps.len() < PLAN_STEPS)
+            else {
                 return;
             };
             let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
-            let sites = self.round.sites.get_or_insert_with(|| Sites::new(observed));
-            let Ok(node) = sites.take(survey, fleet, seat, &chosen) else {
+            let placer = self.round.placer.get_or_insert_with(|| VolumePlacer::new(observed));
+            let Ok(node) = placer.take(inventory, fleet, replica_slot, &chosen) else {
                 // Where one replica without volumes finds no node, the next finds none either.
-                if seat.volumes(state).is_empty() {
+                if replica_slot.volumes(state).is_empty() {
                     return;
                 }
                 continue;
@@ -162,7 +164,7 @@ impl Pass<'_, '_> {
                 InstanceCommand::AllocateReplica { env, process: name.clone(), replica, deploy, node };
             self.push(
                 Command::Instance(command),
-                survey.env.changed,
+                inventory.env.changed,
                 format!("replica {replica} of {name} is wanted"),
             );
             // Which instance without volumes is left for the next replica shows in the next pass.

@@ -19,24 +19,25 @@ const HORIZON_STEP: DurationMs = DurationMs::from_secs(600);
 
 /// When the last lease of a node's roles ends. A node that has just enrolled gets time to start them.
 fn expiry(observed: &Observed, id: NodeId, now: Timestamp) -> Timestamp {
-    let heard = [observed.agent(id), observed.edge(id)].into_iter().flatten().max_by_key(|role| role.last);
-    match heard {
+    let last_report =
+        [observed.agent(id), observed.edge(id)].into_iter().flatten().max_by_key(|role| role.last);
+    match last_report {
         None if id.time() <= now => {
             observed.expiry(None).max(id.time().plus(observed.lease().max(LEASE_FAILOVER)))
         }
-        _ => observed.expiry(heard),
+        _ => observed.expiry(last_report),
     }
 }
 
 /// Whether a role of a node has renewed its lease, and that is not over.
-fn heard(observed: &Observed, id: NodeId, now: Timestamp) -> bool {
+fn has_live_lease(observed: &Observed, id: NodeId, now: Timestamp) -> bool {
     let mut roles = [observed.agent(id), observed.edge(id)].into_iter().flatten();
     roles.any(|role| fresh(Some(role), now) && now < role.last.plus(observed.lease()))
 }
 
 /// Whether a node is offline, and has not just returned.
-pub(super) fn is_offline(observed: &Observed, (id, node): (NodeId, &Node), now: Timestamp) -> bool {
-    node.health == NodeHealth::Offline && !heard(observed, id, now)
+pub(super) fn is_offline(observed: &Observed, id: NodeId, node: &Node, now: Timestamp) -> bool {
+    node.health == NodeHealth::Offline && !has_live_lease(observed, id, now)
 }
 
 /// Why nothing is replaced though nodes are offline: most of them are silent at once. Disabled nodes and those that an
@@ -51,7 +52,7 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
     let soon = now.plus(DurationMs::from_ms(observed.lease().as_ms() / 2));
     let (mut all, mut silent, mut is_any_over) = (0u64, 0u64, false);
     for (id, node) in counted {
-        let (is_offline, expiry) = (is_offline(observed, (*id, node), now), expiry(observed, *id, now));
+        let (is_offline, expiry) = (is_offline(observed, *id, node, now), expiry(observed, *id, now));
         all += 1;
         silent += u64::from(is_offline || soon >= expiry);
         is_any_over |= is_offline || now >= expiry;
@@ -79,7 +80,8 @@ pub(super) fn move_limit(state: &State, now: Timestamp) -> Option<String> {
 pub(super) fn move_hold(
     state: &State,
     observed: &Observed,
-    (env, node): (EnvId, NodeId),
+    env: EnvId,
+    node: NodeId,
     now: Timestamp,
 ) -> Option<String> {
     let scheduler = &state.scheduler;
@@ -103,7 +105,9 @@ pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step>
     let step = |(id, node): (&NodeId, &std::sync::Arc<Node>)| {
         let (health, why) = match node.health {
             NodeHealth::Reachable if now >= expiry(observed, *id, now) => (NodeHealth::Offline, "expired"),
-            NodeHealth::Offline if heard(observed, *id, now) => (NodeHealth::Reachable, "was renewed"),
+            NodeHealth::Offline if has_live_lease(observed, *id, now) => {
+                (NodeHealth::Reachable, "was renewed")
+            }
             _ => return None,
         };
         Some(Step {

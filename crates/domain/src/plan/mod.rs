@@ -41,8 +41,8 @@ pub use alerts::{alert, alerts};
 pub use config_rollouts::{ClientReport, ClientReports, staging};
 pub use config_schedule::publishing;
 pub use drains::{Drain, drain};
-pub use edge_acks::let_go;
-pub use explain::{Difference, Severity, explain, serves, way_back};
+pub use edge_acks::edges_acknowledged;
+pub use explain::{Difference, Severity, explain, rollback_hint, serves};
 pub use explain_placement::{Candidate, candidates};
 pub use liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
@@ -80,6 +80,6 @@ pub const fn backoff(failures: u32) -> DurationMs {
     }
     let doublings = if failures > 32 { 31 } else { failures - 1 };
     let wait = limits::RESTART_BACKOFF_MIN.as_ms() << doublings;
-    let most = limits::RESTART_BACKOFF_MAX.as_ms();
-    DurationMs::from_ms(if wait > most { most } else { wait })
+    let max = limits::RESTART_BACKOFF_MAX.as_ms();
+    DurationMs::from_ms(if wait > max { max } else { wait })
 }

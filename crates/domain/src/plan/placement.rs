@@ -31,7 +31,7 @@ use std::{
 };
 
 /// Reasons named in one refusal; the rest is counted.
-const REASONS: usize = 8;
+const LISTED_REASONS_MAX: usize = 8;
 
 /// Instances that want a place.
 #[derive(Clone, Debug)]
@@ -80,7 +80,7 @@ impl Unplaced {
     /// From one reason for each node.
     pub(super) fn of(mut reasons: Vec<String>) -> Self {
         let all = reasons.len();
-        reasons.truncate(REASONS);
+        reasons.truncate(LISTED_REASONS_MAX);
         Self::among(reasons, all)
     }
 
@@ -181,7 +181,7 @@ struct Rank {
     misses: u32,
     tally: Tally,
     share: Reverse<i64>,
-    place: usize,
+    index: usize,
 }
 
 /// The candidates of one zone, and how many instances of the asking process stay in it.
@@ -255,8 +255,8 @@ impl Fleet {
 
     /// Reckons as if an instance were gone.
     pub(super) fn give_back(&mut self, gone: &Instance) {
-        let Some(place) = self.find(gone.node) else { return };
-        let slot = &mut self.slots[place];
+        let Some(index) = self.find(gone.node) else { return };
+        let slot = &mut self.slots[index];
         slot.set(slot.free + gone.memory.bytes(), slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())));
     }
 
@@ -271,33 +271,33 @@ impl Fleet {
         // A placement changes the order of its own node and zone only.
         let mut offers: BinaryHeap<_> = zones.iter_mut().filter_map(Zone::offer).collect();
         while nodes.len() < ask.count as usize
-            && let Some(Reverse((_, _, Rank { place, .. }))) = offers.pop()
+            && let Some(Reverse((_, _, Rank { index, .. }))) = offers.pop()
         {
-            let Tally { kept, process, env } = tallies[place];
-            tallies[place] = Tally { kept: kept + 1, process: process + 1, env: env + 1 };
-            self.slots[place].take(ask);
-            nodes.push(self.slots[place].id);
-            let zone = &mut zones[self.slots[place].zone];
+            let Tally { kept, process, env } = tallies[index];
+            tallies[index] = Tally { kept: kept + 1, process: process + 1, env: env + 1 };
+            self.slots[index].take(ask);
+            nodes.push(self.slots[index].id);
+            let zone = &mut zones[self.slots[index].zone];
             zone.kept += 1;
-            zone.nodes.extend(self.rank(place, ask, tallies[place]));
+            zone.nodes.extend(self.rank(index, ask, tallies[index]));
             offers.extend(zone.offer());
         }
         Placed { unplaced: (nodes.len() < ask.count as usize).then(|| self.unplaced(ask, &tallies)), nodes }
     }
 
     /// None if a hard rule excludes the node.
-    fn rank(&self, place: usize, ask: &Ask, tally: Tally) -> Option<Reverse<Rank>> {
-        let slot = &self.slots[place];
+    fn rank(&self, index: usize, ask: &Ask, tally: Tally) -> Option<Reverse<Rank>> {
+        let slot = &self.slots[index];
         slot.obstacle(ask, tally.kept).is_none().then(|| {
             let misses = ask.rules.missing_preferred(&slot.node.labels).count() as u32;
-            Reverse(Rank { misses, tally, share: Reverse(slot.share), place })
+            Reverse(Rank { misses, tally, share: Reverse(slot.share), index })
         })
     }
 
     fn candidates(&self, state: &State, ask: &Ask, tallies: &[Tally]) -> Vec<Zone> {
         let mut ranks = vec![Vec::new(); self.zones.len()];
-        for (place, slot) in self.slots.iter().enumerate() {
-            ranks[slot.zone].extend(self.rank(place, ask, tallies[place]));
+        for (index, slot) in self.slots.iter().enumerate() {
+            ranks[slot.zone].extend(self.rank(index, ask, tallies[index]));
         }
         let mut zones: Vec<Zone> =
             ranks.into_iter().map(|nodes| Zone { kept: 0, nodes: nodes.into() }).collect();
@@ -312,11 +312,11 @@ impl Fleet {
     fn tallies(&self, state: &State, ask: &Ask) -> Vec<Tally> {
         let mut tallies = vec![Tally::default(); self.slots.len()];
         for (_, instance) in state.instances_of(ask.env).filter(|(_, instance)| instance.is_live()) {
-            let Some(place) = self.find(instance.node) else { continue };
-            tallies[place].env += 1;
-            tallies[place].process += u32::from(instance.process == ask.process);
+            let Some(index) = self.find(instance.node) else { continue };
+            tallies[index].env += 1;
+            tallies[index].process += u32::from(instance.process == ask.process);
         }
-        ask.kept.iter().filter_map(|node| self.find(*node)).for_each(|place| tallies[place].kept += 1);
+        ask.kept.iter().filter_map(|node| self.find(*node)).for_each(|index| tallies[index].kept += 1);
         tallies
     }
 
@@ -328,7 +328,7 @@ impl Fleet {
             offers.extend(std::iter::from_fn(|| zone.offer()).map(|Reverse(offer)| offer));
         }
         offers.sort_unstable();
-        let open = offers.into_iter().map(|(_, _, rank)| (self.slots[rank.place].id, None));
+        let open = offers.into_iter().map(|(_, _, rank)| (self.slots[rank.index].id, None));
         open.chain(self.excluded(ask, &tallies).map(|(id, _, why)| (id, Some(why)))).collect()
     }
 
@@ -346,7 +346,7 @@ impl Fleet {
     }
 
     fn unplaced(&self, ask: &Ask, tallies: &[Tally]) -> Unplaced {
-        let named = self.excluded(ask, tallies).take(REASONS);
+        let named = self.excluded(ask, tallies).take(LISTED_REASONS_MAX);
         let reasons = named.map(|(_, name, why)| format!("{name} {why}")).collect();
         Unplaced::among(reasons, self.slots.len() + self.refusals.len())
     }

@@ -14,10 +14,10 @@ use super::{
     Observed, Step,
     drains::Moves,
     edge_acks::{Edges, edge_nodes},
-    environment_inventory::{Available, Group, Mode, Replica, Survey},
+    environment_inventory::{Available, Group, Inventory, Mode, Replica},
     placement::{Ask, Fleet, Placed},
     spread::{crowding, turn},
-    volume_placement::Sites,
+    volume_placement::VolumePlacer,
 };
 use super::{PLACEMENT_RETRY, PLAN_STEPS};
 use crate::{DeployCommand, InstanceCommand};
@@ -50,15 +50,15 @@ pub struct Round {
     /// Made when the first instance is placed.
     pub(super) fleet: Option<Fleet>,
     /// Made when the first instance with volumes is placed.
-    pub(super) sites: Option<Sites>,
+    pub(super) placer: Option<VolumePlacer>,
     moves: Moves,
 }
 
 impl Round {
     /// [`rollout`] for the next environment.
     pub fn rollout(&mut self, state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Step> {
-        let Some(survey) = self.survey(state, env, observed, now) else { return Vec::new() };
-        let mut pass = Pass { survey: &survey, steps: Vec::new(), round: self };
+        let Some(inventory) = self.inventory(state, env, observed, now) else { return Vec::new() };
+        let mut pass = Pass { inventory: &inventory, steps: Vec::new(), round: self };
         pass.release_drained();
         pass.activate_routes();
         pass.withdraw_failed();
@@ -68,7 +68,7 @@ impl Round {
         }
         pass.start_rolling();
         pass.grow_volume();
-        for (name, group) in &survey.groups {
+        for (name, group) in &inventory.groups {
             pass.reconcile(name, group);
         }
         pass.finish();
@@ -83,24 +83,24 @@ impl Round {
         observed: &Observed,
         now: Timestamp,
     ) -> Option<Timestamp> {
-        wake(&self.survey(state, env, observed, now)?)
+        wake(&self.inventory(state, env, observed, now)?)
     }
 
-    fn survey<'a>(
+    fn inventory<'a>(
         &mut self,
         state: &'a State,
         env: EnvId,
         observed: &'a Observed,
         now: Timestamp,
-    ) -> Option<Survey<'a>> {
+    ) -> Option<Inventory<'a>> {
         let edges = self.edges.get_or_insert_with(|| Arc::new(Edges::new(state, observed, now)));
-        Survey::with_edges(state, env, observed, now, Arc::clone(edges))
+        Inventory::with_edges(state, env, observed, now, Arc::clone(edges))
     }
 }
 
 /// The steps of one environment so far.
 pub(super) struct Pass<'s, 'a> {
-    pub(super) survey: &'s Survey<'a>,
+    pub(super) inventory: &'s Inventory<'a>,
     pub(super) steps: Vec<Step>,
     pub(super) round: &'s mut Round,
 }
@@ -124,20 +124,21 @@ impl Pass<'_, '_> {
     }
 
     fn release_drained(&mut self) {
-        let survey = self.survey;
-        for replica in survey.groups.values().flat_map(|group| &group.draining) {
+        let inventory = self.inventory;
+        for replica in inventory.groups.values().flat_map(|group| &group.draining) {
             let (id, instance) = (replica.id, replica.instance);
             // An instance that was never ready was in no edge's plan.
-            let unused = !instance.was_ready || survey.edges.acknowledged(instance.routed);
-            let gone = unused && !survey.edges.holds(id);
+            let unused = !instance.was_ready || inventory.edges.acknowledged(instance.routed);
+            let gone = unused && !inventory.edges.holds(id);
             let wait = match unused {
-                true if survey.state.is_awaited(id) => DurationMs::from_ms(0),
-                true => survey.open_wait(instance),
+                true if inventory.state.is_awaited(id) => DurationMs::from_ms(0),
+                true => inventory.open_wait(instance),
                 false => limits::DRAIN_WAIT,
             };
             // If all edges seem dead at once, they may still route to it from a stored plan.
-            let may_force = unused || !survey.edges.is_suspicious();
-            let forced = !gone && may_force && survey.now >= drain_end(survey.observed, instance.since, wait);
+            let may_force = unused || !inventory.edges.is_suspicious();
+            let forced =
+                !gone && may_force && inventory.now >= drain_end(inventory.observed, instance.since, wait);
             if gone || forced {
                 let why = match (forced, unused) {
                     (false, _) => "no edge routes to it any more".to_owned(),
@@ -154,13 +155,13 @@ impl Pass<'_, '_> {
     }
 
     fn activate_routes(&mut self) {
-        let survey = self.survey;
-        for (id, route) in survey.state.routes_of(survey.env_id) {
+        let inventory = self.inventory;
+        for (id, route) in inventory.state.routes_of(inventory.env_id) {
             let waits = matches!(route.state, RouteState::Validated | RouteState::Updating);
-            if waits && survey.edges.acknowledged(route.routed) {
+            if waits && inventory.edges.acknowledged(route.routed) {
                 self.push(
                     Command::Deploy(DeployCommand::ActivateRoute { route: id }),
-                    survey.env.changed,
+                    inventory.env.changed,
                     "every edge has it",
                 );
             }
@@ -168,7 +169,7 @@ impl Pass<'_, '_> {
     }
 
     fn withdraw_failed(&mut self) {
-        for replica in self.survey.groups.values().flat_map(|group| &group.failed) {
+        for replica in self.inventory.groups.values().flat_map(|group| &group.failed) {
             let why = match &replica.instance.reason {
                 Some((reason, _)) => format!("it can never run: {reason}"),
                 None => "it can never run".to_owned(),
@@ -179,14 +180,14 @@ impl Pass<'_, '_> {
 
     /// Fails a deploy whose secrets were not set in time.
     fn end_waiting(&mut self) {
-        if let Some((deploy, found)) = self.survey.waiting
-            && self.survey.now >= found.deadline
+        if let Some((deploy, found)) = self.inventory.waiting
+            && self.inventory.now >= found.deadline
         {
-            let waiting = super::explain::secrets_wanted(self.survey.state, found);
+            let waiting = super::explain::secrets_wanted(self.inventory.state, found);
             let failure = DeployFailure::Deadline { waiting };
             self.push(
                 Command::Deploy(DeployCommand::Fail { deploy, failure }),
-                self.survey.env.changed,
+                self.inventory.env.changed,
                 "it timed out",
             );
         }
@@ -195,11 +196,11 @@ impl Pass<'_, '_> {
     /// Fails a deploy that had too many failures or took too long. Not after cutover: all its instances serve by then,
     /// and only the edges have to drop the old ones.
     fn end_failed_deploy(&mut self) -> bool {
-        let Mode::Rolling(id, deploy) = self.survey.mode else { return false };
+        let Mode::Rolling(id, deploy) = self.inventory.mode else { return false };
         if deploy.state == DeployState::Cutover {
             return false;
         }
-        let Some(failure) = failure_of(self.survey, deploy) else { return false };
+        let Some(failure) = failure_of(self.inventory, deploy) else { return false };
         let why = match &failure {
             DeployFailure::Attempts { reason, .. } => {
                 format!("{} of {} attempts failed, the last with {reason}", deploy.failures, deploy.attempts)
@@ -208,17 +209,21 @@ impl Pass<'_, '_> {
             DeployFailure::Superseded { by } => format!("superseded by deploy {by}"),
             DeployFailure::Deleted => "its environment is deleted".to_owned(),
         };
-        self.push(Command::Deploy(DeployCommand::Fail { deploy: id, failure }), self.survey.env.changed, why);
+        self.push(
+            Command::Deploy(DeployCommand::Fail { deploy: id, failure }),
+            self.inventory.env.changed,
+            why,
+        );
         true
     }
 
     fn start_rolling(&mut self) {
-        if let Mode::Rolling(deploy, found) = self.survey.mode
+        if let Mode::Rolling(deploy, found) = self.inventory.mode
             && found.state == DeployState::Started
         {
             self.push(
                 Command::Deploy(DeployCommand::StartRolling { deploy }),
-                self.survey.env.changed,
+                self.inventory.env.changed,
                 "its first instances are placed",
             );
         }
@@ -226,13 +231,13 @@ impl Pass<'_, '_> {
 
     fn reconcile(&mut self, name: &Name, group: &Group<'_>) {
         for replica in &group.evicted {
-            let deleted = self.survey.state.is_deleted(self.survey.env_id);
+            let deleted = self.inventory.state.is_deleted(self.inventory.env_id);
             self.drain(replica, if deleted { "its environment is deleted" } else { "its node is disabled" });
         }
         for replica in &group.useless {
             self.drain(replica, "its deploy did not succeed and it does not serve");
         }
-        let target = match self.survey.mode {
+        let target = match self.inventory.mode {
             Mode::Idle => return self.lose_left_over(group),
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
         };
@@ -240,15 +245,15 @@ impl Pass<'_, '_> {
             return self.reconcile_volumes(name, group, target);
         }
         // A process that the new release no longer has serves until the new release does.
-        let is_rolling = matches!(self.survey.mode, Mode::Rolling(..)) && !self.survey.is_cut_over();
-        if !group.declared && is_rolling && self.survey.strategy == Strategy::Rolling {
+        let is_rolling = matches!(self.inventory.mode, Mode::Rolling(..)) && !self.inventory.is_cut_over();
+        if !group.declared && is_rolling && self.inventory.strategy == Strategy::Rolling {
             return;
         }
         let mut available = group.available();
         self.drain_surplus(name, group, target, &mut available);
         self.allocate(name, group, target);
         self.lose_stranded(group, &mut available);
-        if self.survey.strategy == Strategy::Recreate || group.unique {
+        if self.inventory.strategy == Strategy::Recreate || group.unique {
             self.clear_old(group);
         } else if !group.held {
             self.drain_old(group, &mut available);
@@ -259,7 +264,7 @@ impl Pass<'_, '_> {
     /// confirmed as lost.
     fn lose_stranded(&mut self, group: &Group<'_>, available: &mut Available) {
         for replica in &group.stranded {
-            let why = if group.unique && self.survey.state.scheduler.is_lost(replica.instance.node) {
+            let why = if group.unique && self.inventory.state.scheduler.is_lost(replica.instance.node) {
                 "its node is confirmed as lost"
             } else if available.spare(replica).is_some() {
                 "its node is offline, and enough others are available"
@@ -273,7 +278,7 @@ impl Pass<'_, '_> {
 
     /// Gives up what a failed first deploy has left on a node that is confirmed as lost. Nothing replaces it.
     fn lose_left_over(&mut self, group: &Group<'_>) {
-        let scheduler = &self.survey.state.scheduler;
+        let scheduler = &self.inventory.state.scheduler;
         for replica in group.stranded.iter().filter(|replica| scheduler.is_lost(replica.instance.node)) {
             let command = Command::Instance(InstanceCommand::Lose { instance: replica.id });
             self.push(command, replica.instance.changed, "its node is confirmed as lost");
@@ -282,19 +287,19 @@ impl Pass<'_, '_> {
 
     /// Drains surplus instances, the least useful first.
     fn drain_surplus(&mut self, name: &Name, group: &Group<'_>, target: DeployId, available: &mut Available) {
-        let surplus = (group.keep.len() as u32).saturating_sub(group.most);
+        let surplus = (group.keep.len() as u32).saturating_sub(group.max);
         if surplus == 0 {
             return;
         }
-        let crowding = crowding(self.survey, name, group);
+        let crowding = crowding(self.inventory, name, group);
         let mut order: Vec<&Replica<'_>> = group.keep.iter().collect();
         order.sort_by_key(|replica| {
-            let is_stable = replica.is_stable(self.survey.now);
+            let is_stable = replica.is_stable(self.inventory.now);
             (
                 replica.ready(),
                 replica.available,
                 is_stable,
-                self.survey.state.is_as_of(replica.instance, target),
+                self.inventory.state.is_as_of(replica.instance, target),
                 std::cmp::Reverse(crowding[&replica.id]),
                 replica.instance.deploy == target,
                 std::cmp::Reverse(replica.id),
@@ -311,44 +316,46 @@ impl Pass<'_, '_> {
     }
 
     fn allocate(&mut self, name: &Name, group: &Group<'_>, target: DeployId) {
-        let survey = self.survey;
+        let inventory = self.inventory;
         // What is missing is placed at once. One more than that begins a move.
-        let (mut count, missing) = (survey.room(group), group.desired.saturating_sub(group.live()));
-        if count > missing && self.round.moves.at_limit(survey, group).is_some() {
+        let (mut count, missing) = (inventory.room(group), group.desired.saturating_sub(group.live()));
+        if count > missing && self.round.moves.at_limit(inventory, group).is_some() {
             count = missing;
         }
-        if count == 0 || survey.held_until().is_some() {
+        if count == 0 || inventory.held_until().is_some() {
             return;
         }
         // Steps beyond the bound are dropped, and must not take memory from other environments.
         count = count.min(PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
-        let Some(ask) = ask(survey, name, count) else { return };
-        let fleet =
-            self.round.fleet.get_or_insert_with(|| Fleet::new(survey.state, survey.observed, survey.now));
-        let Placed { nodes, .. } = fleet.place(survey.state, &ask);
+        let Some(ask) = ask(inventory, name, count) else { return };
+        let fleet = self
+            .round
+            .fleet
+            .get_or_insert_with(|| Fleet::new(inventory.state, inventory.observed, inventory.now));
+        let Placed { nodes, .. } = fleet.place(inventory.state, &ask);
         if nodes.len() > missing as usize {
-            self.round.moves.begin(survey, group);
+            self.round.moves.begin(inventory, group);
         }
         for node in nodes {
             let command = Command::Instance(InstanceCommand::Allocate {
-                env: survey.env_id,
+                env: inventory.env_id,
                 process: name.clone(),
                 deploy: target,
                 node,
             });
             let why = format!("{} of {name} wanted and {} live", group.desired, group.keep.len());
-            self.push(command, survey.env.changed, why);
+            self.push(command, inventory.env.changed, why);
         }
     }
 
     /// Drains all old instances before a new one is placed, unless it could not be placed even then.
     fn clear_old(&mut self, group: &Group<'_>) {
-        if self.round.moves.at_limit(self.survey, group).is_some() {
+        if self.round.moves.at_limit(self.inventory, group).is_some() {
             return;
         }
-        let is_blocked = || group.unique && self.survey.has_unconfirmed(group);
-        if !group.old.is_empty() && !is_blocked() && self.survey.unplaced_alone().is_none() {
-            self.round.moves.begin(self.survey, group);
+        let is_blocked = || group.unique && self.inventory.has_unconfirmed(group);
+        if !group.old.is_empty() && !is_blocked() && self.inventory.unplaced_without_old().is_none() {
+            self.round.moves.begin(self.inventory, group);
             let why = if group.unique { "unique" } else { "recreate" };
             for replica in &group.old {
                 self.drain(replica, format!("old ones stop before new ones start ({why})"));
@@ -358,13 +365,13 @@ impl Pass<'_, '_> {
 
     /// Drains old instances as new ones replace them.
     fn drain_old(&mut self, group: &Group<'_>, available: &mut Available) {
-        let is_proven = group.is_proven(self.survey.now);
-        available.least = if is_proven { group.desired } else { group.most };
+        let is_proven = group.is_proven(self.inventory.now);
+        available.least = if is_proven { group.desired } else { group.max };
         let answered = is_proven && (group.desired == 0 || group.keep.iter().any(Replica::ready));
         // If old instances leave no room to try a new one, some are drained: first those that do not serve, then those
         // of a failed deploy. They stay while a new one is on trial, since it may fail.
         let is_untried = group.keep.is_empty();
-        let mut excess = if is_untried { group.live().saturating_sub(group.most) } else { 0 };
+        let mut excess = if is_untried { group.live().saturating_sub(group.max) } else { 0 };
         for replica in group.old.iter().filter(|replica| !replica.ready()) {
             if answered {
                 self.drain(replica, "it does not serve and a new one does");
@@ -373,10 +380,10 @@ impl Pass<'_, '_> {
                 self.drain(replica, "it does not serve and leaves no room to try a new one");
             }
         }
-        let serving = self.survey.env.serving;
+        let serving = self.inventory.env.serving;
         let mut ready: Vec<&Replica<'_>> = group.old.iter().filter(|replica| replica.ready()).collect();
         let is_serving = |replica: &Replica<'_>| serving == Some(replica.instance.deploy);
-        ready.sort_by_cached_key(|replica| (is_serving(replica), turn(self.survey, group, replica)));
+        ready.sort_by_cached_key(|replica| (is_serving(replica), turn(self.inventory, group, replica)));
         for replica in ready {
             if !is_proven && excess == 0 {
                 break;
@@ -389,20 +396,20 @@ impl Pass<'_, '_> {
     }
 
     fn finish(&mut self) {
-        let Mode::Rolling(deploy, found) = self.survey.mode else { return };
-        let survey = self.survey;
+        let Mode::Rolling(deploy, found) = self.inventory.mode else { return };
+        let inventory = self.inventory;
         match found.state {
-            DeployState::Rolling if survey.is_rolled() => {
+            DeployState::Rolling if inventory.is_rolled() => {
                 self.push(
                     Command::Deploy(DeployCommand::CutOver { deploy }),
-                    survey.env.changed,
+                    inventory.env.changed,
                     "all desired instances are stable",
                 );
             }
-            DeployState::Cutover if unfinished(survey).is_empty() => {
+            DeployState::Cutover if unfinished(inventory).is_empty() => {
                 self.push(
                     Command::Deploy(DeployCommand::Succeed { deploy }),
-                    survey.env.changed,
+                    inventory.env.changed,
                     "edges released the remaining instances",
                 );
             }
@@ -412,10 +419,10 @@ impl Pass<'_, '_> {
 }
 
 /// What a deploy past cutover still waits for, in words.
-pub(super) fn unfinished(survey: &Survey<'_>) -> Vec<String> {
+pub(super) fn unfinished(inventory: &Inventory<'_>) -> Vec<String> {
     let mut waits = Vec::new();
-    let rolling = survey.env.rolling;
-    for (name, group) in &survey.groups {
+    let rolling = inventory.env.rolling;
+    for (name, group) in &inventory.groups {
         if !group.old.is_empty() {
             waits.push(format!("{} old of {name} still to drain", group.old.len()));
         }
@@ -423,11 +430,11 @@ pub(super) fn unfinished(survey: &Survey<'_>) -> Vec<String> {
             waits.push(format!("{} of {name} are surplus", group.keep.len() as u32 - group.desired));
         }
         for replica in group.draining.iter().filter(|replica| Some(replica.instance.deploy) != rolling) {
-            waits.extend(survey.edges.behind(replica.instance.routed));
+            waits.extend(inventory.edges.behind(replica.instance.routed));
         }
     }
-    for (_, route) in survey.state.routes_of(survey.env_id) {
-        waits.extend(survey.edges.behind(route.routed));
+    for (_, route) in inventory.state.routes_of(inventory.env_id) {
+        waits.extend(inventory.edges.behind(route.routed));
     }
     waits.sort();
     waits.dedup();
@@ -435,19 +442,19 @@ pub(super) fn unfinished(survey: &Survey<'_>) -> Vec<String> {
 }
 
 /// The first instance of `count` to be placed of a process of the target.
-pub(super) fn ask(survey: &Survey<'_>, name: &Name, count: u32) -> Option<Ask> {
-    let kept = survey.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
-    Some(Ask { kept, ..Ask::new(survey.env_id, name, survey.process(name)?, count) })
+pub(super) fn ask(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
+    let kept = inventory.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
+    Some(Ask { kept, ..Ask::new(inventory.env_id, name, inventory.process(name)?, count) })
 }
 
-fn failure_of(survey: &Survey<'_>, deploy: &Deploy) -> Option<DeployFailure> {
+fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailure> {
     if deploy.failures >= deploy.attempts {
         let last = deploy.last_failure.clone().map(|last| (last.reason, last.detail));
         let (reason, detail) = last.unwrap_or((Reason::RuntimeFailed, String::new()));
         return Some(DeployFailure::Attempts { reason, detail });
     }
-    (survey.now >= deploy.deadline && !survey.is_rolled())
-        .then(|| DeployFailure::Deadline { waiting: super::explain::waiting(survey) })
+    (inventory.now >= deploy.deadline && !inventory.is_rolled())
+        .then(|| DeployFailure::Deadline { waiting: super::explain::waiting(inventory) })
 }
 
 /// When a draining instance is stopped even if edges still use it.
@@ -455,30 +462,30 @@ fn drain_end(observed: &Observed, since: Timestamp, wait: DurationMs) -> Timesta
     since.max(observed.since).plus(wait)
 }
 
-fn wake(survey: &Survey<'_>) -> Option<Timestamp> {
-    let Survey { state, observed, now, .. } = *survey;
-    let mut times: Vec<Timestamp> = survey.waiting.iter().map(|(_, deploy)| deploy.deadline).collect();
-    if let Mode::Rolling(_, deploy) = survey.mode
+fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
+    let Inventory { state, observed, now, .. } = *inventory;
+    let mut times: Vec<Timestamp> = inventory.waiting.iter().map(|(_, deploy)| deploy.deadline).collect();
+    if let Mode::Rolling(_, deploy) = inventory.mode
         && deploy.state != DeployState::Cutover
     {
         times.push(deploy.deadline);
-        let kept = survey.groups.values().flat_map(|group| &group.keep);
+        let kept = inventory.groups.values().flat_map(|group| &group.keep);
         times.extend(kept.filter_map(|replica| replica.stable));
     }
-    if survey.groups.values().any(|group| survey.room(group) > 0) {
-        times.extend(survey.held_until());
+    if inventory.groups.values().any(|group| inventory.room(group) > 0) {
+        times.extend(inventory.held_until());
     }
-    let lacks_site = |group: &Group<'_>| group.has_volumes && survey.room(group) > 0;
-    if !survey.misplaced.is_empty()
-        || survey.groups.values().any(lacks_site)
-        || !survey.undersized().is_empty()
+    let lacks_node = |group: &Group<'_>| group.has_volumes && inventory.room(group) > 0;
+    if !inventory.misplaced.is_empty()
+        || inventory.groups.values().any(lacks_node)
+        || !inventory.undersized().is_empty()
     {
         // Room that another environment frees or a lease tells, or an edge's acknowledgement, is no event of this one.
         times.push(now.plus(PLACEMENT_RETRY));
     }
-    let draining = survey.groups.values().flat_map(|group| &group.draining);
+    let draining = inventory.groups.values().flat_map(|group| &group.draining);
     times.extend(draining.flat_map(|replica| {
-        let waits = [survey.open_wait(replica.instance), limits::DRAIN_WAIT];
+        let waits = [inventory.open_wait(replica.instance), limits::DRAIN_WAIT];
         waits.map(|wait| drain_end(observed, replica.instance.since, wait))
     }));
     if !times.is_empty() {

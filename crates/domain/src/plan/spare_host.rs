@@ -10,7 +10,10 @@ use holdfast_types::{EnvId, Name, OrgId, manifest::Manifest};
 use std::collections::BTreeMap;
 
 /// What an environment is to run: a manifest, and how many of each process.
-pub(crate) type Demand<'a> = (&'a Manifest, BTreeMap<Name, u32>);
+pub(crate) struct Demand<'a> {
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) counts: BTreeMap<Name, u32>,
+}
 
 /// Instances of a process that would have no place.
 pub(super) struct Shortfall {
@@ -32,23 +35,23 @@ impl std::fmt::Display for Shortfall {
 
 /// Rejects a demand that takes room which a process of any environment keeps with `spare_host`. Where the room is
 /// missing already, only what makes that worse is rejected.
-pub(crate) fn check(state: &State, (org, env): (OrgId, EnvId), demand: Demand<'_>) -> Result<(), Rejection> {
+pub(crate) fn check(state: &State, org: OrgId, env: EnvId, demand: Demand<'_>) -> Result<(), Rejection> {
     let present = demand_of(state, env);
-    let grows = demand.0.processes.iter().any(|(name, new)| {
+    let grows = demand.manifest.processes.iter().any(|(name, new)| {
         let old = present
             .as_ref()
-            .and_then(|(manifest, counts)| manifest.processes.get(name).zip(counts.get(name)));
+            .and_then(|Demand { manifest, counts }| manifest.processes.get(name).zip(counts.get(name)));
         old.is_none_or(|(old, count)| {
             let (was, is) = (&old.placement, &new.placement);
             let is_stricter = is.require != was.require
                 || (is.one_per_host && !was.one_per_host)
                 || (is.spare_host && !was.spare_host);
-            new.memory > old.memory || demand.1.get(name) > Some(count) || is_stricter
+            new.memory > old.memory || demand.counts.get(name) > Some(count) || is_stricter
         })
     });
     let asks = |manifest: &Manifest| manifest.processes.values().any(|process| process.placement.spare_host);
     let mut targets = state.envs.values().filter_map(|env| state.release_of(env.target()));
-    if !grows || !(asks(demand.0) || targets.any(|release| asks(&release.manifest))) {
+    if !grows || !(asks(demand.manifest) || targets.any(|release| asks(&release.manifest))) {
         return Ok(());
     }
     let after = shortfalls(state, Some((env, demand)));
@@ -67,7 +70,8 @@ fn demand_of(state: &State, env: EnvId) -> Option<Demand<'_>> {
     let env = state.envs.get(&env).filter(|_| !state.is_deleted(env))?;
     let release = state.release_of(env.target())?;
     let rolling = env.rolling.and_then(|id| state.deploys.get(&id));
-    Some((&release.manifest, rolling.map_or_else(|| state.wanted(env), |deploy| deploy.scale.clone())))
+    let counts = rolling.map_or_else(|| state.wanted(env), |deploy| deploy.scale.clone());
+    Some(Demand { manifest: &release.manifest, counts })
 }
 
 /// The processes with `spare_host` that lack the room, if one environment had another demand.
@@ -79,7 +83,7 @@ pub(super) fn shortfalls(
     let mut asks = Vec::new();
     // The changed one comes last: its instances may need more than they have, and must not displace others.
     let others: Vec<_> = others.filter_map(|id| Some((*id, demand_of(state, *id)?))).collect();
-    for (env, (manifest, counts)) in others.into_iter().chain(changed) {
+    for (env, Demand { manifest, counts }) in others.into_iter().chain(changed) {
         let count = |name| counts.get(name).copied().unwrap_or(0);
         asks.extend(
             manifest.processes.iter().map(|(name, process)| Ask::new(env, name, process, count(name))),
@@ -105,10 +109,10 @@ pub(super) fn shortfalls(
 fn keep_running(state: &State, fleet: &mut Fleet, ask: &mut Ask) {
     for (_, instance) in state.instances_of(ask.env) {
         let is_wanted = ask.count > 0 && instance.is_live() && instance.process == ask.process;
-        let Some(place) = fleet.find(instance.node).filter(|_| is_wanted) else { continue };
+        let Some(index) = fleet.find(instance.node).filter(|_| is_wanted) else { continue };
         let is_doubled = ask.rules.one_per_host && ask.kept.contains(&instance.node);
-        if fleet.slots[place].obstacle(ask, u32::from(is_doubled)).is_none() {
-            fleet.slots[place].take(ask);
+        if fleet.slots[index].obstacle(ask, u32::from(is_doubled)).is_none() {
+            fleet.slots[index].take(ask);
             ask.kept.push(instance.node);
             ask.count -= 1;
         }
@@ -123,24 +127,24 @@ fn worst(fleet: &Fleet, sizes: &[Vec<u64>], ask: &Ask) -> Option<Shortfall> {
     if ask.count > 0 {
         return Some(Shortfall { count: u64::from(ask.count), node: None });
     }
-    let (memory, most) = (ask.memory.bytes().max(1), if ask.rules.one_per_host { 1 } else { u64::MAX });
+    let (memory, max) = (ask.memory.bytes().max(1), if ask.rules.one_per_host { 1 } else { u64::MAX });
     let mut own = vec![0u32; fleet.slots.len()];
-    ask.kept.iter().filter_map(|node| fleet.find(*node)).for_each(|place| own[place] += 1);
+    ask.kept.iter().filter_map(|node| fleet.find(*node)).for_each(|index| own[index] += 1);
     let (mut vacancies, mut prices) = (vec![0; own.len()], Vec::new());
-    for (place, slot) in fleet.slots.iter().enumerate() {
-        if slot.obstacle(ask, own[place]).is_none() {
-            vacancies[place] = (slot.free / memory).min(most);
+    for (index, slot) in fleet.slots.iter().enumerate() {
+        if slot.obstacle(ask, own[index]).is_none() {
+            vacancies[index] = (slot.free / memory).min(max);
             // The bytes that spoil the first vacancy of a host; each further one costs a whole instance.
-            prices.push((slot.free - vacancies[place] * memory + 1, place));
+            prices.push((slot.free - vacancies[index] * memory + 1, index));
         }
     }
     prices.sort_unstable();
     let all: u64 = vacancies.iter().sum();
     let short = |lost: usize| {
         let count = u64::from(own[lost]);
-        let by_size = sizes[lost].iter().map(|size| size.div_ceil(memory).min(most)).sum::<u64>() - count;
+        let by_size = sizes[lost].iter().map(|size| size.div_ceil(memory).min(max)).sum::<u64>() - count;
         let (mut bytes, mut by_memory) = (sizes[lost].iter().sum::<u64>() - count * ask.memory.bytes(), 0);
-        for (price, _) in prices.iter().filter(|(_, place)| *place != lost).take(by_size as usize) {
+        for (price, _) in prices.iter().filter(|(_, index)| *index != lost).take(by_size as usize) {
             let Some(left) = bytes.checked_sub(*price) else { break };
             (bytes, by_memory) = (left, by_memory + 1);
         }

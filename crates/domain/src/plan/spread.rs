@@ -1,6 +1,6 @@
 //! Which running instances break a placement rule, and which go first so that the rest stay spread.
 
-use super::environment_inventory::{Group, Replica, Survey};
+use super::environment_inventory::{Group, Inventory, Replica};
 use crate::state::{InstanceState, State};
 use holdfast_types::{EnvId, InstanceId, Name, NodeId, ZONE_LABEL};
 use std::{
@@ -42,7 +42,7 @@ impl State {
 /// For each kept instance: the preferred labels that it lacks, and how many come before it in its zone and on its host.
 /// Scaling down removes the highest first.
 pub(super) fn crowding(
-    survey: &Survey<'_>,
+    inventory: &Inventory<'_>,
     name: &Name,
     group: &Group<'_>,
 ) -> BTreeMap<InstanceId, (usize, u32, u32)> {
@@ -54,9 +54,9 @@ pub(super) fn crowding(
         |replica: &Replica<'_>| (next(&mut hosts, replica.instance.node), replica.id, replica.instance.node);
     let mut order: Vec<(u32, InstanceId, NodeId)> = group.keep.iter().map(on_host).collect();
     order.sort_unstable();
-    let rules = survey.process(name).map(|process| &process.placement);
+    let rules = inventory.process(name).map(|process| &process.placement);
     let rank = |(on_host, id, node)| {
-        let labels = survey.state.nodes.get(&node).map(|node| &node.labels);
+        let labels = inventory.state.nodes.get(&node).map(|node| &node.labels);
         let misses = rules.zip(labels).map_or(0, |(rules, labels)| rules.missing_preferred(labels).count());
         let zone = labels.and_then(|labels| labels.get(ZONE_LABEL));
         (id, (misses, next(&mut zones, (misses, zone)), on_host))
@@ -75,11 +75,11 @@ pub(super) enum Turn {
 }
 
 /// When an old instance makes way.
-pub(super) fn turn(survey: &Survey<'_>, group: &Group<'_>, old: &Replica<'_>) -> Turn {
+pub(super) fn turn(inventory: &Inventory<'_>, group: &Group<'_>, old: &Replica<'_>) -> Turn {
     if group.keep.iter().any(|kept| kept.instance.node == old.instance.node) {
         return Turn::Doubled;
     }
-    match survey.state.nodes.get(&old.instance.node).zip(survey.process(&old.instance.process)) {
+    match inventory.state.nodes.get(&old.instance.node).zip(inventory.process(&old.instance.process)) {
         Some((node, new))
             if node.takes_instances() && new.placement.allows(&node.labels) && node.free() < new.memory =>
         {

@@ -5,12 +5,12 @@
 
 use super::{
     ALERT_LISTED_NODES_MAX, Observed,
-    environment_inventory::Survey,
+    environment_inventory::Inventory,
     fresh,
     placement::{Ask, Fleet, Unplaced},
 };
 use crate::{
-    instances::handover::{Home, Seat, check_node},
+    instances::handover::{ReplicaSlot, VolumeAffinity, check_node},
     rejection::Rejection,
     state::State,
     volumes::{Rooms, VolumeRefusal, decide::may_create},
@@ -22,13 +22,21 @@ use holdfast_types::{
 use std::{collections::BTreeMap, sync::Arc};
 
 /// The room for volumes on each node. Placing takes from it.
-pub(super) struct Sites {
+pub(super) struct VolumePlacer {
     rooms: Rooms,
     /// Bytes that were promised since the state was read.
     promised: BTreeMap<NodeId, u64>,
 }
 
-impl Sites {
+/// A replica to place, with the node of its volumes and the instances that must stop first.
+#[derive(Clone, Copy)]
+struct PendingReplica<'a> {
+    replica_slot: ReplicaSlot<'a>,
+    affinity: &'a VolumeAffinity,
+    blockers: &'a [InstanceId],
+}
+
+impl VolumePlacer {
     pub(super) fn new(observed: &Observed) -> Self {
         Self { rooms: Rooms::of(observed), promised: BTreeMap::new() }
     }
@@ -36,43 +44,52 @@ impl Sites {
     /// Chooses the node of a replica, or says why there is none. `chosen` has the replicas that were just placed.
     pub(super) fn take(
         &mut self,
-        survey: &Survey<'_>,
+        inventory: &Inventory<'_>,
         fleet: &mut Fleet,
-        seat: Seat<'_>,
+        replica_slot: ReplicaSlot<'_>,
         chosen: &[(u32, NodeId)],
     ) -> Result<NodeId, String> {
-        let (state, text) = (survey.state, |rejection: Rejection| rejection.to_string());
-        let home = seat.home(state).map_err(text)?;
-        let volumes = seat.volumes(state);
+        let (state, text) = (inventory.state, |rejection: Rejection| rejection.to_string());
+        let affinity = replica_slot.affinity(state).map_err(text)?;
+        let volumes = replica_slot.volumes(state);
         if let Some((_, it)) = volumes
             .iter()
             .find(|(_, it)| matches!(it.report.condition, Condition::Damaged(_) | Condition::Deleted))
         {
             return Err(format!("volume {} is damaged", it.short_name()));
         }
-        if home.missing.bytes() > 0 {
-            may_create(state, seat.env, limits::VOLUME_MIN).map_err(text)?;
+        if affinity.missing.bytes() > 0 {
+            may_create(state, replica_slot.env, limits::VOLUME_MIN).map_err(text)?;
         }
-        if let Some(node) = home.node {
+        if let Some(node) = affinity.node {
             let bound =
                 |why| format!("it runs only on the node of volume {}: {why}", volumes[0].1.short_name());
-            check_node(state, seat, &home, node).map_err(text).map_err(bound)?;
-            let rivals = seat.rivals(state).map_err(text)?;
-            check_agent(survey, node, &rivals).map_err(bound)?;
-            return self.take_on(state, fleet, (seat, &home, &rivals), node).map_err(bound);
+            check_node(state, replica_slot, &affinity, node).map_err(text).map_err(bound)?;
+            let blockers = replica_slot.blockers(state).map_err(text)?;
+            check_agent(inventory, node, &blockers).map_err(bound)?;
+            let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
+            return self.reserve_on(state, fleet, pending, node).map_err(bound);
         }
-        let rivals = seat.rivals(state).map_err(text)?;
+        let blockers = replica_slot.blockers(state).map_err(text)?;
         let mut kept: BTreeMap<u32, NodeId> = chosen.iter().copied().collect();
-        let declared = |name: &Name| seat.manifest.volumes_of(seat.process).any(|it| it.name == *name);
-        let siblings = state.volumes.of_env(seat.env).filter(|(_, it)| it.is_current() && declared(&it.name));
+        let declared =
+            |name: &Name| replica_slot.manifest.volumes_of(replica_slot.process).any(|it| it.name == *name);
+        let siblings =
+            state.volumes.of_env(replica_slot.env).filter(|(_, it)| it.is_current() && declared(&it.name));
         kept.extend(siblings.map(|(_, it)| (it.replica, it.node)));
-        let ask = Ask::new(seat.env, seat.process, &seat.manifest.processes[seat.process], 1);
+        let ask = Ask::new(
+            replica_slot.env,
+            replica_slot.process,
+            &replica_slot.manifest.processes[replica_slot.process],
+            1,
+        );
         // What it needs of memory depends on the node, where it may take over from a predecessor.
         let ask = Ask { kept: kept.into_values().collect(), memory: ByteSize::default(), ..ask };
+        let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
         let mut reasons = Vec::new();
         for (node, excluded) in fleet.verdicts(state, &ask) {
             let excluded = excluded.map(|why| Err(format!("{} {why}", state.node_name(node))));
-            match excluded.unwrap_or_else(|| self.take_on(state, fleet, (seat, &home, &rivals), node)) {
+            match excluded.unwrap_or_else(|| self.reserve_on(state, fleet, pending, node)) {
                 Ok(node) => return Ok(node),
                 Err(why) => reasons.push(why),
             }
@@ -81,22 +98,28 @@ impl Sites {
     }
 
     /// Takes the memory and the room that a replica needs on a node.
-    fn take_on(
+    fn reserve_on(
         &mut self,
         state: &State,
         fleet: &mut Fleet,
-        (seat, home, rivals): (Seat<'_>, &Home, &[InstanceId]),
+        pending: PendingReplica<'_>,
         node: NodeId,
     ) -> Result<NodeId, String> {
+        let PendingReplica { replica_slot, affinity, blockers } = pending;
         let (slot, found) = (fleet.find(node), &state.nodes[&node]);
-        let memory = seat.charge(state, &seat.predecessors(state, rivals, node));
+        let memory = replica_slot.charge(state, &replica_slot.predecessors(state, blockers, node));
         let free = slot.map_or(found.free(), |slot| ByteSize::from_bytes(fleet.slots[slot].free));
         if free < memory {
             return Err(format!("{} has {free} of memory left and {memory} is required", found.name));
         }
-        self.reserve(state, node, home.missing).map_err(|rejection| rejection.to_string())?;
+        self.reserve(state, node, affinity.missing).map_err(|rejection| rejection.to_string())?;
         if let Some(slot) = slot {
-            let ask = Ask::new(seat.env, seat.process, &seat.manifest.processes[seat.process], 1);
+            let ask = Ask::new(
+                replica_slot.env,
+                replica_slot.process,
+                &replica_slot.manifest.processes[replica_slot.process],
+                1,
+            );
             fleet.slots[slot].take(&Ask { memory, ..ask });
         }
         Ok(node)
@@ -115,11 +138,11 @@ impl Sites {
 }
 
 /// Rejects a silent agent, and one under pressure unless the replica is down: it can run nowhere else.
-fn check_agent(survey: &Survey<'_>, node: NodeId, rivals: &[InstanceId]) -> Result<(), String> {
-    let (agent, name) = (survey.observed.agent(node), survey.state.node_name(node));
+fn check_agent(inventory: &Inventory<'_>, node: NodeId, blockers: &[InstanceId]) -> Result<(), String> {
+    let (agent, name) = (inventory.observed.agent(node), inventory.state.node_name(node));
     match agent.and_then(|seen| seen.pressure) {
-        _ if !fresh(agent, survey.now) => Err(format!("{name} has not reported yet")),
-        Some(pressure) if rivals.iter().any(|id| survey.state.instances[id].is_live()) => {
+        _ if !fresh(agent, inventory.now) => Err(format!("{name} has not reported yet")),
+        Some(pressure) if blockers.iter().any(|id| inventory.state.instances[id].is_live()) => {
             Err(format!("{name} is short of resources ({pressure})"))
         }
         _ => Ok(()),
@@ -134,7 +157,8 @@ fn check_agent(survey: &Survey<'_>, node: NodeId, rivals: &[InstanceId]) -> Resu
 pub fn check_volumes(
     state: &State,
     observed: &Observed,
-    (org, env): (OrgId, &Name),
+    org: OrgId,
+    env: &Name,
     manifest: &Manifest,
 ) -> Result<(), Rejection> {
     let app = state.app_names.get(&(org, manifest.app.clone()));
@@ -142,23 +166,32 @@ pub fn check_volumes(
     // An environment that does not exist yet has no volumes.
     let env = env.unwrap_or(EnvId::from_u128(0));
     let counts = state.replicas(state.envs.get(&env).map(Arc::as_ref), manifest);
-    let mut sites = Sites::new(observed);
+    let mut placer = VolumePlacer::new(observed);
     for (process, count) in counts.iter().filter(|(name, _)| manifest.volumes_of(name).next().is_some()) {
         for replica in 0..*count {
-            let seat = Seat { env, manifest, process, replica };
-            sites.check_sizes(state, observed, seat)?;
-            sites.check_room(state, observed, seat)?;
+            let replica_slot = ReplicaSlot { env, manifest, process, replica };
+            placer.check_sizes(state, observed, replica_slot)?;
+            placer.check_room(state, observed, replica_slot)?;
         }
     }
     Ok(())
 }
 
-impl Sites {
-    fn check_sizes(&mut self, state: &State, observed: &Observed, seat: Seat<'_>) -> Result<(), Rejection> {
-        for declared in seat.manifest.volumes_of(seat.process) {
-            let is_new =
-                state.declared_volume(seat.env, &declared.name).is_none_or(|it| it.size != declared.size);
-            let found = state.volumes.named(seat.env, &declared.name, seat.replica).filter(|_| is_new);
+impl VolumePlacer {
+    fn check_sizes(
+        &mut self,
+        state: &State,
+        observed: &Observed,
+        replica_slot: ReplicaSlot<'_>,
+    ) -> Result<(), Rejection> {
+        for declared in replica_slot.manifest.volumes_of(replica_slot.process) {
+            let is_new = state
+                .declared_volume(replica_slot.env, &declared.name)
+                .is_none_or(|it| it.size != declared.size);
+            let found = state
+                .volumes
+                .named(replica_slot.env, &declared.name, replica_slot.replica)
+                .filter(|_| is_new);
             let Some((id, volume)) = found else { continue };
             let Some(seen) = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()) else {
                 continue;
@@ -182,11 +215,16 @@ impl Sites {
         Ok(())
     }
 
-    fn check_room(&mut self, state: &State, observed: &Observed, seat: Seat<'_>) -> Result<(), Rejection> {
-        let Home { node: home, missing } = seat.home(state)?;
-        let rules = &seat.manifest.processes[seat.process].placement;
-        let nodes = state.nodes.iter().filter(|(id, node)| match home {
-            Some(home) => home == **id,
+    fn check_room(
+        &mut self,
+        state: &State,
+        observed: &Observed,
+        replica_slot: ReplicaSlot<'_>,
+    ) -> Result<(), Rejection> {
+        let VolumeAffinity { node: required_node, missing } = replica_slot.affinity(state)?;
+        let rules = &replica_slot.manifest.processes[replica_slot.process].placement;
+        let nodes = state.nodes.iter().filter(|(id, node)| match required_node {
+            Some(required_node) => required_node == **id,
             None => node.roles.contains(&NodeRole::Agent) && rules.allows(&node.labels),
         });
         let mut refusals = Vec::new();

@@ -94,17 +94,17 @@ impl Requests {
         self.decided.is_empty()
     }
 
-    /// Where the horizon has to be for at most `most` verdicts to be left; none if there are no more.
-    pub fn horizon_for(&self, most: usize) -> Option<Timestamp> {
-        let excess = self.len().checked_sub(most).filter(|excess| *excess > 0)?;
+    /// Where the horizon has to be for at most `max` verdicts to be left; none if there are no more.
+    pub fn horizon_for(&self, max: usize) -> Option<Timestamp> {
+        let excess = self.len().checked_sub(max).filter(|excess| *excess > 0)?;
         let youngest = self.decided.keys().nth(excess - 1)?;
         Some(youngest.time().plus(DurationMs::from_ms(1)))
     }
 
-    /// Whether `most` verdicts or more are remembered, and `principal` has an equal share of them or more.
-    pub fn are_crowded_by(&self, principal: Actor, most: usize) -> bool {
+    /// Whether `max` verdicts or more are remembered, and `principal` has an equal share of them or more.
+    pub fn are_crowded_by(&self, principal: Actor, max: usize) -> bool {
         let (all, principals) = (self.len() as u64, self.per_principal.len() as u64);
-        all >= most as u64 && self.count(principal) * principals >= all
+        all >= max as u64 && self.count(principal) * principals >= all
     }
 
     pub(crate) fn insert(&mut self, request: RequestId, decided: Decided) {
@@ -152,7 +152,7 @@ mod tests {
 
     const NOW: u64 = 1_800_000_000_000;
 
-    fn asker(nth: u128) -> Actor {
+    fn token_actor(nth: u128) -> Actor {
         Actor::Token(TokenId::from_u128(nth))
     }
 
@@ -170,13 +170,13 @@ mod tests {
         let mut requests = Requests::default();
         // Five of each millisecond, in no order.
         for nth in 0..100 {
-            insert(&mut requests, id((nth * 37) % 100 / 5, nth.into()), asker(1));
+            insert(&mut requests, id((nth * 37) % 100 / 5, nth.into()), token_actor(1));
         }
         assert_eq!(requests.horizon_for(100), None);
         let to = requests.horizon_for(43).expect("there are more");
         assert_eq!(to, Timestamp::from_ms(NOW + 12));
         requests.move_horizon(to);
-        assert_eq!((requests.len(), requests.count(asker(1))), (40, 40));
+        assert_eq!((requests.len(), requests.count(token_actor(1))), (40, 40));
         assert!(requests.may_have_forgotten(id(11, 3)) && !requests.may_have_forgotten(id(12, 3)));
     }
 
@@ -184,9 +184,9 @@ mod tests {
     fn throttles_only_actors_that_fill_request_cache() {
         let mut requests = Requests::default();
         for nth in 0..10 {
-            insert(&mut requests, id(nth, 1), asker(if nth < 8 { 1 } else { 2 }));
+            insert(&mut requests, id(nth, 1), token_actor(if nth < 8 { 1 } else { 2 }));
         }
-        let waits = |nth, most| requests.are_crowded_by(asker(nth), most);
+        let waits = |nth, max| requests.are_crowded_by(token_actor(nth), max);
         assert!(!waits(1, 11) && waits(1, 10), "from so many on");
         assert!(!waits(2, 10) && !waits(3, 10), "one with less than its share, and one that is new");
     }
@@ -196,10 +196,10 @@ mod tests {
     fn snapshot_format_is_independent_of_memory_layout() {
         type Stored = (Vec<(RequestId, Decided)>, Vec<(Actor, u64)>, Timestamp, Timestamp);
         let mut requests = Requests::default();
-        (0..3).for_each(|nth| insert(&mut requests, id(nth, 1), asker(1)));
+        (0..3).for_each(|nth| insert(&mut requests, id(nth, 1), token_actor(1)));
         let decided = |nth| (id(nth, 1), requests.get(id(nth, 1)).expect("remembered"));
         let stored: Stored =
-            ((0..3).map(decided).collect(), vec![(asker(1), 3)], Timestamp::ZERO, Timestamp::ZERO);
+            ((0..3).map(decided).collect(), vec![(token_actor(1), 3)], Timestamp::ZERO, Timestamp::ZERO);
         let bytes = postcard::to_stdvec(&stored).expect("plain data");
         assert_eq!(postcard::to_stdvec(&requests).expect("plain data"), bytes);
         assert_eq!(postcard::from_bytes::<Requests>(&bytes).expect("as it was written"), requests);

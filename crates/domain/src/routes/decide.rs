@@ -4,7 +4,7 @@
 //! paths, and may have hosts below each other's wildcards. Two orgs never share a name.
 
 use super::{
-    ports::{Ports, chooses_freely},
+    ports::{Ports, is_privileged},
     server_names,
 };
 use crate::{command::Context, deploys::DeployKind, event::Event, rejection::Rejection, state::State};
@@ -15,36 +15,44 @@ use holdfast_types::{
 };
 use std::collections::BTreeMap;
 
+/// The routes that a deploy declares for an environment.
+pub(crate) struct RouteRequest<'a> {
+    pub(crate) org: OrgId,
+    pub(crate) env: EnvId,
+    pub(crate) manifest: &'a Manifest,
+    pub(crate) ports: &'a Ports,
+    pub(crate) kind: DeployKind,
+}
+
 /// Takes the names and ports of a manifest that its environment does not have yet. Those that it has are not checked
 /// again.
 pub(crate) fn new_routes(
     state: &State,
-    (org, env): (OrgId, EnvId),
-    manifest: &Manifest,
-    (ports, kind): (&Ports, DeployKind),
+    request: RouteRequest<'_>,
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
+    let RouteRequest { org, env, manifest, ports, kind } = request;
     let mut events = Vec::new();
-    for (place, (declared, key)) in manifest.routes.iter().filter_map(|r| Some((r, r.key()?))).enumerate() {
+    for (index, (declared, key)) in manifest.routes.iter().filter_map(|r| Some((r, r.key()?))).enumerate() {
         if state.route_keys.get(&key).and_then(|id| state.routes.get(id)).is_some_and(|own| own.env == env) {
             continue;
         }
-        check_free(state, (org, env), &key)?;
+        check_free(state, org, env, &key)?;
         // An operator's way back is not barred: edges serve no port or name of Holdfast, and show the route as closed.
-        let is_checked = kind == DeployKind::Apply || !chooses_freely(state, context.actor);
+        let is_checked = kind == DeployKind::Apply || !is_privileged(state, context.actor);
         if is_checked {
-            server_names::check(&ports.server_names, state, context.actor, place, &key)?;
+            server_names::check(&ports.server_names, state, context.actor, index, &key)?;
         }
         match (&key, &ports.without_http) {
             (RouteMatch::Tcp { listen }, _) if is_checked => {
-                ports.check(state, context.actor, place, *listen)?
+                ports.check(state, context.actor, index, *listen)?
             }
             (RouteMatch::Http { .. }, Some(node)) => {
                 return Err(Rejection::EdgeNotUpgraded { node: node.clone() });
             }
             _ => {}
         }
-        let route = RouteId::from_parts(context.now, context.dice(16 + place as u64));
+        let route = RouteId::from_parts(context.now, context.random_bits(16 + index as u64));
         events.push(Event::RouteRequested {
             route,
             env,
@@ -62,7 +70,7 @@ pub(crate) fn new_routes(
 }
 
 /// Fails if a route of another environment is in the way.
-fn check_free(state: &State, (org, env): (OrgId, EnvId), key: &RouteMatch) -> Result<(), Rejection> {
+fn check_free(state: &State, org: OrgId, env: EnvId, key: &RouteMatch) -> Result<(), Rejection> {
     let host = key.host();
     for other in state.routes.values().filter(|other| other.env != env) {
         let is_taken = other.matches == *key
@@ -82,16 +90,16 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
     let wanted: BTreeMap<RouteMatch, &Declared> =
         manifest.routes.iter().filter_map(|route| Some((route.key()?, route))).collect();
     let mut events = Vec::new();
-    for (route, held) in state.routes_of(env) {
-        let Some(Declared { process, port, proxy_protocol, http, .. }) = wanted.get(&held.matches) else {
+    for (route, current) in state.routes_of(env) {
+        let Some(Declared { process, port, proxy_protocol, http, .. }) = wanted.get(&current.matches) else {
             events.push(Event::RouteRemoved { route });
             continue;
         };
-        if (process, port, proxy_protocol) != (&held.process, &held.port, &held.proxy_protocol) {
+        if (process, port, proxy_protocol) != (&current.process, &current.port, &current.proxy_protocol) {
             let (process, port) = (process.clone(), port.clone());
             events.push(Event::RouteUpdating { route, process, port, proxy_protocol: *proxy_protocol });
         }
-        if *http != held.http {
+        if *http != current.http {
             events.push(Event::RouteConfigured { route, http: *http });
         }
     }

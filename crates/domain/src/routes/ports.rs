@@ -45,10 +45,10 @@ pub struct Ports {
 #[allow(missing_docs, reason = "the text of each variant says what its fields are")]
 pub enum PortRefusal {
     #[error(
-        "routes[{place}].listen: port {port} is used by Holdfast itself; choose another one, for example \
+        "routes[{index}].listen: port {port} is used by Holdfast itself; choose another one, for example \
          from {range}"
     )]
-    Reserved { place: usize, port: u16, range: PortRange },
+    Reserved { index: usize, port: u16, range: PortRange },
     #[error(
         "a developer cannot take port {port}: choose one from {range}, or have an owner, admin or \
          operator apply it once"
@@ -104,12 +104,12 @@ impl Ports {
     /// Why a manifest would be refused for its ports, as far as its routes would be new.
     pub fn refusals(&self, state: &State, actor: Actor, manifest: &Manifest) -> Vec<PortRefusal> {
         let routes = manifest.routes.iter().enumerate();
-        let new = routes.filter_map(|(place, route)| Some((place, new_port(state, route)?)));
-        new.filter_map(|(place, port)| self.check(state, actor, place, port).err()).collect()
+        let new = routes.filter_map(|(index, route)| Some((index, new_port(state, route)?)));
+        new.filter_map(|(index, port)| self.check(state, actor, index, port).err()).collect()
     }
 
     /// Whether a manifest asks for a port that no route has, or for the first HTTP route.
-    pub fn is_asked_for(state: &State, manifest: &Manifest) -> bool {
+    pub fn are_needed_for(state: &State, manifest: &Manifest) -> bool {
         manifest.routes.iter().any(|route| new_port(state, route).is_some())
             || (manifest.has_http() && state.http_hosts().next().is_none())
     }
@@ -119,19 +119,19 @@ impl Ports {
         &self,
         state: &State,
         actor: Actor,
-        place: usize,
+        index: usize,
         port: u16,
     ) -> Result<(), PortRefusal> {
-        let (range, chooses_freely) = (self.range, chooses_freely(state, actor));
+        let (range, is_privileged) = (self.range, is_privileged(state, actor));
         if HOLDFAST_PORTS.contains(&port) || self.reserved.contains(&port) {
-            return Err(PortRefusal::Reserved { place, port, range });
+            return Err(PortRefusal::Reserved { index, port, range });
         }
-        if !chooses_freely && !range.contains(port) {
+        if !is_privileged && !range.contains(port) {
             return Err(PortRefusal::OutOfRange { port, range });
         }
         match self.in_use.get(&port).cloned() {
             None => Ok(()),
-            Some(node) if !chooses_freely => Err(PortRefusal::InUse { port, node, range }),
+            Some(node) if !is_privileged => Err(PortRefusal::InUse { port, node, range }),
             Some(node) if !self.confirmed.contains(&port) => Err(PortRefusal::Unconfirmed { port, node }),
             Some(_) => match lacks_scope(state, actor) {
                 Some(scope) => Err(PortRefusal::Unscoped { port, scope: scope.as_str().to_owned() }),
@@ -160,7 +160,7 @@ fn new_port(state: &State, route: &holdfast_types::manifest::Route) -> Option<u1
 }
 
 /// Whether a port outside of the range may be taken: by those who may work on the machines.
-pub(crate) fn chooses_freely(state: &State, actor: Actor) -> bool {
+pub(crate) fn is_privileged(state: &State, actor: Actor) -> bool {
     actor == Actor::System || state.role_of(actor).is_some_and(|role| Role::OPERATORS.contains(&role))
 }
 
@@ -192,12 +192,12 @@ fn port_of_url(url: &str) -> Option<u16> {
 /// while a role of the node has not been heard of: what that uses is not known yet.
 pub fn reserved_on(state: &State, observed: &Observed, id: NodeId) -> Option<BTreeSet<u16>> {
     let (node, seen) = (state.nodes.get(&id)?, observed.nodes.get(&id)?);
-    let is_heard = |role: &NodeRole| match role {
+    let has_reported = |role: &NodeRole| match role {
         NodeRole::Agent => seen.agent.is_some(),
         NodeRole::Edge => seen.edge.is_some(),
     };
     let all = || of_servers(state, observed).into_iter().chain(seen.own_ports()).collect();
-    node.roles.iter().all(is_heard).then(all)
+    node.roles.iter().all(has_reported).then(all)
 }
 
 /// Why an edge does not serve HTTP routes completely.

@@ -7,7 +7,7 @@
 //!
 //! As with [ports](super::ports), only new routes are checked.
 
-use super::ports::chooses_freely;
+use super::ports::is_privileged;
 use crate::{event::Actor, state::State};
 use holdfast_types::{HostName, HostPattern, plan::RouteMatch};
 use std::collections::BTreeSet;
@@ -47,7 +47,7 @@ pub(crate) fn check(
     let Some(name) = names.iter().find(|name| host.covers(name.as_str())).cloned() else { return Ok(()) };
     match host.wildcard_parent() {
         None => Err(HostRefusal::Reserved { index, name }),
-        Some(_) if chooses_freely(state, actor) => Ok(()),
+        Some(_) if is_privileged(state, actor) => Ok(()),
         Some(_) => Err(HostRefusal::Wildcard { wildcard: host, name }),
     }
 }

@@ -31,7 +31,7 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         SecretsCommand::Change { env, base, key, set, unset } => {
-            change(state, *env, (*base, key.as_ref()), (set, unset), context)
+            change(state, *env, SecretsUpdate { base: *base, key: key.as_ref(), set, unset }, context)
         }
         SecretsCommand::Carry { env, base } => carry(state, *env, *base, context),
         SecretsCommand::RollBack { env, to } => roll_back(state, *env, *to, context),
@@ -41,17 +41,25 @@ pub(crate) fn decide(
     }
 }
 
-fn happened(event: SecretEvent) -> Event {
+fn secrets_event(event: SecretEvent) -> Event {
     Event::Secrets(event)
+}
+
+/// Secrets to set and unset on top of version `base`.
+struct SecretsUpdate<'a> {
+    base: u32,
+    key: Option<&'a Wrapped>,
+    set: &'a BTreeMap<SecretKey, Sealed>,
+    unset: &'a BTreeSet<SecretKey>,
 }
 
 fn change(
     state: &State,
     env: EnvId,
-    (base, key): (u32, Option<&Wrapped>),
-    (set, unset): (&BTreeMap<SecretKey, Sealed>, &BTreeSet<SecretKey>),
+    update: SecretsUpdate<'_>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let SecretsUpdate { base, key, set, unset } = update;
     find_env(state, env)?;
     let bundle = state.secrets.bundles.get(&env);
     let newest = bundle.map_or(0, |bundle| bundle.newest());
@@ -62,8 +70,8 @@ fn change(
         return Err(Rejection::Invalid { what: "the request".into(), why: "contains no secrets" });
     }
     let current = bundle.and_then(|bundle| bundle.current());
-    let there = |name: &&SecretKey| current.is_some_and(|version| version.values.contains_key(*name));
-    if let Some(unknown) = unset.iter().find(|name| !there(name)) {
+    let exists = |name: &&SecretKey| current.is_some_and(|version| version.values.contains_key(*name));
+    if let Some(unknown) = unset.iter().find(|name| !exists(name)) {
         return Err(missing(format!("secret {unknown} of {}", state.env_label(env))));
     }
     let kept = current.iter().flat_map(|version| &version.values);
@@ -73,14 +81,14 @@ fn change(
     sizes.extend(set.iter().map(|(name, sealed)| (name, sealed.as_bytes().len())));
     bounded(&sizes)?;
     let names: BTreeSet<SecretKey> = sizes.into_keys().cloned().collect();
-    still_has(state, env, &names)?;
+    check_required(state, env, &names)?;
     let version = newest + 1;
     let mut events: Vec<Event> = key
-        .map(|key| happened(SecretEvent::KeyMade { env: Some(env), key: key.clone() }))
+        .map(|key| secrets_event(SecretEvent::KeyMade { env: Some(env), key: key.clone() }))
         .into_iter()
         .collect();
     let (set, unset) = (set.clone(), unset.clone());
-    events.push(happened(SecretEvent::VersionMade { env, version, set, unset, back_to: None }));
+    events.push(secrets_event(SecretEvent::VersionMade { env, version, set, unset, back_to: None }));
     Ok(carried(state, env, version, &names, events, context))
 }
 
@@ -101,7 +109,7 @@ fn carry(state: &State, env: EnvId, base: u32, context: &Context) -> Result<Deci
         return Ok(decision);
     }
     let names: BTreeSet<SecretKey> = current.values.keys().cloned().collect();
-    still_has(state, env, &names)?;
+    check_required(state, env, &names)?;
     Ok(carried(state, env, base, &names, Vec::new(), context))
 }
 
@@ -110,14 +118,14 @@ fn bounded(sizes: &BTreeMap<&SecretKey, usize>) -> Result<(), Rejection> {
     let plain = |size: &usize| size.saturating_sub(SECRET_SEAL_OVERHEAD_BYTES);
     at_most("secrets of one environment", sizes.len(), limits::SECRETS)?;
     for (name, size) in sizes {
-        at_most(format!("bytes of the secret {name}"), plain(size), limits::SECRET_VALUE)?;
+        at_most(format!("bytes of the secret {name}"), plain(size), limits::SECRET_VALUE_BYTES)?;
     }
     let bytes = sizes.values().map(plain).sum();
     at_most("bytes of the secrets of one environment", bytes, limits::SECRETS_BYTES)
 }
 
 /// Rejects a version that lacks a secret which the running release needs to start instances.
-fn still_has(state: &State, env: EnvId, names: &BTreeSet<SecretKey>) -> Result<(), Rejection> {
+fn check_required(state: &State, env: EnvId, names: &BTreeSet<SecretKey>) -> Result<(), Rejection> {
     let found = find_env(state, env)?;
     let release = state.placed_for(found).and_then(|id| release_of(state, id));
     let Some((_, release)) = release else { return Ok(()) };
@@ -143,11 +151,11 @@ fn carried(
     context: &Context,
 ) -> Decision {
     let found = state.envs.get(&env);
-    let scheduled = |deploy| happened(SecretEvent::RolloutScheduled { env, version, deploy });
+    let scheduled = |deploy| secrets_event(SecretEvent::RolloutScheduled { env, version, deploy });
     let waits = |id: &DeployId| state.deploys.get(id).is_some_and(|deploy| state.awaits_secrets(deploy));
     let waiting = found.and_then(|found| found.rolling).filter(waits);
     let runs = found.and_then(|found| state.placed_for(found)).and_then(|id| release_of(state, id));
-    let (deploy, goes) = match (waiting, runs) {
+    let (deploy, outcome) = match (waiting, runs) {
         (Some(waiting), _) => {
             let lacks = release_of(state, waiting)
                 .map(|(_, release)| release.manifest.secrets.required.difference(names).collect::<Vec<_>>());
@@ -167,7 +175,7 @@ fn carried(
         }
         (None, None) => (None, "the next deploy will use it".to_owned()),
     };
-    let summary = format!("version {version} of the secrets of {}: {goes}", state.env_label(env));
+    let summary = format!("version {version} of the secrets of {}: {outcome}", state.env_label(env));
     let app = found.map(|found| found.app);
     Decision { events, done: Done { summary, app, env: Some(env), deploy, ..Done::default() } }
 }
@@ -179,7 +187,7 @@ pub(crate) fn schedule(state: &State, env: EnvId, manifest: &Manifest, deploy: D
     let current = bundle.current()?;
     let complete = manifest.secrets.required.iter().all(|name| current.values.contains_key(name));
     let version = bundle.newest();
-    complete.then(|| happened(SecretEvent::RolloutScheduled { env, version, deploy }))
+    complete.then(|| secrets_event(SecretEvent::RolloutScheduled { env, version, deploy }))
 }
 
 fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> Result<Decision, Rejection> {
@@ -199,11 +207,11 @@ fn roll_back(state: &State, env: EnvId, to: Option<u32>, context: &Context) -> R
         return Ok(decision);
     }
     let names: BTreeSet<SecretKey> = earlier.keys().cloned().collect();
-    still_has(state, env, &names)?;
+    check_required(state, env, &names)?;
     let version = bundle.newest() + 1;
     let (set, unset) = (BTreeMap::new(), BTreeSet::new());
     let made = SecretEvent::VersionMade { env, version, set, unset, back_to: Some(to) };
-    Ok(carried(state, env, version, &names, vec![happened(made)], context))
+    Ok(carried(state, env, version, &names, vec![secrets_event(made)], context))
 }
 
 /// The default target of a rollback: the serving version if the newest is being rolled out or has failed; otherwise the
@@ -223,7 +231,7 @@ fn reveal(state: &State, env: EnvId, version: u32, name: &SecretKey) -> Result<D
     if !opened.is_some_and(|opened| opened.values.contains_key(name)) {
         return Err(missing(format!("secret {name} of {}", state.env_label(env))));
     }
-    let shown = happened(SecretEvent::Revealed { env, version, name: name.clone() });
+    let shown = secrets_event(SecretEvent::Revealed { env, version, name: name.clone() });
     let mut decision = done(vec![shown], format!("revealed {name} of {}", state.env_label(env)));
     (decision.done.app, decision.done.env) = (Some(found.app), Some(env));
     Ok(decision)
@@ -233,17 +241,17 @@ fn make_key(state: &State, key: &Wrapped, context: &Context) -> Decision {
     if context.actor != Actor::System || state.secrets.own.is_some() {
         return Decision::default();
     }
-    done(vec![happened(SecretEvent::KeyMade { env: None, key: key.clone() })], "created the cluster key")
+    done(vec![secrets_event(SecretEvent::KeyMade { env: None, key: key.clone() })], "created the cluster key")
 }
 
 /// A key that was rewrapped meanwhile is left unchanged.
 fn wrap(state: &State, env: Option<EnvId>, was: KeyName, key: &Wrapped) -> Decision {
-    let held = match env {
+    let current_key = match env {
         Some(env) => state.secrets.bundles.get(&env).map(|bundle| &bundle.key),
         None => state.secrets.own.as_ref(),
     };
-    if held.is_none_or(|held| held.by != was) {
+    if current_key.is_none_or(|current_key| current_key.by != was) {
         return Decision::default();
     }
-    done(vec![happened(SecretEvent::KeyWrapped { env, key: key.clone() })], "rewrapped the key")
+    done(vec![secrets_event(SecretEvent::KeyWrapped { env, key: key.clone() })], "rewrapped the key")
 }

@@ -82,6 +82,14 @@ impl Secrets {
     }
 }
 
+/// A version to add: changes to the current one, or to version `back_to`.
+struct NewVersion<'a> {
+    number: u32,
+    set: &'a BTreeMap<SecretKey, Sealed>,
+    unset: &'a BTreeSet<SecretKey>,
+    back_to: Option<u32>,
+}
+
 impl State {
     /// The names that a deploy still waits for: what its release requires and its environment has not.
     /// Empty for one that waits for none.
@@ -125,7 +133,8 @@ impl State {
                 }
             }
             SecretEvent::VersionMade { env, version, set, unset, back_to } => {
-                self.make_version(envelope, (*env, *version), (set, unset, *back_to));
+                let new = NewVersion { number: *version, set, unset, back_to: *back_to };
+                self.make_version(envelope, *env, new);
             }
             SecretEvent::RolloutScheduled { env, version, deploy } => {
                 if let Some(deploy) = self.deploys.get_mut(deploy) {
@@ -140,12 +149,8 @@ impl State {
         }
     }
 
-    fn make_version(
-        &mut self,
-        envelope: &Envelope,
-        (env, number): (EnvId, u32),
-        (set, unset, back_to): (&BTreeMap<SecretKey, Sealed>, &BTreeSet<SecretKey>, Option<u32>),
-    ) {
+    fn make_version(&mut self, envelope: &Envelope, env: EnvId, new: NewVersion<'_>) {
+        let NewVersion { number, set, unset, back_to } = new;
         let used: BTreeSet<u32> = self.secrets_in_use(env);
         let Some(bundle) = self.secrets.bundles.get_mut(&env) else { return };
         let bundle = Arc::make_mut(bundle);

@@ -8,7 +8,7 @@
 use super::UserCommand;
 use crate::{
     command::Context,
-    decide::{Decision, at_most, conflict, done, missing, unmoved},
+    decide::{Decision, at_most, check_user_unchanged, conflict, done, missing},
     event::{Event, Role},
     rejection::Rejection,
     state::{Holder, Identity, Person, State, Token},
@@ -16,7 +16,7 @@ use crate::{
 use holdfast_types::{Name, OrgId, PersonId, Timestamp, limits};
 
 /// Users.
-const PEOPLE: usize = 10_000;
+const USERS_MAX: usize = 10_000;
 /// The longest text of a password's hash.
 pub const PASSWORD_HASH_BYTES: usize = 256;
 
@@ -44,9 +44,9 @@ fn add(
     if state.person_names.contains_key(name) {
         return Err(Rejection::NameTaken { what: "user", name: name.clone() });
     }
-    at_most("users", state.person_names.len() + 1, PEOPLE)?;
+    at_most("users", state.person_names.len() + 1, USERS_MAX)?;
     check_role(role, hash)?;
-    let person = PersonId::from_parts(context.now, context.dice(0));
+    let person = PersonId::from_parts(context.now, context.random_bits(0));
     let added = Event::PersonAdded { person, org, name: name.clone(), role, hash: hash.to_owned() };
     Ok(done(vec![added], format!("added user {name}")))
 }
@@ -61,7 +61,7 @@ fn set(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
-    unmoved(person, context)?;
+    check_user_unchanged(person, context)?;
     let role = role.filter(|role| *role != person.role);
     check_role(role.unwrap_or(person.role), hash.unwrap_or(&person.hash))?;
     if role.is_some() {
@@ -71,7 +71,7 @@ fn set(
     events.extend(role.map(|role| Event::PersonRoleChanged { person: id, role }));
     if let Some(hash) = hash {
         events.push(Event::PersonPasswordChanged { person: id, hash: hash.to_owned() });
-        events.extend(tokens_end(state, id, context));
+        events.extend(revoke_tokens(state, id, context));
     }
     Ok(done(events, format!("changed user {}", person.name)))
 }
@@ -79,7 +79,7 @@ fn set(
 /// Removes a user; its tokens end with it.
 fn remove(state: &State, id: PersonId, context: &Context) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
-    unmoved(person, context)?;
+    check_user_unchanged(person, context)?;
     keeps_an_owner(state, person, context.now)?;
     Ok(done(vec![Event::PersonRemoved { person: id }], format!("removed user {}", person.name)))
 }
@@ -88,9 +88,11 @@ fn remove(state: &State, id: PersonId, context: &Context) -> Result<Decision, Re
 /// identity revokes the user's tokens, as a new password does.
 fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
-    unmoved(person, context)?;
-    let unsound = |text: &str, longest: usize| text.is_empty() || text.len() > longest;
-    if unsound(&identity.issuer, limits::ISSUER) || unsound(&identity.subject, limits::SUBJECT) {
+    check_user_unchanged(person, context)?;
+    let is_invalid = |text: &str, max_bytes: usize| text.is_empty() || text.len() > max_bytes;
+    if is_invalid(&identity.issuer, limits::OIDC_ISSUER_BYTES)
+        || is_invalid(&identity.subject, limits::OIDC_SUBJECT_BYTES)
+    {
         let what = "the identity".to_owned();
         return Err(Rejection::Invalid { what, why: "has an empty part or one that is too long" });
     }
@@ -108,7 +110,7 @@ fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> 
     }
     let mut events = vec![Event::PersonLinked { person: id, identity: identity.clone() }];
     if person.link.is_some() {
-        events.extend(tokens_end(state, id, context));
+        events.extend(revoke_tokens(state, id, context));
     }
     Ok(done(events, format!("user {} can log in with {}", person.name, identity.issuer)))
 }
@@ -116,19 +118,19 @@ fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> 
 /// Unlinks the identity of a user and revokes the user's tokens.
 fn unlink(state: &State, id: PersonId, context: &Context) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
-    unmoved(person, context)?;
+    check_user_unchanged(person, context)?;
     let mut events = Vec::new();
     if person.link.is_some() {
         events.push(Event::PersonUnlinked { person: id });
-        events.extend(tokens_end(state, id, context));
+        events.extend(revoke_tokens(state, id, context));
     }
     Ok(done(events, format!("user {} is not linked to a provider", person.name)))
 }
 
 /// Revokes all tokens of a user.
-fn tokens_end(state: &State, id: PersonId, context: &Context) -> Vec<Event> {
-    let held = Some(Holder::Person(id));
-    let own = state.tokens.iter().filter(|(_, token)| token.holder == held && token.lives(context.now));
+fn revoke_tokens(state: &State, id: PersonId, context: &Context) -> Vec<Event> {
+    let holder = Some(Holder::Person(id));
+    let own = state.tokens.iter().filter(|(_, token)| token.holder == holder && token.lives(context.now));
     own.map(|(token, _)| Event::TokenRevoked { token: *token }).collect()
 }
 
@@ -146,7 +148,7 @@ pub(crate) fn opens_as_owner(token: &Token, org: OrgId, now: Timestamp) -> bool 
 }
 
 fn is_owner(person: &Person) -> bool {
-    person.is_there() && person.role == Role::Owner
+    person.is_present() && person.role == Role::Owner
 }
 
 fn keeps_an_owner(state: &State, leaving: &Person, now: Timestamp) -> Result<(), Rejection> {
@@ -154,7 +156,7 @@ fn keeps_an_owner(state: &State, leaving: &Person, now: Timestamp) -> Result<(),
 }
 
 pub(crate) fn find_user(state: &State, id: PersonId) -> Result<&Person, Rejection> {
-    let found = state.people.get(&id).filter(|person| person.is_there());
+    let found = state.people.get(&id).filter(|person| person.is_present());
     found.ok_or_else(|| missing(format!("user {id}")))
 }
 

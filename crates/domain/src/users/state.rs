@@ -36,14 +36,14 @@ pub struct Person {
 
 impl Person {
     /// Whether it was not removed.
-    pub const fn is_there(&self) -> bool {
+    pub const fn is_present(&self) -> bool {
         self.removed.is_none()
     }
 
     /// Whether a session is still valid that was opened with the password or identity set by this event.
     pub fn proves(&self, event: EventId) -> bool {
         let linked = self.link.as_ref().is_some_and(|link| link.event == event);
-        self.is_there() && (self.password == event || linked)
+        self.is_present() && (self.password == event || linked)
     }
 }
 
@@ -179,9 +179,13 @@ impl State {
                 let link = person.link.take();
                 self.person_names.remove(&person.name);
                 link.map(|link| self.identities.remove(&link.identity));
-                let held = Some(Holder::Person(id));
-                let own: Vec<TokenId> =
-                    self.tokens.iter().filter(|(_, token)| token.holder == held).map(|(id, _)| *id).collect();
+                let holder = Some(Holder::Person(id));
+                let own: Vec<TokenId> = self
+                    .tokens
+                    .iter()
+                    .filter(|(_, token)| token.holder == holder)
+                    .map(|(id, _)| *id)
+                    .collect();
                 own.into_iter().for_each(|token| self.kill_token(token));
             }
             _ => {}

@@ -19,7 +19,7 @@ pub(crate) fn steps(state: &State, observed: &Observed, now: Timestamp) -> Vec<S
         if !volume.is_current() && volume.alerts.is_empty() {
             continue;
         }
-        for (alert, finding) in findings(state, observed, (id, volume), now) {
+        for (alert, finding) in findings(state, observed, id, volume, now) {
             let text =
                 finding.filter(|_| volume.is_current()).map(|it| format!("volume {} {it}", volume.label));
             if text.is_some() != volume.alerts.contains_key(&alert) {
@@ -34,7 +34,8 @@ pub(crate) fn steps(state: &State, observed: &Observed, now: Timestamp) -> Vec<S
 fn findings(
     state: &State,
     observed: &Observed,
-    (id, volume): (VolumeId, &Volume),
+    id: VolumeId,
+    volume: &Volume,
     now: Timestamp,
 ) -> [(Alert, Option<String>); 5] {
     let copy = || match volume.last_proven() {

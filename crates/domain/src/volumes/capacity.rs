@@ -34,7 +34,7 @@ pub struct Rooms(BTreeMap<NodeId, Seen>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     volumes: Option<Arc<NodeVolumes>>,
-    is_pressed: bool,
+    has_disk_pressure: bool,
 }
 
 impl Rooms {
@@ -42,7 +42,7 @@ impl Rooms {
     pub fn of(observed: &Observed) -> Self {
         let seen = |agent: &RoleStatus| Seen {
             volumes: agent.volumes.clone(),
-            is_pressed: agent.pressure == Some(Reason::DiskFull),
+            has_disk_pressure: agent.pressure == Some(Reason::DiskFull),
         };
         Self(observed.nodes.iter().filter_map(|(id, it)| Some((*id, seen(it.agent.as_ref()?)))).collect())
     }
@@ -88,7 +88,7 @@ impl Rooms {
             "it has no agent".to_owned()
         } else if node.state != crate::state::NodeState::Active {
             format!("it is {:?}", node.state).to_lowercase()
-        } else if self.0.get(&id).is_some_and(|seen| seen.is_pressed) {
+        } else if self.0.get(&id).is_some_and(|seen| seen.has_disk_pressure) {
             "its disk is nearly full".to_owned()
         } else {
             return self.fits(state, id, wanted);
@@ -101,7 +101,8 @@ impl Rooms {
     pub(super) fn choose(
         &self,
         state: &State,
-        (env, replica): (EnvId, u32),
+        env: EnvId,
+        replica: u32,
         wanted: ByteSize,
     ) -> Result<NodeId, Rejection> {
         let (mut fitting, mut refusals) = (Vec::new(), Vec::new());

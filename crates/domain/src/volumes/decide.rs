@@ -32,13 +32,14 @@ pub(crate) fn decide(
     }
     match command {
         VolumeCommand::Create { env, name, replica, size, node, rooms } => {
-            create(state, (*env, name, *replica), *size, (*node, rooms), context)
+            let new = NewVolume { env: *env, name, replica: *replica, size: *size, node: *node };
+            create(state, new, rooms, context)
         }
         VolumeCommand::Grow { volume, size, rooms } => grow(state, *volume, *size, rooms),
         VolumeCommand::Request { volume, task } => request(state, *volume, *task),
         VolumeCommand::Report { node, volume, report } => report::decide(state, *node, *volume, report),
         VolumeCommand::Restore { restore, rooms, shown, confirmed } => {
-            restore.decide(state, rooms, (shown, confirmed), context)
+            restore.decide(state, rooms, shown, confirmed, context)
         }
         VolumeCommand::Delete { volume, force, shown, confirmed } => {
             delete(state, *volume, *force, shown, confirmed)
@@ -78,8 +79,8 @@ pub(super) fn busy(volume: &Volume, is: impl Into<String>, instead: impl Into<St
 
 pub(super) fn check_url(what: &str, url: &str) -> Result<(), Rejection> {
     at_most(format!("bytes of {what}"), url.len(), BACKUP_STORE_URL_BYTES)?;
-    let place = url.strip_prefix("s3://").or_else(|| url.strip_prefix('/')).unwrap_or_default();
-    if place.is_empty() || place.contains(char::is_control) || place.split('/').any(|part| part == "..") {
+    let path = url.strip_prefix("s3://").or_else(|| url.strip_prefix('/')).unwrap_or_default();
+    if path.is_empty() || path.contains(char::is_control) || path.split('/').any(|part| part == "..") {
         let why = "must be an absolute directory or s3://BUCKET/PREFIX, without ..";
         return Err(Rejection::Invalid { what: what.to_owned(), why });
     }
@@ -110,21 +111,30 @@ pub(super) fn check_replica(replica: u32) -> Result<(), Rejection> {
     at_most("the replica of a volume", replica, limits::REPLICAS - 1)
 }
 
+/// A volume to create. Without `node`, one is chosen.
+struct NewVolume<'a> {
+    env: EnvId,
+    name: &'a Name,
+    replica: u32,
+    size: ByteSize,
+    node: Option<NodeId>,
+}
+
 fn create(
     state: &State,
-    (env, name, replica): (EnvId, &Name, u32),
-    size: ByteSize,
-    (node, rooms): (Option<NodeId>, &Rooms),
+    new: NewVolume<'_>,
+    rooms: &Rooms,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let NewVolume { env, name, replica, size, node } = new;
     may_create(state, env, size)?;
     check_replica(replica)?;
     if state.volumes.named(env, name, replica).is_some() {
         return Err(Rejection::NameTaken { what: "volume", name: name.clone() });
     }
-    let node = node.map_or_else(|| rooms.choose(state, (env, replica), size), Ok)?;
+    let node = node.map_or_else(|| rooms.choose(state, env, replica, size), Ok)?;
     rooms.takes(state, node, size)?;
-    let volume = VolumeId::from_parts(context.now, context.dice(0));
+    let volume = VolumeId::from_parts(context.now, context.random_bits(0));
     let (short, on) = (replica_name(name, replica), state.node_name(node));
     let created = VolumeEvent::Created { volume, env, name: name.clone(), replica, node, size };
     Ok(decided(state, env, vec![created], format!("created volume {short} of {size} on {on}"))

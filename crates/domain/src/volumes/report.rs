@@ -62,7 +62,7 @@ fn fence(state: &State, old: VolumeId, by: VolumeId) -> Vec<Event> {
 /// The report with its texts and lists cut.
 fn bounded(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     // An agent whose pruning fails, or is not done yet, has more than it is to keep.
-    let most = 2 * limits::VOLUME_BACKUPS as usize;
+    let max = 2 * limits::VOLUME_BACKUPS as usize;
     at_most("snapshots in a report", report.snapshots.len(), 4 * limits::VOLUME_SNAPSHOTS)?;
     let mut report = report.clone();
     report.snapshots.sort_by_key(|snapshot| snapshot.number);
@@ -70,8 +70,8 @@ fn bounded(report: &VolumeReport) -> Result<VolumeReport, Rejection> {
     let mut ids = BTreeSet::new();
     report.backups.retain(|backup| ids.insert(backup.id.clone()));
     let proven = report.backups.iter().rposition(|backup| backup.proof.is_some());
-    let (oldest, mut places) = (report.backups.len().saturating_sub(most), 0..);
-    report.backups.retain(|_| places.next().is_some_and(|place| place >= oldest || Some(place) == proven));
+    let (oldest, mut indexes) = (report.backups.len().saturating_sub(max), 0..);
+    report.backups.retain(|_| indexes.next().is_some_and(|index| index >= oldest || Some(index) == proven));
     for Backup { id, repository, .. } in &report.backups {
         at_most("bytes of a backup's id", id.len(), 64)?;
         at_most("bytes of a repository's URL", repository.len(), 2 * BACKUP_STORE_URL_BYTES)?;

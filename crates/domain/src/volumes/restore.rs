@@ -93,7 +93,7 @@ pub struct Restoration {
 }
 
 /// What a source turned out to be.
-struct Found {
+struct ResolvedSource {
     origin: Origin,
     as_of: Option<Timestamp>,
     source: Option<Backup>,
@@ -102,7 +102,7 @@ struct Found {
     node: Option<NodeId>,
 }
 
-impl From<&Backup> for Found {
+impl From<&Backup> for ResolvedSource {
     fn from(backup: &Backup) -> Self {
         let (repository, id) = (backup.repository.clone(), backup.id.clone());
         Self {
@@ -130,30 +130,30 @@ impl Restore {
         {
             return Err(restoring(old, id));
         }
-        let found = self.find(state)?;
+        let resolved = self.find(state)?;
         let has_store = state.org_of(self.env).is_some_and(|org| state.volumes.stores.contains_key(&org));
-        if matches!(found.origin, Origin::Backup { .. }) && !has_store {
+        if matches!(resolved.origin, Origin::Backup { .. }) && !has_store {
             return Err(VolumeRefusal::NoStore.into());
         }
         let declared = state.declared_volume(self.env, &self.name).map(|declared| declared.size);
-        let sizes = [found.size, self.size, declared, old.map(|(_, old)| old.size)];
+        let sizes = [resolved.size, self.size, declared, old.map(|(_, old)| old.size)];
         let size = sizes.into_iter().flatten().max().ok_or_else(|| Rejection::Invalid {
             what: "a restore under a new name".to_owned(),
             why: "needs a size: give one, or create the volume first",
         })?;
         may_create(state, self.env, size)?;
-        let node = self.place(state, rooms, (found.node, old.map(|(_, old)| &**old)), size)?;
+        let node = self.choose_node(state, rooms, resolved.node, old.map(|(_, old)| &**old), size)?;
         let must_declare_off = old.is_some_and(|(_, old)| old.offline.is_some());
         let mut content = Content::default();
         content.add("volume", old.map_or_else(|| "none".to_owned(), |(id, _)| id.to_string()));
         content.add("its node", if must_declare_off { "offline" } else { "not offline" });
         content.add("new node", state.node_name(node));
         let source = match self.from {
-            Source::LastProven => self.meant(state)?.1.proof_text(),
-            _ => found.as_of.map_or_else(|| "a repository".to_owned(), |at| at.to_string()),
+            Source::LastProven => self.source_volume(state)?.1.proof_text(),
+            _ => resolved.as_of.map_or_else(|| "a repository".to_owned(), |at| at.to_string()),
         };
         content.add("source", source);
-        let Found { origin, as_of, source, .. } = found;
+        let ResolvedSource { origin, as_of, source, .. } = resolved;
         let (env, name, replica, replaces) = (self.env, self.name.clone(), self.replica, old.map(|it| it.0));
         Ok(Restoration {
             new: Restored { env, name, replica, node, size, origin, as_of, source, replaces },
@@ -168,7 +168,8 @@ impl Restore {
         &self,
         state: &State,
         rooms: &Rooms,
-        (shown, confirmed): (&Content, &Confirmed),
+        shown: &Content,
+        confirmed: &Confirmed,
         context: &Context,
     ) -> Result<Decision, Rejection> {
         confirmed.check()?;
@@ -179,7 +180,7 @@ impl Restore {
             let cannot = "be replaced until you confirm that the node is off";
             return Err(conflict(format!("volume {name}"), "on an offline node", cannot));
         }
-        let (node, volume) = (new.node, VolumeId::from_parts(context.now, context.dice(0)));
+        let (node, volume) = (new.node, VolumeId::from_parts(context.now, context.random_bits(0)));
         let deleted = |volume| VolumeEvent::Deleted { volume, forced: false, confirmed: confirmed.clone() };
         let started =
             VolumeEvent::RestoreStarted { volume, restore: Box::new(new), confirmed: confirmed.clone() };
@@ -188,15 +189,16 @@ impl Restore {
         Ok(decided(state, self.env, events, summary).with_node(node))
     }
 
-    fn place(
+    fn choose_node(
         &self,
         state: &State,
         rooms: &Rooms,
-        (only, old): (Option<NodeId>, Option<&Volume>),
+        required_node: Option<NodeId>,
+        old: Option<&Volume>,
         size: ByteSize,
     ) -> Result<NodeId, Rejection> {
-        let node = match (self.to, only, old) {
-            (Some(to), Some(only), _) if to != only => {
+        let node = match (self.to, required_node, old) {
+            (Some(to), Some(required_node), _) if to != required_node => {
                 let why = "must be the snapshot's own; to move a volume, restore a backup";
                 return Err(Rejection::Invalid { what: "the node".to_owned(), why });
             }
@@ -206,13 +208,13 @@ impl Restore {
                 return Err(busy(old, is, "name another node with --to"));
             }
             (None, None, Some(old)) => old.node,
-            (None, None, None) => rooms.choose(state, (self.env, self.replica), size)?,
+            (None, None, None) => rooms.choose(state, self.env, self.replica, size)?,
         };
         rooms.takes(state, node, size).map(|_| node)
     }
 
     /// The volumes that had the name, newest first.
-    fn namesakes<'a>(&self, state: &'a State) -> Vec<(VolumeId, &'a Volume)> {
+    fn same_name_volumes<'a>(&self, state: &'a State) -> Vec<(VolumeId, &'a Volume)> {
         let all = state.volumes.of_env(self.env).map(|(id, volume)| (id, &**volume));
         let mut named: Vec<_> =
             all.filter(|(_, it)| it.name == self.name && it.replica == self.replica).collect();
@@ -221,35 +223,38 @@ impl Restore {
     }
 
     /// The volume whose snapshots and backups are meant.
-    fn meant<'a>(&self, state: &'a State) -> Result<(VolumeId, &'a Volume), Rejection> {
+    fn source_volume<'a>(&self, state: &'a State) -> Result<(VolumeId, &'a Volume), Rejection> {
         match self.of {
             Some(id) => match find(state, id)? {
                 volume if Some(volume.org) == state.org_of(self.env) => Ok((id, volume)),
                 _ => Err(missing(format!("volume {id}"))),
             },
-            None => (self.namesakes(state).first().copied())
+            None => (self.same_name_volumes(state).first().copied())
                 .ok_or_else(|| missing(format!("volume {}", replica_name(&self.name, self.replica)))),
         }
     }
 
-    fn find(&self, state: &State) -> Result<Found, Rejection> {
+    fn find(&self, state: &State) -> Result<ResolvedSource, Rejection> {
         match &self.from {
             Source::LastProven => {
-                let (_, volume) = self.meant(state)?;
-                volume.last_proven().map(Found::from).ok_or_else(|| self.unproven(state, volume))
+                let (_, volume) = self.source_volume(state)?;
+                volume.last_proven().map(ResolvedSource::from).ok_or_else(|| self.unproven(state, volume))
             }
-            Source::Snapshot(number) => snapshot(self.meant(state)?, *number),
+            Source::Snapshot(number) => {
+                let (id, volume) = self.source_volume(state)?;
+                snapshot(id, volume, *number)
+            }
             Source::Backup(id) if id == LATEST => {
-                let (_, volume) = self.meant(state)?;
+                let (_, volume) = self.source_volume(state)?;
                 let newest = volume.report.backups.last().or(volume.source.as_ref());
-                newest.map(Found::from).ok_or_else(|| self.unproven(state, volume))
+                newest.map(ResolvedSource::from).ok_or_else(|| self.unproven(state, volume))
             }
             Source::Backup(prefix) => {
-                let meant = self.meant(state)?;
-                let volumes = [meant].into_iter().chain(self.namesakes(state));
+                let source_volume = self.source_volume(state)?;
+                let volumes = [source_volume].into_iter().chain(self.same_name_volumes(state));
                 let all = volumes.flat_map(|(_, it)| it.report.backups.iter().chain(&it.source));
                 let mut matching = all.filter(|backup| !prefix.is_empty() && backup.id.starts_with(prefix));
-                let what = format!("backup {prefix:.64} of volume {}", meant.1.short_name());
+                let what = format!("backup {prefix:.64} of volume {}", source_volume.1.short_name());
                 let backup = matching.next().ok_or_else(|| missing(&what))?;
                 if matching.all(|other| other.id == backup.id) {
                     Ok(backup.into())
@@ -262,14 +267,14 @@ impl Restore {
                 let id = id.clone().unwrap_or_else(|| LATEST.to_owned());
                 at_most("bytes of a backup's id", id.len(), 64)?;
                 let origin = Origin::Backup { repository: url.clone(), id, cluster: cluster.clone() };
-                Ok(Found { origin, as_of: None, source: None, size: None, node: None })
+                Ok(ResolvedSource { origin, as_of: None, source: None, size: None, node: None })
             }
         }
     }
 
     /// Names the backups that there are instead of a proven one.
     fn unproven(&self, state: &State, volume: &Volume) -> Rejection {
-        let earlier = self.namesakes(state).into_iter().filter_map(|(_, other)| other.last_proven());
+        let earlier = self.same_name_volumes(state).into_iter().filter_map(|(_, other)| other.last_proven());
         let all = volume.report.backups.iter().rev().chain(&volume.source).chain(earlier);
         let texts = all.map(|backup| {
             let kind = if backup.proof.is_some() { "proven, of an earlier volume" } else { "not proven" };
@@ -283,13 +288,13 @@ impl Restore {
     }
 }
 
-fn snapshot((id, volume): (VolumeId, &Volume), number: u32) -> Result<Found, Rejection> {
+fn snapshot(id: VolumeId, volume: &Volume, number: u32) -> Result<ResolvedSource, Rejection> {
     let is_going = volume.desired == DesiredVolume::Deleted
         || volume.tasks.values().any(|task| *task == holdfast_types::volume::Task::DeleteSnapshot(number));
     let found = volume.report.snapshots.iter().find(|snapshot| snapshot.number == number && !is_going);
     let at = found.ok_or_else(|| missing(format!("snapshot {number} of volume {}", volume.short_name())))?.at;
     let mut backups = volume.report.backups.iter().rev().chain(&volume.source);
-    Ok(Found {
+    Ok(ResolvedSource {
         origin: Origin::Snapshot { volume: id, number },
         as_of: Some(at),
         source: backups.find(|backup| backup.proof.is_some() && backup.at <= at).cloned(),

@@ -391,11 +391,11 @@ impl State {
     /// Fences or deletes a volume: its name is free, and its tasks are dropped.
     fn end_volume(&mut self, envelope: &Envelope, id: VolumeId, desired: DesiredVolume) {
         let Some(volume) = self.volumes.edit(id) else { return };
-        let held = volume.is_current().then(|| (volume.env, volume.name.clone(), volume.replica));
+        let name_key = volume.is_current().then(|| (volume.env, volume.name.clone(), volume.replica));
         (volume.desired, volume.is_pending) = (desired, false);
         volume.ended.get_or_insert(envelope.at);
         volume.tasks.clear();
-        if let Some(key) = held {
+        if let Some(key) = name_key {
             self.volumes.names.remove(&key);
         }
     }

@@ -6,7 +6,7 @@ use crate::{
 };
 use holdfast_domain::{
     Command, Envelope, Event, Rejection,
-    certificates::{Age, Certificate, CertificateCommand, CertificateEvent, is_untidy},
+    certificates::{Age, Certificate, CertificateCommand, CertificateEvent, needs_cleanup},
     node_plans::edge_plan,
     routes::ports::closed,
     webhooks::{Channel, ChannelKind, WebhookCommand},
@@ -88,7 +88,7 @@ fn issue(sim: &mut SimCluster, number: u8, lifetime: u64) {
 fn after(sim: &mut SimCluster, span: DurationMs) -> Vec<&'static str> {
     sim.wait(span);
     let kinds = run(sim, CertificateCommand::Tidy).expect("never refused");
-    if is_untidy(&sim.state, sim.now) {
+    if needs_cleanup(&sim.state, sim.now) {
         return [kinds, after(sim, days(0))].concat();
     }
     kinds

@@ -84,7 +84,7 @@ fn failing_deploy_ends_with_last_reason_and_rollback_hint() {
         "{failure:?}"
     );
     assert_eq!(
-        plan::way_back(&sim.state, failed).as_deref(),
+        plan::rollback_hint(&sim.state, failed).as_deref(),
         Some("release 1 still serves; holdfast rollback, or fix and apply again")
     );
     let ready = sim.state.instances.values().filter(|found| found.state == InstanceState::Ready);

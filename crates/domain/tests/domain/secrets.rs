@@ -213,7 +213,7 @@ fn failed_rotation_shows_mixed_versions_and_rolls_back() {
     let line = why(&sim, env, "secrets").expect("it is shown");
     assert_eq!(line.actual, "version 1 on 1, version 2 on 1");
     assert!(line.why.contains("holdfast secrets rollback"), "{}", line.why);
-    assert!(plan::way_back(&sim.state, failed).expect("one").contains("holdfast secrets rollback"));
+    assert!(plan::rollback_hint(&sim.state, failed).expect("one").contains("holdfast secrets rollback"));
     sim.ok(roll_back(env, None));
     passes(&mut sim, 30);
     assert_eq!(versions(&sim, env), [Some(3), Some(3)]);
@@ -260,7 +260,7 @@ fn first_secrets_roll_back_when_no_instance_uses_them() {
     let env = sim.env("shop", "prod");
     set(&mut sim, env, &["API_KEY"]);
     let failed = fails_with_secrets(&mut sim, env);
-    let back = plan::way_back(&sim.state, failed).expect("one");
+    let back = plan::rollback_hint(&sim.state, failed).expect("one");
     assert!(
         back.contains("holdfast secrets rollback") && !back.contains("mixed"),
         "all are as before: {back}"

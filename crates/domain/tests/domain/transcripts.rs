@@ -244,7 +244,7 @@ impl Story {
             ["way-back"] => {
                 let env = self.sim.env("shop", "prod");
                 let latest = self.sim.state.envs[&env].latest.expect("there was a deploy");
-                let text = plan::way_back(&self.sim.state, latest);
+                let text = plan::rollback_hint(&self.sim.state, latest);
                 self.note(&format!("way back: {}", text.unwrap_or_else(|| "not needed".into())));
             }
             ["instances"] => self.instances(),

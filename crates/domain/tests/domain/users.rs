@@ -260,7 +260,7 @@ proptest! {
             };
             command.map(|command| sim.submit(command));
             let people = sim.state.people.values();
-            let person = people.into_iter().any(|person| person.is_there() && person.role == Role::Owner);
+            let person = people.into_iter().any(|person| person.is_present() && person.role == Role::Owner);
             let token = sim.state.tokens.values().any(|token| {
                 let personal = matches!(token.holder, Some(Holder::Person(_)));
                 token.role == Role::Owner && !personal && token.lives(sim.now)

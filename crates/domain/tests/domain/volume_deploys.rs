@@ -226,7 +226,7 @@ impl VolumeDeployFixture {
     fn refusal(&mut self, manifest: &Manifest) -> String {
         self.lease();
         let SimCluster { state, observed, org, .. } = &self.sim;
-        plan::check_volumes(state, observed, (*org, &name("prod")), manifest)
+        plan::check_volumes(state, observed, *org, &name("prod"), manifest)
             .err()
             .map(|it| it.to_string())
             .unwrap_or_default()

@@ -151,7 +151,7 @@ fn a_table_keeps_environments_and_names_apart() {
 
 #[test]
 fn every_outcome_has_its_own_counter() {
-    for (place, outcome) in Outcome::ALL.iter().enumerate() {
-        assert_eq!(*outcome as usize, place, "{}", outcome.as_str());
+    for (index, outcome) in Outcome::ALL.iter().enumerate() {
+        assert_eq!(*outcome as usize, index, "{}", outcome.as_str());
     }
 }

@@ -22,15 +22,15 @@ fn rustls_hello(name: Option<&str>, fragment: Option<usize>) -> Vec<u8> {
 }
 
 /// The parts of a generated ClientHello.
-struct Made<'a> {
+struct HelloSpec<'a> {
     extensions: Vec<(u16, Vec<u8>)>,
     record: usize,
     trailing: &'a [u8],
 }
 
-fn made(made: Made<'_>) -> Vec<u8> {
+fn build_hello(spec: HelloSpec<'_>) -> Vec<u8> {
     let mut extensions = Vec::new();
-    for (kind, body) in &made.extensions {
+    for (kind, body) in &spec.extensions {
         extensions.extend(kind.to_be_bytes());
         extensions.extend((body.len() as u16).to_be_bytes());
         extensions.extend(body);
@@ -40,11 +40,11 @@ fn made(made: Made<'_>) -> Vec<u8> {
     body.extend([0, 0, 2, 0x13, 0x01, 1, 0]);
     body.extend((extensions.len() as u16).to_be_bytes());
     body.extend(extensions);
-    body.extend(made.trailing);
+    body.extend(spec.trailing);
     let mut message = vec![1];
     message.extend(&(body.len() as u32).to_be_bytes()[1..]);
     message.extend(body);
-    in_records(&message, made.record)
+    in_records(&message, spec.record)
 }
 
 fn in_records(message: &[u8], size: usize) -> Vec<u8> {
@@ -67,7 +67,7 @@ fn server_name(name: &[u8]) -> (u16, Vec<u8>) {
 }
 
 fn with_extensions(extensions: Vec<(u16, Vec<u8>)>) -> Vec<u8> {
-    made(Made { extensions, record: 16_000, trailing: &[] })
+    build_hello(HelloSpec { extensions, record: 16_000, trailing: &[] })
 }
 
 fn read_all(raw: &[u8]) -> Result<Progress, Error> {
@@ -97,8 +97,8 @@ fn parses_sni_byte_by_byte_across_records() {
         let raw = rustls_hello(Some("shop.example"), fragment);
         let mut reader = Reader::default();
         let mut last = Ok(Progress::Incomplete);
-        for (place, byte) in raw.iter().enumerate() {
-            assert_eq!(last, Ok(Progress::Incomplete), "at {place} of {}", raw.len());
+        for (index, byte) in raw.iter().enumerate() {
+            assert_eq!(last, Ok(Progress::Incomplete), "at {index} of {}", raw.len());
             last = reader.feed(&[*byte]);
         }
         assert_eq!(last, name("shop.example"));
@@ -109,7 +109,7 @@ fn parses_sni_byte_by_byte_across_records() {
 #[test]
 fn single_byte_records_are_joined() {
     let extensions = vec![server_name(b"a.example")];
-    assert_eq!(read_all(&made(Made { extensions, record: 1, trailing: &[] })), name("a.example"));
+    assert_eq!(read_all(&build_hello(HelloSpec { extensions, record: 1, trailing: &[] })), name("a.example"));
 }
 
 #[test]
@@ -146,7 +146,10 @@ fn a_hello_with_inconsistent_lengths_is_refused() {
     assert_eq!(read_all(&with_extensions(vec![(0, vec![])])), Err(Error::Malformed));
     assert_eq!(read_all(&with_extensions(vec![(0, vec![0, 9, 0, 0, 1, b'a'])])), Err(Error::Malformed));
     let extensions = vec![server_name(b"a.example")];
-    assert_eq!(read_all(&made(Made { extensions, record: 500, trailing: &[1] })), Err(Error::Malformed));
+    assert_eq!(
+        read_all(&build_hello(HelloSpec { extensions, record: 500, trailing: &[1] })),
+        Err(Error::Malformed)
+    );
 }
 
 #[test]
@@ -164,23 +167,23 @@ fn other_protocols_are_refused_at_the_first_wrong_byte() {
 
 #[test]
 fn a_long_hello_is_read_up_to_the_limit() {
-    let padding = (21, vec![0; 2 * CLIENT_HELLO]);
+    let padding = (21, vec![0; 2 * CLIENT_HELLO_BYTES]);
     let early = with_extensions(vec![server_name(b"a.example"), padding.clone()]);
     assert_eq!(read_all(&early), name("a.example"), "known before the bound");
     let late = with_extensions(vec![padding, server_name(b"a.example")]);
     assert_eq!(read_all(&late), Err(Error::TooLong));
     let mut reader = Reader::default();
-    for byte in &late[..CLIENT_HELLO - 1] {
+    for byte in &late[..CLIENT_HELLO_BYTES - 1] {
         assert_eq!(reader.feed(&[*byte]), Ok(Progress::Incomplete));
     }
-    assert_eq!(reader.feed(&late[CLIENT_HELLO - 1..CLIENT_HELLO]), Err(Error::TooLong));
+    assert_eq!(reader.feed(&late[CLIENT_HELLO_BYTES - 1..CLIENT_HELLO_BYTES]), Err(Error::TooLong));
     assert_eq!(reader.room(), 0);
 }
 
 proptest! {
     #[test]
     fn arbitrary_bytes_parse_the_same_in_any_chunks(
-        bytes in prop::collection::vec(any::<u8>(), 0..2 * CLIENT_HELLO),
+        bytes in prop::collection::vec(any::<u8>(), 0..2 * CLIENT_HELLO_BYTES),
         pieces in prop::collection::vec(1usize..600, 1..100),
     ) {
         prop_assert_eq!(feed_in_pieces(&bytes, &pieces), read_all(&bytes));
@@ -188,14 +191,14 @@ proptest! {
 
     #[test]
     fn corrupt_hello_parses_the_same_in_any_chunks(
-        places in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
+        mutations in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         cut in any::<prop::sample::Index>(),
         pieces in prop::collection::vec(1usize..600, 1..100),
     ) {
         let mut raw = rustls_hello(Some("shop.example"), Some(80));
-        for (place, byte) in places {
-            let place = place.index(raw.len());
-            raw[place] = byte;
+        for (index, byte) in mutations {
+            let index = index.index(raw.len());
+            raw[index] = byte;
         }
         raw.truncate(cut.index(raw.len() + 1));
         prop_assert_eq!(feed_in_pieces(&raw, &pieces), read_all(&raw));
@@ -211,8 +214,8 @@ proptest! {
         let text = labels.join(".");
         let mut extensions = noise;
         extensions.push(server_name(text.as_bytes()));
-        let raw = made(Made { extensions, record, trailing: &[] });
-        prop_assume!(raw.len() <= CLIENT_HELLO);
+        let raw = build_hello(HelloSpec { extensions, record, trailing: &[] });
+        prop_assume!(raw.len() <= CLIENT_HELLO_BYTES);
         prop_assert_eq!(feed_in_pieces(&raw, &pieces), name(&text.to_ascii_lowercase()));
     }
 }

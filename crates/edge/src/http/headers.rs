@@ -107,8 +107,8 @@ pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
         let name = name.to_ascii_lowercase();
         [&b"h2"[..], b"http", b"tls/"].iter().any(|prefix| name.starts_with(prefix))
     };
-    let is_asked = elements(headers, CONNECTION).any(|option| option.eq_ignore_ascii_case(b"upgrade"));
-    (is_asked && !elements(headers, UPGRADE).any(is_http)).then(|| protocol.clone())
+    let is_requested = elements(headers, CONNECTION).any(|option| option.eq_ignore_ascii_case(b"upgrade"));
+    (is_requested && !elements(headers, UPGRADE).any(is_http)).then(|| protocol.clone())
 }
 
 /// Adds the headers of a switch to another protocol.

@@ -154,7 +154,7 @@ async fn drive<C: Future>(
                 let (is_busy, is_due) = (client.is_busy(), is_closing || client.is_due());
                 let wait = match (is_busy, is_due) {
                     (false, true) => shared.config.head_wait,
-                    (false, false) if is_stopping || shared.is_crowded() => SHORT_IDLE,
+                    (false, false) if is_stopping || shared.is_near_connection_limit() => SHORT_IDLE,
                     _ => shared.config.keepalive,
                 };
                 // The timer is moved only to an earlier time, or when it fires: not with each request.

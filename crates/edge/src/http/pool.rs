@@ -98,9 +98,9 @@ impl Borrowed {
         let all = &mut target.pool.0.lock().all;
         let is_usable =
             |(sender, used): &(Sender, Instant)| is_fresh(*used, now) && sender.is_ready_for(version);
-        let place = all.iter().rposition(is_usable)?;
-        all[place].1 = now;
-        let sender = all[place].0.share().unwrap_or_else(|| all.remove(place).0);
+        let index = all.iter().rposition(is_usable)?;
+        all[index].1 = now;
+        let sender = all[index].0.share().unwrap_or_else(|| all.remove(index).0);
         Some(Self { sender: Some(sender), target: Arc::clone(target), is_reused: true, chosen: now })
     }
 

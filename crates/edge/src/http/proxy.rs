@@ -93,8 +93,8 @@ fn request_id(shared: &Shared, head: &Parts) -> HeaderValue {
     };
     head.headers.get(REQUEST_ID).filter(is_plain).cloned().unwrap_or_else(|| {
         let (number, mut digits) = (shared.request_ids.u64(), [0; 16]);
-        for (place, digit) in digits.iter_mut().enumerate() {
-            *digit = b"0123456789abcdef"[(number >> (4 * place)) as usize & 15];
+        for (index, digit) in digits.iter_mut().enumerate() {
+            *digit = b"0123456789abcdef"[(number >> (4 * index)) as usize & 15];
         }
         HeaderValue::from_bytes(&digits).expect("digits are valid")
     })

@@ -93,7 +93,7 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
     }
     let (mut decoded, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
     while let Some((first, after)) = rest.split_first() {
-        let digit = |place: usize| char::from(*after.get(place)?).to_digit(16);
+        let digit = |index: usize| char::from(*after.get(index)?).to_digit(16);
         let escaped = digit(0).zip(digit(1)).filter(|_| *first == b'%');
         decoded.push(escaped.map_or(*first, |(high, low)| (high * 16 + low) as u8));
         rest = &after[if escaped.is_some() { 2 } else { 0 }..];

@@ -39,7 +39,10 @@ fn plan_persists_across_restart() {
     let reserved = Reserved { ports: [7170].into(), names: ["one.example".parse().expect("a name")].into() };
     store.reserve(reserved.clone()).expect("room");
     let again = open(&disk).expect("a good disk");
-    assert_eq!((again.held().map(|held| (**held).clone()), again.reserved()), (Some(plan(3)), &reserved));
+    assert_eq!(
+        (again.current().map(|current| (**current).clone()), again.reserved()),
+        (Some(plan(3)), &reserved)
+    );
 }
 
 #[test]
@@ -119,7 +122,7 @@ fn fm_a2_edge_plan_survives_power_loss_on_faulty_disk() {
     const ROUNDS: u64 = 2000;
     let mut crashed_with_a_plan = 0;
     for seed in 0..ROUNDS {
-        let (disk, dice) = (SimDisk::new(seed), SimRandom::new(seed));
+        let (disk, rng) = (SimDisk::new(seed), SimRandom::new(seed));
         let mut acted_on = 0;
         let mut offered = 0;
         for _ in 0..4 {
@@ -136,14 +139,14 @@ fn fm_a2_edge_plan_survives_power_loss_on_faulty_disk() {
             assert!(found >= acted_on, "seed {seed}: acted on {acted_on}, found {found}");
             assert!(found <= offered, "seed {seed}: offered up to {offered}, found {found}");
             if found > 0 {
-                assert_eq!(**store.held().expect("found"), plan(found), "seed {seed}: it is whole");
+                assert_eq!(**store.current().expect("found"), plan(found), "seed {seed}: it is whole");
             }
             acted_on = acted_on.max(found);
-            if dice.percent(30) {
-                let fault = if dice.percent(50) { Fault::NoSpace } else { Fault::Io };
-                disk.fail_in(1 + dice.below(20), fault);
+            if rng.percent(30) {
+                let fault = if rng.percent(50) { Fault::NoSpace } else { Fault::Io };
+                disk.fail_in(1 + rng.below(20), fault);
             }
-            disk.fail_in(1 + dice.below(60), Fault::Crash);
+            disk.fail_in(1 + rng.below(60), Fault::Crash);
             while disk.is_powered() {
                 offered += 1;
                 if let Ok(Accepted::New(plan)) = store.accept(plan(offered)) {
@@ -188,15 +191,15 @@ fn follows_new_log_after_it_adopts_current_plan() {
 /// has used a plan of the new log, it never uses one of the old log again.
 #[test]
 fn fm_b_edge_switches_log_atomically() {
-    let mut came_over = 0;
+    let mut adopted_rounds = 0;
     for seed in 0..1000 {
-        let (disk, dice) = (SimDisk::new(seed), SimRandom::new(seed));
+        let (disk, rng) = (SimDisk::new(seed), SimRandom::new(seed));
         let mut store = open(&disk).expect("an empty disk");
         store.accept(plan(5)).expect("the first plan");
         drop(store);
         let mut acted_on_new = false;
         for _ in 0..3 {
-            disk.fail_in(1 + dice.below(60), Fault::Crash);
+            disk.fail_in(1 + rng.below(60), Fault::Crash);
             if let Ok(mut store) = open(&disk) {
                 assert!(!acted_on_new || store.name().cluster == "there", "seed {seed}: it went back");
                 acted_on_new |= store.accept(adopting(6, 5)).is_ok();
@@ -205,9 +208,9 @@ fn fm_b_edge_switches_log_atomically() {
             disk.restart();
         }
         let store = open(&disk).expect("a crash never spoils the plan");
-        let held = store.held().expect("one of them");
-        assert!(**held == plan(5) && !acted_on_new || **held == adopting(6, 5), "seed {seed}");
-        came_over += u32::from(acted_on_new);
+        let current = store.current().expect("one of them");
+        assert!(**current == plan(5) && !acted_on_new || **current == adopting(6, 5), "seed {seed}");
+        adopted_rounds += u32::from(acted_on_new);
     }
-    assert!(came_over > 100, "the rounds did what they are for: {came_over}");
+    assert!(adopted_rounds > 100, "the rounds did what they are for: {adopted_rounds}");
 }

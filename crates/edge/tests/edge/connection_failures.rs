@@ -264,13 +264,13 @@ async fn an_endless_hello_is_closed_at_the_limit() {
     let mut message = vec![1, 0, 0xff, 0xff, 3, 3];
     message.extend([0; 33]);
     message.extend([0x80, 0]);
-    message.resize(limits::CLIENT_HELLO, 0x0a);
+    message.resize(limits::CLIENT_HELLO_BYTES, 0x0a);
     for part in message.chunks(1000) {
         endless.extend([22, 3, 1]);
         endless.extend((part.len() as u16).to_be_bytes());
         endless.extend(part);
     }
-    assert!(say_and_wait(edge.tls(), &endless[..limits::CLIENT_HELLO]).await.is_empty());
+    assert!(say_and_wait(edge.tls(), &endless[..limits::CLIENT_HELLO_BYTES]).await.is_empty());
     until("it is counted", || edge.result("hello_too_long") == 1).await;
     edge.stop().await;
 }

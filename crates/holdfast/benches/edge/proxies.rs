@@ -127,7 +127,7 @@ impl Proxy {
     }
 
     fn proc(&self, file: &str) -> String {
-        assert!(Stamp::of(self.process.pid()).is_some_and(Stamp::runs), "{}", self.process.last_words());
+        assert!(Stamp::of(self.process.pid()).is_some_and(Stamp::runs), "{}", self.process.log_tail());
         fs::read_to_string(format!("/proc/{}/{file}", self.process.pid())).expect("it runs")
     }
 

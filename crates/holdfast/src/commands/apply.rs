@@ -57,74 +57,74 @@ pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Resul
             "leave --app out, or name the other manifest with -f",
         ));
     }
-    let shows = if args.plan { Shows::OnlyPlan } else { Shows::PlanAndActs(args.yes) };
-    bring(context, manifest, args.take_port.into_iter().collect(), shows).await
+    let mode = if args.plan { ApplyMode::PlanOnly } else { ApplyMode::Apply(args.yes) };
+    apply_manifest(context, manifest, args.take_port.into_iter().collect(), mode).await
 }
 
 /// Whether the apply follows after the difference.
 #[derive(Clone, Copy, Debug)]
-enum Shows {
-    OnlyPlan,
-    PlanAndActs(YesArgs),
+enum ApplyMode {
+    PlanOnly,
+    Apply(YesArgs),
 }
 
-async fn bring(
+async fn apply_manifest(
     context: &Context,
     manifest: Manifest,
     take_ports: BTreeSet<u16>,
-    shows: Shows,
+    mode: ApplyMode,
 ) -> Result<(), Failure> {
-    let place =
+    let env =
         EnvironmentName { org: context.org.clone(), app: manifest.app.clone(), env: context.env.clone() };
-    let mut request = ApplyRequest { env: place.env.clone(), manifest, take_ports, digest: None };
-    let plan = context.client.plan(&place.org, &request).await;
+    let mut request = ApplyRequest { env: env.env.clone(), manifest, take_ports, digest: None };
+    let plan = context.client.plan(&env.org, &request).await;
     let plan =
         plan.map_err(|error| with_import(Failure::of_read(error), &request.manifest.image.reference))?;
     // With JSON standard error has only problems; `--plan` includes the warnings.
     for warning in plan.warnings.iter().filter(|_| context.form.is_text()) {
         output::note(&format!("warning: {warning}"));
     }
-    if let Shows::OnlyPlan = shows {
-        context.form.print(&plan, || difference(&place, &plan.changes, output::line));
+    if let ApplyMode::PlanOnly = mode {
+        context.form.print(&plan, || difference(&env, &plan.changes, output::line));
         return Ok(());
     }
     // A named request is always sent, so that the log has its outcome.
     if plan.changes.is_empty() && !context.names_request() {
-        return nothing_to_do(context, &place, &plan).await;
+        return nothing_to_do(context, &env, &plan).await;
     }
     if context.form.is_text() {
-        difference(&place, &plan.changes, output::note);
+        difference(&env, &plan.changes, output::note);
     }
-    if let Shows::PlanAndActs(yes) = shows
+    if let ApplyMode::Apply(yes) = mode
         && !plan.changes.is_empty()
     {
         for port in &plan.ports_in_use {
             confirm_port(yes, *port)?;
             request.take_ports.insert(*port);
         }
-        confirm(yes, &format!("apply to {place}?"))?;
+        confirm(yes, &format!("apply to {env}?"))?;
     }
     // Deploy the digest that was shown, even if the tag has moved.
     request.digest = Some(plan.image.digest.clone());
-    let done = context.write(routes::APPLY, &[&place.org], &request).await?;
-    write_progress::finish(context, Some(&place), done).await
+    let done = context.write(routes::APPLY, &[&env.org], &request).await?;
+    write_progress::finish(context, Some(&env), done).await
 }
 
 /// There is nothing to change: nothing is sent. Follows the deploy of this manifest if it is still running.
-async fn nothing_to_do(context: &Context, place: &EnvironmentName, plan: &PlanAnswer) -> Result<(), Failure> {
+async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnswer) -> Result<(), Failure> {
     let followed = plan.rolling.filter(|_| context.wait);
     let Some(deploy) = followed else {
-        let under_way = plan.rolling.map(|deploy| format!("; it rolls out: {}", place.wait_deploy(deploy)));
+        let under_way = plan.rolling.map(|deploy| format!("; it rolls out: {}", env.wait_deploy(deploy)));
         match context.form {
             Form::Json => output::outcome_json(plan),
-            Form::Text => output::outcome(&format!("{place}: no changes{}\n", under_way.unwrap_or_default())),
+            Form::Text => output::outcome(&format!("{env}: no changes{}\n", under_way.unwrap_or_default())),
         }
-        write_progress::note_routes(context, place).await;
+        write_progress::note_routes(context, env).await;
         return Ok(());
     };
-    context.form.note(&format!("{place}: no changes; following deploy {deploy}, which is in progress"));
-    let row = write_progress::deploy_to_end(context, place, deploy, EventId::ZERO).await;
-    let row = row.map_err(|ended| ended.of_read(&place.wait_deploy(deploy)))?;
+    context.form.note(&format!("{env}: no changes; following deploy {deploy}, which is in progress"));
+    let row = write_progress::deploy_to_end(context, env, deploy, EventId::ZERO).await;
+    let row = row.map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
     context.form.result(&Followed { plan, deploy: &row }, || format!("deploy {}  {}", row.id, row.state));
     write_progress::deploy_failure(&row).map_or(Ok(()), Err)
 }
@@ -137,12 +137,12 @@ struct Followed<'a> {
     deploy: &'a DeployRow,
 }
 
-fn difference(place: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
+fn difference(env: &EnvironmentName, changes: &[Difference], print: fn(&str)) {
     if changes.is_empty() {
-        print(&format!("{place}: no changes"));
+        print(&format!("{env}: no changes"));
         return;
     }
-    print(&format!("{place}:"));
+    print(&format!("{env}:"));
     for change in changes {
         let path = &change.path;
         print(&output::plain(&match (&change.before, &change.after) {
@@ -194,7 +194,7 @@ fn has_terminal() -> bool {
 fn ask(question: &str) -> Result<String, Failure> {
     let interrupted =
         not_confirmed("not confirmed: interrupted; nothing was sent", "run the command again and answer yes");
-    interrupt::means(interrupted, Form::Text);
+    interrupt::set_failure(interrupted, Form::Text);
     let mut err = std::io::stderr();
     output::ask(&mut err, question)
         .map_err(|error| Failure::local(format!("cannot ask for confirmation: {error}")))?;
@@ -202,7 +202,7 @@ fn ask(question: &str) -> Result<String, Failure> {
     std::io::stdin()
         .read_line(&mut answer)
         .map_err(|error| Failure::local(format!("the answer cannot be read: {error}")))?;
-    interrupt::means_nothing();
+    interrupt::clear_failure();
     Ok(answer.trim().to_owned())
 }
 
@@ -212,16 +212,16 @@ fn not_confirmed(what: &str, next: &str) -> Failure {
 
 /// Deploys an image with the current manifest or, for a new app, with a minimal one.
 pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> {
-    let place = context.place()?;
+    let env = context.environment()?;
     let image = manifest::absolute_reference(&args.image, Path::new("."));
-    let before = match context.client.read(routes::ENV, &place.names()).await {
+    let before = match context.client.read(routes::ENV, &env.names()).await {
         Ok(status) => status.release,
         Err(ClientError::Problem(problem)) if problem.code == Code::NotFound => None,
         Err(error) => return Err(Failure::of_read(error)),
     };
     let Some(before) = before else {
-        let manifest = least_manifest(place.app, image);
-        return bring(context, manifest, BTreeSet::new(), Shows::PlanAndActs(args.yes)).await;
+        let manifest = least_manifest(env.app, image);
+        return apply_manifest(context, manifest, BTreeSet::new(), ApplyMode::Apply(args.yes)).await;
     };
     if context.form.is_text() {
         let change = Difference {
@@ -229,13 +229,13 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
             before: Some(before.image.reference),
             after: Some(image.clone()),
         };
-        difference(&place, &[change], output::note);
+        difference(&env, &[change], output::note);
     }
-    confirm(args.yes, &format!("deploy to {place}?"))?;
+    confirm(args.yes, &format!("deploy to {env}?"))?;
     let request = DeployRequest { image };
-    let done = context.write(routes::DEPLOY, &place.names(), &request).await;
+    let done = context.write(routes::DEPLOY, &env.names(), &request).await;
     let done = done.map_err(|failure| with_import(failure, &request.image))?;
-    write_progress::finish(context, Some(&place), done).await
+    write_progress::finish(context, Some(&env), done).await
 }
 
 /// One process with the image's own command and no way in.
@@ -257,14 +257,14 @@ fn least_manifest(app: Name, reference: String) -> Manifest {
 
 /// Goes back to an earlier release. A release that is named needs no further question.
 pub async fn rollback(context: &Context, release: Option<String>, yes: YesArgs) -> Result<(), Failure> {
-    let place = context.place()?;
+    let env = context.environment()?;
     if release.is_none() {
         // An implicit target needs confirmation; a named one does not.
-        confirm(yes, &format!("roll {place} back to the last release that worked?"))?;
+        confirm(yes, &format!("roll {env} back to the last release that worked?"))?;
     }
     let request = RollbackRequest { release };
-    let done = context.write(routes::ROLLBACK, &place.names(), &request).await?;
-    write_progress::finish(context, Some(&place), done).await
+    let done = context.write(routes::ROLLBACK, &env.names(), &request).await?;
+    write_progress::finish(context, Some(&env), done).await
 }
 
 #[cfg(test)]

@@ -194,13 +194,13 @@ pub fn line(row: &AuditRow) -> String {
         format!(" [confirmed by {}{risks}]", given.kind)
     });
     let code = row.code.as_ref().map_or(String::new(), |code| format!("{code}: "));
-    let place = match row.node {
+    let location = match row.node {
         Some(node) => format!("{node} line {}", row.seq),
         None => format!("event {}", row.seq),
     };
     let (actor, kind) = (&row.actor, row.kind.as_str());
     let line = format!(
-        "{:<20}  {kind:<9}  {:<12}  {actor:<30}  {:<44}  {code}{}{confirmed}  [{place}]",
+        "{:<20}  {kind:<9}  {:<12}  {actor:<30}  {:<44}  {code}{}{confirmed}  [{location}]",
         output::time(row.at),
         row.outcome.to_string(),
         format!("{what}{id}"),

@@ -154,9 +154,9 @@ pub fn settle(
     }
     output::notes(confirmation_text::text(explained).trim_end());
     let interrupted = format!("{} was not confirmed: interrupted; nothing was done", explained.act);
-    interrupt::means(Problem::new(Code::ConfirmationRequired, interrupted).into(), form);
+    interrupt::set_failure(Problem::new(Code::ConfirmationRequired, interrupted).into(), form);
     let answer = ask(explained, &mut std::io::stdin().lock(), &mut std::io::stderr());
-    interrupt::means_nothing();
+    interrupt::clear_failure();
     answer.map(Some)
 }
 
@@ -225,9 +225,9 @@ async fn send(
         async |client: &Client| client.run_act::<ActDone>(&action.path, id, confirmation, &action.body).await;
     let sent = match action.resolve {
         Resolve::Request => {
-            write::once(context, id, &context.resolves(id), call).await.map(|came| match came {
+            write::once(context, id, &context.resolves(id), call).await.map(|result| match result {
                 WriteResult::Answered(done) => done,
-                WriteResult::Found { state, .. } => {
+                WriteResult::Recovered { state, .. } => {
                     ActDone { event: state.event, ..ActDone::executed("confirmed by the log: executed") }
                 }
             })
@@ -235,7 +235,7 @@ async fn send(
         Resolve::Status => {
             let interrupted =
                 unknown("interrupted before the server responded", id, &context.shows_cluster());
-            interrupt::means(interrupted, context.form);
+            interrupt::set_failure(interrupted, context.form);
             call(&context.client).await.map_err(|error| failed(error, id, &context.shows_cluster()))
         }
     };

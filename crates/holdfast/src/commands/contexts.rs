@@ -86,7 +86,7 @@ fn list(saved: &Saved, global: &Global) {
     let mut rows = vec![row(saved.name(), saved, true)];
     rows.extend(saved.contexts.iter().map(|(name, one)| row(name.clone(), one, false)));
     rows.sort_by(|one, other| one.name.cmp(&other.name));
-    output::list(global.form(), &rows, (&["", "CONTEXT", "SERVER", "TOKEN"], ""), |row| {
+    output::list(global.form(), &rows, &["", "CONTEXT", "SERVER", "TOKEN"], "", |row| {
         let star = if row.in_use { "*" } else { "" };
         let token = if row.token { "saved" } else { "none" };
         vec![star.to_owned(), row.name.to_string(), row.server.clone(), token.to_owned()]

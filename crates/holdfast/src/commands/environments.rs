@@ -31,8 +31,8 @@ pub async fn run(context: &Context, verb: Option<EnvsVerb>) -> Result<(), Failur
 
 /// Shows the status of the environment.
 pub async fn status(context: &Context) -> Result<(), Failure> {
-    let place = context.place()?;
-    let status = context.read(routes::ENV, &place.names()).await?;
+    let env = context.environment()?;
+    let status = context.read(routes::ENV, &env.names()).await?;
     context.form.print(&status, || print_status(&status, context.client.time()));
     // A link that is down explains failures that no instance shows.
     if context.form.is_text()

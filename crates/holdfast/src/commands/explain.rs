@@ -12,21 +12,21 @@ use holdfast_api::{
 
 /// Explains the environment, or the parts of it whose subject has `what` in it.
 pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
-    let place = context.place()?;
-    let mut explanation = context.read(routes::EXPLAIN, &place.names()).await?;
+    let env = context.environment()?;
+    let mut explanation = context.read(routes::EXPLAIN, &env.names()).await?;
     if let Some(what) = what {
         explanation.lines.retain(|line| line.subject.contains(what));
-        let is_meant = |row: &&PlacementRow| {
+        let is_selected = |row: &&PlacementRow| {
             row.process.as_str().contains(what)
                 || row.instances.iter().any(|id| id.to_string().contains(what))
         };
         // An exact name of a process is not looked for in ids.
         let exact = explanation.placement.iter().find(|row| row.process.as_str() == what);
-        let meant =
-            exact.or_else(|| explanation.placement.iter().find(is_meant)).map(|row| row.process.clone());
-        explanation.placement.retain(|row| Some(&row.process) == meant.as_ref());
+        let selected =
+            exact.or_else(|| explanation.placement.iter().find(is_selected)).map(|row| row.process.clone());
+        explanation.placement.retain(|row| Some(&row.process) == selected.as_ref());
         if explanation.lines.is_empty() {
-            return as_declared(context, &place, what, explanation.placement).await;
+            return as_declared(context, &env, what, explanation.placement).await;
         }
     }
     if !context.form.is_text() {
@@ -72,19 +72,19 @@ fn print_placement(rows: &[PlacementRow]) {
 /// There is no explanation for `what`: it is as declared, or does not exist.
 async fn as_declared(
     context: &Context,
-    place: &EnvironmentName,
+    env: &EnvironmentName,
     what: &str,
     placement: Vec<PlacementRow>,
 ) -> Result<(), Failure> {
-    let status = context.read(routes::ENV, &place.names()).await?;
-    let instances = context.rows(routes::INSTANCES, &place.names()).await?;
-    let things = things(&status, &instances);
-    let mut lines: Vec<ExplanationLine> = things.iter().filter(|it| it.subject == what).cloned().collect();
+    let status = context.read(routes::ENV, &env.names()).await?;
+    let instances = context.rows(routes::INSTANCES, &env.names()).await?;
+    let resources = resources(&status, &instances);
+    let mut lines: Vec<ExplanationLine> = resources.iter().filter(|it| it.subject == what).cloned().collect();
     if lines.is_empty() {
-        lines = things.iter().filter(|it| it.subject.contains(what)).cloned().collect();
+        lines = resources.iter().filter(|it| it.subject.contains(what)).cloned().collect();
     }
     if lines.is_empty() {
-        let known: Vec<&str> = things.iter().map(|it| it.subject.as_str()).collect();
+        let known: Vec<&str> = resources.iter().map(|it| it.subject.as_str()).collect();
         let there = if known.is_empty() {
             "the environment is empty".to_owned()
         } else {
@@ -92,15 +92,15 @@ async fn as_declared(
         };
         let problem = Problem::new(
             Code::NotFound,
-            format!("{place} has no process, instance or route {what:?}; {there}"),
+            format!("{env} has no process, instance or route {what:?}; {there}"),
         );
         return Err(problem.with_hint("holdfast explain").into());
     }
-    let say = |line: &ExplanationLine| match line.why.as_str() {
+    let format_line = |line: &ExplanationLine| match line.why.as_str() {
         "" => format!("{}: as declared, {}", line.subject, line.actual),
         why => format!("{}: {}, {why}", line.subject, line.actual),
     };
-    let texts: Vec<String> = lines.iter().map(say).collect();
+    let texts: Vec<String> = lines.iter().map(format_line).collect();
     let explanation = Explanation { summary: texts.join("\n"), lines, placement };
     context.form.print(&explanation, || {
         texts.iter().for_each(|line| output::line(line));
@@ -110,8 +110,8 @@ async fn as_declared(
 }
 
 /// The processes, routes and instances of an environment with their state.
-fn things(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLine> {
-    let thing = |subject: String, desired: String, actual: String| ExplanationLine {
+fn resources(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLine> {
+    let resource = |subject: String, desired: String, actual: String| ExplanationLine {
         subject,
         desired,
         actual,
@@ -120,11 +120,11 @@ fn things(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLine>
     };
     let processes = status.processes.iter().map(|row| {
         let actual = format!("{} of {} ready", row.ready, row.desired);
-        thing(row.process.to_string(), format!("{} wanted", row.desired), actual)
+        resource(row.process.to_string(), format!("{} wanted", row.desired), actual)
     });
     let routes = status.routes.iter().map(|row| {
         let actual = format!("{} with {} backends", row.state, row.backends.len());
-        thing(way_in(row), format!("to {}:{}", row.process, row.port), actual)
+        resource(route_label(row), format!("to {}:{}", row.process, row.port), actual)
     });
     let instances = instances.iter().filter(|row| instances::is_present(row)).map(|row| {
         let actual = format!("{} on {}", row.state, row.node);
@@ -132,13 +132,13 @@ fn things(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLine>
             let detail = row.detail.as_deref().map_or_else(String::new, |detail| format!(": {detail}"));
             format!("{reason}{detail}")
         });
-        ExplanationLine { why, ..thing(row.id.to_string(), format!("one of {}", row.process), actual) }
+        ExplanationLine { why, ..resource(row.id.to_string(), format!("one of {}", row.process), actual) }
     });
     processes.chain(routes).chain(instances).collect()
 }
 
 /// The host or the port of a route.
-fn way_in(row: &RouteRow) -> String {
+fn route_label(row: &RouteRow) -> String {
     match (&row.host, row.listen) {
         (Some(host), _) => host.to_string(),
         (None, Some(listen)) => listen.to_string(),

@@ -8,7 +8,7 @@ use std::io::IsTerminal as _;
 
 /// Lists instances; stopped ones only if `all` is set.
 pub async fn ps(context: &Context, all: bool) -> Result<(), Failure> {
-    let mut rows = context.rows(routes::INSTANCES, &context.place()?.names()).await?;
+    let mut rows = context.rows(routes::INSTANCES, &context.environment()?.names()).await?;
     rows.retain(|row| all || is_present(row));
     output::rows(context.form, &rows, context.client.time());
     Ok(())
@@ -35,24 +35,24 @@ pub fn scale_of(text: &str) -> Result<(Name, u32), String> {
 
 /// Sets how many instances of a process there are, and waits until there are as many.
 pub async fn scale(context: &Context, process: Name, replicas: u32) -> Result<(), Failure> {
-    let place = context.place()?;
+    let env = context.environment()?;
     let request = ScaleRequest { process, replicas };
-    let done = context.write(routes::SCALE, &place.names(), &request).await?;
+    let done = context.write(routes::SCALE, &env.names(), &request).await?;
     let receipt = &done.receipt;
     if !context.wait || receipt.result.deploy.is_some() || done.unread.is_some() {
-        return write_progress::finish(context, Some(&place), done).await;
+        return write_progress::finish(context, Some(&env), done).await;
     }
-    let reached = write_progress::converged(context, &place, Some(&request.process), receipt.event).await;
-    let reached = reached.map(drop).map_err(|ended| ended.of_write(receipt, &place.wait_converged()));
-    write_progress::finish(context, Some(&place), done).await?;
+    let reached = write_progress::converged(context, &env, Some(&request.process), receipt.event).await;
+    let reached = reached.map(drop).map_err(|ended| ended.of_write(receipt, &env.wait_converged()));
+    write_progress::finish(context, Some(&env), done).await?;
     reached
 }
 
 /// Replaces instances by new ones of the same release.
 pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Failure> {
-    let place = context.place()?;
+    let env = context.environment()?;
     // Without the list there are no warnings.
-    let rows = context.client.rows(routes::INSTANCES, &place.names()).await.unwrap_or_default();
+    let rows = context.client.rows(routes::INSTANCES, &env.names()).await.unwrap_or_default();
     let restarted = rows.iter().filter(|row| process.as_ref().is_none_or(|process| *process == row.process));
     let lost = restarted
         .filter_map(|row| Some((row, row.notes.iter().find(|note| note.starts_with(LOST_AT_RESTART))?)));
@@ -62,9 +62,9 @@ pub async fn restart(context: &Context, process: Option<Name>) -> Result<(), Fai
         lost.iter().for_each(|line| output::note(line));
         // Scripts get the warning, people can change their mind.
         let yes = !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal();
-        confirm(YesArgs { yes }, &format!("restart {place} anyway?"))?;
+        confirm(YesArgs { yes }, &format!("restart {env} anyway?"))?;
     }
     let request = RestartRequest { process };
-    let done = context.write(routes::RESTART, &place.names(), &request).await?;
-    write_progress::finish(context, Some(&place), done).await
+    let done = context.write(routes::RESTART, &env.names(), &request).await?;
+    write_progress::finish(context, Some(&env), done).await
 }

@@ -154,8 +154,8 @@ pub fn each_event(
         if !matches!(header.kind, holdfast_log::Kind::Batch | holdfast_log::Kind::Proposal) {
             return;
         }
-        for (place, event) in events.iter().enumerate() {
-            let id = header.first.plus(place as u64);
+        for (index, event) in events.iter().enumerate() {
+            let id = header.first.plus(index as u64);
             if id > after {
                 each(id, header.epoch, event);
             }
@@ -166,11 +166,11 @@ pub fn each_event(
 
 fn broken(error: &ScanError) -> Failure {
     let problem = Problem::new(Code::Internal, error.to_string()).with_outcome(Outcome::NotExecuted);
-    problem.with_hint(way_on(error)).into()
+    problem.with_hint(hint_for(error)).into()
 }
 
 /// What helps where a log cannot be read through.
-fn way_on(error: &ScanError) -> &'static str {
+fn hint_for(error: &ScanError) -> &'static str {
     let disk = match error {
         ScanError::Disk(disk) | ScanError::Open(OpenError::Disk(disk)) => Some(disk.source.kind()),
         _ => None,
@@ -292,15 +292,15 @@ mod tests {
     #[test]
     fn suggests_remedy_for_each_error() {
         let disk = |kind: ErrorKind| {
-            way_on(&ScanError::Disk(DiskError::new(Operation::Read, Path::new("log/1.seg"), kind.into())))
+            hint_for(&ScanError::Disk(DiskError::new(Operation::Read, Path::new("log/1.seg"), kind.into())))
         };
         assert!(disk(ErrorKind::PermissionDenied).contains("as the user"));
         assert!(disk(ErrorKind::ReadOnlyFilesystem).contains("remount,rw"));
         let newer = OpenError::NewerFormat { dir: PathBuf::from("log"), found: 9 };
-        assert!(way_on(&newer.into()).contains("newer holdfast"));
+        assert!(hint_for(&newer.into()).contains("newer holdfast"));
         let damaged = OpenError::FormatDamaged { path: PathBuf::from("log/format") };
         for error in [damaged.into(), ScanError::Open(OpenError::NotCreated { dir: PathBuf::from("log") })] {
-            assert!(!way_on(&error).contains("log verify"), "{error}");
+            assert!(!hint_for(&error).contains("log verify"), "{error}");
         }
     }
 }

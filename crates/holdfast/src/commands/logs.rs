@@ -23,7 +23,7 @@ use std::time::Duration;
 /// Lines shown unless told otherwise.
 const TAIL: u32 = 100;
 /// The interval at which new instances are looked for with `--follow`.
-const LOOK: Duration = Duration::from_secs(2);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 /// Lines printed of an instance that made a deploy fail.
 const FAILED_LINES: u32 = 20;
 
@@ -137,7 +137,7 @@ pub async fn run(context: &Context, args: LogsArgs) -> Result<(), Failure> {
 async fn follow(context: &Context, args: &LogsArgs, begun: Vec<Source>) -> Result<(), Failure> {
     let (mut log, mut known, mut new) = (output::Log::new(), Vec::<Source>::new(), begun);
     let mut all = SelectAll::new();
-    let mut look = tokio::time::interval(LOOK);
+    let mut discovery = tokio::time::interval(DISCOVERY_INTERVAL);
     loop {
         for mut source in std::mem::take(&mut new) {
             source.query.lines = true;
@@ -156,19 +156,18 @@ async fn follow(context: &Context, args: &LogsArgs, begun: Vec<Source>) -> Resul
                 }
             }
             // Retried at the next tick if the server does not answer.
-            _ = look.tick() => new = others(context, args, &known).await.unwrap_or_default(),
+            _ = discovery.tick() => new = others(context, args, &known).await.unwrap_or_default(),
         }
     }
 }
 
 /// Logs of selected instances that are not followed yet, from their beginning.
 async fn others(context: &Context, args: &LogsArgs, known: &[Source]) -> Result<Vec<Source>, Failure> {
-    let list = context.read(routes::ENV_LOGS, &context.place()?.names()).await?;
+    let list = context.read(routes::ENV_LOGS, &context.environment()?.names()).await?;
     let whole = LogsArgs { tail: Some(u32::MAX), ..args.clone() };
     let chosen = choose(&list, args, None).into_iter().filter(|row| !row.gone);
     let unknown = chosen.filter(|row| known.iter().all(|source| source.instance != row.instance));
-    let found = unknown
-        .map(|row| source(&whole, None, (row.instance, Some(row.process.clone()), row.release), Some(row)));
+    let found = unknown.map(|row| source(&whole, None, row.instance, Some(row)));
     Ok(found.collect())
 }
 
@@ -178,12 +177,12 @@ async fn others(context: &Context, args: &LogsArgs, known: &[Source]) -> Result<
 /// The server or the instance's node does not answer.
 pub async fn last_lines(
     context: &Context,
-    place: &EnvironmentName,
+    env: &EnvironmentName,
     row: &LogRow,
     count: u32,
 ) -> Result<Vec<String>, ClientError> {
     let query = LogsQuery { tail: Some(count), env: Some(row.env), node: row.node, ..LogsQuery::default() };
-    let mut bytes = std::pin::pin!(context.client.logs(&place.org, row.instance, query).await?);
+    let mut bytes = std::pin::pin!(context.client.logs(&env.org, row.instance, query).await?);
     let mut text = Vec::new();
     while let Some(piece) = bytes.next().await {
         text.extend_from_slice(&piece?);
@@ -192,11 +191,11 @@ pub async fn last_lines(
 }
 
 /// Prints the last output of the release's instance that failed last. Best effort.
-pub async fn show_failed(context: &Context, place: &EnvironmentName, release: u64) {
-    let Ok(list) = context.client.read(routes::ENV_LOGS, &place.names()).await else { return };
+pub async fn show_failed(context: &Context, env: &EnvironmentName, release: u64) {
+    let Ok(list) = context.client.read(routes::ENV_LOGS, &env.names()).await else { return };
     let rows = list.rows.iter().filter(|row| row.release == Some(release) && has_failed(row));
     let Some(row) = rows.max_by_key(|row| row.ended) else { return };
-    let lines = last_lines(context, place, row, FAILED_LINES).await.unwrap_or_default();
+    let lines = last_lines(context, env, row, FAILED_LINES).await.unwrap_or_default();
     let suffix = if lines.is_empty() { " It printed nothing." } else { " Its last output:" };
     output::note(&format!("{}.{suffix}", ending(row, context.client.time())));
     lines.iter().for_each(|line| output::note(&format!("  | {line}")));
@@ -217,14 +216,14 @@ fn ending(row: &LogRow, now: Timestamp) -> String {
 
 /// Finds the selected logs.
 async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure> {
-    let place = match (args.instance, context.place()) {
+    let env = match (args.instance, context.environment()) {
         // The id of an existing instance is enough.
-        (Some(instance), Err(_)) => return Ok(vec![source(args, None, (instance, None, None), None)]),
-        (_, place) => place?,
+        (Some(instance), Err(_)) => return Ok(vec![source(args, None, instance, None)]),
+        (_, env) => env?,
     };
-    let list = match context.client.read(routes::ENV_LOGS, &place.names()).await {
+    let list = match context.client.read(routes::ENV_LOGS, &env.names()).await {
         // Servers of earlier versions have no list, and only logs of existing instances.
-        Err(error) if error.code() == Some(Code::NotFound) => return present(context, &place, args).await,
+        Err(error) if error.code() == Some(Code::NotFound) => return present(context, &env, args).await,
         list => list.map_err(Failure::of_read)?,
     };
     if !list.silent.is_empty() && context.form.is_text() {
@@ -242,28 +241,19 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
     let chosen = choose(&list, args, since);
     if chosen.is_empty() {
         if let Some(instance) = args.instance {
-            return Ok(vec![source(args, since, (instance, None, None), None)]);
+            return Ok(vec![source(args, since, instance, None)]);
         }
         let code = if list.silent.is_empty() { Code::NotFound } else { Code::Unavailable };
-        let problem = Problem::new(code, format!("{place} has no such logs"));
+        let problem = Problem::new(code, format!("{env} has no such logs"));
         return Err(problem.with_hint("holdfast ps --all").into());
     }
     if context.form.is_text() {
         explain(&list, &chosen, args, now);
     }
-    let found = |row: &LogRow| {
-        let of = (row.instance, Some(row.process.clone()), row.release);
-        source(args, since, of, Some(row))
-    };
-    Ok(chosen.into_iter().map(found).collect())
+    Ok(chosen.into_iter().map(|row| source(args, since, row.instance, Some(row))).collect())
 }
 
-fn source(
-    args: &LogsArgs,
-    since: Option<Timestamp>,
-    (instance, process, release): (InstanceId, Option<Name>, Option<u64>),
-    row: Option<&LogRow>,
-) -> Source {
+fn source(args: &LogsArgs, since: Option<Timestamp>, instance: InstanceId, row: Option<&LogRow>) -> Source {
     // With --since all lines, unless --tail is given.
     let tail = args.tail.unwrap_or(if since.is_some() { u32::MAX } else { TAIL });
     let stream = match (args.stdout, args.stderr) {
@@ -281,18 +271,19 @@ fn source(
         node: row.and_then(|row| row.node),
         ..LogsQuery::default()
     };
+    let (process, release) = (row.map(|row| row.process.clone()), row.and_then(|row| row.release));
     Source { instance, process, release, query }
 }
 
 /// Selects logs: those of an instance, of the previous run or of a release; by default those of existing instances, and of
 /// instances that ended after `--since`. If there are none, the one that ended last, which shows why a deploy failed.
 fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> Vec<&'a LogRow> {
-    let is_meant = |row: &&LogRow| {
+    let is_selected = |row: &&LogRow| {
         args.instance.is_none_or(|instance| instance == row.instance)
             && args.process.as_ref().is_none_or(|process| *process == row.process)
             && args.release.is_none_or(|release| row.release == Some(release))
     };
-    let rows: Vec<&LogRow> = list.rows.iter().filter(is_meant).collect();
+    let rows: Vec<&LogRow> = list.rows.iter().filter(is_selected).collect();
     let last = || rows.iter().copied().filter(|row| row.ended.is_some()).max_by_key(|row| row.ended);
     if args.previous {
         return last().into_iter().collect();
@@ -320,19 +311,20 @@ fn explain(list: &LogList, chosen: &[&LogRow], args: &LogsArgs, now: Timestamp) 
     }
 }
 
-async fn present(
-    context: &Context,
-    place: &EnvironmentName,
-    args: &LogsArgs,
-) -> Result<Vec<Source>, Failure> {
-    let rows = context.rows(routes::INSTANCES, &place.names()).await?;
-    let is_meant = |process: &Name| args.process.as_ref().is_none_or(|wanted| wanted == process);
-    let rows = rows.into_iter().filter(|row| is_present(row) && is_meant(&row.process));
+async fn present(context: &Context, env: &EnvironmentName, args: &LogsArgs) -> Result<Vec<Source>, Failure> {
+    let rows = context.rows(routes::INSTANCES, &env.names()).await?;
+    let is_selected = |process: &Name| args.process.as_ref().is_none_or(|wanted| wanted == process);
+    let rows = rows.into_iter().filter(|row| is_present(row) && is_selected(&row.process));
     let rows = rows.filter(|row| args.instance.is_none_or(|instance| instance == row.id));
-    let found: Vec<Source> =
-        rows.map(|row| source(args, None, (row.id, Some(row.process), Some(row.release)), None)).collect();
+    let found: Vec<Source> = rows
+        .map(|row| Source {
+            process: Some(row.process),
+            release: Some(row.release),
+            ..source(args, None, row.id, None)
+        })
+        .collect();
     if found.is_empty() {
-        let problem = Problem::new(Code::NotFound, format!("{place} has no such instances"));
+        let problem = Problem::new(Code::NotFound, format!("{env} has no such instances"));
         return Err(problem.with_hint("holdfast ps --all").into());
     }
     Ok(found)
@@ -346,16 +338,16 @@ fn lines(bytes: BoxStream<'static, Result<Bytes, ClientError>>) -> Lines {
         serde_json::from_slice(line).unwrap_or_else(|_| LogLine::of(0, LogStream::Stdout, line, true))
     };
     let ended = stream::once(async { Ok(Bytes::from_static(b"\n")) });
-    let mut held = Vec::new();
+    let mut buffer = Vec::new();
     let lines = bytes.chain(ended).flat_map(move |piece| {
         let piece = match piece {
             Ok(piece) => piece,
             Err(error) => return stream::iter(vec![Err(error)]),
         };
-        held.extend_from_slice(&piece);
-        let whole = held.iter().rposition(|byte| *byte == b'\n').map_or(0, |place| place + 1);
-        let rest = held.split_off(whole);
-        let whole = std::mem::replace(&mut held, rest);
+        buffer.extend_from_slice(&piece);
+        let whole = buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |index| index + 1);
+        let rest = buffer.split_off(whole);
+        let whole = std::mem::replace(&mut buffer, rest);
         let lines = whole.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
         stream::iter(lines.map(|line| Ok(read(line))).collect::<Vec<_>>())
     });

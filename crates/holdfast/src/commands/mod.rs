@@ -280,7 +280,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Scale { to: (process, replicas) } => instances::scale(context, process, replicas).await,
         Daily::Restart { process } => instances::restart(context, process).await,
         Daily::Rollback { release, yes } => apply::rollback(context, release, yes).await,
-        Daily::Releases => context.list(routes::RELEASES, &context.place()?.names()).await,
+        Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,
         Daily::Events(args) => events::run(context, args).await,
         Daily::Audit(args) => audit::run(context, args).await,
         Daily::Wait { what } => wait::run(context, &what).await,

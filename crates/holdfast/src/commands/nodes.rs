@@ -119,9 +119,9 @@ async fn print_join_command(context: &Context, mut done: Executed) -> Result<(),
 /// it is in the token.
 fn url_for_others(server: &str, own: Option<IpAddr>) -> Option<String> {
     let address = server.parse::<ServerAddress>().ok()?;
-    let (place, port) = (address.url.strip_prefix("https://")?, address.port()?);
-    let is_loopback = place.parse::<SocketAddr>().is_ok_and(|place| place.ip().is_loopback());
-    Some(match (is_loopback || place.split(':').next() == Some("localhost"), own) {
+    let (authority, port) = (address.url.strip_prefix("https://")?, address.port()?);
+    let is_loopback = authority.parse::<SocketAddr>().is_ok_and(|authority| authority.ip().is_loopback());
+    Some(match (is_loopback || authority.split(':').next() == Some("localhost"), own) {
         (false, _) => address.url.clone(),
         (true, Some(own)) => format!("https://{}", SocketAddr::new(own, port)),
         (true, None) => format!("https://{}:{port}", crate::roles::host_name()),

@@ -27,7 +27,7 @@ use std::{
 };
 
 /// The warning about a secret on the command line.
-pub const SEEN: &str =
+pub const COMMAND_LINE_WARNING: &str =
     "a value on the command line stays in the shell's history, and other users may have seen it";
 
 /// A name, or a name with its value.
@@ -99,30 +99,30 @@ pub async fn run(context: &Context, verb: Option<SecretsVerb>) -> Result<(), Fai
     if let Some(SecretsVerb::RotateKey) = verb {
         return rotate(context).await;
     }
-    let place = context.place()?;
+    let env = context.environment()?;
     let done = match verb.unwrap_or(SecretsVerb::List) {
-        SecretsVerb::List => return list(context, &place).await,
-        SecretsVerb::History => return history(context, &place).await,
+        SecretsVerb::List => return list(context, &env).await,
+        SecretsVerb::History => return history(context, &env).await,
         SecretsVerb::Set { names, file, from } => {
             let secrets = given(names, file, from)?;
-            return change(context, &place, SecretsRequest { secrets, ..SecretsRequest::default() }).await;
+            return change(context, &env, SecretsRequest { secrets, ..SecretsRequest::default() }).await;
         }
         SecretsVerb::Unset { names } => {
             let unset = names.into_iter().collect();
-            return change(context, &place, SecretsRequest { unset, ..SecretsRequest::default() }).await;
+            return change(context, &env, SecretsRequest { unset, ..SecretsRequest::default() }).await;
         }
         SecretsVerb::Rollback { version } => {
             let request = SecretsRollbackRequest { version };
-            context.write(routes::SECRETS_ROLLBACK, &place.names(), &request).await?
+            context.write(routes::SECRETS_ROLLBACK, &env.names(), &request).await?
         }
         SecretsVerb::Show { name } => {
             let request = RevealRequest { name };
-            let done = context.write(routes::SECRETS_REVEAL, &place.names(), &request).await?;
+            let done = context.write(routes::SECRETS_REVEAL, &env.names(), &request).await?;
             return shown(context, done).await;
         }
         SecretsVerb::RotateKey => unreachable!("answered above"),
     };
-    write_progress::finish(context, Some(&place), done).await
+    write_progress::finish(context, Some(&env), done).await
 }
 
 /// Prints only the revealed secret, so that it can be redirected.
@@ -137,13 +137,13 @@ pub async fn shown(context: &Context, done: write::Executed) -> Result<(), Failu
     }
 }
 
-async fn change(context: &Context, place: &EnvironmentName, request: SecretsRequest) -> Result<(), Failure> {
-    let done = context.write(routes::SECRETS_SET, &place.names(), &request).await?;
+async fn change(context: &Context, env: &EnvironmentName, request: SecretsRequest) -> Result<(), Failure> {
+    let done = context.write(routes::SECRETS_SET, &env.names(), &request).await?;
     let event = done.receipt.event;
-    write_progress::finish(context, Some(place), done).await?;
+    write_progress::finish(context, Some(env), done).await?;
     // Best effort: which secrets are still missing.
     if context.form.is_text()
-        && let Ok(status) = context.client.clone().at_least(event).read(routes::SECRETS, &place.names()).await
+        && let Ok(status) = context.client.clone().at_least(event).read(routes::SECRETS, &env.names()).await
         && !status.missing.is_empty()
     {
         output::note(&still_missing(&status));
@@ -165,10 +165,10 @@ fn given(
     let usage = |what: &str| Failure::usage(what.to_owned(), "holdfast secrets set DATABASE_URL");
     if let Some(from) = from {
         let text = text_of(&from)?;
-        let unfit = |why: String| Failure::usage(format!("{}: {why}", from.display()), "NAME='value'");
+        let invalid = |why: String| Failure::usage(format!("{}: {why}", from.display()), "NAME='value'");
         let secret = |found: Variable| {
             let name = found.name.parse().map_err(|_| {
-                unfit(format!(
+                invalid(format!(
                     "line {}: names may only contain upper-case letters, digits and underscores",
                     found.line
                 ))
@@ -176,7 +176,7 @@ fn given(
             Ok((name?, SecretText::new(found.text)))
         };
         return dotenv::read(&text)
-            .map_err(|fault| unfit(fault.to_string()))?
+            .map_err(|fault| invalid(fault.to_string()))?
             .into_iter()
             .map(secret)
             .collect();
@@ -194,7 +194,7 @@ fn given(
     }
     let piped = file.or_else(|| (!std::io::stdin().is_terminal()).then(|| PathBuf::from("-")));
     if names.iter().any(|(_, value)| value.is_some()) {
-        output::note(SEEN);
+        output::note(COMMAND_LINE_WARNING);
     }
     let mut values = BTreeMap::new();
     for (name, value) in names {
@@ -235,8 +235,8 @@ fn text_of(path: &Path) -> Result<String, Failure> {
         .map_err(|_| failed("it is not text; encode it, for example with base64".to_owned()))
 }
 
-async fn list(context: &Context, place: &EnvironmentName) -> Result<(), Failure> {
-    let status = context.read(routes::SECRETS, &place.names()).await?;
+async fn list(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
+    let status = context.read(routes::SECRETS, &env.names()).await?;
     if !context.form.is_text() {
         output::json(&status);
         return Ok(());
@@ -266,8 +266,8 @@ fn behind(status: &SecretsStatus) -> usize {
     status.instances.iter().filter(|found| !ends(found) && found.version != Some(status.version)).count()
 }
 
-async fn history(context: &Context, place: &EnvironmentName) -> Result<(), Failure> {
-    let rows = context.rows(routes::SECRETS_VERSIONS, &place.names()).await?;
+async fn history(context: &Context, env: &EnvironmentName) -> Result<(), Failure> {
+    let rows = context.rows(routes::SECRETS_VERSIONS, &env.names()).await?;
     if !context.form.is_text() {
         output::json(&rows);
         return Ok(());

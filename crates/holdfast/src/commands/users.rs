@@ -154,7 +154,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     if let Err(error) = ended {
         output::note(&format!("the session is still open until it expires: {error}"));
     }
-    let receipt = made.map_err(|error| not_made(&error, id, &args.name))?;
+    let receipt = made.map_err(|error| token_failure(&error, id, &args.name))?;
     let Some(secret) = receipt.result.secret else {
         let what = format!("request {id} already created a token; its secret was only in the first response");
         let failed = Problem::new(Code::Conflict, what).with_outcome(Outcome::Executed).with_request(id);
@@ -173,7 +173,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
 }
 
 /// There was no answer with a token. If one was created, its secret is lost, and it expires.
-fn not_made(error: &ClientError, id: RequestId, name: &Name) -> Failure {
+fn token_failure(error: &ClientError, id: RequestId, name: &Name) -> Failure {
     match error {
         ClientError::Unknown { .. } | ClientError::BadAnswer { .. } => {
             let what = format!("{error}; a token may have been created, but its secret was not received");

@@ -12,18 +12,18 @@ use holdfast_types::{DeployId, EventId, limits};
 /// Waits for what is named.
 pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
     if let Ok(deploy) = what.parse() {
-        return deploy_over(context, deploy).await;
+        return wait_for_deploy(context, deploy).await;
     }
     if let Ok(event) = what.parse() {
-        return event_there(context, event).await;
+        return wait_for_event(context, event).await;
     }
     match what {
         "converged" => {
-            let place = context.place()?;
-            let reached = write_progress::converged(context, &place, None, EventId::ZERO).await;
+            let env = context.environment()?;
+            let reached = write_progress::converged(context, &env, None, EventId::ZERO).await;
             let status = reached.map_err(|ended| ended.of_read("holdfast explain"))?;
             context.form.print(&status, || {
-                output::line(&format!("{place} is as declared, as of event {}", status.event));
+                output::line(&format!("{env} is as declared, as of event {}", status.event));
                 status.why.iter().for_each(|why| output::line(&format!("  but unhealthy: {why}")));
             });
             Ok(())
@@ -36,10 +36,10 @@ pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
     }
 }
 
-async fn deploy_over(context: &Context, deploy: DeployId) -> Result<(), Failure> {
-    let place = context.place()?;
-    let row = write_progress::deploy_to_end(context, &place, deploy, EventId::ZERO).await;
-    let row = row.map_err(|ended| ended.of_read(&place.wait_deploy(deploy)))?;
+async fn wait_for_deploy(context: &Context, deploy: DeployId) -> Result<(), Failure> {
+    let env = context.environment()?;
+    let row = write_progress::deploy_to_end(context, &env, deploy, EventId::ZERO).await;
+    let row = row.map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
     context.form.result(&row, || format!("deploy {}  {}", row.id, row.state));
     write_progress::deploy_failure(&row).map_or(Ok(()), Err)
 }
@@ -47,8 +47,8 @@ async fn deploy_over(context: &Context, deploy: DeployId) -> Result<(), Failure>
 async fn server_ready(context: &Context) -> Result<(), Failure> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
-    let look = async || context.client.read(routes::HEALTH_READY, &[]).await;
-    let ready = write_progress::persistently(look, deadline, &mut progress).await;
+    let poll = async || context.client.read(routes::HEALTH_READY, &[]).await;
+    let ready = write_progress::retry_until(poll, deadline, &mut progress).await;
     let ready =
         ready.map_err(|error| error.map_or_else(|| too_long("the server is not ready"), Failure::of_read))?;
     context.form.print(&ready, || {
@@ -57,14 +57,14 @@ async fn server_ready(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn event_there(context: &Context, event: EventId) -> Result<(), Failure> {
+async fn wait_for_event(context: &Context, event: EventId) -> Result<(), Failure> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let mut progress = Progress::new(context.form);
     let before = EventId::new(event.get().saturating_sub(1));
     let query = EventsQuery { after: before, limit: Some(1), wait: false };
     loop {
-        let look = async || context.client.read_with(routes::EVENTS, &[], &query).await;
-        let ends_at = match write_progress::persistently(look, deadline, &mut progress).await {
+        let poll = async || context.client.read_with(routes::EVENTS, &[], &query).await;
+        let ends_at = match write_progress::retry_until(poll, deadline, &mut progress).await {
             Ok(page) if page.head >= event => {
                 // The token may not be allowed to read this event.
                 if let Some(found) = page.events.iter().find(|found| found.id == event) {

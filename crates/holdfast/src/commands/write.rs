@@ -1,4 +1,4 @@
-//! Sends a write once and reports its outcome, also if it is interrupted; see [`holdfast_api::Sending`].
+//! Sends a write once and reports its outcome, also if it is interrupted; see [`holdfast_api::WriteAttempt`].
 
 use super::write_progress;
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 };
 use holdfast_api::{
     Client, ClientError, Code, EventSummary, EventsQuery, Outcome, Problem, Receipt, RequestState,
-    ResultBody, Sending, WriteResult,
+    ResultBody, WriteAttempt, WriteResult,
     operation::{Operation, PathParams},
     routes,
 };
@@ -46,13 +46,13 @@ impl Context {
         let call = async |client: &Client| client.write(operation, path, id, body).await;
         let executed = match once(self, id, &self.resolves(id), call).await? {
             WriteResult::Answered(receipt) => Executed { receipt, unread: None, is_recovered: false, since },
-            WriteResult::Found { state, by } => recovered(&by, *state, since).await,
+            WriteResult::Recovered { state, by } => recovered(&by, *state, since).await,
         };
         let receipt = &executed.receipt;
         let what =
             format!("executed at event {}; interrupted while waiting for it to complete", receipt.event);
         let problem = Problem::new(Code::StillGoing, what).with_outcome(Outcome::Executed).with_request(id);
-        interrupt::means(problem.with_hint("holdfast wait converged").into(), self.form);
+        interrupt::set_failure(problem.with_hint("holdfast wait converged").into(), self.form);
         Ok(executed)
     }
 }
@@ -68,14 +68,14 @@ pub async fn once<T>(
         "interrupted before the server responded; the outcome of request {id} is unknown (not retried)"
     );
     let interrupted = Problem::new(Code::UnknownOutcome, what).with_request(id).with_hint(next);
-    interrupt::means(interrupted.into(), context.form);
+    interrupt::set_failure(interrupted.into(), context.form);
     // To find the request if this process is killed. Scripts pass the id themselves.
     if context.form.is_text() && !context.names_request() {
         output::note(&format!("request {id}"));
     }
     let lookup_timeout = OUTCOME_POLL_TIMEOUT.into();
-    let sending = Sending { id, to: &context.client, others: &context.others, lookup_timeout, next };
-    let doubt = |error: &ClientError| {
+    let attempt = WriteAttempt { id, to: &context.client, others: &context.others, lookup_timeout, next };
+    let on_lost_response = |error: &ClientError| {
         // With JSON standard error has only the problem.
         if context.form.is_text() {
             output::note(&format!("{error}"));
@@ -83,22 +83,24 @@ pub async fn once<T>(
         }
     };
     Failpoint::CallBegun.reached();
-    let came =
-        sending.once(call, doubt).await.map_err(|problem| Failure::of_write(earlier(context, problem)));
+    let result = attempt
+        .once(call, on_lost_response)
+        .await
+        .map_err(|problem| Failure::of_write(earlier(context, problem)));
     Failpoint::CallAnswered.reached();
-    let came = came?;
-    if let (WriteResult::Found { state, .. }, Form::Text) = (&came, context.form) {
+    let result = result?;
+    if let (WriteResult::Recovered { state, .. }, Form::Text) = (&result, context.form) {
         let event = state.event.unwrap_or(EventId::ZERO);
         output::note(&format!("confirmed by the log: executed at event {event}"));
     }
-    Ok(came)
+    Ok(result)
 }
 
 /// A named request may have been executed by an earlier command.
 fn earlier(context: &Context, mut problem: Box<Problem>) -> Box<Problem> {
     let is_expired = problem.code == Code::RequestExpired;
-    let tells_nothing = is_expired || problem.exit_code() == 6;
-    if let (true, true, Some(id)) = (context.names_request(), tells_nothing, problem.request_id) {
+    let is_inconclusive = is_expired || problem.exit_code() == 6;
+    if let (true, true, Some(id)) = (context.names_request(), is_inconclusive, problem.request_id) {
         problem.detail.push_str("; the outcome of an earlier attempt of this request is unknown here");
         problem.hint = Some(if is_expired {
             "holdfast status (was it done before? if not: the same command without --request-id)".to_owned()
@@ -118,8 +120,8 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
     let first = EventId::new(last.get().saturating_sub(limits::COMMAND_EVENTS as u64));
     let query = EventsQuery { after: first, limit: Some(limits::COMMAND_EVENTS), wait: false };
     let mut progress = output::Progress::new(Form::Json);
-    let look = async || client.read_with(routes::EVENTS, &[], &query).await;
-    let (page, unread) = match write_progress::persistently(look, deadline, &mut progress).await {
+    let poll = async || client.read_with(routes::EVENTS, &[], &query).await;
+    let (page, unread) = match write_progress::retry_until(poll, deadline, &mut progress).await {
         Ok(page) => (page.events, None),
         Err(error) => (
             Vec::new(),

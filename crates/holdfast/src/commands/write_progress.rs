@@ -37,11 +37,11 @@ struct Done<'a> {
 pub struct Ended {
     /// The awaited condition, as the end of "it is not known whether …".
     whether: String,
-    why: Why,
+    why: Cause,
 }
 
 #[derive(Debug)]
-enum Why {
+enum Cause {
     /// The condition was still not met at the timeout, for this reason.
     NotYet(String),
     /// There was no answer before the timeout.
@@ -50,7 +50,7 @@ enum Why {
     Unread(ClientError),
 }
 
-impl From<Option<ClientError>> for Why {
+impl From<Option<ClientError>> for Cause {
     fn from(error: Option<ClientError>) -> Self {
         error.map_or(Self::NoAnswer, Self::Unread)
     }
@@ -64,9 +64,9 @@ impl Ended {
     /// For a command that only reads: a failed read is its failure.
     pub fn of_read(self, next: &str) -> Failure {
         let what = match self.why {
-            Why::Unread(error) => return Failure::of_read(error),
-            Why::NoAnswer => Self::unknown(&self.whether, "timed out waiting for a response"),
-            Why::NotYet(why) => why,
+            Cause::Unread(error) => return Failure::of_read(error),
+            Cause::NoAnswer => Self::unknown(&self.whether, "timed out waiting for a response"),
+            Cause::NotYet(why) => why,
         };
         Failure::new(Code::StillGoing, what, next)
     }
@@ -74,9 +74,9 @@ impl Ended {
     /// For an executed write: a failed read does not change its outcome.
     pub fn of_write(self, receipt: &Receipt, next: &str) -> Failure {
         let what = match self.why {
-            Why::Unread(error) => Self::unknown(&self.whether, error),
-            Why::NoAnswer => Self::unknown(&self.whether, "timed out waiting for a response"),
-            Why::NotYet(why) => why,
+            Cause::Unread(error) => Self::unknown(&self.whether, error),
+            Cause::NoAnswer => Self::unknown(&self.whether, "timed out waiting for a response"),
+            Cause::NotYet(why) => why,
         };
         begun(receipt, &what, next)
     }
@@ -97,25 +97,21 @@ pub async fn print_receipt(context: &Context, done: Executed) -> Result<(), Fail
 }
 
 /// Waits for the deploy that a write started, unless `--no-wait` was given, and prints the receipt.
-pub async fn finish(
-    context: &Context,
-    place: Option<&EnvironmentName>,
-    done: Executed,
-) -> Result<(), Failure> {
+pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Executed) -> Result<(), Failure> {
     let Executed { receipt, unread, since, .. } = done;
     let (mut deploy, mut failure) = (None, None);
-    if let Some(place) = place.filter(|_| context.wait) {
+    if let Some(env) = env.filter(|_| context.wait) {
         match (&unread, receipt.result.deploy) {
             (Some(why), _) => {
                 let what = format!("its progress could not be read: {why}");
-                failure = Some(begun(&receipt, &what, &place.wait_converged()));
+                failure = Some(begun(&receipt, &what, &env.wait_converged()));
             }
-            (None, Some(id)) => match deploy_to_end(context, place, id, receipt.event).await {
+            (None, Some(id)) => match deploy_to_end(context, env, id, receipt.event).await {
                 Ok(row) => {
                     failure = failure_of(&row, &receipt);
                     deploy = Some(row);
                 }
-                Err(ended) => failure = Some(ended.of_write(&receipt, &place.wait_deploy(id))),
+                Err(ended) => failure = Some(ended.of_write(&receipt, &env.wait_deploy(id))),
             },
             (None, None) => {}
         }
@@ -126,16 +122,16 @@ pub async fn finish(
         Form::Json => output::outcome_json(&done),
         Form::Text => output::outcome(&outcome_text(&done)),
     }
-    if let (Some(place), None) = (place.filter(|_| context.wait), &failure) {
-        note_routes(context, place).await;
+    if let (Some(env), None) = (env.filter(|_| context.wait), &failure) {
+        note_routes(context, env).await;
     }
     failure.map_or(Ok(()), Err)
 }
 
 /// Names the routes of an environment that do not serve, as for lack of a certificate: a deploy succeeds all the same.
-pub async fn note_routes(context: &Context, place: &EnvironmentName) {
+pub async fn note_routes(context: &Context, env: &EnvironmentName) {
     if context.form.is_text()
-        && let Ok(status) = context.client.read(routes::ENV, &place.names()).await
+        && let Ok(status) = context.client.read(routes::ENV, &env.names()).await
     {
         for (route, why) in status.routes.iter().filter_map(|route| Some((route, route.why.as_ref()?))) {
             output::note(&format!("route {}: {why}", route.label()));
@@ -204,7 +200,7 @@ pub fn deploy_failure(deploy: &DeployRow) -> Option<Failure> {
 /// Follows a deploy until it succeeds or fails.
 pub async fn deploy_to_end(
     context: &Context,
-    place: &EnvironmentName,
+    env: &EnvironmentName,
     deploy: DeployId,
     at_least: EventId,
 ) -> Result<DeployRow, Ended> {
@@ -215,19 +211,18 @@ pub async fn deploy_to_end(
     let started = Instant::now();
     let ended = |why| Ended { whether: format!("deploy {deploy} has succeeded"), why };
     loop {
-        let look =
-            async || client.read(routes::DEPLOY_ONE, &[&place.org, &place.app, &place.env, &deploy]).await;
-        let row = persistently(look, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
+        let poll = async || client.read(routes::DEPLOY_ONE, &[&env.org, &env.app, &env.env, &deploy]).await;
+        let row = retry_until(poll, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
         for step in row.steps.iter().filter(|_| context.form.is_text()) {
             if !printed.contains(step) {
-                progress.say(&format!("  {step}"));
+                progress.note(&format!("  {step}"));
                 printed.push(step.clone());
             }
         }
         if row.state.is_final() {
             if row.state == DeployState::Failed && context.form.is_text() {
                 progress.clear();
-                super::logs::show_failed(context, place, row.release).await;
+                super::logs::show_failed(context, env, row.release).await;
             }
             return Ok(row);
         }
@@ -236,7 +231,7 @@ pub async fn deploy_to_end(
         progress.show(&format!("{} {waited}{waits_for}", row.state));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
             let why = format!("timed out waiting for deploy {deploy}{waits_for}");
-            return Err(ended(Why::NotYet(why)));
+            return Err(ended(Cause::NotYet(why)));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
@@ -245,18 +240,17 @@ pub async fn deploy_to_end(
 /// Waits until the environment is as declared.
 pub async fn converged(
     context: &Context,
-    place: &EnvironmentName,
+    env: &EnvironmentName,
     process: Option<&Name>,
     at_least: EventId,
 ) -> Result<EnvStatus, Ended> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
-    let ended = |why| Ended { whether: format!("{place} is as declared"), why };
+    let ended = |why| Ended { whether: format!("{env} is as declared"), why };
     loop {
-        let look = async || client.read(routes::ENV, &place.names()).await;
-        let status =
-            persistently(look, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
+        let poll = async || client.read(routes::ENV, &env.names()).await;
+        let status = retry_until(poll, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
         let reached = match process {
             Some(name) => status
                 .processes
@@ -271,8 +265,8 @@ pub async fn converged(
         progress
             .show(&format!("waiting: {}", status.why.first().map_or("not as declared yet", String::as_str)));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
-            let why = format!("timed out waiting for {place} to converge: {}", status.why.join("; "));
-            return Err(ended(Why::NotYet(why)));
+            let why = format!("timed out waiting for {env} to converge: {}", status.why.join("; "));
+            return Err(ended(Cause::NotYet(why)));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
     }
@@ -280,14 +274,14 @@ pub async fn converged(
 
 /// Reads, and reads again while the server is away, until the deadline. A problem that the server
 /// states is final, unless it is that it cannot answer now.
-pub async fn persistently<T>(
-    look: impl AsyncFn() -> Result<T, ClientError>,
+pub async fn retry_until<T>(
+    poll: impl AsyncFn() -> Result<T, ClientError>,
     deadline: Instant,
     progress: &mut Progress,
 ) -> Result<T, Option<ClientError>> {
     let mut last = None;
     loop {
-        match tokio::time::timeout_at(deadline, look()).await {
+        match tokio::time::timeout_at(deadline, poll()).await {
             Ok(Ok(answer)) => return Ok(answer),
             Err(_) => return Err(last),
             Ok(Err(ClientError::Problem(problem)))

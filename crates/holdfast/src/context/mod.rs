@@ -118,11 +118,11 @@ impl Context {
             let what = format!("--server takes 1 to {} comma-separated URLs", CLIENT_SERVERS);
             return Err(Failure::usage(what, "holdfast --server http://127.0.0.1:7070 …"));
         }
-        let stranger = named.iter().find(|server| !is_known(server, &known));
-        let withheld = stranger.filter(|_| global.token.is_none() && saved.token.is_some()).map(|stranger| {
-            format!("the saved token is for {} only, and is not sent to {stranger}", known.join(","))
+        let unknown = named.iter().find(|server| !is_known(server, &known));
+        let withheld = unknown.filter(|_| global.token.is_none() && saved.token.is_some()).map(|server| {
+            format!("the saved token is for {} only, and is not sent to {server}", known.join(","))
         });
-        let token = global.token.clone().or_else(|| saved.token.filter(|_| stranger.is_none()));
+        let token = global.token.clone().or_else(|| saved.token.filter(|_| unknown.is_none()));
         let answer = limits::CLIENT_RESPONSE_TIMEOUT.as_ms();
         let answer = global.timeout.map_or(answer, |timeout| timeout.as_ms().clamp(1, answer));
         let client = |server: &String| match Client::new(server, token.clone()) {
@@ -236,7 +236,7 @@ impl Context {
     }
 
     /// The selected environment.
-    pub fn place(&self) -> Result<EnvironmentName, Failure> {
+    pub fn environment(&self) -> Result<EnvironmentName, Failure> {
         Ok(EnvironmentName { org: self.org.clone(), app: self.app()?, env: self.env.clone() })
     }
 
@@ -283,8 +283,8 @@ pub fn servers(list: &str) -> Vec<String> {
 
 /// Whether two URLs are of the same address, with any fingerprint.
 pub fn is_same_address(one: &str, other: &str) -> bool {
-    let place = |text: &str| text.parse::<Server>().ok();
-    place(one).zip(place(other)).is_some_and(|(one, other)| one.is_at(&other))
+    let parse = |text: &str| text.parse::<Server>().ok();
+    parse(one).zip(parse(other)).is_some_and(|(one, other)| one.is_at(&other))
 }
 
 /// The URLs of a list, with the known fingerprints.
@@ -295,22 +295,23 @@ pub fn pinned(list: &str, known: &[String]) -> Vec<String> {
 /// A server with its known fingerprint, if it was given without one.
 fn as_known(given: &str, known: &[String]) -> String {
     let read = |text: &String| text.parse::<Server>().ok();
-    let Ok(place) = given.parse::<Server>() else { return given.to_owned() };
+    let Ok(server) = given.parse::<Server>() else { return given.to_owned() };
     // An http:// URL gives only the address, and matches with any fingerprint.
-    let is_plain = place.url.starts_with("http://");
-    let same =
-        |known: &Server| place.pin.is_none() && (known.url == place.url || is_plain && known.is_at(&place));
-    known.iter().filter_map(read).find(same).unwrap_or(place).to_string()
+    let is_plain = server.url.starts_with("http://");
+    let same = |known: &Server| {
+        server.pin.is_none() && (known.url == server.url || is_plain && known.is_at(&server))
+    };
+    known.iter().filter_map(read).find(same).unwrap_or(server).to_string()
 }
 
 /// Whether a server is one of these. A known http:// URL also matches with a fingerprint, which restricts it to one server.
 pub fn is_known(named: &String, known: &[String]) -> bool {
-    let place = |text: &String| text.parse::<Server>().ok();
+    let parse = |text: &String| text.parse::<Server>().ok();
     let same = |known: &Server| {
         known.url.starts_with("http://")
-            && place(named).is_some_and(|named| named.pin.is_some() && named.is_at(known))
+            && parse(named).is_some_and(|named| named.pin.is_some() && named.is_at(known))
     };
-    known.contains(named) || known.iter().filter_map(place).any(|known| same(&known))
+    known.contains(named) || known.iter().filter_map(parse).any(|known| same(&known))
 }
 
 /// A new request id with the current time.

@@ -57,7 +57,7 @@ impl Directory {
     /// a file nor a directory; or the system refused.
     pub fn entry(&self, below: &Path) -> io::Result<Entry> {
         let inside = self.inside(below)?;
-        let (dir, name) = self.place(&inside)?;
+        let (dir, name) = self.parent_and_name(&inside)?;
         let file = File::from(fs::openat(&dir, &name, OFlags::RDONLY | FILE, Mode::empty())?);
         let data = file.metadata()?;
         if data.is_dir() {
@@ -81,9 +81,9 @@ impl Directory {
     /// As for [`Self::entry`].
     pub fn target(&self, name: &OsStr) -> io::Result<(OwnedFd, OsString)> {
         match self.inside(Path::new(name)) {
-            Ok(inside) => self.place(&inside),
+            Ok(inside) => self.parent_and_name(&inside),
             // A dangling link is replaced itself.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.place(Path::new(name)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.parent_and_name(Path::new(name)),
             Err(error) => Err(error),
         }
     }
@@ -117,7 +117,7 @@ impl Directory {
     /// # Errors
     /// The path has a link, or the system refused.
     pub fn remove(&self, below: &Path) -> io::Result<()> {
-        let (dir, name) = match self.place(below) {
+        let (dir, name) = match self.parent_and_name(below) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             found => found?,
         };
@@ -126,7 +126,7 @@ impl Directory {
             Err(error) => return Err(error.into()),
         }
         for above in below.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()) {
-            let (dir, name) = self.place(above)?;
+            let (dir, name) = self.parent_and_name(above)?;
             // It is not empty.
             if fs::unlinkat(dir, name, AtFlags::REMOVEDIR).is_err() {
                 break;
@@ -153,7 +153,7 @@ impl Directory {
     }
 
     /// The parent directory and the name of a resolved path; `.` for the directory itself.
-    fn place(&self, inside: &Path) -> io::Result<(OwnedFd, OsString)> {
+    fn parent_and_name(&self, inside: &Path) -> io::Result<(OwnedFd, OsString)> {
         let mut dir = self.handle.try_clone()?;
         for part in inside.parent().into_iter().flat_map(Path::iter) {
             dir = step(&dir, part)?;

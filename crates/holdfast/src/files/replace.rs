@@ -54,8 +54,8 @@ pub fn replace_after(path: &Path, text: &[u8], first: impl Fn() -> io::Result<()
     }
     let (dir, name) =
         Directory::open(super::parent(path))?.target(path.file_name().ok_or(io::ErrorKind::InvalidInput)?)?;
-    let place = DirEntry { dir, name };
-    let before = match place.open(&place.name, OFlags::RDONLY, 0) {
+    let entry = DirEntry { dir, name };
+    let before = match entry.open(&entry.name, OFlags::RDONLY, 0) {
         Ok(mut there) => {
             let mut content = Vec::new();
             there.read_to_end(&mut content)?;
@@ -68,13 +68,13 @@ pub fn replace_after(path: &Path, text: &[u8], first: impl Fn() -> io::Result<()
         Err(Errno::NOENT | Errno::LOOP) => None,
         Err(error) => return Err(error.into()),
     };
-    let renamed = place.rename_onto(before.as_ref().map(|(data, _)| data), text, &first);
+    let renamed = entry.rename_onto(before.as_ref().map(|(data, _)| data), text, &first);
     let (Err(error), Some((_, content))) = (&renamed, &before) else {
         return renamed.map(|()| true);
     };
     let Some((why, way)) = only_in_place(error) else { return renamed.map(|()| true) };
     first()?;
-    place.write_in_place(content, text)?;
+    entry.write_in_place(content, text)?;
     static REPORTED: Once = Once::new();
     REPORTED.call_once(|| {
         let path = path.display();
@@ -205,11 +205,11 @@ mod tests {
         let path = dir.path().join("a");
         fs::write(&path, "a long text").expect("written");
         let (dir, name) = Directory::open(dir.path()).expect("open").target(OsStr::new("a")).expect("there");
-        let place = DirEntry { dir, name };
+        let entry = DirEntry { dir, name };
         let inode = fs::metadata(&path).expect("there").ino();
         for text in ["short", "", "a text that is longer than it was"] {
             let before = fs::read(&path).expect("read");
-            place.write_in_place(&before, text.as_bytes()).expect("written");
+            entry.write_in_place(&before, text.as_bytes()).expect("written");
             assert_eq!(fs::read_to_string(&path).expect("read"), text);
         }
         assert_eq!(fs::metadata(&path).expect("there").ino(), inode);

@@ -4,7 +4,7 @@
 //! shown unchanged.
 
 use super::spans::Spans;
-use holdfast_types::{limits, manifest::Unsound};
+use holdfast_types::{limits, manifest::ValidationError};
 use std::{fmt, ops::Range};
 
 /// An error in a manifest.
@@ -13,7 +13,7 @@ pub struct ManifestError {
     /// The name of the file.
     pub file: String,
     /// The position, if it has one.
-    pub at: Option<Box<Spot>>,
+    pub at: Option<Box<Location>>,
     /// The path of the key, as in `processes.web.memory`.
     pub path: Option<String>,
     /// What is wrong.
@@ -24,7 +24,7 @@ pub struct ManifestError {
 
 /// A position in a text, counted from 1, in characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Spot {
+pub struct Location {
     /// The line.
     pub line: usize,
     /// The column.
@@ -35,14 +35,14 @@ pub struct Spot {
     pub width: usize,
 }
 
-impl Spot {
+impl Location {
     fn of(text: &str, span: &Range<usize>) -> Box<Self> {
         let mut start = span.start.min(text.len());
         while !text.is_char_boundary(start) {
             start -= 1;
         }
-        let line_start = text[..start].rfind('\n').map_or(0, |place| place + 1);
-        let line_end = text[start..].find('\n').map_or(text.len(), |place| start + place);
+        let line_start = text[..start].rfind('\n').map_or(0, |index| index + 1);
+        let line_end = text[start..].find('\n').map_or(text.len(), |index| start + index);
         let mut end = span.end.clamp(start, line_end);
         while !text.is_char_boundary(end) {
             end -= 1;
@@ -58,20 +58,24 @@ impl Spot {
 
 impl fmt::Display for ManifestError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(spot) = &self.at else {
+        let Some(location) = &self.at else {
             let next = self.next.as_ref().map_or_else(String::new, |next| format!("\n  next: {next}"));
             return write!(f, "{}: {}{next}", self.file, self.what);
         };
-        let number = spot.line.to_string();
+        let number = location.line.to_string();
         let margin = " ".repeat(number.len());
         // Tabs are kept, so that the caret is aligned at any tab width.
-        let indent: String =
-            spot.text.chars().take(spot.column - 1).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
-        writeln!(f, "{}:{}:{}: {}", self.file, spot.line, spot.column, self.what)?;
+        let indent: String = location
+            .text
+            .chars()
+            .take(location.column - 1)
+            .map(|c| if c == '\t' { '\t' } else { ' ' })
+            .collect();
+        writeln!(f, "{}:{}:{}: {}", self.file, location.line, location.column, self.what)?;
         writeln!(f, "{margin} |")?;
-        writeln!(f, "{number} | {}", spot.text)?;
+        writeln!(f, "{number} | {}", location.text)?;
         let next = self.next.as_ref().map_or_else(String::new, |next| format!(" {next}"));
-        write!(f, "{margin} | {indent}{}{next}", "^".repeat(spot.width))
+        write!(f, "{margin} | {indent}{}{next}", "^".repeat(location.width))
     }
 }
 
@@ -84,7 +88,7 @@ impl ManifestError {
 
     /// The text is not TOML.
     pub(super) fn syntax(file: &str, text: &str, error: &toml::de::Error) -> Self {
-        let at = error.span().map(|span| Spot::of(text, &span));
+        let at = error.span().map(|span| Location::of(text, &span));
         let what = match error.message() {
             "duplicate key" => "duplicate key".to_owned(),
             message => format!("invalid TOML: {message}"),
@@ -97,14 +101,14 @@ impl ManifestError {
         let span = error.span().unwrap_or(0..0);
         let path = spans.path_at(&span).map(str::to_owned);
         let (what, next) = explain(error.message(), path.as_deref());
-        Self { file: file.to_owned(), at: Some(Spot::of(text, &span)), path, what, next }
+        Self { file: file.to_owned(), at: Some(Location::of(text, &span)), path, what, next }
     }
 
     /// The text is a manifest that breaks a rule.
-    pub(super) fn unsound(file: &str, text: &str, spans: &Spans, unsound: &Unsound) -> Self {
-        let at = spans.around(&unsound.path).map(|span| Spot::of(text, &span));
-        let what = format!("{}: {}", unsound.path, unsound.problem);
-        Self { file: file.to_owned(), at, path: Some(unsound.path.clone()), what, next: None }
+    pub(super) fn invalid(file: &str, text: &str, spans: &Spans, error: &ValidationError) -> Self {
+        let at = spans.around(&error.path).map(|span| Location::of(text, &span));
+        let what = format!("{}: {}", error.path, error.problem);
+        Self { file: file.to_owned(), at, path: Some(error.path.clone()), what, next: None }
     }
 }
 
@@ -149,8 +153,8 @@ fn explain(message: &str, path: Option<&str>) -> (String, Option<String>) {
 /// below it.
 fn table_of<'a>(path: Option<&'a str>, key: &str) -> Option<&'a str> {
     let path = path?;
-    let ends = path.match_indices('.').map(|(place, _)| place).chain([path.len()]);
-    let starts = std::iter::once(0).chain(path.match_indices('.').map(|(place, _)| place + 1));
+    let ends = path.match_indices('.').map(|(index, _)| index).chain([path.len()]);
+    let starts = std::iter::once(0).chain(path.match_indices('.').map(|(index, _)| index + 1));
     let found = starts.zip(ends).filter(|&(start, end)| path[start..end] == *key).last();
     match found {
         Some((start, _)) => start.checked_sub(1).map(|end| &path[..end]),

@@ -11,7 +11,7 @@ pub use error::ManifestError;
 use crate::files::{self, directory};
 use holdfast_types::{
     limits,
-    manifest::{Manifest, Unsound},
+    manifest::{Manifest, ValidationError},
 };
 use spans::Spans;
 use std::{
@@ -73,13 +73,13 @@ pub fn parse(name: &str, text: &str) -> Result<Manifest, ManifestError> {
     let spans = Spans::of(text).map_err(|error| ManifestError::syntax(name, text, &error))?;
     let manifest: Manifest =
         toml::from_str(text).map_err(|error| ManifestError::shape(name, text, &spans, &error))?;
-    let refused = |unsound: Unsound| ManifestError::unsound(name, text, &spans, &unsound);
+    let refused = |error: ValidationError| ManifestError::invalid(name, text, &spans, &error);
     manifest.check().map_err(refused)?;
     // The path of an OCI layout is made absolute only later.
     if let Err(error) =
         absolute_reference(&manifest.image.reference, Path::new("/")).parse::<holdfast_oci::Reference>()
     {
-        return Err(refused(Unsound { path: "image.ref".to_owned(), problem: error.why.to_owned() }));
+        return Err(refused(ValidationError { path: "image.ref".to_owned(), problem: error.why.to_owned() }));
     }
     Ok(manifest)
 }

@@ -202,7 +202,8 @@ pub fn table(headings: &[&str], rows: &[Vec<String>], if_empty: &str) {
 pub fn list<T: Serialize>(
     form: Form,
     rows: &[T],
-    (headings, if_empty): (&[&str], &str),
+    headings: &[&str],
+    if_empty: &str,
     cells: impl Fn(&T) -> Vec<String>,
 ) {
     match form {
@@ -302,7 +303,7 @@ impl Progress {
     }
 
     /// Writes a message that stays.
-    pub fn say(&mut self, text: &str) {
+    pub fn note(&mut self, text: &str) {
         self.clear();
         note(text);
     }

@@ -63,11 +63,11 @@ pub async fn run(args: AgentArgs, global: Global) -> Result<(), Failure> {
         program: Some(process::EXECUTABLE.into()),
     };
     let agent = Agent::start(config, Arc::new(holdfast_rt::RealDisk), client.clone()).await;
-    let agent = agent.map_err(|error| Failure::cannot_start(process::whole(&error), None))?;
+    let agent = agent.map_err(|error| Failure::cannot_start(process::error_chain(&error), None))?;
     // Before instances start, so that none sends to another host unencrypted.
     if has_overlay {
-        let role = (identity.node, NodeRole::Agent);
-        args.overlay.start(role, &data_dir, client, agent.silent_hosts(), shutdown.clone()).await;
+        let config = args.overlay.config(identity.node, NodeRole::Agent, &data_dir, agent.silent_hosts());
+        overlay::start(config, client, shutdown.clone()).await;
     } else {
         holdfast_rt::spawn(shutdown.clone().run_until_cancelled_owned(overlay::report_outside(client)));
     }
@@ -91,11 +91,11 @@ fn capacity(args: &AgentArgs) -> Result<Option<Capacity>, Failure> {
     if args.memory.is_none() && args.cpu.is_none() {
         return Ok(None);
     }
-    let found = holdfast_agent::capacity();
+    let detected = holdfast_agent::capacity();
     let cpu = match args.cpu {
-        None => found.cpu,
+        None => detected.cpu,
         Some(cores) => MilliCpu::from_cores(cores)
             .ok_or_else(|| Failure::usage(format!("--cpu {cores} is not a number of cores"), "--cpu 2.5"))?,
     };
-    Ok(Some(Capacity { memory: args.memory.unwrap_or(found.memory), cpu }))
+    Ok(Some(Capacity { memory: args.memory.unwrap_or(detected.memory), cpu }))
 }

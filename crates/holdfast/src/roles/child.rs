@@ -39,7 +39,7 @@ pub enum FirstStart {
 const FIRST_START: Duration = Duration::from_secs(5);
 
 /// A child that has lived this long counts as running.
-const SETTLED: Duration = Duration::from_secs(1);
+const MIN_UPTIME: Duration = Duration::from_secs(1);
 
 /// How often a stopping child is checked: until the next start new connections are refused.
 const LEAVE_POLL: Duration = Duration::from_millis(5);
@@ -79,7 +79,7 @@ impl Supervised {
 
     /// Whether it has run long enough to count as started.
     pub fn is_settled(&self) -> bool {
-        self.child.is_some() && self.started.elapsed() >= SETTLED
+        self.child.is_some() && self.started.elapsed() >= MIN_UPTIME
     }
 
     fn pid(&self) -> Option<u32> {

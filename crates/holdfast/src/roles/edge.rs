@@ -3,7 +3,7 @@
 use super::{
     identity::{NewNode, NodeArgs},
     options::{PublicArgs, RoutingArgs},
-    overlay::OverlayArgs,
+    overlay::{self, OverlayArgs},
     process, sd_notify,
 };
 use crate::{args::Global, failure::Failure};
@@ -44,10 +44,9 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
     };
     let edge = Edge::start(config, Arc::new(holdfast_rt::RealDisk), Some(client.clone()))
         .map_err(|error| start_failure(&error))?;
-    let role = (identity.node, NodeRole::Edge);
-    args.overlay
-        .start(role, &data_dir, client, holdfast_agent::SilentHosts::default(), shutdown.clone())
-        .await;
+    let silent_hosts = holdfast_agent::SilentHosts::default();
+    let config = args.overlay.config(identity.node, NodeRole::Edge, &data_dir, silent_hosts);
+    overlay::start(config, client, shutdown.clone()).await;
     tracing::info!(node = %identity.node, tls = %args.routing.tls_listen, "the edge is running");
     sd_notify::ready("serving");
     edge.run(shutdown).await;
@@ -72,5 +71,5 @@ fn start_failure(error: &StartError) -> Failure {
         }),
         StartError::Plan(_) => None,
     };
-    Failure::cannot_start(process::whole(error), next)
+    Failure::cannot_start(process::error_chain(error), next)
 }

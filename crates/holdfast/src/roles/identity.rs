@@ -4,7 +4,7 @@
 //! from their stored plans. Servers announce the other members of the cluster with each lease; a node stores them in
 //! `servers`, so that it can start while its own server is down.
 
-use super::{options::CommonArgs, process::whole};
+use super::{options::CommonArgs, process::error_chain};
 use crate::{
     args::Global,
     context::{DEFAULT_SERVER, fresh_request_id, pinned, servers},
@@ -175,14 +175,14 @@ impl Identity {
     /// The client for its servers, for the role with this data directory.
     fn client(&self, data_dir: &Path) -> Result<NodeClient, Failure> {
         let client = NodeClient::new(&self.server, &self.credential).map_err(|error| {
-            Failure::usage(whole(&error), "name the server with --server https://HOST:PORT#sha256=…")
+            Failure::usage(error_chain(&error), "name the server with --server https://HOST:PORT#sha256=…")
         })?;
         let path = data_dir.join(SERVERS_FILE);
         // Without this file a node starts with the servers that it was configured with.
         let (text, node) = (std::fs::read_to_string(&path).unwrap_or_default(), self.node.to_string());
         let stored = text.split_once('\n').filter(|(of, _)| *of == node).map_or("", |(_, servers)| servers);
-        let client = client.knowing(&stored.lines().map(str::to_owned).collect::<Vec<_>>());
-        holdfast_rt::spawn(store_servers(client.clone(), client.learned(), (path, node)));
+        let client = client.with_learned(&stored.lines().map(str::to_owned).collect::<Vec<_>>());
+        holdfast_rt::spawn(store_servers(client.clone(), client.learned(), path, node));
         Ok(client)
     }
 }
@@ -191,11 +191,12 @@ impl Identity {
 async fn store_servers(
     client: NodeClient,
     mut announced: watch::Receiver<Vec<String>>,
-    (path, node): (PathBuf, String),
+    path: PathBuf,
+    node: String,
 ) {
     loop {
         tokio::select! {
-            server = client.goes_over() => tracing::warn!(server, "switched to another server"),
+            server = client.server_switched() => tracing::warn!(server, "switched to another server"),
             changed = announced.changed() => {
                 changed.expect("the client lives here");
                 let text = format!("{node}\n{}\n", announced.borrow_and_update().join("\n"));
@@ -216,8 +217,8 @@ pub fn pinned_servers(join_token: &str, named: &str) -> (String, Vec<String>) {
     let pinned = found.and_then(|(secret, pin)| Some((secret, pin.parse::<Fingerprint>().ok()?)));
     let Some((secret, pin)) = pinned else { return (join_token.to_owned(), servers(named)) };
     let with_pin = |server: String| match server.parse::<ServerAddress>() {
-        Ok(place) if place.url.starts_with("https://") => {
-            ServerAddress { pin: place.pin.or(Some(pin)), ..place }.to_string()
+        Ok(address) if address.url.starts_with("https://") => {
+            ServerAddress { pin: address.pin.or(Some(pin)), ..address }.to_string()
         }
         _ => server,
     };
@@ -240,7 +241,7 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
             }
             Err(error @ ClientError::NotSent { .. }) => {
                 let next = "start the server first; only the first start of a node needs it";
-                return Err(Failure::cannot_start(whole(&error), Some(next)));
+                return Err(Failure::cannot_start(error_chain(&error), Some(next)));
             }
             // Earlier servers refuse the unknown field, before they look at the token.
             Err(ClientError::Problem(problem))
@@ -250,7 +251,7 @@ async fn send_enrolment(servers: &[String], request: &EnrolRequest) -> Result<En
             }
             Err(ClientError::Problem(problem)) => return Err((*problem).into()),
             Err(error) if request.credential.is_some() => {
-                return Err(Failure::cannot_start(whole(&error), Some("the same command")));
+                return Err(Failure::cannot_start(error_chain(&error), Some("the same command")));
             }
             Err(error) => {
                 let what = format!("{error}; the join token may be used up");
@@ -318,7 +319,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let (first, other) = (identity().client(dir.path()).expect("a client"), "http://127.0.0.1:7170");
         assert!(first.learned().borrow().is_empty());
-        let _same_client = first.knowing(&[other.to_owned(), "http://127.0.0.1:7270".to_owned()]);
+        let _same_client = first.with_learned(&[other.to_owned(), "http://127.0.0.1:7270".to_owned()]);
         let stored = async {
             while !dir.path().join(SERVERS_FILE).exists() {
                 tokio::task::yield_now().await;

@@ -2,7 +2,7 @@
 //!
 //! It is a file, because each provider has several values, and a secret that no command line may show.
 
-use super::process::whole;
+use super::process::error_chain;
 use crate::{failure::Failure, files};
 use holdfast_server::{
     Secret,
@@ -62,7 +62,7 @@ pub fn load(path: &Path, listen: SocketAddr) -> Result<Settings, Failure> {
         providers.push(Provider { name, title, issuer, client_id, client_secret });
     }
     let settings = Settings { url: file.url, providers };
-    settings.check().map_err(|error| failed(whole(&error)))?;
+    settings.check().map_err(|error| failed(error_chain(&error)))?;
     // On loopback it can be behind a proxy that speaks TLS.
     if !listen.ip().is_loopback() && !settings.url.starts_with("https:") {
         let why = format!("url {:?}: must begin with https: on {listen} this server uses TLS", settings.url);

@@ -78,7 +78,7 @@ impl Machine {
             return Ok(());
         }
         holdfast_agent::preflight(&self.data_dir.join("agent"))
-            .map_err(|error| Failure::cannot_start(process::whole(&error), None))
+            .map_err(|error| Failure::cannot_start(process::error_chain(&error), None))
     }
 
     /// The same for the addresses of its roles, and for `more`, each under its flag.

@@ -90,8 +90,8 @@ pub struct ControlPlaneArgs {
 
 fn node_lease(text: &str) -> Result<DurationMs, String> {
     let lease = text.parse::<DurationMs>().map_err(|error| error.to_string())?;
-    let (least, most) = (NODE_LEASE_MIN, NODE_LEASE_MAX);
-    (least..=most).contains(&lease).then_some(lease).ok_or_else(|| format!("must be {least} to {most}"))
+    let (min, max) = (NODE_LEASE_MIN, NODE_LEASE_MAX);
+    (min..=max).contains(&lease).then_some(lease).ok_or_else(|| format!("must be {min} to {max}"))
 }
 
 /// Where a server gets its master key.

@@ -57,19 +57,22 @@ impl OverlayArgs {
         edges.is_empty() || self.advertise.is_some() || data_dir.join(DIRECTORY).exists()
     }
 
-    /// Restores the tunnel from its stored plan, and maintains it in the background until `shutdown`.
-    pub async fn start(
+    /// The overlay configuration of this node.
+    pub fn config(
         &self,
-        (node, role): (NodeId, NodeRole),
+        node: NodeId,
+        role: NodeRole,
         data_dir: &Path,
-        client: Arc<NodeClient>,
         silent_hosts: SilentHosts,
-        shutdown: CancellationToken,
-    ) {
+    ) -> OverlayConfig {
         let port = self.overlay_port;
         let advertise = self.advertise.map(|(ip, named)| SocketAddr::new(ip, named.unwrap_or(port)));
         let directory = data_dir.join(DIRECTORY);
-        let config = OverlayConfig { directory, node, role, port, advertise, silent_hosts };
-        holdfast_rt::spawn(Overlay::start(config, client).await.run(shutdown));
+        OverlayConfig { directory, node, role, port, advertise, silent_hosts }
     }
+}
+
+/// Restores the tunnel from its stored plan, and maintains it in the background until `shutdown`.
+pub async fn start(config: OverlayConfig, client: Arc<NodeClient>, shutdown: CancellationToken) {
+    holdfast_rt::spawn(Overlay::start(config, client).await.run(shutdown));
 }

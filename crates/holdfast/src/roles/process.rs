@@ -1,6 +1,6 @@
 //! What every role's process needs: logging, a runtime, shutdown signals, a data directory.
 
-pub use holdfast_egress::whole;
+pub use holdfast_egress::error_chain;
 
 use crate::{
     failure::Failure,

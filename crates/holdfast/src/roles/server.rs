@@ -4,7 +4,7 @@ use super::{
     login_providers,
     options::{BackupsArgs, CommonArgs, ControlPlaneArgs},
     owner_token,
-    process::{self, whole},
+    process::{self, error_chain},
     sd_notify,
 };
 use crate::{commands, context::DEFAULT_ORG, failure::Failure};
@@ -72,14 +72,14 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
     }
     tracing::info!(%url, data_dir = %data_dir.display(), "the server is running");
     sd_notify::ready("serving");
-    server.run(shutdown).await.map_err(|error| Failure::local(whole(&error)))?;
+    server.run(shutdown).await.map_err(|error| Failure::local(error_chain(&error)))?;
     tracing::info!("the server has stopped");
     Ok(())
 }
 
 /// The settings of scheduled backups, checked as far as possible before the server runs.
 async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Option<Settings>, Failure> {
-    let Some(place) = &args.backup_to else { return Ok(None) };
+    let Some(destination) = &args.backup_to else { return Ok(None) };
     let key = args.key();
     if !key.is_given() {
         let what = "backups are encrypted, and --backup-to needs a key";
@@ -88,7 +88,7 @@ async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Option<Settings>
         return Err(Failure::usage(what, next));
     }
     let settings = Settings {
-        place: place.clone(),
+        destination: destination.clone(),
         key: key.read().await?,
         every: args.backup_every,
         keep: args.backup_keep,
@@ -99,7 +99,7 @@ async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Option<Settings>
     };
     settings.check().map_err(|error| {
         let next = "holdfast server --help describes the --backup-… options";
-        Failure::usage(format!("--backup-to {place}: {}", whole(&error)), next)
+        Failure::usage(format!("--backup-to {destination}: {}", error_chain(&error)), next)
     })?;
     Ok(Some(settings))
 }
@@ -135,5 +135,5 @@ pub fn start_failure(error: &ServerError, data_dir: &Path) -> Failure {
         ServerError::Fold { .. } => Some(verify.as_str()),
         ServerError::Begin(_) | ServerError::Ended { .. } => None,
     };
-    Failure::cannot_start(whole(error), next)
+    Failure::cannot_start(error_chain(error), next)
 }

@@ -41,7 +41,7 @@ const OWNER_FILE: &str = "owner-token";
 /// After this time a service manager is notified that everything has started, even if the server does not answer.
 const NOTIFY_WAIT: Duration = Duration::from_secs(10);
 /// The timeout of a readiness check.
-const READY_ANSWER: Duration = Duration::from_secs(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Args)]
 pub struct UpArgs {
@@ -147,7 +147,7 @@ impl Up {
     async fn is_ready(&self, server: &Supervised) -> bool {
         let Ok(client) = Client::new(&self.url(), None) else { return false };
         server.listens_on(self.args.listen)
-            && client.with_timeout(READY_ANSWER).read(routes::HEALTH_READY, &[]).await.is_ok()
+            && client.with_timeout(READY_TIMEOUT).read(routes::HEALTH_READY, &[]).await.is_ok()
     }
 
     /// Keeps everything running, and reports when it runs for the first time.

@@ -19,7 +19,7 @@ use std::{
 };
 
 /// How long a server may take until it answers.
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one may take to stop.
 const STOPS: Duration = Duration::from_secs(2);
 
@@ -45,7 +45,7 @@ fn here(app: &str, layout: &Path, port: u16) -> String {
 
 /// Sends what the recipe asks, and waits for an answer that begins as it says.
 fn answers(recipe: &Recipe, port: u16) -> Outcome {
-    wait_for(&format!("an answer of {}", recipe.app), SOON, || {
+    wait_for(&format!("an answer of {}", recipe.app), TIMEOUT, || {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
         stream.write_all(recipe.question).ok()?;
@@ -73,9 +73,9 @@ fn try_out(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
     let instance = platform.running().pop().expect("it runs").instance;
     let stopped = Instant::now();
     platform.cli(&["scale", &format!("{process}=0"), "--app", app])?.executed()?;
-    wait_for(&format!("{app} to stop"), SOON, || platform.running().is_empty().then_some(()))?;
+    wait_for(&format!("{app} to stop"), TIMEOUT, || platform.running().is_empty().then_some(()))?;
     // The agent reports the end after the process is gone.
-    let events = wait_for("the end of the instance to be in the log", SOON, || {
+    let events = wait_for("the end of the instance to be in the log", TIMEOUT, || {
         let events = platform.cli(&["events", "--app", app, "--limit", "500", "--json"]).ok()?.stdout;
         let is_there =
             events.lines().any(|line| line.contains("instance.stopped") && line.contains(&instance));

@@ -1,6 +1,6 @@
 //! `psql` reaches PostgreSQL by its name, through a `tls` route.
 
-use crate::apps::SOON;
+use crate::apps::TIMEOUT;
 use holdfast_testkit::{Outcome, Platform, image::run, wait_for};
 use std::{path::Path, process::Command};
 
@@ -32,7 +32,7 @@ pub fn two_databases_share_the_port(platform: &Platform, layout: &Path) -> Outco
         run(Command::new("psql").args(["--no-psqlrc", "-Atc", query, &to]))
     };
     for app in APPS {
-        assert_eq!(wait_for(app, SOON, || ask(app, "require").ok())?, format!("{app}|t\n"));
+        assert_eq!(wait_for(app, TIMEOUT, || ask(app, "require").ok())?, format!("{app}|t\n"));
         let log = platform.cli(&["logs", "--app", app])?.executed()?.stdout;
         assert!(
             log.contains("ready to accept") && !log.contains("startup packet"),

@@ -36,9 +36,9 @@ fn read(console: &ConfigConsole, client: &str) -> String {
 
 /// From the receipt of a step back to its change.
 fn to_the_change(ann: &Browser, done: &str) {
-    ann.reads(done);
+    ann.wait_text(done);
     ann.click("main a[href^=\"/changes/\"]");
-    ann.reads("Proposed values");
+    ann.wait_text("Proposed values");
 }
 
 #[test]
@@ -49,8 +49,8 @@ fn change_is_rejected_with_reason_then_abandoned() {
     accessible(&ann, "a form that says no");
     ann.send("reject-change");
     to_the_change(&ann, "Reject: executed");
-    ann.reads("ask the keepers of the database first");
-    assert!(ann.text("#state").contains("rejected"), "{}", ann.seen());
+    ann.wait_text("ask the keepers of the database first");
+    assert!(ann.text("#state").contains("rejected"), "{}", ann.page_text());
     assert!(!ann.has("form[action$=\"/do/publish-change\"]"), "it waits for its author");
     let rejected = held(&console, "change.rejected");
     assert_eq!(rejected.len(), 1);
@@ -60,8 +60,8 @@ fn change_is_rejected_with_reason_then_abandoned() {
     ann.type_in("#withdraw-change-reason", "ten are enough");
     ann.send("withdraw-change");
     to_the_change(&ann, "Withdraw: executed");
-    ann.reads("None: the change is withdrawn.");
-    ann.reads("ten are enough");
+    ann.wait_text("None: the change is withdrawn.");
+    ann.wait_text("ten are enough");
     accessible(&ann, "a change that was given up");
     let withdrawn = held(&console, "change.withdrawn");
     assert_eq!(withdrawn.len(), 1);
@@ -81,7 +81,7 @@ fn change_is_scheduled_postponed_and_released_in_stages() {
     ann.unfold("publish-in-stages");
     ann.type_in("#publish-in-stages-stages", "web-1;150%");
     ann.send("publish-in-stages");
-    ann.reads("Publish in stages: not executed");
+    ann.wait_text("Publish in stages: not executed");
     accessible(&ann, "a form that came back");
     let typed = "return document.getElementById('publish-in-stages-stages').value";
     assert_eq!(ann.script(typed), "web-1;150%", "what was typed is there to be mended");
@@ -89,7 +89,7 @@ fn change_is_scheduled_postponed_and_released_in_stages() {
     ann.send("publish-in-stages");
     to_the_change(&ann, "Publish in stages: executed");
     ann.click("#state a[href$=\"/rollout\"]");
-    ann.reads("1 of 2");
+    ann.wait_text("1 of 2");
     assert_eq!(held(&console, "rollout.begun").len(), 1);
     assert_eq!(read(&console, "web-1"), "20");
     assert_eq!(read(&console, "web-2"), "10");
@@ -109,16 +109,16 @@ fn scheduled(console: &ConfigConsole, ann: &Browser) {
     ann.unfold("schedule-change");
     accessible(ann, "a form with a time");
     choose("2020-01-01T09:00");
-    ann.reads("is not in the future, or more than a year ahead");
+    ann.wait_text("is not in the future, or more than a year ahead");
     let typed = "return document.getElementById('schedule-change-at').value";
     assert_eq!(ann.script(typed), "2020-01-01T09:00", "what was chosen is there to be mended");
     choose(&text);
     to_the_change(ann, "Schedule: executed");
-    ann.reads(&format!("approved, due {}:00 UTC", text.replace('T', " ")));
+    ann.wait_text(&format!("approved, due {}:00 UTC", text.replace('T', " ")));
     ann.unfold("schedule-change");
     choose("");
     to_the_change(ann, "Schedule: executed");
-    assert!(!ann.text("#state").contains("due"), "{}", ann.seen());
+    assert!(!ann.text("#state").contains("due"), "{}", ann.page_text());
     let times: Vec<Value> = held(console, "change.scheduled").iter().map(|data| data["at"].clone()).collect();
     assert_eq!(times, [Value::from(at.as_ms()), Value::Null]);
 }
@@ -133,17 +133,17 @@ fn namespace_rolls_back_directly_or_by_reviewed_draft() {
     let page = format!("{}/config/shop", console.platform.url());
     ann.go(&page);
     ann.click("#releases a[href$=\"/compare?from=2&to=1\"]");
-    ann.reads("Release 2 and Release 1");
+    ann.wait_text("Release 2 and Release 1");
     ann.go(&page);
     ann.unfold("roll-config-back");
     ann.choose("#roll-config-back-release", "1");
     ann.type_in("#roll-config-back-note", "twenty are too many");
     accessible(&ann, "a form that goes back");
     ann.send("roll-config-back");
-    ann.reads("Roll back to an earlier release: executed");
+    ann.wait_text("Roll back to an earlier release: executed");
     ann.click("main a[href=\"/config/shop\"]");
-    ann.reads("twenty are too many");
-    assert!(ann.text("#values").contains("10"), "{}", ann.seen());
+    ann.wait_text("twenty are too many");
+    assert!(ann.text("#values").contains("10"), "{}", ann.page_text());
     let written = held(&console, "config.written");
     assert_eq!(written.len(), 3);
     assert_eq!(written[2]["release"], 3);
@@ -156,7 +156,7 @@ fn namespace_rolls_back_directly_or_by_reviewed_draft() {
     ann.choose("#roll-config-back-release", "2");
     ann.send("roll-config-back");
     to_the_change(&ann, "Roll back to an earlier release: executed");
-    assert!(ann.text("#state").contains("draft"), "{}", ann.seen());
+    assert!(ann.text("#state").contains("draft"), "{}", ann.page_text());
     assert_eq!((held(&console, "change.drafted").len(), held(&console, "config.written").len()), (1, 3));
     assert_eq!(read(&console, "web-1"), "10", "nothing holds before it was reviewed");
 }

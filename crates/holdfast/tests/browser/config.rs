@@ -2,7 +2,7 @@
 //! reads its history; a release is rolled out in stages.
 
 use crate::browser::{
-    driver::{At, Browser},
+    driver::{Browser, Launcher},
     navigation::{accessible, made, picture},
 };
 use holdfast_testkit::Platform;
@@ -42,12 +42,12 @@ impl ConfigConsole {
     /// A member in a browser of its own.
     pub fn member(&self, name: &str) -> Browser {
         self.says(&["users", "create", name, "--role", "admin"], &format!("{PASSWORD}\n"));
-        let browser = Browser::start(&At::here());
+        let browser = Browser::start(&Launcher::local());
         browser.go(&format!("{}/config", self.platform.url()));
         browser.type_in("#name", name);
         browser.type_in("#password", PASSWORD);
         browser.click("form button");
-        browser.reads("Log out");
+        browser.wait_text("Log out");
         browser
     }
 }
@@ -75,43 +75,43 @@ fn two_users_release_change_and_third_reads_history() {
     filled(&console);
     let url = console.platform.url();
     ann.go(&format!("{url}/config/shop%2Fprod/rules"));
-    ann.reads("Approvals of a change");
+    ann.wait_text("Approvals of a change");
     ann.unfold("set-rules");
     ann.unfold("set-schema");
     accessible(&ann, "the rules of a namespace");
     drafts(&ann, &url);
     approves(&bob, &url);
     bob.go(&format!("{url}/config/shop%2Fprod"));
-    bob.reads("20");
+    bob.wait_text("20");
     publishes(&ann);
     // Bob's page was not reloaded.
-    bob.reads("Open from nine to six.");
-    bob.reads("release 2");
-    let reader = Browser::start(&At::here());
+    bob.wait_text("Open from nine to six.");
+    bob.wait_text("release 2");
+    let reader = Browser::start(&Launcher::local());
     reader.log_in(&url, &made(&console.platform, "reader", "viewer", "1h"));
     reads(&reader, &url);
 }
 
 fn drafts(ann: &Browser, url: &str) {
     ann.go(&format!("{url}/config"));
-    ann.reads("shop/prod");
+    ann.wait_text("shop/prod");
     accessible(ann, "namespaces");
     ann.type_in("#search", "SUNDAYS");
     ann.click("form[role=\"search\"] button");
-    ann.reads("Search results");
-    assert!(ann.has("#found a[href=\"/config/shop%2Fprod/values/motd\"]"), "{}", ann.seen());
+    ann.wait_text("Search results");
+    assert!(ann.has("#found a[href=\"/config/shop%2Fprod/values/motd\"]"), "{}", ann.page_text());
     accessible(ann, "what was found in all namespaces");
     ann.go(&format!("{url}/config/shop%2Fprod"));
-    ann.reads("after 1 approval");
-    ann.reads("log/level");
+    ann.wait_text("after 1 approval");
+    ann.wait_text("log/level");
     accessible(ann, "a namespace");
     for scheme in ["light", "dark"] {
-        ann.likes(scheme);
-        ann.picture(&picture(&format!("config-{scheme}.png")));
+        ann.set_color_scheme(scheme);
+        ann.screenshot(&picture(&format!("config-{scheme}.png")));
     }
-    ann.likes("light");
+    ann.set_color_scheme("light");
     ann.go(&format!("{url}/config/shop%2Fprod?search=sundays"));
-    ann.reads("motd");
+    ann.wait_text("motd");
     assert!(!ann.has("#values a[href$=\"db%2Fpool\"]"), "only what was looked for");
     ann.go(&format!("{url}/config/shop%2Fprod/values/motd"));
     ann.unfold("draft-change");
@@ -119,14 +119,14 @@ fn drafts(ann: &Browser, url: &str) {
     ann.type_in("#draft-change-title", "Open for longer");
     accessible(ann, "a form for a change");
     ann.send("draft-change");
-    ann.reads("Draft a change: executed");
+    ann.wait_text("Draft a change: executed");
     ann.click("main a[href^=\"/changes/\"]");
     ann.unfold("edit-change");
     ann.type_in("#edit-change-key", "db/pool");
     ann.choose("#edit-change-kind", "json");
     ann.type_in("#edit-change-value", "{\"no\": json}");
     ann.send("edit-change");
-    ann.reads("the value of db/pool is not JSON");
+    ann.wait_text("the value of db/pool is not JSON");
     ann.go(&format!("{url}/changes"));
     ann.click("#changes a[href^=\"/changes/\"]");
     ann.unfold("edit-change");
@@ -134,47 +134,47 @@ fn drafts(ann: &Browser, url: &str) {
     ann.choose("#edit-change-kind", "number");
     ann.type_in("#edit-change-value", "40");
     ann.send("edit-change");
-    ann.reads("executed");
+    ann.wait_text("executed");
     ann.click("main a[href^=\"/changes/\"]");
     ann.unfold("submit-change");
     ann.send("submit-change");
-    ann.reads("Submit for review: executed");
+    ann.wait_text("Submit for review: executed");
     ann.click("main a[href^=\"/changes/\"]");
-    ann.reads("authors cannot approve their own changes");
+    ann.wait_text("authors cannot approve their own changes");
     assert!(!ann.has("form[action$=\"/do/approve-change\"]"), "it is her own");
     accessible(ann, "a change of one's own");
 }
 
 fn approves(bob: &Browser, url: &str) {
     bob.go(&format!("{url}/changes"));
-    bob.reads("Waiting for your approval");
+    bob.wait_text("Waiting for your approval");
     accessible(bob, "changes");
     bob.click("#mine a[href^=\"/changes/\"]");
     for expected in ["Base", "Current", "Proposed", "- Open from nine to five.", "+ Open from nine to six."] {
-        bob.reads(expected);
+        bob.wait_text(expected);
     }
     for scheme in ["light", "dark"] {
-        bob.likes(scheme);
+        bob.set_color_scheme(scheme);
         accessible(bob, &format!("a change ({scheme})"));
-        bob.picture(&picture(&format!("change-{scheme}.png")));
+        bob.screenshot(&picture(&format!("change-{scheme}.png")));
     }
-    bob.likes("light");
+    bob.set_color_scheme("light");
     bob.unfold("comment-change");
     bob.type_in("#comment-change-text", "Good.");
     bob.send("comment-change");
     bob.click("main a[href^=\"/changes/\"]");
-    bob.reads("Good.");
+    bob.wait_text("Good.");
     bob.unfold("approve-change");
     bob.send("approve-change");
-    bob.reads("Approve: executed");
+    bob.wait_text("Approve: executed");
 }
 
 /// Ann's page has stood open meanwhile, and lets her publish by now.
 fn publishes(ann: &Browser) {
-    ann.reads("Good.");
+    ann.wait_text("Good.");
     ann.unfold("publish-change");
     ann.send("publish-change");
-    ann.reads("Publish: executed");
+    ann.wait_text("Publish: executed");
 }
 
 /// Without scripts, and without a form: a viewer.
@@ -184,16 +184,16 @@ fn reads(reader: &Browser, url: &str) {
     reader.go(&format!("{url}{}/config/shop%2Fprod/values/motd", prefix.as_str().expect("a session")));
     for expected in ["Open from nine to six.", "- Open from nine to five.", "+ Open from nine to six.", "ann"]
     {
-        reader.reads(expected);
+        reader.wait_text(expected);
     }
     assert!(!reader.has("form[action*=\"/do/\"]"), "a viewer changes nothing");
     reader.without_script(false);
     reader.go(&format!("{url}/config/shop%2Fprod/values/db%2Fpool"));
-    reader.reads("overridden");
+    reader.wait_text("overridden");
     accessible(reader, "a value");
-    reader.picture(&picture("value-light.png"));
+    reader.screenshot(&picture("value-light.png"));
     reader.go(&format!("{url}/config/shop%2Fprod/compare?to=2"));
-    reader.reads("Release 1");
+    reader.wait_text("Release 1");
     accessible(reader, "what a release changed");
 }
 
@@ -206,9 +206,9 @@ fn staged_release_rolls_out_and_is_reverted_from_page() {
     console.line("config rollout stages shop web-1;50%:10m;100%:1h");
     let url = console.platform.url();
     ann.go(&format!("{url}/config/shop/rollout"));
-    ann.reads("No rollout in progress");
+    ann.wait_text("No rollout in progress");
     console.line("config set shop db/pool=20 --note more");
-    ann.reads("1 of 3");
+    ann.wait_text("1 of 3");
     for (client, release, trouble) in [("web-1", 2, "null"), ("web-2", 1, "\"orders fail\"")] {
         let status = ann.script_async(&format!(
             "const done = arguments[0]; const csrf = localStorage.prefix.slice(3);
@@ -219,18 +219,18 @@ fn staged_release_rolls_out_and_is_reverted_from_page() {
         ));
         assert_eq!(status, true, "{client}");
     }
-    ann.reads("orders fail");
+    ann.wait_text("orders fail");
     accessible(&ann, "who has which release");
-    ann.picture(&picture("stages-light.png"));
+    ann.screenshot(&picture("stages-light.png"));
     ann.unfold("promote-release");
     ann.send("promote-release");
-    ann.reads("Continue to the next stage: executed");
+    ann.wait_text("Continue to the next stage: executed");
     ann.go(&format!("{url}/config/shop/rollout"));
-    ann.reads("2 of 3");
+    ann.wait_text("2 of 3");
     ann.unfold("abort-release");
     ann.type_in("#abort-release-why", "orders fail");
     ann.send("abort-release");
-    ann.reads("Abort the rollout: executed");
+    ann.wait_text("Abort the rollout: executed");
     ann.go(&format!("{url}/config/shop"));
-    ann.reads("release 2 was aborted: orders fail");
+    ann.wait_text("release 2 was aborted: orders fail");
 }

@@ -2,7 +2,7 @@
 //! that each was executed once, or never.
 
 use crate::browser::{
-    driver::{At, Browser},
+    driver::{Browser, Launcher},
     navigation::{accessible, owner, picture},
 };
 use holdfast_testkit::{
@@ -17,7 +17,7 @@ use std::{
 };
 
 /// How long something that must happen may take.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A server with environments of one app. Nothing runs them: what is declared and routed is enough to lose.
 struct DeletionFixture {
@@ -68,7 +68,7 @@ impl DeletionFixture {
     }
 
     fn browser(&self) -> Browser {
-        let browser = Browser::start(&At::here());
+        let browser = Browser::start(&Launcher::local());
         browser.log_in(&self.platform.url(), &owner(&self.platform));
         browser
     }
@@ -79,7 +79,7 @@ impl DeletionFixture {
         browser.unfold("delete-env");
         browser.type_in("#delete-env-reason", "it is over");
         browser.send("delete-env");
-        browser.reads("Nothing has been done yet.");
+        browser.wait_text("Nothing has been done yet.");
         let id = browser.script("return document.querySelector('main [name=request_id]').value");
         id.as_str().expect("an id").to_owned()
     }
@@ -115,21 +115,21 @@ fn deletion_confirms_by_name_goes_stale_and_can_be_cancelled() {
 fn confirmed(fixture: &DeletionFixture, browser: &Browser) {
     let first = fixture.explain(browser, "prod");
     for text in ["prod.example", "2 of web", "demo/prod", "holdfast envs delete prod"] {
-        browser.reads(text);
+        browser.wait_text(text);
     }
     accessible(browser, "a deletion that is explained");
-    browser.picture(&picture("deletion-light.png"));
+    browser.screenshot(&picture("deletion-light.png"));
     browser.type_in("#typed", "demo/beta");
     browser.send("delete-env");
-    browser.reads("Delete an environment: not executed");
-    browser.reads("type demo/prod to confirm");
+    browser.wait_text("Delete an environment: not executed");
+    browser.wait_text("type demo/prod to confirm");
     accessible(browser, "a deletion that was not confirmed");
     assert!(fixture.is_there("prod") && fixture.verdict(&first) == "not_seen");
     browser.send("delete-env");
-    browser.reads("Nothing has been done yet.");
+    browser.wait_text("Nothing has been done yet.");
     browser.type_in("#typed", "demo/prod");
     browser.send("delete-env");
-    browser.reads("Delete an environment: executed");
+    browser.wait_text("Delete an environment: executed");
     accessible(browser, "a deletion that was executed");
     assert!(!fixture.is_there("prod"));
     assert_eq!(fixture.deletions(), 1);
@@ -144,9 +144,9 @@ fn stale(fixture: &DeletionFixture, browser: &Browser) {
         .expect("scaled");
     browser.type_in("#typed", "demo/beta");
     browser.send("delete-env");
-    browser.reads("The preview is out of date");
-    browser.reads("instances of web was 2 and is 3");
-    browser.reads("not executed");
+    browser.wait_text("The preview is out of date");
+    browser.wait_text("instances of web was 2 and is 3");
+    browser.wait_text("not executed");
     accessible(browser, "a deletion that went stale");
     assert!(fixture.is_there("beta") && fixture.verdict(&request) == "not_seen");
     assert_eq!(fixture.deletions(), 1);
@@ -181,7 +181,7 @@ fn closed(fixture: &DeletionFixture, env: &str, closes: Closes) {
     browser.type_in("#typed", &format!("demo/{env}"));
     if closes == Closes::Answered {
         browser.send("delete-env");
-        browser.reads("Delete an environment: executed");
+        browser.wait_text("Delete an environment: executed");
         drop(browser);
     } else {
         // The server stands still with the confirmation in its hands until the browser is gone.
@@ -191,15 +191,15 @@ fn closed(fixture: &DeletionFixture, env: &str, closes: Closes) {
             "const form = document.querySelector('form[action$=\"/do/delete-env\"]'); \
              setTimeout(() => form.requestSubmit(), 200)",
         );
-        fixture.platform.server_stopped().expect("the form has left");
+        fixture.platform.wait_server_stopped().expect("the form has left");
         match closes {
             Closes::Killed => browser.kill(),
             _ => drop(browser),
         }
-        fixture.platform.server_goes_on().expect("it runs");
+        fixture.platform.resume_server().expect("it runs");
     }
     // What was confirmed runs to its end.
-    wait_for("the deletion", SOON, || (fixture.verdict(&request) == "executed").then_some(()))
+    wait_for("the deletion", TIMEOUT, || (fixture.verdict(&request) == "executed").then_some(()))
         .unwrap_or_else(|error| panic!("{error}: {env}, {closes:?}: {}", fixture.verdict(&request)));
     assert!(!fixture.is_there(env) && fixture.deletions() == before + 1, "{env}");
     assert_eq!(fixture.cli(&["requests", "void", &request, "--json"]).code, 5, "too late: {env}");
@@ -212,12 +212,12 @@ fn whole(fixture: &DeletionFixture, browser: &Browser) {
     browser.choose("#delete-app-app", "demo");
     browser.type_in("#delete-app-reason", "all of it");
     browser.send("delete-app");
-    browser.reads("Nothing has been done yet.");
-    browser.reads("demo/left");
+    browser.wait_text("Nothing has been done yet.");
+    browser.wait_text("demo/left");
     browser.type_in("#typed", "demo");
     browser.send("delete-app");
-    browser.reads("Delete an app: executed");
+    browser.wait_text("Delete an app: executed");
     browser.go(&format!("{}/apps", fixture.platform.url()));
-    browser.reads("no apps yet");
+    browser.wait_text("no apps yet");
     accessible(browser, "no apps");
 }

@@ -1,7 +1,7 @@
 //! A deploy of real instances, watched while it goes on, and what can be done about it.
 
 use crate::browser::{
-    driver::{At, Browser, SOON},
+    driver::{Browser, Launcher, TIMEOUT},
     navigation::{accessible, owner, picture},
 };
 use holdfast_testkit::{
@@ -26,21 +26,21 @@ fn a_deploy_is_watched_live_and_rolled_back_from_the_page() {
     let image = |version: &str| format!("oci:{}:{version}", layout.display());
     let manifest = Manifest { image: &image("v1"), host: HOST, tcp: platform.tcp_port(), replicas: 2 };
     platform.apply(&manifest.text()).and_then(holdfast_testkit::Cli::executed).expect("version 1");
-    let (url, browser) = (platform.url(), Browser::start(&At::here()));
+    let (url, browser) = (platform.url(), Browser::start(&Launcher::local()));
     browser.log_in(&url, &owner(&platform));
     browser.go(&format!("{url}/apps/demo/prod"));
     let environment = browser.url();
     browser.unfold("deploy");
     browser.type_in("#deploy-image", &image("v2"));
     browser.send("deploy");
-    browser.reads("Deploy an image: executed");
+    browser.wait_text("Deploy an image: executed");
     accessible(&browser, "a receipt");
     browser.click("main p a");
     watched(&browser, "Succeeded");
     accessible(&browser, "a deploy");
-    browser.picture(&picture("deploy-light.png"));
+    browser.screenshot(&picture("deploy-light.png"));
     browser.go(&environment);
-    browser.reads("runs and is routed");
+    browser.wait_text("runs and is routed");
     accessible(&browser, "an environment");
     pictures(&browser, &url, &environment);
     logs(&browser, &environment);
@@ -52,14 +52,14 @@ fn a_deploy_is_watched_live_and_rolled_back_from_the_page() {
 /// Waits for a sentence on a page that is not loaded again.
 fn watched(browser: &Browser, sentence: &str) {
     browser.script("window.sameDocument = true");
-    wait_for(sentence, Duration::from_secs(60), || browser.seen().contains(sentence).then_some(()))
-        .unwrap_or_else(|error| panic!("{error}: {}", browser.seen()));
+    wait_for(sentence, Duration::from_secs(60), || browser.page_text().contains(sentence).then_some(()))
+        .unwrap_or_else(|error| panic!("{error}: {}", browser.page_text()));
     assert_eq!(browser.script("return window.sameDocument === true"), true, "it was watched, not reloaded");
 }
 
 fn pictures(browser: &Browser, url: &str, environment: &str) {
     for scheme in ["light", "dark"] {
-        browser.likes(scheme);
+        browser.set_color_scheme(scheme);
         let all = [
             ("overview", format!("{url}/")),
             ("environment", environment.to_owned()),
@@ -67,24 +67,24 @@ fn pictures(browser: &Browser, url: &str, environment: &str) {
         ];
         for (name, at) in all {
             browser.go(&at);
-            browser.reads("Reload");
+            browser.wait_text("Reload");
             accessible(browser, &format!("{name} ({scheme})"));
-            browser.picture(&picture(&format!("{name}-{scheme}.png")));
+            browser.screenshot(&picture(&format!("{name}-{scheme}.png")));
         }
     }
-    browser.likes("light");
+    browser.set_color_scheme("light");
 }
 
 /// What an instance prints is there, and what it prints from then on is added.
 fn logs(browser: &Browser, environment: &str) {
     browser.go(environment);
     browser.click("#instances tbody th a");
-    browser.reads("Last 200 lines");
+    browser.wait_text("Last 200 lines");
     accessible(browser, "an instance");
     browser.click("#follow button");
-    browser.reads("New lines are added below.");
+    browser.wait_text("New lines are added below.");
     browser.click("#follow button");
-    browser.reads("Stopped.");
+    browser.wait_text("Stopped.");
     let (file, page) = (browser.download("form[action$=\"/log\"] button"), browser.url());
     assert!(page.ends_with(&format!("/instances/{}", file.trim_end_matches(".log"))), "{file} at {page}");
 }
@@ -93,16 +93,16 @@ fn rolled_back(browser: &Browser, environment: &str) {
     browser.go(environment);
     browser.unfold("rollback");
     browser.send("rollback");
-    browser.reads("Roll back: executed");
+    browser.wait_text("Roll back: executed");
     // A reload is the same request.
     let request = browser.text("main a.id[href^=\"/requests\"]");
     browser.click("main p a");
     watched(browser, "Succeeded");
     browser.go(environment);
-    wait_for("the older release", SOON, || browser.seen().contains("1 (current)").then_some(()))
-        .unwrap_or_else(|error| panic!("{error}: {}", browser.seen()));
+    wait_for("the older release", TIMEOUT, || browser.page_text().contains("1 (current)").then_some(()))
+        .unwrap_or_else(|error| panic!("{error}: {}", browser.page_text()));
     browser.click("header a[href=\"/requests\"]");
     browser.type_in("#request", &request);
     browser.click("main form button");
-    browser.reads("executed");
+    browser.wait_text("executed");
 }

@@ -13,10 +13,10 @@ use std::{
     time::Duration,
 };
 
-/// How long something that must happen may take.
-pub const SOON: Duration = Duration::from_secs(30);
+/// The timeout for expected results.
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long one call of the driver may take.
-const ANSWER: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The key under which WebDriver names an element.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
@@ -37,16 +37,16 @@ const FLAGS: [&str; 12] = [
 ];
 
 /// Where a browser runs: what is done to its command, and how its driver is reached.
-pub struct At {
-    pub place: Box<dyn Fn(&mut Command)>,
+pub struct Launcher {
+    pub configure: Box<dyn Fn(&mut Command)>,
     pub connect: Arc<dyn Fn(u16) -> io::Result<TcpStream>>,
 }
 
-impl At {
+impl Launcher {
     /// On this machine.
-    pub fn here() -> Self {
+    pub fn local() -> Self {
         let connect = |port| TcpStream::connect(("127.0.0.1", port));
-        Self { place: Box::new(|_| {}), connect: Arc::new(connect) }
+        Self { configure: Box::new(|_| {}), connect: Arc::new(connect) }
     }
 }
 
@@ -61,32 +61,32 @@ pub struct Browser {
 }
 
 impl Browser {
-    pub fn start(at: &At) -> Self {
-        Self::start_with(at, &[])
+    pub fn start(launcher: &Launcher) -> Self {
+        Self::start_with(launcher, &[])
     }
 
     /// With more flags of Chromium's.
-    pub fn start_with(at: &At, flags: &[&str]) -> Self {
+    pub fn start_with(launcher: &Launcher, flags: &[&str]) -> Self {
         let profile = tempfile::Builder::new().prefix("holdfast-browser-").tempdir().expect("a directory");
         let mut command = Command::new("chromedriver");
         // It chooses a port itself: one that was free a moment ago may be another browser's.
         command.arg("--port=0").env("HOME", profile.path()).current_dir(profile.path());
-        (at.place)(&mut command);
+        (launcher.configure)(&mut command);
         let mut driver = Process::start(profile.path(), "chromedriver", &mut command)
             .expect("chromedriver: make setup installs it");
         let log = driver.log().to_owned();
         let port = driver
-            .wait_until("its port", SOON, || chosen(&std::fs::read_to_string(&log).ok()?))
+            .wait_until("its port", TIMEOUT, || listen_port(&std::fs::read_to_string(&log).ok()?))
             .expect("a driver that says its port");
         let mut browser = Self {
             port,
-            connect: at.connect.clone(),
+            connect: launcher.connect.clone(),
             session: String::new(),
             driver: None,
             _profile: profile,
         };
         driver
-            .wait_until("the driver", SOON, || browser.tell("GET", "/status", None).ok())
+            .wait_until("the driver", TIMEOUT, || browser.request("GET", "/status", None).ok())
             .expect("a driver that answers");
         browser.driver = Some(driver);
         let data = format!("--user-data-dir={}", browser._profile.path().join("data").display());
@@ -96,16 +96,16 @@ impl Browser {
             "browserName": "chrome",
             "goog:chromeOptions": { "args": args },
         } } });
-        let made = browser.tell("POST", "/session", Some(&wanted)).expect("a browser");
-        browser.session = made["sessionId"].as_str().expect("a session").to_owned();
+        let response = browser.request("POST", "/session", Some(&wanted)).expect("a browser");
+        browser.session = response["sessionId"].as_str().expect("a session").to_owned();
         browser
     }
 
     /// One call, and the value of its answer.
-    fn tell(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
-        let lost = |error: io::Error| error.to_string();
-        let mut stream = (self.connect)(self.port).map_err(lost)?;
-        stream.set_read_timeout(Some(ANSWER)).map_err(lost)?;
+    fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
+        let failed = |error: io::Error| error.to_string();
+        let mut stream = (self.connect)(self.port).map_err(failed)?;
+        stream.set_read_timeout(Some(REQUEST_TIMEOUT)).map_err(failed)?;
         let body = body.map_or(String::new(), Value::to_string);
         let head = format!(
             "{method} {path} HTTP/1.1\r\nhost: 127.0.0.1:{}\r\ncontent-type: application/json\r\n\
@@ -113,16 +113,16 @@ impl Browser {
             self.port,
             body.len()
         );
-        stream.write_all(format!("{head}{body}").as_bytes()).map_err(lost)?;
-        let mut whole = Vec::new();
-        let mut piece = vec![0; 64 << 10];
+        stream.write_all(format!("{head}{body}").as_bytes()).map_err(failed)?;
+        let mut bytes = Vec::new();
+        let mut chunk = vec![0; 64 << 10];
         let answer = loop {
-            if let Some(answer) = parsed(&whole) {
+            if let Some(answer) = parse_response(&bytes) {
                 break answer;
             }
-            match stream.read(&mut piece).map_err(lost)? {
+            match stream.read(&mut chunk).map_err(failed)? {
                 0 => return Err("the driver hung up".into()),
-                count => whole.extend_from_slice(&piece[..count]),
+                count => bytes.extend_from_slice(&chunk[..count]),
             }
         };
         match answer["value"].get("error") {
@@ -131,13 +131,13 @@ impl Browser {
         }
     }
 
-    fn ask(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
-        self.tell(method, &format!("/session/{}{path}", self.session), body)
+    fn try_command(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
+        self.request(method, &format!("/session/{}{path}", self.session), body)
     }
 
-    fn must(&self, method: &str, path: &str, body: &Value) -> Value {
+    fn command(&self, method: &str, path: &str, body: &Value) -> Value {
         let body = (method == "POST").then_some(body);
-        self.ask(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+        self.try_command(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 
     pub fn go(&self, url: &str) {
@@ -146,22 +146,23 @@ impl Browser {
 
     /// The same for a page that may not load.
     pub fn try_go(&self, url: &str) -> Result<(), String> {
-        self.ask("POST", "/url", Some(&json!({ "url": url }))).map(drop)
+        self.try_command("POST", "/url", Some(&json!({ "url": url }))).map(drop)
     }
 
     pub fn url(&self) -> String {
-        self.must("GET", "/url", &Value::Null).as_str().expect("text").to_owned()
+        self.command("GET", "/url", &Value::Null).as_str().expect("text").to_owned()
     }
 
     /// What the browser keeps for the page's host.
     pub fn cookies(&self) -> Value {
-        self.must("GET", "/cookie", &Value::Null)
+        self.command("GET", "/cookie", &Value::Null)
     }
 
     fn find(&self, css: &str) -> Option<String> {
-        let found =
-            self.ask("POST", "/element", Some(&json!({ "using": "css selector", "value": css }))).ok()?;
-        found[ELEMENT].as_str().map(str::to_owned)
+        let response = self
+            .try_command("POST", "/element", Some(&json!({ "using": "css selector", "value": css })))
+            .ok()?;
+        response[ELEMENT].as_str().map(str::to_owned)
     }
 
     pub fn has(&self, css: &str) -> bool {
@@ -169,27 +170,27 @@ impl Browser {
     }
 
     fn element(&self, css: &str) -> String {
-        let found = || {
-            let found = self.find(css);
+        let find = || {
+            let element = self.find(css);
             // What is not there may come when the page is asked for again.
-            if found.is_none() {
-                self.seen();
+            if element.is_none() {
+                self.page_text();
             }
-            found
+            element
         };
-        wait_for(css, SOON, found).unwrap_or_else(|error| panic!("{error}: {}", self.seen()))
+        wait_for(css, TIMEOUT, find).unwrap_or_else(|error| panic!("{error}: {}", self.page_text()))
     }
 
     /// Does something with an element. A page that renews itself may have put another in its place by then.
     fn with(&self, css: &str, method: &str, what: &str, body: &Value) -> Value {
         let done = || {
             let path = format!("/element/{}/{what}", self.element(css));
-            match self.ask(method, &path, (method == "POST").then_some(body)) {
+            match self.try_command(method, &path, (method == "POST").then_some(body)) {
                 Err(error) if error.contains("stale element reference") => None,
                 answer => Some(answer),
             }
         };
-        let answer = wait_for(css, SOON, done).unwrap_or_else(|error| panic!("{error}"));
+        let answer = wait_for(css, TIMEOUT, done).unwrap_or_else(|error| panic!("{error}"));
         answer.unwrap_or_else(|error| panic!("{what} of {css}: {error}"))
     }
 
@@ -214,42 +215,42 @@ impl Browser {
 
     /// Everything that a person reads. A browser gives a page up when the machine's network changes, as it does
     /// by tests of containers that run beside this one: the page is then asked for again, as a person would.
-    pub fn seen(&self) -> String {
+    pub fn page_text(&self) -> String {
         let body = self.find("body").and_then(|body| {
-            self.ask("GET", &format!("/element/{body}/text"), None).ok()?.as_str().map(str::to_owned)
+            self.try_command("GET", &format!("/element/{body}/text"), None).ok()?.as_str().map(str::to_owned)
         });
         let text = body.unwrap_or_default();
         if text.contains("ERR_NETWORK_CHANGED") {
-            let _again_if_not = self.ask("POST", "/refresh", Some(&json!({})));
+            let _again_if_not = self.try_command("POST", "/refresh", Some(&json!({})));
         }
         text
     }
 
-    /// Waits until a person reads this somewhere on the page.
-    pub fn reads(&self, text: &str) {
-        wait_for(text, SOON, || self.seen().contains(text).then_some(()))
-            .unwrap_or_else(|error| panic!("{error} at {}: {}", self.url(), self.seen()));
+    /// Waits until the page shows this text.
+    pub fn wait_text(&self, text: &str) {
+        wait_for(text, TIMEOUT, || self.page_text().contains(text).then_some(()))
+            .unwrap_or_else(|error| panic!("{error} at {}: {}", self.url(), self.page_text()));
     }
 
     /// Runs a script in the page. What it returns.
     pub fn script(&self, script: &str) -> Value {
-        self.must("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
+        self.command("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
     /// The same with a callback as its last argument.
     pub fn script_async(&self, script: &str) -> Value {
-        self.must("POST", "/execute/async", &json!({ "script": script, "args": [] }))
+        self.command("POST", "/execute/async", &json!({ "script": script, "args": [] }))
     }
 
     /// Presses keys where the focus is.
     pub fn press(&self, key: &str) {
         let keys = json!({ "actions": [{ "type": "key", "id": "keys", "actions": [
             { "type": "keyDown", "value": key }, { "type": "keyUp", "value": key }] }] });
-        self.must("POST", "/actions", &keys);
+        self.command("POST", "/actions", &keys);
     }
 
-    fn devtools(&self, command: &str, params: &Value) {
-        self.must("POST", "/goog/cdp/execute", &json!({ "cmd": command, "params": params }));
+    fn devtools(&self, name: &str, params: &Value) {
+        self.command("POST", "/goog/cdp/execute", &json!({ "cmd": name, "params": params }));
     }
 
     /// Clicks what downloads a file. Its name.
@@ -262,7 +263,7 @@ impl Browser {
         self.click(css);
         let name = || std::fs::read_dir(dir.path()).ok()?.next()?.ok()?.file_name().into_string().ok();
         let is_whole = |name: &String| !name.starts_with('.') && !name.ends_with(".crdownload");
-        wait_for("a download", SOON, || name().filter(is_whole)).expect("a file")
+        wait_for("a download", TIMEOUT, || name().filter(is_whole)).expect("a file")
     }
 
     /// From now on pages run no script, or do again.
@@ -270,39 +271,39 @@ impl Browser {
         self.devtools("Emulation.setScriptExecutionDisabled", &json!({ "value": without }));
     }
 
-    /// What the person's system says it likes: `light` or `dark`.
-    pub fn likes(&self, scheme: &str) {
+    /// Emulates the preferred color scheme: `light` or `dark`.
+    pub fn set_color_scheme(&self, scheme: &str) {
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.devtools("Emulation.setEmulatedMedia", &features);
     }
 
-    /// A picture of the whole page, up to 1,800 pixels of it, as people scroll.
-    pub fn picture(&self, path: &Path) {
-        let window = self.must("GET", "/window/rect", &Value::Null);
-        let whole = self.script("return document.documentElement.scrollHeight").as_u64().expect("a number");
+    /// A screenshot of the whole page, up to 1,800 pixels of it, as people scroll.
+    pub fn screenshot(&self, path: &Path) {
+        let window = self.command("GET", "/window/rect", &Value::Null);
+        let total = self.script("return document.documentElement.scrollHeight").as_u64().expect("a number");
         let shown = self.script("return window.innerHeight").as_u64().expect("a number");
         let height = window["height"].as_u64().expect("a number");
-        let tall = (height + whole.saturating_sub(shown)).min(1800);
-        self.must("POST", "/window/rect", &json!({ "width": window["width"], "height": tall }));
-        let shot = self.must("GET", "/screenshot", &Value::Null);
-        self.must("POST", "/window/rect", &json!({ "width": window["width"], "height": height }));
+        let tall = (height + total.saturating_sub(shown)).min(1800);
+        self.command("POST", "/window/rect", &json!({ "width": window["width"], "height": tall }));
+        let shot = self.command("GET", "/screenshot", &Value::Null);
+        self.command("POST", "/window/rect", &json!({ "width": window["width"], "height": height }));
         let bytes = base64(shot.as_str().expect("text"));
         std::fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
         std::fs::write(path, bytes).expect("written");
     }
 
     /// Opens another window and goes on in it. The one before.
-    pub fn another_window(&self) -> String {
-        let before = self.must("GET", "/window", &Value::Null).as_str().expect("a window").to_owned();
-        let made = self.must("POST", "/window/new", &json!({ "type": "tab" }));
-        self.must("POST", "/window", &json!({ "handle": made["handle"] }));
+    pub fn open_window(&self) -> String {
+        let before = self.command("GET", "/window", &Value::Null).as_str().expect("a window").to_owned();
+        let response = self.command("POST", "/window/new", &json!({ "type": "tab" }));
+        self.command("POST", "/window", &json!({ "handle": response["handle"] }));
         before
     }
 
     /// Goes on in another window.
     pub fn window(&self, handle: &str) -> String {
-        let before = self.must("GET", "/window", &Value::Null).as_str().expect("a window").to_owned();
-        self.must("POST", "/window", &json!({ "handle": handle }));
+        let before = self.command("GET", "/window", &Value::Null).as_str().expect("a window").to_owned();
+        self.command("POST", "/window", &json!({ "handle": handle }));
         before
     }
 
@@ -311,7 +312,7 @@ impl Browser {
         self.go(&format!("{url}/login"));
         self.type_in("#token", token);
         self.click("#with-token");
-        self.reads("Log out");
+        self.wait_text("Log out");
     }
 
     /// Opens an act that is folded away.
@@ -331,14 +332,14 @@ impl Browser {
     pub fn kill(mut self) {
         let driver = self.driver.take().expect("a driver");
         let mut all = vec![driver.pid()];
-        for at in 0.. {
-            let Some(parent) = all.get(at).copied() else { break };
+        for index in 0.. {
+            let Some(parent) = all.get(index).copied() else { break };
             all.extend(children(parent));
         }
         let is_browser = |pid: &u32| name(*pid).starts_with("chromium");
         assert!(all.iter().any(is_browser), "the browser itself is among them");
         all.iter().for_each(|pid| holdfast_testkit::kill(*pid, 9));
-        wait_for("its end", SOON, || (!all.iter().any(is_browser)).then_some(())).expect("it is gone");
+        wait_for("its end", TIMEOUT, || (!all.iter().any(is_browser)).then_some(())).expect("it is gone");
     }
 
     /// Sends the form of an act.
@@ -350,13 +351,13 @@ impl Browser {
 impl Drop for Browser {
     fn drop(&mut self) {
         // Asked to end its browser; what it leaves ends with it.
-        let _gone_already = self.ask("DELETE", "", None);
+        let _gone_already = self.try_command("DELETE", "", None);
         self.driver.take();
     }
 }
 
 /// The port on which a driver listens, by what it has printed.
-fn chosen(log: &str) -> Option<u16> {
+fn listen_port(log: &str) -> Option<u16> {
     let (port, _) = log.split_once("started successfully on port ")?.1.split_once('.')?;
     port.parse().ok()
 }
@@ -379,7 +380,7 @@ fn name(pid: u32) -> String {
 }
 
 /// A whole answer, if it is there.
-fn parsed(bytes: &[u8]) -> Option<Value> {
+fn parse_response(bytes: &[u8]) -> Option<Value> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?.to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length:"))?;

@@ -1,6 +1,6 @@
 //! Reading: logging in, every page, without a script, with keys alone, and when the server is gone.
 
-use crate::browser::driver::{At, Browser, SOON};
+use crate::browser::driver::{Browser, Launcher, TIMEOUT};
 use holdfast_testkit::{Platform, Role, wait_for};
 use serde_json::Value;
 use std::{
@@ -86,21 +86,21 @@ pub fn picture(name: &str) -> PathBuf {
 #[test]
 fn a_person_logs_in_and_reads_every_page() {
     let server = ConsoleServer::new();
-    let (url, browser) = (server.platform.url(), Browser::start(&At::here()));
+    let (url, browser) = (server.platform.url(), Browser::start(&Launcher::local()));
     browser.go(&format!("{url}/nodes"));
-    browser.reads("Log in to see this page.");
+    browser.wait_text("Log in to see this page.");
     accessible(&browser, "the login");
     browser.type_in("#token", "hf_wrong");
     browser.click("#with-token");
-    browser.reads("the token is unknown");
+    browser.wait_text("the token is unknown");
     accessible(&browser, "a login that failed");
     browser.go(&format!("{url}/nodes"));
     browser.type_in("#token", &owner(&server.platform));
     browser.click("#with-token");
-    browser.reads("Log out");
+    browser.wait_text("Log out");
     assert_eq!(browser.url(), format!("{url}/nodes"), "back to where one wanted to go");
     for scheme in ["light", "dark"] {
-        browser.likes(scheme);
+        browser.set_color_scheme(scheme);
         for path in PAGES {
             browser.go(&format!("{url}{path}"));
             accessible(&browser, &format!("{path} ({scheme})"));
@@ -113,9 +113,9 @@ fn a_person_logs_in_and_reads_every_page() {
     }
     only_keys(&browser, &url);
     browser.click("form.who button");
-    browser.reads("You are logged out.");
+    browser.wait_text("You are logged out.");
     browser.go(&format!("{url}/events"));
-    browser.reads("Log in to see this page.");
+    browser.wait_text("Log in to see this page.");
     without_script(&browser, &url, &owner(&server.platform));
 }
 
@@ -144,22 +144,22 @@ fn without_script(browser: &Browser, url: &str, token: &str) {
         ("/views", "Fingerprint"),
     ] {
         browser.click(&format!("nav a[href$=\"{path}\"]"));
-        browser.reads(text);
-        browser.reads("Reload");
+        browser.wait_text(text);
+        browser.wait_text("Reload");
     }
     browser.click("nav a[href$=\"/tokens\"]");
     browser.unfold_with("token", token);
     browser.type_in("#token-name", "from-a-form");
     browser.send("token");
-    browser.reads("The secret, shown only once:");
+    browser.wait_text("The secret, shown only once:");
     browser.click(".asof a");
-    browser.reads("from-a-form");
+    browser.wait_text("from-a-form");
 }
 
 #[test]
 fn home_page_loads_quickly() {
     let server = ConsoleServer::new();
-    let (url, browser) = (server.platform.url(), Browser::start(&At::here()));
+    let (url, browser) = (server.platform.url(), Browser::start(&Launcher::local()));
     browser.log_in(&url, &owner(&server.platform));
     let mut times: Vec<f64> = (0..10)
         .map(|_| {
@@ -178,16 +178,16 @@ fn home_page_loads_quickly() {
 #[test]
 fn shows_server_outage_and_session_expiry() {
     let mut server = ConsoleServer::new();
-    let (url, browser) = (server.platform.url(), Browser::start(&At::here()));
+    let (url, browser) = (server.platform.url(), Browser::start(&Launcher::local()));
     browser.log_in(&url, &owner(&server.platform));
     browser.go(&format!("{url}/events"));
     browser.script(WATCHED);
     server.token("seen-live", "viewer", "1h");
-    wait_for("the page to show it by itself", SOON, || {
+    wait_for("the page to show it by itself", TIMEOUT, || {
         browser.text("#events").contains("token.created").then_some(())
     })
     .expect("a page that follows");
-    let reads = wait_for("the page to read by itself", SOON, || {
+    let reads = wait_for("the page to read by itself", TIMEOUT, || {
         browser.script("return window.read").as_array().filter(|reads| !reads.is_empty()).cloned()
     })
     .expect("a page that reads");
@@ -202,11 +202,12 @@ fn shows_server_outage_and_session_expiry() {
     .expect("a banner");
     eprintln!("silence was said after {:?}", since.elapsed());
     holdfast_testkit::kill(pid, libc::SIGCONT);
-    wait_for("the banner to go", SOON, || browser.text("#lost").is_empty().then_some(())).expect("it goes");
-    browser.reads("The server is reachable again.");
+    wait_for("the banner to go", TIMEOUT, || browser.text("#lost").is_empty().then_some(()))
+        .expect("it goes");
+    browser.wait_text("The server is reachable again.");
     // Dead: said at once, and what was there stays readable.
     server.platform.kill_hard(Role::Server);
-    wait_for("the loss to be said", SOON, || {
+    wait_for("the loss to be said", TIMEOUT, || {
         browser.text("#lost").contains("The data on this page is old").then_some(())
     })
     .expect("a banner");
@@ -214,40 +215,40 @@ fn shows_server_outage_and_session_expiry() {
     assert!(browser.text("#events").contains("token.created"));
     server.platform.start_server().expect("it starts again");
     // Sessions end with the process that keeps them.
-    wait_for("the end of the session to be said", SOON, || {
+    wait_for("the end of the session to be said", TIMEOUT, || {
         browser.text("#lost").contains("Your session has ended").then_some(())
     })
     .expect("a banner");
     browser.click("#lost a");
     browser.type_in("#token", &owner(&server.platform));
     browser.click("#with-token");
-    browser.reads("token.created");
+    browser.wait_text("token.created");
 }
 
 #[test]
 fn form_input_survives_server_outage_and_session_expiry() {
     let mut server = ConsoleServer::new();
-    let (url, browser) = (server.platform.url(), Browser::start(&At::here()));
+    let (url, browser) = (server.platform.url(), Browser::start(&Launcher::local()));
     browser.log_in(&url, &owner(&server.platform));
     browser.go(&format!("{url}/config"));
     browser.unfold("create-namespace");
     browser.type_in("#create-namespace-path", "typed-before");
     let said = |what: &str| {
-        wait_for(what, SOON, || browser.text("#lost").contains(what).then_some(())).expect("a banner");
+        wait_for(what, TIMEOUT, || browser.text("#lost").contains(what).then_some(())).expect("a banner");
         browser.send("create-namespace");
-        browser.reads("Your input is still here.");
+        browser.wait_text("Your input is still here.");
     };
     server.platform.kill_hard(Role::Server);
     said("No answer from the server");
     server.platform.start_server().expect("it starts again");
     said("Your session has ended");
-    let before = browser.another_window();
+    let before = browser.open_window();
     browser.log_in(&url, &owner(&server.platform));
     browser.window(&before);
     browser.send("create-namespace");
-    browser.reads("Create a namespace: executed");
+    browser.wait_text("Create a namespace: executed");
     browser.go(&format!("{url}/config"));
-    browser.reads("typed-before");
+    browser.wait_text("typed-before");
 }
 
 /// Keeps what the page says of each of its own reads.
@@ -261,49 +262,49 @@ fn accessible_without_server(browser: &Browser) {
 #[test]
 fn session_ends_with_token_and_viewer_is_read_only() {
     let server = ConsoleServer::new();
-    let (url, browser) = (server.platform.url(), Browser::start(&At::here()));
+    let (url, browser) = (server.platform.url(), Browser::start(&Launcher::local()));
     browser.log_in(&url, &server.token("looks", "viewer", "1h"));
-    browser.reads("viewer in main");
+    browser.wait_text("viewer in main");
     browser.go(&format!("{url}/nodes"));
-    browser.reads("Not allowed");
+    browser.wait_text("Not allowed");
     accessible(&browser, "a page that a viewer may not see");
     browser.go(&format!("{url}/views"));
-    browser.reads("read access only");
+    browser.wait_text("read access only");
     assert!(!browser.has("form[action*=\"/do/\"]"));
     // A page is open while its token is revoked.
     // The browser starts first, which may take longer than the token lives.
-    let other = Browser::start(&At::here());
+    let other = Browser::start(&Launcher::local());
     other.go(&format!("{url}/login"));
     other.log_in(&url, &server.token("short", "owner", "10s"));
-    other.reads("owner in main");
-    wait_for("the end of the session to be said", SOON, || {
+    other.wait_text("owner in main");
+    wait_for("the end of the session to be said", TIMEOUT, || {
         other.text("#lost").contains("Your session has ended").then_some(())
     })
-    .unwrap_or_else(|error| panic!("{error}: {}", other.seen()));
+    .unwrap_or_else(|error| panic!("{error}: {}", other.page_text()));
     other.go(&format!("{url}/tokens"));
-    other.reads("Log in to see this page.");
+    other.wait_text("Log in to see this page.");
 }
 
 #[test]
 fn filters_audit_log_and_creates_users_who_log_in() {
     let server = ConsoleServer::new();
-    let (url, browser) = (server.platform.url(), Browser::start(&At::here()));
+    let (url, browser) = (server.platform.url(), Browser::start(&Launcher::local()));
     let args = ["tokens", "create", "for-ever", "--role", "viewer", "--expires-in", "36500d"];
     let output = server.platform.cli(&args).expect("an answer");
     assert_ne!(output.code, 0, "{output:?}");
     browser.log_in(&url, &owner(&server.platform));
     browser.go(&format!("{url}/audit"));
-    browser.reads("invalid_request");
+    browser.wait_text("invalid_request");
     browser.choose("#type", "refused");
     browser.click("form.choose button");
-    browser.reads("holdfast audit --limit 30 --type refused");
+    browser.wait_text("holdfast audit --limit 30 --type refused");
     browser.click("#attempts details summary");
-    browser.reads("\"role\": \"viewer\"");
+    browser.wait_text("\"role\": \"viewer\"");
     accessible(&browser, "an attempt, unfolded");
     browser.choose("#type", "executed");
     browser.click("form.choose button");
-    browser.reads("holdfast audit --limit 30 --type executed");
-    assert!(!browser.seen().contains("invalid_request"), "{}", browser.seen());
+    browser.wait_text("holdfast audit --limit 30 --type executed");
+    assert!(!browser.page_text().contains("invalid_request"), "{}", browser.page_text());
     browser.go(&format!("{url}/members"));
     browser.unfold_with("add-member", &owner(&server.platform));
     browser.type_in("#add-member-name", "ann");
@@ -311,16 +312,16 @@ fn filters_audit_log_and_creates_users_who_log_in() {
     browser.type_in("#add-member-password", "correct horse battery");
     accessible(&browser, "a form for a new member");
     browser.send("add-member");
-    browser.reads("Add a user: executed");
-    let other = Browser::start(&At::here());
+    browser.wait_text("Add a user: executed");
+    let other = Browser::start(&Launcher::local());
     other.go(&format!("{url}/members"));
     other.type_in("#name", "ann");
     other.type_in("#password", "correct horse battery");
     other.click("form button");
-    other.reads("as ann, with a password");
-    other.reads("Logs in with");
+    other.wait_text("as ann, with a password");
+    other.wait_text("Logs in with");
     assert!(!other.has("#add-member-summary"), "an auditor adds nobody");
     accessible(&other, "the members, for an auditor");
     other.go(&format!("{url}/audit"));
-    other.reads("invalid_request");
+    other.wait_text("invalid_request");
 }

@@ -2,7 +2,7 @@
 //! `localhost` and the server as `127.0.0.1`: to a browser these are two sites, as they are for people.
 
 use crate::browser::{
-    driver::{At, Browser, SOON},
+    driver::{Browser, Launcher, TIMEOUT},
     navigation::{accessible, owner, picture},
 };
 use holdfast_testkit::{Platform, Process, free_ports, get_plain, wait_for};
@@ -56,7 +56,7 @@ fn provider(dir: &Path, port: u16, issuer: &str, server: &str) -> Process {
     let address = format!("127.0.0.1:{port}");
     let place = "/.well-known/openid-configuration";
     process
-        .wait_until("the provider", SOON, || {
+        .wait_until("the provider", TIMEOUT, || {
             get_plain(&address, place, Duration::from_secs(1)).ok().filter(|answer| answer.status == 200)
         })
         .expect("a provider that answers");
@@ -68,26 +68,26 @@ fn says_who(browser: &Browser, who: &str) {
     browser.type_in("input[name=login]", who);
     browser.type_in("input[name=password]", "anything");
     browser.click("button[type=submit]");
-    browser.reads("Authorize");
+    browser.wait_text("Authorize");
     browser.click("button[type=submit]");
 }
 
 #[test]
 fn user_logs_in_through_linked_real_provider() {
     let mut fixture = OidcFixture::new();
-    let (url, browser) = (fixture.platform.url(), Browser::start(&At::here()));
+    let (url, browser) = (fixture.platform.url(), Browser::start(&Launcher::local()));
     fixture.cli(&["users", "create", "ann", "--role", "developer", "--no-password"]);
     browser.go(&format!("{url}/login"));
-    browser.reads("Log in with Example Corp");
+    browser.wait_text("Log in with Example Corp");
     accessible(&browser, "a login with a provider");
-    browser.picture(&picture("login-provider-light.png"));
+    browser.screenshot(&picture("login-provider-light.png"));
     browser.click("#providers a");
     says_who(&browser, "ann-248289");
-    browser.reads("No user is linked to this identity");
+    browser.wait_text("No user is linked to this identity");
     accessible(&browser, "a login of nobody");
     let command = format!("holdfast users link NAME --issuer {} --subject ann-248289", fixture.issuer);
-    browser.reads(&command);
-    assert!(!browser.seen().contains("Log out"));
+    browser.wait_text(&command);
+    assert!(!browser.page_text().contains("Log out"));
     let linked = command.replace("NAME", "ann");
     fixture.cli(&linked.split(' ').skip(1).collect::<Vec<_>>());
     let listed = fixture.cli(&["users", "list"]);
@@ -95,10 +95,10 @@ fn user_logs_in_through_linked_real_provider() {
     // The provider knows the browser by now and asks nothing.
     browser.go(&format!("{url}/login?to=%2Fapps"));
     browser.click("#providers a");
-    browser.reads("developer in main");
+    browser.wait_text("developer in main");
     assert_eq!(browser.url(), format!("{url}/apps"), "on to where one wanted to go");
     browser.go(&format!("{url}/members"));
-    browser.reads("Your tokens");
+    browser.wait_text("Your tokens");
     browser.unfold("own-token");
     browser.click("#own-token-login");
     browser.click("#providers a");
@@ -109,13 +109,13 @@ fn user_logs_in_through_linked_real_provider() {
     browser.type_in("#own-token-name", "laptop");
     browser.choose("#own-token-role", "developer");
     browser.send("own-token");
-    browser.reads("The secret, shown only once:");
+    browser.wait_text("The secret, shown only once:");
     browser.go(&format!("{url}/events"));
     fixture.cli(&["users", "unlink", "ann"]);
-    wait_for("the end of the session to be said", SOON, || {
+    wait_for("the end of the session to be said", TIMEOUT, || {
         browser.text("#lost").contains("Your session has ended").then_some(())
     })
-    .unwrap_or_else(|error| panic!("{error}: {}", browser.seen()));
+    .unwrap_or_else(|error| panic!("{error}: {}", browser.page_text()));
     without_provider(&mut fixture, &browser, &url);
 }
 
@@ -127,8 +127,8 @@ fn without_provider(fixture: &mut OidcFixture, browser: &Browser, url: &str) {
     fixture.platform.start_server().expect("a server without its provider");
     browser.go(&format!("{url}/login"));
     browser.click("#providers a");
-    browser.reads("The login provider is unavailable");
+    browser.wait_text("The login provider is unavailable");
     accessible(browser, "a login whose provider is gone");
     browser.log_in(url, &owner(&fixture.platform));
-    browser.reads("owner in main");
+    browser.wait_text("owner in main");
 }

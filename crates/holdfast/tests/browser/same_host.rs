@@ -2,7 +2,7 @@
 //! route. The app is HAProxy, which answers with all headers that it has received.
 
 use crate::browser::{
-    driver::{At, Browser, SOON},
+    driver::{Browser, Launcher, TIMEOUT},
     navigation::{made, owner},
 };
 use holdfast_testkit::{Authority, Cli, Platform, Programs, Role, wait_for};
@@ -86,14 +86,14 @@ impl Fixture {
     /// Goes from the console to the app, and tries all that the app has received. Whether that has the cookie.
     fn visit(&self, browser: &Browser, host: &str, port: u16) -> bool {
         browser.go(&format!("{}/tokens", self.url));
-        browser.reads("owner in main");
+        browser.wait_text("owner in main");
         let prefix = browser.script("return localStorage.prefix");
         let csrf = prefix.as_str().and_then(|prefix| prefix.strip_prefix("/s/")).expect("a token");
         let links = browser.script("return location.href + [...document.links].map((a) => a.href)");
         assert!(!links.to_string().contains(csrf), "users can share addresses and links: {links}");
         browser.script(&format!("location.href = 'https://{host}:{port}/'"));
-        browser.reads("user-agent:");
-        let headers = browser.seen().replace("%0D%0A", "\n");
+        browser.wait_text("user-agent:");
+        let headers = browser.page_text().replace("%0D%0A", "\n");
         let kept = browser.script("return [document.referrer, document.cookie, name, { ...localStorage }]");
         assert!(!format!("{headers} {kept}").contains(csrf), "{headers} {kept}");
         for (method, path) in [("GET", "/v1/whoami"), ("POST", "/v1/tokens"), ("POST", "/do/revoke")] {
@@ -142,7 +142,7 @@ fn app_on_console_host_gains_no_access() {
     ];
     // A new browser for each release: an open connection keeps its mode.
     let log_in = |fixture: &Fixture| {
-        let browser = Browser::start_with(&At::here(), &flags);
+        let browser = Browser::start_with(&Launcher::local(), &flags);
         browser.log_in(&fixture.url, &owner(&fixture.platform));
         browser
     };
@@ -157,10 +157,10 @@ fn app_on_console_host_gains_no_access() {
     browser.go(&format!("{}/login?to=/none", fixture.url));
     browser.type_in("#token", &owner(&fixture.platform));
     browser.click("#with-token");
-    browser.reads("there is no such page");
+    browser.wait_text("there is no such page");
     assert!(fixture.visit(&browser, CONSOLE, tcp));
     browser.go(&fixture.plant(&browser, tcp));
-    browser.reads("Your session has ended");
+    browser.wait_text("Your session has ended");
     drop(browser);
 
     fixture.apply(SIBLING, CONSOLE).executed().expect("applied");
@@ -183,7 +183,7 @@ fn reserve_name(fixture: &mut Fixture) {
         curl.arg(format!("https://{host}:{port}/login")).output().expect("curl").status.success()
     };
     let edge = fixture.platform.tls_port();
-    wait_for("the route to close", SOON, || (!succeeds(CONSOLE, edge, &["-k"])).then_some(()))
+    wait_for("the route to close", TIMEOUT, || (!succeeds(CONSOLE, edge, &["-k"])).then_some(()))
         .expect("closed");
     assert!(succeeds(SIBLING, edge, &["-k"]));
     let authority = fixture.platform.data(Role::Server).join("peer/ca.pem").display().to_string();

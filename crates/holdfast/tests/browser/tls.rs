@@ -1,6 +1,6 @@
 //! The page of a server that others reach.
 
-use crate::browser::driver::{At, Browser, SOON};
+use crate::browser::driver::{Browser, Launcher, TIMEOUT};
 use holdfast_testkit::{Process, free_ports, wait_for};
 use std::{path::Path, process::Command};
 
@@ -34,14 +34,14 @@ fn cookie_is_secure_over_tls() {
         let mut command = holdfast(dir.path(), &["wait", "ready", "--timeout", "1s"]);
         command.output().ok().filter(|output| output.status.success()).map(drop)
     };
-    wait_for("the server", SOON, ready).expect("ready");
+    wait_for("the server", TIMEOUT, ready).expect("ready");
     let saved = std::fs::read_to_string(dir.path().join("context.toml")).expect("saved");
     let token = &saved[saved.find("hf_").expect("a token")..];
     let token = token.split('"').next().expect("its end");
 
     let known =
         format!("--ignore-certificate-errors-spki-list={}", key_of(&dir.path().join("data/peer/ca.pem")));
-    let browser = Browser::start_with(&At::here(), &[&known]);
+    let browser = Browser::start_with(&Launcher::local(), &[&known]);
     let url = format!("https://127.0.0.1:{port}");
     browser.log_in(&url, token);
     let cookies = browser.cookies();
@@ -54,14 +54,14 @@ fn cookie_is_secure_over_tls() {
 
     // The page goes on reading by itself, and its forms are taken.
     browser.go(&format!("{url}/tokens"));
-    assert!(!browser.seen().contains("made-elsewhere"));
+    assert!(!browser.page_text().contains("made-elsewhere"));
     let made = holdfast(dir.path(), &["tokens", "create", "made-elsewhere", "--role", "viewer"]).output();
     assert!(made.expect("it runs").status.success());
     browser.go(&format!("{url}/events"));
-    browser.reads("token.created");
+    browser.wait_text("token.created");
     browser.click("form.who button");
-    browser.reads("You are logged out.");
+    browser.wait_text("You are logged out.");
     assert_eq!(browser.cookies(), serde_json::json!([]), "the browser has forgotten it");
     browser.go(&format!("http://127.0.0.1:{port}/"));
-    browser.reads("plain HTTP request sent to a TLS port");
+    browser.wait_text("plain HTTP request sent to a TLS port");
 }

@@ -3,8 +3,8 @@
 
 use crate::cluster::faulty_disk::Disk;
 use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
-use holdfast_testkit::cluster::http_client::{Answer, Call, Lost};
-use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::cluster::http_client::{Answer, Call, TransportError};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
 use holdfast_testkit::wait_for;
 use holdfast_types::RequestId;
 use serde_json::{Value, json};
@@ -15,9 +15,9 @@ fn id() -> String {
     RequestId::from_parts(SystemClock.now(), OsRandom.u128()).to_string()
 }
 
-fn send(cluster: &Cluster, at: usize, path: &str, id: &str, body: &Value) -> Result<Answer, Lost> {
+fn send(cluster: &Cluster, at: usize, path: &str, id: &str, body: &Value) -> Result<Answer, TransportError> {
     let headers = [("idempotency-key", id)];
-    cluster.call(at, &Call { method: "POST", path, headers: &headers, body: Some(body) }, ANSWER)
+    cluster.call(at, &Call { method: "POST", path, headers: &headers, body: Some(body) }, REQUEST_TIMEOUT)
 }
 
 fn token() -> Value {
@@ -43,7 +43,7 @@ fn journal<'a>(audit: &'a Value, name: &str) -> &'a Value {
 
 /// Waits until a member reads the journals of all: who could not be reached a moment ago is tried again after a pause.
 fn reads_all(cluster: &Cluster, at: usize) {
-    wait_for("all journals to be read", SOON, || {
+    wait_for("all journals to be read", TIMEOUT, || {
         let shown = audit(cluster, at);
         NAMES.iter().take(3).all(|name| journal(&shown, name)["unread"].is_null()).then_some(())
     })
@@ -62,8 +62,8 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     assert!((400..500).contains(&answer.status), "{answer:?}");
     let headers = [("idempotency-key", denied.as_str()), ("authorization", "Bearer hf_guessed")];
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&token()) };
-    let answer =
-        holdfast_testkit::cluster::http_client::call(cluster.host(2), &call, ANSWER).expect("an answer");
+    let answer = holdfast_testkit::cluster::http_client::call(cluster.host(2), &call, REQUEST_TIMEOUT)
+        .expect("an answer");
     assert_eq!(answer.status, 401, "{answer:?}");
 
     // Explained at member 2, which shuts down cleanly before the confirmation.
@@ -73,7 +73,7 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     cluster.stop(2);
     cluster.kill(1);
     // What is written before it knows that it is alone may be executed once the others are back.
-    wait_for("member 0 to know that it is alone", SOON, || {
+    wait_for("member 0 to know that it is alone", TIMEOUT, || {
         cluster.get(0, "/health/ready").ok().filter(|answer| answer.status == 503)
     })
     .expect("it does");
@@ -81,7 +81,7 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     assert!(answer.status >= 500, "{answer:?}");
     cluster.start(1);
     cluster.start(2);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     // A member shows executed requests from the events that it has applied.
     cluster.caught_up(&ALL);
     vec![
@@ -112,7 +112,7 @@ fn audit_lists_each_attempt_once_after_any_member_is_killed() {
     for at in ALL {
         cluster.kill(at);
         let other = (at + 1) % 3;
-        wait_for("the dead member's journal to be named", SOON, || {
+        wait_for("the dead member's journal to be named", TIMEOUT, || {
             let shown = audit(&cluster, other);
             let dead = journal(&shown, NAMES[at]);
             (dead["unread"].is_string() && dead["as_of"].is_u64()).then_some(())
@@ -121,7 +121,7 @@ fn audit_lists_each_attempt_once_after_any_member_is_killed() {
         // What was read of it before is still shown.
         once(&cluster, other);
         cluster.start(at);
-        cluster.all_vote(3);
+        cluster.wait_voters(3);
         cluster.caught_up(&ALL);
         reads_all(&cluster, at);
         once(&cluster, at);
@@ -187,15 +187,15 @@ fn by_hand(data: &std::path::Path) -> String {
 fn full_disk_rejects_guarded_actions_and_shows_in_readiness() {
     let disk = Disk::new(24);
     let mut cluster = Cluster::machines(1);
-    cluster.keep_in(0, disk.data());
-    cluster.found(&[]);
+    cluster.set_data_dir(0, disk.data());
+    cluster.bootstrap(&[]);
     let body = json!({ "node": NAMES[0], "reason": "the disk is full" });
     let explained = send(&cluster, 0, "/v1/cluster/fence?explain", &id(), &body).expect("an answer");
     let token = explained.body["token"].as_str().expect("a token").to_owned();
     disk.fill();
     let headers = [("holdfast-confirm", token.as_str())];
     let call = Call { method: "POST", path: "/v1/cluster/fence", headers: &headers, body: Some(&body) };
-    let refused = cluster.call(0, &call, ANSWER).expect("an answer");
+    let refused = cluster.call(0, &call, REQUEST_TIMEOUT).expect("an answer");
     assert_eq!((refused.status, refused.code()), (503, "unavailable"), "{refused:?}");
     assert!(refused.body["detail"].as_str().is_some_and(|text| text.contains("cannot record the")));
     let ready = cluster.get(0, "/health/ready").expect("an answer");
@@ -204,7 +204,7 @@ fn full_disk_rejects_guarded_actions_and_shows_in_readiness() {
     assert!(reason.contains("the audit log cannot be written"), "{ready:?}");
     assert_eq!(cluster.get(0, "/v1/nodes").expect("an answer").status, 200, "reads go on");
     disk.clear();
-    wait_for("the gap to be written", SOON, || {
+    wait_for("the gap to be written", TIMEOUT, || {
         let shown = audit(&cluster, 0);
         let rows = shown["rows"].as_array()?;
         rows.iter().find(|row| row["type"] == "lost").map(drop)
@@ -214,6 +214,6 @@ fn full_disk_rejects_guarded_actions_and_shows_in_readiness() {
     let token = explained.body["token"].as_str().expect("a token").to_owned();
     let headers = [("holdfast-confirm", token.as_str())];
     let call = Call { method: "POST", path: "/v1/cluster/fence", headers: &headers, body: Some(&body) };
-    let done = cluster.call(0, &call, ANSWER).expect("an answer");
+    let done = cluster.call(0, &call, REQUEST_TIMEOUT).expect("an answer");
     assert_eq!(done.status, 200, "{done:?}");
 }

@@ -2,9 +2,9 @@
 
 use crate::cluster::{config_consistency::Followed, reviews::Review};
 use holdfast_testkit::cluster::http_client::Call;
-use holdfast_testkit::cluster::ledger::{Told, Writers, write};
-use holdfast_testkit::cluster::{ANSWER, Cluster, Made, NAMES, SOON, STEADY};
-use holdfast_testkit::net::Way;
+use holdfast_testkit::cluster::ledger::{Reported, Writers, write};
+use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, REQUEST_TIMEOUT, STABLE_LEADER, TIMEOUT};
+use holdfast_testkit::net::Direction;
 use holdfast_testkit::wait_for;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -18,36 +18,37 @@ fn others(of: usize) -> Vec<usize> {
 /// Waits until a write through a member is executed.
 fn writable(cluster: &Cluster, at: usize) {
     let mut last = String::new();
-    wait_for("a write to be executed", SOON, || {
+    wait_for("a write to be executed", TIMEOUT, || {
         let line = write(cluster, at);
-        last = format!("{:?} {}", line.told, line.words);
-        matches!(line.told, Told::Executed(_)).then_some(())
+        last = format!("{:?} {}", line.reported, line.detail);
+        matches!(line.reported, Reported::Executed(_)).then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}; the last through {}: {last}", NAMES[at]));
 }
 
 #[test]
 fn a_cluster_of_three_forms_serves_and_forwards() {
-    let mut cluster = Cluster::of(Made { members: 3, flags: STEADY, ..Made::default() });
-    let leader = cluster.leader_among(&ALL);
+    let mut cluster =
+        Cluster::of(ClusterOptions { members: 3, flags: STABLE_LEADER, ..ClusterOptions::default() });
+    let leader = cluster.wait_leader(&ALL);
     let follower = others(leader)[0];
     for at in ALL {
         let line = write(&cluster, at);
-        assert!(matches!(line.told, Told::Executed(_)), "through {}: {line:?}", NAMES[at]);
+        assert!(matches!(line.reported, Reported::Executed(_)), "through {}: {line:?}", NAMES[at]);
     }
     cluster.caught_up(&ALL);
     reads_are_labelled(&cluster, leader, follower);
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
 
     // All at once, and twice.
     for _ in 0..2 {
         ALL.iter().for_each(|at| cluster.kill(*at));
         ALL.iter().for_each(|at| cluster.launch(*at).expect("a server"));
-        ALL.iter().for_each(|at| cluster.answers(*at));
+        ALL.iter().for_each(|at| cluster.wait_live(*at));
     }
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     writable(&cluster, follower);
-    let events = cluster.same_everywhere(&ALL);
+    let events = cluster.assert_consistent(&ALL);
     let founded = events.iter().filter(|event| event["kind"] == "cluster.created").count();
     assert_eq!(founded, 1, "one history");
     ALL.iter().for_each(|at| cluster.stop(*at));
@@ -70,11 +71,11 @@ fn reads_are_labelled(cluster: &Cluster, leader: usize, follower: usize) {
     let wrong = read(follower, "/v1/tokens?consistency=eventual");
     assert_eq!(wrong.status, 400, "{wrong:?}");
 
-    let id = holdfast_testkit::cluster::ledger::fresh().to_string();
+    let id = holdfast_testkit::cluster::ledger::new_request_id().to_string();
     let headers = [("idempotency-key", id.as_str()), ("holdfast-forward", "redirect")];
     let body = holdfast_testkit::cluster::ledger::token();
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&body) };
-    let sent_on = cluster.call(follower, &call, ANSWER).expect("an answer");
+    let sent_on = cluster.call(follower, &call, REQUEST_TIMEOUT).expect("an answer");
     let there = format!("{}/v1/tokens", cluster.api(leader));
     assert_eq!((sent_on.status, sent_on.header("location")), (307, Some(there.as_str())), "{sent_on:?}");
 
@@ -89,29 +90,29 @@ fn reads_are_labelled(cluster: &Cluster, leader: usize, follower: usize) {
 #[test]
 fn fm_cfg2_leader_failover_keeps_acknowledged_writes() {
     let mut cluster = Cluster::of_three();
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let rest = others(leader);
     let reviewed = Review::begin(&cluster, leader, "shop");
     let scheduled = Review::begin(&cluster, rest[0], "later");
     let writers = Writers::start(&cluster, &rest);
-    writers.more(30);
+    writers.wait_executed(30);
     let mut followed = Followed::begin(&cluster, &ALL);
     let due = scheduled.schedule(&cluster, rest[0], Duration::from_secs(10));
     let killed = Instant::now();
     cluster.kill(leader);
     assert!(SystemTime::now() < due, "whoever would have published it is gone before its time");
-    let next = cluster.leader_among(&rest);
+    let next = cluster.wait_leader(&rest);
     assert_ne!(next, leader);
-    writers.more(30);
+    writers.wait_executed(30);
     // Reads went on all the while and go on.
     assert_eq!(cluster.get(rest[0], "/v1/nodes").expect("an answer").status, 200);
     followed.goes_on(&cluster, &rest);
     cluster.start(leader);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     followed.ends(&cluster, &ALL);
-    writers.more(10);
+    writers.wait_executed(10);
     let ledger = writers.stop();
-    let count = ledger.agrees(&cluster, &ALL);
+    let count = ledger.verify(&cluster, &ALL);
     assert!(count.executed >= 70, "{count:?}");
     reviewed.ends(&cluster, &ALL);
     scheduled.was_published(&cluster, &ALL);
@@ -123,31 +124,32 @@ fn fm_cfg2_leader_failover_keeps_acknowledged_writes() {
 /// So many followers of so many members are killed under load.
 fn minority(members: usize, victims: usize) {
     // The leader lives, and is not to lose an election only because five servers and all else share a few cores.
-    let mut cluster = Cluster::of(Made { members, flags: STEADY, ..Made::default() });
+    let mut cluster =
+        Cluster::of(ClusterOptions { members, flags: STABLE_LEADER, ..ClusterOptions::default() });
     let all: Vec<usize> = (0..members).collect();
-    let leader = cluster.leader_among(&all);
+    let leader = cluster.wait_leader(&all);
     let followers: Vec<usize> = all.iter().copied().filter(|at| *at != leader).collect();
     let (gone, left) = followers.split_at(victims);
     let alive = [&[leader], left].concat();
     let review = Review::begin(&cluster, leader, "shop");
     let writers = Writers::start(&cluster, &alive);
-    writers.more(20);
+    writers.wait_executed(20);
     let mut followed = Followed::begin(&cluster, &all);
     gone.iter().for_each(|at| cluster.kill(*at));
-    writers.more(30);
+    writers.wait_executed(30);
     for at in &alive {
         assert_eq!(cluster.get(*at, "/v1/nodes").expect("an answer").status, 200, "reads go on");
         assert_eq!(cluster.get(*at, "/health/ready").expect("an answer").status, 200);
-        assert!(matches!(review.approve(&cluster, *at), Told::Executed(_)), "reviews go on");
+        assert!(matches!(review.approve(&cluster, *at), Reported::Executed(_)), "reviews go on");
     }
     followed.goes_on(&cluster, &alive);
     gone.iter().for_each(|at| cluster.start(*at));
-    cluster.all_vote(members);
+    cluster.wait_voters(members);
     followed.ends(&cluster, &all);
-    writers.more(10);
+    writers.wait_executed(10);
     let ledger = writers.stop();
-    let count = ledger.agrees(&cluster, &all);
-    let first = ledger.0.iter().find(|line| !matches!(line.told, Told::Executed(_)));
+    let count = ledger.verify(&cluster, &all);
+    let first = ledger.0.iter().find(|line| !matches!(line.reported, Reported::Executed(_)));
     assert_eq!((count.not_executed, count.unknown), (0, 0), "{first:?}");
     review.ends(&cluster, &all);
 }
@@ -165,29 +167,29 @@ fn fm_cfg1_losing_two_of_five_does_not_affect_writes() {
 #[test]
 fn fm_cfg3_quorum_loss_blocks_writes_stale_reads_are_opt_in() {
     let mut cluster = Cluster::of_three();
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let rest = others(leader);
     let review = Review::begin(&cluster, leader, "shop");
     let writers = Writers::start(&cluster, &[leader]);
-    writers.more(20);
+    writers.wait_executed(20);
     let followed = Followed::begin(&cluster, &ALL);
     rest.iter().for_each(|at| cluster.kill(*at));
-    let refused = wait_for("a write that is refused for want of a majority", SOON, || {
+    let refused = wait_for("a write that is refused for want of a majority", TIMEOUT, || {
         let line = write(&cluster, leader);
-        assert!(!matches!(line.told, Told::Executed(_)), "{line:?}");
-        (line.told == Told::NotExecuted).then_some(line)
+        assert!(!matches!(line.reported, Reported::Executed(_)), "{line:?}");
+        (line.reported == Reported::NotExecuted).then_some(line)
     });
     let refused = refused.expect("a refusal");
-    assert!(refused.words.starts_with("503") && refused.words.contains("majority"), "{refused:?}");
-    assert_eq!(review.approve(&cluster, leader), Told::NotExecuted, "nor is anything approved");
-    let ready = wait_for("a readiness that says so", SOON, || {
+    assert!(refused.detail.starts_with("503") && refused.detail.contains("majority"), "{refused:?}");
+    assert_eq!(review.approve(&cluster, leader), Reported::NotExecuted, "nor is anything approved");
+    let ready = wait_for("a readiness that says so", TIMEOUT, || {
         cluster.get(leader, "/health/ready").ok().filter(|answer| answer.status == 503)
     });
     let ready = ready.expect("not ready");
     assert_eq!(ready.code(), "no_quorum", "{ready:?}");
     let linearizable = cluster.get(leader, "/v1/tokens?consistency=linearizable").expect("an answer");
     assert_eq!(linearizable.status, 503, "{linearizable:?}");
-    let refused = wait_for("reads that are too old to be given unasked", SOON, || {
+    let refused = wait_for("reads that are too old to be given unasked", TIMEOUT, || {
         cluster.get(leader, "/v1/tokens").ok().filter(|answer| answer.status == 503)
     });
     assert_eq!(refused.expect("refused").code(), "no_quorum");
@@ -196,28 +198,28 @@ fn fm_cfg3_quorum_loss_blocks_writes_stale_reads_are_opt_in() {
     followed.is_read(&cluster, &[leader]);
 
     rest.iter().for_each(|at| cluster.launch(*at).expect("a server"));
-    rest.iter().for_each(|at| cluster.answers(*at));
-    cluster.all_vote(3);
+    rest.iter().for_each(|at| cluster.wait_live(*at));
+    cluster.wait_voters(3);
     followed.ends(&cluster, &ALL);
-    writers.more(10);
-    writers.stop().agrees(&cluster, &ALL);
+    writers.wait_executed(10);
+    writers.stop().verify(&cluster, &ALL);
     review.ends(&cluster, &ALL);
     assert_eq!(cluster.get(leader, "/health/ready").expect("an answer").status, 200);
 }
 
 /// The leader is cut off with its own clients; everybody else goes on.
-fn cut_off(way: Way) {
+fn cut_off(way: Direction) {
     let cluster = Cluster::of_three();
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let rest = others(leader);
     let review = Review::begin(&cluster, leader, "shop");
     let (inside, outside) = (Writers::start(&cluster, &[leader]), Writers::start(&cluster, &rest));
-    inside.more(10);
-    outside.more(10);
+    inside.wait_executed(10);
+    outside.wait_executed(10);
     let mut followed = Followed::begin(&cluster, &ALL);
     cluster.host(leader).cut(way);
-    let next = cluster.leader_among(&rest);
-    outside.more(20);
+    let next = cluster.wait_leader(&rest);
+    outside.wait_executed(20);
     followed.goes_on(&cluster, &rest);
     let started = Instant::now();
     let read = cluster.get(leader, "/v1/tokens?consistency=linearizable").expect("an answer");
@@ -237,33 +239,33 @@ fn cut_off(way: Way) {
     let known = cluster.cli(leader, &["tokens", "list", "--stale"]);
     assert!(known.code == 0 && known.stderr.contains("may have newer data"), "{known:?}");
     let lost = review.approve(&cluster, leader);
-    assert!(!matches!(lost, Told::Executed(_)), "nothing is approved where nobody decides: {lost:?}");
+    assert!(!matches!(lost, Reported::Executed(_)), "nothing is approved where nobody decides: {lost:?}");
     followed.is_read(&cluster, &[leader]);
     let cut = Instant::now();
     cluster.host(leader).heal();
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     writable(&cluster, leader);
     followed.ends(&cluster, &ALL);
     let (inside, outside) = (inside.stop(), outside.stop());
     review.ends(&cluster, &ALL);
     assert!(outside.count(|line| line.sent > cut) > 0, "writes went on");
-    let count = inside.agrees(&cluster, &ALL);
-    eprintln!("{way:?}: {next} took over; inside {count:?}, outside {:?}", outside.agrees(&cluster, &ALL));
+    let count = inside.verify(&cluster, &ALL);
+    eprintln!("{way:?}: {next} took over; inside {count:?}, outside {:?}", outside.verify(&cluster, &ALL));
 }
 
 #[test]
 fn fm_cfg4_isolated_leader_is_replaced_and_writes_resolve() {
-    cut_off(Way::Both);
+    cut_off(Direction::Both);
 }
 
 #[test]
 fn fm_cfg4_leader_that_cannot_send_is_replaced() {
-    cut_off(Way::Out);
+    cut_off(Direction::Out);
 }
 
 #[test]
 fn fm_cfg4_leader_that_cannot_receive_is_replaced() {
-    cut_off(Way::In);
+    cut_off(Direction::In);
 }
 
 /// Kibibytes of memory that a process has.
@@ -275,38 +277,38 @@ fn resident(pid: u32) -> u64 {
 
 #[test]
 fn fm_cfg5_paused_follower_costs_bounded_memory_and_recovers() {
-    let mut cluster = Cluster::of(Made { members: 3, spare: 1, ..Made::default() });
-    let leader = cluster.leader_among(&ALL);
+    let mut cluster = Cluster::of(ClusterOptions { members: 3, spare: 1, ..ClusterOptions::default() });
+    let leader = cluster.wait_leader(&ALL);
     let [slow, other] = others(leader)[..] else { panic!("two followers") };
     let review = Review::begin(&cluster, leader, "shop");
     let writers = Writers::start(&cluster, &[leader, leader, other, other]);
-    writers.more(50);
+    writers.wait_executed(50);
     let mut followed = Followed::begin(&cluster, &ALL);
     let before = resident(cluster.pid(leader));
     cluster.signal(slow, libc::SIGSTOP);
-    writers.more(600);
+    writers.wait_executed(600);
     let grown = resident(cluster.pid(leader)).saturating_sub(before);
     assert!(grown < 64 << 10, "the leader took {grown} KiB more");
-    let lag = wait_for("the lag to be shown", SOON, || {
+    let lag = wait_for("the lag to be shown", TIMEOUT, || {
         let status = cluster.status(leader)?;
         let rows = status["members"].as_array()?.clone();
         rows.into_iter().find(|row| row["name"] == NAMES[slow] && row["trouble"].is_string())
     });
     assert!(lag.is_ok(), "{:?}", cluster.status(leader));
-    assert!(matches!(review.approve(&cluster, other), Told::Executed(_)), "without the slow one");
+    assert!(matches!(review.approve(&cluster, other), Reported::Executed(_)), "without the slow one");
     followed.goes_on(&cluster, &[leader, other]);
     cluster.signal(slow, libc::SIGCONT);
     cluster.caught_up_to(slow, cluster.head(leader).expect("a head"));
 
     // One that joins late gets everything from the first event on, though there are snapshots.
     cluster.cli(leader, &["cluster", "snapshot"]).executed().expect("a snapshot");
-    let secret = cluster.secret(leader);
-    cluster.ask_to_join(3, NAMES[3], leader, &secret).executed().expect("let in");
+    let secret = cluster.join_token(leader);
+    cluster.try_join(3, NAMES[3], leader, &secret).executed().expect("let in");
     cluster.start(3);
-    cluster.all_vote(4);
+    cluster.wait_voters(4);
     followed.ends(&cluster, &[0, 1, 2, 3]);
-    writers.more(10);
-    let count = writers.stop().agrees(&cluster, &[0, 1, 2, 3]);
+    writers.wait_executed(10);
+    let count = writers.stop().verify(&cluster, &[0, 1, 2, 3]);
     assert!(count.executed >= 650, "{count:?}");
     review.ends(&cluster, &[0, 1, 2, 3]);
     let output = cluster.cli(3, &["views", "rebuild", "--json"]).executed();

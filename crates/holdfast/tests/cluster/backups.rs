@@ -1,7 +1,7 @@
 //! Backups that servers make by themselves, when the one that makes them is gone.
 
-use holdfast_testkit::cluster::ledger::{Told, Writers, write};
-use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
+use holdfast_testkit::cluster::ledger::{Reported, Writers, write};
+use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, TIMEOUT};
 use holdfast_testkit::wait_for;
 use serde_json::Value;
 use std::{
@@ -21,10 +21,10 @@ fn backed_up(flags: &[&str]) -> Cluster {
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("private");
     let own = ["--backup-to", "backups", "--backup-key-file", "key", "--backup-archive", "1s"];
     cluster.serve_with(&[&own, flags].concat());
-    cluster.found(Made::default().flags);
+    cluster.bootstrap(ClusterOptions::default().flags);
     cluster.join(1);
     cluster.join(2);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     cluster
 }
 
@@ -34,17 +34,17 @@ fn backup(cluster: &Cluster, at: usize) -> Option<Value> {
 
 /// Waits until a member says this of the backups.
 fn until(cluster: &Cluster, at: usize, what: &str, is: impl Fn(&Value) -> bool) -> Value {
-    wait_for(what, SOON, || backup(cluster, at).filter(|found| is(found)))
+    wait_for(what, TIMEOUT, || backup(cluster, at).filter(|found| is(found)))
         .unwrap_or_else(|error| panic!("{error}: {:?}", backup(cluster, at)))
 }
 
 #[test]
 fn fm_b_new_leader_continues_backups() {
     let mut cluster = backed_up(&["--backup-every", "2s", "--backup-drill", "3s", "--backup-keep", "3"]);
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
     let writers = Writers::start(&cluster, &rest);
-    writers.more(10);
+    writers.wait_executed(10);
     // Every member says the same of it.
     for at in ALL {
         until(&cluster, at, "a backup and a drill", |found| {
@@ -54,15 +54,15 @@ fn fm_b_new_leader_continues_backups() {
         });
     }
     cluster.kill(leader);
-    let next = cluster.leader_among(&rest);
-    writers.more(10);
+    let next = cluster.wait_leader(&rest);
+    writers.wait_executed(10);
     let since = backup(&cluster, next).expect("known")["last"]["event"].as_u64().expect("an event");
     cluster.start(leader);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     let ledger = writers.stop();
-    ledger.agrees(&cluster, &ALL);
+    ledger.verify(&cluster, &ALL);
     let line = write(&cluster, rest[0]);
-    let Told::Executed(event) = line.told else { panic!("{line:?}") };
+    let Reported::Executed(event) = line.reported else { panic!("{line:?}") };
     let done = until(&cluster, rest[0], "a later backup, and all archived", |found| {
         let event_of = |part: &str| found[part]["event"].as_u64().unwrap_or_default();
         event_of("last") > since && event_of("archive") >= event && event_of("last") >= event
@@ -80,10 +80,10 @@ fn fm_b_new_leader_continues_backups() {
 #[test]
 fn fm_b_archived_data_survives_loss_of_all_members() {
     let mut cluster = backed_up(&["--backup-every", "1h", "--backup-drill", "off"]);
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     until(&cluster, leader, "the first backup", |found| found["last"]["event"].is_u64());
     let line = write(&cluster, (leader + 1) % 3);
-    let Told::Executed(event) = line.told else { panic!("{line:?}") };
+    let Reported::Executed(event) = line.reported else { panic!("{line:?}") };
     let acknowledged = Instant::now();
     until(&cluster, leader, "it to be archived", |found| found["archive"]["event"].as_u64() >= Some(event));
     assert!(acknowledged.elapsed() < Duration::from_secs(10), "{:?}", acknowledged.elapsed());

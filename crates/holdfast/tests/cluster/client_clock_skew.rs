@@ -6,8 +6,8 @@ use holdfast_testkit::cluster::{Cluster, NAMES};
 #[test]
 fn clock_skew_errors_mention_clock() {
     let mut cluster = Cluster::machines(2);
-    cluster.listen_for_others();
-    cluster.found(&[]);
+    cluster.listen_externally();
+    cluster.bootstrap(&[]);
     let saved = std::fs::read_to_string(cluster.dir().join(format!("{}.toml", NAMES[0]))).expect("saved");
     let pin = saved.split('#').nth(1).and_then(|rest| rest.split('"').next()).expect("a fingerprint");
     let server = format!("{}#{pin}", cluster.api(0));
@@ -36,8 +36,8 @@ fn clock_skew_errors_mention_clock() {
     }
 
     // A machine that is to join has the same trouble, and none is left of it once its clock is right.
-    let secret = cluster.secret(0);
-    let join = || cluster.ask_to_join(1, NAMES[1], 0, &secret);
+    let secret = cluster.join_token(0);
+    let join = || cluster.try_join(1, NAMES[1], 0, &secret);
     let refused = join();
     for part in ["a clock is wrong", "timedatectl"] {
         assert!(refused.code == 5 && refused.stderr.contains(part), "{part}: {refused:?}");

@@ -2,7 +2,7 @@
 //! clock goes on.
 
 use holdfast_rt::{Clock, SystemClock};
-use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::cluster::{Cluster, TIMEOUT};
 use holdfast_testkit::wait_for;
 use holdfast_types::{DurationMs, Timestamp, limits};
 use serde_json::Value;
@@ -30,10 +30,10 @@ fn none_is_ahead(events: &[Value]) {
 fn fm_t1_leader_clock_jump_only_moves_leadership() {
     let mut cluster = Cluster::machines(3);
     ALL.iter().for_each(|at| cluster.set_clock(*at, "+0"));
-    cluster.found(&[]);
+    cluster.bootstrap(&[]);
     ALL[1..].iter().for_each(|at| cluster.join(*at));
-    cluster.all_vote(3);
-    let wrong = cluster.leader_among(&ALL);
+    cluster.wait_voters(3);
+    let wrong = cluster.wait_leader(&ALL);
     let others: Vec<usize> = ALL.into_iter().filter(|at| *at != wrong).collect();
     let right = others[0];
     run(&cluster, right, &["config", "namespaces", "create", "shop"]);
@@ -48,14 +48,14 @@ fn fm_t1_leader_clock_jump_only_moves_leadership() {
 
     cluster.caught_up(&ALL);
     cluster.set_clock(wrong, "+2d");
-    let next = cluster.leader_among(&others);
+    let next = cluster.wait_leader(&others);
     // A client there has the wrong clock too, and reads need no clock.
     ALL.iter()
         .for_each(|at| assert_eq!(price(*at).trim(), "1", "published early, or a token that ended early"));
     run(&cluster, next, &["config", "set", "shop", "a=1"]);
     let tells = |cluster: &Cluster, what: &str| {
-        wait_for(what, SOON, || cluster.said(wrong).contains(what).then_some(()))
-            .unwrap_or_else(|error| panic!("{error}: {}", cluster.said(wrong)));
+        wait_for(what, TIMEOUT, || cluster.log(wrong).contains(what).then_some(()))
+            .unwrap_or_else(|error| panic!("{error}: {}", cluster.log(wrong)));
     };
     tells(&cluster, "this machine's clock differs");
 
@@ -65,14 +65,14 @@ fn fm_t1_leader_clock_jump_only_moves_leadership() {
         run(&cluster, at, &["config", "set", "shop", "a=2"]);
         assert_eq!(price(at).trim(), "1");
     }
-    none_is_ahead(&cluster.same_everywhere(&ALL));
+    none_is_ahead(&cluster.assert_consistent(&ALL));
 }
 
 #[test]
 fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     let mut cluster = Cluster::machines(1);
     cluster.set_clock(0, "+2h");
-    cluster.found(&[]);
+    cluster.bootstrap(&[]);
     run(&cluster, 0, &["config", "namespaces", "create", "shop"]);
     run(&cluster, 0, &["tokens", "create", "ci", "--role", "developer", "--expires-in", "8h"]);
     cluster.stop(0);
@@ -84,7 +84,7 @@ fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     let reason = ready["reason"].as_str().unwrap_or_default();
     assert!(reason.starts_with("the log's time is 2h ahead of the clocks"), "{ready}");
     // Not within some minutes of the machine's boot, which may have been just now.
-    let timeout = SOON + Duration::from(holdfast_rt::CLOCK_BOOT_GRACE_PERIOD);
+    let timeout = TIMEOUT + Duration::from(holdfast_rt::CLOCK_BOOT_GRACE_PERIOD);
     let corrected = wait_for("the correction", timeout, || {
         cluster.events(0).into_iter().find(|event| event["kind"] == "clock.corrected")
     });

@@ -3,8 +3,8 @@
 
 use holdfast_api::{ConfigNews, SseParser};
 use holdfast_testkit::cluster::http_client::{self, Call};
-use holdfast_testkit::cluster::ledger::{Told, fresh, told};
-use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::cluster::ledger::{Reported, classify, new_request_id};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
 use holdfast_testkit::net::Host;
 use holdfast_testkit::wait_for;
 use holdfast_types::limits;
@@ -118,7 +118,7 @@ impl Followed {
             // One that was just started says for a moment that it is not that far.
             let path = format!("{VALUE}?at_least={event}");
             let read = || cluster.get(*at, &path).ok().filter(|answer| answer.status == 200);
-            let answer = wait_for("a value to be read", SOON, read)
+            let answer = wait_for("a value to be read", TIMEOUT, read)
                 .unwrap_or_else(|error| panic!("{error} on {}: {:?}", NAMES[*at], cluster.get(*at, &path)));
             assert_eq!(answer.body["value"], self.written, "{answer:?}");
         }
@@ -143,7 +143,7 @@ impl Followed {
         for (at, seen) in &self.seen {
             let seen = || seen.lock().expect("no watch panics while it holds this").clone();
             let all = || (seen().last() == Some(&self.written)).then_some(());
-            wait_for("a watch to see the last release", SOON, all).unwrap_or_else(|error| {
+            wait_for("a watch to see the last release", TIMEOUT, all).unwrap_or_else(|error| {
                 panic!("{error}: {} of {:?} on {}", self.written, seen(), NAMES[*at])
             });
             assert_eq!(seen(), (0..=self.written).collect::<Vec<_>>(), "on {}", NAMES[*at]);
@@ -159,15 +159,15 @@ impl Drop for Followed {
 
 /// Has one write executed through a member, however often it has to be sent: at which event.
 pub fn written(cluster: &Cluster, at: usize, (method, path): (&str, &str), body: &serde_json::Value) -> u64 {
-    let id = fresh().to_string();
+    let id = new_request_id().to_string();
     let headers = [("idempotency-key", id.as_str())];
     let call = Call { method, path, headers: &headers, body: Some(body) };
     let mut last = String::new();
-    let executed = wait_for("a write of configuration", SOON, || {
-        let (outcome, words) = told(&cluster.call(at, &call, ANSWER));
+    let executed = wait_for("a write of configuration", TIMEOUT, || {
+        let (outcome, words) = classify(&cluster.call(at, &call, REQUEST_TIMEOUT));
         last = words;
         match outcome {
-            Told::Executed(event) => Some(event),
+            Reported::Executed(event) => Some(event),
             _ => None,
         }
     });
@@ -176,14 +176,14 @@ pub fn written(cluster: &Cluster, at: usize, (method, path): (&str, &str), body:
 
 /// Writes much, whatever becomes of it, so that a small disk is full soon.
 pub fn write_much(cluster: &Cluster, at: usize) {
-    let value = json!({ "value": format!("{} {}", fresh(), "x".repeat(256 << 10)) });
+    let value = json!({ "value": format!("{} {}", new_request_id(), "x".repeat(256 << 10)) });
     let namespace = json!({ "path": "much" });
     let path = "/v1/orgs/main/config/much/values/filling";
     for (method, path, body) in [("POST", "/v1/orgs/main/config", &namespace), ("PUT", path, &value)] {
-        let id = fresh().to_string();
+        let id = new_request_id().to_string();
         let headers = [("idempotency-key", id.as_str())];
         let _refused_in_the_end =
-            cluster.call(at, &Call { method, path, headers: &headers, body: Some(body) }, ANSWER);
+            cluster.call(at, &Call { method, path, headers: &headers, body: Some(body) }, REQUEST_TIMEOUT);
     }
 }
 

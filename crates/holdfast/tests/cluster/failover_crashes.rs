@@ -4,10 +4,10 @@
 
 use crate::cluster::log_corruption::REPAIR;
 use holdfast_rt::Failpoint::{self, *};
-use holdfast_testkit::cluster::http_client::{self, Answer, Call, Lost};
-use holdfast_testkit::cluster::ledger::{Ledger, Told, Writers, write};
-use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
-use holdfast_testkit::net::Way;
+use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
+use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
+use holdfast_testkit::net::Direction;
 use holdfast_testkit::wait_for;
 use holdfast_types::EventId;
 use serde_json::{Value, json};
@@ -144,7 +144,7 @@ fn fm_p2_every_boundary_is_covered() {
 struct Act {
     why: String,
     gives: Gives,
-    said: Result<Answer, Lost>,
+    said: Result<Answer, TransportError>,
     moved: bool,
 }
 
@@ -158,7 +158,7 @@ struct Trial {
 
 impl Trial {
     fn of(cluster: Cluster) -> Self {
-        let primary = cluster.leader_among(&ALL);
+        let primary = cluster.wait_leader(&ALL);
         Self { cluster, primary, told: Ledger::default(), acts: Vec::new() }
     }
 
@@ -171,7 +171,7 @@ impl Trial {
 
     /// All members have all entries, so that any of them may be promoted.
     fn settled(&self) {
-        wait_for("all members to have every entry", SOON, || {
+        wait_for("all members to have every entry", TIMEOUT, || {
             let status = self.cluster.status(0)?;
             let rows = status["members"].as_array()?;
             let first = rows.first()?["index"].as_u64()?;
@@ -184,11 +184,11 @@ impl Trial {
     fn writable(&mut self, members: &[usize]) {
         for at in members {
             let mut last = String::new();
-            wait_for("a write to be executed", SOON, || {
+            wait_for("a write to be executed", TIMEOUT, || {
                 let line = write(&self.cluster, *at);
-                last = format!("{:?} {}", line.told, line.words);
+                last = format!("{:?} {}", line.reported, line.detail);
                 self.told.0.push(line);
-                matches!(self.told.0.last()?.told, Told::Executed(_)).then_some(())
+                matches!(self.told.0.last()?.reported, Reported::Executed(_)).then_some(())
             })
             .unwrap_or_else(|error| panic!("{error}; the last through {}: {last}", NAMES[*at]));
         }
@@ -200,10 +200,10 @@ impl Trial {
         let path = format!("/v1/cluster/{act}");
         let body = json!({ "node": NAMES[about], "reason": why });
         let mut last = None;
-        let token = wait_for("an act that is explained", SOON, || {
+        let token = wait_for("an act that is explained", TIMEOUT, || {
             let path = format!("{path}?explain");
             let call = Call { method: "POST", path: &path, headers: &[], body: Some(&body) };
-            last = Some(self.cluster.call(at, &call, ANSWER));
+            last = Some(self.cluster.call(at, &call, REQUEST_TIMEOUT));
             let Some(Ok(answer)) = &last else { return None };
             (answer.status == 200).then(|| answer.body["token"].as_str().expect("a token").to_owned())
         });
@@ -212,14 +212,14 @@ impl Trial {
     }
 
     /// Confirms an act, and does not wait for what comes of it.
-    fn confirm(&self, request: Asked) -> JoinHandle<Result<Answer, Lost>> {
+    fn confirm(&self, request: Asked) -> JoinHandle<Result<Answer, TransportError>> {
         let (host, bearer) =
             (self.cluster.host(request.at).clone(), format!("Bearer {}", self.cluster.token()));
         std::thread::spawn(move || {
             let headers = [("authorization", bearer.as_str()), ("holdfast-confirm", request.token.as_str())];
             let call =
                 Call { method: "POST", path: &request.path, headers: &headers, body: Some(&request.body) };
-            http_client::call(&host, &call, ANSWER)
+            http_client::call(&host, &call, REQUEST_TIMEOUT)
         })
     }
 
@@ -231,11 +231,11 @@ impl Trial {
         eprintln!("{} is promoted: {why}", NAMES[target]);
         self.settled();
         let before = self.authority(old);
-        self.cluster.host(old).cut(Way::Both);
+        self.cluster.host(old).cut(Direction::Both);
         let request = self.explained(target, "promote", target, &why);
         self.cluster.arm(victim, boundary, times);
         let said = self.confirm(request);
-        self.cluster.killed_at(victim, boundary);
+        self.cluster.wait_killed(victim, boundary);
         if gives == Gives::New {
             // All of them at once, and twice: what is decided is decided.
             ALL.iter().filter(|at| **at != victim).for_each(|at| self.cluster.kill(*at));
@@ -260,7 +260,7 @@ impl Trial {
 
     fn all_again(&mut self) {
         ALL.iter().for_each(|at| self.cluster.launch(*at).expect("a server"));
-        ALL.iter().for_each(|at| self.cluster.answers(*at));
+        ALL.iter().for_each(|at| self.cluster.wait_live(*at));
     }
 
     /// One handover to the next member, under load, in which a member dies.
@@ -278,11 +278,11 @@ impl Trial {
         // Through one that does not die.
         let at = if victim == third { old } else { third };
         let writers = Writers::start(&self.cluster, &[at]);
-        writers.more(3);
+        writers.wait_executed(3);
         let request = self.explained(at, "handover", target, &why);
         self.cluster.arm(victim, boundary, times);
         let said = self.confirm(request);
-        self.cluster.killed_at(victim, boundary);
+        self.cluster.wait_killed(victim, boundary);
         self.cluster.start(victim);
         let said = said.join().expect("it does not panic");
         self.told.0.extend(writers.stop().0);
@@ -296,13 +296,13 @@ impl Trial {
         self.settled();
         let before = self.authority(old);
         let writers = Writers::start(&self.cluster, &[third]);
-        writers.more(3);
+        writers.wait_executed(3);
         let request = self.explained(third, "handover", target, &why);
         self.cluster.arm_to_stop(old, HandoverCaughtUp);
         let said = self.confirm(request);
-        self.cluster.stopped_at(old);
-        self.cluster.leader_among(&[target, third]);
-        writers.more(3);
+        self.cluster.wait_stopped(old);
+        self.cluster.wait_leader(&[target, third]);
+        writers.wait_executed(3);
         self.cluster.signal(old, libc::SIGCONT);
         let said = said.join().expect("it does not panic");
         self.told.0.extend(writers.stop().0);
@@ -317,12 +317,12 @@ impl Trial {
         let voters: Vec<usize> = ALL.into_iter().filter(|at| *at != old).collect();
         voters.iter().for_each(|at| self.cluster.arm(*at, boundary, times));
         self.cluster.kill(old);
-        let victim = self.cluster.killed_at_one_of(&voters, boundary);
+        let victim = self.cluster.wait_any_killed(&voters, boundary);
         let mut dead = vec![old, victim];
         for at in voters.into_iter().filter(|at| *at != victim) {
             // Both may have stood for election at the same time.
             if !self.cluster.disarm(at) {
-                self.cluster.killed_at(at, boundary);
+                self.cluster.wait_killed(at, boundary);
                 dead.push(at);
             }
         }
@@ -335,7 +335,7 @@ impl Trial {
 
     /// The only leader.
     fn one_leads(&self) -> usize {
-        let next = self.cluster.leader_among(&ALL);
+        let next = self.cluster.wait_leader(&ALL);
         let leaders = ALL.iter().filter(|at| self.cluster.leads(**at)).count();
         assert!(leaders <= 1, "one authority");
         next
@@ -375,7 +375,7 @@ impl Trial {
     fn judge(mut self) {
         self.settled();
         let elects = self.elects();
-        let count = self.told.agrees(&self.cluster, &ALL);
+        let count = self.told.verify(&self.cluster, &ALL);
         assert!(count.executed >= self.acts.len(), "{count:?}");
         self.settled();
         ALL.iter().for_each(|at| self.cluster.kill(*at));
@@ -449,21 +449,21 @@ fn epochs(cluster: &Cluster, at: usize) -> Vec<(u64, String)> {
 
 #[test]
 fn fm_p1_crash_before_election_has_no_effect() {
-    let mut trial = Trial::of(Cluster::operated());
+    let mut trial = Trial::of(Cluster::with_manual_failover());
     BEFORE.iter().for_each(|row| trial.promotion(*row));
     trial.judge();
 }
 
 #[test]
 fn fm_p2_crash_during_election_leaves_old_or_new_authority() {
-    let mut trial = Trial::of(Cluster::operated());
+    let mut trial = Trial::of(Cluster::with_manual_failover());
     DURING.iter().for_each(|row| trial.promotion(*row));
     trial.judge();
 }
 
 #[test]
 fn fm_p2_crash_during_handover_leaves_one_authority() {
-    let mut trial = Trial::of(Cluster::operated());
+    let mut trial = Trial::of(Cluster::with_manual_failover());
     HANDING.iter().for_each(|row| trial.handover(*row));
     trial.judge();
 }
@@ -479,14 +479,14 @@ fn fm_p2_crash_in_automatic_mode_leaves_one_authority() {
 
 #[test]
 fn fm_p3_crash_after_commit_keeps_new_authority() {
-    let mut trial = Trial::of(Cluster::operated());
+    let mut trial = Trial::of(Cluster::with_manual_failover());
     AFTER.iter().for_each(|row| trial.promotion(*row));
     trial.judge();
 }
 
 #[test]
 fn fm_p5_voter_crash_at_promise_leaves_authority_unchanged() {
-    let mut trial = Trial::of(Cluster::operated());
+    let mut trial = Trial::of(Cluster::with_manual_failover());
     PROMISES.iter().for_each(|row| trial.promotion(*row));
     for Act { said, why, .. } in &trial.acts {
         let answer = said.as_ref().expect("an answer");
@@ -510,9 +510,9 @@ fn journal(cluster: &Cluster, at: usize, why: &str) -> Vec<String> {
 
 #[test]
 fn fm_o3_promotion_survives_disconnect_and_uses_reason_once() {
-    let mut trial = Trial::of(Cluster::operated());
+    let mut trial = Trial::of(Cluster::with_manual_failover());
     trial.settled();
-    trial.cluster.host(0).cut(Way::Both);
+    trial.cluster.host(0).cut(Direction::Both);
     let why = "nobody waits for this";
     let request = trial.explained(1, "promote", 1, why);
     // It is paused after it starts; the client disconnects before it resumes.
@@ -520,17 +520,17 @@ fn fm_o3_promotion_survives_disconnect_and_uses_reason_once() {
     let (host, bearer) = (trial.cluster.host(1).clone(), format!("Bearer {}", trial.cluster.token()));
     let headers = [("authorization", bearer.as_str()), ("holdfast-confirm", request.token.as_str())];
     let call = Call { method: "POST", path: &request.path, headers: &headers, body: Some(&request.body) };
-    let client = http_client::send(&host, &call, ANSWER);
-    trial.cluster.stopped_at(1);
+    let client = http_client::send(&host, &call, REQUEST_TIMEOUT);
+    trial.cluster.wait_stopped(1);
     client.set_nonblocking(true).expect("set");
     client.peek(&mut [0]).expect_err("no answer yet");
     drop(client);
     trial.cluster.signal(1, libc::SIGCONT);
-    wait_for("the act to be written down as executed", SOON, || {
+    wait_for("the act to be written down as executed", TIMEOUT, || {
         journal(&trial.cluster, 1, why).contains(&"executed".to_owned()).then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", journal(&trial.cluster, 1, why)));
-    assert_eq!(trial.cluster.leader_among(&[1, 2]), 1);
+    assert_eq!(trial.cluster.wait_leader(&[1, 2]), 1);
     trial.cluster.host(0).heal();
     trial.writable(&ALL);
     // The next epoch of the same process is an automatic one.
@@ -539,7 +539,7 @@ fn fm_o3_promotion_survives_disconnect_and_uses_reason_once() {
     trial.cluster.start(2);
     trial.cluster.start(0);
     trial.writable(&ALL);
-    let said = Err(Lost::Unknown("the client hung up".into()));
+    let said = Err(TransportError::Unknown("the client hung up".into()));
     trial.acts.push(Act { why: why.to_owned(), gives: Gives::New, said, moved: true });
     trial.judge();
 }

@@ -5,8 +5,8 @@ use crate::cluster::{
     faulty_disk::Disk,
     reviews::Review,
 };
-use holdfast_testkit::cluster::ledger::{Ledger, Told, Writers, write};
-use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
+use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, TIMEOUT};
 use holdfast_testkit::wait_for;
 use std::path::PathBuf;
 
@@ -15,11 +15,11 @@ const ALL: [usize; 3] = [0, 1, 2];
 /// Three members; the first one, which leads, has the small disk.
 fn on(disk: &Disk, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::machines(3);
-    cluster.keep_in(0, disk.data());
-    cluster.found(flags);
+    cluster.set_data_dir(0, disk.data());
+    cluster.bootstrap(flags);
     cluster.join(1);
     cluster.join(2);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     cluster
 }
 
@@ -33,7 +33,7 @@ fn short(cluster: &Cluster, observer: usize, of: usize) -> Option<bool> {
 /// Writes until the member with the full disk has used its reserve. What was said.
 fn use_up(cluster: &Cluster) -> Ledger {
     let writers = Writers::eager(cluster, &[1, 1, 1, 2, 2, 2, 0, 0]);
-    let noticed = wait_for("the full disk to be noticed", SOON, || {
+    let noticed = wait_for("the full disk to be noticed", TIMEOUT, || {
         write_much(cluster, 1);
         short(cluster, 1, 0).filter(|short| *short)
     });
@@ -45,12 +45,13 @@ fn use_up(cluster: &Cluster) -> Ledger {
 fn recovers(cluster: &Cluster, disk: &Disk) {
     assert_eq!(cluster.get(0, "/v1/nodes").expect("an answer").status, 200, "reads go on");
     disk.clear();
-    wait_for("space to be noticed", SOON, || short(cluster, 1, 0).filter(|short| !short)).expect("by itself");
+    wait_for("space to be noticed", TIMEOUT, || short(cluster, 1, 0).filter(|short| !short))
+        .expect("by itself");
     for at in ALL {
         let mut last = None;
-        wait_for("a write", SOON, || {
+        wait_for("a write", TIMEOUT, || {
             last = Some(write(cluster, at));
-            last.as_ref().is_some_and(|line| matches!(line.told, Told::Executed(_))).then_some(())
+            last.as_ref().is_some_and(|line| matches!(line.reported, Reported::Executed(_))).then_some(())
         })
         .unwrap_or_else(|error| panic!("{error}: {last:?}"));
     }
@@ -60,20 +61,20 @@ fn recovers(cluster: &Cluster, disk: &Disk) {
 fn fm_cfg6_leader_with_full_disk_hands_over_and_recovers() {
     let disk = Disk::new(24);
     let cluster = on(&disk, &[]);
-    assert_eq!(cluster.leader_among(&ALL), 0);
+    assert_eq!(cluster.wait_leader(&ALL), 0);
     let review = Review::begin(&cluster, 0, "shop");
     let mut followed = Followed::begin(&cluster, &ALL);
     disk.fill();
     let ledger = use_up(&cluster);
-    let next = cluster.leader_among(&[1, 2]);
+    let next = cluster.wait_leader(&[1, 2]);
     assert_ne!(next, 0);
     let line = write(&cluster, next);
-    assert!(matches!(line.told, Told::Executed(_)), "the others write on: {line:?}");
+    assert!(matches!(line.reported, Reported::Executed(_)), "the others write on: {line:?}");
     followed.goes_on(&cluster, &[1, 2]);
     followed.is_read(&cluster, &ALL);
     recovers(&cluster, &disk);
     followed.ends(&cluster, &ALL);
-    ledger.agrees(&cluster, &ALL);
+    ledger.verify(&cluster, &ALL);
     review.ends(&cluster, &ALL);
 }
 
@@ -88,17 +89,17 @@ fn fm_cfg6_full_primary_rejects_writes_and_requests_handover() {
     followed.is_read(&cluster, &ALL);
     for at in ALL {
         let line = write(&cluster, at);
-        assert_eq!(line.told, Told::NotExecuted, "{line:?}");
-        assert!(line.words.starts_with("507 storage_full"), "{line:?}");
+        assert_eq!(line.reported, Reported::NotExecuted, "{line:?}");
+        assert!(line.detail.starts_with("507 storage_full"), "{line:?}");
     }
-    assert_eq!(review.approve(&cluster, 1), Told::NotExecuted, "nor is anything approved");
+    assert_eq!(review.approve(&cluster, 1), Reported::NotExecuted, "nor is anything approved");
     assert_eq!(cluster.leader_of(&ALL), Some(0), "nobody takes authority by itself");
     let ready = cluster.get(0, "/health/ready").expect("an answer");
     let body = ready.body.to_string();
     assert!(body.contains("disk") && body.contains("handover"), "it asks for a handover: {ready:?}");
     recovers(&cluster, &disk);
     followed.ends(&cluster, &ALL);
-    ledger.agrees(&cluster, &ALL);
+    ledger.verify(&cluster, &ALL);
     review.ends(&cluster, &ALL);
 }
 
@@ -109,7 +110,7 @@ fn fm_cfg7_snapshot_write_or_read_failure_loses_nothing() {
     let review = Review::begin(&cluster, 0, "shop");
     let made = |cluster: &Cluster| {
         let line = write(cluster, 0);
-        assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+        assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
         cluster.cli(0, &["cluster", "snapshot", "--json"])
     };
     for _ in 0..2 {
@@ -120,7 +121,7 @@ fn fm_cfg7_snapshot_write_or_read_failure_loses_nothing() {
     let refused = made(&cluster);
     assert!([1, 6].contains(&refused.code) && refused.stderr.contains("space"), "{refused:?}");
     let line = write(&cluster, 0);
-    assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+    assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
     disk.clear();
     // The newest is damaged: the one before is used, and nothing is missing.
     cluster.stop(0);
@@ -133,7 +134,7 @@ fn fm_cfg7_snapshot_write_or_read_failure_loses_nothing() {
     bytes[middle] ^= 1;
     std::fs::write(&paths[1], bytes).expect("written");
     cluster.start(0);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     review.ends(&cluster, &ALL);
     made(&cluster).executed().expect("a snapshot");
 }

@@ -3,8 +3,8 @@
 
 use crate::cluster::reviews::Review;
 use holdfast_rt::Failpoint;
-use holdfast_testkit::cluster::ledger::{Told, write};
-use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
+use holdfast_testkit::cluster::ledger::{Reported, write};
+use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, TIMEOUT};
 use holdfast_testkit::{Cli, wait_for};
 
 /// That it was refused, and said so.
@@ -15,35 +15,35 @@ fn refused(output: &Cli, words: &[&str]) {
 
 #[test]
 fn fm_cfg8_rejected_join_reports_mismatch() {
-    let mut cluster = Cluster::of(Made { members: 2, spare: 2, ..Made::default() });
+    let mut cluster = Cluster::of(ClusterOptions { members: 2, spare: 2, ..ClusterOptions::default() });
     let review = Review::begin(&cluster, 0, "shop");
-    let secret = cluster.secret(0);
+    let secret = cluster.join_token(0);
 
     // The same command again, before and after the start: the same member.
-    let first = cluster.ask_to_join(2, NAMES[2], 0, &secret).executed().expect("let in");
-    let again = cluster.ask_to_join(2, NAMES[2], 0, &secret).executed().expect("idempotent");
+    let first = cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("let in");
+    let again = cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("idempotent");
     assert_eq!(first.stdout, again.stdout);
     cluster.start(2);
-    let after = cluster.ask_to_join(2, NAMES[2], 1, &secret).executed().expect("idempotent");
+    let after = cluster.try_join(2, NAMES[2], 1, &secret).executed().expect("idempotent");
     assert_eq!(first.stdout, after.stdout);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
 
     // A secret works only once.
-    refused(&cluster.ask_to_join(3, NAMES[3], 0, &secret), &["used"]);
+    refused(&cluster.try_join(3, NAMES[3], 0, &secret), &["used"]);
     // A name that is taken.
-    let secret = cluster.secret(1);
-    refused(&cluster.ask_to_join(3, NAMES[0], 0, &secret), &["one"]);
+    let secret = cluster.join_token(1);
+    refused(&cluster.try_join(3, NAMES[0], 0, &secret), &["one"]);
     // That was no use of it: the same secret lets one in under another name, through a follower.
-    let leader = cluster.leader_among(&[0, 1, 2]);
+    let leader = cluster.wait_leader(&[0, 1, 2]);
     let follower = [0, 1, 2].into_iter().find(|at| *at != leader).expect("one of them");
-    cluster.ask_to_join(3, NAMES[3], follower, &secret).executed().expect("let in");
+    cluster.try_join(3, NAMES[3], follower, &secret).executed().expect("let in");
     cluster.start(3);
-    cluster.all_vote(4);
+    cluster.wait_voters(4);
     // A secret made of words is not sent anywhere.
-    let nonsense = cluster.ask_to_join(3, NAMES[3], 0, "words");
+    let nonsense = cluster.try_join(3, NAMES[3], 0, "words");
     assert_eq!(nonsense.code, 2, "{nonsense:?}");
     let line = write(&cluster, 3);
-    assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+    assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
     // Those who came later know what was in review before.
     review.ends(&cluster, &[0, 1, 2, 3]);
 }
@@ -51,36 +51,33 @@ fn fm_cfg8_rejected_join_reports_mismatch() {
 #[test]
 fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
     let mut cluster = Cluster::machines(3);
-    cluster.found(&[]);
-    let own = cluster.secret(0);
+    cluster.bootstrap(&[]);
+    let own = cluster.join_token(0);
     // The second machine begins a cluster of its own.
     let other = cluster.init(1, &["--failover", "operator"]).executed().expect("another founder");
     let token =
         other.stdout.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token").to_owned();
     cluster.start(1);
-    let foreign = wait_for("a secret of the other cluster", SOON, || {
+    let foreign = wait_for("a secret of the other cluster", TIMEOUT, || {
         cluster.cli(1, &["cluster", "join-token", "--token", &token]).executed().ok()
     });
     let foreign = foreign.expect("a secret").stdout.trim().to_owned();
     // A secret of one cluster at the address of the other is not even shown to it.
     refused(
-        &cluster.ask_to_join(2, NAMES[2], 0, &foreign),
+        &cluster.try_join(2, NAMES[2], 0, &foreign),
         &["does not belong to the cluster of the join token"],
     );
-    refused(
-        &cluster.ask_to_join(2, NAMES[2], 1, &own),
-        &["does not belong to the cluster of the join token"],
-    );
+    refused(&cluster.try_join(2, NAMES[2], 1, &own), &["does not belong to the cluster of the join token"]);
     // A directory that has a log of its own is not given another.
-    refused(&cluster.ask_to_join(1, NAMES[1], 0, &own), &["holds the log of node"]);
+    refused(&cluster.try_join(1, NAMES[1], 0, &own), &["holds the log of node"]);
     // Nothing listens at that address.
-    let secret = cluster.secret(0);
-    let nobody = cluster.ask_to_join(2, NAMES[2], 2, &secret);
+    let secret = cluster.join_token(0);
+    let nobody = cluster.try_join(2, NAMES[2], 2, &secret);
     assert!(nobody.code == 6 && nobody.stderr.contains("10.77.0.3:7071"), "{nobody:?}");
     // Failover and elections are the cluster's, whatever was there before.
-    cluster.ask_to_join(2, NAMES[2], 0, &secret).executed().expect("let in");
+    cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("let in");
     cluster.start(2);
-    cluster.all_vote_of(&[0, 2], 2);
+    cluster.wait_voters_on(&[0, 2], 2);
 
     // Another failover mode, in an edited file: refused by name, and nothing is lost.
     cluster.stop(2);
@@ -89,35 +86,35 @@ fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
     assert!(text.contains("automatic"), "{text}");
     std::fs::write(&file, text.replace("automatic", "operator")).expect("written");
     cluster.start(2);
-    wait_for("the refusal to be told", SOON, || {
+    wait_for("the refusal to be told", TIMEOUT, || {
         let status = cluster.status(0)?.to_string();
-        (status.contains("failover") || cluster.last_words(2).contains("failover")).then_some(())
+        (status.contains("failover") || cluster.log_tail(2).contains("failover")).then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.status(0)));
     cluster.stop(2);
     std::fs::write(&file, text).expect("written");
     cluster.start(2);
-    cluster.all_vote_of(&[0, 2], 2);
+    cluster.wait_voters_on(&[0, 2], 2);
     let line = write(&cluster, 2);
-    assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+    assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
 }
 
 #[test]
 fn rejects_removed_member_and_member_with_stale_disk() {
-    let mut cluster = Cluster::of(Made { members: 3, spare: 0, ..Made::default() });
+    let mut cluster = Cluster::of(ClusterOptions { members: 3, spare: 0, ..ClusterOptions::default() });
     // What a member has now, to be put back later: a disk from before.
     let line = write(&cluster, 2);
-    assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+    assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
     cluster.caught_up(&[0, 1, 2]);
     cluster.stop(2);
     let copy = cluster.dir().join("copy");
     let copied = std::process::Command::new("cp").arg("-a").arg(cluster.data(2)).arg(&copy).status();
     assert!(copied.expect("cp runs").success());
     cluster.start(2);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     for at in [0, 1, 2] {
         let line = write(&cluster, at);
-        assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+        assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
     }
     cluster.caught_up(&[0, 1, 2]);
     cluster.kill(2);
@@ -125,80 +122,80 @@ fn rejects_removed_member_and_member_with_stale_disk() {
     std::fs::rename(cluster.data(2), &original).expect("put aside");
     std::fs::rename(&copy, cluster.data(2)).expect("put back");
     cluster.launch(2).expect("a process");
-    wait_for("the member that forgot to be refused by name", SOON, || {
-        cluster.last_words(2).contains("copy of its directory").then_some(())
+    wait_for("the member that forgot to be refused by name", TIMEOUT, || {
+        cluster.log_tail(2).contains("copy of its directory").then_some(())
     })
-    .unwrap_or_else(|error| panic!("{error}: {:?} {}", cluster.status(0), cluster.last_words(2)));
+    .unwrap_or_else(|error| panic!("{error}: {:?} {}", cluster.status(0), cluster.log_tail(2)));
     // It ends of that, and does not count on.
-    wait_for("it to end", SOON, || (!cluster.runs(2)).then_some(())).expect("it ends");
+    wait_for("it to end", TIMEOUT, || (!cluster.runs(2)).then_some(())).expect("it ends");
     cluster.launch(2).expect("a process");
-    wait_for("it to refuse its directory", SOON, || {
-        cluster.last_words(2).contains("must not be started again").then_some(())
+    wait_for("it to refuse its directory", TIMEOUT, || {
+        cluster.log_tail(2).contains("must not be started again").then_some(())
     })
-    .unwrap_or_else(|error| panic!("{error}: {}", cluster.last_words(2)));
-    wait_for("it to end", SOON, || (!cluster.runs(2)).then_some(())).expect("it ends");
+    .unwrap_or_else(|error| panic!("{error}: {}", cluster.log_tail(2)));
+    wait_for("it to end", TIMEOUT, || (!cluster.runs(2)).then_some(())).expect("it ends");
 
     // Then the member is removed, for ever, while it does not run; the original too.
     std::fs::remove_dir_all(cluster.data(2)).expect("wiped");
     std::fs::rename(&original, cluster.data(2)).expect("put back");
-    let leader = cluster.leader_among(&[0, 1]);
+    let leader = cluster.wait_leader(&[0, 1]);
     let act = ["cluster", "remove", NAMES[2], "--reason", "its disk is from before"];
     let shown =
         cluster.cli(leader, &[&act[..], &["--explain", "--json"]].concat()).executed().expect("explained");
     let token = shown.json().expect("JSON")["token"].as_str().expect("a token").to_owned();
     let done = cluster.cli(leader, &[&act[..], &["--confirm", &token]].concat()).executed().expect("removed");
     assert!(done.stdout.contains("no longer a member"), "{done:?}");
-    cluster.all_vote_of(&[0, 1], 2);
+    cluster.wait_voters_on(&[0, 1], 2);
     cluster.launch(2).expect("a process");
-    wait_for("the removed member to be refused by name", SOON, || {
-        let diagnostics =
-            format!("{:?} {:?} {}", cluster.status(0), cluster.status(1), cluster.last_words(2));
+    wait_for("the removed member to be refused by name", TIMEOUT, || {
+        let diagnostics = format!("{:?} {:?} {}", cluster.status(0), cluster.status(1), cluster.log_tail(2));
         diagnostics.contains("not a member").then_some(())
     })
-    .unwrap_or_else(|error| panic!("{error}: {:?} {}", cluster.status(0), cluster.last_words(2)));
+    .unwrap_or_else(|error| panic!("{error}: {:?} {}", cluster.status(0), cluster.log_tail(2)));
     cluster.kill(2);
     // Wiped, it joins as a new member under the old name, and gets everything from the first event on.
     std::fs::remove_dir_all(cluster.data(2)).expect("wiped");
     let before = cluster.status(leader).expect("a status").to_string();
-    let secret = cluster.secret(leader);
-    let joined = cluster.ask_to_join(2, NAMES[2], leader, &secret).executed().expect("let in");
+    let secret = cluster.join_token(leader);
+    let joined = cluster.try_join(2, NAMES[2], leader, &secret).executed().expect("let in");
     assert!(!before.contains(joined.stdout.trim()), "an id is never used twice: {joined:?}");
     cluster.start(2);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     for at in [0, 1, 2] {
         let line = write(&cluster, at);
-        assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+        assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
     }
-    cluster.same_everywhere(&[0, 1, 2]);
+    cluster.assert_consistent(&[0, 1, 2]);
 }
 
 #[test]
 fn join_with_lost_response_is_unknown_and_retry_completes() {
-    let mut cluster = Cluster::of(Made { members: 2, spare: 1, flags: &["--failover", "operator"] });
-    let secret = cluster.secret(0);
+    let mut cluster =
+        Cluster::of(ClusterOptions { members: 2, spare: 1, flags: &["--failover", "operator"] });
+    let secret = cluster.join_token(0);
     // The leader dies after recording the join and before responding; the request went through another member.
     cluster.arm(0, Failpoint::MemberAdmitted, 1);
-    let lost = cluster.ask_to_join(2, NAMES[2], 1, &secret);
-    cluster.killed_at(0, Failpoint::MemberAdmitted);
+    let lost = cluster.try_join(2, NAMES[2], 1, &secret);
+    cluster.wait_killed(0, Failpoint::MemberAdmitted);
     assert_eq!(lost.code, 7, "{lost:?}");
     assert!(lost.stderr.contains("run the same command again"), "{lost:?}");
     cluster.start(0);
-    cluster.leader_among(&[0, 1]);
-    let output = wait_for("the same command to finish it", SOON, || {
-        let output = cluster.ask_to_join(2, NAMES[2], 1, &secret);
+    cluster.wait_leader(&[0, 1]);
+    let output = wait_for("the same command to finish it", TIMEOUT, || {
+        let output = cluster.try_join(2, NAMES[2], 1, &secret);
         (output.code == 0).then_some(output)
     });
     output.expect("let in");
     cluster.start(2);
-    cluster.all_vote(3);
-    let events = cluster.same_everywhere(&[0, 1, 2]);
+    cluster.wait_voters(3);
+    let events = cluster.assert_consistent(&[0, 1, 2]);
     let admitted = events.iter().filter(|event| event["kind"] == "member.admitted").count();
     assert_eq!(admitted, 3, "the founder and the two that joined, each once");
 }
 
 #[test]
 fn follower_name_is_reserved_until_renamed() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     let (image, manifest) = (cluster.dir().join("image"), cluster.dir().join("app.toml"));
     holdfast_testkit::Programs { programs: &["/bin/true"], ..Default::default() }
         .build(&image, "1")
@@ -219,7 +216,7 @@ fn follower_name_is_reserved_until_renamed() {
         cluster.stop(1);
         std::fs::write(&file, settings.replace(&cluster.api(1), api)).expect("written");
         cluster.start(1);
-        wait_for(api, SOON, || {
+        wait_for(api, TIMEOUT, || {
             let plan = cluster.cli(0, &["apply", "--plan", "-f", &manifest]);
             let is_refused = plan.stderr.contains("two.corp.test is the name of a Holdfast server");
             (if is_reserved { is_refused } else { plan.code == 0 }).then_some(())
@@ -230,7 +227,8 @@ fn follower_name_is_reserved_until_renamed() {
 
 #[test]
 fn moved_member_is_found_and_read_only_member_has_no_ca_key() {
-    let mut cluster = Cluster::of(Made { members: 3, spare: 1, flags: &["--failover", "operator"] });
+    let mut cluster =
+        Cluster::of(ClusterOptions { members: 3, spare: 1, flags: &["--failover", "operator"] });
     // Settings of a running member are not changed under it.
     let file = cluster.data(0).join("member.toml");
     let before = std::fs::read_to_string(&file).expect("settings");
@@ -238,8 +236,8 @@ fn moved_member_is_found_and_read_only_member_has_no_ca_key() {
     assert_ne!(refused.code, 0, "{refused:?}");
     assert_eq!(std::fs::read_to_string(&file).expect("settings"), before, "its log is locked");
 
-    let secret = cluster.secret(0);
-    let reader = cluster.ask_to_join_with(3, NAMES[3], 0, &secret, &["--read-only"]);
+    let secret = cluster.join_token(0);
+    let reader = cluster.try_join_with(3, NAMES[3], 0, &secret, &["--read-only"]);
     reader.executed().expect("let in");
     cluster.start(3);
     assert!(cluster.data(1).join("peer/ca.key").exists(), "one that votes may come to let others in");
@@ -257,7 +255,7 @@ fn moved_member_is_found_and_read_only_member_has_no_ca_key() {
     for at in [1, 2] {
         cluster.start(at);
     }
-    wait_for("the members to be found where they are now", SOON, || {
+    wait_for("the members to be found where they are now", TIMEOUT, || {
         let status = cluster.status(0)?;
         let rows = status["members"].as_array()?.clone();
         let moved = |name: &str| {
@@ -269,8 +267,10 @@ fn moved_member_is_found_and_read_only_member_has_no_ca_key() {
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.status(0)));
     for at in [0, 1, 2] {
-        wait_for("a write", SOON, || matches!(write(&cluster, at).told, Told::Executed(_)).then_some(()))
-            .expect("executed");
+        wait_for("a write", TIMEOUT, || {
+            matches!(write(&cluster, at).reported, Reported::Executed(_)).then_some(())
+        })
+        .expect("executed");
     }
-    cluster.same_everywhere(&[0, 1, 2, 3]);
+    cluster.assert_consistent(&[0, 1, 2, 3]);
 }

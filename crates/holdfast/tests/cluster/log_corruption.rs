@@ -3,9 +3,9 @@
 
 use crate::cluster::{config_consistency::Followed, reviews::Review};
 use holdfast_rt::Failpoint::{self, *};
-use holdfast_testkit::cluster::ledger::{Told, Writers, write};
-use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
-use holdfast_testkit::net::Way;
+use holdfast_testkit::cluster::ledger::{Reported, Writers, write};
+use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, TIMEOUT};
+use holdfast_testkit::net::Direction;
 use holdfast_testkit::wait_for;
 use std::path::PathBuf;
 
@@ -39,9 +39,9 @@ fn flip(cluster: &Cluster, at: usize, part: f64) {
 /// Three members with some history; a follower; and a change that is in review.
 fn scene() -> (Cluster, usize, Review) {
     let cluster = Cluster::of_three();
-    let follower = ALL.into_iter().find(|at| *at != cluster.leader_among(&ALL)).expect("one of them");
+    let follower = ALL.into_iter().find(|at| *at != cluster.wait_leader(&ALL)).expect("one of them");
     let writers = Writers::start(&cluster, &ALL);
-    writers.more(100);
+    writers.wait_executed(100);
     writers.stop();
     let review = Review::begin(&cluster, follower, "shop");
     cluster.caught_up(&ALL);
@@ -64,11 +64,11 @@ fn why_not_ready(cluster: &Cluster, at: usize) -> Option<String> {
 }
 
 fn is_repaired(cluster: &Cluster, at: usize) {
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     let others: Vec<usize> = ALL.into_iter().filter(|other| *other != at).collect();
     for observer in ALL {
         let told = || trouble(cluster, observer, at).unwrap_or_default();
-        wait_for("the damage to be told", SOON, || {
+        wait_for("the damage to be told", TIMEOUT, || {
             let told = told();
             (told.contains("was damaged") && told.contains("quarantine")).then_some(())
         })
@@ -78,9 +78,9 @@ fn is_repaired(cluster: &Cluster, at: usize) {
     assert!(kept > 0, "the damaged file is kept");
     for via in [at, others[0]] {
         let line = write(cluster, via);
-        assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+        assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
     }
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
     let verified = cluster.cli(at, &["log", "verify", "--data-dir", &cluster.data(at).display().to_string()]);
     assert_eq!(verified.code, 0, "{verified:?}");
 }
@@ -93,17 +93,17 @@ fn fm_cfg6_any_corrupt_record_is_repaired_from_peers() {
         cluster.stop(hurt);
         flip(&cluster, hurt, part);
         // The others go on meanwhile.
-        let leader = cluster.leader_among(&ALL.into_iter().filter(|at| *at != hurt).collect::<Vec<_>>());
+        let leader = cluster.wait_leader(&ALL.into_iter().filter(|at| *at != hurt).collect::<Vec<_>>());
         for _ in 0..5 {
             let line = write(&cluster, leader);
-            assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+            assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
         }
         followed.goes_on(&cluster, &[leader]);
         cluster.start(hurt);
-        wait_for("the repair", SOON, || why_not_ready(&cluster, hurt).is_none().then_some(()))
-            .unwrap_or_else(|error| panic!("{error}: {}", cluster.last_words(hurt)));
+        wait_for("the repair", TIMEOUT, || why_not_ready(&cluster, hurt).is_none().then_some(()))
+            .unwrap_or_else(|error| panic!("{error}: {}", cluster.log_tail(hurt)));
         is_repaired(&cluster, hurt);
-        assert!(cluster.said(hurt).contains("log repaired"), "{}", cluster.last_words(hurt));
+        assert!(cluster.log(hurt).contains("log repaired"), "{}", cluster.log_tail(hurt));
     }
     review.ends(&cluster, &ALL);
     followed.ends(&cluster, &ALL);
@@ -118,16 +118,16 @@ fn fm_cfg6_killed_repair_resumes_and_does_not_vote_until_done() {
     for boundary in REPAIR {
         cluster.arm(hurt, boundary, 1);
         cluster.launch(hurt).expect("a process");
-        cluster.killed_at(hurt, boundary);
+        cluster.wait_killed(hurt, boundary);
     }
     cluster.start(hurt);
     is_repaired(&cluster, hurt);
     cluster.stop(hurt);
     flip(&cluster, hurt, 0.6);
     // No peer is reachable: it reports that and does not participate.
-    cluster.host(hurt).cut(Way::Both);
+    cluster.host(hurt).cut(Direction::Both);
     cluster.start(hurt);
-    wait_for("the repair to be told", SOON, || {
+    wait_for("the repair to be told", TIMEOUT, || {
         let why = why_not_ready(&cluster, hurt)?;
         (why.contains("repairing its log") && why.contains("is damaged at offset")).then_some(())
     })
@@ -153,8 +153,8 @@ fn fm_cfg6_corrupt_member_waits_for_leader_without_voting() {
         let told = trouble(cluster, others[1], hurt).filter(|told| told.contains("is damaged at offset"));
         told.and(why_not_ready(cluster, hurt)).map(drop)
     };
-    wait_for("both to tell", SOON, || told(&cluster)).unwrap_or_else(|error| {
-        panic!("{error}: {:?} {}", cluster.status(others[1]), cluster.last_words(hurt))
+    wait_for("both to tell", TIMEOUT, || told(&cluster)).unwrap_or_else(|error| {
+        panic!("{error}: {:?} {}", cluster.status(others[1]), cluster.log_tail(hurt))
     });
     assert_eq!(cluster.leader_of(&[hurt, others[1]]), None, "it votes for nobody");
     let status = cluster.status(others[1]).expect("a status");
@@ -162,7 +162,7 @@ fn fm_cfg6_corrupt_member_waits_for_leader_without_voting() {
     // An orderly end, and the next start goes on.
     cluster.stop(hurt);
     cluster.start(hurt);
-    wait_for("both to tell", SOON, || told(&cluster)).expect("as before");
+    wait_for("both to tell", TIMEOUT, || told(&cluster)).expect("as before");
     cluster.start(others[0]);
     is_repaired(&cluster, hurt);
     let after = cluster.events(hurt);
@@ -172,10 +172,10 @@ fn fm_cfg6_corrupt_member_waits_for_leader_without_voting() {
 
 #[test]
 fn fm_cfg6_corrupt_log_without_peers_exits_with_error() {
-    let mut cluster = Cluster::of(Made { members: 1, ..Made::default() });
+    let mut cluster = Cluster::of(ClusterOptions { members: 1, ..ClusterOptions::default() });
     for _ in 0..20 {
         let line = write(&cluster, 0);
-        assert!(matches!(line.told, Told::Executed(_)), "{line:?}");
+        assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
     }
     cluster.stop(0);
     flip(&cluster, 0, 0.5);

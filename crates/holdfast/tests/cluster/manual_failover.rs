@@ -1,7 +1,7 @@
 //! Clusters with `failover = operator`: no member takes over automatically, and a promotion is atomic.
 
-use holdfast_testkit::cluster::ledger::{Ledger, Told, Writers, write};
-use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
+use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, TIMEOUT};
 use holdfast_testkit::{Cli, wait_for};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -35,7 +35,7 @@ fn promoted(cluster: &Cluster, node: usize) -> u64 {
 
 /// Waits until all members have all entries, so that any of them may be promoted.
 fn settled(cluster: &Cluster) {
-    wait_for("all members to have every entry", SOON, || {
+    wait_for("all members to have every entry", TIMEOUT, || {
         let status = cluster.status(0)?;
         let rows = status["members"].as_array()?;
         let first = rows.first()?["index"].as_u64()?;
@@ -47,7 +47,7 @@ fn settled(cluster: &Cluster) {
 /// Promotes whichever of these has the most: only that one may be.
 fn promoted_of(cluster: &Cluster, members: &[usize]) -> (usize, u64) {
     let mut last = Vec::new();
-    let found = wait_for("one that may be promoted", SOON, || {
+    let found = wait_for("one that may be promoted", TIMEOUT, || {
         last.clear();
         members.iter().copied().find(|at| {
             let act = [&["cluster"], promote(*at).as_slice(), &["--explain"]].concat();
@@ -63,7 +63,7 @@ fn promoted_of(cluster: &Cluster, members: &[usize]) -> (usize, u64) {
 fn explained_in_time(cluster: &Cluster, node: usize) -> (Value, String) {
     let act = [&["cluster"], promote(node).as_slice(), &["--explain", "--json"]].concat();
     let mut last = None;
-    let shown = wait_for("a promotion that is not denied", SOON, || {
+    let shown = wait_for("a promotion that is not denied", TIMEOUT, || {
         let output = cluster.cli(node, &act);
         let shown = (output.code == 0).then(|| output.json().expect("JSON"));
         last = Some(output);
@@ -83,10 +83,10 @@ fn epoch(cluster: &Cluster, at: usize) -> u64 {
 fn writable(cluster: &Cluster, members: &[usize]) {
     for at in members {
         let mut last = String::new();
-        wait_for("a write to be executed", SOON, || {
+        wait_for("a write to be executed", TIMEOUT, || {
             let line = write(cluster, *at);
-            last = format!("{:?} {}", line.told, line.words);
-            matches!(line.told, Told::Executed(_)).then_some(())
+            last = format!("{:?} {}", line.reported, line.detail);
+            matches!(line.reported, Reported::Executed(_)).then_some(())
         })
         .unwrap_or_else(|error| panic!("{error}; the last through {}: {last}", NAMES[*at]));
     }
@@ -102,15 +102,15 @@ fn nobody_leads(cluster: &Cluster, members: &[usize]) {
 
 #[test]
 fn fm_p4_dead_primary_blocks_writes_until_manual_promotion() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     writable(&cluster, &ALL);
     let before = epoch(&cluster, 1);
     cluster.kill(0);
     nobody_leads(&cluster, &[1, 2]);
     for at in [1, 2] {
         let refused = write(&cluster, at);
-        assert_eq!(refused.told, Told::NotExecuted, "{refused:?}");
-        assert!(refused.words.contains("503") && refused.words.contains("promote"), "{refused:?}");
+        assert_eq!(refused.reported, Reported::NotExecuted, "{refused:?}");
+        assert!(refused.detail.contains("503") && refused.detail.contains("promote"), "{refused:?}");
         let copy = cluster.get(at, "/v1/tokens?consistency=stale").expect("an answer");
         assert_eq!(copy.status, 200, "{copy:?}");
         assert!(copy.header("holdfast-age").is_some(), "labelled: {copy:?}");
@@ -130,15 +130,15 @@ fn fm_p4_dead_primary_blocks_writes_until_manual_promotion() {
     nobody_leads(&cluster, &[1, 2]);
     // The member that the last epoch names needs no promotion.
     cluster.start(0);
-    assert_eq!(cluster.leader_among(&ALL), 0);
+    assert_eq!(cluster.wait_leader(&ALL), 0);
     writable(&cluster, &ALL);
     assert_eq!(epoch(&cluster, 0), before + 1, "elected again, not resumed");
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn fm_p1_a_promotion_changes_nothing_before_it_is_confirmed() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     writable(&cluster, &[0]);
     settled(&cluster);
     cluster.kill(0);
@@ -174,17 +174,17 @@ fn fm_p1_a_promotion_changes_nothing_before_it_is_confirmed() {
     promoted(&cluster, 1);
     let late = confirm(&cluster, 2, &promote(2), &stale);
     assert_eq!(late.code, 5, "{late:?}");
-    assert_eq!(cluster.leader_among(&[1, 2]), 1);
+    assert_eq!(cluster.wait_leader(&[1, 2]), 1);
     assert_eq!(epoch(&cluster, 1), before + 1, "one promotion, one epoch");
     writable(&cluster, &[1, 2]);
     cluster.start(0);
     writable(&cluster, &ALL);
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn fm_p2_crash_in_transition_leaves_old_or_new_authority() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     writable(&cluster, &[0]);
     let mut primary = 0;
     // The target, then the third, each killed a little later every time.
@@ -197,14 +197,14 @@ fn fm_p2_crash_in_transition_leaves_old_or_new_authority() {
         let (_, token) = explained_in_time(&cluster, target);
         let before = epoch(&cluster, target);
         let arguments = [["cluster"].as_slice(), promote(target).as_slice(), &["--confirm", &token]].concat();
-        let child = cluster.begin(target, &arguments);
+        let child = cluster.spawn_cli(target, &arguments);
         // When in the transition it dies is what differs, not whether.
         std::thread::sleep(Duration::from_millis(delay));
         cluster.kill(victim);
         let output = child.wait_with_output().expect("it ends");
         cluster.start(victim);
         cluster.start(primary);
-        let next = cluster.leader_among(&ALL);
+        let next = cluster.wait_leader(&ALL);
         assert!(next == primary || next == target, "the old one or the new one, not {}", NAMES[next]);
         assert!(!output.status.success() || next == target, "{output:?}: it said that it succeeded");
         writable(&cluster, &ALL);
@@ -213,17 +213,17 @@ fn fm_p2_crash_in_transition_leaves_old_or_new_authority() {
         assert!(epoch(&cluster, next) > before);
         primary = next;
     }
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn fm_p3_promotion_survives_restarts_and_old_primary_follows() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     let writers = Writers::start(&cluster, &[1, 2]);
-    writers.more(20);
+    writers.wait_executed(20);
     cluster.kill(0);
     let (next, first) = promoted_of(&cluster, &[1, 2]);
-    writers.more(20);
+    writers.wait_executed(20);
     // The old primary returns, and follows.
     cluster.start(0);
     writable(&cluster, &ALL);
@@ -232,11 +232,12 @@ fn fm_p3_promotion_survives_restarts_and_old_primary_follows() {
     for _ in 0..2 {
         ALL.iter().for_each(|at| cluster.kill(*at));
         ALL.iter().for_each(|at| cluster.launch(*at).expect("a server"));
-        ALL.iter().for_each(|at| cluster.answers(*at));
+        ALL.iter().for_each(|at| cluster.wait_live(*at));
     }
-    assert_eq!(cluster.leader_among(&ALL), next, "the one that the last epoch names");
-    wait_for("an epoch of its own", SOON, || (epoch(&cluster, next) > first).then_some(())).expect("opened");
-    writers.more(10);
+    assert_eq!(cluster.wait_leader(&ALL), next, "the one that the last epoch names");
+    wait_for("an epoch of its own", TIMEOUT, || (epoch(&cluster, next) > first).then_some(()))
+        .expect("opened");
+    writers.wait_executed(10);
     // And back: A, B, A.
     let ledger = writers.stop();
     settled(&cluster);
@@ -245,14 +246,14 @@ fn fm_p3_promotion_survives_restarts_and_old_primary_follows() {
     assert!(back > first);
     cluster.start(next);
     writable(&cluster, &ALL);
-    assert_eq!(cluster.leader_among(&ALL), 0);
-    let count = ledger.agrees(&cluster, &ALL);
+    assert_eq!(cluster.wait_leader(&ALL), 0);
+    let count = ledger.verify(&cluster, &ALL);
     assert!(count.executed >= 50, "{count:?}");
 }
 
 #[test]
 fn fm_p5_promotion_without_replicas_fails_without_effect() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     writable(&cluster, &[0]);
     settled(&cluster);
     cluster.kill(0);
@@ -267,14 +268,14 @@ fn fm_p5_promotion_without_replicas_fails_without_effect() {
     // The old authority stands: when it is back, it leads.
     cluster.start(2);
     cluster.start(0);
-    assert_eq!(cluster.leader_among(&ALL), 0);
+    assert_eq!(cluster.wait_leader(&ALL), 0);
     writable(&cluster, &ALL);
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     writable(&cluster, &[0]);
     let before = epoch(&cluster, 0);
     let denied = |cluster: &Cluster, node: usize, words: &[&str]| {
@@ -291,10 +292,10 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
     // The target does not hear the primary, and another member does: one positive sign is enough.
     // An entry that is written meanwhile has it denied for lacking that one.
     let mut output = None;
-    wait_for("a denial because the leader is alive", SOON, || {
+    wait_for("a denial because the leader is alive", TIMEOUT, || {
         cluster.host(1).heal();
         settled(&cluster);
-        cluster.host(1).cut_from(cluster.host(0), holdfast_testkit::net::Way::Both);
+        cluster.host(1).cut_from(cluster.host(0), holdfast_testkit::net::Direction::Both);
         let output =
             output.insert(cluster.cli(1, &[["cluster"].as_slice(), &promote(1), &["--explain"]].concat()));
         assert_eq!(output.code, 5, "{output:?}");
@@ -314,69 +315,70 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
     // The target lacks what the other has.
     cluster.kill(1);
     cluster.start(0);
-    cluster.leader_among(&[0, 2]);
+    cluster.wait_leader(&[0, 2]);
     writable(&cluster, &[0, 2]);
     cluster.caught_up(&[0, 2]);
     cluster.kill(0);
     cluster.start(1);
-    wait_for("a denial for what it lacks", SOON, || {
+    wait_for("a denial for what it lacks", TIMEOUT, || {
         let act = [["cluster"].as_slice(), promote(1).as_slice(), &["--explain"]].concat();
         cluster.cli(1, &act).stderr.contains("acked_is_durable").then_some(())
     })
     .expect("denied by name");
     nobody_leads(&cluster, &[1, 2]);
     cluster.start(0);
-    assert_eq!(cluster.leader_among(&ALL), 0);
+    assert_eq!(cluster.wait_leader(&ALL), 0);
     writable(&cluster, &ALL);
     assert!(epoch(&cluster, 0) > before);
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn fm_p7_an_old_primary_that_is_cut_off_cannot_commit() {
-    let cluster = Cluster::operated();
+    let cluster = Cluster::with_manual_failover();
     writable(&cluster, &ALL);
     let old = Writers::start(&cluster, &[0]);
-    old.more(10);
-    cluster.host(0).cut(holdfast_testkit::net::Way::Both);
+    old.wait_executed(10);
+    cluster.host(0).cut(holdfast_testkit::net::Direction::Both);
     let (next, _) = promoted_of(&cluster, &[1, 2]);
     let new = Writers::start(&cluster, &[1, 2]);
-    new.more(20);
+    new.wait_executed(20);
     // It believes what it likes: nothing that it says is confirmed.
     let read = cluster.get(0, "/v1/tokens?consistency=linearizable").expect("an answer");
     assert_eq!(read.status, 503, "{read:?}");
     let alone = old.stop();
     let tail = write(&cluster, 0);
-    assert!(!matches!(tail.told, Told::Executed(_)), "{tail:?}");
+    assert!(!matches!(tail.reported, Reported::Executed(_)), "{tail:?}");
     assert_eq!(cluster.leader_of(&[1, 2]), Some(next), "it has disturbed nobody");
     cluster.host(0).heal();
     writable(&cluster, &[0]);
     assert_eq!(cluster.leader_of(&ALL), Some(next));
-    let count = new.stop().agrees(&cluster, &ALL);
+    let count = new.stop().verify(&cluster, &ALL);
     assert!(count.executed >= 20 && count.unknown == 0, "{count:?}");
-    alone.agrees(&cluster, &ALL);
+    alone.verify(&cluster, &ALL);
 }
 
 #[test]
 fn fm_p2_a_handover_cut_short_leaves_one_authority() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     let mut primary = 0;
     let mut ledger = Ledger::default();
     for (round, delay) in [2, 8, 20, 40].into_iter().enumerate() {
         let (target, third) = ((primary + 1) % 3, (primary + 2) % 3);
         let victim = [target, primary][round % 2];
         let writers = Writers::start(&cluster, &[third]);
-        writers.more(5);
+        writers.wait_executed(5);
         let act = ["handover", NAMES[target], "--reason", "a new kernel"];
         let (_, token) = explained(&cluster, third, &act);
         let before = epoch(&cluster, third);
-        let child = cluster.begin(third, &[["cluster"].as_slice(), &act, &["--confirm", &token]].concat());
+        let child =
+            cluster.spawn_cli(third, &[["cluster"].as_slice(), &act, &["--confirm", &token]].concat());
         // When in the transition it dies is what differs, not whether.
         std::thread::sleep(Duration::from_millis(delay));
         cluster.kill(victim);
         let output = child.wait_with_output().expect("it ends");
         cluster.start(victim);
-        let next = cluster.leader_among(&ALL);
+        let next = cluster.wait_leader(&ALL);
         assert!(next == primary || next == target, "the old one or the new one, not {}", NAMES[next]);
         writable(&cluster, &ALL);
         let leaders = ALL.iter().filter(|at| cluster.leads(**at)).count();
@@ -386,14 +388,14 @@ fn fm_p2_a_handover_cut_short_leaves_one_authority() {
         ledger.0.extend(writers.stop().0);
         primary = next;
     }
-    ledger.agrees(&cluster, &ALL);
+    ledger.verify(&cluster, &ALL);
 }
 
 #[test]
 fn handover_and_back_loses_no_writes() {
-    let cluster = Cluster::operated();
+    let cluster = Cluster::with_manual_failover();
     let writers = Writers::start(&cluster, &ALL);
-    writers.more(20);
+    writers.wait_executed(20);
     for to in [1, 0] {
         let before = epoch(&cluster, to);
         let act = ["handover", NAMES[to], "--reason", "a new kernel"];
@@ -401,31 +403,31 @@ fn handover_and_back_loses_no_writes() {
         let (_, token) = explained(&cluster, 2, &act);
         let done = confirm(&cluster, 2, &act, &token).executed().expect("a handover").json().expect("JSON");
         assert!(done["gap_ms"].as_u64().is_some_and(|gap| gap < 5_000), "{done}");
-        assert_eq!(cluster.leader_among(&ALL), to);
+        assert_eq!(cluster.wait_leader(&ALL), to);
         assert!(epoch(&cluster, to) > before);
-        writers.more(20);
+        writers.wait_executed(20);
     }
     let ledger = writers.stop();
-    let count = ledger.agrees(&cluster, &ALL);
+    let count = ledger.verify(&cluster, &ALL);
     assert_eq!(count.unknown, 0, "planned change leaves no doubt: {count:?}");
     assert!(count.executed >= 60, "{count:?}");
 }
 
 #[test]
 fn fm_b_standby_is_promoted_after_permanent_primary_loss() {
-    let mut cluster = Cluster::operated();
+    let mut cluster = Cluster::with_manual_failover();
     let writers = Writers::start(&cluster, &ALL);
-    writers.more(30);
+    writers.wait_executed(30);
     cluster.kill(0);
     std::fs::remove_dir_all(cluster.data(0)).expect("the disk is lost");
     nobody_leads(&cluster, &[1, 2]);
     let (next, epoch_now) = promoted_of(&cluster, &[1, 2]);
     assert_eq!(epoch(&cluster, next), epoch_now);
     writable(&cluster, &[1, 2]);
-    writers.more(30);
+    writers.wait_executed(30);
     let ledger = writers.stop();
     // Nothing that was acknowledged before or after is missing, and it is the same on both.
-    let count = ledger.agrees(&cluster, &[1, 2]);
+    let count = ledger.verify(&cluster, &[1, 2]);
     assert!(count.executed >= 30, "{count:?}");
     for at in [1, 2] {
         let rebuilt = cluster.cli(at, &["views", "rebuild", "--json"]).executed().expect("rebuilt");
@@ -437,9 +439,9 @@ fn fm_b_standby_is_promoted_after_permanent_primary_loss() {
     let remove = ["remove", NAMES[0], "--reason", "its disk is lost"];
     let (_, token) = explained(&cluster, next, &remove);
     confirm(&cluster, next, &remove, &token).executed().expect("removed");
-    let secret = cluster.secret(next);
-    cluster.ask_to_join(0, "fresh", next, &secret).executed().expect("let in");
+    let secret = cluster.join_token(next);
+    cluster.try_join(0, "fresh", next, &secret).executed().expect("let in");
     cluster.start(0);
-    cluster.all_vote(3);
-    cluster.same_everywhere(&ALL);
+    cluster.wait_voters(3);
+    cluster.assert_consistent(&ALL);
 }

@@ -1,8 +1,8 @@
 //! Another master key for three members: each has it in a file of its own, and the leader rewraps the data keys.
 
-use holdfast_testkit::cluster::http_client::{self, Answer, Call, Lost};
-use holdfast_testkit::cluster::ledger::fresh;
-use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
+use holdfast_testkit::cluster::ledger::new_request_id;
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
 use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 use std::fs;
@@ -15,11 +15,11 @@ const SECRET: &str = "hunter2";
 fn says(cluster: &Cluster, members: &[usize], is_closed: bool) {
     let answers = || members.iter().map(|at| cluster.get(*at, "/health/ready"));
     // One that has just been started may know no leader yet, and says nothing else then.
-    let is_so = |answer: Result<Answer, Lost>| {
+    let is_so = |answer: Result<Answer, TransportError>| {
         let body = answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body.to_string());
         body.is_some_and(|body| body.contains("no secret opens here") == is_closed)
     };
-    wait_for("members to say how it is", SOON, || answers().all(is_so).then_some(()))
+    wait_for("members to say how it is", TIMEOUT, || answers().all(is_so).then_some(()))
         .unwrap_or_else(|error| panic!("{error}: closed {is_closed}: {:?}", answers().collect::<Vec<_>>()));
 }
 
@@ -46,7 +46,7 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
     let files = ALL.map(|at| cluster.data(at).join("master.key"));
     let old = fs::read_to_string(&files[0]).expect("made by the founder");
     files.iter().for_each(|file| fs::write(file, format!("{NEW}{old}")).expect("written"));
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let follower = (leader + 1) % ALL.len();
     let done = run(&cluster, follower, &["secrets", "rotate-key", "--json"]).json().expect("JSON");
     assert_eq!((&done["keys"], &done["anew"]), (&json!(1), &json!(1)), "{done}");
@@ -61,32 +61,32 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
         fs::write(&files[at], NEW).expect("written");
         cluster.kill(at);
         cluster.start(at);
-        cluster.all_vote(ALL.len());
+        cluster.wait_voters(ALL.len());
     }
     says(&cluster, &ALL, false);
     for _ in ALL {
-        let leader = cluster.leader_among(&ALL);
+        let leader = cluster.wait_leader(&ALL);
         let others: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
         opens(&cluster, others[0]);
         cluster.kill(leader);
-        opens(&cluster, cluster.leader_among(&others));
+        opens(&cluster, cluster.wait_leader(&others));
         cluster.start(leader);
-        cluster.all_vote(ALL.len());
+        cluster.wait_voters(ALL.len());
     }
 
     // One that was forgotten says so, until it is given the key. If it comes to lead, it gives the lead away.
     fs::write(&files[2], &old).expect("written");
     cluster.kill(2);
     cluster.start(2);
-    cluster.all_vote(ALL.len());
+    cluster.wait_voters(ALL.len());
     says(&cluster, &[2], true);
-    if cluster.leader_among(&ALL) != 2 {
+    if cluster.wait_leader(&ALL) != 2 {
         let act = ["cluster", "handover", NAMES[2], "--reason", "it is its turn"];
         let shown = run(&cluster, 0, &[&act[..], &["--explain", "--json"]].concat()).json().expect("JSON");
         let token = shown["token"].as_str().expect("a token");
         run(&cluster, 0, &[&act[..], &["--confirm", token]].concat());
     }
-    cluster.leader_among(&[0, 1]);
+    cluster.wait_leader(&[0, 1]);
     let done = run(&cluster, 0, &["secrets", "rotate-key", "--json"]).json().expect("JSON");
     let lacking = done["lacking"].as_array().expect("one");
     assert!(lacking.len() == 1 && lacking[0].to_string().contains(NAMES[2]), "{done}");
@@ -115,14 +115,15 @@ fn an_instance_is_given_its_secrets(cluster: &Cluster, at: usize) {
     let run =
         |line: &[&str]| cluster.cli(at, line).executed().unwrap_or_else(|error| panic!("{line:?}: {error}"));
     let ask = |method: &str, path: &str, headers: &[(&str, &str)], body: Option<&Value>| {
-        let answer = http_client::call(cluster.host(at), &Call { method, path, headers, body }, ANSWER);
+        let answer =
+            http_client::call(cluster.host(at), &Call { method, path, headers, body }, REQUEST_TIMEOUT);
         answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
     };
     let made = run(&["nodes", "join-token", "--json"]).json().expect("JSON");
     let secret = made["result"]["secret"].as_str().expect("a secret").split('.').next();
     let node = json!({ "join_token": secret, "name": "outpost", "roles": ["agent"],
         "capacity": { "memory": "1Gi", "cpu": 1.0 } });
-    let id = fresh().to_string();
+    let id = new_request_id().to_string();
     let node = ask("POST", "/v1/enrol", &[("idempotency-key", id.as_str())], Some(&node)).expect("a node");
     let bearer = format!("Bearer {}", node["credential"].as_str().expect("a credential"));
     let own = [("authorization", bearer.as_str())];
@@ -140,7 +141,7 @@ fn an_instance_is_given_its_secrets(cluster: &Cluster, at: usize) {
     let lease = json!({ "role": "agent", "generation": 0, "pressure": null, "running": [] });
     let stream =
         format!("/v1/node/agent-stream?poll=true&cluster={}", node["cluster"].as_str().expect("one"));
-    let spec = wait_for("an instance to be placed", SOON, || {
+    let spec = wait_for("an instance to be placed", TIMEOUT, || {
         ask("POST", "/v1/node/lease", &own, Some(&lease))?;
         let plan = ask("GET", &stream, &own, None)?;
         Some(plan["instances"].as_object()?.values().next()?["spec"].clone())

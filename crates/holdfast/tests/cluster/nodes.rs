@@ -1,6 +1,6 @@
 //! A node whose own server is gone for good: another member of the cluster tells it what is new.
 
-use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::cluster::{Cluster, TIMEOUT};
 use holdfast_testkit::{Process, wait_for};
 
 /// The machine of the node; members are on the others.
@@ -24,10 +24,10 @@ fn edge(cluster: &Cluster, first: &[&str]) -> Process {
 #[test]
 fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     let mut cluster = Cluster::machines(OUTPOST + 1);
-    cluster.listen_for_others();
-    cluster.found(&[]);
+    cluster.listen_externally();
+    cluster.bootstrap(&[]);
     [1, 2].into_iter().for_each(|at| cluster.join(at));
-    cluster.all_vote(OUTPOST);
+    cluster.wait_voters(OUTPOST);
 
     // It is given one address, and the secret says what the cluster is known by.
     let made = cluster.cli(0, &["nodes", "join-token", "--json"]).executed().expect("a secret");
@@ -40,10 +40,10 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
         let leader = cluster.leader_of(&[0, 1, 2])?;
         acts_on(&cluster, leader).filter(|_| known.exists())
     };
-    let before = process.wait_until("its lease to be renewed", SOON, heard).expect("it is heard");
+    let before = process.wait_until("its lease to be renewed", TIMEOUT, heard).expect("it is heard");
 
     cluster.kill(0);
-    let leader = cluster.leader_among(&[1, 2]);
+    let leader = cluster.wait_leader(&[1, 2]);
     let server = format!("{}#{pin}", cluster.api(leader));
     let ask = |words: &[&str]| {
         let output = cluster.cli(leader, &[words, &["--server", &server, "--json"]].concat());
@@ -53,17 +53,17 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     let token = ask(&[&disable[..], &["--explain"]].concat())["token"].as_str().expect("a token").to_owned();
     ask(&[&disable[..], &["--confirm", &token]].concat());
     let newer = |than: u64| acts_on(&cluster, leader).filter(|plan| *plan > than);
-    let disabled = process.wait_until("the next plan", SOON, || newer(before)).expect("it went over");
+    let disabled = process.wait_until("the next plan", TIMEOUT, || newer(before)).expect("it went over");
 
     // One that starts while its server is gone finds the others on its disk.
     process.kill_hard();
     ask(&["nodes", "activate", "outpost"]);
     let _process = edge(&cluster, &[]);
-    wait_for("a plan after a restart", SOON, || newer(disabled)).expect("it went over again");
+    wait_for("a plan after a restart", TIMEOUT, || newer(disabled)).expect("it went over again");
 
     // A follower gets no leases. It asks the leader, and says what it does not know when there is none.
     let follower = if leader == 1 { 2 } else { 1 };
-    wait_for("the lease at a follower", SOON, || acts_on(&cluster, follower)).expect("the leader answers");
+    wait_for("the lease at a follower", TIMEOUT, || acts_on(&cluster, follower)).expect("the leader answers");
     cluster.kill(leader);
     let server = format!("{}#{pin}", cluster.api(follower));
     let output =

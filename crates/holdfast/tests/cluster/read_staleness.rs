@@ -1,9 +1,9 @@
 //! How old a read is, at members that stood still or were killed while others wrote: everything that was acknowledged
 //! before that must be in it.
 
-use holdfast_testkit::cluster::http_client::{self, Answer, Call, Lost};
-use holdfast_testkit::cluster::ledger::{Told, Writers};
-use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
+use holdfast_testkit::cluster::ledger::{Reported, Writers};
+use holdfast_testkit::cluster::{Cluster, TIMEOUT};
 use holdfast_testkit::net::Host;
 use holdfast_testkit::wait_for;
 use std::{
@@ -30,14 +30,14 @@ struct Read {
     age: Option<String>,
 }
 
-fn read(host: &Host, token: &str) -> Result<Answer, Lost> {
+fn read(host: &Host, token: &str) -> Result<Answer, TransportError> {
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str())];
     let call = Call { method: "GET", path: "/v1/tokens", headers: &headers, body: None };
-    http_client::call(host, &call, SOON)
+    http_client::call(host, &call, TIMEOUT)
 }
 
-fn answered(after: Instant, answer: Result<Answer, Lost>) -> Option<Read> {
+fn answered(after: Instant, answer: Result<Answer, TransportError>) -> Option<Read> {
     let answer = answer.ok().filter(|answer| answer.status == 200)?;
     let event = answer.header("holdfast-event")?.parse().expect("an event");
     Some(Read { after, event, age: answer.header("holdfast-age").map(str::to_owned) })
@@ -73,19 +73,19 @@ fn stands_still(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
 #[test]
 fn fm_cfg5_paused_or_killed_member_reports_staleness() {
     let mut cluster = Cluster::of_three();
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let follower = (leader + 1) % ALL.len();
     let others: Vec<usize> = ALL.into_iter().filter(|at| *at != follower).collect();
     let writers = Writers::eager(&cluster, &others);
-    writers.more(50);
+    writers.wait_executed(50);
     let mut reads = Vec::new();
     stands_still(&cluster, follower, &mut reads);
     cluster.kill(follower);
-    writers.more(200);
+    writers.wait_executed(200);
     cluster.start(follower);
     afterwards(&cluster, follower, &mut reads);
     // Until it has caught up the leader answers for it, which may take all that time.
-    wait_for("reads that the follower answers itself", SOON, || {
+    wait_for("reads that the follower answers itself", TIMEOUT, || {
         let sent = Instant::now();
         reads.extend(answered(sent, read(cluster.host(follower), cluster.token())));
         (reads.iter().filter(|read| read.age.is_some()).count() > 20).then_some(())
@@ -105,8 +105,8 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
         // An age is told in whole milliseconds, cut off.
         let since = read.after - age - Duration::from_millis(1);
         let newest =
-            ledger.0.iter().filter(|line| line.answered < since).filter_map(|line| match line.told {
-                Told::Executed(event) => Some(event),
+            ledger.0.iter().filter(|line| line.answered < since).filter_map(|line| match line.reported {
+                Reported::Executed(event) => Some(event),
                 _ => None,
             });
         let newest = newest.max().unwrap_or_default();
@@ -114,7 +114,7 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
     }
     let own = reads[..of_follower].iter().filter(|read| read.age.is_some()).count();
     assert!(own > 20 && reads.len() > of_follower, "{own} of {of_follower}, and {}", reads.len());
-    wait_for("its data to be fresh", SOON, || {
+    wait_for("its data to be fresh", TIMEOUT, || {
         // It may have been elected while the leader stood still, and says no age then.
         let age = answered(Instant::now(), read(cluster.host(follower), cluster.token()))?.age;
         age.map_or(Some(0), |age| age.parse::<u64>().ok()).filter(|age| *age < 1000)

@@ -2,8 +2,8 @@
 //! approved and published, and both happen once.
 
 use holdfast_testkit::cluster::http_client::Call;
-use holdfast_testkit::cluster::ledger::{Told, fresh, told};
-use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::cluster::ledger::{Reported, classify, new_request_id};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
 use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -19,13 +19,19 @@ pub struct Review {
 }
 
 /// Writes as the holder of this token.
-fn write(cluster: &Cluster, (at, token): (usize, &str), path: &str, id: &str, body: &Value) -> (Told, Value) {
+fn write(
+    cluster: &Cluster,
+    (at, token): (usize, &str),
+    path: &str,
+    id: &str,
+    body: &Value,
+) -> (Reported, Value) {
     let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str()), ("idempotency-key", id)];
     let call = Call { method: "POST", path, headers: &headers, body: Some(body) };
-    let answer = holdfast_testkit::cluster::http_client::call(cluster.host(at), &call, ANSWER);
-    let (told, words) = told(&answer);
-    (told, answer.map_or(Value::String(words), |answer| answer.body))
+    let answer = holdfast_testkit::cluster::http_client::call(cluster.host(at), &call, REQUEST_TIMEOUT);
+    let (reported, words) = classify(&answer);
+    (reported, answer.map_or(Value::String(words), |answer| answer.body))
 }
 
 /// Sends one request, again and again, until it is known to be executed: at which event, and what was said.
@@ -37,10 +43,10 @@ fn certainly(
     body: &Value,
 ) -> (u64, Value) {
     let mut last = Value::Null;
-    let executed = wait_for("a write to be executed", SOON, || {
+    let executed = wait_for("a write to be executed", TIMEOUT, || {
         let (outcome, answer) = write(cluster, (at, token), path, id, body);
         last = answer;
-        if let Told::Executed(event) = outcome { Some(event) } else { None }
+        if let Reported::Executed(event) = outcome { Some(event) } else { None }
     });
     let event = executed.unwrap_or_else(|error| panic!("{error}: {path} through {}: {last}", NAMES[at]));
     (event, last)
@@ -48,7 +54,7 @@ fn certainly(
 
 /// The same as the owner, of a request that is made for it.
 fn done(cluster: &Cluster, at: usize, path: &str, body: &Value) -> Value {
-    certainly(cluster, (at, cluster.token()), path, &fresh().to_string(), body).1
+    certainly(cluster, (at, cluster.token()), path, &new_request_id().to_string(), body).1
 }
 
 impl Review {
@@ -66,8 +72,8 @@ impl Review {
         let mut review = Self {
             seen: Value::Null,
             reviewer: made["result"]["secret"].as_str().expect("a secret").to_owned(),
-            approval: fresh().to_string(),
-            publishing: fresh().to_string(),
+            approval: new_request_id().to_string(),
+            publishing: new_request_id().to_string(),
             change,
         };
         let row = review.until(cluster, at, |row| row["stage"] == "in_review");
@@ -81,7 +87,7 @@ impl Review {
     }
 
     /// Approves what was seen, through one member: what was said.
-    pub fn approve(&self, cluster: &Cluster, at: usize) -> Told {
+    pub fn approve(&self, cluster: &Cluster, at: usize) -> Reported {
         write(cluster, (at, &self.reviewer), &self.path("approve"), &self.approval, &self.seen).0
     }
 
@@ -89,7 +95,7 @@ impl Review {
     fn until(&self, cluster: &Cluster, at: usize, fits: impl Fn(&Value) -> bool) -> Value {
         let path = format!("/v1/orgs/main/changes/{}", self.change);
         let mut last = None;
-        wait_for("a change to be so far", SOON, || {
+        wait_for("a change to be so far", TIMEOUT, || {
             last = cluster.get(at, &path).ok().map(|answer| answer.body["change"].clone());
             last.clone().filter(|row| fits(row))
         })
@@ -117,11 +123,17 @@ impl Review {
 
     /// Has it published by itself after a while, approved. When that is.
     pub fn schedule(&self, cluster: &Cluster, at: usize, after: Duration) -> SystemTime {
-        assert!(matches!(self.approve(cluster, at), Told::Executed(_)));
+        assert!(matches!(self.approve(cluster, at), Reported::Executed(_)));
         let time = SystemTime::now() + after;
         let ms = time.duration_since(UNIX_EPOCH).expect("after 1970").as_millis();
         let body = json!({ "at": u64::try_from(ms).expect("fits") });
-        certainly(cluster, (at, &self.reviewer), &self.path("schedule"), &fresh().to_string(), &body);
+        certainly(
+            cluster,
+            (at, &self.reviewer),
+            &self.path("schedule"),
+            &new_request_id().to_string(),
+            &body,
+        );
         time
     }
 
@@ -131,7 +143,7 @@ impl Review {
             let row = self.until(cluster, *at, |row| row["stage"] == "published");
             assert_eq!(row["release"], 1, "{row}");
         }
-        let events = cluster.same_everywhere(members);
+        let events = cluster.assert_consistent(members);
         for kind in ["change.approved", "change.published"] {
             let of_this = |event: &&Value| event["kind"] == kind && event["subject"]["id"] == self.change;
             assert_eq!(events.iter().filter(of_this).count(), 1, "{kind}, once");

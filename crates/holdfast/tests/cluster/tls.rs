@@ -3,7 +3,7 @@
 
 use holdfast_testkit::cluster::http_client::Call;
 use holdfast_testkit::cluster::ledger;
-use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, STEADY};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, STABLE_LEADER};
 use std::process::Stdio;
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -11,11 +11,11 @@ const ALL: [usize; 3] = [0, 1, 2];
 #[test]
 fn requests_forwarding_and_redirects_use_tls() {
     let mut cluster = Cluster::machines(ALL.len());
-    cluster.listen_for_others();
-    cluster.found(STEADY);
+    cluster.listen_externally();
+    cluster.bootstrap(STABLE_LEADER);
     ALL[1..].iter().for_each(|at| cluster.join(*at));
-    cluster.all_vote(ALL.len());
-    let leader = cluster.leader_among(&ALL);
+    cluster.wait_voters(ALL.len());
+    let leader = cluster.wait_leader(&ALL);
     let [one, two] = [1, 2].map(|step| (leader + step) % ALL.len());
 
     // What `cluster init` saved for its user names the address and the fingerprint.
@@ -30,7 +30,7 @@ fn requests_forwarding_and_redirects_use_tls() {
         let output = cli(one, &named(at), &["cluster", "status", "--json"]).executed().expect("a status");
         assert!(output.stdout.contains(pin), "{}", output.stdout);
     }
-    let id = ledger::fresh().to_string();
+    let id = ledger::new_request_id().to_string();
     let create = ["tokens", "create", "ci", "--role", "viewer", "--request-id", &id];
     cli(two, &named(one), &create).executed().expect("handed on");
     cluster.caught_up(&ALL);
@@ -40,11 +40,11 @@ fn requests_forwarding_and_redirects_use_tls() {
     }
 
     // Sent on to where the leader says it is, by a client that has the certificate of the authority.
-    let id = ledger::fresh().to_string();
+    let id = ledger::new_request_id().to_string();
     let headers = [("idempotency-key", id.as_str()), ("holdfast-forward", "redirect")];
     let body = ledger::token();
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&body) };
-    let sent_on = cluster.call(two, &call, ANSWER).expect("an answer");
+    let sent_on = cluster.call(two, &call, REQUEST_TIMEOUT).expect("an answer");
     let there = format!("{}/v1/tokens", cluster.api(leader));
     assert_eq!((sent_on.status, sent_on.header("location")), (307, Some(there.as_str())), "{sent_on:?}");
     let curl = |more: &[&str], url: &str| {
@@ -71,7 +71,7 @@ fn requests_forwarding_and_redirects_use_tls() {
     // And when the one that ran it is gone.
     let other = named(one);
     cluster.kill(leader);
-    cluster.leader_among(&[one, two]);
+    cluster.wait_leader(&[one, two]);
     cluster.caught_up(&[one, two]);
     let show = ["requests", "show", &id, "--server", &other];
     let output = cluster.cli(two, &show).executed().expect("known there");

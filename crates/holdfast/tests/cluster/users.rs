@@ -1,8 +1,8 @@
 //! A user who logged in on one member writes through another, and loses access on all at once.
 
 use holdfast_testkit::cluster::http_client::{self, Answer, Call};
-use holdfast_testkit::cluster::ledger::fresh;
-use holdfast_testkit::cluster::{Cluster, SOON};
+use holdfast_testkit::cluster::ledger::new_request_id;
+use holdfast_testkit::cluster::{Cluster, TIMEOUT};
 use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ fn call(
     body: &Value,
 ) -> Answer {
     let body = Some(body).filter(|body| !body.is_null());
-    http_client::call(cluster.host(at), &Call { method, path, headers, body }, SOON).expect("an answer")
+    http_client::call(cluster.host(at), &Call { method, path, headers, body }, TIMEOUT).expect("an answer")
 }
 
 /// Cookie and CSRF token of a new session.
@@ -31,23 +31,23 @@ fn login(cluster: &Cluster, at: usize) -> (String, String) {
 #[test]
 fn session_writes_via_leader_and_ends_with_its_member() {
     let mut cluster = Cluster::of_three();
-    let leader = cluster.leader_among(&[0, 1, 2]);
+    let leader = cluster.wait_leader(&[0, 1, 2]);
     let (at, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let bearer = format!("Bearer {}", cluster.token());
     let owner = |at: usize, what: (&str, &str), id: &str, body: &Value| {
         call(&cluster, at, what, &[("authorization", &bearer), ("idempotency-key", id)], body)
     };
     let ann = json!({ "name": "ann", "role": "admin", "password": PASSWORD });
-    let added = owner(leader, ("POST", "/v1/members"), &fresh().to_string(), &ann);
+    let added = owner(leader, ("POST", "/v1/members"), &new_request_id().to_string(), &ann);
     assert_eq!(added.status, 200, "{added:?}");
-    wait_for("the follower to know ann", SOON, || {
+    wait_for("the follower to know ann", TIMEOUT, || {
         let body = json!({ "name": "ann", "password": PASSWORD });
         (call(&cluster, at, ("POST", "/v1/login"), &[], &body).status == 200).then_some(())
     })
     .expect("known");
 
     let (cookie, csrf) = login(&cluster, at);
-    let id = fresh().to_string();
+    let id = new_request_id().to_string();
     let session = [
         ("cookie", cookie.as_str()),
         ("origin", "http://holdfast"),
@@ -77,7 +77,7 @@ fn session_writes_via_leader_and_ends_with_its_member() {
 
     by_token(&cluster, at, leader);
 
-    let gone = owner(leader, ("DELETE", "/v1/members/ann"), &fresh().to_string(), &Value::Null);
+    let gone = owner(leader, ("DELETE", "/v1/members/ann"), &new_request_id().to_string(), &Value::Null);
     assert_eq!(gone.status, 200, "{gone:?}");
     let late = call(
         &cluster,
@@ -103,7 +103,7 @@ fn by_token(cluster: &Cluster, at: usize, leader: usize) {
         let csrf = entered.header("location").and_then(|page| page.split('/').nth(2));
         [cookie, csrf].map(|secret| secret.unwrap_or_else(|| panic!("{entered:?}")).to_owned())
     };
-    let ([cookie, csrf], id) = (log_in(&[own]), fresh().to_string());
+    let ([cookie, csrf], id) = (log_in(&[own]), new_request_id().to_string());
     let first = [("cookie", &*cookie), own, ("holdfast-csrf", &*csrf)];
     let early = call(cluster, at, ("POST", "/v1/tokens"), &first, &Value::Null);
     assert_eq!(early.body["code"], "login_required", "it is not handed on: {early:?}");

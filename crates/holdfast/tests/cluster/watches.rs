@@ -3,11 +3,11 @@
 
 use crate::cluster::config_consistency::{self, Followed, Stream, ask, body, written};
 use holdfast_api::{ConfigNews, ConfigNewsPage, local_socket};
-use holdfast_client::{Client, Known, Platform, Remote, Settings, Source};
+use holdfast_client::{Client, Platform, Remote, Settings, Snapshot, Source};
 use holdfast_testkit::cluster::http_client::{self, Call};
-use holdfast_testkit::cluster::ledger::fresh;
-use holdfast_testkit::cluster::{Cluster, NAMES, SOON};
-use holdfast_testkit::net::{Host, Way};
+use holdfast_testkit::cluster::ledger::new_request_id;
+use holdfast_testkit::cluster::{Cluster, NAMES, TIMEOUT};
+use holdfast_testkit::net::{Direction, Host};
 use holdfast_testkit::wait_for;
 use holdfast_types::limits;
 use serde_json::json;
@@ -56,7 +56,7 @@ fn write_all(cluster: &Cluster, newest: &Arc<AtomicU32>) -> Vec<JoinHandle<()>> 
                 let value = json!({ "value": format!("{nth} {count}") });
                 let edit = json!({ "key": format!("writer/{nth}"), "put": { "set": value } });
                 let body = json!({ "edits": [edit] });
-                let (bearer, id) = (format!("Bearer {token}"), fresh().to_string());
+                let (bearer, id) = (format!("Bearer {token}"), new_request_id().to_string());
                 let headers = [("authorization", bearer.as_str()), ("idempotency-key", id.as_str())];
                 let call = Call { method: "POST", path: VALUES, headers: &headers, body: Some(&body) };
                 // Whatever became of it: the log numbers what was done, and that is what is compared.
@@ -170,7 +170,7 @@ impl Watch {
             }
         });
         let watch = Self { course, seen, thread };
-        wait_for("a watch to begin", SOON, || lock(&watch.seen).last())
+        wait_for("a watch to begin", TIMEOUT, || lock(&watch.seen).last())
             .unwrap_or_else(|error| panic!("{error}: {course:?} at {}", NAMES[first]));
         watch
     }
@@ -244,7 +244,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     written(&cluster, 0, ("POST", "/v1/orgs/main/config"), &json!({ "path": "load" }));
     cluster.caught_up(&ALL);
 
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let steady = ALL.into_iter().find(|at| *at != leader).expect("a follower");
     let courses = [(steady, Course::Stays), (0, Course::Roams), (1, Course::Roams), (2, Course::Polls)];
     let watches = courses.map(|(first, course)| Watch::begin(&cluster, first, course));
@@ -276,12 +276,12 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     cluster.signal(other, libc::SIGSTOP);
     until(&cluster, 45);
     cluster.signal(other, libc::SIGCONT);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     // One is cut off from the others, and answers watches that are further than itself.
-    cluster.host(leader).cut(Way::Both);
+    cluster.host(leader).cut(Direction::Both);
     until(&cluster, 60);
     cluster.host(leader).heal();
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     until(&cluster, 80);
     if let Some(leads) = cluster.leader_of(&ALL).filter(|leads| *leads != steady) {
         cluster.kill(leads);
@@ -329,10 +329,10 @@ fn next(stream: &mut Stream) -> (Option<String>, ConfigNews) {
 fn fm_cfg2_paused_leader_does_not_treat_newer_cursor_as_lost() {
     let cluster = Cluster::of_three();
     let mut written = Followed::begin(&cluster, &ALL);
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
     cluster.signal(leader, libc::SIGSTOP);
-    let other = cluster.leader_among(&rest);
+    let other = cluster.wait_leader(&rest);
     written.goes_on(&cluster, &rest);
     let open = |at: usize, last: Option<&str>| {
         let of = (cluster.host(at), cluster.token());
@@ -343,7 +343,7 @@ fn fm_cfg2_paused_leader_does_not_treat_newer_cursor_as_lost() {
     // It is asked before it goes on, so that it looks at this while it still takes itself for the leader.
     let mut stream = open(leader, id.as_deref());
     cluster.signal(leader, libc::SIGCONT);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     written.goes_on(&cluster, &[other]);
     let (_, one) = next(&mut stream);
     assert_eq!((all.whole, one.whole, one.release), (true, false, all.release + 1), "{one:?}");
@@ -396,18 +396,18 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
     let runtime = tokio::runtime::Runtime::new().expect("an event loop");
     drop(runtime.spawn(client.run(CancellationToken::new())));
     let reads = |count: u32| {
-        let is_read = |known: &Known| known.get::<u32>("count").is_ok_and(|read| read.value == count);
-        let live = || Some(config.known()).filter(|known| known.source == Source::Live && is_read(known));
+        let is_read = |known: &Snapshot| known.get::<u32>("count").is_ok_and(|read| read.value == count);
+        let live = || Some(config.snapshot()).filter(|known| known.source == Source::Live && is_read(known));
         wait_for("a client to read what was written last", PART, live)
-            .unwrap_or_else(|error| panic!("{error}: {count}, {:?}", config.known()));
+            .unwrap_or_else(|error| panic!("{error}: {count}, {:?}", config.snapshot()));
     };
     reads(3);
 
     let apart = ALL.into_iter().max_by_key(|at| platform[*at].callers.load(Ordering::Relaxed));
     let apart = apart.expect("the one that it follows");
     let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != apart).collect();
-    cluster.host(apart).cut(Way::Both);
-    cluster.leader_among(&rest);
+    cluster.host(apart).cut(Direction::Both);
+    cluster.wait_leader(&rest);
     written.goes_on(&cluster, &rest);
     reads(5);
 
@@ -415,7 +415,7 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
     let of = (cluster.host(apart), cluster.token());
     let page = |path: &str| read_page(of, path, None, IMPATIENCE);
     let old =
-        wait_for("its age", SOON, || page(config_consistency::WATCH).filter(|page| page.age_ms.is_some()));
+        wait_for("its age", TIMEOUT, || page(config_consistency::WATCH).filter(|page| page.age_ms.is_some()));
     let old = old.expect("a page");
     assert_eq!(old.news.last().map(values).as_deref(), Some("count=3"));
     assert!(old.age_ms >= Some(holdfast_server::STALE_AFTER.as_ms()), "{old:?}");
@@ -424,7 +424,7 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
     assert!(more.news.is_empty(), "{more:?}");
 
     cluster.host(apart).heal();
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     written.ends(&cluster, &ALL);
     reads(8);
 }

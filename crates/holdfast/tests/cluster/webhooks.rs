@@ -2,7 +2,7 @@
 
 use crate::cluster::config_rollouts::post;
 use holdfast_rt::Failpoint;
-use holdfast_testkit::cluster::{Cluster, SOON, STEADY};
+use holdfast_testkit::cluster::{Cluster, STABLE_LEADER, TIMEOUT};
 use holdfast_testkit::{Receiver, wait_for};
 use serde_json::{Value, json};
 use std::net::TcpListener;
@@ -18,10 +18,10 @@ fn change(cluster: &Cluster, value: u32) {
 fn events_arrive_in_order_when_sender_dies_before_ack() {
     let mut cluster = Cluster::machines(4);
     cluster.serve_with(&["--webhook-allow", "10.77.0.0/24"]);
-    cluster.found(STEADY);
+    cluster.bootstrap(STABLE_LEADER);
     cluster.join(1);
     cluster.join(2);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     let machine = cluster.host(3);
     let listener = machine.inside(|| TcpListener::bind((machine.address(), 8000))).expect("a port");
     let receiver = Receiver::start(listener).expect("a receiver");
@@ -30,18 +30,18 @@ fn events_arrive_in_order_when_sender_dies_before_ack() {
     cluster.cli(0, &create).executed().expect("a webhook");
     let mut value = 0;
     for _ in 0..3 {
-        let leader = cluster.leader_among(&ALL);
+        let leader = cluster.wait_leader(&ALL);
         cluster.arm(leader, Failpoint::WebhookArrived, 5);
         for _ in 0..12 {
             value += 1;
             change(&cluster, value);
         }
-        cluster.killed_at(leader, Failpoint::WebhookArrived);
+        cluster.wait_killed(leader, Failpoint::WebhookArrived);
         change(&cluster, value + 100);
         cluster.start(leader);
-        cluster.all_vote(3);
+        cluster.wait_voters(3);
     }
-    wait_for("the webhook to get everything", SOON, || {
+    wait_for("the webhook to get everything", TIMEOUT, || {
         let row = &cluster.get(0, "/v1/orgs/main/webhooks").ok()?.body["rows"][0];
         // A member that has just started may not know all of them yet.
         (row["waiting"] == 0 && row["delivered"].as_u64() >= Some(39)).then_some(())

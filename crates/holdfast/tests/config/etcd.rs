@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Etcd {
     url: String,
@@ -37,7 +37,7 @@ impl Etcd {
             curl.args(["--silent", "--fail", "--max-time", "1", &format!("{url}/health")]).args(pass);
             curl.stdout(Stdio::null()).status().is_ok_and(|ended| ended.success()).then_some(())
         };
-        process.wait_until("etcd", SOON, answers).expect("an etcd that answers");
+        process.wait_until("etcd", TIMEOUT, answers).expect("an etcd that answers");
         Self { url, pass: pass.iter().map(|word| (*word).to_owned()).collect(), _process: process }
     }
 

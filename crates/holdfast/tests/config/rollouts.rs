@@ -5,12 +5,12 @@ use holdfast_testkit::wait_for;
 use serde_json::Value;
 use std::time::Duration;
 
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Waits until each of these clients says that it has this release, and is to have it.
 fn have(server: &ConfigServer, wanted: &[(&str, u64)]) {
     let mut last = Value::Null;
-    let there = wait_for("clients to say what they have", SOON, || {
+    let there = wait_for("clients to say what they have", TIMEOUT, || {
         last = server.owner("config clients shop --json").json();
         let has = |(client, release): &(&str, u64)| {
             let row = last.as_array()?.iter().find(|row| row["client"] == *client)?;
@@ -58,7 +58,7 @@ fn staged_release_halts_on_unhealthy_canary() {
     server.run(OWNER, &stages, b"").done();
     server.owner("config submit --yes").done();
     server.run(OWNER, &["config", "publish", "--yes", "--stages", "canary:10m;100%:10m"], b"").done();
-    let paused = wait_for("the release to be paused", SOON, || {
+    let paused = wait_for("the release to be paused", TIMEOUT, || {
         let shown = server.owner("config rollout show shop").done().out;
         shown
             .contains("paused: 1 of 1 clients that have it are unhealthy, for example canary: ")

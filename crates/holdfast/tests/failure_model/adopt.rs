@@ -1,6 +1,6 @@
 //! A control plane that was taken back: what runs goes on untouched until an operator adopts it.
 
-use super::{DeployedApp, SOON, counted, meanwhile, processes};
+use super::{DeployedApp, TIMEOUT, counted, meanwhile, processes};
 use holdfast_testkit::{Cli, Role, Running, get_blocking, wait_for};
 use serde_json::Value;
 use std::{collections::BTreeSet, fs, os::unix::fs::PermissionsExt, time::Duration};
@@ -18,7 +18,7 @@ impl DeployedApp {
 
     /// The nodes that nothing is pushed to, once both have said what they hold.
     fn apart(&self) -> Vec<Value> {
-        wait_for("both nodes to say what they hold", SOON, || {
+        wait_for("both nodes to say what they hold", TIMEOUT, || {
             let status = self.cli(&["cluster", "status", "--json"]).json().ok()?;
             let rows = status["apart"].as_array()?.clone();
             let knows = |row: &Value| {
@@ -142,7 +142,7 @@ fn fm_b_workloads_unknown_after_restore_run_until_adopted() {
 
     let done = app.adopt();
     assert!(done["event"].as_u64().is_some(), "{done}");
-    wait_for("version 1 to be served again", SOON, || (app.version()? == "v1").then_some(()))
+    wait_for("version 1 to be served again", TIMEOUT, || (app.version()? == "v1").then_some(()))
         .expect("served");
     app.converged();
     let after = app.platform.running();
@@ -170,7 +170,7 @@ fn fm_b_instances_get_restored_logs_secret_versions() {
     app.apart();
     app.set("API_KEY", "right", &["--no-wait"]).executed().expect("version 1 again");
     // What an adoption would do is shown, and must be the same when it is confirmed.
-    wait_for("an instance with it to be placed", SOON, || {
+    wait_for("an instance with it to be placed", TIMEOUT, || {
         let listed = app.done(&["secrets", "list", "--app", "demo", "--json"]);
         listed["instances"].as_array()?.iter().any(|one| one["version"] == 1).then_some(())
     })

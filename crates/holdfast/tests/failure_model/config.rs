@@ -1,7 +1,7 @@
 //! CFG9 from inside of instances: the configuration that a manifest names, in files that change in place and
 //! are there when nothing else is.
 
-use super::{DeployedApp, HOST, SOON, are_two, processes};
+use super::{DeployedApp, HOST, TIMEOUT, are_two, processes};
 use holdfast_testkit::{Cli, Manifest, Role, Running, wait_for};
 
 /// What one instance finds below `/run/config`.
@@ -24,7 +24,7 @@ impl DeployedApp {
 
     /// Waits until two instances run and both find this greeting.
     fn both_greet(&self, greeting: &str) -> Vec<Running> {
-        wait_for("both instances to have their configuration", SOON, || {
+        wait_for("both instances to have their configuration", TIMEOUT, || {
             let running = self.platform.running();
             let greets = |one: &Running| found(one, "shop.prod/values/greeting").as_deref() == Some(greeting);
             (are_two(&running) && running.iter().all(greets)).then_some(running)

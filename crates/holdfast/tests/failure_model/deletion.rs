@@ -1,7 +1,7 @@
 //! Guarded acts beyond the cluster, on real processes: what is deleted stops and is routed no more, what
 //! is not goes on, and a node that is disabled is empty.
 
-use super::{DeployedApp, HOST, SOON, counted, processes};
+use super::{DeployedApp, HOST, TIMEOUT, counted, processes};
 use holdfast_testkit::{Load, Manifest, Role, Routes, Running, Target, free_ports, get_blocking, wait_for};
 use serde_json::Value;
 use std::{collections::BTreeSet, time::Duration};
@@ -19,7 +19,7 @@ impl DeployedApp {
 
     /// The instances that run, once there are so many.
     fn running(&self, count: usize) -> Vec<Running> {
-        wait_for("the instances that are wanted", SOON, || {
+        wait_for("the instances that are wanted", TIMEOUT, || {
             let running = self.platform.running();
             (running.len() == count).then_some(running)
         })
@@ -51,17 +51,17 @@ fn deletion_stops_app_and_leaves_others_running() {
         app.running(3).into_iter().filter(|one| !first.contains(&one.instance)).collect();
     let untouched = processes(&kept);
     let route = Target::plain(port);
-    wait_for("the other app to answer", SOON, || app.is_answered(&route).then_some(())).expect("answered");
+    wait_for("the other app to answer", TIMEOUT, || app.is_answered(&route).then_some(())).expect("answered");
     let load = Load::start(&Routes { tls: route.clone(), tcp: route.clone() }).expect("a load");
 
     let done = app.confirmed(&["apps", "delete", "demo", "--reason", "over"]);
     assert!(done["event"].as_u64().is_some(), "{done}");
     for target in [&app.routes.tls, &app.routes.tcp] {
-        wait_for("a route that is gone", SOON, || (!app.is_answered(target)).then_some(())).expect("gone");
+        wait_for("a route that is gone", TIMEOUT, || (!app.is_answered(target)).then_some(())).expect("gone");
     }
     let left = app.running(1);
     assert_eq!(processes(&left), untouched, "the other app runs as before");
-    wait_for("nothing of it to be left", SOON, || {
+    wait_for("nothing of it to be left", TIMEOUT, || {
         let nodes = app.platform.cli(&["nodes", "list", "--json"]).ok()?.json().ok()?;
         let used = nodes
             .as_array()?
@@ -115,7 +115,7 @@ fn disabled_node_stops_instances_until_activated() {
     app.converged();
     app.confirmed(&disable);
     app.running(0);
-    wait_for("the node to be removed", SOON, || {
+    wait_for("the node to be removed", TIMEOUT, || {
         let remove = ["nodes", "remove", &name, "--explain", "--json"];
         let explained = app.platform.cli(&remove).ok()?;
         (explained.code == 0).then_some(())

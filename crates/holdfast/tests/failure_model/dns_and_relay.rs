@@ -1,6 +1,6 @@
 //! Names, and apps that listen on IPv4 alone, while the agent is gone: both have a process of their own.
 
-use super::SOON;
+use super::TIMEOUT;
 use holdfast_testkit::{Debian, Platform, Role, free_ports, wait_for};
 use std::{
     io::{Read, Write},
@@ -73,7 +73,7 @@ attempts = 1
         layout.display()
     );
     platform.apply(&manifest).expect("an answer").executed().expect("it is deployed");
-    wait_for("an answer", SOON, || is_served(connect(port)?).then_some(())).expect("an answer");
+    wait_for("an answer", TIMEOUT, || is_served(connect(port)?).then_some(())).expect("an answer");
     assert!(looked_up(&platform, "web.internal").contains("Name:\tweb.internal"));
 
     let open = connect(port).expect("a connection");

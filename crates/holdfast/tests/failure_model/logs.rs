@@ -1,6 +1,6 @@
 //! Following logs across releases.
 
-use super::{DeployedApp, SOON};
+use super::{DeployedApp, TIMEOUT};
 use holdfast_testkit::{Process, wait_for};
 use std::fs;
 
@@ -11,7 +11,7 @@ fn log_follow_continues_across_releases() {
     command.args(["logs", "--follow", "--app", "demo", "--server", &app.platform.url()]);
     let follower = Process::start(app.dir.path(), "follower", &mut command).expect("it starts");
     let says = |text: &str| {
-        wait_for(text, SOON, || fs::read_to_string(follower.log()).ok()?.contains(text).then_some(()))
+        wait_for(text, TIMEOUT, || fs::read_to_string(follower.log()).ok()?.contains(text).then_some(()))
             .expect("it is printed");
     };
     says("demo-app v1 serves");

@@ -26,7 +26,7 @@ use std::{
 
 const HOST: &str = "shop.example";
 /// How long a wait for something that must happen may take.
-const SOON: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A platform with version 1 deployed and served, in a directory of its own.
 struct DeployedApp {
@@ -79,7 +79,7 @@ impl DeployedApp {
     /// Waits until both ways in are answered.
     fn answered(&self) {
         for target in [&self.routes.tls, &self.routes.tcp] {
-            wait_for("an answer on every route", SOON, || {
+            wait_for("an answer on every route", TIMEOUT, || {
                 let answer = get_blocking(target, "/", Duration::from_secs(3)).ok()?;
                 (answer.status == 200).then_some(())
             })
@@ -89,7 +89,7 @@ impl DeployedApp {
 
     /// Waits until the control plane says that all is as declared.
     fn converged(&self) {
-        wait_for("everything to be as declared", SOON, || {
+        wait_for("everything to be as declared", TIMEOUT, || {
             let status = self.platform.cli(&["status", "--app", "demo", "--json"]).ok()?.json().ok()?;
             (status["converged"] == true).then_some(())
         })
@@ -98,7 +98,7 @@ impl DeployedApp {
 
     /// The two instances that run, by `/proc`.
     fn two(&self) -> Vec<Running> {
-        wait_for("two instances to run", SOON, || Some(self.platform.running()).filter(|all| are_two(all)))
+        wait_for("two instances to run", TIMEOUT, || Some(self.platform.running()).filter(|all| are_two(all)))
             .expect("two instances")
     }
 
@@ -109,12 +109,12 @@ impl DeployedApp {
         let victim = self.two().remove(0);
         victim.main().kill(libc::SIGKILL);
         let id = victim.instance.as_str();
-        wait_for("the killed instance to run again", SOON, || {
+        wait_for("the killed instance to run again", TIMEOUT, || {
             let now = self.platform.running();
             now.iter().find(|one| one.instance == id && one.main() != victim.main()).map(drop)
         })
         .expect("a restart");
-        wait_for("the edge to send to it again", SOON, || {
+        wait_for("the edge to send to it again", TIMEOUT, || {
             (self.platform.metrics().ok()?.of_instance(OPEN, id) > 0).then_some(())
         })
         .expect("the instance in use");
@@ -310,7 +310,7 @@ fn fm_k_only_cached_images_deploy_without_registry() {
     written.executed().expect("version 2 declared");
     registry.kill_hard();
     platform.start_agent().expect("the agent again");
-    wait_for("an instance that says image_unavailable", SOON, || {
+    wait_for("an instance that says image_unavailable", TIMEOUT, || {
         let rows = platform.cli(&["ps", "--app", "demo", "--json"]).ok()?.stdout;
         rows.contains("image_unavailable").then_some(())
     })
@@ -320,7 +320,7 @@ fn fm_k_only_cached_images_deploy_without_registry() {
 
     // The registry is back; recovery is automatic.
     registry.resume().expect("the registry again");
-    wait_for("version 2 to answer", SOON, || {
+    wait_for("version 2 to answer", TIMEOUT, || {
         let answer = get_blocking(&app.routes.tcp, "/version", Duration::from_secs(3)).ok()?;
         (answer.body == b"v2\n").then_some(())
     })

@@ -1,7 +1,7 @@
 //! Secrets on real processes: a rotation that stops half way, a node that cannot have them, and a whole run
 //! after which every byte that is left is searched.
 
-use super::{DeployedApp, HOST, SOON, are_two, counted, meanwhile};
+use super::{DeployedApp, HOST, TIMEOUT, are_two, counted, meanwhile};
 use holdfast_testkit::{Cli, Manifest, Receiver, Role, Running, wait_for};
 use serde_json::Value;
 use std::{
@@ -49,7 +49,7 @@ impl DeployedApp {
 
     /// Waits until both instances find this in their file.
     pub(super) fn both_find(&self, text: &str) {
-        wait_for("both instances to have their secrets", SOON, || {
+        wait_for("both instances to have their secrets", TIMEOUT, || {
             let running = self.platform.running();
             let all = are_two(&running) && running.iter().all(|one| given(one).as_deref() == Some(text));
             all.then_some(())
@@ -66,7 +66,7 @@ impl DeployedApp {
     /// Gives the secret another value; server and agent are killed when one instance has it and one has not.
     fn rotate_half_way(&mut self, old: &str, new: &str) {
         self.set("API_KEY", new, &["--no-wait"]).executed().expect("set");
-        wait_for("the first instance with the new version", SOON, || self.one_has(new).then_some(()))
+        wait_for("the first instance with the new version", TIMEOUT, || self.one_has(new).then_some(()))
             .expect("it begins");
         self.platform.kill_hard(Role::Server);
         self.platform.kill_hard(Role::Agent);
@@ -131,7 +131,7 @@ fn fm_i2_unavailable_secret_blocks_only_its_instance() {
         .for_each(|path| fs::write(path, "damaged").expect("damaged"));
     let [victim, other] = <[Running; 2]>::try_from(app.two()).expect("two run");
     victim.main().kill(libc::SIGKILL);
-    wait_for("the reason by its name", SOON, || {
+    wait_for("the reason by its name", TIMEOUT, || {
         let rows = app.json(&["ps"]);
         let rows = rows.as_array()?.iter();
         let mut own = rows.filter(|row| row["id"] == victim.instance.as_str());
@@ -228,7 +228,7 @@ fn told(app: &DeployedApp, forms: &[Vec<u8>]) {
         assert!(!holds(output.stderr.as_bytes(), forms), "{what:?}: {}", output.stderr);
     }
     for role in [Role::Server, Role::Agent, Role::Edge] {
-        let at = app.platform.figures_at(role);
+        let at = app.platform.metrics_address(role);
         let figures =
             holdfast_testkit::get_plain(&at, "/metrics", std::time::Duration::from_secs(5)).expect("figures");
         assert_eq!(figures.status, 200, "{role:?}");
@@ -306,7 +306,7 @@ fn a_whole_run(app: &mut DeployedApp) {
     CONFIGURED[..2].iter().for_each(|value| app.configure("set", value));
     app.configure("draft", CONFIGURED[2]);
     app.require("API_KEY");
-    let waits = wait_for("the deploy to say what it waits for", SOON, || {
+    let waits = wait_for("the deploy to say what it waits for", TIMEOUT, || {
         let status = app.json(&["status"]);
         status["why"].to_string().contains("holdfast secrets set API_KEY").then_some(())
     });
@@ -332,7 +332,7 @@ fn a_whole_run(app: &mut DeployedApp) {
     assert_eq!(revealed(app, &rescuer), [SECRETS[0], CONFIGURED[1]]);
     app.run(&["cluster", "snapshot"]).executed().expect("a snapshot");
     app.run(&["cluster", "backup"]).executed().expect("a backup");
-    wait_for("a backup", SOON, || fs::read_dir(app.backups()).ok()?.next().map(drop)).expect("made");
+    wait_for("a backup", TIMEOUT, || fs::read_dir(app.backups()).ok()?.next().map(drop)).expect("made");
     app.platform.cut_power().expect("nothing left");
     app.platform.start_agent().expect("the agent, without a server");
     app.platform.start_edge().expect("the edge, without a server");
@@ -349,7 +349,7 @@ fn secrets_never_leak_during_full_run() {
     a_whole_run(&mut app);
     let forms: Vec<Vec<u8>> = SECRETS.iter().chain(&CONFIGURED).flat_map(|value| forms(value)).collect();
     told(&app, &forms);
-    wait_for("the webhook to be told of two writes and a draft", SOON, || {
+    wait_for("the webhook to be told of two writes and a draft", TIMEOUT, || {
         (ears.messages().len() >= 3).then_some(())
     })
     .expect("told");

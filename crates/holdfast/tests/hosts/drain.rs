@@ -53,7 +53,7 @@ fn drain_a_host(page: &mut Page) -> Outcome {
     let status = |target, path| hosts.get(target, path).ok().map(|answer| answer.status);
     hosts.wait("the table", || (status(&edges[0].1, "/create")? == 200).then_some(()))?;
     let load = hosts.client().inside(|| Load::light(&edges, "/", Duration::from_millis(250)))?;
-    hosts.wait("rows from both instances", || (load.look().hosts.len() == 2).then_some(()))?;
+    hosts.wait("rows from both instances", || (load.peek().hosts.len() == 2).then_some(()))?;
     load.settle()?;
     let before = load.take();
 
@@ -67,13 +67,13 @@ fn drain_a_host(page: &mut Page) -> Outcome {
     // No other host may take the instance, until the operator provides one.
     let words = [("NODE", "h2"), ("OTHER", "h0"), ("APP", "shop")];
     hosts.cli(&["nodes", "drain", "h2"])?.executed()?;
-    hosts.wait("the reason", || page.says("look", &hosts, &words).contains("drain stuck").then_some(()))?;
-    page.walk("cancel", &hosts, &words);
-    page.walk("label", &hosts, &[("OTHER", "h0"), ("NAME=VALUE", "tier=web")]);
-    page.walk("over", &hosts, &words);
+    hosts.wait("the reason", || page.output("look", &hosts, &words).contains("drain stuck").then_some(()))?;
+    page.run("cancel", &hosts, &words);
+    page.run("label", &hosts, &[("OTHER", "h0"), ("NAME=VALUE", "tier=web")]);
+    page.run("over", &hosts, &words);
     assert!(hosts.running(2).is_empty());
     hosts.wait("rows from the new instance", || {
-        load.look().hosts.keys().find(|host| !before.hosts.contains_key(*host)).map(drop)
+        load.peek().hosts.keys().find(|host| !before.hosts.contains_key(*host)).map(drop)
     })?;
     load.settle()?;
     let during = load.stop();

@@ -2,7 +2,7 @@
 
 use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed};
 use crate::runbooks::page::Page;
-use holdfast_testkit::{Outcome, Traffic, net::Way};
+use holdfast_testkit::{Outcome, Traffic, net::Direction};
 
 #[test]
 fn fm_e1_other_edges_and_deploys_survive_edge_loss() {
@@ -17,25 +17,25 @@ fn lose_an_edge(page: &mut Page) -> Outcome {
     let url = fixture.hosts.url();
     let words = [("NODE", "h1"), ("DATA", data.as_str()), ("SERVER", url.as_str())];
     fixture.hosts.wait("its address in the records", || {
-        page.says("dns", &fixture.hosts, &words).contains("A 10.77.0.2").then_some(())
+        page.output("dns", &fixture.hosts, &words).contains("A 10.77.0.2").then_some(())
     })?;
 
     fixture.hosts.kill(1)?;
     fixture.wait_state(1, "offline")?;
-    assert!(page.says("look", &fixture.hosts, &words).contains("demo.example"));
-    let records = page.says("dns", &fixture.hosts, &words);
+    assert!(page.output("look", &fixture.hosts, &words).contains("demo.example"));
+    let records = page.output("dns", &fixture.hosts, &words);
     assert!(records.contains("A 10.77.0.1") && !records.contains("A 10.77.0.2"), "{records}");
 
     // It has its routes and its tunnel from its disk.
-    fixture.hosts.cut(1, Traffic::Control, Way::Both);
-    page.walk("start", &fixture.hosts, &words);
+    fixture.hosts.cut(1, Traffic::Control, Direction::Both);
+    page.run("start", &fixture.hosts, &words);
     fixture.hosts.start(1)?;
     fixture.wait_answers_from(1, &fixture.ready_on(&[0, 2])?)?;
     fixture.hosts.heal();
     fixture.wait_state(1, "active")?;
 
     // A deploy does not wait for an edge that is cut off, which catches up afterwards.
-    for (way, version) in [(Way::In, "v2"), (Way::Out, "v1"), (Way::Both, "v2")] {
+    for (way, version) in [(Direction::In, "v2"), (Direction::Out, "v1"), (Direction::Both, "v2")] {
         fixture.hosts.cut(1, Traffic::All, way);
         fixture.wait_state(1, "offline")?;
         fixture.hosts.apply(&fixture.manifest(version, ""), &[])?.executed()?;
@@ -43,7 +43,7 @@ fn lose_an_edge(page: &mut Page) -> Outcome {
         fixture.wait_full_strength(&[0, 2])?;
     }
     for step in ["drain", "activate", "over"] {
-        page.walk(step, &fixture.hosts, &words);
+        page.run(step, &fixture.hosts, &words);
     }
     fixture.load(0).settle()?;
     assert_none_failed(&fixture.load(0).take(), "at the other edge");

@@ -2,7 +2,7 @@
 
 use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed};
 use crate::runbooks::page::Page;
-use holdfast_testkit::{Hosts, Outcome, Site, Traffic, net::Way};
+use holdfast_testkit::{Hosts, Outcome, Site, Traffic, net::Direction};
 
 #[test]
 fn fm_f1_dead_host_is_replaced_and_rejoins_safely() {
@@ -24,15 +24,15 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     let mut new = fixture.hosts.instances("demo")?;
     new.retain(|row| before.iter().all(|old| old["id"] != row["id"]));
     assert!(new.len() == 1 && !addresses.contains(&&new[0]["address"]), "{new:?}");
-    assert!(page.says("look", &fixture.hosts, &words).contains("offline"));
-    page.walk("over", &fixture.hosts, &words);
+    assert!(page.output("look", &fixture.hosts, &words).contains("offline"));
+    page.run("over", &fixture.hosts, &words);
 
     assert_eq!(fixture.hosts_of("cron"), [0; 0], "a unique process waits for the confirmation");
-    page.walk("confirm", &fixture.hosts, &words);
+    page.run("confirm", &fixture.hosts, &words);
     fixture.hosts.wait("the unique process to run elsewhere", || fixture.hosts_of("cron").pop())?;
 
     // The worst return: it starts its stored plan, the edges reach it, and no server corrects it.
-    fixture.hosts.cut(2, Traffic::Control, Way::Both);
+    fixture.hosts.cut(2, Traffic::Control, Direction::Both);
     fixture.hosts.start(2)?;
     let address = before.iter().find(|row| row["id"] == old).and_then(|row| row["address"].as_str());
     let address = format!("[{}]:8080", address.expect("an address"));
@@ -62,7 +62,7 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     let metrics = fixture
         .hosts
         .host(2)
-        .inside(|| holdfast_testkit::get_plain("127.0.0.1:7073", "/metrics", Hosts::SOON))?;
+        .inside(|| holdfast_testkit::get_plain("127.0.0.1:7073", "/metrics", Hosts::TIMEOUT))?;
     let metrics = String::from_utf8_lossy(&metrics.body).into_owned();
     // An agent that acts on its stored plan first counts the instances as crashed, then starts them.
     for counter in ["holdfast_agent_crashes_total 0", "holdfast_agent_starts_total 0"] {
@@ -73,7 +73,7 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     assert_eq!(tally.answers_from(&old), 0, "an instance that was replaced got requests");
 
     for step in ["drain", "activate", "disable", "remove", "over"] {
-        page.walk(step, &fixture.hosts, &words);
+        page.run(step, &fixture.hosts, &words);
     }
     assert!(fixture.hosts.node(2).is_err() && fixture.hosts.node(1).is_ok());
     assert_none_failed(&fixture.take()?, "the removal");
@@ -102,7 +102,7 @@ fn fm_a2_hosts_reconnect_after_power_cut_without_server() -> Outcome {
 #[test]
 fn fm_f1_host_with_one_way_partition_is_replaced() -> Outcome {
     let fixture = MultiHostCluster::serving("6s")?;
-    for way in [Way::In, Way::Out] {
+    for way in [Direction::In, Direction::Out] {
         let old = fixture.ready_on(&[2])?.pop_first().expect("each host has an instance");
         fixture.hosts.cut(2, Traffic::All, way);
         fixture.wait_full_strength(&[0, 1])?;
@@ -114,7 +114,7 @@ fn fm_f1_host_with_one_way_partition_is_replaced() -> Outcome {
         let tally = fixture.take()?;
         assert_none_failed(&tally, &format!("after the cut {way:?}"));
         assert_eq!(tally.answers_from(&old), 0, "an instance that was replaced got requests");
-        if way == Way::In {
+        if way == Direction::In {
             fixture.wait_linked()?;
             fixture.hosts.cli(&["restart", "--app", "demo"])?.executed()?;
             fixture.wait_spread()?;

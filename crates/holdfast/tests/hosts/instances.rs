@@ -70,7 +70,7 @@ impl Instance {
         query.extend([0, 0, kind, 0, 1]);
         let (mut answer, socket) =
             ([0; 512], self.inside(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket"));
-        socket.set_read_timeout(Some(Hosts::SOON)).expect("set");
+        socket.set_read_timeout(Some(Hosts::TIMEOUT)).expect("set");
         socket.send_to(&query, (resolver, 53)).expect("sent");
         let length = socket.recv(&mut answer).expect("an answer");
         // Each record has 12 bytes before its address.
@@ -182,7 +182,7 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
     let of_shop: Vec<_> = of_shop.map(|ip| (far_shop, SocketAddr::new(ip, HTTP))).collect();
     assert_eq!(of_shop.len(), 4);
     for (from, to) in of_db.as_flattened().iter().map(|to| (shop, *to)).chain(of_shop) {
-        assert_eq!(from.connect(to, Hosts::SOON), Ok(()), "to {to}");
+        assert_eq!(from.connect(to, Hosts::TIMEOUT), Ok(()), "to {to}");
     }
     let service = hosts.host(1).inside(|| TcpListener::bind("[::]:0")).expect("a service of the host");
     let host = Ipv6Addr::from_bits(db.address.to_bits() >> 64 << 64 | 1);
@@ -190,7 +190,7 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
     let closed = of_db.as_flattened().iter().map(|to| (blog, *to));
     for (from, to) in closed.chain([(db, (shop.address, HTTP).into()), (shop, service)]) {
         let refused = [Err(ErrorKind::PermissionDenied), Err(ErrorKind::HostUnreachable)];
-        assert!(refused.contains(&from.connect(to, Hosts::SOON)), "to {to}");
+        assert!(refused.contains(&from.connect(to, Hosts::TIMEOUT)), "to {to}");
     }
 
     // As if the sender had a newer plan than the receiver, which must neither admit nor refuse the connection.
@@ -199,6 +199,6 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
     for to in [of_db[0][1], of_db[1][0]] {
         assert_eq!(blog.connect(to, Duration::from_secs(1)), Err(ErrorKind::TimedOut), "to {to}");
     }
-    assert_eq!(shop.connect(service, Hosts::SOON), Err(ErrorKind::PermissionDenied));
+    assert_eq!(shop.connect(service, Hosts::TIMEOUT), Err(ErrorKind::PermissionDenied));
     assert_nothing_leaves_without_the_tunnel(hosts, shop, [of_db[0][0], of_db[1][0]])
 }

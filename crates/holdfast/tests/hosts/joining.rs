@@ -1,7 +1,7 @@
 //! `holdfast join`, and the way in from outside: `holdfast dns` and `holdfast doctor`.
 
 use crate::hosts::multi_host_cluster::{MultiHostCluster, directory};
-use holdfast_testkit::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Way};
+use holdfast_testkit::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Direction};
 use std::{fs, path::Path, process::Command};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_holdfast");
@@ -28,7 +28,7 @@ fn assert_refused(hosts: &Hosts, prefix: &[&str], arguments: &[&str], why: &str)
 fn joined(hosts: &Hosts, log: &str, arguments: &[&str]) -> Outcome<Process> {
     let mut process = Process::start(hosts.dir(), log, &mut join(hosts, &[], arguments))?;
     let log = process.log().to_owned();
-    process.wait_until("the node to be ready", Hosts::SOON, || {
+    process.wait_until("the node to be ready", Hosts::TIMEOUT, || {
         fs::read_to_string(&log).ok()?.contains("node h1 is ready: agent, edge").then_some(())
     })?;
     Ok(process)
@@ -80,7 +80,7 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
         let text = fs::read(format!("/proc/{}/{part}", first.pid())).expect("it runs");
         assert!(!String::from_utf8_lossy(&text).contains(token), "the token is in its {part}");
     }
-    first.terminate(Hosts::SOON)?;
+    first.terminate(Hosts::TIMEOUT)?;
     assert_refused(&hosts, &[], &[url, "--token", token, "--name", "h2"], "the join token was used already");
 
     // As if it was killed after the server had enrolled it, and before it had stored the answer.
@@ -92,7 +92,7 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
     })?;
 
     says(&hosts, &["ok         overlay   2 links between hosts, all up"])?;
-    hosts.cut(1, Traffic::Overlay, Way::Both);
+    hosts.cut(1, Traffic::Overlay, Direction::Both);
     says(&hosts, &["attention  overlay   h0 to h1: "]).map(drop)
 }
 
@@ -125,7 +125,7 @@ fn name_server(hosts: &Hosts, zone: &str) -> Outcome<Process> {
         command.arg(format!("--host-record={},{address}", name.trim_end_matches('.')));
     }
     let mut process = Process::start(hosts.dir(), "dnsmasq", &mut command)?;
-    process.wait_until("its listener", Hosts::SOON, || {
+    process.wait_until("its listener", Hosts::TIMEOUT, || {
         (!hosts.client().shell("ss -Hlun sport = :53").ok()?.trim().is_empty()).then_some(())
     })?;
     Ok(process)

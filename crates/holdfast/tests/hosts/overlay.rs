@@ -2,7 +2,7 @@
 //! reaches it, as behind NAT.
 
 use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed, directory};
-use holdfast_testkit::{Hosts, Outcome, Traffic, net::Way};
+use holdfast_testkit::{Hosts, Outcome, Traffic, net::Direction};
 use serde_json::Value;
 use std::{
     io::{Read as _, Write as _},
@@ -55,7 +55,7 @@ impl Connection {
     fn open(hosts: &Hosts, from: usize, to: usize) -> Outcome<Self> {
         let listener = hosts.host(to).inside(|| TcpListener::bind("[::]:0")).expect("a port");
         let target = (address(hosts, to), listener.local_addr().expect("an address").port()).into();
-        let connect = || TcpStream::connect_timeout(&target, Hosts::SOON / 60).ok();
+        let connect = || TcpStream::connect_timeout(&target, Hosts::TIMEOUT / 60).ok();
         let client = hosts.wait("a connection through the tunnel", || hosts.host(from).inside(connect))?;
         let own = client.local_addr().expect("an address");
         assert_eq!(own.ip(), address(hosts, from));
@@ -68,7 +68,7 @@ impl Connection {
     /// Sends several full packets in each direction.
     fn exchange(&self) {
         for (mut from, mut to) in [(&self.0, &self.1), (&self.1, &self.0)] {
-            to.set_read_timeout(Some(Hosts::SOON)).expect("a timeout");
+            to.set_read_timeout(Some(Hosts::TIMEOUT)).expect("a timeout");
             from.write_all(&[7; 8000]).expect("the connection is open");
             to.read_exact(&mut [0; 8000]).expect("the bytes arrive");
         }
@@ -128,7 +128,7 @@ fn connection_survives_rekey_tunnel_loss_and_new_address() -> Outcome {
     // After the reboot host 1 has its first address again, and reaches no server.
     hosts.kill_all()?;
     hosts.start(0)?;
-    hosts.cut_between(1, 0, Traffic::Control, Way::Out);
+    hosts.cut_between(1, 0, Traffic::Control, Direction::Out);
     hosts.start(1)?;
     Connection::open(&hosts, 1, 0)?.exchange();
     Ok(())
@@ -144,7 +144,7 @@ fn links_report_blocked_port_mtu_and_drop_removed_peer() -> Outcome {
             "add rule inet cut in ip saddr {source} meta l4proto udp ip length > {longest} drop"
         ));
     }
-    hosts.cut_between(0, 2, Traffic::Overlay, Way::Both);
+    hosts.cut_between(0, 2, Traffic::Overlay, Direction::Both);
     for expected in
         ["h2: no answer from h0 at 10.77.0.1:51820", "UDP port 51820 is blocked", "h1: MTU black hole"]
     {

@@ -5,14 +5,14 @@ use crate::hosts::{
     multi_host_cluster::{MultiHostCluster, assert_none_failed},
 };
 use crate::runbooks::page::Page;
-use holdfast_testkit::{Outcome, Site, Traffic, net::Way};
+use holdfast_testkit::{Outcome, Site, Traffic, net::Direction};
 use std::{collections::BTreeSet, net::IpAddr};
 
 #[test]
 fn fm_d_partitioned_scheduler_reschedules_nothing() -> Outcome {
     let fixture = MultiHostCluster::serving("8s")?;
     let all = fixture.ready_on(&[0, 1, 2])?;
-    for way in [Way::In, Way::Out, Way::Both] {
+    for way in [Direction::In, Direction::Out, Direction::Both] {
         fixture.hosts.cut(0, Traffic::Control, way);
         [1, 2].into_iter().try_for_each(|at| fixture.wait_state(at, "offline"))?;
         fixture.hosts.wait("the suspicion", || {
@@ -41,7 +41,7 @@ fn fm_h1_host_serves_during_control_plane_partition() -> Outcome {
 
     // With room elsewhere its instance is replaced. Its own edge does not learn that until the link is back.
     let old = fixture.ready_on(&[1])?;
-    fixture.hosts.cut(1, Traffic::Control, Way::Both);
+    fixture.hosts.cut(1, Traffic::Control, Direction::Both);
     let replaced = fixture.hosts.wait("a replacement", || {
         fixture.ready_on(&[0, 2]).ok().filter(|ready| ready.len() == Site::REPLICAS)
     })?;
@@ -56,7 +56,7 @@ fn fm_h1_host_serves_during_control_plane_partition() -> Outcome {
     fixture.hosts.apply(&fixture.manifest("v2", "placement.one_per_host = true\n"), &[])?.executed()?;
     fixture.wait_spread()?;
     let (own, running) = (fixture.ready_on(&[1])?, fixture.hosts.running(1));
-    for way in [Way::In, Way::Out] {
+    for way in [Direction::In, Direction::Out] {
         fixture.hosts.cut(1, Traffic::Control, way);
         fixture.wait_state(1, "offline")?;
         Site::EDGES.into_iter().try_for_each(|edge| fixture.wait_answers_from(edge, &own))?;
@@ -88,7 +88,7 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
             (instances[0].resolve("web.internal", AAAA) == wanted).then_some(())
         })
     };
-    for way in [Way::In, Way::Out, Way::Both] {
+    for way in [Direction::In, Direction::Out, Direction::Both] {
         wait_named(3)?;
         fixture.hosts.cut(2, Traffic::Overlay, way);
         Site::EDGES.into_iter().try_for_each(|edge| fixture.wait_steady(edge, 30))?;
@@ -98,11 +98,11 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
         assert_none_failed(&tally, &format!("cut {way:?}"));
         assert_eq!(tally.answers_from(&behind), 0, "the cut has no effect");
         wait_named(2)?;
-        if way == Way::Both {
+        if way == Direction::Both {
             fixture.hosts.wait("the cause to be named", || {
-                page.says("look", &fixture.hosts, &words).contains("UDP").then_some(())
+                page.output("look", &fixture.hosts, &words).contains("UDP").then_some(())
             })?;
-            assert!(page.says("host", &fixture.hosts, &words).contains("51820"));
+            assert!(page.output("host", &fixture.hosts, &words).contains("51820"));
             fixture.hosts.wait("the status of the app to name the link", || {
                 let notes = fixture.hosts.cli(&["status", "--app", "demo"]).ok()?.stderr;
                 notes
@@ -116,11 +116,11 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
     }
 
     // The link stays down, so the operator moves the instances.
-    fixture.hosts.cut(2, Traffic::Overlay, Way::Both);
-    page.walk("drain", &fixture.hosts, &words);
+    fixture.hosts.cut(2, Traffic::Overlay, Direction::Both);
+    page.run("drain", &fixture.hosts, &words);
     fixture.wait_full_strength(&[0, 1])?;
     fixture.hosts.heal();
     fixture.wait_linked()?;
-    page.walk("over", &fixture.hosts, &words);
+    page.run("over", &fixture.hosts, &words);
     Ok(())
 }

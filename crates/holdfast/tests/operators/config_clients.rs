@@ -3,7 +3,7 @@
 //! The client of Rust, the one of Python, and the command line follow one namespace at three servers. Every write is a
 //! number: every client must get each of them once and in order.
 
-use crate::operators::loopback_cluster::{LoopbackCluster, SOON, fresh, said};
+use crate::operators::loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id, to_cli};
 use holdfast_api::{
     ClientRow, Code, EditBody, NamespaceRequest, NamespaceSettings, Problem, PutBody, ValueBody,
     WriteRequest, local_socket, routes,
@@ -44,7 +44,7 @@ fn make(cluster: &LoopbackCluster) {
         };
         let client = cluster.client(0);
         cluster
-            .block(client.write(routes::NAMESPACE_CREATE, &[&place().0], fresh(), &request))
+            .block(client.write(routes::NAMESPACE_CREATE, &[&place().0], new_request_id(), &request))
             .expect("a namespace");
     }
 }
@@ -55,8 +55,8 @@ fn write(cluster: &LoopbackCluster, key: &str, value: Value) {
     let body = ValueBody { kind: None, value, description: None, tags: None };
     let edit = EditBody { key: key.parse().expect("a key"), put: PutBody::Set(body), expect: None };
     let (id, request) =
-        (fresh(), WriteRequest { edits: vec![edit], note: String::new(), only_if: Vec::new() });
-    wait_for("a server to take a write", SOON, || {
+        (new_request_id(), WriteRequest { edits: vec![edit], note: String::new(), only_if: Vec::new() });
+    wait_for("a server to take a write", TIMEOUT, || {
         let ask = |at: &usize| {
             let client = cluster.client(*at).with_timeout(Duration::from_secs(3));
             cluster.block(client.write(routes::VALUES_WRITE, &[&org, &namespace], id, &request)).is_ok()
@@ -139,7 +139,7 @@ fn says(process: &mut Process, text: &str) {
     let log = process.log().to_owned();
     let said = || std::fs::read_to_string(&log).is_ok_and(|said| said.contains(text)).then_some(());
     // It may say it and end between the two checks of the wait.
-    process.wait_until(text, SOON, said).or_else(|error| said().ok_or(error)).expect("it says so");
+    process.wait_until(text, TIMEOUT, said).or_else(|error| said().ok_or(error)).expect("it says so");
 }
 
 /// What the servers know of a client.
@@ -163,7 +163,7 @@ fn fm_cfg9_clients_get_each_change_once_despite_server_loss() {
     let watcher = Printer::watch(&cluster, "watch", &line);
     let snake = Printer::python(&cluster, "python", &python);
     let follow = |told: &dyn Fn() -> Vec<u64>, last: u64| {
-        let there = wait_for("a client to be told", SOON, || (told().last() == Some(&last)).then_some(()));
+        let there = wait_for("a client to be told", TIMEOUT, || (told().last() == Some(&last)).then_some(()));
         assert!(there.is_ok(), "up to {last}: {:?}", told());
         assert_eq!(told(), up_to(last));
     };
@@ -184,10 +184,10 @@ fn fm_cfg9_clients_get_each_change_once_despite_server_loss() {
         }
     }
     all(12);
-    assert_eq!(reader.config.known().source, Source::Live);
+    assert_eq!(reader.config.snapshot().source, Source::Live);
 
     // Everything is gone, the clients too: the copy on disk is all there is.
-    wait_for("the copies to be written", SOON, || {
+    wait_for("the copies to be written", TIMEOUT, || {
         let has = |dir: &PathBuf| std::fs::read_to_string(dir.join("main.shop.prod.config")).ok();
         [&own, &line, &python]
             .iter()
@@ -208,7 +208,7 @@ fn fm_cfg9_clients_get_each_change_once_despite_server_loss() {
     let snake = Printer::python(&cluster, "python-again", &python);
     for printer in [&watcher, &snake] {
         let first =
-            wait_for("the last good copy", SOON, || printer.lines().into_iter().next()).expect("a line");
+            wait_for("the last good copy", TIMEOUT, || printer.lines().into_iter().next()).expect("a line");
         assert!(first["source"].as_str().is_some_and(|source| source.starts_with("cached")), "{first}");
         assert_eq!(first["set"]["n"], 12);
     }
@@ -217,7 +217,7 @@ fn fm_cfg9_clients_get_each_change_once_despite_server_loss() {
     (0..3).for_each(|at| cluster.launch(at));
     write(&cluster, "n", json!(13));
     for told in [&(|| reader.told()) as &dyn Fn() -> Vec<u64>, &|| watcher.told(), &|| snake.told()] {
-        wait_for("a client to catch up", SOON, || (told().last() == Some(&13)).then_some(())).expect("13");
+        wait_for("a client to catch up", TIMEOUT, || (told().last() == Some(&13)).then_some(())).expect("13");
         let told = told();
         assert!(told == [13] || told == [12, 13], "{told:?}");
     }
@@ -233,7 +233,7 @@ fn clients_report_their_release() {
         Printer::python(&cluster, "python", &cluster.dir().join("snakes")),
     ];
     for release in [1, 2] {
-        wait_for("both clients to say what they have", SOON, || {
+        wait_for("both clients to say what they have", TIMEOUT, || {
             let (org, namespace) = place();
             let rows =
                 cluster.block(cluster.client(0).rows(routes::CONFIG_CLIENTS, &[&org, &namespace])).ok()?;
@@ -297,9 +297,9 @@ fn exec_restarts_or_notifies_child_and_forwards_signals() {
     says(&mut anew, "ended 1\n");
     says(&mut anew, "runs with 2\n");
     says(&mut notified, "n=2\n");
-    let code = wait_for("the program to end", SOON, || notified.ended()).expect("an end").code();
+    let code = wait_for("the program to end", TIMEOUT, || notified.ended()).expect("an end").code();
     assert_eq!(code, Some(4), "its exit code is passed on");
-    let ended = anew.terminate(SOON).expect("an end");
+    let ended = anew.terminate(TIMEOUT).expect("an end");
     assert_eq!(ended.code(), Some(3), "its signal too");
 }
 
@@ -340,7 +340,7 @@ fn exec_stops_grandchildren_on_restart_and_exit() {
     says(&mut program, "serves 1\n");
     write(&cluster, "n", json!(2));
     says(&mut program, "serves 2\n");
-    let ended = program.terminate(SOON).expect("an end");
+    let ended = program.terminate(TIMEOUT).expect("an end");
     assert_eq!(ended.code(), Some(128 + libc::SIGTERM), "that of the script");
     TcpListener::bind(("127.0.0.1", port)).expect("nobody has the port any more");
 }
@@ -370,7 +370,7 @@ fn failed_command_is_retried_and_reported() {
     let words = [&common[..], &["--format", "env", "--client-id", "reader"], &command].concat();
     let _renderer = Process::start(cluster.dir(), "render", &mut cluster.command(&words)).expect("a program");
     let heard = |trouble: bool| {
-        wait_for("the servers to hear how it is", SOON, || {
+        wait_for("the servers to hear how it is", TIMEOUT, || {
             let row = known(&cluster, "reader")?;
             (row.release == 2 && row.trouble.is_some() == trouble).then_some(())
         })
@@ -410,7 +410,7 @@ fn pid_file_process_is_signalled_on_change_with_splay() {
     write(&cluster, "n", json!(2));
     says(&mut reader, "N=2\n");
     let has = || known(&cluster, "late").filter(|row| row.release == 2).map(drop);
-    wait_for("the new values to be there", SOON, has).expect("they are");
+    wait_for("the new values to be there", TIMEOUT, has).expect("they are");
     assert_eq!(std::fs::read_to_string(&late).expect("a file"), "N=1\n", "they are not taken yet");
     std::fs::write(&pid, "0").expect("written");
     write(&cluster, "n", json!(3));
@@ -444,7 +444,7 @@ fn oversized_value_does_not_stop_exec_child() {
         let output = std::fs::read_to_string(&log).ok()?;
         (output.matches("runs with 2 0\n").count() == 2).then_some(())
     };
-    program.wait_until("it to go on as it was", SOON, again).expect("it does");
+    program.wait_until("it to go on as it was", TIMEOUT, again).expect("it does");
     write(&cluster, "path", json!("/usr/bin:/bin"));
     write(&cluster, "n", json!(3));
     says(&mut program, "runs with 3 0\n");
@@ -592,7 +592,7 @@ fn read_in_python(cluster: &LoopbackCluster, cache: &Path) -> Cli {
                   print(config.start().wait(5), config.get('n'), config.get('m', 8), config.source)";
     let mut command = Command::new("python3");
     command.args(["-B", "-c", script]).arg(examples()).args([&cluster.url(0), cluster.token()]).arg(cache);
-    said(&command.output().expect("python3 is installed"))
+    to_cli(&command.output().expect("python3 is installed"))
 }
 
 #[test]
@@ -653,7 +653,7 @@ fn template_error_keeps_file_and_reports_line() {
         Process::start(cluster.dir(), "render", &mut cluster.command(&words)).expect("a program");
     let holds = |path: &str, text: &str| {
         let found = || std::fs::read_to_string(path).is_ok_and(|found| found == text).then_some(());
-        wait_for(text, SOON, found).expect("it says so");
+        wait_for(text, TIMEOUT, found).expect("it says so");
     };
     holds(&marker, "10\n");
     write(&cluster, "n", json!(0));

@@ -1,20 +1,20 @@
 //! Every connection of every command that changes something, cut at every place that is different, in
 //! every way: what the command line says is held against the log. No verdict may be wrong.
 //!
-//! Most cuts are tried on the command line's own code in this process: [`holdfast_api::Sending`], which sends, asks
+//! Most cuts are tried on the command line's own code in this process: [`holdfast_api::WriteAttempt`], which sends, asks
 //! and judges, with [`holdfast_api::Client`] below it; the command line adds the words and nothing to the verdict.
 //! The others are tried on the program. `HOLDFAST_CUTS` is how many there are in all; a test run has a
 //! share of them.
 
 use crate::operators::{
-    loopback_cluster::{LoopbackCluster, SOON, fresh, said},
+    loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id, to_cli},
     proxy::{Cut, How, Place, Proxy, Which},
 };
 use holdfast_api::{
     ActDone, ApplyRequest, Client, ClientError, ClusterActRequest, ConfirmedBy, DeployRequest, EnrolRequest,
     JoinTokenRequest, MemberJoinRequest, NodeClient, Outcome, Password, PersonChange, PersonRequest, Problem,
-    Receipt, RequestState, RequestVerdict, RestartRequest, RollbackRequest, ScaleRequest, Sending,
-    TokenRequest, TokenRole, WriteResult, operation::PathParams, routes,
+    Receipt, RequestState, RequestVerdict, RestartRequest, RollbackRequest, ScaleRequest, TokenRequest,
+    TokenRole, WriteAttempt, WriteResult, operation::PathParams, routes,
 };
 use holdfast_testkit::{free_ports, wait_for};
 use holdfast_types::{
@@ -29,7 +29,7 @@ const ON_THE_PROGRAM: usize = 11;
 /// So many are under way at once.
 const AT_ONCE: usize = 48;
 /// How long a client in this process waits for an answer, and then asks: less than a person would.
-const ANSWER: Duration = Duration::from_millis(1500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 const ASK: Duration = Duration::from_millis(1500);
 
 /// The node that is drained and activated. Nothing runs there.
@@ -173,7 +173,7 @@ fn trial(number: usize) -> Trial {
     Trial {
         verb: VERBS[verb],
         cut,
-        id: fresh(),
+        id: new_request_id(),
         on_the_program: (round + verb).is_multiple_of(ON_THE_PROGRAM),
     }
 }
@@ -230,18 +230,19 @@ fn newcomer(trial: Trial) -> String {
 async fn prepared(direct: &Client, trial: Trial, image: &str) -> String {
     match trial.verb {
         Verb::RevokeToken => {
-            let made = direct.write(routes::TOKEN_CREATE, &[], fresh(), &token(None)).await.expect("made");
+            let made =
+                direct.write(routes::TOKEN_CREATE, &[], new_request_id(), &token(None)).await.expect("made");
             return made.result.token.expect("its id").to_string();
         }
         Verb::RemoveMember => {
             let name = name(&newcomer(trial));
             let password = Password::new(PASSWORD);
             let member = PersonRequest { name, role: TokenRole::Viewer, password: Some(password) };
-            direct.write(routes::MEMBER_ADD, &[], fresh(), &member).await.expect("added");
+            direct.write(routes::MEMBER_ADD, &[], new_request_id(), &member).await.expect("added");
         }
         Verb::DeleteApp | Verb::DeleteEnv => {
             let apply = declared(&doomed(trial), image, "64Mi");
-            direct.write(routes::APPLY, &[&name("main")], fresh(), &apply).await.expect("applied");
+            direct.write(routes::APPLY, &[&name("main")], new_request_id(), &apply).await.expect("applied");
         }
         Verb::DisableNode | Verb::RemoveNode => enrol(direct, &doomed(trial)).await,
         _ => {}
@@ -250,7 +251,7 @@ async fn prepared(direct: &Client, trial: Trial, image: &str) -> String {
         direct.explain_act(path, id, &ClusterActRequest::default()).await.expect("explained").token
     };
     if trial.verb == Verb::RemoveNode {
-        let (path, id) = (routes::NODE_DISABLE.filled(&[&doomed(trial)]), fresh());
+        let (path, id) = (routes::NODE_DISABLE.filled(&[&doomed(trial)]), new_request_id());
         let (token, act) = (explain(&path, id).await, ClusterActRequest::default());
         let done = direct.run_act::<ActDone>(&path, id, Some((&token, ConfirmedBy::Script)), &act).await;
         done.expect("disabled");
@@ -399,16 +400,19 @@ fn voided(came: Result<RequestState, ClientError>) -> (i32, Outcome, String) {
 /// A trial in this process.
 async fn in_process(to: SocketAddr, secret: String, image: Arc<String>, token: String, trial: Trial) -> Told {
     let proxy = Proxy::start(to, trial.cut).await;
-    let client = Client::new(&proxy.url, Some(secret)).expect("a client").with_timeout(ANSWER);
-    let sending =
-        Sending {
-            id: trial.id, to: &client, others: &[], lookup_timeout: ASK, next: "holdfast requests …"
-        };
+    let client = Client::new(&proxy.url, Some(secret)).expect("a client").with_timeout(REQUEST_TIMEOUT);
+    let sending = WriteAttempt {
+        id: trial.id,
+        to: &client,
+        others: &[],
+        lookup_timeout: ASK,
+        next: "holdfast requests …",
+    };
     let (exit, outcome, words) = if trial.verb == Verb::Void {
         voided(client.start(routes::REQUEST_VOID, &[&trial.id]).await)
     } else {
         match sending.once(async |client| call(client, trial, &image, &token).await, |_| {}).await {
-            Ok(WriteResult::Answered(()) | WriteResult::Found { .. }) => {
+            Ok(WriteResult::Answered(()) | WriteResult::Recovered { .. }) => {
                 (0, Outcome::Executed, String::new())
             }
             Err(problem) => (i32::from(problem.exit_code()), problem.outcome, problem.to_string()),
@@ -422,7 +426,7 @@ async fn with_the_program(to: SocketAddr, mut command: Command, trial: Trial) ->
     let proxy = Proxy::start(to, trial.cut).await;
     command.args(["--server", &proxy.url]);
     let output = tokio::task::spawn_blocking(move || command.output()).await.expect("no panic");
-    let said = said(&output.expect("the program runs"));
+    let said = to_cli(&output.expect("the program runs"));
     let text = if said.code == 0 { &said.stdout } else { &said.stderr };
     let value: serde_json::Value =
         serde_json::from_str(text.trim()).unwrap_or_else(|error| panic!("{error}: {trial:?}: {said:?}"));
@@ -458,7 +462,7 @@ async fn all_of(cluster: &LoopbackCluster, image: &str, count: usize) -> Vec<Tol
         role: TokenRole::Viewer,
         password: Some(Password::new(PASSWORD)),
     };
-    cluster.client(0).write(routes::MEMBER_ADD, &[], fresh(), &stays).await.expect("added");
+    cluster.client(0).write(routes::MEMBER_ADD, &[], new_request_id(), &stays).await.expect("added");
     enrol(&cluster.client(0), NODE).await;
     let begun = (0..count).map(|number| {
         let (places, programs) = (Arc::clone(&places), Arc::clone(&programs));
@@ -493,7 +497,8 @@ async fn all_of(cluster: &LoopbackCluster, image: &str, count: usize) -> Vec<Tol
 /// Makes a node of which nothing runs, and that has no room for an instance.
 async fn enrol(direct: &Client, called: &str) {
     let life = JoinTokenRequest { expires_in: DurationMs::from_secs(3600) };
-    let secret = direct.write(routes::JOIN_TOKENS, &[], fresh(), &life).await.expect("made").result.secret;
+    let secret =
+        direct.write(routes::JOIN_TOKENS, &[], new_request_id(), &life).await.expect("made").result.secret;
     let request = EnrolRequest {
         host_networks: None,
         join_token: secret.expect("its secret"),
@@ -503,7 +508,7 @@ async fn enrol(direct: &Client, called: &str) {
         labels: Default::default(),
         credential: None,
     };
-    NodeClient::enrol(&direct.server(), fresh(), &request).await.expect("enrolled");
+    NodeClient::enrol(&direct.server(), new_request_id(), &request).await.expect("enrolled");
 }
 
 /// What is wrong with what was told, if anything is.
@@ -554,7 +559,7 @@ fn fm_o5_dropped_connection_never_yields_wrong_verdict() {
         }
     }
     // By the events themselves: whole, once, and nothing of what did not run.
-    let caused = cluster.caused(0);
+    let caused = cluster.events_by_request(0);
     for outcomes in &outcomes {
         let ran = cluster.runs(&caused, outcomes.trial);
         if (outcomes.outcome == "executed" && !ran) || (outcomes.outcome == "not_executed" && ran) {
@@ -588,7 +593,7 @@ fn fm_o5_failed_connect_reports_not_executed() {
     for (number, to) in [(0, port), (1, port), (2, port), (3, silent.address), (4, silent.address)] {
         let trial = trial(number);
         let client = Client::new(&format!("http://{to}"), Some(secret.clone())).expect("a client");
-        let sending = Sending {
+        let sending = WriteAttempt {
             id: trial.id,
             to: &client,
             others: &[],
@@ -611,7 +616,7 @@ fn fm_o5_failed_connect_reports_not_executed() {
     ]);
     assert_eq!(output.code, 6, "{output:?}");
     // One that is named may have been sent before, and of that nothing is known here.
-    let (id, to) = (fresh().to_string(), format!("http://{port}"));
+    let (id, to) = (new_request_id().to_string(), format!("http://{port}"));
     let output = cluster.cli(&["tokens", "revoke", "tok_0", "--server", &to, "--request-id", &id, "--json"]);
     assert_eq!(output.code, 2, "{output:?}");
     let token = TokenId::from_u128(5).to_string();
@@ -636,7 +641,7 @@ impl Full {
         assert_eq!(shorter, 0);
         let address = listener.local_addr().expect("bound");
         let mut waiting = Vec::new();
-        wait_for("a queue that is full", SOON, || {
+        wait_for("a queue that is full", TIMEOUT, || {
             match std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300)) {
                 Ok(stream) => {
                     waiting.push(stream);

@@ -2,7 +2,7 @@
 
 use crate::operators::{
     dropped_connections,
-    loopback_cluster::{LoopbackCluster, SOON, fresh, said},
+    loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id, to_cli},
     proxy::{Cut, Proxy},
 };
 use holdfast_api::RequestVerdict;
@@ -65,7 +65,7 @@ fn explained(cluster: &LoopbackCluster, line: &[String]) -> String {
 }
 
 fn end(child: Child) -> Cli {
-    said(&child.wait_with_output().expect("the program ends"))
+    to_cli(&child.wait_with_output().expect("the program ends"))
 }
 
 /// The outcome that the command line told with `--json`, of its receipt or of its problem.
@@ -111,7 +111,7 @@ fn shows(cluster: &LoopbackCluster, at: usize, member: &str, truth: Truth) {
     match truth {
         Truth::NotExecuted => assert!(cluster.has_member(at, member)),
         Truth::Executed => {
-            wait_for("a member to be gone", SOON, || (!cluster.has_member(at, member)).then_some(()))
+            wait_for("a member to be gone", TIMEOUT, || (!cluster.has_member(at, member)).then_some(()))
                 .expect("it was removed");
         }
     }
@@ -142,17 +142,17 @@ impl LoopbackCluster {
 #[test]
 fn fm_o1_client_death_before_send_has_no_effect() {
     let cluster = LoopbackCluster::of(1);
-    cluster.ghost("ghost");
+    cluster.add_offline_member("ghost");
     let proxy = cluster.proxy(0, Cut::NONE);
-    let (write, act) = (fresh(), fresh());
+    let (write, act) = (new_request_id(), new_request_id());
     let create = create(write, &proxy.url);
     let token = explained(&cluster, &remove("ghost", act, &cluster.url(0), &[]));
     let remove = remove("ghost", act, &proxy.url, &["--confirm", &token]);
-    let before = cluster.caused(0);
-    cluster.dies_at(&words(&create), CallBegun);
-    cluster.dies_at(&words(&remove), CallBegun);
+    let before = cluster.events_by_request(0);
+    cluster.run_until_killed(&words(&create), CallBegun);
+    cluster.run_until_killed(&words(&remove), CallBegun);
     assert_eq!(proxy.heard(), Vec::<String>::new(), "nothing was sent");
-    assert_eq!(cluster.caused(0), before, "no record of anything");
+    assert_eq!(cluster.events_by_request(0), before, "no record of anything");
     assert!(cluster.has_member(0, "ghost") && journal(&cluster, 0, &act.to_string()).is_empty());
     for id in [write, act] {
         let shown = cluster.cli(&["requests", "show", &id.to_string(), "--server", &cluster.url(0)]);
@@ -172,17 +172,17 @@ fn fm_o1_client_death_before_send_has_no_effect() {
 #[test]
 fn fm_o2_unconfirmed_action_is_discarded_on_crash() {
     let mut cluster = LoopbackCluster::of(1);
-    cluster.ghost("ghost");
-    let before = cluster.caused(0);
+    cluster.add_offline_member("ghost");
+    let before = cluster.events_by_request(0);
     let proxy = cluster.proxy(0, Cut::NONE);
     // The client dies with the explanation in its hands.
-    let id = fresh();
-    cluster.dies_at(&words(&remove("ghost", id, &proxy.url, &[])), CallExplained);
+    let id = new_request_id();
+    cluster.run_until_killed(&words(&remove("ghost", id, &proxy.url, &[])), CallExplained);
     assert_eq!(proxy.heard(), ["POST /v1/cluster/remove?explain HTTP/1.1"]);
     // The server dies as it hands the token out.
     cluster.arm(0, ActExplained);
     let lost = cluster.cli(&words(&remove("ghost", id, &proxy.url, &[])));
-    cluster.killed(0);
+    cluster.wait_killed(0);
     assert_eq!((lost.code, outcome(&lost).as_str()), (6, "not_executed"), "{lost:?}");
     cluster.start(0);
     // The confirmation dies with the server.
@@ -196,14 +196,14 @@ fn fm_o2_unconfirmed_action_is_discarded_on_crash() {
     let token = explained(&cluster, &remove("ghost", id, &proxy.url, &[]));
     cluster.arm(0, ActJudged);
     let confirm = remove("ghost", id, &proxy.url, &["--confirm", &token]);
-    let child = cluster.begin(&words(&confirm), None);
-    cluster.killed(0);
+    let child = cluster.spawn_cli(&words(&confirm), None);
+    cluster.wait_killed(0);
     cluster.start(0);
     let output = end(child);
     assert_eq!((output.code, outcome(&output).as_str()), (7, "unknown"), "{output:?}");
     assert_eq!(cluster.cli(&words(&confirm)).code, 5, "the token died with the server");
     assert!(!confirmed(&cluster, 0, id), "nothing says that it was confirmed");
-    assert_eq!(cluster.caused(0), before, "nothing was done");
+    assert_eq!(cluster.events_by_request(0), before, "nothing was done");
     assert!(cluster.has_member(0, "ghost") && cluster.void(0, id));
 }
 
@@ -211,14 +211,14 @@ fn fm_o2_unconfirmed_action_is_discarded_on_crash() {
 fn fm_o3_log_records_outcome_of_confirmed_action() {
     let mut cluster = LoopbackCluster::of(1);
     for (round, (boundary, truth)) in ACT.into_iter().enumerate() {
-        let (name, id) = (format!("ghost-{round}"), fresh());
-        cluster.ghost(&name);
+        let (name, id) = (format!("ghost-{round}"), new_request_id());
+        cluster.add_offline_member(&name);
         let proxy = cluster.proxy(0, Cut::NONE);
         let token = explained(&cluster, &remove(&name, id, &cluster.url(0), &[]));
         cluster.arm(0, boundary);
         let line = remove(&name, id, &proxy.url, &["--confirm", &token]);
-        let child = cluster.begin(&words(&line), None);
-        cluster.killed(0);
+        let child = cluster.spawn_cli(&words(&line), None);
+        cluster.wait_killed(0);
         cluster.start(0);
         let output = end(child);
         eprintln!("server killed at {}: {truth:?}, told {}", boundary.name(), output.code);
@@ -232,29 +232,29 @@ fn fm_o3_log_records_outcome_of_confirmed_action() {
 #[test]
 fn fm_o3_request_completes_when_waiting_client_dies() {
     let cluster = LoopbackCluster::of(1);
-    cluster.ghost("ghost");
+    cluster.add_offline_member("ghost");
     let proxy = cluster.proxy(0, Cut::NONE);
-    let (write, act) = (fresh(), fresh());
+    let (write, act) = (new_request_id(), new_request_id());
     let token = explained(&cluster, &remove("ghost", act, &cluster.url(0), &[]));
     let lines =
         [(write, create(write, &proxy.url)), (act, remove("ghost", act, &proxy.url, &["--confirm", &token]))];
     for (id, line) in &lines {
         // The server is paused before it responds; the client is gone when it resumes.
         cluster.arm_to_stop(0, WriteDurable);
-        let mut child = cluster.begin(&words(line), None);
-        cluster.stopped_at(0);
+        let mut child = cluster.spawn_cli(&words(line), None);
+        cluster.wait_stopped(0);
         child.kill().expect("SIGKILL");
         child.wait().expect("reaped");
-        cluster.goes_on(0);
-        wait_for("a verdict", SOON, || cluster.state(0, *id).is_final.then_some(())).expect("it goes on");
+        cluster.resume(0);
+        wait_for("a verdict", TIMEOUT, || cluster.state(0, *id).is_final.then_some(())).expect("it goes on");
         assert_eq!(cluster.verdict(0, *id), RequestVerdict::Executed);
         assert_eq!(cluster.effects(0, *id).len(), 1);
     }
     assert_eq!(proxy.writes().len(), 2);
     shows(&cluster, 0, "ghost", Truth::Executed);
     // The server dies before it responds, and the write is durable.
-    let id = fresh();
-    cluster.dies_at(&words(&create(id, &proxy.url)), CallAnswered);
+    let id = new_request_id();
+    cluster.run_until_killed(&words(&create(id, &proxy.url)), CallAnswered);
     assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
     // The same command again does nothing and gives the first one's outcome.
     let again = cluster.cli(&words(&create(id, &proxy.url))).executed().expect("the same outcome");
@@ -268,25 +268,27 @@ fn fm_o3_other_server_reports_outcome_after_leader_death() {
     for (round, (boundary, truth)) in
         [(ActConfirmed, Truth::NotExecuted), (WriteDurable, Truth::Executed)].into_iter().enumerate()
     {
-        let (name, id) = (format!("ghost-{round}"), fresh());
+        let (name, id) = (format!("ghost-{round}"), new_request_id());
         if round == 0 {
-            cluster.ghost("ghost-0");
-            cluster.ghost("ghost-1");
+            cluster.add_offline_member("ghost-0");
+            cluster.add_offline_member("ghost-1");
         }
         let leader = cluster.leader();
         let token = explained(&cluster, &remove(&name, id, &cluster.url(leader), &[]));
         cluster.arm(leader, boundary);
         let line = remove(&name, id, &cluster.urls(leader), &["--confirm", &token]);
-        let child = cluster.begin(&words(&line), None);
-        cluster.killed(leader);
+        let child = cluster.spawn_cli(&words(&line), None);
+        cluster.wait_killed(leader);
         let next = cluster.leader();
         let output = end(child);
         let code = if truth == Truth::Executed { 0 } else { 7 };
         assert_eq!(output.code, code, "leader killed at {}: {output:?}", boundary.name());
         agrees(&cluster, next, (&output, id), truth);
         cluster.start(leader);
-        wait_for("the verdict where it is back", SOON, || cluster.state(leader, id).is_final.then_some(()))
-            .expect("it catches up");
+        wait_for("the verdict where it is back", TIMEOUT, || {
+            cluster.state(leader, id).is_final.then_some(())
+        })
+        .expect("it catches up");
         shows(&cluster, next, &name, truth);
     }
 }
@@ -296,10 +298,10 @@ fn fm_o4_server_crash_around_dispatch_is_atomic() {
     let mut cluster = LoopbackCluster::of(1);
     let mut done = Vec::new();
     for (boundary, truth) in WRITE {
-        let (id, proxy) = (fresh(), cluster.proxy(0, Cut::NONE));
+        let (id, proxy) = (new_request_id(), cluster.proxy(0, Cut::NONE));
         cluster.arm(0, boundary);
-        let child = cluster.begin(&words(&create(id, &proxy.url)), None);
-        cluster.killed(0);
+        let child = cluster.spawn_cli(&words(&create(id, &proxy.url)), None);
+        cluster.wait_killed(0);
         cluster.start(0);
         let output = end(child);
         eprintln!("killed at {}: {truth:?}, told {}", boundary.name(), output.code);
@@ -308,10 +310,10 @@ fn fm_o4_server_crash_around_dispatch_is_atomic() {
         done.push((id, truth));
     }
     // Never replayed: neither by a restart, nor by another.
-    let before = cluster.caused(0);
+    let before = cluster.events_by_request(0);
     cluster.restart(0);
     cluster.restart(0);
-    assert_eq!(cluster.caused(0), before);
+    assert_eq!(cluster.events_by_request(0), before);
     for (id, truth) in done {
         assert_eq!(cluster.effects(0, id).len(), usize::from(truth == Truth::Executed));
     }
@@ -321,17 +323,17 @@ fn fm_o4_server_crash_around_dispatch_is_atomic() {
 fn fm_o4_peer_reports_outcome_of_leader_crash_at_dispatch() {
     let mut cluster = LoopbackCluster::of(3);
     for (boundary, truth) in WRITE {
-        let (id, leader) = (fresh(), cluster.leader());
+        let (id, leader) = (new_request_id(), cluster.leader());
         cluster.arm(leader, boundary);
-        let child = cluster.begin(&words(&create(id, &cluster.urls(leader))), None);
-        cluster.killed(leader);
+        let child = cluster.spawn_cli(&words(&create(id, &cluster.urls(leader))), None);
+        cluster.wait_killed(leader);
         let next = cluster.leader();
         let output = end(child);
         let code = if truth == Truth::Executed { 0 } else { 7 };
         assert_eq!(output.code, code, "leader killed at {}: {output:?}", boundary.name());
         agrees(&cluster, next, (&output, id), truth);
         cluster.start(leader);
-        let found = wait_for("the same verdict everywhere", SOON, || {
+        let found = wait_for("the same verdict everywhere", TIMEOUT, || {
             let states: Vec<_> = (0..3).map(|at| cluster.state(at, id)).collect();
             (states[0] == states[1] && states[1] == states[2] && states[0].is_final).then_some(())
         });
@@ -344,7 +346,7 @@ fn fm_o6_refusal_is_verbatim_and_unlogged_outcome_unknown() {
     let mut cluster = LoopbackCluster::of(3);
     let leader = cluster.leader();
     // A rule says no: the words are those of the server, also of the log afterwards.
-    let id = fresh();
+    let id = new_request_id();
     dropped_connections::apply(&cluster, &dropped_connections::image(cluster.dir()), "64Mi");
     let text = id.to_string();
     let line = ["scale", "nobody=3", "--app", "shop", "--json", "--request-id", &text, "--server"];
@@ -362,7 +364,7 @@ fn fm_o6_refusal_is_verbatim_and_unlogged_outcome_unknown() {
     // The log fails: without a majority nothing is certain, and nothing is said.
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
     others.iter().for_each(|at| cluster.kill(*at));
-    let id = fresh();
+    let id = new_request_id();
     let output = cluster.cli(&[words(&create(id, &url)), vec!["--timeout", "3s"]].concat());
     assert!([6, 7].contains(&output.code), "{output:?}");
     let lost = output.code == 7;
@@ -381,8 +383,8 @@ fn fm_o6_refusal_is_verbatim_and_unlogged_outcome_unknown() {
 #[test]
 fn fm_o7_invalid_and_abandoned_requests_have_no_effect() {
     let cluster = LoopbackCluster::of(1);
-    cluster.ghost("ghost");
-    let before = cluster.caused(0);
+    cluster.add_offline_member("ghost");
+    let before = cluster.events_by_request(0);
     let proxy = cluster.proxy(0, Cut::NONE);
     // What makes no sense is not sent, and nothing is made of it.
     let manifest = cluster.dir().join("holdfast.toml");
@@ -405,7 +407,7 @@ fn fm_o7_invalid_and_abandoned_requests_have_no_effect() {
         assert_eq!((output.code, outcome(&output).as_str()), (code, "not_executed"), "{line:?}: {output:?}");
         assert!(output.stderr.contains("nobody"), "{output:?}");
     }
-    let refused = cluster.caused(0);
+    let refused = cluster.events_by_request(0);
     let new = refused.iter().filter(|(id, _)| !before.contains_key(id));
     assert!(
         new.clone().all(|(_, kinds)| kinds.len() == 1),
@@ -413,10 +415,10 @@ fn fm_o7_invalid_and_abandoned_requests_have_no_effect() {
         new.collect::<Vec<_>>()
     );
     // An act that was explained and left: nothing happens, and nothing is cleaned up.
-    let id = fresh();
+    let id = new_request_id();
     let left = cluster.cli(&words(&remove("ghost", id, &proxy.url, &[])));
     assert_eq!(left.code, 5, "{left:?}");
     assert!(cluster.has_member(0, "ghost"));
-    assert_eq!(cluster.caused(0), refused);
+    assert_eq!(cluster.events_by_request(0), refused);
     assert!(!cluster.state(0, id).is_final, "not seen so far");
 }

@@ -2,7 +2,7 @@
 
 use crate::operators::{
     dropped_connections,
-    loopback_cluster::{LoopbackCluster, SOON, fresh, said},
+    loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id, to_cli},
 };
 use holdfast_api::RequestVerdict;
 use holdfast_testkit::{Cli, wait_for};
@@ -30,7 +30,8 @@ fn event(output: &Cli) -> u64 {
 fn fm_o3_every_server_reports_request_outcome_from_log() {
     let mut cluster = LoopbackCluster::of(3);
     let url = cluster.url(1);
-    let (executed, refused, voided, not_seen) = (fresh(), fresh(), fresh(), fresh());
+    let (executed, refused, voided, not_seen) =
+        (new_request_id(), new_request_id(), new_request_id(), new_request_id());
     let expired = RequestId::from_parts(holdfast_types::Timestamp::from_ms(5), 1);
     event(&cluster.cli(&words(&create("ci", executed, &url))));
     dropped_connections::apply(&cluster, &dropped_connections::image(cluster.dir()), "64Mi");
@@ -58,7 +59,7 @@ fn fm_o3_every_server_reports_request_outcome_from_log() {
     let everywhere = |cluster: &LoopbackCluster, servers: &[usize]| {
         for at in servers {
             // One that was not there may have to catch up; it never says anything else for certain.
-            wait_for("five answers", SOON, || told(cluster, *at).then_some(()))
+            wait_for("five answers", TIMEOUT, || told(cluster, *at).then_some(()))
                 .unwrap_or_else(|error| panic!("{error}: at {at}"));
         }
     };
@@ -77,12 +78,12 @@ fn fm_o3_every_server_reports_request_outcome_from_log() {
 #[test]
 fn fm_o5_duplicate_request_runs_once_with_same_outcome() {
     let mut cluster = LoopbackCluster::of(3);
-    let id = fresh();
+    let id = new_request_id();
     // At all members at once, twice each.
     let begun: Vec<_> =
-        (0..6).map(|at| cluster.begin(&words(&create("ci", id, &cluster.url(at % 3))), None)).collect();
+        (0..6).map(|at| cluster.spawn_cli(&words(&create("ci", id, &cluster.url(at % 3))), None)).collect();
     let outputs: Vec<Cli> =
-        begun.into_iter().map(|child| said(&child.wait_with_output().expect("it ends"))).collect();
+        begun.into_iter().map(|child| to_cli(&child.wait_with_output().expect("it ends"))).collect();
     let events: Vec<u64> = outputs.iter().map(event).collect();
     assert!(events.iter().all(|event| *event == events[0]), "{outputs:?}");
     let secrets = outputs.iter().filter(|outputs| outputs.stdout.contains("\"secret\":\"hf_")).count();
@@ -115,14 +116,14 @@ fn fm_o5_duplicate_request_runs_once_with_same_outcome() {
     (0..3).filter(|at| *at != leader).for_each(|at| cluster.start(at));
     let leader = cluster.leader();
     // Two intents at once under one id, at two members: one runs, the other is refused.
-    let id = fresh();
+    let id = new_request_id();
     let begun: Vec<_> = ["red", "blue"]
         .iter()
         .enumerate()
-        .map(|(at, name)| cluster.begin(&words(&create(name, id, &cluster.url(at))), None))
+        .map(|(at, name)| cluster.spawn_cli(&words(&create(name, id, &cluster.url(at))), None))
         .collect();
     let outputs: Vec<Cli> =
-        begun.into_iter().map(|child| said(&child.wait_with_output().expect("it ends"))).collect();
+        begun.into_iter().map(|child| to_cli(&child.wait_with_output().expect("it ends"))).collect();
     let mut codes: Vec<i32> = outputs.iter().map(|outputs| outputs.code).collect();
     codes.sort_unstable();
     assert_eq!(codes, [0, 5], "{outputs:?}");

@@ -2,7 +2,7 @@
 
 use crate::operators::{
     dropped_connections::{apply, image},
-    loopback_cluster::{LoopbackCluster, SOON, fresh},
+    loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id},
 };
 use futures_util::StreamExt;
 use holdfast_api::{ClientError, EnrolRequest, JoinTokenRequest, LogsQuery, NodeClient, NodeMessage, routes};
@@ -28,7 +28,8 @@ pub async fn agent(cluster: &LoopbackCluster) -> NodeClient {
 
 pub async fn agent_named(cluster: &LoopbackCluster, node: &str) -> NodeClient {
     let life = JoinTokenRequest { expires_in: DurationMs::from_secs(600) };
-    let made = cluster.client(0).write(routes::JOIN_TOKENS, &[], fresh(), &life).await.expect("a secret");
+    let made =
+        cluster.client(0).write(routes::JOIN_TOKENS, &[], new_request_id(), &life).await.expect("a secret");
     let request = EnrolRequest {
         host_networks: None,
         join_token: made.result.secret.expect("its secret"),
@@ -38,7 +39,7 @@ pub async fn agent_named(cluster: &LoopbackCluster, node: &str) -> NodeClient {
         labels: Default::default(),
         credential: None,
     };
-    let enrolled = NodeClient::enrol(&cluster.url(0), fresh(), &request).await.expect("enrolled");
+    let enrolled = NodeClient::enrol(&cluster.url(0), new_request_id(), &request).await.expect("enrolled");
     NodeClient::new(&cluster.url(0), &enrolled.credential).expect("a client")
 }
 
@@ -84,7 +85,7 @@ pub fn placed(cluster: &LoopbackCluster) -> InstanceId {
         let rows = cluster.block(cluster.client(0).rows(routes::INSTANCES, &[&org, &app, &env])).ok()?;
         Some(rows.first()?.id)
     };
-    wait_for("an instance to be placed", SOON, first).expect("placed")
+    wait_for("an instance to be placed", TIMEOUT, first).expect("placed")
 }
 
 #[test]
@@ -109,7 +110,7 @@ fn logs_are_readable_through_any_server() {
         })
     };
     for at in [0, 1] {
-        let text = wait_for("the agent to answer", SOON, || read(at, false).ok());
+        let text = wait_for("the agent to answer", TIMEOUT, || read(at, false).ok());
         assert_eq!(text.expect("a log"), LINE, "server {at}");
     }
     // What has no end is told by the server that has the agent, and the other one names it.

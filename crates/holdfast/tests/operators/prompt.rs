@@ -1,7 +1,7 @@
 //! A person at a terminal who is interrupted: at a question, and while waiting.
 
 use crate::operators::{
-    loopback_cluster::{LoopbackCluster, SOON, fresh, said},
+    loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id, to_cli},
     proxy::{Cut, Proxy},
 };
 use holdfast_api::RequestVerdict;
@@ -70,7 +70,7 @@ impl Seat {
     }
 
     fn shows(&self, words: &str) {
-        wait_for(words, SOON, || self.shown().contains(words).then_some(()))
+        wait_for(words, TIMEOUT, || self.shown().contains(words).then_some(()))
             .unwrap_or_else(|error| panic!("{error}: {}", self.shown()));
     }
 
@@ -108,10 +108,10 @@ fn remove(cluster: &LoopbackCluster, proxy: &Proxy, id: RequestId) -> Seat {
 #[test]
 fn fm_o7_interrupt_at_prompt_changes_nothing() {
     let cluster = LoopbackCluster::of(1);
-    cluster.ghost("ghost");
+    cluster.add_offline_member("ghost");
     let proxy = cluster.proxy(0, Cut::NONE);
-    let before = cluster.caused(0);
-    let id = fresh();
+    let before = cluster.events_by_request(0);
+    let id = new_request_id();
     // Ctrl-C, Ctrl-D, and what is no yes.
     for keys in ["\x03", "\x04", "y\n"] {
         let mut seat = remove(&cluster, &proxy, id);
@@ -140,7 +140,7 @@ fn fm_o7_interrupt_at_prompt_changes_nothing() {
         assert_eq!(seat.ends(words), 5, "{keys:?}");
     }
     assert_eq!(proxy.writes(), Vec::<String>::new(), "nothing but explanations were asked for");
-    assert_eq!(cluster.caused(0), before);
+    assert_eq!(cluster.events_by_request(0), before);
     assert!(cluster.has_member(0, "ghost") && !cluster.state(0, id).is_final);
     // Confirming executes it.
     let mut seat = remove(&cluster, &proxy, id);
@@ -157,11 +157,11 @@ fn fm_o3_interrupt_while_waiting_prints_lookup_hint() {
     for json in [false, true] {
         cluster.arm_to_stop(0, WriteReceived);
         let more: &[&str] = if json { &["--json"] } else { &[] };
-        let child = cluster.begin(&[&line[..], more].concat(), None);
-        cluster.stopped_at(0);
+        let child = cluster.spawn_cli(&[&line[..], more].concat(), None);
+        cluster.wait_stopped(0);
         kill(child.id(), libc::SIGINT);
-        let output = said(&child.wait_with_output().expect("it ends"));
-        cluster.goes_on(0);
+        let output = to_cli(&child.wait_with_output().expect("it ends"));
+        cluster.resume(0);
         assert_eq!((output.code, output.stdout.as_str()), (7, ""), "{output:?}");
         let id = if json {
             let problem: serde_json::Value = serde_json::from_str(&output.stderr).expect("one object");
@@ -173,7 +173,7 @@ fn fm_o3_interrupt_while_waiting_prints_lookup_hint() {
         };
         assert!(output.stderr.contains(&format!("holdfast requests show {id}")), "{output:?}");
         let id: RequestId = id.parse().expect("an id");
-        wait_for("a verdict", SOON, || cluster.state(0, id).is_final.then_some(())).expect("it ran");
+        wait_for("a verdict", TIMEOUT, || cluster.state(0, id).is_final.then_some(())).expect("it ran");
         assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
         assert_eq!(cluster.effects(0, id), ["token.created"]);
     }

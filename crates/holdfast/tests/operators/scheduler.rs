@@ -77,7 +77,7 @@ fn fm_d_panicked_or_hung_reconciler_restarts_and_acts_once() {
     scale(&cluster, "web=4");
     until(&cluster, "instance.allocated", 4);
 
-    let output = Page::read("scheduler").says("look", &cluster, &[]);
+    let output = Page::read("scheduler").output("look", &cluster, &[]);
     assert!(output.contains("alert.raised"), "{output}");
     assert_eq!((count(&cluster, "instance.allocated"), count(&cluster, "alert.raised")), (4, 1));
 
@@ -130,13 +130,13 @@ fn fm_h1_mass_host_loss_requires_operator_confirmation() {
     let _spare = host(&cluster, "c");
 
     let mut page = Page::read("nodes-silent");
-    for output in page.walk("look", &cluster, &[]) {
+    for output in page.run("look", &cluster, &[]) {
         let text = output.stdout + &output.stderr;
         assert!(text.contains("nodes are silent at once"), "{text}");
     }
     assert_eq!(metric(&cluster, "scheduler.suspicion"), 1);
     for node in ["a", "b"] {
-        page.walk("confirm", &cluster, &[("NODE", node)]);
+        page.run("confirm", &cluster, &[("NODE", node)]);
     }
     wait_for("both instances on c", LONG, || (states()[2].2 == 128).then_some(())).expect("they move");
     until(&cluster, "alert.cleared", 1);

@@ -41,9 +41,12 @@ fn logs_are_raw_when_piped_and_coloured_on_terminal() {
     let (instance, url) = (placed(&cluster).to_string(), cluster.url(0));
     let logs = ["logs", &instance, "--server", &url];
     let answered = || cluster.command(&logs).output().ok().filter(|output| output.status.success());
-    let output =
-        holdfast_testkit::wait_for("the agent to answer", crate::operators::loopback_cluster::SOON, answered)
-            .expect("a log");
+    let output = holdfast_testkit::wait_for(
+        "the agent to answer",
+        crate::operators::loopback_cluster::TIMEOUT,
+        answered,
+    )
+    .expect("a log");
     assert_eq!(output.stdout, LOG.concat(), "a program gets every byte");
 
     let (code, shown) = Seat::of(cluster.command(&logs)).ended();

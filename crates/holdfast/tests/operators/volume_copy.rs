@@ -3,7 +3,7 @@
 use crate::operators::{
     dropped_connections::{apply, image},
     logs::agent,
-    loopback_cluster::{LoopbackCluster, SOON},
+    loopback_cluster::{LoopbackCluster, TIMEOUT},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -80,7 +80,7 @@ fn volume_copy_works_through_any_server() {
     });
     apply(&cluster, &image(cluster.dir()), "64Mi");
     let create = ["volumes", "create", "data", "--size", "16Mi", "--no-wait", "--server", &cluster.url(0)];
-    wait_for("a node with room", SOON, || cluster.cli(&create).executed().ok()).expect("a volume");
+    wait_for("a node with room", TIMEOUT, || cluster.cli(&create).executed().ok()).expect("a volume");
 
     let volume: holdfast_api::operation::PathParams<'_> = &[&"main", &"shop", &"prod", &"data"];
     let query = |path: &str| CopyQuery { path: path.into(), keep_owners: false };
@@ -97,7 +97,7 @@ fn volume_copy_works_through_any_server() {
             .map_err(|error: ClientError| error.code())
     };
     for at in [0, 1] {
-        wait_for("the agent to answer", SOON, || out(at, "a file").ok()).expect("a copy");
+        wait_for("the agent to answer", TIMEOUT, || out(at, "a file").ok()).expect("a copy");
         assert_eq!(into(at, "a file"), Ok(()), "server {at}");
         assert_eq!(into(at, "another"), Err(Some(Code::VolumeFailed)));
         assert_eq!(into(at, "broken"), Err(Some(Code::UnknownOutcome)));

@@ -16,7 +16,7 @@ use std::{
 };
 
 /// How long something that must happen may take.
-const SOON: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How much later a recovery is killed in each round, in milliseconds.
 const STEP: u64 = 12;
 const ACKNOWLEDGED: [&str; 2] = ["what only other members have is lost", "no other member runs or will run"];
@@ -103,7 +103,7 @@ impl RestoreFixture {
         let mut server = Process::start(self.dir.path(), data, &mut command).expect("a server");
         let url = format!("http://{}", self.listen);
         let ready = ["wait", "ready", "--timeout", "20s", "--server", &url];
-        let up = server.wait_until("readiness", SOON, || (self.run(&ready).code == 0).then_some(()));
+        let up = server.wait_until("readiness", TIMEOUT, || (self.run(&ready).code == 0).then_some(()));
         up.expect("a server that is ready");
         self.server = Some(server);
     }
@@ -184,7 +184,7 @@ fn fm_b_restores_lost_data_to_latest_or_point_in_time() {
     let early = fixture.backup("data");
     // The second backup is made while a client writes.
     let mut writing = writer(&fixture);
-    wait_for("writes", SOON, || {
+    wait_for("writes", TIMEOUT, || {
         (fixture.events("data").len() as u64 > number(&early, "event") + 3).then_some(())
     })
     .expect("a writer");
@@ -441,7 +441,7 @@ fn fm_cfg3_recover_excludes_old_cluster_members() {
         .done();
     let mut command = fixture.command(&["server", "--data-dir", "two", "--listen", &api]);
     let two = Process::start(fixture.dir.path(), "two", &mut command).expect("a server");
-    wait_for("the second member to vote", SOON, || {
+    wait_for("the second member to vote", TIMEOUT, || {
         let status = fixture.run(&["cluster", "status", "--json"]).json();
         let members = status["members"].as_array()?;
         (members.iter().filter(|row| row["votes"] == true).count() == 2).then_some(())
@@ -464,7 +464,7 @@ fn fm_cfg3_recover_excludes_old_cluster_members() {
         (0, 2),
         "both members of the lost cluster are members no more"
     );
-    assert!(holdfast_testkit::alive(two.pid()), "{}", two.last_words());
+    assert!(holdfast_testkit::alive(two.pid()), "{}", two.log_tail());
     assert_eq!(fixture.events("two"), old, "nothing of the new cluster comes to a member of the old one");
     two.kill_hard();
     fixture.kill();

@@ -1,6 +1,6 @@
 //! Backups that a server makes by itself: on time, through SIGKILL, and with a store that goes away.
 
-use crate::restore::{RestoreFixture, SOON, Said, number, views_of};
+use crate::restore::{RestoreFixture, Said, TIMEOUT, number, views_of};
 use holdfast_testkit::{get_plain, wait_for};
 use serde_json::Value;
 use std::{
@@ -31,7 +31,7 @@ impl RestoreFixture {
     }
 
     fn until(&self, what: &str, is: impl Fn(&Value) -> bool) -> Value {
-        wait_for(what, SOON, || Some(self.backups()).filter(|found| is(found)))
+        wait_for(what, TIMEOUT, || Some(self.backups()).filter(|found| is(found)))
             .unwrap_or_else(|error| panic!("{error}: {}", self.backups()))
     }
 
@@ -96,7 +96,8 @@ fn fm_b_server_runs_backups_and_drills_automatically() {
     fixture.until("old ones to be taken away", |_| fixture.listed().len() <= 3);
     // The next drill may be under way.
     let drilled = fixture.path("data/drill/holdfast-drill");
-    wait_for("a drill to leave nothing", SOON, || (!drilled.exists()).then_some(())).expect("no leftovers");
+    wait_for("a drill to leave nothing", TIMEOUT, || (!drilled.exists()).then_some(()))
+        .expect("no leftovers");
 
     // Out of turn, and shown to people.
     let head = fixture.events("data").len() as u64;
@@ -105,7 +106,7 @@ fn fm_b_server_runs_backups_and_drills_automatically() {
     assert!(fixture.listed().iter().any(|row| row["id"] == made["id"]), "{made}");
     let text = fixture.run(&["cluster", "status"]).done().out;
     assert!(text.contains("backup   up to event ") && text.contains("drill    up to event "), "{text}");
-    let answer = get_plain(&fixture.listen, "/metrics", SOON).expect("metrics");
+    let answer = get_plain(&fixture.listen, "/metrics", TIMEOUT).expect("metrics");
     let metrics = String::from_utf8_lossy(&answer.body).into_owned();
     for (name, value) in [
         ("backup_age_seconds", ""),
@@ -183,13 +184,13 @@ fn fm_b_killed_backup_or_drill_is_rerun() {
 
     fixture.start_with("data", &slow);
     fixture.until("a drill under way", |found| found["busy"] == "drill");
-    wait_for("its directory", SOON, || fixture.path("data/drill/holdfast-drill").exists().then_some(()))
+    wait_for("its directory", TIMEOUT, || fixture.path("data/drill/holdfast-drill").exists().then_some(()))
         .expect("a drill");
     fixture.kill();
     let left = fixture.path("data/drill/holdfast-drill");
     let off = flags(&["--backup-every", "1h", "--backup-drill", "off"]);
     fixture.start_with("data", &off);
-    wait_for("what it left to be removed", SOON, || (!left.exists()).then_some(())).expect("no leftovers");
+    wait_for("what it left to be removed", TIMEOUT, || (!left.exists()).then_some(())).expect("no leftovers");
     fixture.write("later");
     fixture.until_well();
     fixture.kill();

@@ -1,6 +1,6 @@
 //! Two clusters that are told one bucket, on a real S3 server that ignores conditions on writes.
 
-use crate::restore::{RestoreFixture, SOON, Said};
+use crate::restore::{RestoreFixture, Said, TIMEOUT};
 use holdfast_testkit::{Process, free_ports, get_plain};
 use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
@@ -34,7 +34,7 @@ fn bucket(fixture: &mut RestoreFixture) -> Process {
         Process::start(fixture.dir.path(), "bucket", &mut command).expect("node: make setup installs it");
     let address = format!("127.0.0.1:{port}");
     let answers = || get_plain(&address, "/", Duration::from_secs(1)).ok();
-    process.wait_until("the bucket", SOON, answers).expect("a server that answers");
+    process.wait_until("the bucket", TIMEOUT, answers).expect("a server that answers");
     let set = [
         ("AWS_ENDPOINT", format!("http://{address}")),
         ("AWS_ALLOW_HTTP", "true".to_owned()),

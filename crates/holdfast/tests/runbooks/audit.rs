@@ -2,7 +2,7 @@
 
 use crate::runbooks::{At, page::Page};
 use holdfast_testkit::cluster::Cluster;
-use holdfast_testkit::cluster::SOON;
+use holdfast_testkit::cluster::TIMEOUT;
 use holdfast_testkit::cluster::http_client;
 use holdfast_testkit::wait_for;
 use std::{
@@ -15,7 +15,7 @@ use std::{
 #[test]
 fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     let mut cluster = Cluster::machines(1);
-    cluster.found(&[]);
+    cluster.bootstrap(&[]);
     let mut page = Page::read("audit-lines-missing");
     let data = cluster.data(0).to_owned();
     let rotation = Rotation { dir: cluster.dir().to_owned(), file: data.join("audit/journal") };
@@ -23,7 +23,7 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
 
     // Under the server: it says so by itself, and nothing is missing.
     rotation.run("compress");
-    wait_for("a line about the file", SOON, || {
+    wait_for("a line about the file", TIMEOUT, || {
         let lost = cluster.cli(0, &["audit", "--type", "lost"]).stdout;
         lost.contains("was moved, deleted or truncated").then_some(())
     })
@@ -31,9 +31,9 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     denied(&cluster, 2);
     rotation.run("copytruncate");
     denied(&cluster, 2);
-    let output = page.says("look", &At(&cluster, 0), &[]);
+    let output = page.output("look", &At(&cluster, 0), &[]);
     assert!(output.contains("none is missing") && output.contains("intact"), "{output}");
-    wait_for("both to be counted", SOON, || {
+    wait_for("both to be counted", TIMEOUT, || {
         let figures =
             cluster.program(0, "curl").args(["--silent", "http://127.0.0.1:7070/metrics"]).output().ok()?;
         let figures = String::from_utf8_lossy(&figures.stdout).into_owned();
@@ -41,33 +41,33 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
         taken.ends_with(" 2").then_some(())
     })
     .expect("for the alert");
-    assert!(cluster.said(0).contains("the file audit/journal was moved"), "the server's own log says it");
+    assert!(cluster.log(0).contains("the file audit/journal was moved"), "the server's own log says it");
 
     // Killed before it could notice.
     cluster.kill(0);
     rotation.run("compress");
     cluster.start(0);
     denied(&cluster, 1);
-    let output = page.says("missing", &At(&cluster, 0), &[]);
+    let output = page.output("missing", &At(&cluster, 0), &[]);
     let name = output.split("audit/").find(|rest| rest.starts_with("journal.0")).expect("a name to put back");
     let name = name.split(|letter: char| letter != '.' && !letter.is_ascii_alphanumeric()).next();
     let (data, aside) = (data.display().to_string(), cluster.dir().join("aside").display().to_string());
     let words = [("DATA", &*data), ("NAME", name.expect("a name")), ("ASIDE", &*aside)];
     let doctor = cluster.cli(0, &["doctor"]).stdout;
     assert!(doctor.contains("lines of the audit journal are missing"), "{doctor}");
-    let back = page.says("back", &At(&cluster, 0), &words);
+    let back = page.output("back", &At(&cluster, 0), &words);
     assert!(back.contains("intact"), "{back}");
 
     // Without a copy: what is left is moved away.
     fs::remove_file(Path::new(&data).join("audit").join(words[1].1)).expect("removed");
-    page.walk("missing", &At(&cluster, 0), &words);
-    wait_for("the segment behind the gap to be sealed", SOON, || {
+    page.run("missing", &At(&cluster, 0), &words);
+    wait_for("the segment behind the gap to be sealed", TIMEOUT, || {
         let mut names = fs::read_dir(Path::new(&data).join("audit")).ok()?.flatten();
         names.find(|name| name.file_name().to_string_lossy().split('.').count() == 4).map(drop)
     })
     .expect("with the next line");
-    page.walk("without", &At(&cluster, 0), &words);
-    let over = page.says("over", &At(&cluster, 0), &words);
+    page.run("without", &At(&cluster, 0), &words);
+    let over = page.output("over", &At(&cluster, 0), &words);
     assert!(over.contains("intact"), "{over}");
 }
 
@@ -100,7 +100,7 @@ fn denied(cluster: &Cluster, times: usize) {
     let call = http_client::Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };
     for _ in 0..times {
         assert_eq!(
-            http_client::call(cluster.host(0), &call, holdfast_testkit::cluster::ANSWER)
+            http_client::call(cluster.host(0), &call, holdfast_testkit::cluster::REQUEST_TIMEOUT)
                 .expect("an answer")
                 .status,
             401

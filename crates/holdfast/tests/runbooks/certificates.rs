@@ -1,7 +1,7 @@
 //! Certificates with a real server, a real edge and `pebble`. No instance runs: the edge's 503 page is served over TLS.
 
 use crate::runbooks::{
-    hosts::SOON,
+    hosts::TIMEOUT,
     page::{Machine, Page},
 };
 use holdfast_rt::{Clock as _, SystemClock};
@@ -66,13 +66,13 @@ impl Site {
 
     fn says(&self, line: &str, words: &str) {
         let said = || Some(self.cli(line)).map(|said| said.stdout + &said.stderr);
-        let found = wait_for(words, SOON, || said().filter(|said| said.contains(words)));
+        let found = wait_for(words, TIMEOUT, || said().filter(|said| said.contains(words)));
         found.unwrap_or_else(|error| panic!("{line}: {error}: {:?}", said()));
     }
 
     fn serves(&self, root: &[u8]) {
         let target = Target::tls(self.platform.tls_port(), HOST, root).expect("a client");
-        let answer = wait_for("HTTPS", SOON, || get_blocking(&target, "/", Duration::from_secs(3)).ok());
+        let answer = wait_for("HTTPS", TIMEOUT, || get_blocking(&target, "/", Duration::from_secs(3)).ok());
         assert_eq!(answer.unwrap_or_else(|error| panic!("{error}: {:?}", self.cli("certs"))).status, 503);
     }
 
@@ -97,7 +97,7 @@ impl Site {
         let [api_one, api_two, peer_one, peer_two, peer_three] =
             free_ports().expect("ports").map(|port| format!("127.0.0.1:{port}"));
         let (dir, flags) = (self.platform.dir(), self.pebble.flags().join(" "));
-        let steady = holdfast_testkit::cluster::STEADY.join(" ");
+        let steady = holdfast_testkit::cluster::STABLE_LEADER.join(" ");
         let made = self.output(&format!(
             "cluster init --data-dir one --name one --peer {peer_one} --api http://{api_one} {steady}"
         ));
@@ -106,11 +106,11 @@ impl Site {
             .expect("a context");
         let mut one = self.start("one", &format!("server --listen {api_one} {flags}"));
         let is_ready = || {
-            holdfast_testkit::get_plain(&api_one, "/health/ready", SOON)
+            holdfast_testkit::get_plain(&api_one, "/health/ready", TIMEOUT)
                 .ok()
                 .filter(|answer| answer.status == 200)
         };
-        one.wait_until("a leader", SOON, is_ready).expect("it leads");
+        one.wait_until("a leader", TIMEOUT, is_ready).expect("it leads");
         let join = |name: &str, data: &Path, peer: &str, api: &str| {
             let secret =
                 self.output(&format!("cluster join-token --server http://{api_one} --token {token}"));
@@ -127,7 +127,7 @@ impl Site {
             (status["members"].as_array()?.iter().filter(|row| row["votes"] == true).count() == 3)
                 .then_some(())
         };
-        wait_for("three voters", SOON, all_vote).expect("a cluster");
+        wait_for("three voters", TIMEOUT, all_vote).expect("a cluster");
         ([one, two], format!("--server http://{api_one} --token {token}"))
     }
 
@@ -172,12 +172,12 @@ fn runbook_failing_certificate() {
     site.serve(&site.pebble.flags());
     site.cli("certs renew shop.example").executed().expect("requested");
     site.says("certs", "127.0.0.2");
-    assert!(page.says("look", &site, &[]).contains("missing"));
+    assert!(page.output("look", &site, &[]).contains("missing"));
 
     site.pebble.set_addresses(HOST, &[]).expect("this machine");
-    page.walk("renew", &site, &[("NAME", HOST)]);
+    page.run("renew", &site, &[("NAME", HOST)]);
     site.serves(&site.pebble.root);
-    let (issued, over) = (site.fingerprint(), page.says("over", &site, &[]));
+    let (issued, over) = (site.fingerprint(), page.output("over", &site, &[]));
     assert!(over.contains("valid") && over.contains("Pebble") && over.contains("90d"), "{over}");
 
     let own = Authority::new().expect("an authority");
@@ -188,7 +188,7 @@ fn runbook_failing_certificate() {
         assert!(refused.code != 0 && refused.stderr.contains(words), "{refused:?}");
     }
     assert_eq!(site.fingerprint(), issued);
-    page.walk("upload", &site, &[("CHAIN", "cert.pem"), ("KEY", "key.pem")]);
+    page.run("upload", &site, &[("CHAIN", "cert.pem"), ("KEY", "key.pem")]);
     site.serves(own.der());
     one_that_expires_tomorrow(&site);
     site.confirmed("certs delete shop.example");
@@ -215,11 +215,11 @@ fn acme_order_completes_after_two_server_kills() {
     site.platform.stop_server_at("challenge.offered").expect("armed");
     site.platform.start_edge().expect("an edge");
     site.declare();
-    site.platform.server_stopped().expect("edges answer the challenge");
+    site.platform.wait_server_stopped().expect("edges answer the challenge");
     site.platform.kill_hard(Role::Server);
     site.platform.stop_server_at("certificate.received").expect("armed");
     site.serve(&site.pebble.flags());
-    site.platform.server_stopped().expect("the CA has issued, and nothing is stored");
+    site.platform.wait_server_stopped().expect("the CA has issued, and nothing is stored");
     site.serve(&site.pebble.flags());
     site.serves(&site.pebble.root);
     site.has_ordered_once();
@@ -245,15 +245,16 @@ fn new_leader_completes_acme_order_with_one_edge_down() {
         let nodes: Value = serde_json::from_str(&site.output(&format!("nodes --json {at_leader}"))).ok()?;
         (nodes.as_array()?.iter().filter(|row| row["edge_acknowledged"].is_u64()).count() == 2).then_some(())
     };
-    wait_for("two edges", SOON, both_are_heard).expect("the leader hears them");
+    wait_for("two edges", TIMEOUT, both_are_heard).expect("the leader hears them");
     second.kill_hard();
 
     for name in ["one.kill", "two.kill"] {
         fs::write(site.platform.dir().join(name), "challenge.offered").expect("armed");
     }
     site.declare();
-    let killed =
-        wait_for("the leader's end", SOON, || others.iter_mut().position(|server| server.ended().is_some()));
+    let killed = wait_for("the leader's end", TIMEOUT, || {
+        others.iter_mut().position(|server| server.ended().is_some())
+    });
     let survivor = ["two.kill", "one.kill"][killed.expect("it has offered the challenge")];
     fs::remove_file(site.platform.dir().join(survivor)).expect("the next leader waits for the dead edge");
     site.serves(&site.pebble.root);

@@ -3,8 +3,8 @@
 use crate::cluster::faulty_disk::Disk;
 use crate::runbooks::{At, page::Page};
 use holdfast_testkit::cluster::http_client::{self, Call};
-use holdfast_testkit::cluster::ledger::{Told, Writers, write};
-use holdfast_testkit::cluster::{ANSWER, Cluster, NAMES, SOON};
+use holdfast_testkit::cluster::ledger::{Reported, Writers, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
 use holdfast_testkit::wait_for;
 use std::{
     path::{Path, PathBuf},
@@ -14,8 +14,8 @@ use std::{
 const ALL: [usize; 3] = [0, 1, 2];
 
 fn executed(cluster: &Cluster, at: usize) {
-    let line = wait_for("a write", SOON, || {
-        Some(write(cluster, at)).filter(|line| matches!(line.told, Told::Executed(_)))
+    let line = wait_for("a write", TIMEOUT, || {
+        Some(write(cluster, at)).filter(|line| matches!(line.reported, Reported::Executed(_)))
     });
     line.expect("executed");
 }
@@ -24,79 +24,79 @@ fn executed(cluster: &Cluster, at: usize) {
 fn runbook_full_disk() {
     let disk = Disk::new(24);
     let mut cluster = Cluster::machines(3);
-    cluster.keep_in(0, disk.data());
-    cluster.found(&["--failover", "operator"]);
+    cluster.set_data_dir(0, disk.data());
+    cluster.bootstrap(&["--failover", "operator"]);
     cluster.join(1);
     cluster.join(2);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     let mut page = Page::read("disk-full");
     let data = disk.data().display().to_string();
     let words = [("DATA", data.as_str()), ("NODE", NAMES[1])];
     disk.fill();
     let writers = Writers::eager(&cluster, &[1, 1, 1, 2, 2, 2, 0, 0]);
-    let looked = wait_for("the full disk to be noticed", 3 * SOON, || {
-        Some(page.says("look", &At(&cluster, 0), &words)).filter(|output| output.contains("short of space"))
+    let looked = wait_for("the full disk to be noticed", 3 * TIMEOUT, || {
+        Some(page.output("look", &At(&cluster, 0), &words)).filter(|output| output.contains("short of space"))
     });
     writers.stop();
     looked.expect("told");
     let refused = write(&cluster, 1);
-    assert!(refused.words.starts_with("507 storage_full"), "{refused:?}");
+    assert!(refused.detail.starts_with("507 storage_full"), "{refused:?}");
     // On a completely full disk the confirmation cannot be recorded.
-    page.walk("full", &At(&cluster, 1), &words);
+    page.run("full", &At(&cluster, 1), &words);
     ease(&disk, 512 << 10);
-    page.walk("handover", &At(&cluster, 1), &words);
-    assert_eq!(cluster.leader_among(&ALL), 1);
+    page.run("handover", &At(&cluster, 1), &words);
+    assert_eq!(cluster.wait_leader(&ALL), 1);
     executed(&cluster, 1);
     disk.clear();
-    wait_for("space to be noticed", SOON, || {
-        let output = page.says("over", &At(&cluster, 0), &words);
+    wait_for("space to be noticed", TIMEOUT, || {
+        let output = page.output("over", &At(&cluster, 0), &words);
         (!output.contains("short of space")).then_some(())
     })
     .expect("by itself");
     executed(&cluster, 0);
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn runbook_hung_disk() {
     let disk = Disk::device();
     let mut cluster = Cluster::machines(3);
-    cluster.keep_in(0, disk.data());
-    cluster.found(&["--failover", "operator"]);
+    cluster.set_data_dir(0, disk.data());
+    cluster.bootstrap(&["--failover", "operator"]);
     cluster.join(1);
     cluster.join(2);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     let mut page = Page::read("disk-hangs");
     let words = [("NODE", NAMES[1])];
     disk.freeze();
     let writers = Writers::start(&cluster, &[0]);
-    wait_for("the disk to be missed", SOON, || {
-        Some(page.says("look", &At(&cluster, 2), &words))
+    wait_for("the disk to be missed", TIMEOUT, || {
+        Some(page.output("look", &At(&cluster, 2), &words))
             .filter(|output| output.contains("has not answered for"))
     })
     .expect("told");
     assert_eq!(cluster.leader_of(&ALL), Some(0), "nobody takes authority by itself");
     let ready = cluster.get(0, "/health/ready").expect("an answer").body.to_string();
     assert!(ready.contains("has not answered for") && ready.contains("handover"), "{ready}");
-    wait_for("the others to know", SOON, || {
+    wait_for("the others to know", TIMEOUT, || {
         cluster.get(2, "/health/ready").ok().filter(|answer| answer.status == 503)
     })
     .expect("that nothing can be written");
     let refused = write(&cluster, 2);
-    assert_eq!(refused.told, Told::NotExecuted, "{refused:?}");
-    assert!(refused.words.contains("its disk does not answer"), "{refused:?}");
-    page.walk("handover", &At(&cluster, 2), &words);
-    assert_eq!(cluster.leader_among(&[1, 2]), 1);
+    assert_eq!(refused.reported, Reported::NotExecuted, "{refused:?}");
+    assert!(refused.detail.contains("its disk does not answer"), "{refused:?}");
+    page.run("handover", &At(&cluster, 2), &words);
+    assert_eq!(cluster.wait_leader(&[1, 2]), 1);
     executed(&cluster, 2);
     // It follows, and still cannot be written to.
     executed(&cluster, 0);
     disk.thaw();
-    wait_for("the disk to be found", SOON, || {
-        let output = page.says("over", &At(&cluster, 0), &words);
+    wait_for("the disk to be found", TIMEOUT, || {
+        let output = page.output("over", &At(&cluster, 0), &words);
         (!output.contains("has not answered for")).then_some(())
     })
     .expect("by itself");
-    writers.stop().agrees(&cluster, &ALL);
+    writers.stop().verify(&cluster, &ALL);
 }
 
 /// Gives so many bytes of a disk that was filled back.
@@ -129,11 +129,11 @@ fn runbooks_corrupt_record_and_stale_data_dir() {
     for at in ALL {
         executed(&cluster, at);
     }
-    let leader = cluster.leader_among(&ALL);
+    let leader = cluster.wait_leader(&ALL);
     let (hurt, old) = ((leader + 1) % 3, (leader + 2) % 3);
     damaged(&mut cluster, hurt);
     rolled_back(&mut cluster, old, hurt);
-    cluster.same_everywhere(&ALL);
+    cluster.assert_consistent(&ALL);
 }
 
 fn damaged(cluster: &mut Cluster, hurt: usize) {
@@ -144,17 +144,17 @@ fn damaged(cluster: &mut Cluster, hurt: usize) {
     copy(cluster.data(hurt), &alone);
     flip(&alone);
     let alone = alone.display().to_string();
-    let output = page.says("alone", &At(cluster, hurt), &[("DATA", &alone)]);
+    let output = page.output("alone", &At(cluster, hurt), &[("DATA", &alone)]);
     assert!(output.contains("DAMAGED"), "{output}");
     flip(cluster.data(hurt));
     cluster.start(hurt);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     let (data, aside) = (cluster.data(hurt).display().to_string(), cluster.dir().join("kept"));
     let aside = aside.display().to_string();
     let words = [("DATA", data.as_str()), ("ASIDE", &aside)];
-    let looked = page.says("look", &At(cluster, hurt), &words);
+    let looked = page.output("look", &At(cluster, hurt), &words);
     assert!(looked.contains("its log was damaged"), "{looked}");
-    let cleared = page.says("clear", &At(cluster, hurt), &words);
+    let cleared = page.output("clear", &At(cluster, hurt), &words);
     assert!(!cleared.contains("damaged"), "{cleared}");
 }
 
@@ -165,7 +165,7 @@ fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
     let (data, before) = (cluster.data(old).to_owned(), cluster.dir().join("before"));
     copy(&data, &before);
     cluster.start(old);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     for _ in 0..5 {
         executed(cluster, old);
     }
@@ -174,15 +174,15 @@ fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
     std::fs::remove_dir_all(&data).expect("rolled back");
     std::fs::rename(&before, &data).expect("rolled back");
     cluster.launch(old).expect("a process");
-    wait_for("the copy to be refused", SOON, || data.join("log/refused").exists().then_some(()))
-        .unwrap_or_else(|error| panic!("{error}: {}", cluster.last_words(old)));
-    wait_for("it to end", SOON, || (!cluster.runs(old)).then_some(())).expect("it takes no part");
+    wait_for("the copy to be refused", TIMEOUT, || data.join("log/refused").exists().then_some(()))
+        .unwrap_or_else(|error| panic!("{error}: {}", cluster.log_tail(old)));
+    wait_for("it to end", TIMEOUT, || (!cluster.runs(old)).then_some(())).expect("it takes no part");
     let (text, peer, member) = (data.display().to_string(), cluster.peer(old), cluster.peer(works));
     let node = [("NODE", NAMES[old])];
-    page.walk("remove", &At(cluster, works), &node);
-    page.walk("aside", &At(cluster, old), &[("DATA", &text)]);
+    page.run("remove", &At(cluster, works), &node);
+    page.run("aside", &At(cluster, old), &[("DATA", &text)]);
     // The secret is of a member that works; the rest is typed on the machine of the new one.
-    let secret = cluster.secret(works);
+    let secret = cluster.join_token(works);
     let words = [
         ("MEMBER", member.as_str()),
         ("SECRET", &secret),
@@ -190,36 +190,36 @@ fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
         ("NAME", "fresh"),
         ("HOST:PORT", &peer),
     ];
-    page.walk("secret", &At(cluster, works), &[]);
-    page.walk("join", &At(cluster, old), &words);
+    page.run("secret", &At(cluster, works), &[]);
+    page.run("join", &At(cluster, old), &words);
     cluster.start(old);
-    cluster.all_vote(3);
-    assert!(page.says("over", &At(cluster, works), &[]).contains("fresh "));
+    cluster.wait_voters(3);
+    assert!(page.output("over", &At(cluster, works), &[]).contains("fresh "));
 }
 
 #[test]
 fn runbook_unwritable_audit_log() {
     let disk = Disk::new(24);
     let mut cluster = Cluster::machines(1);
-    cluster.keep_in(0, disk.data());
-    cluster.found(&[]);
+    cluster.set_data_dir(0, disk.data());
+    cluster.bootstrap(&[]);
     let mut page = Page::read("audit-unwritable");
     let (data, aside) = (disk.data().display().to_string(), cluster.dir().join("kept").display().to_string());
     let words = [("DATA", data.as_str()), ("ASIDE", &aside)];
     denied(&cluster);
     disk.fill();
     // What is left of the journal's last block takes a few lines more.
-    wait_for("the audit not to be written", SOON, || {
+    wait_for("the audit not to be written", TIMEOUT, || {
         denied(&cluster);
         let ready = cluster.get(0, "/health/ready").ok()?;
         ready.body["reason"].is_string().then_some(())
     })
     .expect("it is noticed");
-    let looked = page.says("look", &At(&cluster, 0), &words);
+    let looked = page.output("look", &At(&cluster, 0), &words);
     assert!(looked.contains("the audit log cannot be written, and guarded actions are refused"), "{looked}");
     disk.clear();
-    wait_for("the gap to be written", SOON, || {
-        page.says("space", &At(&cluster, 0), &words).contains("attempts between").then_some(())
+    wait_for("the gap to be written", TIMEOUT, || {
+        page.output("space", &At(&cluster, 0), &words).contains("attempts between").then_some(())
     })
     .expect("by itself");
     cluster.stop(0);
@@ -228,13 +228,13 @@ fn runbook_unwritable_audit_log() {
     bytes[40] ^= 1;
     std::fs::write(&path, bytes).expect("written");
     cluster.start(0);
-    let damaged = page.says("damaged", &At(&cluster, 0), &words);
+    let damaged = page.output("damaged", &At(&cluster, 0), &words);
     assert!(damaged.contains("at entry 1"), "{damaged}");
     cluster.stop(0);
-    page.walk("aside", &At(&cluster, 0), &words);
+    page.run("aside", &At(&cluster, 0), &words);
     cluster.start(0);
     denied(&cluster);
-    let over = page.says("over", &At(&cluster, 0), &words);
+    let over = page.output("over", &At(&cluster, 0), &words);
     assert!(over.contains("1-1") && over.contains("intact"), "{over}");
     assert!(Path::new(&aside).join("journal").exists());
 }
@@ -243,5 +243,5 @@ fn runbook_unwritable_audit_log() {
 fn denied(cluster: &Cluster) {
     let headers = [("authorization", "Bearer hf_guessed")];
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };
-    assert_eq!(http_client::call(cluster.host(0), &call, ANSWER).expect("an answer").status, 401);
+    assert_eq!(http_client::call(cluster.host(0), &call, REQUEST_TIMEOUT).expect("an answer").status, 401);
 }

@@ -17,7 +17,7 @@ use std::{
 
 pub const HOST: &str = "shop.example";
 /// How long a wait for something that must happen may take.
-pub const SOON: Duration = Duration::from_secs(40);
+pub const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Server, agent and edge, with version 1 of an app deployed.
 pub struct Site {
@@ -74,7 +74,7 @@ impl Site {
     /// Waits until this version answers by way of the edge.
     pub fn answered(&self, version: &str) {
         let target = Target::plain(self.platform.tcp_port());
-        wait_for(&format!("version {version} to answer"), SOON, || {
+        wait_for(&format!("version {version} to answer"), TIMEOUT, || {
             let answer = get_blocking(&target, "/version", Duration::from_secs(3)).ok()?;
             (String::from_utf8_lossy(&answer.body).trim() == version).then_some(())
         })
@@ -83,7 +83,7 @@ impl Site {
 
     /// Waits until an instance says this.
     fn told(&self, words: &str) {
-        wait_for(words, SOON, || {
+        wait_for(words, TIMEOUT, || {
             let rows = self.platform.cli(&["ps", "--all", "--json"]).ok()?.stdout;
             rows.contains(words).then_some(())
         })
@@ -91,7 +91,8 @@ impl Site {
     }
 
     fn one(&self) -> Running {
-        wait_for("an instance to run", SOON, || self.platform.running().into_iter().next()).expect("it runs")
+        wait_for("an instance to run", TIMEOUT, || self.platform.running().into_iter().next())
+            .expect("it runs")
     }
 
     pub fn data(&self, role: Role) -> String {
@@ -119,12 +120,12 @@ fn the_server(site: &mut Site) {
     site.platform.kill_hard(Role::Server);
     let data = site.data(Role::Server);
     let words = [("DATA", data.as_str())];
-    page.walk("look", site, &words);
+    page.run("look", site, &words);
     site.answered("v1");
-    page.walk("check", site, &words);
-    page.walk("start", site, &words);
+    page.run("check", site, &words);
+    page.run("start", site, &words);
     site.platform.start_server().expect("the server again");
-    let over = page.says("over", site, &words);
+    let over = page.output("over", site, &words);
     assert!(over.contains("is as declared"), "{over}");
 }
 
@@ -133,17 +134,17 @@ fn the_agent(site: &mut Site) {
     site.platform.kill_hard(Role::Agent);
     let data = site.data(Role::Agent);
     let words = [("DATA", data.as_str()), ("NODE", "agent")];
-    assert!(page.says("look", site, &words).contains("agent"));
-    page.walk("start", site, &words);
+    assert!(page.output("look", site, &words).contains("agent"));
+    page.run("start", site, &words);
     site.platform.start_agent().expect("the agent again");
-    page.walk("over", site, &words);
+    page.run("over", site, &words);
 }
 
 /// The agent's log receiver is down.
 fn a_receiver_of_logs(site: &mut Site) {
     let mut page = Page::read("logs-not-delivered");
     let [port] = free_ports().expect("a port");
-    let figures = site.platform.figures_at(Role::Agent);
+    let figures = site.platform.metrics_address(Role::Agent);
     let stalled = || {
         let text = get_plain(&figures, "/metrics", Duration::from_secs(3)).ok()?.body;
         let text = String::from_utf8_lossy(&text).into_owned();
@@ -153,15 +154,15 @@ fn a_receiver_of_logs(site: &mut Site) {
     site.platform.kill_hard(Role::Agent);
     site.platform.run_agent_with(&["--logs-to", &format!("syslog+tcp://127.0.0.1:{port}")]);
     site.platform.start_agent().expect("the agent again");
-    wait_for("the agent to say that nobody takes logs", SOON, || stalled()?.then_some(())).expect("said");
+    wait_for("the agent to say that nobody takes logs", TIMEOUT, || stalled()?.then_some(())).expect("said");
     let data = site.data(Role::Agent);
     let words = [("APP", "demo"), ("DATA", data.as_str())];
-    assert!(page.says("look", site, &words).contains("demo-app"), "the output is on the host");
-    page.walk("without", site, &words);
+    assert!(page.output("look", site, &words).contains("demo-app"), "the output is on the host");
+    page.run("without", site, &words);
     site.platform.kill_hard(Role::Agent);
     site.platform.run_agent_with(&[]);
     site.platform.start_agent().expect("the agent again");
-    wait_for("the agent to have no receiver", SOON, || (!stalled()?).then_some(())).expect("over");
+    wait_for("the agent to have no receiver", TIMEOUT, || (!stalled()?).then_some(())).expect("over");
 }
 
 /// The agent's table belongs to another program when it starts, so that it cannot load its rules.
@@ -176,18 +177,18 @@ fn the_firewall(site: &mut Site) {
     let mut owner = site.program("nft").arg("-i").stdin(Stdio::piped()).spawn().expect("nft");
     let mut typed = owner.stdin.take().expect("a pipe");
     writeln!(typed, "delete table inet {table}\nadd table inet {table} {{ flags owner; }}").expect("typed");
-    wait_for("the table to be taken", SOON, || {
+    wait_for("the table to be taken", TIMEOUT, || {
         let listed = site.program("nft").args(["list", "table", "inet", &table]).output().ok()?;
         String::from_utf8_lossy(&listed.stdout).contains("flags owner").then_some(())
     })
     .expect("nft has done it");
     site.platform.start_agent().expect("the agent again");
     let words = [("DATA", data.as_str())];
-    assert!(page.says("look", site, &words).contains("firewall rules are missing"));
+    assert!(page.output("look", site, &words).contains("firewall rules are missing"));
     drop(typed);
     owner.wait().expect("it ends");
-    wait_for("the rules to be back", SOON, || {
-        page.says("over", site, &words).starts_with("ok").then_some(())
+    wait_for("the rules to be back", TIMEOUT, || {
+        page.output("over", site, &words).starts_with("ok").then_some(())
     })
     .expect("loaded");
 }
@@ -197,15 +198,15 @@ fn cut_off(site: &mut Site) {
     let mut page = Page::read("node-cut-off");
     let agent = site.platform.process(Role::Agent).expect("it runs").pid();
     holdfast_testkit::kill(agent, libc::SIGSTOP);
-    wait_for("its silence to be seen", SOON, || {
-        let output = page.says("look", site, &[]);
+    wait_for("its silence to be seen", TIMEOUT, || {
+        let output = page.output("look", site, &[]);
         let row = output.lines().find(|line| line.starts_with("agent "))?;
         ["4s ago", "5s ago", "6s ago", "7s ago"].iter().any(|age| row.contains(age)).then_some(())
     })
     .expect("it is told");
-    page.walk("node", site, &[]);
+    page.run("node", site, &[]);
     holdfast_testkit::kill(agent, libc::SIGCONT);
-    page.walk("over", site, &[]);
+    page.run("over", site, &[]);
 }
 
 /// The one instance is killed.
@@ -213,10 +214,10 @@ fn an_instance(site: &Site) {
     let mut page = Page::read("backends-lost");
     let victim = site.one().main();
     victim.kill(libc::SIGKILL);
-    page.walk("look", site, &[]);
-    page.walk("instances", site, &[]);
-    page.walk("restart", site, &[]);
-    page.walk("over", site, &[]);
+    page.run("look", site, &[]);
+    page.run("instances", site, &[]);
+    page.run("restart", site, &[]);
+    page.run("over", site, &[]);
     site.answered("v1");
     assert_ne!(site.one().main(), victim);
 }
@@ -235,16 +236,16 @@ fn runbooks_stalled_deploys() {
 fn a_deploy_that_cannot_succeed(site: &Site) {
     let mut page = Page::read("deploy-stuck");
     site.declare(&format!("oci:{}:v3", site.layout.display()));
-    wait_for("an instance that is not ready", SOON, || {
+    wait_for("an instance that is not ready", TIMEOUT, || {
         let rows = site.platform.cli(&["ps", "--json"]).ok()?.stdout;
         rows.contains("booting").then_some(())
     })
     .expect("it begins");
-    assert!(page.says("look", site, &[]).contains("web"));
-    page.walk("instances", site, &[]);
+    assert!(page.output("look", site, &[]).contains("web"));
+    page.run("instances", site, &[]);
     site.answered("v1");
-    page.walk("back", site, &[]);
-    page.walk("over", site, &[]);
+    page.run("back", site, &[]);
+    page.run("over", site, &[]);
     site.answered("v1");
 }
 
@@ -258,9 +259,9 @@ fn a_registry_that_is_gone(site: &mut Site) {
     registry.kill_hard();
     site.platform.start_agent().expect("the agent again");
     site.told("image_unavailable");
-    assert!(page.says("look", site, &[]).contains("image"));
-    page.walk("back", site, &[]);
-    page.walk("over", site, &[]);
+    assert!(page.output("look", site, &[]).contains("image"));
+    page.run("back", site, &[]);
+    page.run("over", site, &[]);
     site.answered("v1");
 }
 
@@ -300,7 +301,7 @@ fn a_full_host(site: &Site, disk: &SmallDisk) {
     let mut page = Page::read("host-disk-full");
     let data = site.data(Role::Agent);
     let words = [("DATA", data.as_str()), ("NODE", "agent")];
-    wait_for("the agent to say so", SOON, || {
+    wait_for("the agent to say so", TIMEOUT, || {
         // It first frees space by removing unused images, so fill that too.
         disk.fill();
         let nodes = site.platform.cli(&["nodes", "list"]).ok()?.stdout;
@@ -309,11 +310,11 @@ fn a_full_host(site: &Site, disk: &SmallDisk) {
     .expect("said");
     let output = site.platform.cli(&["scale", "web=2", "--no-wait"]).expect("an answer");
     output.executed().expect("declared");
-    page.walk("look", site, &words);
+    page.run("look", site, &words);
     site.answered("v1");
-    page.walk("drain", site, &words);
-    page.walk("activate", site, &words);
+    page.run("drain", site, &words);
+    page.run("activate", site, &words);
     disk.clear();
-    page.walk("over", site, &words);
+    page.run("over", site, &words);
     assert_eq!(site.platform.running().len(), 2, "what waited runs");
 }

@@ -1,13 +1,16 @@
 //! Checks of the pages as a whole.
 
-use crate::runbooks::page::{Words, filled, folder, steps};
+use crate::runbooks::page::{Placeholders, folder, steps, substitute};
 use std::{fs, path::Path};
 
 #[test]
 fn placeholders_are_replaced_as_whole_words() {
-    let words: Words<'_> = &[("NODE", "two"), ("DATA", "/d"), ("HOST:PORT", "h:1")];
-    assert_eq!(filled("x NODE --data-dir DATA DATA.older", words), "x two --data-dir /d /d.older");
-    assert_eq!(filled("NODES --peer HOST:PORT DATA/log METADATA", words), "NODES --peer h:1 /d/log METADATA");
+    let words: Placeholders<'_> = &[("NODE", "two"), ("DATA", "/d"), ("HOST:PORT", "h:1")];
+    assert_eq!(substitute("x NODE --data-dir DATA DATA.older", words), "x two --data-dir /d /d.older");
+    assert_eq!(
+        substitute("NODES --peer HOST:PORT DATA/log METADATA", words),
+        "NODES --peer h:1 /d/log METADATA"
+    );
 }
 
 /// Every page is walked by a test here, and every step of it: [`Page`] sees to the steps.

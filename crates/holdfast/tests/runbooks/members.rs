@@ -1,8 +1,8 @@
 //! Pages about members: who leads, who is down, who lags, who joins.
 
 use crate::runbooks::{At, page::Page};
-use holdfast_testkit::cluster::ledger::{Told, fresh, write};
-use holdfast_testkit::cluster::{Cluster, Made, NAMES, SOON};
+use holdfast_testkit::cluster::ledger::{Reported, new_request_id, write};
+use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, TIMEOUT};
 use holdfast_testkit::wait_for;
 use std::fs;
 
@@ -10,15 +10,15 @@ const ALL: [usize; 3] = [0, 1, 2];
 
 /// Writes through a member, and what the request was.
 fn written(cluster: &Cluster, at: usize) -> String {
-    let line = wait_for("a write", SOON, || {
-        Some(write(cluster, at)).filter(|line| matches!(line.told, Told::Executed(_)))
+    let line = wait_for("a write", TIMEOUT, || {
+        Some(write(cluster, at)).filter(|line| matches!(line.reported, Reported::Executed(_)))
     });
     line.expect("executed").request.to_string()
 }
 
 #[test]
 fn runbooks_members_and_leader() {
-    let made = Made { members: 3, spare: 1, flags: &["--failover", "operator"] };
+    let made = ClusterOptions { members: 3, spare: 1, flags: &["--failover", "operator"] };
     let mut cluster = Cluster::of(made);
     written(&cluster, 0);
     the_lead_is_moved(&cluster);
@@ -30,19 +30,19 @@ fn runbooks_members_and_leader() {
     snapshots_and_views(&cluster);
     outcomes(&cluster);
     one_joins(&mut cluster);
-    cluster.same_everywhere(&[0, 1, 2, 3]);
+    cluster.assert_consistent(&[0, 1, 2, 3]);
 }
 
 /// From the first to the second.
 fn the_lead_is_moved(cluster: &Cluster) {
     let mut page = Page::read("leader-lost");
-    assert!(page.says("look", &At(cluster, 1), &[]).contains("one leads"));
-    page.walk("handover", &At(cluster, 1), &[("NODE", NAMES[1])]);
-    assert_eq!(cluster.leader_among(&ALL), 1);
+    assert!(page.output("look", &At(cluster, 1), &[]).contains("one leads"));
+    page.run("handover", &At(cluster, 1), &[("NODE", NAMES[1])]);
+    assert_eq!(cluster.wait_leader(&ALL), 1);
     let request = written(cluster, 1);
     cluster.caught_up(&ALL);
-    assert!(page.says("unknown", &At(cluster, 2), &[("REQUEST", &request)]).contains("executed"));
-    page.walk("over", &At(cluster, 2), &[]);
+    assert!(page.output("unknown", &At(cluster, 2), &[("REQUEST", &request)]).contains("executed"));
+    page.run("over", &At(cluster, 2), &[]);
 }
 
 /// The second is killed; the third is promoted.
@@ -53,30 +53,30 @@ fn the_leader_is_lost(cluster: &mut Cluster) {
     cluster.kill(1);
     let node = [("NODE", NAMES[2]), ("REQUEST", request.as_str())];
     // While the primary was heard a moment ago, that is a sign that it lives.
-    wait_for("the promotion to be explained", SOON, || {
+    wait_for("the promotion to be explained", TIMEOUT, || {
         let act = ["cluster", "promote", NAMES[2], "--reason", "trying", "--explain"];
         (cluster.cli(2, &act).code == 0).then_some(())
     })
     .expect("it can be proven");
-    assert!(page.says("look", &At(cluster, 2), &node).contains("no server leads"));
-    assert!(page.says("script", &At(cluster, 2), &node).contains("--confirm act_"));
-    page.walk("promote", &At(cluster, 2), &node);
-    assert_eq!(cluster.leader_among(&[0, 2]), 2);
-    assert!(page.says("unknown", &At(cluster, 0), &node).contains("executed"));
-    assert!(page.says("over", &At(cluster, 0), &node).contains("three leads"));
+    assert!(page.output("look", &At(cluster, 2), &node).contains("no server leads"));
+    assert!(page.output("script", &At(cluster, 2), &node).contains("--confirm act_"));
+    page.run("promote", &At(cluster, 2), &node);
+    assert_eq!(cluster.wait_leader(&[0, 2]), 2);
+    assert!(page.output("unknown", &At(cluster, 0), &node).contains("executed"));
+    assert!(page.output("over", &At(cluster, 0), &node).contains("three leads"));
 }
 
 fn a_member_is_down(cluster: &mut Cluster) {
     let mut page = Page::read("member-down");
-    let looked = page.says("look", &At(cluster, 0), &[]);
+    let looked = page.output("look", &At(cluster, 0), &[]);
     let row = looked.lines().find(|line| line.starts_with("two ")).expect("a row");
     assert!(row.contains("cannot be reached") || row.contains("does not answer"), "{looked}");
     let data = cluster.data(1).display().to_string();
-    page.walk("start", &At(cluster, 1), &[("DATA", &data)]);
+    page.run("start", &At(cluster, 1), &[("DATA", &data)]);
     cluster.start(1);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     cluster.caught_up(&ALL);
-    let over = page.says("over", &At(cluster, 0), &[]);
+    let over = page.output("over", &At(cluster, 0), &[]);
     assert!(over.contains("three leads, quorum"), "{over}");
 }
 
@@ -85,13 +85,13 @@ fn a_member_lags(cluster: &Cluster) {
     let mut page = Page::read("replication-lag");
     cluster.signal(1, libc::SIGSTOP);
     written(cluster, 2);
-    page.walk("look", &At(cluster, 2), &[]);
+    page.run("look", &At(cluster, 2), &[]);
     let data = cluster.data(1).display().to_string();
-    page.walk("machine", &At(cluster, 1), &[("DATA", &data)]);
+    page.run("machine", &At(cluster, 1), &[("DATA", &data)]);
     cluster.signal(1, libc::SIGCONT);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     cluster.caught_up(&ALL);
-    page.walk("over", &At(cluster, 2), &[]);
+    page.run("over", &At(cluster, 2), &[]);
 }
 
 /// The second comes back without its file, after something was sealed.
@@ -107,18 +107,18 @@ fn one_lacks_the_master_key(cluster: &mut Cluster) {
     fs::rename(data.join("master.key"), &carried).expect("it had one");
     cluster.kill(1);
     cluster.start(1);
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
     cluster.caught_up(&ALL);
-    wait_for("the member to say so", SOON, || {
+    wait_for("the member to say so", TIMEOUT, || {
         let ready = cluster.get(1, "/health/ready").ok()?;
         ready.body["reason"].as_str()?.contains("no secret opens here").then_some(())
     })
     .expect("said");
-    assert!(page.says("look", &At(cluster, 1), &[]).contains("no secret opens here"));
+    assert!(page.output("look", &At(cluster, 1), &[]).contains("no secret opens here"));
     let (data, carried) = (data.display().to_string(), carried.display().to_string());
-    page.walk("key", &At(cluster, 1), &[("KEY", &carried), ("DATA", &data)]);
-    wait_for("the key to be read", SOON, || {
-        page.says("over", &At(cluster, 1), &[]).contains("accepts writes").then_some(())
+    page.run("key", &At(cluster, 1), &[("KEY", &carried), ("DATA", &data)]);
+    wait_for("the key to be read", TIMEOUT, || {
+        page.output("over", &At(cluster, 1), &[]).contains("accepts writes").then_some(())
     })
     .expect("by itself");
 }
@@ -129,54 +129,54 @@ fn a_clock_is_wrong(cluster: &mut Cluster) {
     cluster.kill(1);
     cluster.set_clock(1, "+3h");
     cluster.start(1);
-    let looked = wait_for("the others to notice", SOON, || {
-        let output = page.says("look", &At(cluster, 0), &[]);
+    let looked = wait_for("the others to notice", TIMEOUT, || {
+        let output = page.output("look", &At(cluster, 0), &[]);
         output.contains("two: its clock is 3h ahead of the others").then_some(output)
     });
     let looked = looked.expect("told");
     assert!(looked.contains("timedatectl"), "{looked}");
     // It learns of that by its own health checks.
-    wait_for("the member to say so", SOON, || {
+    wait_for("the member to say so", TIMEOUT, || {
         let ready = cluster.get(1, "/health/ready").ok().filter(|answer| answer.status == 200)?;
         ready.body["reason"].as_str()?.contains("so it cannot lead").then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.get(1, "/health/ready")));
-    page.walk("machine", &At(cluster, 1), &[]);
+    page.run("machine", &At(cluster, 1), &[]);
     cluster.set_clock(1, "+0");
-    wait_for("it to be right", SOON, || {
-        (!page.says("over", &At(cluster, 1), &[]).contains("the others")).then_some(())
+    wait_for("it to be right", TIMEOUT, || {
+        (!page.output("over", &At(cluster, 1), &[]).contains("the others")).then_some(())
     })
     .expect("by itself");
-    cluster.all_vote(3);
+    cluster.wait_voters(3);
 }
 
 fn snapshots_and_views(cluster: &Cluster) {
     let mut page = Page::read("snapshot-old");
     let data = cluster.data(2).display().to_string();
-    assert!(page.says("make", &At(cluster, 2), &[]).contains("snapshot of event"));
-    assert!(page.says("disk", &At(cluster, 2), &[("DATA", &data)]).contains(".snap"));
-    assert!(page.says("over", &At(cluster, 2), &[]).contains(" ago"));
+    assert!(page.output("make", &At(cluster, 2), &[]).contains("snapshot of event"));
+    assert!(page.output("disk", &At(cluster, 2), &[("DATA", &data)]).contains(".snap"));
+    assert!(page.output("over", &At(cluster, 2), &[]).contains(" ago"));
     let mut page = Page::read("views-behind");
-    page.walk("look", &At(cluster, 0), &[]);
-    page.walk("rebuild", &At(cluster, 0), &[]);
-    page.walk("over", &At(cluster, 0), &[]);
+    page.run("look", &At(cluster, 0), &[]);
+    page.run("rebuild", &At(cluster, 0), &[]);
+    page.run("over", &At(cluster, 0), &[]);
 }
 
 fn outcomes(cluster: &Cluster) {
     let mut page = Page::read("unknown-outcome");
-    let (seen, never) = (written(cluster, 0), fresh().to_string());
+    let (seen, never) = (written(cluster, 0), new_request_id().to_string());
     let words = [("REQUEST", seen.as_str()), ("OTHER", never.as_str())];
     cluster.caught_up(&ALL);
-    assert!(page.says("show", &At(cluster, 1), &words).contains("executed"));
+    assert!(page.output("show", &At(cluster, 1), &words).contains("executed"));
     // At the leader: the step reads what it has just written, which a follower may not have applied yet.
-    assert!(page.says("void", &At(cluster, 2), &words).contains("void"));
+    assert!(page.output("void", &At(cluster, 2), &words).contains("void"));
 }
 
 /// The fourth machine.
 fn one_joins(cluster: &mut Cluster) {
     let mut page = Page::read("cannot-join");
-    page.walk("look", &At(cluster, 0), &[]);
-    let secret = page.walk("secret", &At(cluster, 2), &[]).remove(0).stdout;
+    page.run("look", &At(cluster, 0), &[]);
+    let secret = page.run("secret", &At(cluster, 2), &[]).remove(0).stdout;
     let (data, peer, member) = (cluster.data(3).display().to_string(), cluster.peer(3), cluster.peer(2));
     let words = [
         ("MEMBER", member.as_str()),
@@ -185,8 +185,8 @@ fn one_joins(cluster: &mut Cluster) {
         ("NAME", NAMES[3]),
         ("HOST:PORT", &peer),
     ];
-    page.walk("join", &At(cluster, 3), &words);
+    page.run("join", &At(cluster, 3), &words);
     cluster.start(3);
-    cluster.all_vote(4);
-    assert!(page.says("over", &At(cluster, 0), &[]).contains("four "));
+    cluster.wait_voters(4);
+    assert!(page.output("over", &At(cluster, 0), &[]).contains("four "));
 }

@@ -23,14 +23,14 @@ pub trait Machine {
     fn program(&self, program: &str) -> Command;
 }
 
-/// What words in capitals stand for here.
-pub type Words<'a> = &'a [(&'a str, &'a str)];
+/// The values of the placeholders in capitals.
+pub type Placeholders<'a> = &'a [(&'a str, &'a str)];
 
-/// A page, and which of its steps were walked. All of them must be, before it is dropped.
+/// A page, and which of its steps were run. All of them must be, before it is dropped.
 pub struct Page {
     name: &'static str,
     steps: Vec<Step>,
-    walked: BTreeSet<String>,
+    executed: BTreeSet<String>,
 }
 
 pub struct Step {
@@ -58,25 +58,27 @@ impl Page {
     pub fn read(name: &'static str) -> Self {
         let path = folder().join(format!("{name}.md"));
         let text = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        Self { name, steps: steps(&text), walked: BTreeSet::new() }
+        Self { name, steps: steps(&text), executed: BTreeSet::new() }
     }
 
-    /// Types a step on a machine. Each command must end as the page says; what they said.
-    pub fn walk(&mut self, step: &str, machine: &dyn Machine, words: Words<'_>) -> Vec<Cli> {
-        let found = self.steps.iter().find(|found| found.name == step);
-        let found = found.unwrap_or_else(|| panic!("{} has no step {step}", self.name));
+    /// Types a step on a machine. Each command must end as the page says. Returns their outputs.
+    pub fn run(&mut self, step: &str, machine: &dyn Machine, placeholders: Placeholders<'_>) -> Vec<Cli> {
+        let block = self.steps.iter().find(|block| block.name == step);
+        let block = block.unwrap_or_else(|| panic!("{} has no step {step}", self.name));
         let mut outputs = Vec::new();
-        for line in &found.lines {
-            let command = filled(&line.command, words);
-            let typed: Vec<String> = line.typed.iter().map(|typed| filled(typed, words)).collect();
+        for line in &block.lines {
+            let command = substitute(&line.command, placeholders);
+            let typed: Vec<String> = line.typed.iter().map(|typed| substitute(typed, placeholders)).collect();
             let wanted = match line.ending {
                 Ending::Exits(code) => code,
                 Ending::RunsOn => 0,
             };
             let ran = match line.ending {
                 // The test starts it, and it would not end: that it is understood is tried here.
-                Ending::RunsOn => typed_in(machine, &format!("{} --help", bare(&command)), &typed),
-                Ending::Exits(_) => typed_in(machine, &command, &typed),
+                Ending::RunsOn => {
+                    run_in_shell(machine, &format!("{} --help", without_redirects(&command)), &typed)
+                }
+                Ending::Exits(_) => run_in_shell(machine, &command, &typed),
             };
             assert_eq!(
                 ran.code, wanted,
@@ -85,13 +87,13 @@ impl Page {
             );
             outputs.push(ran);
         }
-        self.walked.insert(step.to_owned());
+        self.executed.insert(step.to_owned());
         outputs
     }
 
-    /// The same, with all that was said in one text.
-    pub fn says(&mut self, step: &str, machine: &dyn Machine, words: Words<'_>) -> String {
-        let output = self.walk(step, machine, words);
+    /// The same, with all output as one string.
+    pub fn output(&mut self, step: &str, machine: &dyn Machine, placeholders: Placeholders<'_>) -> String {
+        let output = self.run(step, machine, placeholders);
         output.into_iter().map(|output| output.stdout + &output.stderr).collect()
     }
 }
@@ -103,9 +105,9 @@ impl Drop for Page {
                 .steps
                 .iter()
                 .map(|step| &*step.name)
-                .filter(|name| !self.walked.contains(*name))
+                .filter(|name| !self.executed.contains(*name))
                 .collect();
-            assert!(left.is_empty(), "{}: nobody walked {left:?}", self.name);
+            assert!(left.is_empty(), "{}: these steps were not run: {left:?}", self.name);
         }
     }
 }
@@ -151,30 +153,30 @@ fn read_line(text: &str) -> Line {
 }
 
 /// A command without what sends its input or output elsewhere.
-fn bare(command: &str) -> &str {
+fn without_redirects(command: &str) -> &str {
     command.split(['<', '>', '|', '&']).next().unwrap_or(command).trim()
 }
 
-/// Puts values in the place of words that stand alone.
-pub fn filled(text: &str, words: Words<'_>) -> String {
+/// Replaces placeholders that are whole words.
+pub fn substitute(text: &str, placeholders: Placeholders<'_>) -> String {
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || letter == '_' || letter == '-';
-    let mut filled = text.to_owned();
-    for (word, value) in words {
+    let mut result = text.to_owned();
+    for (word, value) in placeholders {
         let mut from = 0;
-        while let Some(at) = filled[from..].find(word).map(|at| from + at) {
+        while let Some(at) = result[from..].find(word).map(|at| from + at) {
             let end = at + word.len();
-            let alone = !filled[..at].ends_with(is_part) && !filled[end..].starts_with(is_part);
+            let alone = !result[..at].ends_with(is_part) && !result[end..].starts_with(is_part);
             if alone {
-                filled.replace_range(at..end, value);
+                result.replace_range(at..end, value);
             }
             from = at + if alone { value.len() } else { word.len() };
         }
     }
-    filled
+    result
 }
 
 /// Runs a command in a shell, on a terminal if something is to be typed.
-fn typed_in(machine: &dyn Machine, script: &str, typed: &[String]) -> Cli {
+fn run_in_shell(machine: &dyn Machine, script: &str, typed: &[String]) -> Cli {
     let mut command = if typed.is_empty() { machine.program("bash") } else { machine.program("script") };
     if typed.is_empty() {
         command.args(["-c", script]).stdin(Stdio::null())

@@ -1,7 +1,7 @@
 //! Pages about backups, restores, and nodes that hold plans of the log before.
 
 use crate::runbooks::{
-    hosts::{SOON, Site},
+    hosts::{Site, TIMEOUT},
     page::Page,
 };
 use holdfast_testkit::{Role, wait_for};
@@ -14,7 +14,7 @@ fn status(site: &Site) -> Option<Value> {
 
 /// Waits until both nodes hold a plan that the log never made, and have said what they have.
 fn apart(site: &Site) {
-    wait_for("two nodes apart", SOON, || {
+    wait_for("two nodes apart", TIMEOUT, || {
         let rows = status(site)?["apart"].as_array()?.clone();
         let heard = |row: &Value| row["role"] == "edge" || !row["keeps"].as_array().is_none_or(Vec::is_empty);
         (rows.len() == 2 && rows.iter().all(heard)).then_some(())
@@ -23,7 +23,7 @@ fn apart(site: &Site) {
 }
 
 fn nobody_apart(site: &Site) {
-    wait_for("the nodes to come over", SOON, || {
+    wait_for("the nodes to come over", TIMEOUT, || {
         let apart = status(site)?["apart"].as_array().map_or(0, Vec::len);
         (apart == 0).then_some(())
     })
@@ -38,12 +38,13 @@ fn runbooks_backups_and_restores() {
     fs::create_dir(&place).expect("made");
     let (place, data) = (place.display().to_string(), site.data(Role::Server));
     let words = [("PLACE", place.as_str()), ("DATA", &data), ("KEY", "backup.key"), ("OTHER", "elsewhere")];
-    page.walk("prepare", &site, &words);
+    page.run("prepare", &site, &words);
     let flags = ["--backup-to", &place, "--backup-key-file", "backup.key", "--backup-archive", "1s"];
     site.platform.serve_with(&flags);
     site.serve();
-    wait_for("the first backup", SOON, || status(&site)?["backup"]["last"]["event"].as_u64()).expect("made");
-    page.walk("by-hand", &site, &words);
+    wait_for("the first backup", TIMEOUT, || status(&site)?["backup"]["last"]["event"].as_u64())
+        .expect("made");
+    page.run("by-hand", &site, &words);
     the_store_goes_away(&site, &mut failing, &words);
     another_cluster_takes_the_place(&site, &mut failing, &words);
 
@@ -54,14 +55,14 @@ fn runbooks_backups_and_restores() {
     std::thread::sleep(std::time::Duration::from_millis(1100));
     site.apply("v2").expect("an answer").executed().expect("version 2 deployed");
     site.answered("v2");
-    wait_for("all of it to be archived", SOON, || {
+    wait_for("all of it to be archived", TIMEOUT, || {
         (status(&site)?["backup"]["archive"]["behind_events"] == 0).then_some(())
     })
     .expect("archived");
 
-    page.walk("there", &site, &words);
+    page.run("there", &site, &words);
     site.platform.kill_hard(Role::Server);
-    page.walk("keep", &site, &words);
+    page.run("keep", &site, &words);
     let into = |new: &str| {
         [&words[..], &[("NEW", new), ("MASTER", "lost/master.key"), ("EVENT", &before), ("TIME", &time)]]
             .concat()
@@ -73,7 +74,7 @@ fn runbooks_backups_and_restores() {
         let words = into(new);
         let words: Vec<(&str, &str)> =
             words.iter().map(|(word, value)| (word.as_str(), value.as_str())).collect();
-        page.says(step, site, &words)
+        page.output(step, site, &words)
     };
     walk(&mut page, &site, "time", "by-time");
     walk(&mut page, &site, "before", "by-event");
@@ -98,17 +99,17 @@ fn the_store_goes_away(site: &Site, page: &mut Page, words: &[(&str, &str)]) {
     let place = site.platform.dir().join("backups");
     let away = site.platform.dir().join("away");
     fs::rename(&place, &away).expect("not mounted");
-    wait_for("the failure to be told", SOON, || {
-        page.says("look", site, words).contains("No such file").then_some(())
+    wait_for("the failure to be told", TIMEOUT, || {
+        page.output("look", site, words).contains("No such file").then_some(())
     })
     .expect("told");
     fs::rename(&away, &place).expect("mounted again");
-    page.walk("make", site, words);
-    page.walk("verify", site, words);
+    page.run("make", site, words);
+    page.run("verify", site, words);
     fs::create_dir(site.platform.dir().join("elsewhere")).expect("made");
-    page.walk("aside", site, words);
-    wait_for("all to work again", SOON, || {
-        page.walk("over", site, words);
+    page.run("aside", site, words);
+    wait_for("all to work again", TIMEOUT, || {
+        page.run("over", site, words);
         let failures = status(site)?["backup"]["failures"].as_array().cloned().unwrap_or_default();
         failures.iter().all(|failure| failure["goes_on"] == false).then_some(())
     })
@@ -124,14 +125,14 @@ fn another_cluster_takes_the_place(site: &Site, page: &mut Page, words: &[(&str,
         let failures = status(site)?["backup"]["failures"].as_array()?.clone();
         failures.into_iter().find(|failure| failure["goes_on"] == true)
     };
-    wait_for("it to be told", SOON, || {
+    wait_for("it to be told", TIMEOUT, || {
         failing(site)?["why"].as_str()?.contains("another cluster has taken").then_some(())
     })
     .expect("told");
-    assert!(page.says("shared", site, words).contains("now it belongs to cluster another"));
-    page.walk("repair", site, words);
+    assert!(page.output("shared", site, words).contains("now it belongs to cluster another"));
+    page.run("repair", site, words);
     assert_eq!(fs::read_to_string(&mark).expect("marked"), own);
-    wait_for("backups to go on", SOON, || failing(site).is_none().then_some(())).expect("by themselves");
+    wait_for("backups to go on", TIMEOUT, || failing(site).is_none().then_some(())).expect("by themselves");
 }
 
 /// The server goes on from before the mistake: another log for its nodes, once more.
@@ -141,19 +142,19 @@ fn another_log(site: &mut Site, data: &str) {
     fs::rename(data, site.platform.dir().join("lost-too")).expect("taken away");
     fs::rename(site.platform.dir().join("by-event"), data).expect("the one before the mistake");
     site.platform.start_server().expect("the restored server");
-    wait_for("both nodes apart", SOON, || (status(site)?["apart"].as_array()?.len() == 2).then_some(()))
+    wait_for("both nodes apart", TIMEOUT, || (status(site)?["apart"].as_array()?.len() == 2).then_some(()))
         .expect("told");
     // The agent has said what runs there.
-    wait_for("what an adoption stops", SOON, || {
+    wait_for("what an adoption stops", TIMEOUT, || {
         let rows = status(site)?["apart"].as_array()?.clone();
         rows.iter().any(|row| row["stops"].as_array().is_some_and(|stops| !stops.is_empty())).then_some(())
     })
     .expect("version 2 is not of this log");
-    assert!(page.says("look", site, &[]).contains("APART"));
-    page.walk("explain", site, &[]);
-    page.walk("adopt", site, &[]);
+    assert!(page.output("look", site, &[]).contains("APART"));
+    page.run("explain", site, &[]);
+    page.run("adopt", site, &[]);
     nobody_apart(site);
-    page.walk("over", site, &[]);
+    page.run("over", site, &[]);
 }
 
 /// A time as people write it.

@@ -53,12 +53,12 @@ fn damage_in_use(page: &mut Page) -> Outcome {
         blockdev --flushbufs "$device"
         fsfreeze --unfreeze "$mounted""#;
     on_image(&cluster, &old, script)?;
-    Session::open(Database::Sqlite, cluster.hosts.host(0))?.ask("select name from fsdir('/data')").ok();
+    Session::open(Database::Sqlite, cluster.hosts.host(0))?.query("select name from fsdir('/data')").ok();
     wait_stopped(&cluster)?;
 
-    assert_says(&page.says("look", &cluster, &words), &["damaged", "last proven copy", "volumes restore"]);
-    assert_says(&page.says("restore", &cluster, &words), &[&text(&proven, "id")[..8]]);
-    page.walk("over", &cluster, &words);
+    assert_says(&page.output("look", &cluster, &words), &["damaged", "last proven copy", "volumes restore"]);
+    assert_says(&page.output("restore", &cluster, &words), &[&text(&proven, "id")[..8]]);
+    page.run("over", &cluster, &words);
     assert!(numbers.check_restored(number(&proven, "at"), u64::MAX)? >= 20);
     numbers.wait_written(20)?;
     assert_eq!(cluster.row(APP, text(&old, "id"))?["state"], "fenced");
@@ -104,7 +104,7 @@ fn failed_release_keeps_previous_and_offers_snapshot() -> Outcome {
     let failed = cluster.hosts.apply(&cluster.manifest(Database::Sqlite, "broken"), &[])?;
     numbers.wait_written(20)?;
     numbers.check()?;
-    let release = numbers.ask(".shell echo $RELEASE\nselect 1 where 0")?;
+    let release = numbers.query(".shell echo $RELEASE\nselect 1 where 0")?;
     assert_eq!(release, ["2"]);
     let row = cluster.wait_state(APP, "data", "in_use")?;
     let snapshots = row["snapshots"].as_array().expect("a list");
@@ -129,7 +129,7 @@ fn lose_the_store(page: &mut Page) -> Outcome {
     let (store, away) = (cluster.store().display().to_string(), cluster.store().with_extension("away"));
     fs::rename(&store, &away).expect("moved");
     assert_refused(&cluster.volumes(APP, &["backup", "data"])?, &[&store]);
-    assert_says(&page.says("look", &cluster, &words), &["backup failed", &store]);
+    assert_says(&page.output("look", &cluster, &words), &["backup failed", &store]);
     fs::rename(&away, &store).expect("moved back");
 
     let backup = cluster.proven_backup(APP)?;
@@ -138,8 +138,8 @@ fn lose_the_store(page: &mut Page) -> Outcome {
     assert_refused(&cluster.volumes(APP, &["verify", "data"])?, &["damaged"]);
     assert_says(text(&cluster.row(APP, "data")?, "proven"), &["no proven copy"]);
 
-    page.walk("backup", &cluster, &words);
-    page.walk("over", &cluster, &words);
+    page.run("backup", &cluster, &words);
+    page.run("over", &cluster, &words);
     let row = cluster.row(APP, "data")?;
     assert!(row["backup_failure"].is_null() && row["verify_failure"].is_null(), "{row}");
     assert_says(text(&row, "proven"), &["restored in"]);

@@ -25,7 +25,7 @@ fn fm_j1_database_writes_on_full_host_and_rest_recovers() -> Outcome {
     let create = ["create", "more", "--size", "1Gi"];
     assert_refused(&cluster.volumes(APP, &create)?, &["h0", "disk"]);
     cluster.hosts.disk(0).fill()?;
-    Session::open(Database::Sqlite, cluster.hosts.host(0))?.ask(LARGE)?;
+    Session::open(Database::Sqlite, cluster.hosts.host(0))?.query(LARGE)?;
     numbers.wait_written(100)?;
 
     cluster.hosts.disk(0).empty()?;
@@ -48,20 +48,20 @@ fn fill_a_volume(page: &mut Page) -> Outcome {
     let cluster = VolumeCluster::new(1)?;
     let words = [("VOLUME", "data"), ("APP", APP), ("SIZE", "96Mi")];
     let numbers = cluster.deploy(Database::Sqlite)?;
-    numbers.ask("select writefile('/data/ballast', zeroblob(64 << 20))")?;
-    assert_eq!(numbers.ask("select length(readfile('/data/ballast')) < 32 << 20")?, ["1"], "a hard limit");
-    let large = Session::open(Database::Sqlite, cluster.hosts.host(0))?.ask(LARGE);
+    numbers.query("select writefile('/data/ballast', zeroblob(64 << 20))")?;
+    assert_eq!(numbers.query("select length(readfile('/data/ballast')) < 32 << 20")?, ["1"], "a hard limit");
+    let large = Session::open(Database::Sqlite, cluster.hosts.host(0))?.query(LARGE);
     large.expect_err("it is full");
     let problems = || cluster.row(APP, "data").ok()?["problems"].as_array().cloned();
     cluster.hosts.wait("the volume to be told full", || problems()?.pop())?;
-    assert_says(&page.says("look", &cluster, &words), &["full", "volumes grow"]);
+    assert_says(&page.output("look", &cluster, &words), &["full", "volumes grow"]);
     assert_refused(&cluster.volumes(APP, &["grow", "data", "--size", "16Mi"])?, &["shrink"]);
 
-    page.walk("grow", &cluster, &words);
-    page.walk("restart", &cluster, &words);
+    page.run("grow", &cluster, &words);
+    page.run("restart", &cluster, &words);
     cluster.hosts.wait("the volume to have room", || problems()?.is_empty().then_some(()))?;
-    assert_says(&page.says("over", &cluster, &words), &["96Mi"]);
-    numbers.ask(LARGE)?;
+    assert_says(&page.output("over", &cluster, &words), &["96Mi"]);
+    numbers.query(LARGE)?;
     numbers.wait_written(20)?;
     numbers.check().map(drop)
 }

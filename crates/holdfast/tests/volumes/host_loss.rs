@@ -2,7 +2,7 @@
 
 use crate::runbooks::page::Page;
 use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, assert_says, number, text};
-use holdfast_testkit::{Database, Outcome, Traffic, VolumeSite, net::Way};
+use holdfast_testkit::{Database, Outcome, Traffic, VolumeSite, net::Direction};
 
 const APP: &str = "postgres";
 
@@ -27,7 +27,7 @@ fn fm_f2_volume_workload_waits_for_its_host_to_return() -> Outcome {
     assert_says(&cluster.run(&["explain", "--app", APP])?, &["not started elsewhere", "when h1 returns"]);
 
     // It needs no server for that.
-    cluster.hosts.cut(1, Traffic::Control, Way::Both);
+    cluster.hosts.cut(1, Traffic::Control, Direction::Both);
     cluster.hosts.start(1)?;
     cluster.hosts.wait("PostgreSQL to start", || hosts_of_app(&cluster).pop())?;
     cluster.hosts.heal();
@@ -52,21 +52,21 @@ fn restore_elsewhere(page: &mut Page) -> Outcome {
 
     cluster.hosts.kill(1)?;
     let old = cluster.wait_state(APP, "data", "node_lost")?;
-    assert_says(&page.says("look", &cluster, &words), &["offline", "node lost", "restored in"]);
+    assert_says(&page.output("look", &cluster, &words), &["offline", "node lost", "restored in"]);
     assert_refused(&cluster.volumes(APP, &["restore", "data", "--to", "h0", "--yes"])?, &["confirm"]);
     let explained =
         cluster.volumes(APP, &["restore", "data", "--to", "h0", "--explain", "--json"])?.json()?;
     let (from, to) = VolumeSite::named_loss(&explained)?;
     assert_eq!(from, number(&backup, "at"));
     assert_eq!(hosts_of_app(&cluster), [0; 0], "nothing starts without the confirmation");
-    page.walk("restore", &cluster, &words);
+    page.run("restore", &cluster, &words);
     cluster.wait_state(APP, "data", "in_use")?;
-    assert_says(&page.says("over", &cluster, &words), &["in use", "h0"]);
+    assert_says(&page.output("over", &cluster, &words), &["in use", "h0"]);
     assert!(numbers.check_restored(from, to)? >= 20);
 
     // The worst return: it starts its stored plan, the edge reaches it, and no server corrects it.
     numbers.wait_written(20)?;
-    cluster.hosts.cut(1, Traffic::Control, Way::Both);
+    cluster.hosts.cut(1, Traffic::Control, Direction::Both);
     cluster.hosts.start(1)?;
     cluster.hosts.wait("its old instance to start", || cluster.hosts.running(1).pop())?;
     numbers.wait_written(100)?;

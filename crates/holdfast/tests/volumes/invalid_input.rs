@@ -10,7 +10,7 @@ const APP: &str = "sqlite";
 fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
     let cluster = VolumeCluster::new(1)?;
     let numbers = cluster.deploy(Database::Sqlite)?;
-    numbers.ask("select writefile('/data/ballast', randomblob(17 << 20))")?;
+    numbers.query("select writefile('/data/ballast', randomblob(17 << 20))")?;
     let (before, manifest) = (cluster.row(APP, "data")?, cluster.manifest(Database::Sqlite, "1"));
     numbers.take();
     let with = |name: &str, process: &str, path: &str| {
@@ -55,7 +55,7 @@ fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
 #[test]
 fn foreign_backup_requires_key_and_explicit_opt_in() -> Outcome {
     let other = VolumeCluster::new(1)?;
-    other.deploy(Database::Sqlite)?.ask("create table theirs as select 'of the other cluster'")?;
+    other.deploy(Database::Sqlite)?.query("create table theirs as select 'of the other cluster'")?;
     let backup = other.backup(APP)?;
     let cluster = VolumeCluster::new(1)?;
     let numbers = cluster.deploy(Database::Sqlite)?;
@@ -82,6 +82,6 @@ fn foreign_backup_requires_key_and_explicit_opt_in() -> Outcome {
 
     set_password(holdfast_testkit::VolumeSite::PASSWORD)?;
     cluster.restore(APP, &[&source[..], &["--foreign"]].concat())?;
-    assert_eq!(numbers.ask("select * from theirs")?, ["of the other cluster"]);
+    assert_eq!(numbers.query("select * from theirs")?, ["of the other cluster"]);
     Ok(())
 }

@@ -10,7 +10,7 @@ fn debians_restic_lists_checks_and_restores_a_backup() -> Outcome {
     let numbers = cluster.deploy(Database::Sqlite)?;
     let first = cluster.backup("sqlite")?;
     numbers.wait_written(20)?;
-    let newest = numbers.ask("select max(n), count(*) from numbers")?.concat();
+    let newest = numbers.query("select max(n), count(*) from numbers")?.concat();
     let second = cluster.backup("sqlite")?;
     let shell = |script: &str| {
         let mut command = Command::new("bash");

@@ -3,7 +3,10 @@
 
 use super::{
     health::{Unfit, check_others},
-    log::{BY_ITSELF, Borrowed, EpochEntry, EpochReason, Failover, Inner, LOOK, Options, WORD_LOST, lock},
+    log::{
+        Borrowed, EpochEntry, EpochReason, Failover, Inner, Options, POLL_INTERVAL, REASON_ELECTED,
+        REASON_PROMOTION_INTERRUPTED, lock,
+    },
     proposal_queue::ProposalQueue,
     raft_storage::{RaftStorage, StateMachine},
     startup_notice::greet,
@@ -36,11 +39,11 @@ const DISK_PROBE_INTERVAL: DurationMs = DurationMs::from_secs(10);
 /// How long a stopping leader tries to transfer leadership.
 const LEADER_TRANSFER_STOP_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 /// How often a member checks whether it should give up leadership.
-const FITNESS_LOOK: Duration = Duration::from_millis(50);
+const FITNESS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long an unfit leader waits after no voter took over.
-const UNFIT_REST: Duration = Duration::from_millis(500);
+const UNFIT_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How many bytes of entries are read at once while looking for the last epoch.
-const LOOK_BYTES: usize = 1 << 20;
+const EPOCH_SCAN_BYTES: usize = 1 << 20;
 
 /// Everything the consensus thread starts with.
 pub(super) struct Start {
@@ -122,9 +125,9 @@ impl Start {
             gate: Arc::clone(&self.gate),
             by_itself: leaves,
             disk_timeout: self.options.election.1.max(limits::DISK_STALL_THRESHOLD.into()),
-            is_careless: self.options.wal.mistake == Some(Mistake::HangingLeads),
+            ignores_hanging_disk: self.options.wal.mistake == Some(Mistake::HangingLeads),
         };
-        let fitness = fitness.keep(Arc::clone(&self.own));
+        let fitness = fitness.run(Arc::clone(&self.own));
         let checking = check_others(raft.clone(), Arc::clone(&self.own));
         let by_itself = tokio::select! {
             biased;
@@ -136,7 +139,7 @@ impl Start {
         };
         if leaves && !by_itself && log.fenced().is_none() {
             let wait = Duration::from(LEADER_TRANSFER_STOP_TIMEOUT);
-            let _not_in_time = tokio::time::timeout(wait, leave(&raft, &gate)).await;
+            let _not_in_time = tokio::time::timeout(wait, step_down(&raft, &gate)).await;
         }
         let ended = raft.shutdown().await;
         if let Err(error) = &ended {
@@ -152,16 +155,17 @@ impl Start {
     async fn follow_authority(self, raft: Raft<TypeConfig, StateMachine>) {
         let mut metrics = raft.server_metrics();
         let (mut epochs, mut fence) = (self.epochs.clone(), self.fence.clone());
-        // The term for which this run has proposed an epoch. An epoch entry of an earlier run does
-        // not count.
+        // The term for which this run has proposed an epoch; entries of earlier runs do not count.
         let mut probed_leader = None;
         // The term whose epoch entry is proposed but not committed yet.
         let mut proposed = None;
         let (mut stood, pause) = (None::<Instant>, self.pause());
         loop {
-            let Some((leads, alone)) = leading(&metrics.borrow_watched()) else { return self.hold(None) };
+            let Some((leads, alone)) = leading(&metrics.borrow_watched()) else {
+                return self.set_authority(None);
+            };
             let opened = *epochs.borrow_and_update();
-            let fenced = self.obey_fence(&raft, opened, &mut fence).await;
+            let fenced = self.apply_fence(&raft, opened, &mut fence).await;
             // A fenced node neither leads nor stands for election.
             let leads = leads.filter(|_| !fenced);
             let alone = alone && !fenced;
@@ -171,33 +175,33 @@ impl Start {
             if due && self.may_stand(opened) {
                 stood = Some(Instant::now());
                 if raft.trigger().elect(true).await.is_err() {
-                    return self.hold(None);
+                    return self.set_authority(None);
                 }
             }
             match leads {
-                None => self.hold(None),
+                None => self.set_authority(None),
                 // Another node may lead already: accept nothing new until a majority
                 // answers again.
-                Some(leader) if probed_leader == Some(leader) && cut_off => self.hold(None),
+                Some(leader) if probed_leader == Some(leader) && cut_off => self.set_authority(None),
                 Some(leader)
                     if self.options.wal.mistake == Some(Mistake::EpochNotAwaited)
                         || probed_leader == Some(leader)
                             && opened.is_some_and(|opened| opened.id.leader_id == leader) =>
                 {
                     let epoch = self.log.head().epoch;
-                    self.hold(Some((Authority { epoch, term: Term::new(leader.term) }, leader)));
+                    self.set_authority(Some((Authority { epoch, term: Term::new(leader.term) }, leader)));
                 }
                 // A second entry would open a second epoch.
-                Some(leader) if proposed == Some(leader) => self.hold(None),
+                Some(leader) if proposed == Some(leader) => self.set_authority(None),
                 Some(leader) => {
-                    self.hold(None);
+                    self.set_authority(None);
                     probed_leader = Some(leader);
                     match self.open_epoch(&raft, leader, opened).await {
                         Opening::Committed => {}
                         Opening::Pending => proposed = probed_leader,
                         Opening::Refused => {
-                            if !self.looks_again(&raft).await {
-                                return self.hold(None);
+                            if !self.wait_before_retry(&raft).await {
+                                return self.set_authority(None);
                             }
                             continue;
                         }
@@ -207,10 +211,10 @@ impl Start {
             tokio::select! {
                 biased;
                 changed = openraft::async_runtime::watch::WatchReceiver::changed(&mut metrics) => {
-                    if changed.is_err() { return self.hold(None) }
+                    if changed.is_err() { return self.set_authority(None) }
                 }
-                changed = epochs.changed() => if changed.is_err() { return self.hold(None) },
-                changed = fence.changed() => if changed.is_err() { return self.hold(None) },
+                changed = epochs.changed() => if changed.is_err() { return self.set_authority(None) },
+                changed = fence.changed() => if changed.is_err() { return self.set_authority(None) },
                 () = tokio::time::sleep(self.options.election.0), if leads.is_some() => {}
                 // Retry an election that was not won: the other voters may have been
                 // unreachable, or the chosen successor did not take over.
@@ -222,9 +226,9 @@ impl Start {
     /// How long this node waits for votes before it stands again. It differs between nodes, so that
     /// two candidates do not keep colliding.
     fn pause(&self) -> Duration {
-        let (least, most) = self.options.election;
-        let span = u128::max((most - least).as_millis(), 1);
-        most + Duration::from_millis((self.log.node().as_u128() % span) as u64)
+        let (min, max) = self.options.election;
+        let span = u128::max((max - min).as_millis(), 1);
+        max + Duration::from_millis((self.log.node().as_u128() % span) as u64)
     }
 
     /// With `Failover::Operator`, a node stands for election only if the last epoch names it, or if
@@ -232,7 +236,7 @@ impl Start {
     /// transfer it does not stand.
     fn may_stand(&self, opened: Option<EpochEntry>) -> bool {
         self.options.failover == Failover::Operator
-            && lock(&self.gate).handing.is_none()
+            && lock(&self.gate).transfer_target.is_none()
             && (self.is_named(opened) || self.led_last())
     }
 
@@ -247,7 +251,7 @@ impl Start {
         // the epoch is.
         let (mut from, until) = (known.next().max(head), self.log.newest().next());
         while from < until {
-            let found = self.log.entries(from, until, LOOK_BYTES);
+            let found = self.log.entries(from, until, EPOCH_SCAN_BYTES);
             let Ok(found) = found.inspect_err(|error| self.log.note_damage(error)) else { return false };
             let Some((last, _)) = found.last() else { break };
             from = last.next();
@@ -261,7 +265,7 @@ impl Start {
 
     /// Pauses after an entry was refused because the lease is young or leadership was lost. Returns
     /// false when consensus has stopped, which the server metrics do not show.
-    async fn looks_again(&self, raft: &Raft<TypeConfig, StateMachine>) -> bool {
+    async fn wait_before_retry(&self, raft: &Raft<TypeConfig, StateMachine>) -> bool {
         tokio::time::sleep(self.options.heartbeat).await;
         raft.trigger().heartbeat().await.is_ok()
     }
@@ -276,7 +280,7 @@ impl Start {
     /// Whether this node is fenced. A fenced node sends no heartbeats and does not stand for
     /// election, until another node opens an epoch in a later term than any this node knew of; then
     /// the fence is lifted.
-    async fn obey_fence(
+    async fn apply_fence(
         &self,
         raft: &Raft<TypeConfig, StateMachine>,
         opened: Option<EpochEntry>,
@@ -303,14 +307,14 @@ impl Start {
         fenced
     }
 
-    fn hold(&self, held: Option<(Authority, Leader)>) {
+    fn set_authority(&self, held: Option<(Authority, Leader)>) {
         let mut gate = lock(&self.gate);
         if gate.authority == held {
             return;
         }
-        let refused = gate.hold(held);
+        let refused = gate.set_authority(held);
         drop(gate);
-        refused.give();
+        refused.send();
         self.authority.send_replace(held.map(|(authority, _)| authority));
     }
 
@@ -323,18 +327,18 @@ impl Start {
         before: Option<EpochEntry>,
     ) -> Opening {
         Failpoint::EpochOpening.reached();
-        let by_word = self.options.failover == Failover::Operator && !self.is_named(before);
-        let unsaid = if by_word { WORD_LOST } else { BY_ITSELF };
+        let by_operator = self.options.failover == Failover::Operator && !self.is_named(before);
+        let default_reason = if by_operator { REASON_PROMOTION_INTERRUPTED } else { REASON_ELECTED };
         // Taken out: an entry with an unknown outcome may carry it, so no other entry may. It is
         // put back if the proposal was refused.
         let reason = lock(&self.reason).take().filter(EpochReason::holds);
         let why = reason.as_ref().map(|reason| &reason.why[..]);
-        let payload = epoch_payload(leader.node, why.unwrap_or(unsaid));
+        let payload = epoch_payload(leader.node, why.unwrap_or(default_reason));
         let data = Data { code: Kind::Epoch.code(), payload };
-        let (tell, reply) = oneshot::channel();
+        let (sender, reply) = oneshot::channel();
         let call = Callback(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             let refused = matches!(result, Err(ClientWriteError::ForwardToLeader(_)));
-            let _gone = tell.send(result.map(|_| ()).map_err(|_| refused));
+            let _gone = sender.send(result.map(|_| ()).map_err(|_| refused));
         }) as Box<dyn FnOnce(_) + Send>);
         let written = raft.write(data).responder(call).with_leader(leader).await;
         // The responder may never be called once this node has lost leadership.
@@ -346,9 +350,9 @@ impl Start {
             Ok(Ok(Ok(()))) => Opening::Committed,
             // The entry is in no log.
             Ok(Ok(Err(true))) => {
-                let mut place = lock(&self.reason);
-                if place.is_none() {
-                    *place = reason;
+                let mut slot = lock(&self.reason);
+                if slot.is_none() {
+                    *slot = reason;
                 }
                 Opening::Refused
             }
@@ -406,15 +410,15 @@ struct FitnessMonitor {
     by_itself: bool,
     /// How long a write to disk may take. Followers wait as long for a silent leader.
     disk_timeout: Duration,
-    is_careless: bool,
+    ignores_hanging_disk: bool,
 }
 
 impl FitnessMonitor {
     /// Transfers leadership as soon as this leader is unfit and another voter is fit. Never returns.
-    async fn keep(self, own: Arc<OnceLock<Weak<Inner>>>) {
+    async fn run(self, own: Arc<OnceLock<Weak<Inner>>>) {
         let (mut reported, mut tried) = (Unfit::default(), Instant::now());
         loop {
-            tokio::time::sleep(FITNESS_LOOK).await;
+            tokio::time::sleep(FITNESS_CHECK_INTERVAL).await;
             if tried.elapsed() > DISK_PROBE_INTERVAL.into() && !is_alone(&self.raft) {
                 tried = Instant::now();
                 self.log.probe();
@@ -423,8 +427,8 @@ impl FitnessMonitor {
             if !leads && self.log.hangs() {
                 // The outcome of its pending writes is decided by the new leader; this
                 // node learns it when its disk answers.
-                let doubted = lock(&self.gate).doubt();
-                doubted.give();
+                let unknown = lock(&self.gate).answer_unknown();
+                unknown.send();
             }
             let Some(inner) = own.get().and_then(Weak::upgrade).filter(|_| leads && self.by_itself) else {
                 continue;
@@ -432,7 +436,7 @@ impl FitnessMonitor {
             let borrowed = Borrowed::of(inner);
             let log = borrowed.log();
             let hangs = self.log.busy().is_some_and(|busy| busy > self.disk_timeout);
-            let unfit = log.unfit().set(Unfit::DISK, hangs && !self.is_careless);
+            let unfit = log.unfit().set(Unfit::DISK, hangs && !self.ignores_hanging_disk);
             if unfit.is_none() || is_alone(&self.raft) {
                 reported = Unfit::default();
                 continue;
@@ -441,7 +445,7 @@ impl FitnessMonitor {
                 tracing::warn!(why = %unfit, "this node is unfit to lead; looking for a new leader");
             }
             if !log.yield_lead(unfit).await {
-                tokio::time::sleep(UNFIT_REST).await;
+                tokio::time::sleep(UNFIT_RETRY_DELAY).await;
             }
         }
     }
@@ -449,7 +453,7 @@ impl FitnessMonitor {
 
 /// Transfers leadership to the most up-to-date voter after pending writes have finished. Returns when
 /// another node leads, or when there is no other voter.
-async fn leave(raft: &Raft<TypeConfig, StateMachine>, gate: &Mutex<ProposalQueue>) {
+async fn step_down(raft: &Raft<TypeConfig, StateMachine>, gate: &Mutex<ProposalQueue>) {
     let own = *raft.node_id();
     let others = {
         let metrics = raft.metrics().borrow_watched().clone();
@@ -459,14 +463,14 @@ async fn leave(raft: &Raft<TypeConfig, StateMachine>, gate: &Mutex<ProposalQueue
     };
     let Some((to, Some(_))) = others else { return };
     while lock(gate).in_flight > 0 {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     if raft.trigger().transfer_leader(to).await.is_err() {
         return;
     }
     let leads = || raft.metrics().borrow_watched().current_leader == Some(own);
     while leads() {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

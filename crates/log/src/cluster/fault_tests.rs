@@ -43,7 +43,7 @@ fn alone() -> (SimDisk, ClusterLog) {
 }
 
 #[allow(clippy::disallowed_methods, reason = "real threads: waited for in real time, bounded")]
-fn soon(what: &str, mut is: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut is: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !is() {
         assert!(Instant::now() < deadline, "waited too long for {what}");
@@ -53,9 +53,9 @@ fn soon(what: &str, mut is: impl FnMut() -> bool) {
 
 /// Ends within bounds, or the test fails.
 fn ends<T: Send + 'static>(what: &str, act: impl FnOnce() -> T + Send + 'static) -> T {
-    let (tell, receiver) = mpsc::sync_channel(1);
+    let (sender, receiver) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
-        let _gone = tell.send(act());
+        let _gone = sender.send(act());
     });
     match receiver.recv_timeout(TIMEOUT) {
         Ok(result) => result,
@@ -84,5 +84,5 @@ fn consensus_dropping_last_handle_does_not_deadlock() {
     drop(thread);
     ends("letting go", move || drop(borrowed));
     // Its thread ends by itself, and gives the directory back.
-    soon("the directory to be free", || disk.lock(&Path::new(DIR).join("lock"), "a test").is_ok());
+    wait_until("the directory to be free", || disk.lock(&Path::new(DIR).join("lock"), "a test").is_ok());
 }

@@ -29,7 +29,7 @@ use tokio::time::Instant;
 /// How long a leader may take to report its commit index. Its own disk must have stored the entries
 /// first: at most two syncs, and a disk that needs longer than [`limits::DISK_STALL_THRESHOLD`] for one counts as
 /// hanging.
-const LEADER_SAYS: Duration = Duration::from_millis(2 * limits::DISK_STALL_THRESHOLD.as_ms());
+const LEADER_RESPONSE_TIMEOUT: Duration = Duration::from_millis(2 * limits::DISK_STALL_THRESHOLD.as_ms());
 
 /// The reasons why a member should not lead, as a bit set. Releases that do not know a bit still see that
 /// it is set.
@@ -45,7 +45,7 @@ impl Unfit {
     pub const CLOCK: Self = Self(1 << 2);
     /// The master key for secrets is missing.
     pub const KEYS: Self = Self(1 << 3);
-    const WORDS: [(Self, &str); 4] = [
+    const DESCRIPTIONS: [(Self, &str); 4] = [
         (Self::SPACE, "the disk of its log is full"),
         (Self::DISK, "the disk of its log does not answer"),
         (Self::CLOCK, "its clock is wrong"),
@@ -58,21 +58,21 @@ impl Unfit {
     }
 
     /// Whether all of `those` are set.
-    pub const fn has(self, those: Self) -> bool {
-        self.0 & those.0 == those.0
+    pub const fn has(self, bits: Self) -> bool {
+        self.0 & bits.0 == bits.0
     }
 
     /// Sets or clears these bits.
     #[must_use]
-    pub const fn set(self, those: Self, holds: bool) -> Self {
-        Self(if holds { self.0 | those.0 } else { self.0 & !those.0 })
+    pub const fn set(self, bits: Self, holds: bool) -> Self {
+        Self(if holds { self.0 | bits.0 } else { self.0 & !bits.0 })
     }
 }
 
 impl fmt::Display for Unfit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let known = Self::WORDS.into_iter().filter(|(one, _)| self.has(*one));
-        let known: Vec<_> = known.map(|(_, words)| words).collect();
+        let known = Self::DESCRIPTIONS.into_iter().filter(|(one, _)| self.has(*one));
+        let known: Vec<_> = known.map(|(_, description)| description).collect();
         f.write_str(if known.is_empty() { "unknown reason" } else { "" })?;
         f.write_str(&known.join("; "))
     }
@@ -94,7 +94,7 @@ pub struct Health {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checked {
     /// When the request was sent.
-    pub asked: Instant,
+    pub requested_at: Instant,
     /// How long the answer took.
     pub took: Duration,
     /// The steady time ([`holdfast_rt::Clock::steady`]) when the answer arrived.
@@ -108,7 +108,7 @@ pub struct Checked {
 pub(super) struct Monitor {
     checked: BTreeMap<NodeId, Checked>,
     /// Members whose release does not know health checks.
-    mute: BTreeSet<NodeId>,
+    unsupported: BTreeSet<NodeId>,
     /// The event format that each other member reads; members that have not answered are missing.
     formats: BTreeMap<NodeId, u32>,
     members: BTreeSet<NodeId>,
@@ -142,13 +142,13 @@ impl Monitor {
             // Steady time continues while this machine is suspended, as wall clocks do.
             Reading {
                 reached: checked.health.clock.plus(steady.since(checked.steady)),
-                give: ms(checked.took),
+                uncertainty: ms(checked.took),
             }
         };
         let mut all: BTreeMap<_, _> =
             self.checked.iter().map(|(id, checked)| (*id, carried(checked))).collect();
-        all.insert(node, Reading { reached: own, give: DurationMs::default() });
-        let (before, is_mixed) = (&self.off, !self.mute.is_empty());
+        all.insert(node, Reading { reached: own, uncertainty: DurationMs::default() });
+        let (before, is_mixed) = (&self.off, !self.unsupported.is_empty());
         let mut clocks = Clocks::of(&Known { node, all, voters, before, is_mixed });
         self.off.clone_from(&clocks.off);
         if is_mixed || !voters.contains(&node) {
@@ -197,15 +197,15 @@ impl ClusterLog {
 
     /// Whether a member's release does not know health checks.
     pub(super) fn answers_no_health_check(&self, node: NodeId) -> bool {
-        lock(&self.0.monitor).mute.contains(&node)
+        lock(&self.0.monitor).unsupported.contains(&node)
     }
 
     /// Stores the current members, and drops removed ones.
-    fn know(&self, members: &BTreeMap<NodeId, Member>) {
+    fn set_members(&self, members: &BTreeMap<NodeId, Member>) {
         let mut monitor = lock(&self.0.monitor);
         monitor.members = members.keys().copied().collect();
         monitor.checked.retain(|node, _| members.contains_key(node));
-        monitor.mute.retain(|node| members.contains_key(node));
+        monitor.unsupported.retain(|node| members.contains_key(node));
         monitor.formats.retain(|node, _| members.contains_key(node));
     }
 
@@ -228,7 +228,7 @@ impl ClusterLog {
             return;
         }
         let answer: Result<u32, TransportError> =
-            self.call_within(self.0.rpc_timeout, (node, member), Message::Format, &()).await;
+            self.call_within(self.0.rpc_timeout, node, member, Message::Format, &()).await;
         if let Ok(format) = answer {
             lock(&self.0.monitor).formats.insert(node, format);
         }
@@ -245,21 +245,21 @@ impl ClusterLog {
         let leads = self.0.raft.metrics().borrow_watched().state == ServerState::Leader;
         // This waits until earlier commits are stored here. A slow disk needs time; a hanging one
         // would block forever.
-        let timeout = if self.0.log.hangs() { self.0.rpc_timeout / 2 } else { LEADER_SAYS };
+        let timeout = if self.0.log.hangs() { self.0.rpc_timeout / 2 } else { LEADER_RESPONSE_TIMEOUT };
         if leads { tokio::time::timeout(timeout, self.linearizable()).await.ok()?.ok() } else { None }
     }
 
     /// Sends a health check to another member. A leader gets more time to answer.
     async fn check(&self, node: NodeId, member: &Member, leads: bool) {
         let (requested_at, begun) = (Instant::now(), self.0.clock.steady());
-        let more = if leads { LEADER_SAYS } else { Duration::ZERO };
+        let more = if leads { LEADER_RESPONSE_TIMEOUT } else { Duration::ZERO };
         let timeout = self.0.rpc_timeout + more;
         let answer: Result<Health, TransportError> =
-            self.call_within(timeout, (node, member), Message::HealthCheck, &()).await;
+            self.call_within(timeout, node, member, Message::HealthCheck, &()).await;
         let steady = self.0.clock.steady();
         let took = requested_at.elapsed().max(steady.since(begun).into());
         let has_answered = answer.is_ok();
-        self.note_health(node, (requested_at, took, steady), answer);
+        self.note_health(node, requested_at, took, steady, answer);
         if has_answered {
             self.ask_format(node, member).await;
         }
@@ -270,22 +270,24 @@ impl ClusterLog {
     fn note_health(
         &self,
         node: NodeId,
-        (asked, took, steady): (Instant, Duration, Timestamp),
+        requested_at: Instant,
+        took: Duration,
+        steady: Timestamp,
         answer: Result<Health, TransportError>,
     ) {
         let mut monitor = lock(&self.0.monitor);
         match answer {
             Ok(health) => {
-                monitor.mute.remove(&node);
-                monitor.checked.insert(node, Checked { asked, took, steady, health });
-                let is_careless = monitor.mistake == Some(Mistake::AgedWhenRead);
-                let asked = if is_careless { Instant::now() } else { asked };
+                monitor.unsupported.remove(&node);
+                monitor.checked.insert(node, Checked { requested_at, took, steady, health });
+                let ages_when_read = monitor.mistake == Some(Mistake::AgedWhenRead);
+                let requested_at = if ages_when_read { Instant::now() } else { requested_at };
                 drop(monitor);
-                health.committed.into_iter().for_each(|event| self.hear(asked, event));
+                health.committed.into_iter().for_each(|event| self.record_contact(requested_at, event));
             }
             Err(TransportError::Refused(why)) if Message::HealthCheck.is_unknown_by(&why) => {
                 monitor.checked.remove(&node);
-                monitor.mute.insert(node);
+                monitor.unsupported.insert(node);
             }
             // It may return with another release.
             Err(_) => drop(monitor.formats.remove(&node)),
@@ -322,15 +324,15 @@ pub(super) async fn check_others(raft: Raft<TypeConfig, StateMachine>, own: Arc<
         let Some(inner) = own.get().and_then(Weak::upgrade) else { continue };
         let borrowed = Borrowed::of(inner);
         let members = borrowed.log().status().members;
-        borrowed.log().know(&members);
+        borrowed.log().set_members(&members);
         for (node, member) in members.into_iter().filter(|(node, _)| in_flight.insert(*node)) {
-            answers.push(ask(borrowed.clone(), node, member, leader == Some(node)));
+            answers.push(check_member(borrowed.clone(), node, member, leader == Some(node)));
         }
     }
 }
 
 /// Checks one member. A leader checks itself too: it may have been replaced without knowing.
-async fn ask(borrowed: Borrowed, node: NodeId, member: Member, leads: bool) -> NodeId {
+async fn check_member(borrowed: Borrowed, node: NodeId, member: Member, leads: bool) -> NodeId {
     let log = borrowed.log();
     if node == log.node() {
         log.confirmed().await;

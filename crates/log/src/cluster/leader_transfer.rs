@@ -20,7 +20,7 @@
 use super::{
     EPOCH_REASON_BYTES,
     health::Unfit,
-    log::{ClusterLog, LOOK, lock},
+    log::{ClusterLog, POLL_INTERVAL, lock},
     promotion::Position,
     transport::{Message, TransportError},
     type_config::{Member, TypeConfig, from_raft_index},
@@ -36,9 +36,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How many entries the next leader may lack when writes are paused.
-const NEAR: u64 = 1024;
+const MAX_LAG_ENTRIES: u64 = 1024;
 /// Interval between two checks whether the next leader's epoch is open.
-const LOOK_THERE: Duration = Duration::from_millis(20);
+const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A completed leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ struct Pause<'a>(&'a ClusterLog);
 
 impl Drop for Pause<'_> {
     fn drop(&mut self) {
-        lock(&self.0.0.gate).handing = None;
+        lock(&self.0.0.gate).transfer_target = None;
     }
 }
 
@@ -146,10 +146,10 @@ impl ClusterLog {
         timeout: Duration,
     ) -> Result<HandedOver, HandOverError> {
         let in_flight = if self.0.log.hangs() { InFlight::Abandon } else { InFlight::Finish };
-        self.give(to, why, timeout, in_flight).await
+        self.transfer(to, why, timeout, in_flight).await
     }
 
-    async fn give(
+    async fn transfer(
         &self,
         to: NodeId,
         why: &[u8],
@@ -157,14 +157,14 @@ impl ClusterLog {
         in_flight: InFlight,
     ) -> Result<HandedOver, HandOverError> {
         let deadline = Instant::now() + timeout;
-        let held = self.held(in_flight).ok_or(HandOverError::NotPrimary)?;
+        let held = self.authority_to_transfer(in_flight).ok_or(HandOverError::NotPrimary)?;
         if why.len() > EPOCH_REASON_BYTES {
             return Err(HandOverError::Reason { bytes: why.len() });
         }
         let status = self.status();
         let voter = status.members.get(&to).filter(|_| to != status.own && status.voters.contains(&to));
         let member = voter.ok_or(HandOverError::NotAVoter { to })?;
-        self.follows(to, NEAR, deadline).await?;
+        self.follows(to, MAX_LAG_ENTRIES, deadline).await?;
         let announced: Result<(), _> = self.call(to, member, Message::Expect, &why.to_vec()).await;
         announced.map_err(|source| HandOverError::NotTaken { to, source })?;
         Failpoint::HandoverAnnounced.reached();
@@ -180,8 +180,8 @@ impl ClusterLog {
         Failpoint::HandoverAsked.reached();
         let taken = async {
             tokio::select! {
-                epoch = self.taken(to, held) => epoch,
-                epoch = self.taken_there(to, member, held) => epoch,
+                epoch = self.wait_for_epoch(to, held) => epoch,
+                epoch = self.wait_for_remote_epoch(to, member, held) => epoch,
             }
         };
         if let Ok(epoch) = tokio::time::timeout_at(deadline, taken).await {
@@ -193,7 +193,7 @@ impl ClusterLog {
     }
 
     /// The authority to hand over. A leader that cannot write may never have opened its epoch.
-    fn held(&self, in_flight: InFlight) -> Option<Authority> {
+    fn authority_to_transfer(&self, in_flight: InFlight) -> Option<Authority> {
         if let Some((held, _)) = lock(&self.0.gate).authority {
             return Some(held);
         }
@@ -202,7 +202,7 @@ impl ClusterLog {
     }
 
     /// Waits until the epoch of the next leader is committed here.
-    async fn taken(&self, to: NodeId, held: Authority) -> Epoch {
+    async fn wait_for_epoch(&self, to: NodeId, held: Authority) -> Epoch {
         let mut epochs = self.0.epochs.clone();
         let taken = epochs.wait_for(|opened| {
             opened.is_some_and(|opened| opened.node == to && opened.id.leader_id.term > held.term.get())
@@ -215,9 +215,9 @@ impl ClusterLog {
     }
 
     /// The same, asked from the next leader while the disk of this node hangs.
-    async fn taken_there(&self, to: NodeId, member: &Member, held: Authority) -> Epoch {
+    async fn wait_for_remote_epoch(&self, to: NodeId, member: &Member, held: Authority) -> Epoch {
         loop {
-            tokio::time::sleep(LOOK_THERE).await;
+            tokio::time::sleep(REMOTE_POLL_INTERVAL).await;
             if !self.0.log.hangs() {
                 continue;
             }
@@ -234,10 +234,10 @@ impl ClusterLog {
 
     fn pause(&self, to: NodeId) -> Result<Pause<'_>, HandOverError> {
         let mut gate = lock(&self.0.gate);
-        if gate.handing.is_some() {
+        if gate.transfer_target.is_some() {
             return Err(HandOverError::Running);
         }
-        gate.handing = Some(to);
+        gate.transfer_target = Some(to);
         Ok(Pause(self))
     }
 
@@ -251,7 +251,7 @@ impl ClusterLog {
             if Instant::now() >= deadline {
                 return Err(HandOverError::Undrained { in_flight });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -268,7 +268,7 @@ impl ClusterLog {
             if Instant::now() >= deadline {
                 return Err(HandOverError::Behind { to, its, needed });
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -294,10 +294,10 @@ impl ClusterLog {
     pub(super) async fn yield_lead(&self, why: Unfit) -> bool {
         let in_flight =
             if why.has(Unfit::SPACE) || why.has(Unfit::DISK) { InFlight::Abandon } else { InFlight::Finish };
-        let words = format!("given away by its leader: {why}");
+        let reason = format!("given away by its leader: {why}");
         for to in self.successors(why) {
             let timeout = 4 * self.0.rpc_timeout;
-            match self.give(to, words.as_bytes(), timeout, in_flight).await {
+            match self.transfer(to, reason.as_bytes(), timeout, in_flight).await {
                 Ok(_) => {
                     tracing::warn!(%to, %why, "leadership transferred");
                     return true;
@@ -318,7 +318,9 @@ impl ClusterLog {
         let mut ranked: Vec<_> = others
             .filter_map(|node| {
                 let is_fit = match checked.get(node) {
-                    Some(checked) => checked.asked.elapsed() <= recent && checked.health.unfit.is_none(),
+                    Some(checked) => {
+                        checked.requested_at.elapsed() <= recent && checked.health.unfit.is_none()
+                    }
                     None => false,
                 };
                 let matched = status.matched.get(node).copied().unwrap_or_default();

@@ -42,14 +42,15 @@ const CATCH_UP_BYTES_PER_SECOND: ByteSize = ByteSize::from_mib(32);
 /// How long the target of a handover remembers its reason.
 const LEADER_TRANSFER_REASON_TTL: DurationMs = DurationMs::from_secs(5);
 /// The reason stored in an epoch that no operator asked for.
-pub(super) const BY_ITSELF: &[u8] = b"elected";
+pub(super) const REASON_ELECTED: &[u8] = b"elected";
 
 /// The reason stored in the epoch of a node that an operator promoted, but that restarted before its
 /// epoch was open. The original reason is in the audit journal of the member that was asked.
-pub(super) const WORD_LOST: &[u8] = b"elected on an operator's word, and cut short before its epoch was open";
+pub(super) const REASON_PROMOTION_INTERRUPTED: &[u8] =
+    b"elected on an operator's word, and cut short before its epoch was open";
 
 /// Polling interval.
-pub(super) const LOOK: Duration = Duration::from_millis(2);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Who may stand for election without an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +155,7 @@ pub(super) struct Inner {
     pub(super) rpc_timeout: Duration,
     pub(super) reason: Arc<Mutex<Option<EpochReason>>>,
     fence: watch::Sender<Option<Epoch>>,
-    pub(super) heard: Mutex<LeaderContacts>,
+    pub(super) leader_contacts: Mutex<LeaderContacts>,
     pub(super) monitor: Mutex<Monitor>,
     pub(super) clock: Arc<dyn holdfast_rt::Clock>,
     stop: Mutex<Option<oneshot::Sender<()>>>,
@@ -233,22 +234,22 @@ impl ClusterLog {
             MemberLog::open(disk, dir, options.wal, founding, nonce, spawner, on_fatal)?
         };
         let log = Arc::new(log);
-        let (epoch_tell, epochs) = watch::channel(last_epoch(&log)?);
-        let tell = Arc::new(move |id, node| {
-            epoch_tell.send_replace(Some(EpochEntry { id, node }));
+        let (epoch_sender, epochs) = watch::channel(last_epoch(&log)?);
+        let on_epoch = Arc::new(move |id, node| {
+            epoch_sender.send_replace(Some(EpochEntry { id, node }));
         });
-        let machine = StateMachine::new(Arc::clone(&log), tell).map_err(OpenError::from)?;
+        let machine = StateMachine::new(Arc::clone(&log), on_epoch).map_err(OpenError::from)?;
         let members = machine.members();
         let reason = Arc::default();
         let own = Arc::new(OnceLock::new());
-        let (fence_tell, fence) = watch::channel(log.fenced());
+        let (fence_sender, fence) = watch::channel(log.fenced());
         let (rpc_timeout, failover) = (options.election.1, options.failover);
         let (catch_up, log_, clock) = (options.catch_up, Arc::clone(&log), Arc::clone(&options.clock));
         let monitor = Monitor::new(options.wal.mistake);
         let network = Network { transport: Arc::clone(&transport), log: log_, catch_up };
         let gate = Arc::new(Mutex::new(ProposalQueue::default()));
-        let (authority_tell, authority) = watch::channel(None);
-        let (started_tell, started) = std::sync::mpsc::sync_channel(1);
+        let (authority_sender, authority) = watch::channel(None);
+        let (started_sender, started) = std::sync::mpsc::sync_channel(1);
         let (stop, stopped) = oneshot::channel();
         let start = Start {
             log: Arc::clone(&log),
@@ -256,13 +257,13 @@ impl ClusterLog {
             network,
             options,
             gate: Arc::clone(&gate),
-            authority: authority_tell,
+            authority: authority_sender,
             epochs: epochs.clone(),
             reason: Arc::clone(&reason),
             fence,
             own: Arc::clone(&own),
         };
-        let thread = start.begin(spawner, started_tell, stopped).map_err(OpenClusterError::Thread)?;
+        let thread = start.begin(spawner, started_sender, stopped).map_err(OpenClusterError::Thread)?;
         let raft = started.recv().unwrap_or_else(|_| Err("its thread ended".into()));
         let raft = raft.map_err(|why| OpenClusterError::Consensus { why })?;
         let inner = Inner {
@@ -276,8 +277,8 @@ impl ClusterLog {
             members,
             rpc_timeout,
             reason,
-            fence: fence_tell,
-            heard: Mutex::default(),
+            fence: fence_sender,
+            leader_contacts: Mutex::default(),
             monitor: Mutex::new(monitor),
             clock,
             stop: Mutex::new(Some(stop)),
@@ -356,7 +357,7 @@ impl ClusterLog {
         log.promised().await.map_err(|error| TransportError::Refused(error.to_string()))?;
         if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
             if self.answers_no_health_check(leader.node) {
-                self.hear_append(at, committed);
+                self.record_append(at, committed);
             }
             if leader.node == sender {
                 // The leader of a term has voted for itself in it.
@@ -399,7 +400,7 @@ impl ClusterLog {
         let policy = openraft::raft::ReadPolicy::ReadIndex;
         self.0.raft.ensure_linearizable(policy).await.map_err(|error| error.to_string())?;
         let event = self.0.log.head().event;
-        self.hear(requested_at, event);
+        self.record_contact(requested_at, event);
         Ok(event)
     }
 
@@ -494,14 +495,15 @@ impl ClusterLog {
         kind: Message,
         content: &impl Serialize,
     ) -> Result<T, TransportError> {
-        self.call_within(self.0.rpc_timeout, (id, member), kind, content).await
+        self.call_within(self.0.rpc_timeout, id, member, kind, content).await
     }
 
     /// Sends a request to another member, with a timeout.
     pub(super) async fn call_within<T: DeserializeOwned>(
         &self,
         timeout: Duration,
-        (id, member): (NodeId, &Member),
+        id: NodeId,
+        member: &Member,
         kind: Message,
         content: &impl Serialize,
     ) -> Result<T, TransportError> {
@@ -531,7 +533,7 @@ impl ClusterLog {
         }
         let taken = {
             let mut gate = lock(&self.0.gate);
-            gate.take(expected, batch, || self.0.log.head().event, || self.0.who_has())
+            gate.take(expected, batch, || self.0.log.head().event, || self.0.describe_leader())
         };
         match taken {
             Ok(future) => {
@@ -548,13 +550,13 @@ pub(super) fn describe(leader: Option<NodeId>) -> String {
 }
 
 impl Inner {
-    fn who_has(&self) -> String {
+    fn describe_leader(&self) -> String {
         describe(self.raft.metrics().borrow_watched().current_leader)
     }
 
     fn close(&self) {
         let refused = lock(&self.gate).close();
-        refused.give();
+        refused.send();
         if let Some(stop) = lock(&self.stop).take() {
             let _ended_already = stop.send(());
         }

@@ -32,7 +32,7 @@ pub struct Status {
     /// The voters.
     pub voters: BTreeSet<NodeId>,
     /// The voters of both configurations while a membership change is in progress.
-    pub firm: BTreeSet<NodeId>,
+    pub stable_voters: BTreeSet<NodeId>,
     /// All members with their addresses.
     pub members: BTreeMap<NodeId, Member>,
     /// The last entry that each member has, as known by the leader; empty on followers.
@@ -42,7 +42,7 @@ pub struct Status {
     /// Time since the last contact with the cluster. On the leader: since a majority last answered.
     /// On a follower: since the last request to a leader that a majority has confirmed. `None` if
     /// there was no contact since this start.
-    pub heard: Option<Duration>,
+    pub last_contact: Option<Duration>,
     /// The current epoch.
     pub epoch: Epoch,
     /// The last committed entry known here.
@@ -148,11 +148,11 @@ impl ClusterLog {
             leader: metrics.current_leader,
             term: Term::new(metrics.vote.leader_id.term),
             voters: members.voter_ids().collect(),
-            firm: in_each(members.get_joint_config()),
+            stable_voters: intersection(members.get_joint_config()),
             members: members.nodes().map(|(id, member)| (*id, member.clone())).collect(),
             matched: matched.filter_map(|(id, at)| Some((*id, from_raft_index((*at)?.index)))).collect(),
             quorum_silent,
-            heard: if leads { quorum_silent } else { self.heard_leader() },
+            last_contact: if leads { quorum_silent } else { self.since_leader_contact() },
             epoch: head.epoch,
             committed: head.index,
             event: head.event,
@@ -225,7 +225,7 @@ impl ClusterLog {
 }
 
 /// The nodes that are in all of these sets.
-fn in_each(configs: &[BTreeSet<NodeId>]) -> BTreeSet<NodeId> {
+fn intersection(configs: &[BTreeSet<NodeId>]) -> BTreeSet<NodeId> {
     let mut configs = configs.iter();
     let first = configs.next().cloned().unwrap_or_default();
     configs.fold(first, |left, config| &left & config)

@@ -136,7 +136,7 @@ pub enum Promotion {
 }
 
 /// Timeout for the election and its first entry.
-const TRANSITION: Duration = Duration::from_secs(5);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ClusterLog {
     /// The position of this member.
@@ -230,9 +230,9 @@ impl ClusterLog {
         }
         let before = self.0.log.head().epoch;
         let mut authority = crate::Log::authority(self);
-        let deadline = tokio::time::Instant::now() + TRANSITION;
-        self.set_reason(why, deadline + TRANSITION);
-        let mut words = ReasonGuard(Some(self));
+        let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT;
+        self.set_reason(why, deadline + ELECTION_TIMEOUT);
+        let mut guard = ReasonGuard(Some(self));
         // Repeated, because openraft does not stand while this node has recently heard the old
         // leader, and does not report whether it stood.
         let mut requested = false;
@@ -258,11 +258,11 @@ impl ClusterLog {
                 None => Promotion::Unknown,
             },
             Ok(Err(_)) => Promotion::Unknown,
-            Err(_) => self.not_won_yet(why),
+            Err(_) => self.outcome_after_timeout(why),
         };
         if promotion == Promotion::Unknown {
             // This node may still win, and then its epoch must contain the reason.
-            words.0 = None;
+            guard.0 = None;
         }
         promotion
     }
@@ -270,17 +270,17 @@ impl ClusterLog {
     /// The outcome after the timeout. Only the entry that opens an epoch takes the reason. So if the
     /// reason is still there and this node is no longer a candidate, no epoch can follow from this
     /// promotion. An entry that was already proposed may still be committed by the next leader.
-    fn not_won_yet(&self, why: &[u8]) -> Promotion {
+    fn outcome_after_timeout(&self, why: &[u8]) -> Promotion {
         // Locked until the end, so that no epoch can take the reason in between.
-        let mut words = lock(&self.0.reason);
+        let mut reason = lock(&self.0.reason);
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let stands = metrics.state == ServerState::Leader || metrics.state == ServerState::Candidate;
         let may_win = stands && metrics.vote.leader_id.node == self.node();
-        let is_unsent = words.as_ref().is_some_and(|words| words.sender.is_none() && words.why == why);
+        let is_unsent = reason.as_ref().is_some_and(|reason| reason.sender.is_none() && reason.why == why);
         if !is_unsent || may_win {
             return Promotion::Unknown;
         }
-        *words = None;
+        *reason = None;
         Promotion::NotWon
     }
 }

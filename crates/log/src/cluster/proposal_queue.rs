@@ -53,7 +53,7 @@ pub(super) struct ProposalQueue {
     /// Appends without an answer, queued or proposed.
     pub(super) in_flight: usize,
     /// Leadership is being transferred to this node, so new appends are refused.
-    pub(super) handing: Option<NodeId>,
+    pub(super) transfer_target: Option<NodeId>,
     closed: bool,
     /// The head after all proposed entries are committed.
     sent: EventId,
@@ -98,7 +98,7 @@ struct Part {
 pub(super) struct Answers(Vec<(Pending, Result<Appended, AppendError>)>);
 
 impl Answers {
-    pub(super) fn give(self) {
+    pub(super) fn send(self) {
         for (pending, answer) in self.0 {
             pending.answer(answer);
         }
@@ -107,7 +107,7 @@ impl Answers {
 
 impl ProposalQueue {
     /// Sets the authority. Queued appends of an earlier one are refused.
-    pub(super) fn hold(&mut self, held: Option<(Authority, Leader)>) -> Answers {
+    pub(super) fn set_authority(&mut self, held: Option<(Authority, Leader)>) -> Answers {
         self.authority = held;
         self.refuse(&AppendError::NoAuthority {
             why: "leadership was lost before the write was proposed".into(),
@@ -128,7 +128,7 @@ impl ProposalQueue {
     }
 
     /// Answers *unknown* to all appends that are proposed. Their entries still finish later.
-    pub(super) fn doubt(&mut self) -> Answers {
+    pub(super) fn answer_unknown(&mut self) -> Answers {
         let under_way = std::mem::take(&mut self.under_way);
         let parts =
             under_way.iter().filter_map(Weak::upgrade).flat_map(|parts| std::mem::take(&mut *lock(&parts)));
@@ -152,7 +152,7 @@ impl ProposalQueue {
         if self.authority.is_none() {
             return Err(AppendError::NoAuthority { why: other() });
         }
-        if let Some(to) = self.handing {
+        if let Some(to) = self.transfer_target {
             return Err(AppendError::NoAuthority {
                 why: format!("leadership is being transferred to node {to}"),
             });
@@ -216,8 +216,8 @@ pub(super) fn hand_over(gate: &Arc<Mutex<ProposalQueue>>, raft: &Raft<TypeConfig
             gate.under_way.push(Arc::downgrade(&parts));
             (next, parts)
         };
-        let owed = Owed { parts, is_settled: false, gate: Arc::clone(gate), raft: raft.clone() };
-        let call = Callback(Box::new(move |result| owed.settle(result)) as Box<dyn FnOnce(_) + Send>);
+        let answers = PendingAnswers { parts, is_settled: false, gate: Arc::clone(gate), raft: raft.clone() };
+        let call = Callback(Box::new(move |result| answers.settle(result)) as Box<dyn FnOnce(_) + Send>);
         let data = Data { code: Kind::Proposal.code(), payload: next.payload };
         // The channel to openraft has room for more entries than may be in flight, so this never
         // waits.
@@ -234,14 +234,14 @@ pub(super) fn hand_over(gate: &Arc<Mutex<ProposalQueue>>, raft: &Raft<TypeConfig
 }
 
 /// The answers owed for an entry. If it is dropped without a result, they are *unknown*.
-struct Owed {
+struct PendingAnswers {
     parts: Arc<Parts>,
     is_settled: bool,
     gate: Arc<Mutex<ProposalQueue>>,
     raft: Raft<TypeConfig, StateMachine>,
 }
 
-impl Owed {
+impl PendingAnswers {
     fn settle(mut self, result: ClientWriteResult<TypeConfig>) {
         let answer = match result {
             Ok(ClientWriteResponse { data: Applied { last, events: 0 }, .. }) => {
@@ -290,13 +290,13 @@ impl Owed {
             before = last;
             answers.push((part.pending, appended));
         }
-        Answers(answers).give();
-        behind.give();
+        Answers(answers).send();
+        behind.send();
         hand_over(&self.gate, &self.raft);
     }
 }
 
-impl Drop for Owed {
+impl Drop for PendingAnswers {
     fn drop(&mut self) {
         self.answer(Err(AppendError::Unknown));
     }
@@ -376,10 +376,10 @@ mod tests {
         let _sent = gate.next().expect("is handed over");
         let waits = take(&mut gate, 1, &[1]).expect("is taken");
         let held = gate.authority;
-        gate.hold(None).give();
+        gate.set_authority(None).send();
         assert!(matches!(waits.wait(), Err(AppendError::NoAuthority { .. })));
         assert_eq!(gate.in_flight, 1, "what is under way is still owed");
-        gate.hold(held).give();
+        gate.set_authority(held).send();
         let moved = take(&mut gate, 2, &[1]).map(|_| ());
         assert_eq!(moved, Err(AppendError::HeadMoved { head: EventId::new(1) }));
         let _follows = take(&mut gate, 1, &[1]).expect("follows what is under way");
@@ -393,11 +393,11 @@ mod tests {
         let parts = Arc::new(Mutex::new(gate.next().expect("is handed over").parts));
         gate.under_way.push(Arc::downgrade(&parts));
         let second = take(&mut gate, 1, &[1]).expect("waits");
-        gate.doubt().give();
+        gate.answer_unknown().send();
         assert_eq!(first.wait(), Err(AppendError::Unknown));
         assert_eq!((gate.in_flight, gate.entries), (1, 1), "one waits, and an entry is not settled");
         assert!(lock(&parts).is_empty(), "nobody is answered twice");
-        gate.hold(None).give();
+        gate.set_authority(None).send();
         assert!(matches!(second.wait(), Err(AppendError::NoAuthority { .. })), "it was never written");
     }
 
@@ -414,7 +414,7 @@ mod tests {
             log.authority().wait_for(Option::is_some).await.expect("it leads");
             log.0.raft.shutdown().await.expect("stops");
             // As if the append had arrived just before the authority ended.
-            lock(&log.0.gate).hold(gate(0).authority).give();
+            lock(&log.0.gate).set_authority(gate(0).authority).send();
             let head = log.head().event;
             let answer = log.append(head, Batch::new(vec![Bytes::from_static(b"late")]));
             let answer = tokio::time::timeout(Duration::from_secs(10), answer).await;

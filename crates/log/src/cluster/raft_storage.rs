@@ -60,9 +60,9 @@ fn broken(error: impl std::fmt::Display) -> io::Error {
 
 /// Waits until the writer has finished a job.
 async fn done(start: impl FnOnce(crate::wal::OnDurable)) -> Result<(), io::Error> {
-    let (tell, receiver) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     start(Box::new(move |result: Result<(), LogStopped>| {
-        let _gone = tell.send(result);
+        let _gone = sender.send(result);
     }));
     receiver.await.map_err(|_| broken(LogStopped))?.map_err(broken)
 }
@@ -459,8 +459,8 @@ mod tests {
         let log = open(&disk);
         let blank = RawEntry { kind: Kind::Blank, term: Term::new(1), leader: node, payload: Bytes::new() };
         let count = NOTE_EVERY + 10;
-        let (tell, receiver) = std::sync::mpsc::sync_channel(1);
-        let done = Box::new(move |result| tell.send(result).expect("waited for"));
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+        let done = Box::new(move |result| sender.send(result).expect("waited for"));
         log.append(vec![blank; count as usize], done).expect("in their form");
         assert_eq!(receiver.recv(), Ok(Ok(())));
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");

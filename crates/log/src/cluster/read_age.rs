@@ -18,9 +18,9 @@ use std::{collections::VecDeque, time::Duration};
 use tokio::time::Instant;
 
 /// How many leader answers are remembered while their events are not readable here yet.
-const AWAITED: usize = 64;
+const MAX_AWAITED: usize = 64;
 /// Tolerated difference between the two clocks without a suspend.
-const ASIDE: Duration = Duration::from_millis(100);
+const CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// Contacts with leaders.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub(super) struct LeaderContacts {
 impl LeaderContacts {
     /// Notes that a leader, confirmed by a majority, had committed at most up to `event` when it was
     /// asked.
-    fn tell(&mut self, requested_at: Instant, event: EventId) {
+    fn record(&mut self, requested_at: Instant, event: EventId) {
         if self.woke.is_some_and(|woke| requested_at <= woke) {
             return;
         }
@@ -54,7 +54,7 @@ impl LeaderContacts {
         }
         // Under continuous writes a follower never has all of the latest answer, so the oldest one
         // is kept.
-        if self.awaited.len() > AWAITED {
+        if self.awaited.len() > MAX_AWAITED {
             self.awaited.remove(1);
         }
     }
@@ -65,10 +65,10 @@ impl LeaderContacts {
         let appended = *self.appended.get_or_insert((committed, at));
         if committed <= head.index {
             self.appended = None;
-            self.tell(at, head.event);
+            self.record(at, head.event);
         } else if appended.0 <= head.index {
             self.appended = Some((committed, at));
-            self.tell(appended.1, head.event);
+            self.record(appended.1, head.event);
         }
     }
 
@@ -83,7 +83,7 @@ impl LeaderContacts {
     /// Discards everything known from before a suspend.
     fn compare(&mut self, steady: Timestamp, now: Instant) {
         let (before, at) = *self.clocks.get_or_insert((steady, now));
-        if Duration::from(steady.since(before)) > now.saturating_duration_since(at) + ASIDE {
+        if Duration::from(steady.since(before)) > now.saturating_duration_since(at) + CLOCK_TOLERANCE {
             *self = Self { clocks: Some((steady, now)), woke: Some(now), ..Self::default() };
         }
     }
@@ -94,7 +94,7 @@ impl ClusterLog {
     /// unknown, as after a start or a suspend. Call it before reading. Cheap enough for every read.
     pub fn current(&self, readable: EventId) -> Option<Instant> {
         let now = Instant::now();
-        let known = self.heard(|heard| heard.current(readable));
+        let known = self.with_contacts(|contacts| contacts.current(readable));
         let head = self.0.log.head();
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -108,7 +108,7 @@ impl ClusterLog {
 
     /// The time since then; `None` if the machine was suspended in between.
     pub fn elapsed(&self, since: Instant) -> Option<Duration> {
-        let woke = self.heard(|heard| heard.woke);
+        let woke = self.with_contacts(|contacts| contacts.woke);
         woke.is_none_or(|woke| since > woke).then(|| since.elapsed())
     }
 
@@ -118,25 +118,25 @@ impl ClusterLog {
     }
 
     /// Time since the last request to a leader that a majority has confirmed.
-    pub(super) fn heard_leader(&self) -> Option<Duration> {
-        self.heard(|heard| heard.last).map(|at| at.elapsed())
+    pub(super) fn since_leader_contact(&self) -> Option<Duration> {
+        self.with_contacts(|contacts| contacts.last).map(|at| at.elapsed())
     }
 
-    /// See [`LeaderContacts::tell`].
-    pub(super) fn hear(&self, requested_at: Instant, event: EventId) {
-        self.heard(|heard| heard.tell(requested_at, event));
+    /// See [`LeaderContacts::record`].
+    pub(super) fn record_contact(&self, requested_at: Instant, event: EventId) {
+        self.with_contacts(|contacts| contacts.record(requested_at, event));
     }
 
     /// See [`LeaderContacts::append`].
-    pub(super) fn hear_append(&self, at: Instant, committed: Index) {
+    pub(super) fn record_append(&self, at: Instant, committed: Index) {
         let head = self.0.log.head();
-        self.heard(|heard| heard.append(at, committed, head));
+        self.with_contacts(|contacts| contacts.append(at, committed, head));
     }
 
-    fn heard<T>(&self, look: impl FnOnce(&mut LeaderContacts) -> T) -> T {
-        let mut heard = lock(&self.0.heard);
-        heard.compare(self.0.clock.steady(), Instant::now());
-        look(&mut heard)
+    fn with_contacts<T>(&self, f: impl FnOnce(&mut LeaderContacts) -> T) -> T {
+        let mut contacts = lock(&self.0.leader_contacts);
+        contacts.compare(self.0.clock.steady(), Instant::now());
+        f(&mut contacts)
     }
 }
 
@@ -154,60 +154,63 @@ mod tests {
 
     #[test]
     fn read_age_is_measured_from_request_time() {
-        let (mut heard, begun) = (LeaderContacts::default(), Instant::now());
-        assert_eq!(heard.current(event(100)), None, "nobody was asked");
-        heard.tell(begun, event(7));
-        assert_eq!(heard.current(event(6)), None, "event 7 cannot be read yet");
+        let (mut contacts, begun) = (LeaderContacts::default(), Instant::now());
+        assert_eq!(contacts.current(event(100)), None, "nobody was asked");
+        contacts.record(begun, event(7));
+        assert_eq!(contacts.current(event(6)), None, "event 7 cannot be read yet");
         // More is committed before it has caught up: continuous writes.
-        heard.tell(begun + ms(250), event(9));
-        heard.tell(begun + ms(500), event(12));
-        assert_eq!(heard.current(event(8)), Some(begun));
-        assert_eq!(heard.current(event(12)), Some(begun + ms(500)));
-        assert_eq!(heard.current(event(13)), Some(begun + ms(500)), "nothing newer was told");
+        contacts.record(begun + ms(250), event(9));
+        contacts.record(begun + ms(500), event(12));
+        assert_eq!(contacts.current(event(8)), Some(begun));
+        assert_eq!(contacts.current(event(12)), Some(begun + ms(500)));
+        assert_eq!(contacts.current(event(13)), Some(begun + ms(500)), "nothing newer was told");
         // An answer that waited in a buffer is not newer than its request.
-        heard.tell(begun + ms(100), event(13));
-        assert_eq!((heard.current(event(13)), heard.last), (Some(begun + ms(500)), Some(begun + ms(500))));
+        contacts.record(begun + ms(100), event(13));
+        assert_eq!(
+            (contacts.current(event(13)), contacts.last),
+            (Some(begun + ms(500)), Some(begun + ms(500)))
+        );
     }
 
     #[test]
     fn lagging_member_keeps_oldest_awaited_commit() {
-        let (mut heard, begun) = (LeaderContacts::default(), Instant::now());
+        let (mut contacts, begun) = (LeaderContacts::default(), Instant::now());
         for step in 0..1000 {
-            heard.tell(begun + ms(step), event(10 + step));
+            contacts.record(begun + ms(step), event(10 + step));
         }
-        assert_eq!(heard.awaited.len(), AWAITED);
-        assert_eq!(heard.current(event(10)), Some(begun));
-        assert_eq!(heard.current(event(1009)), Some(begun + ms(999)));
+        assert_eq!(contacts.awaited.len(), MAX_AWAITED);
+        assert_eq!(contacts.current(event(10)), Some(begun));
+        assert_eq!(contacts.current(event(1009)), Some(begun + ms(999)));
     }
 
     #[test]
     fn suspend_invalidates_read_age() {
-        let (mut heard, begun, steady) =
+        let (mut contacts, begun, steady) =
             (LeaderContacts::default(), Instant::now(), Timestamp::from_ms(1_000_000));
-        heard.compare(steady, begun);
-        heard.tell(begun, event(7));
-        heard.compare(Timestamp::from_ms(1_000_260), begun + ms(200));
-        assert_eq!(heard.current(event(7)), Some(begun), "both clocks went on");
-        heard.compare(Timestamp::from_ms(4_600_000), begun + ms(300));
-        assert_eq!(heard.current(event(7)), None);
-        heard.tell(begun + ms(250), event(7));
-        assert_eq!(heard.current(event(7)), None, "asked before");
-        heard.tell(begun + ms(310), event(7));
-        assert_eq!(heard.current(event(7)), Some(begun + ms(310)));
+        contacts.compare(steady, begun);
+        contacts.record(begun, event(7));
+        contacts.compare(Timestamp::from_ms(1_000_260), begun + ms(200));
+        assert_eq!(contacts.current(event(7)), Some(begun), "both clocks went on");
+        contacts.compare(Timestamp::from_ms(4_600_000), begun + ms(300));
+        assert_eq!(contacts.current(event(7)), None);
+        contacts.record(begun + ms(250), event(7));
+        assert_eq!(contacts.current(event(7)), None, "asked before");
+        contacts.record(begun + ms(310), event(7));
+        assert_eq!(contacts.current(event(7)), Some(begun + ms(310)));
     }
 
     #[test]
     fn read_age_uses_appends_without_health_checks() {
-        let (mut heard, begun) = (LeaderContacts::default(), Instant::now());
+        let (mut contacts, begun) = (LeaderContacts::default(), Instant::now());
         let log = crate::MemoryLog::new();
         let head =
             |index, last| Head { index: Index::new(index), event: event(last), ..crate::Log::head(&log) };
-        heard.append(begun, Index::new(5), head(3, 2));
-        heard.append(begun + ms(20), Index::new(8), head(4, 3));
-        assert_eq!(heard.current(event(3)), None);
-        heard.append(begun + ms(40), Index::new(9), head(6, 5));
-        assert_eq!(heard.current(event(5)), Some(begun));
-        heard.append(begun + ms(60), Index::new(9), head(9, 8));
-        assert_eq!(heard.current(event(8)), Some(begun + ms(60)));
+        contacts.append(begun, Index::new(5), head(3, 2));
+        contacts.append(begun + ms(20), Index::new(8), head(4, 3));
+        assert_eq!(contacts.current(event(3)), None);
+        contacts.append(begun + ms(40), Index::new(9), head(6, 5));
+        assert_eq!(contacts.current(event(5)), Some(begun));
+        contacts.append(begun + ms(60), Index::new(9), head(9, 8));
+        assert_eq!(contacts.current(event(8)), Some(begun + ms(60)));
     }
 }

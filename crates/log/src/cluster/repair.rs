@@ -81,7 +81,7 @@ pub trait Others: Send + Sync {
     ) -> BoxFuture<'static, Result<Answer, TransportError>>;
 
     /// Reports progress.
-    fn tell(&self, how: &str);
+    fn report_status(&self, how: &str);
 }
 
 /// Why a damaged log was not repaired. The damaged files are unchanged, and fetched entries are kept for
@@ -163,7 +163,7 @@ pub(super) async fn repair_within(
         let Some(work) = Repair::begin(disk, dir, options).map_err(NotRepaired::Unread)? else {
             return Ok(repaired);
         };
-        let what = work.wrong().to_string();
+        let what = work.problem().to_string();
         let failed = |source| NotRepaired::Failed { what: what.clone(), source };
         let own = work.node();
         let members = work.members().map_err(|error| failed(error.into()))?;
@@ -175,11 +175,11 @@ pub(super) async fn repair_within(
             return Err(NotRepaired::Alone { what });
         }
         Failpoint::RepairBegun.reached();
-        others.tell(&what);
+        others.report_status(&what);
         tracing::warn!(%what, members = known.len(),
             "damaged record; fetching the lost entries from other members");
-        let scene = RepairRun { others, known, what: what.clone(), waits: *waits };
-        let done = scene.put_back(work).await?;
+        let run = RepairRun { others, known, what: what.clone(), waits: *waits };
+        let done = run.restore(work).await?;
         tracing::warn!(%what, first = %done.entries.0, last = %done.entries.1, kept = ?done.kept,
             "log repaired; the damaged files are kept");
         repaired.push(done);
@@ -228,27 +228,31 @@ impl Replies {
 }
 
 impl RepairRun<'_> {
-    async fn put_back(&self, mut work: Repair) -> Result<Repaired, NotRepaired> {
+    async fn restore(&self, mut work: Repair) -> Result<Repaired, NotRepaired> {
         let failed = |source| NotRepaired::Failed { what: self.what.clone(), source };
         let begun = Instant::now();
-        let mut heard = Replies { at: begun, answers: BTreeMap::new() };
+        let mut replies = Replies { at: begun, answers: BTreeMap::new() };
         let mut pause = Duration::from(limits::PEER_RETRY_MIN);
         loop {
             if work.is_end()
-                && let Some((leader, end)) = self.by_leader(&mut work, &mut heard).await.map_err(failed)?
+                && let Some((leader, end)) = self.by_leader(&mut work, &mut replies).await.map_err(failed)?
             {
                 return work.finish(&end, Some(leader)).map_err(failed);
             }
-            let patient = begun.elapsed() < self.waits.leader;
-            if let Some(end) = work.goal().filter(|_| !(work.is_end() && patient))
-                && self.by_own_end(&mut work, end, &mut heard).await.map_err(failed)?
+            let awaits_leader = begun.elapsed() < self.waits.leader;
+            if let Some(end) = work.target().filter(|_| !(work.is_end() && awaits_leader))
+                && self.by_own_end(&mut work, end, &mut replies).await.map_err(failed)?
             {
                 return work.finish(&end, None).map_err(failed);
             }
-            if heard.at.elapsed() >= self.waits.alone {
-                return Err(NotRepaired::NoAnswer { what: self.what.clone(), why: heard.text() });
+            if replies.at.elapsed() >= self.waits.alone {
+                return Err(NotRepaired::NoAnswer { what: self.what.clone(), why: replies.text() });
             }
-            self.others.tell(&format!("{}; requesting the lost entries: {}", self.what, heard.text()));
+            self.others.report_status(&format!(
+                "{}; requesting the lost entries: {}",
+                self.what,
+                replies.text()
+            ));
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(limits::PEER_RETRY_MAX.into());
         }
@@ -258,15 +262,15 @@ impl RepairRun<'_> {
     async fn by_leader(
         &self,
         work: &mut Repair,
-        heard: &mut Replies,
+        replies: &mut Replies,
     ) -> Result<Option<(NodeId, Head)>, RepairError> {
-        let Some((node, end)) = self.leader(heard).await else { return Ok(None) };
+        let Some((node, end)) = self.leader(replies).await else { return Ok(None) };
         loop {
-            match self.fetch(work, node, &end, heard).await? {
+            match self.fetch(work, node, &end, replies).await? {
                 Fetched::All => return Ok(Some((node, end))),
                 Fetched::Differs => work.step_back()?,
                 Fetched::Not(why) => {
-                    heard.answers.insert(node, why);
+                    replies.answers.insert(node, why);
                     return Ok(None);
                 }
             }
@@ -279,22 +283,22 @@ impl RepairRun<'_> {
         &self,
         work: &mut Repair,
         end: Head,
-        heard: &mut Replies,
+        replies: &mut Replies,
     ) -> Result<bool, RepairError> {
         let mut differ = 0;
         for node in self.known.keys() {
-            match self.fetch(work, *node, &end, heard).await? {
+            match self.fetch(work, *node, &end, replies).await? {
                 Fetched::All => return Ok(true),
                 Fetched::Differs => {
-                    heard.note(*node, Ok("its log has diverged"));
+                    replies.note(*node, Ok("its log has diverged"));
                     differ += 1;
                 }
                 Fetched::Not(why) => {
-                    heard.answers.insert(*node, why);
+                    replies.answers.insert(*node, why);
                 }
             }
         }
-        if differ == self.known.len() && work.give_up_what_follows()? {
+        if differ == self.known.len() && work.extend_damage_to_end()? {
             tracing::warn!(
                 what = self.what,
                 "no member has the entries after the damage: they were never committed"
@@ -304,7 +308,7 @@ impl RepairRun<'_> {
     }
 
     /// Finds the current leader and the end of its log.
-    async fn leader(&self, heard: &mut Replies) -> Option<(NodeId, Head)> {
+    async fn leader(&self, replies: &mut Replies) -> Option<(NodeId, Head)> {
         let requests = self.known.iter().map(|(node, member)| {
             let answer = self.others.ask(*node, member, &Question::Lead);
             async move { (*node, answer.await) }
@@ -313,12 +317,12 @@ impl RepairRun<'_> {
         for (node, answer) in join_all(requests).await {
             match answer {
                 Ok(Answer::Leads(end)) => {
-                    heard.note(node, Ok("it leads"));
+                    replies.note(node, Ok("it leads"));
                     let end = end.try_into().ok().map(|end| Head::from_bytes(&end));
                     found = found.or(end.map(|end| (node, end)));
                 }
-                Ok(_) => heard.note(node, Ok("unexpected response")),
-                Err(error) => heard.note(node, Err(&error)),
+                Ok(_) => replies.note(node, Ok("unexpected response")),
+                Err(error) => replies.note(node, Err(&error)),
             }
         }
         found
@@ -328,17 +332,17 @@ impl RepairRun<'_> {
         &self,
         work: &mut Repair,
         node: NodeId,
-        goal: &Head,
-        heard: &mut Replies,
+        target: &Head,
+        replies: &mut Replies,
     ) -> Result<Fetched, RepairError> {
         let member = &self.known[&node];
-        if work.head().index > goal.index {
+        if work.head().index > target.index {
             work.start_over()?;
         }
         loop {
             let (at, begun) = (work.head(), work.has_begun());
-            if at.index >= goal.index {
-                return match (at == *goal, begun) {
+            if at.index >= target.index {
+                return match (at == *target, begun) {
                     (true, _) => Ok(Fetched::All),
                     (false, true) => {
                         work.start_over()?;
@@ -347,17 +351,17 @@ impl RepairRun<'_> {
                     (false, false) => Ok(Fetched::Differs),
                 };
             }
-            let question = Question::Entries { after: at.to_bytes().to_vec(), until: goal.index };
+            let question = Question::Entries { after: at.to_bytes().to_vec(), until: target.index };
             let answer = self.others.ask(node, member, &question).await;
-            heard.note(node, answer.as_ref().map(|_| "it answers"));
+            replies.note(node, answer.as_ref().map(|_| "it answers"));
             match answer {
                 Ok(Answer::Entries(entries)) if !entries.is_empty() => {
                     match work.take(Bytes::from(entries)) {
-                        Ok(()) => self.others.tell(&format!(
+                        Ok(()) => self.others.report_status(&format!(
                             "{}; recovered entry {} of {}",
                             self.what,
                             work.head().index,
-                            goal.index
+                            target.index
                         )),
                         Err(RepairError::Foreign(why)) => {
                             work.start_over()?;

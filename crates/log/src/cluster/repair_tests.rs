@@ -59,8 +59,8 @@ fn create(seed: u64, node: NodeId) -> SimDisk {
 }
 
 fn append(log: &MemberLog, entries: Vec<RawEntry>) {
-    let (tell, receiver) = mpsc::sync_channel(1);
-    let done = Box::new(move |result| tell.send(result).expect("waited for"));
+    let (sender, receiver) = mpsc::sync_channel(1);
+    let done = Box::new(move |result| sender.send(result).expect("waited for"));
     log.append(entries, done).expect("in their form");
     assert_eq!(receiver.recv(), Ok(Ok(())));
 }
@@ -114,7 +114,7 @@ fn everything(log: &MemberLog) -> Vec<ExportedEntry> {
 }
 
 /// The other two members.
-struct Two {
+struct TwoPeers {
     logs: BTreeMap<NodeId, Arc<MemberLog>>,
     leader: Option<NodeId>,
     /// Bytes of entries in one answer.
@@ -123,14 +123,14 @@ struct Two {
     questions: Mutex<u64>,
 }
 
-impl Two {
+impl TwoPeers {
     fn new(logs: [&Arc<MemberLog>; 2], leader: Option<u128>) -> Self {
         let logs = [id(2), id(3)].into_iter().zip(logs.into_iter().cloned()).collect();
         Self { logs, leader: leader.map(id), piece: 700, questions: Mutex::new(u64::MAX) }
     }
 }
 
-impl Others for Two {
+impl Others for TwoPeers {
     fn ask(
         &self,
         to: NodeId,
@@ -158,10 +158,10 @@ impl Others for Two {
         std::future::ready(answer).boxed()
     }
 
-    fn tell(&self, _how: &str) {}
+    fn report_status(&self, _how: &str) {}
 }
 
-const AT_ONCE: RepairTimeouts = RepairTimeouts { leader: Duration::ZERO, alone: Duration::ZERO };
+const NO_WAIT: RepairTimeouts = RepairTimeouts { leader: Duration::ZERO, alone: Duration::ZERO };
 
 fn repair(disk: &SimDisk, others: &dyn Others, waits: &RepairTimeouts) -> Result<Vec<Repaired>, NotRepaired> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
@@ -169,7 +169,7 @@ fn repair(disk: &SimDisk, others: &dyn Others, waits: &RepairTimeouts) -> Result
 }
 
 /// A life of one member, and the logs of the other two.
-struct Life {
+struct Fixture {
     disk: SimDisk,
     others: [Arc<MemberLog>; 2],
     /// What it had, all durable.
@@ -197,7 +197,7 @@ const LOST: u64 = 2;
 /// The terms of its last vote, by the seed.
 const VOTES: [u64; 4] = [LOST, 3, LEADS, 7];
 
-impl Life {
+impl Fixture {
     fn new(seed: u64) -> Self {
         let random = SimRandom::new(seed);
         let disk = create(seed, id(1));
@@ -230,8 +230,8 @@ impl Life {
         others.iter().for_each(|other| append(other, beyond.clone()));
         let term = Term::new(VOTES[(seed % 4) as usize]);
         let vote = Vote { term, voted_for: Some(id(3)) };
-        let (tell, receiver) = mpsc::sync_channel(1);
-        log.save_vote(vote, Box::new(move |result| tell.send(result).expect("waited for")));
+        let (sender, receiver) = mpsc::sync_channel(1);
+        log.save_vote(vote, Box::new(move |result| sender.send(result).expect("waited for")));
         assert_eq!(receiver.recv(), Ok(Ok(())));
         let had = everything(&log);
         if random.percent(50) {
@@ -286,7 +286,7 @@ impl Life {
     }
 }
 
-impl Life {
+impl Fixture {
     /// It keeps its vote, and peers do not mistake it for an older copy.
     fn is_bound(&self, log: &MemberLog, is_leaders: bool, what: &str) {
         if is_leaders && self.vote.term < Term::new(LEADS) {
@@ -320,35 +320,35 @@ fn is_damaged(disk: &SimDisk) -> bool {
 fn fm_cfg6_repair_restores_acked_entries_after_byte_flip() {
     let (mut repaired, mut archived, mut proven) = (0, 0, 0);
     for seed in 0..ROUNDS {
-        let life = Life::new(seed);
+        let fixture = Fixture::new(seed);
         let random = SimRandom::new(seed ^ 0xdead);
-        let path = life.damage(&random);
-        let damaged = life.disk.read(&path).expect("reads");
+        let path = fixture.damage(&random);
+        let damaged = fixture.disk.read(&path).expect("reads");
         // Sealed or cut as a torn tail by the look itself, it would not be what was damaged.
-        if !is_damaged(&life.disk.copy()) {
+        if !is_damaged(&fixture.disk.copy()) {
             continue;
         }
         let what = format!("seed {seed}, {}", path.display());
         let leader = if random.percent(70) { Some(2) } else { None };
-        let two = Two::new([&life.others[0], &life.others[1]], leader);
-        match repair(&life.disk, &two, &AT_ONCE) {
+        let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], leader);
+        match repair(&fixture.disk, &peers, &NO_WAIT) {
             Ok(done) => {
                 assert_eq!(done.len(), 1, "{what}");
                 assert!(
-                    done[0].kept.iter().any(|kept| life.disk.read(kept).expect("kept") == damaged),
+                    done[0].kept.iter().any(|kept| fixture.disk.read(kept).expect("kept") == damaged),
                     "{what}"
                 );
-                life.is_whole(&life.disk, &what);
+                fixture.is_whole(&fixture.disk, &what);
                 repaired += 1;
                 archived += usize::from(path.to_string_lossy().ends_with(".zst"));
                 proven += usize::from(leader.is_none());
             }
             // Without a leader the tail of the log is unknown.
             Err(NotRepaired::NoAnswer { .. }) if leader.is_none() => {
-                assert!(is_damaged(&life.disk), "{what}: damaged as it was");
-                let two = Two::new([&life.others[0], &life.others[1]], Some(3));
-                repair(&life.disk, &two, &AT_ONCE).expect("a leader is there now");
-                life.is_whole(&life.disk, &what);
+                assert!(is_damaged(&fixture.disk), "{what}: damaged as it was");
+                let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(3));
+                repair(&fixture.disk, &peers, &NO_WAIT).expect("a leader is there now");
+                fixture.is_whole(&fixture.disk, &what);
             }
             Err(error) => panic!("{what}: {error:?}"),
         }
@@ -365,20 +365,20 @@ fn fm_cfg6_repair_restores_acked_entries_after_byte_flip() {
 fn fm_cfg6_member_shortened_by_repair_is_not_stale() {
     let mut shorter = 0;
     for seed in (0..1000).step_by(VOTES.len()) {
-        let life = Life::new(seed);
-        let had = Index::new(life.had.len() as u64);
-        let end = life.others[0].tail().index;
-        let last = files(&life.disk).into_iter().rfind(|path| path.to_string_lossy().ends_with(".seg"));
-        life.disk.damage(&last.expect("a segment"), |bytes| bytes[140] ^= 1);
-        if had <= end || !is_damaged(&life.disk.copy()) {
+        let fixture = Fixture::new(seed);
+        let had = Index::new(fixture.had.len() as u64);
+        let end = fixture.others[0].tail().index;
+        let last = files(&fixture.disk).into_iter().rfind(|path| path.to_string_lossy().ends_with(".seg"));
+        fixture.disk.damage(&last.expect("a segment"), |bytes| bytes[140] ^= 1);
+        if had <= end || !is_damaged(&fixture.disk.copy()) {
             continue;
         }
         let what = format!("seed {seed}");
-        assert_eq!(life.vote.term, Term::new(LOST), "{what}: with this vote it would have forgotten");
-        let two = Two::new([&life.others[0], &life.others[1]], Some(3));
-        repair(&life.disk, &two, &AT_ONCE).expect("repaired");
-        life.is_whole(&life.disk, &what);
-        assert_eq!(open(&life.disk).tail().index, end, "{what}");
+        assert_eq!(fixture.vote.term, Term::new(LOST), "{what}: with this vote it would have forgotten");
+        let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(3));
+        repair(&fixture.disk, &peers, &NO_WAIT).expect("repaired");
+        fixture.is_whole(&fixture.disk, &what);
+        assert_eq!(open(&fixture.disk).tail().index, end, "{what}");
         shorter += 1;
         if shorter == 3 {
             return;
@@ -392,26 +392,26 @@ fn fm_cfg6_member_shortened_by_repair_is_not_stale() {
 fn fm_cfg6_interrupted_repair_is_marked_or_complete() {
     let mut cuts = 0;
     for seed in 0..24 {
-        let life = Life::new(seed);
+        let fixture = Fixture::new(seed);
         let random = SimRandom::new(seed ^ 0xdead);
-        life.damage(&random);
-        if !is_damaged(&life.disk.copy()) {
+        fixture.damage(&random);
+        if !is_damaged(&fixture.disk.copy()) {
             continue;
         }
-        let two = Two::new([&life.others[0], &life.others[1]], Some(2));
+        let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(2));
         for operation in 1.. {
-            let disk = life.disk.copy();
+            let disk = fixture.disk.copy();
             disk.fail_in(operation, Fault::Crash);
-            let _power_may_fail = repair(&disk, &two, &AT_ONCE);
+            let _power_may_fail = repair(&disk, &peers, &NO_WAIT);
             let cut = !disk.is_powered();
             disk.clear_faults();
             disk.restart();
             let what = format!("seed {seed}, cut at {operation}");
             if is_damaged(&disk) {
                 assert!(cut, "{what}");
-                repair(&disk, &two, &AT_ONCE).expect("goes on");
+                repair(&disk, &peers, &NO_WAIT).expect("goes on");
             }
-            life.is_whole(&disk, &what);
+            fixture.is_whole(&disk, &what);
             if !cut {
                 break;
             }
@@ -424,79 +424,79 @@ fn fm_cfg6_interrupted_repair_is_marked_or_complete() {
 /// The others go away in the middle: what was fetched is kept, and fetched no second time.
 #[test]
 fn fm_cfg6_repair_resumes_with_fetched_entries() {
-    let life = Life::new(3);
-    let last = files(&life.disk)
+    let fixture = Fixture::new(3);
+    let last = files(&fixture.disk)
         .into_iter()
         .rfind(|path| path.to_string_lossy().ends_with(".seg"))
         .expect("a segment");
-    life.disk.damage(&last, |bytes| bytes[140] ^= 1);
+    fixture.disk.damage(&last, |bytes| bytes[140] ^= 1);
     let mut request_count = 0;
     for allowed in 2.. {
-        let two = Two { piece: 1, ..Two::new([&life.others[0], &life.others[1]], Some(2)) };
-        *two.questions.lock().expect("no panics") = allowed;
-        let done = repair(&life.disk, &two, &AT_ONCE);
+        let peers = TwoPeers { piece: 1, ..TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(2)) };
+        *peers.questions.lock().expect("no panics") = allowed;
+        let done = repair(&fixture.disk, &peers, &NO_WAIT);
         request_count += 1;
         match done {
             Ok(_) => break,
             Err(error) => assert!(matches!(error, NotRepaired::NoAnswer { .. }), "{error}"),
         }
-        assert!(is_damaged(&life.disk), "not whole yet");
+        assert!(is_damaged(&fixture.disk), "not whole yet");
         assert!(request_count < 100, "it begins anew each time");
     }
     assert!(request_count > 3, "it took several runs: {request_count}");
-    life.is_whole(&life.disk, "after several runs");
+    fixture.is_whole(&fixture.disk, "after several runs");
 }
 
 #[test]
 fn failed_repair_reports_reason_and_changes_nothing() {
     let damaged = |seed| {
-        let life = Life::new(seed);
-        let path = files(&life.disk).pop().expect("a segment");
-        life.disk.damage(&path, |bytes| bytes[130] ^= 1);
-        life
+        let fixture = Fixture::new(seed);
+        let path = files(&fixture.disk).pop().expect("a segment");
+        fixture.disk.damage(&path, |bytes| bytes[130] ^= 1);
+        fixture
     };
-    let (life, other) = (damaged(4), Life::new(5));
+    let (fixture, other) = (damaged(4), Fixture::new(5));
     // No peer is reachable.
-    let two = Two::new([&life.others[0], &life.others[1]], Some(2));
-    *two.questions.lock().expect("no panics") = 0;
-    let error = repair(&life.disk, &two, &AT_ONCE).expect_err("nobody");
+    let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(2));
+    *peers.questions.lock().expect("no panics") = 0;
+    let error = repair(&fixture.disk, &peers, &NO_WAIT).expect_err("nobody");
     assert!(matches!(&error, NotRepaired::NoAnswer { .. }) && error.to_string().contains("cut"), "{error}");
     // Another history than the one that was committed here.
-    let two = Two::new([&other.others[0], &other.others[1]], Some(2));
-    let error = repair(&life.disk, &two, &AT_ONCE);
+    let peers = TwoPeers::new([&other.others[0], &other.others[1]], Some(2));
+    let error = repair(&fixture.disk, &peers, &NO_WAIT);
     assert!(matches!(error, Err(NotRepaired::Failed { .. } | NotRepaired::NoAnswer { .. })), "{error:?}");
-    assert!(is_damaged(&life.disk));
+    assert!(is_damaged(&fixture.disk));
     // A vote that cannot be read is a promise that is forgotten.
-    let copy = life.disk.copy();
+    let copy = fixture.disk.copy();
     let vote = Path::new(DIR).join("vote");
     let spoil = |bytes: &mut Vec<u8>, copy: usize| {
         let at = copy * bytes.len() / 2 + 20;
         bytes[at] ^= 1;
     };
     copy.damage(&vote, |bytes| (0..2).for_each(|copy| spoil(bytes, copy)));
-    let two = Two::new([&life.others[0], &life.others[1]], Some(2));
-    let refused = |disk: &SimDisk| match repair(disk, &two, &AT_ONCE).expect_err("must not vote") {
+    let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(2));
+    let refused = |disk: &SimDisk| match repair(disk, &peers, &NO_WAIT).expect_err("must not vote") {
         NotRepaired::Unread(RepairError::Open(OpenError::Vote(error))) => error,
         other => panic!("{other:?}"),
     };
     assert!(matches!(refused(&copy), VoteError::Damaged { .. }));
     assert!(is_damaged(&copy));
     // So is a missing one: every start ensures that it exists.
-    let copy = life.disk.copy();
+    let copy = fixture.disk.copy();
     copy.remove(&vote).expect("removes");
     assert!(matches!(refused(&copy), VoteError::Missing { .. }));
     assert!(is_damaged(&copy));
     // One copy of it is enough.
-    life.disk.damage(&vote, |bytes| spoil(bytes, 0));
+    fixture.disk.damage(&vote, |bytes| spoil(bytes, 0));
     // As it is, it can be.
-    repair(&life.disk, &two, &AT_ONCE).expect("repaired");
-    life.is_whole(&life.disk, "at last");
+    repair(&fixture.disk, &peers, &NO_WAIT).expect("repaired");
+    fixture.is_whole(&fixture.disk, "at last");
 }
 
 /// The other members, over a slow line, of whom none answers some of the questions.
 struct Slow {
-    two: Two,
-    asked: Mutex<u64>,
+    peers: TwoPeers,
+    requests: Mutex<u64>,
     silent: Range<u64>,
 }
 
@@ -509,12 +509,12 @@ impl Others for Slow {
         member: &Member,
         question: &Question,
     ) -> BoxFuture<'static, Result<Answer, TransportError>> {
-        let mut request_count = self.asked.lock().expect("no panics");
+        let mut request_count = self.requests.lock().expect("no panics");
         *request_count += 1;
         if self.silent.contains(&*request_count) {
             return std::future::ready(Err(TransportError::Lost("cut".into()))).boxed();
         }
-        let answer = self.two.ask(to, member, question);
+        let answer = self.peers.ask(to, member, question);
         async move {
             tokio::time::sleep(SLOW).await;
             answer.await
@@ -522,22 +522,22 @@ impl Others for Slow {
         .boxed()
     }
 
-    fn tell(&self, _how: &str) {}
+    fn report_status(&self, _how: &str) {}
 }
 
 /// It is waited for answers since the last one, not since the beginning.
 #[test]
 fn slow_mid_log_repair_survives_unanswered_request() {
-    let life = Life::new(3);
-    let first = files(&life.disk).into_iter().find(|path| path.to_string_lossy().ends_with(".seg"));
-    life.disk.damage(&first.expect("a segment"), |bytes| bytes[140] ^= 1);
-    assert!(is_damaged(&life.disk.copy()));
-    let two = Two { piece: 1, ..Two::new([&life.others[0], &life.others[1]], None) };
-    let slow = Slow { two, asked: Mutex::new(0), silent: 6..8 };
+    let fixture = Fixture::new(3);
+    let first = files(&fixture.disk).into_iter().find(|path| path.to_string_lossy().ends_with(".seg"));
+    fixture.disk.damage(&first.expect("a segment"), |bytes| bytes[140] ^= 1);
+    assert!(is_damaged(&fixture.disk.copy()));
+    let peers = TwoPeers { piece: 1, ..TwoPeers::new([&fixture.others[0], &fixture.others[1]], None) };
+    let slow = Slow { peers, requests: Mutex::new(0), silent: 6..8 };
     let waits = RepairTimeouts { leader: Duration::ZERO, alone: SLOW * 5 };
-    repair(&life.disk, &slow, &waits).expect("repaired");
-    assert!(*slow.asked.lock().expect("no panics") > 8, "it went on after the silence");
-    life.is_whole(&life.disk, "after the silence");
+    repair(&fixture.disk, &slow, &waits).expect("repaired");
+    assert!(*slow.requests.lock().expect("no panics") > 8, "it went on after the silence");
+    fixture.is_whole(&fixture.disk, "after the silence");
 }
 
 /// A log without peers only reports the damage.
@@ -558,8 +558,9 @@ fn log_without_peers_is_not_repaired() {
     let end = disk.read(&path).expect("reads").iter().rposition(|byte| *byte != 0).expect("has content");
     disk.damage(&path, |bytes| bytes[end] ^= 1);
     let before: Vec<_> = disk.files();
-    let two = Two { logs: BTreeMap::new(), ..Two::new([&Arc::new(open(&create(2, id(2)))); 2], None) };
-    let error = repair(&disk, &two, &AT_ONCE).expect_err("alone");
+    let peers =
+        TwoPeers { logs: BTreeMap::new(), ..TwoPeers::new([&Arc::new(open(&create(2, id(2)))); 2], None) };
+    let error = repair(&disk, &peers, &NO_WAIT).expect_err("alone");
     assert!(
         matches!(&error, NotRepaired::Alone { what } if what.contains("is damaged at offset")),
         "{error}"

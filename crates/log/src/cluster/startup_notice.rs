@@ -2,7 +2,7 @@
 
 use super::{
     promotion::Position,
-    transport::{Message, Network, NotHeard, TransportError, heard_from},
+    transport::{Message, Network, ReceiveError, TransportError, decode_response},
     type_config::{Member, TypeConfig},
 };
 use holdfast_types::NodeId;
@@ -51,14 +51,14 @@ impl StartNotice {
             async move { (*id, tokio::time::timeout(pause, call).await) }
         });
         for (id, answer) in futures_util::future::join_all(requests).await {
-            let heard = match answer {
-                Ok(Ok(bytes)) => heard_from::<Position>(&network.log, id, &bytes).await,
+            let response = match answer {
+                Ok(Ok(bytes)) => decode_response::<Position>(&network.log, id, &bytes).await,
                 Ok(Err(error)) => Err(error.into()),
                 Err(_late) => continue,
             };
-            match heard {
+            match response {
                 // Refused as an older copy: this process ends.
-                Ok(_) | Err(NotHeard::Refused(_)) => drop(self.done.insert(id)),
+                Ok(_) | Err(ReceiveError::Refused(_)) => drop(self.done.insert(id)),
                 // It may be repairing its log or be overloaded.
                 Err(error) => self.not_taken(id, error.into()),
             }
@@ -105,20 +105,20 @@ mod tests {
     }
 
     /// A connection to one member that first refuses with these reasons.
-    struct Way {
+    struct FakeTransport {
         other: Arc<MemberLog>,
         reasons: Mutex<Vec<&'static str>>,
         calls: Mutex<usize>,
     }
 
-    impl Way {
+    impl FakeTransport {
         fn new(reasons: &[&'static str]) -> Arc<Self> {
             let (reasons, calls) = (Mutex::new(reasons.to_vec()), Mutex::new(0));
             Arc::new(Self { other: open(2), reasons, calls })
         }
     }
 
-    impl Transport for Way {
+    impl Transport for FakeTransport {
         fn call(
             &self,
             _to: NodeId,
@@ -150,8 +150,8 @@ mod tests {
         }
     }
 
-    async fn rounds(log: &Arc<MemberLog>, way: &Arc<Way>, count: usize) -> StartNotice {
-        let transport: Arc<dyn Transport> = way.clone();
+    async fn rounds(log: &Arc<MemberLog>, fake: &Arc<FakeTransport>, count: usize) -> StartNotice {
+        let transport: Arc<dyn Transport> = fake.clone();
         let network = Network { transport, log: Arc::clone(log), catch_up: ByteSize::from_mib(1) };
         let members = [(id(1), Member::default()), (id(2), Member::default())];
         let mut greeted = StartNotice::default();
@@ -164,21 +164,21 @@ mod tests {
     #[tokio::test]
     async fn notice_is_retried_until_peer_accepts() {
         let reasons = ["3 requests are under way", "its log is being repaired", "it cannot be noted"];
-        let (log, way) = (open(1), Way::new(&reasons));
-        let greeted = rounds(&log, &way, 6).await;
+        let (log, fake) = (open(1), FakeTransport::new(&reasons));
+        let greeted = rounds(&log, &fake, 6).await;
         assert_eq!(greeted.done, BTreeSet::from([id(2)]));
-        assert_eq!(*way.calls.lock().expect("no panics"), 4, "and no more once it has answered");
+        assert_eq!(*fake.calls.lock().expect("no panics"), 4, "and no more once it has answered");
         let own = log.incarnations().own();
-        assert_eq!(way.other.incarnations().known(id(1), own), Some(Ok(())), "this life is known");
+        assert_eq!(fake.other.incarnations().known(id(1), own), Some(Ok(())), "this life is known");
     }
 
     #[tokio::test]
     async fn notice_is_not_retried_after_stale_rejection() {
-        let (log, way) = (open(1), Way::new(&[]));
+        let (log, fake) = (open(1), FakeTransport::new(&[]));
         let later = Incarnation { count: 9, nonce: 9 };
-        assert_eq!(way.other.incarnations().admit(id(1), later, DurableState::default()), Ok(()));
-        let greeted = rounds(&log, &way, 3).await;
+        assert_eq!(fake.other.incarnations().admit(id(1), later, DurableState::default()), Ok(()));
+        let greeted = rounds(&log, &fake, 3).await;
         assert_eq!(greeted.done, BTreeSet::from([id(2)]));
-        assert_eq!(*way.calls.lock().expect("no panics"), 1);
+        assert_eq!(*fake.calls.lock().expect("no panics"), 1);
     }
 }

@@ -97,7 +97,10 @@ impl Message {
     ///
     /// # Errors
     /// Another version, no kind that is known, or a life of its sender that is not heard.
-    pub(super) async fn read(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(Self, NodeId, Bytes), NotHeard> {
+    pub(super) async fn read(
+        log: &Arc<MemberLog>,
+        bytes: &Bytes,
+    ) -> Result<(Self, NodeId, Bytes), ReceiveError> {
         let (code, sender, content) = open(log, bytes).await?;
         let all = [
             Self::Append,
@@ -121,18 +124,18 @@ impl Message {
 
 /// Encodes a message: the header with this member's start, then the content.
 fn sealed(log: &MemberLog, code: u8, content: &impl Serialize) -> Bytes {
-    let (life, has) = (log.incarnations().own(), log.incarnations().began());
+    let (incarnation, has) = (log.incarnations().own(), log.incarnations().began());
     let mut start = vec![VERSION, code];
     start.extend_from_slice(&log.node().as_u128().to_le_bytes());
-    start.extend_from_slice(&life.count.to_le_bytes());
-    start.extend_from_slice(&life.nonce.to_le_bytes());
+    start.extend_from_slice(&incarnation.count.to_le_bytes());
+    start.extend_from_slice(&incarnation.nonce.to_le_bytes());
     start.extend_from_slice(&has.vote.get().to_le_bytes());
     start.extend_from_slice(&has.entry.get().to_le_bytes());
     postcard::to_extend(content, start).expect("messages are plain data").into()
 }
 
 /// Why a message or response was rejected.
-pub(super) enum NotHeard {
+pub(super) enum ReceiveError {
     /// It comes from an older copy or an earlier start of its sender.
     Stale(Incarnation, Stale),
     /// The other member has finally refused this start.
@@ -141,25 +144,25 @@ pub(super) enum NotHeard {
     Other(TransportError),
 }
 
-impl From<TransportError> for NotHeard {
+impl From<TransportError> for ReceiveError {
     fn from(error: TransportError) -> Self {
         Self::Other(error)
     }
 }
 
-impl From<NotHeard> for TransportError {
-    fn from(error: NotHeard) -> Self {
+impl From<ReceiveError> for TransportError {
+    fn from(error: ReceiveError) -> Self {
         match error {
-            NotHeard::Stale(_, stale) => Self::Refused(stale.to_string()),
-            NotHeard::Refused(why) => Self::Refused(why),
-            NotHeard::Other(error) => error,
+            ReceiveError::Stale(_, stale) => Self::Refused(stale.to_string()),
+            ReceiveError::Refused(why) => Self::Refused(why),
+            ReceiveError::Other(error) => error,
         }
     }
 }
 
 /// Decodes a message or response, and checks the start of its sender.
-async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes), NotHeard> {
-    let refused = |why: String| Err(NotHeard::Other(TransportError::Refused(why)));
+async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes), ReceiveError> {
+    let refused = |why: String| Err(ReceiveError::Other(TransportError::Refused(why)));
     match bytes.first() {
         Some(&VERSION) => {}
         Some(version) => {
@@ -175,19 +178,20 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
     let sender = Message::sender(header).expect("it has a header");
     let number = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
     let nonce = u128::from_le_bytes(header[26..42].try_into().expect("a range of sixteen bytes"));
-    let life = Incarnation { count: number(18), nonce };
-    let heard = match log.incarnations().known(sender, life) {
+    let incarnation = Incarnation { count: number(18), nonce };
+    let heard = match log.incarnations().known(sender, incarnation) {
         Some(known) => known,
         None => {
             let has = DurableState { vote: Term::new(number(42)), entry: Index::new(number(50)) };
             let log = Arc::clone(log);
-            let admitted = holdfast_rt::blocking(move || log.incarnations().admit(sender, life, has)).await;
+            let admitted =
+                holdfast_rt::blocking(move || log.incarnations().admit(sender, incarnation, has)).await;
             admitted.map_err(|error| TransportError::Lost(error.to_string()))?
         }
     };
     match heard {
         Ok(()) => Ok((header[1], sender, bytes.slice(HEADER..))),
-        Err(stale) => Err(NotHeard::Stale(life, stale)),
+        Err(stale) => Err(ReceiveError::Stale(incarnation, stale)),
     }
 }
 
@@ -195,17 +199,17 @@ async fn open(log: &Arc<MemberLog>, bytes: &Bytes) -> Result<(u8, NodeId, Bytes)
 ///
 /// # Errors
 /// It may be heard later.
-pub(super) fn refusal(log: &MemberLog, error: NotHeard) -> Result<Bytes, TransportError> {
+pub(super) fn refusal(log: &MemberLog, error: ReceiveError) -> Result<Bytes, TransportError> {
     match error {
-        NotHeard::Stale(life, stale) if stale.is_final() => {
-            Ok(sealed(log, REFUSAL, &(life.count, life.nonce, stale.to_string())))
+        ReceiveError::Stale(incarnation, stale) if stale.is_final() => {
+            Ok(sealed(log, REFUSAL, &(incarnation.count, incarnation.nonce, stale.to_string())))
         }
         error => Err(error.into()),
     }
 }
 
 /// Handles a final refusal. If it means the current start, marks the directory and ends the process.
-async fn obey_refusal(log: &Arc<MemberLog>, by: NodeId, body: &[u8]) -> NotHeard {
+async fn handle_refusal(log: &Arc<MemberLog>, by: NodeId, body: &[u8]) -> ReceiveError {
     let (count, nonce, why): (u64, u128, String) = match content(body) {
         Ok(refusal) => refusal,
         Err(error) => return error.into(),
@@ -216,7 +220,7 @@ async fn obey_refusal(log: &Arc<MemberLog>, by: NodeId, body: &[u8]) -> NotHeard
     tracing::error!(%by, why, "rejected by another member");
     let (log, reason) = (Arc::clone(log), why.clone());
     let _ends_anyway = holdfast_rt::blocking(move || log.refused(&reason)).await;
-    NotHeard::Refused(why)
+    ReceiveError::Refused(why)
 }
 
 /// Encodes a response.
@@ -230,18 +234,18 @@ pub(super) async fn answer_of<T: DeserializeOwned>(
     from: NodeId,
     bytes: &Bytes,
 ) -> Result<T, TransportError> {
-    Ok(heard_from(log, from, bytes).await?)
+    Ok(decode_response(log, from, bytes).await?)
 }
 
 /// Decodes the response of a member; the error tells whether this start was refused.
-pub(super) async fn heard_from<T: DeserializeOwned>(
+pub(super) async fn decode_response<T: DeserializeOwned>(
     log: &Arc<MemberLog>,
     from: NodeId,
     bytes: &Bytes,
-) -> Result<T, NotHeard> {
+) -> Result<T, ReceiveError> {
     match open(log, bytes).await? {
         (ANSWER, sender, body) if sender == from => Ok(content(&body)?),
-        (REFUSAL, sender, body) if sender == from => Err(obey_refusal(log, from, &body).await),
+        (REFUSAL, sender, body) if sender == from => Err(handle_refusal(log, from, &body).await),
         (_, sender, _) => Err(TransportError::Refused(format!(
             "expected a response from node {from}, got one from node {sender}"
         ))
@@ -307,7 +311,7 @@ pub(super) struct Network {
 }
 
 /// The connection to one member.
-pub(super) struct Way {
+pub(super) struct Connection {
     network: Network,
     to: NodeId,
     member: Member,
@@ -316,25 +320,26 @@ pub(super) struct Way {
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Way;
+    type Network = Connection;
 
-    async fn new_client(&mut self, to: NodeId, member: &Member) -> Way {
-        Way { network: self.clone(), to, member: member.clone(), next: Instant::now() }
+    async fn new_client(&mut self, to: NodeId, member: &Member) -> Connection {
+        Connection { network: self.clone(), to, member: member.clone(), next: Instant::now() }
     }
 }
 
 /// The minimum timeout for appended entries, for members with a high latency.
-const ARRIVAL: Duration = Duration::from_millis(300);
-/// The timeout grows by [`ARRIVAL`] for each of these many bytes.
-const PER_ARRIVAL: usize = 1 << 20;
+const MIN_APPEND_TIMEOUT: Duration = Duration::from_millis(300);
+/// The timeout grows by [`MIN_APPEND_TIMEOUT`] for each of these many bytes.
+const BYTES_PER_TIMEOUT_STEP: usize = 1 << 20;
 
 /// The timeout for appending this many bytes. openraft allows only one heartbeat interval, so a larger
 /// append would be sent again and again without ever succeeding.
-fn arrival(least: Duration, bytes: usize) -> Duration {
-    least.max(ARRIVAL) + ARRIVAL * u32::try_from(bytes / PER_ARRIVAL).unwrap_or(0)
+fn append_timeout(min: Duration, bytes: usize) -> Duration {
+    min.max(MIN_APPEND_TIMEOUT)
+        + MIN_APPEND_TIMEOUT * u32::try_from(bytes / BYTES_PER_TIMEOUT_STEP).unwrap_or(0)
 }
 
-impl Way {
+impl Connection {
     /// Limits the rate of a lagging member, so that current entries reach the others in time.
     async fn pace(&mut self, request: &AppendEntriesRequest<TypeConfig>) {
         let Some(last) = request.entries.last() else { return };
@@ -363,7 +368,8 @@ impl Way {
     ) -> Result<T, RPCError<TypeConfig>> {
         let log = &self.network.log;
         let message = kind.write(log, content_);
-        let timeout = if carries { arrival(option.hard_ttl(), message.len()) } else { option.hard_ttl() };
+        let timeout =
+            if carries { append_timeout(option.hard_ttl(), message.len()) } else { option.hard_ttl() };
         let call = self.network.transport.call(self.to, &self.member, message, timeout);
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(bytes)) => {
@@ -379,7 +385,7 @@ impl Way {
     }
 }
 
-impl RaftNetworkV2<TypeConfig> for Way {
+impl RaftNetworkV2<TypeConfig> for Connection {
     type SnapshotData = io::Cursor<Vec<u8>>;
 
     async fn append_entries(
@@ -450,8 +456,8 @@ mod tests {
     #[test]
     fn append_timeout_allows_for_slow_links() {
         let ms = Duration::from_millis;
-        assert_eq!(arrival(ms(20), 100), ms(300), "a far member is no lost one");
-        assert_eq!(arrival(ms(500), 100), ms(500));
-        assert_eq!(arrival(ms(20), 16 << 20), ms(300 * 17), "and for each MiB as long again");
+        assert_eq!(append_timeout(ms(20), 100), ms(300), "a far member is no lost one");
+        assert_eq!(append_timeout(ms(500), 100), ms(500));
+        assert_eq!(append_timeout(ms(20), 16 << 20), ms(300 * 17), "and for each MiB as long again");
     }
 }

@@ -395,24 +395,24 @@ impl rand_core::TryRng for Rng {
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
         match self {
-            Self::Thread(dice) => dice.try_next_u32(),
-            Self::Sim(tasks) => Ok((tasks.dice() >> 32) as u32),
+            Self::Thread(rng) => rng.try_next_u32(),
+            Self::Sim(tasks) => Ok((tasks.random_u64() >> 32) as u32),
         }
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
         match self {
-            Self::Thread(dice) => dice.try_next_u64(),
-            Self::Sim(tasks) => Ok(tasks.dice()),
+            Self::Thread(rng) => rng.try_next_u64(),
+            Self::Sim(tasks) => Ok(tasks.random_u64()),
         }
     }
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         match self {
-            Self::Thread(dice) => dice.try_fill_bytes(bytes)?,
+            Self::Thread(rng) => rng.try_fill_bytes(bytes)?,
             Self::Sim(tasks) => {
                 for piece in bytes.chunks_mut(8) {
-                    piece.copy_from_slice(&tasks.dice().to_le_bytes()[..piece.len()]);
+                    piece.copy_from_slice(&tasks.random_u64().to_le_bytes()[..piece.len()]);
                 }
             }
         }

@@ -282,7 +282,7 @@ impl Wal {
         let mut tail = self.tail();
         let synced = tail.index;
         for entry in entries {
-            let (mut header, events) = entry.place(&tail);
+            let (mut header, events) = entry.encode_after(&tail);
             frame::encode(&mut self.buffer, &mut header, synced, &tail.chain, |out| {
                 out.extend_from_slice(&entry.payload);
             });
@@ -359,18 +359,18 @@ impl Wal {
     fn reserve(&mut self, end: u64) -> Result<(), GroupError> {
         let file = self.last_file();
         // If the full reserve does not fit, reserve only what is needed.
-        for goal in [end + self.options.reserve_bytes, end] {
-            let allocated = if goal > self.reserved { file.allocate(goal) } else { Ok(()) };
+        for target in [end + self.options.reserve_bytes, end] {
+            let allocated = if target > self.reserved { file.allocate(target) } else { Ok(()) };
             match allocated {
                 Ok(()) => {
-                    self.short = goal == end && self.options.reserve_bytes > 0;
-                    self.reserved = self.reserved.max(goal);
+                    self.short = target == end && self.options.reserve_bytes > 0;
+                    self.reserved = self.reserved.max(target);
                     return Ok(());
                 }
                 Err(error) if error.is_no_space() => {
                     self.short = true;
                     file.set_len(self.reserved).map_err(GroupError::Failed)?;
-                    if goal == end {
+                    if target == end {
                         return Err(GroupError::NoSpace(error));
                     }
                 }
@@ -455,10 +455,10 @@ impl Wal {
         let disk = &*store.disk;
         let (end, used, file) = {
             let view = store.view();
-            let place = view.segments.partition_point(|segment| segment.before.index < last);
+            let position = view.segments.partition_point(|segment| segment.before.index < last);
             // The first segment may lose all its entries, but the file stays.
-            let place = place.saturating_sub(1);
-            let segment = &view.segments[place];
+            let position = position.saturating_sub(1);
+            let segment = &view.segments[position];
             (segment.before, segment.used, Arc::clone(&segment.file))
         };
         let (head, offset) = find_end(end, used, &file, last).map_err(GroupError::Failed)?;

@@ -32,7 +32,7 @@ const SEGMENT_BYTES: u64 = 64 << 20;
 /// How many bytes are collected before each write.
 const WRITE_BYTES: usize = 1 << 20;
 /// A directory that a new file system may contain.
-const OF_THE_FILE_SYSTEM: &str = "lost+found";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Why a log could not be written.
 #[derive(Debug, thiserror::Error)]
@@ -103,7 +103,7 @@ impl NewLog {
             return Err(NewLogError::Identity);
         }
         disk.create_dir(dir)?;
-        for found in disk.list(dir)?.into_iter().filter(|name| name != OF_THE_FILE_SYSTEM) {
+        for found in disk.list(dir)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
             // Left behind by `abandon`.
             let hollow = [ARCHIVE, SNAPSHOTS].contains(&&*found) && disk.list(&dir.join(&found))?.is_empty();
             if !hollow {

@@ -11,7 +11,7 @@
 use super::{
     appender::Options,
     format::{Format, Inventory, NOTHING, SEGMENT_HEADER, load_mark},
-    frame::{self, Check, Found},
+    frame::{self, Check, Decoded},
     inspect::{CheckedFile, LogFile, Problem, check_files},
     recover::{self, OpenError},
 };
@@ -27,7 +27,7 @@ pub(super) struct DamagedRange {
     /// The head before the range.
     pub base: Head,
     /// The head after the range, if the readable records prove it.
-    pub goal: Option<Head>,
+    pub target: Option<Head>,
     /// The damaged files.
     pub files: Vec<LogFile>,
     /// The files that will replace them: first entries and kinds. Empty for a range at the end of the log,
@@ -40,7 +40,7 @@ pub(super) struct DamagedRange {
     /// The plain segments after the range.
     pub behind: Vec<LogFile>,
     /// The first problem.
-    pub wrong: Problem,
+    pub problem: Problem,
     /// The members according to the last readable membership entry.
     pub members: Option<Bytes>,
 }
@@ -52,21 +52,21 @@ pub(super) fn first_stretch(
     format: &Format,
     options: &Options,
 ) -> Result<Option<DamagedRange>, OpenError> {
-    let refusal = match recover::look(disk, dir, options) {
+    let refusal = match recover::inspect_dir(disk, dir, options) {
         Ok(_) => return Ok(None),
         Err(OpenError::Disk(error)) => return Err(error.into()),
         Err(error) => error,
     };
     let mut seen = check_files(&**disk, dir, format)?;
     join(&mut seen);
-    let first = seen.iter().position(|seen| seen.wrong.is_some());
-    let lacks_first = seen.first().is_some_and(|seen| seen.wrong.is_none() && seen.before != Some(NOTHING));
+    let first = seen.iter().position(|seen| seen.problem.is_some());
+    let lacks_first = seen.first().is_some_and(|seen| seen.problem.is_none() && seen.before != Some(NOTHING));
     let is_short = seen.last().is_none_or(|seen| seen.part.archived)
         || matches!(refusal, OpenError::Shortened { .. }) && first.is_none();
     let span = match first {
         _ if lacks_first => 0..0,
         Some(first) => {
-            let good = seen[first..].iter().position(|seen| seen.wrong.is_none());
+            let good = seen[first..].iter().position(|seen| seen.problem.is_none());
             first..good.map_or(seen.len(), |good| first + good)
         }
         // All files are good, but the end of the log is missing.
@@ -78,20 +78,20 @@ pub(super) fn first_stretch(
     };
     let mut stretch = stretch_of(&seen, span, dir, &refusal).ok_or(refusal)?;
     if stretch.is_end {
-        stretch.goal = readable_end(disk, dir, &stretch)?;
+        stretch.target = readable_end(disk, dir, &stretch)?;
     }
     Ok(Some(stretch))
 }
 
 /// If entries are missing between two good files, the first one is incomplete.
 fn join(seen: &mut [CheckedFile]) {
-    for place in 1..seen.len() {
-        let (left, right) = seen.split_at_mut(place);
-        let (one, next) = (&mut left[place - 1], &right[0]);
-        if let (None, None, Some(before)) = (&one.wrong, &next.wrong, next.before)
+    for position in 1..seen.len() {
+        let (left, right) = seen.split_at_mut(position);
+        let (one, next) = (&mut left[position - 1], &right[0]);
+        if let (None, None, Some(before)) = (&one.problem, &next.problem, next.before)
             && one.end.index < before.index
         {
-            one.wrong = Some((0, format!("it lacks entries from {} on", one.end.index.next())));
+            one.problem = Some((0, format!("it lacks entries from {} on", one.end.index.next())));
         }
     }
 }
@@ -105,12 +105,12 @@ fn stretch_of(
 ) -> Option<DamagedRange> {
     let base = span.start.checked_sub(1).map_or(NOTHING, |last| seen[last].end);
     let next = seen.get(span.end);
-    let goal = next.and_then(|next| next.before);
+    let target = next.and_then(|next| next.before);
     let files: Vec<LogFile> = seen[span.clone()].iter().map(|seen| seen.part).collect();
     let chains = seen.windows(2).all(|pair| {
-        pair[0].wrong.is_some() || pair[1].wrong.is_some() || Some(pair[0].end) == pair[1].before
+        pair[0].problem.is_some() || pair[1].problem.is_some() || Some(pair[0].end) == pair[1].before
     });
-    if !chains || goal.is_some_and(|goal| goal.index <= base.index) {
+    if !chains || target.is_some_and(|target| target.index <= base.index) {
         return None;
     }
     let mut begins = Vec::new();
@@ -121,25 +121,26 @@ fn stretch_of(
             files.iter().filter(|file| file.first > base.index.next() && next.part.first > file.first);
         begins.extend(others);
     }
-    let found = seen[span.clone()].iter().find_map(|seen| Some((seen, seen.wrong.clone()?)));
-    let wrong = match found {
+    let found = seen[span.clone()].iter().find_map(|seen| Some((seen, seen.problem.clone()?)));
+    let problem = match found {
         Some((seen, (offset, what))) => Problem { path: seen.part.path(dir), offset, what },
         None => problem_of(refusal, dir),
     };
-    let earlier = (0..span.start).rev().filter(|place| !seen[*place].part.archived);
-    let before =
-        earlier.map(|place| (seen[place].part, place.checked_sub(1).map_or(NOTHING, |last| seen[last].end)));
+    let earlier = (0..span.start).rev().filter(|position| !seen[*position].part.archived);
+    let before = earlier.map(|position| {
+        (seen[position].part, position.checked_sub(1).map_or(NOTHING, |last| seen[last].end))
+    });
     let behind = seen[span.end..].iter().map(|seen| seen.part).collect();
     let members = seen.iter().filter_map(|seen| seen.members.clone()).max_by_key(|(index, _)| *index);
     Some(DamagedRange {
         base,
-        goal,
+        target,
         files,
         begins,
         is_end: next.is_none(),
         before: before.collect(),
         behind,
-        wrong,
+        problem,
         members: members.map(|(_, payload)| payload),
     })
 }
@@ -180,7 +181,7 @@ fn last_record(bytes: &Bytes, base: Index) -> Option<Head> {
     let mut end = at;
     while at < bytes.len() {
         if frame::may_begin(&bytes[at..], &range)
-            && let Found::Frame(found, size) = frame::decode(&bytes.slice(at..), Check::Full)
+            && let Decoded::Frame(found, size) = frame::decode(&bytes.slice(at..), Check::Full)
             // Bytes inside another record may look like a record, but do not continue the indexes.
             && last.is_none_or(|last| found.header.index > last.index)
         {

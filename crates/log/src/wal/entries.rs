@@ -92,7 +92,7 @@ struct Open {
 
 impl Open {
     /// Reads again from disk, starting at `offset`.
-    fn look_again(&mut self, offset: u64) {
+    fn reread_from(&mut self, offset: u64) {
         self.reader = Reader::new(self.source.clone(), offset, u64::MAX, Check::Full);
     }
 }
@@ -162,7 +162,7 @@ impl Entries {
             // the same file, because a segment with committed entries stays.
             self.known = until;
             if let Some(open) = &mut self.open {
-                open.look_again(open.reader.offset());
+                open.reread_from(open.reader.offset());
             }
         }
         // A read during a write may have returned half a record.
@@ -186,7 +186,7 @@ impl Entries {
                     return Ok(Some(ExportedEntry { header: frame.header, payload: frame.payload }));
                 }
                 Step::End(offset) | Step::Bad(offset, _) if again => {
-                    open.look_again(offset);
+                    open.reread_from(offset);
                     again = false;
                 }
                 Step::End(_) => self.open = None,
@@ -263,8 +263,8 @@ impl Entries {
         if lock.is_none() {
             return witnessed(&segment);
         }
-        let walked = recover::go_through(&mut segment, Check::Full)?;
-        recover::judge_tail(&segment, walked.stop)?;
+        let walked = recover::scan_segment(&mut segment, Check::Full)?;
+        recover::classify_tail(&segment, walked.stop)?;
         Ok(segment.end)
     }
 

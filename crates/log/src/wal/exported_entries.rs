@@ -85,8 +85,8 @@ impl ExportedEntry {
     /// # Errors
     /// Their lengths do not add up. Never after [`Self::follows`] was fine.
     pub fn records(&self) -> Result<Vec<Record>, String> {
-        let record = |(place, bytes)| Record {
-            id: self.header.first.plus(place as u64),
+        let record = |(position, bytes)| Record {
+            id: self.header.first.plus(position as u64),
             epoch: self.header.epoch,
             bytes,
         };

@@ -343,8 +343,8 @@ impl Vote {
 
     /// Makes the vote durable, and preallocates its file.
     pub(super) fn settle(disk: &dyn Disk, dir: &Path) -> Result<Self, VoteError> {
-        let (vote, has_place) = Self::load_any(disk, dir)?;
-        if has_place {
+        let (vote, is_preallocated) = Self::load_any(disk, dir)?;
+        if is_preallocated {
             Self::file(dir).settle(disk)?
         } else {
             vote.save(disk, dir)?
@@ -416,10 +416,10 @@ impl CommittedNote {
         if rest.is_empty() {
             return Some(Self { head, members: None });
         }
-        let (place, payload) = rest.split_at_checked(32)?;
+        let (header, payload) = rest.split_at_checked(32)?;
         let number =
-            |at: usize| u64::from_le_bytes(place[at..at + 8].try_into().expect("a range of eight bytes"));
-        let leader = u128::from_le_bytes(place[16..].try_into().expect("a range of sixteen bytes"));
+            |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("a range of eight bytes"));
+        let leader = u128::from_le_bytes(header[16..].try_into().expect("a range of sixteen bytes"));
         let members = MembersNote {
             index: Index::new(number(0)),
             term: Term::new(number(8)),
@@ -453,8 +453,8 @@ pub(super) struct Inventory {
 
 impl Inventory {
     /// The plain segments in a directory.
-    pub(super) fn take_segments(disk: &dyn Disk, place: &Path) -> Result<Vec<Index>, DiskError> {
-        let names = if_exists(disk.list(place))?.unwrap_or_default();
+    pub(super) fn take_segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<Index>, DiskError> {
+        let names = if_exists(disk.list(dir))?.unwrap_or_default();
         let number = |name: &String| name.strip_suffix(SEGMENT_SUFFIX)?.parse().ok().map(Index::new);
         let mut found: Vec<Index> = names.iter().filter_map(number).collect();
         found.sort();
@@ -463,11 +463,11 @@ impl Inventory {
 
     pub(super) fn take(disk: &dyn Disk, dir: &Path) -> Result<Self, DiskError> {
         let mut all = Self::default();
-        for place in [dir.to_path_buf(), dir.join(ARCHIVE), dir.join(SNAPSHOTS)] {
-            for name in disk.list(&place)? {
+        for subdir in [dir.to_path_buf(), dir.join(ARCHIVE), dir.join(SNAPSHOTS)] {
+            for name in disk.list(&subdir)? {
                 let number = |suffix| name.strip_suffix(suffix)?.parse::<u64>().ok();
                 if name.ends_with(UNFINISHED) {
-                    all.unfinished.push(place.join(&name));
+                    all.unfinished.push(subdir.join(&name));
                 } else if let Some(first) = number(SEGMENT_SUFFIX) {
                     all.segments.push(Index::new(first));
                 } else if let Some(first) = number(ARCHIVE_SUFFIX) {

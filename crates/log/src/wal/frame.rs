@@ -43,7 +43,7 @@ pub(super) struct Frame {
 
 /// What is found at an offset.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(super) enum Decoded {
     /// A complete record, and its size including padding.
     Frame(Frame, usize),
     /// No record: the length is zero.
@@ -98,36 +98,36 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Decodes the record at the start of `buffer`.
-pub(super) fn decode(buffer: &Bytes, check: Check) -> Found {
+pub(super) fn decode(buffer: &Bytes, check: Check) -> Decoded {
     if buffer.len() < PREFIX {
-        return if buffer.iter().all(|byte| *byte == 0) { Found::Nothing } else { Found::Needs(FRAME) };
+        return if buffer.iter().all(|byte| *byte == 0) { Decoded::Nothing } else { Decoded::Needs(FRAME) };
     }
     let length = u32_at(buffer, 0) as usize;
     if length == 0 {
-        return Found::Nothing;
+        return Decoded::Nothing;
     }
     let size = length + PREFIX;
     if size < FRAME {
-        return Found::Bad("record too short");
+        return Decoded::Bad("record too short");
     }
     if size > limits::BATCH_BYTES {
-        return Found::Bad("record too large");
+        return Decoded::Bad("record too large");
     }
     if buffer.len() < padded(size) {
-        return Found::Needs(padded(size));
+        return Decoded::Needs(padded(size));
     }
     if check == Check::Full && u32_at(buffer, 4) != checksum(&buffer[..size]) {
-        return Found::Bad("checksum mismatch");
+        return Decoded::Bad("checksum mismatch");
     }
     // The checksum does not cover the padding, which must be zero.
     if buffer[size..padded(size)].iter().any(|byte| *byte != 0) {
-        return Found::Bad("non-zero padding after the record");
+        return Decoded::Bad("non-zero padding after the record");
     }
     match header(buffer) {
-        None => Found::Bad("unknown record kind"),
+        None => Decoded::Bad("unknown record kind"),
         Some(header) => {
             let synced = Index::new(u64_at(buffer, SYNCED));
-            Found::Frame(Frame { header, synced, payload: buffer.slice(FRAME..size) }, padded(size))
+            Decoded::Frame(Frame { header, synced, payload: buffer.slice(FRAME..size) }, padded(size))
         }
     }
 }

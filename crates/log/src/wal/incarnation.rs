@@ -34,10 +34,10 @@ const FILE: &str = "incarnation";
 const MAGIC: &[u8; 8] = b"HFINCA\0\x02";
 /// The format of older releases: only the starts, in a file that is replaced as a whole.
 const MAGIC_1: &[u8; 8] = b"HFINCA\0\x01";
-const LIFE: usize = 8 + 16;
+const INCARNATION_BYTES: usize = 8 + 16;
 const PROMISE: usize = 8 + 8;
 /// A node, its last start, its promises, and a start that was refused.
-const OTHER: usize = 16 + LIFE + PROMISE + LIFE;
+const OTHER: usize = 16 + INCARNATION_BYTES + PROMISE + INCARNATION_BYTES;
 /// A new file has room for this many other members.
 const OTHERS: usize = 48;
 
@@ -128,15 +128,15 @@ struct Other {
 
 impl Other {
     /// Whether messages of this start are accepted; `None` if it is new and must be stored first.
-    fn known(&self, node: NodeId, life: Incarnation) -> Option<Result<(), Stale>> {
-        let count = life.count;
-        if life == self.heard {
+    fn known(&self, node: NodeId, incarnation: Incarnation) -> Option<Result<(), Stale>> {
+        let count = incarnation.count;
+        if incarnation == self.heard {
             Some(Ok(()))
         } else if count < self.heard.count {
             Some(Err(Stale::Older { node, count, seen: self.heard.count }))
         } else if count == self.heard.count {
             Some(Err(Stale::Twin { node }))
-        } else if life == self.refused {
+        } else if incarnation == self.refused {
             Some(Err(Stale::Forgot { node, count, promised: self.promised }))
         } else {
             None
@@ -165,7 +165,7 @@ impl fmt::Debug for Incarnations {
 impl Incarnations {
     /// Loads the stored starts, before the new one begins.
     pub(super) fn load(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
-        let file = PreallocatedFile::new(&dir.join(FILE), MAGIC, LIFE + OTHERS * OTHER);
+        let file = PreallocatedFile::new(&dir.join(FILE), MAGIC, INCARNATION_BYTES + OTHERS * OTHER);
         let found = match file.load(&*disk)? {
             Content::Missing => Some(Default::default()),
             Content::Stored(body) => decode(&body),
@@ -197,8 +197,8 @@ impl Incarnations {
     }
 
     /// Whether messages of this start are accepted, if that is known without disk access.
-    pub fn known(&self, node: NodeId, life: Incarnation) -> Option<Result<(), Stale>> {
-        self.others().get(&node).copied().unwrap_or_default().known(node, life)
+    pub fn known(&self, node: NodeId, incarnation: Incarnation) -> Option<Result<(), Stale>> {
+        self.others().get(&node).copied().unwrap_or_default().known(node, incarnation)
     }
 
     /// Decides whether messages of this start are accepted. `has` is what the member had when it started. A
@@ -207,29 +207,29 @@ impl Incarnations {
     ///
     /// # Errors
     /// It may not, and why.
-    pub fn admit(&self, node: NodeId, life: Incarnation, has: DurableState) -> Result<(), Stale> {
+    pub fn admit(&self, node: NodeId, incarnation: Incarnation, has: DurableState) -> Result<(), Stale> {
         let mut file = self.file();
         let mut others = self.others().clone();
         let other = others.entry(node).or_default();
-        if let Some(known) = other.known(node, life) {
+        if let Some(known) = other.known(node, incarnation) {
             return known;
         }
         let promised = other.promised;
-        let forgot = (has < promised).then_some(Stale::Forgot { node, count: life.count, promised });
+        let forgot = (has < promised).then_some(Stale::Forgot { node, count: incarnation.count, promised });
         match &forgot {
-            Some(_) => other.refused = life,
-            None => other.heard = life,
+            Some(_) => other.refused = incarnation,
+            None => other.heard = incarnation,
         }
         let noted = file.store(&*self.disk, &encode(&self.own, &others));
         if let Some(forgot) = forgot {
             if let Err(error) = noted {
                 tracing::warn!(%error, "cannot record that a member was rejected");
             }
-            self.others().entry(node).or_default().refused = life;
+            self.others().entry(node).or_default().refused = incarnation;
             return Err(forgot);
         }
         noted.map_err(|error| Stale::NotNoted { node, why: error.to_string() })?;
-        self.others().entry(node).or_default().heard = life;
+        self.others().entry(node).or_default().heard = incarnation;
         Ok(())
     }
 
@@ -260,11 +260,11 @@ impl Incarnations {
 }
 
 fn encode(own: &Incarnation, others: &BTreeMap<NodeId, Other>) -> Vec<u8> {
-    fn put(body: &mut Vec<u8>, life: &Incarnation) {
-        body.extend_from_slice(&life.count.to_le_bytes());
-        body.extend_from_slice(&life.nonce.to_le_bytes());
+    fn put(body: &mut Vec<u8>, incarnation: &Incarnation) {
+        body.extend_from_slice(&incarnation.count.to_le_bytes());
+        body.extend_from_slice(&incarnation.nonce.to_le_bytes());
     }
-    let mut body = Vec::with_capacity(LIFE + others.len() * OTHER);
+    let mut body = Vec::with_capacity(INCARNATION_BYTES + others.len() * OTHER);
     put(&mut body, own);
     for (node, Other { heard, promised, refused }) in others {
         body.extend_from_slice(&node.as_u128().to_le_bytes());
@@ -286,31 +286,31 @@ fn node(bytes: &[u8]) -> Option<NodeId> {
     Some(NodeId::from_u128(u128::from_le_bytes(bytes.get(..16)?.try_into().ok()?)))
 }
 
-fn life(bytes: &[u8]) -> Option<Incarnation> {
+fn incarnation(bytes: &[u8]) -> Option<Incarnation> {
     Some(Incarnation { count: number(bytes)?, nonce: node(bytes.get(8..)?)?.as_u128() })
 }
 
 fn decode(body: &[u8]) -> Option<Known> {
-    let (own, rest) = body.split_at_checked(LIFE)?;
+    let (own, rest) = body.split_at_checked(INCARNATION_BYTES)?;
     let others = rest.chunks(OTHER).map(|bytes| {
-        let (heard, rest) = bytes.get(16..)?.split_at_checked(LIFE)?;
+        let (heard, rest) = bytes.get(16..)?.split_at_checked(INCARNATION_BYTES)?;
         let promised =
             DurableState { vote: Term::new(number(rest)?), entry: Index::new(number(rest.get(8..)?)?) };
-        let refused = life(rest.get(PROMISE..)?)?;
-        Some((node(bytes)?, Other { heard: life(heard)?, promised, refused }))
+        let refused = incarnation(rest.get(PROMISE..)?)?;
+        Some((node(bytes)?, Other { heard: incarnation(heard)?, promised, refused }))
     });
-    Some((life(own)?, others.collect::<Option<_>>()?))
+    Some((incarnation(own)?, others.collect::<Option<_>>()?))
 }
 
 /// Decodes the format of older releases.
 fn decode_1(bytes: &[u8]) -> Option<Known> {
     let body = unchecked(MAGIC_1, bytes, bytes.len().checked_sub(12)?)?;
-    let (own, rest) = body.split_at_checked(LIFE)?;
-    let others = rest.chunks(16 + LIFE).map(|bytes| {
-        let heard = life(bytes.get(16..)?)?;
+    let (own, rest) = body.split_at_checked(INCARNATION_BYTES)?;
+    let others = rest.chunks(16 + INCARNATION_BYTES).map(|bytes| {
+        let heard = incarnation(bytes.get(16..)?)?;
         Some((node(bytes)?, Other { heard, ..Other::default() }))
     });
-    Some((life(own)?, others.collect::<Option<_>>()?))
+    Some((incarnation(own)?, others.collect::<Option<_>>()?))
 }
 
 #[cfg(test)]
@@ -333,7 +333,7 @@ mod tests {
         incarnations
     }
 
-    fn life(count: u64, nonce: u128) -> Incarnation {
+    fn incarnation(count: u64, nonce: u128) -> Incarnation {
         Incarnation { count, nonce }
     }
 
@@ -346,17 +346,18 @@ mod tests {
         let disk = disk();
         let node = NodeId::from_u128(2);
         let incarnations = begun(&disk, 7);
-        let admit = |incarnations: &Incarnations, life| incarnations.admit(node, life, has(1, 1));
-        assert_eq!(incarnations.own(), life(1, 7));
-        assert_eq!(admit(&incarnations, life(3, 1)), Ok(()));
-        assert_eq!(admit(&incarnations, life(3, 1)), Ok(()));
+        let admit =
+            |incarnations: &Incarnations, incarnation| incarnations.admit(node, incarnation, has(1, 1));
+        assert_eq!(incarnations.own(), incarnation(1, 7));
+        assert_eq!(admit(&incarnations, incarnation(3, 1)), Ok(()));
+        assert_eq!(admit(&incarnations, incarnation(3, 1)), Ok(()));
         disk.restart();
         let incarnations = begun(&disk, 8);
-        assert_eq!(incarnations.own(), life(2, 8));
-        assert_eq!(admit(&incarnations, life(3, 2)), Err(Stale::Twin { node }));
-        assert_eq!(admit(&incarnations, life(2, 1)), Err(Stale::Older { node, count: 2, seen: 3 }));
-        assert_eq!(admit(&incarnations, life(4, 2)), Ok(()), "it was started again");
-        assert_eq!(admit(&incarnations, life(3, 1)), Err(Stale::Older { node, count: 3, seen: 4 }));
+        assert_eq!(incarnations.own(), incarnation(2, 8));
+        assert_eq!(admit(&incarnations, incarnation(3, 2)), Err(Stale::Twin { node }));
+        assert_eq!(admit(&incarnations, incarnation(2, 1)), Err(Stale::Older { node, count: 2, seen: 3 }));
+        assert_eq!(admit(&incarnations, incarnation(4, 2)), Ok(()), "it was started again");
+        assert_eq!(admit(&incarnations, incarnation(3, 1)), Err(Stale::Older { node, count: 3, seen: 4 }));
         disk.damage(&Path::new(DIR).join(FILE), |bytes| bytes.fill(1));
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let damaged = Incarnations::load(shared, Path::new(DIR));
@@ -368,29 +369,29 @@ mod tests {
         let disk = disk();
         let node = NodeId::from_u128(2);
         let incarnations = begun(&disk, 7);
-        assert_eq!(incarnations.admit(node, life(5, 1), has(3, 10)), Ok(()));
+        assert_eq!(incarnations.admit(node, incarnation(5, 1), has(3, 10)), Ok(()));
         incarnations.promised(node, has(4, 20));
         incarnations.promised(node, has(3, 90));
         for (count, less) in [(6, has(3, 90)), (7, has(4, 19)), (8, has(0, 0))] {
             let forgot = Stale::Forgot { node, count, promised: has(4, 20) };
-            assert_eq!(incarnations.admit(node, life(count, 9), less), Err(forgot.clone()));
-            let again = incarnations.admit(node, life(count, 9), has(9, 99));
+            assert_eq!(incarnations.admit(node, incarnation(count, 9), less), Err(forgot.clone()));
+            let again = incarnations.admit(node, incarnation(count, 9), has(9, 99));
             assert_eq!(again, Err(forgot), "its words do not become better");
         }
         assert_eq!(
-            incarnations.admit(node, life(5, 1), has(3, 10)),
+            incarnations.admit(node, incarnation(5, 1), has(3, 10)),
             Ok(()),
             "the life that was heard goes on"
         );
         let forgot = |count| Err(Stale::Forgot { node, count, promised: has(4, 20) });
-        assert_eq!(incarnations.known(node, life(8, 9)), Some(forgot(8)));
+        assert_eq!(incarnations.known(node, incarnation(8, 9)), Some(forgot(8)));
         disk.restart();
         let incarnations = begun(&disk, 8);
-        assert_eq!(incarnations.admit(node, life(8, 9), has(9, 99)), forgot(8), "noted");
-        assert_eq!(incarnations.admit(node, life(9, 9), has(4, 19)), forgot(9));
+        assert_eq!(incarnations.admit(node, incarnation(8, 9), has(9, 99)), forgot(8), "noted");
+        assert_eq!(incarnations.admit(node, incarnation(9, 9), has(4, 19)), forgot(9));
         // A leader of a later term may have truncated its log.
-        assert_eq!(incarnations.admit(node, life(9, 3), has(5, 2)), Ok(()));
-        assert_eq!(incarnations.admit(node, life(10, 3), has(5, 2)), Ok(()));
+        assert_eq!(incarnations.admit(node, incarnation(9, 3), has(5, 2)), Ok(()));
+        assert_eq!(incarnations.admit(node, incarnation(10, 3), has(5, 2)), Ok(()));
     }
 
     #[test]
@@ -401,7 +402,7 @@ mod tests {
         incarnations.promised(node, has(4, 20));
         incarnations.note().expect("noted");
         disk.restart();
-        let refused = begun(&disk, 8).admit(node, life(1, 1), has(4, 19));
+        let refused = begun(&disk, 8).admit(node, incarnation(1, 1), has(4, 19));
         assert!(matches!(refused, Err(Stale::Forgot { .. })), "{refused:?}");
     }
 
@@ -413,23 +414,26 @@ mod tests {
         disk.set_capacity(Some(disk.used()));
         let incarnations = begun(&disk, 8);
         for number in 1..=OTHERS as u128 {
-            assert_eq!(incarnations.admit(node(number), life(1, 1), has(0, 0)), Ok(()));
+            assert_eq!(incarnations.admit(node(number), incarnation(1, 1), has(0, 0)), Ok(()));
         }
         disk.restart();
-        assert_eq!(begun(&disk, 9).own(), life(3, 9));
+        assert_eq!(begun(&disk, 9).own(), incarnation(3, 9));
     }
 
     #[test]
     fn reads_legacy_incarnations() {
         let disk = disk();
         let node = NodeId::from_u128(2);
-        let put = |life: Incarnation| [&life.count.to_le_bytes()[..], &life.nonce.to_le_bytes()].concat();
-        let body = [put(life(6, 1)), node.as_u128().to_le_bytes().to_vec(), put(life(3, 2))].concat();
+        let put = |incarnation: Incarnation| {
+            [&incarnation.count.to_le_bytes()[..], &incarnation.nonce.to_le_bytes()].concat()
+        };
+        let body =
+            [put(incarnation(6, 1)), node.as_u128().to_le_bytes().to_vec(), put(incarnation(3, 2))].concat();
         let path = Path::new(DIR).join(FILE);
         holdfast_rt::replace_file(&disk, &path, &checked(MAGIC_1, &body)).expect("as it was stored");
         let incarnations = begun(&disk, 7);
-        assert_eq!(incarnations.own(), life(7, 7));
-        assert_eq!(incarnations.known(node, life(3, 2)), Some(Ok(())));
-        assert_eq!(incarnations.known(node, life(3, 1)), Some(Err(Stale::Twin { node })));
+        assert_eq!(incarnations.own(), incarnation(7, 7));
+        assert_eq!(incarnations.known(node, incarnation(3, 2)), Some(Ok(())));
+        assert_eq!(incarnations.known(node, incarnation(3, 1)), Some(Err(Stale::Twin { node })));
     }
 }

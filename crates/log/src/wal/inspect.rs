@@ -83,7 +83,7 @@ impl Report {
             }
             self.head = file.end;
         }
-        if let Some((offset, why)) = &file.wrong {
+        if let Some((offset, why)) = &file.problem {
             self.problem(path, *offset, why);
         }
         self.entries += file.entries;
@@ -179,7 +179,7 @@ pub(super) struct CheckedFile {
     pub before: Option<Head>,
     /// The head after its last valid entry.
     pub end: Head,
-    pub wrong: Option<(u64, String)>,
+    pub problem: Option<(u64, String)>,
     /// The last membership entry.
     pub members: Option<(Index, Bytes)>,
     entries: u64,
@@ -194,7 +194,7 @@ impl CheckedFile {
             part,
             before: Some(before),
             end: before,
-            wrong: None,
+            problem: None,
             members: None,
             entries,
             events,
@@ -203,7 +203,7 @@ impl CheckedFile {
     }
 
     fn bad(part: LogFile, why: impl Into<String>) -> Self {
-        Self { before: None, wrong: Some((0, why.into())), ..Self::new(part, NOTHING) }
+        Self { before: None, problem: Some((0, why.into())), ..Self::new(part, NOTHING) }
     }
 
     /// Reads all records. Returns where they end, and why.
@@ -260,16 +260,16 @@ fn check_file(
     let mut checked = CheckedFile::new(part, header.before);
     let (used, stop) = checked.read(Source::File(Arc::clone(&file)))?;
     match stop {
-        Stop::Misplaced(offset, why) => checked.wrong = Some((offset, why)),
-        Stop::Broken(offset, why) if !is_last => checked.wrong = Some((offset, why)),
+        Stop::Misplaced(offset, why) => checked.problem = Some((offset, why)),
+        Stop::Broken(offset, why) if !is_last => checked.problem = Some((offset, why)),
         stop if is_last => {
             let mut segment = Segment::new(header.before, path, file);
             segment.cut(used, checked.end);
-            match recover::judge_tail(&segment, stop) {
+            match recover::classify_tail(&segment, stop) {
                 Ok((dropped, _)) => checked.torn_tail = dropped,
-                Err(OpenError::Damaged { offset, why, .. }) => checked.wrong = Some((offset, why)),
+                Err(OpenError::Damaged { offset, why, .. }) => checked.problem = Some((offset, why)),
                 Err(OpenError::Disk(error)) => return Err(error),
-                Err(error) => checked.wrong = Some((used, error.to_string())),
+                Err(error) => checked.problem = Some((used, error.to_string())),
             }
         }
         _ => {}
@@ -293,14 +293,14 @@ fn check_archived(
     let mut checked = CheckedFile::new(part, archived.before);
     match archive::unpack(disk, &archived) {
         Ok(plain) => match checked.read(Source::Memory(plain))?.1 {
-            Stop::Broken(offset, why) | Stop::Misplaced(offset, why) => checked.wrong = Some((offset, why)),
+            Stop::Broken(offset, why) | Stop::Misplaced(offset, why) => checked.problem = Some((offset, why)),
             Stop::Clean if checked.end != archived.end => {
-                checked.wrong = Some((0, "it does not end where its header says".into()));
+                checked.problem = Some((0, "it does not end where its header says".into()));
             }
             Stop::Clean => {}
         },
         Err(ReadError::Disk(error)) => return Err(error),
-        Err(error) => checked.wrong = Some((0, error.to_string())),
+        Err(error) => checked.problem = Some((0, error.to_string())),
     }
     checked.end = archived.end;
     Ok(checked)
@@ -368,7 +368,7 @@ pub fn scan(
         head = archived.end;
     }
     let live: Vec<Index> = found.segments.iter().copied().filter(|first| *first > head.index).collect();
-    for (place, first) in live.iter().enumerate() {
+    for (position, first) in live.iter().enumerate() {
         let path = segment_path(dir, *first);
         if *first != head.index.next() {
             let what = format!("the entries from {} on, up to this file, are missing", head.index.next());
@@ -378,13 +378,13 @@ pub fn scan(
         let source = Source::File(segment.file.clone());
         let stop = scan_records(source, &mut head, after, &mut each)?;
         match stop {
-            Stop::Broken(offset, why) | Stop::Misplaced(offset, why) if place + 1 < live.len() => {
+            Stop::Broken(offset, why) | Stop::Misplaced(offset, why) if position + 1 < live.len() => {
                 return Err(problem(&path, offset, why));
             }
-            _ if place + 1 < live.len() => {}
+            _ if position + 1 < live.len() => {}
             _ => {
-                let walked = recover::go_through(&mut segment, Check::Full)?;
-                recover::judge_tail(&segment, walked.stop)?;
+                let walked = recover::scan_segment(&mut segment, Check::Full)?;
+                recover::classify_tail(&segment, walked.stop)?;
             }
         }
     }

@@ -113,14 +113,14 @@ impl MemberLog {
         let (fence, marker) = fence_of(&mut wal)?;
         let node = wal.node();
         let shared = Arc::new(Shared::new(spawner.tasks().is_some(), on_fatal));
-        let (tell, durable) = watch::channel(wal.tail().index);
+        let (sender, durable) = watch::channel(wal.tail().index);
         let (promise, promised) = watch::channel(vote);
         let short = Arc::new(AtomicBool::new(false));
         let writer = Writer {
             wal,
             shared: Arc::clone(&shared),
             store: Arc::clone(&store),
-            durable: tell,
+            durable: sender,
             promised: promise,
             short: Arc::clone(&short),
             incarnations: Arc::clone(&incarnations),
@@ -142,7 +142,7 @@ impl MemberLog {
     pub fn note_damage(&self, error: &ReadError) {
         let ReadError::Damaged { path, .. } = error else { return };
         tracing::error!(%error, "a record of the log is damaged");
-        if path.parent().is_some_and(|place| place.ends_with(ARCHIVE))
+        if path.parent().is_some_and(|parent| parent.ends_with(ARCHIVE))
             && let Err(error) = quarantine::suspect(&*self.store.disk, &self.store.dir, path)
         {
             tracing::error!(%error, "cannot mark the file as damaged");
@@ -292,7 +292,7 @@ impl MemberLog {
 
     /// Stops waiting for disk space: jobs that find none fail with [`LogStopped`], and the writer ends.
     pub fn stop_waiting_for_space(&self) {
-        self.shared.lock().patient = false;
+        self.shared.lock().waits_for_space = false;
         self.shared.wake();
     }
 

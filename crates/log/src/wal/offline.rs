@@ -14,7 +14,7 @@ use super::{
     fence_marker::{self as marker, Fence},
     format::{FORMAT, Format, PLAIN, Recovering, VERSION, Vote},
     recover::{self, Inspected, OpenError, read_format},
-    replica::{RawEntry, Replica, epoch_payload, unfounded},
+    replica::{RawEntry, Replica, epoch_payload, founding_error},
     stale_copy_marker,
     store::{Recent, Store, View},
 };
@@ -58,7 +58,8 @@ pub fn position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError>
 }
 
 fn read_position(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Position, OpenError> {
-    let Inspected { format, check, archived, segments, .. } = recover::look(disk, dir, &Options::default())?;
+    let Inspected { format, check, archived, segments, .. } =
+        recover::inspect_dir(disk, dir, &Options::default())?;
     let tail = segments.all.last().expect("a log has a segment").end;
     let log_id = format.log_id();
     let (segments, recent, replica) = (segments.all, Recent::new(0), Replica::default());
@@ -212,7 +213,7 @@ impl Wal {
         let there = self.tail().index.get().saturating_sub(last.get());
         let there = usize::try_from(there).unwrap_or(usize::MAX).min(missing.len());
         store.hand_over(&missing[there..]);
-        self.append(&missing[there..]).map_err(unfounded)?;
+        self.append(&missing[there..]).map_err(founding_error)?;
         let vote = Vote { term, voted_for: Some(node) };
         self.spend_reserve(|| vote.save(disk, dir))?;
         self.commit();

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 /// The largest unit that a disk may write at once, so that a torn write affects one copy only.
 const PAGE: usize = 4096;
 /// Magic, number, length, and the checksum.
-const AROUND: usize = 8 + 8 + 4 + 4;
+const OVERHEAD: usize = 8 + 8 + 4 + 4;
 
 /// A file with two copies of its content.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ impl PreallocatedFile {
     pub(super) fn settle(&mut self, disk: &dyn Disk) -> Result<(), DiskError> {
         let Some(bytes) = if_exists(disk.read(&self.path))? else { return Ok(()) };
         match self.copies(&bytes) {
-            Some(copies) if !copies.are_one() => {
+            Some(copies) if !copies.are_equal() => {
                 let (_, content) = copies.newest().expect("one of them is good");
                 self.store(disk, &content)
             }
@@ -84,11 +84,11 @@ impl PreallocatedFile {
     pub(super) fn store(&mut self, disk: &dyn Disk, content: &[u8]) -> Result<(), DiskError> {
         let copies = if_exists(disk.read(&self.path))?
             .and_then(|bytes| self.copies(&bytes))
-            .filter(|copies| self.trusted && copies.room >= AROUND + content.len());
+            .filter(|copies| self.trusted && copies.room >= OVERHEAD + content.len());
         let Some(copies) = copies else {
             return self.replace(disk, content);
         };
-        let (newest, number) = copies.place_of_newest();
+        let (newest, number) = copies.newest_slot();
         let copy = self.encode(number + 1, content);
         let file = disk.open(&self.path)?;
         let mut synced = || {
@@ -96,12 +96,12 @@ impl PreallocatedFile {
             self.trusted &= result.is_ok();
             result
         };
-        if !copies.are_one() {
+        if !copies.are_equal() {
             // The newest copy may exist in the page cache only.
             synced()?;
         }
-        for place in [1 - newest, newest] {
-            file.write_at((place * copies.room) as u64, &copy)?;
+        for slot in [1 - newest, newest] {
+            file.write_at((slot * copies.room) as u64, &copy)?;
             synced()?;
         }
         Ok(())
@@ -109,7 +109,7 @@ impl PreallocatedFile {
 
     /// Creates a new file with the content in both copies.
     fn replace(&mut self, disk: &dyn Disk, content: &[u8]) -> Result<(), DiskError> {
-        let room = self.room.max(AROUND + content.len()).next_multiple_of(PAGE);
+        let room = self.room.max(OVERHEAD + content.len()).next_multiple_of(PAGE);
         let mut copy = self.encode(1, content);
         copy.resize(room, 0);
         holdfast_rt::replace_file(disk, &self.path, &copy.repeat(2))?;
@@ -148,19 +148,19 @@ impl PreallocatedFile {
 }
 
 impl Copies {
-    fn are_one(&self) -> bool {
+    fn are_equal(&self) -> bool {
         matches!(&self.both, [Some(one), Some(other)] if one == other)
     }
 
     /// The newest copy and its number.
-    fn place_of_newest(&self) -> (usize, u64) {
-        let number = |place: usize| self.both[place].as_ref().map(|(number, _)| *number);
+    fn newest_slot(&self) -> (usize, u64) {
+        let number = |slot: usize| self.both[slot].as_ref().map(|(number, _)| *number);
         let newest = usize::from(number(1) > number(0));
         (newest, number(newest).expect("one of them is good"))
     }
 
     fn newest(self) -> Option<(u64, Vec<u8>)> {
-        let (newest, _) = self.place_of_newest();
+        let (newest, _) = self.newest_slot();
         let [one, other] = self.both;
         if newest == 0 { one } else { other }
     }
@@ -248,15 +248,15 @@ mod tests {
 
     #[test]
     fn corrupt_copy_does_not_resurrect_old_content() {
-        for place in [30, PAGE + 30] {
+        for offset in [30, PAGE + 30] {
             let disk = disk(1);
             for number in 1..4_u8 {
                 kept().store(&disk, &[number; 60]).expect("stores");
             }
-            disk.damage(Path::new(FILE), |bytes| bytes[place] ^= 1);
+            disk.damage(Path::new(FILE), |bytes| bytes[offset] ^= 1);
             assert_eq!(stored(&disk), [3; 60]);
             kept().settle(&disk).expect("settles");
-            disk.damage(Path::new(FILE), |bytes| bytes[PAGE + 30 - place + 30] ^= 1);
+            disk.damage(Path::new(FILE), |bytes| bytes[PAGE + 30 - offset + 30] ^= 1);
             assert_eq!(stored(&disk), [3; 60], "the other one was made good");
         }
         let disk = disk(1);

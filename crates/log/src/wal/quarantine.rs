@@ -18,11 +18,11 @@ const SUSPECT: &str = "suspect";
 /// # Errors
 /// The disk failed.
 pub fn quarantined(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, DiskError> {
-    let place = dir.join(QUARANTINE);
-    let names = if_exists(disk.list(&place))?.unwrap_or_default();
+    let quarantine_dir = dir.join(QUARANTINE);
+    let names = if_exists(disk.list(&quarantine_dir))?.unwrap_or_default();
     // Incomplete copies of a crash do not count.
     let whole = names.iter().filter(|name| !name.ends_with(super::format::UNFINISHED));
-    Ok(whole.map(|name| place.join(name)).collect())
+    Ok(whole.map(|name| quarantine_dir.join(name)).collect())
 }
 
 /// Whether another file can be saved.
@@ -33,15 +33,15 @@ pub(super) fn has_room(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
 /// Saves a copy of a file durably and returns its path; none if the file is missing.
 pub(super) fn keep(disk: &dyn Disk, dir: &Path, path: &Path) -> Result<Option<PathBuf>, DiskError> {
     let Some(bytes) = if_exists(disk.read(path))? else { return Ok(None) };
-    let place = dir.join(QUARANTINE);
-    disk.create_dir(&place)?;
+    let quarantine_dir = dir.join(QUARANTINE);
+    disk.create_dir(&quarantine_dir)?;
     disk.sync_dir(dir)?;
     let name = path.file_name().expect("a file has a name").to_string_lossy();
-    let copy = place.join(format!("{name}.{:08x}", crc32c::crc32c(&bytes)));
+    let copy = quarantine_dir.join(format!("{name}.{:08x}", crc32c::crc32c(&bytes)));
     if !disk.exists(&copy)? {
         holdfast_rt::replace_file(disk, &copy, &bytes)?;
     }
-    disk.sync_dir(&place)?;
+    disk.sync_dir(&quarantine_dir)?;
     Ok(Some(copy))
 }
 

@@ -2,7 +2,7 @@
 
 use super::{
     format::SEGMENT_HEADER,
-    frame::{self, Check, Found, Frame},
+    frame::{self, Check, Decoded, Frame},
 };
 use crate::Head;
 use bytes::{Bytes, BytesMut};
@@ -73,15 +73,15 @@ impl Reader {
                 return Ok(Step::End(self.offset));
             }
             match frame::decode(&self.buffer, self.check) {
-                Found::Frame(found, size) => {
+                Decoded::Frame(found, size) => {
                     let at = self.offset;
                     self.offset += size as u64;
                     self.buffer = self.buffer.slice(size..);
                     return Ok(Step::Frame(at, found));
                 }
-                Found::Nothing => return Ok(Step::End(self.offset)),
-                Found::Bad(why) => return Ok(Step::Bad(self.offset, why)),
-                Found::Needs(size) => {
+                Decoded::Nothing => return Ok(Step::End(self.offset)),
+                Decoded::Bad(why) => return Ok(Step::Bad(self.offset, why)),
+                Decoded::Needs(size) => {
                     if wanted >= size {
                         return Ok(Step::Bad(self.offset, "it is truncated"));
                     }

@@ -20,7 +20,7 @@ use super::{
         SEGMENT_HEADER, SegmentHeader, VERSION, VoteError, archive_path, load_mark, segment_path,
         snapshot_path,
     },
-    frame::{self, Check, Found},
+    frame::{self, Check, Decoded},
     quarantine,
     read::{self, Source, Stop},
     repair,
@@ -213,7 +213,11 @@ pub(super) struct Inspected {
     twice: Vec<PathBuf>,
 }
 
-pub(super) fn look(disk: &Arc<dyn Disk>, dir: &Path, options: &Options) -> Result<Inspected, OpenError> {
+pub(super) fn inspect_dir(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    options: &Options,
+) -> Result<Inspected, OpenError> {
     if !disk.exists(&dir.join(FORMAT))? {
         return Err(OpenError::NotCreated { dir: dir.into() });
     }
@@ -243,7 +247,8 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &Options) -> Result
         return Err(OpenError::NotCreated { dir: dir.into() });
     }
     let lock = lock(&*disk, dir)?;
-    let Inspected { format, check, archived, segments, unfinished, twice } = look(&disk, dir, options)?;
+    let Inspected { format, check, archived, segments, unfinished, twice } =
+        inspect_dir(&disk, dir, options)?;
     let Segments { all: segments, dropped, mut reserved, last_group } = segments;
     let log_id = format.log_id();
     let last = segments.last().expect("a log has a segment");
@@ -382,8 +387,8 @@ fn sealed_twice(
     let mut twice = Vec::new();
     for first in segments.iter().filter(|first| **first <= history.index) {
         let path = segment_path(dir, *first);
-        let place = archived.iter().find(|archived| archived.before.index.next() == *first);
-        let archived = place.ok_or_else(|| OpenError::Damaged {
+        let matching = archived.iter().find(|archived| archived.before.index.next() == *first);
+        let archived = matching.ok_or_else(|| OpenError::Damaged {
             segment: path.clone(),
             offset: 0,
             why: "it overlaps the archive".into(),
@@ -423,19 +428,19 @@ fn open_segments(
     let mut segments = Vec::with_capacity(found.len());
     let mut head = history;
     let (mut tail, mut last_group) = ((None, 0), 0);
-    for (place, first) in found.iter().enumerate() {
+    for (position, first) in found.iter().enumerate() {
         let path = segment_path(dir, *first);
         if *first != head.index.next() {
             return Err(missing_or_damaged(segments.last(), head, path));
         }
         let mut segment = open_segment(&**disk, path, log_id, head)?;
-        let last = place + 1 == found.len();
-        let walked = go_through(&mut segment, check)?;
+        let last = position + 1 == found.len();
+        let walked = scan_segment(&mut segment, check)?;
         last_group = walked.last_group;
         match walked.stop {
             Stop::Clean if !last => {}
             Stop::Broken(offset, why) if !last => return Err(damaged(&segment, offset, why)),
-            stop => tail = judge_tail(&segment, stop)?,
+            stop => tail = classify_tail(&segment, stop)?,
         }
         head = segment.end;
         segments.push(segment);
@@ -499,7 +504,7 @@ pub(super) struct Walked {
 }
 
 /// Reads and checks every record of a segment, and indexes them.
-pub(super) fn go_through(segment: &mut Segment, check: Check) -> Result<Walked, OpenError> {
+pub(super) fn scan_segment(segment: &mut Segment, check: Check) -> Result<Walked, OpenError> {
     let source = Source::File(Arc::clone(&segment.file));
     let (mut synced, mut last_group) = (None, SEGMENT_HEADER as u64);
     let stop = read::walk(source, segment.before, check, |offset, frame, next| {
@@ -516,7 +521,7 @@ pub(super) fn go_through(segment: &mut Segment, check: Check) -> Result<Walked, 
 
 /// Classifies what follows the last record of the last segment: nothing, a torn tail, or damage. Returns the
 /// tail to cut, and the length of the file.
-pub(super) fn judge_tail(segment: &Segment, stop: Stop) -> Result<(Option<Dropped>, u64), OpenError> {
+pub(super) fn classify_tail(segment: &Segment, stop: Stop) -> Result<(Option<Dropped>, u64), OpenError> {
     let bytes = rest(segment)?;
     let length = segment.used + bytes.len() as u64;
     let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else {
@@ -547,7 +552,7 @@ fn find_witness(bytes: &Bytes, lost: Index) -> Option<usize> {
             return false;
         }
         match frame::decode(&bytes.slice(*at..), Check::Full) {
-            Found::Frame(frame, _) => frame.synced >= lost,
+            Decoded::Frame(frame, _) => frame.synced >= lost,
             _ => false,
         }
     })

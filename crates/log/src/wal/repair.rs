@@ -43,7 +43,7 @@ use std::{
     sync::Arc,
 };
 
-const PLACE: &str = "repair";
+const REPAIR_DIR: &str = "repair";
 /// Exists while damaged files are being replaced, and lists them.
 pub(super) const MARKER: &str = "replacing";
 const MAGIC: &[u8; 8] = b"HFREPL\0\x01";
@@ -89,7 +89,7 @@ impl From<DiskError> for RepairError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repaired {
     /// The first problem.
-    pub wrong: Problem,
+    pub problem: Problem,
     /// The first and the last restored entry.
     pub entries: (Index, Index),
     /// The copies of the damaged files.
@@ -163,13 +163,13 @@ impl Repair {
             open: None,
             _lock: lock,
         };
-        repair.go_on()?;
+        repair.resume()?;
         Ok(Some(repair))
     }
 
     /// The first problem.
-    pub fn wrong(&self) -> &Problem {
-        &self.stretch.wrong
+    pub fn problem(&self) -> &Problem {
+        &self.stretch.problem
     }
 
     /// The member that owns this log.
@@ -197,8 +197,8 @@ impl Repair {
     }
 
     /// The head that completes the repair, if the readable part of the log proves it.
-    pub fn goal(&self) -> Option<Head> {
-        self.stretch.goal
+    pub fn target(&self) -> Option<Head> {
+        self.stretch.target
     }
 
     /// Whether the end of the log is damaged. Then the end of a leader's log completes the repair too.
@@ -211,14 +211,14 @@ impl Repair {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn give_up_what_follows(&mut self) -> Result<bool, RepairError> {
+    pub fn extend_damage_to_end(&mut self) -> Result<bool, RepairError> {
         let DamagedRange { is_end, begins, behind, .. } = &self.stretch;
         if *is_end || begins.iter().chain(behind).any(|part| part.archived) {
             return Ok(false);
         }
         self.stretch.files.append(&mut self.stretch.behind);
         self.stretch.begins.clear();
-        (self.stretch.is_end, self.stretch.goal) = (true, None);
+        (self.stretch.is_end, self.stretch.target) = (true, None);
         self.start_over()?;
         Ok(true)
     }
@@ -235,7 +235,7 @@ impl Repair {
         }
         let (part, base) = self.stretch.before.remove(0);
         self.stretch.files.insert(0, part);
-        (self.stretch.base, self.stretch.goal) = (base, None);
+        (self.stretch.base, self.stretch.target) = (base, None);
         self.start_over()
     }
 
@@ -291,14 +291,14 @@ impl Repair {
 
     fn begin_file(&mut self) -> Result<(), RepairError> {
         let first = self.head.index.next();
-        let place = self.stretch.begins.iter().find(|part| part.first == first);
-        let part = place.copied().unwrap_or(LogFile { first, archived: false });
-        let place = self.dir.join(PLACE);
+        let matching = self.stretch.begins.iter().find(|part| part.first == first);
+        let part = matching.copied().unwrap_or(LogFile { first, archived: false });
+        let repair_dir = self.dir.join(REPAIR_DIR);
         if self.files.is_empty() {
-            self.disk.create_dir(&place)?;
+            self.disk.create_dir(&repair_dir)?;
             self.disk.sync_dir(&self.dir)?;
         }
-        let path = segment_path(&place, first);
+        let path = segment_path(&repair_dir, first);
         let header = SegmentHeader { log_id: self.log_id, before: self.head };
         holdfast_rt::replace_file(&*self.disk, &path, &header.encode())?;
         self.open = Some((self.disk.open(&path)?.into(), SEGMENT_HEADER as u64));
@@ -317,9 +317,9 @@ impl Repair {
     }
 
     /// Resumes an interrupted repair. Incomplete parts are discarded.
-    fn go_on(&mut self) -> Result<(), RepairError> {
-        let place = self.dir.join(PLACE);
-        let found = Inventory::take_segments(&*self.disk, &place)?;
+    fn resume(&mut self) -> Result<(), RepairError> {
+        let repair_dir = self.dir.join(REPAIR_DIR);
+        let found = Inventory::take_segments(&*self.disk, &repair_dir)?;
         let Some(begun) = found.first().map(|first| self.header_of(*first)).transpose()?.flatten() else {
             return self.start_over();
         };
@@ -336,7 +336,7 @@ impl Repair {
             if *first != self.head.index.next() || self.header_of(*first)? != Some(self.head) {
                 return self.start_over();
             }
-            let path = segment_path(&place, *first);
+            let path = segment_path(&repair_dir, *first);
             let file: Arc<dyn DiskFile> = self.disk.open(&path)?.into();
             let (mut end, mut used) = (self.head, SEGMENT_HEADER as u64);
             read::walk(Source::File(Arc::clone(&file)), self.head, Check::Full, |_, frame, next| {
@@ -370,13 +370,13 @@ impl Repair {
         }
         let (part, base) = self.stretch.before.remove(0);
         self.stretch.files.insert(0, part);
-        (self.stretch.base, self.stretch.goal, self.head) = (base, None, base);
+        (self.stretch.base, self.stretch.target, self.head) = (base, None, base);
         Some(())
     }
 
     /// The head before a restored file, if it is valid.
     fn header_of(&self, first: Index) -> Result<Option<Head>, DiskError> {
-        let bytes = self.disk.read(&segment_path(&self.dir.join(PLACE), first))?;
+        let bytes = self.disk.read(&segment_path(&self.dir.join(REPAIR_DIR), first))?;
         let header = bytes.get(..SEGMENT_HEADER).and_then(|bytes| SegmentHeader::decode(bytes).ok());
         Ok(header.filter(|header| header.log_id == self.log_id).map(|header| header.before))
     }
@@ -386,9 +386,9 @@ impl Repair {
     ///
     /// # Errors
     /// [`RepairError::Foreign`] if it does not end there: then nothing was changed.
-    pub fn finish(mut self, goal: &Head, leader: Option<NodeId>) -> Result<Repaired, RepairError> {
-        if self.head != *goal {
-            return Err(RepairError::Foreign(format!("it does not end at entry {}", goal.index)));
+    pub fn finish(mut self, target: &Head, leader: Option<NodeId>) -> Result<Repaired, RepairError> {
+        if self.head != *target {
+            return Err(RepairError::Foreign(format!("it does not end at entry {}", target.index)));
         }
         if self.open.is_none() {
             self.begin_file()?;
@@ -396,7 +396,7 @@ impl Repair {
         self.open = None;
         self.pack()?;
         if let Some(leader) = leader {
-            self.vote_for(leader, goal)?;
+            self.vote_for(leader, target)?;
         }
         let disk = &*self.disk;
         let mut kept = Vec::new();
@@ -415,7 +415,7 @@ impl Repair {
         Failpoint::RepairMarked.reached();
         replace(disk, &self.dir)?;
         let entries = (self.stretch.base.index.next(), self.head.index);
-        Ok(Repaired { wrong: self.stretch.wrong, entries, kept })
+        Ok(Repaired { problem: self.stretch.problem, entries, kept })
     }
 
     /// Votes for the leader whose log was copied, unless there is a vote of that term or a later one.
@@ -429,9 +429,9 @@ impl Repair {
 
     /// Compresses the files that belong into the archive.
     fn pack(&self) -> Result<(), RepairError> {
-        let place = self.dir.join(PLACE);
+        let repair_dir = self.dir.join(REPAIR_DIR);
         for (at, part) in self.files.iter().enumerate().filter(|(_, part)| part.archived) {
-            let path = segment_path(&place, part.first);
+            let path = segment_path(&repair_dir, part.first);
             let before = self.header_of(part.first)?.expect("it was written here");
             let end = match self.files.get(at + 1) {
                 Some(next) => self.header_of(next.first)?.expect("it was written here"),
@@ -449,7 +449,7 @@ impl Repair {
 
 fn packed_path(dir: &Path, first: Index) -> PathBuf {
     let name = archive_path(dir, first);
-    dir.join(PLACE).join(name.file_name().expect("a file has a name"))
+    dir.join(REPAIR_DIR).join(name.file_name().expect("a file has a name"))
 }
 
 /// Replaces files as listed in the marker, if it exists. Steps that were done before are skipped.
@@ -464,7 +464,7 @@ fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
         let from = if part.archived {
             packed_path(dir, part.first)
         } else {
-            segment_path(&dir.join(PLACE), part.first)
+            segment_path(&dir.join(REPAIR_DIR), part.first)
         };
         holdfast_rt::replace_file(disk, &part.path(dir), &disk.read(&from)?)?;
         Failpoint::RepairReplaced.reached();
@@ -486,15 +486,15 @@ fn replace(disk: &dyn Disk, dir: &Path) -> Result<(), RepairError> {
 
 /// Removes the restored files.
 pub(super) fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
-    let place = dir.join(PLACE);
-    let names = if_exists(disk.list(&place))?.unwrap_or_default();
+    let repair_dir = dir.join(REPAIR_DIR);
+    let names = if_exists(disk.list(&repair_dir))?.unwrap_or_default();
     if names.is_empty() {
         return Ok(());
     }
     for name in names {
-        disk.remove(&place.join(name))?;
+        disk.remove(&repair_dir.join(name))?;
     }
-    disk.sync_dir(&place)
+    disk.sync_dir(&repair_dir)
 }
 
 /// Whether a replacement of files was interrupted.

@@ -131,8 +131,8 @@ impl Replica {
         }
         let mut bytes = 0;
         let mut found = Vec::new();
-        for (place, entry) in self.hot.iter().enumerate().skip(skip) {
-            let index = Index::new(self.hot_from + place as u64);
+        for (position, entry) in self.hot.iter().enumerate().skip(skip) {
+            let index = Index::new(self.hot_from + position as u64);
             bytes += entry.bytes();
             if index >= until || (bytes > max_bytes && !found.is_empty()) {
                 break;
@@ -147,7 +147,7 @@ impl Uncommitted {
     /// An entry that was just written, with its events.
     pub(super) fn new(header: &EntryHeader, payload: &Bytes, events: Vec<Bytes>) -> Self {
         let record =
-            |(place, bytes)| Record { id: header.first.plus(place as u64), epoch: header.epoch, bytes };
+            |(position, bytes)| Record { id: header.first.plus(position as u64), epoch: header.epoch, bytes };
         let records = Some(events.into_iter().enumerate().map(record).collect());
         Self { end: header.head(), records, members: members_in(header, payload) }
     }
@@ -176,7 +176,7 @@ impl RawEntry {
     }
 
     /// Its header after this head, without the hash chain, and its events.
-    pub(super) fn place(&self, before: &Head) -> (EntryHeader, Vec<Bytes>) {
+    pub(super) fn encode_after(&self, before: &Head) -> (EntryHeader, Vec<Bytes>) {
         assert!(self.term >= before.term, "terms never fall");
         let events = match self.kind {
             Kind::Batch => entry::events_in(&self.payload, 0),
@@ -415,8 +415,8 @@ impl Store {
         let mut found: Vec<(Index, Term, NodeId)> = Vec::new();
         for (before, end) in spans {
             // Skip segments in which the term does not change.
-            let tells = before.term != end.term || found.is_empty();
-            if !tells || end.index < first || before.index >= last {
+            let is_conclusive = before.term != end.term || found.is_empty();
+            if !is_conclusive || end.index < first || before.index >= last {
                 continue;
             }
             self.walk(before.index.next().max(first), |head, frame| {
@@ -489,10 +489,10 @@ impl Store {
                     let reader = Reader::new(Source::Memory(content), start, limit, self.check);
                     (reader, archived.path, archived.end.index)
                 } else {
-                    let place = view.segments.partition_point(|segment| segment.end.index < next);
-                    let segment = &view.segments[place];
+                    let position = view.segments.partition_point(|segment| segment.end.index < next);
+                    let segment = &view.segments[position];
                     let source = Source::File(segment.file.clone());
-                    let reader = Reader::new(source, segment.place_of(next), segment.used, self.check);
+                    let reader = Reader::new(source, segment.offset_of_entry(next), segment.used, self.check);
                     (reader, segment.path.clone(), segment.end.index)
                 }
             };
@@ -548,7 +548,7 @@ impl Wal {
         if store.members().is_none() {
             let entry = [RawEntry { kind: Kind::Membership, term, leader: node, payload: members }];
             store.hand_over(&entry);
-            self.append(&entry).map_err(unfounded)?;
+            self.append(&entry).map_err(founding_error)?;
         }
         let led = Vote { term, voted_for: Some(node) };
         if Vote::load(disk, dir)?.term < led.term {
@@ -580,7 +580,7 @@ pub fn check(entry: &RawEntry) -> Result<(), String> {
     }
 }
 
-pub(super) fn unfounded(error: GroupError) -> OpenError {
+pub(super) fn founding_error(error: GroupError) -> OpenError {
     let error = error.into_disk().expect("nothing was written before");
     error.into()
 }

@@ -24,7 +24,7 @@ struct Model {
     /// Entries that were acknowledged as durable, the first one's index being 1.
     durable: Vec<RawEntry>,
     /// Entries of the last append, if power failed under it: each may be there or not.
-    perhaps: Vec<RawEntry>,
+    maybe_durable: Vec<RawEntry>,
     /// So many of them are committed, and were seen so.
     committed: usize,
     events: Vec<Bytes>,
@@ -59,9 +59,9 @@ fn step(random: &SimRandom, wal: &mut Wal, model: &mut Model, term: &mut Term) {
             *term = term.plus((draw >> 8 & 7 == 0).into());
             let entries = vec![random_entry(random, wal, *term)];
             wal.store.hand_over(&entries);
-            model.perhaps.clone_from(&entries);
+            model.maybe_durable.clone_from(&entries);
             if wal.append(&entries).is_ok() {
-                model.durable.append(&mut model.perhaps);
+                model.durable.append(&mut model.maybe_durable);
             }
         }
         4 | 5 => {
@@ -82,9 +82,9 @@ fn step(random: &SimRandom, wal: &mut Wal, model: &mut Model, term: &mut Term) {
             let last = Index::new(keep as u64);
             wal.store.take_back(last);
             // Power may fail before or after: what is cut may be there or not, what is kept must be.
-            model.perhaps = model.durable.split_off(keep);
+            model.maybe_durable = model.durable.split_off(keep);
             if wal.cut_suffix(last).is_ok() {
-                model.perhaps.clear();
+                model.maybe_durable.clear();
             }
         }
         _ => {
@@ -96,13 +96,13 @@ fn step(random: &SimRandom, wal: &mut Wal, model: &mut Model, term: &mut Term) {
 fn check(wal: &Wal, model: &mut Model) {
     let found = wal.store.entries(Index::new(1), Index::new(u64::MAX), usize::MAX).unwrap_or_default();
     let found: Vec<RawEntry> = found.into_iter().map(|(_, entry)| entry).collect();
-    let all: Vec<RawEntry> = model.durable.iter().chain(&model.perhaps).cloned().collect();
+    let all: Vec<RawEntry> = model.durable.iter().chain(&model.maybe_durable).cloned().collect();
     assert!(found.len() >= model.durable.len(), "what was acknowledged is there");
     assert_eq!(found[..], all[..found.len()], "and is what it was");
     let head = wal.store.head();
     assert!(head.index.get() <= model.committed as u64, "what is noted as committed never runs ahead");
     model.durable = found;
-    model.perhaps.clear();
+    model.maybe_durable.clear();
     if model.committed > 0 {
         wal.store.commit(Index::new(model.committed as u64)).expect("it is durable");
     }

@@ -71,13 +71,13 @@ impl Segment {
     }
 
     /// Where to start reading for this event.
-    fn place(&self, event: EventId) -> u64 {
+    fn offset_of_event(&self, event: EventId) -> u64 {
         let after = self.marks.partition_point(|mark| mark.event <= event);
         after.checked_sub(1).map_or(SEGMENT_HEADER as u64, |at| self.marks[at].offset)
     }
 
     /// Where to start reading for this entry.
-    pub(super) fn place_of(&self, index: Index) -> u64 {
+    pub(super) fn offset_of_entry(&self, index: Index) -> u64 {
         let after = self.marks.partition_point(|mark| mark.index <= index);
         after.checked_sub(1).map_or(SEGMENT_HEADER as u64, |at| self.marks[at].offset)
     }
@@ -271,7 +271,7 @@ impl Store {
             && segment.before.event <= after
         {
             let source = Source::File(Arc::clone(&segment.file));
-            let reader = Reader::new(source, segment.place(after.next()), segment.used, self.check);
+            let reader = Reader::new(source, segment.offset_of_event(after.next()), segment.used, self.check);
             return Ok(Location::Segment { path: segment.path.clone(), reader, until: view.head.event });
         }
         let archived = view.archived.partition_point(|archived| archived.end.event <= after);
@@ -317,8 +317,8 @@ fn collect(
         };
         let events = frame.events().map_err(|why| damaged(offset, &why))?;
         let first = frame.header.first;
-        for (place, event) in events.into_iter().enumerate() {
-            let id = first.plus(place as u64);
+        for (position, event) in events.into_iter().enumerate() {
+            let id = first.plus(position as u64);
             if id > after && id <= until && records.len() < max {
                 if id != records.last().map_or(after, |last| last.id).next() {
                     return Err(damaged(offset, "its events do not follow those before"));

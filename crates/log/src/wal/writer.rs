@@ -52,7 +52,7 @@ pub(super) struct Queue {
     busy: Option<Instant>,
     pub(super) open: bool,
     /// Whether the writer waits for disk space.
-    pub(super) patient: bool,
+    pub(super) waits_for_space: bool,
 }
 
 pub(super) enum Job {
@@ -78,7 +78,7 @@ impl Shared {
     /// An empty queue, for a writer thread or task.
     pub(super) fn new(is_task: bool, on_fatal: Fatal) -> Self {
         Self {
-            queue: Mutex::new(Queue { jobs: VecDeque::new(), busy: None, open: true, patient: true }),
+            queue: Mutex::new(Queue { jobs: VecDeque::new(), busy: None, open: true, waits_for_space: true }),
             wake: Condvar::new(),
             task: is_task.then(Notify::new),
             on_fatal: Mutex::new(Some(on_fatal)),
@@ -185,17 +185,19 @@ impl Writer {
             if self.shared.task.is_some() && !lag.is_zero() {
                 tokio::time::sleep(lag).await;
             }
-            let (result, owed) = match step {
-                Step::Append(entries, owed) => (self.patiently(|wal| wal.append(&entries)).await, owed),
+            let (result, callbacks) = match step {
+                Step::Append(entries, callbacks) => {
+                    (self.retry_while_full(|wal| wal.append(&entries)).await, callbacks)
+                }
                 Step::Cut(last, done) => {
-                    let result = match self.patiently(|wal| wal.save_truncated(last)).await {
-                        Ok(()) => self.patiently(|wal| wal.cut_suffix(last)).await,
+                    let result = match self.retry_while_full(|wal| wal.save_truncated(last)).await {
+                        Ok(()) => self.retry_while_full(|wal| wal.cut_suffix(last)).await,
                         Err(error) => Err(error),
                     };
                     (result, vec![done])
                 }
                 Step::Vote(vote, done) => {
-                    let result = self.patiently(|wal| wal.save_vote(vote)).await;
+                    let result = self.retry_while_full(|wal| wal.save_vote(vote)).await;
                     if result.is_ok() {
                         self.promised.send_replace(vote);
                     }
@@ -205,12 +207,12 @@ impl Writer {
             };
             match result {
                 Ok(()) => {
-                    self.note_sync(!owed.is_empty());
+                    self.note_sync(!callbacks.is_empty());
                     self.note_space(self.wal.is_short());
                     self.durable.send_replace(self.wal.tail().index);
-                    owed.into_iter().for_each(|done| done(Ok(())));
+                    callbacks.into_iter().for_each(|done| done(Ok(())));
                 }
-                Err(error) => return self.stop(error, owed),
+                Err(error) => return self.stop(error, callbacks),
             }
         }
         drop(guard);
@@ -225,7 +227,7 @@ impl Writer {
 
     /// Retries while the disk is full, until the log is closed.
     #[allow(clippy::await_holding_lock, reason = "it is given to the wait, which lets go of it")]
-    async fn patiently(
+    async fn retry_while_full(
         &mut self,
         mut write: impl FnMut(&mut Wal) -> Result<(), GroupError>,
     ) -> Result<(), GroupError> {
@@ -238,7 +240,7 @@ impl Writer {
                     }
                     self.note_space(true);
                     let mut queue = self.shared.lock();
-                    if !queue.open || !queue.patient {
+                    if !queue.open || !queue.waits_for_space {
                         return Err(GroupError::NoSpace(error));
                     }
                     // The disk has responded.
@@ -262,8 +264,8 @@ impl Writer {
     }
 
     /// Reports how long the write took.
-    fn note_sync(&self, was_asked: bool) {
-        let Some(took) = self.shared.busy().filter(|_| was_asked) else { return };
+    fn note_sync(&self, was_requested: bool) {
+        let Some(took) = self.shared.busy().filter(|_| was_requested) else { return };
         if took > limits::DISK_STALL_THRESHOLD.into() {
             tracing::warn!(ms = took.as_millis(), "slow fsync on the disk of the log");
         }
@@ -306,16 +308,16 @@ impl Writer {
             queue = shared.lock();
         }
         queue.busy = Some(Instant::now());
-        let (mut all, mut owed, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut all, mut callbacks, mut bytes) = (Vec::new(), Vec::new(), 0);
         loop {
             match queue.jobs.pop_front() {
                 Some(Job::Append { entries, done }) => {
                     bytes += entries.iter().map(|entry| entry.payload.len()).sum::<usize>();
                     all.extend(entries);
-                    owed.push(done);
+                    callbacks.push(done);
                     let more = matches!(queue.jobs.front(), Some(Job::Append { .. }));
                     if !more || bytes > GROUP_BYTES {
-                        return Some(Step::Append(all, owed));
+                        return Some(Step::Append(all, callbacks));
                     }
                 }
                 Some(Job::Cut { last, done }) => return Some(Step::Cut(last, done)),
@@ -326,13 +328,13 @@ impl Writer {
         }
     }
 
-    fn stop(self, error: GroupError, owed: Vec<OnDurable>) {
+    fn stop(self, error: GroupError, callbacks: Vec<OnDurable>) {
         let behind = {
             let mut queue = self.shared.lock();
             queue.open = false;
             std::mem::take(&mut queue.jobs)
         };
-        owed.into_iter().for_each(|done| done(Err(LogStopped)));
+        callbacks.into_iter().for_each(|done| done(Err(LogStopped)));
         behind.into_iter().for_each(|job| job.done()(Err(LogStopped)));
         match error {
             GroupError::Failed(error) => {
@@ -351,9 +353,9 @@ impl Drop for StopOnPanic {
     fn drop(&mut self) {
         let Ok(mut queue) = self.0.queue.lock() else { return };
         queue.open = false;
-        let owed = std::mem::take(&mut queue.jobs);
+        let callbacks = std::mem::take(&mut queue.jobs);
         drop(queue);
-        owed.into_iter().for_each(|job| job.done()(Err(LogStopped)));
+        callbacks.into_iter().for_each(|job| job.done()(Err(LogStopped)));
         if std::thread::panicking() {
             let source = std::io::Error::other("the writer of the log panicked");
             self.0.fail(&DiskError::new(holdfast_rt::Operation::Write, Path::new("log"), source));

@@ -135,7 +135,7 @@ pub struct Entry {
 
 impl Entry {
     /// A line without its chain. Long texts are truncated.
-    pub(super) fn new(seq: u64, at: Timestamp, seen: LogPosition, note: Note) -> Self {
+    pub(super) fn new(seq: u64, at: Timestamp, position: LogPosition, note: Note) -> Self {
         let Note { ended, actor, source, act, request, confirmation, code, outcome, reason, more } = note;
         Self {
             version: VERSION,
@@ -144,9 +144,9 @@ impl Entry {
             ended,
             actor: bounded(actor),
             source: source.map(bounded),
-            node: seen.node,
-            epoch: seen.epoch,
-            last_event: seen.event,
+            node: position.node,
+            epoch: position.epoch,
+            last_event: position.event,
             act: act.map(bounded),
             request: AuditRequest { path: bounded(request.path), ..request },
             confirmation,

@@ -42,17 +42,17 @@ impl Head {
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Option<Self> {
         let content = disk.read(&dir.join(NAME)).ok()?;
         let text = std::str::from_utf8(content.get(..LENGTH)?).ok()?;
-        let (noted, sum) = text.trim_end().rsplit_once(' ')?;
-        if hex::encode(Sha256::digest(noted)) != sum {
+        let (record, sum) = text.trim_end().rsplit_once(' ')?;
+        if hex::encode(Sha256::digest(record)) != sum {
             return None;
         }
-        let noted: Noted = serde_json::from_str(noted).ok().filter(|noted: &Noted| noted.v == VERSION)?;
-        let before = match noted.before {
+        let record: Noted = serde_json::from_str(record).ok().filter(|record: &Noted| record.v == VERSION)?;
+        let before = match record.before {
             Some(before) => Some(hex::decode(&before)?),
             None => None,
         };
-        let start = Start { first: noted.first, before, lost: noted.lost };
-        Some(Self { start, entries: noted.last, chain: hex::decode(&noted.chain)? })
+        let start = Start { first: record.first, before, lost: record.lost };
+        Some(Self { start, entries: record.last, chain: hex::decode(&record.chain)? })
     }
 
     /// Writes the file without a sync.
@@ -80,7 +80,7 @@ impl Head {
 
     fn text(&self) -> String {
         let Self { start, entries, chain } = *self;
-        let noted = Noted {
+        let record = Noted {
             v: VERSION,
             first: start.first,
             before: start.before.map(hex::encode),
@@ -88,8 +88,8 @@ impl Head {
             last: entries,
             chain: hex::encode(chain),
         };
-        let noted = serde_json::to_string(&noted).expect("it is plain data");
-        let sum = hex::encode(Sha256::digest(&noted));
-        format!("{:<width$}\n", format!("{noted} {sum}"), width = LENGTH - 1)
+        let record = serde_json::to_string(&record).expect("it is plain data");
+        let sum = hex::encode(Sha256::digest(&record));
+        format!("{:<width$}\n", format!("{record} {sum}"), width = LENGTH - 1)
     }
 }

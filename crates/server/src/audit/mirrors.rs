@@ -24,16 +24,16 @@ struct Mirror {
 
 impl Mirrors {
     /// Stores the lines of a journal that follow the line `after`.
-    pub(crate) fn note(&self, node: NodeId, after: u64, piece: &JournalPage, now: Timestamp) {
+    pub(crate) fn note(&self, node: NodeId, after: u64, page: &JournalPage, now: Timestamp) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let mirror = all.entry(node).or_default();
         mirror.read = now;
         if after > mirror.to || mirror.rows.is_empty() {
             *mirror = Mirror { from: after, to: after, rows: VecDeque::new(), read: now };
         }
-        let fresh = piece.rows.iter().filter(|row| row.seq > mirror.to).cloned();
+        let fresh = page.rows.iter().filter(|row| row.seq > mirror.to).cloned();
         mirror.rows.extend(fresh.collect::<Vec<_>>());
-        mirror.to = mirror.to.max(piece.reached);
+        mirror.to = mirror.to.max(page.reached);
         while mirror.rows.len() > JOURNAL_CACHED_LINES_MAX {
             mirror.from = mirror.rows.pop_front().map_or(mirror.from, |row| row.seq);
         }
@@ -53,7 +53,7 @@ impl Mirrors {
             return Some((JournalPage { reached: seq, ..JournalPage::default() }, mirror.to, mirror.read));
         }
         let rows = mirror.rows.iter().filter(|row| row.seq > seq && filter.fits(row));
-        let piece = JournalPage {
+        let page = JournalPage {
             rows: rows.cloned().collect(),
             reached: mirror.to.max(seq),
             reached_event: mirror.rows.back().map_or(EventId::ZERO, |row| row.last_event),
@@ -61,6 +61,6 @@ impl Mirrors {
             end: mirror.to,
             cut: false,
         };
-        Some((piece, mirror.to, mirror.read))
+        Some((page, mirror.to, mirror.read))
     }
 }

@@ -70,8 +70,8 @@ pub(super) fn missing(disk: &dyn Disk, dir: &Path, in_use: &Start) -> Result<u64
     let sealed = sealed(disk, dir)?;
     let all = || sealed.iter().map(|sealed| &sealed.start).chain([in_use]);
     let lost = all().filter_map(|start| Some((start.lost?, start.first)));
-    let is_back = |line: u64| all().any(|start| start.first == line);
-    Ok(lost.filter(|(line, _)| !is_back(*line)).map(|(line, until)| until - line).sum())
+    let is_restored = |line: u64| all().any(|start| start.first == line);
+    Ok(lost.filter(|(line, _)| !is_restored(*line)).map(|(line, until)| until - line).sum())
 }
 
 /// The sealed segments, oldest first.
@@ -82,9 +82,9 @@ pub(super) fn sealed(disk: &dyn Disk, dir: &Path) -> Result<Vec<Sealed>, Journal
         Err(error) => return Err(error.into()),
     };
     let sealed = |name: &String| Some(Sealed { start: parse(name)?, path: dir.join(name) });
-    let mut found: Vec<Sealed> = names.iter().filter_map(sealed).collect();
-    found.sort();
-    Ok(found)
+    let mut segments: Vec<Sealed> = names.iter().filter_map(sealed).collect();
+    segments.sort();
+    Ok(segments)
 }
 
 /// The content of the current segment; empty if it is missing.
@@ -121,9 +121,9 @@ pub(super) fn read(
         let content = in_use(disk, &current)?;
         all = sealed(disk, dir)?;
         if all.last().map(|segment| segment.start.first) <= newest {
-            walk.in_use((&current, &content), head.as_ref(), each)?;
+            walk.in_use(&current, &content, head.as_ref(), each)?;
             walk.finish(head.as_ref());
-            return Ok(walk.found);
+            return Ok(walk.verified);
         }
     }
 }
@@ -140,26 +140,26 @@ fn has_later_group(rest: &[u8], seq: u64) -> bool {
 /// Reads segments along the hash chain.
 #[derive(Default)]
 pub(super) struct ChainReader {
-    pub(super) found: Verified,
+    pub(super) verified: Verified,
     /// The chain after the last line; none before a first line whose segment does not name it.
     before: Option<[u8; 32]>,
     /// Whether a segment was entered.
-    is_begun: bool,
+    is_started: bool,
 }
 
 impl ChainReader {
     /// Enters a segment and records the lines missing before it. Segments before the oldest one were moved away,
     /// unless its name says that lines were lost.
     pub(super) fn enter(&mut self, start: &Start) {
-        let next = self.found.entries + 1;
-        let lost = if self.is_begun { Some(next) } else { start.lost };
-        if !self.is_begun || start.first > next {
-            self.found.missing.extend(lost.map(|lost| lost..=start.first - 1));
+        let next = self.verified.entries + 1;
+        let lost = if self.is_started { Some(next) } else { start.lost };
+        if !self.is_started || start.first > next {
+            self.verified.missing.extend(lost.map(|lost| lost..=start.first - 1));
             self.before = if start.first == 1 { Some([0; 32]) } else { start.before };
-            self.found.entries = start.first.saturating_sub(1);
-            self.found.chain = self.before.unwrap_or_default();
+            self.verified.entries = start.first.saturating_sub(1);
+            self.verified.chain = self.before.unwrap_or_default();
         }
-        self.is_begun = true;
+        self.is_started = true;
     }
 
     /// Reads a sealed segment up to the start of the next one: a restored file may contain lines that the next
@@ -173,19 +173,20 @@ impl ChainReader {
     ) -> Result<(), JournalError> {
         self.enter(&segment.start);
         let until = next.filter(|next| next.start.lost.is_some()).map_or(u64::MAX, |next| next.start.first);
-        self.lines((&segment.path, &disk.read(&segment.path)?), Some(until), each)
+        self.lines(&segment.path, &disk.read(&segment.path)?, Some(until), each)
     }
 
     /// Reads the current segment and returns where it starts.
     pub(super) fn in_use(
         &mut self,
-        (path, content): (&Path, &[u8]),
+        path: &Path,
+        content: &[u8],
         head: Option<&Head>,
         each: impl FnMut(Entry),
     ) -> Result<Start, JournalError> {
         let start = self.start_of(content, head);
         self.enter(&start);
-        self.lines((path, content), None, each)?;
+        self.lines(path, content, None, each)?;
         Ok(start)
     }
 
@@ -193,8 +194,8 @@ impl ChainReader {
     /// first line tells.
     fn start_of(&self, content: &[u8], head: Option<&Head>) -> Start {
         let behind = Start {
-            first: self.found.entries + 1,
-            before: self.before.or((!self.is_begun).then_some([0; 32])),
+            first: self.verified.entries + 1,
+            before: self.before.or((!self.is_started).then_some([0; 32])),
             lost: None,
         };
         let line = content.split(|byte| *byte == b'\n').next().and_then(|line| entry::read(line).ok());
@@ -212,25 +213,26 @@ impl ChainReader {
 
     /// Records lines that are missing at the end.
     pub(super) fn finish(&mut self, head: Option<&Head>) {
-        let Some(head) = head.filter(|head| head.entries > self.found.entries) else { return };
-        self.found.missing.push(self.found.entries + 1..=head.entries);
-        (self.found.entries, self.found.chain) = (head.entries, head.chain);
+        let Some(head) = head.filter(|head| head.entries > self.verified.entries) else { return };
+        self.verified.missing.push(self.verified.entries + 1..=head.entries);
+        (self.verified.entries, self.verified.chain) = (head.entries, head.chain);
     }
 
     /// Reads the lines of one segment up to `until`. Only the last segment has no bound and may have a torn end.
     pub(super) fn lines(
         &mut self,
-        (path, content): (&Path, &[u8]),
+        path: &Path,
+        content: &[u8],
         until: Option<u64>,
         mut each: impl FnMut(Entry),
     ) -> Result<(), JournalError> {
-        self.found.length = 0;
+        self.verified.length = 0;
         let (mut rest, is_last) = (content, until.is_none());
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let (line, after) = rest.split_at(end + 1);
-            let seq = self.found.entries + 1;
+            let seq = self.verified.entries + 1;
             if until.is_some_and(|until| seq >= until) {
-                self.found.torn = 0;
+                self.verified.torn = 0;
                 return Ok(());
             }
             if is_last && line.contains(&0) && !has_later_group(after, seq) {
@@ -242,19 +244,19 @@ impl ChainReader {
                 return Err(damaged(format!("unexpected sequence number {}", entry.seq)));
             }
             // The first line after an unknown chain cannot be verified.
-            if self.found.first == 0 && self.before.is_some() {
-                self.found.first = seq;
+            if self.verified.first == 0 && self.before.is_some() {
+                self.verified.first = seq;
             }
-            (self.before, self.found.chain) = (Some(chain), chain);
-            self.found.entries = seq;
-            self.found.length += line.len() as u64;
+            (self.before, self.verified.chain) = (Some(chain), chain);
+            self.verified.entries = seq;
+            self.verified.length += line.len() as u64;
             each(entry);
             rest = after;
         }
-        self.found.torn = rest.len() as u64;
+        self.verified.torn = rest.len() as u64;
         // A restored copy may end anywhere, since the next segment says what was lost before it.
         if until == Some(u64::MAX) && !rest.is_empty() {
-            let seq = self.found.entries + 1;
+            let seq = self.verified.entries + 1;
             let why = "torn line in the middle of the file".to_owned();
             return Err(JournalError::Damaged { path: path.to_owned(), seq, why });
         }

@@ -15,7 +15,7 @@ use holdfast_types::{EventId, limits};
 pub(super) struct Verification {
     views: Views,
     at: EventId,
-    wrong: Option<String>,
+    decode_error: Option<String>,
 }
 
 impl Verification {
@@ -25,7 +25,7 @@ impl Verification {
         match codec::decode(record.id, record.epoch, &record.bytes) {
             Ok(envelope) => self.views.apply(&envelope),
             Err(error) => {
-                self.wrong.get_or_insert_with(|| error.to_string());
+                self.decode_error.get_or_insert_with(|| error.to_string());
             }
         }
     }
@@ -34,7 +34,7 @@ impl Verification {
     /// they are known to be wrong.
     pub(super) fn compare(mut self, core: &Core) -> Result<(), StepError> {
         let stopped = |name: &&str| self.views.quarantined(name).map(|why| why.fault.to_string());
-        if let Some(why) = self.wrong.clone().or_else(|| view::NAMES.iter().find_map(stopped)) {
+        if let Some(why) = self.decode_error.clone().or_else(|| view::NAMES.iter().find_map(stopped)) {
             return Err(StepError::new(&format!("not every restored event can be replayed: {why}")));
         }
         loop {

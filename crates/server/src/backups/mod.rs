@@ -40,7 +40,7 @@ const BACKUP_INTERVAL_MIN: DurationMs = DurationMs::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// A directory or `s3://BUCKET/PREFIX`.
-    pub place: String,
+    pub destination: String,
     /// Encrypts the backups.
     pub key: Key,
     /// Interval between backups.
@@ -89,12 +89,14 @@ impl Settings {
     /// # Errors
     /// What is wrong.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let length = self.place.chars().count();
+        let length = self.destination.chars().count();
         if length > limits::BACKUP_TEXT_CHARS {
             return Err(SettingsError::Long { length });
         }
-        if self.place.is_empty() || (self.place.contains("://") && !self.place.starts_with("file://")) {
-            Store::open(&self.place)?;
+        if self.destination.is_empty()
+            || (self.destination.contains("://") && !self.destination.starts_with("file://"))
+        {
+            Store::open(&self.destination)?;
         }
         let often = [("a backup", Some(self.every)), ("archiving", self.archive), ("a drill", self.drill)];
         for (what, given) in often {
@@ -126,7 +128,7 @@ pub struct Backups(Arc<Shared>);
 struct Shared {
     settings: Settings,
     now: Mutex<Status>,
-    asked: Notify,
+    requested: Notify,
 }
 
 /// The state of this process; it is not in the log.
@@ -141,12 +143,12 @@ struct Status {
 impl Backups {
     /// No backup is made before [`Backups::run`] runs.
     pub fn new(settings: Settings) -> Self {
-        Self(Arc::new(Shared { settings, now: Mutex::default(), asked: Notify::new() }))
+        Self(Arc::new(Shared { settings, now: Mutex::default(), requested: Notify::new() }))
     }
 
     /// Requests a backup as soon as possible.
     pub fn request(&self) {
-        self.0.asked.notify_one();
+        self.0.requested.notify_one();
     }
 
     /// The current state.
@@ -154,7 +156,7 @@ impl Backups {
         let now = self.0.now.lock();
         let failing = now.failing.iter().map(|(step, (why, at))| (*step, why.clone(), *at));
         Report {
-            place: self.0.settings.place.clone(),
+            place: self.0.settings.destination.clone(),
             archived: now.archived,
             failing: failing.collect(),
             busy: now.busy,
@@ -214,9 +216,9 @@ fn spawn_thread(worker: Worker, stop: CancellationToken) -> std::io::Result<ones
 mod tests {
     use super::*;
 
-    fn settings(place: &str) -> Settings {
+    fn settings(destination: &str) -> Settings {
         Settings {
-            place: place.into(),
+            destination: destination.into(),
             key: Key::new([1; 32]),
             every: limits::BACKUP_INTERVAL,
             keep: NonZeroUsize::MIN,
@@ -230,11 +232,11 @@ mod tests {
     #[test]
     fn distinguishes_invalid_settings_from_unreachable_store() {
         settings("/nowhere/at/all").check().expect("a disk that is not mounted is no mistake");
-        for (place, expected) in
+        for (destination, expected) in
             [("ftp://host/x", "invalid backup destination"), ("s3://", "invalid backup"), ("", "cannot use")]
         {
-            let error = settings(place).check().expect_err(place).to_string();
-            assert!(error.contains(expected), "{place}: {error}");
+            let error = settings(destination).check().expect_err(destination).to_string();
+            assert!(error.contains(expected), "{destination}: {error}");
         }
         let error = settings(&"x".repeat(500)).check().expect_err("too long").to_string();
         assert!(error.contains("500 characters"), "{error}");

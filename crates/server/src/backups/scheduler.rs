@@ -36,11 +36,11 @@ impl Retry {
 /// When the next backup and the next drill are due.
 fn due(
     backups: &Backups,
-    place: &str,
+    destination: &str,
     every: DurationMs,
     drill: Option<DurationMs>,
 ) -> (Timestamp, Option<Timestamp>) {
-    let made = backups.made.as_ref().filter(|made| made.place == place);
+    let made = backups.made.as_ref().filter(|made| made.place == destination);
     let backup = made.map_or(Timestamp::ZERO, |made| made.at.plus(every));
     let last = backups.drilled.as_ref().map(|drilled| drilled.at);
     let drill =
@@ -51,35 +51,35 @@ fn due(
 impl Worker {
     /// Makes backups and drills when they are due.
     pub(super) async fn schedule(&self) {
-        let (mut backup_rest, mut drill_rest) = (Retry::default(), Retry::default());
+        let (mut backup_retry, mut drill_retry) = (Retry::default(), Retry::default());
         let (mut reuse, mut requested) = (Reuse::Objects, false);
         loop {
             let settings = self.settings();
             let (backup, drill) =
-                due(&self.core.state().backups, &settings.place, settings.every, settings.drill);
+                due(&self.core.state().backups, &settings.destination, settings.every, settings.drill);
             // A requested backup that failed stays due.
-            let backup = if requested { backup_rest.until } else { backup.max(backup_rest.until) };
-            let drill = drill.map(|at| at.max(drill_rest.until)).filter(|at| *at < backup);
+            let backup = if requested { backup_retry.until } else { backup.max(backup_retry.until) };
+            let drill = drill.map(|at| at.max(drill_retry.until)).filter(|at| *at < backup);
             // A time that was recorded while the log's clock was ahead must not delay the next backup for long.
-            let most = settings.every.max(BACKUP_BACKOFF_MAX);
-            let wait = drill.unwrap_or(backup).since(self.core.now()).min(most);
+            let max_wait = settings.every.max(BACKUP_BACKOFF_MAX);
+            let wait = drill.unwrap_or(backup).since(self.core.now()).min(max_wait);
             let now = tokio::select! {
                 biased;
-                () = self.backups.0.asked.notified() => true,
+                () = self.backups.0.requested.notified() => true,
                 () = tokio::time::sleep(wait.into()) => false,
             };
             requested |= now;
             if drill.is_some() && !now {
                 let done = self.run_step(BackupStep::Drill, self.drill()).await.is_ok();
-                drill_rest.after(done, self.core.now());
+                drill_retry.after(done, self.core.now());
                 continue;
             }
             let made = self.run_step(BackupStep::Backup, self.make(reuse)).await;
             reuse = match &made {
-                Err(trouble) if trouble.damaged => Reuse::Nothing,
+                Err(error) if error.damaged => Reuse::Nothing,
                 _ => Reuse::Objects,
             };
-            backup_rest.after(made.is_ok(), self.core.now());
+            backup_retry.after(made.is_ok(), self.core.now());
             requested &= made.is_err();
             if made.is_ok() {
                 let pruned = self.run_step(BackupStep::Prune, self.prune()).await;
@@ -111,9 +111,9 @@ impl Worker {
                 self.record_success(step).await;
                 Ok(())
             }
-            Err(trouble) => {
-                self.record_failure(step, &trouble.why).await;
-                Err(trouble)
+            Err(error) => {
+                self.record_failure(step, &error.why).await;
+                Err(error)
             }
         }
     }
@@ -122,9 +122,9 @@ impl Worker {
         let (store, settings) = (self.store()?, self.settings());
         let newest = holdfast_backup::newest(&store, &settings.key, &self.cluster()?).await?;
         let state = self.core.state();
-        let before = state.backups.made.as_ref().filter(|made| made.place == settings.place);
+        let before = state.backups.made.as_ref().filter(|made| made.place == settings.destination);
         if let (None, Some(before)) = (newest, before) {
-            let (place, id) = (&settings.place, &before.id);
+            let (place, id) = (&settings.destination, &before.id);
             return Err(StepError::new(&format!(
                 "{place} had the backup {id} and is empty now: is it mounted? To start over, make the first backup by hand: holdfast cluster backup --to {place}"
             )));
@@ -137,7 +137,7 @@ impl Worker {
             done => done?,
         };
         tracing::info!(id = %done.id, event = %done.head.event, sent = done.sent.bytes, took = %done.took, "backed up");
-        let (id, place) = (done.id.to_string(), settings.place.clone());
+        let (id, place) = (done.id.to_string(), settings.destination.clone());
         Ok(Some(BackupNote::Made { id, place, event: done.head.event }))
     }
 
@@ -152,7 +152,7 @@ impl Worker {
     /// archiving continues.
     async fn drill(&self) -> Result<Option<BackupNote>, StepError> {
         let (worker, runtime, stop) = (self.clone(), Handle::current(), CancellationToken::new());
-        let _at_the_end = stop.clone().drop_guard();
+        let _cancel_on_drop = stop.clone().drop_guard();
         let work = move || runtime.block_on(stop.run_until_cancelled(worker.restore_to_scratch()));
         match tokio::task::spawn_blocking(work).await? {
             Some(done) => done.map(Some),
@@ -162,19 +162,19 @@ impl Worker {
 
     async fn restore_to_scratch(&self) -> Result<BackupNote, StepError> {
         let (store, settings) = (self.store()?, self.settings());
-        let mut proof = Verification::default();
+        let mut verification = Verification::default();
         let drilled = holdfast_backup::drill(
             &store,
             &settings.key,
             Arc::clone(&self.disk),
             &settings.scratch,
             &SystemClock,
-            |record| proof.add(record),
+            |record| verification.add(record),
         )
         .await?;
         // The hash chain covers all entries before this one.
         self.source.entries()?.seek(&drilled.head)?;
-        proof.compare(&self.core)?;
+        verification.compare(&self.core)?;
         tracing::info!(from = %drilled.from, event = %drilled.event, took = %drilled.took, "drilled");
         let (id, fingerprint) = (drilled.from.to_string(), drilled.fingerprint.to_string());
         Ok(BackupNote::Drilled { id, event: drilled.event, fingerprint })
@@ -207,12 +207,12 @@ mod tests {
 
     #[test]
     fn failing_step_backs_off() {
-        let (mut rest, now) = (Retry::default(), Timestamp::from_ms(1000));
-        rest.after(false, now);
-        assert_eq!(rest.until, now.plus(BACKUP_BACKOFF_MIN));
-        rest.after(false, now);
-        assert!(rest.until > now.plus(BACKUP_BACKOFF_MIN));
-        rest.after(true, now);
-        assert_eq!(rest.until, Timestamp::ZERO);
+        let (mut retry, now) = (Retry::default(), Timestamp::from_ms(1000));
+        retry.after(false, now);
+        assert_eq!(retry.until, now.plus(BACKUP_BACKOFF_MIN));
+        retry.after(false, now);
+        assert!(retry.until > now.plus(BACKUP_BACKOFF_MIN));
+        retry.after(true, now);
+        assert_eq!(retry.until, Timestamp::ZERO);
     }
 }

@@ -16,7 +16,7 @@ const BACKUP_FAILURE_REPEAT_INTERVAL: DurationMs = DurationMs::from_secs(3600);
 /// A step that fails again after a success is recorded again only after this time.
 const BACKUP_FAILURE_MIN_INTERVAL: DurationMs = DurationMs::from_secs(300);
 /// Maximum pause after a failed archive step, unless the interval is longer.
-const ARCHIVE_AGAIN: DurationMs = DurationMs::from_secs(10);
+const ARCHIVE_BACKOFF_MAX: DurationMs = DurationMs::from_secs(10);
 
 /// Makes the backups of one log.
 #[derive(Clone)]
@@ -38,7 +38,7 @@ pub(super) struct StepError {
 
 impl StepError {
     pub(super) fn of(error: &dyn Error) -> Self {
-        let mut why = holdfast_egress::whole(error);
+        let mut why = holdfast_egress::error_chain(error);
         // The error code of S3.
         if why.contains("RequestTimeTooSkewed") {
             why.insert_str(0, "a clock is wrong, this machine's or the store's: ");
@@ -59,9 +59,9 @@ impl<E: Error> From<E> for StepError {
 }
 
 /// The pause after this many failures in a row.
-pub(super) fn backoff(tries: u32, most: DurationMs) -> DurationMs {
+pub(super) fn backoff(tries: u32, max: DurationMs) -> DurationMs {
     let doubled = BACKUP_BACKOFF_MIN.as_ms() << tries.saturating_sub(1).min(16);
-    DurationMs::from_ms(doubled.min(most.as_ms()))
+    DurationMs::from_ms(doubled.min(max.as_ms()))
 }
 
 impl Worker {
@@ -91,7 +91,7 @@ impl Worker {
     }
 
     pub(super) fn store(&self) -> Result<Store, StepError> {
-        let store = Store::existing(&self.settings().place)?;
+        let store = Store::existing(&self.settings().destination)?;
         Ok(match self.settings().rate {
             Some(rate) => store.at_most(rate),
             None => store,
@@ -118,12 +118,12 @@ impl Worker {
                 }
                 // There is no first backup yet; its errors are reported by that step.
                 Ok(None) => every,
-                Err(trouble) => {
+                Err(error) => {
                     // Starts again from what the store has.
                     archiver = None;
                     tries += 1;
-                    self.record_failure(BackupStep::Archive, &trouble.why).await;
-                    backoff(tries, ARCHIVE_AGAIN.max(every))
+                    self.record_failure(BackupStep::Archive, &error.why).await;
+                    backoff(tries, ARCHIVE_BACKOFF_MAX.max(every))
                 }
             };
             tokio::time::sleep(wait.into()).await;
@@ -190,9 +190,9 @@ mod tests {
         let at = Timestamp::from_ms(1_000_000);
         let last = |over| BackupFailed { why: String::new(), at, over };
         assert!(should_record(None, at));
-        let goes_on = last(None);
-        assert!(!should_record(Some(&goes_on), at.plus(DurationMs::from_secs(3599))));
-        assert!(should_record(Some(&goes_on), at.plus(BACKUP_FAILURE_REPEAT_INTERVAL)));
+        let ongoing = last(None);
+        assert!(!should_record(Some(&ongoing), at.plus(DurationMs::from_secs(3599))));
+        assert!(should_record(Some(&ongoing), at.plus(BACKUP_FAILURE_REPEAT_INTERVAL)));
         let over = at.plus(DurationMs::from_secs(10));
         let again = last(Some(over));
         assert!(!should_record(Some(&again), over.plus(DurationMs::from_secs(299))));
@@ -204,6 +204,6 @@ mod tests {
         let waits: Vec<u64> = (1..=12).map(|tries| backoff(tries, BACKUP_BACKOFF_MAX).as_ms()).collect();
         assert_eq!(waits[..4], [1000, 2000, 4000, 8000]);
         assert_eq!(waits[11], BACKUP_BACKOFF_MAX.as_ms());
-        assert_eq!(backoff(u32::MAX, ARCHIVE_AGAIN), ARCHIVE_AGAIN);
+        assert_eq!(backoff(u32::MAX, ARCHIVE_BACKOFF_MAX), ARCHIVE_BACKOFF_MAX);
     }
 }

@@ -3,7 +3,7 @@
 use holdfast_log::Clocks;
 use holdfast_types::{DurationMs, NodeId, Timestamp, limits};
 
-const PAGE: &str = "check each machine's clock with `timedatectl`";
+const HINT: &str = "check each machine's clock with `timedatectl`";
 
 /// The problem with the clock of a member.
 pub(crate) fn trouble(clocks: &Clocks, node: NodeId) -> Option<String> {
@@ -21,10 +21,10 @@ pub(crate) fn warning(clocks: &Clocks) -> Option<String> {
     if clocks.is_off {
         let own = clocks.time.map(|time| clocks.own.as_ms().wrapping_sub(time.as_ms()).cast_signed());
         let how = own.and_then(how).unwrap_or_else(|| "out of sync with".to_owned());
-        return Some(format!("the clock of this member is {how} the others, so it cannot lead; {PAGE}"));
+        return Some(format!("the clock of this member is {how} the others, so it cannot lead; {HINT}"));
     }
     let is_apart = !clocks.agree && apart();
-    is_apart.then(|| format!("the members' clocks differ, and no majority of them agrees; {PAGE}"))
+    is_apart.then(|| format!("the members' clocks differ, and no majority of them agrees; {HINT}"))
 }
 
 /// The warning that the log's time is ahead of the clocks.
@@ -32,7 +32,7 @@ pub(crate) fn of_log(ahead: Option<DurationMs>) -> Option<String> {
     let ahead = ahead?.roughly();
     Some(format!(
         "the log's time is {ahead} ahead of the clocks: it was written with a wrong clock and is corrected \
-         once the clocks agree; {PAGE}"
+         once the clocks agree; {HINT}"
     ))
 }
 
@@ -45,8 +45,8 @@ pub(crate) fn of(clocks: &Clocks, node: NodeId) -> Timestamp {
 /// None for a difference within the limit.
 fn how(ahead: i64) -> Option<String> {
     let apart = DurationMs::from_ms(ahead.unsigned_abs());
-    let way = if ahead > 0 { "ahead of" } else { "behind" };
-    (apart > limits::CLOCK_SKEW_MAX).then(|| format!("{} {way}", apart.roughly()))
+    let direction = if ahead > 0 { "ahead of" } else { "behind" };
+    (apart > limits::CLOCK_SKEW_MAX).then(|| format!("{} {direction}", apart.roughly()))
 }
 
 #[cfg(test)]

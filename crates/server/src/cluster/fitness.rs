@@ -22,8 +22,8 @@ impl Cluster {
     /// that need them.
     pub(crate) async fn report_fitness(self, core: Core, shutdown: CancellationToken) {
         loop {
-            let is_closed = core.key_error().await.is_some();
-            self.log().note_unfit(Unfit::KEYS, is_closed);
+            let lacks_key = core.key_error().await.is_some();
+            self.log().note_unfit(Unfit::KEYS, lacks_key);
             if shutdown.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_none() {
                 return;
             }
@@ -43,7 +43,7 @@ impl Cluster {
             log.unfit().has(Unfit::DISK)
         } else {
             log.peer_health().get(&node).is_some_and(|checked| {
-                checked.asked.elapsed() < Duration::from(MEMBER_LIST_TTL)
+                checked.requested_at.elapsed() < Duration::from(MEMBER_LIST_TTL)
                     && checked.health.unfit.has(Unfit::DISK)
             })
         };
@@ -61,8 +61,8 @@ impl Cluster {
         to: NodeId,
         why: Vec<u8>,
     ) -> Result<HandedOver, TransportError> {
-        let (ask, timeout) = (RpcRequest::HandOver { to, why }, Duration::from(LEADER_TRANSFER_TIMEOUT));
-        match self.call(leader.node, &leader.member, &ask, timeout + timeout / 2).await? {
+        let (request, timeout) = (RpcRequest::HandOver { to, why }, Duration::from(LEADER_TRANSFER_TIMEOUT));
+        match self.call(leader.node, &leader.member, &request, timeout + timeout / 2).await? {
             RpcResponse::HandedOver { epoch, gap_ms } => {
                 Ok(HandedOver { epoch, gap: Duration::from_millis(gap_ms) })
             }

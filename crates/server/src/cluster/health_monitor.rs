@@ -12,9 +12,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// Checks without a leader before that is reported: a new leader has no answers yet.
 const MIN_CHECKS: u8 = 3;
 /// A member that lacks more entries than this is behind; the alert `HoldfastReplicationLag` uses the same number.
-const BEHIND: u64 = 1000;
+const BEHIND_ENTRIES: u64 = 1000;
 /// A member has caught up when it lacks at most this many entries.
-const CAUGHT_UP: u64 = 100;
+const CAUGHT_UP_ENTRIES: u64 = 100;
 
 /// A change in the cluster's health.
 #[derive(Debug, PartialEq, Eq)]
@@ -45,8 +45,8 @@ impl Cluster {
         while shutdown.run_until_cancelled(tokio::time::sleep(interval)).await.is_some() {
             interval = INTERVAL;
             let status = self.log().status();
-            for news in monitor.check(&status) {
-                log_change(&self, &status, &news);
+            for change in monitor.check(&status) {
+                log_change(&self, &status, &change);
             }
         }
     }
@@ -60,8 +60,8 @@ impl Monitor {
             let leader = heard_leader(status);
             self.checks_without_leader =
                 if leader.is_some() { 0 } else { self.checks_without_leader.saturating_add(1) };
-            let is_sure = leader.is_some() || self.checks_without_leader >= MIN_CHECKS;
-            if is_sure && self.leader.replace(leader) != Some(leader) {
+            let is_confirmed = leader.is_some() || self.checks_without_leader >= MIN_CHECKS;
+            if is_confirmed && self.leader.replace(leader) != Some(leader) {
                 changes.push(HealthChange::Leads(leader));
             }
         }
@@ -69,9 +69,9 @@ impl Monitor {
         self.behind.retain(|node| status.matched.contains_key(node));
         for (node, stored) in &status.matched {
             let missing = status.committed.get().saturating_sub(stored.get());
-            if missing > BEHIND && self.behind.insert(*node) {
+            if missing > BEHIND_ENTRIES && self.behind.insert(*node) {
                 changes.push(HealthChange::Behind(*node, missing));
-            } else if missing <= CAUGHT_UP && self.behind.remove(node) {
+            } else if missing <= CAUGHT_UP_ENTRIES && self.behind.remove(node) {
                 changes.push(HealthChange::CaughtUp(*node));
             }
         }
@@ -82,7 +82,7 @@ impl Monitor {
 /// The leader, if it was heard here or a majority answered it lately.
 fn heard_leader(status: &Status) -> Option<NodeId> {
     let is_alone = status.voters.iter().eq([&status.own]);
-    let is_heard = status.heard.is_some_and(|heard| heard < Duration::from(MEMBER_LIST_TTL));
+    let is_heard = status.last_contact.is_some_and(|heard| heard < Duration::from(MEMBER_LIST_TTL));
     status.leader.filter(|_| is_alone || is_heard)
 }
 
@@ -107,34 +107,34 @@ mod tests {
     /// Member 1 of three, which leads and was answered so long ago.
     fn leads(heard: Duration) -> Status {
         let heard = Some(heard);
-        Status { heard, ..status(&[1, 2, 3], &[], &[(1, 9), (2, 9), (3, 9)]) }
+        Status { last_contact: heard, ..status(&[1, 2, 3], &[], &[(1, 9), (2, 9), (3, 9)]) }
     }
 
     #[test]
     fn quorum_loss_and_recovery_are_each_reported_once() {
         let (now, long_ago) = (Duration::ZERO, Duration::from(MEMBER_LIST_TTL));
-        let mut standing = Monitor::default();
-        assert_eq!(standing.check(&leads(now)), [HealthChange::Leads(Some(id(1)))]);
-        assert_eq!(standing.check(&leads(now)), []);
+        let mut monitor = Monitor::default();
+        assert_eq!(monitor.check(&leads(now)), [HealthChange::Leads(Some(id(1)))]);
+        assert_eq!(monitor.check(&leads(now)), []);
         for _ in 1..MIN_CHECKS {
-            assert_eq!(standing.check(&leads(long_ago)), [], "it may be for a moment");
+            assert_eq!(monitor.check(&leads(long_ago)), [], "it may be for a moment");
         }
-        assert_eq!(standing.check(&leads(long_ago)), [HealthChange::Leads(None)]);
-        assert_eq!(standing.check(&Status { leader: None, ..leads(now) }), [], "nobody leads, still");
+        assert_eq!(monitor.check(&leads(long_ago)), [HealthChange::Leads(None)]);
+        assert_eq!(monitor.check(&Status { leader: None, ..leads(now) }), [], "nobody leads, still");
         assert_eq!(
-            standing.check(&Status { leader: Some(id(2)), ..leads(now) }),
+            monitor.check(&Status { leader: Some(id(2)), ..leads(now) }),
             [HealthChange::Leads(Some(id(2)))]
         );
-        assert_eq!(standing.check(&leads(now)), [HealthChange::Leads(Some(id(1)))]);
+        assert_eq!(monitor.check(&leads(now)), [HealthChange::Leads(Some(id(1)))]);
     }
 
     #[test]
     fn new_leader_without_responses_yet_raises_no_alert() {
-        let mut standing = Monitor::default();
+        let mut monitor = Monitor::default();
         let follows = Status { leader: Some(id(2)), ..leads(Duration::ZERO) };
-        assert_eq!(standing.check(&follows), [HealthChange::Leads(Some(id(2)))]);
-        assert_eq!(standing.check(&Status { heard: None, ..leads(Duration::ZERO) }), []);
-        assert_eq!(standing.check(&leads(Duration::ZERO)), [HealthChange::Leads(Some(id(1)))]);
+        assert_eq!(monitor.check(&follows), [HealthChange::Leads(Some(id(2)))]);
+        assert_eq!(monitor.check(&Status { last_contact: None, ..leads(Duration::ZERO) }), []);
+        assert_eq!(monitor.check(&leads(Duration::ZERO)), [HealthChange::Leads(Some(id(1)))]);
     }
 
     #[test]
@@ -144,13 +144,13 @@ mod tests {
 
     #[test]
     fn lagging_member_is_reported_until_caught_up() {
-        let mut standing = Monitor::default();
-        standing.check(&leads(Duration::ZERO));
+        let mut monitor = Monitor::default();
+        monitor.check(&leads(Duration::ZERO));
         let mut at = |stored: u64| {
             let mut status = leads(Duration::ZERO);
             status.committed = Index::new(5000);
             status.matched = [(id(1), 5000), (id(2), stored)].map(|(id, at)| (id, Index::new(at))).into();
-            standing.check(&status)
+            monitor.check(&status)
         };
         assert_eq!(at(4000), []);
         assert_eq!(at(3999), [HealthChange::Behind(id(2), 1001)]);
@@ -159,16 +159,16 @@ mod tests {
         assert_eq!(at(4900), [HealthChange::CaughtUp(id(2))]);
         assert_eq!(at(4899), []);
         assert_eq!(at(0), [HealthChange::Behind(id(2), 5000)]);
-        assert_eq!(standing.check(&leads(Duration::ZERO)), [HealthChange::CaughtUp(id(2))]);
+        assert_eq!(monitor.check(&leads(Duration::ZERO)), [HealthChange::CaughtUp(id(2))]);
     }
 
     #[test]
     fn former_leader_does_not_report_member_caught_up() {
-        let mut standing = Monitor::default();
+        let mut monitor = Monitor::default();
         let mut far = leads(Duration::ZERO);
         far.committed = Index::new(5000);
-        assert_eq!(standing.check(&far).len(), 4, "who leads, and three that are behind");
+        assert_eq!(monitor.check(&far).len(), 4, "who leads, and three that are behind");
         let follows = Status { leader: Some(id(2)), matched: [].into(), ..far };
-        assert_eq!(standing.check(&follows), [HealthChange::Leads(Some(id(2)))]);
+        assert_eq!(monitor.check(&follows), [HealthChange::Leads(Some(id(2)))]);
     }
 }

@@ -160,8 +160,9 @@ pub async fn join(
     let log = data_dir.join("log");
     if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log)? {
         let joined = Settings::load(data_dir)?.is_some_and(|settings| settings.joined);
-        let same = Identity::load(data_dir, &cluster, node)?
-            .is_some_and(|identity| identity.fingerprint().is_ok_and(|print| print == invitation.authority));
+        let same = Identity::load(data_dir, &cluster, node)?.is_some_and(|identity| {
+            identity.fingerprint().is_ok_and(|fingerprint| fingerprint == invitation.authority)
+        });
         return if joined && same {
             Ok(Joined { cluster, node, before: true })
         } else {
@@ -274,11 +275,11 @@ impl Cluster {
             Actor::Token(token) => Some(token),
             Actor::System | Actor::Node(_) | Actor::Person(_) => None,
         };
-        let found = state.token_hashes.get(&hash).copied().or_else(used);
+        let token_id = state.token_hashes.get(&hash).copied().or_else(used);
         let is_for_members = |id: &holdfast_types::TokenId| {
             state.tokens.get(id).is_some_and(|token| token.role == Role::MemberJoin && token.hash == hash)
         };
-        let join = found.filter(is_for_members).ok_or_else(|| refused(unknown))?;
+        let join = token_id.filter(is_for_members).ok_or_else(|| refused(unknown))?;
         let Join { name, peer, api, votes, request, .. } = params;
         let name = name.parse().map_err(|error| refused(&format!("invalid name {name:?}: {error}")))?;
         let command = Command::Cluster(ClusterCommand::AdmitMember {
@@ -322,19 +323,19 @@ mod tests {
         let invitation = || Invitation { secret: Secret::make(&OsRandom), authority: [0; 32] };
         let (one, other) = (invitation(), invitation());
         let named = |name: &str| Settings { name: name.to_owned(), ..Settings::default() };
-        let ask = |settings: &Settings, invitation: &Invitation| {
+        let request_id = |settings: &Settings, invitation: &Invitation| {
             pending(dir.path(), settings, true, invitation).expect("kept")
         };
-        let first = ask(&named("one"), &one);
-        assert_eq!(ask(&named("one"), &one), first);
+        let first = request_id(&named("one"), &one);
+        assert_eq!(request_id(&named("one"), &one), first);
         let file = dir.path().join(FILE);
         let early = RequestId::from_parts(holdfast_types::Timestamp::ZERO, 1).to_string();
         let kept = std::fs::read_to_string(&file).expect("kept").replace(&first.to_string(), &early);
         std::fs::write(&file, kept).expect("written");
-        let first = ask(&named("one"), &one);
+        let first = request_id(&named("one"), &one);
         assert!(first.time() > holdfast_types::Timestamp::ZERO, "the clock was wrong when it was made");
-        let renamed = ask(&named("two"), &one);
+        let renamed = request_id(&named("two"), &one);
         assert_ne!(renamed, first, "it was refused for its name, say");
-        assert_ne!(ask(&named("two"), &other), renamed);
+        assert_ne!(request_id(&named("two"), &other), renamed);
     }
 }

@@ -75,26 +75,26 @@ impl Cluster {
         configured: Vec<HostName>,
         shutdown: CancellationToken,
     ) {
-        let mut reshaped = core.relevant_changes();
+        let mut changes = core.relevant_changes();
         while !shutdown.is_cancelled() {
             self.reserve_names(&core, &configured);
-            let mut worked = false;
+            let mut progressed = false;
             if core.leads() {
                 let input = self.membership_input();
-                let nearer = reconcile_members(self.log(), &core, &input);
-                match shutdown.run_until_cancelled(nearer).await {
-                    Some(made) => worked = made,
+                let reconcile = reconcile_members(self.log(), &core, &input);
+                match shutdown.run_until_cancelled(reconcile).await {
+                    Some(made) => progressed = made,
                     None => return,
                 }
             } else if shutdown.run_until_cancelled(announce_address(&self)).await.is_none() {
                 return;
             }
-            if worked {
+            if progressed {
                 continue;
             }
             tokio::select! {
                 _ = tokio::time::sleep(TICK) => {}
-                changed = reshaped.changed() => if changed.is_err() { return },
+                changed = changes.changed() => if changed.is_err() { return },
                 () = shutdown.cancelled() => return,
             }
         }
@@ -138,8 +138,9 @@ async fn record_founder(node: NodeId, core: &Core, input: &MembershipInput) {
     }
     // Members may have been admitted meanwhile.
     let (state, recovered) = (core.state(), input.recovered_at.is_some());
-    let is_begun = !recovered && state.members.values().any(Declared::is_present);
-    if let Some(member) = input.founder.clone().filter(|_| !is_begun && !state.members.contains_key(&node)) {
+    let is_founded = !recovered && state.members.values().any(Declared::is_present);
+    if let Some(member) = input.founder.clone().filter(|_| !is_founded && !state.members.contains_key(&node))
+    {
         write(core, Command::Cluster(ClusterCommand::FoundMember { node, member, recovered })).await;
     }
 }
@@ -166,8 +167,8 @@ async fn write(core: &Core, command: Command) {
 /// Members of the log, present and removed, without those of the cluster from which this one was recovered.
 fn declared(core: &Core, recovered_at: Option<u64>) -> BTreeMap<NodeId, Declared> {
     let state = core.state();
-    let is_of_this = |member: &Declared| recovered_at.is_none_or(|event| member.admitted.get() > event);
-    let members = state.members.iter().filter(|(_, member)| is_of_this(member));
+    let is_current = |member: &Declared| recovered_at.is_none_or(|event| member.admitted.get() > event);
+    let members = state.members.iter().filter(|(_, member)| is_current(member));
     members.map(|(node, member)| (*node, member.clone())).collect()
 }
 
@@ -205,7 +206,7 @@ fn next_change(
         let has = |node: &NodeId| status.matched.get(node).map_or(0, |at| at.get());
         // A leader that stepped down during a membership change has left it half done.
         if member.votes
-            && !status.firm.contains(node)
+            && !status.stable_voters.contains(node)
             && has(node) + MAX_LAG >= has(&status.own)
             && has(node) > 0
         {
@@ -253,18 +254,18 @@ async fn announce_address(cluster: &Cluster) {
     let (status, leader) = (cluster.log().status(), cluster.leader());
     let mut messages = Vec::new();
     for (node, member) in cluster.new_addresses() {
-        let (to, ask): (Vec<NodeId>, RpcRequest) = if node == own {
+        let (to, request): (Vec<NodeId>, RpcRequest) = if node == own {
             (status.members.keys().copied().collect(), RpcRequest::Moved { node, member })
         } else {
             (leader.iter().map(|leader| leader.node).collect(), RpcRequest::HasMoved { node, member })
         };
         let to = to.into_iter().filter(|to| *to != own && *to != node);
-        messages.extend(to.map(|to| (to, ask.clone())));
+        messages.extend(to.map(|to| (to, request.clone())));
     }
     let status = &status;
-    let sent = messages.iter().map(|(to, ask)| async move {
+    let sent = messages.iter().map(|(to, request)| async move {
         let Some(member) = status.members.get(to) else { return };
-        if let Err(error) = cluster.call(*to, member, ask, timeout).await {
+        if let Err(error) = cluster.call(*to, member, request, timeout).await {
             tracing::debug!(%to, %error, "a new address could not be sent to a member");
         }
     });
@@ -303,12 +304,12 @@ pub(super) mod tests {
             leader: Some(id(1)),
             term: Term::new(1),
             voters: voters.iter().map(|number| id(*number)).collect(),
-            firm: voters.iter().map(|number| id(*number)).collect(),
+            stable_voters: voters.iter().map(|number| id(*number)).collect(),
             members: all.map(|number| (id(*number), member(&format!("m{number}")))).collect(),
             matched: matched.iter().map(|(number, at)| (id(*number), Index::new(*at))).collect(),
             own: id(1),
             quorum_silent: None,
-            heard: None,
+            last_contact: None,
             epoch: holdfast_types::Epoch::new(1),
             committed: Index::new(9),
             event: EventId::new(9),
@@ -345,7 +346,7 @@ pub(super) mod tests {
         let members = log(&[(2, one("m2")), (3, one("m3"))]);
         let mut half = status(&[1, 2, 3], &[], &[(1, 9), (2, 9), (3, 9)]);
         assert_eq!(change(&members, &half), None);
-        half.firm.remove(&id(3));
+        half.stable_voters.remove(&id(3));
         assert_eq!(change(&members, &half), Some(Change::Vote(id(3))));
     }
 

@@ -163,7 +163,7 @@ impl Cluster {
     /// The leader, if it is another member and was heard lately.
     pub fn leader(&self) -> Option<Leader> {
         let status = self.0.log.status();
-        status.heard.filter(|heard| *heard < Duration::from(MEMBER_LIST_TTL))?;
+        status.last_contact.filter(|heard| *heard < Duration::from(MEMBER_LIST_TTL))?;
         let node = status.leader.filter(|leader| *leader != status.own)?;
         let member = status.members.get(&node)?.clone();
         Some(Leader { node, member })
@@ -250,8 +250,8 @@ impl Cluster {
 
     /// From now on requests of other members are answered.
     pub(crate) fn start_services(&self, services: Services) {
-        let figures = services.core.metrics().clone();
-        self.0.log.on_sync(Box::new(move |took| figures.sync.observe(took)));
+        let metrics = services.core.metrics().clone();
+        self.0.log.on_sync(Box::new(move |took| metrics.sync.observe(took)));
         let _once = self.0.services.set(services);
     }
 
@@ -275,11 +275,11 @@ impl Cluster {
     pub(crate) async fn read_journal(
         &self,
         to: NodeId,
-        ask: &JournalRequest,
+        request: &JournalRequest,
         timeout: Duration,
     ) -> Result<JournalResponse, String> {
         let member = self.0.log.status().members.get(&to).cloned().ok_or("no longer a member")?;
-        let reply = self.call(to, &member, &RpcRequest::Journal(ask.clone()), timeout).await;
+        let reply = self.call(to, &member, &RpcRequest::Journal(request.clone()), timeout).await;
         match reply.map_err(|error| error.to_string())? {
             RpcResponse::Journal(reply) => serde_json::from_slice(&reply).map_err(|error| error.to_string()),
             other => Err(other.unexpected().to_string()),
@@ -306,17 +306,17 @@ impl Cluster {
 
     /// Periodically stores the committed index, which offline backups read, until shutdown.
     pub async fn persist_commit_index(self, shutdown: CancellationToken) {
-        let mut noted = self.0.log.head().index;
+        let mut persisted = self.0.log.head().index;
         while shutdown
             .run_until_cancelled(tokio::time::sleep(COMMIT_INDEX_FLUSH_INTERVAL.into()))
             .await
             .is_some()
         {
             let index = self.0.log.head().index;
-            if index == noted {
+            if index == persisted {
                 continue;
             }
-            noted = index;
+            persisted = index;
             let log = self.0.log.clone();
             match tokio::task::spawn_blocking(move || log.note_committed()).await {
                 Ok(Ok(())) => {}
@@ -371,10 +371,10 @@ impl Cluster {
         &self,
         to: NodeId,
         member: &Member,
-        ask: &RpcRequest,
+        request: &RpcRequest,
         timeout: Duration,
     ) -> Result<RpcResponse, TransportError> {
-        let answer = self.0.transport.call(to, member, ask.write(), timeout).await?;
+        let answer = self.0.transport.call(to, member, request.write(), timeout).await?;
         RpcResponse::read(&answer).map_err(TransportError::Lost)
     }
 }

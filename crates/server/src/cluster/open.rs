@@ -83,7 +83,7 @@ impl Cluster {
             Ok(None) if settings.as_ref().is_some_and(|settings| settings.joined) => {
                 return Err(OpenError::Joining);
             }
-            Ok(None) => found(&disk, &dir, &*clock)?,
+            Ok(None) => create_cluster(&disk, &dir, &*clock)?,
             Err(error) => return Err(OpenClusterError::from(error).into()),
         };
         let settings = settings.unwrap_or_default();
@@ -105,8 +105,8 @@ impl Cluster {
             (Err(error), Some(repairing)) if error.is_damage() => {
                 let (disk, dir, settings, options) = (&disk, &*dir, &settings, &options.wal);
                 let (clock, transport) = (&clock, &transport);
-                let patient = DamagedMember { disk, dir, node, settings, options, tls, clock, transport };
-                match runtime.block_on(patient.repair(repairing)) {
+                let damaged = DamagedMember { disk, dir, node, settings, options, tls, clock, transport };
+                match runtime.block_on(damaged.repair(repairing)) {
                     Ok(()) => open(),
                     Err(alone) if is_alone(&alone) => Err(error),
                     Err(other) => return Err(other),
@@ -138,7 +138,11 @@ impl Cluster {
 }
 
 /// Creates the log of the first member of a new cluster.
-fn found(disk: &Arc<dyn Disk>, dir: &Path, clock: &dyn Clock) -> Result<(String, NodeId), OpenClusterError> {
+fn create_cluster(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    clock: &dyn Clock,
+) -> Result<(String, NodeId), OpenClusterError> {
     let name = format!("{:032x}", OsRandom.u128());
     let node = NodeId::from_parts(clock.now(), OsRandom.u128());
     Wal::create(disk, dir, &name, node).map_err(OpenLogError::from)?;

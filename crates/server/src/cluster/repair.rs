@@ -44,9 +44,9 @@ impl RepairProgress {
 
     fn set(&self, status: Option<&str>) {
         let update = |known: &mut Option<String>| {
-            let is_news = known.as_deref() != status;
+            let is_changed = known.as_deref() != status;
             *known = status.map(str::to_owned);
-            is_news
+            is_changed
         };
         self.progress.send_if_modified(update);
     }
@@ -120,7 +120,7 @@ impl Others for RepairSource {
         .boxed()
     }
 
-    fn tell(&self, status: &str) {
+    fn report_status(&self, status: &str) {
         self.progress.set(Some(status));
     }
 }

@@ -124,19 +124,19 @@ impl Cluster {
         serde_json::to_vec(&reply).map_err(|error| error.to_string())
     }
 
-    async fn answer_http(&self, ask: HttpRequest) -> Result<RpcResponse, String> {
-        let _under_way = self.0.forwarded.token();
+    async fn answer_http(&self, rpc: HttpRequest) -> Result<RpcResponse, String> {
+        let _in_flight = self.0.forwarded.token();
         if self.0.forwarded.is_closed() {
             return Err("this member is shutting down".to_owned());
         }
         let router = self.services()?.router.clone();
-        let mut request = Request::builder().method(ask.method.as_str()).uri(ask.uri.as_str());
-        for (name, value) in &ask.headers {
+        let mut request = Request::builder().method(rpc.method.as_str()).uri(rpc.uri.as_str());
+        for (name, value) in &rpc.headers {
             let name = HeaderName::from_bytes(name.as_bytes()).map_err(|error| error.to_string())?;
             request =
                 request.header(name, HeaderValue::from_bytes(value).map_err(|error| error.to_string())?);
         }
-        let request = request.extension(Forwarded { by: ask.by }).body(Body::from(ask.body));
+        let request = request.extension(Forwarded { by: rpc.by }).body(Body::from(rpc.body));
         let request = request.map_err(|error| error.to_string())?;
         // From here on the request may have been executed; a read has no effects.
         let reads = request.method() == Method::GET;
@@ -194,8 +194,8 @@ mod tests {
         let cluster = opened.expect("no panic").expect("a new cluster");
         let (core, _never_run) =
             Core::open(Arc::new(MemoryLog::new()), Arc::new(SystemClock), Arc::new(OsRandom)).expect("a log");
-        let (begun, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        let (reply, wait) = (begun.clone(), go.clone());
+        let (started, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        let (reply, wait) = (started.clone(), go.clone());
         let slow = move || async move {
             reply.notify_one();
             wait.notified().await;
@@ -203,7 +203,7 @@ mod tests {
         };
         let router = Router::new().route("/", get(slow));
         cluster.start_services(Services { core, router, audit: Audit::default(), backups: None });
-        let ask = || {
+        let send = || {
             let (cluster, by) = (cluster.clone(), NodeId::from_u128(7));
             let (method, uri) = ("GET".to_owned(), "/".to_owned());
             async move {
@@ -212,18 +212,18 @@ mod tests {
                     .await
             }
         };
-        let under_way = tokio::spawn(ask());
-        begun.notified().await;
+        let in_flight = tokio::spawn(send());
+        started.notified().await;
         let stopping = cluster.clone();
         let stopping = tokio::spawn(async move { stopping.stop_services().await });
         while !cluster.0.forwarded.is_closed() {
             tokio::task::yield_now().await;
         }
-        let refused = ask().await;
+        let refused = send().await;
         assert!(refused.is_err_and(|why| why.contains("shutting down")));
         assert!(!stopping.is_finished(), "it waits for what is under way");
         go.notify_one();
-        let answered = under_way.await.expect("no panic");
+        let answered = in_flight.await.expect("no panic");
         assert!(matches!(answered, Ok(RpcResponse::Http(HttpResponse { status: 200, .. }))), "{answered:?}");
         stopping.await.expect("it ends");
         tokio::task::spawn_blocking(move || cluster.log().close()).await.expect("it closes");

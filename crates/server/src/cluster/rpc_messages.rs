@@ -143,19 +143,19 @@ mod tests {
 
     #[test]
     fn request_round_trips_and_differs_from_consensus_message() {
-        let ask = HttpRequest {
+        let request = HttpRequest {
             method: "POST".into(),
             uri: "/v1/tokens?x=1".into(),
             headers: vec![("accept".into(), b"*/*".to_vec())],
             body: Bytes::from_static(b"{}"),
             by: NodeId::from_u128(7),
         };
-        let before = postcard::to_stdvec(&ask.body.to_vec()).expect("written");
-        assert_eq!(postcard::to_stdvec(&ask.body).expect("written"), before, "as older members write it");
-        let written = RpcRequest::Http(ask.clone()).write();
+        let before = postcard::to_stdvec(&request.body.to_vec()).expect("written");
+        assert_eq!(postcard::to_stdvec(&request.body).expect("written"), before, "as older members write it");
+        let written = RpcRequest::Http(request.clone()).write();
         assert!(RpcRequest::is(&written) && !RpcRequest::is(&[1, 2]) && !RpcRequest::is(&[]));
         match RpcRequest::read(&written).expect("readable") {
-            RpcRequest::Http(read) => assert_eq!(read, ask),
+            RpcRequest::Http(read) => assert_eq!(read, request),
             other => panic!("{other:?}"),
         }
         let why = RpcRequest::read(&[MARK, 99]).expect_err("no such kind");

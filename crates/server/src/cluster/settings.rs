@@ -125,10 +125,10 @@ impl Settings {
     /// # Errors
     /// What is wrong.
     pub fn check(&self) -> Result<(), String> {
-        let [least, most] = self.election_ms;
-        if least < ELECTION.0 || most > ELECTION.1 || most < least + least / 2 {
+        let [min, max] = self.election_ms;
+        if min < ELECTION.0 || max > ELECTION.1 || max < min + min / 2 {
             return Err(format!(
-                "election_ms = [{least}, {most}]: use values from {} to {}, and a second one at least 1.5 times the first, so that members rarely stand for election at the same time",
+                "election_ms = [{min}, {max}]: use values from {} to {}, and a second one at least 1.5 times the first, so that members rarely stand for election at the same time",
                 ELECTION.0, ELECTION.1
             ));
         }
@@ -166,14 +166,14 @@ impl Settings {
 
     /// The options of the replicated log.
     pub(super) fn options(&self) -> holdfast_log::cluster::Options {
-        let [least, most] = self.election_ms.map(Duration::from_millis);
+        let [min, max] = self.election_ms.map(Duration::from_millis);
         holdfast_log::cluster::Options {
             failover: match self.failover {
                 Failover::Automatic => holdfast_log::cluster::Failover::Automatic,
                 Failover::Operator => holdfast_log::cluster::Failover::Operator,
             },
-            election: (least, most),
-            heartbeat: least * 2 / 15,
+            election: (min, max),
+            heartbeat: min * 2 / 15,
             own: self.member(),
             ..holdfast_log::cluster::Options::default()
         }

@@ -16,34 +16,38 @@ use holdfast_types::{ByteSize, ConfigKey, NamespaceId, NamespacePath, ValueKind,
 use serde_json::Value as Json;
 
 /// A namespace with its own and its effective settings.
-pub(crate) fn namespace(state: &State, id: NamespaceId, found: &Namespace) -> NamespaceRow {
-    let path = |id: NamespaceId| state.config.namespaces.get(&id).map(|found| found.path.clone());
+pub(crate) fn namespace(state: &State, id: NamespaceId, namespace: &Namespace) -> NamespaceRow {
+    let path = |id: NamespaceId| state.config.namespaces.get(&id).map(|namespace| namespace.path.clone());
     NamespaceRow {
         id,
-        path: found.path.clone(),
-        inherits: found.parent.and_then(path),
-        description: found.description.to_string(),
-        settings: settings(state, found),
+        path: namespace.path.clone(),
+        inherits: namespace.parent.and_then(path),
+        description: namespace.description.to_string(),
+        settings: settings(state, namespace),
         effective: effective(state, &state.config.policy(id)),
         schema_of: state.config.schema(id).and_then(|(owner, _)| path(owner)),
-        release: found.release,
-        paused: found.rollout.as_ref().and_then(|rollout| rollout.paused.as_ref()).map(ToString::to_string),
-        values: found.values,
-        bytes: found.bytes,
+        release: namespace.release,
+        paused: namespace
+            .rollout
+            .as_ref()
+            .and_then(|rollout| rollout.paused.as_ref())
+            .map(ToString::to_string),
+        values: namespace.values,
+        bytes: namespace.bytes,
         open_changes: state.config.open_of(id).count() as u32,
-        changed: found.changed,
+        changed: namespace.changed,
     }
 }
 
-fn settings(state: &State, found: &Namespace) -> NamespaceSettings {
-    let own = &found.settings;
+fn settings(state: &State, namespace: &Namespace) -> NamespaceSettings {
+    let own = &namespace.settings;
     let to_body = |these: &Option<Reviewers>| these.as_ref().map(|these| reviewers(state, these));
     NamespaceSettings {
         direct: own.direct,
         approvals: own.approvals,
         four_eyes: own.four_eyes,
         reviewers: to_body(&own.reviewers),
-        writers: to_body(&found.writers),
+        writers: to_body(&namespace.writers),
         entries: own.entries,
         bytes: own.bytes,
     }

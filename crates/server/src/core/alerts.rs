@@ -16,7 +16,9 @@ impl Pending {
     /// Raises an alert when there have been findings for [`limits::LEASE_OFFLINE`], and clears it when there are none.
     pub(super) fn alert(
         &self,
-        (state, observed, now): (&State, &Observed, Timestamp),
+        state: &State,
+        observed: &Observed,
+        now: Timestamp,
         alert: Alert,
         findings: Vec<String>,
     ) -> Option<Step> {
@@ -45,18 +47,18 @@ pub(super) fn links_down(
     observed: &Observed,
     now: Timestamp,
 ) -> Vec<String> {
-    let is_heard = |id: &NodeId| {
+    let is_live = |id: &NodeId| {
         let mut roles =
             observed.nodes.get(id).into_iter().flat_map(|seen| [&seen.agent, &seen.edge]).flatten();
         roles.any(|role| now < role.last.plus(limits::LEASE_SUSPECT))
     };
     let mut texts = Vec::new();
     for (id, node) in &state.nodes {
-        let Some(report) = heartbeats.faulty_tunnel(*id).filter(|_| is_heard(id)) else { continue };
+        let Some(report) = heartbeats.faulty_tunnel(*id).filter(|_| is_live(id)) else { continue };
         let error = report.error.filter(|error| error != holdfast_api::OverlayReport::OUTSIDE);
         texts.extend(error.map(|error| format!("{} has no tunnel: {error}", node.name)));
         for link in report.links.iter().filter(|link| !link.is_up()) {
-            if state.node_names.get(&link.peer).is_some_and(is_heard) {
+            if state.node_names.get(&link.peer).is_some_and(is_live) {
                 let why = link.error.as_deref().unwrap_or("no answer");
                 texts.push(format!("link from {} to {}: {why}", node.name, link.peer));
             }
@@ -112,18 +114,18 @@ mod tests {
         heartbeats.record_tunnel(NODES[0].0, OverlayReport { links, ..OverlayReport::default() });
         let error = Some(OverlayReport::OUTSIDE.to_owned());
         heartbeats.record_tunnel(NODES[1].0, OverlayReport { error, ..OverlayReport::default() });
-        let look = |seconds: u64, heard: usize| {
+        let check = |seconds: u64, heard: usize| {
             let now = START.plus(DurationMs::from_secs(seconds));
             let agent = Some(RoleStatus { last: now, ..RoleStatus::default() });
             let seen = NodeStatus { agent, ..NodeStatus::default() };
             let nodes = NODES[..heard].iter().map(|(id, _)| (*id, seen.clone())).collect();
             let observed = Observed { since: START, nodes, ..Observed::default() };
             let down = links_down(&heartbeats, &state, &observed, now);
-            pending.alert((&state, &observed, now), Alert::Partition, down).map(|step| step.command)
+            pending.alert(&state, &observed, now, Alert::Partition, down).map(|step| step.command)
         };
-        assert_eq!([look(0, 1), look(100, 1), look(101, 2), look(130, 2)], [None, None, None, None]);
+        assert_eq!([check(0, 1), check(100, 1), check(101, 2), check(130, 2)], [None, None, None, None]);
         let text = "link from a to b: no answer".to_owned();
         let raise = SchedulerCommand::Raise { alert: Alert::Partition, text };
-        assert_eq!(look(131, 2), Some(Command::Scheduler(raise)));
+        assert_eq!(check(131, 2), Some(Command::Scheduler(raise)));
     }
 }

@@ -69,9 +69,9 @@ pub(super) struct Responder {
 
 impl Responder {
     /// A responder and the receiver of its answer.
-    pub(super) fn new(kept: Option<Guard>) -> (Self, oneshot::Receiver<Answer>) {
+    pub(super) fn new(guard: Option<Guard>) -> (Self, oneshot::Receiver<Answer>) {
         let (answer, answered) = oneshot::channel();
-        (Self { guard: kept, answer }, answered)
+        (Self { guard, answer }, answered)
     }
 
     /// Releases what was kept, then sends the answer.
@@ -89,12 +89,12 @@ mod tests {
     use tokio::sync::oneshot::error::TryRecvError;
 
     /// Looks for the answer when it is let go of.
-    struct Looks {
+    struct DropProbe {
         answered: Mutex<Option<oneshot::Receiver<Answer>>>,
         is_first: Arc<AtomicBool>,
     }
 
-    impl Drop for Looks {
+    impl Drop for DropProbe {
         fn drop(&mut self) {
             let mut answered = self.answered.lock().take().expect("it was given one");
             self.is_first.store(answered.try_recv() == Err(TryRecvError::Empty), Ordering::SeqCst);
@@ -104,10 +104,10 @@ mod tests {
     /// Has an asker end, and says whether what it kept went before there was an answer, or none for ever.
     fn goes_first(end: impl FnOnce(Responder)) -> bool {
         let is_first = Arc::new(AtomicBool::new(false));
-        let looks = Arc::new(Looks { answered: Mutex::new(None), is_first: is_first.clone() });
-        let (responder, answered) = Responder::new(Some(looks.clone()));
-        *looks.answered.lock() = Some(answered);
-        drop(looks);
+        let probe = Arc::new(DropProbe { answered: Mutex::new(None), is_first: is_first.clone() });
+        let (responder, answered) = Responder::new(Some(probe.clone()));
+        *probe.answered.lock() = Some(answered);
+        drop(probe);
         end(responder);
         is_first.load(Ordering::SeqCst)
     }

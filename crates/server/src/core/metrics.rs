@@ -47,7 +47,7 @@ pub(crate) struct Metrics {
     pub(crate) leads_begun: AtomicU64,
     /// How often a planner hung or panicked.
     pub(crate) reconciler_restarts: AtomicU64,
-    endings: [AtomicU64; Outcome::ALL.len()],
+    outcomes: [AtomicU64; Outcome::ALL.len()],
     refusals: Mutex<BTreeMap<String, u64>>,
 }
 
@@ -62,7 +62,7 @@ impl Metrics {
 
     /// Counts the result of a command.
     pub(crate) fn count_answer(&self, answer: &Answer) {
-        let ending = match answer {
+        let outcome = match answer {
             Answer::Executed { .. } => Outcome::Executed,
             Answer::Refused { code, .. } => {
                 self.refused(code);
@@ -72,7 +72,7 @@ impl Metrics {
             Answer::Unavailable { .. } => Outcome::Unavailable,
             Answer::Unknown { .. } => Outcome::Unknown,
         };
-        self.endings[ending as usize].fetch_add(1, Relaxed);
+        self.outcomes[outcome as usize].fetch_add(1, Relaxed);
     }
 
     fn refused(&self, code: &str) {
@@ -85,8 +85,8 @@ impl Metrics {
         self.append_failures.load(Relaxed)
     }
 
-    pub(crate) fn commands(&self, ending: Outcome) -> u64 {
-        self.endings[ending as usize].load(Relaxed)
+    pub(crate) fn commands(&self, outcome: Outcome) -> u64 {
+        self.outcomes[outcome as usize].load(Relaxed)
     }
 
     /// Refused commands by problem code.
@@ -101,18 +101,18 @@ mod tests {
 
     #[test]
     fn rejection_kinds_are_bounded() {
-        let figures = Metrics::default();
+        let metrics = Metrics::default();
         for nth in 0..CODES + 10 {
             let code = format!("code_{nth}");
-            figures.count_answer(&Answer::Refused {
+            metrics.count_answer(&Answer::Refused {
                 code,
                 text: String::new(),
                 event: None,
                 replayed: false,
             });
         }
-        let refusals = figures.refusals();
+        let refusals = metrics.refusals();
         assert_eq!((refusals.len(), refusals["other"]), (CODES + 1, 10));
-        assert_eq!(figures.commands(Outcome::Refused), CODES as u64 + 10);
+        assert_eq!(metrics.commands(Outcome::Refused), CODES as u64 + 10);
     }
 }

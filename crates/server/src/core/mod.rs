@@ -205,13 +205,13 @@ impl Core {
     }
 
     /// Submits a proposal and keeps `kept` alive until the log has answered, even if the caller is gone.
-    pub async fn propose_with(&self, proposal: Proposal, kept: Option<Guard>) -> Answer {
+    pub async fn propose_with(&self, proposal: Proposal, guard: Option<Guard>) -> Answer {
         if let Some(why) = self.disk_hangs(DISK_STALL_TIMEOUT) {
             let answer = Answer::Unavailable { storage_full: false, why };
             self.0.metrics.count_answer(&answer);
             return answer;
         }
-        let (responder, answered) = Responder::new(kept);
+        let (responder, answered) = Responder::new(guard);
         let sent = self.0.queue.try_send((proposal, responder)).map_err(|refused| match refused {
             mpsc::error::TrySendError::Full(_) => "the command queue is full",
             mpsc::error::TrySendError::Closed(_) => "the server is stopping",
@@ -275,8 +275,8 @@ impl Core {
     }
 
     /// Reads the views under their lock. Keep it short: updates wait.
-    pub fn with_views<R>(&self, look: impl FnOnce(&Views) -> R) -> R {
-        look(&self.0.views.lock())
+    pub fn with_views<R>(&self, read: impl FnOnce(&Views) -> R) -> R {
+        read(&self.0.views.lock())
     }
 
     /// Rebuilds a view from the first event, compares it with the current one, and replaces it. One view at a time:
@@ -396,9 +396,9 @@ impl Core {
             return None;
         }
         let (state, identity) = (self.state(), self.cluster_id());
-        let line = crate::heartbeats::LogRef { state: &state, identity: &identity };
-        let stray = self.heartbeats().foreign_plan(node, line)?;
-        Some(format!("node {node}: {stray}; {}", crate::heartbeats::HINT))
+        let log_ref = crate::heartbeats::LogRef { state: &state, identity: &identity };
+        let foreign = self.heartbeats().foreign_plan(node, log_ref)?;
+        Some(format!("node {node}: {foreign}; {}", crate::heartbeats::HINT))
     }
 
     /// Whether the log has returned *unknown* in this process. Then a missing request result proves nothing.
@@ -451,9 +451,11 @@ impl Core {
     pub(crate) async fn while_leading<W: Future<Output = ()>>(&self, work: impl Fn() -> W, after: impl Fn()) {
         let mut authority = self.authority();
         loop {
-            let Ok(held) = authority.wait_for(Option::is_some).await.map(|held| *held) else { return };
+            let Ok(current) = authority.wait_for(Option::is_some).await.map(|current| *current) else {
+                return;
+            };
             let lost = async {
-                if authority.wait_for(|now| *now != held).await.is_err() {
+                if authority.wait_for(|now| *now != current).await.is_err() {
                     // The sender is gone, so the value is final.
                     std::future::pending::<()>().await;
                 }
@@ -488,8 +490,8 @@ impl Core {
     fn publish(&self, state: State) {
         let (head, state) = (state.head, Arc::new(state));
         let before = {
-            let mut shown = self.0.state.write();
-            std::mem::replace(&mut *shown, state.clone())
+            let mut current = self.0.state.write();
+            std::mem::replace(&mut *current, state.clone())
         };
         self.0.applied.send_replace(head);
         self.0.plan_changes.publish(&before, &state);
@@ -542,16 +544,16 @@ impl Driver {
         let mut authority = self.core.0.log.authority();
         let mut waiting: Vec<Waiting> = Vec::new();
         loop {
-            let held = *authority.borrow_and_update();
+            let current = *authority.borrow_and_update();
             if let Err(error) = self.catch_up() {
                 tracing::error!(%error, "cannot apply the log to the state");
                 break;
             }
-            let goes_on = match held {
-                Some(held) => self.lead(held, &mut authority, &mut waiting, &shutdown).await,
+            let keep_running = match current {
+                Some(current) => self.lead(current, &mut authority, &mut waiting, &shutdown).await,
                 None => self.follow(&mut authority, &mut waiting, &shutdown).await,
             };
-            if !goes_on {
+            if !keep_running {
                 break;
             }
         }
@@ -573,23 +575,23 @@ impl Driver {
     /// uncommitted state is discarded then. Returns false on shutdown.
     async fn lead(
         &mut self,
-        held: Authority,
+        current: Authority,
         authority: &mut watch::Receiver<Option<Authority>>,
         waiting: &mut Vec<Waiting>,
         shutdown: &CancellationToken,
     ) -> bool {
-        if self.last_authority.replace(held) != Some(held) {
+        if self.last_authority.replace(current) != Some(current) {
             if !self.core.wait_for_clocks().await {
                 tracing::warn!("too few clocks of other members are known; using only this member's clock");
             }
-            tracing::info!(epoch = %held.epoch, "this member is the leader now");
+            tracing::info!(epoch = %current.epoch, "this member is the leader now");
             self.core.0.metrics.leads_begun.fetch_add(1, Ordering::Relaxed);
             // The log was read up to this authority, so results that were unknown are known now.
             self.core.0.in_doubt.store(false, Ordering::SeqCst);
             // Nodes sent their heartbeats to the previous leader.
             self.core.heartbeats().reset(self.core.now());
         }
-        let mut sequencer = Sequencer::new(self.core.state().as_ref().clone(), held.epoch);
+        let mut sequencer = Sequencer::new(self.core.state().as_ref().clone(), current.epoch);
         let mut in_flight = FuturesOrdered::new();
         let (mut stopping, mut failed) = (false, false);
         let mut constant = false;
@@ -611,8 +613,8 @@ impl Driver {
             }
             let ends = shutdown.is_cancelled();
             while !stopping && in_flight.len() < MAX_IN_FLIGHT && group_commit.is_ready(waiting.len(), ends) {
-                let batch = self.decide(&mut sequencer, waiting);
-                in_flight.push_back(self.append(batch));
+                let (decided, responders) = self.decide(&mut sequencer, waiting);
+                in_flight.push_back(self.append(decided, responders));
             }
             let open = !stopping && in_flight.len() < MAX_IN_FLIGHT && !ends;
             tokio::select! {
@@ -697,7 +699,8 @@ impl Driver {
     /// Appends one batch. A batch without events only waits for the batches before it, which its answers depend on.
     fn append(
         &self,
-        (decided, responders): (Decided, Vec<Responder>),
+        decided: Decided,
+        responders: Vec<Responder>,
     ) -> impl Future<Output = (Result<(), AppendError>, InFlight)> + use<> {
         let has_request = decided.envelopes.iter().any(|envelope| envelope.request.is_some());
         if has_request {
@@ -707,12 +710,12 @@ impl Driver {
             .then(|| self.core.0.log.append(decided.expected, decided.batch));
         let waiting = decided.answers.into_iter().zip(responders).collect();
         let batch = InFlight { state: decided.state, envelopes: decided.envelopes, waiting };
-        let (begun, figures) = (Instant::now(), self.core.0.metrics.clone());
+        let (started, metrics) = (Instant::now(), self.core.0.metrics.clone());
         async move {
             let result = match appended {
                 Some(appended) => {
                     let result = appended.await.map(|_| ());
-                    figures.count_append(begun.elapsed(), &result);
+                    metrics.count_append(started.elapsed(), &result);
                     result
                 }
                 None => Ok(()),
@@ -729,16 +732,16 @@ impl Driver {
     fn finish_batch(&self, result: Result<(), AppendError>, batch: InFlight, failed: bool) -> bool {
         // A batch that depends on a failed one must not be published, even if it wrote nothing: another node may have
         // written different events with the same ids.
-        let rests = !failed && batch.state.head <= self.core.head().event;
+        let is_durable = !failed && batch.state.head <= self.core.head().event;
         let failed = match result {
-            Ok(()) if rests => {
+            Ok(()) if is_durable => {
                 if batch.state.head > self.core.state().head {
                     self.core.0.storage_full.store(false, Ordering::SeqCst);
                     self.core.0.recent_batches.keep(batch.envelopes);
                     self.core.publish(batch.state);
                 }
-                for (answer, asker) in batch.waiting {
-                    self.core.respond(asker, answer);
+                for (answer, responder) in batch.waiting {
+                    self.core.respond(responder, answer);
                 }
                 return false;
             }
@@ -758,8 +761,8 @@ impl Driver {
             AppendError::NoSpace => Answer::Unavailable { storage_full: true, why: failed.to_string() },
             _ => Answer::Unavailable { storage_full: false, why: failed.to_string() },
         };
-        for (_, asker) in batch.waiting {
-            self.core.respond(asker, answer.clone());
+        for (_, responder) in batch.waiting {
+            self.core.respond(responder, answer.clone());
         }
         true
     }
@@ -778,8 +781,8 @@ impl Driver {
 
     /// Answers commands that were not decided: certainly not executed.
     fn refuse_all(&self, waiting: &mut Vec<Waiting>, storage_full: bool, why: &str) {
-        for (_, asker) in waiting.drain(..) {
-            self.core.respond(asker, Answer::Unavailable { storage_full, why: why.to_owned() });
+        for (_, responder) in waiting.drain(..) {
+            self.core.respond(responder, Answer::Unavailable { storage_full, why: why.to_owned() });
         }
     }
 }

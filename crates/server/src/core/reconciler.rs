@@ -14,7 +14,7 @@ use crate::core::watchdog::PLANNER_TIMEOUT;
 use futures_util::future::join_all;
 use holdfast_domain::{
     Actor, Alert, Command, InstanceCommand, State,
-    certificates::{CertificateCommand, is_untidy},
+    certificates::{CertificateCommand, needs_cleanup},
     plan::{self, Observed, Step},
     state::RouteState,
 };
@@ -68,14 +68,16 @@ pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &Cancell
         let observed = &reports.heartbeats().snapshot();
         let down = alerts::links_down(reports.heartbeats(), state, observed, now);
         let stuck = alerts::stuck_drains(state, observed, now);
-        let seen = (state, observed, now);
-        let steps = [links.alert(seen, Alert::Partition, down), drains.alert(seen, Alert::DrainStuck, stuck)];
+        let steps = [
+            links.alert(state, observed, now, Alert::Partition, down),
+            drains.alert(state, observed, now, Alert::DrainStuck, stuck),
+        ];
         steps.into_iter().flatten().collect()
     }));
     parts.spawn(run_periodically("requests", core.clone(), shutdown.clone(), plan::garbage));
     parts.spawn(run_periodically("certificates", core.clone(), shutdown.clone(), |state, now| {
         let (command, why) = (Command::Certificate(CertificateCommand::Tidy), "time has passed".to_owned());
-        is_untidy(state, now).then_some(Step { command, cause: state.head, why }).into_iter().collect()
+        needs_cleanup(state, now).then_some(Step { command, cause: state.head, why }).into_iter().collect()
     }));
     let observed = core.clone();
     let staging = move |state: &State, now| {
@@ -87,7 +89,7 @@ pub(crate) fn spawn_all(parts: &mut JoinSet<()>, core: &Core, shutdown: &Cancell
 
 /// Moves every environment towards its declared state.
 async fn rollout(core: Core, shutdown: CancellationToken) {
-    let mut reshaped = core.relevant_changes();
+    let mut changes = core.relevant_changes();
     let mut heartbeats = core.heartbeats().changed();
     let mut cursor = Cursor::default();
     let mut tick = timer(TICK);
@@ -109,7 +111,7 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
         }
         before = state;
         has_heartbeats = tokio::select! {
-            woken = next_wake(&mut reshaped, &mut heartbeats, &mut tick) => match woken {
+            woken = next_wake(&mut changes, &mut heartbeats, &mut tick) => match woken {
                 Some(woken) => woken == Wake::Heartbeat,
                 None => return,
             },
@@ -119,21 +121,21 @@ async fn rollout(core: Core, shutdown: CancellationToken) {
 }
 
 /// Plans every due environment and submits the missing steps.
-async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, news: bool) {
-    let Cursor { passes: looked, failing } = cursor;
+async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, has_heartbeats: bool) {
+    let Cursor { passes, failing } = cursor;
     // Heartbeats are copied for the first environment that is due; at rest none is.
     let (mut observed, now) = (None, core.heartbeat_time());
     failing.retain(|id, _| state.envs.contains_key(id));
     let nodes = state.nodes.values().map(|node| node.changed).max().unwrap_or(EventId::ZERO);
     // Drops deleted environments.
-    looked.retain(|id, _| state.envs.contains_key(id));
+    passes.retain(|id, _| state.envs.contains_key(id));
     let mut round = plan::Round::default();
     for (id, env) in &state.envs {
-        let due = looked.get(id).is_none_or(|last| {
+        let due = passes.get(id).is_none_or(|last| {
             last.at < env.changed
                 || last.nodes != nodes
                 || last.wake.is_some_and(|wake| wake <= now)
-                || (news && last.in_progress)
+                || (has_heartbeats && last.in_progress)
         });
         if !due && !failing.contains_key(id) {
             continue;
@@ -142,15 +144,15 @@ async fn reconcile(core: &Core, state: &Arc<State>, cursor: &mut Cursor, news: b
         let observed = observed.get_or_insert_with(|| Arc::new(core.heartbeats().snapshot()));
         let (id, seen, heard) = (*id, Arc::clone(state), Arc::clone(observed));
         // A planner that fails takes the round with it, and the next environment begins a new one.
-        let mut lent = std::mem::take(&mut round);
-        let planner = move || (plan_environment(&mut lent, &seen, id, &heard, now), lent);
+        let mut moved_round = std::mem::take(&mut round);
+        let planner = move || (plan_environment(&mut moved_round, &seen, id, &heard, now), moved_round);
         let planned = watchdog.run(core, || state.env_label(id), planner).await;
         if !watchdog.is_idle() {
             failing.insert(id, watchdog);
         }
         if let Some(((steps, wake, in_progress), returned)) = planned {
             round = returned;
-            looked.insert(id, LastPass { at: env.changed, nodes, wake, in_progress });
+            passes.insert(id, LastPass { at: env.changed, nodes, wake, in_progress });
             propose(core, steps).await;
         } else if core.now() >= now.plus(PLANNER_TIMEOUT) {
             // The heartbeats of this pass are too old for the other environments.
@@ -210,8 +212,8 @@ async fn liveness(core: Core, shutdown: CancellationToken) {
 /// with.
 async fn wait_for_leadership(core: &Core, shutdown: &CancellationToken) -> bool {
     let mut authority = core.authority();
-    let held = shutdown.run_until_cancelled(authority.wait_for(Option::is_some)).await;
-    match held.map(|held| held.map(drop)) {
+    let acquired = shutdown.run_until_cancelled(authority.wait_for(Option::is_some)).await;
+    match acquired.map(|acquired| acquired.map(drop)) {
         Some(Ok(())) => shutdown.run_until_cancelled(core.wait_for_clocks()).await.is_some(),
         // The sender is gone, so the value is final.
         Some(Err(_)) => core.leads(),
@@ -231,7 +233,7 @@ enum Wake {
 /// Waits for the next reason to run; none on shutdown. The timer comes first and is not reset by events, which never
 /// stop under load.
 async fn next_wake(
-    reshaped: &mut watch::Receiver<EventId>,
+    changes: &mut watch::Receiver<EventId>,
     heartbeats: &mut watch::Receiver<u64>,
     tick: &mut Interval,
 ) -> Option<Wake> {
@@ -239,7 +241,7 @@ async fn next_wake(
         biased;
         _ = tick.tick() => Some(Wake::Heartbeat),
         changed = heartbeats.changed() => changed.ok().map(|()| Wake::Heartbeat),
-        changed = reshaped.changed() => changed.ok().map(|()| Wake::Event),
+        changed = changes.changed() => changed.ok().map(|()| Wake::Event),
     }
 }
 
@@ -267,16 +269,16 @@ fn is_in_progress(state: &State, id: EnvId) -> bool {
 /// Publishes scheduled changes when they are due. Sleeps until then, and wakes when an event may have changed the
 /// schedule.
 async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
-    let (mut reshaped, mut watchdog) = (core.relevant_changes(), Watchdog::default());
+    let (mut changes, mut watchdog) = (core.relevant_changes(), Watchdog::default());
     while wait_for_leadership(&core, &shutdown).await {
-        reshaped.mark_unchanged();
+        changes.mark_unchanged();
         let (state, now) = (core.state(), core.now());
         let seen = Arc::clone(&state);
         let planning =
             watchdog.run(&core, || "scheduled changes".to_owned(), move || plan::publishing(&seen, now));
         let Some(steps) = shutdown.run_until_cancelled(planning).await else { return };
         // A due change that waits for a staged release is woken by the event that ends the release.
-        let rest = match state.config.due.range((now, ChangeId::from_u128(u128::MAX))..).next() {
+        let delay = match state.config.due.range((now, ChangeId::from_u128(u128::MAX))..).next() {
             _ if steps.as_ref().is_none_or(|steps| !steps.is_empty()) => Some(RETRY),
             Some((at, _)) => Some(MAX_SLEEP.min(at.since(now).into())),
             None => None,
@@ -286,15 +288,15 @@ async fn publish_scheduled(core: Core, shutdown: CancellationToken) {
         if shutdown.run_until_cancelled(propose(&core, steps.unwrap_or_default())).await.is_none() {
             return;
         }
-        let rested = async {
-            match rest {
-                Some(rest) => tokio::time::sleep(rest).await,
+        let sleep = async {
+            match delay {
+                Some(delay) => tokio::time::sleep(delay).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            changed = reshaped.changed() => if changed.is_err() { return },
-            () = rested => {}
+            changed = changes.changed() => if changed.is_err() { return },
+            () = sleep => {}
             () = shutdown.cancelled() => return,
         }
     }
@@ -305,15 +307,15 @@ async fn run_periodically(
     name: &'static str,
     core: Core,
     shutdown: CancellationToken,
-    look: impl Fn(&State, Timestamp) -> Vec<Step> + Send + Sync + 'static,
+    planner: impl Fn(&State, Timestamp) -> Vec<Step> + Send + Sync + 'static,
 ) {
-    let (mut tick, mut watchdog, look) = (timer(INTERVAL), Watchdog::default(), Arc::new(look));
+    let (mut tick, mut watchdog, planner) = (timer(INTERVAL), Watchdog::default(), Arc::new(planner));
     while shutdown.run_until_cancelled(tick.tick()).await.is_some()
         && wait_for_leadership(&core, &shutdown).await
     {
-        let (now, state, look) = (core.heartbeat_time(), core.state(), Arc::clone(&look));
+        let (now, state, planner) = (core.heartbeat_time(), core.state(), Arc::clone(&planner));
         let pass = async {
-            let steps = watchdog.run(&core, || name.to_owned(), move || look(&state, now)).await;
+            let steps = watchdog.run(&core, || name.to_owned(), move || planner(&state, now)).await;
             propose(&core, steps.unwrap_or_default()).await;
         };
         if shutdown.run_until_cancelled(pass).await.is_none() {
@@ -365,9 +367,9 @@ mod tests {
         let log = Arc::new(holdfast_log::MemoryLog::new());
         let (core, _never_run) = Core::open(log, clock, Arc::new(OsRandom)).expect("a sound log");
         let (shutdown, submissions) = (CancellationToken::new(), Arc::new(Notify::new()));
-        let tell = Arc::clone(&submissions);
+        let notify = Arc::clone(&submissions);
         let plan = move |state: &State, now| {
-            tell.notify_one();
+            notify.notify_one();
             vec![Step {
                 command: Command::Request(RequestCommand::MoveHorizon { to: now }),
                 cause: state.head,
@@ -471,7 +473,7 @@ mod tests {
         let (_nodes, mut heartbeats) = watch::channel(0);
         let mut tick = timer(Duration::from_millis(20));
         tick.tick().await;
-        let begun = std::time::Instant::now();
+        let started = std::time::Instant::now();
         // Whenever it looks for a reason to look, something has just been written.
         let mut id = EventId::ZERO;
         loop {
@@ -480,7 +482,7 @@ mod tests {
             if next_wake(&mut applied, &mut heartbeats, &mut tick).await == Some(Wake::Heartbeat) {
                 return;
             }
-            assert!(begun.elapsed() < Duration::from_secs(10), "it never looks at everything");
+            assert!(started.elapsed() < Duration::from_secs(10), "it never looks at everything");
         }
     }
 }

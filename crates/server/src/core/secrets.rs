@@ -21,13 +21,13 @@ pub struct Rewrapped {
     /// The number of data keys.
     pub keys: usize,
     /// How many were wrapped again.
-    pub anew: usize,
+    pub rewrapped: usize,
 }
 
 impl Core {
     /// Sets the master keys.
-    pub fn set_keyring(&self, sealing: Keyring) {
-        let _once = self.0.keyring.set(sealing);
+    pub fn set_keyring(&self, keyring: Keyring) {
+        let _once = self.0.keyring.set(keyring);
     }
 
     /// The master keys.
@@ -50,15 +50,15 @@ impl Core {
     /// # Errors
     /// The master key is missing, or the data key could not be written.
     pub async fn derive_key(&self, purpose: &str, id: &str) -> Result<[u8; 32], KeyError> {
-        let sealing = self.keyring()?;
+        let keyring = self.keyring()?;
         if self.state().secrets.own.is_none() {
-            let (_, key) = sealing.new_data_key(self.random(), None).await?;
+            let (_, key) = keyring.new_data_key(self.random(), None).await?;
             self.write_key(SecretsCommand::MakeKey { key }).await?;
         }
         let state = self.state();
         let own =
             state.secrets.own.as_ref().ok_or_else(|| KeyError::NotNow("it is not in the log".into()))?;
-        Ok(sealing.open(None, own).await?.derive(purpose, id))
+        Ok(keyring.open(None, own).await?.derive(purpose, id))
     }
 
     async fn write_key(&self, command: SecretsCommand) -> Result<(), KeyError> {
@@ -71,41 +71,43 @@ impl Core {
     /// # Errors
     /// A master key is missing, or the log did not accept a key.
     pub async fn rewrap_keys(&self) -> Result<Rewrapped, KeyError> {
-        let sealing = self.keyring()?;
+        let keyring = self.keyring()?;
         // New data keys must not be wrapped with the previous master key meanwhile.
-        let _turn = sealing.lock().await;
-        let keys = sealing.reload().await?;
+        let _turn = keyring.lock().await;
+        let keys = keyring.reload().await?;
         let newest = keys.newest();
-        let (state, mut anew) = (self.state(), 0);
+        let (state, mut rewrapped) = (self.state(), 0);
         for (env, wrapped) in state.secrets.keys().filter(|(_, wrapped)| wrapped.by != newest.name()) {
             let old = keys.of(wrapped.by);
             let old = old.ok_or_else(|| KeyError::OtherKey { wanted: wrapped.by, here: keys.names() })?;
             let key = newest.wrap(self.random(), env, &old.unwrap(env, wrapped)?);
             self.write_key(SecretsCommand::Wrap { env, was: wrapped.by, key }).await?;
-            anew += 1;
+            rewrapped += 1;
             Failpoint::KeyWrapped.reached();
         }
-        Ok(Rewrapped { by: newest.name(), keys: state.secrets.keys().count(), anew })
+        Ok(Rewrapped { by: newest.name(), keys: state.secrets.keys().count(), rewrapped })
     }
 
     async fn registry_key(&self, org: OrgId) -> Result<DataKey, KeyError> {
         Ok(DataKey::new(self.derive_key("registry", &org.to_string()).await?))
     }
 
-    /// Encrypts a password of an org for a registry, or for another place of that org.
+    /// Encrypts a password of an org for a registry, or another credential of that org; `registry` then names it.
     pub(crate) async fn encrypt_password(
         &self,
-        (org, registry): (OrgId, &str),
+        org: OrgId,
+        registry: &str,
         password: &str,
     ) -> Result<Sealed, KeyError> {
         let key = self.registry_key(org).await?;
         Ok(key.seal(self.random(), &AssociatedData::Registry { org, registry }, password))
     }
 
-    /// Decrypts what [`Core::encrypt_password`] made for this place.
+    /// Decrypts what [`Core::encrypt_password`] made for this org and `registry`.
     pub(crate) async fn decrypt_password(
         &self,
-        (org, registry): (OrgId, &str),
+        org: OrgId,
+        registry: &str,
         sealed: &Sealed,
     ) -> Result<String, KeyError> {
         self.registry_key(org).await?.open(&AssociatedData::Registry { org, registry }, sealed)
@@ -114,10 +116,11 @@ impl Core {
     /// Decrypts the login of an org for a registry.
     pub(crate) async fn decrypt_login(
         &self,
-        place: (OrgId, &str),
+        org: OrgId,
+        registry: &str,
         login: &RegistryLogin,
     ) -> Result<Credential, KeyError> {
-        let secret = self.decrypt_password(place, &login.sealed).await?;
+        let secret = self.decrypt_password(org, registry, &login.sealed).await?;
         Ok(Credential { username: login.username.to_string(), secret })
     }
 
@@ -157,8 +160,10 @@ impl Core {
     /// Its key is missing, or it was changed.
     pub(crate) async fn decrypt_value(
         &self,
-        (org, namespace): (OrgId, NamespaceId),
-        (key, value): (&ConfigKey, &Value),
+        org: OrgId,
+        namespace: NamespaceId,
+        key: &ConfigKey,
+        value: &Value,
     ) -> Result<String, KeyError> {
         let sealed = value.as_sealed().ok_or(KeyError::Changed)?;
         self.config_key(namespace).await?.open(&AssociatedData::Config { org, namespace, key }, &sealed)

@@ -216,17 +216,17 @@ mod tests {
     #[test]
     fn oversized_command_does_not_undo_earlier_commands() {
         let mut sequencer = Sequencer::new(State::default(), Epoch::new(1));
-        let asks = |command| Proposal { command: Command::Config(command), ..begin(String::new()) };
-        let dice = std::cell::Cell::new(0);
+        let proposal = |command| Proposal { command: Command::Config(command), ..begin(String::new()) };
+        let counter = std::cell::Cell::new(0);
         let mut decide = |proposals: &[Proposal], ms| {
-            sequencer.decide(proposals, Timestamp::from_ms(ms), || dice.replace(dice.get() + 1))
+            sequencer.decide(proposals, Timestamp::from_ms(ms), || counter.replace(counter.get() + 1))
         };
         let org = *decide(&[begin("small".into())], 1).state.orgs.keys().next().expect("an org");
         let create = |path: &str| {
             let (path, description) = (path.parse().expect("a path"), "".into());
             let (inherits, settings) = (Inherits::Front, Arc::default());
             let writers = None;
-            asks(ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers })
+            proposal(ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers })
         };
         let state = decide(&[create("a")], 2).state;
         let namespace = *state.config.namespaces.keys().next().expect("a namespace");
@@ -238,7 +238,7 @@ mod tests {
             Edit { key, put: Put::Set(Arc::new(value)), expect: None }
         };
         let edits = (0..limits::CONFIG_KEYS_PER_WRITE_MAX).map(edit).collect();
-        let large = asks(ConfigCommand::Write { namespace, edits, note: "".into() });
+        let large = proposal(ConfigCommand::Write { namespace, edits, note: "".into() });
         let decided = decide(&[create("b"), large, create("c")], 3);
         assert!(matches!(&decided.answers[1], Answer::Refused { code, .. } if code == "too_many"));
         let namespaces = &decided.state.config.namespaces;

@@ -65,14 +65,14 @@ impl Anchor {
 impl LogClock {
     /// The current time for clocks that show `clock` and a newest event at `newest`.
     pub(crate) fn now(&mut self, clock: Timestamp, newest: Timestamp, now: Instant) -> Timestamp {
-        let line = self.0.filter(|line| (line.from..=line.at(now)).contains(&newest));
-        let waits = line.filter(|line| line.is_slow && line.at(now) > clock);
+        let anchor = self.0.filter(|anchor| (anchor.from..=anchor.at(now)).contains(&newest));
+        let waits = anchor.filter(|anchor| anchor.is_slow && anchor.at(now) > clock);
         if clock >= newest && waits.is_none() {
             self.0 = None;
             return clock;
         }
         let is_slow = newest.since(clock) <= limits::CLOCK_SKEW_MAX;
-        line.unwrap_or_else(|| *self.0.insert(Anchor { from: newest, since: now, is_slow })).at(now)
+        anchor.unwrap_or_else(|| *self.0.insert(Anchor { from: newest, since: now, is_slow })).at(now)
     }
 }
 
@@ -84,8 +84,8 @@ impl Core {
 
     pub(super) fn now_after(&self, newest: Timestamp) -> Timestamp {
         let clocks = self.read_clocks();
-        let mut pace = self.0.log_clock.lock();
-        pace.now(clocks.time.unwrap_or(clocks.own), newest, Instant::now())
+        let mut log_clock = self.0.log_clock.lock();
+        log_clock.now(clocks.time.unwrap_or(clocks.own), newest, Instant::now())
     }
 
     /// The clocks of the members and the time of the log.
@@ -100,12 +100,12 @@ impl Core {
     /// Waits, with a timeout, until a majority's clocks are known: after a start a member knows only its own. Returns
     /// whether they are.
     pub(crate) async fn wait_for_clocks(&self) -> bool {
-        let learns = async {
+        let known = async {
             while matches!(self.read_clocks(), holdfast_log::Clocks { time: None, is_mixed: false, .. }) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(LEADER_WAIT.into(), learns).await.is_ok()
+        tokio::time::timeout(LEADER_WAIT.into(), known).await.is_ok()
     }
 }
 
@@ -140,8 +140,9 @@ pub(crate) async fn watch(core: Core) {
         log_changes(&clocks, &mut logged);
         let is_unstable = steady.update(clocks.time(), core.steady()) < CLOCK_STABLE_PERIOD;
         // Members of a release that does not send its clock cannot read the event either.
-        let may = clocks.all.agree && !clocks.all.is_off && !clocks.all.is_mixed && core.0.clock.is_set();
-        if clocks.log_ahead().is_some() && may && !is_unstable && core.leads() {
+        let may_correct =
+            clocks.all.agree && !clocks.all.is_off && !clocks.all.is_mixed && core.0.clock.is_set();
+        if clocks.log_ahead().is_some() && may_correct && !is_unstable && core.leads() {
             correct_log_time(&core).await;
             // Retried later if the log does not accept it now.
             steady = Stability::default();
@@ -172,8 +173,8 @@ fn log_changes(clocks: &Clocks, logged: &mut Logged) {
 
 async fn correct_log_time(core: &Core) {
     let (from, to) = (core.state().at, core.clocks().time());
-    let looking = core.clone();
-    let spent = match holdfast_rt::blocking(move || forgotten_requests(&looking, to)).await {
+    let reader = core.clone();
+    let spent = match holdfast_rt::blocking(move || forgotten_requests(&reader, to)).await {
         Ok(Ok(spent)) => spent,
         Ok(Err(error)) => return tracing::error!(%error, "the log's time cannot be corrected"),
         // Shutdown.
@@ -222,33 +223,33 @@ mod tests {
     }
 
     /// Times after noon that a pace tells: at each (milliseconds passed, what clocks say, the newest event).
-    fn told(looks: &[(u64, u64, u64)]) -> Vec<u64> {
-        let (mut pace, begun) = (LogClock::default(), Instant::now());
+    fn log_times(samples: &[(u64, u64, u64)]) -> Vec<u64> {
+        let (mut log_clock, started) = (LogClock::default(), Instant::now());
         let check = |(passed, clock, newest): &(u64, u64, u64)| {
-            let now = begun + Duration::from_millis(*passed);
-            pace.now(after(*clock), after(*newest), now).since(NOON).as_ms()
+            let now = started + Duration::from_millis(*passed);
+            log_clock.now(after(*clock), after(*newest), now).since(NOON).as_ms()
         };
-        looks.iter().map(check).collect()
+        samples.iter().map(check).collect()
     }
 
     #[test]
     fn time_follows_clocks_and_advances_while_they_lag() {
         let day = 24 * 3600 * 1000;
-        assert_eq!(told(&[(0, 0, 0), (5, 5, 0), (6, 3, 0)]), [0, 5, 3], "clocks lead");
+        assert_eq!(log_times(&[(0, 0, 0), (5, 5, 0), (6, 3, 0)]), [0, 5, 3], "clocks lead");
         let ahead = [(0, 0, day), (100, 100, day), (200, 200, day + 100), (300, 300, day + 100)];
-        assert_eq!(told(&ahead), [day, day + 100, day + 200, day + 300]);
+        assert_eq!(log_times(&ahead), [day, day + 100, day + 200, day + 300]);
         let corrected = [(0, 0, day), (100, 100, day), (200, 200, 150), (300, 300, 150)];
-        assert_eq!(told(&corrected), [day, day + 100, 200, 300]);
+        assert_eq!(log_times(&corrected), [day, day + 100, 200, 300]);
     }
 
     #[test]
     fn log_slightly_ahead_waits_for_clocks_monotonically() {
-        let looks: Vec<_> = (0..6).map(|nth| (nth * 1000, nth * 1000, 2000)).collect();
-        assert_eq!(told(&looks), [2000, 2500, 3000, 3500, 4000, 5000]);
+        let samples: Vec<_> = (0..6).map(|nth| (nth * 1000, nth * 1000, 2000)).collect();
+        assert_eq!(log_times(&samples), [2000, 2500, 3000, 3500, 4000, 5000]);
         // Writing all the time changes nothing.
         let busy =
             [(0, 0, 2000), (1000, 1000, 2000), (2000, 2000, 2500), (3000, 3000, 3000), (5000, 5000, 3500)];
-        assert_eq!(told(&busy), [2000, 2500, 3000, 3500, 5000]);
+        assert_eq!(log_times(&busy), [2000, 2500, 3000, 3500, 5000]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Maximum number of kept batches.
-const KEPT: usize = 8;
+const RECENT_BATCHES_MAX: usize = 8;
 
 /// Newly written batches that the views have not applied yet, without gaps; they need not be read from the log.
 #[derive(Default)]
@@ -19,7 +19,7 @@ impl RecentBatches {
     pub(super) fn keep(&self, batch: Vec<Envelope>) {
         let mut batches = self.0.lock();
         let end = batches.last().and_then(|last| last.last()).map(|last| last.id.next());
-        if end != batch.first().map(|first| first.id) || batches.len() == KEPT {
+        if end != batch.first().map(|first| first.id) || batches.len() == RECENT_BATCHES_MAX {
             batches.clear();
         }
         batches.push(batch);

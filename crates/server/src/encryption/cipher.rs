@@ -52,25 +52,23 @@ impl Cipher {
         Self(aead::LessSafeKey::new(key))
     }
 
-    fn seal(&self, random: &dyn holdfast_rt::Random, place: &[u8], plain: &[u8]) -> Vec<u8> {
-        let dice = random.u128().to_le_bytes();
-        let nonce: [u8; NONCE] = dice[..NONCE].try_into().expect("a range of twelve bytes");
+    fn seal(&self, random: &dyn holdfast_rt::Random, aad: &[u8], plain: &[u8]) -> Vec<u8> {
+        let random_bytes = random.u128().to_le_bytes();
+        let nonce: [u8; NONCE] = random_bytes[..NONCE].try_into().expect("a range of twelve bytes");
         let mut sealed = Vec::with_capacity(NONCE + plain.len() + aead::AES_256_GCM.tag_len());
         sealed.extend(nonce);
         let mut body = plain.to_vec();
         let nonce = aead::Nonce::assume_unique_for_key(nonce);
-        self.0
-            .seal_in_place_append_tag(nonce, aead::Aad::from(place), &mut body)
-            .expect("it is short enough");
+        self.0.seal_in_place_append_tag(nonce, aead::Aad::from(aad), &mut body).expect("it is short enough");
         sealed.append(&mut body);
         sealed
     }
 
-    fn open(&self, place: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
+    fn open(&self, aad: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, body) = sealed.split_at_checked(NONCE)?;
         let nonce = aead::Nonce::assume_unique_for_key(nonce.try_into().ok()?);
         let mut body = body.to_vec();
-        let length = self.0.open_in_place(nonce, aead::Aad::from(place), &mut body).ok()?.len();
+        let length = self.0.open_in_place(nonce, aead::Aad::from(aad), &mut body).ok()?.len();
         body.truncate(length);
         Some(body)
     }
@@ -107,18 +105,18 @@ impl MasterKey {
         env: Option<EnvId>,
         key: &DataKey,
     ) -> Wrapped {
-        let sealed = self.cipher.seal(random, &key_place(env), &key.bytes);
+        let sealed = self.cipher.seal(random, &key_aad(env), &key.bytes);
         Wrapped { by: self.name, key: sealed.into() }
     }
 
     pub(crate) fn unwrap(&self, env: Option<EnvId>, wrapped: &Wrapped) -> Result<DataKey, KeyError> {
-        let bytes = self.cipher.open(&key_place(env), wrapped.key.as_bytes());
+        let bytes = self.cipher.open(&key_aad(env), wrapped.key.as_bytes());
         let bytes = bytes.and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
         bytes.map(DataKey::new).ok_or(KeyError::Changed)
     }
 }
 
-fn key_place(env: Option<EnvId>) -> Vec<u8> {
+fn key_aad(env: Option<EnvId>) -> Vec<u8> {
     let mut bytes = b"holdfast data key 1\0".to_vec();
     bytes.extend(env.map_or(0, EnvId::as_u128).to_be_bytes());
     bytes
@@ -153,18 +151,18 @@ impl DataKey {
     pub(crate) fn seal(
         &self,
         random: &dyn holdfast_rt::Random,
-        place: &AssociatedData<'_>,
+        aad: &AssociatedData<'_>,
         value: &str,
     ) -> Sealed {
-        self.cipher.seal(random, &place.bytes(), value.as_bytes()).into()
+        self.cipher.seal(random, &aad.bytes(), value.as_bytes()).into()
     }
 
     /// Decrypts a value in its place.
     ///
     /// # Errors
     /// It was changed, or encrypted for another place.
-    pub(crate) fn open(&self, place: &AssociatedData<'_>, sealed: &Sealed) -> Result<String, KeyError> {
-        let value = self.cipher.open(&place.bytes(), sealed.as_bytes()).ok_or(KeyError::Changed)?;
+    pub(crate) fn open(&self, aad: &AssociatedData<'_>, sealed: &Sealed) -> Result<String, KeyError> {
+        let value = self.cipher.open(&aad.bytes(), sealed.as_bytes()).ok_or(KeyError::Changed)?;
         String::from_utf8(value).map_err(|_| KeyError::Changed)
     }
 
@@ -190,16 +188,16 @@ mod tests {
 
     #[test]
     fn ciphertext_decrypts_only_in_its_own_context() {
-        let dice = SimRandom::new(1);
-        let key = DataKey::fresh(&dice);
+        let random = SimRandom::new(1);
+        let key = DataKey::fresh(&random);
         let name: SecretKey = "DATABASE_URL".parse().expect("a name");
         let other: SecretKey = "DATABASE_URI".parse().expect("a name");
         let (org, env) = (OrgId::from_u128(1), EnvId::from_u128(2));
-        let home = AssociatedData::Secret { org, env, version: 3, name: &name };
-        let sealed = key.seal(&dice, &home, "größer");
-        assert_eq!(key.open(&home, &sealed).expect("at home"), "größer");
+        let aad = AssociatedData::Secret { org, env, version: 3, name: &name };
+        let sealed = key.seal(&random, &aad, "größer");
+        assert_eq!(key.open(&aad, &sealed).expect("at home"), "größer");
         assert_eq!(sealed.as_bytes().len(), "größer".len() + holdfast_domain::SECRET_SEAL_OVERHEAD_BYTES);
-        assert_ne!(sealed, key.seal(&dice, &home, "größer"), "each time with another nonce");
+        assert_ne!(sealed, key.seal(&random, &aad, "größer"), "each time with another nonce");
         for moved in [
             AssociatedData::Secret { org: OrgId::from_u128(2), env, version: 3, name: &name },
             AssociatedData::Secret { org, env: EnvId::from_u128(1), version: 3, name: &name },
@@ -208,21 +206,21 @@ mod tests {
         ] {
             assert!(matches!(key.open(&moved, &sealed), Err(KeyError::Changed)), "{moved:?}");
         }
-        assert!(DataKey::fresh(&dice).open(&home, &sealed).is_err(), "with another environment's key");
-        for place in 0..sealed.as_bytes().len() {
+        assert!(DataKey::fresh(&random).open(&aad, &sealed).is_err(), "with another environment's key");
+        for index in 0..sealed.as_bytes().len() {
             let mut changed = sealed.as_bytes().to_vec();
-            changed[place] ^= 1;
-            assert!(key.open(&home, &changed.into()).is_err(), "byte {place} was changed");
+            changed[index] ^= 1;
+            assert!(key.open(&aad, &changed.into()).is_err(), "byte {index} was changed");
         }
-        assert!(key.open(&home, &vec![0; 5].into()).is_err());
+        assert!(key.open(&aad, &vec![0; 5].into()).is_err());
     }
 
     #[test]
     fn data_key_is_bound_to_master_key_and_environment() {
-        let dice = SimRandom::new(2);
+        let random = SimRandom::new(2);
         let (one, other) = (MasterKey::new(&[7; 32]), MasterKey::new(&[8; 32]));
-        let (env, key) = (Some(EnvId::from_u128(2)), DataKey::fresh(&dice));
-        let wrapped = one.wrap(&dice, env, &key);
+        let (env, key) = (Some(EnvId::from_u128(2)), DataKey::fresh(&random));
+        let wrapped = one.wrap(&random, env, &key);
         assert_eq!(one.unwrap(env, &wrapped).expect("opens").bytes, key.bytes);
         assert!(other.unwrap(env, &wrapped).is_err());
         assert!(

@@ -58,7 +58,7 @@ impl Source {
 
     /// Reads the keys, at least one; the first one encrypts.
     pub(super) async fn read(&self) -> Result<Vec<Arc<MasterKey>>, KeyError> {
-        let (text, place) = match self {
+        let (text, origin) = match self {
             Self::File(path) => (text_of_file(path), path.display().to_string()),
             Self::Command(command) => {
                 let arguments = ["-c".to_owned(), command.clone()];
@@ -74,7 +74,7 @@ impl Source {
         let keys: Option<Vec<Arc<MasterKey>>> = lines.map(key).collect();
         keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
             let wanted = "each line is 32 bytes as base64, as from `openssl rand -base64 32`";
-            KeyError::NoKey(format!("invalid master key from {place}; {wanted}"))
+            KeyError::NoKey(format!("invalid master key from {origin}; {wanted}"))
         })
     }
 }
@@ -90,7 +90,7 @@ mod tests {
         ["AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=", "//////////////////////////////////////////8="];
 
     async fn names(source: &Source) -> Result<Vec<KeyName>, String> {
-        let keys = source.read().await.map_err(|closed| closed.to_string())?;
+        let keys = source.read().await.map_err(|error| error.to_string())?;
         Ok(keys.iter().map(|key| key.name()).collect())
     }
 
@@ -120,14 +120,14 @@ mod tests {
     #[tokio::test]
     async fn key_is_generated_once_and_never_for_existing_ciphertext() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (source, dice, mut state) = (Source::of(dir.path()), SimRandom::new(1), State::default());
+        let (source, random, mut state) = (Source::of(dir.path()), SimRandom::new(1), State::default());
         state.secrets.own = Some(Wrapped { by: KeyName([1; 8]), key: vec![1].into() });
-        source.create_if_first(&dice, &state).expect("nothing to do");
+        source.create_if_first(&random, &state).expect("nothing to do");
         assert!(names(&source).await.is_err(), "the right one is elsewhere");
         state.secrets.own = None;
-        source.create_if_first(&dice, &state).expect("made");
+        source.create_if_first(&random, &state).expect("made");
         let made = names(&source).await.expect("a key that nobody else can read");
-        source.create_if_first(&dice, &state).expect("it is there");
+        source.create_if_first(&random, &state).expect("it is there");
         assert_eq!(names(&source).await, Ok(made));
     }
 }

@@ -61,15 +61,15 @@ fn listed(names: &[KeyName]) -> String {
 }
 
 impl From<KeyError> for Problem {
-    fn from(closed: KeyError) -> Self {
-        let hint = match &closed {
+    fn from(error: KeyError) -> Self {
+        let hint = match &error {
             KeyError::NoKey(_) | KeyError::OtherKey { .. } => {
                 "start this server with the cluster's master key: --master-key-file FILE"
             }
             KeyError::Changed => "check the log for damage: holdfast log verify",
             KeyError::NotNow(_) => "try again later",
         };
-        Self::new(Code::SecretsSealed, closed.to_string()).with_hint(hint)
+        Self::new(Code::SecretsSealed, error.to_string()).with_hint(hint)
     }
 }
 
@@ -128,8 +128,8 @@ impl Keyring {
     pub(crate) async fn reload(&self) -> Result<Arc<MasterKeys>, KeyError> {
         let read = self.source.read().await;
         let mut keys = self.keys.lock();
-        if let (Err(closed), true) = (&read, keys.is_err()) {
-            *keys = Err(closed.clone());
+        if let (Err(error), true) = (&read, keys.is_err()) {
+            *keys = Err(error.clone());
         }
         let mut read = read?;
         if let Ok(known) = &*keys {
@@ -188,7 +188,7 @@ impl Keyring {
         sealed.peek()?;
         let keys = match self.known() {
             Ok(keys) => keys,
-            Err(closed) => return Some(closed),
+            Err(error) => return Some(error),
         };
         let wanted = sealed.find(|name| keys.of(*name).is_none())?;
         Some(KeyError::OtherKey { wanted, here: keys.names() })
@@ -197,9 +197,9 @@ impl Keyring {
     /// Like [`Keyring::error`], after reading the source again, at most once per [`MASTER_KEY_CHECK_INTERVAL`]:
     /// another member may have rotated the keys.
     pub(crate) async fn current_error(&self, state: &State) -> Option<KeyError> {
-        let closed = self.error(state)?;
+        let error = self.error(state)?;
         if !self.is_due() {
-            return Some(closed);
+            return Some(error);
         }
         // The error of the source is part of the answer.
         let _read = self.reload().await;
@@ -207,10 +207,11 @@ impl Keyring {
     }
 
     fn is_due(&self) -> bool {
-        let mut looked = self.last_check.lock();
-        let is_due = looked.is_none_or(|last| last.elapsed() >= Duration::from(MASTER_KEY_CHECK_INTERVAL));
+        let mut last_check = self.last_check.lock();
+        let is_due =
+            last_check.is_none_or(|last| last.elapsed() >= Duration::from(MASTER_KEY_CHECK_INTERVAL));
         if is_due {
-            *looked = Some(Instant::now());
+            *last_check = Some(Instant::now());
         }
         is_due
     }

@@ -33,9 +33,9 @@ struct Reported {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportError {
     /// Another reporter owns the client.
-    OfAnother,
+    OtherReporter,
     /// The reporter has too many clients.
-    TooManyOfOne,
+    TooManyForReporter,
     /// There are too many clients.
     TooMany,
 }
@@ -123,15 +123,15 @@ impl ConfigClients {
         let before = reported.fleet.reports.get(&namespace).and_then(|clients| clients.get(&client));
         let known = before.filter(|before| before.by == report.by).map(|before| before.since);
         if known.is_none() {
-            let is_young = |before: &ClientReport| before.at >= report.at.minus(CONFIG_HEARTBEAT_TTL);
-            if before.is_some_and(is_young) && !matches!(report.by, Actor::Node(_)) {
-                return Err(ReportError::OfAnother);
+            let is_recent = |before: &ClientReport| before.at >= report.at.minus(CONFIG_HEARTBEAT_TTL);
+            if before.is_some_and(is_recent) && !matches!(report.by, Actor::Node(_)) {
+                return Err(ReportError::OtherReporter);
             }
             if reported.count >= CONFIG_CLIENTS || reported.has_too_many_clients(report.by) {
                 reported.forget(report.at);
             }
             if reported.has_too_many_clients(report.by) {
-                return Err(ReportError::TooManyOfOne);
+                return Err(ReportError::TooManyForReporter);
             }
             if reported.count >= CONFIG_CLIENTS && !reported.evict_for(namespace) {
                 return Err(ReportError::TooMany);
@@ -147,10 +147,10 @@ impl ConfigClients {
     }
 
     /// Calls `look` with all clients that are recent enough.
-    pub fn with_recent<T>(&self, now: Timestamp, look: impl FnOnce(&ClientReports) -> T) -> T {
+    pub fn with_recent<T>(&self, now: Timestamp, read: impl FnOnce(&ClientReports) -> T) -> T {
         let mut reported = self.0.lock();
         reported.forget(now);
-        look(&reported.fleet)
+        read(&reported.fleet)
     }
 }
 
@@ -159,9 +159,10 @@ mod tests {
     use super::*;
     use holdfast_types::TokenId;
 
-    fn say(
+    fn heartbeat(
         clients: &ConfigClients,
-        (by, place): (u128, u128),
+        by: u128,
+        namespace: u128,
         nth: usize,
         at: Timestamp,
     ) -> Result<(), ReportError> {
@@ -169,7 +170,7 @@ mod tests {
         let by = Actor::Token(TokenId::from_u128(by));
         let event = holdfast_types::EventId::ZERO;
         let report = ClientReport { by, since: at, at, event, release: 1, trouble: None, stays: false };
-        clients.record(NamespaceId::from_u128(place), client, report)
+        clients.record(NamespaceId::from_u128(namespace), client, report)
     }
 
     fn count(clients: &ConfigClients, now: Timestamp) -> usize {
@@ -180,21 +181,25 @@ mod tests {
     fn stale_clients_expire_and_count_is_bounded() {
         let clients = ConfigClients::new(Timestamp::ZERO);
         let late = Timestamp::ZERO.plus(CONFIG_HEARTBEAT_TTL);
-        let whose = |nth: usize| (1 + (nth / CONFIG_CLIENTS_PER_CALLER_MAX) as u128, 1);
+        let token_of = |nth: usize| 1 + (nth / CONFIG_CLIENTS_PER_CALLER_MAX) as u128;
         for nth in 0..CONFIG_CLIENTS {
-            assert_eq!(say(&clients, whose(nth), nth, Timestamp::ZERO), Ok(()), "{nth}");
+            assert_eq!(heartbeat(&clients, token_of(nth), 1, nth, Timestamp::ZERO), Ok(()), "{nth}");
         }
         let next = CONFIG_CLIENTS;
         assert_eq!(
-            say(&clients, (3, 1), next, late),
+            heartbeat(&clients, 3, 1, next, late),
             Err(ReportError::TooMany),
             "all of them are still young"
         );
-        assert_eq!(say(&clients, (1, 1), 0, late), Ok(()), "whoever is known is listened to");
-        assert_eq!(say(&clients, (3, 2), 0, late), Ok(()), "one namespace keeps no other from being heard");
+        assert_eq!(heartbeat(&clients, 1, 1, 0, late), Ok(()), "whoever is known is listened to");
+        assert_eq!(
+            heartbeat(&clients, 3, 2, 0, late),
+            Ok(()),
+            "one namespace keeps no other from being heard"
+        );
         assert_eq!(count(&clients, late), CONFIG_CLIENTS);
         let later = late.plus(holdfast_types::DurationMs::from_ms(1));
-        assert_eq!(say(&clients, (3, 1), next, later), Ok(()));
+        assert_eq!(heartbeat(&clients, 3, 1, next, later), Ok(()));
         assert_eq!(count(&clients, later), 3);
     }
 
@@ -203,17 +208,17 @@ mod tests {
         let clients = ConfigClients::new(Timestamp::ZERO);
         let late = Timestamp::ZERO.plus(CONFIG_HEARTBEAT_TTL);
         let later = late.plus(holdfast_types::DurationMs::from_ms(1));
-        assert_eq!(say(&clients, (1, 1), 0, Timestamp::ZERO), Ok(()));
-        assert_eq!(say(&clients, (2, 1), 0, late), Err(ReportError::OfAnother));
-        assert_eq!(say(&clients, (2, 2), 0, late), Ok(()), "in another namespace it is another client");
-        assert_eq!(say(&clients, (2, 1), 0, later), Ok(()), "whoever is silent for long has no say");
-        assert_eq!(say(&clients, (1, 1), 0, later), Err(ReportError::OfAnother));
+        assert_eq!(heartbeat(&clients, 1, 1, 0, Timestamp::ZERO), Ok(()));
+        assert_eq!(heartbeat(&clients, 2, 1, 0, late), Err(ReportError::OtherReporter));
+        assert_eq!(heartbeat(&clients, 2, 2, 0, late), Ok(()), "in another namespace it is another client");
+        assert_eq!(heartbeat(&clients, 2, 1, 0, later), Ok(()), "whoever is silent for long has no say");
+        assert_eq!(heartbeat(&clients, 1, 1, 0, later), Err(ReportError::OtherReporter));
         for nth in 2..CONFIG_CLIENTS_PER_CALLER_MAX {
-            assert_eq!(say(&clients, (2, 1), nth, later), Ok(()), "{nth}");
+            assert_eq!(heartbeat(&clients, 2, 1, nth, later), Ok(()), "{nth}");
         }
         let more = CONFIG_CLIENTS_PER_CALLER_MAX;
-        assert_eq!(say(&clients, (2, 1), more, later), Err(ReportError::TooManyOfOne));
-        assert_eq!(say(&clients, (1, 1), more, later), Ok(()), "others are heard");
-        assert_eq!(say(&clients, (2, 1), 0, later), Ok(()), "what it has named already it speaks for");
+        assert_eq!(heartbeat(&clients, 2, 1, more, later), Err(ReportError::TooManyForReporter));
+        assert_eq!(heartbeat(&clients, 1, 1, more, later), Ok(()), "others are heard");
+        assert_eq!(heartbeat(&clients, 2, 1, 0, later), Ok(()), "what it has named already it speaks for");
     }
 }

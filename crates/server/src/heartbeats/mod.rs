@@ -66,7 +66,14 @@ struct Known {
     /// The state of tunnels by node.
     tunnels: BTreeMap<NodeId, holdfast_api::OverlayReport>,
     /// Wall-clock and monotonic time of the last check for clock jumps.
-    last_clock: Option<(Timestamp, Timestamp)>,
+    last_clock: Option<ClockReading>,
+}
+
+/// The wall clock and the monotonic clock, read at the same time.
+#[derive(Clone, Copy, Debug)]
+struct ClockReading {
+    wall: Timestamp,
+    steady: Timestamp,
 }
 
 /// A change of the clock.
@@ -78,17 +85,14 @@ enum ClockJump {
 
 impl ClockJump {
     /// Smaller adjustments happen all the time and do not matter here.
-    const LEAST: DurationMs = DurationMs::from_secs(1);
+    const MIN: DurationMs = DurationMs::from_secs(1);
 
-    fn between(
-        (was, steady_was): (Timestamp, Timestamp),
-        (now, steady): (Timestamp, Timestamp),
-    ) -> Option<Self> {
-        let expected = was.plus(steady.since(steady_was));
+    fn between(before: ClockReading, after: ClockReading) -> Option<Self> {
+        let (now, expected) = (after.wall, before.wall.plus(after.steady.since(before.steady)));
         let jump =
             if now > expected { Self::Ahead(now.since(expected)) } else { Self::Back(expected.since(now)) };
         let (Self::Ahead(span) | Self::Back(span)) = jump;
-        (span >= Self::LEAST).then_some(jump)
+        (span >= Self::MIN).then_some(jump)
     }
 
     /// Shifts a timestamp so that its age stays the same.
@@ -140,12 +144,12 @@ impl Known {
     fn record_plan(&mut self, node: NodeId, role: NodeRole, held: &Held, log_ref: LogRef<'_>) {
         self.reported.insert((node, role));
         let (LogRef { state, identity }, was) = (log_ref, self.foreign.get(&(node, role)).cloned());
-        let standing = state.plan_origin(identity, held);
-        match standing {
+        let origin = state.plan_origin(identity, held);
+        match origin {
             PlanOrigin::Adopted => self.adopting.insert((node, role)),
             _ => self.adopting.remove(&(node, role)),
         };
-        let PlanOrigin::Foreign(why) = standing else {
+        let PlanOrigin::Foreign(why) = origin else {
             // The log may have grown past the number, which then stands for another plan.
             let remains = |was: &ForeignPlan| {
                 was.why != ForeignReason::OtherLog && !state.has_adopted(identity, &was.held)
@@ -211,9 +215,10 @@ impl Heartbeats {
     /// Keeps the ages of all heartbeats when the clock was set, and extends all leases when this server was paused.
     pub fn keep_ages(&self, now: Timestamp, steady: Timestamp) {
         let mut known = self.known.lock();
-        let was = known.last_clock.replace((now, steady));
-        let jump = was.and_then(|was| ClockJump::between(was, (now, steady)));
-        if was.is_some_and(|(_, before)| steady.since(before) > LEASE_STALL) {
+        let reading = ClockReading { wall: now, steady };
+        let was = known.last_clock.replace(reading);
+        let jump = was.and_then(|was| ClockJump::between(was, reading));
+        if was.is_some_and(|was| steady.since(was.steady) > LEASE_STALL) {
             known.observed.resumed = now;
         } else if let Some(jump) = jump {
             jump.shift(&mut known.observed.resumed);
@@ -270,7 +275,7 @@ impl Heartbeats {
 
     /// Records a lease. Reconcilers are only woken if it differs from the last one.
     pub fn record_lease(&self, node: NodeId, lease: &Lease, now: Timestamp, log_ref: LogRef<'_>) {
-        let news = {
+        let changed = {
             let mut known = self.known.lock();
             let unnamed = || Held::from(lease.generation);
             if let Some(images) = &lease.images {
@@ -278,12 +283,12 @@ impl Heartbeats {
                 images.images.truncate(limits::IMAGES_REPORTED_MAX);
                 known.images.insert(node, Arc::new(images));
             }
-            let was_noted = known.foreign.contains_key(&(node, lease.role));
+            let was_recorded = known.foreign.contains_key(&(node, lease.role));
             known.record_plan(node, lease.role, &lease.held.clone().unwrap_or_else(unnamed), log_ref);
-            let is_noted = known.foreign.contains_key(&(node, lease.role));
-            let is_apart = known.foreign_plan(node, log_ref).is_some();
+            let is_recorded = known.foreign.contains_key(&(node, lease.role));
+            let is_foreign = known.foreign_plan(node, log_ref).is_some();
             // A plan of another log, or of before the takeover, acknowledges nothing.
-            let generation = if is_apart || lease.generation < log_ref.state.adopted_since() {
+            let generation = if is_foreign || lease.generation < log_ref.state.adopted_since() {
                 Generation::ZERO
             } else {
                 lease.generation
@@ -304,14 +309,14 @@ impl Heartbeats {
                 NodeRole::Edge => &mut slot.edge,
             };
             // Planners do not use ports and notes, and one that lacks room for a volume tries again by itself.
-            let news = slot.as_ref().is_none_or(|old| {
+            let changed = slot.as_ref().is_none_or(|old| {
                 (old.generation, old.pressure, &old.running, &old.draining)
                     != (fresh.generation, fresh.pressure, &fresh.running, &fresh.draining)
             });
             *slot = Some(fresh);
-            news || was_noted != is_noted
+            changed || was_recorded != is_recorded
         };
-        if news {
+        if changed {
             self.changed.send_modify(|count| *count += 1);
         }
     }
@@ -340,8 +345,14 @@ impl Heartbeats {
     }
 
     /// When a role renews its lease next; none if it keeps its own interval.
-    pub fn renew_in(&self, state: &State, role: (NodeId, NodeRole), now: Timestamp) -> Option<DurationMs> {
-        pacing::renew_in(state.nodes.len(), self.known.lock().observed.lease(), role, now)
+    pub fn renew_in(
+        &self,
+        state: &State,
+        node: NodeId,
+        role: NodeRole,
+        now: Timestamp,
+    ) -> Option<DurationMs> {
+        pacing::renew_in(state.nodes.len(), self.known.lock().observed.lease(), node, role, now)
     }
 
     /// Whether a role of a node has reported its plan since this process started.
@@ -369,17 +380,17 @@ impl Heartbeats {
     }
 
     /// Reads the leases under their lock, without the copy that [`Self::snapshot`] makes. Keep it short: renewals wait.
-    pub fn with_leases<R>(&self, look: impl FnOnce(&Observed) -> R) -> R {
-        look(&self.known.lock().observed)
+    pub fn with_leases<R>(&self, read: impl FnOnce(&Observed) -> R) -> R {
+        read(&self.known.lock().observed)
     }
 
     /// A copy for planners.
     pub fn snapshot(&self) -> Observed {
         let known = self.known.lock();
         let mut observed = known.observed.clone();
-        for ((node, _), stray) in &known.foreign {
+        for ((node, _), foreign) in &known.foreign {
             let apart = &mut observed.nodes.entry(*node).or_default().apart;
-            apart.get_or_insert_with(|| format!("{stray}; {HINT}"));
+            apart.get_or_insert_with(|| format!("{foreign}; {HINT}"));
         }
         observed
     }

@@ -12,7 +12,8 @@ const LEASE_RENEW_PER_NODE: DurationMs = DurationMs::from_ms(10);
 pub(super) fn renew_in(
     nodes: usize,
     lease: DurationMs,
-    (node, role): (NodeId, NodeRole),
+    node: NodeId,
+    role: NodeRole,
     now: Timestamp,
 ) -> Option<DurationMs> {
     let (slot, longest) =
@@ -45,8 +46,8 @@ mod tests {
             (1000, 5, Some(2500)),
             (9000, 60, Some(5000)),
         ] {
-            for role in roles(40) {
-                let next = |now| renew_in(nodes, DurationMs::from_secs(lease_s), role, now);
+            for (node, role) in roles(40) {
+                let next = |now| renew_in(nodes, DurationMs::from_secs(lease_s), node, role, now);
                 let first = next(NOW).unwrap_or_default();
                 assert!(first.as_ms() <= interval_ms.unwrap_or(0));
                 // The delay of a renewal is taken off the next pause.
@@ -58,11 +59,13 @@ mod tests {
 
     #[test]
     fn simultaneous_renewals_are_spread_by_batch_and_role() {
-        let next = |role| renew_in(1000, limits::NODE_LEASE, role, NOW).expect("a large cluster").as_ms();
+        let next = |node, role| {
+            renew_in(1000, limits::NODE_LEASE, node, role, NOW).expect("a large cluster").as_ms()
+        };
         let mut batches = BTreeMap::<u64, usize>::new();
-        roles(1000).for_each(|role| *batches.entry(next(role)).or_default() += 1);
+        roles(1000).for_each(|(node, role)| *batches.entry(next(node, role)).or_default() += 1);
         assert_eq!(batches.into_values().collect::<Vec<_>>(), [100; 20]);
         let node = NodeId::from_u128(77);
-        assert_eq!(next((node, NodeRole::Agent)).abs_diff(next((node, NodeRole::Edge))), 2500);
+        assert_eq!(next(node, NodeRole::Agent).abs_diff(next(node, NodeRole::Edge)), 2500);
     }
 }

@@ -36,8 +36,12 @@ fn old(generation: u64) -> Held {
 }
 
 /// The newest plan of a log.
-fn derived(line: LogRef<'_>) -> Held {
-    holdfast_domain::node_plans::name(line.state, line.identity, line.state.generation_of(line.state.head))
+fn derived(log_ref: LogRef<'_>) -> Held {
+    holdfast_domain::node_plans::name(
+        log_ref.state,
+        log_ref.identity,
+        log_ref.state.generation_of(log_ref.state.head),
+    )
 }
 
 fn created() -> Envelope {
@@ -56,28 +60,28 @@ fn foreign_plan_is_cleared_once_adopted() {
     let mut state = State::default();
     state.apply(&created());
     let before = LogRef { state: &state, identity: IDENTITY };
-    let observations = Heartbeats::new(START);
-    observations.record_plan(NODE, NodeRole::Agent, &old(9), before);
-    observations.record_plan(NODE, NodeRole::Edge, &old(12), before);
-    observations.reset(START);
-    assert_eq!(observations.foreign_plan(NODE, before).map(|stray| stray.held), Some(old(9)));
-    assert_eq!(observations.foreign_plans(before).len(), 2);
+    let heartbeats = Heartbeats::new(START);
+    heartbeats.record_plan(NODE, NodeRole::Agent, &old(9), before);
+    heartbeats.record_plan(NODE, NodeRole::Edge, &old(12), before);
+    heartbeats.reset(START);
+    assert_eq!(heartbeats.foreign_plan(NODE, before).map(|foreign| foreign.held), Some(old(9)));
+    assert_eq!(heartbeats.foreign_plans(before).len(), 2);
     // The edge holds more than was adopted.
     let less = adopting(9);
     let less = LogRef { state: &less, identity: IDENTITY };
-    assert_eq!(observations.foreign_plan(NODE, less).map(|stray| stray.held), Some(old(12)));
-    assert_eq!(observations.foreign_plans(less).len(), 1);
+    assert_eq!(heartbeats.foreign_plan(NODE, less).map(|foreign| foreign.held), Some(old(12)));
+    assert_eq!(heartbeats.foreign_plans(less).len(), 1);
     let all = adopting(12);
     let all = LogRef { state: &all, identity: IDENTITY };
-    assert_eq!(observations.foreign_plan(NODE, all), None);
-    assert!(observations.foreign_plans(all).is_empty());
+    assert_eq!(heartbeats.foreign_plan(NODE, all), None);
+    assert!(heartbeats.foreign_plans(all).is_empty());
     // What its agent reports is still of the other log, until it says that it has come over.
-    assert!(observations.is_switching(NODE));
-    observations.record_plan(NODE, NodeRole::Agent, &old(9), all);
-    assert!(observations.is_switching(NODE));
+    assert!(heartbeats.is_switching(NODE));
+    heartbeats.record_plan(NODE, NodeRole::Agent, &old(9), all);
+    assert!(heartbeats.is_switching(NODE));
     let own = derived(all);
-    observations.record_plan(NODE, NodeRole::Agent, &own, all);
-    assert!(!observations.is_switching(NODE));
+    heartbeats.record_plan(NODE, NodeRole::Agent, &own, all);
+    assert!(!heartbeats.is_switching(NODE));
 }
 
 #[tokio::test]
@@ -88,8 +92,8 @@ async fn only_leader_acts_on_recorded_foreign_plans() {
     let opened = Core::open(log.clone(), Arc::new(SimClock::new(START)), Arc::new(OsRandom));
     let (core, _driver) = opened.expect("a sound log");
     let state = core.state();
-    let line = LogRef { state: &state, identity: IDENTITY };
-    core.heartbeats().record_plan(NODE, NodeRole::Agent, &old(9), line);
+    let log_ref = LogRef { state: &state, identity: IDENTITY };
+    core.heartbeats().record_plan(NODE, NodeRole::Agent, &old(9), log_ref);
     assert!(core.foreign_plan_error(NODE).is_some_and(|why| why.contains("another log")));
     log.follow(true);
     assert_eq!(core.foreign_plan_error(NODE), None, "what it noted when it led may have been adopted since");
@@ -100,10 +104,10 @@ async fn only_leader_acts_on_recorded_foreign_plans() {
 #[test]
 fn heartbeat_age_ignores_wall_clock_changes() {
     let state = adopting(9);
-    let line = LogRef { state: &state, identity: IDENTITY };
-    let (clock, observations) = (SimClock::new(START), Heartbeats::new(START));
-    let look = || observations.keep_ages(clock.now(), clock.steady());
-    look();
+    let log_ref = LogRef { state: &state, identity: IDENTITY };
+    let (clock, heartbeats) = (SimClock::new(START), Heartbeats::new(START));
+    let tick = || heartbeats.keep_ages(clock.now(), clock.steady());
+    tick();
     let lease = Lease {
         role: NodeRole::Edge,
         generation: Generation::ZERO,
@@ -116,19 +120,19 @@ fn heartbeat_age_ignores_wall_clock_changes() {
         images: None,
         volumes: None,
     };
-    observations.record_lease(NODE, &lease, clock.now(), line);
+    heartbeats.record_lease(NODE, &lease, clock.now(), log_ref);
     let (second, day) = (DurationMs::from_secs(1), DurationMs::from_secs(24 * 3600));
     for to in [clock.now().plus(day), START.minus(day), Timestamp::ZERO.plus(day), START] {
         let age = || {
-            let seen = observations.snapshot();
+            let seen = heartbeats.snapshot();
             let role = seen.nodes[&NODE].edge.clone().expect("it was heard");
             (clock.now().since(role.last), clock.now().since(seen.since))
         };
-        look();
+        tick();
         let before = age();
         clock.set(to);
         clock.advance(second);
-        look();
+        tick();
         let older = |age: DurationMs| DurationMs::from_ms(age.as_ms() + 1000);
         assert_eq!(age(), (older(before.0), older(before.1)), "set to {to}");
     }

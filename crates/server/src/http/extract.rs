@@ -25,61 +25,61 @@ pub(crate) async fn body(headers: &HeaderMap, body: Body) -> Result<Bytes> {
 
 /// The fields of a form of the console, whose body has at most `most` bytes.
 pub async fn form(
-    most: usize,
+    max: usize,
     headers: &HeaderMap,
     body: Body,
 ) -> std::result::Result<Vec<(String, String)>, Box<Problem>> {
-    let bytes = within(ByteSize::from_bytes(most as u64), headers, body).await;
+    let bytes = within(ByteSize::from_bytes(max as u64), headers, body).await;
     let bytes = bytes.map_err(|refused| refused.problem)?;
     Ok(form_urlencoded::parse(&bytes).into_owned().collect())
 }
 
-async fn within(most: ByteSize, headers: &HeaderMap, mut body: Body) -> Result<Bytes> {
+async fn within(max: ByteSize, headers: &HeaderMap, mut body: Body) -> Result<Bytes> {
     let announced = headers.get(header::CONTENT_LENGTH);
     let announced: Option<u64> =
         announced.and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
-    if announced.is_some_and(|length| length > most.bytes()) {
-        return Err(too_large(most, &mut body).await);
+    if announced.is_some_and(|length| length > max.bytes()) {
+        return Err(too_large(max, &mut body).await);
     }
     let wait = REQUEST_BODY_WAIT;
-    let Ok(read) = tokio::time::timeout(wait.into(), take(most, &mut body)).await else {
+    let Ok(read) = tokio::time::timeout(wait.into(), take(max, &mut body)).await else {
         return Err(refused(Code::InvalidRequest, format!("timed out reading the body after {wait}")));
     };
     match read? {
         Some(bytes) => Ok(bytes),
-        None => Err(too_large(most, &mut body).await),
+        None => Err(too_large(max, &mut body).await),
     }
 }
 
 /// The whole body, or none if it is too large. A body in one piece is not copied.
-async fn take(most: ByteSize, body: &mut Body) -> Result<Option<Bytes>> {
+async fn take(max: ByteSize, body: &mut Body) -> Result<Option<Bytes>> {
     let (mut first, mut whole) = (Bytes::new(), BytesMut::new());
-    let mut pieces = std::mem::take(body).into_data_stream();
-    while let Some(piece) = pieces.next().await {
-        let piece =
-            piece.map_err(|error| refused(Code::InvalidRequest, format!("incomplete body: {error}")))?;
-        if first.len() + whole.len() + piece.len() > most.bytes() as usize {
-            *body = Body::from_stream(pieces);
+    let mut chunks = std::mem::take(body).into_data_stream();
+    while let Some(chunk) = chunks.next().await {
+        let chunk =
+            chunk.map_err(|error| refused(Code::InvalidRequest, format!("incomplete body: {error}")))?;
+        if first.len() + whole.len() + chunk.len() > max.bytes() as usize {
+            *body = Body::from_stream(chunks);
             return Ok(None);
         }
         if first.is_empty() && whole.is_empty() {
-            first = piece;
+            first = chunk;
             continue;
         }
         whole.extend_from_slice(&std::mem::take(&mut first));
-        whole.extend_from_slice(&piece);
+        whole.extend_from_slice(&chunk);
     }
     Ok(Some(if whole.is_empty() { first } else { whole.freeze() }))
 }
 
 /// Reads on for a while and drops the rest: a client that is still sending when the connection is closed never sees the
 /// answer.
-async fn too_large(most: ByteSize, body: &mut Body) -> ApiError {
-    let mut pieces = std::mem::take(body).into_data_stream();
-    let drain = async { while let Some(Ok(_)) = pieces.next().await {} };
+async fn too_large(max: ByteSize, body: &mut Body) -> ApiError {
+    let mut chunks = std::mem::take(body).into_data_stream();
+    let drain = async { while let Some(Ok(_)) = chunks.next().await {} };
     // After that the connection is closed while the client sends.
     let _drained = tokio::time::timeout(Duration::from(REQUEST_DRAIN_WAIT), drain).await;
-    let detail = format!("the body is larger than {most}");
+    let detail = format!("the body is larger than {max}");
     refused(Code::BodyTooLarge, detail)
 }
 

@@ -35,17 +35,17 @@ pub(crate) fn fingerprint(request: &RawRequest) -> Result<[u8; 32]> {
         return Ok(hash.finalize().into());
     }
     let mut value: Value = extract::json(&request.body)?;
-    forget_passwords(&mut value);
+    strip_passwords(&mut value);
     // The act that replaces a backup store has the store's fields in an object.
-    value.get_mut("store").into_iter().for_each(forget_passwords);
-    forget_secrets(&mut value);
+    value.get_mut("store").into_iter().for_each(strip_passwords);
+    strip_secrets(&mut value);
     let mut canonical = Vec::with_capacity(request.body.len());
     canonicalise(&value, &mut canonical);
     hash.update(&canonical);
     Ok(hash.finalize().into())
 }
 
-fn forget_passwords(body: &mut Value) {
+fn strip_passwords(body: &mut Value) {
     let Some(fields) = body.as_object_mut() else { return };
     NOT_HASHED.iter().for_each(|secret| drop(fields.remove(*secret)));
     for name in NAMES_HASHED {
@@ -55,15 +55,15 @@ fn forget_passwords(body: &mut Value) {
 }
 
 /// Removes the text of every configuration value that is a secret.
-fn forget_secrets(body: &mut Value) {
+fn strip_secrets(body: &mut Value) {
     match body {
         Value::Object(fields) => {
             if fields.get("kind").and_then(Value::as_str) == Some(ValueKind::Secret.as_str()) {
                 fields.remove("value");
             }
-            fields.values_mut().for_each(forget_secrets);
+            fields.values_mut().for_each(strip_secrets);
         }
-        Value::Array(items) => items.iter_mut().for_each(forget_secrets),
+        Value::Array(items) => items.iter_mut().for_each(strip_secrets),
         _ => {}
     }
 }

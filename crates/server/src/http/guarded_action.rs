@@ -9,8 +9,8 @@
 //! From the moment its token is used up an action runs to its end, even if the client disconnects.
 
 use super::{
-    ApiError, Caller, Executed, FromPath, Http, PathParams, RawRequest, Result, Shown, Submission, Versioned,
-    Write, confirmation,
+    ActionPreview, ApiError, Caller, Executed, FromPath, Http, PathParams, RawRequest, Result, Submission,
+    Versioned, Write, confirmation,
     layers::audit::{self, Attempt},
     lookup, refused, write,
 };
@@ -34,7 +34,7 @@ pub(crate) struct GuardedAction {
     /// Command and target, as in `apps delete shop`.
     name: String,
     /// What it would do now, or why it is not possible.
-    explained: Result<Shown>,
+    explained: Result<ActionPreview>,
     confirm: Confirm,
     command: Box<dyn FnOnce(Option<Confirmed>) -> Command + Send>,
 }
@@ -44,7 +44,7 @@ pub(crate) struct GuardedAction {
 pub(crate) enum Confirm {
     Always,
     /// Only if the client asks for an explanation; otherwise the command is decided without one.
-    IfAsked,
+    IfRequested,
     /// Nothing would be lost.
     Never,
 }
@@ -53,7 +53,7 @@ impl GuardedAction {
     /// One that always needs a confirmation.
     pub(crate) fn new(
         name: String,
-        explained: Result<Shown>,
+        explained: Result<ActionPreview>,
         command: impl FnOnce(Confirmed) -> Command + Send + 'static,
     ) -> Self {
         let command = |confirmed: Option<_>| command(confirmed.expect("it is always confirmed"));
@@ -63,7 +63,7 @@ impl GuardedAction {
     pub(crate) fn with(
         confirm: Confirm,
         name: String,
-        explained: Result<Shown>,
+        explained: Result<ActionPreview>,
         command: impl FnOnce(Option<Confirmed>) -> Command + Send + 'static,
     ) -> Self {
         Self { name, explained, confirm, command: Box::new(command) }
@@ -110,7 +110,7 @@ async fn decide(
 ) -> Result<Response> {
     let GuardedAction { name, explained, confirm, command } = action;
     let wants_explanation = confirmation::wants_explanation(&request);
-    let is_free = confirm == Confirm::Never || confirm == Confirm::IfAsked && !wants_explanation;
+    let is_free = confirm == Confirm::Never || confirm == Confirm::IfRequested && !wants_explanation;
     // A client with a token was told that something would be lost, so the token is checked against what is there now.
     if is_free && !request.parts.headers.contains_key(routes::CONFIRM) {
         return if wants_explanation {
@@ -126,8 +126,8 @@ async fn decide(
     .await
 }
 
-fn without_token(act: String, explained: Shown) -> Explained {
-    let Shown { will, touches, irreversible, invariants, overrides, facts, .. } = explained;
+fn without_token(act: String, explained: ActionPreview) -> Explained {
+    let ActionPreview { will, touches, irreversible, invariants, overrides, facts, .. } = explained;
     let (token, expires_ms) = (String::new(), 0);
     Explained { act, will, touches, irreversible, invariants, overrides, facts, token, expires_ms }
 }
@@ -178,37 +178,38 @@ pub(crate) async fn run<F>(
     caller: &Caller,
     request: RawRequest,
     name: String,
-    explained: Result<Shown>,
+    explained: Result<ActionPreview>,
     action: impl FnOnce(Confirmed) -> F + Send + 'static,
 ) -> Result<Response>
 where
     F: Future<Output = Finished> + Send + 'static,
 {
-    let shown = match explained {
-        Ok(shown) => Shown { act: name, ..shown },
+    let preview = match explained {
+        Ok(preview) => ActionPreview { act: name, ..preview },
         Err(denied) => {
             http.confirmations.denied(caller, &request, &name, &denied.problem).await;
             return Err(denied);
         }
     };
     if confirmation::wants_explanation(&request) {
-        return Ok(Json(http.confirmations.explain(caller, &request, shown)?).into_response());
+        return Ok(Json(http.confirmations.explain(caller, &request, preview)?).into_response());
     }
-    let confirmed = http.confirmations.judge(caller, &request, &shown).await?;
+    let confirmed = http.confirmations.judge(caller, &request, &preview).await?;
     // The token is used up. Nothing is awaited before the task starts, so that a client that disconnects cannot stop
     // the action.
     Attempt::is_confirmed(&request.parts);
     let http = Arc::clone(http);
     let task = holdfast_rt::spawn(async move {
-        http.confirmations.confirm(&confirmed, &request, &shown).await?;
+        http.confirmations.confirm(&confirmed, &request, &preview).await?;
         let Finished { ended, answer } = action(confirmed.clone()).await;
         Failpoint::ActDone.reached();
         let problem = answer.as_ref().err().map(|error| error.problem.as_ref());
         Attempt::is_written(&request.parts);
         // If the journal cannot be written, the action is done all the same, and its confirmation is in the journal.
-        if let Some((ended, how)) = ended
-            && let Err(error) =
-                http.confirmations.ended(&confirmed, &request, &shown, (ended, &how), problem).await
+        let result =
+            ended.as_ref().map(|(ended, why)| confirmation::ActionResult { ended: *ended, why, problem });
+        if let Some(result) = result
+            && let Err(error) = http.confirmations.ended(&confirmed, &request, &preview, result).await
         {
             tracing::error!(why = error.problem.detail, "cannot record the outcome of a guarded action");
         }

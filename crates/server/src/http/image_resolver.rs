@@ -3,7 +3,7 @@
 use crate::http::{Caller, Http, Permission, Result, refused};
 use futures_util::future::BoxFuture;
 use holdfast_api::{Code, Problem};
-use holdfast_oci::{Login, Registries, ResolveError, Standing};
+use holdfast_oci::{Login, Registries, RegistryAccess, ResolveError, Trust};
 use holdfast_types::{
     Digest, DurationMs, OrgId, limits,
     plan::{PinnedImage, registry_of},
@@ -26,7 +26,7 @@ pub struct ImageQuery {
     /// The digest that was shown to the user. Then only its existence is checked.
     pub pinned: Option<Digest>,
     /// Whether operators have used the registry.
-    pub standing: Standing,
+    pub trust: Trust,
     /// The login.
     pub login: Login,
 }
@@ -57,12 +57,13 @@ impl ResolvedImages {
 }
 
 /// Queries the registry or layout of the reference for an image for this platform.
-pub(crate) fn ask(registries: Registries) -> Images {
-    Arc::new(move |ImageQuery { reference, pinned, standing, login }| {
+pub(crate) fn from_registries(registries: Registries) -> Images {
+    Arc::new(move |ImageQuery { reference, pinned, trust, login }| {
         let registries = registries.clone();
         Box::pin(async move {
-            let by = (&registries, standing, login);
-            let found = holdfast_oci::resolve(&reference, pinned, &holdfast_oci::Platform::host(), by).await;
+            let access = RegistryAccess { registries: &registries, trust, login };
+            let found =
+                holdfast_oci::resolve(&reference, pinned, &holdfast_oci::Platform::host(), access).await;
             found.map_err(|error| problem(&error))
         })
     })
@@ -85,30 +86,32 @@ pub(crate) fn problem(error: &ResolveError) -> Problem {
 }
 
 /// Whether a registry may have an internal address: operators allow it by deploying from it.
-pub(crate) fn standing(http: &Http, caller: &Caller, registry: &str) -> Standing {
+pub(crate) fn trust(http: &Http, caller: &Caller, registry: &str) -> Trust {
     if caller.may(Permission::Operate) || http.core.state().registries.contains(registry) {
-        Standing::Named
+        Trust::Trusted
     } else {
-        Standing::Unknown
+        Trust::Untrusted
     }
 }
 
-/// Resolves a reference within [`limits::IMAGE_RESOLVE`].
+/// Resolves a reference within [`limits::IMAGE_RESOLVE_TIMEOUT`].
 pub(crate) async fn resolve(
     http: &Http,
     caller: &Caller,
-    (org, reference): (OrgId, &str),
+    org: OrgId,
+    reference: &str,
     pinned: Option<Digest>,
 ) -> Result<PinnedImage> {
-    let standing = standing(http, caller, &registry_of(reference).unwrap_or_default());
-    let login = login(http, caller, (org, reference)).await?;
-    let mut query = ImageQuery { reference: reference.to_owned(), pinned, standing, login };
+    let trust = trust(http, caller, &registry_of(reference).unwrap_or_default());
+    let login = login(http, caller, org, reference).await?;
+    let mut query = ImageQuery { reference: reference.to_owned(), pinned, trust, login };
     if let Some(digest) = query.pinned.clone().filter(|_| http.resolved_images.has(&query)) {
         return Ok(PinnedImage { reference: query.reference, digest });
     }
     let resolving = (http.images)(query.clone());
-    let Ok(resolved) = tokio::time::timeout(limits::IMAGE_RESOLVE.into(), resolving).await else {
-        let detail = format!("{reference}: its source did not answer within {}", limits::IMAGE_RESOLVE);
+    let Ok(resolved) = tokio::time::timeout(limits::IMAGE_RESOLVE_TIMEOUT.into(), resolving).await else {
+        let detail =
+            format!("{reference}: its source did not answer within {}", limits::IMAGE_RESOLVE_TIMEOUT);
         return Err(refused(Code::ImageUnavailable, detail));
     };
     let image = resolved?;
@@ -119,12 +122,12 @@ pub(crate) async fn resolve(
 
 /// The org's login at the registry. Operators without one use the machine's Docker configuration, which is not meant for
 /// other users.
-async fn login(http: &Http, caller: &Caller, (org, reference): (OrgId, &str)) -> Result<Login> {
+async fn login(http: &Http, caller: &Caller, org: OrgId, reference: &str) -> Result<Login> {
     let state = http.core.state();
     let known = login_name(reference).and_then(|name| Some((state.logins.get(org, &name)?, name)));
     Ok(match known {
         Some((login, name)) => {
-            let opened = http.core.decrypt_login((org, &name), login).await;
+            let opened = http.core.decrypt_login(org, &name, login).await;
             Login::User(opened.map_err(Problem::from)?)
         }
         None if caller.may(Permission::Operate) => Login::Machine,

@@ -30,7 +30,7 @@ impl InFlightRequests {
         InFlight { requests: self.clone(), id }
     }
 
-    fn is_under_way(&self, id: RequestId) -> bool {
+    fn contains(&self, id: RequestId) -> bool {
         self.lock().contains_key(&id)
     }
 
@@ -54,8 +54,8 @@ impl Drop for InFlight {
 
 /// Sets the request id and outcome of a problem, unless the log refused the request. Must be called after the copy with
 /// the problem has left.
-pub(crate) fn tell(http: &Http, caller: Option<&Caller>, id: RequestId, carried: &mut PendingProblem) {
-    let PendingProblem { problem, settled } = carried;
+pub(crate) fn set_outcome(http: &Http, caller: Option<&Caller>, id: RequestId, pending: &mut PendingProblem) {
+    let PendingProblem { problem, settled } = pending;
     if *settled {
         problem.request_id = problem.request_id.or(Some(id));
         return;
@@ -98,16 +98,16 @@ fn known(
     http: &Http,
     id: RequestId,
     problem: &Problem,
-    is_looked_at: impl Fn(&State, &Decided) -> bool,
+    include: impl Fn(&State, &Decided) -> bool,
 ) -> Outcome {
     // In this order: a copy leaves its verdict in the state before it is no longer in flight.
-    let under_way = http.in_flight.is_under_way(id) || http.core.in_doubt();
+    let in_flight = http.in_flight.contains(id) || http.core.in_doubt();
     let state = http.core.state();
-    let decided = state.requests.get(id).filter(|decided| is_looked_at(&state, decided));
+    let decided = state.requests.get(id).filter(|decided| include(&state, decided));
     match decided.map(|decided| decided.verdict) {
         Some(Verdict::Executed(_)) => Outcome::Executed,
         Some(Verdict::Refused { .. } | Verdict::Voided) => Outcome::NotExecuted,
-        None if under_way || state.requests.may_have_forgotten(id) => Outcome::Unknown,
+        None if in_flight || state.requests.may_have_forgotten(id) => Outcome::Unknown,
         None => problem.outcome,
     }
 }

@@ -25,7 +25,7 @@ pub struct Listener {
 struct Local {
     address: SocketAddr,
     socket: Option<(LocalSocket, UnixListener)>,
-    look: Instant,
+    next_check: Instant,
 }
 
 impl Local {
@@ -44,15 +44,15 @@ impl Local {
                     None => std::future::pending().await,
                 }
             };
-            match tokio::time::timeout_at(self.look, accepted).await {
+            match tokio::time::timeout_at(self.next_check, accepted).await {
                 Ok(accepted) => return accepted.map(|(stream, _)| stream),
-                Err(_) => self.look_after(),
+                Err(_) => self.check_socket(),
             }
         }
     }
 
-    fn look_after(&mut self) {
-        self.look = Instant::now() + LOCAL_SOCKET_CHECK_INTERVAL.into();
+    fn check_socket(&mut self) {
+        self.next_check = Instant::now() + LOCAL_SOCKET_CHECK_INTERVAL.into();
         if self.socket.as_ref().is_some_and(|(socket, _)| socket.is_there()) {
             return;
         }
@@ -90,8 +90,8 @@ impl Listener {
     pub fn with_socket(port: TcpListener) -> io::Result<Self> {
         let address = port.local_addr()?;
         let bind = || {
-            let (socket, look) = (Some(Local::bind(address)?), Instant::now());
-            Ok::<_, io::Error>(Mutex::new(Local { address, socket, look }))
+            let (socket, next_check) = (Some(Local::bind(address)?), Instant::now());
+            Ok::<_, io::Error>(Mutex::new(Local { address, socket, next_check }))
         };
         Ok(Self { local: can_have_socket(address).then(bind).transpose()?, port })
     }

@@ -17,7 +17,7 @@ const AGENT_PENDING_REQUESTS_MAX: usize = 16;
 #[derive(Default)]
 pub(crate) struct LogRelay {
     open: Mutex<BTreeMap<u64, Open>>,
-    agents: Mutex<BTreeMap<NodeId, mpsc::Sender<Ask>>>,
+    agents: Mutex<BTreeMap<NodeId, mpsc::Sender<AgentRequest>>>,
     /// What clients upload for asks, until the agent fetches it.
     inputs: Mutex<BTreeMap<u64, Input>>,
 }
@@ -25,7 +25,7 @@ pub(crate) struct LogRelay {
 type Input = (NodeId, mpsc::Receiver<Bytes>);
 
 /// What an agent is asked for.
-pub(crate) enum Ask {
+pub(crate) enum AgentRequest {
     Logs(LogsAsk),
     Copy(CopyAsk),
 }
@@ -38,11 +38,11 @@ pub(crate) struct Open {
 }
 
 /// The asks for the agent of a node.
-pub(crate) struct LogRequests(mpsc::Receiver<Ask>);
+pub(crate) struct LogRequests(mpsc::Receiver<AgentRequest>);
 
 impl LogRequests {
     /// The next ask; none if a newer stream of the same node has replaced this one.
-    pub(crate) async fn next(&mut self) -> Option<Ask> {
+    pub(crate) async fn next(&mut self) -> Option<AgentRequest> {
         self.0.recv().await
     }
 }
@@ -53,21 +53,21 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl LogRelay {
     /// Directs the asks for a node to a new stream.
-    pub(crate) fn attend(&self, node: NodeId) -> LogRequests {
-        let (wish, wishes) = mpsc::channel(AGENT_PENDING_REQUESTS_MAX);
-        lock(&self.agents).insert(node, wish);
-        LogRequests(wishes)
+    pub(crate) fn connect(&self, node: NodeId) -> LogRequests {
+        let (sender, receiver) = mpsc::channel(AGENT_PENDING_REQUESTS_MAX);
+        lock(&self.agents).insert(node, sender);
+        LogRequests(receiver)
     }
 
     /// The number of connected agents.
-    pub(crate) fn attended(&self) -> usize {
+    pub(crate) fn connected(&self) -> usize {
         lock(&self.agents).values().filter(|agent| !agent.is_closed()).count()
     }
 
     /// Sends an ask to the agent of a node.
-    pub(crate) fn tell(&self, node: NodeId, ask: Ask) -> Result<(), &'static str> {
+    pub(crate) fn send(&self, node: NodeId, request: AgentRequest) -> Result<(), &'static str> {
         let mut agents = lock(&self.agents);
-        match agents.get(&node).map(|agent| agent.try_send(ask)) {
+        match agents.get(&node).map(|agent| agent.try_send(request)) {
             Some(Ok(())) => Ok(()),
             Some(Err(mpsc::error::TrySendError::Full(_))) => Err("has too many pending requests"),
             Some(Err(mpsc::error::TrySendError::Closed(_))) => {
@@ -85,8 +85,8 @@ impl LogRelay {
         begun: oneshot::Sender<()>,
         pieces: mpsc::Sender<Bytes>,
     ) -> (u64, RemoveOnDrop<'_, Open>) {
-        let ask = self.number();
-        (ask, self.register_as(ask, node, begun, pieces))
+        let id = self.number();
+        (id, self.register_as(id, node, begun, pieces))
     }
 
     /// A number for an ask. It is random, so that a late answer for another server, or for this one before a restart,
@@ -98,40 +98,40 @@ impl LogRelay {
     /// Opens an ask with this number.
     pub(crate) fn register_as(
         &self,
-        ask: u64,
+        id: u64,
         node: NodeId,
         begun: oneshot::Sender<()>,
         pieces: mpsc::Sender<Bytes>,
     ) -> RemoveOnDrop<'_, Open> {
-        lock(&self.open).insert(ask, Open { node, begun, pieces });
-        RemoveOnDrop(&self.open, ask)
+        lock(&self.open).insert(id, Open { node, begun, pieces });
+        RemoveOnDrop(&self.open, id)
     }
 
     /// Opens a pipe to the agent of a node for an ask.
     pub(crate) fn offer_input(
         &self,
-        ask: u64,
+        id: u64,
         node: NodeId,
     ) -> (mpsc::Sender<Bytes>, RemoveOnDrop<'_, Input>) {
-        let (input, pieces) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
-        lock(&self.inputs).insert(ask, (node, pieces));
-        (input, RemoveOnDrop(&self.inputs, ask))
+        let (input, chunks) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
+        lock(&self.inputs).insert(id, (node, chunks));
+        (input, RemoveOnDrop(&self.inputs, id))
     }
 
     /// Removes the pipe of an ask for this node.
-    pub(crate) fn take_input(&self, ask: u64, node: NodeId) -> Option<mpsc::Receiver<Bytes>> {
+    pub(crate) fn take_input(&self, id: u64, node: NodeId) -> Option<mpsc::Receiver<Bytes>> {
         let mut inputs = lock(&self.inputs);
-        inputs.get(&ask).filter(|(of, _)| *of == node)?;
-        inputs.remove(&ask).map(|(_, pieces)| pieces)
+        inputs.get(&id).filter(|(of, _)| *of == node)?;
+        inputs.remove(&id).map(|(_, chunks)| chunks)
     }
 
     /// Removes an ask for this node.
-    pub(crate) fn take(&self, ask: u64, node: NodeId) -> Option<Open> {
+    pub(crate) fn take(&self, id: u64, node: NodeId) -> Option<Open> {
         let mut open = lock(&self.open);
-        if open.get(&ask)?.node != node {
+        if open.get(&id)?.node != node {
             return None;
         }
-        open.remove(&ask)
+        open.remove(&id)
     }
 }
 

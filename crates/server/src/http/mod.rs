@@ -39,7 +39,7 @@ mod write_timeout;
 
 // What handlers use.
 pub(crate) use self::{
-    confirmation::{Reason, Shown},
+    confirmation::{ActionPreview, Reason},
     extract::{Path, PathParams, Query, RawRequest},
     guarded_action::{Confirm, Finished, GuardedAction, bound, proof},
     layers::authorization::{Caller, Credential, Principal},
@@ -169,7 +169,7 @@ pub struct Shared {
     pub(crate) rate_limiter: layers::rate_limit::RateLimiter,
     pub(crate) audit: Audit,
     pub(crate) mirrors: Mirrors,
-    pub(crate) figures: HttpMetrics,
+    pub(crate) metrics: HttpMetrics,
     pub(crate) log_sizes: LogSizes,
     pub(crate) in_flight: inflight_requests::InFlightRequests,
     pub(crate) webhooks: Webhooks,
@@ -197,9 +197,9 @@ impl Shared {
 /// The connection data of a request, for a request that is made on its behalf.
 pub fn connection_of(request: &Extensions) -> Extensions {
     let mut known = Extensions::new();
-    request.get::<serve::Stopping>().cloned().map(|found| known.insert(found));
-    request.get::<Peer>().copied().map(|found| known.insert(found));
-    request.get::<Encrypted>().copied().map(|found| known.insert(found));
+    request.get::<serve::Stopping>().cloned().map(|value| known.insert(value));
+    request.get::<Peer>().copied().map(|value| known.insert(value));
+    request.get::<Encrypted>().copied().map(|value| known.insert(value));
     known
 }
 
@@ -214,7 +214,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         pin: options.pin,
         ranges: options.ranges,
         cluster: options.cluster,
-        images: options.images.unwrap_or_else(|| image_resolver::ask(options.registries.clone())),
+        images: options.images.unwrap_or_else(|| image_resolver::from_registries(options.registries.clone())),
         registries: options.registries,
         resolved_images: ResolvedImages::default(),
         log_relay: LogRelay::default(),
@@ -229,7 +229,7 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
             options.requests_per_second,
             options.requests_burst,
         ),
-        figures: HttpMetrics::default(),
+        metrics: HttpMetrics::default(),
         log_sizes: LogSizes::default(),
         in_flight: inflight_requests::InFlightRequests::default(),
         webhooks: options.webhooks,

@@ -2,7 +2,7 @@
 //!
 //! A test keeps `docs/openapi.json` equal.
 
-use super::permissions::Held as _;
+use super::permissions::PermissionRoles as _;
 use axum::{Json, response::IntoResponse};
 use holdfast_api::{
     operation::{Access, Answer, Body, Declared, Shape},
@@ -108,9 +108,9 @@ fn operation(row: &Declared) -> Operation {
         Answer::Nothing => operation.response("204", Response::new("Done.")),
         response_kind => operation.response("200", answer(response_kind)),
     };
-    let places = row.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    for place in places {
-        operation = operation.parameter(parameter(place, ParameterIn::Path, Required::True));
+    let path_params = row.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+    for name in path_params {
+        operation = operation.parameter(parameter(name, ParameterIn::Path, Required::True));
     }
     for name in row.query {
         operation = operation.parameter(parameter(name, ParameterIn::Query, Required::False));
@@ -141,7 +141,7 @@ fn operation_id(row: &Declared) -> String {
     format!("{}_{}", row.method.to_ascii_lowercase(), words.join("_"))
 }
 
-fn parameter(name: &str, place: ParameterIn, required: Required) -> utoipa::openapi::path::Parameter {
+fn parameter(name: &str, location: ParameterIn, required: Required) -> utoipa::openapi::path::Parameter {
     let kind = match name {
         "after" | "at_least" | "last" | "limit" | "since" | "tail" | "ask" | "epoch" | "event" | "from"
         | "release" | "to" | "version" => Type::Integer,
@@ -149,7 +149,7 @@ fn parameter(name: &str, place: ParameterIn, required: Required) -> utoipa::open
         _ => Type::String,
     };
     let schema = ObjectBuilder::new().schema_type(SchemaType::Type(kind)).build();
-    ParameterBuilder::new().name(name).parameter_in(place).required(required).schema(Some(schema)).build()
+    ParameterBuilder::new().name(name).parameter_in(location).required(required).schema(Some(schema)).build()
 }
 
 fn shape(name: &str) -> Content {

@@ -33,7 +33,7 @@ pub(crate) fn methods(path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::permissions::Held as _;
+    use crate::http::permissions::PermissionRoles as _;
     use holdfast_api::operation::{
         Access::{May, Node, Open},
         Permission::{Arrange, Read, ReadAccess, ReadLogs, ReadServer},

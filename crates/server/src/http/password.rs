@@ -28,22 +28,22 @@ const PASSWORD_HASH_QUEUE_MAX: usize = 32;
 /// queue and a hasher of their own, which a flood of other logins cannot block.
 pub(crate) struct Hashers {
     all: Arc<Semaphore>,
-    strangers: Arc<Semaphore>,
-    places: [Arc<Semaphore>; 2],
+    unknown_devices: Arc<Semaphore>,
+    queues: [Arc<Semaphore>; 2],
 }
 
 /// The two queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     Known,
-    Strangers,
+    Unknown,
 }
 
 /// A place in a queue.
 pub(crate) struct QueueSlot {
     all: Arc<Semaphore>,
-    strangers: Option<Arc<Semaphore>>,
-    place: OwnedSemaphorePermit,
+    unknown_devices: Option<Arc<Semaphore>>,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Default for Hashers {
@@ -51,35 +51,35 @@ impl Default for Hashers {
         let of = |permits| Arc::new(Semaphore::new(permits));
         Self {
             all: of(PASSWORD_HASHERS),
-            strangers: of(PASSWORD_HASHERS - 1),
-            places: [of(PASSWORD_HASH_QUEUE_MAX), of(PASSWORD_HASH_QUEUE_MAX)],
+            unknown_devices: of(PASSWORD_HASHERS - 1),
+            queues: [of(PASSWORD_HASH_QUEUE_MAX), of(PASSWORD_HASH_QUEUE_MAX)],
         }
     }
 }
 
 impl Hashers {
     /// Fails if the queue is full.
-    pub(crate) fn place(&self, lane: Lane) -> Result<QueueSlot> {
+    pub(crate) fn reserve(&self, lane: Lane) -> Result<QueueSlot> {
         let full = |_| {
             let detail = format!("{} password checks are already queued", PASSWORD_HASH_QUEUE_MAX);
             refused(Code::Unavailable, detail)
         };
-        let place = self.places[lane as usize].clone().try_acquire_owned().map_err(full)?;
-        let strangers = (lane == Lane::Strangers).then(|| self.strangers.clone());
-        Ok(QueueSlot { all: self.all.clone(), strangers, place })
+        let permit = self.queues[lane as usize].clone().try_acquire_owned().map_err(full)?;
+        let unknown_devices = (lane == Lane::Unknown).then(|| self.unknown_devices.clone());
+        Ok(QueueSlot { all: self.all.clone(), unknown_devices, permit })
     }
 }
 
 impl QueueSlot {
     /// Waits for a hasher and runs `work` on a blocking thread.
     async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-        let Self { all, strangers, place } = self;
-        let mut turns = Vec::with_capacity(2);
-        for hashers in strangers.into_iter().chain([all]) {
-            turns.push(hashers.acquire_owned().await.expect("the semaphore is never closed"));
+        let Self { all, unknown_devices, permit } = self;
+        let mut permits = Vec::with_capacity(2);
+        for hashers in unknown_devices.into_iter().chain([all]) {
+            permits.push(hashers.acquire_owned().await.expect("the semaphore is never closed"));
         }
         let task = tokio::task::spawn_blocking(move || {
-            let _until_done = (place, turns);
+            let _until_done = (permit, permits);
             work()
         });
         task.await.map_err(|error| refused(Code::Internal, format!("a password was not hashed: {error}")))
@@ -146,7 +146,7 @@ pub(crate) async fn new_hash(http: &Http, password: Option<Password>, name: &str
 /// The hash of a new password.
 pub(crate) async fn hash(http: &Http, password: &Password) -> Result<String> {
     let (password, salt) = (password.clone(), http.core.random().u128().to_le_bytes());
-    http.hashers.place(Lane::Known)?.run(move || hashed(password.reveal(), salt)).await
+    http.hashers.reserve(Lane::Known)?.run(move || hashed(password.reveal(), salt)).await
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! ```text
 //!   token or session ─▶ Role ─▶ Permission ◀─ the operation
 //! ```
-//! An operation requires one [`Permission`], and [`Held::roles`] lists the roles that have it. Everything else is denied.
+//! An operation requires one [`Permission`], and [`PermissionRoles::roles`] lists the roles that have it. Everything else is denied.
 //! `docs/access.md` is generated from both; a test keeps it equal.
 //!
 //! `cannot_grant_more_than_own_permissions`: a role can be assigned or removed only by a role with all of its permissions, see
@@ -28,7 +28,7 @@ pub(crate) const PEOPLE: [Role; 6] =
     [Role::Owner, Role::Admin, Role::Operator, Role::Developer, Role::Viewer, Role::Auditor];
 
 /// The roles of a permission.
-pub(crate) trait Held {
+pub(crate) trait PermissionRoles {
     fn roles(self) -> &'static [Role];
 
     fn is_of(&self, role: Role) -> bool;
@@ -37,7 +37,7 @@ pub(crate) trait Held {
     fn holders(self) -> String;
 }
 
-impl Held for Permission {
+impl PermissionRoles for Permission {
     fn roles(self) -> &'static [Role] {
         use Role::{Admin, Auditor, Developer, Operator, Owner, Viewer};
         match self {
@@ -67,8 +67,8 @@ impl Held for Permission {
 }
 
 /// Whether the role `giver` may assign or remove the role `given`.
-pub(crate) fn covers(giver: Role, given: Role) -> bool {
-    PEOPLE.contains(&given) && Permission::ALL.iter().all(|each| !each.is_of(given) || each.is_of(giver))
+pub(crate) fn covers(grantor: Role, given: Role) -> bool {
+    PEOPLE.contains(&given) && Permission::ALL.iter().all(|each| !each.is_of(given) || each.is_of(grantor))
 }
 
 pub(crate) const fn from_api(role: TokenRole) -> Role {
@@ -144,7 +144,7 @@ mod tests {
             assert!(covers(role, role), "{role:?}");
             assert_eq!(covers(Role::Admin, role), role != Role::Owner, "{role:?}");
         }
-        for (giver, given) in [
+        for (grantor, given) in [
             (Role::Operator, Role::Auditor),
             (Role::Developer, Role::Operator),
             (Role::Viewer, Role::Auditor),
@@ -152,7 +152,7 @@ mod tests {
             (Role::Owner, Role::Node),
             (Role::Owner, Role::MemberJoin),
         ] {
-            assert!(!covers(giver, given), "{giver:?} {given:?}");
+            assert!(!covers(grantor, given), "{grantor:?} {given:?}");
         }
     }
 }

@@ -40,27 +40,27 @@ pub(crate) async fn receipt(
 async fn read_back(http: &Http, request: RequestId, last: EventId) -> Vec<Envelope> {
     let core = http.core.clone();
     let read = tokio::task::spawn_blocking(move || {
-        let mut found: Vec<Envelope> = Vec::new();
+        let mut events: Vec<Envelope> = Vec::new();
         // Most requests cause a few events; the largest possible window is read only if necessary.
         for window in [16, limits::COMMAND_EVENTS as u64 + 1] {
             let first = EventId::new(last.get().saturating_sub(window)).next();
             let mut at = first;
-            found.clear();
+            events.clear();
             // One read may return only a part.
             while at <= last {
                 let more = core.events(EventId::new(at.get() - 1), (last.get() - at.get() + 1) as usize)?;
                 let Some(end) = more.last() else { break };
                 at = end.id.next();
-                found.extend(more.into_iter().filter(|envelope| envelope.request == Some(request)));
+                events.extend(more.into_iter().filter(|envelope| envelope.request == Some(request)));
             }
-            if found.first().is_none_or(|own| own.id > first) {
+            if events.first().is_none_or(|own| own.id > first) {
                 break;
             }
         }
-        Ok::<_, crate::core::StartError>(found)
+        Ok::<_, crate::core::StartError>(events)
     });
     match read.await {
-        Ok(Ok(found)) => found,
+        Ok(Ok(events)) => events,
         Ok(Err(error)) => {
             tracing::error!(%error, %request, "the events of a request cannot be read for its receipt");
             Vec::new()

@@ -17,8 +17,8 @@ pub(crate) async fn serve_meanwhile(
     mut progress: Progress,
     stop: CancellationToken,
 ) {
-    let begun = stop.run_until_cancelled(async { progress.wait_for(Option::is_some).await.is_ok() }).await;
-    if begun == Some(true) {
+    let started = stop.run_until_cancelled(async { progress.wait_for(Option::is_some).await.is_ok() }).await;
+    if started == Some(true) {
         let router = Router::new()
             .route(at::HEALTH_LIVE.path(), get(|| async { Json(Live { live: true }) }))
             .fallback(unavailable)
@@ -28,8 +28,8 @@ pub(crate) async fn serve_meanwhile(
 }
 
 async fn unavailable(State(progress): State<Progress>) -> Response {
-    let how = progress.borrow().clone().unwrap_or_default();
-    let problem = Problem::new(Code::Unavailable, format!("this server is repairing its log: {how}"));
+    let status = progress.borrow().clone().unwrap_or_default();
+    let problem = Problem::new(Code::Unavailable, format!("this server is repairing its log: {status}"));
     error::written(
         problem.with_hint("use another member; holdfast cluster status there shows this one's progress"),
     )

@@ -101,11 +101,11 @@ impl<T> Versioned<T> {
 }
 
 /// The initial size of the buffer, enough for most answers.
-const ROOM: usize = 1024;
+const BUFFER_BYTES: usize = 1024;
 
 impl<T: Serialize> IntoResponse for Versioned<T> {
     fn into_response(self) -> Response {
-        let mut body = Vec::with_capacity(ROOM);
+        let mut body = Vec::with_capacity(BUFFER_BYTES);
         if let Err(error) = serde_json::to_writer(&mut body, &self.body) {
             return refused(Code::Internal, format!("JSON encoding failed: {error}")).into_response();
         }

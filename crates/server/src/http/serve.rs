@@ -106,12 +106,12 @@ pub async fn serve_with(
     shutdown: CancellationToken,
 ) {
     let graceful = GracefulShutdown::new();
-    let room = Arc::new(Semaphore::new(room()));
+    let slots = Arc::new(Semaphore::new(connection_limit()));
     let (connections, cut) = (TaskTracker::new(), CancellationToken::new());
     loop {
         // At the limit nothing is accepted: connections wait in the kernel's queue.
         let permit = tokio::select! {
-            permit = room.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
+            permit = slots.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
             () = shutdown.cancelled() => break,
         };
         let stream = tokio::select! {
@@ -146,7 +146,7 @@ pub async fn serve_with(
 }
 
 /// The most connections, so that the log can always open its next file.
-fn room() -> usize {
+fn connection_limit() -> usize {
     let files = holdfast_rt::open_files(SERVER_CONNECTIONS + SERVER_RESERVED_FDS);
     let room = files.saturating_sub(SERVER_RESERVED_FDS).max(files / 2);
     if room < SERVER_CONNECTIONS {
@@ -164,7 +164,7 @@ struct Connection {
 }
 
 /// The protocol that a client uses.
-enum Greeted {
+enum Negotiated {
     Encrypted(Box<TlsStream<TcpStream>>),
     Plain(TcpStream),
 }
@@ -175,24 +175,28 @@ impl Connection {
             Accepted::Port(stream) => stream,
             Accepted::Local(stream) => {
                 let here = Some(Peer(IpAddr::from(Ipv4Addr::LOCALHOST)));
-                return self.talk(stream, here, None).await;
+                return self.serve_http(stream, here, None).await;
             }
         };
         // Small answers are sent at once.
         let _best_effort = stream.set_nodelay(true);
         let peer = stream.peer_addr().ok().map(|peer| Peer(peer.ip()));
         let (tls, is_plain_served) = match &self.transport {
-            Transport::Plain => return self.talk(stream, peer, None).await,
-            Transport::Either(shown) => (shown.clone(), true),
-            Transport::Tls(shown) => (shown.clone(), false),
+            Transport::Plain => return self.serve_http(stream, peer, None).await,
+            Transport::Either(certificates) => (certificates.clone(), true),
+            Transport::Tls(certificates) => (certificates.clone(), false),
         };
-        let greeting = tokio::time::timeout(REQUEST_HEAD_WAIT.into(), greet(&tls, stream));
-        match self.stopping.0.run_until_cancelled(greeting).await {
-            Some(Ok(Ok(Greeted::Encrypted(stream)))) => self.talk(stream, peer, Some(Encrypted)).await,
-            Some(Ok(Ok(Greeted::Plain(stream)))) if is_plain_served => self.talk(stream, peer, None).await,
-            Some(Ok(Ok(Greeted::Plain(stream)))) => {
-                let router = Router::new().fallback(speaks_tls);
-                Self { router, ..self }.talk(stream, peer, None).await;
+        let handshake = tokio::time::timeout(REQUEST_HEAD_WAIT.into(), negotiate(&tls, stream));
+        match self.stopping.0.run_until_cancelled(handshake).await {
+            Some(Ok(Ok(Negotiated::Encrypted(stream)))) => {
+                self.serve_http(stream, peer, Some(Encrypted)).await
+            }
+            Some(Ok(Ok(Negotiated::Plain(stream)))) if is_plain_served => {
+                self.serve_http(stream, peer, None).await
+            }
+            Some(Ok(Ok(Negotiated::Plain(stream)))) => {
+                let router = Router::new().fallback(tls_required);
+                Self { router, ..self }.serve_http(stream, peer, None).await;
             }
             Some(Ok(Err(error))) => tracing::debug!(%error,"TLS handshake failed"),
             Some(Err(_)) => tracing::debug!("TLS handshake timed out"),
@@ -200,7 +204,7 @@ impl Connection {
         }
     }
 
-    async fn talk(
+    async fn serve_http(
         self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         peer: Option<Peer>,
@@ -224,21 +228,21 @@ impl Connection {
     }
 }
 
-async fn greet(tls: &ApiCertificates, stream: TcpStream) -> io::Result<Greeted> {
+async fn negotiate(tls: &ApiCertificates, stream: TcpStream) -> io::Result<Negotiated> {
     // An HTTP request begins with an uppercase letter, a TLS handshake with the byte 22.
     let mut first = [0];
     stream.peek(&mut first).await?;
     if first[0].is_ascii_uppercase() {
-        return Ok(Greeted::Plain(stream));
+        return Ok(Negotiated::Plain(stream));
     }
     let address = stream.local_addr().ok().map(|address| address.ip().to_canonical());
     let config = tls.to(address).map_err(io::Error::other)?;
-    TlsAcceptor::from(config).accept(stream).await.map(|stream| Greeted::Encrypted(Box::new(stream)))
+    TlsAcceptor::from(config).accept(stream).await.map(|stream| Negotiated::Encrypted(Box::new(stream)))
 }
 
 /// The answer to plain HTTP on a TLS port. There is no redirect: clients would keep sending their token in plain text
 /// unnoticed.
-async fn speaks_tls() -> Response {
+async fn tls_required() -> Response {
     let detail = "plain HTTP request sent to a TLS port; it was not read";
     let hint = "use https:// instead of http://, with the server's fingerprint: --server \
         https://HOST:PORT#sha256=…";

@@ -19,7 +19,7 @@ pub(crate) const EVENTS: &str = "text/event-stream";
 /// Limits how many streams and long polls are open at a time.
 pub(crate) struct Slots {
     free: Arc<Semaphore>,
-    most: usize,
+    limit: usize,
 }
 
 /// Held while a stream is open.
@@ -28,24 +28,24 @@ pub(crate) struct StreamPermit(
 );
 
 impl Slots {
-    pub(crate) fn new(most: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(most)), most }
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(limit)), limit }
     }
 
     /// The limit.
-    pub(crate) fn most(&self) -> usize {
-        self.most
+    pub(crate) fn limit(&self) -> usize {
+        self.limit
     }
 
     /// The number of open streams.
     pub(crate) fn taken(&self) -> usize {
-        self.most - self.free.available_permits()
+        self.limit - self.free.available_permits()
     }
 
     /// Fails at the limit.
     pub(crate) fn take(&self) -> Result<StreamPermit> {
         self.free.clone().try_acquire_owned().map(StreamPermit).map_err(|_| {
-            let detail = format!("the server has {} open streams, which is the limit", self.most);
+            let detail = format!("the server has {} open streams, which is the limit", self.limit);
             refused(Code::StreamLimit, detail).with_hint("close one, or ask for pages instead")
         })
     }

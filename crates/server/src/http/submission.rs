@@ -123,7 +123,7 @@ impl Submission {
             }
             Answer::Refused { code, text, event, .. } => {
                 let mut refused = refusal(known(&code), text, event);
-                blame_the_log(http, &mut refused.problem);
+                add_clock_hint(http, &mut refused.problem);
                 // This copy did not run, but an earlier one may have.
                 if refused.problem.code == Code::RequestExpired
                     && http.core.state().requests.may_have_forgotten(self.id)
@@ -140,16 +140,16 @@ impl Submission {
     /// Proposes a command. If schemas must be parsed before it can be decided, they are parsed here, for up to
     /// [`CONFIG_SCHEMA_COMPILE_TIMEOUT`], and it is proposed again.
     async fn decide(&self, http: &Http, proposal: Proposal) -> Answer {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             // The request stays in flight until the log has answered, even if the client disconnects.
             let answer = http.core.propose_with(proposal.clone(), Some(self.copy.clone())).await;
             let waits = matches!(&answer, Answer::Refused { code, .. } if known(code) == Code::Unavailable);
-            if !waits || begun.elapsed() >= Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT) {
+            if !waits || started.elapsed() >= Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT) {
                 return answer;
             }
             let (state, proposal, now) = (http.core.state(), proposal.clone(), http.core.now());
-            let parse = move || parse_schemas(&state, &proposal, now, begun);
+            let parse = move || parse_schemas(&state, &proposal, now, started);
             // If this fails, the next answer is a refusal.
             let _parsed = tokio::task::spawn_blocking(parse).await;
         }
@@ -250,19 +250,19 @@ fn refusal(code: Code, text: String, event: Option<EventId>) -> ApiError {
     let mut problem = Problem::new(code, text).with_outcome(Outcome::NotExecuted);
     problem.hint = hint(code).map(str::to_owned);
     problem.retry_after_s = (code == Code::RateLimited).then(|| limits::VERDICT_RETENTION_MIN.as_ms() / 1000);
-    let place = match code {
+    let location = match code {
         Code::InvalidManifest => problem.detail.split_once(": "),
         Code::InvalidSchema => problem.detail.split_once(": at ").and_then(|(_, rest)| rest.split_once(": ")),
         _ => None,
     };
-    problem.path = place.map(|(path, _)| path.to_owned());
+    problem.path = location.map(|(path, _)| path.to_owned());
     // These are final for every copy of the request; other refusals without an event may pass.
     let lasting = [Code::RequestIdReused, Code::RequestVoided, Code::RequestExpired, Code::Unauthenticated];
     ApiError { problem: Box::new(problem), event, settled: event.is_some() || lasting.contains(&code) }
 }
 
 /// Says so if a request id is refused for its time because the log's time is wrong.
-fn blame_the_log(http: &Http, problem: &mut Problem) {
+fn add_clock_hint(http: &Http, problem: &mut Problem) {
     let is_of_time = [Code::RequestAhead, Code::RequestExpired].contains(&problem.code);
     if let Some(why) = clocks::of_log(http.core.clocks().log_ahead()).filter(|_| is_of_time) {
         problem.detail.push_str(&format!("; {why}"));
@@ -271,11 +271,11 @@ fn blame_the_log(http: &Http, problem: &mut Problem) {
 }
 
 /// The hint for a write that was not executed for a temporary reason.
-const AGAIN: &str = "it was not executed; try again later";
+const RETRY_HINT: &str = "it was not executed; try again later";
 
 fn hint(code: Code) -> Option<&'static str> {
     match code {
-        Code::Unavailable | Code::RateLimited => Some(AGAIN),
+        Code::Unavailable | Code::RateLimited => Some(RETRY_HINT),
         Code::RequestIdReused | Code::RequestVoided => Some("use a new request id for each new operation"),
         Code::RequestExpired => Some(
             "if it was sent before, check whether it was executed; otherwise send it with a new request id, \
@@ -296,10 +296,10 @@ fn hint(code: Code) -> Option<&'static str> {
 
 /// Parses the schemas that a command needs, so that they are cached when it is decided. Each round continues where the
 /// last one ended.
-fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, begun: Instant) {
+fn parse_schemas(state: &State, proposal: &Proposal, now: Timestamp, started: Instant) {
     let Proposal { command, actor, judged, .. } = proposal;
     let context = Context { now, actor: *actor, judged: *judged, request: None, cause: None, random: 0 };
-    while begun.elapsed() < Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT)
+    while started.elapsed() < Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT)
         && holdfast_domain::decide(state, command, &context).is_err_and(|why| why.is_undecided())
     {}
 }
@@ -323,7 +323,7 @@ fn unavailable(storage_full: bool, why: String) -> Problem {
     let hint = if storage_full {
         "free up space in the server's data directory; writes resume automatically"
     } else {
-        AGAIN
+        RETRY_HINT
     };
     Problem::new(code, why).with_hint(hint)
 }

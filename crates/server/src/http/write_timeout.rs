@@ -49,9 +49,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<T> {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.bound(cx, |inner, cx| inner.poll_write_vectored(cx, pieces))
+        self.bound(cx, |inner, cx| inner.poll_write_vectored(cx, buffers))
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -85,20 +85,20 @@ mod tests {
     #[tokio::test]
     async fn write_times_out_when_peer_stops_reading() {
         let (near, _far) = tokio::io::duplex(4);
-        let mut patient = WriteTimeout::new(near, Duration::from_millis(20));
-        let error = patient.write_all(&[7; 20]).await.expect_err("nobody takes it");
+        let mut writer = WriteTimeout::new(near, Duration::from_millis(20));
+        let error = writer.write_all(&[7; 20]).await.expect_err("nobody takes it");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]
     async fn write_progress_resets_timeout() {
         let (near, mut far) = tokio::io::duplex(4);
-        let mut patient = WriteTimeout::new(near, Duration::from_secs(3600));
-        let writing = patient.write_all(&[7; 8]);
+        let mut writer = WriteTimeout::new(near, Duration::from_secs(3600));
+        let writing = writer.write_all(&[7; 8]);
         tokio::pin!(writing);
         assert!(futures_util::poll!(&mut writing).is_pending());
         far.read_exact(&mut [0; 4]).await.expect("written");
         writing.await.expect("taken");
-        assert!(patient.stalled.is_none());
+        assert!(writer.stalled.is_none());
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{
     PEER_CHUNK_BYTES,
-    ca::JUDGED,
+    ca::VERIFICATION_TIME,
     connection::text,
     frame::{Frame, Kind, Reader, write_one},
 };
@@ -49,9 +49,9 @@ pub async fn ask_to_join(
         .map_err(|_| unreachable(format!("no connection within {}", PEER_CONNECT)))?
         .map_err(|error| unreachable(error.to_string()))?;
     let name = ServerName::try_from("member").expect("letters");
-    let greeted =
+    let handshake =
         timeout(PEER_HANDSHAKE_TIMEOUT.into(), TlsConnector::from(config(authority)).connect(name, stream));
-    let mut stream = greeted
+    let mut stream = handshake
         .await
         .map_err(|_| unreachable(format!("no handshake within {}", PEER_HANDSHAKE_TIMEOUT)))?
         .map_err(|error| {
@@ -102,13 +102,14 @@ impl ServerCertVerifier for Pinned {
         _ocsp: &[u8],
         _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let pinned = others.iter().find(|shown| <[u8; 32]>::from(Sha256::digest(shown)) == self.authority);
-        let another = || rustls::Error::General("it has a certificate of another CA".into());
+        let pinned =
+            others.iter().find(|certificate| <[u8; 32]>::from(Sha256::digest(certificate)) == self.authority);
+        let wrong_ca = || rustls::Error::General("it has a certificate of another CA".into());
         let mut roots = RootCertStore::empty();
-        roots.add(pinned.ok_or_else(another)?.clone().into_owned())?;
+        roots.add(pinned.ok_or_else(wrong_ca)?.clone().into_owned())?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         let own = ParsedCertificate::try_from(own)?;
-        verify_server_cert_signed_by_trust_anchor(&own, &roots, &[], JUDGED, algorithms)?;
+        verify_server_cert_signed_by_trust_anchor(&own, &roots, &[], VERIFICATION_TIME, algorithms)?;
         Ok(ServerCertVerified::assertion())
     }
 

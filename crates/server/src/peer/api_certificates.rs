@@ -105,7 +105,7 @@ impl ApiCertificates {
     pub fn to(&self, address: Option<IpAddr>) -> Result<Arc<ServerConfig>, CaError> {
         match &*self.0 {
             Kind::Always(config) => Ok(config.clone()),
-            Kind::Issued(issuing) => issuing.to(address),
+            Kind::Issued(issuer) => issuer.to(address),
         }
     }
 }
@@ -113,17 +113,17 @@ impl ApiCertificates {
 impl Issuer {
     fn to(&self, address: Option<IpAddr>) -> Result<Arc<ServerConfig>, CaError> {
         let now = self.clock.now();
-        let mut made = self.issued.lock();
-        if let Some(known) = made.get(&address).filter(|known| known.is_valid(now)) {
-            return Ok(known.config.clone());
+        let mut cache = self.issued.lock();
+        if let Some(cached) = cache.get(&address).filter(|cached| cached.is_valid(now)) {
+            return Ok(cached.config.clone());
         }
         // A machine has few addresses; if they change often, the cache is cleared now and then.
-        if made.len() >= API_CERTIFICATES {
-            made.clear();
+        if cache.len() >= API_CERTIFICATES {
+            cache.clear();
         }
         let names = self.names.iter().cloned().chain(address.map(|address| address.to_string()));
         let config = Arc::new(self.authority.issue_for(names.collect(), now)?);
-        made.insert(address, Issued { config: config.clone(), at: now });
+        cache.insert(address, Issued { config: config.clone(), at: now });
         Ok(config)
     }
 }
@@ -155,21 +155,21 @@ mod tests {
 
     #[test]
     fn extracts_hosts_from_addresses_and_urls() {
-        let found = hosts(["one.example:7071", "https://[fd00::1]:7070/x", "https://10.0.0.5", "", "ö:1"]);
-        assert_eq!(found, ["localhost", "one.example", "fd00::1", "10.0.0.5"]);
+        let names = hosts(["one.example:7071", "https://[fd00::1]:7070/x", "https://10.0.0.5", "", "ö:1"]);
+        assert_eq!(names, ["localhost", "one.example", "fd00::1", "10.0.0.5"]);
     }
 
     #[test]
     fn certificate_is_reissued_per_address_and_before_expiry() {
         let clock = Arc::new(SimClock::new(NOW));
         let authority = Authority::make("ours", NOW).expect("an authority");
-        let shown = ApiCertificates::issued(authority, hosts(["one.example:7071"]), clock.clone());
-        let to = |text: &str| shown.to(Some(text.parse().expect("an address"))).expect("made");
+        let certificates = ApiCertificates::issued(authority, hosts(["one.example:7071"]), clock.clone());
+        let to = |text: &str| certificates.to(Some(text.parse().expect("an address"))).expect("made");
         let first = to("10.0.0.5");
         assert!(Arc::ptr_eq(&first, &to("10.0.0.5")), "it is made once");
         assert!(!Arc::ptr_eq(&first, &to("10.0.0.6")));
-        let (life, left) = (API_CERTIFICATE_TTL.as_ms(), API_CERTIFICATE_RENEW_WINDOW.as_ms());
-        clock.advance(DurationMs::from_ms(life - left - 1));
+        let (ttl, renew_window) = (API_CERTIFICATE_TTL.as_ms(), API_CERTIFICATE_RENEW_WINDOW.as_ms());
+        clock.advance(DurationMs::from_ms(ttl - renew_window - 1));
         assert!(Arc::ptr_eq(&first, &to("10.0.0.5")));
         clock.advance(DurationMs::from_ms(1));
         let second = to("10.0.0.5");
@@ -181,12 +181,12 @@ mod tests {
     #[test]
     fn changing_addresses_keep_bounded_set() {
         let authority = Authority::make("ours", NOW).expect("an authority");
-        let shown = ApiCertificates::issued(authority, Vec::new(), Arc::new(SimClock::new(NOW)));
-        for nth in 0..=API_CERTIFICATES {
-            let nth = u8::try_from(nth).expect("few");
-            shown.to(Some([10, 0, 0, nth].into())).expect("made");
+        let certificates = ApiCertificates::issued(authority, Vec::new(), Arc::new(SimClock::new(NOW)));
+        for index in 0..=API_CERTIFICATES {
+            let index = u8::try_from(index).expect("few");
+            certificates.to(Some([10, 0, 0, index].into())).expect("made");
         }
-        let Kind::Issued(issuing) = &*shown.0 else { panic!("issued") };
-        assert_eq!(issuing.issued.lock().len(), 1);
+        let Kind::Issued(issuer) = &*certificates.0 else { panic!("issued") };
+        assert_eq!(issuer.issued.lock().len(), 1);
     }
 }

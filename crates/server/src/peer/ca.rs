@@ -46,15 +46,16 @@ const MEMBER_KEY: &str = "member.key";
 const DIR_MODE: u32 = 0o700;
 /// The time at which member certificates are verified, whatever the clock says: one day before they end (see
 /// [`valid`]).
-pub(super) const JUDGED: UnixTime = UnixTime::since_unix_epoch(Duration::from_secs(253_402_128_000));
+pub(super) const VERIFICATION_TIME: UnixTime =
+    UnixTime::since_unix_epoch(Duration::from_secs(253_402_128_000));
 
-/// Verifies certificates at [`JUDGED`].
+/// Verifies certificates at [`VERIFICATION_TIME`].
 #[derive(Debug)]
 struct NoClock;
 
 impl TimeProvider for NoClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(JUDGED)
+        Some(VERIFICATION_TIME)
     }
 }
 
@@ -73,28 +74,29 @@ pub enum CaError {
         why: String,
     },
     /// A file is missing.
-    #[error("{} is missing; {way_on}", path.display())]
+    #[error("{} is missing; {hint}", path.display())]
     Missing {
         /// The file.
         path: PathBuf,
         /// What to do.
-        way_on: &'static str,
+        hint: &'static str,
     },
     /// A file is invalid.
-    #[error("{} is not usable: {why}; {way_on}", path.display())]
+    #[error("{} is not usable: {why}; {hint}", path.display())]
     Unusable {
         /// The file.
         path: PathBuf,
         /// What is wrong.
         why: String,
         /// What to do.
-        way_on: &'static str,
+        hint: &'static str,
     },
 }
 
-const ISSUE_AGAIN: &str = "have a member of the cluster issue a new certificate for this one";
-const ASK_ANOTHER: &str = "issue certificates on a member that has the file, or restore it from a backup";
-const RESTORE: &str = "take both ca.pem and ca.key from another member or a backup";
+const REISSUE_HINT: &str = "have a member of the cluster issue a new certificate for this one";
+const OTHER_MEMBER_HINT: &str =
+    "issue certificates on a member that has the file, or restore it from a backup";
+const RESTORE_HINT: &str = "take both ca.pem and ca.key from another member or a backup";
 
 /// The host name in a member's certificate.
 pub fn member_name(node: NodeId) -> String {
@@ -143,13 +145,13 @@ impl Authority {
     /// It is missing, unreadable, or of another cluster.
     pub fn load(data_dir: &Path, cluster: &str) -> Result<Self, CaError> {
         let dir = data_dir.join(DIR);
-        let read = |name| read_text(&dir.join(name), RESTORE);
-        let missing = |name| CaError::Missing { path: dir.join(name), way_on: ASK_ANOTHER };
+        let read = |name| read_text(&dir.join(name), RESTORE_HINT);
+        let missing = |name| CaError::Missing { path: dir.join(name), hint: OTHER_MEMBER_HINT };
         let certificate = read(CA)?.ok_or_else(|| missing(CA))?;
         let key = read(CA_KEY)?.ok_or_else(|| missing(CA_KEY))?;
         Self::from_parts(cluster, [certificate, key]).map_err(|error| match error {
             CaError::Unusable { path, why, .. } => {
-                CaError::Unusable { path: dir.join(path), why, way_on: RESTORE }
+                CaError::Unusable { path: dir.join(path), why, hint: RESTORE_HINT }
             }
             error => error,
         })
@@ -233,19 +235,19 @@ impl Authority {
     fn sign(&self, mut params: CertificateParams) -> Result<(String, String), CaError> {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(unmade)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(unmade)?.pem();
+        let key = KeyPair::generate().map_err(issue_error)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(issue_error)?.pem();
         Ok((certificate, key.serialize_pem()))
     }
 }
 
 fn named(names: Vec<String>) -> Result<CertificateParams, CaError> {
-    let mut params = CertificateParams::new(names).map_err(unmade)?;
+    let mut params = CertificateParams::new(names).map_err(issue_error)?;
     params.distinguished_name = DistinguishedName::new();
     Ok(params)
 }
 
-fn unmade(error: rcgen::Error) -> CaError {
+fn issue_error(error: rcgen::Error) -> CaError {
     CaError::Make { what: "a certificate", why: error.to_string() }
 }
 
@@ -278,8 +280,8 @@ pub struct Identity {
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("Identity");
-        shown.field("cluster", &self.cluster).field("node", &self.node).finish_non_exhaustive()
+        let mut debug = f.debug_struct("Identity");
+        debug.field("cluster", &self.cluster).field("node", &self.node).finish_non_exhaustive()
     }
 }
 
@@ -304,10 +306,10 @@ impl Identity {
     /// It is unreadable, incomplete, or of another member.
     pub fn load(data_dir: &Path, cluster: &str, node: NodeId) -> Result<Option<Self>, CaError> {
         let dir = data_dir.join(DIR);
-        let read = |name| read_text(&dir.join(name), ISSUE_AGAIN);
+        let read = |name| read_text(&dir.join(name), REISSUE_HINT);
         let Some(certificate) = read(MEMBER)? else { return Ok(None) };
         let needed = |name| {
-            let missing = || CaError::Missing { path: dir.join(name), way_on: ISSUE_AGAIN };
+            let missing = || CaError::Missing { path: dir.join(name), hint: REISSUE_HINT };
             read(name).and_then(|text| text.ok_or_else(missing))
         };
         let (authority, key) = (needed(CA)?, needed(MEMBER_KEY)?);
@@ -364,11 +366,11 @@ impl Identity {
 
     /// Builds the TLS configuration and so checks that the parts match. An error names the file that is wrong.
     fn verify(&self) -> Result<Tls, (&'static str, String)> {
-        let blame = |name| move |error: &dyn fmt::Display| (name, error.to_string());
-        let (ca, member, key) = (blame(CA), blame(MEMBER), blame(MEMBER_KEY));
+        let error_in = |name| move |error: &dyn fmt::Display| (name, error.to_string());
+        let (ca, member, key) = (error_in(CA), error_in(MEMBER), error_in(MEMBER_KEY));
         let root = CertificateDer::from_pem_slice(self.authority.as_bytes()).map_err(|error| ca(&error))?;
         // The CA's certificate is sent too, for clients that know only its fingerprint.
-        let shown = vec![member_der(&self.certificate).map_err(|error| member(&error))?, root.clone()];
+        let chain = vec![member_der(&self.certificate).map_err(|error| member(&error))?, root.clone()];
         let own = CertificateDer::from_pem_slice(self.certificate.as_bytes());
         let own = own.map_err(|error| member(&error))?;
         let private = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|error| key(&error))?;
@@ -379,7 +381,7 @@ impl Identity {
             .build()
             .map_err(|error| ca(&error))?;
         servers
-            .verify_server_cert(&own, &[], &server_name(self.node), &[], JUDGED)
+            .verify_server_cert(&own, &[], &server_name(self.node), &[], VERIFICATION_TIME)
             .map_err(|error| (MEMBER, self.explain(&error)))?;
         // A peer without a certificate may only send a join request: see `serve`.
         let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider))
@@ -392,7 +394,7 @@ impl Identity {
             .with_protocol_versions(versions)
             .map_err(|error| key(&error))?
             .with_client_cert_verifier(clients)
-            .with_single_cert(shown, private.clone_key())
+            .with_single_cert(chain, private.clone_key())
             .map_err(|error| key(&error))?;
         let mut client = ClientConfig::builder_with_details(provider, Arc::new(NoClock))
             .with_protocol_versions(versions)
@@ -420,16 +422,16 @@ impl Identity {
 
 /// The TLS configuration of the API. Any client may connect, so TLS 1.2 is supported too.
 fn api_config(chain: [&str; 2], key: &str) -> Result<ServerConfig, CaError> {
-    let blame = |name| move |error: &dyn fmt::Display| unusable(Path::new(name), error.to_string());
-    let (member, blamed) = (blame(MEMBER), blame(MEMBER_KEY));
-    let shown: Result<Vec<_>, _> = chain.into_iter().map(member_der).collect();
-    let private = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| blamed(&error))?;
+    let error_in = |name| move |error: &dyn fmt::Display| unusable(Path::new(name), error.to_string());
+    let (member, key_error) = (error_in(MEMBER), error_in(MEMBER_KEY));
+    let certificates: Result<Vec<_>, _> = chain.into_iter().map(member_der).collect();
+    let private = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| key_error(&error))?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-        .map_err(|error| blamed(&error))?
+        .map_err(|error| key_error(&error))?
         .with_no_client_auth()
-        .with_single_cert(shown.map_err(|error| member(&error))?, private)
-        .map_err(|error| blamed(&error))?;
+        .with_single_cert(certificates.map_err(|error| member(&error))?, private)
+        .map_err(|error| key_error(&error))?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -445,7 +447,7 @@ fn fingerprint_of(pem: &str) -> Result<[u8; 32], CaError> {
 }
 
 fn unusable(path: &Path, why: String) -> CaError {
-    CaError::Unusable { path: path.to_path_buf(), why, way_on: ISSUE_AGAIN }
+    CaError::Unusable { path: path.to_path_buf(), why, hint: REISSUE_HINT }
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -489,7 +491,7 @@ fn private_dir(data_dir: &Path) -> Result<PathBuf, DiskError> {
     Ok(dir)
 }
 
-fn read_text(path: &Path, way_on: &'static str) -> Result<Option<String>, CaError> {
+fn read_text(path: &Path, hint: &'static str) -> Result<Option<String>, CaError> {
     let bytes = match RealDisk.read(path) {
         Err(error) if error.is_not_found() => return Ok(None),
         read => read?,
@@ -497,7 +499,7 @@ fn read_text(path: &Path, way_on: &'static str) -> Result<Option<String>, CaErro
     let text = String::from_utf8(bytes).map_err(|_| CaError::Unusable {
         path: path.to_path_buf(),
         why: "it is not text".into(),
-        way_on,
+        hint,
     })?;
     Ok(Some(text))
 }

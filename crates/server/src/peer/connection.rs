@@ -57,7 +57,7 @@ type Answer = oneshot::Sender<Result<Bytes, TransportError>>;
 impl PeerRequest {
     fn fail(self, error: TransportError) {
         // The caller may be gone.
-        let _gone = self.response.send(Err(error));
+        let _closed = self.response.send(Err(error));
     }
 }
 
@@ -97,12 +97,12 @@ impl PeerConnection {
                 request.fail(TransportError::Unreachable(why));
                 continue;
             }
-            let reached = timeout(PEER_CONNECT.into(), self.connect());
-            let reached = reached.await.unwrap_or_else(|_| {
+            let connected = timeout(PEER_CONNECT.into(), self.connect());
+            let connected = connected.await.unwrap_or_else(|_| {
                 let why = format!("no connection to {} within {}", self.address, PEER_CONNECT);
                 Err(TransportError::Unreachable(why))
             });
-            let stream = match reached {
+            let stream = match connected {
                 Ok(stream) => stream,
                 Err(error) => {
                     self.record.record_failure(&error.to_string());
@@ -120,9 +120,9 @@ impl PeerConnection {
             match ended {
                 CloseReason::Idle => pause = RetryPause::default(),
                 CloseReason::Unused => return,
-                CloseReason::Broken { why, was_useful: was_of_use } => {
+                CloseReason::Broken { why, was_useful } => {
                     self.record.record_failure(&why);
-                    if was_of_use {
+                    if was_useful {
                         pause = RetryPause::default();
                     }
                     pause.begin(why);
@@ -145,13 +145,13 @@ impl PeerConnection {
         let connected = connector.connect(server_name(self.to), stream).await;
         let mut stream = connected.map_err(|error| self.explain(&error))?;
         let Tls { cluster, node, mode, .. } = self.tls.clone();
-        let greeting = Handshake { cluster, node, mode };
-        let greeted = write_one(&mut stream, &Frame::new(0, Kind::Hello, greeting.encode())).await;
+        let handshake = Handshake { cluster, node, mode };
+        let written = write_one(&mut stream, &Frame::new(0, Kind::Hello, handshake.encode())).await;
         // A peer that refuses may close the connection before it reads; its reason can still be read.
         let received = Reader::new(PEER_HELLO_BYTES).read(&mut stream).await;
         match received {
             Ok(Frame { kind: Kind::Welcome, .. }) => {
-                greeted.map(|()| stream).map_err(|error| unreachable(&error))
+                written.map(|()| stream).map_err(|error| unreachable(&error))
             }
             Ok(Frame { kind: Kind::Parting, bytes, .. }) => Err(TransportError::Refused(text(&bytes))),
             Ok(Frame { kind, .. }) => {
@@ -214,7 +214,7 @@ impl PeerConnection {
 
 /// Queues requests for sending, and pings.
 async fn enqueue(
-    asks: &mut mpsc::Receiver<PeerRequest>,
+    requests: &mut mpsc::Receiver<PeerRequest>,
     waiting: &PendingRequests,
     outbox: &Outbox,
 ) -> CloseReason {
@@ -223,7 +223,7 @@ async fn enqueue(
     let mut last_request = Instant::now();
     loop {
         tokio::select! {
-            ask = asks.recv() => match ask {
+            next = requests.recv() => match next {
                 Some(request) => {
                     last_request = Instant::now();
                     waiting.add(outbox, request);
@@ -294,13 +294,13 @@ impl PendingRequests {
             let why = format!("{} requests to it are waiting for a response", PEER_REQUESTS);
             return request.fail(TransportError::Unreachable(why));
         }
-        let mut questions = self.0.lock();
-        questions.last_id += 1;
-        let id = questions.last_id;
-        let flight = Some(Arc::clone(&request.send_state));
-        questions.open.insert(id, (request.send_state, request.response));
-        drop(questions);
-        let frame = Frame { send_state: flight, ..Frame::new(id, Kind::Request, request.message) };
+        let mut pending = self.0.lock();
+        pending.last_id += 1;
+        let id = pending.last_id;
+        let send_state = Some(Arc::clone(&request.send_state));
+        pending.open.insert(id, (request.send_state, request.response));
+        drop(pending);
+        let frame = Frame { send_state, ..Frame::new(id, Kind::Request, request.message) };
         if !outbox.try_send(frame) {
             let why = format!("{} messages to it are waiting to be sent", PEER_REQUESTS);
             self.respond(id, Err(TransportError::Unreachable(why)));
@@ -314,17 +314,17 @@ impl PendingRequests {
 
     /// Responds to a request; a late response is dropped.
     fn respond(&self, id: u64, answer: Result<Bytes, TransportError>) {
-        let question = self.0.lock().open.remove(&id);
-        if let Some((_, to)) = question {
-            let _gone = to.send(answer);
+        let entry = self.0.lock().open.remove(&id);
+        if let Some((_, to)) = entry {
+            let _closed = to.send(answer);
         }
     }
 
     /// Drops requests whose callers are gone; returns how many are left.
     fn drop_abandoned(&self) -> usize {
-        let mut questions = self.0.lock();
-        questions.open.retain(|_, (_, answer)| !answer.is_closed());
-        questions.open.len()
+        let mut pending = self.0.lock();
+        pending.open.retain(|_, (_, answer)| !answer.is_closed());
+        pending.open.len()
     }
 
     fn was_useful(&self) -> bool {
@@ -333,13 +333,13 @@ impl PendingRequests {
 
     fn fail(&self, why: &str) {
         let open = std::mem::take(&mut self.0.lock().open);
-        for (flight, answer) in open.into_values() {
-            let error = if flight.is_sent() {
+        for (send_state, answer) in open.into_values() {
+            let error = if send_state.is_sent() {
                 TransportError::Lost(why.to_owned())
             } else {
                 TransportError::Unreachable(why.to_owned())
             };
-            let _gone = answer.send(Err(error));
+            let _closed = answer.send(Err(error));
         }
     }
 }
@@ -362,8 +362,8 @@ struct RetryPause {
 
 impl RetryPause {
     fn begin(&mut self, why: String) {
-        let (least, most) = (limits::PEER_RETRY_MIN.into(), limits::PEER_RETRY_MAX.into());
-        let length = self.length.map_or(least, |length| (length * 2).min(most));
+        let (min, max) = (limits::PEER_RETRY_MIN.into(), limits::PEER_RETRY_MAX.into());
+        let length = self.length.map_or(min, |length| (length * 2).min(max));
         self.length = Some(length);
         self.until = Some(Instant::now() + length);
         self.why = why;
@@ -380,7 +380,9 @@ mod tests {
     use super::*;
     use tokio::io::duplex;
 
-    fn ask(message: &'static [u8]) -> (PeerRequest, oneshot::Receiver<Result<Bytes, TransportError>>) {
+    fn new_request(
+        message: &'static [u8],
+    ) -> (PeerRequest, oneshot::Receiver<Result<Bytes, TransportError>>) {
         let (answer, result) = oneshot::channel();
         (
             PeerRequest {
@@ -397,18 +399,18 @@ mod tests {
         let (near, mut far) = duplex(4096);
         let (outbox, queue) = outbox();
         let waiting = PendingRequests::default();
-        let (first, first_told) = ask(b"sent");
+        let (first, first_response) = new_request(b"sent");
         waiting.add(&outbox, first);
         let writing = tokio::spawn(write(queue, near));
         Reader::new(100).read(&mut far).await.expect("it was sent");
         // The writer is gone, as when the connection broke a moment ago; the question comes too late.
         writing.abort();
         let _aborted = writing.await;
-        let (second, second_told) = ask(b"left");
+        let (second, second_response) = new_request(b"left");
         waiting.add(&outbox, second);
         waiting.fail("broke");
-        assert_eq!(first_told.await.expect("told"), Err(TransportError::Lost("broke".into())));
-        assert!(matches!(second_told.await.expect("told"), Err(TransportError::Unreachable(_))));
+        assert_eq!(first_response.await.expect("a response"), Err(TransportError::Lost("broke".into())));
+        assert!(matches!(second_response.await.expect("a response"), Err(TransportError::Unreachable(_))));
     }
 
     #[test]
@@ -426,26 +428,26 @@ mod tests {
 
     #[tokio::test]
     async fn queued_requests_count_as_unsent() {
-        let (outbox, _nobody_writes) = outbox();
+        let (outbox, _queue) = outbox();
         let waiting = PendingRequests::default();
-        let (last_request, reply) = ask(b"left");
+        let (last_request, reply) = new_request(b"left");
         waiting.add(&outbox, last_request);
         waiting.fail("broke");
-        assert_eq!(reply.await.expect("told"), Err(TransportError::Unreachable("broke".into())));
+        assert_eq!(reply.await.expect("a response"), Err(TransportError::Unreachable("broke".into())));
     }
 
     #[tokio::test]
     async fn cancelled_requests_free_their_slots() {
-        let (outbox, _nobody_writes) = outbox();
+        let (outbox, _queue) = outbox();
         let waiting = PendingRequests::default();
         for _ in 0..PEER_REQUESTS {
-            let (request, left) = ask(b"impatient");
+            let (request, left) = new_request(b"impatient");
             waiting.add(&outbox, request);
             drop(left);
         }
-        let (request, mut reply) = ask(b"patient");
+        let (request, mut reply) = new_request(b"patient");
         waiting.add(&outbox, request);
         assert_eq!(waiting.0.lock().open.len(), 0, "the queue itself is full");
-        assert!(matches!(reply.try_recv().expect("told"), Err(TransportError::Unreachable(_))));
+        assert!(matches!(reply.try_recv().expect("a response"), Err(TransportError::Unreachable(_))));
     }
 }

@@ -117,19 +117,19 @@ pub(super) enum FrameError {
     Broken(#[from] io::Error),
     /// Nothing was received for too long.
     #[error("no data for {}", PEER_IO_TIMEOUT)]
-    Silent,
+    Timeout,
     /// A frame is too long.
-    #[error("frame too large: {length} bytes (maximum {most})")]
-    TooLong { length: usize, most: usize },
+    #[error("frame too large: {length} bytes (maximum {max})")]
+    FrameTooLarge { length: usize, max: usize },
     /// A message is too long.
-    #[error("message too large (maximum {most} bytes)")]
-    TooMuch { most: usize },
+    #[error("message too large (maximum {max} bytes)")]
+    MessageTooLarge { max: usize },
     /// The kind is unknown.
     #[error("unknown frame type {0}")]
     Unknown(u8),
     /// Frames of two messages are mixed.
     #[error("frames of two messages are interleaved")]
-    Mixed,
+    Interleaved,
 }
 
 /// Assembles messages from frames.
@@ -140,9 +140,9 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Accepts messages of up to `most` bytes.
-    pub fn new(most: usize) -> Self {
-        Self { max_bytes: most, unfinished: None }
+    /// Accepts messages of up to `max_bytes` bytes.
+    pub fn new(max_bytes: usize) -> Self {
+        Self { max_bytes, unfinished: None }
     }
 
     /// The next message. If this is cancelled, received data is lost.
@@ -150,13 +150,13 @@ impl Reader {
         loop {
             let mut header = [0; HEADER];
             read_exact(from, &mut header).await?;
-            if let Some(frame) = self.read_piece(header, from).await? {
+            if let Some(frame) = self.read_chunk(header, from).await? {
                 return Ok(frame);
             }
         }
     }
 
-    async fn read_piece(
+    async fn read_chunk(
         &mut self,
         header: [u8; HEADER],
         from: &mut (impl AsyncRead + Unpin),
@@ -164,9 +164,9 @@ impl Reader {
         let (length, rest) = header.split_first_chunk::<4>().expect("a header is longer");
         let (id, rest) = rest.split_first_chunk::<8>().expect("a header is longer");
         let (length, id, code) = (u32::from_le_bytes(*length) as usize, u64::from_le_bytes(*id), rest[0]);
-        let most = PEER_CHUNK_BYTES.min(self.max_bytes);
-        if length > most {
-            return Err(FrameError::TooLong { length, most });
+        let max = PEER_CHUNK_BYTES.min(self.max_bytes);
+        if length > max {
+            return Err(FrameError::FrameTooLarge { length, max });
         }
         let kind = Kind::read(code & !MORE).ok_or(FrameError::Unknown(code))?;
         let is_part =
@@ -178,11 +178,11 @@ impl Reader {
         }
         let (started, owner, received) = self.unfinished.get_or_insert_with(|| (id, kind, BytesMut::new()));
         if *started != id || *owner != kind {
-            return Err(FrameError::Mixed);
+            return Err(FrameError::Interleaved);
         }
         let start = received.len();
         if start + length > self.max_bytes {
-            return Err(FrameError::TooMuch { most: self.max_bytes });
+            return Err(FrameError::MessageTooLarge { max: self.max_bytes });
         }
         received.resize(start + length, 0);
         read_exact(from, &mut received[start..]).await?;
@@ -195,7 +195,7 @@ impl Reader {
 
 async fn read_exact(from: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> Result<(), FrameError> {
     let read = timeout(PEER_IO_TIMEOUT.into(), from.read_exact(buffer)).await;
-    read.map_err(|_| FrameError::Silent)?.map_err(|error| match error.kind() {
+    read.map_err(|_| FrameError::Timeout)?.map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => {
             FrameError::Broken(io::Error::new(error.kind(), "closed by the peer"))
         }
@@ -259,7 +259,7 @@ pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> 
             }
         }
         if let Some(frame) = short.and_then(begin) {
-            write_piece(&mut to, &mut scratch, &frame, &frame.bytes, 0).await?;
+            write_chunk(&mut to, &mut scratch, &frame, &frame.bytes, 0).await?;
         }
         if long.is_none() {
             long = queue.long.try_recv().ok().and_then(begin);
@@ -267,7 +267,7 @@ pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> 
         if let Some(frame) = &mut long {
             let part = frame.bytes.split_to(frame.bytes.len().min(PEER_CHUNK_BYTES));
             let more = if frame.bytes.is_empty() { 0 } else { MORE };
-            write_piece(&mut to, &mut scratch, frame, &part, more).await?;
+            write_chunk(&mut to, &mut scratch, frame, &part, more).await?;
             if more == 0 {
                 long = None;
             }
@@ -280,10 +280,10 @@ pub(super) async fn write(mut queue: Queue, mut to: impl AsyncWrite + Unpin) -> 
 
 /// Marks a message as sent, unless its caller is gone.
 fn begin(frame: Frame) -> Option<Frame> {
-    frame.send_state.as_ref().is_none_or(|flight| flight.start_sending()).then_some(frame)
+    frame.send_state.as_ref().is_none_or(|send_state| send_state.start_sending()).then_some(frame)
 }
 
-async fn write_piece(
+async fn write_chunk(
     to: &mut (impl AsyncWrite + Unpin),
     scratch: &mut Vec<u8>,
     frame: &Frame,
@@ -302,7 +302,7 @@ async fn write_piece(
 
 /// Writes one message at once; for handshakes.
 pub(super) async fn write_one(to: &mut (impl AsyncWrite + Unpin), frame: &Frame) -> io::Result<()> {
-    write_piece(to, &mut Vec::new(), frame, &frame.bytes, 0).await?;
+    write_chunk(to, &mut Vec::new(), frame, &frame.bytes, 0).await?;
     with_timeout(to.flush()).await
 }
 
@@ -326,8 +326,8 @@ mod tests {
     async fn messages_of_any_length_round_trip() {
         let (near, mut far) = duplex(4096);
         let (outbox, queue) = outbox();
-        let piece = PEER_CHUNK_BYTES;
-        let lengths = [0, 1, piece - 1, piece, piece + 1, 2 * piece, 10 * piece + 7];
+        let chunk = PEER_CHUNK_BYTES;
+        let lengths = [0, 1, chunk - 1, chunk, chunk + 1, 2 * chunk, 10 * chunk + 7];
         for (id, length) in (1..).zip(lengths) {
             assert!(outbox.try_send(Frame::new(id, Kind::Request, vec![id as u8; length])));
         }
@@ -357,7 +357,7 @@ mod tests {
         read_exact(&mut far, &mut start).await.expect("it has begun");
         assert!(outbox.try_send(Frame::new(2, Kind::Request, &b"alive"[..])));
         let mut reader = Reader::new(PEER_MESSAGE);
-        assert!(reader.read_piece(start, &mut far).await.expect("a piece").is_none());
+        assert!(reader.read_chunk(start, &mut far).await.expect("a piece").is_none());
         assert_eq!(reader.read(&mut far).await.expect("a message").id, 2);
         let received = reader.unfinished.as_ref().map(|(_, _, bytes)| bytes.len());
         assert!(received.expect("the long one") <= 2 * PEER_CHUNK_BYTES, "of {}", PEER_MESSAGE);
@@ -373,20 +373,20 @@ mod tests {
             let header = header(u32::MAX, 7, kind);
             // No byte of its content ever comes, and none is waited for.
             let read = reader.read(&mut header.as_slice()).await;
-            assert!(matches!(read, Err(FrameError::TooLong { .. })), "{read:?}");
+            assert!(matches!(read, Err(FrameError::FrameTooLarge { .. })), "{read:?}");
             assert!(reader.unfinished.is_none());
         }
     }
 
     #[tokio::test]
     async fn fragmented_message_cannot_exceed_limit() {
-        let piece = PEER_CHUNK_BYTES;
-        let mut reader = Reader::new(3 * piece);
-        let frame = [header(piece as u32, 7, Kind::Request as u8 | MORE), vec![0; piece]].concat();
+        let chunk = PEER_CHUNK_BYTES;
+        let mut reader = Reader::new(3 * chunk);
+        let frame = [header(chunk as u32, 7, Kind::Request as u8 | MORE), vec![0; chunk]].concat();
         let stream = frame.repeat(4);
         let read = reader.read(&mut stream.as_slice()).await;
-        assert!(matches!(read, Err(FrameError::TooMuch { .. })), "{read:?}");
-        assert_eq!(reader.unfinished.map(|(_, _, bytes)| bytes.len()), Some(3 * piece));
+        assert!(matches!(read, Err(FrameError::MessageTooLarge { .. })), "{read:?}");
+        assert_eq!(reader.unfinished.map(|(_, _, bytes)| bytes.len()), Some(3 * chunk));
     }
 
     #[tokio::test]
@@ -394,7 +394,7 @@ mod tests {
         let more = Kind::Request as u8 | MORE;
         let mixed = [header(1, 1, more), vec![0], header(1, 2, more), vec![0]].concat();
         let read = Reader::new(100).read(&mut mixed.as_slice()).await;
-        assert!(matches!(read, Err(FrameError::Mixed)), "{read:?}");
+        assert!(matches!(read, Err(FrameError::Interleaved)), "{read:?}");
         let read = Reader::new(100).read(&mut header(0, 1, 99).as_slice()).await;
         assert!(matches!(read, Err(FrameError::Unknown(99))), "{read:?}");
     }
@@ -403,9 +403,9 @@ mod tests {
     async fn cancelled_message_is_not_sent() {
         let (near, mut far) = duplex(4096);
         let (outbox, queue) = outbox();
-        let forgotten = Arc::new(SendState::default());
-        forgotten.cancel();
-        let frame = Frame { send_state: Some(forgotten), ..Frame::new(1, Kind::Request, &b"late"[..]) };
+        let cancelled = Arc::new(SendState::default());
+        cancelled.cancel();
+        let frame = Frame { send_state: Some(cancelled), ..Frame::new(1, Kind::Request, &b"late"[..]) };
         assert!(outbox.try_send(frame));
         assert!(outbox.try_send(Frame::new(2, Kind::Request, &b"wanted"[..])));
         drop(outbox);

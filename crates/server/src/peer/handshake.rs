@@ -44,9 +44,9 @@ mod tests {
 
     #[test]
     fn greeting_round_trips() {
-        let greeting =
+        let handshake =
             Handshake { cluster: "one".into(), node: NodeId::from_u128(7), mode: "automatic".into() };
-        assert_eq!(Handshake::decode(&greeting.encode()), Ok(greeting));
+        assert_eq!(Handshake::decode(&handshake.encode()), Ok(handshake));
     }
 
     #[test]

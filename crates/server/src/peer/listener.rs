@@ -120,10 +120,10 @@ impl Membership {
     /// That it is missing here is not enough: a member that was away during a membership change would refuse exactly
     /// those that could tell it. So only the leader, or a member that heard the leader lately, is certain. Without a
     /// leader, removed members may connect; their logs are behind, so they are never elected (Ongaro 2014, 4.2.3).
-    fn excludes(&self, peer: NodeId, heard_lately: impl Fn(NodeId) -> bool) -> bool {
+    fn excludes(&self, peer: NodeId, has_recent_contact: impl Fn(NodeId) -> bool) -> bool {
         let is_known = self.members.is_empty() || self.members.contains(&peer);
         let leader = self.leader.filter(|leader| self.members.contains(leader) && Some(*leader) != self.own);
-        !is_known && (self.leads || leader.is_some_and(heard_lately))
+        !is_known && (self.leads || leader.is_some_and(has_recent_contact))
     }
 }
 
@@ -197,12 +197,12 @@ impl Contacts {
 
     fn record_refusal(&self, from: SocketAddr, why: &str) {
         let at = self.clock.now();
-        let mut book = self.state.lock();
-        let is_news = book.refused.as_ref().is_none_or(|last| last.why != why || last.from.ip() != from.ip());
-        book.refused = Some(Refusal { at, from, why: why.to_owned() });
-        drop(book);
+        let mut state = self.state.lock();
+        let is_new = state.refused.as_ref().is_none_or(|last| last.why != why || last.from.ip() != from.ip());
+        state.refused = Some(Refusal { at, from, why: why.to_owned() });
+        drop(state);
         // A refused peer tries again and again; the same reason is logged once.
-        if is_news {
+        if is_new {
             tracing::warn!(%from, why, "refused a peer connection");
         }
     }
@@ -234,13 +234,13 @@ pub async fn serve(
     contacts: Contacts,
     shutdown: CancellationToken,
 ) {
-    let room = Arc::new(Semaphore::new(PEER_CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(PEER_CONNECTIONS));
     let connections = TaskTracker::new();
-    let host = PeerServer { tls, log, contacts };
+    let server = PeerServer { tls, log, contacts };
     loop {
         // At the limit nothing is accepted: connections wait in the kernel's queue.
         let permit = tokio::select! {
-            permit = Arc::clone(&room).acquire_owned() => permit.expect("the semaphore is never closed"),
+            permit = Arc::clone(&permits).acquire_owned() => permit.expect("the semaphore is never closed"),
             () = shutdown.cancelled() => break,
         };
         let accepted = tokio::select! {
@@ -249,8 +249,8 @@ pub async fn serve(
         };
         match accepted {
             Ok((stream, from)) => {
-                let guest = host.clone().handle(stream, from, permit);
-                connections.spawn(shutdown.clone().run_until_cancelled_owned(guest));
+                let connection = server.clone().handle(stream, from, permit);
+                connections.spawn(shutdown.clone().run_until_cancelled_owned(connection));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a peer connection");
@@ -271,12 +271,12 @@ struct PeerServer {
 }
 
 impl PeerServer {
-    async fn handle(self, stream: TcpStream, from: SocketAddr, _room: OwnedSemaphorePermit) {
+    async fn handle(self, stream: TcpStream, from: SocketAddr, _permit: OwnedSemaphorePermit) {
         // Short responses must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
-        let greeting: Duration = PEER_HANDSHAKE_TIMEOUT.into();
+        let handshake_timeout: Duration = PEER_HANDSHAKE_TIMEOUT.into();
         let accept = TlsAcceptor::from(Arc::clone(&self.tls.server)).accept(stream).into_fallible();
-        let mut stream = match timeout(greeting, accept).await {
+        let mut stream = match timeout(handshake_timeout, accept).await {
             Ok(Ok(stream)) => stream,
             // TLS errors are refusals. Everything else is a peer that hung up, such as a port scan.
             Ok(Err((error, _))) if error.kind() != ErrorKind::InvalidData => {
@@ -289,7 +289,7 @@ impl PeerServer {
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
         };
         let mut reader = Reader::new(PEER_HELLO_BYTES);
-        let peer = match timeout(greeting, reader.read(&mut stream)).await {
+        let peer = match timeout(handshake_timeout, reader.read(&mut stream)).await {
             Err(_) => return self.contacts.record_refusal(from, "it did not finish the handshake"),
             Ok(Err(error)) => Err(error.to_string()),
             Ok(Ok(hello)) if hello.kind == Kind::Join => return self.admit(hello, from, stream).await,
@@ -351,8 +351,8 @@ impl PeerServer {
                 self.tls.node, self.tls.mode
             ));
         }
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        if !shown.is_some_and(|shown| names(shown, node)) {
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        if !certificate.is_some_and(|certificate| names(certificate, node)) {
             return Err(format!("it claims to be member {node}: its certificate names another"));
         }
         self.check_membership(node)
@@ -371,16 +371,16 @@ impl PeerServer {
         let (mut reading, mut writing) = tokio::io::split(stream);
         let (outbox, queue) = outbox();
         // One message is buffered, because a cancelled read loses data.
-        let (heard_in, received) = mpsc::channel(1);
+        let (sender, received) = mpsc::channel(1);
         let why = tokio::select! {
-            error = receive_requests(&mut reading, heard_in) => error,
+            error = receive_requests(&mut reading, sender) => error,
             sent = write(queue, &mut writing) => {
                 return tracing::debug!(%peer, ?sent, "a member closed the connection");
             }
             why = self.answer(peer, received, &outbox) => Err(why),
         };
         // It is told why, and may reconnect at once.
-        let is_lost = matches!(why, Ok(FrameError::Silent));
+        let is_lost = matches!(why, Ok(FrameError::Timeout));
         let why = match why {
             Ok(FrameError::Broken(error)) => {
                 return tracing::debug!(%peer, %error, "a member closed the connection");
@@ -391,41 +391,41 @@ impl PeerServer {
         if !is_lost {
             self.contacts.record_refusal(from, &why);
         }
-        let parting = Frame::new(0, Kind::Parting, why.into_bytes());
-        if write_one(&mut writing, &parting).await.is_ok() {
+        let close_frame = Frame::new(0, Kind::Parting, why.into_bytes());
+        if write_one(&mut writing, &close_frame).await.is_ok() {
             close(reading.unsplit(writing)).await;
         }
     }
 
     /// Handles requests; returns why the connection must be closed.
     async fn answer(&self, peer: NodeId, mut received: mpsc::Receiver<Frame>, outbox: &Outbox) -> String {
-        let mut look = interval(PEER_PING.into());
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut under_way = JoinSet::new();
+        let mut membership_check = interval(PEER_PING.into());
+        membership_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut in_flight = JoinSet::new();
         loop {
             tokio::select! {
                 Some(frame) = received.recv() => {
                     self.contacts.record_contact(peer);
                     match frame.kind {
-                        Kind::Request => self.take(peer, frame, &mut under_way, outbox),
+                        Kind::Request => self.take(peer, frame, &mut in_flight, outbox),
                         // If the queue is full, a response on its way serves as a heartbeat.
                         Kind::Ping => drop(outbox.try_send(Frame::new(frame.id, Kind::Pong, Bytes::new()))),
                         kind => return format!("unexpected request {kind:?}"),
                     }
                 }
-                Some(ended) = under_way.join_next() => if let Err(error) = ended {
+                Some(ended) = in_flight.join_next() => if let Err(error) = ended {
                     tracing::error!(%peer, %error, "cannot answer a peer message");
                 },
-                _ = look.tick() => if let Err(why) = self.check_membership(peer) {
+                _ = membership_check.tick() => if let Err(why) = self.check_membership(peer) {
                     return why;
                 },
             }
         }
     }
 
-    fn take(&self, peer: NodeId, request: Frame, under_way: &mut JoinSet<()>, outbox: &Outbox) {
+    fn take(&self, peer: NodeId, request: Frame, in_flight: &mut JoinSet<()>, outbox: &Outbox) {
         self.contacts.record_request(peer);
-        if under_way.len() >= PEER_REQUESTS {
+        if in_flight.len() >= PEER_REQUESTS {
             let why = format!("{} requests are in progress", PEER_REQUESTS);
             // If the queue is full, earlier responses are not being read either.
             let _sent = outbox.try_send(Frame::new(request.id, Kind::Refusal, why.into_bytes()));
@@ -437,7 +437,7 @@ impl PeerServer {
             return;
         }
         let (log, outbox) = (Arc::clone(&self.log), outbox.clone());
-        under_way.spawn(async move {
+        in_flight.spawn(async move {
             let answer = match log.receive(request.bytes).await {
                 Ok(bytes) if bytes.len() <= PEER_MESSAGE => Frame::new(request.id, Kind::Answer, bytes),
                 Ok(bytes) => refusal(request.id, format!("response too large: {} bytes", bytes.len())),
@@ -497,17 +497,17 @@ mod tests {
             Membership { own: Some(id(2)), leader: Some(id(1)), members: members.clone(), leads: false };
         let leader = Membership { own: Some(id(1)), leader: Some(id(1)), members, leads: true };
         let lost = Membership { leads: false, ..leader.clone() };
-        let stranger = Membership { leader: Some(id(3)), ..follower.clone() };
+        let unknown_leader = Membership { leader: Some(id(3)), ..follower.clone() };
         let newcomer = Membership::default();
         let (heard, silent) = (|_| true, |_| false);
         assert!(leader.excludes(id(3), silent), "one that leads knows");
         assert!(follower.excludes(id(3), heard), "one that has just heard the leader knows");
         assert!(!follower.excludes(id(3), silent), "one that was away may be behind");
         assert!(!lost.excludes(id(3), heard), "one that leads nobody may be behind");
-        assert!(!stranger.excludes(id(3), heard), "its leader is one it has not heard of yet");
+        assert!(!unknown_leader.excludes(id(3), heard), "its leader is one it has not heard of yet");
         assert!(!newcomer.excludes(id(3), heard), "one that waits to be added takes whoever adds it");
-        for standing in [leader, follower, lost, stranger, newcomer] {
-            assert!(!standing.excludes(id(2), heard), "a member is one: {standing:?}");
+        for membership in [leader, follower, lost, unknown_leader, newcomer] {
+            assert!(!membership.excludes(id(2), heard), "a member is one: {membership:?}");
         }
     }
 }

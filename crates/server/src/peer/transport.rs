@@ -49,7 +49,7 @@ struct Inner {
     queues: Mutex<BTreeMap<NodeId, RequestQueue>>,
     /// Current addresses of members, which may be newer than those of the caller.
     addresses: Mutex<BTreeMap<NodeId, String>>,
-    health: Healths,
+    health: HealthMap,
 }
 
 /// The queue of requests to one member.
@@ -60,13 +60,13 @@ struct RequestQueue {
     peer_connected: Arc<AtomicBool>,
 }
 
-type Healths = Arc<Mutex<BTreeMap<NodeId, Health>>>;
+type HealthMap = Arc<Mutex<BTreeMap<NodeId, Health>>>;
 
 impl PeerTransport {
     /// Connections run on `runtime`, which must not be that of consensus: encryption would delay it.
     pub fn new(tls: Tls, runtime: Handle, clock: Arc<dyn Clock>) -> Self {
-        let (lines, reached, health) = (Mutex::default(), Mutex::default(), Arc::default());
-        Self(Arc::new(Inner { tls, runtime, clock, queues: lines, addresses: reached, health }))
+        let (queues, addresses, health) = (Mutex::default(), Mutex::default(), Arc::default());
+        Self(Arc::new(Inner { tls, runtime, clock, queues, addresses, health }))
     }
 
     /// Overrides the addresses of these members. A peer must still prove that it is the right member.
@@ -76,8 +76,8 @@ impl PeerTransport {
 
     /// A member has connected here: if it could not be reached, the next request tries again without a pause.
     pub fn peer_connected(&self, member: NodeId) {
-        if let Some(wire) = self.0.queues.lock().get(&member) {
-            wire.peer_connected.store(true, Ordering::Relaxed);
+        if let Some(queue) = self.0.queues.lock().get(&member) {
+            queue.peer_connected.store(true, Ordering::Relaxed);
         }
     }
 
@@ -91,25 +91,25 @@ impl Inner {
     /// Queues a request to a member. A new address gets a new connection; the old one finishes its requests.
     fn enqueue(&self, to: NodeId, member: &Member, request: PeerRequest) -> Result<(), TransportError> {
         let address = self.addresses.lock().get(&to).cloned().unwrap_or_else(|| member.peer.clone());
-        let mut lines = self.queues.lock();
-        if lines.get(&to).is_none_or(|wire| wire.address != address || wire.requests.is_closed()) {
-            let (asks_in, asks) = mpsc::channel(PEER_REQUESTS);
+        let mut queues = self.queues.lock();
+        if queues.get(&to).is_none_or(|queue| queue.address != address || queue.requests.is_closed()) {
+            let (sender, receiver) = mpsc::channel(PEER_REQUESTS);
             let record =
                 HealthRecorder { member: to, clock: Arc::clone(&self.clock), all: Arc::clone(&self.health) };
-            let (tls, came) = (self.tls.clone(), Arc::<AtomicBool>::default());
-            let line = PeerConnection {
+            let (tls, peer_connected) = (self.tls.clone(), Arc::<AtomicBool>::default());
+            let connection = PeerConnection {
                 to,
                 address: address.clone(),
                 tls,
                 record,
-                requests: asks,
-                peer_connected: Arc::clone(&came),
+                requests: receiver,
+                peer_connected: Arc::clone(&peer_connected),
             };
-            self.runtime.spawn(line.run());
-            lines.insert(to, RequestQueue { address, requests: asks_in, peer_connected: came });
+            self.runtime.spawn(connection.run());
+            queues.insert(to, RequestQueue { address, requests: sender, peer_connected });
         }
-        let left = lines[&to].requests.try_send(request);
-        left.map_err(|_| {
+        let queued = queues[&to].requests.try_send(request);
+        queued.map_err(|_| {
             let why = format!("{} requests to it are waiting to be sent", PEER_REQUESTS);
             TransportError::Unreachable(why)
         })
@@ -127,13 +127,13 @@ impl Transport for PeerTransport {
         let (inner, member) = (Arc::clone(&self.0), member.clone());
         async move {
             if message.len() > PEER_MESSAGE {
-                let (length, most) = (message.len(), PEER_MESSAGE);
-                let why = format!("message too large: {length} bytes (maximum {most})");
+                let (length, max) = (message.len(), PEER_MESSAGE);
+                let why = format!("message too large: {length} bytes (maximum {max})");
                 return Err(TransportError::Refused(why));
             }
             let (answer, response) = oneshot::channel();
             let state = Arc::new(SendState::default());
-            let waits = Caller(Arc::clone(&state));
+            let guard = CancelOnDrop(Arc::clone(&state));
             inner.enqueue(to, &member, PeerRequest { message, send_state: state, response: answer })?;
             drop(inner);
             let why = match timeout(time_limit, response).await {
@@ -141,7 +141,7 @@ impl Transport for PeerTransport {
                 Ok(Err(_)) => "this member has closed the connection".to_owned(),
                 Err(_) => format!("no answer within {} ms", time_limit.as_millis()),
             };
-            if waits.0.is_sent() {
+            if guard.0.is_sent() {
                 Err(TransportError::Lost(why))
             } else {
                 Err(TransportError::Unreachable(why))
@@ -152,9 +152,9 @@ impl Transport for PeerTransport {
 }
 
 /// Marks a request as abandoned when its caller is dropped.
-struct Caller(Arc<SendState>);
+struct CancelOnDrop(Arc<SendState>);
 
-impl Drop for Caller {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.cancel();
     }
@@ -164,7 +164,7 @@ impl Drop for Caller {
 pub(super) struct HealthRecorder {
     member: NodeId,
     clock: Arc<dyn Clock>,
-    all: Healths,
+    all: HealthMap,
 }
 
 impl HealthRecorder {
@@ -191,13 +191,13 @@ impl HealthRecorder {
 
     /// Logs a failure only if it is new: an unreachable member is tried again and again.
     pub fn record_failure(&self, why: &str) {
-        let mut is_news = false;
+        let mut is_new = false;
         self.update(|health, now| {
-            let known = health.last_failure.as_ref();
-            is_news = known.is_none_or(|(at, known)| known != why || health.last_heard > Some(*at));
+            let previous = health.last_failure.as_ref();
+            is_new = previous.is_none_or(|(at, previous)| previous != why || health.last_heard > Some(*at));
             health.last_failure = Some((now, why.to_owned()));
         });
-        if is_news {
+        if is_new {
             tracing::warn!(member = %self.member, why, "a member cannot be reached");
         }
     }

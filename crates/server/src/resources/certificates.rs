@@ -2,12 +2,12 @@
 
 use super::nodes::plans::check_role;
 use crate::{
-    acme::{place, seal},
+    acme::{certificate_context, seal},
     core::Core,
     encryption::KeyError,
     http::{
-        Caller, GuardedAction, Http, PathParams, Query, RawRequest, Read, Result, Shown, Versioned, Write,
-        layers::forwarding, missing, refused,
+        ActionPreview, Caller, GuardedAction, Http, PathParams, Query, RawRequest, Read, Result, Versioned,
+        Write, layers::forwarding, missing, refused,
     },
 };
 use axum::{
@@ -36,7 +36,8 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
     let (state, acme, now) = (&read.state, &read.http.acme, read.http.core.now());
     let stored = &state.certificates;
     let served = state.served().filter(|(of, ..)| *of == org);
-    let served: BTreeSet<&Digest> = served.map(|(.., found)| &found.facts().fingerprint).collect();
+    let served: BTreeSet<&Digest> =
+        served.map(|(.., certificate)| &certificate.facts().fingerprint).collect();
     let names = state.http_hosts().chain(stored.all().map(|((of, name), _)| (*of, name)));
     let names: BTreeSet<&HostPattern> = names.filter(|(of, _)| *of == org).map(|(_, name)| name).collect();
     Ok(read.page(names.into_iter().map(|name| {
@@ -54,7 +55,9 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
         let row = CertificateRow {
             name: name.clone(),
             state: match chosen {
-                Some(found) if !served.contains(&found.facts().fingerprint) => CertificateState::Unused,
+                Some(certificate) if !served.contains(&certificate.facts().fingerprint) => {
+                    CertificateState::Unused
+                }
                 chosen => state_of(chosen, now),
             },
             certificate: chosen.map(details),
@@ -71,7 +74,7 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
 
 /// The state of a host of a route.
 pub(crate) fn state_of(chosen: Option<&Stored>, now: Timestamp) -> CertificateState {
-    match chosen.map(|found| Age::of(found.facts(), now)) {
+    match chosen.map(|stored| Age::of(stored.facts(), now)) {
         None => CertificateState::Missing,
         Some(Age::Valid) => CertificateState::Valid,
         Some(Age::Expiring) => CertificateState::Expiring,
@@ -112,11 +115,11 @@ pub(crate) async fn renew(write: Write, org: OrgId) -> Result<Command> {
 /// `POST …/certificates/{host}/delete`
 pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
     let (state, host) = (&write.state, host_of(&write.path)?);
-    let found = state.certificates.chosen(org, &host);
-    let facts = found.ok_or_else(|| missing(format_args!("a certificate for {host}")))?.facts();
+    let stored = state.certificates.chosen(org, &host);
+    let facts = stored.ok_or_else(|| missing(format_args!("a certificate for {host}")))?.facts();
     let fingerprint = facts.fingerprint.clone();
     let served =
-        state.served().filter(|(of, _, found)| *of == org && found.facts().fingerprint == fingerprint);
+        state.served().filter(|(of, _, stored)| *of == org && stored.facts().fingerprint == fingerprint);
     let served: Vec<&HostPattern> = served.map(|(_, host, _)| host).collect();
     let then = if write.http.acme.is_on() {
         "without another certificate HTTPS fails there until the CA has issued one"
@@ -130,7 +133,7 @@ pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<Guard
             format!("edges stop serving it for {first} and {} more hosts; {then}", more.len())
         }
     };
-    let shown = Shown {
+    let shown = ActionPreview {
         will: vec![
             format!(
                 "{host}: the certificate of {}, valid until {}, is deleted",
@@ -142,7 +145,7 @@ pub(crate) async fn delete(write: Write<ActRequest>, org: OrgId) -> Result<Guard
             "{host}: its private key cannot be read again; the certificate is not revoked"
         )],
         state: serde_json::json!({ "certificate": fingerprint, "hosts": served.len() }),
-        ..Shown::default()
+        ..ActionPreview::default()
     };
     let command =
         move |confirmed| Command::Certificate(CertificateCommand::Delete { org, fingerprint, confirmed });
@@ -195,6 +198,6 @@ pub(crate) async fn of_node(
 
 async fn open(core: &Core, org: OrgId, stored: &Certificate) -> std::result::Result<CertifiedKey, KeyError> {
     let fingerprint = stored.facts.fingerprint.clone();
-    let key = core.decrypt_password((org, &place(&fingerprint)), &stored.sealed).await?;
+    let key = core.decrypt_password(org, &certificate_context(&fingerprint), &stored.sealed).await?;
     Ok(CertifiedKey { fingerprint, chain: stored.chain.clone(), key })
 }

@@ -1,6 +1,6 @@
 //! Notification channels: create, list, test, delete. What they are sent is made with the messages of webhooks.
 
-use crate::http::{Caller, FromPath, GuardedAction, PathParams, Read, Result, Shown, Write, missing};
+use crate::http::{ActionPreview, Caller, FromPath, GuardedAction, PathParams, Read, Result, Write, missing};
 use crate::webhooks::channel_context;
 use holdfast_api::{ActRequest, ChannelKind, ChannelRequest, ChannelRow, Code, Page, Problem};
 use holdfast_domain::{
@@ -24,23 +24,23 @@ impl FromPath for ChannelRef {
 
 /// `GET …/channels`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<ChannelRow>> {
-    let all = read.state.webhooks.all.values().filter(|found| found.org == org);
-    Ok(read.page(all.filter_map(|found| Some((found.name.to_string(), row(found)?)))))
+    let all = read.state.webhooks.all.values().filter(|webhook| webhook.org == org);
+    Ok(read.page(all.filter_map(|webhook| Some((webhook.name.to_string(), row(webhook)?)))))
 }
 
-fn row(found: &Webhook) -> Option<ChannelRow> {
+fn row(webhook: &Webhook) -> Option<ChannelRow> {
     Some(ChannelRow {
-        name: found.name.clone(),
-        kind: match found.channel.as_ref()?.kind {
+        name: webhook.name.clone(),
+        kind: match webhook.channel.as_ref()?.kind {
             webhooks::ChannelKind::Webhook => ChannelKind::Webhook,
             webhooks::ChannelKind::Slack => ChannelKind::Slack,
         },
-        url: found.url.to_string(),
-        alerts: found.kinds.iter().map(ToString::to_string).collect(),
-        waiting: found.waiting.len() as u64,
-        delivered: found.delivered,
-        given_up: found.given_up.len() as u64 + found.forgotten,
-        suspended: found.suspended.as_ref().map(ToString::to_string),
+        url: webhook.url.to_string(),
+        alerts: webhook.kinds.iter().map(ToString::to_string).collect(),
+        waiting: webhook.waiting.len() as u64,
+        delivered: webhook.delivered,
+        given_up: webhook.given_up.len() as u64 + webhook.forgotten,
+        suspended: webhook.suspended.as_ref().map(ToString::to_string),
     })
 }
 
@@ -53,7 +53,7 @@ pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<C
         Problem::new(Code::InvalidRequest, detail).with_path("secret_url")
     })?;
     let target =
-        http.core.encrypt_password((org, &channel_context(&name)), url).await.map_err(Problem::from)?;
+        http.core.encrypt_password(org, &channel_context(&name), url).await.map_err(Problem::from)?;
     let kind = match kind {
         ChannelKind::Webhook => webhooks::ChannelKind::Webhook,
         ChannelKind::Slack => webhooks::ChannelKind::Slack,
@@ -75,20 +75,20 @@ pub(crate) async fn delete(
     write: Write<ActRequest>,
     ChannelRef(webhook): ChannelRef,
 ) -> Result<GuardedAction> {
-    let found = &write.state.webhooks.all[&webhook];
-    let (name, alerts) = (&found.name, found.kinds.join(", "));
+    let channel = &write.state.webhooks.all[&webhook];
+    let (name, alerts) = (&channel.name, channel.kinds.join(", "));
     let mut will = vec![format!("{name}: no more notifications about {alerts}")];
-    if !found.waiting.is_empty() {
+    if !channel.waiting.is_empty() {
         will.push(format!(
             "{name}: {} notifications that are not delivered yet are dropped",
-            found.waiting.len()
+            channel.waiting.len()
         ));
     }
-    let shown = Shown {
+    let shown = ActionPreview {
         will,
         irreversible: vec![format!("{name}: its URL is deleted; no one can read it")],
-        state: serde_json::json!([webhook, found.waiting.len()]),
-        ..Shown::default()
+        state: serde_json::json!([webhook, channel.waiting.len()]),
+        ..ActionPreview::default()
     };
     let command = move |confirmed| Command::Webhook(WebhookCommand::DeleteChannel { webhook, confirmed });
     Ok(GuardedAction::new(format!("channels delete {name}"), Ok(shown), command))

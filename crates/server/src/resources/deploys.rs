@@ -39,7 +39,7 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<DeployR
     let snapshot = Snapshot::of(&read);
     let known = snapshot.history.envs.get(&env.id);
     let mut ids: BTreeSet<DeployId> = known.into_iter().flatten().copied().collect();
-    ids.extend(env.found.latest);
+    ids.extend(env.record.latest);
     // By the event that started each. One that the view does not have yet is the newest.
     let started = |id: &DeployId| Some(snapshot.history.deploys.get(id)?.steps.first()?.mark.event.get());
     let rows = ids
@@ -61,13 +61,13 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployRow> {
 }
 
 pub(crate) const fn state_to_api(state: DeployState) -> holdfast_api::DeployState {
-    use holdfast_api::DeployState as Word;
+    use holdfast_api::DeployState as ApiState;
     match state {
-        DeployState::Started => Word::Started,
-        DeployState::Rolling => Word::Rolling,
-        DeployState::Cutover => Word::Cutover,
-        DeployState::Succeeded => Word::Succeeded,
-        DeployState::Failed => Word::Failed,
+        DeployState::Started => ApiState::Started,
+        DeployState::Rolling => ApiState::Rolling,
+        DeployState::Cutover => ApiState::Cutover,
+        DeployState::Succeeded => ApiState::Succeeded,
+        DeployState::Failed => ApiState::Failed,
     }
 }
 
@@ -75,7 +75,7 @@ pub(crate) const fn state_to_api(state: DeployState) -> holdfast_api::DeployStat
 pub(crate) fn row(snapshot: &Snapshot, id: DeployId) -> Option<DeployRow> {
     let kept = snapshot.history.deploys.get(&id);
     let deploy = match (snapshot.state.deploys.get(&id), kept) {
-        (Some(found), _) => found.as_ref().clone(),
+        (Some(deploy), _) => deploy.as_ref().clone(),
         (None, Some(kept)) => from_view(kept),
         (None, None) => return None,
     };
@@ -135,7 +135,7 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
         reason,
         way_back: match &deploy.failure {
             Some(DeployFailure::Superseded { by }) => Some(format!("holdfast wait {by}")),
-            _ => plan::way_back(state, id),
+            _ => plan::rollback_hint(state, id),
         },
         stable: release.map_or_else(Default::default, |release| release.manifest.deploy.settling()),
         last_failed: deploy.last_failure.as_ref().map(|last| FailedInstance {
@@ -169,10 +169,10 @@ fn handovers(state: &State, id: DeployId, deploy: &Deploy) -> impl Iterator<Item
 /// What has happened and what comes next.
 fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<String> {
     let of_env: Vec<&Arc<Instance>> = state.instances_of(deploy.env).map(|(_, instance)| instance).collect();
-    let new = of_env.iter().filter(|found| found.is_live() && state.is_as_of(found, id));
-    let ready = new.clone().filter(|found| found.state == InstanceState::Ready).count();
+    let new = of_env.iter().filter(|instance| instance.is_live() && state.is_as_of(instance, id));
+    let ready = new.clone().filter(|instance| instance.state == InstanceState::Ready).count();
     let wanted: u32 = deploy.scale.values().sum();
-    let draining = of_env.iter().filter(|found| found.state == InstanceState::Draining).count();
+    let draining = of_env.iter().filter(|instance| instance.state == InstanceState::Draining).count();
     let mut steps = vec![format!("decided at {}", deploy.started)];
     if deploy.state >= DeployState::Rolling {
         steps.push(format!("{ready} of {wanted} instances are ready, {} placed", new.count()));

@@ -39,8 +39,8 @@ pub(crate) async fn events(
     if streams::wants_events(&headers) {
         let permit = http.streams.take()?;
         let applied = reader.http.core.applied();
-        let following = Following { reader, applied, stopping, _permit: permit };
-        return Ok(streams::respond(streams::pieces(following)));
+        let stream = EventStream { reader, applied, stopping, _permit: permit };
+        return Ok(streams::respond(streams::pieces(stream)));
     }
     let permit = if query.wait { Some(http.streams.take()?) } else { None };
     let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
@@ -121,18 +121,18 @@ async fn poll(mut reader: Reader, limit: usize, wait: bool, stopping: &Stopping)
 }
 
 /// An open stream.
-struct Following {
+struct EventStream {
     reader: Reader,
     applied: watch::Receiver<EventId>,
     stopping: Stopping,
     _permit: StreamPermit,
 }
 
-impl Producer for Following {
+impl Producer for EventStream {
     /// None when the server stops, the credential is no longer valid, or the log cannot be read.
     async fn next(&mut self) -> Option<Bytes> {
         // Hidden events do not delay it.
-        let pulse = Instant::now() + Duration::from(limits::STREAM_PING);
+        let ping_at = Instant::now() + Duration::from(limits::STREAM_PING);
         loop {
             if self.stopping.is_stopped() || !self.reader.caller.lives(&self.reader.http) {
                 return None;
@@ -144,7 +144,7 @@ impl Producer for Following {
             }
             tokio::select! {
                 changed = self.applied.changed() => changed.ok()?,
-                () = tokio::time::sleep_until(pulse) => return Some(streams::ping()),
+                () = tokio::time::sleep_until(ping_at) => return Some(streams::ping()),
                 () = self.stopping.stopped() => return None,
             }
         }
@@ -155,44 +155,44 @@ impl Producer for Following {
 pub(crate) fn is_visible(state: &Decided, caller: &Caller, envelope: &Envelope) -> bool {
     let Ok(org) = caller.own_org() else { return false };
     match owner_of(state, envelope) {
-        Belongs::To(of) => of == org,
-        Belongs::Access(of) => of == org && caller.may(Permission::ReadAccess),
-        Belongs::ToServer => caller.may(Permission::ReadServer),
+        Owner::To(of) => of == org,
+        Owner::Access(of) => of == org && caller.may(Permission::ReadAccess),
+        Owner::ToServer => caller.may(Permission::ReadServer),
         // The org of a deleted resource is unknown if there is more than one.
-        Belongs::Forgotten => state.orgs.len() == 1,
+        Owner::Forgotten => state.orgs.len() == 1,
     }
 }
 
-enum Belongs {
+enum Owner {
     To(OrgId),
     Access(OrgId),
     ToServer,
     Forgotten,
 }
 
-fn owner_of(state: &Decided, envelope: &Envelope) -> Belongs {
+fn owner_of(state: &Decided, envelope: &Envelope) -> Owner {
     use holdfast_domain::Event;
     let of_env = |env: Option<holdfast_types::EnvId>| env.and_then(|env| state.org_of(env));
     let org = match envelope.event.subject() {
-        Subject::Cluster | Subject::Node(_) | Subject::Member(_) => return Belongs::ToServer,
+        Subject::Cluster | Subject::Node(_) | Subject::Member(_) => return Owner::ToServer,
         Subject::Token(id) => {
             let org = state.tokens.get(&id).and_then(|token| token.org);
-            return org.map_or(Belongs::ToServer, Belongs::Access);
+            return org.map_or(Owner::ToServer, Owner::Access);
         }
         Subject::Person(id) => {
-            return state.people.get(&id).map_or(Belongs::Forgotten, |person| Belongs::Access(person.org));
+            return state.people.get(&id).map_or(Owner::Forgotten, |person| Owner::Access(person.org));
         }
         Subject::Request(_) => match envelope.event {
             Event::RequestDecided { principal, .. } => match principal_org(state, principal) {
                 Some(org) => Some(org),
-                None => return Belongs::ToServer,
+                None => return Owner::ToServer,
             },
             _ => None,
         },
         // The URL may contain a secret.
         Subject::Webhook(id) => {
             let org = state.webhooks.owners.get(&id);
-            return org.map_or(Belongs::Forgotten, |org| Belongs::Access(*org));
+            return org.map_or(Owner::Forgotten, |org| Owner::Access(*org));
         }
         Subject::Org(org) => Some(org),
         Subject::Volume(id) => state.volumes.get(id).map(|volume| volume.org),
@@ -221,7 +221,7 @@ fn owner_of(state: &Decided, envelope: &Envelope) -> Belongs {
             _ => state.routes.get(&id).map(|route| route.env),
         }),
     };
-    org.map_or(Belongs::Forgotten, Belongs::To)
+    org.map_or(Owner::Forgotten, Owner::To)
 }
 
 /// Whether a caller may see the text of a verdict, which may name users and tokens.
@@ -323,7 +323,7 @@ fn shorten(edit: &mut serde_json::Value) {
         *bytes = "[sealed]".into();
         return;
     }
-    let text = bytes.as_object().and_then(|held| held.values().next()?.as_str());
+    let text = bytes.as_object().and_then(|object| object.values().next()?.as_str());
     if let Some(size) = text.map(str::len).filter(|size| *size > EVENT_SHOWN_VALUE_BYTES) {
         *bytes = serde_json::json!({ "size": size });
     }

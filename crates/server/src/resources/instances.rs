@@ -19,8 +19,9 @@ pub(super) const ACTION_LISTED_INSTANCES_MAX: usize = 64;
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<InstanceRow>> {
     let observed = read.http.core.heartbeats().snapshot();
     let all = read.state.instances_of(env.id);
-    Ok(read
-        .page(all.filter_map(|(id, found)| Some((id.to_string(), row(&read.state, &observed, id, found)?)))))
+    Ok(read.page(
+        all.filter_map(|(id, instance)| Some((id.to_string(), row(&read.state, &observed, id, instance)?))),
+    ))
 }
 
 pub(crate) const fn state_name(state: InstanceState) -> &'static str {
@@ -71,7 +72,7 @@ fn row(state: &State, observed: &Observed, id: InstanceId, instance: &Instance) 
 /// Instances in the explanation of a guarded action.
 pub(crate) fn facts<'a>(
     state: &State,
-    found: impl Iterator<Item = (InstanceId, &'a Arc<Instance>)>,
+    instances: impl Iterator<Item = (InstanceId, &'a Arc<Instance>)>,
 ) -> Value {
     let row = |(id, instance): (InstanceId, &Arc<Instance>)| {
         json!({
@@ -81,7 +82,7 @@ pub(crate) fn facts<'a>(
             "state": state_name(instance.state),
         })
     };
-    let mut rows: Vec<Value> = found.map(row).collect();
+    let mut rows: Vec<Value> = instances.map(row).collect();
     let more = rows.len().saturating_sub(ACTION_LISTED_INSTANCES_MAX);
     rows.truncate(ACTION_LISTED_INSTANCES_MAX);
     if more > 0 {

@@ -17,7 +17,7 @@ use super::environments::EnvironmentRef;
 use crate::cluster::Forwarded;
 use crate::http::{
     ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
-    StreamPermit, layers::forwarding, log_relay::Ask, missing, refused, streams,
+    StreamPermit, layers::forwarding, log_relay::AgentRequest, missing, refused, streams,
 };
 use axum::{
     Json,
@@ -52,23 +52,23 @@ pub(crate) async fn logs(
 ) -> Result<Response> {
     let state = http.core.state();
     let org = caller.org(&state, &org)?;
-    let gone = || missing(format_args!("instance {id}"));
-    let instance: InstanceId = id.parse().map_err(|_| gone())?;
+    let not_found = || missing(format_args!("instance {id}"));
+    let instance: InstanceId = id.parse().map_err(|_| not_found())?;
     let found = state.instances.get(&instance).map(|found| (found.env, found.node));
     // The log of a deleted instance still exists. The list of logs has its node.
     let found = found.or_else(|| query.env.zip(query.node));
-    let (env, node) = found.filter(|(env, _)| state.org_of(*env) == Some(org)).ok_or_else(gone)?;
+    let (env, node) = found.filter(|(env, _)| state.org_of(*env) == Some(org)).ok_or_else(not_found)?;
     let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
     let permit = http.streams.take()?;
     let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let LogsQuery { lines, previous, since, stream, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, stream };
     let (tail_lines, follow) = (query.tail.unwrap_or(TAIL), query.follow);
-    let wish = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
-    let read = match put(&http, &stopping, node, wish).await {
+    let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
+    let read = match send_to_agent(&http, &stopping, node, request).await {
         Ok(read) => read,
         Err(NoAnswer::NotConnected(why)) => {
-            let found = elsewhere(&http, parts, query).await;
+            let found = from_other_members(&http, parts, query).await;
             return found.unwrap_or_else(|| Err(no_answer(&node_name, why)));
         }
         Err(NoAnswer::Silent(why)) => return Err(no_answer(&node_name, &why)),
@@ -87,16 +87,18 @@ enum NoAnswer {
 }
 
 /// Sends an ask to an agent and waits until it begins to answer.
-async fn put(
+async fn send_to_agent(
     http: &Http,
     stopping: &Stopping,
     node: NodeId,
-    wish: LogsAsk,
+    request: LogsAsk,
 ) -> std::result::Result<mpsc::Receiver<Bytes>, NoAnswer> {
     let (begun, begins) = oneshot::channel();
     let (pieces, read) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
     let (ask, _withdraw) = http.log_relay.register(node, begun, pieces);
-    http.log_relay.tell(node, Ask::Logs(LogsAsk { ask, ..wish })).map_err(NoAnswer::NotConnected)?;
+    http.log_relay
+        .send(node, AgentRequest::Logs(LogsAsk { ask, ..request }))
+        .map_err(NoAnswer::NotConnected)?;
     tokio::select! {
         begun = begins => begun.map_err(|_| NoAnswer::Silent("gave no answer".into()))?,
         () = tokio::time::sleep(AGENT_REQUEST_TIMEOUT.into()) => {
@@ -121,7 +123,7 @@ pub(crate) async fn list(
     let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
     let mut silent: BTreeMap<NodeId, Name> = agents.map(|(id, node)| (*id, node.name.clone())).collect();
     let requests = silent.keys().map(|node| rows_of(&http, &stopping, *node, env));
-    let (own, others) = tokio::join!(join_all(requests), lists_elsewhere(&http, parts));
+    let (own, others) = tokio::join!(join_all(requests), lists_of_other_members(&http, parts));
     let mut list = LogList::default();
     let found: Vec<_> = silent.clone().into_iter().zip(own).collect();
     for ((node, name), rows) in found.into_iter().filter_map(|(node, rows)| Some((node, rows?))) {
@@ -148,12 +150,12 @@ pub(crate) async fn list(
 async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> Option<Vec<LogRow>> {
     let select = LogSelect { env, list: true, lines: false, previous: false, since: None, stream: None };
     let instance = InstanceId::from_u128(0);
-    let wish = LogsAsk { ask: 0, instance, tail_lines: 0, follow: false, select: Some(select) };
-    let mut read = put(http, stopping, node, wish).await.ok()?;
+    let request = LogsAsk { ask: 0, instance, tail_lines: 0, follow: false, select: Some(select) };
+    let mut read = send_to_agent(http, stopping, node, request).await.ok()?;
     let whole = async {
         let mut text = Vec::new();
-        while let Some(piece) = read.recv().await {
-            text.extend_from_slice(&piece);
+        while let Some(chunk) = read.recv().await {
+            text.extend_from_slice(&chunk);
             if text.len() as u64 > LOG_LIST_BYTES.bytes() {
                 return None;
             }
@@ -164,7 +166,7 @@ async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> 
 }
 
 /// The lists of the other servers, unless one of them asks.
-async fn lists_elsewhere(http: &Http, parts: Parts) -> Vec<LogList> {
+async fn lists_of_other_members(http: &Http, parts: Parts) -> Vec<LogList> {
     let Some(cluster) = http.cluster.as_ref().filter(|_| parts.extensions.get::<Forwarded>().is_none())
     else {
         return Vec::new();
@@ -173,8 +175,8 @@ async fn lists_elsewhere(http: &Http, parts: Parts) -> Vec<LogList> {
     let others = status.members.keys().filter(|node| **node != status.own);
     let requests = others.map(|node| async {
         let answer = forwarding::to_member(cluster, *node, &request, false).await.ok()?;
-        let most = usize::try_from(LOG_LIST_BYTES.bytes()).unwrap_or(usize::MAX);
-        let body = axum::body::to_bytes(answer.into_body(), most).await.ok()?;
+        let max = usize::try_from(LOG_LIST_BYTES.bytes()).unwrap_or(usize::MAX);
+        let body = axum::body::to_bytes(answer.into_body(), max).await.ok()?;
         serde_json::from_slice(&body).ok()
     });
     let wait = Duration::from(AGENT_REQUEST_TIMEOUT) * 2;
@@ -185,7 +187,7 @@ async fn lists_elsewhere(http: &Http, parts: Parts) -> Vec<LogList> {
 
 /// Forwards the request to the server that the agent is connected to; none if there is none. Servers cannot forward
 /// streams, so a client that follows a log must connect to that server.
-async fn elsewhere(
+async fn from_other_members(
     http: &Http,
     mut parts: Parts,
     LogsQuery { follow, .. }: LogsQuery,
@@ -250,20 +252,20 @@ struct Reading {
 impl Producer for Reading {
     /// The next piece; none when the log ends, the server stops, or the reader's token died.
     async fn next(&mut self) -> Option<Bytes> {
-        let mut pulse = tokio::time::interval(limits::STREAM_PING.into());
-        pulse.reset();
+        let mut ping = tokio::time::interval(limits::STREAM_PING.into());
+        ping.reset();
         loop {
             // The credential may have become invalid by an event or by time.
             if !self.caller.lives(&self.http) {
                 return None;
             }
             tokio::select! {
-                piece = self.read.recv() => {
-                    let piece = piece.filter(|_| self.caller.lives(&self.http))?;
-                    return Some(self.form.of(piece));
+                chunk = self.read.recv() => {
+                    let chunk = chunk.filter(|_| self.caller.lives(&self.http))?;
+                    return Some(self.form.of(chunk));
                 }
                 changed = self.applied.changed() => changed.ok()?,
-                _ = pulse.tick() => {
+                _ = ping.tick() => {
                     if self.form == Form::Events && self.caller.lives(&self.http) {
                         return Some(streams::ping());
                     }
@@ -276,10 +278,10 @@ impl Producer for Reading {
 
 impl Form {
     /// A piece of a log as it is sent.
-    fn of(self, piece: Bytes) -> Bytes {
+    fn of(self, chunk: Bytes) -> Bytes {
         match self {
-            Self::Text => piece,
-            Self::Events => format!("event: log\ndata: {}\n\n", STANDARD.encode(piece)).into(),
+            Self::Text => chunk,
+            Self::Events => format!("event: log\ndata: {}\n\n", STANDARD.encode(chunk)).into(),
         }
     }
 }
@@ -303,18 +305,18 @@ pub(crate) async fn answer(
     request: Request,
 ) -> Result<StatusCode> {
     let open = http.log_relay.take(ask, caller.node()?).ok_or_else(|| missing(format_args!("ask {ask}")))?;
-    let gone = || missing(format_args!("ask {ask}"));
-    open.begun.send(()).map_err(|()| gone())?;
+    let not_found = || missing(format_args!("ask {ask}"));
+    open.begun.send(()).map_err(|()| not_found())?;
     let mut body = request.into_body().into_data_stream();
     loop {
-        let piece = tokio::select! {
-            piece = body.next() => piece,
+        let chunk = tokio::select! {
+            chunk = body.next() => chunk,
             () = open.pieces.closed() => return Ok(StatusCode::NO_CONTENT),
             () = stopping.stopped() => return Ok(StatusCode::NO_CONTENT),
         };
-        let Some(Ok(piece)) = piece else { return Ok(StatusCode::NO_CONTENT) };
+        let Some(Ok(chunk)) = chunk else { return Ok(StatusCode::NO_CONTENT) };
         caller.still(&http)?;
-        if open.pieces.send(piece).await.is_err() {
+        if open.pieces.send(chunk).await.is_err() {
             return Ok(StatusCode::NO_CONTENT);
         }
     }

@@ -34,18 +34,18 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RegistryRow>> {
 pub(crate) async fn log_in(write: Write<RegistryLoginRequest>, org: OrgId) -> Result<Command> {
     let (http, RegistryLoginRequest { registry, username, password }) = (&write.http, write.body);
     let (registry, secret) = (registry_name(&registry), password.reveal().to_owned());
-    let is_unfit = |text: &str| text.is_empty() || text.contains(['\0', '\r', '\n']);
-    let most = limits::REGISTRY_SECRET_BYTES;
-    if is_unfit(&username) || username.contains(':') || secret.is_empty() || secret.len() > most {
+    let is_invalid = |text: &str| text.is_empty() || text.contains(['\0', '\r', '\n']);
+    let max = limits::REGISTRY_SECRET_BYTES;
+    if is_invalid(&username) || username.contains(':') || secret.is_empty() || secret.len() > max {
         let why =
-            format!("a login requires a user name without a colon and a password of at most {most} bytes");
+            format!("a login requires a user name without a colon and a password of at most {max} bytes");
         return Err(refused(Code::InvalidValue, why));
     }
     let credential = Credential { username: username.clone(), secret };
-    let standing = image_resolver::standing(http, &write.caller, &registry);
-    let checked = http.registries.check(&registry, credential, standing).await;
+    let trust = image_resolver::trust(http, &write.caller, &registry);
+    let checked = http.registries.check(&registry, credential, trust).await;
     checked.map_err(|error| image_resolver::problem(&error))?;
-    let sealed = http.core.encrypt_password((org, &registry), password.reveal()).await;
+    let sealed = http.core.encrypt_password(org, &registry, password.reveal()).await;
     let (sealed, registry, username) = (sealed.map_err(Problem::from)?, registry.into(), username.into());
     Ok(Command::Registry(RegistryCommand::LogIn { org, registry, username, sealed }))
 }
@@ -69,13 +69,14 @@ pub(crate) async fn of_node(
         let name = release.and_then(|release| login_name(&release.image.reference));
         instance.env == env && instance.holds_memory() && name.as_deref() == Some(registry.as_str())
     };
-    let org = state.org_of(env).filter(|_| state.instances_on(node).any(|(_, found)| is_from_there(found)));
+    let org =
+        state.org_of(env).filter(|_| state.instances_on(node).any(|(_, instance)| is_from_there(instance)));
     let org = org.ok_or_else(|| {
         missing(format_args!("instance of {env} with an image of {registry}, on this node,"))
     })?;
     let login = match state.logins.get(org, &registry) {
         None => None,
-        Some(login) => match http.core.decrypt_login((org, &registry), login).await {
+        Some(login) => match http.core.decrypt_login(org, &registry, login).await {
             Ok(login) => Some(login),
             Err(closed) => {
                 return forwarding::instead(&http, &request)

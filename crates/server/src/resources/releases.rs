@@ -11,7 +11,7 @@ use holdfast_types::ReleaseId;
 
 /// `GET …/releases`, newest first.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<ReleaseRow>> {
-    let rows = env.found.releases.iter().filter_map(|id| row(&read.state, &env.found, *id));
+    let rows = env.record.releases.iter().filter_map(|id| row(&read.state, &env.record, *id));
     // By number: ids created in the same millisecond are not in order.
     let rows = rows.map(|row| (format!("{:020}", row.number), row));
     Ok(page(rows, &read.query, Order::Descending))
@@ -20,7 +20,7 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<Release
 pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<ReleaseRow> {
     let release = state.releases.get(&id)?;
     let target = env.target().and_then(|deploy| state.deploys.get(&deploy)).map(|deploy| deploy.release);
-    let word = match release.state {
+    let state_name = match release.state {
         ReleaseState::Created => "created",
         ReleaseState::Available => "available",
         ReleaseState::Promoted => "promoted",
@@ -32,7 +32,7 @@ pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<Rel
         number: u64::from(release.number),
         image: release.image.clone(),
         created: release.created,
-        state: word.to_owned(),
+        state: state_name.to_owned(),
         current: target == Some(id),
     })
 }

@@ -86,7 +86,7 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
     let versions = state.secrets.bundles.get(&env.id).into_iter().flat_map(|bundle| &bundle.versions);
     let rows = versions.map(|(number, version)| {
         let set = version.values.iter().filter(|(_, value)| value.since == *number);
-        let running = state.instances_of(env.id).filter(|(_, found)| found.holds_memory());
+        let running = state.instances_of(env.id).filter(|(_, instance)| instance.holds_memory());
         let row = SecretsVersionRow {
             version: *number,
             by: name_of(state, version.by),
@@ -94,7 +94,7 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
             names: version.values.keys().cloned().collect(),
             set: set.map(|(name, _)| name.clone()).collect(),
             back_to: version.back_to,
-            instances: running.filter(|(_, found)| found.secrets == Some(*number)).count() as u32,
+            instances: running.filter(|(_, instance)| instance.secrets == Some(*number)).count() as u32,
         };
         (format!("{number:010}"), row)
     });
@@ -107,15 +107,15 @@ pub(crate) async fn set(write: Write<SecretsRequest>, _: EnvironmentRef) -> Resu
     let (http, SecretsRequest { mut secrets, unset }) = (write.http, write.body);
     secrets.iter().try_for_each(|(name, value)| check(name, value))?;
     // One at a time: of two writes that encrypt for the same version, one would be refused.
-    let sealing = http.core.keyring().map_err(Problem::from)?;
-    let lock = sealing.lock().await;
+    let keyring = http.core.keyring().map_err(Problem::from)?;
+    let lock = keyring.lock().await;
     let state = http.core.state();
     let EnvironmentRef { id: env, org, .. } = EnvironmentRef::find(&state, &write.caller, &write.path)?;
     let (bundle, has_values) = (state.secrets.bundles.get(&env), !secrets.is_empty());
     let (base, key, new) = match bundle {
         Some(bundle) => (bundle.newest(), opened(&http, env, &bundle.key).await?, None),
         None => {
-            let made = sealing.new_data_key(http.core.random(), Some(env)).await;
+            let made = keyring.new_data_key(http.core.random(), Some(env)).await;
             let (key, wrapped) = made.map_err(Problem::from)?;
             (0, key, Some(wrapped))
         }
@@ -130,8 +130,8 @@ pub(crate) async fn set(write: Write<SecretsRequest>, _: EnvironmentRef) -> Resu
         });
     }
     let seal = |(name, value): (SecretKey, SecretText)| {
-        let home = AssociatedData::Secret { org, env, version: base + 1, name: &name };
-        let sealed = key.seal(http.core.random(), &home, value.reveal());
+        let aad = AssociatedData::Secret { org, env, version: base + 1, name: &name };
+        let sealed = key.seal(http.core.random(), &aad, value.reveal());
         (name, sealed)
     };
     let set: BTreeMap<_, _> = secrets.into_iter().map(seal).collect();
@@ -148,8 +148,8 @@ fn check(name: &SecretKey, value: &SecretText) -> Result<()> {
     let text = value.reveal();
     let why = if text.contains('\0') {
         "it has a zero byte; encode binary data, for example with base64".to_owned()
-    } else if text.len() > limits::SECRET_VALUE {
-        format!("too large: {} bytes (maximum {})", text.len(), limits::SECRET_VALUE)
+    } else if text.len() > limits::SECRET_VALUE_BYTES {
+        format!("too large: {} bytes (maximum {})", text.len(), limits::SECRET_VALUE_BYTES)
     } else {
         return Ok(());
     };
@@ -158,8 +158,8 @@ fn check(name: &SecretKey, value: &SecretText) -> Result<()> {
 }
 
 async fn opened(http: &Http, env: EnvId, key: &Wrapped) -> Result<DataKey> {
-    let sealing = http.core.keyring().map_err(Problem::from)?;
-    Ok(sealing.open(Some(env), key).await.map_err(Problem::from)?)
+    let keyring = http.core.keyring().map_err(Problem::from)?;
+    Ok(keyring.open(Some(env), key).await.map_err(Problem::from)?)
 }
 
 /// `POST …/secrets/rollback`
@@ -175,12 +175,12 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
     let (http, state, RevealRequest { name }) = (&write.http, &write.state, write.body);
     write.caller.must_reveal(state)?;
     let (env, org) = (env.id, env.org);
-    let gone = || missing(format_args!("secret {name} of {}", state.env_label(env)));
-    let bundle = state.secrets.bundles.get(&env).ok_or_else(gone)?;
-    let value = bundle.current().and_then(|current| current.values.get(&name)).ok_or_else(gone)?;
+    let not_found = || missing(format_args!("secret {name} of {}", state.env_label(env)));
+    let bundle = state.secrets.bundles.get(&env).ok_or_else(not_found)?;
+    let value = bundle.current().and_then(|current| current.values.get(&name)).ok_or_else(not_found)?;
     let key = opened(http, env, &bundle.key).await?;
-    let home = AssociatedData::Secret { org, env, version: value.since, name: &name };
-    let text = key.open(&home, &value.sealed).map_err(Problem::from)?;
+    let aad = AssociatedData::Secret { org, env, version: value.since, name: &name };
+    let text = key.open(&aad, &value.sealed).map_err(Problem::from)?;
     let by = write.caller.actor();
     tracing::warn!(%by,secret=%name,env=%state.env_label(env),"revealing a secret");
     let command = SecretsCommand::Reveal { env, version: bundle.newest(), name };
@@ -188,24 +188,24 @@ pub(crate) async fn reveal(write: Write<RevealRequest>, env: EnvironmentRef) -> 
 }
 
 /// `POST …/config/{namespace}/values/{key}/reveal`: the same for a value of configuration.
-pub(crate) async fn reveal_value(write: Write, place: NamespaceRef) -> Result<Prepared> {
+pub(crate) async fn reveal_value(write: Write, namespace_ref: NamespaceRef) -> Result<Prepared> {
     let (caller, state, path) = (&write.caller, &write.state, &write.path);
     caller.must_reveal(state)?;
-    let (namespace, text) = (&place.found.path, &path["key"]);
-    let gone = || missing(format_args!("secret {text} of {namespace}"));
-    let key: ConfigKey = text.parse().map_err(|_| gone())?;
-    let (from, entry) = state.config.effective(place.id, &key).ok_or_else(gone)?;
-    let value = entry.value().filter(|value| value.kind == ValueKind::Secret).ok_or_else(gone)?;
-    let opened = write.http.core.decrypt_value((place.org, from), (&key, value)).await;
+    let (namespace, text) = (&namespace_ref.record.path, &path["key"]);
+    let not_found = || missing(format_args!("secret {text} of {namespace}"));
+    let key: ConfigKey = text.parse().map_err(|_| not_found())?;
+    let (from, entry) = state.config.effective(namespace_ref.id, &key).ok_or_else(not_found)?;
+    let value = entry.value().filter(|value| value.kind == ValueKind::Secret).ok_or_else(not_found)?;
+    let opened = write.http.core.decrypt_value(namespace_ref.org, from, &key, value).await;
     tracing::warn!(by=%caller.actor(),%key,%namespace,"revealing a secret of configuration");
-    let command = ConfigCommand::Reveal { namespace: place.id, key, from, version: entry.version };
+    let command = ConfigCommand::Reveal { namespace: namespace_ref.id, key, from, version: entry.version };
     Ok((Command::Config(command), opened.map_err(Problem::from)?).into())
 }
 
 /// `POST /v1/master-key/rotate`
 pub(crate) async fn rotate_key(State(http): State<Http>) -> Result<Json<KeyRotated>> {
     let done = http.core.rewrap_keys().await.map_err(Problem::from)?;
-    let (keys, anew) = (done.keys as u64, done.anew as u64);
+    let (keys, anew) = (done.keys as u64, done.rewrapped as u64);
     let lacking = cluster::without_key(&http).await;
     Ok(Json(KeyRotated { master_key: done.by.to_string(), keys, anew, lacking }))
 }
@@ -219,17 +219,17 @@ pub(crate) async fn of_node(
     request: RawRequest,
 ) -> Result<Response> {
     let (node, state) = (caller.node()?, http.core.state());
-    let gone = || missing(format_args!("version {version} of the secrets of {env}, on this node,"));
+    let not_found = || missing(format_args!("version {version} of the secrets of {env}, on this node,"));
     let here = state.instances_on(node).any(|(_, instance)| {
         instance.env == env && instance.secrets == Some(version) && instance.holds_memory()
     });
-    let bundle = state.secrets.bundles.get(&env).filter(|_| here).ok_or_else(gone)?;
-    let org = state.org_of(env).ok_or_else(gone)?;
+    let bundle = state.secrets.bundles.get(&env).filter(|_| here).ok_or_else(not_found)?;
+    let org = state.org_of(env).ok_or_else(not_found)?;
     let key = match opened(&http, env, &bundle.key).await {
         Ok(key) => key,
         Err(closed) => return forwarding::instead(&http, &request).await.ok_or(closed),
     };
-    let secrets = delivered(&key, bundle, (org, env, version))?.ok_or_else(gone)?;
+    let secrets = delivered(&key, bundle, org, env, version)?.ok_or_else(not_found)?;
     Ok(Versioned::new(state.head, NodeSecrets { secrets }).into_response())
 }
 
@@ -237,12 +237,14 @@ pub(crate) async fn of_node(
 fn delivered(
     key: &DataKey,
     bundle: &Bundle,
-    (org, env, version): (OrgId, EnvId, u32),
+    org: OrgId,
+    env: EnvId,
+    version: u32,
 ) -> Result<Option<BTreeMap<SecretKey, SecretText>>> {
     let Some(found) = bundle.versions.get(&version) else { return Ok(None) };
     let open = |(name, value): (&SecretKey, &SecretValue)| -> Result<(SecretKey, SecretText)> {
-        let home = AssociatedData::Secret { org, env, version: value.since, name };
-        let text = key.open(&home, &value.sealed).map_err(Problem::from)?;
+        let aad = AssociatedData::Secret { org, env, version: value.since, name };
+        let text = key.open(&aad, &value.sealed).map_err(Problem::from)?;
         Ok((name.clone(), SecretText::new(text)))
     };
     found.values.iter().map(open).collect::<Result<_>>().map(Some)

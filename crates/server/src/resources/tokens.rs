@@ -13,7 +13,7 @@ use holdfast_types::{DurationMs, OrgId, TokenId};
 use std::collections::BTreeSet;
 
 /// The longest validity of a token that is created over HTTP.
-const LONGEST: DurationMs = DurationMs::from_secs(10 * 366 * 86_400);
+const TTL_MAX: DurationMs = DurationMs::from_secs(10 * 366 * 86_400);
 
 /// `{id}` of a token of any user.
 impl FromPath for TokenId {
@@ -93,10 +93,10 @@ fn scope(text: &str) -> Result<Scope> {
 
 /// Checks how long a token is to be valid.
 pub(crate) fn lifetime(duration: DurationMs) -> Result<DurationMs> {
-    if duration.as_ms() == 0 || duration > LONGEST {
+    if duration.as_ms() == 0 || duration > TTL_MAX {
         return Err(refused(
             Code::InvalidRequest,
-            format!("expires_in is {duration}; must be more than zero and at most {LONGEST}"),
+            format!("expires_in is {duration}; must be more than zero and at most {TTL_MAX}"),
         ));
     }
     Ok(duration)

@@ -19,7 +19,7 @@ use holdfast_types::{EventId, Name, OrgId, PersonId, Timestamp, TokenId};
 /// A user that a path names, whom the caller may change.
 pub(crate) struct UserRef {
     id: PersonId,
-    found: Person,
+    record: Person,
 }
 
 impl FromPath for UserRef {
@@ -27,16 +27,16 @@ impl FromPath for UserRef {
         caller.must_be_no_service(state)?;
         let (name, org) = (&path["name"], caller.own_org()?);
         let id = name.parse::<Name>().ok().and_then(|name| state.person_names.get(&name).copied());
-        let found = id.and_then(|id| Some(Self { id, found: state.people.get(&id)?.clone() }));
-        let found = found.filter(|user| user.found.org == org);
-        let user = found.ok_or_else(|| missing(format_args!("user {name}")))?;
+        let record = id.and_then(|id| Some(Self { id, record: state.people.get(&id)?.clone() }));
+        let record = record.filter(|user| user.record.org == org);
+        let user = record.ok_or_else(|| missing(format_args!("user {name}")))?;
         // Setting a password or an identity lets the caller log in with that user's role.
-        caller.must_cover(user.found.role)?;
+        caller.must_cover(user.record.role)?;
         Ok(user)
     }
 
     fn version(&self) -> Option<EventId> {
-        Some(self.found.changed)
+        Some(self.record.changed)
     }
 }
 
@@ -50,8 +50,8 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<PersonRow>> {
 }
 
 fn row(state: &State, id: PersonId, person: &Person, now: Timestamp) -> Option<PersonRow> {
-    let held = Some(Holder::Person(id));
-    let valid = state.tokens.values().filter(|token| token.holder == held && token.lives(now));
+    let holder = Some(Holder::Person(id));
+    let valid = state.tokens.values().filter(|token| token.holder == holder && token.lives(now));
     Some(PersonRow {
         id,
         name: person.name.clone(),
@@ -82,7 +82,7 @@ pub(crate) async fn set(write: Write<PersonChange>, user: UserRef) -> Result<Com
     let PersonChange { role, password } = write.body;
     let role = role.map(permissions::from_api);
     role.map_or(Ok(()), |role| write.caller.must_cover(role))?;
-    let hash = password::new_hash(&write.http, password, user.found.name.as_str()).await?;
+    let hash = password::new_hash(&write.http, password, user.record.name.as_str()).await?;
     Ok(Command::User(UserCommand::Set { person: user.id, role, hash }))
 }
 
@@ -104,8 +104,8 @@ pub(crate) async fn unlink(_: Write, user: UserRef) -> Result<Command> {
 
 /// The calling user, by a session or by a token of its own.
 fn own(state: &State, caller: &Caller) -> Result<(PersonId, Person)> {
-    let found = caller.person(state).and_then(|id| Some((id, state.people.get(&id)?.clone())));
-    found.ok_or_else(|| {
+    let record = caller.person(state).and_then(|id| Some((id, state.people.get(&id)?.clone())));
+    record.ok_or_else(|| {
         refused(Code::Forbidden, "this token does not belong to a user")
             .with_hint("holdfast users create NAME creates one")
     })
@@ -117,10 +117,10 @@ pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result
     let (http, PasswordChange { current, password }) = (&write.http, write.body);
     let (id, person) = own(&write.state, &write.caller)?;
     password::acceptable(&password, person.name.as_str())?;
-    let place = http.hashers.place(password::Lane::Known)?;
+    let slot = http.hashers.reserve(password::Lane::Known)?;
     // Counted for this user alone: failures of others under the same name do not matter here.
     let attempt = http.logins.begin_again(id)?;
-    if !place.check(&current, Some(person.hash.clone())).await? {
+    if !slot.check(&current, Some(person.hash.clone())).await? {
         http.logins.failed();
         return Err(refused(Code::Forbidden, "the current password is wrong"));
     }
@@ -161,8 +161,8 @@ pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(
 /// `DELETE /v1/whoami/tokens/{id}`
 pub(crate) async fn revoke_own(write: Write, token: TokenId) -> Result<Command> {
     let holder = Some(Holder::Person(own(&write.state, &write.caller)?.0));
-    let found = write.state.tokens.get(&token).filter(|found| found.holder == holder);
-    found
+    let record = write.state.tokens.get(&token).filter(|record| record.holder == holder);
+    record
         .map(|_| Command::Token(TokenCommand::Revoke { token }))
         .ok_or_else(|| tokens::not_found(&write.path))
 }

@@ -1,6 +1,6 @@
 //! Sends one message to one URL, without redirects and proxies.
 
-use holdfast_egress::{Client, Policy, Refused, whole};
+use holdfast_egress::{Client, Policy, Refused, error_chain};
 use holdfast_types::DurationMs;
 use reqwest::{
     Method, Url,
@@ -44,7 +44,7 @@ impl Sender {
         let request = request.headers(headers).header(CONTENT_TYPE, "application/json").body(body);
         let mut answer = request.send().await.map_err(|error| match Refused::of(&error) {
             Some(refused) => refusal(refused),
-            None => whole(&error.without_url()),
+            None => error_chain(&error.without_url()),
         })?;
         let status = answer.status();
         // Reading the response lets the receiver close the connection properly; its content is ignored.

@@ -39,7 +39,7 @@ pub(crate) async fn prepare(
     }
     let message = message(core, webhook.org, envelope).ok_or("its subject is unknown")?;
     let body = serde_json::to_vec(&message).map_err(|error| error.to_string())?;
-    let headers = Key::headers(core, (id, webhook.key), &body).await?;
+    let headers = Key::headers(core, id, webhook.key, &body).await?;
     Ok(Prepared { url: webhook.url.to_string(), headers, body })
 }
 
@@ -134,7 +134,7 @@ async fn of_channel(
     channel: &Channel,
     envelope: &Envelope,
 ) -> Result<(String, Vec<u8>), String> {
-    let url = core.decrypt_password((webhook.org, &channel_context(&webhook.name)), &channel.target).await;
+    let url = core.decrypt_password(webhook.org, &channel_context(&webhook.name), &channel.target).await;
     let (alert, text) = text(core, &envelope.event);
     let body = match channel.kind {
         webhooks::ChannelKind::Slack => serde_json::to_vec(&serde_json::json!({ "text": text })),
@@ -153,8 +153,8 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
     match event {
         Event::DeployFailed { deploy, failure } => {
             let env = core.with_views(|views| Some(views.deploys().deploys.get(deploy)?.env));
-            let place = env.map_or_else(|| deploy.to_string(), |env| state.env_label(env));
-            ("deploy.failed", format!("Deploy of {place} failed: {}", failure.description()))
+            let label = env.map_or_else(|| deploy.to_string(), |env| state.env_label(env));
+            ("deploy.failed", format!("Deploy of {label} failed: {}", failure.description()))
         }
         Event::BackupNoted { note: BackupNote::Failed { step, why } } => {
             ("backup.failed", format!("Backups of cluster {} fail ({}): {why}", state.cluster, step.as_str()))

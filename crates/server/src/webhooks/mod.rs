@@ -101,12 +101,12 @@ impl Webhooks {
         [("arrived", self.0.arrived.load(Relaxed)), ("failed", self.0.failed.load(Relaxed))]
     }
 
-    fn record(&self, webhook: WebhookId, tried: Attempt) {
-        let counter = if tried.why.is_none() { &self.0.arrived } else { &self.0.failed };
+    fn record(&self, webhook: WebhookId, attempt: Attempt) {
+        let counter = if attempt.why.is_none() { &self.0.arrived } else { &self.0.failed };
         counter.fetch_add(1, Relaxed);
         let mut all = self.0.recent.lock();
         let recent = all.entry(webhook).or_default();
-        recent.push_back(tried);
+        recent.push_back(attempt);
         if recent.len() > WEBHOOK_HISTORY_MAX {
             recent.pop_front();
         }

@@ -25,7 +25,8 @@ impl Key {
     /// The signature header of a message.
     pub(crate) async fn headers(
         core: &Core,
-        (webhook, number): (WebhookId, u32),
+        webhook: WebhookId,
+        number: u32,
         body: &[u8],
     ) -> Result<HeaderMap, String> {
         let seconds = core.now().as_ms() / 1000;

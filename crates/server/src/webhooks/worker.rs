@@ -24,7 +24,7 @@ const WEBHOOK_RECORD_INTERVAL: DurationMs = DurationMs::from_secs(2);
 /// The longest of those waits, as a multiple of the first. A webhook that is suspended is tried as often.
 const WEBHOOK_BACKOFF_FACTOR_MAX: u64 = 300;
 /// Pause after a failed write to the log, and before the worker restarts.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Deliveries that are not recorded yet.
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ struct Deliveries {
 
 impl Deliveries {
     fn has(&self, event: EventId) -> bool {
-        self.delivered.contains(&event) || self.given_up.iter().any(|gone| gone.event == event)
+        self.delivered.contains(&event) || self.given_up.iter().any(|failed| failed.event == event)
     }
 
     fn is_due(&self) -> bool {
@@ -60,7 +60,7 @@ impl Webhooks {
         let worker = &worker;
         let work = || async move {
             worker.run_tasks().await;
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         };
         let leading = worker.core.while_leading(work, || worker.webhooks.0.recent.lock().clear());
         let _stopped = shutdown.run_until_cancelled(leading).await;
@@ -72,10 +72,10 @@ impl Webhooks {
 impl Worker {
     /// Runs a task for each webhook with waiting events; returns if one panics.
     async fn run_tasks(&self) {
-        let mut reshaped = self.core.relevant_changes();
+        let mut changes = self.core.relevant_changes();
         let (mut tasks, mut busy) = (JoinSet::new(), BTreeSet::new());
         loop {
-            reshaped.borrow_and_update();
+            changes.borrow_and_update();
             for (id, webhook) in &self.core.state().webhooks.all {
                 if (has_waiting(webhook) || webhook.suspended.is_some()) && busy.insert(*id) {
                     let (worker, webhook) = (self.clone(), *id);
@@ -86,7 +86,7 @@ impl Worker {
                 }
             }
             tokio::select! {
-                changed = reshaped.changed() => if changed.is_err() { return },
+                changed = changes.changed() => if changed.is_err() { return },
                 Some(ended) = tasks.join_next() => match ended {
                     Ok(webhook) => _ = busy.remove(&webhook),
                     Err(error) => return tracing::error!(%error, "the task of a webhook failed"),
@@ -109,7 +109,7 @@ impl Worker {
             let Some(event) = next else { return self.record(id, &mut served).await };
             match self.deliver(id, event, &mut served).await {
                 DeliveryResult::Arrived => served.delivered.push(event),
-                DeliveryResult::GivenUp(gone) => served.given_up.push(gone),
+                DeliveryResult::GivenUp(failed) => served.given_up.push(failed),
                 DeliveryResult::Unwanted => {}
             }
             served.since.get_or_insert_with(Instant::now);
@@ -126,24 +126,25 @@ impl Worker {
     /// Retries the oldest missed event of a suspended webhook at intervals. If it arrives, the webhook resumes,
     /// unless a user has resumed or deleted it before.
     async fn probe_suspended(&self, id: WebhookId, served: &mut Deliveries) {
-        let (mut reshaped, mut knocks) = (self.core.relevant_changes(), 0);
+        let (mut changes, mut probes) = (self.core.relevant_changes(), 0);
         loop {
-            let is_over = reshaped.wait_for(|_| !self.is_suspended(id));
+            let is_over = changes.wait_for(|_| !self.is_suspended(id));
             if tokio::time::timeout(self.wait(WEBHOOK_ATTEMPTS_MAX), is_over).await.is_ok() {
                 return;
             }
             let state = self.core.state();
             let found = state.webhooks.all.get(&id);
-            let Some((webhook, gone)) = found.and_then(|found| Some((found, found.missed().next()?))) else {
+            let Some((webhook, failed)) = found.and_then(|found| Some((found, found.missed().next()?)))
+            else {
                 continue;
             };
-            match self.send(id, webhook, gone.event, gone.tries + knocks).await {
+            match self.send(id, webhook, failed.event, failed.tries + probes).await {
                 Ok(()) => {
                     // It is queued again with the others, and skipped.
-                    served.delivered.push(gone.event);
+                    served.delivered.push(failed.event);
                     return self.submit(WebhookCommand::Retry { webhook: id }).await;
                 }
-                Err(SendError::Refused(_)) => knocks += 1,
+                Err(SendError::Refused(_)) => probes += 1,
                 Err(SendError::Own(_)) => {}
             }
         }
@@ -151,7 +152,7 @@ impl Worker {
 
     /// Sends an event until it is delivered or given up.
     async fn deliver(&self, id: WebhookId, event: EventId, served: &mut Deliveries) -> DeliveryResult {
-        let (mut tries, mut held_up) = (0, 0);
+        let (mut tries, mut internal_failures) = (0, 0);
         loop {
             // The webhook may have been deleted, suspended or given another key meanwhile.
             let state = self.core.state();
@@ -161,7 +162,7 @@ impl Worker {
             match self.send(id, webhook, event, tries).await {
                 Ok(()) => return DeliveryResult::Arrived,
                 // This is not the receiver's fault: the next leader may have what is missing here.
-                Err(SendError::Own(_)) => held_up += 1,
+                Err(SendError::Own(_)) => internal_failures += 1,
                 Err(SendError::Refused(why)) => {
                     tries += 1;
                     if tries >= WEBHOOK_ATTEMPTS_MAX {
@@ -171,16 +172,16 @@ impl Worker {
             }
             // Earlier deliveries must not wait for this one.
             self.record(id, served).await;
-            tokio::time::sleep(self.wait(tries + held_up)).await;
+            tokio::time::sleep(self.wait(tries + internal_failures)).await;
         }
     }
 
     /// Doubles with each attempt, with jitter.
     fn wait(&self, tries: u32) -> Duration {
         let doubled = (1_u64 << tries.saturating_sub(1).min(16)).min(WEBHOOK_BACKOFF_FACTOR_MAX);
-        let most = self.webhooks.0.settings.again.as_ms().saturating_mul(doubled).max(1);
-        let least = most / 2;
-        Duration::from_millis(least + (self.core.random().u128() % u128::from(most - least + 1)) as u64)
+        let max = self.webhooks.0.settings.again.as_ms().saturating_mul(doubled).max(1);
+        let min = max / 2;
+        Duration::from_millis(min + (self.core.random().u128() % u128::from(max - min + 1)) as u64)
     }
 
     /// Sends an event and records the attempt; `before` is the number of earlier ones.
@@ -229,7 +230,7 @@ impl Worker {
                 Answer::Executed { .. } | Answer::Refused { .. } => return,
                 Answer::Unavailable { why, .. } | Answer::Unknown { why } => {
                     tracing::warn!(%why, "webhook deliveries were not written to the log");
-                    tokio::time::sleep(AGAIN).await;
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
             }
         }

@@ -211,7 +211,7 @@ async fn reader_cannot_report_for_other_client_or_node() {
         .await
         .expect("nobody has spoken for it so far");
     let of_node = word("any", receipt.event, 2, None);
-    api.node(NODE_ONE).say_config(of, &of_node).await.expect("it speaks for itself");
+    api.node(NODE_ONE).config_heartbeat(of, &of_node).await.expect("it speaks for itself");
     let refused = viewer
         .post(routes::CONFIG_CLIENT_HEARD, of, &bad(node.as_str()))
         .await
@@ -242,12 +242,12 @@ async fn node_is_one_client_identified_by_its_name() {
     let pretends = WatchQuery { client: "another".parse().ok(), ..WatchQuery::default() };
     let page = node.config_news(of, &pretends).await.expect("a page");
     assert_eq!(page.news[0].values[0].value, "new");
-    let heard = node.say_config(of, &word("another", receipt.event, 2, None)).await.expect("heard");
+    let heard = node.config_heartbeat(of, &word("another", receipt.event, 2, None)).await.expect("heard");
     assert_eq!(heard.release, 2);
     let rows = owner.rows(routes::CONFIG_CLIENTS, of).await.expect("rows");
     let actual: Vec<_> = rows.iter().map(|row| (row.client.as_str(), row.release, row.wanted)).collect();
     assert_eq!(actual, [(called.as_str(), 2, 2)]);
-    let refused = api.node(NODE_TWO).say_config(of, &word("another", receipt.event, 2, None)).await;
+    let refused = api.node(NODE_TWO).config_heartbeat(of, &word("another", receipt.event, 2, None)).await;
     assert_eq!(refused.expect_err("nothing of it runs there").code(), Some(Code::NotFound));
 }
 

@@ -240,7 +240,7 @@ async fn log_and_audit_never_contain_secret_values() {
     assert_eq!(code(set(&api, &api.client(VIEWER), &[("A", VALUE)]).await), Some(Code::Forbidden));
     let zero = format!("{VALUE}\0");
     assert_eq!(code(set(&api, &api.owner(), &[("A", &zero)]).await), Some(Code::InvalidValue));
-    let long = VALUE.repeat(limits::SECRET_VALUE / VALUE.len() + 1);
+    let long = VALUE.repeat(limits::SECRET_VALUE_BYTES / VALUE.len() + 1);
     assert_eq!(code(set(&api, &api.owner(), &[("A", &long)]).await), Some(Code::InvalidValue));
     // Written by hand, and wrong in every way: a value as a number, a name that is none, no JSON at all.
     let path = "/v1/orgs/main/apps/shop/envs/prod/secrets";

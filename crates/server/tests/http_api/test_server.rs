@@ -6,7 +6,7 @@ use holdfast_domain::{
     config::{ConfigEvent, Who},
 };
 use holdfast_log::{Batch, Log, MemoryLog};
-use holdfast_oci::Standing;
+use holdfast_oci::Trust;
 use holdfast_rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
 use holdfast_server::{Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret, router, serve};
 use holdfast_types::{
@@ -73,11 +73,11 @@ pub struct Registry {
 }
 
 fn images(registry: Arc<Registry>) -> Images {
-    Arc::new(move |ImageQuery { reference, pinned: shown, standing, .. }| {
+    Arc::new(move |ImageQuery { reference, pinned: shown, trust, .. }| {
         registry.asked.fetch_add(1, Ordering::SeqCst);
         let off = registry.off.load(Ordering::SeqCst);
         let silent = registry.silent.clone();
-        let inside = reference.starts_with("10.") && standing == Standing::Unknown;
+        let inside = reference.starts_with("10.") && trust == Trust::Untrusted;
         Box::pin(async move {
             if off {
                 return Err(Problem::new(Code::ImageUnavailable, "the registry is gone"));

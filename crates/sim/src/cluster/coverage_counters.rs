@@ -23,8 +23,8 @@ macro_rules! tally {
 
         impl std::fmt::Display for Tally {
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                for (place, (name, count)) in self.each().iter().enumerate() {
-                    let before = if place % 6 == 0 { "\n  " } else { ", " };
+                for (index, (name, count)) in self.each().iter().enumerate() {
+                    let before = if index % 6 == 0 { "\n  " } else { ", " };
                     write!(f, "{before}{} {count}", name.replace('_', " "))?;
                 }
                 Ok(())

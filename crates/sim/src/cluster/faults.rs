@@ -104,16 +104,16 @@ fn kinds(world: &World) -> Vec<FaultKind> {
 }
 
 /// Injects faults until the safety phase ends.
-pub(crate) async fn fate(world: Arc<World>) {
+pub(crate) async fn nemesis(world: Arc<World>) {
     let kinds = kinds(&world);
-    world.say(|| format!("{} members, {:?}, trouble: {kinds:?}", world.plan.members, world.plan.failover));
-    trouble(&world, &kinds, world.plan.trouble).await;
+    world.log(|| format!("{} members, {:?}, trouble: {kinds:?}", world.plan.members, world.plan.failover));
+    inject_faults(&world, &kinds, world.plan.trouble).await;
     if world.plan.loses && recovery::lose_majority(&world).await {
-        trouble(&world, &kinds, world.plan.trouble / 2).await;
+        inject_faults(&world, &kinds, world.plan.trouble / 2).await;
     }
 }
 
-async fn trouble(world: &Arc<World>, kinds: &[FaultKind], during: Duration) {
+async fn inject_faults(world: &Arc<World>, kinds: &[FaultKind], during: Duration) {
     let end = tokio::time::Instant::now() + during;
     while tokio::time::Instant::now() < end {
         tokio::time::sleep(Duration::from_millis(world.random.below(2 * world.plan.pause_ms))).await;
@@ -148,21 +148,21 @@ fn inject(world: &Arc<World>, kind: FaultKind) {
         FaultKind::Promote => promote_at_the_worst_moment(world, node, wait),
         FaultKind::HandOver => {
             // Often by the one that can.
-            let leads = world.decides(world.era_of(node)).filter(|_| world.random.percent(70));
+            let leads = world.leader_of(world.era_of(node)).filter(|_| world.random.percent(70));
             in_world(hand_over(Arc::clone(world), leads.unwrap_or(node), world.any_node()));
         }
         FaultKind::Snapshot => in_world(snapshot(Arc::clone(world), world.any_node())),
         FaultKind::Fence => in_world(fence(Arc::clone(world), node)),
         FaultKind::Stop => {
             let Some(running) = world.life(node).and_then(|life| life.running) else { return };
-            world.say(|| format!("{} is observed to stop", number(node)));
+            world.log(|| format!("{} is observed to stop", number(node)));
             world.count(|tally| tally.stops += 1);
             running.stop.cancel();
             start_later(world, node, wait);
         }
         FaultKind::AddVoter => members::add(world, true),
         FaultKind::AddLearner => members::add(world, false),
-        FaultKind::Remove => members::take_away(world, node),
+        FaultKind::Remove => members::remove_running(world, node),
         FaultKind::LoseDisk => members::lose_disk(world, node, wait),
     }
 }
@@ -184,7 +184,7 @@ fn clock_jump(world: &Arc<World>, node: NodeId, wait: u64) {
     // Real clocks drift a thousand times less, but run for longer than a round.
     let gains = world.random.below(41).cast_signed() - 20;
     let numbers: Vec<u64> = nodes.iter().map(|node| number(*node)).collect();
-    world.say(|| format!("clocks of {numbers:?} are {ahead} ms ahead, and gain {gains} ms each second"));
+    world.log(|| format!("clocks of {numbers:?} are {ahead} ms ahead, and gain {gains} ms each second"));
     world.count(|tally| {
         tally.clock_jumps += 1;
         tally.clock_jumps_of_many += u64::from(many);
@@ -193,7 +193,7 @@ fn clock_jump(world: &Arc<World>, node: NodeId, wait: u64) {
         for node in nodes {
             world.with_machine(*node, |machine| machine.clock.set(ahead, gains));
         }
-        world.look_at_clocks();
+        world.record_clock_skew();
     };
     set(world, &nodes, ahead, gains);
     if world.random.percent(60) {
@@ -204,7 +204,7 @@ fn clock_jump(world: &Arc<World>, node: NodeId, wait: u64) {
 /// Stalls the node's disk for this long.
 pub(crate) fn stall(world: &World, node: NodeId, long: Duration) {
     let Some(life) = world.life(node) else { return };
-    world.say(|| format!("{}: its disk does not answer for {long:?}", number(node)));
+    world.log(|| format!("{}: its disk does not answer for {long:?}", number(node)));
     world.count(|tally| tally.stalled_disks += 1);
     life.disk.stall(tokio::time::Instant::now() + long);
 }
@@ -212,14 +212,14 @@ pub(crate) fn stall(world: &World, node: NodeId, long: Duration) {
 fn bad_disk(world: &World, node: NodeId) {
     let operation = if world.random.percent(50) { Operation::Sync } else { Operation::Write };
     world.with_machine(node, |machine| machine.disk.fail_next(operation, Fault::Io));
-    world.say(|| format!("{}: the next {operation} fails", number(node)));
+    world.log(|| format!("{}: the next {operation} fails", number(node)));
     world.count(|tally| tally.bad_disks += 1);
 }
 
 fn power_loss_in_write(world: &World, node: NodeId) {
     let at = 1 + world.random.below(20);
     world.with_machine(node, |machine| machine.disk.fail_in(at, Fault::Crash));
-    world.say(|| format!("{}: the power goes at operation {at} from now", number(node)));
+    world.log(|| format!("{}: the power goes at operation {at} from now", number(node)));
 }
 
 /// A random node, often the leader, where faults matter most.
@@ -245,7 +245,7 @@ fn after(world: &Arc<World>, ms: u64, what: impl FnOnce(&Arc<World>) + 'static) 
 
 /// An operator believes that a node is gone and promotes another; any fault may occur meanwhile.
 fn promote_at_the_worst_moment(world: &Arc<World>, node: NodeId, wait: u64) {
-    let node = world.decides(world.era_of(node)).filter(|_| world.random.percent(50)).unwrap_or(node);
+    let node = world.leader_of(world.era_of(node)).filter(|_| world.random.percent(50)).unwrap_or(node);
     let away = 600 + 2 * wait;
     match world.random.below(4) {
         0 => crash(world, node, Power::On, away),
@@ -288,7 +288,7 @@ fn cut(world: &Arc<World>, node: NodeId, kind: FaultKind, wait: u64) {
         }
     };
     let pairs: Vec<_> = ways.iter().map(|(from, to)| (number(*from), number(*to))).collect();
-    world.say(|| format!("cut: {pairs:?} for {wait} ms"));
+    world.log(|| format!("cut: {pairs:?} for {wait} ms"));
     world.network().cut.extend(ways.iter().copied());
     world.count(|tally| match kind {
         FaultKind::CutOff => tally.cuts_off += 1,
@@ -304,29 +304,29 @@ fn cut(world: &Arc<World>, node: NodeId, kind: FaultKind, wait: u64) {
 
 fn network(world: &Arc<World>, wait: u64) {
     let (delay, lost, doubled) = (world.random.below(80), world.random.below(40), world.random.below(60));
-    world.say(|| format!("network: up to {delay} ms, {lost} % lost, {doubled} % doubled, for {wait} ms"));
+    world.log(|| format!("network: up to {delay} ms, {lost} % lost, {doubled} % doubled, for {wait} ms"));
     world.count(|tally| tally.storms += 1);
     let mut network = world.network();
     (network.delay_ms, network.lost, network.doubled) = (delay, lost, doubled);
     drop(network);
-    after(world, wait, |world| calm(world));
+    after(world, wait, |world| reset_network(world));
 }
 
 /// Restores normal network conditions.
-pub(crate) fn calm(world: &World) {
+pub(crate) fn reset_network(world: &World) {
     let mut network = world.network();
     (network.delay_ms, network.lost, network.doubled) = (2, 0, 5);
 }
 
 fn pause(world: &Arc<World>, node: NodeId, wait: u64) {
     let Some(life) = world.life(node) else { return };
-    world.say(|| format!("{} is paused for {wait} ms", number(node)));
+    world.log(|| format!("{} is paused for {wait} ms", number(node)));
     world.count(|tally| tally.pauses += 1);
     let Some(tasks) = SimTasks::here() else { return };
     tasks.stop(life.process);
     after(world, wait, move |_| {
         if let Some(tasks) = SimTasks::here() {
-            tasks.go_on(life.process);
+            tasks.resume(life.process);
         }
     });
 }
@@ -334,7 +334,7 @@ fn pause(world: &Arc<World>, node: NodeId, wait: u64) {
 fn slow_disk(world: &Arc<World>, node: NodeId, wait: u64) {
     let Some(life) = world.life(node) else { return };
     let lag = 1 + world.random.below(200);
-    world.say(|| format!("{}: each write takes {lag} ms, for {wait} ms", number(node)));
+    world.log(|| format!("{}: each write takes {lag} ms, for {wait} ms", number(node)));
     world.count(|tally| tally.slow_disks += 1);
     life.disk.set_lag(Duration::from_millis(lag));
     after(world, wait, move |world| life.disk.set_lag(world.plan.lag));
@@ -342,7 +342,7 @@ fn slow_disk(world: &Arc<World>, node: NodeId, wait: u64) {
 
 fn full_disk(world: &Arc<World>, node: NodeId, wait: u64) {
     let room = world.random.below(2500);
-    world.say(|| format!("{}: {room} bytes left, for {wait} ms", number(node)));
+    world.log(|| format!("{}: {room} bytes left, for {wait} ms", number(node)));
     world.count(|tally| tally.full_disks += 1);
     world.with_machine(node, |machine| machine.disk.set_capacity(Some(machine.disk.used() + room)));
     after(world, wait, move |world| {
@@ -353,7 +353,7 @@ fn full_disk(world: &Arc<World>, node: NodeId, wait: u64) {
 async fn snapshot(world: Arc<World>, node: NodeId) {
     let Some((process, core)) = world.core(node) else { return };
     let saved = client::in_process(process, async move { core.save_snapshot() }).await;
-    world.say(|| format!("{} snapshots: {saved:?}", number(node)));
+    world.log(|| format!("{} snapshots: {saved:?}", number(node)));
     world.count(|tally| tally.snapshots += u64::from(matches!(saved, Some(Ok(_)))));
 }
 
@@ -367,7 +367,7 @@ async fn fence(world: Arc<World>, node: NodeId) {
     }
     world.observed(era).fence = Some((node, None));
     let fenced = client::in_process(process, async move { log.fence() }).await;
-    world.say(|| format!("{} is fenced: {fenced:?}", number(node)));
+    world.log(|| format!("{} is fenced: {fenced:?}", number(node)));
     if let Some(Ok(epoch)) = fenced {
         world.observed(era).fence = Some((node, Some(epoch)));
         world.count(|tally| tally.fences += 1);
@@ -381,7 +381,7 @@ pub(crate) async fn hand_over(world: Arc<World>, node: NodeId, to: NodeId) {
     let timeout = Duration::from_millis(1000);
     let handing = async move { log.hand_over(to, why.as_bytes(), timeout).await };
     let result = client::in_process(process, handing).await;
-    world.say(|| format!("{} hands over to {}: {result:?}", number(node), number(to)));
+    world.log(|| format!("{} hands over to {}: {result:?}", number(node), number(to)));
     world.count(|tally| match result {
         Some(Ok(_)) => tally.handed_over += 1,
         _ => tally.not_handed_over += 1,
@@ -392,29 +392,29 @@ pub(crate) async fn hand_over(world: Arc<World>, node: NodeId, to: NodeId) {
 pub(crate) async fn promote(world: Arc<World>, node: NodeId) {
     let Some((process, log)) = world.running(node) else { return };
     let era = world.era_of(node);
-    let (place, why) = world.observed(era).wanted(node);
-    let (tell, answered) = tokio::sync::oneshot::channel();
+    let (index, why) = world.observed(era).wanted(node);
+    let (sender, answered) = tokio::sync::oneshot::channel();
     let Some(tasks) = SimTasks::here() else { return };
     tasks.spawn_in(process, async move {
-        let _gone = tell.send(log.promote(why.as_bytes()).await);
+        let _gone = sender.send(log.promote(why.as_bytes()).await);
     });
     let Ok(result) = answered.await else { return };
-    world.say(|| format!("promotion of {}: {result:?}", number(node)));
+    world.log(|| format!("promotion of {}: {result:?}", number(node)));
     let mut observed = world.observed(era);
     if let Promotion::Succeeded(epoch) = &result {
         observed.promoted = observed.promoted.max(*epoch);
     }
     let won = matches!(result, Promotion::Succeeded(_));
-    observed.promotions[place].result = Some(result);
+    observed.promotions[index].result = Some(result);
     drop(observed);
     world.count(|tally| if won { tally.promoted += 1 } else { tally.not_promoted += 1 });
 }
 
 /// Ends all faults: every machine has power and space, every process runs, every link is up.
 pub(crate) fn heal(world: &Arc<World>) {
-    world.say(|| "all faults are healed".to_owned());
+    world.log(|| "all faults are healed".to_owned());
     world.network().cut.clear();
-    calm(world);
+    reset_network(world);
     for node in world.nodes() {
         world.with_machine(node, |machine| {
             machine.disk.clear_faults();
@@ -424,7 +424,7 @@ pub(crate) fn heal(world: &Arc<World>) {
         if let Some(life) = world.life(node) {
             life.disk.set_lag(world.plan.lag);
             if let Some(tasks) = SimTasks::here() {
-                tasks.go_on(life.process);
+                tasks.resume(life.process);
             }
             if life.disk.is_gone() {
                 world.crash(node, Power::Lost);

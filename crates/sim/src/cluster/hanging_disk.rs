@@ -4,7 +4,7 @@ use super::{
     client::client,
     faults,
     net::number,
-    round::{self, LIVENESS, LOOK},
+    round::{self, LIVENESS, POLL_INTERVAL},
     world::{Power, World},
 };
 use crate::Violation;
@@ -15,9 +15,9 @@ use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// Writes are executed elsewhere within this.
-const GOES_ON: Duration = Duration::from_secs(15);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval at which an operator requests a handover from a hanging leader.
-const ASKS: Duration = Duration::from_secs(2);
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs the scenario until the disk responds or its process is killed. Returns whether writes continued.
 pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> bool {
@@ -31,11 +31,13 @@ pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> boo
     let stall = Duration::from_secs(60 + world.random.below(120));
     let begun = Instant::now();
     faults::stall(world, old, stall);
-    let moved = moves(world, tasks, old).await;
+    let moved = wait_for_failover(world, tasks, old).await;
     writes.abort();
     if !moved {
-        let what =
-            format!("the disk of {} hangs, and no other member writes within {GOES_ON:?}", number(old));
+        let what = format!(
+            "the disk of {} hangs, and no other member writes within {FAILOVER_TIMEOUT:?}",
+            number(old)
+        );
         world.violated(Violation::new(LIVENESS, what));
         return false;
     }
@@ -44,7 +46,7 @@ pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> boo
         return true;
     }
     while begun.elapsed() < stall {
-        tokio::time::sleep(LOOK * 20).await;
+        tokio::time::sleep(POLL_INTERVAL * 20).await;
         if round::broken(world, tasks) {
             return false;
         }
@@ -53,10 +55,10 @@ pub(crate) async fn writes_continue(world: &Arc<World>, tasks: &SimTasks) -> boo
 }
 
 /// Waits until another node has executed a write.
-async fn moves(world: &Arc<World>, tasks: &SimTasks, old: NodeId) -> bool {
+async fn wait_for_failover(world: &Arc<World>, tasks: &SimTasks, old: NodeId) -> bool {
     let (begun, mut last_request, mut sent) = (Instant::now(), Instant::now(), Vec::new());
-    while begun.elapsed() < GOES_ON {
-        tokio::time::sleep(LOOK).await;
+    while begun.elapsed() < FAILOVER_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
         if round::broken(world, tasks) {
             return true;
         }
@@ -65,7 +67,7 @@ async fn moves(world: &Arc<World>, tasks: &SimTasks, old: NodeId) -> bool {
             if round::write(world, leader, &mut sent).await.is_some() {
                 return true;
             }
-        } else if world.plan.failover == Failover::Operator && last_request.elapsed() > ASKS {
+        } else if world.plan.failover == Failover::Operator && last_request.elapsed() > HANDOVER_INTERVAL {
             last_request = Instant::now();
             let others = world.running(old).map(|(_, log)| log.status().voters).unwrap_or_default();
             let other = others.into_iter().find(|other| *other != old);

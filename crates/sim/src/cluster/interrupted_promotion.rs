@@ -9,7 +9,7 @@
 
 use super::{
     Plan, Round, client, faults, members, plan, play,
-    round::{self, LOOK},
+    round::{self, POLL_INTERVAL},
     server::FOUNDER,
     world::{Power, World},
 };
@@ -76,30 +76,30 @@ struct PowerCutOutcome {
 }
 
 /// A promotion, and whatever is written after it, is over within this.
-const CHANGED: Duration = Duration::from_secs(7);
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a candidate may have to wait until no member vouches for the old primary.
-const SILENT: Duration = Duration::from_secs(10);
+const PROMOTABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the scenario with one seed.
 pub fn cut_short(seed: u64, cut: Cut) -> CutShort {
-    let came = Arc::new(Mutex::new(PowerCutOutcome::default()));
-    let tell = Arc::clone(&came);
+    let outcome = Arc::new(Mutex::new(PowerCutOutcome::default()));
+    let shared = Arc::clone(&outcome);
     let of_three =
         |random: &SimRandom| Plan { members: 3, loses: false, failover: cut.failover, ..plan(random) };
-    let round = play(seed, of_three, move |world| whole(world, cut, tell));
+    let round = play(seed, of_three, move |world| run(world, cut, shared));
     let PowerCutOutcome { happened, promotion_result, moved } =
-        came.lock().expect("no code panics while it holds this").clone();
+        outcome.lock().expect("no code panics while it holds this").clone();
     CutShort { round, happened, promotion_result, moved }
 }
 
-async fn whole(world: Arc<World>, cut: Cut, came: Arc<Mutex<PowerCutOutcome>>) {
-    let tell = |change: &dyn Fn(&mut PowerCutOutcome)| {
-        change(&mut came.lock().expect("no code panics while it holds this"))
+async fn run(world: Arc<World>, cut: Cut, outcome: Arc<Mutex<PowerCutOutcome>>) {
+    let record = |change: &dyn Fn(&mut PowerCutOutcome)| {
+        change(&mut outcome.lock().expect("no code panics while it holds this"))
     };
-    faults::calm(&world);
+    faults::reset_network(&world);
     world.nodes().into_iter().for_each(|node| world.start(node));
     let Some(tasks) = SimTasks::here() else { return };
-    if !members::form(&world, round::FORMED).await || !round::rest(&world, &tasks).await {
+    if !members::form(&world, round::FORMATION_TIMEOUT).await || !round::converge(&world, &tasks).await {
         return;
     }
     let old = round::leader(&world).unwrap_or(FOUNDER);
@@ -114,10 +114,10 @@ async fn whole(world: Arc<World>, cut: Cut, came: Arc<Mutex<PowerCutOutcome>>) {
     if let When::During(operation) = cut.when {
         world.with_machine(victim, |machine| machine.disk.fail_in(operation, Fault::Crash));
     }
-    change(&world, &tasks, (candidate, victim), cut).await;
-    tell(&|came| came.happened = faulted(&world) > before || cut.when == When::After(0));
+    change(&world, &tasks, candidate, victim, cut).await;
+    record(&|outcome| outcome.happened = faulted(&world) > before || cut.when == When::After(0));
     faults::heal(&world);
-    if round::rest(&world, &tasks).await {
+    if round::converge(&world, &tasks).await {
         round::check_invariants(&world);
     }
     let promotion_result = world
@@ -127,7 +127,7 @@ async fn whole(world: Arc<World>, cut: Cut, came: Arc<Mutex<PowerCutOutcome>>) {
         .find(|request| request.node == candidate)
         .and_then(|request| request.result.clone());
     let moved = round::leader(&world) == Some(candidate);
-    tell(&|came| (came.promotion_result, came.moved) = (promotion_result.clone(), moved));
+    record(&|outcome| (outcome.promotion_result, outcome.moved) = (promotion_result.clone(), moved));
 }
 
 /// The two that are not this one, of a cluster of three.
@@ -146,25 +146,28 @@ pub(super) fn cut_off(world: &Arc<World>, tasks: &SimTasks, node: NodeId) {
 
 /// Waits until no member vouches for the old primary.
 pub(super) async fn may_be_promoted(world: &Arc<World>, candidate: NodeId) -> bool {
-    let deadline = Instant::now() + SILENT;
+    let deadline = Instant::now() + PROMOTABLE_TIMEOUT;
     while Instant::now() < deadline {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let Some((process, log)) = world.running(candidate) else { continue };
         let validation = client::in_process(process, async move { log.validate().await }).await;
         if validation.is_some_and(|validation| validation.verdict.is_ok()) {
             return true;
         }
     }
-    world.violated(Violation::new("liveness", format!("no member can be promoted within {SILENT:?}")));
+    world.violated(Violation::new(
+        "liveness",
+        format!("no member can be promoted within {PROMOTABLE_TIMEOUT:?}"),
+    ));
     false
 }
 
 /// Changes the leader and cuts the power.
-async fn change(world: &Arc<World>, tasks: &SimTasks, (candidate, victim): (NodeId, NodeId), cut: Cut) {
+async fn change(world: &Arc<World>, tasks: &SimTasks, candidate: NodeId, victim: NodeId, cut: Cut) {
     if cut.failover == Failover::Operator {
         tasks.spawn(faults::promote(Arc::clone(world), candidate));
     }
-    let deadline = Instant::now() + CHANGED;
+    let deadline = Instant::now() + PROMOTION_TIMEOUT;
     let mut sent = Vec::new();
     let mut written = None;
     let mut is_promoted = false;

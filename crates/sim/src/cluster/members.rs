@@ -30,13 +30,13 @@ const TICK: Duration = Duration::from_millis(100);
 const TRIES: u32 = 400;
 
 /// Syncs the consensus membership with the log's while this member leads.
-pub(crate) async fn keep(node: NodeId, log: ClusterLog, core: Core, recovered_at: Option<u64>) {
+pub(crate) async fn sync_membership(node: NodeId, log: ClusterLog, core: Core, recovered_at: Option<u64>) {
     let founds =
         (node == super::server::FOUNDER || recovered_at.is_some()).then(|| new_member(number(node), true));
-    let place = MembershipInput { founder: founds, recovered_at, ..MembershipInput::default() };
+    let input = MembershipInput { founder: founds, recovered_at, ..MembershipInput::default() };
     let mut applied = core.applied();
     loop {
-        if core.leads() && reconcile_members(&log, &core, &place).await {
+        if core.leads() && reconcile_members(&log, &core, &input).await {
             continue;
         }
         tokio::select! {
@@ -72,7 +72,7 @@ async fn decided(world: &Arc<World>, era: Era, command: Command) -> Option<Answe
     let mut proposal = Proposal { command, actor: operator(), judged: None, request: fresh(), cause: None };
     for _ in 0..TRIES {
         tokio::time::sleep(Duration::from_millis(20 + random.below(80))).await;
-        let Some(leader) = world.decides(era) else { continue };
+        let Some(leader) = world.leader_of(era) else { continue };
         let answer = client::ask(world, leader, proposal.clone()).await;
         // The cluster's clocks are wrong and it rejects the request id, so this request will never run.
         let by_time = |code: &str| ["request_expired", "request_ahead"].contains(&code);
@@ -110,7 +110,7 @@ pub(crate) async fn admit(world: &Arc<World>, era: Era, votes: bool) -> Option<N
     let admitting = Command::Cluster(ClusterCommand::AdmitMember { secret, member: new_member(name, votes) });
     let Some(Answer::Executed { done, .. }) = decided(world, era, admitting).await else { return None };
     let node = done.node?;
-    world.say(|| format!("{} is added, votes: {votes}", number(node)));
+    world.log(|| format!("{} is added, votes: {votes}", number(node)));
     world.count(|tally| if votes { tally.voters_added += 1 } else { tally.learners_added += 1 });
     world.add_machine(node, Membership { era, recovered_at: None }, None);
     world.start(node);
@@ -119,7 +119,7 @@ pub(crate) async fn admit(world: &Arc<World>, era: Era, votes: bool) -> Option<N
 
 /// Removes a member permanently, and waits until consensus has dropped it.
 async fn remove(world: &Arc<World>, node: NodeId) {
-    let (era, led) = (world.era_of(node), world.decides(world.era_of(node)) == Some(node));
+    let (era, led) = (world.era_of(node), world.leader_of(world.era_of(node)) == Some(node));
     let confirmed = {
         let mut observed = world.observed(era);
         let reason = format!("an operator removes it, number {}", observed.removals.len());
@@ -127,10 +127,10 @@ async fn remove(world: &Arc<World>, node: NodeId) {
         let at = Timestamp::from_ms(START.as_ms());
         Confirmed { actor: operator(), kind: Confirmation::Person, acknowledged: Vec::new(), reason, at }
     };
-    world.say(|| format!("{} is to be removed, leads: {led}", number(node)));
+    world.log(|| format!("{} is to be removed, leads: {led}", number(node)));
     match decided(world, era, Command::Cluster(ClusterCommand::RemoveMember { node, confirmed })).await {
         Some(Answer::Executed { .. }) => {}
-        other => return world.say(|| format!("{} is not removed: {other:?}", number(node))),
+        other => return world.log(|| format!("{} is not removed: {other:?}", number(node))),
     }
     world.count(|tally| {
         tally.removed += 1;
@@ -138,9 +138,9 @@ async fn remove(world: &Arc<World>, node: NodeId) {
     });
     for _ in 0..TRIES {
         let without = |log: &ClusterLog| !log.status().members.contains_key(&node);
-        let leader = world.decides(era).and_then(|leader| world.running(leader));
+        let leader = world.leader_of(era).and_then(|leader| world.running(leader));
         if leader.is_some_and(|(_, log)| without(&log)) {
-            return world.say(|| format!("{} is no longer a member", number(node)));
+            return world.log(|| format!("{} is no longer a member", number(node)));
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -148,10 +148,10 @@ async fn remove(world: &Arc<World>, node: NodeId) {
 
 /// The voters, if the log and consensus agree on them and there is a leader.
 pub(crate) fn voters(world: &World, era: Era) -> Option<BTreeSet<NodeId>> {
-    let leader = world.decides(era)?;
+    let leader = world.leader_of(era)?;
     let (_, log) = world.running(leader)?;
     let (_, core) = world.core(leader)?;
-    let holdfast_log::cluster::Status { voters, firm, .. } = log.status();
+    let holdfast_log::cluster::Status { voters, stable_voters, .. } = log.status();
     let state = core.state();
     let recovered = world.with_machine(leader, |machine| machine.cluster.recovered_at).flatten();
     let declared = state.members.iter().filter(|(_, member)| {
@@ -159,16 +159,16 @@ pub(crate) fn voters(world: &World, era: Era) -> Option<BTreeSet<NodeId>> {
     });
     let declared: BTreeSet<NodeId> = declared.map(|(node, _)| *node).collect();
     // While some vote in one list only, a majority of each list is needed.
-    (declared == voters && firm == voters).then_some(voters)
+    (declared == voters && stable_voters == voters).then_some(voters)
 }
 
 /// The maximum number of members admitted in one round.
-const NAMES: u64 = 8;
+const MAX_ADMITTED: u64 = 8;
 
 pub(crate) fn add(world: &Arc<World>, votes: bool) {
     let operators = lock(&world.operators);
     // A member admitted now has never seen the original of the old copy, and might accept the copy.
-    if operators.old.is_some() || operators.named >= NAMES {
+    if operators.old.is_some() || operators.named >= MAX_ADMITTED {
         return;
     }
     drop(operators);
@@ -179,7 +179,7 @@ pub(crate) fn add(world: &Arc<World>, votes: bool) {
 }
 
 /// An operator removes a running member.
-pub(crate) fn take_away(world: &Arc<World>, node: NodeId) {
+pub(crate) fn remove_running(world: &Arc<World>, node: NodeId) {
     if voters(world, world.era_of(node)).is_none_or(|voters| voters.len() < 2) || !begin_removal(world) {
         return;
     }
@@ -206,7 +206,7 @@ pub(crate) fn lose_disk(world: &Arc<World>, node: NodeId, wait: u64) {
     if spared || !begin_removal(world) {
         return;
     }
-    world.say(|| format!("{} loses its disk", number(node)));
+    world.log(|| format!("{} loses its disk", number(node)));
     world.count(|tally| tally.disks_lost += 1);
     world.crash(node, Power::Lost);
     let last = world.with_machine(node, |machine| {
@@ -220,7 +220,7 @@ pub(crate) fn lose_disk(world: &Arc<World>, node: NodeId, wait: u64) {
         let world = world_;
         tokio::time::sleep(Duration::from_millis(wait)).await;
         if world.random.percent(70) {
-            live_on(&world, node, last, wait).await;
+            run_old_identity(&world, node, last, wait).await;
         }
         remove(&world, node).await;
         lock(&world.operators).removing = false;
@@ -229,7 +229,7 @@ pub(crate) fn lose_disk(world: &Arc<World>, node: NodeId, wait: u64) {
 }
 
 /// Runs the old identity for a while. Members that have seen a later incarnation must refuse it.
-async fn live_on(world: &Arc<World>, node: NodeId, copy: Option<(SimDisk, Process)>, wait: u64) {
+async fn run_old_identity(world: &Arc<World>, node: NodeId, copy: Option<(SimDisk, Process)>, wait: u64) {
     // An empty disk starts as the first incarnation, which is not newer than any that a peer has seen.
     let before = copy.as_ref().map_or(Process::default(), |(_, process)| *process);
     let mut others = world.nodes_of(world.era_of(node));
@@ -255,7 +255,7 @@ async fn live_on(world: &Arc<World>, node: NodeId, copy: Option<(SimDisk, Proces
     let Some(life) = world.life(node) else { return };
     lock(&world.operators).old = Some(life.process);
     world.count(|tally| tally.old_identities += 1);
-    world.say(|| format!("{} runs under its old id", number(node)));
+    world.log(|| format!("{} runs under its old id", number(node)));
     let since = Instant::now();
     while since.elapsed() < Duration::from_millis(wait) {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -265,13 +265,13 @@ async fn live_on(world: &Arc<World>, node: NodeId, copy: Option<(SimDisk, Proces
 }
 
 /// Ensures that each admitted member has a machine: its operator may never have learned its id.
-pub(crate) fn bring_machines(world: &Arc<World>, present: &BTreeSet<NodeId>, era: Era) {
+pub(crate) fn ensure_machines(world: &Arc<World>, present: &BTreeSet<NodeId>, era: Era) {
     let known: BTreeSet<NodeId> = world.nodes().into_iter().collect();
     if lock(&world.operators).working > 0 {
         return;
     }
     for node in present.difference(&known) {
-        world.say(|| format!("{} was added without any member knowing", number(*node)));
+        world.log(|| format!("{} was added without any member knowing", number(*node)));
         world.add_machine(*node, Membership { era, recovered_at: None }, None);
         world.start(*node);
     }
@@ -279,7 +279,8 @@ pub(crate) fn bring_machines(world: &Arc<World>, present: &BTreeSet<NodeId>, era
 
 /// The members, as the leader knows them.
 pub(crate) fn present(world: &World, era: Era) -> BTreeSet<NodeId> {
-    let Some((leader, (_, core))) = world.decides(era).and_then(|leader| Some((leader, world.core(leader)?)))
+    let Some((leader, (_, core))) =
+        world.leader_of(era).and_then(|leader| Some((leader, world.core(leader)?)))
     else {
         return BTreeSet::new();
     };
@@ -294,7 +295,7 @@ pub(crate) fn present(world: &World, era: Era) -> BTreeSet<NodeId> {
 /// Admits all members.
 pub(crate) async fn form(world: &Arc<World>, timeout: Duration) -> bool {
     let begun = Instant::now();
-    while world.decides(Era::First).is_none() {
+    while world.leader_of(Era::First).is_none() {
         if begun.elapsed() > timeout {
             return false;
         }

@@ -121,7 +121,7 @@ pub struct Round {
     /// The invariant that does not hold, if one does not.
     pub violation: Option<Violation>,
     /// What happened, line by line.
-    pub story: Vec<String>,
+    pub timeline: Vec<String>,
 }
 
 /// Runs one round.
@@ -132,7 +132,7 @@ pub fn cluster_round(seed: u64, mistake: Option<Mistake>, only: &Only) -> Round 
         plan.wal.mistake = mistake.and_then(Mistake::of_log);
         plan
     };
-    play(seed, planned, round::whole)
+    play(seed, planned, round::run)
 }
 
 /// Runs a scenario in a world with this plan.
@@ -164,7 +164,7 @@ where
         tally: world.tally(),
         trace: tasks.trace(),
         violation: world.violation(),
-        story: world.story(),
+        timeline: world.timeline(),
     };
     world.end();
     tasks.clear();
@@ -202,7 +202,7 @@ fn plan(random: &SimRandom) -> Plan {
 
 /// Shrinks the faults of this seed to those needed to break the invariant: first to the shortest prefix, then by
 /// dropping single faults. Returns the remaining ones.
-pub fn least(seed: u64, mistake: Option<Mistake>, invariant: &str) -> (Vec<u64>, Round) {
+pub fn shrink(seed: u64, mistake: Option<Mistake>, invariant: &str) -> (Vec<u64>, Round) {
     let run = |only: &BTreeSet<u64>| {
         let round = cluster_round(seed, mistake, &Some(only.clone()));
         let breaks = round.violation.as_ref().is_some_and(|found| found.invariant == invariant);

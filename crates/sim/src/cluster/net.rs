@@ -44,19 +44,19 @@ impl Transport for MemberTransport {
         let (world, from, sender) = (Arc::clone(&self.world), self.from, self.process);
         async move {
             world.note(fingerprint(&message) ^ (number(from) << 8) ^ number(to));
-            let (tell, receiver) = oneshot::channel();
+            let (reply, receiver) = oneshot::channel();
             let Some(delays) = world.delays(from, to) else {
-                return world.silence(tell, receiver).await;
+                return world.silence(reply, receiver).await;
             };
-            let mut tell = Some(tell);
+            let mut reply = Some(reply);
             let doubled = delays.len() > 1;
-            for (place, delay) in delays.into_iter().enumerate() {
+            for (index, delay) in delays.into_iter().enumerate() {
                 // The first copy's answer is the one that counts.
-                let tell = if place == 0 { tell.take() } else { None };
+                let reply = if index == 0 { reply.take() } else { None };
                 let (world, message) = (Arc::clone(&world), message.clone());
                 in_world(async move {
                     tokio::time::sleep(Duration::from_millis(delay)).await;
-                    deliver(&world, (from, sender), to, message, tell);
+                    deliver(&world, from, sender, to, message, reply);
                 });
             }
             world.count(|tally| {
@@ -82,14 +82,15 @@ fn fingerprint(bytes: &[u8]) -> u64 {
 
 fn deliver(
     world: &Arc<World>,
-    (from, sender): (NodeId, Process),
+    from: NodeId,
+    sender: Process,
     to: NodeId,
     message: Bytes,
-    tell: Option<oneshot::Sender<Answer>>,
+    reply: Option<oneshot::Sender<Answer>>,
 ) {
     let Some((process, log)) = world.running(to) else {
-        if let Some(tell) = tell {
-            let _gone = tell.send(Err(TransportError::Unreachable("nobody listens".into())));
+        if let Some(reply) = reply {
+            let _gone = reply.send(Err(TransportError::Unreachable("nobody listens".into())));
         }
         return;
     };
@@ -97,17 +98,17 @@ fn deliver(
     let Some(tasks) = SimTasks::here() else { return };
     tasks.spawn_in(process, async move {
         let answer = log.receive(message).await;
-        world.heard((from, sender), to, &answer);
-        let Some(tell) = tell else { return };
+        world.record_response(from, sender, to, &answer);
+        let Some(reply) = reply else { return };
         match world.delays(to, from).as_deref() {
             Some([delay, ..]) => {
                 let delay = Duration::from_millis(*delay);
                 in_world(async move {
                     tokio::time::sleep(delay).await;
-                    let _gone = tell.send(answer);
+                    let _gone = reply.send(answer);
                 });
             }
-            _ => world.keep_silent(tell),
+            _ => world.never_answer(reply),
         }
     });
 }

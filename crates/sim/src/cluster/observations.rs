@@ -77,10 +77,10 @@ pub struct Observations {
 impl Observations {
     /// Records a promotion request for this node. Returns its index and the reason for the entry.
     pub fn wanted(&mut self, node: NodeId) -> (usize, String) {
-        let place = self.promotions.len();
-        let why = format!("an operator asked, number {place}");
+        let index = self.promotions.len();
+        let why = format!("an operator asked, number {index}");
         self.promotions.push(PromotionRequest { node, why: why.clone(), result: None });
-        (place, why)
+        (index, why)
     }
 
     /// The observations that remain valid when this node recovers from another member's log: everything up to `kept`.
@@ -174,16 +174,16 @@ impl Observations {
     /// Another reader has seen something else there.
     pub fn saw(&mut self, node: NodeId, records: &[Record]) -> Result<(), Violation> {
         for record in records {
-            let place = record.id.get() as usize;
-            match self.read.get(place.wrapping_sub(1)) {
+            let index = record.id.get() as usize;
+            match self.read.get(index.wrapping_sub(1)) {
                 Some(known) if known == record => {}
                 Some(known) => {
-                    let what = format!("event {place} was {known:?}, and {node} gives {record:?}");
+                    let what = format!("event {index} was {known:?}, and {node} gives {record:?}");
                     return Err(Violation::new(append_only::NAME, what));
                 }
-                None if place == self.read.len() + 1 => self.read.push(record.clone()),
+                None if index == self.read.len() + 1 => self.read.push(record.clone()),
                 None => {
-                    let what = format!("{node} gives event {place} where {} follows", self.read.len() + 1);
+                    let what = format!("{node} gives event {index} where {} follows", self.read.len() + 1);
                     return Err(Violation::new(gapless_order::NAME, what));
                 }
             }

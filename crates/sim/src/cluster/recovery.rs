@@ -34,7 +34,7 @@ pub(crate) async fn lose_majority(world: &Arc<World>) -> bool {
         lost.push(left.remove(world.random.below(left.len() as u64) as usize));
     }
     let numbers = |nodes: &[NodeId]| nodes.iter().map(|node| number(*node)).collect::<Vec<_>>();
-    world.say(|| format!("{:?} are lost, {:?} are left", numbers(&lost), numbers(&left)));
+    world.log(|| format!("{:?} are lost, {:?} are left", numbers(&lost), numbers(&left)));
     if left.is_empty() {
         // Of two, one is the majority together with the other: either is enough to recover from.
         left.extend(lost.pop());
@@ -86,7 +86,7 @@ async fn recover_from(world: &Arc<World>, left: &[NodeId]) {
     if !recover_now(world, &disk, node) {
         return;
     }
-    keep(world, (old, node), certain, &position);
+    carry_over_observations(world, old, node, certain, &position);
     let cluster = Membership { era: Era::Recovered, recovered_at: Some(position.tail.event.get()) };
     world.take_machine(old);
     world.add_machine(node, cluster, Some(disk));
@@ -124,9 +124,15 @@ fn fail(world: &World, what: &str, error: &dyn std::error::Error) {
 }
 
 /// From here on the new cluster is checked against the observations that remain certain.
-fn keep(world: &World, (old, node): (NodeId, NodeId), certain: Head, position: &wal::Position) {
+fn carry_over_observations(
+    world: &World,
+    old: NodeId,
+    node: NodeId,
+    certain: Head,
+    position: &wal::Position,
+) {
     let observed = world.observed(Era::First).recovered(node, certain);
-    world.say(|| {
+    world.log(|| {
         let floor = world.observed(Era::First).floor;
         format!(
             "{} goes on as {} in a new cluster, at {}; certain up to {}, known up to {floor}",

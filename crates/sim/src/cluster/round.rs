@@ -21,36 +21,36 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// A healthy cluster forms within this time.
-pub(crate) const FORMED: Duration = Duration::from_secs(20);
+pub(crate) const FORMATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// After healing, a cluster writes and all its members have caught up within this.
-const RESTS: Duration = Duration::from_secs(60);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of requests resent after a correction of the log's time.
-const ASKED_AGAIN: usize = 40;
+const RESENT_REQUESTS: usize = 40;
 /// The polling interval.
-pub(crate) const LOOK: Duration = Duration::from_millis(25);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The invariant that a healthy cluster eventually accepts writes.
 pub(crate) const LIVENESS: &str = "liveness";
 
 /// Runs the whole round. Violations are recorded in the world.
-pub(crate) async fn whole(world: Arc<World>) {
-    faults::calm(&world);
+pub(crate) async fn run(world: Arc<World>) {
+    faults::reset_network(&world);
     world.start(FOUNDER);
-    if !members::form(&world, FORMED).await {
+    if !members::form(&world, FORMATION_TIMEOUT).await {
         return;
     }
     let Some(tasks) = SimTasks::here() else { return };
     let mut clients: Vec<_> = (0..3).map(|_| tasks.spawn(client(Arc::clone(&world)))).collect();
     if world.plan.readers {
-        clients.push(tasks.spawn(client::reader(Arc::clone(&world), tasks.dice())));
+        clients.push(tasks.spawn(client::reader(Arc::clone(&world), tasks.random_u64())));
     }
-    let fate = tasks.spawn(faults::fate(Arc::clone(&world)));
-    tokio::pin!(fate);
+    let nemesis = tasks.spawn(faults::nemesis(Arc::clone(&world)));
+    tokio::pin!(nemesis);
     loop {
         tokio::select! {
             biased;
-            _ended = &mut fate => break,
-            () = tokio::time::sleep(LOOK) => {}
+            _ended = &mut nemesis => break,
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
         if broken(&world, &tasks) {
             return;
@@ -58,10 +58,10 @@ pub(crate) async fn whole(world: Arc<World>) {
     }
     clients.iter().for_each(holdfast_rt::JoinHandle::abort);
     faults::heal(&world);
-    let rests = rest(&world, &tasks).await;
-    if rests
+    let has_converged = converge(&world, &tasks).await;
+    if has_converged
         && (!world.plan.stalls
-            || hanging_disk::writes_continue(&world, &tasks).await && rest(&world, &tasks).await)
+            || hanging_disk::writes_continue(&world, &tasks).await && converge(&world, &tasks).await)
     {
         check_invariants(&world);
     }
@@ -77,14 +77,14 @@ pub(crate) fn broken(world: &World, tasks: &SimTasks) -> bool {
 }
 
 /// Waits until a write succeeds and all members have applied it.
-pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
+pub(crate) async fn converge(world: &Arc<World>, tasks: &SimTasks) -> bool {
     let healed = Instant::now();
     let mut written = None;
     let mut promoting: Option<holdfast_rt::JoinHandle<()>> = None;
     let mut sent = Vec::new();
     let mut corrected = false;
-    while healed.elapsed() < RESTS {
-        tokio::time::sleep(LOOK).await;
+    while healed.elapsed() < CONVERGENCE_TIMEOUT {
+        tokio::time::sleep(POLL_INTERVAL).await;
         if broken(world, tasks) {
             return false;
         }
@@ -94,7 +94,7 @@ pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
         let Some(leader) = leader(world) else {
             // The node that may start an election by itself goes first.
             if world.plan.failover == Failover::Operator
-                && healed.elapsed() > RESTS / 6
+                && healed.elapsed() > CONVERGENCE_TIMEOUT / 6
                 && promoting.as_mut().is_none_or(is_over)
             {
                 promoting = Some(tasks.spawn(faults::promote(Arc::clone(world), one_of(world, &nodes))));
@@ -113,10 +113,10 @@ pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
             continue;
         }
         if std::mem::take(&mut corrected) {
-            ask_again(world, leader).await;
+            resend_requests(world, leader).await;
         }
         let present = members::present(world, era);
-        members::bring_machines(world, &present, era);
+        members::ensure_machines(world, &present, era);
         if members::voters(world, era).is_some() && all_are_at(world, &present) {
             return true;
         }
@@ -130,15 +130,17 @@ pub(crate) async fn rest(world: &Arc<World>, tasks: &SimTasks) -> bool {
             (number(*node), folded, world.running(*node).map(|(_, log)| (log.head().index, log.status())))
         })
         .collect();
-    let what = format!("all is well for {RESTS:?}; written: {written:?}; operators: {working}; {heads:?}");
+    let what = format!(
+        "all is well for {CONVERGENCE_TIMEOUT:?}; written: {written:?}; operators: {working}; {heads:?}"
+    );
     world.violated(Violation::new(LIVENESS, what));
     false
 }
 
 /// Clients resend requests with unknown outcomes, although the log's time has changed since the first attempt.
-async fn ask_again(world: &Arc<World>, leader: NodeId) {
+async fn resend_requests(world: &Arc<World>, leader: NodeId) {
     let calls: Vec<_> = world.observed(world.era()).calls.iter().map(|call| call.proposal.clone()).collect();
-    for proposal in calls.iter().rev().step_by(3).take(ASKED_AGAIN) {
+    for proposal in calls.iter().rev().step_by(3).take(RESENT_REQUESTS) {
         client::ask(world, leader, proposal.clone()).await;
     }
 }
@@ -149,7 +151,7 @@ fn one_of(world: &World, nodes: &[NodeId]) -> NodeId {
 
 /// A node that sequences.
 pub(crate) fn leader(world: &World) -> Option<NodeId> {
-    world.decides(world.era())
+    world.leader_of(world.era())
 }
 
 fn is_over(handle: &mut holdfast_rt::JoinHandle<()>) -> bool {

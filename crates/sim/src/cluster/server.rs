@@ -22,7 +22,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 
 /// How often the leader checks whether to advance the request horizon.
-const FORGETS: Duration = Duration::from_millis(500);
+const HORIZON_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The name of the cluster.
 const CLUSTER: &str = "sim";
 /// The node that founds the cluster.
@@ -64,10 +64,10 @@ pub(crate) async fn live(
     });
     let Running { log, core, stop } = running;
     let recovered_at = world.with_machine(node, |machine| machine.cluster.recovered_at).flatten();
-    holdfast_rt::spawn(members::keep(node, log.clone(), core.clone(), recovered_at));
+    holdfast_rt::spawn(members::sync_membership(node, log.clone(), core.clone(), recovered_at));
     holdfast_rt::spawn(forget(core));
     holdfast_rt::spawn(watch_authority(Arc::clone(&world), node, process, log.clone()));
-    holdfast_rt::spawn(read_along(Arc::clone(&world), node, disk.clone(), log.clone()));
+    holdfast_rt::spawn(follow_log(Arc::clone(&world), node, disk.clone(), log.clone()));
     driver.run(stop.clone()).await;
     if stop.is_cancelled() {
         log.close();
@@ -142,7 +142,7 @@ async fn watch_authority(world: Arc<World>, node: NodeId, process: Process, log:
     loop {
         let held = *authority.borrow_and_update();
         if let Some(held) = held {
-            world.say(|| format!("{} sequences in epoch {}, term {}", number(node), held.epoch, held.term));
+            world.log(|| format!("{} sequences in epoch {}, term {}", number(node), held.epoch, held.term));
             world.count(|tally| tally.authorities += 1);
             let result = world.observed_by(node).claimed(node, process, held);
             world.check(result);
@@ -156,7 +156,7 @@ async fn watch_authority(world: Arc<World>, node: NodeId, process: Process, log:
 /// Advances the request horizon, as a leader does.
 async fn forget(core: Core) {
     while core.is_open() {
-        tokio::time::sleep(FORGETS).await;
+        tokio::time::sleep(HORIZON_CHECK_INTERVAL).await;
         let (state, now) = (core.state(), core.now());
         let may = core.leads() && core.clocks().all.time.is_some();
         let steps = if may { holdfast_domain::plan::garbage(&state, now) } else { Vec::new() };
@@ -167,7 +167,7 @@ async fn forget(core: Core) {
 }
 
 /// Reads everything that is committed, from the first event on, as it becomes visible.
-async fn read_along(world: Arc<World>, node: NodeId, disk: LifeDisk, log: ClusterLog) {
+async fn follow_log(world: Arc<World>, node: NodeId, disk: LifeDisk, log: ClusterLog) {
     let mut news = log.subscribe();
     let mut at = EventId::ZERO;
     loop {
@@ -185,7 +185,7 @@ async fn read_along(world: Arc<World>, node: NodeId, disk: LifeDisk, log: Cluste
                 world.check(result);
             }
             Err(ReadError::Disk(_)) if disk.is_gone() => return,
-            Err(ReadError::Disk(error)) => return world.say(|| format!("{}: {error}", number(node))),
+            Err(ReadError::Disk(error)) => return world.log(|| format!("{}: {error}", number(node))),
             Err(error) => {
                 let what = format!("{} cannot read after {at}: {error}", number(node));
                 return world.violated(Violation::new(gapless_order::NAME, what));

@@ -32,20 +32,20 @@ pub struct SlowEpoch {
 
 /// Runs the scenario with one seed. With `lost`, the entry reaches no other member, and another one leads meanwhile.
 pub fn slow_epoch(seed: u64, lost: bool) -> SlowEpoch {
-    let came = Arc::new(Mutex::new((false, 0, false)));
-    let tell = Arc::clone(&came);
+    let outcome = Arc::new(Mutex::new((false, 0, false)));
+    let shared = Arc::clone(&outcome);
     let of_three =
         |random: &SimRandom| Plan { members: 3, loses: false, failover: Failover::Operator, ..plan(random) };
-    let round = play(seed, of_three, move |world| whole(world, lost, tell));
-    let (happened, opened, leads_again) = *came.lock().expect("no code panics while it holds this");
+    let round = play(seed, of_three, move |world| run(world, lost, shared));
+    let (happened, opened, leads_again) = *outcome.lock().expect("no code panics while it holds this");
     SlowEpoch { round, happened, opened, leads_again }
 }
 
-async fn whole(world: Arc<World>, lost: bool, came: Arc<Mutex<(bool, usize, bool)>>) {
-    faults::calm(&world);
+async fn run(world: Arc<World>, lost: bool, outcome: Arc<Mutex<(bool, usize, bool)>>) {
+    faults::reset_network(&world);
     world.nodes().into_iter().for_each(|node| world.start(node));
     let Some(tasks) = SimTasks::here() else { return };
-    if !members::form(&world, round::FORMED).await || !round::rest(&world, &tasks).await {
+    if !members::form(&world, round::FORMATION_TIMEOUT).await || !round::converge(&world, &tasks).await {
         return;
     }
     let [candidate, voter] = others(&world, FOUNDER);
@@ -73,11 +73,11 @@ async fn whole(world: Arc<World>, lost: bool, came: Arc<Mutex<(bool, usize, bool
         world.network().cut.retain(|way| *way == (voter, candidate) || *way == (candidate, voter));
         let back = Instant::now() + Duration::from_secs(10);
         while Instant::now() < back && round::leader(&world) != Some(FOUNDER) {
-            tokio::time::sleep(round::LOOK).await;
+            tokio::time::sleep(round::POLL_INTERVAL).await;
         }
     }
     faults::heal(&world);
-    if !round::rest(&world, &tasks).await {
+    if !round::converge(&world, &tasks).await {
         return;
     }
     let opened = epochs(&world, candidate);
@@ -92,10 +92,10 @@ async fn whole(world: Arc<World>, lost: bool, came: Arc<Mutex<(bool, usize, bool
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     let again = sequences();
-    if round::rest(&world, &tasks).await {
+    if round::converge(&world, &tasks).await {
         round::check_invariants(&world);
     }
-    *came.lock().expect("no code panics while it holds this") = (happened, opened, again);
+    *outcome.lock().expect("no code panics while it holds this") = (happened, opened, again);
 }
 
 /// How many epochs a node has opened, as its own log has it.

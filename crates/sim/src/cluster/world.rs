@@ -34,7 +34,7 @@ use tokio::sync::oneshot;
 /// The time at which every clock begins.
 pub(crate) const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
 /// The maximum lines in the narrative of a round.
-const STORY: usize = 400;
+const MAX_TIMELINE_LINES: usize = 400;
 
 /// A machine: what survives the processes that run on it.
 pub(crate) struct Machine {
@@ -89,7 +89,7 @@ pub(crate) struct World {
     troubles: AtomicU64,
     silent: Mutex<Vec<oneshot::Sender<Result<Bytes, TransportError>>>>,
     violation: Mutex<Option<Violation>>,
-    story: Mutex<Vec<String>>,
+    timeline: Mutex<Vec<String>>,
     tally: Mutex<Tally>,
 }
 
@@ -131,7 +131,7 @@ impl World {
             troubles: AtomicU64::new(0),
             silent: Mutex::default(),
             violation: Mutex::default(),
-            story: Mutex::default(),
+            timeline: Mutex::default(),
             tally: Mutex::default(),
         };
         world.add_machine(server::FOUNDER, Membership { era: Era::First, recovered_at: None }, None);
@@ -159,7 +159,7 @@ impl World {
 
     /// Records how far the voters' clocks are ahead, for each member's view of the voters. Returns the largest lead so
     /// far.
-    pub(crate) fn look_at_clocks(&self) -> i64 {
+    pub(crate) fn record_clock_skew(&self) -> i64 {
         let furthest = |node: &NodeId| self.with_machine(*node, |machine| machine.clock.furthest());
         for (_, log) in self.nodes().into_iter().filter_map(|node| self.running(node)) {
             let clocks = log.status().voters.iter().filter_map(furthest).collect();
@@ -172,7 +172,7 @@ impl World {
 
     /// Checks the time of every leader against the clocks.
     pub(crate) fn check_time(&self) {
-        let ahead = self.look_at_clocks();
+        let ahead = self.record_clock_skew();
         for (node, core) in self.nodes().into_iter().filter_map(|node| Some((node, self.core(node)?.1))) {
             // Nothing is decided before.
             let knows_time = core.clocks().all.time.is_some();
@@ -190,7 +190,7 @@ impl World {
         observed.saw(node, records)?;
         let fresh = observed.read.get(known..).unwrap_or_default().to_vec();
         drop(observed);
-        let ahead = if fresh.is_empty() { 0 } else { self.look_at_clocks() };
+        let ahead = if fresh.is_empty() { 0 } else { self.record_clock_skew() };
         for record in fresh {
             let envelope = codec::decode(record.id, record.epoch, &record.bytes)
                 .map_err(|error| Violation::new("verify", format!("event {}: {error}", record.id)))?;
@@ -231,17 +231,18 @@ impl World {
     }
 
     /// The node of this cluster that decides, and its process.
-    pub(crate) fn decides(&self, era: Era) -> Option<NodeId> {
-        let decides = |node: &NodeId| {
+    pub(crate) fn leader_of(&self, era: Era) -> Option<NodeId> {
+        let is_leader = |node: &NodeId| {
             self.running(*node).is_some_and(|(_, log)| holdfast_log::Log::authority(&log).borrow().is_some())
         };
-        self.nodes_of(era).into_iter().find(decides)
+        self.nodes_of(era).into_iter().find(is_leader)
     }
 
     /// Records a response, and checks that a process running from an older copy was refused.
-    pub(crate) fn heard(
+    pub(crate) fn record_response(
         &self,
-        (from, sender): (NodeId, Process),
+        from: NodeId,
+        sender: Process,
         by: NodeId,
         answer: &Result<Bytes, TransportError>,
     ) {
@@ -306,26 +307,26 @@ impl World {
     }
 
     /// A line of the story.
-    pub(crate) fn say(&self, what: impl FnOnce() -> String) {
-        let (mut story, what) = (lock(&self.story), what());
+    pub(crate) fn log(&self, what: impl FnOnce() -> String) {
+        let (mut timeline, what) = (lock(&self.timeline), what());
         // Operators ask again and again.
-        if story.iter().rev().take(8).any(|line| line.ends_with(&what)) {
+        if timeline.iter().rev().take(8).any(|line| line.ends_with(&what)) {
             return;
         }
-        if story.len() == STORY {
-            story.remove(0);
+        if timeline.len() == MAX_TIMELINE_LINES {
+            timeline.remove(0);
         }
         let ms = tokio::time::Instant::now().duration_since(self.plan.begun).as_millis();
-        story.push(format!("{ms:>6} ms  {what}"));
+        timeline.push(format!("{ms:>6} ms  {what}"));
     }
 
-    pub(crate) fn story(&self) -> Vec<String> {
-        lock(&self.story).clone()
+    pub(crate) fn timeline(&self) -> Vec<String> {
+        lock(&self.timeline).clone()
     }
 
     /// The first violation counts.
     pub(crate) fn violated(&self, violation: Violation) {
-        self.say(|| format!("BROKEN {violation}"));
+        self.log(|| format!("BROKEN {violation}"));
         lock(&self.violation).get_or_insert(violation);
     }
 
@@ -373,7 +374,7 @@ impl World {
             Some((process, disk, Arc::clone(&machine.clock)))
         });
         if let Some((process, disk, clock)) = begun.flatten() {
-            self.say(|| format!("{} starts", number(node)));
+            self.log(|| format!("{} starts", number(node)));
             self.count(|tally| tally.starts += 1);
             tasks.spawn_in(process, server::live(Arc::clone(self), node, process, disk, clock));
         }
@@ -388,7 +389,7 @@ impl World {
             machine.life.take().map(|life| (life, machine.disk.is_powered()))
         });
         let Some((life, powered)) = ended.flatten() else { return };
-        self.say(|| format!("{} crashes, power {power:?}", number(node)));
+        self.log(|| format!("{} crashes, power {power:?}", number(node)));
         self.count(|tally| match (power, powered) {
             (Power::On, true) => tally.kills += 1,
             (Power::On, false) => tally.power_losses_in_write += 1,
@@ -414,7 +415,7 @@ impl World {
 
     /// The process stops by itself, because it cannot go on.
     pub(crate) fn die(self: &Arc<Self>, node: NodeId, process: Process, why: &str) {
-        self.say(|| format!("{} cannot go on: {why}", number(node)));
+        self.log(|| format!("{} cannot go on: {why}", number(node)));
         let Some(tasks) = SimTasks::here() else { return };
         tasks.stop(process);
         let world = Arc::clone(self);
@@ -448,11 +449,11 @@ impl World {
         if self.random.percent(50) {
             return Err(TransportError::Unreachable("cut".into()));
         }
-        self.keep_silent(sender);
+        self.never_answer(sender);
         receiver.await.unwrap_or_else(|_| Err(TransportError::Lost("the round is over".into())))
     }
 
-    pub(crate) fn keep_silent(&self, sender: oneshot::Sender<Result<Bytes, TransportError>>) {
+    pub(crate) fn never_answer(&self, sender: oneshot::Sender<Result<Bytes, TransportError>>) {
         lock(&self.silent).push(sender);
     }
 

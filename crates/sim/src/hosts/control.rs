@@ -34,7 +34,7 @@ pub(super) struct Control {
     /// Nodes that were ever offline.
     pub were_offline: BTreeSet<NodeId>,
     pub mistake: Option<Mistake>,
-    pub story: Vec<String>,
+    pub timeline: Vec<String>,
     pub tally: Tally,
     epoch: Epoch,
     ids: SimRandom,
@@ -54,15 +54,15 @@ impl Control {
             written_off: BTreeSet::new(),
             were_offline: BTreeSet::new(),
             mistake,
-            story: vec![format!("leases last {lease}")],
+            timeline: vec![format!("leases last {lease}")],
             tally: Tally::default(),
             epoch: Epoch::new(1),
             ids: SimRandom::new(random.u64()),
         }
     }
 
-    pub fn tell(&mut self, what: impl Display) {
-        self.story.push(format!("{:6.1} s  {what}", self.now.since(START).as_ms() as f64 / 1000.0));
+    pub fn log(&mut self, what: impl Display) {
+        self.timeline.push(format!("{:6.1} s  {what}", self.now.since(START).as_ms() as f64 / 1000.0));
     }
 
     pub fn has_leader(&self) -> bool {
@@ -116,7 +116,7 @@ impl Control {
         }
         self.tally.handovers +=
             u64::from(matches!(command, Command::Instance(InstanceCommand::HandOver { .. })));
-        events.iter().for_each(|event| self.overreact(event));
+        events.iter().for_each(|event| self.inject_mistake(event));
         Ok(events)
     }
 
@@ -187,7 +187,7 @@ impl Control {
     }
 
     /// The mistakes that conclude too much from an event.
-    fn overreact(&mut self, event: &Event) {
+    fn inject_mistake(&mut self, event: &Event) {
         let command = match (self.mistake, event) {
             (
                 Some(Mistake::OfflineIsLost),

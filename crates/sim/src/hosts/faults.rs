@@ -1,6 +1,6 @@
 //! What goes wrong with hosts and leaders, and the repair of it all.
 
-use super::{machine::soon, world::World};
+use super::{machine::random_time_within, world::World};
 use holdfast_domain::{Command, NodeCommand};
 use holdfast_types::{ByteSize, Timestamp, plan::NodeRole};
 
@@ -9,55 +9,57 @@ const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 impl World {
     pub(super) fn inject_fault(&mut self) {
         let (now, count) = (self.control.now, self.machines.len());
-        let place = self.random.below(count as u64) as usize;
+        let index = self.random.below(count as u64) as usize;
         // Shorter than a lease, about as long, or long enough for everything to be replaced.
-        let until = soon(now, [8, 30, 90][self.random.below(3) as usize], &self.random);
-        let (name, span) = (self.machines[place].name.clone(), until.since(now));
+        let until = random_time_within(now, [8, 30, 90][self.random.below(3) as usize], &self.random);
+        let (name, span) = (self.machines[index].name.clone(), until.since(now));
         let what = match self.random.below(20) {
             0..6 => {
                 self.control.tally.power_losses += 1;
-                self.machines[place].lose_power(until);
+                self.machines[index].lose_power(until);
                 format!("{name} has no power for {span}")
             }
             6 => {
                 self.control.tally.power_losses_of_all += 1;
-                self.machines.iter_mut().for_each(|machine| machine.lose_power(soon(now, 20, &self.random)));
-                self.change_leader(soon(now, 30, &self.random));
+                self.machines
+                    .iter_mut()
+                    .for_each(|machine| machine.lose_power(random_time_within(now, 20, &self.random)));
+                self.change_leader(random_time_within(now, 30, &self.random));
                 "all machines lose power".to_owned()
             }
-            7..12 => self.cut(place, until),
+            7..12 => self.cut(index, until),
             12 => {
                 self.control.tally.cuts_of_most += 1;
                 let others = self.machines.iter_mut().filter(|machine| machine.name != name);
                 for link in others.flat_map(|machine| machine.links.values_mut()) {
-                    link.cut_until = soon(until, 3, &self.random);
+                    link.cut_until = random_time_within(until, 3, &self.random);
                 }
                 format!("all but {name} are cut off for {span}")
             }
             13 | 14 => {
                 self.control.tally.wrong_clocks += 1;
                 let ahead = self.random.below(2 * YEAR_MS).cast_signed() - YEAR_MS.cast_signed();
-                self.machines[place].clock_ahead = ahead;
+                self.machines[index].clock_ahead = ahead;
                 format!("the clock of {name} is {ahead} ms ahead")
             }
             15..18 => {
-                self.change_leader(soon(now, 8, &self.random));
+                self.change_leader(random_time_within(now, 8, &self.random));
                 "the leader is lost".to_owned()
             }
-            _ if self.machines[place].crash(now, &self.random) => {
+            _ if self.machines[index].crash(now, &self.random) => {
                 self.control.tally.crashes += 1;
                 format!("a process on {name} crashes")
             }
             _ => return,
         };
-        self.control.tell(what);
+        self.control.log(what);
     }
 
     /// Cuts one role or both from the control plane, in one direction or both.
-    fn cut(&mut self, place: usize, until: Timestamp) -> String {
+    fn cut(&mut self, index: usize, until: Timestamp) -> String {
         self.control.tally.cuts += 1;
         let spared = [Some(NodeRole::Agent), Some(NodeRole::Edge), None, None][self.random.below(4) as usize];
-        let (machine, is_one_way) = (&mut self.machines[place], self.random.percent(25));
+        let (machine, is_one_way) = (&mut self.machines[index], self.random.percent(25));
         for (_, link) in machine.links.iter_mut().filter(|(role, _)| Some(**role) != spared) {
             *(if is_one_way { &mut link.deaf_until } else { &mut link.cut_until }) = until;
         }
@@ -71,14 +73,14 @@ impl World {
         self.pending.clear();
         // Each role finds the new leader in its own time.
         for link in self.machines.iter_mut().flat_map(|machine| machine.links.values_mut()) {
-            link.cut_until = link.cut_until.max(soon(at, 6, &self.random));
+            link.cut_until = link.cut_until.max(random_time_within(at, 6, &self.random));
         }
     }
 
     /// Ends all faults, and adds enough room for everything that is declared. Returns the place of a machine that is
     /// switched off for ever instead.
     pub(super) fn repair(&mut self) -> Option<usize> {
-        self.control.tell("everything is repaired");
+        self.control.log("everything is repaired");
         for machine in &mut self.machines {
             machine.off_until = Timestamp::ZERO;
             machine.links.values_mut().for_each(|link| *link = Default::default());
@@ -92,14 +94,14 @@ impl World {
         let machine = &mut self.machines[dead?];
         machine.lose_power(Timestamp::from_ms(u64::MAX));
         self.control.tally.deaths += 1;
-        self.control.tell(format_args!("{} fails permanently", machine.name));
+        self.control.log(format_args!("{} fails permanently", machine.name));
         dead
     }
 
     /// Confirms the loss of a dead machine if the cluster may wait for that: it has an edge, an instance with volumes,
     /// or a process that is or may become unique. All else has to be replaced without an operator.
-    pub(super) fn confirm_if_needed(&mut self, place: usize) {
-        let (machine, control) = (&self.machines[place], &mut self.control);
+    pub(super) fn confirm_if_needed(&mut self, index: usize) {
+        let (machine, control) = (&self.machines[index], &mut self.control);
         let is_needed = machine.roles.contains(&NodeRole::Edge)
             || control
                 .state
@@ -109,7 +111,7 @@ impl World {
             let command = control.confirm_lost(machine.id);
             if control.submit(&command).is_ok() {
                 control.confirmed.insert(machine.id);
-                control.tell(format_args!("operator: confirm-lost {}", machine.name));
+                control.log(format_args!("operator: confirm-lost {}", machine.name));
             }
         }
     }

@@ -108,14 +108,14 @@ impl Machine {
     pub(super) fn crash(&mut self, now: Timestamp, random: &SimRandom) -> bool {
         let ready = self.processes.iter_mut().find(|(_, process)| process.stage == Stage::Ready);
         let Some((&id, process)) = ready else { return false };
-        process.stage = Stage::Booting { until: soon(now, 4, random) };
+        process.stage = Stage::Booting { until: random_time_within(now, 4, random) };
         self.report(id, crashed(), now);
         true
     }
 
     /// Brings each instance one step closer to the stored plan. Returns those that it started.
     pub(super) fn supervise(&mut self, now: Timestamp, random: &SimRandom) -> Vec<InstanceId> {
-        self.tend_volumes(random);
+        self.reconcile_volumes(random);
         let Some(plan) = &self.plan else { return Vec::new() };
         let (mut started, mut changes) = (Vec::new(), Vec::new());
         for (id, wanted) in &plan.instances {
@@ -135,7 +135,7 @@ impl Machine {
                 }
                 continue;
             }
-            let stage = Stage::Booting { until: soon(now, 3, random) };
+            let stage = Stage::Booting { until: random_time_within(now, 3, random) };
             self.processes.insert(*id, Process { spec: wanted.spec.clone(), stage });
             changes.extend([(*id, Change::Preparing), (*id, Change::Booting)]);
             started.push(*id);
@@ -148,11 +148,13 @@ impl Machine {
                     return false;
                 }
                 Stage::Stopping { .. } => {}
-                _ if !is_wanted => process.stage = Stage::Stopping { until: soon(now, 8, random) },
+                _ if !is_wanted => {
+                    process.stage = Stage::Stopping { until: random_time_within(now, 8, random) }
+                }
                 Stage::Booting { until }
                     if now >= until && process.spec.image.reference.ends_with(BROKEN) =>
                 {
-                    process.stage = Stage::Booting { until: soon(now, 8, random) };
+                    process.stage = Stage::Booting { until: random_time_within(now, 8, random) };
                     changes.push((*id, crashed()));
                 }
                 Stage::Booting { until } if now >= until => {
@@ -179,7 +181,7 @@ impl Machine {
 }
 
 /// A time within the next so many seconds.
-pub(super) fn soon(now: Timestamp, seconds: u64, random: &SimRandom) -> Timestamp {
+pub(super) fn random_time_within(now: Timestamp, seconds: u64, random: &SimRandom) -> Timestamp {
     now.plus(DurationMs::from_ms(random.below(seconds * 1000)))
 }
 

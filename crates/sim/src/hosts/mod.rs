@@ -103,7 +103,7 @@ pub struct Round {
     /// The first invariant that was broken.
     pub violation: Option<Violation>,
     /// What happened, for people.
-    pub story: Vec<String>,
+    pub timeline: Vec<String>,
     /// What it covered.
     pub tally: Tally,
 }
@@ -115,5 +115,5 @@ pub fn hosts_round(seed: u64, mistake: Option<Mistake>) -> Round {
         Ok(result) => result.err(),
         Err(_) => Some(Violation::new("nothing_panics", "see the message above")),
     };
-    Round { violation, story: world.control.story, tally: world.control.tally }
+    Round { violation, timeline: world.control.timeline, tally: world.control.tally }
 }

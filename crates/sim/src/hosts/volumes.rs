@@ -34,7 +34,7 @@ pub(crate) struct Disk {
 
 impl Machine {
     /// Creates, grows and fences volumes as the stored plan says, each sooner or later.
-    pub(super) fn tend_volumes(&mut self, random: &SimRandom) {
+    pub(super) fn reconcile_volumes(&mut self, random: &SimRandom) {
         for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.volumes) {
             if let Some(origin) =
                 wanted.origin.clone().filter(|_| !self.disks.contains_key(id) && random.percent(30))
@@ -120,7 +120,7 @@ impl super::control::Control {
             confirmed,
         }))?;
         let to = self.state.nodes[&to].name.clone();
-        self.tell(format_args!("restore {} --to {to}", volume.label));
+        self.log(format_args!("restore {} --to {to}", volume.label));
         Ok(())
     }
 
@@ -131,7 +131,7 @@ impl super::control::Control {
             .submit(&Command::Volume(VolumeCommand::Delete { volume, force: true, shown, confirmed }))
             .is_ok()
         {
-            self.tell(format_args!("delete {volume}"));
+            self.log(format_args!("delete {volume}"));
         }
     }
 }

@@ -44,8 +44,8 @@ impl World {
             (*self.control.state.orgs.keys().next().expect("the log has begun"), vec![1].into());
         let store = VolumeCommand::SetStore { org, url: "/store".to_owned(), sealed };
         self.control.submit(&Command::Volume(store)).expect("the URL is valid");
-        for place in 0..2 + self.random.below(5) {
-            let has_edge = place == 0 || self.random.percent(50);
+        for index in 0..2 + self.random.below(5) {
+            let has_edge = index == 0 || self.random.percent(50);
             let roles = &[NodeRole::Agent, NodeRole::Edge][..1 + usize::from(has_edge)];
             let disk = if self.random.percent(60) { "ssd" } else { "hdd" };
             self.enrol(roles, ByteSize::from_mib(256 * (2 + self.random.below(6))), disk);
@@ -75,7 +75,7 @@ impl World {
             credential: token(&self.random).hash,
         };
         self.control.submit(&Command::Node(enrol)).expect("the name is free");
-        self.control.tell(format_args!("{name} joins: {roles:?}, {memory}, {disk}"));
+        self.control.log(format_args!("{name} joins: {roles:?}, {memory}, {disk}"));
         self.machines.push(Machine::new(self.control.state.node_names[&name], name, roles, memory));
     }
 
@@ -97,8 +97,8 @@ impl World {
     fn ask(&mut self, what: &str, command: &Command) -> bool {
         let result = self.control.submit(command);
         match &result {
-            Ok(_) => self.control.tell(format_args!("operator: {what}")),
-            Err(rejection) => self.control.tell(format_args!("operator, refused: {what}: {rejection}")),
+            Ok(_) => self.control.log(format_args!("operator: {what}")),
+            Err(rejection) => self.control.log(format_args!("operator, refused: {what}: {rejection}")),
         }
         result.is_ok()
     }

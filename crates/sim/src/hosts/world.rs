@@ -66,8 +66,8 @@ impl World {
         let end = self.control.now.plus(CONVERGENCE);
         loop {
             let is_busy = self.tick()?;
-            dead.into_iter().for_each(|place| self.confirm_if_needed(place));
-            let dead = dead.map(|place| self.machines[place].id);
+            dead.into_iter().for_each(|index| self.confirm_if_needed(index));
+            let dead = dead.map(|index| self.machines[index].id);
             self.restore_if_needed(dead);
             let result = converges::check(&self.control.state, &self.machines, dead, LOG);
             match result {
@@ -85,8 +85,8 @@ impl World {
     /// Returns whether a planner has something to do.
     fn tick(&mut self) -> Result<bool, Violation> {
         self.control.now = self.control.now.plus(TICK);
-        for place in 0..self.machines.len() {
-            self.run_machine(place)?;
+        for index in 0..self.machines.len() {
+            self.run_machine(index)?;
         }
         let is_busy = !self.control.has_leader() || self.reconcile()?;
         let Control { state, unique, written_off, .. } = &self.control;
@@ -119,10 +119,10 @@ impl World {
         for Step { command, why, .. } in std::mem::take(&mut self.pending) {
             let subject = self.subject(&command);
             match self.control.submit(&command) {
-                Ok(_) => self.control.tell(format_args!("{subject}: {why}")),
+                Ok(_) => self.control.log(format_args!("{subject}: {why}")),
                 Err(rejection) => {
                     self.control.tally.steps_refused += 1;
-                    self.control.tell(format_args!("refused: {subject}: {rejection}"));
+                    self.control.log(format_args!("refused: {subject}: {rejection}"));
                 }
             }
         }
@@ -148,9 +148,9 @@ impl World {
             Command::Instance(InstanceCommand::Lose { instance }) => ("give up", instance),
             other => return format!("{other:?}"),
         };
-        let place =
+        let placement =
             state.instances.get(id).map(|it| format!("{} on {}", it.process, state.nodes[&it.node].name));
-        format!("{verb} {id} ({})", place.unwrap_or_default())
+        format!("{verb} {id} ({})", placement.unwrap_or_default())
     }
 
     /// Adds to the story what the control plane believes.
@@ -158,17 +158,17 @@ impl World {
         let state = self.control.state.clone();
         for (id, it) in &state.instances {
             let node = &state.nodes[&it.node].name;
-            self.control.tell(format_args!("{id}: {} of {} on {node} is {:?}", it.process, it.env, it.state));
+            self.control.log(format_args!("{id}: {} of {} on {node} is {:?}", it.process, it.env, it.state));
         }
         for env in state.envs.keys() {
             for line in plan::explain(&state, *env, &self.control.observed, self.control.now) {
-                self.control.tell(format_args!("{env} {}: {}: {}", line.subject, line.actual, line.why));
+                self.control.log(format_args!("{env} {}: {}: {}", line.subject, line.actual, line.why));
             }
         }
     }
 
-    fn run_machine(&mut self, place: usize) -> Result<(), Violation> {
-        let (now, machine) = (self.control.now, &mut self.machines[place]);
+    fn run_machine(&mut self, index: usize) -> Result<(), Violation> {
+        let (now, machine) = (self.control.now, &mut self.machines[index]);
         if !machine.is_on(now) {
             return Ok(());
         }
@@ -177,18 +177,18 @@ impl World {
             self.control.tally.stale_starts += u64::from(is_stale);
         }
         for role in [NodeRole::Agent, NodeRole::Edge] {
-            let link = self.machines[place].links.get(&role).copied();
+            let link = self.machines[index].links.get(&role).copied();
             if let Some(link) = link.filter(|link| self.control.has_leader() && now >= link.cut_until) {
-                self.talk(place, role, link)?;
+                self.sync_role(index, role, link)?;
             }
         }
         Ok(())
     }
 
     /// One role of a machine renews its lease, reports, and takes a new plan, each sooner or later.
-    fn talk(&mut self, place: usize, role: NodeRole, link: Link) -> Result<(), Violation> {
+    fn sync_role(&mut self, index: usize, role: NodeRole, link: Link) -> Result<(), Violation> {
         let Self { control, machines, random, .. } = self;
-        let (machine, now) = (&mut machines[place], control.now);
+        let (machine, now) = (&mut machines[index], control.now);
         let hears = now >= link.deaf_until;
         let is_ignored =
             control.mistake == Some(Mistake::ReturnIgnored) && control.were_offline.contains(&machine.id);

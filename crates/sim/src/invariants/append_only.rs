@@ -26,8 +26,8 @@ mod tests {
     use holdfast_types::{Epoch, EventId};
 
     fn records(texts: &[&'static str]) -> Vec<Record> {
-        let record = |(place, text): (usize, &&'static str)| Record {
-            id: EventId::new(place as u64 + 1),
+        let record = |(index, text): (usize, &&'static str)| Record {
+            id: EventId::new(index as u64 + 1),
             epoch: Epoch::new(1),
             bytes: text.as_bytes().into(),
         };

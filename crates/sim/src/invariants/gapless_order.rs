@@ -34,9 +34,9 @@ pub fn read_all(
 
 /// Checks ids and the head.
 pub fn check(head: Head, all: &[Record]) -> Result<(), Violation> {
-    for (place, record) in all.iter().enumerate() {
-        if record.id.get() != place as u64 + 1 {
-            let what = format!("found event {}, expected {}", record.id, place + 1);
+    for (index, record) in all.iter().enumerate() {
+        if record.id.get() != index as u64 + 1 {
+            let what = format!("found event {}, expected {}", record.id, index + 1);
             return Err(Violation::new(NAME, what));
         }
     }

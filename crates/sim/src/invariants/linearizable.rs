@@ -20,26 +20,26 @@ pub const NAME: &str = "linearizable";
 /// The violation.
 pub fn check(observed: &Observations) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
-    let places = request_runs_once::places(&observed.read)?;
+    let ranges = request_runs_once::event_ranges(&observed.read)?;
     let certainly_not = certainly_not_executed(observed);
     for call in &observed.calls {
         let Some((request, _)) = call.proposal.request else { continue };
-        let place = places.get(&request);
+        let range = ranges.get(&request);
         let (event, replayed) = match &call.answer {
             Some(
                 Answer::Executed { event, replayed, .. }
                 | Answer::Refused { event: Some(event), replayed, .. },
             ) => (*event, *replayed),
             _ => {
-                if let Some(place) = place
+                if let Some(range) = range
                     && certainly_not.contains(&request)
                 {
-                    return broken(format!("{request} was not executed, and has the events {place:?}"));
+                    return broken(format!("{request} was not executed, and has the events {range:?}"));
                 }
                 continue;
             }
         };
-        let Some((first, last)) = place else {
+        let Some((first, last)) = range else {
             return broken(format!("{request} was answered with event {event}, and the log has none"));
         };
         if event < *first || event > *last {

@@ -22,7 +22,7 @@ const REMOVED: &str = "the one before was removed";
 /// The reason of an epoch opened by an automatic election.
 const ELECTED: &str = "elected";
 /// The reason of an epoch whose leader was promoted but has lost the operator's reason.
-const WORD_LOST: &str = "elected on an operator's word, and cut short before its epoch was open";
+const PROMOTION_INTERRUPTED: &str = "elected on an operator's word, and cut short before its epoch was open";
 
 /// Checks the epochs of the committed entries, and the removals, against what was confirmed.
 ///
@@ -42,19 +42,21 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
         }
         let Some(before) = before else { continue };
         // A promoted node that died before its epoch was written campaigns again by itself, without the reason.
-        let by_word = request.or_else(|| {
-            let is_it =
-                |place: &usize, request: &PromotionRequest| is_open(request, node) && !used.contains(place);
-            all.clone().find(|(place, request)| entry.why == WORD_LOST && is_it(place, request))
+        let by_operator = request.or_else(|| {
+            let is_unused =
+                |index: &usize, request: &PromotionRequest| is_open(request, node) && !used.contains(index);
+            all.clone()
+                .find(|(index, request)| entry.why == PROMOTION_INTERRUPTED && is_unused(index, request))
         });
         // So does one that was handed the lead by a leader that was to be removed.
-        let after_removal = [REMOVED, ELECTED, WORD_LOST].contains(&&*entry.why) && removed.contains(&before);
+        let after_removal =
+            [REMOVED, ELECTED, PROMOTION_INTERRUPTED].contains(&&*entry.why) && removed.contains(&before);
         let recovered = entry.why == RECOVERED && observed.recovered == Some(node);
-        match by_word {
+        match by_operator {
             _ if failover == Failover::Automatic && request.is_none() => {}
             _ if after_removal || recovered => {}
             None => return broken(format!("authority moves from {before} without confirmation: {entry:?}")),
-            Some((place, _)) if !used.insert(place) => {
+            Some((index, _)) if !used.insert(index) => {
                 return broken(format!(
                     "authority moves from {before} with a reused confirmation: {entry:?}"
                 ));
@@ -92,7 +94,7 @@ mod tests {
     use super::*;
     use holdfast_types::{Epoch, EventId, Term};
 
-    const BY_ITSELF: &str = "elected";
+    const AUTOMATIC: &str = "elected";
 
     fn opened(epoch: u64, node: u128, why: &str) -> Entry {
         let node = NodeId::from_u128(node);
@@ -105,11 +107,15 @@ mod tests {
         let mut observed = Observations::default();
         let (_, why) = observed.wanted(NodeId::from_u128(2));
         let operator = |entries: &[Entry]| check(&observed, Failover::Operator, entries);
-        let begin = opened(1, 1, BY_ITSELF);
+        let begin = opened(1, 1, AUTOMATIC);
         assert_eq!(operator(&[begin.clone(), opened(2, 2, &why)]), Ok(()));
-        assert_eq!(operator(&[begin.clone(), opened(2, 2, WORD_LOST)]), Ok(()), "it forgot the word");
-        assert!(operator(&[begin.clone(), opened(2, 2, BY_ITSELF)]).is_err(), "and says so");
-        assert!(operator(&[begin.clone(), opened(2, 3, WORD_LOST)]).is_err());
+        assert_eq!(
+            operator(&[begin.clone(), opened(2, 2, PROMOTION_INTERRUPTED)]),
+            Ok(()),
+            "it forgot the word"
+        );
+        assert!(operator(&[begin.clone(), opened(2, 2, AUTOMATIC)]).is_err(), "and says so");
+        assert!(operator(&[begin.clone(), opened(2, 3, PROMOTION_INTERRUPTED)]).is_err());
         assert!(operator(&[begin.clone(), opened(2, 3, &why)]).is_err());
         assert!(operator(&[begin.clone(), opened(2, 3, REMOVED)]).is_err());
         let (_, back) = observed.wanted(NodeId::from_u128(1));

@@ -17,20 +17,20 @@ pub type EventRanges = BTreeMap<RequestId, (EventId, EventId)>;
 ///
 /// # Errors
 /// A request has events in two places, or an event cannot be read.
-pub fn places(read: &[Record]) -> Result<EventRanges, Violation> {
-    let mut places = EventRanges::new();
+pub fn event_ranges(read: &[Record]) -> Result<EventRanges, Violation> {
+    let mut ranges = EventRanges::new();
     for record in read {
         let envelope = codec::decode(record.id, record.epoch, &record.bytes)
             .map_err(|error| Violation::new(NAME, format!("event {}: {error}", record.id)))?;
         let Some(request) = envelope.request else { continue };
-        let (first, last) = places.entry(request).or_insert((record.id, record.id));
+        let (first, last) = ranges.entry(request).or_insert((record.id, record.id));
         if record.id > last.next() {
             let what = format!("request {request} has the events from {first} to {last}, and {}", record.id);
             return Err(Violation::new(NAME, what));
         }
         *last = record.id;
     }
-    Ok(places)
+    Ok(ranges)
 }
 
 /// Checks the log and all answers against each other.
@@ -38,7 +38,7 @@ pub fn places(read: &[Record]) -> Result<EventRanges, Violation> {
 /// # Errors
 /// The violation.
 pub fn check(read: &[Record], calls: &[Call]) -> Result<(), Violation> {
-    places(read)?;
+    event_ranges(read)?;
     let mut answers: BTreeMap<RequestId, (EventId, bool)> = BTreeMap::new();
     for call in calls {
         let Some((request, _)) = call.proposal.request else { continue };

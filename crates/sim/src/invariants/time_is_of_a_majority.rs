@@ -21,8 +21,8 @@ pub fn of_majority(mut clocks: Vec<i64>) -> Option<i64> {
 /// # Errors
 /// It is further ahead than that by more than [`limits::CLOCK_SKEW_MAX`].
 pub fn check(what: &str, observed: Timestamp, now: Timestamp, ahead: i64) -> Result<(), Violation> {
-    let most = Timestamp::from_ms(now.as_ms().saturating_add_signed(ahead));
-    if observed <= most.plus(limits::CLOCK_SKEW_MAX) {
+    let max = Timestamp::from_ms(now.as_ms().saturating_add_signed(ahead));
+    if observed <= max.plus(limits::CLOCK_SKEW_MAX) {
         return Ok(());
     }
     let (far, ahead) = (observed.since(now), DurationMs::from_ms(ahead.max(0).cast_unsigned()));

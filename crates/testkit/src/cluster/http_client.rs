@@ -39,7 +39,7 @@ impl Answer {
 
 /// No answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lost {
+pub enum TransportError {
     /// Certainly nothing arrived.
     NotSent(String),
     /// It was sent, at least in part.
@@ -59,7 +59,7 @@ pub struct Call<'a> {
 }
 
 /// Asks the member on this machine.
-pub fn call(host: &Host, call: &Call<'_>, timeout: Duration) -> Result<Answer, Lost> {
+pub fn call(host: &Host, call: &Call<'_>, timeout: Duration) -> Result<Answer, TransportError> {
     let deadline = Instant::now() + timeout;
     let stream = connect(host, API, timeout)?;
     exchange(&stream, &stream, call, deadline)
@@ -78,19 +78,19 @@ pub fn call_over_tls(
     tls: &Arc<ClientConfig>,
     call: &Call<'_>,
     timeout: Duration,
-) -> Result<Answer, Lost> {
+) -> Result<Answer, TransportError> {
     let deadline = Instant::now() + timeout;
     let address = SocketAddr::new(host.address().into(), API.port());
     let stream = connect(host, address, timeout)?;
     let name = rustls::pki_types::ServerName::from(address.ip());
     let session = ClientConnection::new(tls.clone(), name).expect("a session");
-    let clone = stream.try_clone().map_err(|error| Lost::NotSent(error.to_string()))?;
+    let clone = stream.try_clone().map_err(|error| TransportError::NotSent(error.to_string()))?;
     exchange(StreamOwned::new(session, clone), &stream, call, deadline)
 }
 
-fn connect(host: &Host, address: SocketAddr, timeout: Duration) -> Result<TcpStream, Lost> {
+fn connect(host: &Host, address: SocketAddr, timeout: Duration) -> Result<TcpStream, TransportError> {
     let connected = host.inside(|| TcpStream::connect_timeout(&address, timeout));
-    connected.map_err(|error| Lost::NotSent(error.to_string()))
+    connected.map_err(|error| TransportError::NotSent(error.to_string()))
 }
 
 fn request(call: &Call<'_>) -> String {
@@ -119,23 +119,23 @@ fn exchange(
     socket: &TcpStream,
     call: &Call<'_>,
     deadline: Instant,
-) -> Result<Answer, Lost> {
-    let lost = |error: std::io::Error| Lost::Unknown(error.to_string());
-    stream.write_all(request(call).as_bytes()).map_err(lost)?;
-    let mut whole = Vec::new();
-    let mut piece = vec![0; 64 << 10];
+) -> Result<Answer, TransportError> {
+    let failed = |error: std::io::Error| TransportError::Unknown(error.to_string());
+    stream.write_all(request(call).as_bytes()).map_err(failed)?;
+    let mut bytes = Vec::new();
+    let mut chunk = vec![0; 64 << 10];
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            return Err(Lost::Unknown("no whole answer in time".into()));
+            return Err(TransportError::Unknown("no whole answer in time".into()));
         }
-        socket.set_read_timeout(Some(left)).map_err(lost)?;
-        match stream.read(&mut piece).map_err(lost)? {
+        socket.set_read_timeout(Some(left)).map_err(failed)?;
+        match stream.read(&mut chunk).map_err(failed)? {
             0 => break,
-            count => whole.extend_from_slice(&piece[..count]),
+            count => bytes.extend_from_slice(&chunk[..count]),
         }
     }
-    read(&whole).ok_or_else(|| Lost::Unknown("the answer is not whole".into()))
+    read(&bytes).ok_or_else(|| TransportError::Unknown("the answer is not whole".into()))
 }
 
 /// A whole answer, of a body that ends where the connection does.

@@ -1,9 +1,9 @@
-//! Clients that write all the time, each to one member, and the book they keep: what each was told.
-//! Afterwards the log must say the same of every single request.
+//! Clients that write all the time, each to one member, and a ledger of the reported outcomes.
+//! Afterwards the log must agree on every request.
 
 use super::{
     Cluster,
-    http_client::{self, Answer, Call, Lost},
+    http_client::{self, Answer, Call, TransportError},
 };
 use crate::net::Host;
 use holdfast_types::{RequestId, Timestamp};
@@ -22,11 +22,11 @@ use std::{
 /// Between two writes of one client.
 const PAUSE: Duration = Duration::from_millis(10);
 /// How long a client waits for one answer.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a client was told.
+/// The outcome that was reported to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Reported {
     /// Executed at this event.
     Executed(u64),
     /// It had no effect and never will.
@@ -37,21 +37,21 @@ pub enum Told {
 
 /// One request of one client.
 #[derive(Clone, Debug)]
-pub struct Line {
+pub struct Record {
     /// Its id.
     pub request: RequestId,
-    /// What the client was told.
-    pub told: Told,
+    /// The reported outcome.
+    pub reported: Reported,
     /// When it was sent.
     pub sent: Instant,
     /// When the answer came, or the client gave up.
     pub answered: Instant,
-    /// What was said, in a few words.
-    pub words: String,
+    /// The status, code and detail of a failure.
+    pub detail: String,
 }
 
 /// A fresh request id.
-pub fn fresh() -> RequestId {
+pub fn new_request_id() -> RequestId {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -60,51 +60,51 @@ pub fn fresh() -> RequestId {
     RequestId::from_parts(Timestamp::from_ms(u64::try_from(since.as_millis()).expect("fits")), random)
 }
 
-/// What a write asks for.
+/// The body of a write.
 pub fn token() -> Value {
     json!({ "name": "written", "role": "viewer", "expires_in": "1h" })
 }
 
-/// What an answer says of a write, and how.
-pub fn told(answer: &Result<Answer, Lost>) -> (Told, String) {
+/// The outcome of a write and its detail, from the response.
+pub fn classify(answer: &Result<Answer, TransportError>) -> (Reported, String) {
     let answer = match answer {
         Ok(answer) => answer,
-        Err(Lost::NotSent(why)) => return (Told::NotExecuted, format!("not sent: {why}")),
-        Err(Lost::Unknown(why)) => return (Told::Unknown, why.clone()),
+        Err(TransportError::NotSent(why)) => return (Reported::NotExecuted, format!("not sent: {why}")),
+        Err(TransportError::Unknown(why)) => return (Reported::Unknown, why.clone()),
     };
-    let words = || format!("{} {}: {}", answer.status, answer.code(), answer.body["detail"]);
+    let detail = || format!("{} {}: {}", answer.status, answer.code(), answer.body["detail"]);
     match answer.body["outcome"].as_str() {
         Some("executed") => match answer.body["event"].as_u64() {
-            Some(event) => (Told::Executed(event), String::new()),
-            None => (Told::Unknown, format!("executed without an event: {}", answer.body)),
+            Some(event) => (Reported::Executed(event), String::new()),
+            None => (Reported::Unknown, format!("executed without an event: {}", answer.body)),
         },
-        Some("not_executed") => (Told::NotExecuted, words()),
-        _ => (Told::Unknown, words()),
+        Some("not_executed") => (Reported::NotExecuted, detail()),
+        _ => (Reported::Unknown, detail()),
     }
 }
 
 /// One write through one member.
-pub fn write(cluster: &Cluster, at: usize) -> Line {
-    write_from(cluster.host(at), cluster.token(), TIMEOUT)
+pub fn write(cluster: &Cluster, index: usize) -> Record {
+    write_from(cluster.host(index), cluster.token(), WRITE_TIMEOUT)
 }
 
-fn write_from(host: &Host, token_of_owner: &str, timeout: Duration) -> Line {
-    let request = fresh();
-    let (bearer, id) = (format!("Bearer {token_of_owner}"), request.to_string());
+fn write_from(host: &Host, owner_token: &str, timeout: Duration) -> Record {
+    let request = new_request_id();
+    let (bearer, id) = (format!("Bearer {owner_token}"), request.to_string());
     let headers = [("authorization", bearer.as_str()), ("idempotency-key", id.as_str())];
     let body = token();
     let sent = Instant::now();
     let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&body) };
     let answer = http_client::call(host, &call, timeout);
-    let (told, words) = told(&answer);
-    Line { request, told, sent, answered: Instant::now(), words }
+    let (reported, detail) = classify(&answer);
+    Record { request, reported, sent, answered: Instant::now(), detail }
 }
 
-/// Clients that write until they are told to stop.
+/// Clients that write until they are stopped.
 pub struct Writers {
     stop: Arc<AtomicBool>,
     executed: Arc<AtomicU64>,
-    threads: Vec<JoinHandle<Vec<Line>>>,
+    threads: Vec<JoinHandle<Vec<Record>>>,
 }
 
 impl Writers {
@@ -120,18 +120,21 @@ impl Writers {
 
     fn with(cluster: &Cluster, members: &[usize], pause: Duration) -> Self {
         let (stop, executed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let threads = members.iter().map(|at| {
-            let (host, token) = (cluster.host(*at).clone(), cluster.token().to_owned());
+        let threads = members.iter().map(|index| {
+            let (host, token) = (cluster.host(*index).clone(), cluster.token().to_owned());
             let (stop, executed) = (Arc::clone(&stop), Arc::clone(&executed));
             std::thread::spawn(move || {
-                let mut lines = Vec::new();
+                let mut records = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    let line = write_from(&host, &token, TIMEOUT);
-                    executed.fetch_add(u64::from(matches!(line.told, Told::Executed(_))), Ordering::Relaxed);
-                    lines.push(line);
+                    let record = write_from(&host, &token, WRITE_TIMEOUT);
+                    executed.fetch_add(
+                        u64::from(matches!(record.reported, Reported::Executed(_))),
+                        Ordering::Relaxed,
+                    );
+                    records.push(record);
                     std::thread::sleep(pause);
                 }
-                lines
+                records
             })
         });
         let threads = threads.collect();
@@ -139,27 +142,27 @@ impl Writers {
     }
 
     /// Waits until so many more writes were executed.
-    pub fn more(&self, count: u64) {
+    pub fn wait_executed(&self, count: u64) {
         let wanted = self.executed.load(Ordering::Relaxed) + count;
-        crate::wait_for("writes to go on", super::SOON, || {
+        crate::wait_for("writes to go on", super::TIMEOUT, || {
             (self.executed.load(Ordering::Relaxed) >= wanted).then_some(())
         })
         .expect("writes that are executed");
     }
 
-    /// What all of them were told.
+    /// Stops all clients and returns their records.
     pub fn stop(self) -> Ledger {
         self.stop.store(true, Ordering::Relaxed);
-        let lines = self.threads.into_iter().flat_map(|thread| thread.join().expect("a client that ends"));
-        let mut lines: Vec<Line> = lines.collect();
-        lines.sort_by_key(|line| line.sent);
-        Ledger(lines)
+        let records = self.threads.into_iter().flat_map(|thread| thread.join().expect("a client that ends"));
+        let mut records: Vec<Record> = records.collect();
+        records.sort_by_key(|record| record.sent);
+        Ledger(records)
     }
 }
 
-/// What clients were told, in the order of asking.
+/// The records of all requests, in the order of sending.
 #[derive(Clone, Debug, Default)]
-pub struct Ledger(pub Vec<Line>);
+pub struct Ledger(pub Vec<Record>);
 
 /// How many requests came to which end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -176,23 +179,26 @@ pub struct Count {
 
 impl Ledger {
     /// The number of requests that match.
-    pub fn count(&self, wanted: impl Fn(&Line) -> bool) -> usize {
-        self.0.iter().filter(|line| wanted(line)).count()
+    pub fn count(&self, wanted: impl Fn(&Record) -> bool) -> usize {
+        self.0.iter().filter(|record| wanted(record)).count()
     }
 
     /// When the first write was answered as executed that was sent after `since`.
     pub fn first_after(&self, since: Instant) -> Option<Instant> {
-        let after = self.0.iter().filter(|line| line.sent >= since && matches!(line.told, Told::Executed(_)));
-        after.map(|line| line.answered).min()
+        let after = self
+            .0
+            .iter()
+            .filter(|record| record.sent >= since && matches!(record.reported, Reported::Executed(_)));
+        after.map(|record| record.answered).min()
     }
 
     /// Checks each request's reported outcome against all `members`, which have the same events. Resolves unknown
     /// outcomes, and voids requests that were never seen.
-    pub fn agrees(&self, cluster: &Cluster, members: &[usize]) -> Count {
-        for line in self.0.iter().filter(|line| line.told == Told::Unknown) {
-            self.resolve(cluster, members[0], line);
+    pub fn verify(&self, cluster: &Cluster, members: &[usize]) -> Count {
+        for record in self.0.iter().filter(|record| record.reported == Reported::Unknown) {
+            self.resolve(cluster, members[0], record);
         }
-        let events = cluster.same_everywhere(members);
+        let events = cluster.assert_consistent(members);
         let mut caused: BTreeMap<String, Vec<(u64, String)>> = BTreeMap::new();
         for event in &events {
             if let Some(request) = event["request_id"].as_str() {
@@ -201,68 +207,83 @@ impl Ledger {
             }
         }
         let mut count = Count::default();
-        for line in &self.0 {
-            let found = caused.get(&line.request.to_string()).cloned().unwrap_or_default();
-            let effects: Vec<u64> =
-                found.iter().filter(|(_, kind)| kind.contains("token.created")).map(|(id, _)| *id).collect();
-            assert!(effects.len() <= 1, "{line:?} ran more than once: {found:?}");
-            match line.told {
-                Told::Executed(event) => {
+        for record in &self.0 {
+            let recorded = caused.get(&record.request.to_string()).cloned().unwrap_or_default();
+            let effects: Vec<u64> = recorded
+                .iter()
+                .filter(|(_, kind)| kind.contains("token.created"))
+                .map(|(id, _)| *id)
+                .collect();
+            assert!(effects.len() <= 1, "{record:?} ran more than once: {recorded:?}");
+            match record.reported {
+                Reported::Executed(event) => {
                     // The event of its verdict is the last it caused.
                     assert_eq!(
-                        (effects.len(), found.last().map(|(id, _)| *id)),
+                        (effects.len(), recorded.last().map(|(id, _)| *id)),
                         (1, Some(event)),
-                        "{line:?}: {found:?}"
+                        "{record:?}: {recorded:?}"
                     );
                     count.executed += 1;
                 }
-                Told::NotExecuted => {
-                    assert!(effects.is_empty(), "{line:?} had an effect: {found:?}");
+                Reported::NotExecuted => {
+                    assert!(effects.is_empty(), "{record:?} had an effect: {recorded:?}");
                     count.not_executed += 1;
                 }
-                Told::Unknown => {
+                Reported::Unknown => {
                     count.unknown += 1;
                     count.done += effects.len();
                 }
             }
         }
-        self.asked(cluster, members, &caused);
+        self.check_request_states(cluster, members, &caused);
         count
     }
 
     /// `requests show` says the same as the events do: of all that was not plainly executed, and of
     /// some that were.
-    fn asked(&self, cluster: &Cluster, members: &[usize], caused: &BTreeMap<String, Vec<(u64, String)>>) {
-        let plain = self.0.iter().filter(|line| matches!(line.told, Told::Executed(_)));
+    fn check_request_states(
+        &self,
+        cluster: &Cluster,
+        members: &[usize],
+        caused: &BTreeMap<String, Vec<(u64, String)>>,
+    ) {
+        let plain = self.0.iter().filter(|record| matches!(record.reported, Reported::Executed(_)));
         let step = (self.0.len() / 50).max(1);
-        let others = self.0.iter().filter(|line| !matches!(line.told, Told::Executed(_)));
-        for (number, line) in plain.step_by(step).chain(others.take(200)).enumerate() {
-            let at = members[number % members.len()];
-            let state = cluster.read(at, &format!("/v1/requests/{}", line.request));
-            let found = caused.get(&line.request.to_string());
-            let ran = found.is_some_and(|found| found.iter().any(|(_, kind)| kind.contains("token.created")));
-            match found.and_then(|found| found.last()).map(|(id, _)| *id).filter(|_| ran) {
+        let others = self.0.iter().filter(|record| !matches!(record.reported, Reported::Executed(_)));
+        for (number, record) in plain.step_by(step).chain(others.take(200)).enumerate() {
+            let index = members[number % members.len()];
+            let state = cluster.read(index, &format!("/v1/requests/{}", record.request));
+            let recorded = caused.get(&record.request.to_string());
+            let ran = recorded
+                .is_some_and(|recorded| recorded.iter().any(|(_, kind)| kind.contains("token.created")));
+            match recorded.and_then(|recorded| recorded.last()).map(|(id, _)| *id).filter(|_| ran) {
                 Some(event) => {
                     assert_eq!((&state["state"], &state["event"]), (&json!("executed"), &json!(event)))
                 }
-                None => assert_ne!(state["state"], "executed", "{line:?}: {state}"),
+                None => assert_ne!(state["state"], "executed", "{record:?}: {state}"),
             }
-            assert!(state["final"] == true || line.told == Told::NotExecuted, "{line:?}: {state}");
+            assert!(
+                state["final"] == true || record.reported == Reported::NotExecuted,
+                "{record:?}: {state}"
+            );
         }
     }
 
     /// Looks up the outcome of a request, and voids it if it was not seen.
-    fn resolve(&self, cluster: &Cluster, at: usize, line: &Line) {
-        let path = format!("/v1/requests/{}", line.request);
-        let state = cluster.read(at, &format!("{path}?consistency=linearizable"));
+    fn resolve(&self, cluster: &Cluster, index: usize, record: &Record) {
+        let path = format!("/v1/requests/{}", record.request);
+        let state = cluster.read(index, &format!("{path}?consistency=linearizable"));
         if state["final"] == true {
             return;
         }
         assert_eq!(state["state"], "not_seen", "{state}");
         let void = format!("{path}/void");
-        let voided =
-            cluster.call(at, &Call { method: "POST", path: &void, headers: &[], body: None }, super::ANSWER);
-        let voided = voided.unwrap_or_else(|lost| panic!("{lost:?}"));
+        let voided = cluster.call(
+            index,
+            &Call { method: "POST", path: &void, headers: &[], body: None },
+            super::REQUEST_TIMEOUT,
+        );
+        let voided = voided.unwrap_or_else(|error| panic!("{error:?}"));
         assert_eq!((voided.status, &voided.body["final"]), (200, &json!(true)), "{voided:?}");
     }
 }

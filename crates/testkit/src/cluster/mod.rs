@@ -1,4 +1,4 @@
-//! A cluster of real servers, each on a machine of its own, asked and broken from outside.
+//! A cluster of real servers, each on a machine of its own, with requests and faults from outside.
 
 pub mod http_client;
 pub mod ledger;
@@ -6,7 +6,7 @@ pub mod ledger;
 use crate::net::{Host, Net};
 use crate::{Cli, Outcome, Process, kill, wait_for};
 use holdfast_rt::Failpoint;
-use http_client::{Answer, Call, Lost};
+use http_client::{Answer, Call, TransportError};
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, pem::PemObject},
@@ -21,20 +21,20 @@ use std::{
     time::Duration,
 };
 
-/// How long something that must happen may take.
-pub const SOON: Duration = Duration::from_secs(40);
-/// How long one call may take.
-pub const ANSWER: Duration = Duration::from_secs(20);
+/// The timeout for expected results.
+pub const TIMEOUT: Duration = Duration::from_secs(40);
+/// The timeout of one request.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Flags of `cluster init` for tests that rely on who leads: a short stall of a busy machine starts no election.
-pub const STEADY: &[&str] = &["--election-ms", "1000-2000"];
+pub const STABLE_LEADER: &[&str] = &["--election-ms", "1000-2000"];
 /// The names of members, in their order.
 pub const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 
 /// The library of Debian's `faketime` for programs with threads.
 fn faketime() -> PathBuf {
-    let found = std::fs::read_dir("/usr/lib").expect("a folder").flatten();
-    let mut found = found.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
-    found.find(|path| path.exists()).expect("the package faketime: make setup")
+    let candidates = std::fs::read_dir("/usr/lib").expect("a folder").flatten();
+    let mut candidates = candidates.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
+    candidates.find(|path| path.exists()).expect("the package faketime: make setup")
 }
 
 /// The machines, and the members on them. Everything ends and is removed when it is dropped.
@@ -45,7 +45,7 @@ pub struct Cluster {
     flags: Vec<String>,
     /// They listen where others reach them, and are asked over TLS with the authority's certificate.
     tls: Option<Arc<ClientConfig>>,
-    is_reached: bool,
+    is_external: bool,
     net: Net,
     dir: tempfile::TempDir,
 }
@@ -57,12 +57,12 @@ pub struct Member {
     process: Option<Process>,
 }
 
-/// What a new cluster is told.
+/// The options of a new cluster.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Made<'a> {
-    /// Of these machines are members.
+pub struct ClusterOptions<'a> {
+    /// The number of members.
     pub members: usize,
-    /// There are so many more.
+    /// The number of additional machines.
     pub spare: usize,
     /// More flags of `cluster init`.
     pub flags: &'a [&'a str],
@@ -75,38 +75,42 @@ impl Cluster {
         let dir = tempfile::Builder::new().prefix("holdfast-cluster-").tempdir().expect("a directory");
         let data = |name: &&str| Member { data: dir.path().join(name), process: None };
         let members = NAMES[..count].iter().map(data).collect();
-        Self { members, token: String::new(), flags: Vec::new(), tls: None, is_reached: false, net, dir }
+        Self { members, token: String::new(), flags: Vec::new(), tls: None, is_external: false, net, dir }
     }
 
     /// Members that all vote.
-    pub fn of(made: Made<'_>) -> Self {
-        let mut cluster = Self::machines(made.members + made.spare);
-        cluster.found(made.flags);
-        for at in 1..made.members {
-            cluster.join(at);
+    pub fn of(options: ClusterOptions<'_>) -> Self {
+        let mut cluster = Self::machines(options.members + options.spare);
+        cluster.bootstrap(options.flags);
+        for index in 1..options.members {
+            cluster.join(index);
         }
-        cluster.all_vote(made.members);
+        cluster.wait_voters(options.members);
         cluster
     }
 
     /// Three members that elect their leader.
     pub fn of_three() -> Self {
-        Self::of(Made { members: 3, ..Made::default() })
+        Self::of(ClusterOptions { members: 3, ..ClusterOptions::default() })
     }
 
-    /// Three members that wait for an operator.
-    pub fn operated() -> Self {
-        Self::of(Made { members: 3, flags: &["--failover", "operator"], ..Made::default() })
+    /// Three members with manual failover.
+    pub fn with_manual_failover() -> Self {
+        Self::of(ClusterOptions {
+            members: 3,
+            flags: &["--failover", "operator"],
+            ..ClusterOptions::default()
+        })
     }
 
     /// From here on, servers listen at the addresses of their machines.
-    pub fn listen_for_others(&mut self) {
-        self.is_reached = true;
+    pub fn listen_externally(&mut self) {
+        self.is_external = true;
     }
 
     /// The URL of a member's API, as others would name it.
-    pub fn api(&self, at: usize) -> String {
-        format!("https://{}:7070", self.host(at).address())
+    pub fn api(&self, index: usize) -> String {
+        format!("https://{}:7070", self.host(index).address())
     }
 
     /// The certificate of the cluster's authority, in PEM.
@@ -125,23 +129,23 @@ impl Cluster {
     }
 
     /// The network namespace of a member.
-    pub fn host(&self, at: usize) -> &Host {
-        self.net.host(at)
+    pub fn host(&self, index: usize) -> &Host {
+        self.net.host(index)
     }
 
     /// The data directory of a member.
-    pub fn data(&self, at: usize) -> &Path {
-        &self.members[at].data
+    pub fn data(&self, index: usize) -> &Path {
+        &self.members[index].data
     }
 
     /// Where a member is reached by others.
-    pub fn peer(&self, at: usize) -> String {
-        format!("{}:7071", self.host(at).address())
+    pub fn peer(&self, index: usize) -> String {
+        format!("{}:7071", self.host(index).address())
     }
 
     /// Another directory for a member that is not started yet: a small disk, say.
-    pub fn keep_in(&mut self, at: usize, data: PathBuf) {
-        self.members[at].data = data;
+    pub fn set_data_dir(&mut self, index: usize, data: PathBuf) {
+        self.members[index].data = data;
     }
 
     /// From here on, every server is started with these as well.
@@ -150,96 +154,89 @@ impl Cluster {
     }
 
     /// Makes machine 0 the first member, and starts it.
-    pub fn found(&mut self, flags: &[&str]) {
+    pub fn bootstrap(&mut self, flags: &[&str]) {
         let output = self.init(0, flags).executed().expect("a founder");
         let token = output.stdout.split_whitespace().find(|word| word.starts_with("hf_"));
         self.token = token.expect("the owner's token is printed").to_owned();
-        self.tls = self.is_reached.then(|| trusting(&self.authority()));
+        self.tls = self.is_external.then(|| tls_config(&self.authority()));
         self.start(0);
-        wait_for("the founder to lead", SOON, || self.leads(0).then_some(())).expect("a leader");
+        wait_for("the founder to lead", TIMEOUT, || self.leads(0).then_some(())).expect("a leader");
     }
 
     /// Runs `cluster init` on a machine.
-    pub fn init(&self, at: usize, flags: &[&str]) -> Cli {
-        let (peer, data) = (self.peer(at), self.data(at).display().to_string());
-        let api = self.api(at);
+    pub fn init(&self, index: usize, flags: &[&str]) -> Cli {
+        let (peer, data) = (self.peer(index), self.data(index).display().to_string());
+        let api = self.api(index);
         let own =
-            ["cluster", "init", "--data-dir", &data, "--name", NAMES[at], "--peer", &peer, "--api", &api];
-        self.cli(at, &[&own, flags].concat())
+            ["cluster", "init", "--data-dir", &data, "--name", NAMES[index], "--peer", &peer, "--api", &api];
+        self.cli(index, &[&own, flags].concat())
     }
 
-    /// A secret that lets one in, made at a member.
-    pub fn secret(&self, at: usize) -> String {
-        let output = self.cli(at, &["cluster", "join-token"]).executed().expect("a secret");
+    /// Creates a join token on a member.
+    pub fn join_token(&self, index: usize) -> String {
+        let output = self.cli(index, &["cluster", "join-token"]).executed().expect("a secret");
         output.stdout.trim().to_owned()
     }
 
     /// Runs `cluster join` on a machine, as the member of this name, at that member.
-    pub fn ask_to_join(&self, at: usize, name: &str, through: usize, secret: &str) -> Cli {
-        self.ask_to_join_with(at, name, through, secret, &[])
+    pub fn try_join(&self, index: usize, name: &str, via: usize, secret: &str) -> Cli {
+        self.try_join_with(index, name, via, secret, &[])
     }
 
     /// The same, with more flags.
-    pub fn ask_to_join_with(
-        &self,
-        at: usize,
-        name: &str,
-        through: usize,
-        secret: &str,
-        flags: &[&str],
-    ) -> Cli {
-        let (peer, data) = (self.peer(at), self.data(at).display().to_string());
-        let (api, door) = (self.api(at), self.peer(through));
-        let own = ["cluster", "join", &door, "--secret", secret, "--data-dir", &data, "--name", name];
-        self.cli(at, &[&own, ["--peer", &peer, "--api", &api].as_slice(), flags].concat())
+    pub fn try_join_with(&self, index: usize, name: &str, via: usize, secret: &str, flags: &[&str]) -> Cli {
+        let (peer, data) = (self.peer(index), self.data(index).display().to_string());
+        let (api, seed) = (self.api(index), self.peer(via));
+        let own = ["cluster", "join", &seed, "--secret", secret, "--data-dir", &data, "--name", name];
+        self.cli(index, &[&own, ["--peer", &peer, "--api", &api].as_slice(), flags].concat())
     }
 
     /// Makes a machine a member through the first one, and starts it.
-    pub fn join(&mut self, at: usize) {
-        let secret = self.secret(0);
-        self.ask_to_join(at, NAMES[at], 0, &secret).executed().expect("let in");
+    pub fn join(&mut self, index: usize) {
+        let secret = self.join_token(0);
+        self.try_join(index, NAMES[index], 0, &secret).executed().expect("let in");
         // Any leader must sign webhooks and decrypt secrets, so each member has the master key.
-        let [from, to] = [0, at].map(|at| self.data(at).join("master.key"));
+        let [from, to] = [0, index].map(|index| self.data(index).join("master.key"));
         std::fs::copy(from, to).expect("a master key");
-        self.start(at);
+        self.start(index);
     }
 
-    /// Waits until `count` members vote and have a leader, as all know that run.
-    pub fn all_vote(&self, count: usize) {
-        let running: Vec<usize> = (0..self.members.len()).filter(|at| self.runs(*at)).collect();
-        self.all_vote_of(&running, count);
+    /// Waits until `count` members vote and have a leader, according to all running members.
+    pub fn wait_voters(&self, count: usize) {
+        let running: Vec<usize> = (0..self.members.len()).filter(|index| self.runs(*index)).collect();
+        self.wait_voters_on(&running, count);
     }
 
-    /// The same, as these know it.
-    pub fn all_vote_of(&self, members: &[usize], count: usize) {
-        wait_for("all members to vote", SOON, || {
-            members.iter().all(|at| self.votes(*at) == Some(count)).then_some(())
+    /// The same, according to these members.
+    pub fn wait_voters_on(&self, members: &[usize], count: usize) {
+        wait_for("all members to vote", TIMEOUT, || {
+            members.iter().all(|index| self.voter_count(*index) == Some(count)).then_some(())
         })
         .unwrap_or_else(|error| {
-            panic!("{error}: {:?}", members.iter().map(|at| self.status(*at)).collect::<Vec<_>>())
+            panic!("{error}: {:?}", members.iter().map(|index| self.status(*index)).collect::<Vec<_>>())
         });
     }
 
     /// How many vote, as a member that hears a leader knows it.
-    fn votes(&self, at: usize) -> Option<usize> {
-        let status = self.status(at)?;
+    fn voter_count(&self, index: usize) -> Option<usize> {
+        let status = self.status(index)?;
         status["leader"].as_str()?;
         Some(status["members"].as_array()?.iter().filter(|row| row["votes"] == true).count())
     }
 
     /// Starts a server and waits until it answers at all.
-    pub fn start(&mut self, at: usize) {
-        self.launch(at).expect("a server");
-        self.answers(at);
+    pub fn start(&mut self, index: usize) {
+        self.launch(index).expect("a server");
+        self.wait_live(index);
     }
 
     /// Waits until a server that was started answers.
-    pub fn answers(&mut self, at: usize) {
+    pub fn wait_live(&mut self, index: usize) {
         let Self { members, net, tls, .. } = self;
-        let process = members[at].process.as_mut().expect("it was started");
+        let process = members[index].process.as_mut().expect("it was started");
         let live = Call { method: "GET", path: "/health/live", headers: &[], body: None };
-        let host = net.host(at);
-        let answered = process.wait_until("an answer", SOON, || {
+        let host = net.host(index);
+        let answered = process.wait_until("an answer", TIMEOUT, || {
             let timeout = Duration::from_secs(1);
             let answer = match tls {
                 Some(tls) => http_client::call_over_tls(host, tls, &live, timeout),
@@ -251,155 +248,161 @@ impl Cluster {
     }
 
     /// Starts a server and waits for nothing.
-    pub fn launch(&mut self, at: usize) -> Outcome {
-        let mut command = self.command(at);
-        let address = if self.is_reached { self.host(at).address() } else { Ipv4Addr::LOCALHOST };
-        command.args(["server", "--listen", &format!("{address}:7070"), "--data-dir"]).arg(self.data(at));
+    pub fn launch(&mut self, index: usize) -> Outcome {
+        let mut command = self.command(index);
+        let address = if self.is_external { self.host(index).address() } else { Ipv4Addr::LOCALHOST };
+        command.args(["server", "--listen", &format!("{address}:7070"), "--data-dir"]).arg(self.data(index));
         command.args(&self.flags);
-        command.env("HOLDFAST_KILL_AT", self.killer(at)).env("HOLDFAST_NODE_LEASE", "30s");
-        self.members[at].process = Some(Process::start(self.dir(), NAMES[at], &mut command)?);
+        command.env("HOLDFAST_KILL_AT", self.failpoint_file(index)).env("HOLDFAST_NODE_LEASE", "30s");
+        self.members[index].process = Some(Process::start(self.dir(), NAMES[index], &mut command)?);
         Ok(())
     }
 
     /// Whether a server was started and has not ended.
-    pub fn runs(&self, at: usize) -> bool {
-        self.members[at].process.as_ref().is_some_and(|process| crate::alive(process.pid()))
+    pub fn runs(&self, index: usize) -> bool {
+        self.members[index].process.as_ref().is_some_and(|process| crate::alive(process.pid()))
     }
 
-    /// Everything a server said.
-    pub fn said(&self, at: usize) -> String {
-        let text = std::fs::read(self.dir().join("logs").join(format!("{}.log", NAMES[at])));
+    /// The log of a server.
+    pub fn log(&self, index: usize) -> String {
+        let text = std::fs::read(self.dir().join("logs").join(format!("{}.log", NAMES[index])));
         String::from_utf8_lossy(&text.unwrap_or_default()).into_owned()
     }
 
-    /// The end of what a server said.
-    pub fn last_words(&self, at: usize) -> String {
-        let text = self.said(at);
+    /// The end of that log.
+    pub fn log_tail(&self, index: usize) -> String {
+        let text = self.log(index);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(25)..].join("\n")
     }
 
     /// SIGKILL.
-    pub fn kill(&mut self, at: usize) {
-        self.members[at].process.take().expect("it runs").kill_hard();
+    pub fn kill(&mut self, index: usize) {
+        self.members[index].process.take().expect("it runs").kill_hard();
     }
 
-    /// The file that says where a member ends itself.
-    fn killer(&self, at: usize) -> PathBuf {
-        self.dir().join(format!("{}.kill", NAMES[at]))
+    /// The file with the failpoint of a member.
+    fn failpoint_file(&self, index: usize) -> PathBuf {
+        self.dir().join(format!("{}.kill", NAMES[index]))
     }
 
-    /// A member kills itself when it reaches this boundary for the `times`-th time from now.
-    pub fn arm(&self, at: usize, boundary: Failpoint, times: u32) {
-        self.armed(at, &format!("{} {times}", boundary.name()));
+    /// A member kills itself when it reaches this failpoint for the `times`-th time from now.
+    pub fn arm(&self, index: usize, failpoint: Failpoint, times: u32) {
+        self.write_failpoint(index, &format!("{} {times}", failpoint.name()));
     }
 
-    fn armed(&self, at: usize, text: &str) {
+    fn write_failpoint(&self, index: usize, text: &str) {
         // Whole or not at all: it may be read at any time.
-        let unfinished = self.killer(at).with_extension("unfinished");
+        let unfinished = self.failpoint_file(index).with_extension("unfinished");
         std::fs::write(&unfinished, text).expect("written");
-        std::fs::rename(&unfinished, self.killer(at)).expect("renamed");
+        std::fs::rename(&unfinished, self.failpoint_file(index)).expect("renamed");
     }
 
-    /// A member stops itself when it reaches this boundary.
-    pub fn arm_to_stop(&self, at: usize, boundary: Failpoint) {
-        self.armed(at, &format!("{} stop", boundary.name()));
+    /// A member stops itself when it reaches this failpoint.
+    pub fn arm_to_stop(&self, index: usize, failpoint: Failpoint) {
+        self.write_failpoint(index, &format!("{} stop", failpoint.name()));
     }
 
     /// Waits until it has.
-    pub fn stopped_at(&self, at: usize) {
+    pub fn wait_stopped(&self, index: usize) {
         // It removes its file before it stops, and a SIGCONT in between would be lost.
-        let stat = format!("/proc/{}/stat", self.pid(at));
+        let stat = format!("/proc/{}/stat", self.pid(index));
         let stopped = || std::fs::read_to_string(&stat).ok()?.contains(") T ").then_some(());
-        wait_for("a member to stop itself", SOON, stopped).expect("it comes there");
+        wait_for("a member to stop itself", TIMEOUT, stopped).expect("it comes there");
     }
 
-    /// It does not, after all. False if it has reached its boundary already.
-    pub fn disarm(&self, at: usize) -> bool {
-        match std::fs::remove_file(self.killer(at)) {
+    /// It does not, after all. False if it has reached its failpoint already.
+    pub fn disarm(&self, index: usize) -> bool {
+        match std::fs::remove_file(self.failpoint_file(index)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => panic!("not disarmed: {error}"),
             removed => removed.is_ok(),
         }
     }
 
-    /// Waits until a member has killed itself at the boundary for which it was armed.
-    pub fn killed_at(&mut self, at: usize, boundary: Failpoint) {
-        self.killed_at_one_of(&[at], boundary);
+    /// Waits until a member has killed itself at the failpoint for which it was armed.
+    pub fn wait_killed(&mut self, index: usize, failpoint: Failpoint) {
+        self.wait_any_killed(&[index], failpoint);
     }
 
-    /// Waits until one of these has killed itself at the boundary for which all were armed; which one.
-    pub fn killed_at_one_of(&mut self, members: &[usize], boundary: Failpoint) -> usize {
-        let killed = wait_for("a member to reach a boundary", SOON, || {
-            members.iter().find_map(|at| {
-                let status = self.members[*at].process.as_mut()?.ended()?;
-                Some((*at, status.signal()))
+    /// Waits until one of these has killed itself at the failpoint for which all were armed; which one.
+    pub fn wait_any_killed(&mut self, members: &[usize], failpoint: Failpoint) -> usize {
+        let killed = wait_for("a member to reach a failpoint", TIMEOUT, || {
+            members.iter().find_map(|index| {
+                let status = self.members[*index].process.as_mut()?.ended()?;
+                Some((*index, status.signal()))
             })
         });
-        let (at, signal) = killed.unwrap_or_else(|error| panic!("{error}: {}", boundary.name()));
-        self.members[at].process.take();
-        let there = !self.killer(at).exists();
-        assert_eq!((signal, there), (Some(libc::SIGKILL), true), "{} at {}", NAMES[at], boundary.name());
-        at
+        let (index, signal) = killed.unwrap_or_else(|error| panic!("{error}: {}", failpoint.name()));
+        self.members[index].process.take();
+        let reached = !self.failpoint_file(index).exists();
+        assert_eq!(
+            (signal, reached),
+            (Some(libc::SIGKILL), true),
+            "{} at {}",
+            NAMES[index],
+            failpoint.name()
+        );
+        index
     }
 
     /// SIGTERM.
-    pub fn stop(&mut self, at: usize) {
-        let process = self.members[at].process.take().expect("it runs");
-        let ended = process.terminate(SOON).expect("an end");
-        assert_eq!(ended.code(), Some(0), "an orderly end: {}", self.last_words(at));
+    pub fn stop(&mut self, index: usize) {
+        let process = self.members[index].process.take().expect("it runs");
+        let ended = process.terminate(TIMEOUT).expect("an end");
+        assert_eq!(ended.code(), Some(0), "an orderly end: {}", self.log_tail(index));
     }
 
     /// Sends a signal.
-    pub fn signal(&self, at: usize, signal: i32) {
-        kill(self.pid(at), signal);
+    pub fn signal(&self, index: usize, signal: i32) {
+        kill(self.pid(index), signal);
     }
 
     /// The process id of a running member.
-    pub fn pid(&self, at: usize) -> u32 {
-        self.members[at].process.as_ref().expect("it runs").pid()
+    pub fn pid(&self, index: usize) -> u32 {
+        self.members[index].process.as_ref().expect("it runs").pid()
     }
 
-    fn command(&self, at: usize) -> Command {
-        self.program(at, crate::program())
+    fn command(&self, index: usize) -> Command {
+        self.program(index, crate::program())
     }
 
     /// A program on a machine, with what the command line there goes by.
-    pub fn program(&self, at: usize, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    pub fn program(&self, index: usize, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
             command.env_remove(name);
         }
-        let context = self.dir().join(format!("{}.toml", NAMES[at]));
+        let context = self.dir().join(format!("{}.toml", NAMES[index]));
         command.current_dir(self.dir()).env("HOLDFAST_CONFIG", context);
         if !self.token.is_empty() {
             command.env("HOLDFAST_TOKEN", &self.token);
         }
         command.env("HOLDFAST_LOG", "info,openraft=error").stdin(Stdio::null());
-        if self.clock(at).exists() {
-            command.envs([("LD_PRELOAD", faketime()), ("FAKETIME_TIMESTAMP_FILE", self.clock(at))]);
+        if self.clock(index).exists() {
+            command.envs([("LD_PRELOAD", faketime()), ("FAKETIME_TIMESTAMP_FILE", self.clock(index))]);
             command.envs([("FAKETIME_CACHE_DURATION", "1"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]);
         }
-        self.host(at).place(&mut command);
+        self.host(index).run_here(&mut command);
         command
     }
 
     /// Sets the clock of a machine, as in `+2h`, `-90d` and `+0`: for what is started there from the first time on, and
     /// within a second for what runs by then. Time goes on as it does: only what it is called changes.
-    pub fn set_clock(&self, at: usize, ahead: &str) {
+    pub fn set_clock(&self, index: usize, offset: &str) {
         // Whole or not at all: it is read all the time.
-        let unfinished = self.clock(at).with_extension("unfinished");
-        std::fs::write(&unfinished, ahead).expect("written");
-        std::fs::rename(&unfinished, self.clock(at)).expect("renamed");
+        let unfinished = self.clock(index).with_extension("unfinished");
+        std::fs::write(&unfinished, offset).expect("written");
+        std::fs::rename(&unfinished, self.clock(index)).expect("renamed");
     }
 
     /// The file that says how far the clock of a machine is ahead; none if it was never set.
-    fn clock(&self, at: usize) -> PathBuf {
-        self.dir().join(format!("{}.clock", NAMES[at]))
+    fn clock(&self, index: usize) -> PathBuf {
+        self.dir().join(format!("{}.clock", NAMES[index]))
     }
 
     /// Runs the command line on a machine, to its end.
-    pub fn cli(&self, at: usize, arguments: &[&str]) -> Cli {
-        let output = self.command(at).args(arguments).output().expect("the program runs");
+    pub fn cli(&self, index: usize, arguments: &[&str]) -> Cli {
+        let output = self.command(index).args(arguments).output().expect("the program runs");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Cli {
             code: output.status.code().unwrap_or(-1),
@@ -408,44 +411,50 @@ impl Cluster {
         }
     }
 
-    /// Begins to run the command line on a machine.
-    pub fn begin(&self, at: usize, arguments: &[&str]) -> Child {
-        let mut command = self.command(at);
+    /// Starts the command line on a machine.
+    pub fn spawn_cli(&self, index: usize, arguments: &[&str]) -> Child {
+        let mut command = self.command(index);
         command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().expect("the program runs")
     }
 
     /// Asks a member as the owner.
-    pub fn call(&self, at: usize, request: &Call<'_>, timeout: Duration) -> Result<Answer, Lost> {
+    pub fn call(
+        &self,
+        index: usize,
+        request: &Call<'_>,
+        timeout: Duration,
+    ) -> Result<Answer, TransportError> {
         let bearer = format!("Bearer {}", self.token);
         let headers = [&[("authorization", bearer.as_str())], request.headers].concat();
         let call = Call { method: request.method, path: request.path, headers: &headers, body: request.body };
         match &self.tls {
-            Some(tls) => http_client::call_over_tls(self.host(at), tls, &call, timeout),
-            None => http_client::call(self.host(at), &call, timeout),
+            Some(tls) => http_client::call_over_tls(self.host(index), tls, &call, timeout),
+            None => http_client::call(self.host(index), &call, timeout),
         }
     }
 
     /// Reads from a member.
-    pub fn get(&self, at: usize, path: &str) -> Result<Answer, Lost> {
-        self.call(at, &Call { method: "GET", path, headers: &[], body: None }, ANSWER)
+    pub fn get(&self, index: usize, path: &str) -> Result<Answer, TransportError> {
+        self.call(index, &Call { method: "GET", path, headers: &[], body: None }, REQUEST_TIMEOUT)
     }
 
     /// Reads what must be there.
-    pub fn read(&self, at: usize, path: &str) -> Value {
-        let answer = self.get(at, path).unwrap_or_else(|lost| panic!("{} {path}: {lost:?}", NAMES[at]));
-        assert_eq!(answer.status, 200, "{} {path}: {answer:?}", NAMES[at]);
+    pub fn read(&self, index: usize, path: &str) -> Value {
+        let answer =
+            self.get(index, path).unwrap_or_else(|error| panic!("{} {path}: {error:?}", NAMES[index]));
+        assert_eq!(answer.status, 200, "{} {path}: {answer:?}", NAMES[index]);
         answer.body
     }
 
     /// The cluster as a member sees it.
-    pub fn status(&self, at: usize) -> Option<Value> {
-        self.get(at, "/v1/cluster").ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
+    pub fn status(&self, index: usize) -> Option<Value> {
+        self.get(index, "/v1/cluster").ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
     }
 
     /// Whether a member says that it leads.
-    pub fn leads(&self, at: usize) -> bool {
-        let Some(status) = self.status(at) else { return false };
+    pub fn leads(&self, index: usize) -> bool {
+        let Some(status) = self.status(index) else { return false };
         let own = |row: &&Value| row["node"] == status["own"];
         status["members"]
             .as_array()
@@ -455,55 +464,55 @@ impl Cluster {
 
     /// The member that leads, of these.
     pub fn leader_of(&self, members: &[usize]) -> Option<usize> {
-        members.iter().copied().find(|at| self.leads(*at))
+        members.iter().copied().find(|index| self.leads(*index))
     }
 
     /// Waits until one of these leads.
-    pub fn leader_among(&self, members: &[usize]) -> usize {
-        wait_for("a leader", SOON, || self.leader_of(members))
+    pub fn wait_leader(&self, members: &[usize]) -> usize {
+        wait_for("a leader", TIMEOUT, || self.leader_of(members))
             .unwrap_or_else(|error| panic!("{error}: {:?}", self.status(members[0])))
     }
 
     /// The last event that was acknowledged, or a later one. Needs a leader.
-    fn committed(&self, at: usize) -> u64 {
+    fn committed(&self, index: usize) -> u64 {
         let newest = || {
-            let answer = self.get(at, "/v1/nodes?consistency=linearizable").ok()?;
+            let answer = self.get(index, "/v1/nodes?consistency=linearizable").ok()?;
             answer.header("holdfast-event").filter(|_| answer.status == 200)?.parse::<u64>().ok()
         };
-        wait_for("a leader that a majority confirms", SOON, newest)
-            .unwrap_or_else(|error| panic!("{error}: {:?}", self.status(at)))
+        wait_for("a leader that a majority confirms", TIMEOUT, newest)
+            .unwrap_or_else(|error| panic!("{error}: {:?}", self.status(index)))
     }
 
     /// Waits until all of these have every acknowledged event and the same head, and gives it.
     pub fn caught_up(&self, members: &[usize]) -> u64 {
         let committed = self.committed(members[0]);
-        wait_for("all members to be equally far", SOON, || {
-            let heads: Vec<u64> = members.iter().filter_map(|at| self.head(*at)).collect();
+        wait_for("all members to be equally far", TIMEOUT, || {
+            let heads: Vec<u64> = members.iter().filter_map(|index| self.head(*index)).collect();
             let are_equal = heads.len() == members.len() && heads.iter().all(|head| *head == heads[0]);
             (are_equal && heads[0] >= committed).then(|| heads[0])
         })
         .unwrap_or_else(|error| {
-            panic!("{error}: {:?}", members.iter().map(|at| self.head(*at)).collect::<Vec<_>>())
+            panic!("{error}: {:?}", members.iter().map(|index| self.head(*index)).collect::<Vec<_>>())
         })
     }
 
     /// Waits until a member has this event.
-    pub fn caught_up_to(&self, at: usize, event: u64) {
-        wait_for("a member to catch up", SOON, || self.head(at).filter(|head| *head >= event))
-            .unwrap_or_else(|error| panic!("{error}: {:?} of {event}", self.head(at)));
+    pub fn caught_up_to(&self, index: usize, event: u64) {
+        wait_for("a member to catch up", TIMEOUT, || self.head(index).filter(|head| *head >= event))
+            .unwrap_or_else(|error| panic!("{error}: {:?} of {event}", self.head(index)));
     }
 
     /// The last event that a member has.
-    pub fn head(&self, at: usize) -> Option<u64> {
-        self.get(at, "/v1/events?after=0&limit=1").ok()?.body["head"].as_u64()
+    pub fn head(&self, index: usize) -> Option<u64> {
+        self.get(index, "/v1/events?after=0&limit=1").ok()?.body["head"].as_u64()
     }
 
     /// Every event that a member has.
-    pub fn events(&self, at: usize) -> Vec<Value> {
+    pub fn events(&self, index: usize) -> Vec<Value> {
         let mut events: Vec<Value> = Vec::new();
         loop {
             let after = events.last().map_or(0, |event| event["id"].as_u64().expect("an id"));
-            let page = self.read(at, &format!("/v1/events?after={after}&limit=500"));
+            let page = self.read(index, &format!("/v1/events?after={after}&limit=500"));
             let rows = page["events"].as_array().expect("a page").clone();
             if rows.is_empty() {
                 return events;
@@ -513,15 +522,15 @@ impl Cluster {
     }
 
     /// Every event, which must be the same on all of these, gapless from 1; and so must be the views.
-    pub fn same_everywhere(&self, members: &[usize]) -> Vec<Value> {
+    pub fn assert_consistent(&self, members: &[usize]) -> Vec<Value> {
         self.caught_up(members);
         // Servers also write by themselves, about backups for example, so the log may grow between two reads.
-        let events = wait_for("all members to have equally many events", SOON, || {
+        let events = wait_for("all members to have equally many events", TIMEOUT, || {
             let events = self.events(members[0]);
-            for at in &members[1..] {
-                let other = self.events(*at);
+            for index in &members[1..] {
+                let other = self.events(*index);
                 let differ = events.iter().zip(&other).find(|(one, other)| one != other);
-                assert_eq!(differ, None, "{} and {} have other events", NAMES[members[0]], NAMES[*at]);
+                assert_eq!(differ, None, "{} and {} have other events", NAMES[members[0]], NAMES[*index]);
                 (events.len() == other.len()).then_some(())?;
             }
             Some(events)
@@ -529,23 +538,24 @@ impl Cluster {
         .expect("the same events everywhere");
         let ids: Vec<u64> = events.iter().filter_map(|event| event["id"].as_u64()).collect();
         assert_eq!(ids, (1..=events.len() as u64).collect::<Vec<_>>(), "gapless");
-        let views = |at: usize| -> Value {
-            let page = self.read(at, "/v1/views");
+        let views = |index: usize| -> Value {
+            let page = self.read(index, "/v1/views");
             let rows = page["rows"].as_array().or(page.as_array()).expect("views").clone();
             rows.iter()
                 .map(|row| serde_json::json!([row["name"], row["checkpoint"], row["fingerprint"]]))
                 .collect()
         };
-        for at in &members[1..] {
-            let equal = wait_for("equal views", SOON, || (views(*at) == views(members[0])).then_some(()));
-            equal.unwrap_or_else(|error| panic!("{error}: {} {}", views(*at), views(members[0])));
+        for index in &members[1..] {
+            let equal =
+                wait_for("equal views", TIMEOUT, || (views(*index) == views(members[0])).then_some(()));
+            equal.unwrap_or_else(|error| panic!("{error}: {} {}", views(*index), views(members[0])));
         }
         events
     }
 }
 
-/// A client of TLS that was given one certificate to trust, and goes by names as every other does.
-pub fn trusting(authority: &Path) -> Arc<ClientConfig> {
+/// A TLS client configuration that trusts one authority and verifies names.
+pub fn tls_config(authority: &Path) -> Arc<ClientConfig> {
     let certificate = CertificateDer::from_pem_file(authority).expect("a certificate");
     let mut roots = RootCertStore::empty();
     roots.add(certificate).expect("of an authority");
@@ -557,8 +567,8 @@ pub fn trusting(authority: &Path) -> Arc<ClientConfig> {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            for (at, name) in NAMES.iter().enumerate().take(self.members.len()) {
-                eprintln!("--- {name} said last:\n{}", self.last_words(at));
+            for (index, name) in NAMES.iter().enumerate().take(self.members.len()) {
+                eprintln!("--- {name} log ends with:\n{}", self.log_tail(index));
             }
             // Set HOLDFAST_TEST_KEEP=1 to keep the files for inspection.
             if std::env::var_os("HOLDFAST_TEST_KEEP").is_some() {

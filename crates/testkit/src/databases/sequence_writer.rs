@@ -18,7 +18,7 @@ const PAUSE: Duration = Duration::from_millis(15);
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a database may take to answer again.
-const SOON: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The client. It connects again after each failure, never repeats a number, and stops when it is dropped.
 pub struct Numbers {
@@ -52,7 +52,7 @@ impl Numbers {
         let (is_stopped, acknowledged, tally) = Default::default();
         let shared = Arc::new(Shared { host: Mutex::new(host.clone()), is_stopped, acknowledged, tally });
         let mut numbers = Self { database, shared: Arc::clone(&shared), writer: None };
-        numbers.ask("create table if not exists numbers (n bigint primary key, filler text)")?;
+        numbers.query("create table if not exists numbers (n bigint primary key, filler text)")?;
         numbers.writer = Some(thread::spawn(move || write(database, &shared)));
         numbers.wait_written(10)?;
         Ok(numbers)
@@ -64,10 +64,10 @@ impl Numbers {
     }
 
     /// Runs a statement on a new connection, again until it succeeds.
-    pub fn ask(&self, statement: &str) -> Outcome<Vec<String>> {
+    pub fn query(&self, statement: &str) -> Outcome<Vec<String>> {
         let mut last = String::new();
-        let rows = wait_for(&format!("{} to answer {statement}", self.database.name()), SOON, || {
-            let rows = self.shared.open(self.database).and_then(|mut open| open.ask(statement));
+        let rows = wait_for(&format!("{} to answer {statement}", self.database.name()), TIMEOUT, || {
+            let rows = self.shared.open(self.database).and_then(|mut open| open.query(statement));
             rows.map_err(|failure| last = failure.0).inspect_err(|()| thread::sleep(RETRY)).ok()
         });
         rows.map_err(|failure| Failure::new(failure, last))
@@ -78,7 +78,7 @@ impl Numbers {
         let written = || self.shared.acknowledged.lock().len();
         let wanted = written() + count;
         let what = format!("{} to take {count} numbers", self.database.name());
-        let waited = wait_for(&what, SOON, || (written() >= wanted).then_some(()));
+        let waited = wait_for(&what, TIMEOUT, || (written() >= wanted).then_some(()));
         waited.map_err(|failure| Failure(format!("{failure}: {:?}", self.shared.tally.lock().reasons)))
     }
 
@@ -96,9 +96,9 @@ impl Numbers {
     /// Checks that only numbers are missing that were acknowledged between these times, and forgets them. Returns how many.
     pub fn check_restored(&self, from_ms: u64, to_ms: u64) -> Outcome<usize> {
         let mut missing = self.shared.acknowledged.lock().clone();
-        let rows = self.ask("select n from numbers")?;
-        let found: BTreeSet<u64> = rows.iter().filter_map(|row| row.parse().ok()).collect();
-        missing.retain(|number, _| !found.contains(number));
+        let rows = self.query("select n from numbers")?;
+        let stored: BTreeSet<u64> = rows.iter().filter_map(|row| row.parse().ok()).collect();
+        missing.retain(|number, _| !stored.contains(number));
         let mut lost = missing.iter().filter(|(_, at)| !(from_ms..=to_ms).contains(at));
         if let Some((number, at)) = lost.next() {
             return Err(Failure(format!(
@@ -126,7 +126,7 @@ fn write(database: Database, shared: &Shared) {
         let reconnects = session.is_none();
         let open = session.take().map_or_else(|| shared.open(database), Ok);
         let statement = format!("insert into numbers values ({number}, '{number:0>100}')");
-        let written = open.and_then(|mut open| open.ask(&statement).map(|_| open));
+        let written = open.and_then(|mut open| open.query(&statement).map(|_| open));
         let mut tally = shared.tally.lock();
         tally.requests += 1;
         if reconnects || written.is_err() {

@@ -36,7 +36,7 @@ impl Session {
             Database::Sqlite => ("busybox", &["nc", &address, &port]),
         };
         let mut command = Command::new(program);
-        host.place(command.args(arguments));
+        host.run_here(command.args(arguments));
         Self::start(command).map_err(|error| Failure::new(format!("start {program}"), error))
     }
 
@@ -49,7 +49,7 @@ impl Session {
     }
 
     /// Runs a statement and returns its rows. When this succeeds, the database has acknowledged it.
-    pub fn ask(&mut self, statement: &str) -> Outcome<Vec<String>> {
+    pub fn query(&mut self, statement: &str) -> Outcome<Vec<String>> {
         let sent = self.stream.get_mut().write_all(format!("{statement};\nselect '{DONE}';\n").as_bytes());
         sent.map_err(|_| Failure("the connection has ended".into()))?;
         let mut rows = Vec::new();

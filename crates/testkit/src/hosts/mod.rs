@@ -20,7 +20,7 @@ pub use volumes::VolumeSite;
 
 use crate::{
     Answer, Cli, Disk, Failure, Outcome, Process, Running, Stamp, Target, clear_host, get_blocking,
-    net::{Host, Net, Way},
+    net::{Direction, Host, Net},
     wait_for,
 };
 use serde_json::Value;
@@ -36,9 +36,9 @@ use std::{
 /// The port of the API on host 0.
 const API_PORT: u16 = 7070;
 /// The pause between commands that poll, which cost more than most checks.
-const POLL: Duration = Duration::from_millis(150);
+const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// The timeout of a single request.
-const REQUEST: Duration = Duration::from_secs(6);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Hosts and a client on an isolated network. Dropping it removes all processes, mounts and namespaces.
 pub struct Hosts {
@@ -58,7 +58,7 @@ struct Machine {
 
 impl Hosts {
     /// The timeout for expected results.
-    pub const SOON: Duration = Duration::from_secs(60);
+    pub const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Creates the network of `count` hosts. Starts no process.
     pub fn new(binary: &Path, dir: &Path, count: usize) -> Outcome<Self> {
@@ -66,18 +66,18 @@ impl Hosts {
         let dir = dir.map_err(|error| Failure::new("make the directory of the hosts", error))?;
         let machines = (0..count).map(|_| Machine::default()).collect();
         let hosts = Self { binary: binary.to_owned(), dir, machines, net: Net::new(count + 1)? };
-        (0..count).try_for_each(|at| hosts.add_gateway(at))?;
+        (0..count).try_for_each(|index| hosts.add_gateway(index))?;
         Ok(hosts)
     }
 
     /// Adds flags to all later starts of a host: those of `up` on host 0, those of `join` on the others.
-    pub fn add_flags(&mut self, at: usize, flags: &[&str]) {
-        self.machines[at].flags.extend(flags.iter().map(ToString::to_string));
+    pub fn add_flags(&mut self, index: usize, flags: &[&str]) {
+        self.machines[index].flags.extend(flags.iter().map(ToString::to_string));
     }
 
     /// Puts the data directory of a host on a disk of its own, before its first start.
-    pub fn add_disk(&mut self, at: usize, mebibytes: u64) -> Outcome {
-        self.machines[at].disk = Some(Disk::new(&self.data(at), mebibytes)?);
+    pub fn add_disk(&mut self, index: usize, mebibytes: u64) -> Outcome {
+        self.machines[index].disk = Some(Disk::new(&self.data(index), mebibytes)?);
         Ok(())
     }
 
@@ -85,25 +85,25 @@ impl Hosts {
     ///
     /// # Panics
     /// It has none of its own.
-    pub fn disk(&self, at: usize) -> &Disk {
-        self.machines[at].disk.as_ref().expect("a disk was added")
+    pub fn disk(&self, index: usize) -> &Disk {
+        self.machines[index].disk.as_ref().expect("a disk was added")
     }
 
     /// Starts all hosts, and waits until the server has heard from each.
     pub fn start_all(&mut self) -> Outcome {
-        (0..self.count()).try_for_each(|at| self.start(at))?;
-        (0..self.count()).try_for_each(|at| self.wait_ready(at))
+        (0..self.count()).try_for_each(|index| self.start(index))?;
+        (0..self.count()).try_for_each(|index| self.wait_ready(index))
     }
 
     /// Starts a host, and boots it first if it is off. The first start enrols it; later ones need no server.
-    pub fn start(&mut self, at: usize) -> Outcome {
-        if std::mem::take(&mut self.machines[at].is_off) {
-            self.net.reboot(at)?;
-            self.add_gateway(at)?;
+    pub fn start(&mut self, index: usize) -> Outcome {
+        if std::mem::take(&mut self.machines[index].is_off) {
+            self.net.reboot(index)?;
+            self.add_gateway(index)?;
         }
-        let (name, identity) = (Self::name(at), self.data(at).join("node.toml"));
-        let mut command = self.program(at, &self.binary);
-        if at == 0 {
+        let (name, identity) = (Self::name(index), self.data(index).join("node.toml"));
+        let mut command = self.program(index, &self.binary);
+        if index == 0 {
             command.args(["up", "--listen", &format!("0.0.0.0:{API_PORT}"), "--acme-directory", "off"]);
         } else {
             command.args(["join", &self.url(), "--foreground"]);
@@ -111,19 +111,19 @@ impl Hosts {
                 command.args(["--token", &self.join_token()?]);
             }
         }
-        command.args(["--name", &name, "--data-dir"]).arg(self.data(at)).args(&self.machines[at].flags);
+        command.args(["--name", &name, "--data-dir"]).arg(self.data(index)).args(&self.machines[index].flags);
         let mut process = Process::start(&self.dir, &name, &mut command)?;
-        process.wait_until("its enrolment", Self::SOON, || {
+        process.wait_until("its enrolment", Self::TIMEOUT, || {
             (identity.exists() && self.context(0).exists()).then_some(())
         })?;
-        self.machines[at].process = Some(process);
+        self.machines[index].process = Some(process);
         Ok(())
     }
 
     /// Waits until each role of a host has acknowledged a plan.
-    pub fn wait_ready(&self, at: usize) -> Outcome {
-        self.wait(&format!("{} to be ready", Self::name(at)), || {
-            let node = self.node(at).ok()?;
+    pub fn wait_ready(&self, index: usize) -> Outcome {
+        self.wait(&format!("{} to be ready", Self::name(index)), || {
+            let node = self.node(index).ok()?;
             let field = |role: &Value| if role == "edge" { "edge_acknowledged" } else { "acknowledged" };
             node["roles"].as_array()?.iter().all(|role| node[field(role)].is_u64()).then_some(())
         })
@@ -131,19 +131,19 @@ impl Hosts {
 
     /// Cuts the power of a host: it drops all packets, and all its processes and containers are killed. Its files stay;
     /// on a disk of its own, only what was synced.
-    pub fn kill(&mut self, at: usize) -> Outcome {
+    pub fn kill(&mut self, index: usize) -> Outcome {
         // Silent first, so that no peer sees a connection close.
-        self.host(at).cut(Way::Both);
-        self.machines[at].is_off = true;
-        self.machines[at].disk.as_ref().map_or(Ok(()), Disk::cut_power)?;
-        self.clear(at)?;
-        self.machines[at].disk.as_ref().map_or(Ok(()), Disk::boot)
+        self.host(index).cut(Direction::Both);
+        self.machines[index].is_off = true;
+        self.machines[index].disk.as_ref().map_or(Ok(()), Disk::cut_power)?;
+        self.clear(index)?;
+        self.machines[index].disk.as_ref().map_or(Ok(()), Disk::boot)
     }
 
     /// Cuts the power of all hosts at the same time.
     pub fn kill_all(&mut self) -> Outcome {
-        (0..self.count()).for_each(|at| self.host(at).cut(Way::Both));
-        (0..self.count()).try_for_each(|at| self.kill(at))
+        (0..self.count()).for_each(|index| self.host(index).cut(Direction::Both));
+        (0..self.count()).try_for_each(|index| self.kill(index))
     }
 
     /// The number of hosts.
@@ -152,13 +152,13 @@ impl Hosts {
     }
 
     /// The name of a host's node: `h0`, `h1`, …
-    pub fn name(at: usize) -> String {
-        format!("h{at}")
+    pub fn name(index: usize) -> String {
+        format!("h{index}")
     }
 
     /// The network namespace of a host.
-    pub fn host(&self, at: usize) -> &Host {
-        self.net.host(at)
+    pub fn host(&self, index: usize) -> &Host {
+        self.net.host(index)
     }
 
     /// The network namespace of the client. Threads started [inside](Host::inside) it stay there.
@@ -172,8 +172,8 @@ impl Hosts {
     }
 
     /// The data directory of a host.
-    pub fn data(&self, at: usize) -> PathBuf {
-        self.dir.join(Self::name(at))
+    pub fn data(&self, index: usize) -> PathBuf {
+        self.dir.join(Self::name(index))
     }
 
     /// The URL of the API for other hosts. A join token has the fingerprint.
@@ -182,12 +182,12 @@ impl Hosts {
     }
 
     /// A command for a host, without `HOLDFAST_` variables of the caller. Only host 0 has the owner's context.
-    pub fn program(&self, at: usize, program: impl AsRef<OsStr>) -> Command {
+    pub fn program(&self, index: usize, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new(program);
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
             command.env_remove(name);
         }
-        self.host(at).place(command.current_dir(&self.dir).env("HOLDFAST_CONFIG", self.context(at)));
+        self.host(index).run_here(command.current_dir(&self.dir).env("HOLDFAST_CONFIG", self.context(index)));
         command
     }
 
@@ -216,8 +216,8 @@ impl Hosts {
     }
 
     /// The row of a host in `holdfast nodes list`.
-    pub fn node(&self, at: usize) -> Outcome<Value> {
-        let (rows, name) = (self.json(&["nodes", "list"])?, Self::name(at));
+    pub fn node(&self, index: usize) -> Outcome<Value> {
+        let (rows, name) = (self.json(&["nodes", "list"])?, Self::name(index));
         let row = rows.as_array().into_iter().flatten().find(|row| row["name"] == name.as_str());
         row.cloned().ok_or_else(|| Failure(format!("no node {name}")))
     }
@@ -228,29 +228,30 @@ impl Hosts {
     }
 
     /// The instances that run on a host, found in `/proc`.
-    pub fn running(&self, at: usize) -> Vec<Running> {
-        Running::find(&self.data(at).join("agent"))
+    pub fn running(&self, index: usize) -> Vec<Running> {
+        Running::find(&self.data(index).join("agent"))
     }
 
     /// Plain HTTP at a port of a host.
-    pub fn target(&self, at: usize, port: u16) -> Target {
-        Target { address: SocketAddr::from((self.host(at).address(), port)), tls: None }
+    pub fn target(&self, index: usize, port: u16) -> Target {
+        Target { address: SocketAddr::from((self.host(index).address(), port)), tls: None }
     }
 
     /// Requests a page from the client's machine.
     pub fn get(&self, target: &Target, path: &str) -> Outcome<Answer> {
-        self.client().inside(|| get_blocking(target, path, REQUEST))
+        self.client().inside(|| get_blocking(target, path, REQUEST_TIMEOUT))
     }
 
-    /// Waits until `fact` returns a value. The error has the nodes, the instances and the end of each log.
-    pub fn wait<T>(&self, what: &str, mut fact: impl FnMut() -> Option<T>) -> Outcome<T> {
+    /// Waits until `condition` returns a value. The error has the nodes, the instances and the end of each log.
+    pub fn wait<T>(&self, what: &str, mut condition: impl FnMut() -> Option<T>) -> Outcome<T> {
         let poll = || {
-            fact().or_else(|| {
-                std::thread::sleep(POLL);
+            condition().or_else(|| {
+                std::thread::sleep(POLL_INTERVAL);
                 None
             })
         };
-        wait_for(what, Self::SOON, poll).map_err(|failure| Failure(format!("{failure}\n{}", self.report())))
+        wait_for(what, Self::TIMEOUT, poll)
+            .map_err(|failure| Failure(format!("{failure}\n{}", self.report())))
     }
 
     /// The state of the cluster, for error messages.
@@ -258,31 +259,31 @@ impl Hosts {
         let lists = [&["nodes", "list"][..], &["ps", "--all"]];
         let lists = lists.iter().filter_map(|list| self.cli(list).ok()).map(|cli| cli.stdout + &cli.stderr);
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        let logs = processes.map(|process| format!("{}:\n{}", process.log().display(), process.last_words()));
+        let logs = processes.map(|process| format!("{}:\n{}", process.log().display(), process.log_tail()));
         lists.chain(logs).collect::<Vec<_>>().join("\n")
     }
 
-    fn context(&self, at: usize) -> PathBuf {
-        self.dir.join(format!("context-{}.toml", Self::name(at)))
+    fn context(&self, index: usize) -> PathBuf {
+        self.dir.join(format!("context-{}.toml", Self::name(index)))
     }
 
-    fn add_gateway(&self, at: usize) -> Outcome {
-        self.host(at).shell(&format!("ip route add default via {}", self.client().address())).map(drop)
+    fn add_gateway(&self, index: usize) -> Outcome {
+        self.host(index).shell(&format!("ip route add default via {}", self.client().address())).map(drop)
     }
 
     /// Removes everything of a host except its files.
-    fn clear(&mut self, at: usize) -> Outcome {
-        let links = self.host(at).shell("ip -brief link").unwrap_or_default();
-        crate::disk::thaw_below(&self.data(at));
+    fn clear(&mut self, index: usize) -> Outcome {
+        let links = self.host(index).shell("ip -brief link").unwrap_or_default();
+        crate::disk::thaw_below(&self.data(index));
         // The roles first, so that none restarts anything. Monitors later, because containers are found through them.
         let is_monitor = |process: &Stamp| {
             fs::read_to_string(format!("/proc/{}/comm", process.pid))
                 .is_ok_and(|name| name.trim() == "conmon")
         };
-        self.kill_processes(at, |process| !is_monitor(process))?;
-        let containers = clear_host(&self.data(at));
-        self.kill_processes(at, |_| true)?;
-        self.machines[at].process = None;
+        self.kill_processes(index, |process| !is_monitor(process))?;
+        let containers = clear_host(&self.data(index));
+        self.kill_processes(index, |_| true)?;
+        self.machines[index].process = None;
         // A reboot empties `/run`, which the hosts share.
         for tunnel in links.split_whitespace().filter(|name| name.starts_with("hfw")) {
             fs::remove_file(format!("/run/wireguard/{tunnel}.sock")).ok();
@@ -290,9 +291,9 @@ impl Hosts {
         containers
     }
 
-    fn kill_processes(&self, at: usize, is_victim: impl Fn(&Stamp) -> bool) -> Outcome {
-        wait_for("the processes of a host to end", Self::SOON, || {
-            let left: Vec<Stamp> = self.host(at).processes().into_iter().filter(&is_victim).collect();
+    fn kill_processes(&self, index: usize, is_victim: impl Fn(&Stamp) -> bool) -> Outcome {
+        wait_for("the processes of a host to end", Self::TIMEOUT, || {
+            let left: Vec<Stamp> = self.host(index).processes().into_iter().filter(&is_victim).collect();
             left.iter().for_each(|process| process.kill(libc::SIGKILL));
             left.is_empty().then_some(())
         })
@@ -304,8 +305,8 @@ impl Drop for Hosts {
         if std::thread::panicking() {
             eprintln!("{}", self.report());
         }
-        for at in 0..self.count() {
-            self.clear(at).ok();
+        for index in 0..self.count() {
+            self.clear(index).ok();
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The receiver drops the packets, so that the sender gets no error, as on a real network. The client is never cut off.
 
 use super::{API_PORT, Hosts};
-use crate::net::Way;
+use crate::net::Direction;
 
 /// The packets that a cut drops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,26 +17,28 @@ pub enum Traffic {
 }
 
 impl Hosts {
-    /// Drops traffic between a host and all others. `way` is seen from that host.
-    pub fn cut(&self, at: usize, traffic: Traffic, way: Way) {
-        for other in (0..self.count()).filter(|other| *other != at) {
-            self.cut_between(at, other, traffic, way);
+    /// Drops traffic between a host and all others. `direction` is seen from that host.
+    pub fn cut(&self, index: usize, traffic: Traffic, direction: Direction) {
+        for other in (0..self.count()).filter(|other| *other != index) {
+            self.cut_between(index, other, traffic, direction);
         }
     }
 
-    /// Drops traffic between two hosts. `way` is seen from the first.
-    pub fn cut_between(&self, at: usize, other: usize, traffic: Traffic, way: Way) {
-        if way != Way::Out {
-            self.drop_packets(other, at, traffic);
+    /// Drops traffic between two hosts. `direction` is seen from the first.
+    pub fn cut_between(&self, index: usize, other: usize, traffic: Traffic, direction: Direction) {
+        if direction != Direction::Out {
+            self.drop_packets(other, index, traffic);
         }
-        if way != Way::In {
-            self.drop_packets(at, other, traffic);
+        if direction != Direction::In {
+            self.drop_packets(index, other, traffic);
         }
     }
 
     /// Ends all cuts. Hosts that are off stay silent.
     pub fn heal(&self) {
-        (0..self.count()).filter(|at| !self.machines[*at].is_off).for_each(|at| self.host(at).heal());
+        (0..self.count())
+            .filter(|index| !self.machines[*index].is_off)
+            .for_each(|index| self.host(index).heal());
     }
 
     fn drop_packets(&self, from: usize, to: usize, traffic: Traffic) {

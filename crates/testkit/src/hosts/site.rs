@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 /// The server name of the TLS route.
 const HOST: &str = "demo.example";
 /// The interval between the requests of each client.
-const EVERY: Duration = Duration::from_millis(50);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Three hosts. Host 0 has the server, hosts 0 and 1 have an edge, and all have an agent unless their flags say otherwise.
 pub struct Site {
@@ -59,8 +59,8 @@ impl Site {
     /// The routes of the app at an edge.
     pub fn routes(&self, edge: usize) -> Outcome<[(&'static str, Target); 3]> {
         let tls = Target::tls(443, HOST, self.authority.der())?.tls;
-        let at = |port| self.hosts.target(edge, port);
-        Ok([("tls", Target { tls, ..at(443) }), ("tcp", at(Self::TCP_PORT)), ("http", at(80))])
+        let on = |port| self.hosts.target(edge, port);
+        Ok([("tls", Target { tls, ..on(443) }), ("tcp", on(Self::TCP_PORT)), ("http", on(80))])
     }
 
     /// Waits until every route answers at every edge.
@@ -80,7 +80,7 @@ impl Site {
     pub fn start_load(&mut self, path: &'static str) -> Outcome<Tally> {
         let start = |edge| {
             let routes = self.routes(edge)?;
-            self.hosts.client().inside(|| Load::light(&routes, path, EVERY))
+            self.hosts.client().inside(|| Load::light(&routes, path, REQUEST_INTERVAL))
         };
         let loads = Self::EDGES.into_iter().map(start).collect::<Outcome<_>>()?;
         Ok(std::mem::replace(&mut self.loads, loads).into_iter().map(Load::stop).sum())
@@ -117,34 +117,34 @@ impl Site {
 
     /// Waits for a new answer from each of these instances through an edge.
     pub fn wait_answers_from(&self, edge: usize, instances: &BTreeSet<String>) -> Outcome {
-        let before = self.load(edge).look();
+        let before = self.load(edge).peek();
         let waited = self.hosts.wait(&format!("answers from {instances:?} through edge {edge}"), || {
-            let now = self.load(edge).look();
+            let now = self.load(edge).peek();
             instances.iter().all(|id| now.answers_from(id) > before.answers_from(id)).then_some(())
         });
-        waited.map_err(|failure| Failure(format!("{failure}\n{:?}", self.load(edge).look().reasons)))
+        waited.map_err(|failure| Failure(format!("{failure}\n{:?}", self.load(edge).peek().reasons)))
     }
 
     /// Waits until the clients of an edge have made `requests` requests in a row without a failure.
     pub fn wait_steady(&self, edge: usize, requests: u64) -> Outcome {
         let load = self.load(edge);
-        let mut since = load.look();
+        let mut since = load.peek();
         let waited = self.hosts.wait(&format!("{requests} good requests in a row at edge {edge}"), || {
             // Requests that hang must end first.
             load.settle().ok()?;
-            let now = load.look();
+            let now = load.peek();
             if now.failed > since.failed {
                 since = now.clone();
             }
             (now.requests >= since.requests + requests).then_some(())
         });
-        waited.map_err(|failure| Failure(format!("{failure}\n{:?}", load.look().reasons)))
+        waited.map_err(|failure| Failure(format!("{failure}\n{:?}", load.peek().reasons)))
     }
 
     /// Waits until nothing runs on a host any more.
-    pub fn wait_empty(&self, at: usize) -> Outcome {
-        self.hosts.wait(&format!("the instances on host {at} to stop"), || {
-            self.hosts.running(at).is_empty().then_some(())
+    pub fn wait_empty(&self, index: usize) -> Outcome {
+        self.hosts.wait(&format!("the instances on host {index} to stop"), || {
+            self.hosts.running(index).is_empty().then_some(())
         })
     }
 
@@ -165,9 +165,9 @@ impl Site {
     }
 
     /// Waits until the node of a host has this state.
-    pub fn wait_state(&self, at: usize, state: &str) -> Outcome {
-        self.hosts.wait(&format!("host {at} to be {state}"), || {
-            (self.hosts.node(at).ok()?["state"] == state).then_some(())
+    pub fn wait_state(&self, index: usize, state: &str) -> Outcome {
+        self.hosts.wait(&format!("host {index} to be {state}"), || {
+            (self.hosts.node(index).ok()?["state"] == state).then_some(())
         })
     }
 

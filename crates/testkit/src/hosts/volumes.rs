@@ -23,7 +23,7 @@ impl VolumeSite {
     /// Starts `count` hosts with disks of their own, and sets a directory as the backup store.
     pub fn start(binary: &Path, dir: &Path, count: usize) -> Outcome<Self> {
         let mut hosts = Hosts::new(binary, dir, count)?;
-        (0..count).try_for_each(|at| hosts.add_disk(at, Self::DISK))?;
+        (0..count).try_for_each(|index| hosts.add_disk(index, Self::DISK))?;
         Self::start_on(hosts)
     }
 
@@ -31,7 +31,7 @@ impl VolumeSite {
     pub fn start_on(mut hosts: Hosts) -> Outcome<Self> {
         let count = hosts.count();
         hosts.add_flags(0, &["--node-lease", if count == 1 { "60s" } else { "6s" }]);
-        (1..count).for_each(|at| hosts.add_flags(at, &["--roles", "agent"]));
+        (1..count).for_each(|index| hosts.add_flags(index, &["--roles", "agent"]));
         hosts.start_all()?;
         let site = Self { hosts };
         site.run(&["nodes", "label", &Hosts::name(count - 1), "db=yes"])?;
@@ -175,7 +175,7 @@ impl VolumeSite {
             let variables = fs::read(format!("/proc/{}/environ", running.main().pid)).unwrap_or_default();
             variables.split(|byte| *byte == 0).any(|pair| pair == wanted.as_bytes())
         };
-        let on = |at| self.hosts.running(at).into_iter().map(move |running| (at, running));
+        let on = |index| self.hosts.running(index).into_iter().map(move |running| (index, running));
         (0..self.hosts.count()).flat_map(on).filter(is_of_app).collect()
     }
 
@@ -184,7 +184,7 @@ impl VolumeSite {
         let victims = self.hosts.wait(&format!("{app} to run"), || self.running(app).pop())?.1.processes;
         // The first process last: with it the others would end in the kernel's order.
         victims.iter().rev().for_each(|process| process.kill(libc::SIGKILL));
-        crate::wait_for("the killed processes to end", Hosts::SOON, || {
+        crate::wait_for("the killed processes to end", Hosts::TIMEOUT, || {
             victims.iter().all(|process| !process.runs()).then_some(())
         })
     }

@@ -20,15 +20,15 @@ const ALLOWED_ENVS: usize = 64;
 /// An invalid manifest.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{path}: {problem}")]
-pub struct Unsound {
+pub struct ValidationError {
     /// Where, as keys joined by dots: `processes.web.replicas`, `routes[1].process`.
     pub path: String,
     /// What is wrong, and what would be right.
     pub problem: String,
 }
 
-pub(super) fn unsound(path: impl Into<String>, problem: impl Into<String>) -> Result<(), Unsound> {
-    Err(Unsound { path: path.into(), problem: problem.into() })
+pub(super) fn invalid(path: impl Into<String>, problem: impl Into<String>) -> Result<(), ValidationError> {
+    Err(ValidationError { path: path.into(), problem: problem.into() })
 }
 
 impl Manifest {
@@ -36,64 +36,64 @@ impl Manifest {
     ///
     /// # Errors
     /// The first broken rule, with its place.
-    pub fn check(&self) -> Result<(), Unsound> {
+    pub fn check(&self) -> Result<(), ValidationError> {
         if self.schema != SCHEMA {
-            return unsound("schema", format!("is {}, and this Holdfast reads schema {SCHEMA}", self.schema));
+            return invalid("schema", format!("is {}, and this Holdfast reads schema {SCHEMA}", self.schema));
         }
         if self.image.reference.is_empty() || self.image.reference.len() > 512 {
-            return unsound("image.ref", "expected 1 to 512 characters");
+            return invalid("image.ref", "expected 1 to 512 characters");
         }
         if self.processes.is_empty() || self.processes.len() > PROCESSES {
-            return unsound("processes", format!("expected 1 to {} processes", PROCESSES));
+            return invalid("processes", format!("expected 1 to {} processes", PROCESSES));
         }
         self.processes.iter().try_for_each(|(name, process)| process.check(name))?;
         if self.routes.len() > limits::ROUTES {
-            return unsound("routes", format!("expected at most {} routes", limits::ROUTES));
+            return invalid("routes", format!("expected at most {} routes", limits::ROUTES));
         }
         let mut taken = BTreeSet::new();
-        for (place, route) in self.routes.iter().enumerate() {
-            self.check_route(&format!("routes[{place}]"), route)?;
+        for (index, route) in self.routes.iter().enumerate() {
+            self.check_route(&format!("routes[{index}]"), route)?;
             if !taken.insert(route.key()) {
-                return unsound(format!("routes[{place}]"), "duplicates an earlier route");
+                return invalid(format!("routes[{index}]"), "duplicates an earlier route");
             }
-            if self.routes[..place].iter().any(|other| other.host == route.host && other.mode != route.mode) {
-                return unsound(
-                    format!("routes[{place}].mode"),
+            if self.routes[..index].iter().any(|other| other.host == route.host && other.mode != route.mode) {
+                return invalid(
+                    format!("routes[{index}].mode"),
                     "an earlier route has this host in another mode",
                 );
             }
         }
         self.check_volumes()?;
         if self.secrets.required.len() > limits::SECRETS {
-            return unsound("secrets.required", format!("expected at most {} names", limits::SECRETS));
+            return invalid("secrets.required", format!("expected at most {} names", limits::SECRETS));
         }
         let named: BTreeSet<&NamespacePath> = self.config.namespaces.iter().collect();
         if named.len() < self.config.namespaces.len() || named.len() > NAMESPACES {
             let problem = format!("expected at most {} namespaces, each once", NAMESPACES);
-            return unsound("config.namespaces", problem);
+            return invalid("config.namespaces", problem);
         }
         if !(1000..=86_400_000).contains(&self.deploy.deadline.as_ms()) {
-            return unsound("deploy.deadline", "expected 1s to 1d");
+            return invalid("deploy.deadline", "expected 1s to 1d");
         }
         if !(1..=100).contains(&self.deploy.attempts) {
-            return unsound("deploy.attempts", "expected 1 to 100");
+            return invalid("deploy.attempts", "expected 1 to 100");
         }
         if self.deploy.settling() >= self.deploy.deadline {
             let problem =
                 format!("is {}, and the whole deploy may take {}", self.deploy.stable, self.deploy.deadline);
-            return unsound("deploy.stable", problem);
+            return invalid("deploy.stable", problem);
         }
         if self.network.allow_from.len() > ALLOWED_ENVS {
             let problem = format!("expected at most {} environments", ALLOWED_ENVS);
-            return unsound("network.allow_from", problem);
+            return invalid("network.allow_from", problem);
         }
         Ok(())
     }
 
-    fn check_route(&self, path: &str, route: &Route) -> Result<(), Unsound> {
+    fn check_route(&self, path: &str, route: &Route) -> Result<(), ValidationError> {
         let Some(process) = self.processes.get(&route.process) else {
             let known: Vec<&str> = self.processes.keys().map(Name::as_str).collect();
-            return unsound(
+            return invalid(
                 format!("{path}.process"),
                 format!("no process {:?}; available: {}", route.process, known.join(", ")),
             );
@@ -105,7 +105,7 @@ impl Manifest {
             } else {
                 format!("it has {}", known.join(", "))
             };
-            return unsound(
+            return invalid(
                 format!("{path}.port"),
                 format!("process {:?} has no port {:?}; {known}", route.process, route.port),
             );
@@ -115,30 +115,30 @@ impl Manifest {
 }
 
 impl Route {
-    fn check(&self, path: &str) -> Result<(), Unsound> {
+    fn check(&self, path: &str) -> Result<(), ValidationError> {
         let at = |key: &str| format!("{path}.{key}");
-        let Some(mode) = self.mode else { return unsound(at("mode"), "expected http, tls or tcp") };
+        let Some(mode) = self.mode else { return invalid(at("mode"), "expected http, tls or tcp") };
         match (mode, &self.host, self.listen) {
             (RouteMode::Tcp, _, None | Some(0)) => {
-                return unsound(at("listen"), "a tcp route needs the port to listen on");
+                return invalid(at("listen"), "a tcp route needs the port to listen on");
             }
             (RouteMode::Tcp, Some(_), _) => {
-                return unsound(at("host"), "a tcp route has no host name; remove it");
+                return invalid(at("host"), "a tcp route has no host name; remove it");
             }
             (RouteMode::Tcp, None, _) => {}
             (RouteMode::Tls, None, _) => {
-                return unsound(at("host"), "a tls route requires a host name");
+                return invalid(at("host"), "a tls route requires a host name");
             }
             (RouteMode::Http, None, _) => {
-                return unsound(at("host"), "an http route requires a host name");
+                return invalid(at("host"), "an http route requires a host name");
             }
-            (_, _, Some(_)) => return unsound(at("listen"), "only a tcp route has a port of its own"),
+            (_, _, Some(_)) => return invalid(at("listen"), "only a tcp route has a port of its own"),
             (_, Some(_), None) => {}
         }
         if mode == RouteMode::Http {
             if self.proxy_protocol != ProxyProtocol::Off {
                 let problem = "an http route sends the client's address in X-Forwarded-For; leave this out";
-                return unsound(at("proxy_protocol"), problem);
+                return invalid(at("proxy_protocol"), problem);
             }
             return self.http.check(&at("http"));
         }
@@ -148,14 +148,14 @@ impl Route {
             ("http", "these options", self.http != HttpOptions::default()),
         ];
         match http_only.into_iter().find(|(_, _, is_set)| *is_set) {
-            Some((key, what, _)) => unsound(at(key), format!("only a route with mode = \"http\" has {what}")),
+            Some((key, what, _)) => invalid(at(key), format!("only a route with mode = \"http\" has {what}")),
             None => Ok(()),
         }
     }
 }
 
 impl HttpOptions {
-    fn check(&self, path: &str) -> Result<(), Unsound> {
+    fn check(&self, path: &str) -> Result<(), ValidationError> {
         let waits = [
             ("timeout", self.timeout),
             ("client_timeout", self.client_timeout),
@@ -163,20 +163,20 @@ impl HttpOptions {
         ];
         let is_invalid = |(_, wait): &(_, DurationMs)| !(100..=7 * 86_400_000).contains(&wait.as_ms());
         if let Some((key, _)) = waits.into_iter().find(is_invalid) {
-            return unsound(format!("{path}.{key}"), "expected 100ms to 7d");
+            return invalid(format!("{path}.{key}"), "expected 100ms to 7d");
         }
         if self.max_connections == 0 {
-            return unsound(format!("{path}.max_connections"), "expected at least 1");
+            return invalid(format!("{path}.max_connections"), "expected at least 1");
         }
         Ok(())
     }
 }
 
 impl Process {
-    fn check(&self, name: &Name) -> Result<(), Unsound> {
+    fn check(&self, name: &Name) -> Result<(), ValidationError> {
         let at = |key: &str| format!("processes.{name}.{key}");
         if !(1..=limits::REPLICAS).contains(&self.replicas) {
-            return unsound(
+            return invalid(
                 at("replicas"),
                 format!(
                     "is {}; expected 1 to {} (to stop a process: holdfast scale {name}=0)",
@@ -186,13 +186,13 @@ impl Process {
             );
         }
         if self.memory < limits::MEMORY_MIN || self.memory > limits::MEMORY_MAX {
-            return unsound(
+            return invalid(
                 at("memory"),
                 format!("is {}; expected {} to {}", self.memory, limits::MEMORY_MIN, limits::MEMORY_MAX),
             );
         }
         if self.command.len() + self.args.len() > limits::ARGUMENTS || self.env.len() > limits::ARGUMENTS {
-            return unsound(
+            return invalid(
                 at("command"),
                 format!("expected at most {} arguments and as many variables", limits::ARGUMENTS),
             );
@@ -203,20 +203,20 @@ impl Process {
             ("args", self.args.iter().any(has_nul)),
             ("env", self.env.iter().any(|(key, value)| has_nul(key) || has_nul(value))),
         ];
-        if let Some((place, _)) = nul.into_iter().find(|(_, has_one)| *has_one) {
-            return unsound(at(place), "a NUL character cannot be passed to a program");
+        if let Some((key, _)) = nul.into_iter().find(|(_, has_one)| *has_one) {
+            return invalid(at(key), "a NUL character cannot be passed to a program");
         }
         if let Some(key) = self.env.keys().find(|key| key.is_empty() || key.contains('=')) {
-            return unsound(at("env"), format!("{key:?} cannot be the name of a variable"));
+            return invalid(at("env"), format!("{key:?} cannot be the name of a variable"));
         }
         if self.ports.len() > PORTS {
-            return unsound(at("ports"), format!("expected at most {} ports", PORTS));
+            return invalid(at("ports"), format!("expected at most {} ports", PORTS));
         }
         let mut names = BTreeSet::new();
-        for (place, port) in self.ports.iter().enumerate() {
+        for (index, port) in self.ports.iter().enumerate() {
             if port.port == 0 || !names.insert(&port.name) {
-                return unsound(
-                    at(&format!("ports[{place}]")),
+                return invalid(
+                    at(&format!("ports[{index}]")),
                     "expected a port from 1 to 65535 and a unique name",
                 );
             }
@@ -226,40 +226,40 @@ impl Process {
         }
         self.placement.check(&at("placement"))?;
         if self.unique && self.replicas > 1 {
-            return unsound(at("replicas"), "expected 0 or 1, because the process is unique");
+            return invalid(at("replicas"), "expected 0 or 1, because the process is unique");
         }
         if self.stop_grace.as_ms() > 3_600_000 {
-            return unsound(at("stop_grace"), "expected at most 1h");
+            return invalid(at("stop_grace"), "expected at most 1h");
         }
         if self.open_files.is_some_and(|count| !(64..=limits::OPEN_FILES_MAX).contains(&count)) {
-            return unsound(at("open_files"), format!("expected 64 to {}", limits::OPEN_FILES_MAX));
+            return invalid(at("open_files"), format!("expected 64 to {}", limits::OPEN_FILES_MAX));
         }
         if !(16..=PIDS_MAX).contains(&self.pids_limit) {
-            return unsound(at("pids_limit"), format!("expected 16 to {}", PIDS_MAX));
+            return invalid(at("pids_limit"), format!("expected 16 to {}", PIDS_MAX));
         }
         Ok(())
     }
 }
 
 impl Health {
-    fn check(&self, path: &str, ports: &BTreeSet<&Name>) -> Result<(), Unsound> {
+    fn check(&self, path: &str, ports: &BTreeSet<&Name>) -> Result<(), ValidationError> {
         let at = |key: &str| format!("{path}.{key}");
         match (&self.port, self.kind) {
             (Some(_), HealthKind::Exec) => {
-                return unsound(at("port"), "an exec probe has no port; remove it");
+                return invalid(at("port"), "an exec probe has no port; remove it");
             }
             (None, HealthKind::Exec) => {}
-            (None, _) => return unsound(path, "expected the name of the port to probe: port = \"http\""),
+            (None, _) => return invalid(path, "expected the name of the port to probe: port = \"http\""),
             (Some(port), _) if !ports.contains(port) => {
-                return unsound(at("port"), format!("the process has no port {port:?}"));
+                return invalid(at("port"), format!("the process has no port {port:?}"));
             }
             (Some(_), _) => {}
         }
         let is_http = self.kind == HealthKind::Http;
         match (&self.path, is_http) {
             (Some(path), true) if path.starts_with('/') && !path.contains(char::is_whitespace) => {}
-            (_, true) => return unsound(at("path"), "an http probe needs a path that begins with /"),
-            (Some(_), false) => return unsound(at("path"), "only an http probe has a path"),
+            (_, true) => return invalid(at("path"), "an http probe needs a path that begins with /"),
+            (Some(_), false) => return invalid(at("path"), "only an http probe has a path"),
             (None, false) => {}
         }
         let http_only = [
@@ -269,26 +269,26 @@ impl Health {
             ("status", self.status != Default::default()),
         ];
         if let Some((key, _)) = http_only.into_iter().find(|(_, is_set)| *is_set && !is_http) {
-            return unsound(at(key), format!("only an http probe has a {key}"));
+            return invalid(at(key), format!("only an http probe has a {key}"));
         }
         if let Some((name, _)) = self.headers.iter().find(|(name, value)| !is_header(name, value)) {
-            return unsound(at(&format!("headers.{name}")), "cannot be sent as an HTTP header");
+            return invalid(at(&format!("headers.{name}")), "cannot be sent as an HTTP header");
         }
         if self.host.as_deref().is_some_and(|host| host.is_empty() || !is_header("host", host)) {
-            return unsound(at("host"), "expected a host name with an optional port");
+            return invalid(at("host"), "expected a host name with an optional port");
         }
         match (self.command.is_empty(), self.kind == HealthKind::Exec) {
             (true, true) => {
-                return unsound(path, "an exec probe needs the program to run: command = [\"/bin/check\"]");
+                return invalid(path, "an exec probe needs the program to run: command = [\"/bin/check\"]");
             }
-            (false, false) => return unsound(at("command"), "only an exec probe has a command"),
+            (false, false) => return invalid(at("command"), "only an exec probe has a command"),
             _ => {}
         }
         if self.interval.as_ms() < 100 || self.timeout.as_ms() < 10 {
-            return unsound(path, "expected an interval of at least 100ms and a timeout of at least 10ms");
+            return invalid(path, "expected an interval of at least 100ms and a timeout of at least 10ms");
         }
         if self.grace.as_ms() == 0 {
-            return unsound(at("grace"), "expected the time allowed to become ready, as in \"10s\"");
+            return invalid(at("grace"), "expected the time allowed to become ready, as in \"10s\"");
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! Checks of `[[volumes]]`.
 
-use super::{BackupPolicy, Manifest, Unsound, Volume, check::unsound};
+use super::{BackupPolicy, Manifest, ValidationError, Volume, check::invalid};
 use crate::{ByteSize, DurationMs, Name, limits};
 
 /// The shortest time between two scheduled backups or verifications.
@@ -31,16 +31,16 @@ impl Manifest {
         self.volumes.iter().filter(move |volume| volume.process == *process)
     }
 
-    pub(super) fn check_volumes(&self) -> Result<(), Unsound> {
-        for (place, volume) in self.volumes.iter().enumerate() {
-            let at = |key: &str| format!("volumes[{place}].{key}");
+    pub(super) fn check_volumes(&self) -> Result<(), ValidationError> {
+        for (index, volume) in self.volumes.iter().enumerate() {
+            let at = |key: &str| format!("volumes[{index}].{key}");
             if !self.processes.contains_key(&volume.process) {
                 let known: Vec<&str> = self.processes.keys().map(Name::as_str).collect();
                 let problem = format!("no process {:?}; available: {}", volume.process, known.join(", "));
-                return unsound(at("process"), problem);
+                return invalid(at("process"), problem);
             }
-            volume.check(&format!("volumes[{place}]"))?;
-            let earlier = &self.volumes[..place];
+            volume.check(&format!("volumes[{index}]"))?;
+            let earlier = &self.volumes[..index];
             if let Some(other) = earlier.iter().find(|other| other.name == volume.name) {
                 let (name, process) = (&other.name, &other.process);
                 let problem = if *process == volume.process {
@@ -52,19 +52,19 @@ impl Manifest {
                         volume.process
                     )
                 };
-                return unsound(at("name"), problem);
+                return invalid(at("name"), problem);
             }
             let mut own = earlier.iter().filter(|other| other.process == volume.process);
             if own.clone().count() >= limits::PROCESS_VOLUMES {
                 let problem = format!("a process has at most {} volumes", limits::PROCESS_VOLUMES);
-                return unsound(at("process"), problem);
+                return invalid(at("process"), problem);
             }
             if let Some(other) = own.find(|other| Volume::overlap(&other.path, &volume.path)) {
                 let (name, path) = (&other.name, &other.path);
                 let problem = format!(
                     "volume {name} is at {path}, and one volume cannot be in another; choose a path beside it"
                 );
-                return unsound(at("path"), problem);
+                return invalid(at("path"), problem);
             }
         }
         Ok(())
@@ -117,18 +117,18 @@ impl Volume {
         (!owner.splitn(2, ':').all(is_valid)).then(|| problem.to_owned())
     }
 
-    fn check(&self, path: &str) -> Result<(), Unsound> {
+    fn check(&self, path: &str) -> Result<(), ValidationError> {
         let at = |key: &str| format!("{path}.{key}");
         if let Some(problem) = Self::path_problem(&self.path) {
-            return unsound(at("path"), problem);
+            return invalid(at("path"), problem);
         }
         if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&self.size) {
             let problem =
                 format!("is {}; expected {} to {}", self.size, limits::VOLUME_MIN, limits::VOLUME_MAX);
-            return unsound(at("size"), problem);
+            return invalid(at("size"), problem);
         }
         if let Some(problem) = self.owner.as_deref().and_then(Self::owner_problem) {
-            return unsound(at("owner"), problem);
+            return invalid(at("owner"), problem);
         }
         check_command(at("snapshot.before"), &self.snapshot.before)?;
         check_command(at("snapshot.after"), &self.snapshot.after)?;
@@ -137,38 +137,38 @@ impl Volume {
 }
 
 impl BackupPolicy {
-    fn check(&self, path: &str) -> Result<(), Unsound> {
+    fn check(&self, path: &str) -> Result<(), ValidationError> {
         let at = |key: &str| format!("{path}.{key}");
         for (key, interval) in [("every", self.every), ("verify_every", self.verify_interval())] {
             if !(VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
-                return unsound(
+                return invalid(
                     at(key),
                     format!("expected {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN),
                 );
             }
         }
         if !(1..=limits::VOLUME_BACKUPS).contains(&self.keep) {
-            return unsound(
+            return invalid(
                 at("keep"),
                 format!("is {}; expected 1 to {}", self.keep, limits::VOLUME_BACKUPS),
             );
         }
         if self.rate.is_some_and(|rate| rate < RATE_MIN) {
-            return unsound(at("rate"), format!("expected at least {RATE_MIN}; leave it out for no limit"));
+            return invalid(at("rate"), format!("expected at least {RATE_MIN}; leave it out for no limit"));
         }
         check_command(at("verify"), &self.verify)
     }
 }
 
-fn check_command(path: String, command: &[String]) -> Result<(), Unsound> {
+fn check_command(path: String, command: &[String]) -> Result<(), ValidationError> {
     if command.len() > limits::ARGUMENTS {
-        return unsound(path, format!("expected at most {} arguments", limits::ARGUMENTS));
+        return invalid(path, format!("expected at most {} arguments", limits::ARGUMENTS));
     }
     if command.iter().any(|word| word.contains('\0')) {
-        return unsound(path, "a NUL character cannot be passed to a program");
+        return invalid(path, "a NUL character cannot be passed to a program");
     }
     if command.first().is_some_and(String::is_empty) {
-        return unsound(path, "expected the program first, as in [\"/bin/sync\"]");
+        return invalid(path, "expected the program first, as in [\"/bin/sync\"]");
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Placement rules of a process.
 
-use super::{Unsound, is_default};
+use super::{ValidationError, is_default};
 use crate::{LabelValue, Labels, Name, limits};
 use serde::{Deserialize, Serialize};
 
@@ -44,15 +44,15 @@ impl Placement {
         self.missing_required(node).next().is_none()
     }
 
-    pub(super) fn check(&self, path: &str) -> Result<(), Unsound> {
+    pub(super) fn check(&self, path: &str) -> Result<(), ValidationError> {
         for (key, labels) in [("require", &self.require), ("prefer", &self.prefer)] {
             if labels.len() > limits::NODE_LABELS {
                 let problem = format!("expected at most {} labels", limits::NODE_LABELS);
-                return Err(Unsound { path: format!("{path}.{key}"), problem });
+                return Err(ValidationError { path: format!("{path}.{key}"), problem });
             }
         }
         match self.require.iter().find(|(name, _)| self.prefer.contains_key(*name)) {
-            Some((name, value)) => Err(Unsound {
+            Some((name, value)) => Err(ValidationError {
                 path: format!("{path}.prefer.{name}"),
                 problem: format!("has no effect, because {name}={value} is required; remove one of the two"),
             }),

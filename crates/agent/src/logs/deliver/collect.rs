@@ -2,9 +2,9 @@
 
 use super::{
     super::{
-        cursor::{Cursor, Step},
-        lines::{Joiner, Line},
-        store::{Listed, Position, Store, Writer, origin},
+        cursor::{Cursor, LogSource, Step},
+        lines::{Line, LineJoiner},
+        store::{ListedLog, Position, Store, Writer, origin},
     },
     Entry,
 };
@@ -106,7 +106,7 @@ impl Collector {
             (self.last.is_some_and(|last| (one.id, one.writer) <= last), one.id, one.writer)
         });
         let mut size = 0;
-        for Listed { id, writer, env, version } in listed {
+        for ListedLog { id, writer, env, version } in listed {
             let offset = offsets.of(writer).get(&id).copied().unwrap_or_default();
             if offset.done || env.is_none() && self.finished.get(&(id, writer)) == Some(&version) {
                 continue;
@@ -115,8 +115,8 @@ impl Collector {
                 break;
             }
             self.last = Some((id, writer));
-            match self.take((id, writer), env, offset.next, &mut batch) {
-                Ok(Taken { text, next, step }) => {
+            match self.take(id, writer, env, offset.next, &mut batch) {
+                Ok(ReadProgress { text, next, step }) => {
                     size += text;
                     let done = step == Step::Ended && env.is_some();
                     offsets.of(writer).insert(id, Offset { next, done });
@@ -136,17 +136,19 @@ impl Collector {
     /// Reads the share of one log, starting at `from`.
     fn take(
         &self,
-        (id, writer): (InstanceId, Writer),
+        id: InstanceId,
+        writer: Writer,
         env: Option<EnvId>,
         from: Position,
         batch: &mut Batch,
-    ) -> io::Result<Taken> {
-        let nothing = Taken { text: 0, next: from, step: Step::Idle };
+    ) -> io::Result<ReadProgress> {
+        let nothing = ReadProgress { text: 0, next: from, step: Step::Idle };
         let Some(log) = self.store.find(id, env) else { return Ok(nothing) };
         let Some(found) = origin(&log.dir) else { return Ok(nothing) };
         let (origin, is_gone) = (Arc::new(found), log.instance.is_none());
-        let mut cursor = Cursor::open((Arc::clone(&self.store), id, env), log.of(writer), from, None)?;
-        let mut joiner = Joiner::default();
+        let source = LogSource { store: Arc::clone(&self.store), id, env };
+        let mut cursor = Cursor::open(source, log.of(writer), from, None)?;
+        let mut joiner = LineJoiner::default();
         let entry = |line: Line| Entry { instance: id, origin: Arc::clone(&origin), line };
         if cursor.has_gap() {
             batch.gaps += 1;
@@ -169,13 +171,13 @@ impl Collector {
                 next = cursor.position();
             }
             if step != Step::More || text >= SHARE {
-                return Ok(Taken { text, next, step });
+                return Ok(ReadProgress { text, next, step });
             }
         }
     }
 }
 
-struct Taken {
+struct ReadProgress {
     text: usize,
     /// The position after it.
     next: Position,

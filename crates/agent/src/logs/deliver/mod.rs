@@ -88,13 +88,13 @@ pub(crate) async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Deliv
     let (sender, mut backoff) = (Sender::new(to.clone()), Backoff::link());
     loop {
         let collect = tokio::task::spawn_blocking(move || (collector.batch(), collector));
-        let Ok((batch, held)) = collect.await else { return };
-        collector = held;
+        let Ok((batch, returned)) = collect.await else { return };
+        collector = returned;
         if batch.entries.is_empty() && batch.offsets.is_none() {
             tokio::time::sleep(LOG_SIZE_CHECK_INTERVAL.into()).await;
             continue;
         }
-        while let Err(error) = send((&sender, &to), &batch.entries, &delivery).await {
+        while let Err(error) = send(&sender, &to, &batch.entries, &delivery).await {
             if delivery.stalled.load(Relaxed) == 0 {
                 tracing::warn!(to = %to, %error, "logs cannot be delivered; retrying");
                 delivery.stalled.store(SystemClock.now().as_ms(), Relaxed);
@@ -116,11 +116,7 @@ pub(crate) async fn deliver(store: Arc<Store>, dir: PathBuf, delivery: Arc<Deliv
 }
 
 /// Sends a batch. A batch that is refused is counted and skipped, so that the next ones can be delivered.
-async fn send(
-    (sender, to): (&Sender, &Receiver),
-    entries: &[Entry],
-    delivery: &Delivery,
-) -> Result<(), String> {
+async fn send(sender: &Sender, to: &Receiver, entries: &[Entry], delivery: &Delivery) -> Result<(), String> {
     if entries.is_empty() {
         return Ok(());
     }

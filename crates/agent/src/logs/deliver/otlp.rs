@@ -37,7 +37,8 @@ impl Otlp {
     /// Sends a batch. Returns the number of refused lines. Besides the temporary errors of the protocol, wrong credentials
     /// and paths are temporary too, because an operator can correct them.
     pub(super) async fn send(&self, host: &str, entries: &[Entry]) -> Result<u64, SendError> {
-        let temporary = |error: &dyn std::error::Error| SendError::Temporary(holdfast_egress::whole(error));
+        let temporary =
+            |error: &dyn std::error::Error| SendError::Temporary(holdfast_egress::error_chain(error));
         let request = self.http.request(Method::POST, self.url.clone(), None).await;
         let request = request
             .map_err(|error| temporary(&error))?

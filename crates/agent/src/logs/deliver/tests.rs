@@ -70,9 +70,9 @@ impl Drop for Rsyslog {
     }
 }
 
-async fn until(what: &str, fact: impl Fn() -> bool) {
+async fn until(what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
-    while !fact() {
+    while !condition() {
         assert!(start.elapsed() < Duration::from_secs(30), "never: {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -94,7 +94,7 @@ impl Relay {
             let is_forwarded = self.listening.lock().get(&key).is_some_and(|task| !task.is_finished());
             return Ok(if is_forwarded { YES } else { NO });
         };
-        let (process, listener) = (Process::held(process)?, std::net::TcpListener::from(listener));
+        let (process, listener) = (Process::from_pidfd(process)?, std::net::TcpListener::from(listener));
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
         let own = Arc::clone(self);

@@ -5,7 +5,7 @@ use crate::{
     dns::RESOLVER_UPSTREAM_TIMEOUT,
     host::preflight::Tools,
     instance::supervisor::add_one,
-    probe::{Namespace, Own},
+    probe::{InstanceAddresses, Namespace},
     process::helper::{Helper, is_same_program},
     runtime::monitor::Process,
 };
@@ -38,7 +38,7 @@ pub(crate) struct Target {
     /// Its first process. The caller ensures that the id is not reused.
     pub(crate) pid: i32,
     pub(crate) namespace: Namespace,
-    pub(crate) own: Own,
+    pub(crate) own: InstanceAddresses,
 }
 
 /// The relayed ports of each instance.

@@ -44,7 +44,7 @@ pub(super) struct Repository {
 }
 
 /// A backup that was made.
-struct Made {
+struct BackupOutcome {
     backup: Backup,
     listed: Vec<Backup>,
     /// Why the `after` command failed.
@@ -93,7 +93,7 @@ pub(super) async fn run(
         return Ok(());
     }
     volume.context.jobs.backups.add(made.as_ref().err());
-    let Made { backup, listed, warning, repository } = match made {
+    let BackupOutcome { backup, listed, warning, repository } = match made {
         Ok(made) => made,
         Err(error) => {
             tracing::warn!(volume = %volume.id, %error, "backup failed");
@@ -168,7 +168,7 @@ async fn back_up(
     volume: &Arc<Volume>,
     task: Option<u64>,
     cancel: &CancellationToken,
-) -> Result<Made, Failed> {
+) -> Result<BackupOutcome, Failed> {
     // A store that is not mounted looks empty. Only a user may decide that the backups in it are lost.
     let known =
         volume.record().report.backups.last().filter(|_| task.is_none()).map(|last| last.repository.clone());
@@ -212,7 +212,7 @@ async fn back_up(
     }
     let backup = backup?;
     let listed = repository.call(holdfast_restic::Repository::list).await?;
-    Ok(Made { backup, listed, warning: taken.after, repository })
+    Ok(BackupOutcome { backup, listed, warning: taken.after, repository })
 }
 
 /// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.

@@ -25,7 +25,7 @@ use holdfast_types::{
     DurationMs, Timestamp,
     volume::{BackupStore, Failure, Task, TaskResult, VolumePlan},
 };
-use schedule::{Facts, Job, NOW, Schedule};
+use schedule::{Job, NOW, Schedule, ScheduleInput};
 use serde::{Deserialize, Serialize};
 use std::{
     sync::{
@@ -54,7 +54,7 @@ const NODE_RESTORES: usize = 2;
 const POLL: Duration = Duration::from_millis(250);
 
 /// How long other volumes wait for one backup or verification. With a low rate or a slow store it can take days.
-const TURN: Duration = Duration::from_secs(600);
+const JOB_SLOT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The threads of backups, verifications and restores. They have a low priority for processor and disk, and share
 /// nothing with those that renew leases and run probes.
@@ -90,7 +90,7 @@ pub(crate) struct Shared {
 
 /// What the jobs of all volumes share.
 pub(crate) struct Node {
-    /// Held during a backup or verification, for at most [`TURN`].
+    /// Held during a backup or verification, for at most [`JOB_SLOT_TIMEOUT`].
     turn: Mutex<()>,
     /// Restores do not wait for backups: an app waits for them.
     restores: Semaphore,
@@ -256,10 +256,10 @@ async fn run_job(
     done
 }
 
-/// Runs a job to its end, and gives up its turn after [`TURN`].
+/// Runs a job to its end, and gives up its turn after [`JOB_SLOT_TIMEOUT`].
 async fn in_turn<T>(turn: impl Sized, job: impl Future<Output = T>) -> T {
     let mut job = std::pin::pin!(job);
-    if let Ok(done) = tokio::time::timeout(TURN, &mut job).await {
+    if let Ok(done) = tokio::time::timeout(JOB_SLOT_TIMEOUT, &mut job).await {
         return done;
     }
     drop(turn);
@@ -301,7 +301,7 @@ impl Planner {
         }
         let record = volume.record();
         let repository = self.store.as_ref().map(|store| BackupStore::repository(&store.url, volume.id));
-        let facts = Facts {
+        let facts = ScheduleInput {
             policy,
             report: &record.report,
             repository: repository.as_deref(),

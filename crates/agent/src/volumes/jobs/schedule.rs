@@ -43,7 +43,7 @@ pub(super) struct Attempts {
 
 /// What else the schedule depends on.
 #[derive(Clone, Copy)]
-pub(super) struct Facts<'a> {
+pub(super) struct ScheduleInput<'a> {
     pub(super) policy: &'a BackupPolicy,
     pub(super) report: &'a VolumeReport,
     /// The URL of the volume's repository, if a store is known.
@@ -70,7 +70,7 @@ impl Attempts {
 
 impl Schedule {
     /// The next job, and the time until it is due.
-    pub(super) fn next(&self, facts: Facts<'_>) -> Option<(Job, DurationMs)> {
+    pub(super) fn next(&self, facts: ScheduleInput<'_>) -> Option<(Job, DurationMs)> {
         let backup = self.next_backup(facts).map(|wait| (Job::Backup, wait));
         let verify = self.next_verification(facts).map(|wait| (Job::Verify, wait));
         // If both are due, a new backup is verified first: backups that take longer than their interval are always due.
@@ -82,7 +82,10 @@ impl Schedule {
         report.backups.last().is_some_and(|newest| Some(&newest.id) != self.verified.as_ref())
     }
 
-    fn next_backup(&self, Facts { policy, report, repository, now }: Facts<'_>) -> Option<DurationMs> {
+    fn next_backup(
+        &self,
+        ScheduleInput { policy, report, repository, now }: ScheduleInput<'_>,
+    ) -> Option<DurationMs> {
         let used_since = self.used_since?;
         if let Some(wait) = self.backup.retry(policy.every, now) {
             return Some(wait);
@@ -95,7 +98,10 @@ impl Schedule {
         Some(last.map_or(NOW, |last| remaining(last, policy.every, now)))
     }
 
-    fn next_verification(&self, Facts { policy, report, repository, now }: Facts<'_>) -> Option<DurationMs> {
+    fn next_verification(
+        &self,
+        ScheduleInput { policy, report, repository, now }: ScheduleInput<'_>,
+    ) -> Option<DurationMs> {
         let (newest, every) = (report.backups.last()?, policy.verify_interval());
         if repository.is_some_and(|url| url != newest.repository) {
             return None;
@@ -160,7 +166,7 @@ mod tests {
         /// The next job, and the seconds until it is due.
         fn next(&self) -> Option<(Job, u64)> {
             let (policy, report, repository) = (&self.policy, &self.report, Some(self.repository));
-            let next = self.schedule.next(Facts { policy, report, repository, now: at(self.now) });
+            let next = self.schedule.next(ScheduleInput { policy, report, repository, now: at(self.now) });
             next.map(|(job, wait)| (job, wait.as_ms() / 1000))
         }
 

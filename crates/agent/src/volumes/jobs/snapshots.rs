@@ -41,12 +41,12 @@ enum Purpose {
 }
 
 /// A snapshot that the pool has taken.
-pub(super) struct Taken {
+pub(super) struct TakenSnapshot {
     /// It holds all that was written before.
     pub(super) at: Timestamp,
     /// Why the `after` command failed. The snapshot is good all the same.
     pub(super) after: Option<Failed>,
-    pool: holdfast_pool::Taken,
+    pool: holdfast_pool::SnapshotStats,
 }
 
 /// Runs snapshot tasks, and deletes expired snapshots.
@@ -98,7 +98,7 @@ pub(crate) async fn snapshot_before_release(volume: &Arc<Volume>, release: u32) 
 }
 
 /// Takes the temporary snapshot that a backup reads.
-pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<Taken, Failed> {
+pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<TakenSnapshot, Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
     with_commands(volume, holdfast_pool::Snapshot::Backup).await
 }
@@ -147,8 +147,8 @@ async fn take(volume: &Arc<Volume>, task: u64) -> Result<(), Failed> {
     let number = begin(volume, Purpose::Task(task)).await?;
     let taken = with_commands(volume, holdfast_pool::Snapshot::Numbered(number)).await;
     let result = match &taken {
-        Ok(Taken { after: None, .. }) => TaskResult::Snapshot(number),
-        Ok(Taken { after: Some(error), .. }) => {
+        Ok(TakenSnapshot { after: None, .. }) => TaskResult::Snapshot(number),
+        Ok(TakenSnapshot { after: Some(error), .. }) => {
             TaskResult::Failed(Failed::from(format!("snapshot {number} was taken, but {error}")).text())
         }
         Err(error) => TaskResult::Failed(error.text()),
@@ -191,7 +191,7 @@ async fn begin(volume: &Arc<Volume>, purpose: Purpose) -> Result<u32, Failed> {
 }
 
 /// Adds the snapshot that was begun last to the report.
-fn add(record: &mut Record, number: u32, taken: &Taken) {
+fn add(record: &mut Record, number: u32, taken: &TakenSnapshot) {
     let before_release = match record.jobs.snapshots.unfinished.take() {
         Some(Purpose::BeforeRelease(release)) => Some(release),
         _ => None,
@@ -200,14 +200,18 @@ fn add(record: &mut Record, number: u32, taken: &Taken) {
     record.report.snapshots.push(Snapshot { number, at: taken.at, before_release, size, pause });
 }
 
-async fn freeze(volume: &Arc<Volume>, which: holdfast_pool::Snapshot) -> Result<Taken, Failed> {
+async fn freeze(volume: &Arc<Volume>, which: holdfast_pool::Snapshot) -> Result<TakenSnapshot, Failed> {
     let (own, at) = (Arc::clone(volume), SystemClock.now());
-    blocking(move || Ok(Taken { at, after: None, pool: own.context.pool.snapshot(own.id, which)? })).await
+    blocking(move || Ok(TakenSnapshot { at, after: None, pool: own.context.pool.snapshot(own.id, which)? }))
+        .await
 }
 
 /// Takes a snapshot between the app's commands. Without a running writer they are not needed.
-async fn with_commands(volume: &Arc<Volume>, which: holdfast_pool::Snapshot) -> Result<Taken, Failed> {
-    run_owed(volume).await;
+async fn with_commands(
+    volume: &Arc<Volume>,
+    which: holdfast_pool::Snapshot,
+) -> Result<TakenSnapshot, Failed> {
+    run_pending_after(volume).await;
     let Some(writer) = writer(volume) else { return freeze(volume, which).await };
     let policy = volume.plan.borrow().snapshot.clone();
     if !policy.after.is_empty() {
@@ -219,9 +223,9 @@ async fn with_commands(volume: &Arc<Volume>, which: holdfast_pool::Snapshot) -> 
         Err(error) => Err(format!("no snapshot was taken: {error}").into()),
     };
     let after = command(volume, writer, "after", &policy.after).await.err();
-    clear_owed(volume).await;
+    clear_pending_after(volume).await;
     match (taken, after) {
-        (Ok(taken), after) => Ok(Taken { after, ..taken }),
+        (Ok(taken), after) => Ok(TakenSnapshot { after, ..taken }),
         (Err(error), None) => Err(error),
         (Err(error), Some(after)) => Err(format!("{error}; then {after}").into()),
     }
@@ -241,7 +245,7 @@ async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[Strin
 }
 
 /// Runs the `after` command that a previous agent did not get to.
-async fn run_owed(volume: &Arc<Volume>) {
+async fn run_pending_after(volume: &Arc<Volume>) {
     let Some((writer, words)) = volume.record().jobs.snapshots.owed.clone() else { return };
     // That agent's `before` command may still run, and must not end last.
     let ended = async {
@@ -253,10 +257,10 @@ async fn run_owed(volume: &Arc<Volume>) {
     if let Err(error) = command(volume, writer, "after", &words).await {
         tracing::warn!(volume = %volume.id, %error, "after an interrupted snapshot");
     }
-    clear_owed(volume).await;
+    clear_pending_after(volume).await;
 }
 
-async fn clear_owed(volume: &Arc<Volume>) {
+async fn clear_pending_after(volume: &Arc<Volume>) {
     if let Err(error) = volume.update(|record| record.jobs.snapshots.owed = None).await {
         tracing::warn!(volume = %volume.id, %error, "the command after a snapshot will run once more");
     }
@@ -265,7 +269,7 @@ async fn clear_owed(volume: &Arc<Volume>) {
 /// Completes what was interrupted.
 async fn recover(volume: &Arc<Volume>) -> Result<(), Failed> {
     let _lock = volume.jobs.snapshots.lock().await;
-    run_owed(volume).await;
+    run_pending_after(volume).await;
     reconcile(volume).await
 }
 

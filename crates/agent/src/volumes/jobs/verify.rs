@@ -34,7 +34,7 @@ struct Findings {
     /// It has this even if the app's command could not run.
     proof: Option<Proof>,
     /// The damage that it met has also hit the newest of the earlier proven backups.
-    are_proofs_void: bool,
+    invalidates_all: bool,
 }
 
 /// Verifies the newest backup and records how that ended, unless it was cancelled.
@@ -80,10 +80,10 @@ fn conclude(record: &mut Record, started: Timestamp, findings: Findings, failed:
         (&mut record.report, &mut record.jobs.schedule, &mut record.jobs.repository);
     report.verify_failure = failed.map(Failed::report);
     // A repository that cannot be opened for damage has no good backup.
-    let is_concerned = |backup: &&mut Backup| {
-        findings.are_proofs_void || findings.backup.as_ref().is_none_or(|id| *id == backup.id)
+    let is_affected = |backup: &&mut Backup| {
+        findings.invalidates_all || findings.backup.as_ref().is_none_or(|id| *id == backup.id)
     };
-    for backup in report.backups.iter_mut().filter(is_concerned) {
+    for backup in report.backups.iter_mut().filter(is_affected) {
         backup.proof = match failed {
             None => findings.proof,
             Some(Failed::Other(_)) => {
@@ -138,7 +138,7 @@ async fn verify(
         let is_proven = |other: &&Backup| other.proof.is_some() && other.id != backup.id;
         if let Some(proven) = record.report.backups.iter().rfind(is_proven) {
             let filled = fill(volume, &repository, proven, aside, "verifying an earlier backup").await;
-            findings.are_proofs_void = matches!(filled, Err(Failed::Repository(_)));
+            findings.invalidates_all = matches!(filled, Err(Failed::Repository(_)));
         }
     }
     filled?;

@@ -134,28 +134,28 @@ fn values_query(url: &PageUrl) -> String {
 }
 
 async fn search(page: &PageContext) -> ApiResult<Markup> {
-    let found = page.get(&routes::ALL_VALUES, &[], &values_query(&page.url)).await?;
-    Ok(render_search(&page.url, &found))
+    let results = page.get(&routes::ALL_VALUES, &[], &values_query(&page.url)).await?;
+    Ok(render_search(&page.url, &results))
 }
 
-fn render_search(url: &PageUrl, found: &Page<ValueRow>) -> Markup {
+fn render_search(url: &PageUrl, results: &Page<ValueRow>) -> Markup {
     let options = ["search", "tag"].map(|name| match url.param(name) {
         text if text.is_empty() => text,
         text => format!(" --{name} {}", quoted(&text)),
     });
-    let empty = if found.next.is_some() { "none so far" } else { "none; secrets are not searched" };
+    let empty = if results.next.is_some() { "none so far" } else { "none; secrets are not searched" };
     html! {
         h1 { "Search results" }
         (search_form("/config", "Search keys, descriptions and values of all namespaces", &url.param("search")))
         @if !url.param("tag").is_empty() { p { "Values with the tag " strong { "#" (url.param("tag")) } } }
-        (table("found", "Values", empty, &found.rows, &[
+        (table("found", "Values", empty, &results.rows, &[
             ("Key", &|row: &ValueRow| key_link(&row.from, row.key.as_str())),
             ("Namespace", &|row| namespace_link(&row.from)),
             ("Value", &|row| html! { code { (Side::from(row).short()) } }),
             ("Type", &|row| html! { (row.kind) }),
             ("Description", &|row| description(row, "/config")),
         ]))
-        @if let Some(next) = &found.next { p { a href=(url.with("cursor", next)) { "Next page" } } }
+        @if let Some(next) = &results.next { p { a href=(url.with("cursor", next)) { "Next page" } } }
         p { a href="/config" { "All namespaces" } }
         (components::command(&format!("holdfast config list{}", options.concat())))
     }
@@ -169,8 +169,8 @@ fn description(row: &ValueRow, url: &str) -> Markup {
     }
 }
 
-struct Namespace {
-    about: NamespaceRow,
+struct PageData {
+    namespace: NamespaceRow,
     values: Page<ValueRow>,
     releases: Page<PublicationRow>,
     changes: Page<ChangeRow>,
@@ -179,24 +179,24 @@ struct Namespace {
 
 /// `GET /config/{namespace}`
 pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Response {
-    let content = collect(&page, &path).await.map(|found| {
-        let newest = found.about.release;
-        let releases = found.releases.rows.iter().filter(|row| row.release < newest);
+    let content = collect(&page, &path).await.map(|data| {
+        let newest = data.namespace.release;
+        let releases = data.releases.rows.iter().filter(|row| row.release < newest);
         let releases = releases.map(|row| (row.release, format!("release {}: {}", row.release, row.note)));
-        let forms = Forms::default().hidden("namespace", &found.about.path).choices("release", releases);
+        let forms = Forms::default().hidden("namespace", &data.namespace.path).choices("release", releases);
         html! {
-            (render(&found, &page.url, page.now))
-            (forms.show(&page, values::actions(&found.about).chain(ACTIONS)))
+            (render(&data, &page.url, page.now))
+            (forms.show(&page, values::actions(&data.namespace).chain(ACTIONS)))
         }
     });
     page.render(&path, Refresh::OnEvents, content)
 }
 
-async fn collect(page: &PageContext, path: &str) -> ApiResult<Namespace> {
+async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
     let releases = query(&[("limit", &10), ("cursor", &page.url.param(OLDER))]);
     let changes = query(&[("open", &true), ("namespace", &path)]);
-    Ok(Namespace {
-        about: page.get(&routes::NAMESPACE, &[path], "").await?,
+    Ok(PageData {
+        namespace: page.get(&routes::NAMESPACE, &[path], "").await?,
         values: page.get(&routes::VALUES, &[path], &values_query(&page.url)).await?,
         releases: page.get(&routes::PUBLICATIONS, &[path], &releases).await?,
         changes: page.get(&routes::CHANGES, &[], &changes).await?,
@@ -204,38 +204,38 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<Namespace> {
     })
 }
 
-fn render(found: &Namespace, url: &PageUrl, now: Timestamp) -> Markup {
-    let about = &found.about;
-    let path = namespace_url(&about.path);
+fn render(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
+    let namespace = &data.namespace;
+    let path = namespace_url(&namespace.path);
     html! {
-        h1 { (about.path) }
-        @if !about.description.is_empty() { p { (about.description) } }
+        h1 { (namespace.path) }
+        @if !namespace.description.is_empty() { p { (namespace.description) } }
         dl #about data-renewed {
             dt { "Inherits from" }
-            dd { @match &about.inherits { Some(path) => (namespace_link(path)), None => "nothing" } }
-            dt { "Values are written" } dd { (about.effective.written()) }
-            dt { "Writers" } dd { (names(about.effective.writers.as_ref())) }
-            @if about.effective.direct != Some(true) { dt { "Reviewers" } dd { (reviewers(about)) } }
+            dd { @match &namespace.inherits { Some(path) => (namespace_link(path)), None => "nothing" } }
+            dt { "Values are written" } dd { (namespace.effective.written()) }
+            dt { "Writers" } dd { (names(namespace.effective.writers.as_ref())) }
+            @if namespace.effective.direct != Some(true) { dt { "Reviewers" } dd { (reviewers(namespace)) } }
             dt { "Rollout" }
-            dd { a href={ (path) "/rollout" } { @match &found.rollout.rollout {
+            dd { a href={ (path) "/rollout" } { @match &data.rollout.rollout {
                 Some(row) => { "release " (row.release) " is in stage " (row.stage) " of " (row.stages.len()) }
-                None if found.rollout.stages.is_empty() => "to all clients at once",
-                None => { "in stages: " (found.rollout.stages) }
+                None if data.rollout.stages.is_empty() => "to all clients at once",
+                None => { "in stages: " (data.rollout.stages) }
             } } }
             dt { "Schema" }
-            dd { @match &about.schema_of { Some(path) => { "of " (namespace_link(path)) }, None => "none" } }
+            dd { @match &namespace.schema_of { Some(path) => { "of " (namespace_link(path)) }, None => "none" } }
             dt { "Rules" } dd { a href={ (path) "/rules" } { "all rules and their origin" } }
         }
-        (changes_table("open", "Open changes", &found.changes.rows, now))
+        (changes_table("open", "Open changes", &data.changes.rows, now))
         (search_form(&path, "Search keys, descriptions and values", &url.param("search")))
-        (values(found, url))
-        (releases(found, url, now))
+        (values(data, url))
+        (releases(data, url, now))
     }
 }
 
-pub(super) fn reviewers(about: &NamespaceRow) -> String {
-    let others = if about.effective.four_eyes == Some(true) { "; not the author" } else { "" };
-    format!("{}{others}", names(about.effective.reviewers.as_ref()))
+pub(super) fn reviewers(namespace: &NamespaceRow) -> String {
+    let others = if namespace.effective.four_eyes == Some(true) { "; not the author" } else { "" };
+    format!("{}{others}", names(namespace.effective.reviewers.as_ref()))
 }
 
 /// The roles and users of a rule.
@@ -245,14 +245,14 @@ pub(super) fn names(reviewers: Option<&ReviewersBody>) -> String {
     roles.chain(reviewers.people.iter().map(ToString::to_string)).collect::<Vec<_>>().join(", ")
 }
 
-fn values(found: &Namespace, url: &PageUrl) -> Markup {
-    let (path, tag) = (&found.about.path, url.param("tag"));
-    let empty = if found.values.next.is_some() { "none so far" } else { "none" };
+fn values(data: &PageData, url: &PageUrl) -> Markup {
+    let (path, tag) = (&data.namespace.path, url.param("tag"));
+    let empty = if data.values.next.is_some() { "none so far" } else { "none" };
     html! {
         @if !tag.is_empty() {
             p { "Values with the tag " strong { "#" (tag) } ". " a href=(namespace_url(path)) { "Show all" } }
         }
-        (table("values", "Values", empty, &found.values.rows, &[
+        (table("values", "Values", empty, &data.values.rows, &[
             ("Key", &|row: &ValueRow| key_link(path, row.key.as_str())),
             ("Value", &|row| html! { code { (Side::from(row).short()) } }),
             ("Type", &|row| html! { (row.kind) }),
@@ -263,14 +263,14 @@ fn values(found: &Namespace, url: &PageUrl) -> Markup {
             ("Version", &|row| html! { (row.version) }),
             ("Description", &|row| description(row, &namespace_url(path))),
         ]))
-        @if let Some(next) = &found.values.next { p { a href=(url.with("cursor", next)) { "Next page" } } }
+        @if let Some(next) = &data.values.next { p { a href=(url.with("cursor", next)) { "Next page" } } }
     }
 }
 
-fn releases(found: &Namespace, url: &PageUrl, now: Timestamp) -> Markup {
-    let (path, newest) = (namespace_url(&found.about.path), found.about.release);
+fn releases(data: &PageData, url: &PageUrl, now: Timestamp) -> Markup {
+    let (path, newest) = (namespace_url(&data.namespace.path), data.namespace.release);
     html! {
-        (table("releases", "Releases, newest first", "none yet", &found.releases.rows, &[
+        (table("releases", "Releases, newest first", "none yet", &data.releases.rows, &[
             ("Release", &|row: &PublicationRow| html! {
                 a href={ (path) "/compare?to=" (row.release) } { "release " (row.release) }
             }),
@@ -286,7 +286,7 @@ fn releases(found: &Namespace, url: &PageUrl, now: Timestamp) -> Markup {
                 }
             }),
         ]))
-        @if let Some(next) = &found.releases.next {
+        @if let Some(next) = &data.releases.next {
             p { a href={ (url.with(OLDER, next)) "#releases" } { "Older releases" } }
         }
     }

@@ -87,7 +87,7 @@ pub(crate) static ACTIONS: &[Action] = &[
         }),
 ];
 
-struct Found {
+struct PageData {
     path: NamespacePath,
     answer: RolloutAnswer,
     clients: Page<ClientRow>,
@@ -96,10 +96,9 @@ struct Found {
 
 /// `GET /config/{namespace}/rollout`
 pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Response {
-    let content = collect(&page, &path).await.map(|found| {
-        let rollout = found.answer.rollout.as_ref();
-        let mut forms =
-            Forms::default().hidden("namespace", &found.path).value("stages", &found.answer.stages);
+    let content = collect(&page, &path).await.map(|data| {
+        let rollout = data.answer.rollout.as_ref();
+        let mut forms = Forms::default().hidden("namespace", &data.path).value("stages", &data.answer.stages);
         if let Some(row) = rollout {
             forms = forms.hidden("release", row.release).hidden("stage", row.stage);
         }
@@ -111,16 +110,16 @@ pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Respons
             _ => paused.is_some(),
         });
         html! {
-            (render(&found))
-            (next_page(&page, found.clients.next.as_deref()))
+            (render(&data))
+            (next_page(&page, data.clients.next.as_deref()))
             (forms.show(&page, actions))
         }
     });
     page.render("Rollout", Refresh::OnEventsAndTimer, content)
 }
 
-async fn collect(page: &PageContext, path: &str) -> ApiResult<Found> {
-    Ok(Found {
+async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
+    Ok(PageData {
         path: page.get(&routes::NAMESPACE, &[path], "").await?.path,
         answer: page.get(&routes::CONFIG_ROLLOUT, &[path], "").await?,
         clients: page.list(&routes::CONFIG_CLIENTS, &[path]).await?,
@@ -128,13 +127,13 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<Found> {
     })
 }
 
-fn render(found: &Found) -> Markup {
-    let (stages, totals) = (&found.answer.stages, ClientRow::totals(&found.clients.rows));
+fn render(data: &PageData) -> Markup {
+    let (stages, totals) = (&data.answer.stages, ClientRow::totals(&data.clients.rows));
     html! {
-        h1 { "Rollout of " (namespace_link(&found.path)) }
+        h1 { "Rollout of " (namespace_link(&data.path)) }
         section #rollout data-renewed aria-label="Rollout" {
-            @match &found.answer.rollout {
-                Some(row) => (rollout(row, &found.path, found.now)),
+            @match &data.answer.rollout {
+                Some(row) => (rollout(row, &data.path, data.now)),
                 None => p { "No rollout in progress: all clients get the newest release." },
             }
             p .note {
@@ -142,7 +141,7 @@ fn render(found: &Found) -> Markup {
                 @if stages.is_empty() { "to all clients at once." } @else { "in stages: " code { (stages) } }
             }
         }
-        (table("clients", "Clients", "none: clients are listed if they watch with a name", &found.clients.rows, &[
+        (table("clients", "Clients", "none: clients are listed if they watch with a name", &data.clients.rows, &[
             ("Client", &|row: &ClientRow| html! { (row.client) }),
             ("Namespace", &|row| namespace_link(&row.namespace)),
             ("Release", &|row| html! { "release " (row.release) }),
@@ -153,7 +152,7 @@ fn render(found: &Found) -> Markup {
             ("Last report", &|row| html! { (components::span(row.age_ms)) " ago" }),
         ]))
         div #totals data-renewed { @if !totals.is_empty() { p { "Total: " (totals.join("; ")) } } }
-        (components::command(&format!("holdfast config rollout show {}", found.path)))
+        (components::command(&format!("holdfast config rollout show {}", data.path)))
     }
 }
 
@@ -171,20 +170,20 @@ fn rollout(row: &RolloutRow, path: &NamespacePath, now: Timestamp) -> Markup {
                 (None, None) => "manually",
             } }
             dt { "Keys" }
-            dd { @for (nth, key) in row.keys.iter().enumerate() {
-                @if nth > 0 { ", " }
+            dd { @for (index, key) in row.keys.iter().enumerate() {
+                @if index > 0 { ", " }
                 (key_link(path, key.as_str()))
             } }
         }
         (table("", "Stages", "none", &stages, &[
-            ("Stage", &|(nth, _): &(usize, &StageRow)| html! { "stage " (nth) }),
+            ("Stage", &|(index, _): &(usize, &StageRow)| html! { "stage " (index) }),
             ("Clients", &|(_, stage)| {
                 let names: Vec<&str> = stage.clients.iter().map(|client| client.as_str()).collect();
                 or_dash((!names.is_empty()).then(|| names.join(", ")))
             }),
             ("Share of all clients", &|(_, stage)| html! { (stage.percent) "%" }),
             ("Duration", &|(_, stage)| stage.bake.map_or_else(|| html! { "until continued" }, |bake| html! { (bake) })),
-            ("State", &|(nth, _)| html! { @match nth.cmp(&usize::from(row.stage)) {
+            ("State", &|(index, _)| html! { @match index.cmp(&usize::from(row.stage)) {
                 Ordering::Less => "done",
                 Ordering::Equal => strong { "current" },
                 Ordering::Greater => "pending",
@@ -236,13 +235,13 @@ mod tests {
             "by": by, "keys": ["db/pool"], "begun": 9 } });
         let client = json!({ "client": "web-7", "namespace": "shop/eu", "release": 4, "wanted": 5, "event": 9,
             "trouble": "<slow>", "age_ms": 3000 });
-        let found = Found {
+        let data = PageData {
             path: "shop".parse().expect("a path"),
             answer: serde_json::from_value(answer).expect("an answer"),
             clients: serde_json::from_value(json!({ "rows": [client] })).expect("clients"),
             now: Timestamp::from_ms(2000),
         };
-        let text = render(&found).into_string();
+        let text = render(&data).into_string();
         for part in [
             "<strong>release 5</strong>",
             "before: release 4",

@@ -130,8 +130,8 @@ fn settings(form: &FormData) -> [(String, Value); 7] {
     .map(|(name, value)| (name.to_owned(), value))
 }
 
-struct Found {
-    about: NamespaceRow,
+struct PageData {
+    namespace: NamespaceRow,
     /// The namespaces that it inherits from, the nearest first.
     parents: Vec<NamespaceRow>,
     schema: SchemaAnswer,
@@ -140,16 +140,16 @@ struct Found {
 
 /// `GET /config/{namespace}/rules`
 pub(crate) async fn show(page: PageContext, Path(path): Path<String>) -> Response {
-    let content = collect(&page, &path).await.map(|found| {
+    let content = collect(&page, &path).await.map(|data| {
         let stages = rollouts::ACTIONS.iter().filter(|action| action.key == "set-stages");
-        html! { (render(&found)) (forms(&found).show(&page, ACTIONS.iter().chain(stages))) }
+        html! { (render(&data)) (forms(&data).show(&page, ACTIONS.iter().chain(stages))) }
     });
     page.render("Rules", Refresh::OnEvents, content)
 }
 
-async fn collect(page: &PageContext, path: &str) -> ApiResult<Found> {
-    let about = page.get(&routes::NAMESPACE, &[path], "").await?;
-    let (mut parents, mut next) = (Vec::<NamespaceRow>::new(), about.inherits.clone());
+async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
+    let namespace = page.get(&routes::NAMESPACE, &[path], "").await?;
+    let (mut parents, mut next) = (Vec::<NamespaceRow>::new(), namespace.inherits.clone());
     while let Some(path) = next.take().filter(|_| parents.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX) {
         let row = page.get(&routes::NAMESPACE, &[path.as_str()], "").await?;
         next = row.inherits.clone();
@@ -157,28 +157,28 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<Found> {
     }
     let schema = page.get(&routes::NAMESPACE_SCHEMA, &[path], "").await?;
     let rollout = page.get(&routes::CONFIG_ROLLOUT, &[path], "").await?;
-    Ok(Found { about, parents, schema, rollout })
+    Ok(PageData { namespace, parents, schema, rollout })
 }
 
-fn render(found: &Found) -> Markup {
-    let (about, stages) = (&found.about, &found.rollout.stages);
+fn render(data: &PageData) -> Markup {
+    let (namespace, stages) = (&data.namespace, &data.rollout.stages);
     html! {
-        h1 { "Rules of " a href=(namespace_url(&about.path)) { (about.path) } }
+        h1 { "Rules of " a href=(namespace_url(&namespace.path)) { (namespace.path) } }
         dl #about data-renewed {
             dt { "Inherits from" }
-            dd { @match &about.inherits { Some(path) => (rules_link(path)), None => "nothing" } }
+            dd { @match &namespace.inherits { Some(path) => (rules_link(path)), None => "nothing" } }
             dt { "Rollout" }
             dd { @if stages.is_empty() { "to all clients at once" } @else { "in stages: " code { (stages) } } }
         }
-        (rules_table(found))
+        (rules_table(data))
         section #schema data-renewed aria-labelledby="schema-heading" {
             h2 #schema-heading { "Schema" }
-            @match &found.schema.of {
-                Some(of) => { p { "Defined in " (rules_link(of)) ":" } pre tabindex="0" { (pretty(&found.schema)) } }
+            @match &data.schema.of {
+                Some(of) => { p { "Defined in " (rules_link(of)) ":" } pre tabindex="0" { (pretty(&data.schema)) } }
                 None => p { "None: all values are allowed." },
             }
         }
-        (components::command(&format!("holdfast config namespaces show {}", about.path)))
+        (components::command(&format!("holdfast config namespaces show {}", namespace.path)))
     }
 }
 
@@ -191,16 +191,16 @@ fn pretty(answer: &SchemaAnswer) -> String {
 }
 
 /// The rules in effect, each with the nearest namespace that sets it.
-fn rules_table(found: &Found) -> Markup {
-    let (about, rules) = (&found.about, &found.about.effective);
+fn rules_table(data: &PageData) -> Markup {
+    let (namespace, rules) = (&data.namespace, &data.namespace.effective);
     let needs_review =
         |own: &NamespaceSettings| own.approvals.is_some_and(|count| count > 0) || own.four_eyes == Some(true);
     let is_reviewed = needs_review(rules);
     let written = if rules.direct == Some(true) { "directly or as changes" } else { "only as changes" };
     let own_changes = if rules.four_eyes == Some(true) { "no" } else { "yes" };
-    let entries = format!("{}; in use: {}", rules.entries.unwrap_or_default(), about.values);
+    let entries = format!("{}; in use: {}", rules.entries.unwrap_or_default(), namespace.values);
     let [limit, used] =
-        [rules.bytes.unwrap_or_default(), ByteSize::from_bytes(about.bytes)].map(components::size);
+        [rules.bytes.unwrap_or_default(), ByteSize::from_bytes(namespace.bytes)].map(components::size);
     type Rule<'a> = (&'a str, String, &'a dyn Fn(&NamespaceSettings) -> bool);
     let rows: [Rule<'_>; 7] = [
         // Required reviews also forbid direct writes, unless a nearer namespace allows them.
@@ -212,7 +212,7 @@ fn rules_table(found: &Found) -> Markup {
             own.approvals.is_some()
         }),
         ("Authors can approve", own_changes.to_owned(), &|own| own.four_eyes.is_some()),
-        ("Reviewers", reviewers(about), &|own| own.reviewers.is_some()),
+        ("Reviewers", reviewers(namespace), &|own| own.reviewers.is_some()),
         ("Maximum number of values", entries, &|own| own.entries.is_some()),
         ("Maximum size", format!("{limit}; in use: {used}"), &|own| own.bytes.is_some()),
     ];
@@ -225,9 +225,9 @@ fn rules_table(found: &Found) -> Markup {
             ("Rule", &|(name, ..): &Rule<'_>| html! { (name) }),
             ("Value", &|(_, value, _)| html! { (value) }),
             ("Set in", &|(.., is_set)| {
-                let mut all = std::iter::once(about).chain(&found.parents);
+                let mut all = std::iter::once(namespace).chain(&data.parents);
                 match all.find(|row| is_set(&row.settings)) {
-                    Some(row) if row.path == about.path => html! { "this namespace" },
+                    Some(row) if row.path == namespace.path => html! { "this namespace" },
                     Some(row) => rules_link(&row.path),
                     None => html! { "default" },
                 }
@@ -237,7 +237,7 @@ fn rules_table(found: &Found) -> Markup {
 }
 
 /// The forms with what the namespace itself sets.
-fn forms(found: &Found) -> Forms {
+fn forms(data: &PageData) -> Forms {
     fn text(value: Option<impl ToString>) -> String {
         value.map(|value| value.to_string()).unwrap_or_default()
     }
@@ -245,15 +245,15 @@ fn forms(found: &Found) -> Forms {
         names.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
     }
     let yes_or_no = |value: Option<bool>| value.map(|is| if is { "yes" } else { "no" });
-    let (about, own) = (&found.about, &found.about.settings);
+    let (namespace, own) = (&data.namespace, &data.namespace.settings);
     let [reviewers, writers] =
         [&own.reviewers, &own.writers].map(|people| people.clone().unwrap_or_default());
-    let is_own = found.schema.of.as_ref() == Some(&about.path);
+    let is_own = data.schema.of.as_ref() == Some(&namespace.path);
     Forms::default()
-        .hidden("namespace", &about.path)
-        .hidden(IF_MATCH, about.changed)
-        .value("inherits", text(about.inherits.as_ref()))
-        .value("description", &about.description)
+        .hidden("namespace", &namespace.path)
+        .hidden(IF_MATCH, namespace.changed)
+        .value("inherits", text(namespace.inherits.as_ref()))
+        .value("description", &namespace.description)
         .value("direct", text(yes_or_no(own.direct)))
         .value("approvals", text(own.approvals))
         .value("four_eyes", text(yes_or_no(own.four_eyes)))
@@ -263,8 +263,8 @@ fn forms(found: &Found) -> Forms {
         .value("writers", words(&writers.people))
         .value("entries", text(own.entries))
         .value("bytes", text(own.bytes))
-        .value("schema", if is_own { pretty(&found.schema) } else { String::new() })
-        .value("stages", &found.rollout.stages)
+        .value("schema", if is_own { pretty(&data.schema) } else { String::new() })
+        .value("stages", &data.rollout.stages)
 }
 
 #[cfg(test)]
@@ -327,8 +327,12 @@ mod tests {
                 "open_changes": 0, "changed": 5 });
             serde_json::from_value(row).expect("a namespace")
         };
-        let found = Found {
-            about: row("shop/prod", Some("shop"), json!({ "entries": 5, "writers": { "people": ["bob"] } })),
+        let data = PageData {
+            namespace: row(
+                "shop/prod",
+                Some("shop"),
+                json!({ "entries": 5, "writers": { "people": ["bob"] } }),
+            ),
             parents: vec![row("shop", None, json!({ "approvals": 2, "reviewers": { "people": ["ann"] } }))],
             schema: SchemaAnswer {
                 of: Some("shop".parse().expect("a path")),
@@ -336,7 +340,7 @@ mod tests {
             },
             rollout: serde_json::from_value(json!({ "stages": "10%:10m" })).expect("an answer"),
         };
-        let text = render(&found).into_string();
+        let text = render(&data).into_string();
         let of_shop = "<a href=\"/config/shop/rules\">shop</a>";
         for part in [
             "10%:10m",

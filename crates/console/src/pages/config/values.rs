@@ -20,9 +20,9 @@ use maud::{Markup, html};
 use serde_json::{Value, json};
 
 /// Bytes of a value that a page shows, and that a form takes.
-const SHOWN: usize = 16 << 10;
+const DISPLAY_BYTES_MAX: usize = 16 << 10;
 /// Bytes of a value that is shown as an argument of a command.
-const ARGUMENT: usize = 4 << 10;
+const ARGUMENT_BYTES_MAX: usize = 4 << 10;
 /// Versions on a page.
 const VERSIONS: usize = 10;
 
@@ -78,8 +78,8 @@ pub(crate) static ACTIONS: &[Action] = &[
 ];
 
 /// The actions that write values of a namespace.
-pub(super) fn actions(about: &NamespaceRow) -> impl Iterator<Item = &'static Action> {
-    let is_direct = about.effective.direct == Some(true);
+pub(super) fn actions(namespace: &NamespaceRow) -> impl Iterator<Item = &'static Action> {
+    let is_direct = namespace.effective.direct == Some(true);
     ACTIONS.iter().filter(move |action| is_direct || action.key != "write-value")
 }
 
@@ -152,7 +152,7 @@ pub(super) fn edit_arguments(form: &FormData) -> Vec<String> {
         _ => {
             let text = text(form);
             // Shells remember commands, and refuse very long ones.
-            let mut arguments = if form.is_secret() || text.len() > ARGUMENT {
+            let mut arguments = if form.is_secret() || text.len() > ARGUMENT_BYTES_MAX {
                 vec!["--from-file".to_owned(), format!("{key}=FILE")]
             } else {
                 vec![format!("{key}={text}")]
@@ -189,7 +189,7 @@ pub(super) fn editable(side: Side<'_>) -> Option<String> {
         Some(text) if side.kind != ValueKind::Json => text.to_owned(),
         _ => side.lines().join("\n"),
     };
-    (text.len() <= SHOWN).then_some(text)
+    (text.len() <= DISPLAY_BYTES_MAX).then_some(text)
 }
 
 /// The command that reads a value from a file, if it is too long for a form.
@@ -204,7 +204,7 @@ pub(super) fn from_file(command: &str, key: &ConfigKey, side: Side<'_>) -> Marku
 
 /// A value in its lines.
 pub(super) fn value(side: Option<Side<'_>>) -> Markup {
-    side.map_or_else(|| html! { "no value" }, |side| value_up_to(SHOWN, side))
+    side.map_or_else(|| html! { "no value" }, |side| value_up_to(DISPLAY_BYTES_MAX, side))
 }
 
 /// A value, cut after so many bytes.
@@ -252,9 +252,9 @@ pub(super) fn difference(
 /// A version, its value, and the value before it.
 type Version<'a> = (&'a VersionRow, &'a Option<ValueRow>, Option<&'a ValueRow>);
 
-struct Found {
+struct PageData {
     key: ConfigKey,
-    about: NamespaceRow,
+    namespace: NamespaceRow,
     value: Option<ValueRow>,
     layers: Vec<LayerRow>,
     /// The newest first, each with its value if it has one.
@@ -264,37 +264,39 @@ struct Found {
 
 /// `GET /config/{namespace}/values/{key}`
 pub(crate) async fn show(page: PageContext, Path((path, key)): Path<(String, String)>) -> Response {
-    let content = collect(&page, &path, &key).await.map(|found| {
-        let newest = found.versions.first().map_or(0, |(row, _)| row.version).to_string();
+    let content = collect(&page, &path, &key).await.map(|data| {
+        let newest = data.versions.first().map_or(0, |(row, _)| row.version).to_string();
         let is_newest = page.url.param("cursor").is_empty();
         let mut forms = Forms::default()
-            .hidden("namespace", &found.about.path)
-            .hidden("key", &found.key)
+            .hidden("namespace", &data.namespace.path)
+            .hidden("key", &data.key)
             .hidden(VERSION, if is_newest { &newest } else { "" });
-        if let Some(row) = &found.value {
+        if let Some(row) = &data.value {
             forms = fill_in(forms, Side::from(row));
         }
-        let older = found.versions.get(VERSIONS).map(|_| found.versions[VERSIONS - 1].0.version.to_string());
+        let older = data.versions.get(VERSIONS).map(|_| data.versions[VERSIONS - 1].0.version.to_string());
         html! {
-            (render(&found))
+            (render(&data))
             (next_page(&page, older.as_deref()))
-            (forms.show(&page, actions(&found.about)))
+            (forms.show(&page, actions(&data.namespace)))
         }
     });
     page.render(&key, Refresh::OnEvents, content)
 }
 
-async fn collect(page: &PageContext, path: &str, key: &str) -> ApiResult<Found> {
-    let place = [path, key];
-    let about = page.get(&routes::NAMESPACE, &[path], "").await?;
-    let layers = page.get(&routes::VALUE_EXPLAIN, &place, "").await?.rows;
+async fn collect(page: &PageContext, path: &str, key: &str) -> ApiResult<PageData> {
+    let path_params = [path, key];
+    let namespace = page.get(&routes::NAMESPACE, &[path], "").await?;
+    let layers = page.get(&routes::VALUE_EXPLAIN, &path_params, "").await?.rows;
     // One more than is shown, to compare the last one with.
     let history = query(&[("limit", &(VERSIONS + 1)), ("cursor", &page.url.param("cursor"))]);
-    let history = found(page.get(&routes::VALUE_HISTORY, &place, &history).await)?;
+    let history = optional(page.get(&routes::VALUE_HISTORY, &path_params, &history).await)?;
     let mut versions = Vec::new();
     for row in history.into_iter().flat_map(|page: Page<VersionRow>| page.rows) {
         let value = match row.kind {
-            Some(_) => found(page.get(&routes::VALUE, &place, &query(&[("version", &row.version)])).await)?,
+            Some(_) => {
+                optional(page.get(&routes::VALUE, &path_params, &query(&[("version", &row.version)])).await)?
+            }
             None => None,
         };
         versions.push((row, value));
@@ -302,23 +304,23 @@ async fn collect(page: &PageContext, path: &str, key: &str) -> ApiResult<Found> 
     let key = key
         .parse()
         .map_err(|error: holdfast_types::ParseError| Problem::new(Code::InvalidRequest, error.to_string()))?;
-    let value = found(page.get(&routes::VALUE, &place, "").await)?;
-    Ok(Found { key, about, value, layers, versions, now: page.now })
+    let value = optional(page.get(&routes::VALUE, &path_params, "").await)?;
+    Ok(PageData { key, namespace, value, layers, versions, now: page.now })
 }
 
 /// None instead of a problem if there is no such thing.
-fn found<T>(result: ApiResult<T>) -> ApiResult<Option<T>> {
+fn optional<T>(result: ApiResult<T>) -> ApiResult<Option<T>> {
     match result {
         Err(problem) if problem.code == Code::NotFound => Ok(None),
         result => result.map(Some),
     }
 }
 
-fn render(found: &Found) -> Markup {
-    let (path, key) = (&found.about.path, &found.key);
-    let verb = if found.about.effective.direct == Some(true) { "set" } else { "draft" };
-    let older = found.versions.iter().skip(1).map(|(_, value)| value.as_ref());
-    let versions: Vec<Version<'_>> = found
+fn render(data: &PageData) -> Markup {
+    let (path, key) = (&data.namespace.path, &data.key);
+    let verb = if data.namespace.effective.direct == Some(true) { "set" } else { "draft" };
+    let older = data.versions.iter().skip(1).map(|(_, value)| value.as_ref());
+    let versions: Vec<Version<'_>> = data
         .versions
         .iter()
         .zip(older.chain([None]))
@@ -328,7 +330,7 @@ fn render(found: &Found) -> Markup {
         h1 { (key) " in " (namespace_link(path)) }
         section #value data-renewed aria-labelledby="value-heading" {
             h2 #value-heading { "Value" }
-            @match &found.value {
+            @match &data.value {
                 Some(row) => {
                     div { (value(Some(Side::from(row)))) }
                     dl {
@@ -346,7 +348,7 @@ fn render(found: &Found) -> Markup {
                 None => p { "No value." },
             }
         }
-        (table("layers", "Inheritance, this namespace first", "none", &found.layers, &[
+        (table("layers", "Inheritance, this namespace first", "none", &data.layers, &[
             ("Namespace", &|layer: &LayerRow| namespace_link(&layer.namespace)),
             ("Result", &|layer| match layer.says {
                 LayerSays::Holds => html! { strong { (layer.says.as_str()) } },
@@ -359,13 +361,13 @@ fn render(found: &Found) -> Markup {
         ]))
         (table("history", "Versions, newest first", "none in this namespace", versions.iter().take(VERSIONS), &[
             ("Version", &|(row, ..): &Version<'_>| html! { "version " (row.version) }),
-            ("Time", &|(row, ..)| time(row.at, found.now)),
+            ("Time", &|(row, ..)| time(row.at, data.now)),
             ("Author", &|(row, ..)| author(&row.by)),
             ("Change", &|(row, ..)| html! { (row.became) }),
             ("Value or difference", &|(_, after, before)| {
                 let after = after.as_ref().map(Side::from);
                 let preview = display::preview(key, before.map(Side::from), after);
-                if preview.len() == 1 { value(after) } else { lines(SHOWN, &preview.join("\n")) }
+                if preview.len() == 1 { value(after) } else { lines(DISPLAY_BYTES_MAX, &preview.join("\n")) }
             }),
             ("Published", &|(row, ..)| html! { "release " (row.release) ", event " (event_link(row.event)) }),
         ]))
@@ -411,7 +413,7 @@ async fn compared(page: &PageContext, path: &str) -> ApiResult<Markup> {
             (&before, &|row| value(row.before.as_ref().map(Side::from))),
             (&after, &|row| {
                 let [before, after] = [&row.before, &row.after].map(|row| row.as_ref().map(Side::from));
-                html! { (value(after)) (difference(SHOWN, &row.key, before, after)) }
+                html! { (value(after)) (difference(DISPLAY_BYTES_MAX, &row.key, before, after)) }
             }),
         ]))
         (next_page(page, rows.next.as_deref()))
@@ -473,13 +475,13 @@ mod tests {
                 "event": 5, "at": 1000, "by": { "id": "tok_1", "name": "<ann>" } });
             serde_json::from_value(row).expect("a version")
         };
-        let about = json!({ "id": holdfast_types::NamespaceId::from_u128(1), "path": "shop/prod", "description": "",
+        let namespace = json!({ "id": holdfast_types::NamespaceId::from_u128(1), "path": "shop/prod", "description": "",
             "settings": {}, "effective": {}, "release": 2, "values": 1, "bytes": 9, "open_changes": 0, "changed": 5 });
         let layers = json!([{ "namespace": "shop/prod", "says": "nothing" },
             { "namespace": "shop", "says": "holds", "value": row("a\n<b>\nd\n", 2) }]);
-        let found = Found {
+        let data = PageData {
             key: "motd".parse().expect("a key"),
-            about: serde_json::from_value(about).expect("a namespace"),
+            namespace: serde_json::from_value(namespace).expect("a namespace"),
             value: Some(row("a\n<b>\nd\n", 2)),
             layers: serde_json::from_value(layers).expect("layers"),
             versions: vec![
@@ -488,15 +490,15 @@ mod tests {
             ],
             now: Timestamp::from_ms(2000),
         };
-        let text = render(&found).into_string();
+        let text = render(&data).into_string();
         for part in
             ["in effect", "&lt;ann&gt;", "- c\n      + &lt;b&gt;", "holdfast config explain shop/prod motd"]
         {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(!text.contains("<b>") && !text.contains("Too long for a form"), "{text}");
-        let found = Found { value: Some(row(&"x".repeat(20 << 10), 3)), ..found };
-        let text = render(&found).into_string();
+        let data = PageData { value: Some(row(&"x".repeat(20 << 10), 3)), ..data };
+        let text = render(&data).into_string();
         assert!(text.contains("holdfast config draft shop/prod --from-file motd=FILE"), "{text}");
     }
 }

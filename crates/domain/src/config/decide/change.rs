@@ -46,17 +46,17 @@ pub(super) fn draft(
     check_text("the title of a change", title)?;
     let count = state.config.open_of(namespace).count() as u64;
     at_most(format!("open changes of {}", found.path), count + 1, CONFIG_OPEN_CHANGES as u64)?;
-    let edits = prepare_edits(state, (namespace, found), edits)?;
+    let edits = prepare_edits(state, namespace, found, edits)?;
     // Proposed values count towards the limits like published ones.
     has_room(state, found, edits.iter().map(Based::size).sum())?;
-    let change = ChangeId::from_parts(context.now, context.dice(0));
+    let change = ChangeId::from_parts(context.now, context.random_bits(0));
     let summary = format!("drafted {change} for {}", found.path);
     let by = author_of(state, context.actor);
     Ok(one_event(ConfigEvent::Drafted { change, namespace, by, title: title.clone(), edits }, summary))
 }
 
 /// What a step of a change is decided on.
-struct Case<'s> {
+struct ChangeContext<'s> {
     state: &'s State,
     id: ChangeId,
     change: &'s Change,
@@ -77,23 +77,25 @@ pub(super) fn step(
     let namespace = find_namespace(state, change.namespace)?;
     let policy = state.config.policy(change.namespace);
     let by = author_of(state, context.actor);
-    let case = Case { state, id, change, namespace, policy, context, by };
+    let change_context = ChangeContext { state, id, change, namespace, policy, context, by };
     match step {
-        ChangeStep::Edit { title, edits, drop, rebase } => case.edit(title.as_ref(), edits, drop, *rebase),
-        ChangeStep::Submit => case.submit(),
-        ChangeStep::Comment { text } => case.comment(text),
-        ChangeStep::Approve { revision, hash } => case.approve(*revision, *hash),
-        ChangeStep::Reject { revision, reason } => case.reject(*revision, reason),
-        ChangeStep::Withdraw { reason } => case.withdraw(reason),
-        ChangeStep::Schedule { at } => case.schedule(*at),
-        ChangeStep::Publish => case.publish(&case.policy.stages),
-        ChangeStep::PublishInStages { stages } => case.publish(stages),
-        ChangeStep::BreakGlass { shown, confirmed } => case.break_glass(shown, confirmed),
-        ChangeStep::PublishDue => Ok(case.publish_due()),
+        ChangeStep::Edit { title, edits, drop, rebase } => {
+            change_context.edit(title.as_ref(), edits, drop, *rebase)
+        }
+        ChangeStep::Submit => change_context.submit(),
+        ChangeStep::Comment { text } => change_context.comment(text),
+        ChangeStep::Approve { revision, hash } => change_context.approve(*revision, *hash),
+        ChangeStep::Reject { revision, reason } => change_context.reject(*revision, reason),
+        ChangeStep::Withdraw { reason } => change_context.withdraw(reason),
+        ChangeStep::Schedule { at } => change_context.schedule(*at),
+        ChangeStep::Publish => change_context.publish(&change_context.policy.stages),
+        ChangeStep::PublishInStages { stages } => change_context.publish(stages),
+        ChangeStep::BreakGlass { shown, confirmed } => change_context.break_glass(shown, confirmed),
+        ChangeStep::PublishDue => Ok(change_context.publish_due()),
     }
 }
 
-impl Case<'_> {
+impl ChangeContext<'_> {
     fn at(&self) -> NamespaceId {
         self.change.namespace
     }
@@ -152,7 +154,7 @@ impl Case<'_> {
             dropped.len() as u64,
             limits::CONFIG_KEYS_PER_WRITE_MAX as u64,
         )?;
-        let edits = prepare_edits(self.state, (self.at(), self.namespace), edits)?;
+        let edits = prepare_edits(self.state, self.at(), self.namespace, edits)?;
         let stays = |key: &ConfigKey| !dropped.contains(key) && !edits.iter().any(|edit| edit.key == *key);
         let kept = || self.edits().into_iter().filter(|edit| stays(&edit.key));
         if let Some(unknown) = dropped.iter().find(|key| !self.change.edits.contains_key(*key)) {
@@ -247,8 +249,8 @@ impl Case<'_> {
         let stage = if has >= needed(&self.policy, self.change) { Stage::Approved } else { Stage::InReview };
         let stage = stage.max(self.change.stage);
         let (change, namespace, by) = (self.id, self.at(), self.by);
-        let yes = ConfigEvent::Approved { change, namespace, by, revision, hash, stage };
-        Ok(one_event(yes, format!("approved {}: it is {}", self.label(), stage.as_str())))
+        let approval_event = ConfigEvent::Approved { change, namespace, by, revision, hash, stage };
+        Ok(one_event(approval_event, format!("approved {}: it is {}", self.label(), stage.as_str())))
     }
 
     fn reject(&self, revision: u32, reason: &Arc<str>) -> Result<Decision, Rejection> {
@@ -257,8 +259,8 @@ impl Case<'_> {
         self.may_go(Stage::Rejected, "be rejected")?;
         check_text("the reason", reason)?;
         let (change, namespace, by, reason) = (self.id, self.at(), self.by, reason.clone());
-        let no = ConfigEvent::Rejected { change, namespace, by, revision, reason };
-        Ok(one_event(no, format!("rejected {}", self.label())))
+        let rejection_event = ConfigEvent::Rejected { change, namespace, by, revision, reason };
+        Ok(one_event(rejection_event, format!("rejected {}", self.label())))
     }
 
     fn withdraw(&self, reason: &Arc<str>) -> Result<Decision, Rejection> {
@@ -269,8 +271,8 @@ impl Case<'_> {
             return Err(ConfigRefusal::NotTheAuthor { path: self.namespace.path.clone() }.into());
         }
         let (change, namespace, by, reason) = (self.id, self.at(), self.by, reason.clone());
-        let gone = ConfigEvent::Withdrawn { change, namespace, by, reason };
-        Ok(one_event(gone, format!("withdrew {}", self.label())))
+        let withdrawal_event = ConfigEvent::Withdrawn { change, namespace, by, reason };
+        Ok(one_event(withdrawal_event, format!("withdrew {}", self.label())))
     }
 
     fn schedule(&self, at: Option<Timestamp>) -> Result<Decision, Rejection> {
@@ -347,12 +349,14 @@ impl Case<'_> {
     ) -> Result<Decision, Rejection> {
         let others = may_release(self.state, self.at(), &self.edits(), Some(self.id))?;
         let (change, namespace, release) = (self.id, self.at(), self.namespace.release + 1);
-        let loud = break_glass.as_ref().map(|given| format!(" without review ({})", given.reason));
-        let loud = loud.unwrap_or_default();
-        let summary = format!("published {change}{loud}: release {release} of {}", self.namespace.path);
+        let break_glass_note =
+            break_glass.as_ref().map(|given| format!(" without review ({})", given.reason));
+        let break_glass_note = break_glass_note.unwrap_or_default();
+        let summary =
+            format!("published {change}{break_glass_note}: release {release} of {}", self.namespace.path);
         let published = ConfigEvent::Published { change, namespace, by, release, break_glass };
         // The proposed values already count towards the limits; the previous values take over that room.
-        let begun = rollout_event(self.namespace, (namespace, by), stages);
+        let begun = rollout_event(self.namespace, namespace, by, stages);
         let events: Vec<Event> = begun.into_iter().chain([event(published)]).chain(others).collect();
         Ok(done(events, summary))
     }

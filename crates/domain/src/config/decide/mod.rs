@@ -15,12 +15,14 @@ pub use review::{approvals, can_approve};
 use super::{ConfigCommand, ConfigEvent, ConfigRefusal, Who};
 use crate::{
     command::Context,
-    decide::{Decision, asker, at_most, done, missing},
+    decide::{Decision, at_most, done, missing, user_of},
     event::{Actor, Event},
     rejection::Rejection,
     state::{Change, Entry, Namespace, State},
 };
 use holdfast_types::{ChangeId, ConfigKey, EventId, NamespaceId, ValueKind, limits};
+use namespace::NewNamespace;
+use release::DirectWrite;
 use std::sync::Arc;
 
 /// The same over all parts of the values that one command validates. A step takes a few nanoseconds and blocks other
@@ -40,8 +42,9 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers } => {
-            let attributes = (description, settings, writers.as_ref());
-            namespace::create(state, *org, path, *inherits, attributes, context)
+            let (org, inherits, writers) = (*org, *inherits, writers.as_ref());
+            let new = NewNamespace { org, path, inherits, description, settings, writers };
+            namespace::create(state, new, context)
         }
         ConfigCommand::SetNamespace { namespace, change } => namespace::set(state, *namespace, change),
         ConfigCommand::DeleteNamespace { namespace, shown, confirmed } => {
@@ -52,10 +55,11 @@ pub(crate) fn decide(
             schema::set(state, *namespace, schema.as_ref(), forced.as_ref())
         }
         ConfigCommand::Write { namespace, edits, note } => {
-            release::write(state, *namespace, (edits, note), None, context)
+            release::write(state, *namespace, DirectWrite { edits, note, stages: None }, context)
         }
         ConfigCommand::WriteInStages { namespace, edits, note, stages } => {
-            release::write(state, *namespace, (edits, note), Some(stages), context)
+            let write = DirectWrite { edits, note, stages: Some(stages) };
+            release::write(state, *namespace, write, context)
         }
         ConfigCommand::OnlyIf { namespace, versions, write } => {
             release::check_versions(state, *namespace, versions)?;
@@ -73,19 +77,27 @@ pub(crate) fn decide(
         }
         ConfigCommand::Change { change, step } => change::step(state, *change, step, context),
         ConfigCommand::Reveal { namespace, key, from, version } => {
-            reveal(state, (*namespace, key), (*from, *version), context)
+            reveal(state, *namespace, SecretRef { from: *from, key, version: *version }, context)
         }
     }
+}
+
+/// One version of a secret, in the namespace that holds it.
+struct SecretRef<'a> {
+    from: NamespaceId,
+    key: &'a ConfigKey,
+    version: u32,
 }
 
 /// Records that a secret is shown, in the namespace that sets it. The version is the one that was decrypted:
 /// there may be a newer one.
 fn reveal(
     state: &State,
-    (namespace, key): (NamespaceId, &ConfigKey),
-    (from, version): (NamespaceId, u32),
+    namespace: NamespaceId,
+    secret: SecretRef<'_>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let SecretRef { from, key, version } = secret;
     let requested = find_namespace(state, namespace)?;
     let is_secret = |entry: &Entry| entry.value().is_some_and(|value| value.kind == ValueKind::Secret);
     let found = state.config.effective(from, key);
@@ -106,7 +118,7 @@ pub fn author_of(state: &State, actor: Actor) -> Who {
 }
 
 fn actor_person(state: &State, actor: Actor) -> Option<holdfast_types::PersonId> {
-    asker(state, actor)?;
+    user_of(state, actor)?;
     match actor {
         Actor::Person(id) => Some(id),
         Actor::Token(id) => match state.tokens.get(&id)?.holder {
@@ -138,8 +150,8 @@ fn event(event: ConfigEvent) -> Event {
     Event::Config(event)
 }
 
-fn one_event(happened: ConfigEvent, summary: impl Into<String>) -> Decision {
-    done(vec![event(happened)], summary)
+fn one_event(config_event: ConfigEvent, summary: impl Into<String>) -> Decision {
+    done(vec![event(config_event)], summary)
 }
 
 /// Checks the length of a text.

@@ -19,15 +19,19 @@ const CONFIG_NAMESPACES: usize = 10_000;
 /// People that a namespace names as reviewers, and as writers.
 const CONFIG_REVIEWERS: usize = 64;
 
+/// A namespace to create.
+pub(super) struct NewNamespace<'a> {
+    pub(super) org: OrgId,
+    pub(super) path: &'a NamespacePath,
+    pub(super) inherits: Inherits,
+    pub(super) description: &'a Arc<str>,
+    pub(super) settings: &'a Arc<Settings>,
+    pub(super) writers: Option<&'a Reviewers>,
+}
+
 /// Makes a namespace.
-pub(super) fn create(
-    state: &State,
-    org: OrgId,
-    path: &NamespacePath,
-    inherits: Inherits,
-    (description, settings, writers): (&Arc<str>, &Arc<Settings>, Option<&Reviewers>),
-    context: &Context,
-) -> Result<Decision, Rejection> {
+pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) -> Result<Decision, Rejection> {
+    let NewNamespace { org, path, inherits, description, settings, writers } = new;
     if !state.orgs.contains_key(&org) {
         return Err(missing(format!("org {org}")));
     }
@@ -48,9 +52,9 @@ pub(super) fn create(
     )?;
     let has = state.config.usage.get(&org).map_or(0, |usage| usage.namespaces);
     at_most("namespaces of an org", u64::from(has) + 1, CONFIG_NAMESPACES as u64)?;
-    check_length("a description", description, limits::CONFIG_DESCRIPTION)?;
+    check_length("a description", description, limits::CONFIG_DESCRIPTION_BYTES)?;
     check_settings(state, org, settings, writers)?;
-    let namespace = NamespaceId::from_parts(context.now, context.dice(0));
+    let namespace = NamespaceId::from_parts(context.now, context.random_bits(0));
     let (path, description, settings) = (path.clone(), description.clone(), settings.clone());
     let summary = format!("created namespace {path}");
     let made = ConfigEvent::NamespaceCreated { namespace, org, path, parent, description, settings };
@@ -93,7 +97,7 @@ pub(super) fn set(
     let description = description.as_ref().unwrap_or(&found.description).clone();
     let newer = settings.as_deref().cloned().unwrap_or_default();
     let settings = Arc::new(found.settings.with(&newer, inherit));
-    check_length("a description", &description, limits::CONFIG_DESCRIPTION)?;
+    check_length("a description", &description, limits::CONFIG_DESCRIPTION_BYTES)?;
     // Unchanged settings are not checked again: a reviewer named there may have left the org.
     check_settings(state, found.org, &newer, writers.as_ref())?;
     let own = found.writers.as_ref().filter(|_| !inherit.contains(&Setting::Writers));
@@ -133,12 +137,12 @@ pub(super) fn delete(
     confirmed.map_or(Ok(()), Confirmed::check)?;
     Content::of_namespace(state, namespace).unchanged_since(shown)?;
     let path = found.path.clone();
-    let mut resting: Vec<&str> =
-        state.config.resting_on(namespace).take(4).map(|path| path.as_str()).collect();
-    resting.sort_unstable();
-    resting.dedup();
-    if !resting.is_empty() {
-        return Err(ConfigRefusal::Inherited { path, children: resting.join(", ") }.into());
+    let mut dependents: Vec<&str> =
+        state.config.dependents_of(namespace).take(4).map(|path| path.as_str()).collect();
+    dependents.sort_unstable();
+    dependents.dedup();
+    if !dependents.is_empty() {
+        return Err(ConfigRefusal::Inherited { path, children: dependents.join(", ") }.into());
     }
     if let Some(env) = requirements::has_config(state, found.org, &path) {
         return Err(ConfigRefusal::Named { path, env }.into());
@@ -171,11 +175,11 @@ fn label(state: &State, id: NamespaceId) -> String {
 }
 
 fn check_no_cycle(state: &State, id: NamespaceId, parent: NamespaceId) -> Result<(), Rejection> {
-    let upwards: Vec<NamespaceId> = state.config.chain(parent).map(|(above, _)| above).collect();
-    let Some(end) = upwards.iter().position(|above| *above == id) else { return Ok(()) };
-    let circle = std::iter::once(id).chain(upwards[..=end].iter().copied());
-    let circle: Vec<String> = circle.map(|id| label(state, id)).collect();
-    Err(ConfigRefusal::Cycle(circle.join(" → ")).into())
+    let ancestors: Vec<NamespaceId> = state.config.chain(parent).map(|(above, _)| above).collect();
+    let Some(end) = ancestors.iter().position(|above| *above == id) else { return Ok(()) };
+    let cycle = std::iter::once(id).chain(ancestors[..=end].iter().copied());
+    let cycle: Vec<String> = cycle.map(|id| label(state, id)).collect();
+    Err(ConfigRefusal::Cycle(cycle.join(" → ")).into())
 }
 
 /// How many namespaces are below one another from this one on, itself counted; at most one above `limit`.
@@ -198,30 +202,33 @@ fn check_settings(
     at_most("values of a namespace", u64::from(entries), u64::from(limits::CONFIG_ENTRIES))?;
     let bytes = settings.bytes.unwrap_or_default().bytes();
     at_most("bytes of values of a namespace", bytes, limits::CONFIG_BYTES.bytes())?;
-    let reviewers = settings.reviewers.as_ref().map(|these| (these, "reviewers", "could not publish"));
-    let writers = writers.map(|these| (these, "writers", "could not be written to"));
-    reviewers.into_iter().chain(writers).try_for_each(|named| check_people(state, org, named))
+    let reviewers = settings.reviewers.as_ref().map(|group| (group, "reviewers", "could not publish"));
+    let writers = writers.map(|group| (group, "writers", "could not be written to"));
+    let mut groups = reviewers.into_iter().chain(writers);
+    groups.try_for_each(|(group, label, why_empty)| check_people(state, org, group, label, why_empty))
 }
 
-/// Checks that these users belong to the org and that the list is not empty; `without` is the problem with an
+/// Checks that these users belong to the org and that the list is not empty; `why_empty` is the problem with an
 /// empty list.
 fn check_people(
     state: &State,
     org: OrgId,
-    (these, called, without): (&Reviewers, &str, &'static str),
+    group: &Reviewers,
+    label: &str,
+    why_empty: &'static str,
 ) -> Result<(), Rejection> {
-    at_most(format!("{called} by name"), these.people.len() as u64, CONFIG_REVIEWERS as u64)?;
-    if !these.roles.iter().all(|role| WRITERS.contains(role)) {
-        let what = format!("a role of {called}");
+    at_most(format!("{label} by name"), group.people.len() as u64, CONFIG_REVIEWERS as u64)?;
+    if !group.roles.iter().all(|role| WRITERS.contains(role)) {
+        let what = format!("a role of {label}");
         return Err(Rejection::Invalid { what, why: "is not owner, admin, operator or developer" });
     }
-    let is_member = |person: &Person| person.is_there() && person.org == org;
-    let stranger = these.people.iter().find(|id| !state.people.get(*id).is_some_and(is_member));
-    match stranger {
-        Some(stranger) => Err(missing(format!("user {stranger}"))),
-        None if these.people.is_empty() && these.roles.is_empty() => {
-            let what = format!("a namespace without {called}");
-            Err(Rejection::Invalid { what, why: without })
+    let is_member = |person: &Person| person.is_present() && person.org == org;
+    let unknown_user = group.people.iter().find(|id| !state.people.get(*id).is_some_and(is_member));
+    match unknown_user {
+        Some(unknown_user) => Err(missing(format!("user {unknown_user}"))),
+        None if group.people.is_empty() && group.roles.is_empty() => {
+            let what = format!("a namespace without {label}");
+            Err(Rejection::Invalid { what, why: why_empty })
         }
         None => Ok(()),
     }

@@ -17,14 +17,21 @@ use std::{collections::BTreeSet, sync::Arc};
 /// Bytes of the values and schemas of all namespaces of an org, what is proposed included.
 const CONFIG_ORG_BYTES: ByteSize = ByteSize::from_mib(512);
 
+/// A write without review. Without `stages`, the namespace's policy applies.
+pub(super) struct DirectWrite<'a> {
+    pub(super) edits: &'a [Edit],
+    pub(super) note: &'a Arc<str>,
+    pub(super) stages: Option<&'a Stages>,
+}
+
 /// Writes values atomically, where no review is required.
 pub(super) fn write(
     state: &State,
     namespace: NamespaceId,
-    (edits, note): (&[Edit], &Arc<str>),
-    stages: Option<&Stages>,
+    write: DirectWrite<'_>,
     context: &Context,
 ) -> Result<Decision, Rejection> {
+    let DirectWrite { edits, note, stages } = write;
     let found = find_namespace(state, namespace)?;
     check_length("a note", note, limits::CONFIG_COMMENT_BYTES)?;
     let policy = state.config.policy(namespace);
@@ -32,7 +39,7 @@ pub(super) fn write(
     if !policy.direct {
         return Err(ConfigRefusal::ReviewOnly { path: found.path.clone() }.into());
     }
-    let mut edits = prepare_edits(state, (namespace, found), edits)?;
+    let mut edits = prepare_edits(state, namespace, found, edits)?;
     edits.retain(|edit| changes_something(found.entries.get(&edit.key), &edit.put));
     if edits.is_empty() {
         return Ok(done(Vec::new(), "nothing to change"));
@@ -41,7 +48,7 @@ pub(super) fn write(
     let release = found.release + 1;
     let borrowed: Vec<&Based> = edits.iter().collect();
     let others = may_release(state, namespace, &borrowed, None)?;
-    let begun = rollout_event(found, (namespace, by), stages.unwrap_or(&policy.stages));
+    let begun = rollout_event(found, namespace, by, stages.unwrap_or(&policy.stages));
     if begun.is_some() {
         // The older values are kept until all clients have the new ones.
         has_room(state, found, edits.iter().map(Based::size).sum())?;
@@ -59,7 +66,8 @@ pub(super) fn write(
 /// Bases the edits on the current versions, and checks each one.
 pub(super) fn prepare_edits(
     state: &State,
-    (namespace, found): (NamespaceId, &Namespace),
+    namespace: NamespaceId,
+    found: &Namespace,
     edits: &[Edit],
 ) -> Result<Vec<Based>, Rejection> {
     at_most("keys of one change", edits.len() as u64, limits::CONFIG_KEYS_PER_WRITE_MAX as u64)?;
@@ -73,12 +81,14 @@ pub(super) fn prepare_edits(
         }
         let base = found.entries.get(key).map_or(0, |entry| entry.version);
         match expect {
-            Some(Expect::Version(wanted)) => mismatches.extend(other_than(found, key, *wanted)),
+            Some(Expect::Version(wanted)) => mismatches.extend(version_mismatch(found, key, *wanted)),
             None => {}
             Some(expect) => check_expected(state, namespace, key, expect)?,
         }
         match put {
-            Put::Set(value) => value.check().map_err(|why| ConfigRefusal::Unfit { key: key.clone(), why })?,
+            Put::Set(value) => {
+                value.check().map_err(|why| ConfigRefusal::InvalidValue { key: key.clone(), why })?
+            }
             Put::Delete | Put::Inherit => check_exists(state, found, key)?,
         }
         let edit = Based { key: key.clone(), base, put: put.clone() };
@@ -97,13 +107,13 @@ pub(super) fn check_versions(
 ) -> Result<(), Rejection> {
     let found = find_namespace(state, namespace)?;
     at_most("keys in one comparison", versions.len() as u64, limits::CONFIG_KEYS_PER_WRITE_MAX as u64)?;
-    let others = versions.iter().filter_map(|(key, wanted)| other_than(found, key, *wanted));
+    let others = versions.iter().filter_map(|(key, wanted)| version_mismatch(found, key, *wanted));
     let mismatches: Vec<Mismatch> = others.collect();
     if mismatches.is_empty() { Ok(()) } else { Err(ConfigRefusal::Versions(mismatches).into()) }
 }
 
 /// The version of a key, if it differs from the expected one.
-fn other_than(found: &Namespace, key: &ConfigKey, wanted: u32) -> Option<Mismatch> {
+fn version_mismatch(found: &Namespace, key: &ConfigKey, wanted: u32) -> Option<Mismatch> {
     let entry = found.entries.get(key);
     let version = entry.map_or(0, |entry| entry.version);
     // Expecting version zero means expecting no value.
@@ -129,7 +139,7 @@ fn check_expected(
 
 /// A key that is deleted was there, or is inherited.
 fn check_exists(state: &State, found: &Namespace, key: &ConfigKey) -> Result<(), Rejection> {
-    let inherited = || found.parent.is_some_and(|parent| state.config.is_there_for_all(parent, key));
+    let inherited = || found.parent.is_some_and(|parent| state.config.exists_for_all_readers(parent, key));
     if found.entries.contains_key(key) || inherited() {
         Ok(())
     } else {

@@ -17,8 +17,8 @@ pub(super) fn needed(policy: &Policy, change: &Change) -> u8 {
     if !policy.four_eyes {
         return policy.approvals;
     }
-    let is_of_nobody = change.writers.iter().any(|by| !matches!(by, Who::Person(_)));
-    (policy.approvals.max(1) + u8::from(is_of_nobody)).min(CONFIG_APPROVALS)
+    let has_non_user_author = change.writers.iter().any(|by| !matches!(by, Who::Person(_)));
+    (policy.approvals.max(1) + u8::from(has_non_user_author)).min(CONFIG_APPROVALS)
 }
 
 /// How many approvals a change has that count now, and how many it needs.
@@ -54,7 +54,7 @@ pub(super) fn is_reviewer(state: &State, policy: &Policy, by: Who, now: Timestam
         Who::Person(id) => state
             .people
             .get(&id)
-            .is_some_and(|person| person.is_there() && policy.reviewers.include(id, person.role)),
+            .is_some_and(|person| person.is_present() && policy.reviewers.include(id, person.role)),
         Who::Token(id) => {
             state.tokens.get(&id).is_some_and(|token| token.lives(now) && policy.reviewers.has(token.role))
         }
@@ -66,7 +66,7 @@ pub(super) fn is_reviewer(state: &State, policy: &Policy, by: Who, now: Timestam
 pub(super) fn is_writer(state: &State, policy: &Policy, by: Who, now: Timestamp) -> bool {
     match by {
         Who::Person(id) => state.people.get(&id).is_some_and(|person| {
-            person.is_there() && WRITERS.contains(&person.role) && policy.writers.include(id, person.role)
+            person.is_present() && WRITERS.contains(&person.role) && policy.writers.include(id, person.role)
         }),
         Who::Token(id) => {
             state.tokens.get(&id).is_some_and(|token| token.lives(now) && policy.writers.has(token.role))
@@ -110,10 +110,10 @@ fn caller_is_reviewer(state: &State, policy: &Policy, actor: Actor, now: Timesta
 }
 
 /// Whether the caller is one of these. A token with a lower role than its user counts with its own role.
-fn caller_is_one_of(state: &State, these: &Reviewers, actor: Actor) -> bool {
+fn caller_is_one_of(state: &State, group: &Reviewers, actor: Actor) -> bool {
     let whole = |id| state.people.get(&id).map(|person| person.role) == state.role_of(actor);
-    let named = actor_person(state, actor).is_some_and(|id| these.people.contains(&id) && whole(id));
-    named || state.role_of(actor).is_some_and(|role| these.has(role))
+    let named = actor_person(state, actor).is_some_and(|id| group.people.contains(&id) && whole(id));
+    named || state.role_of(actor).is_some_and(|role| group.has(role))
 }
 
 /// Rejects a caller who is not a reviewer.
@@ -131,10 +131,10 @@ pub(super) fn require_reviewer(
     Err(ConfigRefusal::NotAReviewer { path, what, reviewers: names_of(state, &policy.reviewers) }.into())
 }
 
-fn names_of(state: &State, these: &Reviewers) -> String {
-    let roles = these.roles.iter().map(|role| format!("the role {}", format!("{role:?}").to_lowercase()));
+fn names_of(state: &State, group: &Reviewers) -> String {
+    let roles = group.roles.iter().map(|role| format!("the role {}", format!("{role:?}").to_lowercase()));
     let name = |person: &Person| person.name.to_string();
-    let people = these.people.iter().filter_map(|id| state.people.get(id).map(name));
+    let people = group.people.iter().filter_map(|id| state.people.get(id).map(name));
     let all: Vec<String> = roles.chain(people).collect();
     all.join(", ")
 }

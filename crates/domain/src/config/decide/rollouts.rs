@@ -19,7 +19,8 @@ use std::sync::Arc;
 /// The event that precedes a staged release.
 pub(super) fn rollout_event(
     found: &Namespace,
-    (namespace, by): (NamespaceId, Who),
+    namespace: NamespaceId,
+    by: Who,
     stages: &Stages,
 ) -> Option<Event> {
     let (release, stages) = (found.release + 1, stages.clone());
@@ -57,7 +58,7 @@ pub(super) fn step(
     let nothing = || ConfigRefusal::NothingGoesOut { path: found.path.clone() };
     let rollout = found.rollout.as_deref().ok_or_else(nothing)?;
     if rollout.release != release {
-        return Err(moved_on(found, rollout, format!("release {release}")));
+        return Err(stage_mismatch(found, rollout, format!("release {release}")));
     }
     let policy = state.config.policy(namespace);
     let writes = policy.direct && caller_is_writer(state, &policy, context);
@@ -69,8 +70,9 @@ pub(super) fn step(
         require_reviewer(state, &policy, namespace, "control rollouts", context)?;
     }
     let (by, path) = (author_of(state, context.actor), &found.path);
+    let active = ActiveRollout { namespace, found, rollout };
     match step {
-        RolloutStep::Promote { stage } => promote(namespace, (found, rollout), *stage, by),
+        RolloutStep::Promote { stage } => promote(active, *stage, by),
         RolloutStep::Finish => {
             let finished = ConfigEvent::RolloutFinished { namespace, by, release };
             Ok(one_event(finished, format!("all clients have release {release} of {path}")))
@@ -85,31 +87,34 @@ pub(super) fn step(
         }
         RolloutStep::Resume if rollout.paused.is_none() => Ok(done(Vec::new(), "not paused")),
         RolloutStep::Resume => {
-            let goes_on = ConfigEvent::RolloutPaused { namespace, by, release, why: None };
-            Ok(one_event(goes_on, format!("resumed release {release} of {path}")))
+            let resumed = ConfigEvent::RolloutPaused { namespace, by, release, why: None };
+            Ok(one_event(resumed, format!("resumed release {release} of {path}")))
         }
         RolloutStep::Abort { why } => {
             check_length("the reason", why, limits::CONFIG_COMMENT_BYTES)?;
-            Ok(abort(state, namespace, (found, rollout), why, (by, context.now)))
+            Ok(abort(state, active, why, by, context.now))
         }
     }
 }
 
-fn moved_on(found: &Namespace, rollout: &Rollout, seen: String) -> Rejection {
+fn stage_mismatch(found: &Namespace, rollout: &Rollout, seen: String) -> Rejection {
     let now = format!("stage {} of release {}", rollout.stage + 1, rollout.release);
     ConfigRefusal::OtherStage { path: found.path.clone(), seen, now }.into()
 }
 
-fn promote(
+/// A rollout in progress, with its namespace.
+struct ActiveRollout<'a> {
     namespace: NamespaceId,
-    (found, rollout): (&Namespace, &Rollout),
-    seen: u8,
-    by: Who,
-) -> Result<Decision, Rejection> {
+    found: &'a Namespace,
+    rollout: &'a Rollout,
+}
+
+fn promote(active: ActiveRollout<'_>, seen: u8, by: Who) -> Result<Decision, Rejection> {
+    let ActiveRollout { namespace, found, rollout } = active;
     let (release, path) = (rollout.release, &found.path);
     if rollout.stage != seen {
         let seen = format!("stage {} of release {release}", u32::from(seen) + 1);
-        return Err(moved_on(found, rollout, seen));
+        return Err(stage_mismatch(found, rollout, seen));
     }
     // The platform never overrides a pause.
     if by == Who::Platform && rollout.paused.is_some() {
@@ -126,13 +131,8 @@ fn promote(
 }
 
 /// An abort skips limits and schemas: the previous values satisfied them.
-fn abort(
-    state: &State,
-    namespace: NamespaceId,
-    (found, rollout): (&Namespace, &Rollout),
-    why: &Arc<str>,
-    (by, now): (Who, Timestamp),
-) -> Decision {
+fn abort(state: &State, active: ActiveRollout<'_>, why: &Arc<str>, by: Who, now: Timestamp) -> Decision {
+    let ActiveRollout { namespace, found, rollout } = active;
     let release = found.release + 1;
     let edits: Vec<Based> =
         (rollout.before.keys()).map(|key| Based { key: key.clone(), base: 0, put: Put::Inherit }).collect();
@@ -151,7 +151,7 @@ fn abort(
     let reason: Arc<str> = reason.into();
     let waits = |change: &Change| {
         let is_reopened = change.edits.keys().any(|key| rollout.before.contains_key(key));
-        !is_reopened && state.config.holds_up(change, now).is_some()
+        !is_reopened && state.config.blocking_rollout(change, now).is_some()
     };
     let waiting = state.config.open_of(namespace).filter(|(_, change)| waits(change));
     let suspended =

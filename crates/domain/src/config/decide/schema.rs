@@ -17,13 +17,13 @@ const CONFIG_SCHEMA_VALUES: usize = 20_000;
 /// Violations of a schema that one answer lists; the rest is counted.
 const CONFIG_VIOLATIONS: usize = 20;
 /// The approximate steps for checking whether a descendant inherits a value.
-const LOOKED: u64 = 100;
+const INHERITANCE_CHECK_STEPS: u64 = 100;
 
 /// Something that a schema would break.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Broken {
+pub(crate) struct SchemaViolation {
     /// `namespace key`, for people.
-    pub(crate) place: String,
+    pub(crate) location: String,
     /// What the schema says.
     pub(crate) why: String,
 }
@@ -32,9 +32,9 @@ impl Content {
     /// What a schema would break.
     pub fn of_schema(state: &State, id: NamespaceId, schema: &Schema) -> Self {
         let mut content = Self::default();
-        broken_by(&state.config, id, schema)
+        find_violations(&state.config, id, schema)
             .into_iter()
-            .for_each(|broken| content.add(broken.place, broken.why));
+            .for_each(|violation| content.add(violation.location, violation.why));
         content
     }
 }
@@ -50,7 +50,7 @@ pub(super) fn set(
     if found.schema.as_ref().map(|(schema, _)| schema.text()) == text {
         return Ok(done(Vec::new(), "nothing to change"));
     }
-    let own = text.map(Schema::parse).transpose().map_err(ConfigRefusal::NotASchema)?;
+    let own = text.map(Schema::parse).transpose().map_err(ConfigRefusal::InvalidSchema)?;
     let more = text.map_or(0, |text| text.len() as u64).saturating_sub(found.schema_bytes());
     if more > 0 {
         has_room(state, found, more)?;
@@ -64,9 +64,9 @@ pub(super) fn set(
             Some(given.clone())
         }
         (Some(schema), None) => {
-            let broken = broken_by(&state.config, namespace, schema);
-            if !broken.is_empty() {
-                return Err(ConfigRefusal::Breaks { violations: listed(&broken) }.into());
+            let violations = find_violations(&state.config, namespace, schema);
+            if !violations.is_empty() {
+                return Err(ConfigRefusal::Breaks { violations: listed(&violations) }.into());
             }
             None
         }
@@ -78,58 +78,61 @@ pub(super) fn set(
     Ok(one_event(ConfigEvent::SchemaSet { namespace, schema: text.cloned(), confirmed }, summary))
 }
 
-fn listed(broken: &[Broken]) -> String {
-    let texts: Vec<String> = broken.iter().map(|each| format!("{}: {}", each.place, each.why)).collect();
+fn listed(violations: &[SchemaViolation]) -> String {
+    let texts: Vec<String> =
+        violations.iter().map(|each| format!("{}: {}", each.location, each.why)).collect();
     texts.join("; ")
 }
 
 /// The violations that a schema would have in the namespace, including inherited values, and in its descendants.
 /// Limited to what one response lists, plus a last entry that says there are more.
-fn broken_by(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<Broken> {
-    let mut broken = Vec::new();
-    let (mut left, mut work, mut looked) = (CONFIG_SCHEMA_VALUES, 0, 0);
+fn find_violations(config: &Config, namespace: NamespaceId, schema: &Schema) -> Vec<SchemaViolation> {
+    let mut violations = Vec::new();
+    let (mut left, mut work, mut checked) = (CONFIG_SCHEMA_VALUES, 0, 0);
     let mut waiting = vec![namespace];
-    let and_more = |mut broken: Vec<Broken>, why: &str| {
-        broken.truncate(CONFIG_VIOLATIONS);
-        broken.push(Broken {
-            place: "and maybe more".into(),
+    let and_more = |mut violations: Vec<SchemaViolation>, why: &str| {
+        violations.truncate(CONFIG_VIOLATIONS);
+        violations.push(SchemaViolation {
+            location: "and maybe more".into(),
             why: format!("not all values were checked{why}"),
         });
-        broken
+        violations
     };
     while let Some(id) = waiting.pop() {
         let Some(found) = config.namespaces.get(&id) else { continue };
-        let place = |key: &ConfigKey| format!("{} {key}", found.path);
+        let location = |key: &ConfigKey| format!("{} {key}", found.path);
         // Inherited values pass through the first namespace, and are checked there.
         let inherited = (id == namespace).then(|| config.inherited(id)).into_iter().flatten();
         for (key, value) in found.held().chain(inherited.map(|(_, key, value)| (key, value))) {
             work += schema.work(key, value);
             let takes_long = work > CONFIG_SCHEMA_TOTAL_STEPS;
-            if takes_long || left == 0 || broken.len() >= CONFIG_VIOLATIONS {
-                return and_more(broken, if takes_long { " because it would take too long" } else { "" });
+            if takes_long || left == 0 || violations.len() >= CONFIG_VIOLATIONS {
+                return and_more(violations, if takes_long { " because it would take too long" } else { "" });
             }
             left -= 1;
             let violation = schema.against(key, value);
-            broken.extend(violation.map(|violation| Broken { place: place(key), why: violation.why }));
+            violations.extend(
+                violation.map(|violation| SchemaViolation { location: location(key), why: violation.why }),
+            );
         }
-        looked += schema.required().len() as u64;
-        if looked > CONFIG_REQUIRED_CHECKS_MAX {
-            return and_more(broken, "");
+        checked += schema.required().len() as u64;
+        if checked > CONFIG_REQUIRED_CHECKS_MAX {
+            return and_more(violations, "");
         }
-        let missing = schema.required().iter().filter(|key| !config.is_there_for_all(id, key));
+        let missing = schema.required().iter().filter(|key| !config.exists_for_all_readers(id, key));
         let why = || "it is required and has no value".to_owned();
-        broken.extend(missing.map(|key| Broken { place: place(key), why: why() }));
+        violations.extend(missing.map(|key| SchemaViolation { location: location(key), why: why() }));
         let of_own =
             |child: &NamespaceId| config.namespaces.get(child).is_some_and(|own| own.schema.is_some());
         waiting.extend(config.children_of(id).filter(|child| !of_own(child)));
     }
-    broken.truncate(CONFIG_VIOLATIONS);
-    broken
+    violations.truncate(CONFIG_VIOLATIONS);
+    violations
 }
 
 /// The effective schema of a namespace and the own schemas of its descendants, each with where it applies and the path
 /// of its owner.
-fn concerned(
+fn affected_schemas(
     config: &Config,
     namespace: NamespaceId,
 ) -> impl Iterator<Item = (NamespaceId, &NamespacePath, &Schema)> {
@@ -142,7 +145,7 @@ fn concerned(
 /// Checks a change of inheritance that results in `after`: no required value is lost, and newly visible values are
 /// valid, there and in descendants.
 pub(super) fn allows_move(state: &State, after: &Config, namespace: NamespaceId) -> Result<(), Rejection> {
-    if concerned(after, namespace).next().is_none() {
+    if affected_schemas(after, namespace).next().is_none() {
         return Ok(());
     }
     check_required(state, after, namespace, None)?;
@@ -156,23 +159,23 @@ pub(super) fn allows_move(state: &State, after: &Config, namespace: NamespaceId)
 /// Rejects a change that would put a namespace under another schema that its values violate.
 fn check_new_schema(state: &State, after: &Config, namespace: NamespaceId) -> Result<(), Rejection> {
     let Some((owner, schema)) = after.schema(namespace) else { return Ok(()) };
-    let held = state.config.schema(namespace);
-    if held.is_some_and(|(_, held)| held == schema) {
+    let current = state.config.schema(namespace);
+    if current.is_some_and(|(_, current)| current == schema) {
         return Ok(());
     }
-    let broken = broken_by(after, namespace, schema);
-    if broken.is_empty() {
+    let violations = find_violations(after, namespace, schema);
+    if violations.is_empty() {
         return Ok(());
     }
     let path = find_namespace(state, owner)?.path.clone();
-    Err(ConfigRefusal::BreaksBelow { path, violations: listed(&broken) }.into())
+    Err(ConfigRefusal::BreaksBelow { path, violations: listed(&violations) }.into())
 }
 
 /// Checks edits against the schema of the namespace and those of namespaces that inherit from it. Only values
 /// that become effective are checked, not those that were there before.
 pub(super) fn check(state: &State, namespace: NamespaceId, edits: &[&Based]) -> Result<(), Rejection> {
     // Most writes end here, however many namespaces inherit them.
-    if concerned(&state.config, namespace).next().is_none() {
+    if affected_schemas(&state.config, namespace).next().is_none() {
         return Ok(());
     }
     let shown = edits.iter().flat_map(|edit| shown_by(&state.config, namespace, edit));
@@ -225,22 +228,23 @@ fn check_required(
     namespace: NamespaceId,
     gone: Option<&[&ConfigKey]>,
 ) -> Result<(), Rejection> {
-    let (mut checks, mut looked) = (Vec::new(), 0);
-    for (id, path, schema) in concerned(after, namespace) {
+    let (mut checks, mut checked) = (Vec::new(), 0);
+    for (id, path, schema) in affected_schemas(after, namespace) {
         let required = schema.required();
         let keys: Vec<&ConfigKey> = match gone {
             Some(gone) => gone.iter().copied().filter(|key| required.contains(*key)).collect(),
             None => required.iter().collect(),
         };
-        looked += keys.len() as u64;
+        checked += keys.len() as u64;
         let what = "required values to check in this namespace and its children; remove or move fewer at \
                     once";
-        at_most(what, looked, CONFIG_REQUIRED_CHECKS_MAX)?;
+        at_most(what, checked, CONFIG_REQUIRED_CHECKS_MAX)?;
         checks.push((id, path, keys));
     }
     for (id, path, keys) in checks {
-        let is_lost =
-            |key: &&ConfigKey| state.config.is_there_for_all(id, key) && !after.is_there_for_all(id, key);
+        let is_lost = |key: &&ConfigKey| {
+            state.config.exists_for_all_readers(id, key) && !after.exists_for_all_readers(id, key)
+        };
         if let Some(key) = keys.into_iter().find(is_lost) {
             let violations = format!("{key}: it is required and would be removed");
             return Err(ConfigRefusal::Violates { path: path.clone(), violations }.into());
@@ -268,8 +272,8 @@ fn fits(
     shown: &[(&ConfigKey, &Arc<Value>)],
 ) -> Result<(), Rejection> {
     let (mut steps, mut unread) = (Steps(0), 0);
-    for (id, path, schema) in concerned(config, namespace) {
-        steps.take(LOOKED * shown.len() as u64)?;
+    for (id, path, schema) in affected_schemas(config, namespace) {
+        steps.take(INHERITANCE_CHECK_STEPS * shown.len() as u64)?;
         let seen = config.seen_by_all(id);
         let is_read = |key: &ConfigKey| seen.iter().any(|seen| seen.reads(namespace, key));
         let mut violations = Vec::new();

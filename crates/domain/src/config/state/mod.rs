@@ -188,7 +188,7 @@ impl Config {
     }
 
     /// Whose a namespace is, and where it is.
-    pub fn place(&self, id: NamespaceId) -> Option<(OrgId, NamespacePath)> {
+    pub fn org_and_path(&self, id: NamespaceId) -> Option<(OrgId, NamespacePath)> {
         self.namespaces.get(&id).map(|found| (found.org, found.path.clone()))
     }
 

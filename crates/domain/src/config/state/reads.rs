@@ -40,14 +40,14 @@ pub enum Layer<'c> {
 
 /// One namespace of a chain, on the side of a rollout on which a reader is.
 #[derive(Clone, Copy, Debug)]
-struct Side<'c> {
+struct Level<'c> {
     id: NamespaceId,
     namespace: &'c Namespace,
     /// The rollout that has not reached the reader, if any.
     unreached: Option<&'c Rollout>,
 }
 
-impl<'c> Side<'c> {
+impl<'c> Level<'c> {
     fn entry(&self, key: &ConfigKey) -> Option<&'c Entry> {
         match self.unreached.and_then(|rollout| rollout.before.get(key)) {
             Some(before) => before.as_ref(),
@@ -56,39 +56,39 @@ impl<'c> Side<'c> {
     }
 
     /// Whether it has a value for a key, or hides one.
-    fn has_a_say(&self, key: &ConfigKey) -> bool {
+    fn overrides(&self, key: &ConfigKey) -> bool {
         self.entry(key).is_some_and(|entry| !matches!(entry.held, Held::Inherited))
     }
 }
 
 /// A namespace and what it inherits as one reader sees them: of each namespace one whole release.
 #[derive(Clone, Debug)]
-pub struct Seen<'c>(Vec<Side<'c>>);
+pub struct Seen<'c>(Vec<Level<'c>>);
 
 impl<'c> Seen<'c> {
     /// The release of the namespace that is read, and the event that made it.
     pub fn release(&self) -> (u32, EventId) {
-        let Some(side) = self.0.first() else { return (0, EventId::ZERO) };
-        match side.unreached {
+        let Some(level) = self.0.first() else { return (0, EventId::ZERO) };
+        match level.unreached {
             Some(rollout) => rollout.older,
-            None => (side.namespace.release, side.namespace.released),
+            None => (level.namespace.release, level.namespace.released),
         }
     }
 
     /// Identifies this state for one reader: for each namespace, the event of the release that is read and the event
     /// that last changed the namespace itself.
     pub fn made(&self) -> impl Iterator<Item = (EventId, EventId)> {
-        self.0.iter().map(|side| {
-            let released = side.unreached.map_or(side.namespace.released, |rollout| rollout.older.1);
-            (released, side.namespace.changed)
+        self.0.iter().map(|level| {
+            let released = level.unreached.map_or(level.namespace.released, |rollout| rollout.older.1);
+            (released, level.namespace.changed)
         })
     }
 
     /// The effective value of a key, and its namespace.
     pub fn effective(&self, key: &ConfigKey) -> Option<(NamespaceId, &'c Entry)> {
-        for side in &self.0 {
-            match side.entry(key).map(|entry| (entry, &entry.held)) {
-                Some((entry, Held::Value(_))) => return Some((side.id, entry)),
+        for level in &self.0 {
+            match level.entry(key).map(|entry| (entry, &entry.held)) {
+                Some((entry, Held::Value(_))) => return Some((level.id, entry)),
                 Some((_, Held::Deleted)) => return None,
                 Some((_, Held::Inherited)) | None => {}
             }
@@ -98,21 +98,22 @@ impl<'c> Seen<'c> {
 
     /// The namespace whose value would be effective without the nearest override.
     pub fn shadowed(&self, key: &ConfigKey) -> Option<NamespaceId> {
-        let next = self.0.iter().filter(|side| side.has_a_say(key)).nth(1)?;
+        let next = self.0.iter().filter(|level| level.overrides(key)).nth(1)?;
         next.entry(key)?.value().map(|_| next.id)
     }
 
     /// Whether the value of a key in this namespace of the chain is effective, with no nearer override.
     pub fn reads(&self, from: NamespaceId, key: &ConfigKey) -> bool {
-        let first = self.0.iter().find(|side| side.id == from || side.has_a_say(key));
-        first.is_some_and(|side| side.id == from)
+        let first = self.0.iter().find(|level| level.id == from || level.overrides(key));
+        first.is_some_and(|level| level.id == from)
     }
 
     /// The effective values after a key, in order, each with the namespace it comes from, as many as
     /// `take` lets through.
     pub fn effective_after(
         &self,
-        (prefix, after): (&str, Option<&ConfigKey>),
+        prefix: &str,
+        after: Option<&ConfigKey>,
         mut take: impl FnMut(&'c ConfigKey, NamespaceId, &'c Entry) -> bool,
     ) {
         let mut last: Option<&ConfigKey> = after;
@@ -122,8 +123,8 @@ impl<'c> Seen<'c> {
                 Some(last) if last.as_str() >= prefix => Bound::Excluded(last.as_str()),
                 _ => Bound::Included(prefix),
             };
-            let next = self.0.iter().filter_map(|side| {
-                side.namespace.entries.range::<_, str>((from, Bound::Unbounded)).map(|(key, _)| key).next()
+            let next = self.0.iter().filter_map(|level| {
+                level.namespace.entries.range::<_, str>((from, Bound::Unbounded)).map(|(key, _)| key).next()
             });
             let Some(key) = next.min().filter(|key| key.as_str().starts_with(prefix)) else { return };
             last = Some(key);
@@ -139,8 +140,8 @@ impl<'c> Seen<'c> {
     pub fn layers(&self, key: &ConfigKey) -> Vec<(NamespaceId, Layer<'c>)> {
         let mut decided = false;
         let mut layers = Vec::new();
-        for side in &self.0 {
-            let layer = match side.entry(key) {
+        for level in &self.0 {
+            let layer = match level.entry(key) {
                 None => Layer::Silent,
                 Some(entry) => match &entry.held {
                     Held::Inherited => Layer::Inherits(entry),
@@ -150,7 +151,7 @@ impl<'c> Seen<'c> {
                 },
             };
             decided |= matches!(layer, Layer::Holds(_) | Layer::Deletes(_));
-            layers.push((side.id, layer));
+            layers.push((level.id, layer));
         }
         layers
     }
@@ -158,7 +159,7 @@ impl<'c> Seen<'c> {
 
 impl Config {
     /// The namespaces that depend on this one: those that inherit from it, and those below its path.
-    pub fn resting_on(&self, id: NamespaceId) -> impl Iterator<Item = &NamespacePath> {
+    pub fn dependents_of(&self, id: NamespaceId) -> impl Iterator<Item = &NamespacePath> {
         let own = self.namespaces.get(&id).map(|found| (found.org, found.path.clone()));
         let children = self.children_of(id).filter_map(move |child| Some(&self.namespaces.get(&child)?.path));
         let after = own.clone().map_or(Bound::Unbounded, Bound::Excluded);
@@ -172,11 +173,11 @@ impl Config {
 
     /// A namespace and what it inherits, as a reader sees them.
     pub fn seen(&self, id: NamespaceId, reader: Reader<'_>) -> Seen<'_> {
-        let sides = self.chain(id).map(|(id, namespace)| {
+        let levels = self.chain(id).map(|(id, namespace)| {
             let unreached = namespace.rollout.as_deref().filter(|rollout| !rollout.reaches(id, reader));
-            Side { id, namespace, unreached }
+            Level { id, namespace, unreached }
         });
-        Seen(sides.collect())
+        Seen(levels.collect())
     }
 
     /// The same for readers without any current rollout, and for readers with all of them.
@@ -208,7 +209,7 @@ impl Config {
     }
 
     /// Whether a key has a value for all readers, now and after the rollout.
-    pub fn is_there_for_all(&self, id: NamespaceId, key: &ConfigKey) -> bool {
+    pub fn exists_for_all_readers(&self, id: NamespaceId, key: &ConfigKey) -> bool {
         self.seen_by_all(id).iter().all(|seen| seen.effective(key).is_some())
     }
 
@@ -216,9 +217,10 @@ impl Config {
     pub fn effective_after<'c>(
         &'c self,
         id: NamespaceId,
-        after: (&str, Option<&ConfigKey>),
+        prefix: &str,
+        after: Option<&ConfigKey>,
         take: impl FnMut(&'c ConfigKey, NamespaceId, &'c Entry) -> bool,
     ) {
-        self.seen(id, Reader::Anonymous).effective_after(after, take);
+        self.seen(id, Reader::Anonymous).effective_after(prefix, after, take);
     }
 }

@@ -57,8 +57,8 @@ pub fn bucket(namespace: NamespaceId, release: u32, client: &str) -> u8 {
 
 /// The stage, counted from zero, in which a client gets a release; none if it gets it at the end.
 pub fn reached_in(stages: &Stages, namespace: NamespaceId, release: u32, client: &str) -> Option<u8> {
-    let place = bucket(namespace, release, client);
-    let has = |stage: &RolloutStage| place < stage.percent || stage.clients.contains(client);
+    let client_bucket = bucket(namespace, release, client);
+    let has = |stage: &RolloutStage| client_bucket < stage.percent || stage.clients.contains(client);
     stages.as_slice().iter().position(has).map(|stage| stage as u8)
 }
 
@@ -91,7 +91,7 @@ impl Config {
     }
 
     /// The rollout that a due change waits for.
-    pub fn holds_up(&self, change: &Change, now: Timestamp) -> Option<&Rollout> {
+    pub fn blocking_rollout(&self, change: &Change, now: Timestamp) -> Option<&Rollout> {
         change.schedule.filter(|schedule| schedule.at <= now)?;
         self.rollout(change.namespace)
     }

@@ -478,7 +478,7 @@ impl Run {
     fn values(&self, nth: usize, reader: Reader<'_>) -> Values {
         let seen = self.desk.sim.state.config.seen(self.places[nth], reader);
         let mut values = Values::new();
-        seen.effective_after(("", None), |key, _, entry| {
+        seen.effective_after("", None, |key, _, entry| {
             let text =
                 entry.value().map(|value| String::from_utf8_lossy(value.bytes.as_bytes()).into_owned());
             values.insert(key.to_string(), text);

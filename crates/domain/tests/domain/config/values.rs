@@ -201,7 +201,7 @@ fn values_are_canonicalized_and_invalid_ones_rejected() {
         (ValueKind::Json, r#"{"a":1,"a":2}"#, "duplicate key \"a\""),
         (ValueKind::String, "a\nb", "character 1 is a control character"),
         (ValueKind::Secret, "a\0b", "encode binary data"),
-        (ValueKind::Secret, &"x".repeat(limits::SECRET_VALUE + 1), "more than 64 KiB"),
+        (ValueKind::Secret, &"x".repeat(limits::SECRET_VALUE_BYTES + 1), "more than 64 KiB"),
     ] {
         let found = kept(kind, text).expect_err(text);
         assert!(found.contains(why), "{found}");
@@ -218,7 +218,7 @@ fn values_are_canonicalized_and_invalid_ones_rejected() {
         tags: Arc::new([]),
     };
     let edit = Edit { key: key("a"), put: Put::Set(Arc::new(forged)), expect: None };
-    assert!(matches!(refusal(desk.write(shop, &[edit])), ConfigRefusal::Unfit { .. }));
+    assert!(matches!(refusal(desk.write(shop, &[edit])), ConfigRefusal::InvalidValue { .. }));
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn secret_is_stored_sealed_and_reveal_is_audited() {
     let set = |value: &Value| [Edit { key: key("db"), put: Put::Set(Arc::new(value.clone())), expect: None }];
     assert_eq!(open.as_sealed(), None);
     let refused = refusal(desk.write(shop, &set(&open)));
-    assert!(matches!(refused, ConfigRefusal::Unfit { .. }), "{refused}");
+    assert!(matches!(refused, ConfigRefusal::InvalidValue { .. }), "{refused}");
     assert!(!refused.to_string().contains("hunter2"), "{refused}");
 
     let bytes: Sealed = vec![7; 40].into();

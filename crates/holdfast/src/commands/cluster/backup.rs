@@ -124,7 +124,7 @@ impl KeyArgs {
                 return Err(Failure::usage(what, create));
             }
         };
-        key.map_err(|error| Failure::usage(process::whole(&error), create))
+        key.map_err(|error| Failure::usage(process::error_chain(&error), create))
     }
 }
 
@@ -177,7 +177,7 @@ async fn create(store: &Store, key: &Key, args: &BackupArgs, form: Form) -> Resu
     let pruned = holdfast_backup::prune(store, key, &SystemClock, keep, limits::BACKUP_GRACE).await;
     let pruned = pruned.map_err(|error| {
         let text = format!("the backup {} is complete, but not all old ones were deleted", done.id);
-        Failure::local(format!("{text}: {}", process::whole(&error)))
+        Failure::local(format!("{text}: {}", process::error_chain(&error)))
     })?;
     let (kept, deleted, bytes) = (pruned.kept.len(), pruned.removed.len(), pruned.objects.bytes);
     output::note(&format!("{kept} backups kept, {deleted} deleted with {bytes} bytes"));
@@ -225,7 +225,7 @@ async fn list(store: &Store, form: Form) -> Result<(), Failure> {
 async fn list_with_owners(store: &Store, key: &Key, form: Form) -> Result<(), Failure> {
     let all = holdfast_backup::survey(store, key).await.map_err(|error| object_failure(&error))?;
     print_list(form, all.iter().map(|row| (row.id, Some(row.of.to_string()))));
-    let is_shared = match holdfast_backup::parting(store, key, None).await {
+    let is_shared = match holdfast_backup::plan_repair(store, key, None).await {
         Ok(parting) => !parting.is_done(),
         // Other errors mean another key.
         Err(error) => matches!(error, RepairError::Several { .. }),
@@ -260,7 +260,7 @@ fn print_list(form: Form, all: impl Iterator<Item = (Id, Option<String>)>) {
     let rows: Vec<ListRow> = all.map(row).collect();
     let count = if rows.iter().any(|row| row.of.is_some()) { 4 } else { 3 };
     let headings = &["BACKUP", "EVENT", "CREATED", "CLUSTER"][..count];
-    output::list(form, &rows, (headings, "no backups"), |row| {
+    output::list(form, &rows, headings, "no backups", |row| {
         let cells = [row.id.clone(), row.event.to_string(), output::time(row.at)];
         cells.into_iter().chain(row.of.clone()).collect()
     });
@@ -380,18 +380,18 @@ fn require_empty(dir: &Path) -> Result<bool, Failure> {
     }
 }
 
-fn open(place: &str) -> Result<Store, Failure> {
-    Store::open(place)
-        .map_err(|error| Failure::usage(process::whole(&error), "a directory, or s3://BUCKET/PREFIX"))
+fn open(location: &str) -> Result<Store, Failure> {
+    Store::open(location)
+        .map_err(|error| Failure::usage(process::error_chain(&error), "a directory, or s3://BUCKET/PREFIX"))
 }
 
 /// Opens an existing destination, so that a typing error does not create a directory.
-pub fn existing(place: &str) -> Result<Store, Failure> {
-    if place.contains("://") || Path::new(place).is_dir() {
-        return open(place);
+pub fn existing(location: &str) -> Result<Store, Failure> {
+    if location.contains("://") || Path::new(location).is_dir() {
+        return open(location);
     }
     let next = "name the directory or bucket that holds the backups";
-    Err(Failure::new(Code::NotFound, format!("there is no directory {place}"), next))
+    Err(Failure::new(Code::NotFound, format!("there is no directory {location}"), next))
 }
 
 /// The views, computed from every event, for comparison with those of a server.
@@ -447,7 +447,7 @@ impl Fold {
 }
 
 pub fn failed(error: &dyn Error, hint: &str) -> Failure {
-    Failure::local(process::whole(error)).with_hint(hint)
+    Failure::local(process::error_chain(error)).with_hint(hint)
 }
 
 fn object_failure(error: &ObjectError) -> Failure {

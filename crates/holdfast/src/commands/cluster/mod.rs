@@ -120,7 +120,7 @@ async fn join_token(context: &Context, expires_in: DurationMs) -> Result<(), Fai
     let made = match write::once(context, id, &context.resolves(id), call).await? {
         WriteResult::Answered(made) => made,
         // The token is valid until it expires, although it was never shown.
-        WriteResult::Found { state, .. } => {
+        WriteResult::Recovered { state, .. } => {
             match context.form {
                 Form::Text => output::note("the answer with the secret was lost; create another"),
                 Form::Json => {

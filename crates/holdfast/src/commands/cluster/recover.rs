@@ -198,10 +198,10 @@ fn stage(data_dir: &Path, plan: &Plan) -> Result<(), String> {
         _ => RealDisk.create_dir(&dir).map_err(|error| error.to_string())?,
     }
     let now = SystemClock.now();
-    let authority = Authority::make(&plan.cluster, now).map_err(|error| process::whole(&error))?;
-    authority.save(&dir).map_err(|error| process::whole(&error))?;
-    let identity = authority.issue(plan.node, now).map_err(|error| process::whole(&error))?;
-    identity.save(&dir).map_err(|error| process::whole(&error))?;
+    let authority = Authority::make(&plan.cluster, now).map_err(|error| process::error_chain(&error))?;
+    authority.save(&dir).map_err(|error| process::error_chain(&error))?;
+    let identity = authority.issue(plan.node, now).map_err(|error| process::error_chain(&error))?;
+    identity.save(&dir).map_err(|error| process::error_chain(&error))?;
     let text = serde_json::to_vec(plan).expect("a plan is plain data");
     holdfast_rt::replace_file(&RealDisk, &dir.join(PLAN), &text).map_err(|error| error.to_string())?;
     RealDisk.sync_dir(data_dir).map_err(|error| error.to_string())
@@ -216,7 +216,7 @@ fn execute(
 ) -> Result<Position, String> {
     let (dir, why) = (data_dir.join("log"), serde_json::to_vec(&plan.why).expect("plain data"));
     let found = holdfast_log::cluster::recover(disk, &dir, &plan.cluster, plan.node, settings.member(), &why);
-    let found = found.map_err(|error| process::whole(&error))?;
+    let found = found.map_err(|error| process::error_chain(&error))?;
     let (stage, peer, old) =
         (data_dir.join(STAGE), data_dir.join(PEER), old_peer_dir(data_dir, plan.old_node));
     let sync = |dir: &Path| disk.sync_dir(dir).map_err(|error| error.to_string());
@@ -232,7 +232,7 @@ fn execute(
     }
     // The log still lists the servers of the old cluster.
     let settings = Settings { joined: false, recovered_at: Some(found.tail.event.get()), ..settings.clone() };
-    settings.save(data_dir).map_err(|error| process::whole(&error))?;
+    settings.save(data_dir).map_err(|error| process::error_chain(&error))?;
     // The plan is moved first: without it the rest has no meaning.
     fs::rename(stage.join(PLAN), data_dir.join(DONE)).map_err(about(&stage))?;
     sync(&stage)?;
@@ -253,7 +253,7 @@ fn about(path: &Path) -> impl FnOnce(io::Error) -> String {
 
 fn settings(data_dir: &Path) -> Result<Settings, Failure> {
     let settings = Settings::load(data_dir);
-    Ok(settings.map_err(|error| Failure::local(process::whole(&error)))?.unwrap_or_default())
+    Ok(settings.map_err(|error| Failure::local(process::error_chain(&error)))?.unwrap_or_default())
 }
 
 fn note(

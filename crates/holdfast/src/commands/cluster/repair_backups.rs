@@ -13,7 +13,7 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{Code, Explained, Proof};
-use holdfast_backup::{Id, Parting, RepairError, Whose};
+use holdfast_backup::{Id, Origin, RepairError, RepairPlan};
 use serde_json::json;
 
 #[derive(Clone, Debug, Args)]
@@ -33,7 +33,7 @@ pub struct RepairBackupsArgs {
 /// Shows the backups of each cluster, asks, and separates them.
 pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
     let (store, key) = (existing(&args.to)?, args.key.read().await?);
-    let found = holdfast_backup::parting(&store, &key, args.owner.as_deref()).await;
+    let found = holdfast_backup::plan_repair(&store, &key, args.owner.as_deref()).await;
     let found = found.map_err(|error| repair_failure(&error))?;
     let (to, owner) = (&args.to, &found.owner);
     if found.is_done() {
@@ -56,37 +56,35 @@ pub async fn run(args: RepairBackupsArgs, form: Form) -> Result<(), Failure> {
     }
     let copied =
         holdfast_backup::repair(&store, &key, &found).await.map_err(|error| repair_failure(&error))?;
-    let paths: Vec<String> = found.others.iter().map(|share| place(to, &share.to)).collect();
+    let paths: Vec<String> = found.others.iter().map(|share| join_path(to, &share.to)).collect();
     let json = json!({ "cluster": owner, "others": paths, "copied_bytes": copied.bytes });
     form.result(&json, || format!("{to} has only backups of cluster {owner} again"));
     if form.is_text() {
-        paths
-            .iter()
-            .for_each(|place| output::note(&format!("backups of another cluster are now in {place}")));
+        paths.iter().for_each(|path| output::note(&format!("backups of another cluster are now in {path}")));
     }
     Ok(())
 }
 
-fn place(root: &str, within: &str) -> String {
+fn join_path(root: &str, within: &str) -> String {
     format!("{}/{within}", root.trim_end_matches('/'))
 }
 
-fn explained(to: &str, found: &Parting) -> Explained {
-    let Parting { owner, backups, marked, others } = found;
+fn explained(to: &str, found: &RepairPlan) -> Explained {
+    let RepairPlan { owner, backups, marked, others } = found;
     let marked = marked.as_ref().map(|marked| format!("cluster {} (since {})", marked.cluster, marked.since));
-    let row = |of: &Whose, backups: &[Id], place: &str| {
+    let row = |of: &Origin, backups: &[Id], path: &str| {
         let time = |id: Option<&Id>| id.map(|id| output::time(id.time()));
         let (first, last) = (time(backups.first()), time(backups.last()));
-        json!({ "name": of.to_string(), "backups": backups.len(), "first": first, "last": last, "to": place })
+        json!({ "name": of.to_string(), "backups": backups.len(), "first": first, "last": last, "to": path })
     };
-    let mut rows = vec![row(&Whose::Cluster(owner.clone()), backups, "stay")];
+    let mut rows = vec![row(&Origin::Cluster(owner.clone()), backups, "stay")];
     rows.extend(others.iter().map(|share| row(&share.of, &share.backups, &share.to)));
     let mut will = vec![
         format!("verify the latest backup of cluster {owner}, and change nothing if it is damaged"),
         format!("assign {to} to cluster {owner}; now it belongs to {}", marked.as_deref().unwrap_or("none")),
     ];
     will.extend(others.iter().map(|share| {
-        let (count, to) = (share.backups.len(), place(to, &share.to));
+        let (count, to) = (share.backups.len(), join_path(to, &share.to));
         format!("move {count} backups {} to {to}, where they can still be used", share.of)
     }));
     Explained {

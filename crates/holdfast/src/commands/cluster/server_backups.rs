@@ -17,7 +17,7 @@ pub fn lines(status: &BackupStatus) -> String {
     let ago = |ms: u64| format!("{} ago", output::span(DurationMs::from_ms(ms)));
     let row = |row: &holdfast_api::BackupRow| format!("up to event {}, {}", row.event, ago(row.age_ms));
     let or_none = |text: Option<String>| text.unwrap_or_else(|| "none yet".to_owned());
-    let place = status.place.as_ref().map_or(String::new(), |place| format!(", in {place}"));
+    let location = status.place.as_ref().map_or(String::new(), |location| format!(", in {location}"));
     let archive = status.archive.as_ref().map(|archive| match archive.behind_events {
         0 => format!("up to event {}, nothing is missing", archive.event),
         behind => format!(
@@ -26,7 +26,7 @@ pub fn lines(status: &BackupStatus) -> String {
             ago(archive.age_ms)
         ),
     });
-    let mut text = format!("backup   {}{place}\n", or_none(status.last.as_ref().map(row)));
+    let mut text = format!("backup   {}{location}\n", or_none(status.last.as_ref().map(row)));
     if let Some(archive) = archive {
         text.push_str(&format!("archive  {archive}\n"));
     }
@@ -68,8 +68,8 @@ pub async fn request(context: &Context, key: &KeyArgs) -> Result<(), Failure> {
     }
     let status = wait(context, &requested).await?;
     let last = status.last.as_ref().expect("it was waited for");
-    let place = status.place.as_deref().unwrap_or("the store");
-    context.form.result(last, || format!("{}\nup to event {}, verified, in {place}", last.id, last.event));
+    let location = status.place.as_deref().unwrap_or("the store");
+    context.form.result(last, || format!("{}\nup to event {}, verified, in {location}", last.id, last.event));
     Ok(())
 }
 
@@ -80,7 +80,7 @@ async fn wait(context: &Context, requested: &BackupAsked) -> Result<BackupStatus
     loop {
         // During a failover servers may not answer.
         let read = async || context.client.read(routes::CLUSTER, &[]).await;
-        let found = crate::commands::write_progress::persistently(read, deadline, &mut progress).await;
+        let found = crate::commands::write_progress::retry_until(read, deadline, &mut progress).await;
         let status = match found {
             Ok(status) => status.backup.unwrap_or_default(),
             Err(Some(error)) => return Err(Failure::of_read(error)),

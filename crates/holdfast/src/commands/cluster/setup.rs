@@ -151,7 +151,7 @@ fn print(form: Form, data_dir: &Path, member: &Member<'_>) {
 /// The stored settings with the given changes.
 fn settings(args: &PlaceArgs, data_dir: &Path) -> Result<Settings, Failure> {
     let stored = Settings::load(data_dir);
-    let stored = stored.map_err(|error| Failure::cannot_start(process::whole(&error), None))?;
+    let stored = stored.map_err(|error| Failure::cannot_start(process::error_chain(&error), None))?;
     let mut settings = stored.unwrap_or_default();
     if let Some(name) = &args.name {
         settings.name = name.to_string();
@@ -166,8 +166,8 @@ fn settings(args: &PlaceArgs, data_dir: &Path) -> Result<Settings, Failure> {
     settings.listen = args.peer_listen.or(settings.listen);
     if let Some(api) = &args.api {
         let next = "--api https://HOST:PORT: addresses other than loopback need TLS";
-        let place = api.parse::<ServerAddress>();
-        settings.api = place.map_err(|why| Failure::usage(format!("--api {api}: {why}"), next))?.url;
+        let address = api.parse::<ServerAddress>();
+        settings.api = address.map_err(|why| Failure::usage(format!("--api {api}: {why}"), next))?.url;
     }
     settings.check().map_err(|why| Failure::usage(why, "holdfast cluster --help"))?;
     Ok(settings)
@@ -200,9 +200,9 @@ fn join_failure(error: &JoinError) -> Failure {
             (Code::UnknownOutcome, "run the same command again: it repeats the same request and completes it")
         }
         JoinError::Taken { .. } => (Code::Conflict, "--data-dir DIR with one that is empty"),
-        _ => return Failure::cannot_start(process::whole(error), None),
+        _ => return Failure::cannot_start(process::error_chain(error), None),
     };
-    Failure::new(code, process::whole(error), hint)
+    Failure::new(code, process::error_chain(error), hint)
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
         (false, false) => "learner",
     };
     let ago = |ms: u64| format!("{} ago", output::span(DurationMs::from_ms(ms)));
-    let heard = if row.node == status.own {
+    let last_contact = if row.node == status.own {
         "here".to_owned()
     } else {
         row.heard_ms.map_or_else(|| "never".to_owned(), ago)
@@ -106,7 +106,7 @@ fn cells(status: &ClusterStatus, row: &MemberRow) -> Vec<String> {
         or_dash(row.epoch),
         or_dash(row.applied_event),
         or_dash(row.lag_events),
-        heard,
+        last_contact,
         or_dash(row.disk_free),
         snapshot,
         row.peer.clone(),

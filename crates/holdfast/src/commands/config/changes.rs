@@ -220,7 +220,7 @@ pub async fn list(context: &Context, args: ChangesArgs) -> Result<(), Failure> {
         (false, false) => "no change is open; draft one with: holdfast config draft NAMESPACE KEY=VALUE",
     };
     let headings = ["CHANGE", "NAMESPACE", "STAGE", "KEYS", "AUTHOR", "UPDATED", "TITLE"];
-    output::list(context.form, &rows, (&headings, none), |row| {
+    output::list(context.form, &rows, &headings, none, |row| {
         vec![
             row.id.to_string(),
             row.namespace.to_string(),

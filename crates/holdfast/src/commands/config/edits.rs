@@ -4,7 +4,7 @@
 
 use super::value;
 use crate::{
-    commands::{confirm::quoted, secrets::SEEN},
+    commands::{confirm::quoted, secrets::COMMAND_LINE_WARNING},
     context::Context,
     failure::Failure,
     files, output,
@@ -93,9 +93,9 @@ pub async fn read(
         let known = args.kind.or_else(|| kinds.get(&key).copied());
         let bytes = if known == Some(ValueKind::Binary) { &bytes } else { without_line_end(&bytes) };
         let kind = known.unwrap_or_else(|| value::detect_kind(bytes));
-        let mut body = value::body(kind, bytes).map_err(|unfit| {
+        let mut body = value::body(kind, bytes).map_err(|error| {
             let mut problem =
-                Problem::new(Code::InvalidValue, format!("{key}: {unfit}")).with_path(key.as_str());
+                Problem::new(Code::InvalidValue, format!("{key}: {error}")).with_path(key.as_str());
             if args.kind.is_none() && kinds.contains_key(&key) {
                 problem =
                     problem.with_hint(format!("the same command with --type string (its type is {kind})"));
@@ -124,7 +124,7 @@ pub async fn read(
         edits.push(EditBody { key, put: PutBody::Set(body), expect: None });
     }
     if values(args).iter().any(|word| secret(word, &edits).is_some()) {
-        output::note(SEEN);
+        output::note(COMMAND_LINE_WARNING);
     }
     edits.extend(args.unset.iter().map(|key| edit(key, PutBody::Inherit)));
     edits.extend(args.hide.iter().map(|key| edit(key, PutBody::Delete)));

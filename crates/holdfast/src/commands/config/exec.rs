@@ -153,7 +153,7 @@ pub async fn run(context: &Context, args: ExecArgs) -> Result<(), Failure> {
                 let status = ended.map_err(|error| Failure::local(format!("lost the program: {error}")))?;
                 // On a terminal the user sees how it ends, and may have stopped it there.
                 if !status.success() && !program.is_terminated && program.group.is_some() {
-                    subscription.config.say(Some(format!("the program ended with {status}").as_str()));
+                    subscription.config.report_error(Some(format!("the program ended with {status}").as_str()));
                 }
                 program.stop_group(Instant::now() + Duration::from(args.grace)).await;
                 subscription.end().await;

@@ -115,7 +115,7 @@ async fn list(context: &Context) -> Result<(), Failure> {
     let rows = context.rows(routes::NAMESPACES, &[&context.org]).await?;
     let none = "no namespaces; create one with: holdfast config namespaces create shop";
     let headings = ["NAMESPACE", "VALUES", "RELEASE", "WRITTEN", "OPEN", "DESCRIPTION"];
-    output::list(context.form, &rows, (&headings, none), |row| {
+    output::list(context.form, &rows, &headings, none, |row| {
         let paused = if row.paused.is_some() { " (paused)" } else { "" };
         vec![
             row.path.to_string(),

@@ -166,7 +166,7 @@ pub async fn list(context: &Context, args: ListArgs) -> Result<(), Failure> {
     rows.retain(|row| !own || row.from == namespace);
     let none = format!("no values; write one with: holdfast config set {namespace} KEY=VALUE");
     let headings = ["KEY", "VALUE", "TYPE", "VERSION", "FROM", "DESCRIPTION"];
-    output::list(context.form, &rows, (&headings, &none), |row| {
+    output::list(context.form, &rows, &headings, &none, |row| {
         let from = if row.from == namespace { String::new() } else { row.from.to_string() };
         let [key, value, kind, version] = cells(row);
         vec![key, value, kind, version, from, row.description.clone()]
@@ -178,7 +178,7 @@ pub async fn list(context: &Context, args: ListArgs) -> Result<(), Failure> {
 async fn find(context: &Context, query: SearchQuery) -> Result<(), Failure> {
     let rows = context.rows_with(routes::ALL_VALUES, &[&context.org], &query).await?;
     let headings = ["NAMESPACE", "KEY", "VALUE", "TYPE", "VERSION", "DESCRIPTION"];
-    output::list(context.form, &rows, (&headings, "no namespace has such a value"), |row| {
+    output::list(context.form, &rows, &headings, "no namespace has such a value", |row| {
         let [key, value, kind, version] = cells(row);
         vec![row.from.to_string(), key, value, kind, version, row.description.clone()]
     });
@@ -203,7 +203,7 @@ pub async fn explain(
         Err(failure) => return Err(explain_missing(context, failure, namespace, "list").await),
     };
     let headings = ["NAMESPACE", "STATE", "VALUE", "SINCE"];
-    output::list(context.form, &layers, (&headings, "no namespace has this key"), |layer| {
+    output::list(context.form, &layers, &headings, "no namespace has this key", |layer| {
         let value = layer.value.as_ref();
         let since = |row: &ValueRow| format!("version {}, release {}", row.version, row.release);
         vec![
@@ -224,7 +224,7 @@ pub async fn versions(context: &Context, namespace: &NamespacePath, key: &Config
     };
     let none = format!("{namespace} never had a value of its own for {key}");
     let headings = ["VERSION", "RELEASE", "TIME", "BY", "CHANGE", "TYPE", "BYTES", "SHA-256"];
-    output::list(context.form, &rows, (&headings, &none), |row| {
+    output::list(context.form, &rows, &headings, &none, |row| {
         vec![
             row.version.to_string(),
             row.release.to_string(),
@@ -248,7 +248,7 @@ pub async fn releases(context: &Context, namespace: &NamespacePath) -> Result<()
         Some(why) => format!("not approved: {why}"),
         None => row.note.clone(),
     };
-    output::list(context.form, &rows, (&headings, &none), |row| {
+    output::list(context.form, &rows, &headings, &none, |row| {
         vec![
             row.release.to_string(),
             output::time(row.at),
@@ -265,7 +265,7 @@ pub async fn releases(context: &Context, namespace: &NamespacePath) -> Result<()
 pub async fn diff(context: &Context, args: DiffArgs) -> Result<(), Failure> {
     let lines = match args.what.parse::<NamespacePath>() {
         Ok(namespace) => {
-            let rows = compare(context, &namespace, (args.from, args.to)).await?;
+            let rows = compare(context, &namespace, args.from, args.to).await?;
             if !context.form.is_text() {
                 output::json(&rows);
                 return Ok(());
@@ -292,7 +292,8 @@ pub async fn diff(context: &Context, args: DiffArgs) -> Result<(), Failure> {
 pub async fn compare(
     context: &Context,
     namespace: &NamespacePath,
-    (from, to): (Option<u32>, Option<u32>),
+    from: Option<u32>,
+    to: Option<u32>,
 ) -> Result<Vec<ComparedRow>, Failure> {
     let query = CompareQuery { from, to, cursor: None };
     match context.rows_with(routes::COMPARE, &[&context.org, namespace], &query).await {

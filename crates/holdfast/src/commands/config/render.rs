@@ -210,10 +210,10 @@ mod tests {
         let text = Text::from_args(&args.text, Some(&file)).ok().flatten().expect("a form");
         // As release 0.1 wrote it.
         fs::write(&file, "DB_HOST=\"a \\$b\"\n").expect("written");
-        for (value, is_told) in [("a $b", false), ("c", true)] {
+        for (value, is_notified) in [("a $b", false), ("c", true)] {
             let mut is_pending = false;
             write(&text, &args, &document(&[("db/host", json!(value))]), &mut is_pending).expect("written");
-            assert_eq!((is_pending, marker(&file).exists()), (is_told, is_told), "{value}");
+            assert_eq!((is_pending, marker(&file).exists()), (is_notified, is_notified), "{value}");
             assert!(fs::read_to_string(&file).expect("read").starts_with("DB_HOST="), "{value}");
         }
         assert_eq!(fs::read_to_string(&file).expect("read"), "DB_HOST=c\n");

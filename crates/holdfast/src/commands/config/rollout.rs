@@ -153,7 +153,7 @@ pub async fn clients(context: &Context, namespace: &NamespacePath) -> Result<(),
         }
     };
     let headings = ["CLIENT", "NAMESPACE", "RELEASE", "HEALTH", "REPORTED"];
-    output::list(context.form, &rows, (&headings, "no client has reported recently"), |row| {
+    output::list(context.form, &rows, &headings, "no client has reported recently", |row| {
         let health =
             row.trouble.as_ref().map_or("healthy".to_owned(), |trouble| format!("unhealthy: {trouble}"));
         let age = format!("{} ago", output::span(DurationMs::from_ms(row.age_ms)));

@@ -4,7 +4,7 @@ use crate::{context::Context, failure::Failure, output, roles::process};
 use clap::Args;
 use holdfast_api::{ClientError, Code, Problem};
 use holdfast_client::{
-    Client, Config, Document, Freshness, Known, Platform, Remote, Settings, Source, Trouble,
+    Client, Config, Document, Freshness, Platform, Remote, Settings, Snapshot, Source, Trouble,
 };
 use holdfast_types::{ClientId, DurationMs, NamespacePath, limits};
 use std::{
@@ -93,8 +93,9 @@ fn cache_dir(server: &str) -> Option<PathBuf> {
 /// a cluster have the same fingerprint; without one the address is used.
 fn cluster_of(server: &str) -> String {
     let (url, pin) = server.split_once('#').unwrap_or((server, ""));
-    let known = if pin.is_empty() { url.split_once("://").map_or(url, |(_, place)| place) } else { pin };
-    known.replace(|letter: char| !letter.is_ascii_alphanumeric() && !".-".contains(letter), "_")
+    let cluster =
+        if pin.is_empty() { url.split_once("://").map_or(url, |(_, authority)| authority) } else { pin };
+    cluster.replace(|letter: char| !letter.is_ascii_alphanumeric() && !".-".contains(letter), "_")
 }
 
 impl Subscription {
@@ -129,7 +130,7 @@ impl Subscription {
         let client = client.on_freshness(move |now| match now {
             Freshness::Fresh => output::note(&format!("note: {namespace} is up to date again")),
             Freshness::Stale { since } => {
-                let (since, why) = (output::time(since), reason(&reader.known()));
+                let (since, why) = (output::time(since), reason(&reader.snapshot()));
                 output::note(&format!(
                     "note: no server has confirmed {namespace} since {since}{why}; {CONTINUING}"
                 ));
@@ -144,35 +145,35 @@ impl Subscription {
     /// The first values: from a server if one answers soon, otherwise from the local copy; waits for them until the
     /// deadline, if there is one. Refusals end the wait only if all servers refuse, or later if all reachable ones do: a
     /// server that has just started may not know the namespace yet.
-    pub async fn first(&self, deadline: Option<Instant>) -> Result<Known, Failure> {
+    pub async fn first(&self, deadline: Option<Instant>) -> Result<Snapshot, Failure> {
         let mut refusals = Refusals::default();
-        let soon = self.config.wait_until(|known| {
-            refusals.record(known.trouble.as_ref());
-            known.source == Source::Live || refusals.by_all(self.servers)
+        let soon = self.config.wait_until(|snapshot| {
+            refusals.record(snapshot.trouble.as_ref());
+            snapshot.source == Source::Live || refusals.by_all(self.servers)
         });
         let _late = timeout(limits::CONFIG_STARTUP_TIMEOUT.into(), soon).await;
-        let mut is_settled = |known: &Known| {
-            refusals.record(known.trouble.as_ref());
-            known.source != Source::Nothing || (refusal(known).is_some() && refusals.by_all_reachable())
+        let mut is_settled = |snapshot: &Snapshot| {
+            refusals.record(snapshot.trouble.as_ref());
+            snapshot.source != Source::Nothing || (refusal(snapshot).is_some() && refusals.by_all_reachable())
         };
-        if !is_settled(&self.config.known()) {
+        if !is_settled(&self.config.snapshot()) {
             output::note("note: no server answers, and there is no local copy yet; waiting for a server");
         }
         let settled = self.config.wait_until(is_settled);
-        let known = match deadline {
+        let snapshot = match deadline {
             None => settled.await,
             Some(deadline) => timeout_at(deadline, settled).await.ok().flatten(),
         };
-        let known = known.unwrap_or_else(|| self.config.known());
-        match known.source {
-            Source::Nothing => return Err(no_values(&known)),
+        let snapshot = snapshot.unwrap_or_else(|| self.config.snapshot());
+        match snapshot.source {
+            Source::Nothing => return Err(no_values(&snapshot)),
             Source::Live => {}
             Source::Cached { .. } | Source::Bootstrap => {
-                let (source, why) = (known.source, reason(&known));
+                let (source, why) = (snapshot.source, reason(&snapshot));
                 output::note(&format!("note: values are {source}, because no server answers{why}"));
             }
         }
-        Ok(known)
+        Ok(snapshot)
     }
 
     /// The next values, after a random part of `spread`; or, after a failed update, the same values again after a delay.
@@ -182,15 +183,15 @@ impl Subscription {
         failed: Option<&FailedUpdate>,
         spread: DurationMs,
     ) -> Result<Arc<Document>, Failure> {
-        let next = self.config.wait_until(|known| !Arc::ptr_eq(&known.document, present));
-        let known = match failed {
+        let next = self.config.wait_until(|snapshot| !Arc::ptr_eq(&snapshot.document, present));
+        let snapshot = match failed {
             None => next.await,
             Some(failed) => match timeout(failed.delay(), next).await {
-                Ok(known) => known,
+                Ok(snapshot) => snapshot,
                 Err(_) => return Ok(present.clone()),
             },
         };
-        known.ok_or_else(|| Failure::local("the configuration client has stopped"))?;
+        snapshot.ok_or_else(|| Failure::local("the configuration client has stopped"))?;
         Ok(self.config.settle(spread, &holdfast_rt::OsRandom).await.document)
     }
 
@@ -206,7 +207,7 @@ impl Subscription {
         if let Some(why) = error.filter(|why| reported != Some(*why)) {
             output::note(&format!("note: {why}; {instead}"));
         }
-        self.config.say(error.map(String::as_str));
+        self.config.report_error(error.map(String::as_str));
         let retries = before.map_or(0, |before| before.retries.saturating_add(1));
         error.map(|why| FailedUpdate { why: why.clone(), retries })
     }
@@ -228,26 +229,26 @@ impl FailedUpdate {
 
 /// Reports when all reachable servers refuse a namespace that they have served: it was deleted, or the token has expired.
 async fn report_refusals(config: Config, namespace: NamespacePath) {
-    while config.wait_until(|known| known.source == Source::Live).await.is_some() {
+    while config.wait_until(|snapshot| snapshot.source == Source::Live).await.is_some() {
         let mut refusals = Refusals::default();
-        let refused = config.wait_until(|known| {
-            if known.source == Source::Live {
+        let refused = config.wait_until(|snapshot| {
+            if snapshot.source == Source::Live {
                 refusals = Refusals::default();
             }
-            refusals.record(known.trouble.as_ref());
+            refusals.record(snapshot.trouble.as_ref());
             refusals.by_all_reachable()
         });
-        let Some(known) = refused.await else { return };
-        output::note(&match refusal(&known).map(|problem| problem.code) {
+        let Some(snapshot) = refused.await else { return };
+        output::note(&match refusal(&snapshot).map(|problem| problem.code) {
             Some(Code::NotFound) => format!("note: {namespace} was deleted; {CONTINUING}"),
-            _ => format!("note: no server serves {namespace} any more{}; {CONTINUING}", reason(&known)),
+            _ => format!("note: no server serves {namespace} any more{}; {CONTINUING}", reason(&snapshot)),
         });
     }
 }
 
 /// The last error of a request, in brackets.
-fn reason(known: &Known) -> String {
-    known.trouble.as_ref().map_or_else(String::new, |trouble| format!(" ({trouble})"))
+fn reason(snapshot: &Snapshot) -> String {
+    snapshot.trouble.as_ref().map_or_else(String::new, |trouble| format!(" ({trouble})"))
 }
 
 /// The refusals of each server in a row.
@@ -280,15 +281,15 @@ impl Refusals {
     }
 }
 
-fn refusal(known: &Known) -> Option<&Problem> {
-    known.trouble.as_ref()?.refusal.as_deref()
+fn refusal(snapshot: &Snapshot) -> Option<&Problem> {
+    snapshot.trouble.as_ref()?.refusal.as_deref()
 }
 
-fn no_values(known: &Known) -> Failure {
-    if let Some(problem) = refusal(known) {
+fn no_values(snapshot: &Snapshot) -> Failure {
+    if let Some(problem) = refusal(snapshot) {
         return Failure::of_read(ClientError::Problem(Box::new(problem.clone())));
     }
-    let trouble = known.trouble.as_ref();
+    let trouble = snapshot.trouble.as_ref();
     let why = trouble.map_or_else(|| "no server has answered yet".to_owned(), ToString::to_string);
     let next = "name more servers with --server URL,URL, or a file with first values: --bootstrap FILE";
     Failure::new(Code::Unavailable, format!("there are no values: {why}; and there is no local copy"), next)
@@ -305,38 +306,38 @@ mod tests {
             Arc::new(Trouble { server: server.to_owned(), why: "no".to_owned(), refusal })
         };
         let mut refusals = Refusals::default();
-        let mut hear = |trouble: &Arc<Trouble>| {
+        let mut observe = |trouble: &Arc<Trouble>| {
             refusals.record(Some(trouble));
             refusals.by_all(2)
         };
         let no = || answer("a", Some(Code::NotFound));
         for _ in 0..REFUSALS {
-            assert!(!hear(&no()), "the other one may know");
+            assert!(!observe(&no()), "the other one may know");
         }
-        assert!(!hear(&answer("b", None)), "it was not reached");
+        assert!(!observe(&answer("b", None)), "it was not reached");
         let again = answer("b", Some(Code::NotFound));
         for _ in 0..REFUSALS {
-            assert!(!hear(&again), "it is one answer, however often it is looked at");
+            assert!(!observe(&again), "it is one answer, however often it is looked at");
         }
-        assert!(!hear(&answer("b", Some(Code::NotFound))));
-        assert!(hear(&answer("b", Some(Code::NotFound))));
+        assert!(!observe(&answer("b", Some(Code::NotFound))));
+        assert!(observe(&answer("b", Some(Code::NotFound))));
     }
 
     #[test]
     fn down_server_does_not_block_rejection_forever() {
         let mut refusals = Refusals::default();
-        let mut hear = |server: &str, refusal: Option<Box<Problem>>| {
+        let mut observe = |server: &str, refusal: Option<Box<Problem>>| {
             let trouble = Trouble { server: server.to_owned(), why: "no".to_owned(), refusal };
             refusals.record(Some(&Arc::new(trouble)));
             (refusals.by_all(2), refusals.by_all_reachable())
         };
         let no = || Some(Box::new(Problem::new(Code::NotFound, "no")));
-        assert_eq!(hear("down", None), (false, false), "no server has answered");
+        assert_eq!(observe("down", None), (false, false), "no server has answered");
         for _ in 1..REFUSALS {
-            assert_eq!(hear("up", no()), (false, false), "it may have begun a moment ago");
+            assert_eq!(observe("up", no()), (false, false), "it may have begun a moment ago");
         }
-        assert_eq!(hear("up", no()), (false, true));
-        assert_eq!(hear("down", no()), (false, false), "it is back, and may know more");
+        assert_eq!(observe("up", no()), (false, true));
+        assert_eq!(observe("down", no()), (false, false), "it is back, and may know more");
     }
 
     #[test]

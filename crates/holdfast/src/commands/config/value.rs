@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::ValueBody;
-use holdfast_domain::config::{Unfit, canonical};
+use holdfast_domain::config::{InvalidValue, canonical};
 use holdfast_types::ValueKind;
 use serde_json::Value as Json;
 
@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 ///
 /// # Errors
 /// The bytes do not have that type, or are too many.
-pub fn body(kind: ValueKind, bytes: &[u8]) -> Result<ValueBody, Unfit> {
+pub fn body(kind: ValueKind, bytes: &[u8]) -> Result<ValueBody, InvalidValue> {
     let bytes = canonical(kind, bytes)?;
     let value = match kind {
         ValueKind::Binary => Json::String(STANDARD.encode(&bytes)),

@@ -15,10 +15,10 @@ use std::sync::Arc;
 /// Prints changes until it is stopped.
 pub async fn run(context: &Context, args: FollowArgs) -> Result<(), Failure> {
     let subscription = Subscription::open(context, &args, Kind::Interactive)?;
-    let known = subscription.first(None).await?;
+    let snapshot = subscription.first(None).await?;
     let mut changes = subscription.config.changes();
     let whole = changes.document().since(&Document::default());
-    print(context.form, &whole, Some(known.source));
+    print(context.form, &whole, Some(snapshot.source));
     while let Some(change) = changes.next().await {
         print(context.form, &change, None);
     }

@@ -65,7 +65,7 @@ pub async fn set(context: &Context, args: SetArgs) -> Result<(), Failure> {
         return Err(Failure::usage(what, format!("holdfast config set {namespace} db/pool=20")));
     }
     let draft = draft_command(&namespace, &edits::words(&given, &edits), &note);
-    send(context, &namespace, (WriteRequest { edits, note, only_if }, stages), draft).await
+    send(context, &namespace, WriteRequest { edits, note, only_if }, stages, draft).await
 }
 
 /// `holdfast config unset`
@@ -75,7 +75,7 @@ pub async fn unset(context: &Context, args: UnsetArgs) -> Result<(), Failure> {
     let words: Vec<String> = keys.iter().map(|key| format!("{flag} {key}")).collect();
     let edits = keys.iter().map(|key| edits::edit(key, put.clone())).collect::<Vec<EditBody>>();
     let draft = draft_command(&namespace, &words.join(" "), &note);
-    send(context, &namespace, (WriteRequest { edits, note, only_if: Vec::new() }, stages), draft).await
+    send(context, &namespace, WriteRequest { edits, note, only_if: Vec::new() }, stages, draft).await
 }
 
 /// The command that raises the limits of a namespace.
@@ -92,7 +92,8 @@ fn draft_command(namespace: &NamespacePath, words: &str, note: &str) -> String {
 async fn send(
     context: &Context,
     namespace: &NamespacePath,
-    (request, stages): (WriteRequest, Option<Stages>),
+    request: WriteRequest,
+    stages: Option<Stages>,
     draft: String,
 ) -> Result<(), Failure> {
     let keys: Vec<_> = request.edits.iter().map(|edit| edit.key.clone()).collect();
@@ -145,7 +146,7 @@ pub async fn rollback(
         let next = "omit --request-id: the same command continues where it stopped";
         return Err(Failure::usage(what, next));
     }
-    let since = read::compare(context, namespace, (Some(release), None)).await?;
+    let since = read::compare(context, namespace, Some(release), None).await?;
     if context.form.is_text() {
         output::note(&format!("{namespace}, as it was at release {release}:"));
         // The difference since then, in the other direction.

@@ -1,7 +1,7 @@
 //! Checks of this machine: programs, control groups, ports, disk space.
 
 use super::Finding;
-use holdfast_agent::{Outward, PreflightError};
+use holdfast_agent::{OutboundStatus, PreflightError};
 use holdfast_types::limits;
 use std::{
     io::{Read as _, Write as _},
@@ -11,7 +11,7 @@ use std::{
 };
 
 /// The timeout for a local port.
-const PORT_ANSWER: Duration = Duration::from_secs(1);
+const PORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// At least this part of a file system must be free: one fifth.
 const FREE_PART: u64 = 5;
 
@@ -71,14 +71,14 @@ fn network(data_dir: &Path) -> Vec<Finding> {
     let agents = agents(data_dir);
     let overlap = agents.iter().find_map(|dir| holdfast_agent::address_overlap(dir));
     let overlap = overlap.map(|what| Finding::attention("network", what, "holdfast nodes list"));
-    let way = agents.iter().find_map(|dir| holdfast_agent::outward(dir)).map(|way| match way {
-        Outward::Open => Finding::ok("network", "instances have outside connectivity"),
-        Outward::Blocked { at, next } => Finding::attention(
+    let way = agents.iter().find_map(|dir| holdfast_agent::check_outbound(dir)).map(|way| match way {
+        OutboundStatus::Open => Finding::ok("network", "instances have outside connectivity"),
+        OutboundStatus::Blocked { at, next } => Finding::attention(
             "network",
             format!("this machine reaches {at} and its instances do not: another firewall here drops forwarded packets"),
             next,
         ),
-        Outward::Unknown => Finding::skipped("network", "no machine nearby answers, so outside connectivity is unknown"),
+        OutboundStatus::Unknown => Finding::skipped("network", "no machine nearby answers, so outside connectivity is unknown"),
     });
     overlap.into_iter().chain(way).collect()
 }
@@ -145,8 +145,8 @@ fn probe(port: u16) -> Port {
         return Port::Free;
     }
     let metrics = || -> std::io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&address, PORT_ANSWER)?;
-        stream.set_read_timeout(Some(PORT_ANSWER))?;
+        let mut stream = TcpStream::connect_timeout(&address, PORT_TIMEOUT)?;
+        stream.set_read_timeout(Some(PORT_TIMEOUT))?;
         stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
         let mut answer = Vec::new();
         stream.take(limits::METRICS_REQUEST_BYTES as u64).read_to_end(&mut answer)?;

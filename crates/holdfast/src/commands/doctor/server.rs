@@ -18,9 +18,9 @@ const CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(2);
 /// Shows whether the clock is synchronized.
 const SET_CLOCK: &str = "timedatectl set-ntp true, on the machine whose clock is wrong";
 /// A token that expires sooner needs attention; one with a short lifetime only in the last quarter of it.
-const TOKEN_ENDS: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
+const TOKEN_EXPIRY_WARNING: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 /// The maximum age of a backup: two default intervals.
-const BACKUP_OLD: DurationMs = DurationMs::from_secs(2 * 24 * 3600);
+const BACKUP_AGE_MAX: DurationMs = DurationMs::from_secs(2 * 24 * 3600);
 const STATUS: &str = "holdfast cluster status";
 
 pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Vec<Finding> {
@@ -97,8 +97,11 @@ fn token(who: &Whoami, now: Timestamp) -> Finding {
     let role = serde_json::to_value(who.role).ok();
     let role = role.as_ref().and_then(|role| role.as_str()).unwrap_or("no role");
     let what = format!("{}, {role}", who.principal);
-    let life = |end: Timestamp| who.token.map_or(TOKEN_ENDS.as_ms() * 4, |id| end.since(id.time()).as_ms());
-    let soon = |end: &Timestamp| *end < now.plus(DurationMs::from_ms(life(*end) / 4).min(TOKEN_ENDS));
+    let life = |end: Timestamp| {
+        who.token.map_or(TOKEN_EXPIRY_WARNING.as_ms() * 4, |id| end.since(id.time()).as_ms())
+    };
+    let soon =
+        |end: &Timestamp| *end < now.plus(DurationMs::from_ms(life(*end) / 4).min(TOKEN_EXPIRY_WARNING));
     let Some(end) = who.expires.filter(soon) else { return Finding::ok("token", what) };
     let next = match &who.member {
         Some(name) => format!("holdfast login {name} --replace"),
@@ -148,7 +151,7 @@ fn backups(status: Option<&BackupStatus>) -> Finding {
     let Some(last) = &status.last else { return Finding::attention("backups", "there is none yet", next) };
     let age = DurationMs::from_ms(last.age_ms);
     let what = format!("the last one has event {} and is {} old", last.event, span(age));
-    Finding::judge("backups", age > BACKUP_OLD, what, next)
+    Finding::judge("backups", age > BACKUP_AGE_MAX, what, next)
 }
 
 fn certificates(rows: &[CertificateRow], now: Timestamp) -> Vec<Finding> {
@@ -304,7 +307,7 @@ mod tests {
         };
         let status = BackupStatus { last: Some(made(1000)), ..BackupStatus::default() };
         assert_eq!(backups(Some(&status)).verdict, Verdict::Ok);
-        let old = BackupStatus { last: Some(made(BACKUP_OLD.as_ms() + 1)), ..BackupStatus::default() };
+        let old = BackupStatus { last: Some(made(BACKUP_AGE_MAX.as_ms() + 1)), ..BackupStatus::default() };
         assert_eq!(backups(Some(&old)).verdict, Verdict::Attention);
         let failure = holdfast_api::BackupFailure {
             step: "archive".into(),

@@ -38,7 +38,7 @@ pub struct CopyOut {
     to: PathBuf,
 }
 
-fn place<'a>(context: &'a Context, text: &str) -> Result<(Target<'a>, CopyQuery), Failure> {
+fn parse_target<'a>(context: &'a Context, text: &str) -> Result<(Target<'a>, CopyQuery), Failure> {
     let (name, path) = text.split_once(':').unwrap_or((text, ""));
     Ok((Target::new(context, name.into())?, CopyQuery { path: path.into(), keep_owners: false }))
 }
@@ -52,7 +52,7 @@ pub(super) async fn run_in(
     context: &Context,
     CopyIn { from, to, keep_owners }: CopyIn,
 ) -> Result<(), Failure> {
-    let (target, query) = place(context, &to)?;
+    let (target, query) = parse_target(context, &to)?;
     let source = match is_standard(&from) {
         true if io::stdin().is_terminal() => {
             return Err(Failure::usage(
@@ -92,7 +92,7 @@ fn open(path: &Path) -> io::Result<(File, PathBuf)> {
 
 /// Runs `volumes copy-out`.
 pub(super) async fn run_out(context: &Context, CopyOut { from, to }: CopyOut) -> Result<(), Failure> {
-    let (target, query) = place(context, &from)?;
+    let (target, query) = parse_target(context, &from)?;
     if is_standard(&to) && io::stdout().is_terminal() {
         return Err(Failure::usage(
             "standard output is a terminal",

@@ -133,12 +133,12 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             let (target, request) = (target(volume)?, VolumeAttachRequest { process, path });
             let done = context.write(routes::VOLUME_ATTACH, &target.path(), &request).await?;
             context.form.note("add it to the manifest too: the next apply without it detaches it");
-            write_progress::finish(context, Some(&target.place), done).await
+            write_progress::finish(context, Some(&target.env), done).await
         }
         VolumesVerb::Detach(volume) => {
             let target = target(volume)?;
             let done = context.write(routes::VOLUME_DETACH, &target.path(), &()).await?;
-            write_progress::finish(context, Some(&target.place), done).await
+            write_progress::finish(context, Some(&target.env), done).await
         }
         VolumesVerb::Snapshot { volume, delete } => {
             tasks::run(&target(volume)?, delete.map_or(Task::Snapshot, Task::DeleteSnapshot)).await
@@ -160,30 +160,30 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
 
 async fn create(context: &Context, request: VolumeRequest) -> Result<(), Failure> {
     let target = Target::new(context, request.name.to_string())?;
-    let done = context.write(routes::VOLUME_CREATE, &target.place.names(), &request).await?;
+    let done = context.write(routes::VOLUME_CREATE, &target.env.names(), &request).await?;
     let (event, wait) = (done.receipt.event, context.wait);
     write_progress::print_receipt(context, done).await?;
-    if wait { target.until_made(event).await } else { Ok(()) }
+    if wait { target.wait_created(event).await } else { Ok(()) }
 }
 
 /// The volume that a command is about.
 struct Target<'a> {
     context: &'a Context,
-    place: EnvironmentName,
+    env: EnvironmentName,
     name: String,
 }
 
 impl<'a> Target<'a> {
     fn new(context: &'a Context, name: String) -> Result<Self, Failure> {
-        Ok(Self { context, place: context.place()?, name })
+        Ok(Self { context, env: context.environment()?, name })
     }
 
     fn path(&self) -> [&(dyn Display + Sync); 4] {
-        [&self.place.org, &self.place.app, &self.place.env, &self.name]
+        [&self.env.org, &self.env.app, &self.env.env, &self.name]
     }
 
     fn words(&self, verb: &str) -> String {
-        let EnvironmentName { org, app, env } = &self.place;
+        let EnvironmentName { org, app, env } = &self.env;
         format!("volumes {verb} {} --org {org} --app {app} --env {env}", quoted(&self.name))
     }
 
@@ -206,20 +206,20 @@ impl<'a> Target<'a> {
         let deadline = self.context.deadline(WAIT_DEFAULT);
         let client = self.context.client.clone().at_least(event);
         let mut progress = Progress::new(self.context.form);
-        let look = async || client.read(routes::VOLUME, &self.path()).await;
+        let poll = async || client.read(routes::VOLUME, &self.path()).await;
         let why = loop {
-            let row = match write_progress::persistently(&look, deadline, &mut progress).await {
+            let row = match write_progress::retry_until(&poll, deadline, &mut progress).await {
                 Ok(row) => row,
                 Err(error) => break error.map_or("no answer".to_owned(), |error| error.to_string()),
             };
-            let doing = row.activity.clone().unwrap_or_else(|| row.state.to_string());
+            let activity = row.activity.clone().unwrap_or_else(|| row.state.to_string());
             if let Some(result) = finished(row) {
                 return Ok(result);
             }
             if Instant::now() + limits::WAIT_POLL.into() > deadline {
-                break doing;
+                break activity;
             }
-            progress.show(&doing);
+            progress.show(&activity);
             tokio::time::sleep(limits::WAIT_POLL.into()).await;
         };
         let what = format!("executed at event {event}; timed out waiting for it to finish: {why}");
@@ -227,7 +227,7 @@ impl<'a> Target<'a> {
     }
 
     /// Waits until its node has created or restored it.
-    async fn until_made(&self, event: EventId) -> Result<(), Failure> {
+    async fn wait_created(&self, event: EventId) -> Result<(), Failure> {
         let is_pending = |state| matches!(state, VolumeState::Creating | VolumeState::Restoring);
         let row = self.until(event, |row| (!is_pending(row.state)).then_some(row)).await?;
         let is_bad = matches!(row.state, VolumeState::Failed | VolumeState::Damaged | VolumeState::NodeLost);

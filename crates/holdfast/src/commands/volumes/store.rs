@@ -86,8 +86,8 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
 
 fn password_in(file: &Path) -> Result<SecretText, Failure> {
     let mut text = String::new();
-    let most = limits::REGISTRY_SECRET_BYTES as u64 + 2;
-    std::fs::File::open(file).and_then(|file| file.take(most).read_to_string(&mut text)).map_err(
+    let max_bytes = limits::REGISTRY_SECRET_BYTES as u64 + 2;
+    std::fs::File::open(file).and_then(|file| file.take(max_bytes).read_to_string(&mut text)).map_err(
         |error| Failure::usage(format!("{}: {error}", file.display()), "name a file with the password"),
     )?;
     text.truncate(without_line_end(text.as_bytes()).len());

@@ -13,7 +13,7 @@ use crate::{
     roles::{
         host_name,
         identity::{Identity, host_networks, pinned_servers},
-        process::whole,
+        process::error_chain,
     },
 };
 use holdfast_api::{Client, ClientError, Code, EnrolRequest, routes};
@@ -101,15 +101,15 @@ fn capacity(join: &Join<'_>) -> Result<Capacity, Failure> {
     if !join.machine.roles.contains(&NodeRole::Agent) {
         return Ok(Capacity::default());
     }
-    let found = holdfast_agent::capacity();
+    let detected = holdfast_agent::capacity();
     let reserved = join.args.reserve_memory.unwrap_or_default();
-    if reserved.bytes() > 0 && reserved >= found.memory {
+    if reserved.bytes() > 0 && reserved >= detected.memory {
         let what =
-            format!("--reserve-memory {reserved} leaves nothing of the {} for instances", found.memory);
+            format!("--reserve-memory {reserved} leaves nothing of the {} for instances", detected.memory);
         return Err(Failure::usage(what, "reserve less, or join with --roles edge"));
     }
-    let left = ByteSize::from_bytes(found.memory.bytes() - reserved.bytes());
-    Ok(Capacity { memory: join.args.memory.unwrap_or(left), ..found })
+    let left = ByteSize::from_bytes(detected.memory.bytes() - reserved.bytes());
+    Ok(Capacity { memory: join.args.memory.unwrap_or(left), ..detected })
 }
 
 /// Waits until one of the servers answers, and compares its clock with this machine's.
@@ -132,7 +132,9 @@ async fn check_server(servers: &[String], within: std::time::Duration) -> Result
                 let what = format!("this machine's clock is {} {how} the server's", span(by.roughly()));
                 return Err(Failure::cannot_start(what, Some(SET_CLOCK)));
             }
-            Err(error) if error.is_stranger() || error.is_of_clocks() => return Err(unreachable(&error)),
+            Err(error) if error.is_fingerprint_mismatch() || error.is_clock_skew() => {
+                return Err(unreachable(&error));
+            }
             Err(error) if Instant::now() >= deadline && nth + 1 >= clients.len() => {
                 return Err(unreachable(&error));
             }
@@ -145,12 +147,12 @@ async fn check_server(servers: &[String], within: std::time::Duration) -> Result
 }
 
 fn unreachable(error: &ClientError) -> Failure {
-    let next = match (error.is_of_clocks(), error.is_stranger()) {
+    let next = match (error.is_clock_skew(), error.is_fingerprint_mismatch()) {
         (true, _) => SET_CLOCK,
         (_, true) => "the token belongs to a different cluster: check the URL, or create a new token there",
         _ => {
             "check the URL, that the server runs with --listen 0.0.0.0:7070, and that firewalls allow its port"
         }
     };
-    Failure::new(Code::Unavailable, format!("{}; the token is not used", whole(error)), next)
+    Failure::new(Code::Unavailable, format!("{}; the token is not used", error_chain(error)), next)
 }

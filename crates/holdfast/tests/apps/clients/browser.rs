@@ -1,8 +1,8 @@
 //! Chromium visits both apps over one connection.
 
 use super::Shop;
-use crate::apps::SOON;
-use crate::browser::driver::{At, Browser};
+use crate::apps::TIMEOUT;
+use crate::browser::driver::{Browser, Launcher};
 use holdfast_testkit::{Outcome, image::run, wait_for};
 use std::{
     io::{self, Read as _, Write as _},
@@ -45,17 +45,17 @@ pub fn each_app_answers_for_itself(shop: &Shop) -> Outcome {
     let key = run(Command::new("sh").args(["-c", script]).current_dir(shop.platform.dir()))?;
     let trusted = format!("--ignore-certificate-errors-spki-list={}", key.trim());
     let flags = [&trusted, "--host-resolver-rules=MAP *.shop.test 127.0.0.1", "--no-proxy-server"];
-    let browser = Browser::start_with(&At::here(), &flags);
+    let browser = Browser::start_with(&Launcher::local(), &flags);
     let (edge, apps) = (shop.platform.tls_port(), ["alpha", "beta", "alpha"]);
     let port = only_to_alpha(edge);
     let visit = |app: &str| {
         browser.try_go(&format!("https://{app}.shop.test:{port}/")).ok()?;
         let protocol = browser.script("return performance.getEntriesByType('navigation')[0].nextHopProtocol");
-        let text = browser.seen();
+        let text = browser.page_text();
         (!text.contains("ERR_")).then(|| format!("{text} by {}", protocol.as_str().unwrap_or_default()))
     };
     // A browser closes its connections when the machine's network changes, as it does by other tests.
-    let seen = wait_for("three pages over one connection", SOON, || {
+    let seen = wait_for("three pages over one connection", TIMEOUT, || {
         apps.map(visit).into_iter().collect::<Option<Vec<_>>>()
     })?;
     assert_eq!(seen, apps.map(|app| format!("{app} at {app}.shop.test by h2")));
@@ -66,7 +66,7 @@ pub fn each_app_answers_for_itself(shop: &Shop) -> Outcome {
              socket.onmessage = message => done(message.data);
              socket.onclose = () => done(null);"
         );
-        let answer = wait_for("a WebSocket", SOON, || {
+        let answer = wait_for("a WebSocket", TIMEOUT, || {
             // With an HTTP/2 connection to the host, which the WebSocket may use.
             browser.try_go(&format!("https://{app}.shop.test:{edge}/")).ok()?;
             browser.script_async(&talk).as_str().map(str::to_owned)

@@ -4,7 +4,7 @@
 
 mod browser;
 
-use crate::apps::{SOON, roomy};
+use crate::apps::{TIMEOUT, roomy};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_testkit::{Authority, Debian, Failure, Outcome, Platform, Process, Role, image::run, wait_for};
 use serde_json::Value;
@@ -119,7 +119,7 @@ impl Shop {
     /// Waits until the output of a command is as wanted, and returns it.
     fn says(&self, command: &[&str], is_wanted: impl Fn(&str) -> bool) -> Outcome<String> {
         let mut last = String::new();
-        let waited = wait_for(&command.join(" "), SOON, || {
+        let waited = wait_for(&command.join(" "), TIMEOUT, || {
             last = self.platform.cli(command).ok()?.stdout;
             is_wanted(&last).then_some(())
         });
@@ -142,7 +142,7 @@ fn the_doctor_names_a_shared_certificate_and_a_taken_port(shop: &Shop) -> Outcom
         output.contains("mode = \"http\"") && output.matches("attention  routes").count() == 2,
         "{output}"
     );
-    wait_for("HTTPS without the port", SOON, || shop.curl(&["--fail", &shop.url("beta", "/")]).ok())?;
+    wait_for("HTTPS without the port", TIMEOUT, || shop.curl(&["--fail", &shop.url("beta", "/")]).ok())?;
     drop(other_program);
     shop.says(&["doctor"], |output| !output.contains(&format!(":{port}"))).map(drop)
 }
@@ -210,7 +210,7 @@ fn no_request_fails_during_a_deploy(shop: &Shop) -> Outcome {
     thread::scope(|scope| {
         let loads = [["-m", "4"], ["--h1", "-m1"]].map(|version| {
             scope.spawn(move || {
-                wait_for("the deploy", SOON, || {
+                wait_for("the deploy", TIMEOUT, || {
                     load(&version).map(|()| is_replaced().then_some(())).transpose()
                 })?
             })
@@ -241,9 +241,9 @@ fn requests_are_in_the_log_of_their_app(shop: &Shop) -> Outcome {
     let mut follow = Process::start(shop.platform.dir(), "follow", &mut follow)?;
     let followed = follow.log().to_owned();
     let has = |text| fs::read_to_string(&followed).ok()?.contains(text).then_some(());
-    follow.wait_until("earlier requests", SOON, || has("[access] "))?;
+    follow.wait_until("earlier requests", TIMEOUT, || has("[access] "))?;
     shop.curl(&[&shop.url("alpha", "/socket/unlogged"), &shop.url("alpha", "/logged")])?;
-    follow.wait_until("the request", SOON, || has("/logged"))?;
+    follow.wait_until("the request", TIMEOUT, || has("/logged"))?;
     let log = shop.platform.cli(&["logs", "--app", "alpha", "--access", "--json"])?.executed()?.stdout;
     assert!(!log.contains("/unlogged") && !log.contains("/load"), "{log}");
     let row: Value = serde_json::from_str(log.lines().last().expect("a line")).expect("JSON");
@@ -263,5 +263,5 @@ fn requests_are_logged_without_server_and_across_a_restart_of_the_agent(shop: &m
     search
         .args(["-c", "grep -q /alone instances/*/logs/access/current"])
         .current_dir(shop.platform.data(Role::Agent));
-    wait_for("the line on the agent's disk", SOON, || run(&mut search).ok()).map(drop)
+    wait_for("the line on the agent's disk", TIMEOUT, || run(&mut search).ok()).map(drop)
 }

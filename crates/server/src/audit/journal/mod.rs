@@ -123,7 +123,7 @@ pub struct Journal {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     end: Mutex<Tail>,
-    pub(super) held: Mutex<Box<dyn DiskLock>>,
+    pub(super) dir_lock: Mutex<Box<dyn DiskLock>>,
 }
 
 #[derive(Debug)]
@@ -149,7 +149,7 @@ impl Tail {
 }
 
 /// How often a write is retried if its file disappears meanwhile.
-const TRIES: usize = 3;
+const WRITE_ATTEMPTS: usize = 3;
 
 pub(super) fn dir_in(data_dir: &Path) -> PathBuf {
     data_dir.join("audit")
@@ -166,8 +166,8 @@ impl Journal {
         disk.create_dir(&dir)?;
         disk.sync_dir(data_dir)?;
         let lock = disk.lock(&dir.join("lock"), &format!("process {}", std::process::id()))?;
-        let (end, found) = load(disk.as_ref(), &dir)?;
-        Ok((Self { disk: disk.clone(), dir, end: Mutex::new(end), held: Mutex::new(lock) }, found))
+        let (end, verified) = load(disk.as_ref(), &dir)?;
+        Ok((Self { disk: disk.clone(), dir, end: Mutex::new(end), dir_lock: Mutex::new(lock) }, verified))
     }
 
     /// Verifies a whole journal without locking it. A missing journal is empty.
@@ -207,9 +207,9 @@ impl Journal {
         }
         // These lines were completely written, so none may be torn.
         walk.enter(&head.start);
-        walk.lines((&path, &content), None, |_| {})?;
-        is_whole(&path, &walk.found, head.entries, head.chain)?;
-        Ok(walk.found)
+        walk.lines(&path, &content, None, |_| {})?;
+        check_complete(&path, &walk.verified, head.entries, head.chain)?;
+        Ok(walk.verified)
     }
 
     /// The complete lines of the current segment.
@@ -224,20 +224,20 @@ impl Journal {
     /// the unfinished part is cut off and the journal is read again.
     fn repair(&self, end: &mut Tail) -> Result<(), JournalError> {
         let path = self.dir.join(NAME);
-        let is_there = self.has_line_ends(&path, &[(end.length, end.chain)])?;
-        if is_there && !end.is_broken {
+        let exists = self.has_line_ends(&path, &[(end.length, end.chain)])?;
+        if exists && !end.is_broken {
             return Ok(());
         }
         let again = |end: &mut Tail| -> Result<(), JournalError> {
-            if !is_there {
+            if !exists {
                 return self.restore(end);
             }
             end.file.set_len(end.length)?;
             end.file.sync_data()?;
-            let (again, found) = load(self.disk.as_ref(), &self.dir)?;
-            is_whole(&path, &found, end.entries, end.chain)?;
-            let (untold, files) = (end.unrecorded.take(), end.files);
-            *end = Tail { unrecorded: untold, files, ..again };
+            let (again, verified) = load(self.disk.as_ref(), &self.dir)?;
+            check_complete(&path, &verified, end.entries, end.chain)?;
+            let (unrecorded, files) = (end.unrecorded.take(), end.files);
+            *end = Tail { unrecorded, files, ..again };
             Ok(())
         };
         again(end).map_err(|why| JournalError::Broken { path: path.clone(), why: why.to_string() })
@@ -259,8 +259,7 @@ impl Journal {
     pub fn append_all(&self, notes: Vec<(Timestamp, LogPosition, Note)>) -> Result<u64, JournalError> {
         let mut end = self.end.lock();
         let Some((at, position, _)) = notes.first() else { return Ok(end.entries) };
-        let noted = (*at, *position);
-        self.append_lines(&mut end, noted, &notes)
+        self.append_lines(&mut end, *at, *position, &notes)
     }
 
     /// Checks the files while nothing is appended: restores a missing one and records the problem. Blocks.
@@ -269,7 +268,7 @@ impl Journal {
     /// A disk error; it is tried again with the next line.
     pub(super) fn check_files(&self, at: Timestamp, position: LogPosition) -> Result<Files, JournalError> {
         let mut end = self.end.lock();
-        self.append_lines(&mut end, (at, position), &[])?;
+        self.append_lines(&mut end, at, position, &[])?;
         if end.files.missing > 0 {
             end.files.missing = segments::missing(self.disk.as_ref(), &self.dir, &end.start)?;
         }
@@ -279,18 +278,19 @@ impl Journal {
     fn append_lines(
         &self,
         end: &mut Tail,
-        (at, position): (Timestamp, LogPosition),
+        at: Timestamp,
+        position: LogPosition,
         notes: &[(Timestamp, LogPosition, Note)],
     ) -> Result<u64, JournalError> {
-        for _ in 0..TRIES {
+        for _ in 0..WRITE_ATTEMPTS {
             self.repair(end)?;
             // A segment after lost lines is kept short, so that everything before it can be moved away soon.
             let is_loss_recorded = end.start.lost.is_some() && end.length > 0 && end.unrecorded.is_none();
             if end.length >= JOURNAL_SEGMENT || is_loss_recorded {
                 self.seal(end)?;
             }
-            let noted = end.unrecorded.clone().map(|reason| (at, position, file_problem(reason)));
-            let notes: Vec<_> = noted.into_iter().chain(notes.iter().cloned()).collect();
+            let loss_note = end.unrecorded.clone().map(|reason| (at, position, file_problem(reason)));
+            let notes: Vec<_> = loss_note.into_iter().chain(notes.iter().cloned()).collect();
             if notes.is_empty() || self.write(end, notes)? {
                 return Ok(end.entries);
             }
@@ -412,26 +412,31 @@ fn page(entries: impl Iterator<Item = Arc<Entry>>) -> Vec<Arc<Entry>> {
 
 /// The lines of a segment after `seq`, up to one page.
 fn lines_after(content: &[u8], seq: u64, path: &Path) -> Result<Vec<Arc<Entry>>, JournalError> {
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     for line in content.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         let damaged =
-            |why| JournalError::Damaged { path: path.to_owned(), seq: seq + 1 + found.len() as u64, why };
+            |why| JournalError::Damaged { path: path.to_owned(), seq: seq + 1 + entries.len() as u64, why };
         let entry = entry::read(line).map_err(damaged)?;
         if entry.seq > seq {
-            found.push(Arc::new(entry));
+            entries.push(Arc::new(entry));
         }
-        if found.len() >= JOURNAL_PAGE {
+        if entries.len() >= JOURNAL_PAGE {
             break;
         }
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// Checks that everything that was written was read.
-fn is_whole(path: &Path, found: &Verified, entries: u64, chain: [u8; 32]) -> Result<(), JournalError> {
-    let (seq, why) = match found.entries {
+fn check_complete(
+    path: &Path,
+    verified: &Verified,
+    entries: u64,
+    chain: [u8; 32],
+) -> Result<(), JournalError> {
+    let (seq, why) = match verified.entries {
         read if read < entries => (read + 1, format!("file truncated: {entries} entries were written")),
-        read if (read, found.chain) != (entries, chain) => {
+        read if (read, verified.chain) != (entries, chain) => {
             (read, "the last entry differs from what this server wrote".to_owned())
         }
         _ => return Ok(()),

@@ -7,7 +7,7 @@ use holdfast_types::EventId;
 
 const DIR: &str = "/data";
 
-const SEEN: LogPosition =
+const POSITION: LogPosition =
     LogPosition { node: None, epoch: holdfast_types::Epoch::new(3), event: holdfast_types::EventId::new(7) };
 
 fn note(act: &str) -> Note {
@@ -38,14 +38,14 @@ fn acts(disk: &Arc<dyn Disk>) -> Vec<String> {
 fn entry_chain_continues_after_restart() {
     let (_, disk) = disk(1);
     assert_eq!(Journal::verify(disk.as_ref(), Path::new(DIR)).expect("none yet"), Verified::default());
-    let (journal, found) = open(&disk);
-    assert_eq!(found.entries, 0);
-    assert_eq!(journal.append(Timestamp::from_ms(1), SEEN, note("one")).expect("written"), 1);
+    let (journal, verified) = open(&disk);
+    assert_eq!(verified.entries, 0);
+    assert_eq!(journal.append(Timestamp::from_ms(1), POSITION, note("one")).expect("written"), 1);
     assert!(Journal::open(&disk, Path::new(DIR)).is_err(), "one process at a time");
     drop(journal);
-    let (journal, found) = open(&disk);
-    assert_eq!((found.entries, found.torn), (1, 0));
-    assert_eq!(journal.append(Timestamp::from_ms(2), SEEN, note("two")).expect("written"), 2);
+    let (journal, verified) = open(&disk);
+    assert_eq!((verified.entries, verified.torn), (1, 0));
+    assert_eq!(journal.append(Timestamp::from_ms(2), POSITION, note("two")).expect("written"), 2);
     assert_eq!(acts(&disk), ["one", "two"]);
 }
 
@@ -54,19 +54,19 @@ fn detects_any_tampering() {
     let (sim, disk) = disk(1);
     let (journal, _) = open(&disk);
     for act in ["one", "two", "three"] {
-        journal.append(Timestamp::from_ms(1), SEEN, note(act)).expect("written");
+        journal.append(Timestamp::from_ms(1), POSITION, note(act)).expect("written");
     }
     drop(journal);
     let path = dir_in(Path::new(DIR)).join(NAME);
-    let sound = disk.read(&path).expect("there");
-    for at in 0..sound.len() {
+    let original = disk.read(&path).expect("there");
+    for at in 0..original.len() {
         let copy = sim.copy();
         copy.damage(&path, |bytes| bytes[at] ^= 1);
         let read = Journal::verify(&copy, Path::new(DIR));
         // Without its last newline the last line is as if torn; anything else is damage.
         match read {
             Err(JournalError::Damaged { .. }) => {}
-            Ok(found) => assert!(at + 1 == sound.len() && found.missing == [3..=3], "byte {at}"),
+            Ok(verified) => assert!(at + 1 == original.len() && verified.missing == [3..=3], "byte {at}"),
             Err(other) => panic!("byte {at}: {other}"),
         }
     }
@@ -84,15 +84,15 @@ fn crash_tears_only_unacknowledged_entries() {
     for seed in 0..200 {
         let (sim, disk) = disk(seed);
         let (journal, _) = open(&disk);
-        journal.append(Timestamp::from_ms(1), SEEN, note("one")).expect("written");
+        journal.append(Timestamp::from_ms(1), POSITION, note("one")).expect("written");
         sim.fail_next(Operation::Sync, Fault::Crash);
-        journal.append(Timestamp::from_ms(2), SEEN, note("lost")).expect_err("the power went");
+        journal.append(Timestamp::from_ms(2), POSITION, note("lost")).expect_err("the power went");
         drop(journal);
         sim.restart();
-        let (journal, found) = open(&disk);
-        torn += u64::from(found.torn > 0);
-        assert!((1..=2).contains(&found.entries), "seed {seed}: {found:?}");
-        journal.append(Timestamp::from_ms(3), SEEN, note("after")).expect("written");
+        let (journal, verified) = open(&disk);
+        torn += u64::from(verified.torn > 0);
+        assert!((1..=2).contains(&verified.entries), "seed {seed}: {verified:?}");
+        journal.append(Timestamp::from_ms(3), POSITION, note("after")).expect("written");
         drop(journal);
         sim.restart();
         let acts = acts(&disk);
@@ -105,11 +105,11 @@ fn crash_tears_only_unacknowledged_entries() {
 fn full_disk_rejects_append_and_failed_sync_stops_journal() {
     let (sim, disk) = disk(1);
     let (journal, _) = open(&disk);
-    journal.append(Timestamp::from_ms(1), SEEN, note("one")).expect("written");
+    journal.append(Timestamp::from_ms(1), POSITION, note("one")).expect("written");
     sim.set_capacity(Some(sim.used() + 10));
-    journal.append(Timestamp::from_ms(2), SEEN, note("no space")).expect_err("the disk is full");
+    journal.append(Timestamp::from_ms(2), POSITION, note("no space")).expect_err("the disk is full");
     sim.set_capacity(None);
-    assert_eq!(journal.append(Timestamp::from_ms(3), SEEN, note("two")).expect("space again"), 2);
+    assert_eq!(journal.append(Timestamp::from_ms(3), POSITION, note("two")).expect("space again"), 2);
 }
 
 #[test]
@@ -117,13 +117,17 @@ fn resumes_from_last_durable_entry_after_failed_sync() {
     for seed in 0..50 {
         let (sim, disk) = disk(seed);
         let (journal, _) = open(&disk);
-        journal.append(Timestamp::from_ms(1), SEEN, note("one")).expect("written");
+        journal.append(Timestamp::from_ms(1), POSITION, note("one")).expect("written");
         sim.fail_next(Operation::Sync, Fault::Io);
-        journal.append(Timestamp::from_ms(2), SEEN, note("refused")).expect_err("the sync failed");
+        journal.append(Timestamp::from_ms(2), POSITION, note("refused")).expect_err("the sync failed");
         sim.fail_next(Operation::Sync, Fault::Io);
-        let error = journal.append(Timestamp::from_ms(3), SEEN, note("refused")).expect_err("it fails still");
+        let error =
+            journal.append(Timestamp::from_ms(3), POSITION, note("refused")).expect_err("it fails still");
         assert!(error.to_string().contains("cannot be continued"), "{error}");
-        assert_eq!(journal.append(Timestamp::from_ms(4), SEEN, note("two")).expect("it is well again"), 2);
+        assert_eq!(
+            journal.append(Timestamp::from_ms(4), POSITION, note("two")).expect("it is well again"),
+            2
+        );
         assert_eq!(journal.verify_now().expect("sound").entries, 2);
         drop(journal);
         sim.restart();
@@ -142,14 +146,14 @@ fn sealing_resumes_after_failure_at_any_step() {
         }
         let (last, _) = journal.last();
         sim.fail_in(step, Fault::Io);
-        let written = journal.append(Timestamp::from_ms(1), SEEN, note("after")).is_ok();
+        let written = journal.append(Timestamp::from_ms(1), POSITION, note("after")).is_ok();
         failed += u32::from(!written);
         sim.clear_faults();
-        journal.append(Timestamp::from_ms(2), SEEN, note("on")).expect("it goes on");
-        let (found, wanted) = (journal.verify_now().expect("sound"), last + u64::from(written) + 1);
-        assert_eq!((found.first, found.entries), (1, wanted), "step {step}");
+        journal.append(Timestamp::from_ms(2), POSITION, note("on")).expect("it goes on");
+        let (verified, wanted) = (journal.verify_now().expect("sound"), last + u64::from(written) + 1);
+        assert_eq!((verified.first, verified.entries), (1, wanted), "step {step}");
         drop(journal);
-        assert_eq!(open(&disk).1.head(), found.head(), "step {step}");
+        assert_eq!(open(&disk).1.head(), verified.head(), "step {step}");
     }
     assert!(failed > 2, "no step failed");
 }
@@ -168,7 +172,7 @@ fn read_includes_concurrently_sealed_segments() {
     let before = sealed(&disk);
     assert!(before > 0);
     let mut seqs = Vec::new();
-    let found = Journal::read(disk.as_ref(), Path::new(DIR), |entry| {
+    let verified = Journal::read(disk.as_ref(), Path::new(DIR), |entry| {
         seqs.push(entry.seq);
         // Twice, for what was in use and what is used then.
         if entry.seq == 1 || entry.seq == MANY {
@@ -177,9 +181,9 @@ fn read_includes_concurrently_sealed_segments() {
         }
     });
     assert!(sealed(&disk) > before + 1);
-    let found = found.expect("nothing differs");
+    let verified = verified.expect("nothing differs");
     let (last, head) = journal.last();
-    assert_eq!((found.entries, found.head()), (last, head));
+    assert_eq!((verified.entries, verified.head()), (last, head));
     assert!(seqs.iter().copied().eq(1..=last), "each line once");
 }
 
@@ -188,19 +192,19 @@ fn startup_truncation_is_recorded_in_next_entry() {
     let (sim, disk) = disk(1);
     let (journal, _) = open(&disk);
     for act in ["one", "two", "three"] {
-        journal.append(Timestamp::from_ms(1), SEEN, note(act)).expect("written");
+        journal.append(Timestamp::from_ms(1), POSITION, note(act)).expect("written");
     }
     drop(journal);
     let path = dir_in(Path::new(DIR)).join(NAME);
     // Part of a line that was never said to be written.
     sim.damage(&path, |bytes| bytes.extend_from_within(..70));
-    let (journal, found) = open(&disk);
-    assert_eq!((found.torn, found.entries), (70, 3));
+    let (journal, verified) = open(&disk);
+    assert_eq!((verified.torn, verified.entries), (70, 3));
     sim.set_capacity(Some(sim.used()));
-    journal.append(Timestamp::from_ms(2), SEEN, note("no space")).expect_err("the disk is full");
+    journal.append(Timestamp::from_ms(2), POSITION, note("no space")).expect_err("the disk is full");
     sim.set_capacity(None);
-    assert_eq!(journal.append(Timestamp::from_ms(3), SEEN, note("after")).expect("written"), 5);
-    journal.append(Timestamp::from_ms(4), SEEN, note("on")).expect("written");
+    assert_eq!(journal.append(Timestamp::from_ms(3), POSITION, note("after")).expect("written"), 5);
+    journal.append(Timestamp::from_ms(4), POSITION, note("on")).expect("written");
     let mut entries = Vec::new();
     Journal::read(disk.as_ref(), Path::new(DIR), |entry| entries.push((entry.ended, entry.reason)))
         .expect("sound");
@@ -214,7 +218,7 @@ fn long_text_is_truncated_and_marked() {
     let (_, disk) = disk(1);
     let (journal, _) = open(&disk);
     let long = Note { reason: "ü".repeat(JOURNAL_TEXT), ..note("one") };
-    journal.append(Timestamp::from_ms(1), SEEN, long).expect("written");
+    journal.append(Timestamp::from_ms(1), POSITION, long).expect("written");
     let mut reason = String::new();
     Journal::read(disk.as_ref(), Path::new(DIR), |entry| reason = entry.reason).expect("sound");
     assert!(reason.len() < JOURNAL_TEXT + 40 && reason.ends_with("(8192 bytes)"), "{reason}");
@@ -223,7 +227,7 @@ fn long_text_is_truncated_and_marked() {
 /// The size of a segment as the tests see it: as many lines as fit.
 fn fill(journal: &Journal, upto: u64) {
     while journal.last().0 < upto {
-        let notes = (0..200).map(|nth| (Timestamp::from_ms(nth), SEEN, note("many"))).collect();
+        let notes = (0..200).map(|nth| (Timestamp::from_ms(nth), POSITION, note("many"))).collect();
         journal.append_all(notes).expect("written");
     }
 }
@@ -238,8 +242,8 @@ fn chain_continues_across_sealed_segments() {
     let sealed: Vec<&String> = names.iter().filter(|name| name.starts_with("journal.0")).collect();
     assert!(sealed.len() >= 2, "{names:?}");
     assert_eq!(*sealed[0], format!("journal.00000000000000000001.{}", "0".repeat(64)));
-    let found = journal.verify_now().expect("sound");
-    assert_eq!((found.first, found.entries, found.head()), (1, last, head.clone()));
+    let verified = journal.verify_now().expect("sound");
+    assert_eq!((verified.first, verified.entries, verified.head()), (1, last, head.clone()));
     for after in [0, 1, 7, last / 3, last / 2, last - 600, last - 3, last] {
         let lines = journal.after(after).expect("read");
         let seqs: Vec<u64> = lines.iter().map(|line| line.seq).collect();
@@ -247,14 +251,14 @@ fn chain_continues_across_sealed_segments() {
         assert_eq!(seqs.is_empty(), after == last);
     }
     drop(journal);
-    let (journal, found) = open(&disk);
-    assert_eq!((found.entries, found.head()), (last, head.clone()));
+    let (journal, verified) = open(&disk);
+    assert_eq!((verified.entries, verified.head()), (last, head.clone()));
     drop(journal);
     // The oldest may be moved away; what is left says where it begins.
     disk.remove(&dir_in(Path::new(DIR)).join(sealed[0])).expect("removed");
-    let found = Journal::verify(disk.as_ref(), Path::new(DIR)).expect("sound");
-    assert_eq!((found.entries, found.head()), (last, head));
-    assert!(found.first > 1);
+    let verified = Journal::verify(disk.as_ref(), Path::new(DIR)).expect("sound");
+    assert_eq!((verified.entries, verified.head()), (last, head));
+    assert!(verified.first > 1);
     // Its first line is held against the chain before it, which its name says.
     let oldest = dir_in(Path::new(DIR)).join(sealed[1]);
     let change = |sim: &SimDisk| {
@@ -266,17 +270,17 @@ fn chain_continues_across_sealed_segments() {
     let copy = sim.copy();
     change(&copy);
     let error = Journal::verify(&copy, Path::new(DIR)).expect_err("its first line was changed");
-    assert!(matches!(error, JournalError::Damaged { seq, .. } if seq == found.first), "{error}");
+    assert!(matches!(error, JournalError::Damaged { seq, .. } if seq == verified.first), "{error}");
     // Names of earlier releases lack it: that line is taken on trust, and not called verified.
     let copy = sim.copy();
-    let old = dir_in(Path::new(DIR)).join(format!("journal.{:020}", found.first));
+    let old = dir_in(Path::new(DIR)).join(format!("journal.{:020}", verified.first));
     copy.rename(&oldest, &old).expect("renamed");
-    let trusting = Journal::verify(&copy, Path::new(DIR)).expect("sound");
-    assert_eq!((trusting.first, trusting.head()), (found.first + 1, found.head()));
+    let unanchored = Journal::verify(&copy, Path::new(DIR)).expect("sound");
+    assert_eq!((unanchored.first, unanchored.head()), (verified.first + 1, verified.head()));
     // A flipped byte in a sealed segment is found, though a start does not look there.
     sim.damage(&oldest, |bytes| bytes[5000] ^= 1);
     let error = Journal::verify(disk.as_ref(), Path::new(DIR)).expect_err("damaged");
-    assert!(matches!(error, JournalError::Damaged { seq, .. } if seq > found.first), "{error}");
+    assert!(matches!(error, JournalError::Damaged { seq, .. } if seq > verified.first), "{error}");
 }
 
 #[test]
@@ -290,17 +294,17 @@ fn a_crash_at_any_step_of_sealing_loses_nothing() {
         }
         let (last, _) = journal.last();
         sim.fail_in(step, Fault::Crash);
-        let written = journal.append(Timestamp::from_ms(1), SEEN, note("after"));
+        let written = journal.append(Timestamp::from_ms(1), POSITION, note("after"));
         drop(journal);
         if !sim.is_powered() {
             sim.restart();
         }
         sim.clear_faults();
-        let (journal, found) = open(&disk);
-        assert!(found.entries >= last + u64::from(written.is_ok()), "step {step}: {found:?} of {last}");
-        journal.append(Timestamp::from_ms(2), SEEN, note("on")).expect("written");
+        let (journal, verified) = open(&disk);
+        assert!(verified.entries >= last + u64::from(written.is_ok()), "step {step}: {verified:?} of {last}");
+        journal.append(Timestamp::from_ms(2), POSITION, note("on")).expect("written");
         let all = journal.verify_now().expect("sound");
-        assert_eq!(all.entries, found.entries + 1, "step {step}");
+        assert_eq!(all.entries, verified.entries + 1, "step {step}");
     }
 }
 
@@ -310,16 +314,16 @@ fn torn_write_affects_only_its_own_sync_batch() {
     for seed in 0..200 {
         let (sim, disk) = disk(seed);
         let (journal, _) = open(&disk);
-        let many = |count| (0..count).map(|_| (Timestamp::from_ms(1), SEEN, note("many"))).collect();
+        let many = |count| (0..count).map(|_| (Timestamp::from_ms(1), POSITION, note("many"))).collect();
         journal.append_all(many(3)).expect("written");
         sim.fail_next(Operation::Sync, Fault::Crash);
         journal.append_all(many(5)).expect_err("the power went");
         drop(journal);
         sim.restart();
-        let (journal, found) = open(&disk);
-        torn += u64::from(found.torn > 0);
-        assert!((3..=8).contains(&found.entries), "seed {seed}: {found:?}");
-        journal.append(Timestamp::from_ms(3), SEEN, note("after")).expect("written");
+        let (journal, verified) = open(&disk);
+        torn += u64::from(verified.torn > 0);
+        assert!((3..=8).contains(&verified.entries), "seed {seed}: {verified:?}");
+        journal.append(Timestamp::from_ms(3), POSITION, note("after")).expect("written");
         drop(journal);
         // What was durable before something else was written is never taken for torn.
         sim.damage(&dir_in(Path::new(DIR)).join(NAME), |bytes| bytes[40] = 0);
@@ -338,9 +342,9 @@ fn v1_entries_are_read_verified_and_appended_to() {
     let file = disk.create(&path).expect("created");
     file.write_at(0, old).expect("written");
     file.sync_data().expect("durable");
-    let (journal, found) = open(&disk);
-    assert_eq!((found.first, found.entries, found.torn), (1, 2, 0));
-    journal.append(Timestamp::from_ms(1), SEEN, note("new")).expect("written");
+    let (journal, verified) = open(&disk);
+    assert_eq!((verified.first, verified.entries, verified.torn), (1, 2, 0));
+    journal.append(Timestamp::from_ms(1), POSITION, note("new")).expect("written");
     let mut entries = Vec::new();
     Journal::read(disk.as_ref(), Path::new(DIR), |entry| entries.push(entry)).expect("sound");
     let kinds: Vec<_> = entries.iter().map(|entry| (entry.version, entry.ended)).collect();

@@ -70,13 +70,13 @@ pub(crate) struct JournalPage {
 
 impl Audit {
     /// Answers a request of this or another member. Blocks.
-    pub(crate) fn answer(&self, ask: JournalRequest) -> JournalResponse {
-        let journal = match (self.journal(), &ask) {
+    pub(crate) fn answer(&self, request: JournalRequest) -> JournalResponse {
+        let journal = match (self.journal(), &request) {
             (Ok(journal), _) => journal,
             (Err(error), JournalRequest::Verify) => return self.verified(Err(error)),
             (Err(error), _) => return JournalResponse::Failed(error.to_string()),
         };
-        let result = match ask {
+        let result = match request {
             JournalRequest::After { seq, limit, filter } => {
                 after(journal, seq, limit, &filter).map(JournalResponse::Piece)
             }
@@ -88,7 +88,7 @@ impl Audit {
         result.unwrap_or_else(|error| JournalResponse::Failed(error.to_string()))
     }
 
-    fn verified(&self, found: Result<&Verified, &JournalError>) -> JournalResponse {
+    fn verified(&self, result: Result<&Verified, &JournalError>) -> JournalResponse {
         let mut verified = AuditVerified {
             node: self.node(),
             name: String::new(),
@@ -99,10 +99,10 @@ impl Audit {
             unread: None,
             removed: None,
         };
-        match found {
-            Ok(found) => {
-                (verified.first, verified.last) = (Some(found.first), Some(found.entries));
-                (verified.head, verified.differs) = (Some(found.head()), found.lacks());
+        match result {
+            Ok(result) => {
+                (verified.first, verified.last) = (Some(result.first), Some(result.entries));
+                (verified.head, verified.differs) = (Some(result.head()), result.lacks());
             }
             Err(error @ JournalError::Damaged { .. }) => verified.differs = Some(error.to_string()),
             Err(error) => verified.unread = Some(error.to_string()),
@@ -179,24 +179,24 @@ pub(crate) fn last_of_log(
     fits: impl Fn(&Envelope, &AuditRow) -> bool,
 ) -> Result<JournalPage, StartError> {
     let head = core.state().head.get();
-    let look = |window: u64| {
+    let scan = |window: u64| {
         let start = EventId::new(head.saturating_sub(window));
-        of_log(core, start, limits::AUDIT_SCAN, &fits).map(|found| (start, found))
+        of_log(core, start, limits::AUDIT_SCAN, &fits).map(|page| (start, page))
     };
     // Most actions cause few events; the full window is only read if necessary.
-    let (mut start, mut found) = look(last as u64 * ACT_EVENTS)?;
-    if found.rows.len() < last && start > EventId::ZERO {
-        (start, found) = look(limits::AUDIT_SCAN as u64)?;
+    let (mut start, mut page) = scan(last as u64 * EVENTS_PER_ACTION)?;
+    if page.rows.len() < last && start > EventId::ZERO {
+        (start, page) = scan(limits::AUDIT_SCAN as u64)?;
     }
-    if found.rows.len() < last && start > EventId::ZERO {
+    if page.rows.len() < last && start > EventId::ZERO {
         let oldest = core.events(start, 1)?.first().map(|envelope| envelope.at);
-        found.cut = oldest.is_none_or(|at| since.is_none_or(|since| at >= since));
+        page.cut = oldest.is_none_or(|at| since.is_none_or(|since| at >= since));
     }
-    Ok(found)
+    Ok(page)
 }
 
 /// Estimated events per action.
-const ACT_EVENTS: u64 = 16;
+const EVENTS_PER_ACTION: u64 = 16;
 
 /// Actions in the log after an event: one row for each request, and one for each event that a user caused without a
 /// request. Events of the platform itself are skipped. Blocks.

@@ -130,9 +130,9 @@ impl Audit {
         node: Option<NodeId>,
         core: Core,
     ) -> (Self, Recorder) {
-        let trouble = journal.as_ref().err().map(ToString::to_string);
+        let error = journal.as_ref().err().map(ToString::to_string);
         let (audit, queue) = Self::new(journal, node);
-        audit.0.state.lock().error = trouble;
+        audit.0.state.lock().error = error;
         (audit.clone(), Recorder { audit, core, queue, floods: Floods::default() })
     }
 
@@ -343,9 +343,9 @@ impl Recorder {
 
     /// Checks the files while there is nothing to write, so that problems are reported early.
     async fn check_files(&self, journal: Arc<Journal>, at: Timestamp, position: LogPosition) {
-        let looked = blocking(move || journal.check_files(at, position)).await;
+        let checked = blocking(move || journal.check_files(at, position)).await;
         let mut state = self.audit.0.state.lock();
-        match looked {
+        match checked {
             Ok(files) => {
                 state.files = files;
                 state.clear_error();
@@ -360,13 +360,13 @@ impl Recorder {
         let (at, position) = (self.core.now(), self.audit.log_position(&self.core));
         let mut lines = Vec::new();
         let mut waiting = Vec::new();
-        for Queued { attempted: AuditedAttempt { at, note, flood }, position, done: tell } in queued {
+        for Queued { attempted: AuditedAttempt { at, note, flood }, position, done } in queued {
             let verdict = flood.map_or(Verdict::Written, |source| self.floods.count(&source, at));
             match verdict {
                 Verdict::Written => lines.push((at, position, note)),
                 Verdict::Counted => self.audit.0.state.lock().counted += 1,
             }
-            waiting.push(tell);
+            waiting.push(done);
         }
         let counted =
             self.floods.close(now).into_iter().map(|(source, more)| (at, position, flood_note(source, more)));

@@ -22,8 +22,8 @@ impl RecorderFixture {
     fn start() -> Self {
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new(DIR)).expect("a directory");
-        let door: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (journal, _) = Journal::open(&door, Path::new(DIR)).expect("a journal");
+        let shared_disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let (journal, _) = Journal::open(&shared_disk, Path::new(DIR)).expect("a journal");
         let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_763_673_600_000)));
         let (core, _driver) =
             Core::open(Arc::new(MemoryLog::new()), clock.clone(), Arc::new(OsRandom)).expect("a log");
@@ -75,8 +75,8 @@ async fn attempts_share_a_sync_and_are_durable_when_acked() {
     futures_util::future::join_all(all).await;
     let operations = fixture.disk.operations() - before;
     fixture.disk.restart();
-    let found = Journal::verify(&fixture.disk, Path::new(DIR)).expect("sound");
-    assert_eq!(found.entries, 200, "none of them is lost with the power");
+    let verified = Journal::verify(&fixture.disk, Path::new(DIR)).expect("sound");
+    assert_eq!(verified.entries, 200, "none of them is lost with the power");
     assert!(operations < 40, "{operations} writes and syncs for 200 lines");
 }
 
@@ -163,8 +163,8 @@ async fn failed_sync_blocks_writes_until_disk_recovers() {
     fixture.record("nobody", None).await;
     assert_eq!(fixture.audit.metrics().lost, 1);
     // Until then what the disk did not make durable may still be read.
-    let gone_on = |lines: &[(AuditType, String, String)]| lines.iter().any(|line| line.0 == AuditType::Lost);
-    fixture.until("the journal is gone on with", gone_on).await;
+    let resumed = |lines: &[(AuditType, String, String)]| lines.iter().any(|line| line.0 == AuditType::Lost);
+    fixture.until("the journal is gone on with", resumed).await;
     let [(kind, _, reason)] = &fixture.lines()[..] else { panic!("{:?}", fixture.lines()) };
     assert!(*kind == AuditType::Lost && reason.starts_with("1 attempts between "), "{reason}");
     fixture
@@ -229,9 +229,9 @@ async fn startup_truncation_is_recorded_before_any_attempt() {
     drop(audit);
     let path = Path::new(DIR).join("audit/journal");
     disk.damage(&path, |bytes| bytes.extend_from_within(..70));
-    let door: Arc<dyn Disk> = Arc::new(disk.clone());
-    let (journal, found) = Journal::open(&door, Path::new(DIR)).expect("a journal");
-    assert!(found.torn > 0);
+    let shared_disk: Arc<dyn Disk> = Arc::new(disk.clone());
+    let (journal, verified) = Journal::open(&shared_disk, Path::new(DIR)).expect("a journal");
+    assert!(verified.torn > 0);
     let (_audit, recorder) = Audit::of(Ok(Arc::new(journal)), None, core);
     let stop = CancellationToken::new();
     stop.cancel();

@@ -40,8 +40,8 @@ impl Journal {
             let end = format!("\"{}\"}}\n", hex::encode(*chain)).into_bytes();
             // An empty file lacks nothing.
             let Some(at) = length.checked_sub(end.len() as u64) else { continue };
-            let mut found = vec![0; end.len()];
-            if file.read_at(at, &mut found)? < end.len() || found != end {
+            let mut actual = vec![0; end.len()];
+            if file.read_at(at, &mut actual)? < end.len() || actual != end {
                 return Ok(false);
             }
         }
@@ -55,7 +55,7 @@ impl Journal {
             self.disk.create_dir(&self.dir)?;
             self.disk.sync_dir(self.dir.parent().unwrap_or(&self.dir))?;
             let holder = format!("process {}", std::process::id());
-            *self.held.lock() = self.disk.lock(&self.dir.join("lock"), &holder)?;
+            *self.dir_lock.lock() = self.disk.lock(&self.dir.join("lock"), &holder)?;
         }
         let behind = Start { first: end.entries + 1, before: Some(end.chain), lost: None };
         let sealed = self.dir.join(end.start.name());
@@ -113,10 +113,10 @@ impl Journal {
         let mut walk = ChainReader::default();
         walk.enter(&end.start);
         // As far as it is intact.
-        let _damaged = walk.lines((end.file.path(), &content), None, |_| {});
-        content.truncate(usize::try_from(walk.found.length).expect("it is no longer than what was read"));
-        let kept = walk.found.entries;
-        let (first, before, lines) = end.remembered(kept);
+        let _damaged = walk.lines(end.file.path(), &content, None, |_| {});
+        content.truncate(usize::try_from(walk.verified.length).expect("it is no longer than what was read"));
+        let kept = walk.verified.entries;
+        let (first, before, lines) = end.cached_lines(kept);
         if first == kept + 1 {
             content.extend(lines);
             return Rescued { sealed: None, start: end.start, content };
@@ -158,7 +158,7 @@ impl Journal {
 
 impl Tail {
     /// The lines after `kept` that are still intact in memory: the first number, the chain before it, and the text.
-    fn remembered(&self, kept: u64) -> (u64, [u8; 32], Vec<u8>) {
+    fn cached_lines(&self, kept: u64) -> (u64, [u8; 32], Vec<u8>) {
         let (mut first, mut before, mut lines) = (self.entries + 1, self.chain, Vec::new());
         for (nth, entry) in self.recent.iter().enumerate().rev().take_while(|(_, entry)| entry.seq > kept) {
             let earlier = match nth.checked_sub(1) {
@@ -167,9 +167,9 @@ impl Tail {
                 None => None,
             };
             let line = serde_json::to_string(entry.as_ref()).expect("an entry is plain data");
-            let is_sound = earlier.is_some()
+            let is_valid = earlier.is_some()
                 && entry::check(line.as_bytes(), earlier).is_ok_and(|(_, chain)| chain == before);
-            let Some(earlier) = earlier.filter(|_| is_sound) else { break };
+            let Some(earlier) = earlier.filter(|_| is_valid) else { break };
             lines.push(line);
             (first, before) = (entry.seq, earlier);
         }
@@ -203,9 +203,9 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     if let Some(sealed) = segments::sealed(disk, dir)?.last() {
         walk.sealed(disk, sealed, None, &mut keep)?;
     }
-    let start = walk.in_use((&path, &disk.read(&path)?), head.as_ref(), &mut keep)?;
+    let start = walk.in_use(&path, &disk.read(&path)?, head.as_ref(), &mut keep)?;
     let file = disk.open(&path)?;
-    let Verified { entries: kept, length, torn, .. } = walk.found;
+    let Verified { entries: kept, length, torn, .. } = walk.verified;
     if torn > 0 {
         tracing::warn!(file = %path.display(), bytes = torn, "truncated a torn write in the journal");
         file.set_len(length)?;
@@ -213,11 +213,10 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
     // What was read may only be in the cache of a machine whose last process was killed.
     file.sync_data()?;
     walk.finish(head.as_ref());
-    let found = walk.found;
-    let (entries, chain, files) = (found.entries, found.chain, Files::default());
-    let untold = (torn > 0).then(|| cut_off(torn, kept));
-    let mut end =
-        Tail { file, start, entries, chain, length, is_broken: false, unrecorded: untold, files, recent };
+    let verified = walk.verified;
+    let (entries, chain, files) = (verified.entries, verified.chain, Files::default());
+    let unrecorded = (torn > 0).then(|| truncation_message(torn, kept));
+    let mut end = Tail { file, start, entries, chain, length, is_broken: false, unrecorded, files, recent };
     if entries > kept {
         skip_lost(disk, dir, &mut end, kept)?;
     }
@@ -232,7 +231,7 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<(Tail, Verified), Jour
         // The head file is only an optimisation here.
         None => drop(end.head().note(disk, dir).ok()),
     }
-    Ok((end, found))
+    Ok((end, verified))
 }
 
 /// Starts a segment after lost lines and seals what is left before them.
@@ -253,7 +252,7 @@ fn skip_lost(disk: &dyn Disk, dir: &Path, end: &mut Tail, kept: u64) -> Result<(
 }
 
 /// Describes a torn write.
-fn cut_off(bytes: u64, line: u64) -> String {
+fn truncation_message(bytes: u64, line: u64) -> String {
     format!(
         "{bytes} bytes after line {line} were torn, probably by a crash, and were truncated at startup; \
          their content is lost"

@@ -75,10 +75,10 @@ fn append(journal: &Journal, act: &str) -> u64 {
     journal.append_all(vec![line(act)]).expect("written")
 }
 
-type Way = (&'static str, fn(&JournalFixture));
+type Tampering = (&'static str, fn(&JournalFixture));
 
 /// What people and their tools do to a file of a log.
-const WAYS: [Way; 7] = [
+const TAMPERINGS: [Tampering; 7] = [
     ("moved", |fixture| {
         fixture.disk.rename(&fixture.path, &fixture.path.with_extension("1")).expect("renamed")
     }),
@@ -101,22 +101,22 @@ const WAYS: [Way; 7] = [
 
 #[test]
 fn fm_m2_deleted_file_is_rewritten_before_next_ack() {
-    for (way, take) in WAYS {
+    for (case, tamper) in TAMPERINGS {
         let (fixture, journal) = JournalFixture::with(3);
-        take(&fixture);
-        assert_eq!(append(&journal, "next"), 5, "{way}");
+        tamper(&fixture);
+        assert_eq!(append(&journal, "next"), 5, "{case}");
         let lines = fixture.lines();
-        assert_eq!([&lines[..3], &lines[4..]].concat(), ["1", "2", "3", "next"], "{way}");
-        assert!(lines[3].contains("none is missing"), "{way}: {}", lines[3]);
+        assert_eq!([&lines[..3], &lines[4..]].concat(), ["1", "2", "3", "next"], "{case}");
+        assert!(lines[3].contains("none is missing"), "{case}: {}", lines[3]);
         // While nothing is attempted as well.
-        take(&fixture);
+        tamper(&fixture);
         let files = journal.check_files(AT, LogPosition::default()).expect("the disk is well");
-        assert_eq!((files.taken, files.missing), (2, 0), "{way}");
-        assert_eq!((fixture.verify().entries, fixture.verify().lacks()), (6, None), "{way}");
-        assert_eq!(journal.verify_now().expect("whole"), fixture.verify(), "{way}");
+        assert_eq!((files.taken, files.missing), (2, 0), "{case}");
+        assert_eq!((fixture.verify().entries, fixture.verify().lacks()), (6, None), "{case}");
+        assert_eq!(journal.verify_now().expect("whole"), fixture.verify(), "{case}");
         let (last, head) = journal.last();
         drop(journal);
-        assert_eq!(fixture.open().last(), (last, head), "{way}");
+        assert_eq!(fixture.open().last(), (last, head), "{case}");
     }
 }
 
@@ -181,13 +181,13 @@ fn fm_m2_missing_lines_are_reported_until_restored_or_moved() {
 /// The loss was not detected before the server was killed.
 #[test]
 fn fm_m2_startup_reports_missing_lines_and_continues() {
-    for (way, take) in WAYS {
+    for (case, tamper) in TAMPERINGS {
         let (fixture, journal) = JournalFixture::with(4);
         let copy = fixture.disk.read(&fixture.path).expect("there");
-        take(&fixture);
+        tamper(&fixture);
         fixture.sim.kill();
         drop(journal);
-        if way == "a strange one in its place" {
+        if case == "a strange one in its place" {
             let error =
                 Journal::open(&fixture.disk, Path::new(DIR)).expect_err("nothing is written behind it");
             assert!(matches!(error, JournalError::Damaged { seq: 1, .. }), "{error}");
@@ -197,25 +197,25 @@ fn fm_m2_startup_reports_missing_lines_and_continues() {
         drop(fixture.open());
         let journal = fixture.open();
         journal.check_files(AT, LogPosition::default()).expect("the disk is well");
-        assert_eq!(append(&journal, "next"), 6, "{way}");
-        let found = fixture.verify();
-        let [gone] = &found.missing[..] else { panic!("{way}: {found:?}") };
-        assert_eq!((*gone.end(), found.entries), (4, 6), "{way}");
+        assert_eq!(append(&journal, "next"), 6, "{case}");
+        let verified = fixture.verify();
+        let [gone] = &verified.missing[..] else { panic!("{case}: {verified:?}") };
+        assert_eq!((*gone.end(), verified.entries), (4, 6), "{case}");
         let lines = fixture.lines();
-        let [.., notice, next] = &lines[..] else { panic!("{way}: {lines:?}") };
+        let [.., notice, next] = &lines[..] else { panic!("{case}: {lines:?}") };
         assert!(
-            notice.contains(&found.lacks().expect("some are missing")) && next == "next",
-            "{way}: {notice}"
+            notice.contains(&verified.lacks().expect("some are missing")) && next == "next",
+            "{case}: {notice}"
         );
         assert_eq!(
             journal.check_files(AT, LogPosition::default()).expect("well").missing,
             5 - gone.start(),
-            "{way}"
+            "{case}"
         );
         let begins = copy.split_inclusive(|byte| *byte == b'\n').take(*gone.start() as usize - 1);
         let skipped: usize = begins.map(<[u8]>::len).sum();
         fixture.put(&segments::put_back_as(*gone.start()), &copy[skipped..]);
-        assert_eq!((fixture.verify().missing, fixture.lines().len()), (Vec::new(), 6), "{way}");
+        assert_eq!((fixture.verify().missing, fixture.lines().len()), (Vec::new(), 6), "{case}");
     }
 }
 
@@ -224,21 +224,27 @@ fn fm_m2_startup_reports_missing_lines_and_continues() {
 fn fm_m2_journal_opens_and_reports_gaps_after_any_kill() {
     let (mut lost, mut whole) = (0, 0);
     let many = JOURNAL_CACHED_LINES_MAX as u64 + 100;
-    let ways = [(WAYS[0], 3), (WAYS[1], 3), (WAYS[5], 3), (WAYS[6], 3), (WAYS[5], many)];
-    for ((way, take), lines) in ways {
+    let cases = [
+        (TAMPERINGS[0], 3),
+        (TAMPERINGS[1], 3),
+        (TAMPERINGS[5], 3),
+        (TAMPERINGS[6], 3),
+        (TAMPERINGS[5], many),
+    ];
+    for ((case, tamper), lines) in cases {
         for step in 1..40 {
             let (fixture, journal) = JournalFixture::with(lines);
-            take(&fixture);
+            tamper(&fixture);
             (step..step + 80).for_each(|nth| fixture.sim.fail_in(nth, Fault::Io));
             let _killed = journal.append_all(vec![line("next")]);
             fixture.sim.kill();
             drop(journal);
             let journal = fixture.open();
             let last = append(&journal, "on");
-            let found = journal.verify_now().expect("nothing differs");
-            assert!(last > lines && found.entries == last, "{way}, step {step}: {found:?}");
-            let missing: u64 = found.missing.iter().map(|gone| gone.end() - gone.start() + 1).sum();
-            assert_eq!(fixture.lines().len() as u64 + missing, last, "{way}, step {step}: {found:?}");
+            let verified = journal.verify_now().expect("nothing differs");
+            assert!(last > lines && verified.entries == last, "{case}, step {step}: {verified:?}");
+            let missing: u64 = verified.missing.iter().map(|gone| gone.end() - gone.start() + 1).sum();
+            assert_eq!(fixture.lines().len() as u64 + missing, last, "{case}, step {step}: {verified:?}");
             (lost, whole) = (lost + u32::from(missing > 0), whole + u32::from(missing == 0));
         }
     }

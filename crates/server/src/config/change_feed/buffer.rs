@@ -31,7 +31,7 @@ pub(crate) struct Message {
     /// The JSON text within `bytes`.
     data: Range<usize>,
     /// The position after it.
-    pub(crate) place: Position,
+    pub(crate) position: Position,
 }
 
 impl Message {
@@ -47,7 +47,7 @@ impl Message {
         let kind = if news.deleted { "deleted" } else { "news" };
         let head = format!("event: {kind}\n{id}data: ");
         let data = head.len()..head.len() + json.len();
-        Self { bytes: Bytes::from(format!("{head}{json}\n\n")), data, place: position }
+        Self { bytes: Bytes::from(format!("{head}{json}\n\n")), data, position }
     }
 
     /// The change as JSON.
@@ -99,10 +99,10 @@ struct Buffered {
 
 impl Topic {
     /// Creates an empty topic; earlier changes are only in the log.
-    pub(crate) fn new(watched: TopicKey, floor: EventId, memory: Arc<Memory>) -> Self {
+    pub(crate) fn new(key: TopicKey, floor: EventId, memory: Arc<Memory>) -> Self {
         let buffer =
             Buffer { floor, recent: VecDeque::new(), whole: None, whole_until: floor, has_ended: false };
-        Self { key: watched, buffer: Mutex::new(buffer), moved: watch::Sender::new(()), memory }
+        Self { key, buffer: Mutex::new(buffer), moved: watch::Sender::new(()), memory }
     }
 
     /// Notifies watches of changes.
@@ -232,8 +232,8 @@ impl Drop for Topic {
 impl Memory {
     /// Reserves memory if there is enough.
     fn reserve(&self, bytes: usize) -> bool {
-        let most = CONFIG_UPDATE_CACHE_BYTES;
-        let more = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= most);
+        let max = CONFIG_UPDATE_CACHE_BYTES;
+        let more = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= max);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 }

@@ -98,26 +98,28 @@ impl ChangeFeed {
     /// Starts a watch, for a client if one is named. State and view must include the namespace and the start event.
     pub(crate) fn watch(
         &self,
-        (namespace, prefix): (NamespaceId, String),
+        namespace: NamespaceId,
+        prefix: String,
         client: Option<String>,
-        place: Position,
+        position: Position,
     ) -> Watch {
         let history = History::of(&self.0.core);
-        let side = client.as_ref().map(|client| ClientStages::of(&history, namespace, client, place.event()));
-        let topic_key = TopicKey { namespace, prefix: prefix.into(), stages: side.unwrap_or_default() };
+        let stages =
+            client.as_ref().map(|client| ClientStages::of(&history, namespace, client, position.event()));
+        let topic_key = TopicKey { namespace, prefix: prefix.into(), stages: stages.unwrap_or_default() };
         let (topic, known) = (self.subscribe(&topic_key), history.last_event());
         let has_moved_after = |event| reader::has_changed(&history, namespace, event);
         topic.extend_whole(known, has_moved_after);
-        let place = match place {
+        let position = match position {
             // Thousands of watches that reconnect at once need not read the log to learn that nothing changed.
             Position::After(event) if event < known && !has_moved_after(event) => Position::After(known),
-            place => place,
+            position => position,
         };
         Watch {
             feed: self.clone(),
             moved: topic.moved(),
             topic,
-            place,
+            position,
             ready: VecDeque::new(),
             client,
             started_at: known,
@@ -133,15 +135,15 @@ impl ChangeFeed {
             drop(holdfast_rt::spawn(follow(Arc::downgrade(&self.0))));
         }
         let at = topics.at;
-        let begun = || Arc::new(Topic::new(topic_key.clone(), at, self.0.memory.clone()));
+        let new_topic = || Arc::new(Topic::new(topic_key.clone(), at, self.0.memory.clone()));
         match topics.subscribers.get_mut(topic_key) {
             // A topic that had ended may work again; its watches end and reconnect.
             Some(subscribers) if subscribers.topic.is_over() => {
-                (subscribers.topic, subscribers.count) = (begun(), 0)
+                (subscribers.topic, subscribers.count) = (new_topic(), 0)
             }
             Some(_) => {}
             None => {
-                let subscribers = Subscribers { topic: begun(), count: 0, layers: Vec::new() };
+                let subscribers = Subscribers { topic: new_topic(), count: 0, layers: Vec::new() };
                 topics.subscribers.insert(topic_key.clone(), subscribers);
                 topics.index(&History::of(&self.0.core), topic_key, at);
             }
@@ -202,22 +204,24 @@ impl Shared {
                 .map(|(_, topic_key)| topic_key)
         };
         let topic_key: BTreeSet<&TopicKey> = moved.into_iter().flat_map(of_layer).collect();
-        let found = topic_key.into_iter().filter_map(|topic_key| topics.subscribers.get(topic_key));
-        let found = found.map(|subscribers| (subscribers.topic.clone(), from)).collect();
-        Some((history, found))
+        let topics_to_update =
+            topic_key.into_iter().filter_map(|topic_key| topics.subscribers.get(topic_key));
+        let topics_to_update =
+            topics_to_update.map(|subscribers| (subscribers.topic.clone(), from)).collect();
+        Some((history, topics_to_update))
     }
 
     /// Writes the changes of one topic and updates the namespaces that affect it. Blocks.
     fn update_topic(&self, history: &History, topic: &Topic, from: EventId) {
-        let mut place = Position::After(from);
+        let mut position = Position::After(from);
         loop {
-            match reader::changes_after(history, &topic.key, place) {
+            match reader::changes_after(history, &topic.key, position) {
                 Ok(changes) => {
                     topic.add(changes.news);
                     if !changes.more {
                         break;
                     }
-                    place = changes.position.beyond();
+                    position = changes.position.beyond();
                 }
                 Err(error) => {
                     tracing::error!(%error, namespace = %topic.key.namespace, "changes cannot be sent");
@@ -278,8 +282,8 @@ async fn follow(feed: Weak<Shared>) {
         applied.borrow_and_update();
         viewed.borrow_and_update();
         match feed.upgrade().and_then(update_topics) {
-            Some(Some(telling)) => {
-                if telling.await.is_err() {
+            Some(Some(update)) => {
+                if update.await.is_err() {
                     tracing::error!("configuration changes were not sent: the writer panicked");
                 }
             }
@@ -305,8 +309,8 @@ fn update_topics(shared: Arc<Shared>) -> Option<Option<JoinHandle<()>>> {
     if moved.is_empty() {
         return Some(None);
     }
-    let tell = move || moved.iter().for_each(|(topic, from)| shared.update_topic(&history, topic, *from));
-    Some(Some(tokio::task::spawn_blocking(tell)))
+    let update = move || moved.iter().for_each(|(topic, from)| shared.update_topic(&history, topic, *from));
+    Some(Some(tokio::task::spawn_blocking(update)))
 }
 
 /// One watch.
@@ -314,7 +318,7 @@ pub(crate) struct Watch {
     feed: ChangeFeed,
     topic: Arc<Topic>,
     moved: watch::Receiver<()>,
-    place: Position,
+    position: Position,
     /// Changes that it has read from the log itself.
     ready: VecDeque<Message>,
     /// The client, if it has named itself.
@@ -334,7 +338,7 @@ impl Watch {
             self.moved.borrow_and_update();
             let message = match self.ready.pop_front() {
                 Some(message) => message,
-                None => match self.topic.next(&self.place, self.started_at) {
+                None => match self.topic.next(&self.position, self.started_at) {
                     Next::News(message) => message,
                     Next::Nothing if self.switch_topic() => continue,
                     Next::Nothing => return Ok(None),
@@ -346,10 +350,10 @@ impl Watch {
                 },
             };
             // A release that started since may include this client.
-            if message.place.event() > Some(self.started_at) && self.switch_topic() {
+            if message.position.event() > Some(self.started_at) && self.switch_topic() {
                 continue;
             }
-            self.place = message.place.clone();
+            self.position = message.position.clone();
             self.feed.0.sent.fetch_add(1, Ordering::Relaxed);
             return Ok(Some(message));
         }
@@ -358,17 +362,18 @@ impl Watch {
     /// Moves to the topic of clients with the same staged releases, if that has changed.
     fn switch_topic(&mut self) -> bool {
         // A change that was partly sent is finished first.
-        let Some(client) = self.client.as_ref().filter(|_| !matches!(self.place, Position::Within(_))) else {
+        let Some(client) = self.client.as_ref().filter(|_| !matches!(self.position, Position::Within(_)))
+        else {
             return false;
         };
         let history = History::of(&self.feed.0.core);
         self.started_at = history.last_event();
         let now = &self.topic.key;
-        let side = ClientStages::of(&history, now.namespace, client, self.place.event());
-        if side == now.stages {
+        let stages = ClientStages::of(&history, now.namespace, client, self.position.event());
+        if stages == now.stages {
             return false;
         }
-        let topic = self.feed.subscribe(&TopicKey { stages: side, ..now.clone() });
+        let topic = self.feed.subscribe(&TopicKey { stages, ..now.clone() });
         self.moved = topic.moved();
         let before = std::mem::replace(&mut self.topic, topic);
         self.feed.0.topics.lock().unsubscribe(&before);
@@ -384,26 +389,26 @@ impl Watch {
 
     /// The position after everything that [`Watch::next`] has returned.
     pub(crate) fn position(&self) -> &Position {
-        &self.place
+        &self.position
     }
 
     /// Reads changes from the log, in pages and with limited concurrency.
     async fn catch_up(&mut self) -> Result<(), FeedEnded> {
         let turn = self.feed.0.catching_up.acquire().await.expect("it is never closed");
         // Another watch may have read the same meanwhile.
-        if !matches!(self.topic.next(&self.place, self.started_at), Next::Behind) {
+        if !matches!(self.topic.next(&self.position, self.started_at), Next::Behind) {
             return Ok(());
         }
-        let (feed, topic, place) = (self.feed.clone(), self.topic.clone(), self.place.clone());
-        if place != Position::Start {
+        let (feed, topic, position) = (self.feed.clone(), self.topic.clone(), self.position.clone());
+        if position != Position::Start {
             feed.0.log_reads.fetch_add(1, Ordering::Relaxed);
         }
-        let read = tokio::task::spawn_blocking(move || read(&feed.0.core, &topic, place)).await;
+        let read = tokio::task::spawn_blocking(move || read(&feed.0.core, &topic, position)).await;
         drop(turn);
         match read {
-            Ok(Ok((ready, place))) => {
+            Ok(Ok((ready, position))) => {
                 if ready.is_empty() {
-                    self.place = place;
+                    self.position = position;
                 }
                 self.ready = ready;
                 Ok(())
@@ -427,12 +432,16 @@ impl Drop for Watch {
     }
 }
 
-fn read(core: &Core, topic: &Topic, place: Position) -> Result<(VecDeque<Message>, Position), HistoryError> {
-    let begins = place == Position::Start;
-    let changes = reader::changes_after(&History::of(core), &topic.key, place)?;
+fn read(
+    core: &Core,
+    topic: &Topic,
+    position: Position,
+) -> Result<(VecDeque<Message>, Position), HistoryError> {
+    let begins = position == Position::Start;
+    let changes = reader::changes_after(&History::of(core), &topic.key, position)?;
     let mut ready = VecDeque::with_capacity(changes.news.len());
-    for (news, place) in changes.news {
-        let message = Message::new(&news, place);
+    for (news, position) in changes.news {
+        let message = Message::new(&news, position);
         if begins && news.whole && !news.more {
             topic.keep_whole(&news, &message);
         }

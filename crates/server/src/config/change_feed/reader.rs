@@ -13,9 +13,9 @@ const CONFIG_UPDATE_VALUES_MAX: usize = 1_000;
 /// Approximate bytes of updates that a watch builds at once while catching up; at least one message.
 const CONFIG_UPDATE_BATCH_BYTES: u64 = 256 << 10;
 /// Maximum number of events per call.
-const LOOKS: usize = 4096;
+const EVENTS_PER_CALL_MAX: usize = 4096;
 /// Estimated overhead of a value in a message, in bytes.
-const FRAME: u64 = 256;
+const VALUE_OVERHEAD_BYTES: u64 = 256;
 
 /// Everything that determines the changes of a watch: watches with the same key share a topic.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -117,7 +117,7 @@ pub(crate) fn changes_after(
 ) -> Result<Changes, HistoryError> {
     let (mut position, mut more, mut cost) = (from, true, 0);
     let mut plans: Vec<(Draft, Position)> = Vec::new();
-    for _ in 0..LOOKS {
+    for _ in 0..EVENTS_PER_CALL_MAX {
         let part = match &position {
             Position::Start => {
                 let gone = history.namespace(topic.namespace).is_some_and(|row| row.deleted.is_some());
@@ -222,17 +222,17 @@ fn changed_keys(history: &History, topic: &TopicKey, part: &Part) -> Vec<ConfigK
 impl Draft {
     /// Whether another value fits into this message; the first always does.
     fn has_room(&self, version: &Version) -> bool {
-        let fits = self.cost + version.bytes() + FRAME <= CONFIG_UPDATE_BYTES;
+        let fits = self.cost + version.bytes() + VALUE_OVERHEAD_BYTES <= CONFIG_UPDATE_BYTES;
         self.values.is_empty() || (fits && self.values.len() < CONFIG_UPDATE_VALUES_MAX)
     }
 
     fn add(&mut self, version: Version) {
-        self.cost += version.bytes() + FRAME;
+        self.cost += version.bytes() + VALUE_OVERHEAD_BYTES;
         self.values.push(version);
     }
 
     fn add_deleted(&mut self, key: ConfigKey) {
-        self.cost += FRAME;
+        self.cost += VALUE_OVERHEAD_BYTES;
         self.deleted.push(key);
     }
 
@@ -253,29 +253,29 @@ impl Draft {
 
 /// Adds the values. All are read together, because many are adjacent in the log.
 fn write(
-    past: &History,
-    watched: &TopicKey,
+    history: &History,
+    topic: &TopicKey,
     mut plans: Vec<(Draft, Position)>,
 ) -> Result<Vec<(ConfigNews, Position)>, HistoryError> {
     let counts: Vec<usize> = plans.iter().map(|(plan, _)| plan.values.len()).collect();
     let wanted = plans.iter_mut().flat_map(|(plan, _)| std::mem::take(&mut plan.values)).collect();
-    let mut values = past.read(wanted)?.into_iter();
-    let log = past.identity();
-    let news = plans.into_iter().zip(counts).map(|((plan, place), count)| {
+    let mut values = history.read(wanted)?.into_iter();
+    let log = history.identity();
+    let news = plans.into_iter().zip(counts).map(|((plan, position), count)| {
         let Part { event, what, last } = plan.part;
-        let release = past.for_client(watched.namespace, event, &watched.stages).release();
+        let release = history.for_client(topic.namespace, event, &topic.stages).release();
         let news = ConfigNews {
             event,
-            epoch: past.state().epoch_of(event),
+            epoch: history.state().epoch_of(event),
             log: log.clone(),
             release,
             whole: what == ChangeKind::Whole && last.is_none(),
             more: plan.cut.is_some(),
             deleted: what == ChangeKind::Deleted,
-            values: values.by_ref().take(count).filter_map(|valued| past.row(&valued)).collect(),
+            values: values.by_ref().take(count).filter_map(|value| history.row(&value)).collect(),
             gone: plan.deleted,
         };
-        (news, place)
+        (news, position)
     });
     Ok(news.collect())
 }

@@ -17,7 +17,7 @@ const AT: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 /// A log that accepts commands, and its watchers.
 struct FeedFixture {
     core: Core,
-    hub: ChangeFeed,
+    feed: ChangeFeed,
     _stop: DropGuard,
 }
 
@@ -40,7 +40,7 @@ impl FeedFixture {
         let (core, driver) = opened.expect("a sound log");
         let stop = CancellationToken::new();
         drop(holdfast_rt::spawn(driver.run(stop.clone())));
-        Self { hub: ChangeFeed::new(core.clone()), core, _stop: stop.drop_guard() }
+        Self { feed: ChangeFeed::new(core.clone()), core, _stop: stop.drop_guard() }
     }
 
     async fn submit(&self, command: ConfigCommand) {
@@ -73,16 +73,16 @@ impl FeedFixture {
             let edits = vec![Edit { key, put, expect: None }];
             self.submit(ConfigCommand::Write { namespace, edits, note: "".into() }).await;
         }
-        self.looked_at(self.core.state().head).await;
+        self.wait_for_feed(self.core.state().head).await;
         // Earlier updates are published before later ones are examined.
         let path = format!("end{}", COUNT.fetch_add(1, Ordering::Relaxed));
         self.namespace(&path, Inherits::Front).await;
-        self.looked_at(self.core.state().head).await;
+        self.wait_for_feed(self.core.state().head).await;
     }
 
-    async fn looked_at(&self, event: EventId) {
+    async fn wait_for_feed(&self, event: EventId) {
         for _ in 0..1000 {
-            if self.hub.0.topics.lock().at >= event {
+            if self.feed.0.topics.lock().at >= event {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -92,7 +92,7 @@ impl FeedFixture {
 
     async fn watch(&self, namespace: NamespaceId, prefix: &str) -> Watch {
         self.core.wait_for(self.core.state().head).await.expect("seen");
-        let mut watch = self.hub.watch((namespace, prefix.to_owned()), None, Position::Start);
+        let mut watch = self.feed.watch(namespace, prefix.to_owned(), None, Position::Start);
         assert_eq!(all(&mut watch).await.len(), 1, "everything that holds");
         watch
     }
@@ -100,11 +100,11 @@ impl FeedFixture {
 
 /// Everything that there is for a watch.
 async fn all(watch: &mut Watch) -> Vec<Message> {
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     while let Some(message) = watch.next().await.expect("it goes on") {
-        found.push(message);
+        messages.push(message);
     }
-    found
+    messages
 }
 
 #[tokio::test]
@@ -112,14 +112,14 @@ async fn watch_wakes_only_on_relevant_changes() {
     let fixture = FeedFixture::new().await;
     let base = fixture.namespace("base", Inherits::Front).await;
     let shop = fixture.namespace("shop", Inherits::From(base)).await;
-    let heir = fixture.namespace("shop/eu", Inherits::From(shop)).await;
+    let child = fixture.namespace("shop/eu", Inherits::From(shop)).await;
     let other = fixture.namespace("other", Inherits::From(base)).await;
     fixture.core.wait_for(fixture.core.state().head).await.expect("seen");
     let (mut every, mut few) = (fixture.watch(shop, "").await, fixture.watch(shop, "few/").await);
     // Where, what and how often; and how many updates each of both has then.
     let steps = [
         (other, "a", 20, (0, 0)),
-        (heir, "few/a", 20, (0, 0)),
+        (child, "few/a", 20, (0, 0)),
         (shop, "a", 3, (3, 0)),
         (shop, "few/a", 2, (2, 2)),
         (base, "b", 1, (1, 0)),
@@ -133,11 +133,11 @@ async fn watch_wakes_only_on_relevant_changes() {
         assert_eq!((all(&mut every).await.len(), all(&mut few).await.len()), news, "step {nth}");
     }
     // One that comes back learns at once that there is nothing new.
-    let place = Position::After(fixture.core.state().head);
+    let position = Position::After(fixture.core.state().head);
     fixture.write(other, "a", 20).await;
-    let mut back = fixture.hub.watch((shop, String::new()), None, place);
+    let mut back = fixture.feed.watch(shop, String::new(), None, position);
     assert_eq!(all(&mut back).await.len(), 0);
-    assert_eq!(fixture.hub.log_reads(), 0, "nobody had to read the log");
+    assert_eq!(fixture.feed.log_reads(), 0, "nobody had to read the log");
 }
 
 #[tokio::test]
@@ -149,15 +149,15 @@ async fn changes_are_serialized_once_for_all_watchers() {
         watches.push(fixture.watch(shop, "").await);
     }
     fixture.write(shop, "a", 2).await;
-    let mut places = BTreeSet::new();
+    let mut addresses = BTreeSet::new();
     for watch in &mut watches {
         let messages = all(watch).await;
-        places.insert(messages.iter().map(|message| message.bytes.as_ptr().addr()).collect::<Vec<_>>());
+        addresses.insert(messages.iter().map(|message| message.bytes.as_ptr().addr()).collect::<Vec<_>>());
     }
-    assert_eq!(places.len(), 1, "the same bytes for everybody");
-    assert_eq!(places.first().map(Vec::len), Some(2));
+    assert_eq!(addresses.len(), 1, "the same bytes for everybody");
+    assert_eq!(addresses.first().map(Vec::len), Some(2));
     drop(watches);
-    assert!(fixture.hub.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
+    assert!(fixture.feed.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
 }
 
 #[tokio::test]
@@ -174,5 +174,5 @@ async fn new_watcher_gets_changes_despite_watchers_of_ended_feed() {
     fixture.write(shop, "a", 1).await;
     assert_eq!(all(&mut later).await.len(), 1, "its seat is its own");
     drop(later);
-    assert!(fixture.hub.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
+    assert!(fixture.feed.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
 }

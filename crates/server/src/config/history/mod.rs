@@ -22,7 +22,7 @@ pub(crate) const CONFIG_PAGE_BYTES: u64 = 4 << 20;
 /// Events read for one page of historical values.
 const CONFIG_HISTORY_EVENTS_MAX: usize = 64;
 /// Gaps up to this many events are read over, which is cheaper than another read.
-const NEAR: u64 = 64;
+const READ_GAP_MAX: u64 = 64;
 
 /// The history at one moment. Cheap to create.
 pub(crate) struct History {
@@ -50,9 +50,9 @@ impl ClientStages {
             .map_or_else(Self::default, |client| Self::in_layers(&history.at(id, event), client, Some(event)))
     }
 
-    fn in_layers(moment: &HistoricView<'_>, client: &str, has: Option<EventId>) -> Self {
+    fn in_layers(view: &HistoricView<'_>, client: &str, has: Option<EventId>) -> Self {
         let mut stages = Vec::new();
-        for (id, row) in moment.layers() {
+        for (id, row) in view.layers() {
             let matters = |ended: EventId| has.is_some_and(|has| ended > has);
             let out = row.outgoing.iter().rev().take_while(|out| out.ended.is_none_or(matters));
             stages.extend(out.filter_map(|out| {
@@ -72,8 +72,8 @@ impl ClientStages {
     }
 
     fn stage(&self, id: NamespaceId, release: u32) -> Option<u8> {
-        let place = self.0.binary_search_by_key(&(id, release), |(of, out, _)| (*of, *out)).ok()?;
-        self.0.get(place).map(|(_, _, stage)| *stage)
+        let index = self.0.binary_search_by_key(&(id, release), |(of, out, _)| (*of, *out)).ok()?;
+        self.0.get(index).map(|(_, _, stage)| *stage)
     }
 }
 
@@ -162,7 +162,7 @@ impl History {
         let there = |id: NamespaceId| self.view.namespaces.get(&id).map(|row| (id, row));
         let chain = std::iter::successors(there(id), |(_, row)| row.parent_at(event).and_then(there));
         HistoricView {
-            past: self,
+            history: self,
             event,
             layers: chain.take(limits::CONFIG_INHERITANCE_DEPTH_MAX).collect(),
             stages: None,
@@ -186,8 +186,8 @@ impl History {
     }
 
     /// The API row of a value.
-    pub(crate) fn row(&self, valued: &VersionedValue) -> Option<ValueRow> {
-        to_api::row_of(&self.view.namespaces.get(&valued.from)?.path, &valued.key, &valued.entry)
+    pub(crate) fn row(&self, versioned: &VersionedValue) -> Option<ValueRow> {
+        to_api::row_of(&self.view.namespaces.get(&versioned.from)?.path, &versioned.key, &versioned.entry)
     }
 
     /// Reads the values of versions, in the same order. Blocks.
@@ -204,7 +204,7 @@ impl History {
             let present = self.current_value(version).cloned();
             present.or_else(|| older.next()).expect("what is not present was read, in the same order")
         };
-        let valued = |version: Version| {
+        let versioned = |version: Version| {
             let held = match version.row.became {
                 Became::Inherited => Held::Inherited,
                 Became::Deleted => Held::Deleted,
@@ -215,7 +215,7 @@ impl History {
                 Entry { version: row.version, release: row.release, event: row.published.event, held };
             VersionedValue { key, from, entry }
         };
-        Ok(wanted.into_iter().map(valued).collect())
+        Ok(wanted.into_iter().map(versioned).collect())
     }
 
     /// The value of a version that is still current.
@@ -233,24 +233,24 @@ pub(crate) fn read_values(
     core: &Core,
     wanted: &[(EventId, &ConfigKey)],
 ) -> Result<Vec<Arc<Value>>, HistoryError> {
-    let mut places: Vec<(EventId, usize)> =
+    let mut positions: Vec<(EventId, usize)> =
         wanted.iter().enumerate().map(|(nth, (event, _))| (*event, nth)).collect();
-    places.sort_unstable();
-    let mut found = Vec::with_capacity(wanted.len());
-    let mut rest = places.as_slice();
+    positions.sort_unstable();
+    let mut values = Vec::with_capacity(wanted.len());
+    let mut rest = positions.as_slice();
     while let Some((first, nth)) = rest.first() {
         let absent = |nth: usize| HistoryError::Absent { event: wanted[nth].0, key: wanted[nth].1.clone() };
         let events = core.events(EventId::new(first.get() - 1), read_length(rest))?;
         let last = events.last().ok_or_else(|| absent(*nth))?.id;
         while let Some((event, nth)) = rest.first().filter(|(event, _)| *event <= last) {
-            let holds = events.get((event.get() - first.get()) as usize);
-            let value = holds.and_then(|envelope| value_in(&envelope.event, wanted[*nth].1));
-            found.push((*nth, value.ok_or_else(|| absent(*nth))?.clone()));
+            let envelope = events.get((event.get() - first.get()) as usize);
+            let value = envelope.and_then(|envelope| value_in(&envelope.event, wanted[*nth].1));
+            values.push((*nth, value.ok_or_else(|| absent(*nth))?.clone()));
             rest = &rest[1..];
         }
     }
-    found.sort_unstable_by_key(|(nth, _)| *nth);
-    Ok(found.into_iter().map(|(_, value)| value).collect())
+    values.sort_unstable_by_key(|(nth, _)| *nth);
+    Ok(values.into_iter().map(|(_, value)| value).collect())
 }
 
 /// The number of events to read at once: up to the last wanted one without a large gap.
@@ -258,7 +258,7 @@ fn read_length(wanted: &[(EventId, usize)]) -> usize {
     let first = wanted[0].0.get();
     let ends = wanted.windows(2).find(|pair| {
         let (one, next) = (pair[0].0.get(), pair[1].0.get());
-        next - one > NEAR || next - first >= limits::PAGE_ROWS as u64
+        next - one > READ_GAP_MAX || next - first >= limits::PAGE_ROWS as u64
     });
     let last = ends.map_or(wanted[wanted.len() - 1].0, |pair| pair[0].0);
     (last.get() - first + 1) as usize
@@ -281,7 +281,7 @@ fn value_in<'e>(event: &'e Event, key: &ConfigKey) -> Option<&'e Arc<Value>> {
 
 /// A namespace at an event, with its parents; the nearest layer first.
 pub(crate) struct HistoricView<'p> {
-    past: &'p History,
+    history: &'p History,
     event: EventId,
     layers: Vec<(NamespaceId, &'p Arc<NamespaceRow>)>,
     /// The client; the newest release of every layer if none.
@@ -333,7 +333,7 @@ impl HistoricView<'_> {
     /// It cannot be read.
     pub(crate) fn value(&self, key: &ConfigKey) -> Result<Option<VersionedValue>, HistoryError> {
         let version = self.version(key).into_iter().collect();
-        Ok(self.past.read(version)?.pop())
+        Ok(self.history.read(version)?.pop())
     }
 
     /// The effective versions of all keys after `after`, in order.
@@ -374,7 +374,7 @@ impl HistoricView<'_> {
         let mut more = false;
         for version in self.versions(prefix, after) {
             bytes += version.bytes();
-            if self.past.current_value(&version).is_none() {
+            if self.history.current_value(&version).is_none() {
                 read.insert(version.row.held);
             }
             let full = bytes > CONFIG_PAGE_BYTES || read.len() > CONFIG_HISTORY_EVENTS_MAX;
@@ -384,7 +384,7 @@ impl HistoricView<'_> {
             }
             page.push(version);
         }
-        Ok((self.past.read(page)?, more))
+        Ok((self.history.read(page)?, more))
     }
 }
 

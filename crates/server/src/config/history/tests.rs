@@ -60,11 +60,11 @@ async fn core(events: Vec<ConfigEvent>) -> Core {
 }
 
 /// What a key had at each event from the first on; a dash for nothing.
-fn through(past: &History, name: &str, events: u64) -> Vec<String> {
-    let text = |event| match past.at(SHOP, EventId::new(event)).value(&key(name)).expect("readable") {
-        Some(valued) => {
-            let value = valued.entry.value().expect("it has one");
-            let from = if valued.from == SHOP { "" } else { "base:" };
+fn through(history: &History, name: &str, events: u64) -> Vec<String> {
+    let text = |event| match history.at(SHOP, EventId::new(event)).value(&key(name)).expect("readable") {
+        Some(versioned) => {
+            let value = versioned.entry.value().expect("it has one");
+            let from = if versioned.from == SHOP { "" } else { "base:" };
             format!("{from}{}", String::from_utf8_lossy(value.bytes.as_bytes()))
         }
         None => "-".to_owned(),
@@ -87,9 +87,9 @@ async fn historical_read_includes_values_inherited_at_the_time() {
         set(SHOP, Some(BASE)),
     ])
     .await;
-    let past = History::of(&core);
+    let history = History::of(&core);
     assert_eq!(
-        through(&past, "a", 10),
+        through(&history, "a", 10),
         ["-", "-", "base:one", "two", "-", "base:one", "base:three", "-", "-", "base:four"]
     );
 }
@@ -122,13 +122,13 @@ async fn published_values_are_read_from_change_draft_events() {
         written(SHOP, 2, vec![based("a", 1, put("later")), based("b", 1, put("later"))]),
     ])
     .await;
-    let past = History::of(&core);
-    assert_eq!(through(&past, "a", 6), ["-", "-", "-", "-", "edited", "later"]);
-    assert_eq!(through(&past, "b", 6), ["-", "-", "-", "-", "kept", "later"]);
-    let row = past.at(SHOP, EventId::new(5)).value(&key("b")).expect("readable").expect("there");
-    let row = past.row(&row).expect("a value");
+    let history = History::of(&core);
+    assert_eq!(through(&history, "a", 6), ["-", "-", "-", "-", "edited", "later"]);
+    assert_eq!(through(&history, "b", 6), ["-", "-", "-", "-", "kept", "later"]);
+    let row = history.at(SHOP, EventId::new(5)).value(&key("b")).expect("readable").expect("there");
+    let row = history.row(&row).expect("a value");
     assert_eq!((row.version, row.release, row.event), (1, 1, EventId::new(5)));
-    assert_eq!(past.namespace(SHOP).expect("there").releases[0].touched.as_ref(), [key("a"), key("b")]);
+    assert_eq!(history.namespace(SHOP).expect("there").releases[0].touched.as_ref(), [key("a"), key("b")]);
 }
 
 #[tokio::test]
@@ -146,11 +146,11 @@ async fn pages_have_every_key_once_and_in_order() {
         events.push(written(SHOP, 77 + nth / 2, vec![based(&name(nth), 1, put("new"))]));
     }
     let core = core(events).await;
-    let past = History::of(&core);
+    let history = History::of(&core);
     let (mut seen, mut pages) = (Vec::new(), 0);
     loop {
-        let after = seen.last().map(|valued: &VersionedValue| valued.key.clone());
-        let (page, more) = past.at(SHOP, then).values("k/", after.as_ref(), 100).expect("readable");
+        let after = seen.last().map(|versioned: &VersionedValue| versioned.key.clone());
+        let (page, more) = history.at(SHOP, then).values("k/", after.as_ref(), 100).expect("readable");
         assert!(page.len() <= 100);
         seen.extend(page);
         pages += 1;
@@ -159,9 +159,9 @@ async fn pages_have_every_key_once_and_in_order() {
         }
     }
     assert!(pages > 1, "one page reads a bounded number of events");
-    let text = |valued: &VersionedValue| {
-        let value = valued.entry.value().expect("a value");
-        (valued.key.to_string(), String::from_utf8_lossy(value.bytes.as_bytes()).into_owned())
+    let text = |versioned: &VersionedValue| {
+        let value = versioned.entry.value().expect("a value");
+        (versioned.key.to_string(), String::from_utf8_lossy(value.bytes.as_bytes()).into_owned())
     };
     let wanted: Vec<_> = (0..150).map(|nth| (name(nth), format!("old {nth}"))).collect();
     assert_eq!(seen.iter().map(text).collect::<Vec<_>>(), wanted);

@@ -52,7 +52,7 @@ const CONFIRMATION_STATE_BYTES: usize = 64 << 10;
 /// What an action would do now. Computed for the explanation and again for the confirmation. A token is bound to all of it
 /// except `facts`, which has the data that changes by itself, such as ages.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shown {
+pub(crate) struct ActionPreview {
     /// Command and target, as in `cluster promote three`. Set when the action runs.
     pub(crate) act: String,
     pub(crate) will: Vec<String>,
@@ -80,7 +80,7 @@ pub(crate) enum Reason {
 pub(crate) struct Confirmations {
     core: Core,
     audit: Audit,
-    given: Mutex<Tokens>,
+    issued: Mutex<Tokens>,
 }
 
 /// Tokens by their SHA-256.
@@ -111,20 +111,33 @@ struct ConfirmationFields {
     reason: String,
 }
 
+/// How a confirmed action ended, for the journal.
+#[derive(Clone, Copy)]
+pub(crate) struct ActionResult<'a> {
+    pub(crate) ended: Ended,
+    pub(crate) why: &'a str,
+    pub(crate) problem: Option<&'a Problem>,
+}
+
 impl Confirmations {
     /// Without a journal it explains actions, but does not confirm them.
     pub(crate) fn new(core: Core, audit: Audit) -> Self {
-        Self { core, audit, given: Mutex::default() }
+        Self { core, audit, issued: Mutex::default() }
     }
 
     /// Explains an action and creates its token.
-    pub(crate) fn explain(&self, caller: &Caller, request: &RawRequest, shown: Shown) -> Result<Explained> {
+    pub(crate) fn explain(
+        &self,
+        caller: &Caller,
+        request: &RawRequest,
+        preview: ActionPreview,
+    ) -> Result<Explained> {
         caller.must(Permission::Guarded)?;
-        let words: ConfirmationFields = request.json()?;
-        bounded(&words)?;
-        let bound = bound(&shown)?;
+        let fields: ConfirmationFields = request.json()?;
+        bounded(&fields)?;
+        let bound = bound(&preview)?;
         let token = format!("act_{:032x}", self.core.random().u128());
-        let given = Token {
+        let issued = Token {
             actor: caller.actor(),
             request: fingerprint(request)?,
             bound,
@@ -132,36 +145,36 @@ impl Confirmations {
             made: Instant::now(),
             at: self.core.now(),
         };
-        let (until, at) = (given.at.plus(CONFIRMATION_TTL), hashed(&token));
-        let ended = self.give(&token, given);
+        let (until, at) = (issued.at.plus(CONFIRMATION_TTL), hashed(&token));
+        let ended = self.issue(&token, issued);
         ended.inspect(|oldest| self.audit.abandon(&self.core, oldest));
-        let note = note(Ended::Abandoned, self.label(caller.actor()), request, &shown.act, "");
+        let note = note(Ended::Abandoned, self.label(caller.actor()), request, &preview.act, "");
         self.audit.add_explained(&self.core, at, note, until);
         Failpoint::ActExplained.reached();
-        let Shown { act, will, touches, irreversible, invariants, overrides, facts, .. } = shown;
+        let ActionPreview { act, will, touches, irreversible, invariants, overrides, facts, .. } = preview;
         let expires_ms = CONFIRMATION_TTL.as_ms();
         Ok(Explained { act, will, touches, irreversible, invariants, overrides, facts, token, expires_ms })
     }
 
     /// Stores a token, and returns the one that was dropped for it. Each actor has a limit. At the limit of the server the
     /// oldest token of the actor with the most tokens is dropped, so that one user cannot block others.
-    fn give(&self, token: &str, given: Token) -> Option<[u8; 32]> {
+    fn issue(&self, token: &str, issued: Token) -> Option<[u8; 32]> {
         let now = self.core.now();
         let mut all = self.lock();
         all.tokens.retain(|_, token| token.lives(now));
-        let mut of_each = BTreeMap::<Actor, usize>::new();
-        all.tokens.values().for_each(|token| *of_each.entry(token.actor).or_default() += 1);
-        let most = of_each.iter().max_by_key(|(_, count)| **count).map(|(actor, _)| *actor);
-        let gives_way = match of_each.get(&given.actor) {
-            Some(count) if *count >= CONFIRMATIONS_PER_ACTOR => Some(given.actor),
-            _ => most.filter(|_| all.tokens.len() >= CONFIRMATIONS),
+        let mut counts = BTreeMap::<Actor, usize>::new();
+        all.tokens.values().for_each(|token| *counts.entry(token.actor).or_default() += 1);
+        let busiest = counts.iter().max_by_key(|(_, count)| **count).map(|(actor, _)| *actor);
+        let evicted_actor = match counts.get(&issued.actor) {
+            Some(count) if *count >= CONFIRMATIONS_PER_ACTOR => Some(issued.actor),
+            _ => busiest.filter(|_| all.tokens.len() >= CONFIRMATIONS),
         };
-        let of_it = all.tokens.iter().filter(|(_, token)| Some(token.actor) == gives_way);
-        let ended = of_it.min_by_key(|(_, token)| token.number).map(|(hash, _)| *hash);
+        let candidates = all.tokens.iter().filter(|(_, token)| Some(token.actor) == evicted_actor);
+        let ended = candidates.min_by_key(|(_, token)| token.number).map(|(hash, _)| *hash);
         ended.inspect(|hash| drop(all.tokens.remove(hash)));
         all.count += 1;
         let number = all.count;
-        all.tokens.insert(hashed(token), Token { number, ..given });
+        all.tokens.insert(hashed(token), Token { number, ..issued });
         ended
     }
 
@@ -171,17 +184,17 @@ impl Confirmations {
         &self,
         caller: &Caller,
         request: &RawRequest,
-        shown: &Shown,
+        preview: &ActionPreview,
     ) -> Result<Confirmed> {
         caller.must(Permission::Guarded)?;
-        match self.judged(caller, request, shown) {
+        match self.judged(caller, request, preview) {
             Ok(confirmed) => Ok(confirmed),
             Err(refused) if refused.problem.code == Code::ConfirmationRequired => Err(refused),
             Err(refused) => {
                 let code = Some(refused.problem.code);
                 let actor = self.label(caller.actor());
-                let bare = note(Ended::Refused, actor, request, &shown.act, &refused.problem.detail);
-                self.turned_away(request, Note { code, ..bare }).await;
+                let bare = note(Ended::Refused, actor, request, &preview.act, &refused.problem.detail);
+                self.record_refusal(request, Note { code, ..bare }).await;
                 Err(refused)
             }
         }
@@ -195,13 +208,13 @@ impl Confirmations {
         &self,
         confirmed: &Confirmed,
         request: &RawRequest,
-        shown: &Shown,
+        preview: &ActionPreview,
     ) -> Result<()> {
         Failpoint::ActJudged.reached();
         let confirmation = Some(confirmed_by(confirmed));
         let bare =
-            note(Ended::Confirmed, self.label(confirmed.actor), request, &shown.act, &confirmed.reason);
-        let written = self.write_down(Note { confirmation, ..bare }).await;
+            note(Ended::Confirmed, self.label(confirmed.actor), request, &preview.act, &confirmed.reason);
+        let written = self.write_journal(Note { confirmation, ..bare }).await;
         written.inspect_err(|_| Attempt::is_written(&request.parts))?;
         Failpoint::ActConfirmed.reached();
         Ok(())
@@ -217,11 +230,11 @@ impl Confirmations {
         }
         let (ended, code) = (audit::kind(problem).unwrap_or(Ended::Refused), Some(problem.code));
         let bare = note(ended, self.label(caller.actor()), request, act, &problem.detail);
-        self.turned_away(request, Note { code, outcome: problem.outcome, ..bare }).await;
+        self.record_refusal(request, Note { code, outcome: problem.outcome, ..bare }).await;
     }
 
     /// Writes a refusal to the journal. Many refusals of one actor are only counted.
-    async fn turned_away(&self, request: &RawRequest, note: Note) {
+    async fn record_refusal(&self, request: &RawRequest, note: Note) {
         let flood = Some(note.actor.clone());
         self.audit.record(&self.core, AuditedAttempt { at: self.core.now(), note, flood }).await;
         Attempt::is_written(&request.parts);
@@ -235,23 +248,23 @@ impl Confirmations {
         &self,
         confirmed: &Confirmed,
         request: &RawRequest,
-        shown: &Shown,
-        (ended, why): (Ended, &str),
-        problem: Option<&Problem>,
+        preview: &ActionPreview,
+        result: ActionResult<'_>,
     ) -> Result<()> {
-        let bare = note(ended, self.label(confirmed.actor), request, &shown.act, why);
+        let ActionResult { ended, why, problem } = result;
+        let bare = note(ended, self.label(confirmed.actor), request, &preview.act, why);
         let note = Note {
             confirmation: Some(confirmed_by(confirmed)),
             code: problem.map(|problem| problem.code),
             outcome: problem.map_or(bare.outcome, |problem| problem.outcome),
             ..bare
         };
-        self.write_down(note).await?;
+        self.write_journal(note).await?;
         Failpoint::ActEnded.reached();
         Ok(())
     }
 
-    async fn write_down(&self, note: Note) -> Result<()> {
+    async fn write_journal(&self, note: Note) -> Result<()> {
         let unwritten = |why: String| -> ApiError {
             tracing::error!(why, "the journal cannot be written; guarded actions are refused");
             refused(Code::Unavailable, format!("cannot record the guarded action: {why}"))
@@ -261,62 +274,64 @@ impl Confirmations {
     }
 
     /// Checks a confirmation and uses up its token. Under one lock, so that only one of two equal requests is confirmed.
-    fn judged(&self, caller: &Caller, request: &RawRequest, shown: &Shown) -> Result<Confirmed> {
-        let words: ConfirmationFields = request.json()?;
-        bounded(&words)?;
+    fn judged(&self, caller: &Caller, request: &RawRequest, preview: &ActionPreview) -> Result<Confirmed> {
+        let fields: ConfirmationFields = request.json()?;
+        bounded(&fields)?;
         let Some(token) = request.parts.headers.get(routes::CONFIRM) else {
-            return Err(required(request, shown));
+            return Err(required(request, preview));
         };
         let hash = hashed(token.to_str().unwrap_or_default());
-        let kind = self.kind(caller, request, shown)?;
-        let (request_hash, bound, now) = (fingerprint(request)?, bound(shown)?, self.core.now());
+        let kind = self.kind(caller, request, preview)?;
+        let (request_hash, bound, now) = (fingerprint(request)?, bound(preview)?, self.core.now());
         let mut all = self.lock();
         all.tokens.retain(|_, token| token.lives(now));
         // A token is used up only by its owner.
-        let Some(given) = all.tokens.get(&hash).filter(|token| token.actor == caller.actor()).cloned() else {
-            let life = CONFIRMATION_TTL;
+        let Some(issued) = all.tokens.get(&hash).filter(|token| token.actor == caller.actor()).cloned()
+        else {
+            let ttl = CONFIRMATION_TTL;
             return Err(invalid(
                 request,
                 format!(
-                    "unknown confirmation: it was used, is older than {life}, was given to another user, or \
+                    "unknown confirmation: it was used, is older than {ttl}, was given to another user, or \
                      the server was restarted"
                 ),
             ));
         };
-        if given.request != request_hash {
+        if issued.request != request_hash {
             all.tokens.remove(&hash);
             self.audit.forget_explained(&hash);
             return Err(invalid(request, "the confirmation was given for another request".to_owned()));
         }
-        if given.bound != bound {
+        if issued.bound != bound {
             all.tokens.remove(&hash);
             self.audit.forget_explained(&hash);
-            let moved = moved(&given.bound, &bound);
+            let moved = moved(&issued.bound, &bound);
             return Err(refused(Code::ConfirmationStale, format!("since it was explained, {moved}"))
                 .with_hint(explain_hint(request)));
         }
         // A wrong acknowledgement does not use up the token.
-        acknowledged(&words, shown)?;
+        acknowledged(&fields, preview)?;
         all.tokens.remove(&hash);
         self.audit.forget_explained(&hash);
         Ok(Confirmed {
             actor: caller.actor(),
             kind,
-            acknowledged: shown.overrides.iter().map(|each| each.invariant.clone()).collect(),
-            reason: words.reason.trim().to_owned(),
+            acknowledged: preview.overrides.iter().map(|each| each.invariant.clone()).collect(),
+            reason: fields.reason.trim().to_owned(),
             at: now,
         })
     }
 
     /// The kind of confirmation. A service principal needs the scope for this action.
-    fn kind(&self, caller: &Caller, request: &RawRequest, shown: &Shown) -> Result<Confirmation> {
+    fn kind(&self, caller: &Caller, request: &RawRequest, preview: &ActionPreview) -> Result<Confirmation> {
         let state = self.core.state();
         let Some((name, scopes)) = service(&state, caller.actor()) else { return kind(request) };
-        let needed = Scope::of_act(&shown.act);
+        let needed = Scope::of_act(&preview.act);
         if scopes.contains(&needed) {
             return Ok(Confirmation::Service);
         }
-        let detail = format!("the service principal {name} may not confirm {}: it lacks {needed}", shown.act);
+        let detail =
+            format!("the service principal {name} may not confirm {}: it lacks {needed}", preview.act);
         Err(refused(Code::Forbidden, detail)
             .with_hint(format!("holdfast tokens create NAME --role operator --scope {needed}")))
     }
@@ -335,14 +350,14 @@ impl Confirmations {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tokens> {
-        self.given.lock().unwrap_or_else(PoisonError::into_inner)
+        self.issued.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Token {
     fn lives(&self, now: Timestamp) -> bool {
-        let life = CONFIRMATION_TTL;
-        self.made.elapsed() < Duration::from(life) && now >= self.at && now.since(self.at) < life
+        let ttl = CONFIRMATION_TTL;
+        self.made.elapsed() < Duration::from(ttl) && now >= self.at && now.since(self.at) < ttl
     }
 }
 
@@ -384,8 +399,8 @@ fn hashed(token: &str) -> [u8; 32] {
 }
 
 /// What a token is bound to, with readable names.
-pub(crate) fn bound(shown: &Shown) -> Result<Value> {
-    let Shown { act, will, touches, irreversible, invariants, overrides, state, .. } = shown;
+pub(crate) fn bound(preview: &ActionPreview) -> Result<Value> {
+    let ActionPreview { act, will, touches, irreversible, invariants, overrides, state, .. } = preview;
     let value = serde_json::json!({
         "the act": act,
         "what it will do": will,
@@ -405,24 +420,24 @@ pub(crate) fn bound(shown: &Shown) -> Result<Value> {
 
 /// The differences between two states in one sentence.
 fn moved(before: &Value, now: &Value) -> String {
-    let mut found = Vec::new();
-    compare("", &before["the state"], &now["the state"], &mut found);
-    if found.is_empty() {
+    let mut changes = Vec::new();
+    compare("", &before["the state"], &now["the state"], &mut changes);
+    if changes.is_empty() {
         let texts = before.as_object().into_iter().flatten().filter(|(name, text)| now[name] != **text);
-        found.extend(texts.map(|(name, _)| format!("{name} has changed")));
+        changes.extend(texts.map(|(name, _)| format!("{name} has changed")));
     }
-    found.join("; ")
+    changes.join("; ")
 }
 
-fn compare(place: &str, before: &Value, now: &Value, found: &mut Vec<String>) {
+fn compare(path: &str, before: &Value, now: &Value, changes: &mut Vec<String>) {
     if before == now {
         return;
     }
     if let (Value::Object(was), Value::Object(is)) = (before, now) {
         let names: std::collections::BTreeSet<&String> = was.keys().chain(is.keys()).collect();
         for name in names {
-            let place = if place.is_empty() { name.clone() } else { format!("{place} {name}") };
-            compare(&place, &before[name], &now[name], found);
+            let path = if path.is_empty() { name.clone() } else { format!("{path} {name}") };
+            compare(&path, &before[name], &now[name], changes);
         }
         return;
     }
@@ -431,21 +446,21 @@ fn compare(place: &str, before: &Value, now: &Value, found: &mut Vec<String>) {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
-    let place = if place.is_empty() { "the state" } else { place };
-    found.push(format!("{place} was {} and is {}", word(before), word(now)));
+    let path = if path.is_empty() { "the state" } else { path };
+    changes.push(format!("{path} was {} and is {}", word(before), word(now)));
 }
 
-fn bounded(words: &ConfirmationFields) -> Result<()> {
+fn bounded(fields: &ConfirmationFields) -> Result<()> {
     let wrong =
         |path: &str, detail: String| Err(refused(Code::InvalidRequest, detail).with_path(path.to_owned()));
-    if words.reason.chars().count() > limits::REASON_CHARS {
+    if fields.reason.chars().count() > limits::REASON_CHARS {
         return wrong("reason", format!("the reason has more than {} characters", limits::REASON_CHARS));
     }
-    if words.reason.chars().any(char::is_control) {
+    if fields.reason.chars().any(char::is_control) {
         return wrong("reason", "the reason must be one line of text, without control characters".to_owned());
     }
-    let longest = words.acknowledge.iter().map(|text| text.chars().count()).max().unwrap_or(0);
-    if words.acknowledge.len() > limits::ACKNOWLEDGEMENTS || longest > limits::ACKNOWLEDGEMENT_CHARS {
+    let longest = fields.acknowledge.iter().map(|text| text.chars().count()).max().unwrap_or(0);
+    if fields.acknowledge.len() > limits::ACKNOWLEDGEMENTS || longest > limits::ACKNOWLEDGEMENT_CHARS {
         let (count, chars) = (limits::ACKNOWLEDGEMENTS, limits::ACKNOWLEDGEMENT_CHARS);
         let detail = format!("at most {count} acknowledgements of {chars} characters each");
         return wrong("acknowledge", detail);
@@ -454,23 +469,23 @@ fn bounded(words: &ConfirmationFields) -> Result<()> {
 }
 
 /// Fails unless every override, and nothing else, is acknowledged, and a required reason is given.
-fn acknowledged(words: &ConfirmationFields, shown: &Shown) -> Result<()> {
+fn acknowledged(fields: &ConfirmationFields, preview: &ActionPreview) -> Result<()> {
     let wrong = |code, path: &str, detail: String| Err(refused(code, detail).with_path(path.to_owned()));
-    for each in &shown.overrides {
-        if !words.acknowledge.contains(&each.type_this) {
+    for each in &preview.overrides {
+        if !fields.acknowledge.contains(&each.type_this) {
             let Override { invariant, type_this } = each;
             let detail =
                 format!("the action overrides {invariant}; it must be acknowledged with: {type_this}");
             return wrong(Code::AcknowledgementRequired, "acknowledge", detail);
         }
     }
-    let is_required = |text: &&String| shown.overrides.iter().any(|each| each.type_this == **text);
-    if let Some(text) = words.acknowledge.iter().find(|text| !is_required(text)) {
+    let is_required = |text: &&String| preview.overrides.iter().any(|each| each.type_this == **text);
+    if let Some(text) = fields.acknowledge.iter().find(|text| !is_required(text)) {
         let detail = format!("unexpected acknowledgement {text:?}: no such override in this action");
         return wrong(Code::AcknowledgementRequired, "acknowledge", detail);
     }
-    let needed = shown.reason == Reason::Required || !shown.overrides.is_empty();
-    if needed && words.reason.trim().is_empty() {
+    let needed = preview.reason == Reason::Required || !preview.overrides.is_empty();
+    if needed && fields.reason.trim().is_empty() {
         return wrong(Code::InvalidRequest, "reason", "this action requires a reason".to_owned());
     }
     Ok(())
@@ -497,8 +512,8 @@ fn kind(request: &RawRequest) -> Result<Confirmation> {
     }
 }
 
-fn required(request: &RawRequest, shown: &Shown) -> ApiError {
-    let detail = format!("{} is a guarded action and requires confirmation", shown.act);
+fn required(request: &RawRequest, preview: &ActionPreview) -> ApiError {
+    let detail = format!("{} is a guarded action and requires confirmation", preview.act);
     refused(Code::ConfirmationRequired, detail).with_hint(explain_hint(request))
 }
 

@@ -67,8 +67,8 @@ impl Drop for ConfirmationServer {
     }
 }
 
-fn shown(target: &Target, age: u64) -> Shown {
-    Shown {
+fn preview(target: &Target, age: u64) -> ActionPreview {
+    ActionPreview {
         act: "test one".into(),
         will: vec!["move one to the front".into()],
         touches: vec!["one".into()],
@@ -91,24 +91,24 @@ async fn act(
 ) -> Result<Response> {
     // An age that is another at every look: only `facts` may hold one.
     let target = target.lock().expect("not poisoned").clone();
-    let shown = shown(&target, u64::from(OsRandom.u128() as u32));
+    let preview = preview(&target, u64::from(OsRandom.u128() as u32));
     if let Some(why) = target.denied {
         let denied = Problem::new(Code::Denied, why);
-        http.confirmations.denied(&caller, &request, &shown.act, &denied).await;
+        http.confirmations.denied(&caller, &request, &preview.act, &denied).await;
         return Err(denied.into());
     }
     if wants_explanation(&request) {
-        return Ok(Json(http.confirmations.explain(&caller, &request, shown)?).into_response());
+        return Ok(Json(http.confirmations.explain(&caller, &request, preview)?).into_response());
     }
-    let confirmed = http.confirmations.judge(&caller, &request, &shown).await?;
-    http.confirmations.confirm(&confirmed, &request, &shown).await?;
+    let confirmed = http.confirmations.judge(&caller, &request, &preview).await?;
+    http.confirmations.confirm(&confirmed, &request, &preview).await?;
     Ok(Json(confirmed).into_response())
 }
 
 /// Counts a handler when it is gone.
-struct Leaves(Arc<Mutex<Target>>);
+struct ExitCounter(Arc<Mutex<Target>>);
 
-impl Drop for Leaves {
+impl Drop for ExitCounter {
     fn drop(&mut self) {
         self.0.lock().expect("not poisoned").left += 1;
     }
@@ -119,9 +119,9 @@ async fn run(
     caller: Caller,
     request: RawRequest,
 ) -> Result<Response> {
-    let _leaves = Leaves(target.clone());
-    let shown = shown(&Target::default(), 0);
-    guarded_action::run(&http, &caller, request, "test one".to_owned(), Ok(shown), move |_| async move {
+    let _exit_counter = ExitCounter(target.clone());
+    let preview = preview(&Target::default(), 0);
+    guarded_action::run(&http, &caller, request, "test one".to_owned(), Ok(preview), move |_| async move {
         target.lock().expect("not poisoned").ran += 1;
         Finished::executed("it ran".to_owned(), Versioned::new(EventId::ZERO, ActDone::executed("it ran")))
     })
@@ -182,8 +182,8 @@ impl ConfirmationServer {
     pub(crate) async fn start() -> Self {
         let disk = SimDisk::new(1);
         disk.create_dir(Path::new(DIR)).expect("a directory");
-        let door: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (journal, _) = Journal::open(&door, Path::new(DIR)).expect("a journal");
+        let shared_disk: Arc<dyn Disk> = Arc::new(disk.clone());
+        let (journal, _) = Journal::open(&shared_disk, Path::new(DIR)).expect("a journal");
         Self::with(disk, Some(Arc::new(journal))).await
     }
 
@@ -212,30 +212,35 @@ impl ConfirmationServer {
         Self { http, target, clock, disk, address, shutdown, stop_driver }
     }
 
-    fn client(&self, who: &str) -> Client {
-        Client::new(&format!("http://{}", self.address), Some(format!("hf_{who}"))).expect("a client")
+    fn client(&self, user: &str) -> Client {
+        Client::new(&format!("http://{}", self.address), Some(format!("hf_{user}"))).expect("a client")
     }
 
     fn id(&self) -> RequestId {
         RequestId::from_parts(self.clock.now(), OsRandom.u128())
     }
 
-    async fn explain(&self, who: &str, body: &Value) -> Explained {
-        self.client(who).explain_act(ACT, self.id(), body).await.expect("explained")
+    async fn explain(&self, user: &str, body: &Value) -> Explained {
+        self.client(user).explain_act(ACT, self.id(), body).await.expect("explained")
     }
 
-    async fn confirm(&self, who: &str, token: &str, body: &Value) -> std::result::Result<Confirmed, Problem> {
-        self.confirm_at(ACT, who, token, body).await
+    async fn confirm(
+        &self,
+        user: &str,
+        token: &str,
+        body: &Value,
+    ) -> std::result::Result<Confirmed, Problem> {
+        self.confirm_at(ACT, user, token, body).await
     }
 
     async fn confirm_at(
         &self,
         path: &str,
-        who: &str,
+        user: &str,
         token: &str,
         body: &Value,
     ) -> std::result::Result<Confirmed, Problem> {
-        let call = self.client(who).run_act(path, self.id(), Some((token, ConfirmedBy::Person)), body).await;
+        let call = self.client(user).run_act(path, self.id(), Some((token, ConfirmedBy::Person)), body).await;
         call.map_err(|error| match error {
             ClientError::Problem(problem) => *problem,
             other => panic!("{other}"),
@@ -243,14 +248,14 @@ impl ConfirmationServer {
     }
 
     fn journal(&self) -> Vec<(Ended, String)> {
-        let mut found = Vec::new();
+        let mut entries = Vec::new();
         let read = Journal::read(&self.disk, Path::new(DIR), |entry| {
             assert_eq!(entry.act.as_deref(), Some("test one"));
             assert!(entry.request.path.starts_with("/v1/test/"), "{:?}", entry.request);
-            found.push((entry.ended, entry.reason));
+            entries.push((entry.ended, entry.reason));
         });
         read.expect("a sound journal");
-        found
+        entries
     }
 }
 
@@ -450,7 +455,7 @@ async fn tokens_are_bounded_per_actor_and_globally() {
 
     let bob = server.explain("bob", &body()).await.token;
     // A user with many tokens may have the full number explained with each.
-    let given = |nth: usize| Token {
+    let issued = |nth: usize| Token {
         actor: Actor::Token(TokenId::from_u128((1000 + nth / CONFIRMATIONS_PER_ACTOR) as u128)),
         request: [0; 32],
         bound: Value::Null,
@@ -459,7 +464,7 @@ async fn tokens_are_bounded_per_actor_and_globally() {
         at: START,
     };
     for nth in 0..2 * CONFIRMATIONS {
-        server.http.confirmations.give(&format!("act_{nth}"), given(nth));
+        server.http.confirmations.issue(&format!("act_{nth}"), issued(nth));
     }
     assert_eq!(server.http.confirmations.lock().tokens.len(), CONFIRMATIONS);
     let command = Command::Token(TokenCommand::Create {
@@ -500,7 +505,7 @@ async fn unwritable_journal_rejects_all_guarded_actions() {
 #[tokio::test]
 async fn outcome_is_journaled_after_action() {
     let server = ConfirmationServer::start().await;
-    let shown = shown(&Target::default(), 0);
+    let preview = preview(&Target::default(), 0);
     let confirmed = Confirmed {
         actor: Actor::Token(TokenId::from_u128(21)),
         kind: Confirmation::Script,
@@ -510,8 +515,8 @@ async fn outcome_is_journaled_after_action() {
     };
     let (parts, ()) = Request::builder().method("POST").uri(ACT).body(()).expect("a request").into_parts();
     let request = RawRequest { parts, body: Default::default() };
-    let denied = (Ended::Denied, "majority missing");
-    server.http.confirmations.ended(&confirmed, &request, &shown, denied, None).await.expect("written");
+    let denied = ActionResult { ended: Ended::Denied, why: "majority missing", problem: None };
+    server.http.confirmations.ended(&confirmed, &request, &preview, denied).await.expect("written");
     assert_eq!(server.journal(), [(Ended::Denied, "majority missing".to_owned())]);
 }
 
@@ -531,9 +536,9 @@ async fn denial_is_journaled_if_caller_had_token() {
     server.confirm("ann", &token, &body()).await.expect("confirmed");
 }
 
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     for _ in 0..1000 {
-        if is_so() {
+        if condition() {
             return;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -548,15 +553,15 @@ async fn disconnect_during_confirmation_sync_does_not_cancel() {
     let server = ConfirmationServer::start().await;
     let token = server.client("ann").explain_act(RUN, server.id(), &body()).await.expect("explained").token;
     // The disk blocks until it is released.
-    let (disk, (let_go, held)) = (server.disk.clone(), std::sync::mpsc::sync_channel::<()>(1));
-    let (stands, still) = tokio::sync::oneshot::channel();
+    let (disk, (release, released)) = (server.disk.clone(), std::sync::mpsc::sync_channel::<()>(1));
+    let (blocked_sender, blocked) = tokio::sync::oneshot::channel();
     let holder = std::thread::spawn(move || {
         disk.damage(&Path::new(DIR).join("audit/journal"), |_| {
-            stands.send(()).expect("somebody waits");
-            held.recv().expect("let go");
+            blocked_sender.send(()).expect("somebody waits");
+            released.recv().expect("let go");
         });
     });
-    still.await.expect("it stands still");
+    blocked.await.expect("it stands still");
     let text = body().to_string();
     let head = format!(
         "POST {RUN} HTTP/1.1\r\nhost: x\r\nauthorization: Bearer hf_ann\r\n{}: {token}\r\n{}: {}\r\n\
@@ -573,7 +578,7 @@ async fn disconnect_during_confirmation_sync_does_not_cancel() {
     let before = left();
     drop(stream);
     until("nobody waits", || left() > before).await;
-    let_go.send(()).expect("the disk stands still");
+    release.send(()).expect("the disk stands still");
     holder.join().expect("no panic");
     until("it ran", || server.target.lock().expect("not poisoned").ran == 1).await;
     until("its end is written down", || server.journal().len() == 2).await;

@@ -41,10 +41,10 @@ use std::{
 
 /// The data of a request that would change something, as an extension of the request.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Attempt(Arc<Mutex<Kept>>);
+pub(crate) struct Attempt(Arc<Mutex<Captured>>);
 
 #[derive(Debug, Default)]
-struct Kept {
+struct Captured {
     body: Vec<Bytes>,
     size: usize,
     is_whole: bool,
@@ -59,48 +59,48 @@ impl Attempt {
     /// Its line was written by another module.
     pub(crate) fn is_written(parts: &Parts) {
         if let Some(attempt) = parts.extensions.get::<Self>() {
-            attempt.kept().is_written = true;
+            attempt.captured().is_written = true;
         }
     }
 
     /// It was confirmed, and the journal has a line of that.
     pub(crate) fn is_confirmed(parts: &Parts) {
         if let Some(attempt) = parts.extensions.get::<Self>() {
-            attempt.kept().is_confirmed = true;
+            attempt.captured().is_confirmed = true;
         }
     }
 
     /// It was made in a session of this actor.
     pub(crate) fn is_of(extensions: &Extensions, actor: Actor) {
         if let Some(attempt) = extensions.get::<Self>() {
-            attempt.kept().actor = Some(actor);
+            attempt.captured().actor = Some(actor);
         }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn captured(&self) -> MutexGuard<'_, Captured> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The body, which is copied here as it is read.
-    fn keep(&self, body: Body) -> Body {
-        Body::new(KeptBody { body, attempt: self.clone() })
+    fn capture(&self, body: Body) -> Body {
+        Body::new(CapturedBody { body, attempt: self.clone() })
     }
 
     fn body(&self) -> (Bytes, bool) {
-        let kept = self.kept();
-        let mut whole = BytesMut::with_capacity(kept.size);
-        kept.body.iter().for_each(|piece| whole.extend_from_slice(piece));
-        (whole.freeze(), kept.is_whole)
+        let captured = self.captured();
+        let mut whole = BytesMut::with_capacity(captured.size);
+        captured.body.iter().for_each(|chunk| whole.extend_from_slice(chunk));
+        (whole.freeze(), captured.is_whole)
     }
 }
 
 /// A body that is copied as it is read.
-struct KeptBody {
+struct CapturedBody {
     body: Body,
     attempt: Attempt,
 }
 
-impl HttpBody for KeptBody {
+impl HttpBody for CapturedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -109,13 +109,15 @@ impl HttpBody for KeptBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
-        let mut kept = self.attempt.kept();
+        let mut captured = self.attempt.captured();
         match &polled {
-            Poll::Ready(Some(Ok(frame))) => frame.data_ref().into_iter().for_each(|piece| kept.take(piece)),
-            Poll::Ready(None) => kept.is_whole = true,
+            Poll::Ready(Some(Ok(frame))) => {
+                frame.data_ref().into_iter().for_each(|chunk| captured.take(chunk))
+            }
+            Poll::Ready(None) => captured.is_whole = true,
             Poll::Ready(Some(Err(_))) | Poll::Pending => {}
         }
-        drop(kept);
+        drop(captured);
         polled
     }
 
@@ -124,11 +126,11 @@ impl HttpBody for KeptBody {
     }
 }
 
-impl Kept {
-    fn take(&mut self, piece: &Bytes) {
-        if self.size + piece.len() <= limits::REQUEST_BODY.bytes() as usize {
-            self.size += piece.len();
-            self.body.push(piece.clone());
+impl Captured {
+    fn take(&mut self, chunk: &Bytes) {
+        if self.size + chunk.len() <= limits::REQUEST_BODY.bytes() as usize {
+            self.size += chunk.len();
+            self.body.push(chunk.clone());
         }
     }
 }
@@ -154,7 +156,7 @@ pub(crate) async fn watch(http: &Http, call: &Call, request: Request, next: Next
     let mut watched =
         Watched { http: http.clone(), operation, attempt: attempt.clone(), parts: Some(head(&parts)) };
     parts.extensions.insert(attempt.clone());
-    let request = Request::from_parts(parts, attempt.keep(body));
+    let request = Request::from_parts(parts, attempt.capture(body));
     let response = authorization::authorize(http, call, request, next).await;
     let parts = watched.parts.take();
     if let Some(attempted) = parts.and_then(|parts| watched.ended(&parts, &response)) {
@@ -184,12 +186,12 @@ struct Watched {
 impl Drop for Watched {
     fn drop(&mut self) {
         let Some(parts) = self.parts.take() else { return };
-        let kept = {
-            let kept = self.attempt.kept();
-            (kept.is_confirmed, kept.is_written, kept.is_whole)
+        let captured = {
+            let captured = self.attempt.captured();
+            (captured.is_confirmed, captured.is_written, captured.is_whole)
         };
-        let (false, false, is_whole) = kept else { return };
-        if is_question(self.operation, &parts) {
+        let (false, false, is_whole) = captured else { return };
+        if is_dry_run(self.operation, &parts) {
             return;
         }
         let (kind, why, outcome) = match (std::thread::panicking(), is_whole || !self.has_body()) {
@@ -214,7 +216,7 @@ impl Watched {
 
     /// The line for an answer, if it needs one.
     fn ended(&self, parts: &Parts, response: &Response) -> Option<AuditedAttempt> {
-        if self.attempt.kept().is_written || response.extensions().get::<FromOtherServer>().is_some() {
+        if self.attempt.captured().is_written || response.extensions().get::<FromOtherServer>().is_some() {
             return None;
         }
         let Some(PendingProblem { problem, .. }) = response.extensions().get::<PendingProblem>() else {
@@ -223,7 +225,7 @@ impl Watched {
             return is_done.then(done);
         };
         let kind = kind(problem)?;
-        if kind != Ended::Denied && is_question(self.operation, parts) {
+        if kind != Ended::Denied && is_dry_run(self.operation, parts) {
             return None;
         }
         let why = problem.detail.clone();
@@ -249,16 +251,16 @@ impl Watched {
         };
         let path = parts.uri.path_and_query().map_or("/", |whole| whole.as_str());
         let id = request_id(headers);
-        let (request, hidden) = audit::request(id, parts.method.as_str(), path, &body, is_whole);
-        let introduced = self.attempt.kept().actor;
-        let known = introduced.or_else(|| {
+        let (request, secrets) = audit::request(id, parts.method.as_str(), path, &body, is_whole);
+        let authenticated = self.attempt.captured().actor;
+        let known = authenticated.or_else(|| {
             authorization::authenticate(&core.state(), headers, core.now()).ok().map(|caller| caller.actor())
         });
         let actor = known.or_else(|| authorization::presented(&core.state(), headers).map(Actor::Token));
         let actor = actor.map_or("nobody".to_owned(), |actor| actor.to_string());
         let source = source(parts);
         let flood = self.flood(kind, code, known, source.as_deref());
-        let reason = audit::scrubbed(why, &request, &hidden);
+        let reason = audit::scrubbed(why, &request, &secrets);
         let note = Note { source, code, reason, ..Note::new(kind, actor, request, outcome) };
         AuditedAttempt { at: core.now(), note, flood }
     }
@@ -308,7 +310,7 @@ pub(crate) fn kind(problem: &Problem) -> Option<Ended> {
 }
 
 /// Whether it only asks what would happen.
-fn is_question(operation: &Declared, parts: &Parts) -> bool {
+fn is_dry_run(operation: &Declared, parts: &Parts) -> bool {
     let is_flag = |pair: &str| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         [at::EXPLAIN_FLAG, "plan"].contains(&key) && operation.query.contains(&key) && value != "false"
@@ -367,16 +369,16 @@ mod tests {
     async fn rejected_unauthenticated_requests_are_counted() {
         let server = ConfirmationServer::start().await;
         assert_eq!(of_failure(&server.http, Some("hf_ann")), None, "of a member each is told");
-        let strangers = Some("unknown sources".to_owned());
-        assert_eq!(of_failure(&server.http, None), strangers);
-        assert_eq!(of_failure(&server.http, Some("hf_guessed")), strangers);
+        let anonymous = Some("unknown sources".to_owned());
+        assert_eq!(of_failure(&server.http, None), anonymous);
+        assert_eq!(of_failure(&server.http, Some("hf_guessed")), anonymous);
         for _ in 0..FLOOD_LINES + 7 {
             drop(watched(&server.http, None));
         }
         for _ in 0..1000 {
-            let figures = server.http.audit.metrics();
+            let metrics = server.http.audit.metrics();
             // What is written is counted when it is, which may be later.
-            if figures.counted == 7 && figures.written.get("abandoned") == Some(&FLOOD_LINES) {
+            if metrics.counted == 7 && metrics.written.get("abandoned") == Some(&FLOOD_LINES) {
                 return;
             }
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;

@@ -8,7 +8,7 @@ use crate::{
     http::sessions,
     http::{
         ApiError, Http, Permission, Result, Shared, inflight_requests, missing,
-        permissions::{self, Held as _},
+        permissions::{self, PermissionRoles as _},
         refused,
         response::PendingProblem,
     },
@@ -140,8 +140,8 @@ impl Caller {
         match self.who {
             Principal::Person { role, .. } if permissions::covers(role, given) => Ok(()),
             Principal::Person { role, .. } => {
-                let (giver, given) = (permissions::name(role), permissions::name(given));
-                let detail = format!("the role {giver} may not grant or revoke the role {given}");
+                let (grantor, given) = (permissions::name(role), permissions::name(given));
+                let detail = format!("the role {grantor} may not grant or revoke the role {given}");
                 Err(refused(Code::Forbidden, detail))
             }
             Principal::Node(_) => Err(refused(Code::Forbidden, "a node may not grant roles")),
@@ -219,8 +219,7 @@ impl Caller {
                 token.lives(now) && matches!(of_token(&state,token),Ok(who)if who==self.who)
             }),
             Credential::Session { person, proof } => {
-                let same =
-                    |found: &Person| self.who == Principal::Person { role: found.role, org: found.org };
+                let same = |user: &Person| self.who == Principal::Person { role: user.role, org: user.org };
                 sessions::user_of(&state, person, proof).is_some_and(same)
             }
         }
@@ -294,12 +293,12 @@ async fn forward(
     request_id: Option<RequestId>,
     request: Request,
 ) -> std::result::Result<Box<Request>, Box<Response>> {
-    let shown = request_id.map(|id| (id, request.headers().clone(), request.extensions().clone()));
-    match forwarding::way(http, operation, request).await {
-        Ok(forwarding::Way::Here(request)) => Ok(request),
-        Ok(forwarding::Way::Answered(response)) => Err(response),
+    let saved = request_id.map(|id| (id, request.headers().clone(), request.extensions().clone()));
+    match forwarding::dispatch(http, operation, request).await {
+        Ok(forwarding::Dispatch::Here(request)) => Ok(request),
+        Ok(forwarding::Dispatch::Answered(response)) => Err(response),
         Err(mut refused) => {
-            if let Some((id, headers, extensions)) = shown {
+            if let Some((id, headers, extensions)) = saved {
                 let caller = authenticated(http, operation, &headers, &extensions).ok().flatten();
                 inflight_requests::recall(http, caller.as_ref(), id, &mut refused.problem);
             }
@@ -315,8 +314,8 @@ fn with_outcome(
     request_id: Option<RequestId>,
     mut response: Response,
 ) -> Response {
-    if let (Some(id), Some(carried)) = (request_id, response.extensions_mut().get_mut::<PendingProblem>()) {
-        inflight_requests::tell(http, caller, id, carried);
+    if let (Some(id), Some(pending)) = (request_id, response.extensions_mut().get_mut::<PendingProblem>()) {
+        inflight_requests::set_outcome(http, caller, id, pending);
     }
     response
 }
@@ -331,7 +330,7 @@ fn authenticated(
         return Ok(None);
     }
     let caller = match sessions::authenticated(http, extensions) {
-        Some(introduced) => introduced?,
+        Some(session_caller) => session_caller?,
         None => authenticate(&http.core.state(), headers, http.core.now())?,
     };
     http.rate_limiter.take(caller.actor())?;
@@ -347,18 +346,18 @@ fn authenticated(
 pub(crate) const NEW_TOKEN: &str = "holdfast login NAME (or set HOLDFAST_TOKEN; an owner can create a token: \
     holdfast tokens create NAME --role ROLE)";
 
-fn stranger(why: &str, hint: &str) -> ApiError {
+fn unauthenticated(why: &str, hint: &str) -> ApiError {
     refused(Code::Unauthenticated, why).with_hint(hint)
 }
 
 /// The caller whose token the request has.
 pub(crate) fn authenticate(state: &Decided, headers: &HeaderMap, now: Timestamp) -> Result<Caller> {
     let Some(given) = headers.get(header::AUTHORIZATION) else {
-        return Err(stranger("the request carries no token", NEW_TOKEN));
+        return Err(unauthenticated("the request carries no token", NEW_TOKEN));
     };
     let secret = given.to_str().ok().and_then(bearer);
     let Some(secret) = secret else {
-        return Err(stranger(
+        return Err(unauthenticated(
             "the Authorization header is not `Bearer <token>`",
             "send `Authorization: Bearer hf_…`",
         ));
@@ -368,18 +367,18 @@ pub(crate) fn authenticate(state: &Decided, headers: &HeaderMap, now: Timestamp)
 }
 
 fn unknown() -> ApiError {
-    stranger("the token is unknown or was revoked", NEW_TOKEN)
+    unauthenticated("the token is unknown or was revoked", NEW_TOKEN)
 }
 
 /// The caller with this token, if it is valid.
 pub(crate) fn bearer_of(state: &Decided, id: TokenId, now: Timestamp) -> Result<Caller> {
     let token = state.tokens.get(&id).ok_or_else(unknown)?;
     if token.dead {
-        return Err(stranger("the token was revoked or used up", NEW_TOKEN));
+        return Err(unauthenticated("the token was revoked or used up", NEW_TOKEN));
     }
     if let Some(end) = token.expires.filter(|end| now >= *end) {
         let why = format!("the token expired at {end} (server time: {now})");
-        return Err(stranger(&why, NEW_TOKEN));
+        return Err(unauthenticated(&why, NEW_TOKEN));
     }
     Ok(Caller { by: Credential::Token(id), who: of_token(state, token)?, session: None, judged: state.head })
 }
@@ -387,7 +386,7 @@ pub(crate) fn bearer_of(state: &Decided, id: TokenId, now: Timestamp) -> Result<
 /// The owner of a token. A token of a user is invalid once its role exceeds that of the user.
 fn of_token(state: &Decided, token: &Token) -> Result<Principal> {
     if let Some(Holder::Person(id)) = token.holder {
-        let holder = state.people.get(&id).filter(|person| person.is_there());
+        let holder = state.people.get(&id).filter(|person| person.is_present());
         if !holder.is_some_and(|person| permissions::covers(person.role, token.role)) {
             let detail = "the token is invalid: its role exceeds its user's current role";
             return Err(refused(Code::Forbidden, detail));

@@ -64,7 +64,7 @@ impl Call {
 /// Writes out the problem of an answer, and counts the answer.
 pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output = Response>) -> Response {
     let Call { ref method, path, operation, request_id } = *call;
-    let begun = Instant::now();
+    let started = Instant::now();
     let answered = AssertUnwindSafe(answer).catch_unwind().await;
     let mut response = answered.unwrap_or_else(|_| {
         tracing::error!(%method,path,"a handler panicked");
@@ -72,8 +72,8 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
         let problem = Problem { request_id, ..Problem::new(Code::Internal, text) };
         ApiError::from(problem).into_response()
     });
-    if let Some(carried) = response.extensions_mut().remove::<PendingProblem>() {
-        write_out(&mut response, *carried.problem);
+    if let Some(pending) = response.extensions_mut().remove::<PendingProblem>() {
+        write_out(&mut response, *pending.problem);
         // The time of the cluster, with which the client can check its clock. The clock of this machine may be wrong.
         let now = UNIX_EPOCH + Duration::from_millis(http.core.now().as_ms());
         let date = HeaderValue::from_str(&httpdate::fmt_http_date(now));
@@ -90,12 +90,12 @@ pub(crate) async fn leave(http: &Http, call: &Call, answer: impl Future<Output =
     {
         response.headers_mut().insert(header::ALLOW, allow);
     }
-    http.figures.count(method, path, response.status());
+    http.metrics.count(method, path, response.status());
     let is_short = |operation: &Declared| {
         !matches!(operation.answer, Answer::Stream(..) | Answer::Log | Answer::Text(_))
     };
     if operation.is_some_and(is_short) {
-        http.figures.observe(begun.elapsed());
+        http.metrics.observe(started.elapsed());
     }
     response
 }

@@ -42,17 +42,18 @@ pub(crate) const LINEARIZABLE_WAIT: DurationMs = DurationMs::from_secs(2);
 /// A member that has not heard from a leader for this long answers only requests that accept stale data.
 pub const STALE_AFTER: DurationMs = DurationMs::from_secs(10);
 /// The interval in which a leader is looked for during an election.
-const LOOK: Duration = Duration::from_millis(10);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a read waits at a server that does not know how old its data is. After a start or a pause it has asked the
 /// leader by then.
-const KNOWS_SOON: Duration = Duration::from_millis(2 * limits::MEMBER_HEALTH_CHECK_INTERVAL.as_ms());
+const READ_SOURCE_WAIT: Duration = Duration::from_millis(2 * limits::MEMBER_HEALTH_CHECK_INTERVAL.as_ms());
 /// A leader that a majority has confirmed within this time sends no age.
-const NEWEST: Duration = Duration::from_secs(1);
+const FRESH_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The query parameter for the freshness of a read.
 const CONSISTENCY: &str = "consistency";
 /// The hint if no majority can confirm the newest data.
-const READS_OLD: &str = "--stale (?consistency=stale) reads this member's local copy and reports its age";
+const STALE_READ_HINT: &str =
+    "--stale (?consistency=stale) reads this member's local copy and reports its age";
 
 /// The freshness that a read requires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,7 +74,7 @@ enum Freshness {
 pub(crate) struct FromOtherServer;
 
 /// How a request continues.
-pub(crate) enum Way {
+pub(crate) enum Dispatch {
     /// In the handler.
     Here(Box<Request>),
     /// With this answer.
@@ -84,7 +85,7 @@ pub(crate) enum Way {
 pub(crate) fn is_here(http: &Http, operation: &Declared, request: &Request) -> bool {
     let Some(cluster) = &http.cluster else { return true };
     match operation.served_by {
-        ServedBy::Asked => true,
+        ServedBy::Local => true,
         ServedBy::Leader => http.core.leads(),
         ServedBy::LeaderFirst if !http.core.leads() => false,
         ServedBy::Any | ServedBy::LeaderFirst => {
@@ -109,21 +110,25 @@ fn in_ms(span: Duration) -> DurationMs {
     DurationMs::from_ms(u64::try_from(span.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn here(request: Request) -> Result<Way> {
-    Ok(Way::Here(Box::new(request)))
+fn here(request: Request) -> Result<Dispatch> {
+    Ok(Dispatch::Here(Box::new(request)))
 }
 
 /// Finds the server that answers. If it is the leader, and not this server, the request is forwarded.
-pub(crate) async fn way(http: &Http, operation: &'static Declared, request: Request) -> Result<Way> {
+pub(crate) async fn dispatch(
+    http: &Http,
+    operation: &'static Declared,
+    request: Request,
+) -> Result<Dispatch> {
     let Some(cluster) = &http.cluster else { return here(request) };
     match operation.served_by {
-        ServedBy::Asked => here(request),
+        ServedBy::Local => here(request),
         ServedBy::Leader => to_leader(http, cluster, operation, request).await,
         ServedBy::Any => read(http, cluster, operation, request).await,
         ServedBy::LeaderFirst => {
             let (parts, body) = request.into_parts();
             match try_leader(http, cluster, &parts).await {
-                Some(answer) => Ok(Way::Answered(Box::new(answer))),
+                Some(answer) => Ok(Dispatch::Answered(Box::new(answer))),
                 None => read(http, cluster, operation, Request::from_parts(parts, body)).await,
             }
         }
@@ -135,8 +140,8 @@ async fn try_leader(http: &Http, cluster: &Cluster, parts: &Parts) -> Option<Res
     let is_plain = !parts.uri.query().is_some_and(|query| query.contains(CONSISTENCY));
     let may_forward = is_plain && !http.core.leads() && parts.extensions.get::<Forwarded>().is_none();
     let leader = cluster.leader().filter(|_| may_forward)?;
-    let ask = ask(cluster, parts, Bytes::new());
-    let answer = cluster.forward(leader.node, &leader.member, ask, LEADER_WAIT.into()).await;
+    let rpc = to_rpc(cluster, parts, Bytes::new());
+    let answer = cluster.forward(leader.node, &leader.member, rpc, LEADER_WAIT.into()).await;
     answer.ok().map(response).filter(|answer| !answer.status().is_server_error())
 }
 
@@ -149,7 +154,7 @@ pub(crate) fn current(http: &Http) -> Option<Instant> {
 pub(crate) fn age(http: &Http, current: Option<Instant>) -> Option<HeaderValue> {
     let cluster = http.cluster.as_ref()?;
     let age = current.and_then(|current| cluster.log().elapsed(current));
-    if http.core.leads() && age.is_some_and(|age| age < NEWEST) {
+    if http.core.leads() && age.is_some_and(|age| age < FRESH_AGE_MAX) {
         return None;
     }
     let text = age.map_or("unknown".to_owned(), |age| age.as_millis().to_string());
@@ -157,25 +162,25 @@ pub(crate) fn age(http: &Http, current: Option<Instant>) -> Option<HeaderValue> 
 }
 
 /// Which server can answer a read.
-enum Knows {
+enum ReadSource {
     Here,
     Leader,
 }
 
-/// Finds it within [`KNOWS_SOON`].
-async fn who_knows(http: &Http, cluster: &Cluster) -> Option<Knows> {
-    let deadline = Instant::now() + KNOWS_SOON;
+/// Finds it within [`READ_SOURCE_WAIT`].
+async fn read_source(http: &Http, cluster: &Cluster) -> Option<ReadSource> {
+    let deadline = Instant::now() + READ_SOURCE_WAIT;
     loop {
         if is_recent(cluster.age(&http.core)) {
-            return Some(Knows::Here);
+            return Some(ReadSource::Here);
         }
         if http.core.leads() || cluster.leader().is_some() {
-            return Some(Knows::Leader);
+            return Some(ReadSource::Leader);
         }
         if Instant::now() > deadline {
             return None;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(LEADER_POLL_INTERVAL).await;
     }
 }
 
@@ -184,14 +189,14 @@ async fn read(
     cluster: &Cluster,
     operation: &'static Declared,
     mut request: Request,
-) -> Result<Way> {
+) -> Result<Dispatch> {
     let mut freshness = freshness(&mut request)?;
     let forwarded = request.extensions().get::<Forwarded>().is_some();
     if freshness == Freshness::Recent {
-        freshness = match who_knows(http, cluster).await {
-            Some(Knows::Here) => return here(request),
-            Some(Knows::Leader) if http.core.leads() => Freshness::Linearizable,
-            Some(Knows::Leader) => Freshness::Leader,
+        freshness = match read_source(http, cluster).await {
+            Some(ReadSource::Here) => return here(request),
+            Some(ReadSource::Leader) if http.core.leads() => Freshness::Linearizable,
+            Some(ReadSource::Leader) => Freshness::Leader,
             None => return Err(no_quorum(cluster.age(&http.core))),
         };
     }
@@ -220,7 +225,7 @@ async fn read(
                 Err(_) => format!("no majority answered within {wait}"),
             };
             Err(refused(Code::NoQuorum, format!("no majority confirmed the linearizable read: {why}"))
-                .with_hint(READS_OLD))
+                .with_hint(STALE_READ_HINT))
         }
     }
 }
@@ -231,7 +236,7 @@ fn freshness(request: &mut Request) -> Result<Freshness> {
     let (consistency, others): (Vec<&str>, Vec<&str>) =
         query.split('&').partition(|pair| pair.split('=').next() == Some(CONSISTENCY));
     let Some(consistency) = consistency.last() else { return Ok(Freshness::default()) };
-    let found = match consistency.split_once('=').map_or("", |(_, value)| value) {
+    let freshness = match consistency.split_once('=').map_or("", |(_, value)| value) {
         "stale" => Freshness::Stale,
         "leader" => Freshness::Leader,
         "linearizable" => Freshness::Linearizable,
@@ -242,7 +247,7 @@ fn freshness(request: &mut Request) -> Result<Freshness> {
     };
     let others = others.join("&");
     set_query(request, &others);
-    Ok(found)
+    Ok(freshness)
 }
 
 fn add_query(request: &mut Request, pair: &str) {
@@ -268,16 +273,16 @@ async fn to_leader(
     cluster: &Cluster,
     operation: &'static Declared,
     request: Request,
-) -> Result<Way> {
+) -> Result<Dispatch> {
     if http.core.leads() {
         return here(request);
     }
     let deadline = Instant::now() + Duration::from(LEADER_WAIT);
     let forwarded = request.extensions().get::<Forwarded>().copied();
-    let wants_redirect = request.headers().get(at::HOLDFAST_FORWARD).is_some_and(|wish| wish == "redirect");
+    let wants_redirect = request.headers().get(at::HOLDFAST_FORWARD).is_some_and(|value| value == "redirect");
     let (parts, body) = request.into_parts();
     let body = extract::body(&parts.headers, body).await?;
-    let ask = ask(cluster, &parts, body.clone());
+    let rpc = to_rpc(cluster, &parts, body.clone());
     // During an election requests wait instead of failing.
     loop {
         if http.core.leads() {
@@ -293,12 +298,12 @@ async fn to_leader(
             }
             (None, None) if late => return Err(no_leader(&cluster.why_no_leader())),
             (Some(leader), None) if wants_redirect => {
-                return redirect(&leader, &parts.uri).map(|response| Way::Answered(Box::new(response)));
+                return redirect(&leader, &parts.uri).map(|response| Dispatch::Answered(Box::new(response)));
             }
             (Some(leader), None) => {
                 let wait = FORWARD_WAIT.into();
-                match cluster.forward(leader.node, &leader.member, ask.clone(), wait).await {
-                    Ok(answer) => return Ok(Way::Answered(Box::new(response(answer)))),
+                match cluster.forward(leader.node, &leader.member, rpc.clone(), wait).await {
+                    Ok(answer) => return Ok(Dispatch::Answered(Box::new(response(answer)))),
                     // It certainly did not arrive, and another server may lead soon.
                     Err(TransportError::Unreachable(_)) if !late => {}
                     Err(error) => {
@@ -310,7 +315,7 @@ async fn to_leader(
             }
             _ => {}
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(LEADER_POLL_INTERVAL).await;
     }
 }
 
@@ -326,8 +331,8 @@ pub(crate) async fn to_member(
         return Err(no_leader(&format!("member {} forwarded the request to the wrong member", by.by)));
     }
     let member = cluster.log().status().members.get(&node).cloned().unwrap_or_default();
-    let ask = ask(cluster, &request.parts, request.body.clone());
-    let answer = cluster.forward(node, &member, ask, FORWARD_WAIT.into()).await;
+    let rpc = to_rpc(cluster, &request.parts, request.body.clone());
+    let answer = cluster.forward(node, &member, rpc, FORWARD_WAIT.into()).await;
     let id = if in_log { request.id() } else { None };
     answer.map(response).map_err(|error| lost(&Leader { node, member }, &error, id))
 }
@@ -340,19 +345,19 @@ pub(crate) async fn instead(http: &Http, request: &extract::RawRequest) -> Optio
 }
 
 /// A request as one server sends it to another.
-fn ask(cluster: &Cluster, parts: &Parts, body: Bytes) -> HttpRequest {
+fn to_rpc(cluster: &Cluster, parts: &Parts, body: Bytes) -> HttpRequest {
     HttpRequest {
         method: parts.method.to_string(),
         uri: parts.uri.path_and_query().map_or("/", |whole| whole.as_str()).to_owned(),
-        headers: carried(parts),
+        headers: forwarded_headers(parts),
         body,
         by: cluster.node_id(),
     }
 }
 
 /// The headers of the request without those of the connection, and its source.
-fn carried(parts: &Parts) -> Vec<(String, Vec<u8>)> {
-    const OF_THE_CONNECTION: [HeaderName; 8] = [
+fn forwarded_headers(parts: &Parts) -> Vec<(String, Vec<u8>)> {
+    const HOP_BY_HOP: [HeaderName; 8] = [
         HeaderName::from_static(at::HOLDFAST_SOURCE),
         header::CONNECTION,
         header::HOST,
@@ -362,7 +367,7 @@ fn carried(parts: &Parts) -> Vec<(String, Vec<u8>)> {
         header::UPGRADE,
         header::TE,
     ];
-    let kept = parts.headers.iter().filter(|(name, _)| !OF_THE_CONNECTION.contains(*name));
+    let kept = parts.headers.iter().filter(|(name, _)| !HOP_BY_HOP.contains(*name));
     let kept = kept.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec()));
     let source = audit::source(parts).map(|source| (at::HOLDFAST_SOURCE.to_owned(), source.into_bytes()));
     kept.chain(source).collect()
@@ -421,7 +426,7 @@ fn no_leader(why: &str) -> ApiError {
 fn no_quorum(age: Option<Duration>) -> ApiError {
     let old = age.map_or("of unknown age".to_owned(), |age| format!("up to {} old", in_ms(age)));
     refused(Code::NoQuorum, format!("this member's data is {old}; no recent contact with a leader"))
-        .with_hint(READS_OLD)
+        .with_hint(STALE_READ_HINT)
 }
 
 #[cfg(test)]
@@ -455,8 +460,8 @@ mod tests {
                 && ![at::CLUSTER_JOIN_TOKENS.path(), at::CLUSTER_BACKUP.path()].contains(&operation.path);
             let others = [at::ASK.path(), at::VIEW_REBUILD.path(), at::LOGIN.path(), at::LOGOUT.path()];
             let is_copy = [at::VOLUME_COPY_IN.path(), at::VOLUME_COPY_OUT.path()].contains(&operation.path);
-            let is_asked = others.contains(&operation.path) || about_members || is_copy;
-            let wanted = if is_asked { ServedBy::Asked } else { ServedBy::Leader };
+            let is_local = others.contains(&operation.path) || about_members || is_copy;
+            let wanted = if is_local { ServedBy::Local } else { ServedBy::Leader };
             assert_eq!(operation.served_by, wanted, "{} {}", operation.method, operation.path);
         }
     }

@@ -46,7 +46,7 @@ pub(crate) struct Logins {
     failures: Mutex<Failures>,
     opened: AtomicU64,
     failed: AtomicU64,
-    turned_away: AtomicU64,
+    rejected: AtomicU64,
 }
 
 /// A counter of failed logins.
@@ -81,7 +81,7 @@ impl Logins {
     /// The number of logins by outcome.
     pub(crate) fn counts(&self) -> [(&'static str, u64); 3] {
         let of = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        [("opened", of(&self.opened)), ("failed", of(&self.failed)), ("turned_away", of(&self.turned_away))]
+        [("opened", of(&self.opened)), ("failed", of(&self.failed)), ("turned_away", of(&self.rejected))]
     }
 
     /// Counts an attempt before it is made, so that parallel ones do not exceed the limit.
@@ -109,9 +109,9 @@ impl Logins {
             return Ok(counted);
         }
         self.count(by).map_err(|wait| {
-            self.turned_away.fetch_add(1, Ordering::Relaxed);
+            self.rejected.fetch_add(1, Ordering::Relaxed);
             let or = ", or use a token or a browser you have logged in with before";
-            too_fast("too many logins failed under this name or from this address", wait, or)
+            rate_limited("too many logins failed under this name or from this address", wait, or)
         })
     }
 
@@ -125,8 +125,8 @@ impl Logins {
     }
 
     /// The login succeeded.
-    pub(crate) fn forgive(&self, tried: &Attempt) {
-        locked(&self.failures).forgive(&tried.0);
+    pub(crate) fn forgive(&self, attempt: &Attempt) {
+        locked(&self.failures).forgive(&attempt.0);
     }
 
     /// The password was wrong.
@@ -139,8 +139,8 @@ impl Logins {
 fn network(address: Option<IpAddr>) -> Option<IpAddr> {
     match address?.to_canonical() {
         own if own.is_loopback() => None,
-        IpAddr::V6(six) => Some(IpAddr::V6((u128::from(six) & !(u128::MAX >> 64)).into())),
-        four => Some(four),
+        IpAddr::V6(v6) => Some(IpAddr::V6((u128::from(v6) & !(u128::MAX >> 64)).into())),
+        v4 => Some(v4),
     }
 }
 
@@ -163,8 +163,8 @@ impl Failures {
         for by in all {
             // The smallest counter is dropped: otherwise many invented names would reset that of a real one.
             if !self.0.contains_key(by) && self.0.len() >= LOGIN_THROTTLE_ENTRIES_MAX {
-                let least = self.0.iter().min_by_key(|(_, (since, count))| (*count, *since));
-                least.map(|(by, _)| by.clone()).map(|by| self.0.remove(&by));
+                let fewest = self.0.iter().min_by_key(|(_, (since, count))| (*count, *since));
+                fewest.map(|(by, _)| by.clone()).map(|by| self.0.remove(&by));
             }
             let (since, count) = self.0.entry(by.clone()).or_insert((now, 0));
             if left(*since).is_zero() {
@@ -190,7 +190,7 @@ pub(crate) struct RateLimiter {
     rate: u32,
     burst: u32,
     buckets: Mutex<BTreeMap<Actor, Bucket>>,
-    turned_away: AtomicU64,
+    rejected: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -201,34 +201,34 @@ struct Bucket {
 
 impl RateLimiter {
     pub(crate) fn new(rate: u32, burst: u32) -> Self {
-        Self { rate, burst, buckets: Mutex::default(), turned_away: AtomicU64::new(0) }
+        Self { rate, burst, buckets: Mutex::default(), rejected: AtomicU64::new(0) }
     }
 
     /// The number of refused requests.
-    pub(crate) fn turned_away(&self) -> u64 {
-        self.turned_away.load(Ordering::Relaxed)
+    pub(crate) fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
     }
 
     /// Counts a request. Nodes have no such limit: their requests are bounded elsewhere, and a node that is refused loses
     /// its lease.
-    pub(crate) fn take(&self, asker: Actor) -> Result<()> {
-        if matches!(asker, Actor::Node(_) | Actor::System) {
+    pub(crate) fn take(&self, caller: Actor) -> Result<()> {
+        if matches!(caller, Actor::Node(_) | Actor::System) {
             return Ok(());
         }
-        let Some(wait) = self.wait(asker, Instant::now()) else { return Ok(()) };
-        self.turned_away.fetch_add(1, Ordering::Relaxed);
+        let Some(wait) = self.wait(caller, Instant::now()) else { return Ok(()) };
+        self.rejected.fetch_add(1, Ordering::Relaxed);
         let detail = format!("more than {} requests in a second", self.rate);
-        Err(too_fast(&detail, wait, ""))
+        Err(rate_limited(&detail, wait, ""))
     }
 
-    fn wait(&self, asker: Actor, now: Instant) -> Option<Duration> {
+    fn wait(&self, caller: Actor, now: Instant) -> Option<Duration> {
         let (rate, full) = (f64::from(self.rate), f64::from(self.burst));
         let mut buckets = locked(&self.buckets);
-        if !buckets.contains_key(&asker) && buckets.len() >= RATE_LIMIT_CALLERS_MAX {
-            let oldest = buckets.iter().min_by_key(|(_, bucket)| bucket.at).map(|(asker, _)| *asker);
+        if !buckets.contains_key(&caller) && buckets.len() >= RATE_LIMIT_CALLERS_MAX {
+            let oldest = buckets.iter().min_by_key(|(_, bucket)| bucket.at).map(|(caller, _)| *caller);
             oldest.map(|oldest| buckets.remove(&oldest));
         }
-        let bucket = buckets.entry(asker).or_insert(Bucket { left: full, at: now });
+        let bucket = buckets.entry(caller).or_insert(Bucket { left: full, at: now });
         bucket.left = (bucket.left + rate * now.duration_since(bucket.at).as_secs_f64()).min(full);
         bucket.at = now;
         if bucket.left < 1.0 {
@@ -263,7 +263,7 @@ fn locked<T>(all: &Mutex<T>) -> MutexGuard<'_, T> {
     all.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn too_fast(detail: &str, wait: Duration, or: &str) -> ApiError {
+fn rate_limited(detail: &str, wait: Duration, or: &str) -> ApiError {
     let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
     let problem = Problem::new(Code::RateLimited, detail).with_hint(format!("try again in {seconds}s{or}"));
     Problem { retry_after_s: Some(seconds.max(1)), ..problem }.into()
@@ -276,25 +276,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn allows_burst_then_limits_to_rate() {
-        let (pace, asker) = (RateLimiter::new(50, 200), Actor::Token(TokenId::from_u128(1)));
+        let (limiter, caller) = (RateLimiter::new(50, 200), Actor::Token(TokenId::from_u128(1)));
         for _ in 0..200 {
-            assert!(pace.take(asker).is_ok());
+            assert!(limiter.take(caller).is_ok());
         }
-        let refused = pace.take(asker).expect_err("too fast").problem;
+        let refused = limiter.take(caller).expect_err("too fast").problem;
         assert_eq!((refused.code, refused.retry_after_s), (Code::RateLimited, Some(1)));
-        assert!(pace.take(Actor::Token(TokenId::from_u128(2))).is_ok(), "another asker is not slowed");
+        assert!(limiter.take(Actor::Token(TokenId::from_u128(2))).is_ok(), "another asker is not slowed");
         tokio::time::advance(Duration::from_millis(100)).await;
-        let taken = (0..200).filter(|_| pace.take(asker).is_ok()).count();
-        assert_eq!((taken, pace.turned_away()), (5, 1 + 195));
+        let taken = (0..200).filter(|_| limiter.take(caller).is_ok()).count();
+        assert_eq!((taken, limiter.rejected()), (5, 1 + 195));
     }
 
     #[tokio::test(start_paused = true)]
     async fn counters_are_bounded_and_fake_names_do_not_reset_them() {
-        let (pace, logins) = (RateLimiter::new(1, 1), Logins::default());
+        let (limiter, logins) = (RateLimiter::new(1, 1), Logins::default());
         for nth in 0..RATE_LIMIT_CALLERS_MAX as u128 + 100 {
-            assert!(pace.take(Actor::Token(TokenId::from_u128(nth))).is_ok());
+            assert!(limiter.take(Actor::Token(TokenId::from_u128(nth))).is_ok());
         }
-        assert_eq!(locked(&pace.buckets).len(), RATE_LIMIT_CALLERS_MAX);
+        assert_eq!(locked(&limiter.buckets).len(), RATE_LIMIT_CALLERS_MAX);
         fail(&logins, "ann", None, LOGIN_FAILURES_PER_NAME);
         for nth in 0..LOGIN_THROTTLE_ENTRIES_MAX + 100 {
             fail(&logins, &nth.to_string(), None, 1);
@@ -327,8 +327,8 @@ mod tests {
         assert!(logins.begin("carl", here, None).is_err(), "many names from one address");
         fail(&logins, "carl", there, 1);
         tokio::time::advance(LOGIN_WINDOW.into()).await;
-        let tried = logins.begin("ann", here, None).expect("a while later");
-        logins.forgive(&tried);
+        let attempt = logins.begin("ann", here, None).expect("a while later");
+        logins.forgive(&attempt);
         fail(&logins, "ann", here, LOGIN_FAILURES);
     }
 

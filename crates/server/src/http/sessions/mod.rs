@@ -94,10 +94,10 @@ impl CookieName {
     }
 
     /// The value of a `Set-Cookie` header. Without `Domain` it is for this host only.
-    pub(crate) fn set(&self, value: &str, life: DurationMs, encrypted: bool) -> HeaderValue {
+    pub(crate) fn set(&self, value: &str, ttl: DurationMs, encrypted: bool) -> HeaderValue {
         let (name, only_tls) = (self.over(encrypted), if encrypted { "; Secure" } else { "" });
-        let (life, site) = (life.as_ms() / 1000, self.same_site);
-        let text = format!("{name}={value}; Path=/; Max-Age={life}; HttpOnly; SameSite={site}{only_tls}");
+        let (ttl, site) = (ttl.as_ms() / 1000, self.same_site);
+        let text = format!("{name}={value}; Path=/; Max-Age={ttl}; HttpOnly; SameSite={site}{only_tls}");
         HeaderValue::from_str(&text).expect("a value of ours can stand in a header")
     }
 }
@@ -182,9 +182,9 @@ impl Sessions {
         let mut all = self.0.lock();
         all.retain(|_, session| session.lives(now));
         let (owner, oldest) = (session.by.owner(), |(_, other): &(&Key, &Session)| other.used);
-        let of_one = all.iter().filter(|(_, other)| other.by.owner() == owner);
-        let full = match of_one.clone().count() >= SESSIONS_PER_PRINCIPAL_MAX {
-            true => of_one.min_by_key(oldest).map(|(key, _)| *key),
+        let owned = all.iter().filter(|(_, other)| other.by.owner() == owner);
+        let full = match owned.clone().count() >= SESSIONS_PER_PRINCIPAL_MAX {
+            true => owned.min_by_key(oldest).map(|(key, _)| *key),
             false if all.len() >= SESSIONS => all.iter().min_by_key(oldest).map(|(key, _)| *key),
             false => None,
         };
@@ -227,10 +227,10 @@ struct Authenticated {
 /// Finds the session of a request and adds its user for the answering member. A bearer token takes precedence over a
 /// cookie.
 pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -> Result<()> {
-    let vouched = request.headers_mut().remove(FORWARDED_SESSION);
+    let forwarded = request.headers_mut().remove(FORWARDED_SESSION);
     if request.extensions().get::<Forwarded>().is_some() {
-        let introduced = vouched.as_ref().and_then(read_forwarded);
-        introduced.map(|introduced| request.extensions_mut().insert(introduced));
+        let authenticated = forwarded.as_ref().and_then(read_forwarded);
+        authenticated.map(|authenticated| request.extensions_mut().insert(authenticated));
         return Ok(());
     }
     let headers = request.headers();
@@ -238,7 +238,7 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
     if headers.contains_key(header::AUTHORIZATION) || !has_session_cookie(headers, request.extensions()) {
         return Ok(());
     }
-    let Some(found) = find(http, headers, request.extensions()) else {
+    let Some(session) = find(http, headers, request.extensions()) else {
         let detail =
             format!("the session has ended, or its CSRF token is not in the header {}", routes::CSRF);
         return Err(Problem::new(Code::Unauthenticated, detail).with_hint("log in again").into());
@@ -246,15 +246,15 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
     if row.method != "GET" {
         check_origin(headers)?;
     }
-    if row.needs_reauthentication && !found.is_reauthenticated {
-        Attempt::is_of(request.extensions(), found.owner());
-        caller(&http.core.state(), found.by, http.core.now())?.must(permission)?;
+    if row.needs_reauthentication && !session.is_reauthenticated {
+        Attempt::is_of(request.extensions(), session.owner());
+        caller(&http.core.state(), session.by, http.core.now())?.must(permission)?;
         let problem = Problem::new(Code::LoginRequired, "creating a token, user or role needs a new login");
         let hint = format!("log in again, and repeat this within {}", limits::REAUTHENTICATION_TTL);
         return Err(problem.with_hint(hint).into());
     }
-    let introduced = Authenticated { by: found.by, key: Some(found.key) };
-    let value = match found.by {
+    let authenticated = Authenticated { by: session.by, key: Some(session.key) };
+    let value = match session.by {
         Credential::Session { person, proof } => format!("{person} {proof}"),
         Credential::Token(token) => token.to_string(),
     };
@@ -263,7 +263,7 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
     // Only this server needs the secrets.
     request.headers_mut().remove(header::COOKIE);
     request.headers_mut().remove(routes::CSRF);
-    request.extensions_mut().insert(introduced);
+    request.extensions_mut().insert(authenticated);
     Ok(())
 }
 
@@ -289,8 +289,8 @@ fn caller(state: &Decided, by: Credential, now: Timestamp) -> Result<Caller> {
     match by {
         Credential::Token(token) => authorization::bearer_of(state, token, now),
         Credential::Session { person, proof } => {
-            let found = user_of(state, person, proof).ok_or_else(session_ended)?;
-            let who = Principal::Person { role: found.role, org: found.org };
+            let user = user_of(state, person, proof).ok_or_else(session_ended)?;
+            let who = Principal::Person { role: user.role, org: user.org };
             Ok(Caller { by, who, session: None, judged: state.head })
         }
     }
@@ -306,14 +306,14 @@ pub(crate) fn find(http: &Shared, headers: &HeaderMap, connection: &Extensions) 
     let (csrf, is_use) = (headers.get(routes::CSRF)?.as_bytes(), !headers.contains_key(UNATTENDED));
     // Without TLS a sibling name can add cookies of the same name.
     let mut keys = COOKIE.values(headers, is_encrypted(connection)).map(|secret| key_of(secret, csrf));
-    let found = keys.find_map(|key| http.sessions.get(key, http.core.steady(), is_use))?;
-    match caller(&http.core.state(), found.by, http.core.now()) {
+    let session = keys.find_map(|key| http.sessions.get(key, http.core.steady(), is_use))?;
+    match caller(&http.core.state(), session.by, http.core.now()) {
         Err(refused) if refused.problem.code == Code::Unauthenticated => {
-            http.sessions.end(Some(found.key));
+            http.sessions.end(Some(session.key));
             None
         }
         // It may have lost a permission, and can get it back.
-        _ => Some(found),
+        _ => Some(session),
     }
 }
 
@@ -328,7 +328,7 @@ fn key_of(cookie: &str, csrf: &[u8]) -> Key {
 
 /// The open session of a browser.
 pub(crate) fn current_key(http: &Shared, headers: &HeaderMap, connection: &Extensions) -> Option<Key> {
-    find(http, headers, connection).map(|found| found.key)
+    find(http, headers, connection).map(|session| session.key)
 }
 
 /// Whether a browser sends a session cookie, valid or not.
@@ -405,16 +405,16 @@ pub(crate) async fn open(http: &Http, body: &LoginRequest, parts: &Parts) -> Res
     let counted = name.as_ref().map_or("", Name::as_str).to_owned();
     let state = http.core.state();
     let id = name.and_then(|name| state.person_names.get(&name).copied());
-    let found = id.and_then(|id| Some((id, state.people.get(&id)?)));
+    let user = id.and_then(|id| Some((id, state.people.get(&id)?)));
     let device = Device::of(http, &parts.headers, &parts.extensions).await;
     let device = device.filter(|device| Some(device.member) == id);
     // Without a free place the password is not tried.
-    let place = http.hashers.place(if device.is_some() { Lane::Known } else { Lane::Strangers })?;
-    let tried = http.logins.begin(&counted, address, device)?;
+    let slot = http.hashers.reserve(if device.is_some() { Lane::Known } else { Lane::Unknown })?;
+    let attempt = http.logins.begin(&counted, address, device)?;
     // A user without a password is treated like an unknown one.
-    let hash = found.map(|(_, person)| person.hash.clone()).filter(|hash| !hash.is_empty());
-    let fits = place.check(&body.password, hash).await?;
-    let Some((id, person)) = found.filter(|_| fits) else {
+    let hash = user.map(|(_, person)| person.hash.clone()).filter(|hash| !hash.is_empty());
+    let fits = slot.check(&body.password, hash).await?;
+    let Some((id, person)) = user.filter(|_| fits) else {
         http.logins.failed();
         tracing::info!(name = counted, ?address, "a login failed");
         return Err(Problem::new(Code::Unauthenticated, "the name or the password is wrong").into());
@@ -423,7 +423,7 @@ pub(crate) async fn open(http: &Http, body: &LoginRequest, parts: &Parts) -> Res
     if user_of(&http.core.state(), id, person.password).is_none() {
         return Err(session_ended());
     }
-    http.logins.forgive(&tried);
+    http.logins.forgive(&attempt);
     let role = permissions::to_api(person.role).ok_or_else(session_ended)?;
     let by = Credential::Session { person: id, proof: person.password };
     Attempt::is_of(&parts.extensions, by.owner());
@@ -472,8 +472,8 @@ pub(crate) fn is_encrypted(connection: &Extensions) -> bool {
 }
 
 fn cookie(secret: &str, encrypted: bool) -> HeaderValue {
-    let life = if secret.is_empty() { DurationMs::from_ms(0) } else { limits::SESSION_TTL };
-    COOKIE.set(secret, life, encrypted)
+    let ttl = if secret.is_empty() { DurationMs::from_ms(0) } else { limits::SESSION_TTL };
+    COOKIE.set(secret, ttl, encrypted)
 }
 
 #[cfg(test)]
@@ -498,15 +498,15 @@ mod tests {
     #[test]
     fn session_expires_on_idle_timeout_and_max_age() {
         let sessions = Sessions::default();
-        let (idle, life) = (limits::SESSION_IDLE, limits::SESSION_TTL);
+        let (idle, ttl) = (limits::SESSION_IDLE, limits::SESSION_TTL);
         sessions.add(key(1), session(1, NOW), NOW);
         let mut at = NOW;
-        while at.plus(idle).since(NOW) < life {
+        while at.plus(idle).since(NOW) < ttl {
             at = Timestamp::from_ms(at.plus(idle).as_ms() - 1);
             assert!(sessions.get(key(1), at, true).is_some(), "used in time");
         }
         assert!(sessions.lives(&key(1), at));
-        assert!(sessions.get(key(1), NOW.plus(life), true).is_none(), "too old, however often used");
+        assert!(sessions.get(key(1), NOW.plus(ttl), true).is_none(), "too old, however often used");
         sessions.add(key(2), session(1, NOW), NOW);
         assert!(!sessions.lives(&key(2), NOW.plus(idle)));
         assert!(sessions.get(key(3), NOW, true).is_none(), "never opened");
@@ -526,17 +526,16 @@ mod tests {
 
     #[test]
     fn session_limit_evicts_longest_idle() {
-        let (most, at) =
-            (SESSIONS_PER_PRINCIPAL_MAX as u64, |nth: u64| Timestamp::from_ms(NOW.as_ms() + nth));
+        let (max, at) = (SESSIONS_PER_PRINCIPAL_MAX as u64, |nth: u64| Timestamp::from_ms(NOW.as_ms() + nth));
         for of_one in [|used| session(1, used), |used| bearer(1, used)] as [fn(Timestamp) -> Session; 2] {
             let sessions = Sessions::default();
             sessions.add(key(1000), session(2, NOW), NOW);
             sessions.add(key(1001), bearer(2, NOW), NOW);
-            for nth in 0..=most {
+            for nth in 0..=max {
                 sessions.add(key(nth), of_one(at(nth)), at(nth));
             }
             assert_eq!(sessions.count(), SESSIONS_PER_PRINCIPAL_MAX + 2);
-            let lives = |nth| sessions.lives(&key(nth), at(most));
+            let lives = |nth| sessions.lives(&key(nth), at(max));
             assert!(!lives(0) && lives(1), "the oldest of the same");
             assert!(lives(1000) && lives(1001), "nobody else's goes");
         }

@@ -48,7 +48,7 @@ pub enum SettingsError {
         why: String,
     },
     /// There are none, or more than [`PROVIDERS`].
-    #[error("{0} providers configured; expected 1 to {most}", most = PROVIDERS)]
+    #[error("{0} providers configured; expected 1 to {max}", max = PROVIDERS)]
     Count(usize),
     /// Two providers have the same name.
     #[error("two providers are called {0}")]
@@ -98,9 +98,9 @@ impl Provider {
         secure("issuer", &self.issuer)?;
         for (what, text, longest) in [
             ("title", self.title.as_str(), TITLE),
-            ("issuer", &self.issuer, limits::ISSUER),
-            ("client_id", &self.client_id, limits::ISSUER),
-            ("client_secret", self.client_secret.reveal(), limits::ISSUER),
+            ("issuer", &self.issuer, limits::OIDC_ISSUER_BYTES),
+            ("client_id", &self.client_id, limits::OIDC_ISSUER_BYTES),
+            ("client_secret", self.client_secret.reveal(), limits::OIDC_ISSUER_BYTES),
         ] {
             if text.trim().is_empty() || text.chars().count() > longest {
                 return Err(SettingsError::Text { name: self.name.clone(), what });

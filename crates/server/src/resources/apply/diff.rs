@@ -25,7 +25,7 @@ pub(crate) fn changes(
     manifest: &Manifest,
     image: &PinnedImage,
 ) -> Vec<Difference> {
-    let now = env.and_then(|env| Some((target(state, env)?, going_to(state, env))));
+    let now = env.and_then(|env| Some((target(state, env)?, target_scale(state, env))));
     let before = now.map(|(release, scale)| flat(&release.manifest, &release.image, &scale));
     let after = flat(manifest, image, &state.replicas(env, manifest));
     let mut changes = compare(&before.unwrap_or_default(), &after);
@@ -43,7 +43,7 @@ pub(crate) fn changes(
 }
 
 /// The scale of each process, after the current deploy if there is one.
-fn going_to(state: &State, env: &Environment) -> BTreeMap<Name, u32> {
+fn target_scale(state: &State, env: &Environment) -> BTreeMap<Name, u32> {
     let rolling = env.rolling.and_then(|id| state.deploys.get(&id));
     rolling.map_or_else(|| state.wanted(env), |deploy| deploy.scale.clone())
 }
@@ -57,11 +57,11 @@ fn compare(before: &Flat, after: &Flat) -> Vec<Difference> {
     let new: BTreeSet<&String> = after.iter().map(|(path, _)| path).collect();
     let mut changes = Vec::new();
     let mut gone = before.iter().filter(|(path, _)| !new.contains(path)).peekable();
-    let place: BTreeMap<&String, usize> =
-        before.iter().enumerate().map(|(nth, (path, _))| (path, nth)).collect();
+    let positions: BTreeMap<&String, usize> =
+        before.iter().enumerate().map(|(index, (path, _))| (path, index)).collect();
     for (path, value) in after {
-        while let (Some((lost, was)), Some(here)) = (gone.peek(), place.get(path)) {
-            if place[lost] > *here {
+        while let (Some((lost, was)), Some(here)) = (gone.peek(), positions.get(path)) {
+            if positions[lost] > *here {
                 break;
             }
             changes.push(Difference { path: lost.clone(), before: Some(was.clone()), after: None });
@@ -117,7 +117,7 @@ fn flat(manifest: &Manifest, image: &PinnedImage, scale: &BTreeMap<Name, u32>) -
     put("deploy.deadline".into(), deploy.deadline.to_string());
     put("deploy.attempts".into(), deploy.attempts.to_string());
     put("deploy.stable".into(), deploy.stable.to_string());
-    put("deploy.strategy".into(), word(&deploy.strategy));
+    put("deploy.strategy".into(), variant_name(&deploy.strategy));
     if !network.ipv4 {
         put("network.ipv4".into(), "false".into());
     }
@@ -142,7 +142,7 @@ fn flat_process(at: &str, process: &Process, replicas: u32, put: &mut impl FnMut
     for port in ports {
         put(format!("{at}.ports.{}", port.name), port.port.to_string());
         if let Some(protocol) = port.protocol {
-            put(format!("{at}.ports.{}.protocol", port.name), word(&protocol));
+            put(format!("{at}.ports.{}.protocol", port.name), variant_name(&protocol));
         }
     }
     if let Some(health) = health {
@@ -204,7 +204,7 @@ fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manif
 fn flat_health(at: &str, health: &Health, put: &mut impl FnMut(String, String)) {
     let Health { kind, port, path, host, headers, scheme, status, command, interval, timeout, grace } =
         health;
-    put(format!("{at}.type"), word(kind));
+    put(format!("{at}.type"), variant_name(kind));
     let texts =
         [("port", port.as_ref().map(Name::to_string)), ("path", path.clone()), ("host", host.clone())];
     for (key, text) in texts {
@@ -216,7 +216,7 @@ fn flat_health(at: &str, health: &Health, put: &mut impl FnMut(String, String)) 
         put(format!("{at}.headers.{name}"), value.clone());
     }
     if *kind == HealthKind::Http {
-        put(format!("{at}.scheme"), word(scheme));
+        put(format!("{at}.scheme"), variant_name(scheme));
         put(format!("{at}.status"), status.to_string());
     }
     if !command.is_empty() {
@@ -228,7 +228,7 @@ fn flat_health(at: &str, health: &Health, put: &mut impl FnMut(String, String)) 
 }
 
 /// The name of a value in a manifest.
-fn word(value: &impl serde::Serialize) -> String {
+fn variant_name(value: &impl serde::Serialize) -> String {
     let value = serde_json::to_value(value).unwrap_or_default();
     value.as_str().unwrap_or_default().to_owned()
 }
@@ -239,9 +239,9 @@ fn flat_route(route: &Route, put: &mut impl FnMut(String, String)) {
     put(format!("{at}.process"), route.process.to_string());
     put(format!("{at}.port"), route.port.to_string());
     if route.mode != Some(RouteMode::Http) {
-        return put(format!("{at}.proxy_protocol"), word(&route.proxy_protocol));
+        return put(format!("{at}.proxy_protocol"), variant_name(&route.proxy_protocol));
     }
-    put(format!("{at}.mode"), word(&route.mode));
+    put(format!("{at}.mode"), variant_name(&route.mode));
     let options = |http| serde_json::to_value(http).unwrap_or_default();
     let (declared, default) = (options(route.http), options(HttpOptions::default()));
     for (key, value) in

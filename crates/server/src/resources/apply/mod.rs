@@ -34,8 +34,8 @@ pub(crate) async fn apply(
         let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
         submission.precondition.check(version)?;
         check_volumes(&http, org, &request)?;
-        let wanted = (org, request.manifest.image.reference.as_str());
-        let image = image_resolver::resolve(&http, &caller, wanted, request.digest.clone()).await?;
+        let reference = request.manifest.image.reference.as_str();
+        let image = image_resolver::resolve(&http, &caller, org, reference, request.digest.clone()).await?;
         Ok(command(&http, org, request, image).await)
     });
     Ok(receipt.await?.into_response())
@@ -56,7 +56,7 @@ async fn plan(
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
     check_volumes(http, org, &request)?;
-    let image = image_resolver::resolve(http, caller, (org, &request.manifest.image.reference), None).await?;
+    let image = image_resolver::resolve(http, caller, org, &request.manifest.image.reference, None).await?;
     let (state, ports) = ports::for_manifest(http, &request.manifest).await;
     let mut ports = Ports { confirmed: request.take_ports.clone(), ..ports };
     let refusals = ports.refusals(&state, caller.actor(), &request.manifest);
@@ -64,9 +64,11 @@ async fn plan(
         PortRefusal::Unconfirmed { port, .. } => Some((*port, refusal.to_string())),
         _ => None,
     });
-    let (ports_in_use, of_ports): (BTreeSet<_>, Vec<_>) = unconfirmed.unzip();
+    let (ports_in_use, port_warnings): (BTreeSet<_>, Vec<_>) = unconfirmed.unzip();
     ports.confirmed.extend(&ports_in_use);
-    check_decision(http, caller, org, (&request, &image), ports)?;
+    let (env, manifest) = (request.env.clone(), Box::new(request.manifest.clone()));
+    let apply = DeployCommand::Apply { org, env, manifest, image: image.clone(), ports };
+    check_decision(http, caller, &Command::Deploy(apply))?;
     let env = existing(&state, org, &request).map(Arc::as_ref);
     let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
     let mut same = releases.filter(|release| *release.manifest == request.manifest);
@@ -75,29 +77,21 @@ async fn plan(
     let rolling = env.and_then(|env| env.rolling);
     let mut warnings = diff::warnings(&state, env, &request.manifest, &image);
     let (env_id, observed) = (existing_id(&state, org, &request), http.core.heartbeats().snapshot());
-    warnings.extend(volumes::warnings::of_apply((&state, &observed), env_id, &request.manifest, &image));
+    warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &request.manifest, &image));
     // Applying what is being rolled out starts no second deploy.
     if rolling.is_some() && !changes.is_empty() {
         warnings.push("a deploy is in progress: this one supersedes it".to_owned());
     }
-    warnings.extend(of_ports);
+    warnings.extend(port_warnings);
     let answer = PlanAnswer { changes, image, release_exists, rolling, ports_in_use, warnings };
     Ok(Versioned::new(state.head, answer))
 }
 
 /// Fails as the apply would fail, if everything that can be confirmed is confirmed.
-fn check_decision(
-    http: &Http,
-    caller: &Caller,
-    org: OrgId,
-    (request, image): (&ApplyRequest, &PinnedImage),
-    ports: Ports,
-) -> Result<()> {
-    let (env, manifest) = (request.env.clone(), Box::new(request.manifest.clone()));
-    let command = Command::Deploy(DeployCommand::Apply { org, env, manifest, image: image.clone(), ports });
+fn check_decision(http: &Http, caller: &Caller, command: &Command) -> Result<()> {
     let (now, actor, judged) = (http.core.now(), caller.actor(), Some(caller.judged));
     let context = Context { now, actor, judged, request: None, cause: None, random: 0 };
-    let decided = holdfast_domain::decide(&http.core.state(), &command, &context);
+    let decided = holdfast_domain::decide(&http.core.state(), command, &context);
     decided.map(drop).map_err(|rejection| submission::would_be_refused(&rejection))
 }
 
@@ -107,14 +101,14 @@ pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> 
         return Ok(());
     }
     let (state, (observed, _)) = (http.core.state(), http.core.observed());
-    holdfast_domain::plan::check_volumes(&state, &observed, (org, &request.env), &request.manifest)
+    holdfast_domain::plan::check_volumes(&state, &observed, org, &request.env, &request.manifest)
         .map_err(|rejection| submission::would_be_refused(&rejection))
 }
 
 /// Validates a manifest by itself, before a registry is asked.
 pub(crate) fn check(manifest: &Manifest) -> Result<()> {
-    manifest.check().map_err(|unsound| {
-        Problem::new(Code::InvalidManifest, unsound.to_string()).with_path(unsound.path.clone())
+    manifest.check().map_err(|error| {
+        Problem::new(Code::InvalidManifest, error.to_string()).with_path(error.path.clone())
     })?;
     let size = serde_json::to_vec(manifest).map_or(usize::MAX, |bytes| bytes.len());
     // JSON includes the defaults that a manifest file may omit, so it can be longer.

@@ -6,7 +6,8 @@
 use super::AppRef;
 use crate::{
     http::{
-        Confirm, GuardedAction, Result, Shown, Write, bound, proof, refused, submission::would_be_refused,
+        ActionPreview, Confirm, GuardedAction, Result, Write, bound, proof, refused,
+        submission::would_be_refused,
     },
     resources::{environments::EnvironmentRef, instances},
 };
@@ -41,11 +42,11 @@ fn check_volumes(state: &State, envs: &Environments) -> Result<()> {
 fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
     // One more for the app itself.
     let events = holdfast_domain::deletion_events(state, envs.iter().map(|(env, _)| *env)) + 1;
-    let most = limits::COMMAND_EVENTS;
-    let first = envs.iter().map(|(_, env)| &env.name).min().filter(|_| events > most);
+    let max = limits::COMMAND_EVENTS;
+    let first = envs.iter().map(|(_, env)| &env.name).min().filter(|_| events > max);
     let Some(first) = first else { return Ok(()) };
     let detail = format!(
-        "deleting {app} with its {} environments requires {events} events (maximum {most} per action)",
+        "deleting {app} with its {} environments requires {events} events (maximum {max} per action)",
         envs.len()
     );
     let hint = format!("delete some of its environments first: holdfast envs delete {first} --app {app}");
@@ -54,17 +55,17 @@ fn check_size(state: &State, app: &Name, envs: &Environments) -> Result<()> {
 
 /// `POST …/envs/{env}/delete`
 pub(crate) async fn environment(write: Write<ActRequest>, env: EnvironmentRef) -> Result<GuardedAction> {
-    let (state, EnvironmentRef { id: env, app, found, .. }) = (&write.state, env);
+    let (state, EnvironmentRef { id: env, app, record, .. }) = (&write.state, env);
     let (shown, name) = (Content::of_env(state, env), format!("envs delete {}", state.env_label(env)));
-    let after = format!("{app} stays, and the name {} is free in it at once", found.name);
-    let envs = vec![(env, found)];
+    let after = format!("{app} stays, and the name {} is free in it at once", record.name);
+    let envs = vec![(env, record)];
     let explained = check_volumes(state, &envs).map(|()| explained(state, &envs, &shown, after));
     let command = move |confirmed| Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed });
     let confirm = if state.is_idle(env) { Confirm::Never } else { Confirm::Always };
     Ok(GuardedAction::with(confirm, name, explained, command))
 }
 
-fn explained(state: &State, envs: &Environments, content: &Content, after: String) -> Shown {
+fn explained(state: &State, envs: &Environments, content: &Content, after: String) -> ActionPreview {
     let (mut will, mut irreversible) = (Vec::new(), Vec::new());
     for (id, env) in envs {
         ends(state, *id, env, &mut will);
@@ -85,7 +86,7 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         irreversible.push("open connections are closed when their instance stops".to_owned());
     }
     let labels: Vec<String> = envs.iter().map(|(id, _)| state.env_label(*id)).collect();
-    Shown {
+    ActionPreview {
         will,
         touches: vec![if labels.is_empty() {
             "no environment: it has none".to_owned()
@@ -102,7 +103,7 @@ fn explained(state: &State, envs: &Environments, content: &Content, after: Strin
         ],
         facts: instances::facts(state, envs.iter().flat_map(|(id, _)| state.instances_of(*id))),
         state: bound(content),
-        ..Shown::default()
+        ..ActionPreview::default()
     }
 }
 

@@ -41,7 +41,7 @@ use tokio::time::sleep;
 /// How long another member may take to give a page of its journal.
 const AUDIT_PAGE_TIMEOUT: DurationMs = DurationMs::from_secs(2);
 /// The timeout for another member to verify its journal.
-const AUDIT_VERIFY: DurationMs = DurationMs::from_secs(60);
+const AUDIT_VERIFY_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 /// Lines of one member's journal about one request that are shown.
 const AUDIT_REQUEST_LINES_MAX: usize = 50;
 /// The interval at which a stream polls the members' journals.
@@ -106,13 +106,13 @@ pub(crate) async fn show(
     Query(query): Query<AuditQuery>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let wrong = |()| {
+    let invalid_cursor = |()| {
         let problem = Problem::new(Code::InvalidRequest, "invalid cursor for this log");
         ApiError::from(problem.with_path("cursor"))
     };
     let given = headers.get(routes::LAST_EVENT_ID).and_then(|value| value.to_str().ok());
     let given = given.map(str::to_owned).or(query.cursor);
-    let cursor: Option<Cursor> = given.map(|text| text.parse().map_err(wrong)).transpose()?;
+    let cursor: Option<Cursor> = given.map(|text| text.parse().map_err(invalid_cursor)).transpose()?;
     let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
     let filter = Filter {
         actor: query.actor,
@@ -126,11 +126,11 @@ pub(crate) async fn show(
     let mut reader = Reader { http: http.clone(), caller, filter, cursor, last, journals };
     if streams::wants_events(&headers) {
         let permit = http.streams.take()?;
-        let following = Following { reader, ready: VecDeque::new(), answer: None, stopping, _permit: permit };
-        return Ok(streams::respond(streams::pieces(following)));
+        let stream = AuditStream { reader, ready: VecDeque::new(), answer: None, stopping, _permit: permit };
+        return Ok(streams::respond(streams::pieces(stream)));
     }
     let as_of = http.core.state().head;
-    let Merged { rows, more, earlier, .. } = reader.look(limit).await?;
+    let Merged { rows, more, earlier, .. } = reader.read_page(limit).await?;
     let rows = rows.into_iter().map(|(_, row)| row).collect();
     // The credential may have become invalid meanwhile.
     caller.still(&http)?;
@@ -141,14 +141,14 @@ pub(crate) async fn show(
 
 impl Reader {
     /// The next rows.
-    async fn look(&mut self, limit: usize) -> Result<Merged> {
+    async fn read_page(&mut self, limit: usize) -> Result<Merged> {
         let last = self.last.take();
         let wanted = last.unwrap_or(limit).max(1);
         let (log, journals) = tokio::join!(self.log(wanted, last), self.all_journals(wanted, last));
         let mut sources = vec![(None, log?)];
         self.journals.clear();
-        for (state, piece) in journals {
-            sources.extend(piece.map(|piece| (Some(state.node), piece)));
+        for (state, page) in journals {
+            sources.extend(page.map(|page| (Some(state.node), page)));
             self.journals.push(state);
         }
         let state = self.http.core.state();
@@ -162,11 +162,11 @@ impl Reader {
         let (core, caller, filter) = (self.http.core.clone(), self.caller, self.filter.clone());
         let (state, cursor) = (core.state(), EventId::new(self.cursor.event));
         let read = tokio::task::spawn_blocking(move || {
-            let fits =
+            let matches =
                 |envelope: &_, row: &_| events::is_visible(&state, &caller, envelope) && filter.fits(row);
             match last {
-                Some(last) => last_of_log(&core, last, filter.since, fits),
-                None => of_log(&core, cursor, wanted, fits),
+                Some(last) => last_of_log(&core, last, filter.since, matches),
+                None => of_log(&core, cursor, wanted, matches),
             }
         });
         let unreadable = |why: String| {
@@ -187,19 +187,19 @@ impl Reader {
             let node = member.node;
             let (seq, filter) =
                 (self.cursor.lines.get(&node).copied().unwrap_or_default(), self.filter.clone());
-            let ask = match last {
+            let request = match last {
                 Some(_) => JournalRequest::Last { limit: wanted, filter },
                 None => JournalRequest::After { seq, limit: wanted, filter },
             };
             async move {
-                let answer = ask_server(&self.http, &member, ask, AUDIT_PAGE_TIMEOUT.into()).await;
-                self.heard(node, member.name, last.is_none().then_some(seq), answer)
+                let answer = query_journal(&self.http, &member, request, AUDIT_PAGE_TIMEOUT.into()).await;
+                self.handle_response(node, member.name, last.is_none().then_some(seq), answer)
             }
         });
         futures_util::future::join_all(answers).await
     }
 
-    fn heard(
+    fn handle_response(
         &self,
         node: Option<NodeId>,
         name: String,
@@ -209,15 +209,15 @@ impl Reader {
         let now = self.http.core.now();
         let mut state = AuditJournal { node, name, unread: None, as_of: None, last_line: None };
         let why = match answer {
-            Ok(JournalResponse::Piece(mut piece)) => {
+            Ok(JournalResponse::Piece(mut page)) => {
                 // Lines of the first version do not have the node.
-                piece.rows.iter_mut().for_each(|row| row.node = row.node.or(node));
-                (state.as_of, state.last_line) = (Some(now), Some(piece.end));
+                page.rows.iter_mut().for_each(|row| row.node = row.node.or(node));
+                (state.as_of, state.last_line) = (Some(now), Some(page.end));
                 if let Some(node) = node.filter(|_| self.filter == Filter::default()) {
-                    let first = piece.rows.first().map_or(piece.reached, |row| row.seq - 1);
-                    self.http.mirrors.note(node, seq.unwrap_or(first), &piece, now);
+                    let first = page.rows.first().map_or(page.reached, |row| row.seq - 1);
+                    self.http.mirrors.note(node, seq.unwrap_or(first), &page, now);
                 }
-                return (state, Some(piece));
+                return (state, Some(page));
             }
             Ok(JournalResponse::Failed(why)) => why,
             Ok(JournalResponse::Verified(_)) => "unexpected response".to_owned(),
@@ -225,11 +225,11 @@ impl Reader {
         };
         state.unread = Some(why);
         let known = node.and_then(|node| self.http.mirrors.after(node, seq, &self.filter));
-        let piece = known.map(|(piece, to, read)| {
+        let page = known.map(|(page, to, read)| {
             (state.as_of, state.last_line) = (Some(read), Some(to));
-            piece
+            page
         });
-        (state, piece)
+        (state, page)
     }
 }
 
@@ -248,13 +248,13 @@ struct Merged {
 /// cursor moves behind the rows that were taken, and behind those that did not match the filter.
 fn merge(sources: Vec<(Source, JournalPage)>, wanted: usize, is_last: bool, cursor: &mut Cursor) -> Merged {
     let mut start = cursor.clone();
-    let earlier = is_last && sources.iter().any(|(_, piece)| piece.cut);
+    let earlier = is_last && sources.iter().any(|(_, page)| page.cut);
     let mut sources: Vec<(Source, JournalPage, VecDeque<AuditRow>)> = sources
         .into_iter()
-        .map(|(source, mut piece)| {
-            piece.more &= !is_last;
-            let rows = std::mem::take(&mut piece.rows).into();
-            (source, piece, rows)
+        .map(|(source, mut page)| {
+            page.more &= !is_last;
+            let rows = std::mem::take(&mut page.rows).into();
+            (source, page, rows)
         })
         .collect();
     let mut rows: VecDeque<Sourced> = VecDeque::new();
@@ -269,17 +269,17 @@ fn merge(sources: Vec<(Source, JournalPage)>, wanted: usize, is_last: bool, curs
         }
     }
     let mut more = false;
-    for (source, piece, left) in &sources {
+    for (source, page, left) in &sources {
         let last = rows.iter().rfind(|(of, _)| of == source);
         match last {
-            _ if left.is_empty() => go(cursor, *source, piece.reached),
-            Some((_, row)) => go(cursor, *source, row.seq),
+            _ if left.is_empty() => advance(cursor, *source, page.reached),
+            Some((_, row)) => advance(cursor, *source, row.seq),
             None => {}
         }
-        more |= piece.more || !left.is_empty();
+        more |= page.more || !left.is_empty();
         if is_last {
             let first = rows.iter().find(|(of, _)| of == source);
-            go(&mut start, *source, first.map_or(piece.reached, |(_, row)| row.seq - 1));
+            advance(&mut start, *source, first.map_or(page.reached, |(_, row)| row.seq - 1));
         }
     }
     Merged { rows: rows.into(), more, start, earlier }
@@ -287,16 +287,16 @@ fn merge(sources: Vec<(Source, JournalPage)>, wanted: usize, is_last: bool, curs
 
 /// The sort key of the next row of a source, or its minimum if the row was not read yet; none at the end.
 fn next(
-    (source, piece, rows): &(Source, JournalPage, VecDeque<AuditRow>),
+    (source, page, rows): &(Source, JournalPage, VecDeque<AuditRow>),
 ) -> Option<(EventId, Option<NodeId>, u64)> {
     match rows.front() {
         Some(row) => Some((row.last_event, row.node, row.seq)),
-        None if piece.more => Some((piece.reached_event, source.flatten(), piece.reached + 1)),
+        None if page.more => Some((page.reached_event, source.flatten(), page.reached + 1)),
         None => None,
     }
 }
 
-fn go(cursor: &mut Cursor, source: Source, to: u64) {
+fn advance(cursor: &mut Cursor, source: Source, to: u64) {
     match source {
         None => cursor.event = to,
         Some(node) => drop(cursor.lines.insert(node, to)),
@@ -343,10 +343,10 @@ fn members(http: &Http) -> Vec<Member> {
 }
 
 /// Asks a server, which may be this one.
-async fn ask_server(
+async fn query_journal(
     http: &Http,
     member: &Member,
-    ask: JournalRequest,
+    request: JournalRequest,
     timeout: std::time::Duration,
 ) -> std::result::Result<JournalResponse, String> {
     if let Some(event) = member.removed {
@@ -354,7 +354,7 @@ async fn ask_server(
     }
     match (&http.cluster, member.node) {
         (Some(cluster), Some(node)) if node != cluster.node_id() => {
-            cluster.read_journal(node, &ask, timeout).await
+            cluster.read_journal(node, &request, timeout).await
         }
         _ => {
             // The journal cannot be read while a line waits for the disk.
@@ -362,7 +362,7 @@ async fn ask_server(
                 return Err(why);
             }
             let audit = http.audit.clone();
-            let answer = tokio::task::spawn_blocking(move || audit.answer(ask)).await;
+            let answer = tokio::task::spawn_blocking(move || audit.answer(request)).await;
             answer.map_err(|error| error.to_string())
         }
     }
@@ -379,7 +379,7 @@ fn is_visible(state: &Decided, caller: &Caller, row: &AuditRow) -> bool {
 }
 
 /// An open stream.
-struct Following {
+struct AuditStream {
     reader: Reader,
     ready: VecDeque<Bytes>,
     answer: Option<Vec<(String, bool)>>,
@@ -387,7 +387,7 @@ struct Following {
     _permit: StreamPermit,
 }
 
-impl Producer for Following {
+impl Producer for AuditStream {
     /// None when the server stops, the credential is no longer valid, or the log cannot be read.
     async fn next(&mut self) -> Option<Bytes> {
         let mut silent = 0;
@@ -398,33 +398,33 @@ impl Producer for Following {
             if self.stopping.is_stopped() || !self.reader.caller.lives(&self.reader.http) {
                 return None;
             }
-            let Merged { rows, more, start, .. } = self.reader.look(limits::PAGE_ROWS).await.ok()?;
-            self.tell_of_journals(&start);
+            let Merged { rows, more, start, .. } = self.reader.read_page(limits::PAGE_ROWS).await.ok()?;
+            self.send_journal_status(&start);
             let mut behind = start;
             for (source, row) in rows {
-                go(&mut behind, source, row.seq);
+                advance(&mut behind, source, row.seq);
                 let (kind, id) = (row.kind.as_str(), behind.to_string());
                 self.ready.push_back(streams::message(kind, &id, &AuditNews::Row(Box::new(row))));
             }
             if more || !self.ready.is_empty() {
                 continue;
             }
-            let look = std::time::Duration::from(AUDIT_POLL_INTERVAL);
+            let interval = std::time::Duration::from(AUDIT_POLL_INTERVAL);
             silent += 1;
-            if look * silent >= std::time::Duration::from(limits::STREAM_PING) {
+            if interval * silent >= std::time::Duration::from(limits::STREAM_PING) {
                 return Some(streams::ping());
             }
             tokio::select! {
-                () = sleep(look) => {}
+                () = sleep(interval) => {}
                 () = self.stopping.stopped() => return None,
             }
         }
     }
 }
 
-impl Following {
+impl AuditStream {
     /// Reports which journals cannot be read, at first and when it changes.
-    fn tell_of_journals(&mut self, cursor: &Cursor) {
+    fn send_journal_status(&mut self, cursor: &Cursor) {
         let journals = &self.reader.journals;
         let now: Vec<(String, bool)> =
             journals.iter().map(|journal| (journal.name.clone(), journal.unread.is_none())).collect();
@@ -441,7 +441,8 @@ pub(crate) async fn verify(State(http): State<Http>) -> Result<Json<Page<AuditVe
     let answers = members(&http).into_iter().map(|member| {
         let http = http.clone();
         async move {
-            let answer = ask_server(&http, &member, JournalRequest::Verify, AUDIT_VERIFY.into()).await;
+            let answer =
+                query_journal(&http, &member, JournalRequest::Verify, AUDIT_VERIFY_TIMEOUT.into()).await;
             let Member { node, name, removed } = member;
             let unread = |why| AuditVerified {
                 node,
@@ -470,9 +471,9 @@ pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (
     let since = Some(id.time().minus(CONFIRMATION_TTL));
     let filter = Filter { request: Some(id), since, ..Filter::default() };
     let answers = members(http).into_iter().map(|member| {
-        let ask = JournalRequest::Last { limit: AUDIT_REQUEST_LINES_MAX, filter: filter.clone() };
+        let request = JournalRequest::Last { limit: AUDIT_REQUEST_LINES_MAX, filter: filter.clone() };
         async move {
-            let answer = ask_server(http, &member, ask, AUDIT_PAGE_TIMEOUT.into()).await;
+            let answer = query_journal(http, &member, request, AUDIT_PAGE_TIMEOUT.into()).await;
             (member.name, answer)
         }
     });
@@ -480,11 +481,11 @@ pub(crate) async fn of_request(http: &Http, caller: &Caller, id: RequestId) -> (
     let state = http.core.state();
     for (name, answer) in futures_util::future::join_all(answers).await {
         match answer {
-            Ok(JournalResponse::Piece(piece)) => {
-                if piece.cut {
+            Ok(JournalResponse::Piece(page)) => {
+                if page.cut {
                     unread.push(format!("{name} (only its last {} lines were searched)", limits::AUDIT_SCAN));
                 }
-                rows.extend(piece.rows.into_iter().filter(|row| is_visible(&state, caller, row)));
+                rows.extend(page.rows.into_iter().filter(|row| is_visible(&state, caller, row)));
             }
             _ => unread.push(name),
         }

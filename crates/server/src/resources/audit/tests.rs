@@ -35,7 +35,7 @@ fn lines(node: Option<NodeId>, events: &[u64]) -> Vec<AuditRow> {
         .collect()
 }
 
-fn piece(all: &[AuditRow], after: u64, limit: usize) -> JournalPage {
+fn journal_page(all: &[AuditRow], after: u64, limit: usize) -> JournalPage {
     let rows: Vec<AuditRow> = all.iter().filter(|row| row.seq > after).take(limit).cloned().collect();
     let end = all.last().map_or(0, |row| row.seq);
     let (reached, reached_event) =
@@ -52,7 +52,7 @@ fn server() -> [(Source, Vec<AuditRow>); 3] {
 }
 
 /// A recovery writes lines that have seen nothing, and what was queued is overtaken.
-fn falling_world() -> [(Source, Vec<AuditRow>); 3] {
+fn regressing_journals() -> [(Source, Vec<AuditRow>); 3] {
     [
         (None, lines(None, &[1, 2, 5, 9, 12])),
         (Some(Some(ONE)), lines(Some(ONE), &[2, 6, 9, 0, 0, 3, 9, 10])),
@@ -64,7 +64,7 @@ fn at(cursor: &Cursor, source: Source) -> u64 {
     source.map_or(cursor.event, |node| cursor.lines.get(&node).copied().unwrap_or_default())
 }
 
-fn place((_, row): &Sourced) -> (u64, Option<NodeId>, u64) {
+fn sort_key((_, row): &Sourced) -> (u64, Option<NodeId>, u64) {
     (row.last_event.get(), row.node, row.seq)
 }
 
@@ -72,11 +72,11 @@ fn place((_, row): &Sourced) -> (u64, Option<NodeId>, u64) {
 fn pages(
     server: &[(Source, Vec<AuditRow>)],
     limit: usize,
-    piece: impl Fn(&[AuditRow], u64) -> JournalPage,
+    journal_page: impl Fn(&[AuditRow], u64) -> JournalPage,
 ) -> Vec<Sourced> {
     let (mut cursor, mut all) = (Cursor::default(), Vec::new());
     for _ in 0..60 {
-        let sources = server.iter().map(|(source, rows)| (*source, piece(rows, at(&cursor, *source))));
+        let sources = server.iter().map(|(source, rows)| (*source, journal_page(rows, at(&cursor, *source))));
         let merged = merge(sources.collect(), limit, false, &mut cursor);
         assert!(merged.rows.len() <= limit);
         all.extend(merged.rows);
@@ -98,12 +98,12 @@ fn pages_of_any_size_return_every_row_once_in_order() {
         .collect();
     wanted.sort();
     for limit in 1..12 {
-        let all = pages(&server, limit, |rows, after| piece(rows, after, limit));
-        assert_eq!(all.iter().map(place).collect::<Vec<_>>(), wanted, "{limit} at once");
+        let all = pages(&server, limit, |rows, after| journal_page(rows, after, limit));
+        assert_eq!(all.iter().map(sort_key).collect::<Vec<_>>(), wanted, "{limit} at once");
         // The same where each look ends behind two lines, whether they fit or not.
-        let all = pages(&server, limit, |rows, after| piece(rows, after, 2));
+        let all = pages(&server, limit, |rows, after| journal_page(rows, after, 2));
         assert_eq!(
-            all.iter().map(place).collect::<Vec<_>>(),
+            all.iter().map(sort_key).collect::<Vec<_>>(),
             wanted,
             "{limit} at once, looked at two by two"
         );
@@ -112,23 +112,23 @@ fn pages_of_any_size_return_every_row_once_in_order() {
 
 #[test]
 fn journal_with_regressing_event_ids_is_read_in_full_order() {
-    let server = falling_world();
+    let server = regressing_journals();
     let whole: Vec<_> =
-        pages(&server, 100, |rows, after| piece(rows, after, 100)).iter().map(place).collect();
+        pages(&server, 100, |rows, after| journal_page(rows, after, 100)).iter().map(sort_key).collect();
     for (source, rows) in &server {
         let own = |(_, node, _): &&(u64, Option<NodeId>, u64)| *node == source.flatten();
         let seqs: Vec<u64> = whole.iter().filter(own).map(|(_, _, seq)| *seq).collect();
         assert_eq!(seqs, rows.iter().map(|row| row.seq).collect::<Vec<_>>(), "{source:?}");
     }
     for limit in 1..20 {
-        let all = pages(&server, limit, |rows, after| piece(rows, after, limit));
-        assert_eq!(all.iter().map(place).collect::<Vec<_>>(), whole, "{limit} at once");
+        let all = pages(&server, limit, |rows, after| journal_page(rows, after, limit));
+        assert_eq!(all.iter().map(sort_key).collect::<Vec<_>>(), whole, "{limit} at once");
     }
     // They stand behind the line that they were written behind, also among the last.
     let (mut cursor, last) = (Cursor::default(), 9);
-    let sources = server.iter().map(|(source, rows)| (*source, piece(rows, 0, 100))).collect();
+    let sources = server.iter().map(|(source, rows)| (*source, journal_page(rows, 0, 100))).collect();
     let merged = merge(sources, last, true, &mut cursor);
-    assert_eq!(merged.rows.iter().map(place).collect::<Vec<_>>(), whole[whole.len() - last..]);
+    assert_eq!(merged.rows.iter().map(sort_key).collect::<Vec<_>>(), whole[whole.len() - last..]);
     let recovery = |row: &&Sourced| row.1.last_event == EventId::ZERO;
     assert_eq!(merged.rows.iter().filter(recovery).count(), 2, "{:?}", merged.rows);
 }
@@ -137,7 +137,7 @@ fn journal_with_regressing_event_ids_is_read_in_full_order() {
 fn tail_ends_where_follow_cursor_starts() {
     let server = server();
     let mut cursor = Cursor::default();
-    let sources = || server.iter().map(|(source, rows)| (*source, piece(rows, 0, 100))).collect();
+    let sources = || server.iter().map(|(source, rows)| (*source, journal_page(rows, 0, 100))).collect();
     let merged = merge(sources(), 3, true, &mut cursor);
     let rows: Vec<u64> = merged.rows.iter().map(|(_, row)| row.last_event.get()).collect();
     assert_eq!(rows, [8, 8, 9]);
@@ -152,13 +152,13 @@ fn cached_journal_of_offline_member_is_served_without_gaps() {
     let (mirrors, filter) = (Mirrors::default(), Filter::default());
     let all = lines(Some(ONE), &[1, 2, 3, 4, 5]);
     assert!(mirrors.after(ONE, Some(0), &filter).is_none());
-    mirrors.note(ONE, 2, &piece(&all, 2, 2), Timestamp::from_ms(10));
+    mirrors.note(ONE, 2, &journal_page(&all, 2, 2), Timestamp::from_ms(10));
     let (known, to, read) = mirrors.after(ONE, Some(3), &filter).expect("something");
     assert_eq!((known.rows.len(), known.reached, to, read), (1, 4, 4, Timestamp::from_ms(10)));
     // Nothing is returned from before the known lines, and the reader's position is unchanged.
     let (known, ..) = mirrors.after(ONE, Some(1), &filter).expect("something");
     assert_eq!((known.rows.len(), known.reached), (0, 1));
-    mirrors.note(ONE, 4, &piece(&all, 4, 2), Timestamp::from_ms(11));
+    mirrors.note(ONE, 4, &journal_page(&all, 4, 2), Timestamp::from_ms(11));
     assert_eq!(mirrors.after(ONE, None, &filter).expect("something").0.rows.len(), 3);
 }
 

@@ -1,12 +1,13 @@
 //! Leadership transfer and fencing.
 
-use super::{Executor, cluster, elsewhere, name_of, named};
+use super::{Executor, cluster, forward_to_executor, name_of, named};
 use crate::{
     audit::Ended,
     cluster::Cluster,
     cluster::LEADER_TRANSFER_TIMEOUT,
     http::{
-        Caller, Finished, Http, RawRequest, Reason, Result, Shown, Versioned, guarded_action, proof, refused,
+        ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned, guarded_action, proof,
+        refused,
     },
 };
 use axum::{extract::State, response::Response};
@@ -35,7 +36,7 @@ pub(crate) async fn handover(
         Some(leader) if leader.node == cluster.node_id() => Executor::Member(to),
         Some(_) => Executor::Member(cluster.node_id()),
     };
-    if let Some(answer) = elsewhere(&http, cluster, &request, by, false).await? {
+    if let Some(answer) = forward_to_executor(&http, cluster, &request, by, false).await? {
         return Ok(answer);
     }
     let (name, run) = (name_of(cluster, to), cluster.clone());
@@ -43,18 +44,18 @@ pub(crate) async fn handover(
     if let Some(leader) = hanging.filter(|leader| leader.node != cluster.node_id()) {
         let shown = explained(cluster, leader.node, to, true);
         return guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
-            let handed = run.request_handover(&leader, to, in_epoch(&confirmed)).await;
-            let handed =
-                handed.map_err(|error| (matches!(error, TransportError::Lost(_)), error.to_string()));
-            came_of(handed, &name, run.log().head().event)
+            let result = run.request_handover(&leader, to, in_epoch(&confirmed)).await;
+            let result =
+                result.map_err(|error| (matches!(error, TransportError::Lost(_)), error.to_string()));
+            to_outcome(result, &name, run.log().head().event)
         })
         .await;
     }
     let shown = explained(cluster, cluster.node_id(), to, false);
     guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
-        let handed = run.log().hand_over(to, &in_epoch(&confirmed), LEADER_TRANSFER_TIMEOUT.into()).await;
-        let handed = handed.map_err(|error| (error.is_unknown(), error.to_string()));
-        came_of(handed, &name, run.log().head().event)
+        let result = run.log().hand_over(to, &in_epoch(&confirmed), LEADER_TRANSFER_TIMEOUT.into()).await;
+        let result = result.map_err(|error| (error.is_unknown(), error.to_string()));
+        to_outcome(result, &name, run.log().head().event)
     })
     .await
 }
@@ -64,14 +65,18 @@ pub(crate) fn in_epoch(confirmed: &Confirmed) -> Vec<u8> {
     serde_json::to_vec(confirmed).expect("a confirmation is plain data")
 }
 
-/// `handed`: or whether the outcome is unknown, and why.
-fn came_of(handed: std::result::Result<HandedOver, (bool, String)>, name: &str, head: EventId) -> Finished {
-    match handed {
-        Ok(handed) => {
-            let done = ActDone::executed(format!("{name} is the leader in epoch {}", handed.epoch));
-            let gap_ms = u64::try_from(handed.gap.as_millis()).ok();
-            let done = ActDone { epoch: Some(handed.epoch), event: Some(head), gap_ms, ..done };
-            Finished::executed(format!("epoch {}", handed.epoch), Versioned::new(head, done))
+/// `result`: or whether the outcome is unknown, and why.
+fn to_outcome(
+    result: std::result::Result<HandedOver, (bool, String)>,
+    name: &str,
+    head: EventId,
+) -> Finished {
+    match result {
+        Ok(result) => {
+            let done = ActDone::executed(format!("{name} is the leader in epoch {}", result.epoch));
+            let gap_ms = u64::try_from(result.gap.as_millis()).ok();
+            let done = ActDone { epoch: Some(result.epoch), event: Some(head), gap_ms, ..done };
+            Finished::executed(format!("epoch {}", result.epoch), Versioned::new(head, done))
         }
         Err((is_unknown, why)) => {
             let code = if is_unknown { Code::UnknownOutcome } else { Code::Conflict };
@@ -82,7 +87,7 @@ fn came_of(handed: std::result::Result<HandedOver, (bool, String)>, name: &str, 
 }
 
 /// What a handover would do. If `hangs`, the disk of the current leader does not answer.
-fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Result<Shown> {
+fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Result<ActionPreview> {
     let (status, head) = (cluster.log().status(), cluster.log().head());
     let (from, name) = (name_of(cluster, leader), name_of(cluster, to));
     if to == leader {
@@ -117,7 +122,7 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
         )
     };
     let lag = status.matched.get(&to).map(|at| head.index.get().saturating_sub(at.get()));
-    Ok(Shown {
+    Ok(ActionPreview {
         will,
         touches: vec![
             "the leader; reads, instances, routes and open connections are not affected".to_owned(),
@@ -130,7 +135,7 @@ fn explained(cluster: &Cluster, leader: NodeId, to: NodeId, hangs: bool) -> Resu
         facts: json!({ "entries that it lacks now": lag, "epoch": head.epoch.get() }),
         state: json!({ "epoch": head.epoch.get(), "the node that sequences": leader.to_string() }),
         reason: Reason::Required,
-        ..Shown::default()
+        ..ActionPreview::default()
     })
 }
 
@@ -139,7 +144,8 @@ pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: Raw
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
     let node = named(cluster, &body)?;
-    if let Some(answer) = elsewhere(&http, cluster, &request, Executor::Member(node), false).await? {
+    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Member(node), false).await?
+    {
         return Ok(answer);
     }
     let (shown, name, run) = (fencing(cluster, http.core.leads()), name_of(cluster, node), cluster.clone());
@@ -148,7 +154,7 @@ pub(crate) async fn fence(State(http): State<Http>, caller: Caller, request: Raw
 }
 
 /// What a fence would do.
-fn fencing(cluster: &Cluster, sequences: bool) -> Shown {
+fn fencing(cluster: &Cluster, sequences: bool) -> ActionPreview {
     let (head, name) = (cluster.log().head(), name_of(cluster, cluster.node_id()));
     let mut will = vec![format!(
         "{name} writes a marker to its disk and cannot lead until an epoch after {} is committed here",
@@ -166,7 +172,7 @@ fn fencing(cluster: &Cluster, sequences: bool) -> Shown {
                 .to_owned(),
         );
     }
-    Shown {
+    ActionPreview {
         will,
         touches: vec![format!(
             "{name} alone: it votes, follows and serves reads as before, and forces no leader to step down"
@@ -176,7 +182,7 @@ fn fencing(cluster: &Cluster, sequences: bool) -> Shown {
         facts: json!({ "epoch": head.epoch.get(), "last event": head.event.get(), "last entry": head.index.get(), "sequences now": sequences }),
         state: json!({ "epoch": head.epoch.get(), "it sequences now": sequences }),
         reason: Reason::Required,
-        ..Shown::default()
+        ..ActionPreview::default()
     }
 }
 

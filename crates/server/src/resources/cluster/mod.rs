@@ -39,7 +39,7 @@ use std::time::Duration;
 /// How long members are polled for the new master key.
 const MASTER_KEY_POLL_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// The interval in which another server is asked for its key.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn cluster(http: &Http) -> Result<&Cluster> {
     http.cluster.as_ref().ok_or_else(|| refused(Code::Unavailable, "this server's log has no members"))
@@ -61,14 +61,14 @@ fn named(cluster: &Cluster, body: &ClusterActRequest) -> Result<NodeId> {
 }
 
 /// The addresses of all members for clients, with their fingerprint: that of the authority, if this server has that.
-pub(crate) fn reached(http: &Http) -> Vec<String> {
+pub(crate) fn api_addresses(http: &Http) -> Vec<String> {
     let members = http.cluster.iter().flat_map(|cluster| cluster.log().status().members.into_values());
-    let place = |member: Member| {
-        let place = member.api.parse::<ServerAddress>().ok()?;
-        let pin = place.pin.or(http.pin).filter(|_| place.url.starts_with("https://"));
-        Some(ServerAddress { pin, ..place }.to_string())
+    let address = |member: Member| {
+        let address = member.api.parse::<ServerAddress>().ok()?;
+        let pin = address.pin.or(http.pin).filter(|_| address.url.starts_with("https://"));
+        Some(ServerAddress { pin, ..address }.to_string())
     };
-    members.filter_map(place).collect()
+    members.filter_map(address).collect()
 }
 
 /// The other members that do not report the current master key.
@@ -77,30 +77,32 @@ pub(crate) async fn without_key(http: &Http) -> Vec<String> {
     let (status, sealed) = (cluster.log().status(), http.core.head().event);
     let others = status.members.iter().filter(|(node, _)| **node != status.own);
     let requests = others.map(|(node, member)| async move {
-        let opens =
-            tokio::time::timeout(MASTER_KEY_POLL_TIMEOUT.into(), opens(cluster, *node, member, sealed));
-        opens.await.is_err().then(|| name_of(cluster, *node))
+        let wait_for_key = tokio::time::timeout(
+            MASTER_KEY_POLL_TIMEOUT.into(),
+            wait_for_key(cluster, *node, member, sealed),
+        );
+        wait_for_key.await.is_err().then(|| name_of(cluster, *node))
     });
     futures_util::future::join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Waits until a member has this event and can decrypt secrets. It reloads its key from time to time.
-async fn opens(cluster: &Cluster, node: NodeId, member: &Member, sealed: EventId) {
+async fn wait_for_key(cluster: &Cluster, node: NodeId, member: &Member, sealed: EventId) {
     loop {
-        let ask = HttpRequest {
+        let request = HttpRequest {
             method: "GET".to_owned(),
             uri: at::HEALTH_READY.path().to_owned(),
             headers: Vec::new(),
             body: Bytes::new(),
             by: cluster.node_id(),
         };
-        let response = cluster.forward(node, member, ask, PEER_HEALTH_REPORT_TIMEOUT.into()).await.ok();
+        let response = cluster.forward(node, member, request, PEER_HEALTH_REPORT_TIMEOUT.into()).await.ok();
         let ready = response.and_then(|response| serde_json::from_slice::<Ready>(&response.body).ok());
         let is_closed = |ready: &Ready| ready.reason.as_ref().is_some_and(|why| why.contains(SEALED));
         if ready.is_some_and(|ready| ready.applied >= sealed && !is_closed(&ready)) {
             return;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -113,7 +115,7 @@ enum Executor {
 
 /// The answer of another server that carries out the action; none if this one does. `in_log`: whether the log keeps a
 /// verdict under the request id.
-async fn elsewhere(
+async fn forward_to_executor(
     http: &Http,
     cluster: &Cluster,
     request: &RawRequest,
@@ -166,7 +168,7 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
         let row = row(*node, member, reports.remove(node), newest.get(), local_time);
         let troubles = [row.trouble, clocks::trouble(&clocks, *node)].into_iter().flatten();
         MemberRow {
-            votes: status.firm.contains(node),
+            votes: status.stable_voters.contains(node),
             clock_ahead_ms: clocks.members.get(node).copied(),
             heard_ms: if *node == status.own { Some(0) } else { heard(node).map(|at| now.since(at).as_ms()) },
             trouble: troubles.reduce(|one, other| format!("{one}; {other}")),
@@ -281,4 +283,4 @@ pub(crate) async fn snapshot(State(http): State<Http>) -> Result<Versioned<Snaps
 }
 
 /// How long an action waits for its effect.
-const ACT: Duration = Duration::from_secs(10);
+const ACTION_TIMEOUT: Duration = Duration::from_secs(10);

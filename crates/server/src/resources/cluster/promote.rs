@@ -1,12 +1,12 @@
 //! `POST /v1/cluster/promote`: makes another server the leader.
 
-use super::{Executor, cluster, elsewhere, leadership::in_epoch, name_of, named};
+use super::{Executor, cluster, forward_to_executor, leadership::in_epoch, name_of, named};
 use crate::{
     audit::Ended,
     cluster::Cluster,
     http::{
-        ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Shown, Versioned, guarded_action,
-        proof, refused,
+        ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned,
+        guarded_action, proof, refused,
     },
 };
 use axum::{extract::State, response::Response};
@@ -26,7 +26,8 @@ pub(crate) async fn promote(
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
     let node = named(cluster, &body)?;
-    if let Some(answer) = elsewhere(&http, cluster, &request, Executor::Member(node), false).await? {
+    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Member(node), false).await?
+    {
         return Ok(answer);
     }
     let (name, run) = (name_of(cluster, node), cluster.clone());
@@ -37,12 +38,12 @@ pub(crate) async fn promote(
     };
     let act = format!("cluster promote {name}");
     guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
-        came_of(run.log().promote(&in_epoch(&confirmed)).await, &run, &name)
+        to_outcome(run.log().promote(&in_epoch(&confirmed)).await, &run, &name)
     })
     .await
 }
 
-fn came_of(promotion: Promotion, cluster: &Cluster, name: &str) -> Finished {
+fn to_outcome(promotion: Promotion, cluster: &Cluster, name: &str) -> Finished {
     match promotion {
         Promotion::Succeeded(epoch) => {
             let head = cluster.log().head().event;
@@ -88,7 +89,7 @@ fn denial(denied: &Denied) -> ApiError {
     refused(Code::Denied, detail).with_hint(hint)
 }
 
-fn shown(cluster: &Cluster, validation: &Validation) -> Shown {
+fn shown(cluster: &Cluster, validation: &Validation) -> ActionPreview {
     let (own, status) = (cluster.node_id(), cluster.log().status());
     let head = cluster.log().head();
     let name = name_of(cluster, own);
@@ -111,7 +112,7 @@ fn shown(cluster: &Cluster, validation: &Validation) -> Shown {
             silent.join(" and ")
         )
     };
-    Shown {
+    ActionPreview {
         will: vec![
             format!("{name} repeats the pre-vote with every voter; nothing is written before that"),
             format!(
@@ -154,7 +155,7 @@ fn shown(cluster: &Cluster, validation: &Validation) -> Shown {
             "who promises": validation.answers.iter().filter(|(_, answer)| matches!(answer, PreVote::Would(_))).map(|(node, _)| node.to_string()).collect::<Vec<_>>(),
         }),
         reason: Reason::Required,
-        ..Shown::default()
+        ..ActionPreview::default()
     }
 }
 
@@ -172,13 +173,13 @@ fn facts(cluster: &Cluster, validation: &Validation) -> Value {
     };
     let mut facts = vec![row(cluster.node_id(), "is to be promoted", Some(&validation.own))];
     facts.extend(validation.answers.iter().map(|(node, answer)| {
-        let (words, position) = words(answer);
-        row(*node, &words, position)
+        let (describe_vote, position) = describe_vote(answer);
+        row(*node, &describe_vote, position)
     }));
     json!(facts)
 }
 
-fn words(answer: &PreVote) -> (String, Option<&Position>) {
+fn describe_vote(answer: &PreVote) -> (String, Option<&Position>) {
     match answer {
         PreVote::Would(at) => ("would vote for it".into(), Some(at)),
         PreVote::HearsLeader(at) => ("hears a leader".into(), Some(at)),

@@ -1,10 +1,10 @@
 //! Removes a member.
 
-use super::{ACT, Executor, cluster, elsewhere, name_of, named};
+use super::{ACTION_TIMEOUT, Executor, cluster, forward_to_executor, name_of, named};
 use crate::{
     cluster::Cluster,
     http::{
-        Caller, Finished, Http, RawRequest, Reason, Result, Shown, Versioned,
+        ActionPreview, Caller, Finished, Http, RawRequest, Reason, Result, Versioned,
         guarded_action::{self, already_done},
         proof, refused, write,
     },
@@ -24,7 +24,7 @@ pub(crate) async fn remove(
 ) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     let cluster = cluster(&http)?;
-    if let Some(answer) = elsewhere(&http, cluster, &request, Executor::Leader, true).await? {
+    if let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Leader, true).await? {
         return Ok(answer);
     }
     let (submission, before) = write::open(&http, &caller, &request)?;
@@ -42,7 +42,7 @@ pub(crate) async fn remove(
             Err(refused) => return Finished::refused(refused),
         };
         let event = executed.event;
-        let done = if gone(&run, node).await {
+        let done = if wait_until_removed(&run, node).await {
             format!("{name} is no longer a member; its messages are refused")
         } else {
             format!(
@@ -55,9 +55,9 @@ pub(crate) async fn remove(
     .await
 }
 
-/// Waits up to [`ACT`] until the consensus has removed it.
-async fn gone(cluster: &Cluster, node: NodeId) -> bool {
-    let deadline = tokio::time::Instant::now() + ACT;
+/// Waits up to [`ACTION_TIMEOUT`] until the consensus has removed it.
+async fn wait_until_removed(cluster: &Cluster, node: NodeId) -> bool {
+    let deadline = tokio::time::Instant::now() + ACTION_TIMEOUT;
     while cluster.log().status().members.contains_key(&node) {
         if tokio::time::Instant::now() > deadline {
             return false;
@@ -68,15 +68,15 @@ async fn gone(cluster: &Cluster, node: NodeId) -> bool {
 }
 
 /// The voters without this one, and without those that the log has removed already.
-fn left_without(node: NodeId, voters: &BTreeSet<NodeId>, state: &Decided) -> Vec<NodeId> {
+fn remaining_voters(node: NodeId, voters: &BTreeSet<NodeId>, state: &Decided) -> Vec<NodeId> {
     let leaves = |voter: &NodeId| state.members.get(voter).is_some_and(|member| !member.is_present());
     voters.iter().copied().filter(|voter| *voter != node && !leaves(voter)).collect()
 }
 
-async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<Shown> {
+async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<ActionPreview> {
     let status = cluster.log().status();
     let name = name_of(cluster, node);
-    let left = left_without(node, &status.voters, &http.core.state());
+    let left = remaining_voters(node, &status.voters, &http.core.state());
     if left.is_empty() {
         let detail = format!("{name} is the only voter and cannot be removed");
         return Err(refused(Code::Conflict, detail));
@@ -103,7 +103,7 @@ async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<Shown> 
     }
     let before = status.voters.len();
     let spare_before = before - (before / 2 + 1);
-    Ok(Shown {
+    Ok(ActionPreview {
         will,
         touches: vec![format!(
             "failure tolerance: {spare_before} of {before} now, {spare} of {} afterwards",
@@ -122,7 +122,7 @@ async fn removal(http: &Http, cluster: &Cluster, node: NodeId) -> Result<Shown> 
             "epoch": http.core.head().epoch.get(),
         }),
         reason: Reason::Required,
-        ..Shown::default()
+        ..ActionPreview::default()
     })
 }
 
@@ -149,7 +149,7 @@ mod tests {
             state.members.insert(id(number), member(removed));
         }
         let voters = BTreeSet::from([id(1), id(2), id(3), id(4)]);
-        assert_eq!(left_without(id(1), &voters, &state), [id(2), id(4)], "the third is on its way out");
-        assert_eq!(left_without(id(9), &voters, &state), [id(1), id(2), id(4)]);
+        assert_eq!(remaining_voters(id(1), &voters, &state), [id(2), id(4)], "the third is on its way out");
+        assert_eq!(remaining_voters(id(9), &voters, &state), [id(1), id(2), id(4)]);
     }
 }

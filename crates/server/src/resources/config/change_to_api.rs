@@ -41,36 +41,36 @@ const fn stage(stage: Stage) -> ChangeStage {
 
 /// The row of a change; none if the view does not have it.
 pub(crate) fn change(state: &State, past: &Configs, id: ChangeId, now: Timestamp) -> Option<ChangeRow> {
-    let found = past.changes.get(&id)?;
+    let stored = past.changes.get(&id)?;
     let open = state.config.changes.get(&id);
     let (approvals, needed) = match open {
         Some(open) => holdfast_domain::approvals(state, open, now),
-        None => (u8::try_from(found.approvals).unwrap_or(u8::MAX), 0),
+        None => (u8::try_from(stored.approvals).unwrap_or(u8::MAX), 0),
     };
-    let awaited = open.and_then(|open| state.config.holds_up(open, now));
+    let awaited = open.and_then(|open| state.config.blocking_rollout(open, now));
     Some(ChangeRow {
         id,
-        namespace: past.namespaces.get(&found.namespace)?.path.clone(),
-        title: found.title.to_string(),
-        author: by_whom(state, found.author),
-        stage: stage(found.stage),
-        revision: found.revision,
-        hash: (found.revision > 0).then(|| hex::encode(found.hash)),
-        keys: u32::try_from(found.edits.len()).unwrap_or(u32::MAX),
+        namespace: past.namespaces.get(&stored.namespace)?.path.clone(),
+        title: stored.title.to_string(),
+        author: by_whom(state, stored.author),
+        stage: stage(stored.stage),
+        revision: stored.revision,
+        hash: (stored.revision > 0).then(|| hex::encode(stored.hash)),
+        keys: u32::try_from(stored.edits.len()).unwrap_or(u32::MAX),
         approvals,
         needed,
         scheduled: open.and_then(|open| open.schedule).map(|schedule| schedule.at),
         suspended: open.and_then(|open| open.suspended.as_ref()).map(ToString::to_string),
         waiting: awaited.map(|rollout| format!("until all clients have release {}", rollout.release)),
-        release: found.release,
-        drafted: found.drafted.at,
-        changed: found.changed.at,
-        event: found.changed.event,
+        release: stored.release,
+        drafted: stored.drafted.at,
+        changed: stored.changed.at,
+        event: stored.changed.event,
     })
 }
 
 /// The steps of a change, oldest first.
-pub(crate) fn steps(state: &State, found: &view::ChangeRow) -> Vec<ChangeStepRow> {
+pub(crate) fn steps(state: &State, stored: &view::ChangeRow) -> Vec<ChangeStepRow> {
     let step = |step: &view::StepRow| ChangeStepRow {
         what: step.what.clone(),
         event: step.mark.event,
@@ -78,7 +78,7 @@ pub(crate) fn steps(state: &State, found: &view::ChangeRow) -> Vec<ChangeStepRow
         by: step.by.map(|by| by_whom(state, by)),
         text: step.text.to_string(),
     };
-    found.steps.iter().map(step).collect()
+    stored.steps.iter().map(step).collect()
 }
 
 /// A changed key.
@@ -91,6 +91,13 @@ struct Touched<'p> {
 /// Values by event and key.
 type Values = BTreeMap<(EventId, ConfigKey), Arc<Value>>;
 
+/// A change as the history view stores it.
+#[derive(Clone, Copy)]
+pub(crate) struct StoredChange<'a> {
+    pub(crate) id: ChangeId,
+    pub(crate) row: &'a view::ChangeRow,
+}
+
 /// The differences of a change after a key, up to one page, and the last key if there are more. Blocks: older values
 /// are read from the log.
 ///
@@ -98,12 +105,13 @@ type Values = BTreeMap<(EventId, ConfigKey), Arc<Value>>;
 /// The log cannot be read.
 pub(crate) fn difference(
     core: &Core,
-    (state, past): (&State, &Configs),
-    (id, found): (ChangeId, &view::ChangeRow),
+    state: &State,
+    past: &Configs,
+    StoredChange { id, row: stored }: StoredChange<'_>,
     after: Option<&ConfigKey>,
 ) -> Result<(Vec<ThreeWayRow>, Option<ConfigKey>), HistoryError> {
-    let (touched, next) = page(state, past, found, after);
-    let mut values = at_hand(state, id, found.namespace, &touched);
+    let (touched, next) = page(state, past, stored, after);
+    let mut values = values_in_state(state, id, stored.namespace, &touched);
     let mut wanted = BTreeSet::new();
     for Touched { key, proposed, base } in &touched {
         let holders = [(proposed.became, proposed.held)].into_iter();
@@ -117,7 +125,7 @@ pub(crate) fn difference(
     let wanted: Vec<(EventId, &ConfigKey)> = wanted.into_iter().collect();
     let read = read_values(core, &wanted)?;
     values.extend(wanted.into_iter().map(|(event, key)| (event, key.clone())).zip(read));
-    let rows = touched.iter().map(|touched| three_way(state, found.namespace, touched, &values));
+    let rows = touched.iter().map(|touched| three_way(state, stored.namespace, touched, &values));
     Ok((rows.collect::<Result<_, _>>()?, next))
 }
 
@@ -125,18 +133,18 @@ pub(crate) fn difference(
 fn page<'p>(
     state: &State,
     past: &'p Configs,
-    found: &'p view::ChangeRow,
+    stored: &'p view::ChangeRow,
     after: Option<&ConfigKey>,
 ) -> (Vec<Touched<'p>>, Option<ConfigKey>) {
-    let versions = |key| past.namespaces.get(&found.namespace).and_then(|own| own.keys.get(key));
+    let versions = |key| past.namespaces.get(&stored.namespace).and_then(|own| own.keys.get(key));
     let size = |became: Became| if let Became::Set { bytes, .. } = became { u64::from(bytes) } else { 0 };
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let (mut touched, mut bytes): (Vec<Touched<'p>>, u64) = (Vec::new(), 0);
-    for (key, proposed) in found.edits.range::<_, ConfigKey>((from, Bound::Unbounded)) {
+    for (key, proposed) in stored.edits.range::<_, ConfigKey>((from, Bound::Unbounded)) {
         // Versions are numbered from 1 without gaps.
-        let nth = (proposed.base as usize).checked_sub(1);
-        let base = versions(key).zip(nth).and_then(|(all, nth)| all.get(nth));
-        let shown = [present(state, found.namespace, key), above(state, found.namespace, key, proposed)];
+        let index = (proposed.base as usize).checked_sub(1);
+        let base = versions(key).zip(index).and_then(|(all, index)| all.get(index));
+        let shown = [present(state, stored.namespace, key), above(state, stored.namespace, key, proposed)];
         let shown = shown.into_iter().flatten().filter_map(|(_, entry)| entry.value());
         bytes += size(proposed.became) + base.map_or(0, |base| size(base.became));
         bytes += shown.map(|value| value.size()).sum::<u64>();
@@ -172,7 +180,7 @@ fn above<'s>(
 }
 
 /// Values that need not be read from the log: those of open changes and the current ones.
-fn at_hand(state: &State, id: ChangeId, namespace: NamespaceId, touched: &[Touched<'_>]) -> Values {
+fn values_in_state(state: &State, id: ChangeId, namespace: NamespaceId, touched: &[Touched<'_>]) -> Values {
     let mut values = Values::new();
     let (open, own) = (state.config.changes.get(&id), state.config.namespaces.get(&namespace));
     for Touched { key, base, .. } in touched {

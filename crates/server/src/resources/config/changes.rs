@@ -6,7 +6,7 @@
 use super::{NamespaceRef, find_namespace, next_steps, rollouts, unconditional};
 use super::{change_to_api, from_api};
 use crate::http::{
-    ApiError, Caller, GuardedAction, Http, Path, Query, Read, Result, Shown, Versioned, Write,
+    ActionPreview, ApiError, Caller, GuardedAction, Http, Path, Query, Read, Result, Versioned, Write,
     confirmation::Reason,
     guarded_action::{bound, proof},
     missing, read, refused, submission,
@@ -40,8 +40,10 @@ pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<Ch
     let past = view(&http, &state).await;
     let only = query.namespace.as_ref().map(|path| find_namespace(&state, org, path.as_str()));
     let only = only.transpose()?.map(|namespace| namespace.id);
-    let wrong = |_| Problem::new(Code::InvalidRequest, "invalid cursor for this list").with_path("cursor");
-    let before: Option<ChangeId> = query.cursor.as_deref().map(str::parse).transpose().map_err(wrong)?;
+    let invalid_cursor =
+        |_| Problem::new(Code::InvalidRequest, "invalid cursor for this list").with_path("cursor");
+    let before: Option<ChangeId> =
+        query.cursor.as_deref().map(str::parse).transpose().map_err(invalid_cursor)?;
     let now = http.core.now();
     let is_wanted = |id: &ChangeId| {
         let Some(found) = past.changes.get(id) else { return false };
@@ -85,15 +87,16 @@ pub(crate) async fn show(
     let state = read::fresh(&http, query.at_least).await?;
     let (org, past) = (caller.org(&state, &org)?, view(&http, &state).await);
     let id: ChangeId = change.parse().map_err(|_| no_change(&change))?;
-    let found = past.changes.get(&id).cloned();
-    let found = found.filter(|found| state.config.owners.get(&found.namespace) == Some(&org));
-    let found = found.ok_or_else(|| no_change(&change))?;
+    let stored = past.changes.get(&id).cloned();
+    let stored = stored.filter(|stored| state.config.owners.get(&stored.namespace) == Some(&org));
+    let stored = stored.ok_or_else(|| no_change(&change))?;
     let row = change_to_api::change(&state, &past, id, http.core.now()).ok_or_else(|| no_change(&change))?;
-    let (head, tag, steps) = (state.head, row.event, change_to_api::steps(&state, &found));
+    let (head, tag, steps) = (state.head, row.event, change_to_api::steps(&state, &stored));
     let open_steps = next_steps::of(&http, &caller, &state, id);
     let core = http.core.clone();
     let read = tokio::task::spawn_blocking(move || {
-        change_to_api::difference(&core, (&state, &past), (id, &found), query.cursor.as_ref())
+        let change = change_to_api::StoredChange { id, row: &stored };
+        change_to_api::difference(&core, &state, &past, change, query.cursor.as_ref())
     });
     let unreadable = |why: String| {
         tracing::error!(why, %id, "the values of a change cannot be read");
@@ -105,19 +108,24 @@ pub(crate) async fn show(
 }
 
 /// Converts edits to the domain.
-fn edits(of: (&Decided, NamespaceId), draft: Option<&Change>, bodies: Vec<EditBody>) -> Result<Vec<Edit>> {
-    from_api::edits(of, draft, bodies).map_err(|(key, unfit)| {
+fn edits(
+    state: &Decided,
+    namespace: NamespaceId,
+    draft: Option<&Change>,
+    bodies: Vec<EditBody>,
+) -> Result<Vec<Edit>> {
+    from_api::edits(state, namespace, draft, bodies).map_err(|(key, unfit)| {
         let detail = format!("invalid value for {key}: {unfit}");
         Problem::new(Code::InvalidValue, detail).with_path(key.to_string()).into()
     })
 }
 
 /// `POST …/config/{namespace}/changes`
-pub(crate) async fn draft(write: Write<DraftRequest>, place: NamespaceRef) -> Step {
+pub(crate) async fn draft(write: Write<DraftRequest>, namespace_ref: NamespaceRef) -> Step {
     unconditional(&write.precondition, "use `expect` to give the required version of each key")?;
-    let (namespace, DraftRequest { title, edits: bodies }) = (place.id, write.body);
-    let edits = edits((&write.state, namespace), None, bodies)?;
-    Ok((ConfigCommand::Draft { namespace, title: title.into(), edits }, place.found.path.clone()))
+    let (namespace, DraftRequest { title, edits: bodies }) = (namespace_ref.id, write.body);
+    let edits = edits(&write.state, namespace, None, bodies)?;
+    Ok((ConfigCommand::Draft { namespace, title: title.into(), edits }, namespace_ref.record.path.clone()))
 }
 
 /// Finds an open change.
@@ -129,11 +137,11 @@ fn open<'s>(
 ) -> Result<(ChangeId, &'s Arc<Change>, &'s Arc<Namespace>)> {
     let id: ChangeId = change.parse().map_err(|_| no_change(change))?;
     let is_own = |namespace: &NamespaceId| state.config.owners.get(namespace) == Some(&org);
-    let found = state.config.changes.get(&id).filter(|found| is_own(&found.namespace));
-    if let Some(found) = found
-        && let Some(namespace) = state.config.namespaces.get(&found.namespace)
+    let stored = state.config.changes.get(&id).filter(|stored| is_own(&stored.namespace));
+    if let Some(stored) = stored
+        && let Some(namespace) = state.config.namespaces.get(&stored.namespace)
     {
-        return Ok((id, found, namespace));
+        return Ok((id, stored, namespace));
     }
     let closed = http.core.with_views(|views| {
         let closed = views.config().changes.get(&id).filter(|closed| is_own(&closed.namespace))?;
@@ -154,36 +162,36 @@ type Step = Result<(ConfigCommand, NamespacePath)>;
 fn step<T>(
     write: Write<T>,
     org: OrgId,
-    make: impl FnOnce((&Decided, &Change), T) -> Result<ChangeStep>,
+    make: impl FnOnce(&Decided, &Change, T) -> Result<ChangeStep>,
 ) -> Step {
-    let (id, found, namespace) = open(&write.http, &write.state, org, &write.path["change"])?;
-    let checked = write.precondition.check(Some(found.changed));
-    let step = checked.and_then(|()| make((&write.state, found), write.body));
+    let (id, stored, namespace) = open(&write.http, &write.state, org, &write.path["change"])?;
+    let checked = write.precondition.check(Some(stored.changed));
+    let step = checked.and_then(|()| make(&write.state, stored, write.body));
     let step = step.map_err(|refused| refused.about(&namespace.path))?;
     Ok((ConfigCommand::Change { change: id, step }, namespace.path.clone()))
 }
 
 /// `POST …/changes/{change}`
 pub(crate) async fn edit(write: Write<ChangeEdit>, org: OrgId) -> Step {
-    step(write, org, |(state, draft), ChangeEdit { title, edits: bodies, drop, rebase }| {
-        let edits = edits((state, draft.namespace), Some(draft), bodies)?;
+    step(write, org, |state, draft, ChangeEdit { title, edits: bodies, drop, rebase }| {
+        let edits = edits(state, draft.namespace, Some(draft), bodies)?;
         Ok(ChangeStep::Edit { title: title.map(Into::into), edits, drop, rebase })
     })
 }
 
 /// `POST …/changes/{change}/submit`
 pub(crate) async fn submit(write: Write, org: OrgId) -> Step {
-    step(write, org, |_, ()| Ok(ChangeStep::Submit))
+    step(write, org, |_, _, ()| Ok(ChangeStep::Submit))
 }
 
 /// `POST …/changes/{change}/comment`
 pub(crate) async fn comment(write: Write<CommentRequest>, org: OrgId) -> Step {
-    step(write, org, |_, CommentRequest { text }| Ok(ChangeStep::Comment { text: text.into() }))
+    step(write, org, |_, _, CommentRequest { text }| Ok(ChangeStep::Comment { text: text.into() }))
 }
 
 /// `POST …/changes/{change}/approve`
 pub(crate) async fn approve(write: Write<ApproveRequest>, org: OrgId) -> Step {
-    step(write, org, |_, ApproveRequest { revision, hash }| {
+    step(write, org, |_, _, ApproveRequest { revision, hash }| {
         Ok(ChangeStep::Approve { revision, hash: parse_hash(&hash)? })
     })
 }
@@ -201,29 +209,29 @@ fn parse_hash(text: &str) -> Result<[u8; 32]> {
 
 /// `POST …/changes/{change}/reject`
 pub(crate) async fn reject(write: Write<RejectRequest>, org: OrgId) -> Step {
-    step(write, org, |_, RejectRequest { revision, reason }| {
+    step(write, org, |_, _, RejectRequest { revision, reason }| {
         Ok(ChangeStep::Reject { revision, reason: reason.into() })
     })
 }
 
 /// `POST …/changes/{change}/withdraw`
 pub(crate) async fn withdraw(write: Write<WithdrawRequest>, org: OrgId) -> Step {
-    step(write, org, |_, WithdrawRequest { reason }| Ok(ChangeStep::Withdraw { reason: reason.into() }))
+    step(write, org, |_, _, WithdrawRequest { reason }| Ok(ChangeStep::Withdraw { reason: reason.into() }))
 }
 
 /// `POST …/changes/{change}/schedule`
 pub(crate) async fn schedule(write: Write<ScheduleRequest>, org: OrgId) -> Step {
-    step(write, org, |_, ScheduleRequest { at }| Ok(ChangeStep::Schedule { at }))
+    step(write, org, |_, _, ScheduleRequest { at }| Ok(ChangeStep::Schedule { at }))
 }
 
 /// `POST …/changes/{change}/publish`
 pub(crate) async fn publish(write: Write, org: OrgId) -> Step {
-    step(write, org, |_, ()| Ok(ChangeStep::Publish))
+    step(write, org, |_, _, ()| Ok(ChangeStep::Publish))
 }
 
 /// `POST …/changes/{change}/rollout`
 pub(crate) async fn publish_in_stages(write: Write<StagedPublishRequest>, org: OrgId) -> Step {
-    step(write, org, |_, StagedPublishRequest { stages }| {
+    step(write, org, |_, _, StagedPublishRequest { stages }| {
         Ok(ChangeStep::PublishInStages { stages: rollouts::check_stages(stages)? })
     })
 }
@@ -231,31 +239,31 @@ pub(crate) async fn publish_in_stages(write: Write<StagedPublishRequest>, org: O
 /// `POST …/changes/{change}/break-glass`: publishes without approval.
 pub(crate) async fn break_glass(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
     let (http, state) = (&write.http, &write.state);
-    let (id, found, namespace) = open(http, state, org, &write.path["change"])?;
+    let (id, stored, namespace) = open(http, state, org, &write.path["change"])?;
     let about = |refused: ApiError| refused.about(&namespace.path);
-    write.precondition.check(Some(found.changed)).map_err(about)?;
+    write.precondition.check(Some(stored.changed)).map_err(about)?;
     let shown = Content::of_change(state, id);
     let command = move |shown, confirmed| {
         let step = ChangeStep::BreakGlass { shown, confirmed };
         Command::Config(ConfigCommand::Change { change: id, step })
     };
-    let explained = possible(http, &write.caller, state, |confirmed| command(shown.clone(), confirmed));
+    let explained = dry_run(http, &write.caller, state, |confirmed| command(shown.clone(), confirmed));
     let explained = explained
         .map_err(about)
-        .map(|()| explain_break_glass(state, (found, namespace), &shown, http.core.now()));
+        .map(|()| explain_break_glass(state, stored, namespace, &shown, http.core.now()));
     let name = format!("config break-glass {id} of {}", namespace.path);
     Ok(GuardedAction::new(name, explained, move |confirmed| command(shown, confirmed)))
 }
 
 /// Checks whether the change could be published now, before explaining it.
-fn possible(
+fn dry_run(
     http: &Http,
     caller: &Caller,
     state: &Decided,
     command: impl FnOnce(Confirmed) -> Command,
 ) -> Result<()> {
     let (now, actor) = (http.core.now(), caller.actor());
-    let supposed = Confirmed {
+    let placeholder = Confirmed {
         actor,
         kind: Confirmation::Script,
         acknowledged: Vec::new(),
@@ -263,7 +271,7 @@ fn possible(
         at: now,
     };
     let context = Context { now, actor, judged: None, request: None, cause: None, random: 0 };
-    match holdfast_domain::decide(state, &command(supposed), &context) {
+    match holdfast_domain::decide(state, &command(placeholder), &context) {
         Err(rejection) if !rejection.is_undecided() => Err(submission::would_be_refused(&rejection)),
         _ => Ok(()),
     }
@@ -272,13 +280,14 @@ fn possible(
 /// Explains a break-glass.
 fn explain_break_glass(
     state: &Decided,
-    (change, namespace): (&Change, &Namespace),
+    change: &Change,
+    namespace: &Namespace,
     content: &Content,
     now: holdfast_types::Timestamp,
-) -> Shown {
+) -> ActionPreview {
     let (has, needed) = holdfast_domain::approvals(state, change, now);
     let (path, release) = (&namespace.path, namespace.release + 1);
-    Shown {
+    ActionPreview {
         will: vec![
             format!(
                 "{:?} is published immediately as release {release} of {path}, to all clients",
@@ -307,7 +316,7 @@ fn explain_break_glass(
         ),
         state: bound(content),
         reason: Reason::Required,
-        ..Shown::default()
+        ..ActionPreview::default()
     }
 }
 
@@ -320,7 +329,7 @@ fn fact(edit: &holdfast_domain::config::Based) -> Value {
                 Value::String(text) => text,
                 other => other.to_string(),
             };
-            let line: String = text.chars().take(LINE).collect();
+            let line: String = text.chars().take(PREVIEW_CHARS).collect();
             if line.len() < text.len() { format!("{line}… ({} bytes)", text.len()) } else { line }
         }
         Put::Delete => "deleted".to_owned(),
@@ -330,4 +339,4 @@ fn fact(edit: &holdfast_domain::config::Based) -> Value {
 }
 
 /// Maximum characters of a value in an explanation.
-const LINE: usize = 80;
+const PREVIEW_CHARS: usize = 80;

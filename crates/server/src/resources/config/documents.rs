@@ -15,7 +15,7 @@ use holdfast_types::{ConfigKey, ValueKind};
 pub(crate) struct Representation<F> {
     pub(crate) form: F,
     /// Its value of `?format=`.
-    pub(crate) word: &'static str,
+    pub(crate) name: &'static str,
     /// Its media types; responses use the first.
     pub(crate) media: &'static [&'static str],
 }
@@ -26,11 +26,11 @@ pub(crate) fn negotiate<F: Copy>(
     format: Option<&str>,
     headers: &HeaderMap,
 ) -> Result<(F, &'static str), ApiError> {
-    let words = || offers.iter().map(|offer| offer.word).collect::<Vec<_>>().join(", ");
-    if let Some(word) = format {
-        let found = offers.iter().find(|offer| offer.word == word);
+    let names = || offers.iter().map(|offer| offer.name).collect::<Vec<_>>().join(", ");
+    if let Some(name) = format {
+        let found = offers.iter().find(|offer| offer.name == name);
         return found.map(|offer| (offer.form, offer.media[0])).ok_or_else(|| {
-            refused(Code::NotAcceptable, format!("unsupported format={word}; supported formats: {}", words()))
+            refused(Code::NotAcceptable, format!("unsupported format={name}; supported formats: {}", names()))
         });
     }
     let accept = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
@@ -43,7 +43,7 @@ pub(crate) fn negotiate<F: Copy>(
     found.ok_or_else(|| {
         let media: Vec<&str> = offers.iter().map(|offer| offer.media[0]).collect();
         let detail = format!("{accept:?} matches no supported media type: {}", media.join(", "));
-        let hint = format!("send one of them in Accept, or use ?format=: {}", words());
+        let hint = format!("send one of them in Accept, or use ?format=: {}", names());
         Problem::new(Code::NotAcceptable, detail).with_hint(hint).into()
     })
 }
@@ -115,8 +115,8 @@ mod tests {
     #[test]
     fn negotiates_most_preferred_format() {
         let offers = [
-            Representation { form: 0, word: "rows", media: &["application/json"] },
-            Representation { form: 1, word: "yaml", media: &["application/yaml", "text/yaml"] },
+            Representation { form: 0, name: "rows", media: &["application/json"] },
+            Representation { form: 1, name: "yaml", media: &["application/yaml", "text/yaml"] },
         ];
         let ask = |accept: Option<&str>, format| {
             let mut headers = HeaderMap::new();

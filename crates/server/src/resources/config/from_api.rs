@@ -5,7 +5,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::{EditBody, NamespaceSettings, PutBody, ReviewersBody, SettingName, ValueBody, exact_json};
 use holdfast_domain::{
     State,
-    config::{Edit, Expect, Put, Reviewers, Setting, Settings, Unfit, Value},
+    config::{Edit, Expect, InvalidValue, Put, Reviewers, Setting, Settings, Value},
     state::{Change, Entry},
 };
 use holdfast_types::{ConfigKey, Name, NamespaceId, OrgId, PersonId, ValueKind};
@@ -56,10 +56,11 @@ pub(crate) const fn setting(name: SettingName) -> Option<Setting> {
 /// # Errors
 /// The first invalid value with its key.
 pub(crate) fn edits(
-    (state, namespace): (&State, NamespaceId),
+    state: &State,
+    namespace: NamespaceId,
     draft: Option<&Change>,
     bodies: Vec<EditBody>,
-) -> Result<Vec<Edit>, (ConfigKey, Unfit)> {
+) -> Result<Vec<Edit>, (ConfigKey, InvalidValue)> {
     let now = |key: &ConfigKey| state.config.namespaces.get(&namespace)?.entries.get(key);
     let drafted = |key: &ConfigKey| match &draft?.edits.get(key)?.edit.put {
         Put::Set(value) if value.kind == ValueKind::Secret => Some(value),
@@ -93,21 +94,25 @@ pub(crate) fn expect_unchanged(before: Option<&Entry>, put: &Put) -> Option<Expe
 ///
 /// # Errors
 /// It does not match its type or is too long.
-pub(crate) fn value(body: &ValueBody, before: Option<&Value>, was_secret: bool) -> Result<Value, Unfit> {
+pub(crate) fn value(
+    body: &ValueBody,
+    before: Option<&Value>,
+    was_secret: bool,
+) -> Result<Value, InvalidValue> {
     if exact_json::is_lost(&body.value) {
-        return Err(Unfit::new("a storable value", exact_json::LOST));
+        return Err(InvalidValue::new("a storable value", exact_json::LOST));
     }
     let kind = kind(body.kind, was_secret, || holdfast_formats::kind(&body.value))?;
-    let notes = (body.description.as_deref(), body.tags.as_deref());
+    let (description, tags) = (body.description.as_deref(), body.tags.as_deref());
     if kind != ValueKind::Secret || !body.value.is_null() {
-        return of_bytes((kind, &bytes(kind, &body.value)?), notes, before);
+        return of_bytes(kind, &bytes(kind, &body.value)?, description, tags, before);
     }
     // A secret without a text, as the API shows it, keeps its text.
     let previous = before.filter(|before| before.kind == ValueKind::Secret);
     let previous = previous.ok_or_else(|| {
-        Unfit::new("a secret", "no value was given, and there is no previous secret to keep")
+        InvalidValue::new("a secret", "no value was given, and there is no previous secret to keep")
     })?;
-    Ok(Value { bytes: previous.bytes.clone(), ..of_bytes((kind, b""), notes, before)? })
+    Ok(Value { bytes: previous.bytes.clone(), ..of_bytes(kind, b"", description, tags, before)? })
 }
 
 /// The type of a value. The type of a former secret must be given explicitly, so that it is not published by
@@ -119,12 +124,13 @@ pub(crate) fn kind(
     given: Option<ValueKind>,
     was_secret: bool,
     meant: impl FnOnce() -> ValueKind,
-) -> Result<ValueKind, Unfit> {
+) -> Result<ValueKind, InvalidValue> {
     match given {
         Some(kind) => Ok(kind),
-        None if was_secret => {
-            Err(Unfit::new("marked as a secret", "the key holds a secret, so `kind` (--type) is required"))
-        }
+        None if was_secret => Err(InvalidValue::new(
+            "marked as a secret",
+            "the key holds a secret, so `kind` (--type) is required",
+        )),
         None => Ok(meant()),
     }
 }
@@ -134,26 +140,30 @@ pub(crate) fn kind(
 /// # Errors
 /// They do not match the type or are too long.
 pub(crate) fn of_bytes(
-    (kind, bytes): (ValueKind, &[u8]),
-    (description, tags): (Option<&str>, Option<&[Name]>),
+    kind: ValueKind,
+    bytes: &[u8],
+    description: Option<&str>,
+    tags: Option<&[Name]>,
     before: Option<&Value>,
-) -> Result<Value, Unfit> {
+) -> Result<Value, InvalidValue> {
     let description = description.or(before.map(|before| &*before.description)).unwrap_or_default();
     let tags = tags.or(before.map(|before| &*before.tags)).unwrap_or_default();
     Value::new(kind, bytes, description, tags)
 }
 
-fn bytes(kind: ValueKind, value: &Json) -> Result<Cow<'_, [u8]>, Unfit> {
+fn bytes(kind: ValueKind, value: &Json) -> Result<Cow<'_, [u8]>, InvalidValue> {
     match (kind, value) {
         (ValueKind::Json, value) => Ok(value.to_string().into_bytes().into()),
         (ValueKind::Binary, Json::String(text)) => match STANDARD.decode(text) {
             Ok(bytes) => Ok(bytes.into()),
-            Err(error) => Err(Unfit::new("bytes in base64", error.to_string())),
+            Err(error) => Err(InvalidValue::new("bytes in base64", error.to_string())),
         },
         // Numbers and booleans may be given as strings.
         (_, Json::String(text)) => Ok(text.as_bytes().into()),
         (ValueKind::Number | ValueKind::Boolean, value) => Ok(value.to_string().into_bytes().into()),
-        (kind, _) => Err(Unfit::new("a string", format!("a value of kind {kind} must be a JSON string"))),
+        (kind, _) => {
+            Err(InvalidValue::new("a string", format!("a value of kind {kind} must be a JSON string")))
+        }
     }
 }
 
@@ -164,7 +174,7 @@ mod tests {
     use holdfast_types::EventId;
     use serde_json::json;
 
-    fn made(kind: Option<ValueKind>, value: Json) -> Result<(ValueKind, Vec<u8>), Unfit> {
+    fn made(kind: Option<ValueKind>, value: Json) -> Result<(ValueKind, Vec<u8>), InvalidValue> {
         let body = ValueBody { kind, value, description: None, tags: None };
         super::value(&body, None, false).map(|value| (value.kind, value.bytes.as_bytes().to_vec()))
     }

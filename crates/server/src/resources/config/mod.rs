@@ -34,7 +34,7 @@ use std::sync::Arc;
 pub(crate) struct NamespaceRef {
     pub(crate) org: OrgId,
     pub(crate) id: NamespaceId,
-    pub(crate) found: Arc<Namespace>,
+    pub(crate) record: Arc<Namespace>,
 }
 
 impl FromPath for NamespaceRef {
@@ -52,15 +52,15 @@ impl FromPath for VersionedNamespace {
     }
 
     fn version(&self) -> Option<EventId> {
-        Some(self.0.found.changed)
+        Some(self.0.record.changed)
     }
 }
 
 /// Finds a namespace by its path.
 pub(crate) fn find_namespace(state: &Decided, org: OrgId, path: &str) -> Result<NamespaceRef> {
-    let found = path.parse::<NamespacePath>().ok().and_then(|path| state.config.at(org, &path));
-    let (id, found) = found.ok_or_else(|| missing(format_args!("namespace {path}")))?;
-    Ok(NamespaceRef { org, id, found: found.clone() })
+    let record = path.parse::<NamespacePath>().ok().and_then(|path| state.config.at(org, &path));
+    let (id, record) = record.ok_or_else(|| missing(format_args!("namespace {path}")))?;
+    Ok(NamespaceRef { org, id, record: record.clone() })
 }
 
 /// The key of a path.

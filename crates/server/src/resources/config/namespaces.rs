@@ -5,7 +5,7 @@ use super::from_api::setting;
 use super::{NamespaceRef, VersionedNamespace, expected_change};
 use crate::config::to_api;
 use crate::http::{
-    ApiError, Confirm, GuardedAction, Read, Result, Shown, Write,
+    ActionPreview, ApiError, Confirm, GuardedAction, Read, Result, Write,
     guarded_action::{bound, proof},
     missing,
 };
@@ -27,8 +27,11 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<NamespaceRow>> {
     let of_org = state.config.paths.iter().filter(|((of, _), _)| *of == org);
     // Rows are only created for the page: each looks up inherited settings.
     let Page { rows, next } = read.page(of_org.map(|((_, path), id)| (path.to_string(), *id)));
-    let found = rows.into_iter().filter_map(|id| Some((id, state.config.namespaces.get(&id)?)));
-    Ok(Page { rows: found.map(|(id, found)| to_api::namespace(state, id, found)).collect(), next })
+    let namespaces = rows.into_iter().filter_map(|id| Some((id, state.config.namespaces.get(&id)?)));
+    Ok(Page {
+        rows: namespaces.map(|(id, namespace)| to_api::namespace(state, id, namespace)).collect(),
+        next,
+    })
 }
 
 /// `POST …/config`
@@ -42,8 +45,8 @@ pub(crate) async fn create(write: Write<NamespaceRequest>, org: OrgId) -> Result
 
 /// `GET …/config/{namespace}`
 pub(crate) async fn show(read: Read, namespace: VersionedNamespace) -> Result<NamespaceRow> {
-    let NamespaceRef { id, found, .. } = namespace.0;
-    Ok(to_api::namespace(&read.state, id, &found))
+    let NamespaceRef { id, record, .. } = namespace.0;
+    Ok(to_api::namespace(&read.state, id, &record))
 }
 
 /// `POST …/config/{namespace}`
@@ -79,43 +82,44 @@ fn of_org(state: &Decided, org: OrgId, settings: NamespaceSettings) -> Result<(S
 /// `POST …/config/{namespace}/delete`
 pub(crate) async fn delete(
     write: Write<ActRequest>,
-    VersionedNamespace(place): VersionedNamespace,
+    VersionedNamespace(namespace_ref): VersionedNamespace,
 ) -> Result<GuardedAction> {
     let state = &write.state;
-    let (namespace, shown) = (place.id, Content::of_namespace(state, place.id));
-    let resting = state.config.resting_on(namespace).take(4).map(NamespacePath::as_str);
+    let (namespace, shown) = (namespace_ref.id, Content::of_namespace(state, namespace_ref.id));
+    let dependents = state.config.dependents_of(namespace).take(4).map(NamespacePath::as_str);
     // A child namespace that also inherits from it is found twice.
-    let resting: Vec<&str> = resting.collect::<BTreeSet<_>>().into_iter().collect();
-    let explained = match resting.last() {
-        None => Ok(explained(state, (namespace, &place.found), &shown)),
+    let dependents: Vec<&str> = dependents.collect::<BTreeSet<_>>().into_iter().collect();
+    let explained = match dependents.last() {
+        None => Ok(explained(state, namespace, &namespace_ref.record, &shown)),
         Some(last) => {
-            let what = format!("{} would be left without {}", resting.join(", "), place.found.path);
+            let what =
+                format!("{} would be left without {}", dependents.join(", "), namespace_ref.record.path);
             let hint = format!("holdfast config namespaces delete {last}");
             Err(Problem::new(Code::Conflict, what).with_hint(hint).into())
         }
     };
-    let is_empty = place.found.values == 0 && state.config.open_of(namespace).next().is_none();
+    let is_empty = namespace_ref.record.values == 0 && state.config.open_of(namespace).next().is_none();
     let confirm = if is_empty { Confirm::Never } else { Confirm::Always };
-    let name = format!("namespaces delete {}", place.found.path);
+    let name = format!("namespaces delete {}", namespace_ref.record.path);
     let command =
         move |confirmed| Command::Config(ConfigCommand::DeleteNamespace { namespace, shown, confirmed });
     Ok(GuardedAction::with(confirm, name, explained, command))
 }
 
-fn explained(state: &Decided, (id, found): (NamespaceId, &Namespace), content: &Content) -> Shown {
-    let path = &found.path;
-    let mut will = vec![format!("{path}: its {} values can no longer be read", found.values)];
+fn explained(state: &Decided, id: NamespaceId, namespace: &Namespace, content: &Content) -> ActionPreview {
+    let path = &namespace.path;
+    let mut will = vec![format!("{path}: its {} values can no longer be read", namespace.values)];
     let open = state.config.open_of(id).count();
     if open > 0 {
         will.push(format!("{path}: {open} unpublished changes are withdrawn"));
     }
     will.push(format!("the path {path} is free at once"));
-    Shown {
+    ActionPreview {
         will,
         touches: vec![format!("{path} only: no namespace inherits from it")],
         irreversible: vec![format!("{path}: a new namespace at this path starts empty, at release 1")],
         invariants: vec![proof("append_only", "the history stays in the log: holdfast events")],
         state: bound(content),
-        ..Shown::default()
+        ..ActionPreview::default()
     }
 }

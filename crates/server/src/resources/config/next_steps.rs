@@ -11,7 +11,7 @@ use holdfast_types::{ChangeId, DurationMs, Timestamp};
 use std::sync::Arc;
 
 /// The time of the hypothetical schedule.
-const AHEAD: DurationMs = DurationMs::from_secs(3600);
+const SCHEDULE_OFFSET: DurationMs = DurationMs::from_secs(3600);
 
 /// The possible steps, each with the reason why the caller may not take it.
 pub(crate) fn of(http: &Http, caller: &Caller, state: &Decided, id: ChangeId) -> Vec<OpenStepRow> {
@@ -19,9 +19,9 @@ pub(crate) fn of(http: &Http, caller: &Caller, state: &Decided, id: ChangeId) ->
     let now = http.core.now();
     let row = |(step, taken): (&str, ChangeStep)| {
         let command = Command::Config(ConfigCommand::Change { change: id, step: taken });
-        let why_not = match gate(caller, step) {
+        let why_not = match check_permission(caller, step) {
             Err(refused) => Some(refused.problem.detail.clone()),
-            Ok(()) => foreseen(caller, state, &command, now),
+            Ok(()) => predicted_rejection(caller, state, &command, now),
         };
         OpenStepRow { step: step.to_owned(), why_not }
     };
@@ -29,7 +29,7 @@ pub(crate) fn of(http: &Http, caller: &Caller, state: &Decided, id: ChangeId) ->
 }
 
 /// The permission that the route requires.
-fn gate(caller: &Caller, step: &str) -> Result<()> {
+fn check_permission(caller: &Caller, step: &str) -> Result<()> {
     caller.must(if step == "submit" { Permission::Configure } else { Permission::Review })
 }
 
@@ -45,14 +45,19 @@ fn possible(state: &Decided, change: &Change, now: Timestamp) -> Vec<(&'static s
     let others = [
         ("reject", ChangeStep::Reject { revision, reason: why }),
         ("publish", ChangeStep::Publish),
-        ("schedule", ChangeStep::Schedule { at: Some(now.plus(AHEAD)) }),
+        ("schedule", ChangeStep::Schedule { at: Some(now.plus(SCHEDULE_OFFSET)) }),
         withdraw,
     ];
     approve.into_iter().chain(others).collect()
 }
 
 /// Why a command would be refused or have no effect.
-fn foreseen(caller: &Caller, state: &Decided, command: &Command, now: Timestamp) -> Option<String> {
+fn predicted_rejection(
+    caller: &Caller,
+    state: &Decided,
+    command: &Command,
+    now: Timestamp,
+) -> Option<String> {
     let context = Context { now, actor: caller.actor(), judged: None, request: None, cause: None, random: 0 };
     match holdfast_domain::decide(state, command, &context) {
         Ok(decision) if decision.events.is_empty() => Some("you have already done this".to_owned()),

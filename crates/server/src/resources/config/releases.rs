@@ -57,19 +57,19 @@ fn unreadable(why: HistoryError) -> ApiError {
 }
 
 /// `GET …/values/{key}/history`, newest first.
-pub(crate) async fn versions(read: Read, place: NamespaceRef) -> Result<Page<VersionRow>> {
+pub(crate) async fn versions(read: Read, namespace_ref: NamespaceRef) -> Result<Page<VersionRow>> {
     let (key, past) = (key(&read.path["key"])?, with_history(&read.http, &read.state).await?);
-    let gone = || missing(format_args!("key {key} of {}", place.found.path));
-    let versions = history(&past, place.id)?.keys.get(&key).ok_or_else(gone)?;
-    let row = |nth: usize| Some(to_api::version(&read.state, versions.get(nth - 1)?));
+    let gone = || missing(format_args!("key {key} of {}", namespace_ref.record.path));
+    let versions = history(&past, namespace_ref.id)?.keys.get(&key).ok_or_else(gone)?;
+    let row = |index: usize| Some(to_api::version(&read.state, versions.get(index - 1)?));
     newest_first(versions.len(), &read.query, row)
 }
 
 /// `GET …/releases`, newest first.
-pub(crate) async fn list(read: Read, place: NamespaceRef) -> Result<Page<PublicationRow>> {
+pub(crate) async fn list(read: Read, namespace_ref: NamespaceRef) -> Result<Page<PublicationRow>> {
     let past = with_history(&read.http, &read.state).await?;
-    let releases = &history(&past, place.id)?.releases;
-    let row = |nth: usize| Some(to_api::publication(&read.state, releases.get(nth - 1)?));
+    let releases = &history(&past, namespace_ref.id)?.releases;
+    let row = |index: usize| Some(to_api::publication(&read.state, releases.get(index - 1)?));
     newest_first(releases.len(), &read.query, row)
 }
 
@@ -116,8 +116,8 @@ pub(crate) struct PastValues {
 
 impl PastValues {
     /// None if the query is about current values.
-    pub(crate) fn of(http: &Http, place: &NamespaceRef, query: &ValuesQuery) -> Result<Option<Self>> {
-        let (past, id) = (History::of(&http.core), place.id);
+    pub(crate) fn of(http: &Http, namespace_ref: &NamespaceRef, query: &ValuesQuery) -> Result<Option<Self>> {
+        let (past, id) = (History::of(&http.core), namespace_ref.id);
         let client = query.client.as_ref().map(ClientId::as_str);
         let (event, release) = match (query.release, query.event) {
             (None, None) => return Ok(None),
@@ -133,12 +133,12 @@ impl PastValues {
                 let unknown = |none| if past.is_broken() { view_quarantined() } else { none };
                 let published = release_index(history, release)
                     .map_err(unknown)?
-                    .and_then(|nth| history.releases.get(nth));
+                    .and_then(|index| history.releases.get(index));
                 (published.map_or(history.created.event, |row| row.published.event), Some(release))
             }
         };
         if event < history(&past, id)?.created.event {
-            return Err(missing(format_args!("namespace {} at event {event}", place.found.path)));
+            return Err(missing(format_args!("namespace {} at event {event}", namespace_ref.record.path)));
         }
         let side = ClientStages::then(&past, id, event, client);
         // A named release is included, even if it was not available to the client.
@@ -178,8 +178,8 @@ impl PastValues {
             let mut after: Option<ConfigKey> = None;
             while more {
                 let read = seen.values(wanted.prefix, after.as_ref(), limits::PAGE_ROWS);
-                let (values, goes_on) = read.map_err(unreadable)?;
-                (more, after) = (goes_on, values.last().map(|last| last.key.clone()));
+                let (values, has_more) = read.map_err(unreadable)?;
+                (more, after) = (has_more, values.last().map(|last| last.key.clone()));
                 for one in values.into_iter().filter(|one| is_wanted(&wanted, one)) {
                     bytes += one.entry.value().map_or(0, |value| value.size());
                     found.push(one);
@@ -221,9 +221,12 @@ fn keys_after<'h>(
 type Pair = (ConfigKey, [Option<view::VersionRow>; 2]);
 
 /// `GET …/compare`: only the namespace's own values, without inherited ones.
-pub(crate) async fn compare(read: Read<CompareQuery>, place: NamespaceRef) -> Result<Page<ComparedRow>> {
+pub(crate) async fn compare(
+    read: Read<CompareQuery>,
+    namespace_ref: NamespaceRef,
+) -> Result<Page<ComparedRow>> {
     let past = with_history(&read.http, &read.state).await?;
-    let (id, query) = (place.id, read.query);
+    let (id, query) = (namespace_ref.id, read.query);
     let own = history(&past, id)?;
     let to = query.to.unwrap_or(own.releases.len() as u32);
     let from = query.from.unwrap_or_else(|| to.saturating_sub(1));
@@ -285,7 +288,7 @@ fn size(version: &view::VersionRow) -> u64 {
 /// `POST …/rollback`
 pub(crate) async fn rollback(
     write: Write<ConfigRollbackRequest>,
-    place: NamespaceRef,
+    namespace_ref: NamespaceRef,
 ) -> Result<ConfigCommand> {
     let ConfigRollbackRequest { release, note, in_steps, stages } = write.body;
     let stages = rollouts::check_stages(stages)?;
@@ -296,8 +299,8 @@ pub(crate) async fn rollback(
     }
     unconditional(&write.precondition, "GET …/compare shows what would change")?;
     let past = with_history(&write.http, &write.state).await?;
-    let (namespace, found) = (place.id, place.found);
-    let (edits, more) = blocking(move || rollback_edits(&past, (namespace, &found), release)).await?;
+    let (namespace, record) = (namespace_ref.id, namespace_ref.record);
+    let (edits, more) = blocking(move || rollback_edits(&past, namespace, &record, release)).await?;
     if more && !in_steps {
         return Err(too_many_changes(release));
     }
@@ -335,7 +338,8 @@ fn too_many_changes(release: u32) -> ApiError {
 /// Each expects the current version, so that concurrent writes are not lost. Blocks.
 fn rollback_edits(
     past: &History,
-    (id, now): (NamespaceId, &Namespace),
+    id: NamespaceId,
+    now: &Namespace,
     release: u32,
 ) -> Result<(Vec<Edit>, bool)> {
     let own = history(past, id)?;
@@ -362,11 +366,11 @@ fn rollback_edits(
             .filter_map(|(key, _, then)| Some(Version { key: (*key).clone(), from: id, row: (*then)? }));
         let mut older = past.read(versions.collect()).map_err(unreadable)?.into_iter();
         for (key, entry, then) in some {
-            let held = then.and_then(|_| older.next()).map_or(Held::Inherited, |found| found.entry.held);
-            if held == entry.held {
+            let old_value = then.and_then(|_| older.next()).map_or(Held::Inherited, |found| found.entry.held);
+            if old_value == entry.held {
                 continue;
             }
-            let put = match held {
+            let put = match old_value {
                 Held::Value(value) => Put::Set(value),
                 Held::Deleted => Put::Delete,
                 Held::Inherited => Put::Inherit,

@@ -28,9 +28,9 @@ use holdfast_types::{ClientId, Name, NamespaceId, NamespacePath, Stages, limits}
 use std::sync::Arc;
 
 /// `GET …/rollout`
-pub(crate) async fn show(read: Read, place: NamespaceRef) -> Result<RolloutAnswer> {
-    let rollout = place.found.rollout.as_deref().map(|rollout| row(&read.state, rollout));
-    Ok(RolloutAnswer { stages: read.state.config.policy(place.id).stages, rollout })
+pub(crate) async fn show(read: Read, namespace_ref: NamespaceRef) -> Result<RolloutAnswer> {
+    let rollout = namespace_ref.record.rollout.as_deref().map(|rollout| row(&read.state, rollout));
+    Ok(RolloutAnswer { stages: read.state.config.policy(namespace_ref.id).stages, rollout })
 }
 
 fn row(state: &Decided, rollout: &Rollout) -> RolloutRow {
@@ -55,7 +55,7 @@ fn row(state: &Decided, rollout: &Rollout) -> RolloutRow {
 }
 
 /// `POST …/rollout`
-pub(crate) async fn step(write: Write<RolloutRequest>, place: NamespaceRef) -> Result<ConfigCommand> {
+pub(crate) async fn step(write: Write<RolloutRequest>, namespace_ref: NamespaceRef) -> Result<ConfigCommand> {
     unconditional(
         &write.precondition,
         "use `release` and `stage` to give the expected state of the rollout",
@@ -69,7 +69,7 @@ pub(crate) async fn step(write: Write<RolloutRequest>, place: NamespaceRef) -> R
         RolloutAct::Resume => RolloutStep::Resume,
         RolloutAct::Abort => RolloutStep::Abort { why },
     };
-    Ok(ConfigCommand::Rollout { namespace: place.id, release, step })
+    Ok(ConfigCommand::Rollout { namespace: namespace_ref.id, release, step })
 }
 
 /// The stage that the caller has seen, counted from zero.
@@ -81,8 +81,11 @@ fn stage_index(stage: Option<u8>) -> Result<u8> {
 }
 
 /// `POST …/rollout/write`
-pub(crate) async fn write(write: Write<StagedWriteRequest>, place: NamespaceRef) -> Result<ConfigCommand> {
-    let (namespace, StagedWriteRequest { edits, note, stages, only_if }) = (place.id, write.body);
+pub(crate) async fn write(
+    write: Write<StagedWriteRequest>,
+    namespace_ref: NamespaceRef,
+) -> Result<ConfigCommand> {
+    let (namespace, StagedWriteRequest { edits, note, stages, only_if }) = (namespace_ref.id, write.body);
     let edits = convert_edits(&write.state, &write.precondition, namespace, edits)?;
     let command =
         ConfigCommand::WriteInStages { namespace, edits, note: note.into(), stages: check_stages(stages)? };
@@ -101,10 +104,13 @@ pub(crate) fn check_stages(stages: Stages) -> Result<Stages> {
 }
 
 /// `POST …/stages`
-pub(crate) async fn stages(write: Write<StagesRequest>, place: NamespaceRef) -> Result<ConfigCommand> {
+pub(crate) async fn stages(
+    write: Write<StagesRequest>,
+    namespace_ref: NamespaceRef,
+) -> Result<ConfigCommand> {
     let (stages, expect) =
         (write.body.stages.map(check_stages).transpose()?, expected_change(&write.precondition));
-    Ok(ConfigCommand::SetStages { namespace: place.id, stages, expect })
+    Ok(ConfigCommand::SetStages { namespace: namespace_ref.id, stages, expect })
 }
 
 /// `POST …/clients`: a heartbeat, kept in the leader's memory only.
@@ -125,52 +131,57 @@ pub(crate) async fn report_of_node(
     Path((org, path)): Path<(Name, NamespacePath)>,
     request: RawRequest,
 ) -> Result<Versioned<ClientHeard>> {
-    let word: ClientWord = request.json()?;
+    let report: ClientWord = request.json()?;
     let state = http.core.state();
-    let (org, client) = as_client(&state, &caller, (&org, &path))?;
+    let (org, client) = as_client(&state, &caller, &org, &path)?;
     let found = state.config.at(org, &path);
     let (id, _) = found.ok_or_else(|| missing(format_args!("namespace {path}")))?;
-    record(&http, &caller, id, ClientWord { client, ..word })
+    record(&http, &caller, id, ClientWord { client, ..report })
 }
 
-fn record(http: &Http, caller: &Caller, id: NamespaceId, word: ClientWord) -> Result<Versioned<ClientHeard>> {
-    let ClientWord { client, event, release, trouble, stays } = word;
+fn record(
+    http: &Http,
+    caller: &Caller,
+    id: NamespaceId,
+    report: ClientWord,
+) -> Result<Versioned<ClientHeard>> {
+    let ClientWord { client, event, release, trouble, stays } = report;
     let state = http.core.state();
-    if trouble.as_ref().is_some_and(|words| words.len() > limits::CONFIG_CLIENT_ERROR_BYTES) {
+    if trouble.as_ref().is_some_and(|message| message.len() > limits::CONFIG_CLIENT_ERROR_BYTES) {
         let detail = format!("the error message is longer than {} bytes", limits::CONFIG_CLIENT_ERROR_BYTES);
         return Err(Problem::new(Code::InvalidRequest, detail).with_path("trouble").into());
     }
     let (wanted, _) = state.config.seen(id, Reader::Client(client.as_str())).release();
     let (by, now) = (caller.actor(), http.core.heartbeat_time());
-    let word = ClientReport { by, since: now, at: now, event, release, trouble, stays };
-    let noted = http.core.heartbeats().clients().record(id, client.clone(), word);
+    let report = ClientReport { by, since: now, at: now, event, release, trouble, stays };
+    let noted = http.core.heartbeats().clients().record(id, client.clone(), report);
     noted.map_err(|why| not_recorded(&client, why))?;
     Ok(Versioned::new(state.head, ClientHeard { release: wanted }))
 }
 
 fn not_recorded(client: &ClientId, why: ReportError) -> ApiError {
     match why {
-        ReportError::OfAnother => {
+        ReportError::OtherReporter => {
             let detail = format!("another caller has recently reported as the client {client}");
             let hint = "give each client a unique name, or wait 2 minutes after its last report";
             Problem::new(Code::Conflict, detail).with_hint(hint).into()
         }
-        ReportError::TooManyOfOne => {
-            let most = CONFIG_CLIENTS_PER_CALLER_MAX;
-            refused(Code::TooMany, format!("too many clients for one token (maximum {most})"))
+        ReportError::TooManyForReporter => {
+            let max = CONFIG_CLIENTS_PER_CALLER_MAX;
+            refused(Code::TooMany, format!("too many clients for one token (maximum {max})"))
         }
         ReportError::TooMany => {
-            let most = CONFIG_CLIENTS;
-            refused(Code::TooMany, format!("too many recently active clients (maximum {most})"))
+            let max = CONFIG_CLIENTS;
+            refused(Code::TooMany, format!("too many recently active clients (maximum {max})"))
         }
     }
 }
 
 /// `GET …/clients`: those of the namespace and of all that inherit from it.
-pub(crate) async fn clients(read: Read, place: NamespaceRef) -> Result<Page<ClientRow>> {
+pub(crate) async fn clients(read: Read, namespace_ref: NamespaceRef) -> Result<Page<ClientRow>> {
     let now = read.http.core.heartbeat_time();
     let clients = read.http.core.heartbeats().clients();
-    Ok(read.page(clients.with_recent(now, |fleet| rows(&read.state, fleet, place.id, now))))
+    Ok(read.page(clients.with_recent(now, |fleet| rows(&read.state, fleet, namespace_ref.id, now))))
 }
 
 fn rows(
@@ -182,19 +193,19 @@ fn rows(
     let (mut rows, mut waiting) = (Vec::new(), vec![id]);
     while let Some(id) = waiting.pop() {
         waiting.extend(state.config.children_of(id));
-        let Some(found) = state.config.namespaces.get(&id) else { continue };
+        let Some(namespace) = state.config.namespaces.get(&id) else { continue };
         for (client, heartbeat) in fleet.reports.get(&id).into_iter().flatten() {
             let (wanted, _) = state.config.seen(id, Reader::Client(client.as_str())).release();
             let row = ClientRow {
                 client: client.clone(),
-                namespace: found.path.clone(),
+                namespace: namespace.path.clone(),
                 release: heartbeat.release,
                 wanted,
                 event: heartbeat.event,
                 trouble: heartbeat.trouble.clone(),
                 age_ms: now.since(heartbeat.at).as_ms(),
             };
-            rows.push((format!("{} {client}", found.path), row));
+            rows.push((format!("{} {client}", namespace.path), row));
         }
     }
     rows.sort_by(|(one, _), (other, _)| one.cmp(other));

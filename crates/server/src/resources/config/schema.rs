@@ -3,7 +3,7 @@
 
 use super::{NamespaceRef, VersionedNamespace, expected_change};
 use crate::http::{
-    Confirm, GuardedAction, Read, Result, Shown, Write,
+    ActionPreview, Confirm, GuardedAction, Read, Result, Write,
     guarded_action::{bound, proof},
     refused, submission,
 };
@@ -23,7 +23,7 @@ pub(crate) async fn show(read: Read, namespace: NamespaceRef) -> Result<SchemaAn
     let Some((owner, schema)) = config.schema(namespace.id) else {
         return Ok(SchemaAnswer { of: None, schema: Json::Null });
     };
-    let of = config.namespaces.get(&owner).map(|found| found.path.clone());
+    let of = config.namespaces.get(&owner).map(|namespace| namespace.path.clone());
     // It was parsed when it was set.
     Ok(SchemaAnswer { of, schema: serde_json::from_str(schema.text()).unwrap_or_default() })
 }
@@ -31,7 +31,7 @@ pub(crate) async fn show(read: Read, namespace: NamespaceRef) -> Result<SchemaAn
 /// `POST …/schema`
 pub(crate) async fn set(
     write: Write<SchemaRequest>,
-    VersionedNamespace(place): VersionedNamespace,
+    VersionedNamespace(namespace_ref): VersionedNamespace,
 ) -> Result<GuardedAction> {
     let (state, schema) = (&write.state, write.body.schema);
     if exact_json::is_lost(&schema) {
@@ -43,40 +43,41 @@ pub(crate) async fn set(
     let text: Option<Arc<str>> = (schema != Json::Null).then(|| schema.to_string().into());
     let parsed = match &text {
         Some(text) => Schema::parse(text).map(Some),
-        None => Ok(inherited(state, &place.found)),
+        None => Ok(inherited(state, &namespace_ref.record)),
     };
-    let breaks = match &parsed {
-        Ok(Some(schema)) => Content::of_schema(state, place.id, schema),
+    let violations = match &parsed {
+        Ok(Some(schema)) => Content::of_schema(state, namespace_ref.id, schema),
         Ok(None) | Err(_) => Content::default(),
     };
     let explained = match parsed {
-        Ok(_) => Ok(explained(&place.found.path, &breaks)),
+        Ok(_) => Ok(explained(&namespace_ref.record.path, &violations)),
         Err(fault) => Err(submission::would_be_refused(&ConfigRefusal::from(fault).into())),
     };
     // Without a confirmation the command is decided as it is, and the refusal lists what the schema would break.
-    let confirm = if breaks.iter().next().is_none() { Confirm::Never } else { Confirm::IfAsked };
-    let (namespace, name) = (place.id, format!("namespaces set-schema {}", place.found.path));
+    let confirm = if violations.iter().next().is_none() { Confirm::Never } else { Confirm::IfRequested };
+    let (namespace, name) =
+        (namespace_ref.id, format!("namespaces set-schema {}", namespace_ref.record.path));
     let command = move |confirmed: Option<_>| {
-        let forced = confirmed.map(|confirmed| (breaks, confirmed));
+        let forced = confirmed.map(|confirmed| (violations, confirmed));
         Command::Config(ConfigCommand::SetSchema { namespace, schema: text, expect, forced })
     };
     Ok(GuardedAction::with(confirm, name, explained, command))
 }
 
 /// The schema that applies when the namespace's own is removed.
-fn inherited(state: &Decided, found: &Namespace) -> Option<Schema> {
-    let above = found.parent.filter(|_| found.schema.is_some())?;
+fn inherited(state: &Decided, namespace: &Namespace) -> Option<Schema> {
+    let above = namespace.parent.filter(|_| namespace.schema.is_some())?;
     Some(state.config.schema(above)?.1.clone())
 }
 
-fn explained(path: &NamespacePath, breaks: &Content) -> Shown {
-    let broken = breaks.iter().map(|(place, why)| format!("{place} violates it: {why}"));
-    Shown {
+fn explained(path: &NamespacePath, violations: &Content) -> ActionPreview {
+    let broken = violations.iter().map(|(location, why)| format!("{location} violates it: {why}"));
+    ActionPreview {
         will: std::iter::once(format!("{path}: the schema is enforced from now on")).chain(broken).collect(),
         touches: vec![format!("{path} and namespaces that inherit its schema; no value changes")],
         irreversible: Vec::new(),
         invariants: vec![proof("append_only", "the previous schema stays in the log: holdfast events")],
-        state: bound(breaks),
-        ..Shown::default()
+        state: bound(violations),
+        ..ActionPreview::default()
     }
 }

@@ -13,17 +13,18 @@ use std::ops::Bound;
 
 /// `GET /v1/orgs/{org}/values`
 pub(crate) async fn find(read: Read<SearchQuery>, org: OrgId) -> Result<Page<ValueRow>> {
-    found(&read.state, org, read.query)
+    search_values(&read.state, org, read.query)
 }
 
 /// A page of matches, sorted by namespace and key, with the same limits as a page of one namespace. The cursor is the
 /// last searched position, like `shop/prod db/pool`.
-fn found(state: &Decided, org: OrgId, query: SearchQuery) -> Result<Page<ValueRow>> {
+fn search_values(state: &Decided, org: OrgId, query: SearchQuery) -> Result<Page<ValueRow>> {
     let SearchQuery { cursor, limit, search, tag, at_least: _ } = query;
-    let last = cursor.as_deref().map(|cursor| place(cursor).ok_or_else(|| no_cursor(cursor))).transpose()?;
+    let last =
+        cursor.as_deref().map(|cursor| parse_cursor(cursor).ok_or_else(|| no_cursor(cursor))).transpose()?;
     let query = ValuesQuery { search, tag, ..ValuesQuery::default() };
     let (wanted, mut page) = (ValueFilter::of(&query)?, PageBuilder::up_to(limit));
-    let mut looked_at = None;
+    let mut last_scanned = None;
     let is_left = |path: &NamespacePath| last.as_ref().is_none_or(|(last, _)| path >= last);
     for ((_, path), id) in state.config.paths.iter().filter(|((of, path), _)| *of == org && is_left(path)) {
         let Some(namespace) = state.config.namespaces.get(id) else { continue };
@@ -35,16 +36,16 @@ fn found(state: &Decided, org: OrgId, query: SearchQuery) -> Result<Page<ValueRo
         let seen = state.config.seen(*id, Reader::Anonymous);
         for (key, _) in namespace.entries.range::<_, str>((after, Bound::Unbounded)) {
             if page.is_full() {
-                let next = looked_at.map(|(path, key)| format!("{path} {key}"));
+                let next = last_scanned.map(|(path, key)| format!("{path} {key}"));
                 return Ok(Page { rows: page.rows, next });
             }
-            looked_at = Some((path, key));
+            last_scanned = Some((path, key));
             page.skip();
             if let Some((from, entry)) = seen.effective(key)
                 && from == *id
                 && let Some(value) = entry.value()
             {
-                page.add(&wanted, (key, value), || row(state, from, key, entry));
+                page.add(&wanted, key, value, || row(state, from, key, entry));
             }
         }
     }
@@ -52,7 +53,7 @@ fn found(state: &Decided, org: OrgId, query: SearchQuery) -> Result<Page<ValueRo
 }
 
 /// Parses a cursor.
-fn place(cursor: &str) -> Option<(NamespacePath, ConfigKey)> {
+fn parse_cursor(cursor: &str) -> Option<(NamespacePath, ConfigKey)> {
     let (path, key) = cursor.split_once(' ')?;
     Some((path.parse().ok()?, key.parse().ok()?))
 }

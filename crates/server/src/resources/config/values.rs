@@ -27,7 +27,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     State as Decided,
-    config::{ConfigCommand, ConfigRefusal, Edit, Put, Unfit, Value, control_character},
+    config::{ConfigCommand, ConfigRefusal, Edit, InvalidValue, Put, Value, control_character},
     state::{Entry, Layer, Reader, Seen},
 };
 use holdfast_formats::{Format, without_line_end};
@@ -48,23 +48,23 @@ enum Form {
 }
 
 const FORMS: [Representation<Form>; 5] = [
-    Representation { form: Form::Rows, word: "rows", media: &["application/json"] },
+    Representation { form: Form::Rows, name: "rows", media: &["application/json"] },
     Representation {
         form: Form::Document(Format::Json),
-        word: "json",
+        name: "json",
         media: &["application/vnd.holdfast.document+json"],
     },
     Representation {
         form: Form::Document(Format::Yaml),
-        word: "yaml",
+        name: "yaml",
         media: &["application/yaml", "application/x-yaml", "text/yaml", "text/x-yaml"],
     },
     Representation {
         form: Form::Document(Format::Toml),
-        word: "toml",
+        name: "toml",
         media: &["application/toml", "text/x-toml"],
     },
-    Representation { form: Form::Document(Format::Env), word: "dotenv", media: &["text/plain"] },
+    Representation { form: Form::Document(Format::Env), name: "dotenv", media: &["text/plain"] },
 ];
 
 /// `GET …/values`
@@ -168,42 +168,45 @@ fn is_in(text: &str, key: &ConfigKey, value: &Value) -> bool {
 }
 
 /// Cost of skipping a key without a value, in searched bytes.
-const PASSED: u64 = 64;
+const SKIPPED_KEY_COST_BYTES: u64 = 64;
 
 /// The rows of a page and the cost of finding them.
 pub(crate) struct PageBuilder {
     limit: usize,
     pub(crate) rows: Vec<ValueRow>,
-    taken: u64,
-    looked: u64,
+    row_bytes: u64,
+    scanned_bytes: u64,
 }
 
 impl PageBuilder {
     pub(crate) fn up_to(limit: Option<usize>) -> Self {
         let limit = limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
-        Self { limit, rows: Vec::new(), taken: 0, looked: 0 }
+        Self { limit, rows: Vec::new(), row_bytes: 0, scanned_bytes: 0 }
     }
 
     /// Whether the page ends here: it is full, or enough was searched.
     pub(crate) fn is_full(&self) -> bool {
-        self.rows.len() >= self.limit || self.taken >= CONFIG_PAGE_BYTES || self.looked >= CONFIG_SEARCH_BYTES
+        self.rows.len() >= self.limit
+            || self.row_bytes >= CONFIG_PAGE_BYTES
+            || self.scanned_bytes >= CONFIG_SEARCH_BYTES
     }
 
     /// Counts a key, with or without a value.
     pub(crate) fn skip(&mut self) {
-        self.looked += PASSED;
+        self.scanned_bytes += SKIPPED_KEY_COST_BYTES;
     }
 
     /// Counts a value, and adds its row if it matches.
     pub(crate) fn add(
         &mut self,
         wanted: &ValueFilter<'_>,
-        (key, value): (&ConfigKey, &Value),
+        key: &ConfigKey,
+        value: &Value,
         row: impl FnOnce() -> Option<ValueRow>,
     ) {
-        self.looked += value.size() + key.as_str().len() as u64;
+        self.scanned_bytes += value.size() + key.as_str().len() as u64;
         if wanted.matches(key, value) {
-            self.taken += value.size();
+            self.row_bytes += value.size();
             self.rows.extend(row());
         }
     }
@@ -213,29 +216,29 @@ impl PageBuilder {
 fn page(state: &Decided, seen: &Seen<'_>, query: &ValuesQuery) -> Result<Page<ValueRow>> {
     let filter = ValueFilter::of(query)?;
     let mut page = PageBuilder::up_to(query.limit);
-    let (mut last, mut goes_on) = (None, false);
-    seen.effective_after((filter.prefix, filter.after.as_ref()), |key, from, entry| {
+    let (mut last, mut has_more) = (None, false);
+    seen.effective_after(filter.prefix, filter.after.as_ref(), |key, from, entry| {
         if page.is_full() {
-            goes_on = true;
+            has_more = true;
             return false;
         }
         last = Some(key);
         let Some(value) = entry.value() else { return true };
-        page.add(&filter, (key, value), || {
+        page.add(&filter, key, value, || {
             let shadows = seen.shadowed(key).and_then(|id| state.config.namespaces.get(&id));
             let shadows = shadows.map(|hidden| hidden.path.clone());
             row(state, from, key, entry).map(|row| ValueRow { shadows, ..row })
         });
         true
     });
-    Ok(Page { rows: page.rows, next: last.filter(|_| goes_on).map(ToString::to_string) })
+    Ok(Page { rows: page.rows, next: last.filter(|_| has_more).map(ToString::to_string) })
 }
 
 /// All matching values as one document.
 fn document(seen: &Seen<'_>, query: &ValuesQuery, format: Format) -> Result<String> {
     let filter = ValueFilter::of(query)?;
     let (mut values, mut bytes) = (Vec::new(), 0);
-    seen.effective_after((filter.prefix, None), |key, _, entry| {
+    seen.effective_after(filter.prefix, None, |key, _, entry| {
         if let Some(value) = entry.value().filter(|value| filter.matches(key, value)) {
             bytes += value.size();
             values.push((key, value.as_ref()));
@@ -284,9 +287,9 @@ pub(crate) async fn show(
     let state = read::fresh(&http, at_least).await?;
     let namespace_ref = find_namespace(&state, org, &namespace)?;
     let key = key(&name)?;
-    let gone = || missing(format_args!("key {key} of {namespace}"));
+    let not_found = || missing(format_args!("key {key} of {namespace}"));
     let old = if is_past {
-        Some(releases::value(&http, namespace_ref.id, &key, &query).await?.ok_or_else(gone)?)
+        Some(releases::value(&http, namespace_ref.id, &key, &query).await?.ok_or_else(not_found)?)
     } else {
         None
     };
@@ -296,14 +299,14 @@ pub(crate) async fn show(
             let seen = state
                 .config
                 .seen(namespace_ref.id, Reader::from(query.client.as_ref().map(ClientId::as_str)));
-            let (from, entry) = seen.effective(&key).ok_or_else(gone)?;
-            (&state.config.namespaces.get(&from).ok_or_else(gone)?.path, entry)
+            let (from, entry) = seen.effective(&key).ok_or_else(not_found)?;
+            (&state.config.namespaces.get(&from).ok_or_else(not_found)?.path, entry)
         }
     };
-    let value = entry.value().ok_or_else(gone)?;
+    let value = entry.value().ok_or_else(not_found)?;
     let offers = [
-        Representation { form: ValueForm::Row, word: "row", media: &["application/json"] },
-        Representation { form: ValueForm::Raw, word: "raw", media: media(value.kind) },
+        Representation { form: ValueForm::Row, name: "row", media: &["application/json"] },
+        Representation { form: ValueForm::Raw, name: "raw", media: media(value.kind) },
     ];
     let (form, media) = negotiate(&offers, query.format.as_deref(), &headers)?;
     let tag = entry.event.to_string();
@@ -317,7 +320,7 @@ pub(crate) async fn show(
         }
         ValueForm::Raw => Ok(with_etag(&tag, plain(state.head, media, value.bytes.as_bytes().to_vec()))),
         ValueForm::Row => {
-            let row = row_of(from, &key, entry).ok_or_else(gone)?;
+            let row = row_of(from, &key, entry).ok_or_else(not_found)?;
             Ok(with_etag(&tag, Versioned::new(state.head, row)))
         }
     }
@@ -338,7 +341,7 @@ pub(crate) fn convert_edits(
     edits: Vec<EditBody>,
 ) -> Result<Vec<Edit>> {
     unconditional(precondition, "use `expect` to give the required version of each key")?;
-    from_api::edits((state, namespace), None, edits).map_err(|(key, why)| invalid_value(key, why))
+    from_api::edits(state, namespace, None, edits).map_err(|(key, why)| invalid_value(key, why))
 }
 
 /// Adds conditions on other keys.
@@ -355,10 +358,10 @@ pub(crate) fn with_conditions(
 }
 
 /// The error for a value that does not match its type.
-pub(crate) fn invalid_value(key: ConfigKey, why: Unfit) -> ApiError {
-    let namespace_ref = format!("edits.{key}");
-    let detail = ConfigRefusal::Unfit { key, why }.to_string();
-    Problem::new(Code::InvalidValue, detail).with_path(namespace_ref).into()
+pub(crate) fn invalid_value(key: ConfigKey, why: InvalidValue) -> ApiError {
+    let path = format!("edits.{key}");
+    let detail = ConfigRefusal::InvalidValue { key, why }.to_string();
+    Problem::new(Code::InvalidValue, detail).with_path(path).into()
 }
 
 /// `PUT …/values/{key}`
@@ -372,14 +375,14 @@ pub(crate) async fn put(
     write::once(&http, &caller, &request, async |submission| {
         let state = http.core.state();
         let (namespace_ref, key) = (NamespaceRef::find(&state, &caller, &path)?, key(&path["key"])?);
-        let entry = namespace_ref.found.entries.get(&key);
+        let entry = namespace_ref.record.entries.get(&key);
         let before = entry.and_then(Entry::value).map(Arc::as_ref);
         let was_secret = state.config.is_secret(namespace_ref.id, &key);
         let value = if request.is_raw() {
             let is_bytes = query.kind == Some(ValueKind::Binary) || is_bytes(&request);
             let body = if is_bytes { &request.body } else { without_line_end(&request.body) };
             from_api::kind(query.kind, was_secret, || guess_kind(is_bytes, body))
-                .and_then(|kind| from_api::of_bytes((kind, body), (None, None), before))
+                .and_then(|kind| from_api::of_bytes(kind, body, None, None, before))
         } else {
             from_api::value(&request.json::<ValueBody>()?, before, was_secret)
         };

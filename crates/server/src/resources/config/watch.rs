@@ -44,7 +44,7 @@ pub(crate) async fn watch(
     headers: HeaderMap,
 ) -> Result<Response> {
     let org = caller.org(&http.core.state(), &org)?;
-    answer((http, caller, stopping), (org, path), query, headers).await
+    serve(http, caller, stopping, WatchRequest { org, path, query, headers }).await
 }
 
 /// `GET /v1/node/config/{org}/{namespace}`: for a node while its plan contains the namespace.
@@ -56,16 +56,17 @@ pub(crate) async fn of_node(
     Query(query): Query<WatchQuery>,
     headers: HeaderMap,
 ) -> Result<Response> {
-    let (org, client) = as_client(&http.core.state(), &caller, (&org, &path))?;
+    let (org, client) = as_client(&http.core.state(), &caller, &org, &path)?;
     let query = WatchQuery { client: Some(client), ..query };
-    answer((http, caller, stopping), (org, path), query, headers).await
+    serve(http, caller, stopping, WatchRequest { org, path, query, headers }).await
 }
 
 /// The org of a namespace in a node's plan, and the node's client name.
 pub(crate) fn as_client(
     state: &Decided,
     caller: &Caller,
-    (org, path): (&Name, &NamespacePath),
+    org: &Name,
+    path: &NamespacePath,
 ) -> Result<(OrgId, ClientId)> {
     let node = caller.node()?;
     // Unknown and unused namespaces get the same error.
@@ -75,12 +76,16 @@ pub(crate) fn as_client(
     named.zip(client).ok_or_else(|| not_named(path))
 }
 
-async fn answer(
-    (http, caller, stopping): (Http, Caller, Stopping),
-    (org, path): (OrgId, NamespacePath),
+/// The namespace to watch, with the query and headers of the request.
+struct WatchRequest {
+    org: OrgId,
+    path: NamespacePath,
     query: WatchQuery,
     headers: HeaderMap,
-) -> Result<Response> {
+}
+
+async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchRequest) -> Result<Response> {
+    let WatchRequest { org, path, query, headers } = request;
     let last = last(&headers, &query)?;
     // The requested event must be in the state, and the state's events in the view.
     let position = start_position(&http, last).await?;
@@ -97,11 +102,12 @@ async fn answer(
     let position = match position {
         // The namespace was deleted and created again since.
         Position::After(event) if created.is_none_or(|created| created > event) => Position::Start,
-        place => place,
+        other => other,
     };
     let permit = http.watches.take()?;
     let watch = http.change_feed.watch(
-        (namespace, query.prefix.unwrap_or_default()),
+        namespace,
+        query.prefix.unwrap_or_default(),
         query.client.map(|client| client.to_string()),
         position,
     );
@@ -210,8 +216,8 @@ impl Reader {
     /// changed, and with each ping.
     async fn next(&mut self) -> std::result::Result<Option<Message>, FeedEnded> {
         let Some(message) = self.watch.next().await? else { return Ok(None) };
-        let judged = self.http.change_feed.permissions_version();
-        let changed = std::mem::replace(&mut self.permissions_version, judged) != judged;
+        let version = self.http.change_feed.permissions_version();
+        let changed = std::mem::replace(&mut self.permissions_version, version) != version;
         let again = changed || self.caller.session.is_some() || self.of_node.is_some();
         if !again || self.is_permitted() { Ok(Some(message)) } else { Err(FeedEnded) }
     }
@@ -232,7 +238,7 @@ impl Reader {
     }
 
     /// Whether this member is connected to the leader.
-    fn hears(&self) -> bool {
+    fn has_leader_contact(&self) -> bool {
         forwarding::cut_off(&self.http).is_none()
     }
 
@@ -248,13 +254,13 @@ impl Reader {
                 return Ok(Some(message));
             }
             let now = Instant::now();
-            if !wait || now >= until || stopping.is_stopped() || !self.hears() {
+            if !wait || now >= until || stopping.is_stopped() || !self.has_leader_contact() {
                 return Ok(None);
             }
-            let pulse = now + Duration::from(limits::STREAM_PING);
+            let next_ping = now + Duration::from(limits::STREAM_PING);
             tokio::select! {
                 () = self.watch.changed() => {}
-                () = tokio::time::sleep_until(until.min(pulse)) => {}
+                () = tokio::time::sleep_until(until.min(next_ping)) => {}
                 () = stopping.stopped() => {}
             }
         }
@@ -265,7 +271,7 @@ impl Reader {
 struct EventStream {
     reader: Reader,
     /// Starts with the stream, so that not all pings happen at once.
-    pulse: Interval,
+    next_ping: Interval,
 }
 
 fn follow(
@@ -273,14 +279,14 @@ fn follow(
     stopping: Stopping,
 ) -> impl Stream<Item = std::result::Result<Bytes, Infallible>> + Send + 'static {
     let every = Duration::from(limits::STREAM_PING);
-    let mut pulse = tokio::time::interval_at(Instant::now() + every, every);
-    pulse.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let news = stream::unfold(Some(EventStream { reader, pulse }), |following| async move {
+    let mut next_ping = tokio::time::interval_at(Instant::now() + every, every);
+    next_ping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let messages = stream::unfold(Some(EventStream { reader, next_ping }), |following| async move {
         let mut following = following?;
-        let (bytes, goes_on) = following.next().await?;
-        Some((Ok(bytes), goes_on.then_some(following)))
+        let (bytes, has_more) = following.next().await?;
+        Some((Ok(bytes), has_more.then_some(following)))
     });
-    news.take_until(Box::pin(async move { stopping.stopped().await }))
+    messages.take_until(Box::pin(async move { stopping.stopped().await }))
 }
 
 impl EventStream {
@@ -288,13 +294,14 @@ impl EventStream {
     async fn next(&mut self) -> Option<(Bytes, bool)> {
         loop {
             if let Some(message) = self.reader.next().await.ok()? {
-                return Some((message.bytes, !matches!(message.place, Position::End(_))));
+                return Some((message.bytes, !matches!(message.position, Position::End(_))));
             }
             tokio::select! {
                 biased;
                 () = self.reader.watch.changed() => {}
-                _ = self.pulse.tick() => {
-                    return (self.reader.is_permitted() && self.reader.hears()).then(|| (streams::ping(), true));
+                _ = self.next_ping.tick() => {
+                    let is_open = self.reader.is_permitted() && self.reader.has_leader_contact();
+                    return is_open.then(|| (streams::ping(), true));
                 }
             }
         }
@@ -304,15 +311,15 @@ impl EventStream {
 /// Writes a page while reading it, because a namespace may exceed the memory for one response.
 fn page(reader: Reader, first: Option<Message>) -> Response {
     let begun = Page { reader, last: None, count: 0 };
-    let pieces = stream::unfold((Some(begun), first), |(page, next)| async move {
+    let chunks = stream::unfold((Some(begun), first), |(page, next)| async move {
         let mut page = page?;
         let Some(message) = next else {
             let end = page.end();
             return Some((Ok(end), (None, None)));
         };
-        let piece = page.piece(&message);
+        let chunk = page.chunk(&message);
         match page.follows().await {
-            Ok(next) => Some((Ok(piece), (Some(page), next))),
+            Ok(next) => Some((Ok(chunk), (Some(page), next))),
             // The response is cut off, so that clients notice it is incomplete.
             Err(FeedEnded) => {
                 Some((Err(std::io::Error::other("further changes cannot be read")), (None, None)))
@@ -322,7 +329,7 @@ fn page(reader: Reader, first: Option<Message>) -> Response {
     let mut headers = HeaderMap::new();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    (headers, Body::from_stream(pieces)).into_response()
+    (headers, Body::from_stream(chunks)).into_response()
 }
 
 struct Page {
@@ -332,10 +339,10 @@ struct Page {
 }
 
 impl Page {
-    fn piece(&mut self, message: &Message) -> Bytes {
+    fn chunk(&mut self, message: &Message) -> Bytes {
         let before = if self.count == 0 { "{\"news\":[" } else { "," };
         self.count += 1;
-        self.last = Some(message.place.clone());
+        self.last = Some(message.position.clone());
         [before.as_bytes(), &message.json()].concat().into()
     }
 

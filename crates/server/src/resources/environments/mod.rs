@@ -25,20 +25,20 @@ pub(crate) struct EnvironmentRef {
     pub(crate) org: OrgId,
     pub(crate) app: Name,
     pub(crate) id: EnvId,
-    pub(crate) found: Arc<Environment>,
+    pub(crate) record: Arc<Environment>,
 }
 
 impl FromPath for EnvironmentRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
         let (app, text) = (AppRef::find(state, caller, path)?, &path["env"]);
         let id = text.parse::<Name>().ok().and_then(|name| state.env_names.get(&(app.id, name)).copied());
-        let found = id.and_then(|id| Some((id, state.envs.get(&id)?.clone())));
-        let (id, found) = found.ok_or_else(|| missing(format_args!("environment {}/{text}", app.name)))?;
-        Ok(Self { org: app.org, app: app.name, id, found })
+        let record = id.and_then(|id| Some((id, state.envs.get(&id)?.clone())));
+        let (id, record) = record.ok_or_else(|| missing(format_args!("environment {}/{text}", app.name)))?;
+        Ok(Self { org: app.org, app: app.name, id, record })
     }
 
     fn version(&self) -> Option<EventId> {
-        Some(self.found.changed)
+        Some(self.record.changed)
     }
 }
 
@@ -89,7 +89,7 @@ pub(crate) async fn restart(write: Write<RestartRequest>, env: EnvironmentRef) -
 
 /// All processes of an environment restart together, so one can be named only if there is no other.
 fn check_only_process(state: &State, env: &EnvironmentRef, process: &Name) -> Result<()> {
-    let release = diff::target(state, &env.found);
+    let release = diff::target(state, &env.record);
     let known: Vec<&Name> = release.iter().flat_map(|release| release.manifest.processes.keys()).collect();
     match known.as_slice() {
         [only] if *only == process => Ok(()),
@@ -117,8 +117,8 @@ fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId>
         Some(**id) == by_id
             || state.releases.get(*id).is_some_and(|release| Some(release.number) == by_number)
     };
-    env.found.releases.iter().find(is_named).copied().ok_or_else(|| {
-        missing(format_args!("release {text} of {}/{}", env.app, env.found.name))
+    env.record.releases.iter().find(is_named).copied().ok_or_else(|| {
+        missing(format_args!("release {text} of {}/{}", env.app, env.record.name))
             .with_hint("holdfast releases")
     })
 }
@@ -126,7 +126,7 @@ fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId>
 /// `POST …/deploy`
 pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> Result<Command> {
     let DeployRequest { image } = write.body;
-    let pinned = image_resolver::resolve(&write.http, &write.caller, (env.org, &image), None).await?;
+    let pinned = image_resolver::resolve(&write.http, &write.caller, env.org, &image, None).await?;
     // The environment may have changed while the registry was asked.
     let state = write.http.core.state();
     let env = EnvironmentRef::find(&state, &write.caller, &write.path)?;
@@ -135,12 +135,12 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
 
 /// The current manifest with another image. The current scale is kept.
 fn with_image(state: &State, env: &EnvironmentRef, image: String) -> Result<ApplyRequest> {
-    let Some(release) = diff::target(state, &env.found) else {
-        let detail = format!("{}/{} has no release yet", env.app, env.found.name);
+    let Some(release) = diff::target(state, &env.record) else {
+        let detail = format!("{}/{} has no release yet", env.app, env.record.name);
         return Err(refused(Code::Conflict, detail).with_hint("holdfast apply"));
     };
     let mut manifest = (*release.manifest).clone();
     manifest.image.reference = image;
     apply::check(&manifest)?;
-    Ok(ApplyRequest { env: env.found.name.clone(), manifest, take_ports: Default::default(), digest: None })
+    Ok(ApplyRequest { env: env.record.name.clone(), manifest, take_ports: Default::default(), digest: None })
 }

@@ -24,17 +24,17 @@ pub(crate) fn of(snapshot: &Snapshot, env: &EnvironmentRef) -> EnvStatus {
     let Snapshot { state, observed, now, .. } = snapshot;
     let lines = differences(snapshot, env);
     let edges = edge_plan(state, &state.cluster);
-    let target = env.found.target().and_then(|id| state.deploys.get(&id)).map(|deploy| deploy.release);
+    let target = env.record.target().and_then(|id| state.deploys.get(&id)).map(|deploy| deploy.release);
     let routes = state.routes_of(env.id);
     EnvStatus {
         id: env.id,
         org: state.orgs.get(&env.org).map_or_else(|| env.app.clone(), |org| org.name.clone()),
         app: env.app.clone(),
-        env: env.found.name.clone(),
-        release: target.and_then(|id| releases::row(state, &env.found, id)),
-        deploy: env.found.latest.and_then(|id| deploys::row(snapshot, id)),
+        env: env.record.name.clone(),
+        release: target.and_then(|id| releases::row(state, &env.record, id)),
+        deploy: env.record.latest.and_then(|id| deploys::row(snapshot, id)),
         processes: processes(snapshot, env, &lines),
-        routes: routes.filter_map(|(id, route)| routes::row(state, (&edges, observed), id, route)).collect(),
+        routes: routes.filter_map(|(id, route)| routes::row(state, &edges, observed, id, route)).collect(),
         volumes: Rows { state, observed, now: *now }.of_env(env.id),
         converged: lines.iter().all(|line| line.severity == plan::Severity::Info),
         why: lines.iter().map(sentence).collect(),
@@ -63,8 +63,8 @@ fn differences(snapshot: &Snapshot, env: &EnvironmentRef) -> Vec<plan::Differenc
 
 /// What agents report about its instances, without repetitions.
 fn notes(Snapshot { state, observed, .. }: &Snapshot, env: &EnvironmentRef) -> Vec<String> {
-    let all = state.instances_of(env.id).flat_map(|(id, found)| {
-        instances::notes(observed, id, found).iter().map(|note| format!("{}: {note}", found.process))
+    let all = state.instances_of(env.id).flat_map(|(id, instance)| {
+        instances::notes(observed, id, instance).iter().map(|note| format!("{}: {note}", instance.process))
     });
     let all: BTreeSet<String> = all.collect();
     all.into_iter().take(STATUS_NOTES).collect()
@@ -84,7 +84,7 @@ fn processes(
     env: &EnvironmentRef,
     lines: &[plan::Difference],
 ) -> Vec<ProcessStatus> {
-    let (release, wanted) = (diff::target(state, &env.found), state.wanted(&env.found));
+    let (release, wanted) = (diff::target(state, &env.record), state.wanted(&env.record));
     let acknowledged = acknowledged(observed);
     let instances: Vec<(InstanceId, &Arc<Instance>)> = state.instances_of(env.id).collect();
     let mut names: BTreeSet<&Name> =
@@ -92,24 +92,26 @@ fn processes(
     names.extend(instances.iter().map(|(_, instance)| &instance.process));
     let one = |name: &Name| {
         let count = |counts: &dyn Fn(&Instance) -> bool| {
-            let of_process = instances.iter().filter(|(_, found)| found.process == *name);
-            of_process.filter(|(_, found)| counts(found)).count() as u32
+            let of_process = instances.iter().filter(|(_, instance)| instance.process == *name);
+            of_process.filter(|(_, instance)| counts(instance)).count() as u32
         };
-        let is_ready = |found: &Instance| found.state == InstanceState::Ready;
+        let is_ready = |instance: &Instance| instance.state == InstanceState::Ready;
         let is_current =
-            |found: &Instance| env.found.target().is_some_and(|target| state.is_as_of(found, target));
+            |instance: &Instance| env.record.target().is_some_and(|target| state.is_as_of(instance, target));
         let is_routed = state.is_routed(env.id, name);
         ProcessStatus {
             process: name.clone(),
             desired: wanted.get(name).copied().unwrap_or(0),
-            placed: count(&|found| found.state != InstanceState::Stopped),
+            placed: count(&|instance| instance.state != InstanceState::Stopped),
             ready: count(&is_ready),
-            current: count(&|found| is_ready(found) && is_current(found)),
-            starting: count(&|found| found.is_live() && !is_ready(found) && !is_failing(found)),
-            draining: count(&|found| found.state == InstanceState::Draining),
+            current: count(&|instance| is_ready(instance) && is_current(instance)),
+            starting: count(&|instance| instance.is_live() && !is_ready(instance) && !is_failing(instance)),
+            draining: count(&|instance| instance.state == InstanceState::Draining),
             failing: count(&is_failing),
-            routed: count(&|found| {
-                is_routed && is_ready(found) && acknowledged.is_some_and(|held| held >= found.routed)
+            routed: count(&|instance| {
+                is_routed
+                    && is_ready(instance)
+                    && acknowledged.is_some_and(|generation| generation >= instance.routed)
             }),
             why: lines.iter().find(|line| line.subject == name.as_str()).map(|line| line.why.clone()),
         }
@@ -131,8 +133,8 @@ fn acknowledged(observed: &Observed) -> Option<Generation> {
 /// Why an environment differs from its manifest.
 pub(crate) fn explanation(snapshot: &Snapshot, env: &EnvironmentRef) -> Explanation {
     let lines = differences(snapshot, env);
-    let label = format!("{}/{}", env.app, env.found.name);
-    let summary = match (lines.len(), diff::target(&snapshot.state, &env.found)) {
+    let label = format!("{}/{}", env.app, env.record.name);
+    let summary = match (lines.len(), diff::target(&snapshot.state, &env.record)) {
         (0, Some(release)) => {
             format!("{label} is as declared: release {} runs and is routed", release.number)
         }

@@ -12,8 +12,8 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     let counted = CertificateState::ALL.into_iter().filter(|state| *state != CertificateState::Unused);
     let counts = counted.map(|state| (state.as_str(), states.iter().filter(|is| **is == state).count()));
     let help = "Hosts of HTTP routes, by the state of their certificate.";
-    page.by(("certificate_hosts", "gauge", help), "state", counts);
-    let first = state.served().map(|(.., found)| found.facts().not_after).min();
+    page.by("certificate_hosts", "gauge", help, "state", counts);
+    let first = state.served().map(|(.., certificate)| certificate.facts().not_after).min();
     let left = first.map_or("+Inf".to_owned(), |end| (end.since(now).as_ms() / 1000).to_string());
     page.gauge(
         "certificate_left_seconds",

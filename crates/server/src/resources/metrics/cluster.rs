@@ -16,7 +16,7 @@ pub(crate) fn authority(http: &Shared, page: &mut Page) {
     let status = http.cluster.as_ref().map(|cluster| cluster.log().status());
     let state = status.as_ref().map_or("leader", |status| status.state);
     let roles = ROLES.map(|role| (role, u8::from(role == state)));
-    page.by(("role", "gauge", "1 for the current role of this member."), "role", roles);
+    page.by("role", "gauge", "1 for the current role of this member.", "role", roles);
     page.gauge("leads", "1 if this member is the leader.", u8::from(leads));
     page.gauge("log_epoch", "The current epoch.", head.epoch);
     page.gauge(
@@ -29,13 +29,15 @@ pub(crate) fn authority(http: &Shared, page: &mut Page) {
     let begun = http.core.metrics().leads_begun.load(Relaxed);
     page.counter("leads_begun_total", "Times this process became the leader.", begun);
     // If the leader's disk hangs, a majority still answers it, but it can read nothing new.
-    let is_heard =
-        status.as_ref().and_then(|it| it.heard).is_some_and(|heard| heard < Duration::from(MEMBER_LIST_TTL));
+    let is_heard = status
+        .as_ref()
+        .and_then(|it| it.last_contact)
+        .is_some_and(|heard| heard < Duration::from(MEMBER_LIST_TTL));
     let quorum = is_heard || http.cluster.as_ref().is_none_or(|cluster| is_current(http, cluster));
     page.gauge("quorum", "1 if a leader with a quorum was recently in contact.", u8::from(quorum));
-    let way = http.cluster.as_ref().and_then(|cluster| cluster.why_not_ready(leads));
+    let not_ready = http.cluster.as_ref().and_then(|cluster| cluster.why_not_ready(leads));
     let hangs = http.cluster.as_ref().is_some_and(|cluster| cluster.hanging_leader().is_some());
-    let writable = way.is_none() && http.core.is_open() && !http.core.is_full() && !hangs;
+    let writable = not_ready.is_none() && http.core.is_open() && !http.core.is_full() && !hangs;
     let help = "1 if this member expects writes through it to succeed.";
     page.gauge("writable", help, u8::from(writable));
 }
@@ -116,5 +118,5 @@ pub(crate) fn disk(http: &Shared, page: &mut Page) {
     }
     let sizes = http.log_sizes.of(&dir);
     let parts = PARTS.iter().copied().zip(sizes);
-    page.by(("log_bytes", "gauge", "Size of the log on disk in bytes."), "part", parts);
+    page.by("log_bytes", "gauge", "Size of the log on disk in bytes.", "part", parts);
 }

@@ -11,12 +11,12 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     page.gauge("config_rollouts_paused", "Paused rollouts.", paused);
     // Clients report to the leader, which also sends webhooks.
     if http.core.leads() {
-        let (clients, unwell) = http.core.heartbeats().clients().with_recent(now, |fleet| {
+        let (clients, unhealthy) = http.core.heartbeats().clients().with_recent(now, |fleet| {
             let heartbeat = || fleet.reports.values().flat_map(|clients| clients.values());
             (heartbeat().count(), heartbeat().filter(|heartbeat| heartbeat.trouble.is_some()).count())
         });
         page.gauge("config_clients", "Recently active configuration clients.", clients);
-        page.gauge("config_clients_unwell", "Recently active clients that report an error.", unwell);
+        page.gauge("config_clients_unwell", "Recently active clients that report an error.", unhealthy);
     }
     let webhooks = &state.webhooks.all;
     let suspended = webhooks.values().filter(|webhook| webhook.suspended.is_some()).count();
@@ -25,6 +25,6 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     page.gauge("webhook_events_waiting", "Events waiting for webhook delivery.", waiting);
     let given_up: usize = webhooks.values().map(|webhook| webhook.given_up.len()).sum();
     page.gauge("webhook_events_given_up", "Events whose webhook delivery was abandoned.", given_up);
-    let sent = ("webhook_sent_total", "counter", "Webhook delivery attempts.");
-    page.by(sent, "outcome", http.webhooks.counts());
+    let help = "Webhook delivery attempts.";
+    page.by("webhook_sent_total", "counter", help, "outcome", http.webhooks.counts());
 }

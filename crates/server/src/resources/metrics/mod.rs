@@ -64,10 +64,10 @@ fn log_figures(http: &Shared, page: &mut Page) {
     page.histogram("log_sync_seconds", help, &figures.sync);
     let help = "Batches that the log did not confirm.";
     page.counter("log_append_failures_total", help, figures.append_failures());
-    let endings = Outcome::ALL.map(|(ending, word)| (word, figures.commands(ending)));
-    page.by(("commands_total", "counter", "Completed commands, by outcome."), "outcome", endings);
+    let outcomes = Outcome::ALL.map(|(ending, word)| (word, figures.commands(ending)));
+    page.by("commands_total", "counter", "Completed commands, by outcome.", "outcome", outcomes);
     let help = "Commands that a rule refused, by problem code.";
-    page.by(("commands_refused_total", "counter", help), "code", figures.refusals());
+    page.by("commands_refused_total", "counter", help, "code", figures.refusals());
     page.gauge("command_queue", "Commands in the queue.", http.core.queued());
     page.gauge("command_queue_limit", "Capacity of the command queue.", COMMAND_QUEUE);
     page.gauge("requests_remembered", "Request outcomes kept for deduplication.", state.requests.len());
@@ -87,11 +87,11 @@ fn view_figures(http: &Shared, page: &mut Page) {
         view::NAMES.iter().map(figures).collect()
     });
     let checkpoints = views.iter().map(|(name, at, _)| (name, at));
-    page.by(("view_checkpoint_event", "gauge", "The last event in a view."), "view", checkpoints);
+    page.by("view_checkpoint_event", "gauge", "The last event in a view.", "view", checkpoints);
     let behind = views.iter().map(|(name, at, _)| (name, head.saturating_sub(*at)));
-    page.by(("view_behind_events", "gauge", "Durable events that a view does not have yet."), "view", behind);
+    page.by("view_behind_events", "gauge", "Durable events that a view does not have yet.", "view", behind);
     let quarantined = views.iter().map(|(name, _, quarantined)| (name, u8::from(*quarantined)));
-    page.by(("view_quarantined", "gauge", "1 if a view is quarantined."), "view", quarantined);
+    page.by("view_quarantined", "gauge", "1 if a view is quarantined.", "view", quarantined);
 }
 
 /// From the log, so that all members report the same, also after a restart.
@@ -157,7 +157,7 @@ fn audit_figures(http: &Shared, page: &mut Page) {
     page.gauge("audit_queue_limit", "Capacity of the audit queue.", AUDIT_QUEUE);
     let count = |kind: &str| figures.written.get(kind).copied().unwrap_or_default();
     let lines = holdfast_api::AuditType::ALL.map(|kind| (kind.as_str(), count(kind.as_str())));
-    page.by(("audit_lines_total", "counter", "Lines written since the start, by type."), "type", lines);
+    page.by("audit_lines_total", "counter", "Lines written since the start, by type.", "type", lines);
     page.counter(
         "audit_counted_total",
         "Attempts only counted, not recorded, during floods.",
@@ -169,22 +169,22 @@ fn audit_figures(http: &Shared, page: &mut Page) {
 fn http_figures(http: &Shared, page: &mut Page) {
     let (people, nodes) = (&http.streams, &http.node_streams);
     page.gauge("streams", "Open user streams and long polls.", people.taken());
-    page.gauge("streams_limit", "Maximum user streams and long polls.", people.most());
+    page.gauge("streams_limit", "Maximum user streams and long polls.", people.limit());
     page.gauge("node_streams", "Open node streams and long polls.", nodes.taken());
-    page.gauge("node_streams_limit", "Maximum node streams and long polls.", nodes.most());
-    let (watches, news) = (&http.watches, &http.change_feed);
+    page.gauge("node_streams_limit", "Maximum node streams and long polls.", nodes.limit());
+    let (watches, feed) = (&http.watches, &http.change_feed);
     page.gauge("config_watches", "Open configuration watches.", watches.taken());
-    page.gauge("config_watches_limit", "Maximum configuration watches.", watches.most());
-    page.counter("config_news_total", "Configuration updates sent to watches.", news.sent());
+    page.gauge("config_watches_limit", "Maximum configuration watches.", watches.limit());
+    page.counter("config_news_total", "Configuration updates sent to watches.", feed.sent());
     let help = "Times a lagging watch caught up from the log.";
-    page.counter("config_catch_ups_total", help, news.log_reads());
+    page.counter("config_catch_ups_total", help, feed.log_reads());
     page.gauge("sessions", "Sessions open on this server.", http.sessions.count());
-    page.by(("logins_total", "counter", "Logins, by outcome."), "outcome", http.logins.counts());
-    page.counter("requests_too_fast_total", "Rate-limited requests.", http.rate_limiter.turned_away());
+    page.by("logins_total", "counter", "Logins, by outcome.", "outcome", http.logins.counts());
+    page.counter("requests_too_fast_total", "Rate-limited requests.", http.rate_limiter.rejected());
     let help = "HTTP request duration, excluding streams.";
-    page.histogram("http_request_seconds", help, &http.figures.took);
+    page.histogram("http_request_seconds", help, &http.metrics.took);
     page.head("http_requests_total", "counter", "Responses by method, path and status.");
-    let requests = http.figures.requests.lock().clone();
+    let requests = http.metrics.requests.lock().clone();
     for ((method, path, status), count) in requests {
         page.line(
             "http_requests_total",

@@ -16,7 +16,7 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     let restarts = http.core.metrics().reconciler_restarts.load(Ordering::Relaxed);
     page.counter("reconciler_restarts_total", "Planners that hung or panicked.", restarts);
     states(http, page);
-    page.gauge("agents_attended", "Agents with an open stream.", http.log_relay.attended());
+    page.gauge("agents_attended", "Agents with an open stream.", http.log_relay.connected());
 }
 
 fn leases(http: &Shared, page: &mut Page) {
@@ -25,13 +25,13 @@ fn leases(http: &Shared, page: &mut Page) {
     for (id, node) in &state.nodes {
         let seen = observed.nodes.get(id);
         for role in &node.roles {
-            let (word, seen) = match role {
+            let (role_name, seen) = match role {
                 NodeRole::Agent => ("agent", seen.and_then(|seen| seen.agent.as_ref())),
                 NodeRole::Edge => ("edge", seen.and_then(|seen| seen.edge.as_ref())),
             };
             // A node that was never heard counts as silent since this server became leader.
             let last = seen.map_or(observed.since, |seen| seen.last.max(observed.since));
-            leases.push((now.since(last).as_ms(), *id, node.name.as_str(), word));
+            leases.push((now.since(last).as_ms(), *id, node.name.as_str(), role_name));
         }
     }
     // The longest silent ones are listed individually.
@@ -65,7 +65,7 @@ fn scheduler(http: &Shared, page: &mut Page) {
     let of_volumes = [VolumeBackupFailed, VolumeUnproven, VolumeFull, VolumeDamaged, VolumeNodeLost];
     let alerts = of_nodes.into_iter().chain(of_volumes);
     let raised = alerts.map(|alert| (alert.name(), u8::from(state.is_raised(alert))));
-    page.by(("alert_raised", "gauge", "Whether a built-in alert is raised."), "condition", raised);
+    page.by("alert_raised", "gauge", "Whether a built-in alert is raised.", "condition", raised);
     let help = "Instances that were moved off offline nodes in the last hour.";
     page.gauge("recent_moves", help, scheduler.moves(http.core.now()));
     let down = state.nodes.iter().filter(|(id, node)| {
@@ -97,13 +97,13 @@ fn states(http: &Shared, page: &mut Page) {
         }
     }
     let instances = counted(INSTANCES, state.instances.values().map(|instance| instance.state));
-    page.by(("instances", "gauge", "Instances, by state."), "state", instances);
+    page.by("instances", "gauge", "Instances, by state.", "state", instances);
     let deploys = counted(DEPLOYS, state.deploys.values().map(|deploy| deploy.state));
     let help = "Deploys of this log, by state.";
-    page.by(("deploys", "gauge", help), "state", deploys);
+    page.by("deploys", "gauge", help, "state", deploys);
     let now = http.core.now();
-    let under_way = state.deploys.values().filter(|deploy| deploy.state.is_active());
-    let overdue = under_way.map(|deploy| now.since(deploy.deadline).as_ms()).max().unwrap_or(0);
+    let active = state.deploys.values().filter(|deploy| deploy.state.is_active());
+    let overdue = active.map(|deploy| now.since(deploy.deadline).as_ms()).max().unwrap_or(0);
     let help = "How far the most overdue running deploy is past its deadline; 0 if none is.";
     page.gauge("deploy_overdue_seconds", help, overdue as f64 / 1000.0);
 }

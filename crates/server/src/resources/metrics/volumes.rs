@@ -23,7 +23,7 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     let counts =
         [Creating, Restoring, Failed, Attached, InUse, Detached, Damaged, NodeLost, Fenced, Deleting]
             .map(|at| (at.as_str().replace(' ', "_"), states.iter().filter(|is| **is == at).count()));
-    page.by(("volumes", "gauge", "Volumes, by their state."), "state", counts);
+    page.by("volumes", "gauge", "Volumes, by their state.", "state", counts);
 
     let mut current: Vec<_> = state.volumes.all.iter().filter(|(_, volume)| volume.is_current()).collect();
     // Those with alerts are listed first.
@@ -34,15 +34,15 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     let rows = Rows { state: &state, observed: &observed, now };
     let usage = || current.iter().filter_map(|(id, volume)| Some((id, rows.usage(**id, volume)?)));
     let used = usage().map(|(id, usage)| (id, usage.used.bytes()));
-    page.by(("volume_used_bytes", "gauge", "Space used by the files of a volume."), "volume", used);
+    page.by("volume_used_bytes", "gauge", "Space used by the files of a volume.", "volume", used);
     let free = usage().map(|(id, usage)| (id, usage.free.bytes()));
-    page.by(("volume_free_bytes", "gauge", "Free space of a volume."), "volume", free);
+    page.by("volume_free_bytes", "gauge", "Free space of a volume.", "volume", free);
     let ages = current.iter().map(|(id, volume)| {
         let age = volume.last_proven().map(|backup| now.since(backup.at).as_ms() / 1000);
         (id, age.map_or("+Inf".to_owned(), |age| age.to_string()))
     });
     let help = "The age of the last proven backup of a volume; +Inf if it has none.";
-    page.by(("volume_proven_age_seconds", "gauge", help), "volume", ages);
+    page.by("volume_proven_age_seconds", "gauge", help, "volume", ages);
 
     let rooms = observed.nodes.iter().filter_map(|(id, seen)| {
         Some((
@@ -51,5 +51,5 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
         ))
     });
     let help = "Space available for new volumes on a node.";
-    page.by(("volume_room_bytes", "gauge", help), "node", rooms.take(METRICS_NODES));
+    page.by("volume_room_bytes", "gauge", help, "node", rooms.take(METRICS_NODES));
 }

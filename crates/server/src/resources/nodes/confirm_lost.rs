@@ -1,7 +1,7 @@
 //! Confirms that an offline node is switched off, which the control plane cannot know by itself.
 
 use crate::{
-    http::{GuardedAction, Result, Shown, Write, bound, missing, refused},
+    http::{ActionPreview, GuardedAction, Result, Write, bound, missing, refused},
     resources::ADOPT_LISTED_NAMES_MAX,
     resources::{instances, volumes::warnings},
 };
@@ -22,28 +22,29 @@ pub(crate) async fn confirm(write: Write<ActRequest>, node: NodeId) -> Result<Gu
     Ok(GuardedAction::new(name, explained, command))
 }
 
-fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<Shown> {
+fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<ActionPreview> {
     let name = &node.name;
     if node.health != NodeHealth::Offline {
         let detail = format!("node {name} is not offline: its lease has not expired");
         return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes drain {name}")));
     }
     let movable = || state.instances_on(id).filter(|(id, _)| state.volumes.of_instance(*id).next().is_none());
-    let held = || movable().map(|(_, found)| found).filter(|found| found.holds_memory());
-    let unique = held().filter(|found| state.is_unique(found)).take(ADOPT_LISTED_NAMES_MAX).map(|found| {
-        let label = state.env_label(found.env);
-        format!(
-            "{label}/{} is unique and starts elsewhere: if {name} still runs, it runs twice",
-            found.process
-        )
-    });
-    let live = held().filter(|found| found.is_live()).count();
+    let running = || movable().map(|(_, instance)| instance).filter(|instance| instance.holds_memory());
+    let unique =
+        running().filter(|instance| state.is_unique(instance)).take(ADOPT_LISTED_NAMES_MAX).map(|instance| {
+            let label = state.env_label(instance.env);
+            format!(
+                "{label}/{} is unique and starts elsewhere: if {name} still runs, it runs twice",
+                instance.process
+            )
+        });
+    let live = running().filter(|instance| instance.is_live()).count();
     let mut will = vec![
         format!("its {live} instances are replaced where there is room, even if many nodes are silent"),
         format!("if {name} returns, it stops the replaced instances and takes new ones"),
     ];
     will.extend(warnings::staying_on(state, id));
-    Ok(Shown {
+    Ok(ActionPreview {
         will,
         touches: vec![format!("{name} ({id})")],
         irreversible: unique.collect(),
@@ -53,6 +54,6 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         }],
         facts: instances::facts(state, state.instances_on(id)),
         state: bound(content),
-        ..Shown::default()
+        ..ActionPreview::default()
     })
 }

@@ -28,14 +28,14 @@ pub(crate) struct Apart {
 pub(crate) fn known(core: &Core) -> Apart {
     let (state, identity) = (core.state(), core.cluster_id());
     let observations = core.heartbeats();
-    let (strays, observed) =
+    let (foreign_plans, observed) =
         (observations.foreign_plans(LogRef { state: &state, identity: &identity }), observations.snapshot());
     let mut silent = BTreeSet::new();
-    for (node, role) in strays.keys() {
+    for (node, role) in foreign_plans.keys() {
         let is_silent = agent(&observed, *node).is_none();
         silent.extend((*role == NodeRole::Agent && is_silent).then_some(*node));
     }
-    let rows = rows(&state, &identity, &observed, &strays);
+    let rows = rows(&state, &identity, &observed, &foreign_plans);
     let heard = |id: &NodeId, role: &NodeRole| observations.has_reported(*id, *role);
     let unheard = state.nodes.iter().filter(|(id, node)| !node.roles.iter().all(|role| heard(id, role)));
     let unheard = unheard.map(|(_, node)| node.name.to_string()).collect();
@@ -57,9 +57,9 @@ fn rows(
     state: &State,
     identity: &str,
     observed: &Observed,
-    strays: &BTreeMap<(NodeId, NodeRole), ForeignPlan>,
+    foreign_plans: &BTreeMap<(NodeId, NodeRole), ForeignPlan>,
 ) -> Vec<ApartRow> {
-    let row = |((node, role), stray): (&(NodeId, NodeRole), &ForeignPlan)| {
+    let row = |((node, role), foreign): (&(NodeId, NodeRole), &ForeignPlan)| {
         let found = state.nodes.get(node)?;
         let generation = match role {
             NodeRole::Agent => state.plan_generation(*node)?,
@@ -69,9 +69,9 @@ fn rows(
             node: *node,
             name: found.name.clone(),
             role: *role,
-            holds: stray.held.clone(),
+            holds: foreign.held.clone(),
             here: node_plans::name(state, identity, generation),
-            why: stray.to_string(),
+            why: foreign.to_string(),
             stops: Vec::new(),
             starts: Vec::new(),
             keeps: Vec::new(),
@@ -86,5 +86,5 @@ fn rows(
         }
         Some(row)
     };
-    strays.iter().filter_map(row).collect()
+    foreign_plans.iter().filter_map(row).collect()
 }

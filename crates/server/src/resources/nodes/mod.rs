@@ -99,7 +99,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
     // In a large cluster the next renewal is due only after half of the lease.
     let overdue = observed.lease().as_ms() / 2 + limits::LEASE_BATCH_INTERVAL.as_ms();
     let silent = last_seen.is_some_and(|last| now.since(last).as_ms() >= overdue);
-    let word = match (node.health, node.state) {
+    let state_name = match (node.health, node.state) {
         (NodeHealth::Offline, _) => "offline",
         (NodeHealth::Reachable, _) if silent => "suspected",
         (_, NodeState::Enrolled) => "enrolled",
@@ -112,7 +112,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
     NodeRow {
         id,
         name: node.name.clone(),
-        state: word.to_owned(),
+        state: state_name.to_owned(),
         roles: node.roles.iter().copied().collect(),
         capacity: node.capacity,
         labels: node.labels.clone(),
@@ -213,15 +213,15 @@ pub(crate) async fn enrol(State(http): State<Http>, request: RawRequest) -> Resu
     }
     let _late = http.core.wait_for(executed.event).await;
     let state = http.core.state();
-    let made = executed.done.node.and_then(|id| Some((id, state.nodes.get(&id)?)));
-    let Some((node, made)) = made else {
+    let created = executed.done.node.and_then(|id| Some((id, state.nodes.get(&id)?)));
+    let Some((node, created)) = created else {
         return Err(refused(Code::Internal, "the node was enrolled and is not in the state"));
     };
     let enrolled = Enrolled {
         node,
         credential: credential.reveal().to_owned(),
         cluster: http.core.cluster_id(),
-        prefix: made.prefix,
+        prefix: created.prefix,
     };
     Ok(Versioned::new(executed.event, enrolled))
 }
@@ -260,22 +260,24 @@ fn join_token(http: &Http, request: &RawRequest, secret: &str) -> Result<TokenId
     let fits = |id: &TokenId| {
         state.tokens.get(id).is_some_and(|token| token.role == Role::Join && token.hash == hash)
     };
-    found.filter(fits).ok_or_else(|| no_entry("the join token was used already, or is not of this cluster"))
+    found
+        .filter(fits)
+        .ok_or_else(|| unauthenticated("the join token was used already, or is not of this cluster"))
 }
 
 fn alive(http: &Http, join: TokenId) -> Result<()> {
     let (state, now) = (http.core.state(), http.core.now());
     match state.tokens.get(&join) {
         Some(token) if token.lives(now) => Ok(()),
-        Some(token) if token.dead => Err(no_entry("the join token was used or revoked")),
-        found => Err(no_entry(&format!(
+        Some(token) if token.dead => Err(unauthenticated("the join token was used or revoked")),
+        found => Err(unauthenticated(&format!(
             "the join token expired at {}, and it is {now} at the server",
             found.and_then(|token| token.expires).unwrap_or_default()
         ))),
     }
 }
 
-fn no_entry(why: &str) -> ApiError {
+fn unauthenticated(why: &str) -> ApiError {
     refused(Code::Unauthenticated, why).with_hint("ask an owner for a new one: holdfast nodes join-token")
 }
 

@@ -17,14 +17,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The error of a node whose announcement has to wait.
-const TOO_OFTEN: &str = "its key or endpoint changes too often, so peers learn of it late; pass a stable address with --advertise";
+const RATE_LIMITED: &str = "its key or endpoint changes too often, so peers learn of it late; pass a stable address with --advertise";
 
 /// `GET /v1/node/overlay`: waits for a plan other than the one that the node has. The node decides whether it is newer.
 pub(crate) async fn poll(
     State(http): State<Http>,
     caller: Caller,
     stopping: Stopping,
-    Query(held): Query<NodeStreamQuery>,
+    Query(query): Query<NodeStreamQuery>,
 ) -> Result<Response> {
     let node = caller.node()?;
     let _permit = http.overlay_polls.take()?;
@@ -33,7 +33,7 @@ pub(crate) async fn poll(
     loop {
         caller.still(&http)?;
         let identity = http.core.cluster_id();
-        let is_other = overlay::generation(&http.core.state()) != held.after || identity != held.cluster;
+        let is_other = overlay::generation(&http.core.state()) != query.after || identity != query.cluster;
         if is_other && http.core.foreign_plan_error(node).is_none() {
             let _turn = http.overlay_turn.lock().await;
             // Other requests are served between two plans, also on one thread.
@@ -71,7 +71,7 @@ pub(crate) async fn report(
         let command = Command::Overlay(OverlayCommand::Announce { node, announcement });
         if !http.announcements.allows(node, http.core.steady()) {
             // Every report repeats the announcement, so the last one is recorded later.
-            report.error = Some(TOO_OFTEN.to_owned());
+            report.error = Some(RATE_LIMITED.to_owned());
         } else if let Err(error) = submission::decide(&http, caller.actor(), None, command).await {
             report.error = Some(format!("its key and endpoint were not recorded: {}", error.problem.detail));
             decided = Err(error);

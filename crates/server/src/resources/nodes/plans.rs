@@ -6,7 +6,7 @@ use crate::{
     heartbeats::LogRef,
     http::{
         Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned,
-        log_relay::{Ask, LogRequests},
+        log_relay::{AgentRequest, LogRequests},
         refused, streams,
     },
     resources::cluster::adopt::ADOPT_DRAIN_TIMEOUT,
@@ -60,28 +60,28 @@ async fn answer(
     let node = caller.node()?;
     let state = http.core.state();
     check_role(&state, node, role)?;
-    let (held, identity) = (named(query.held())?, http.core.cluster_id());
-    let standing = state.plan_origin(&identity, &held);
+    let (held, identity) = (validate_plan_id(query.held())?, http.core.cluster_id());
+    let origin = state.plan_origin(&identity, &held);
     // Only the leader knows where the log ends. Another server may not have caught up with the event of the plan, which
     // does not mean that the plan is of another log.
     if http.core.leads() && !http.core.is_state_behind(&state, &held) {
-        let line = LogRef { state: &state, identity: &identity };
-        http.core.heartbeats().record_plan(node, role, &held, line);
-    } else if let PlanOrigin::Foreign(_) = standing {
+        let log = LogRef { state: &state, identity: &identity };
+        http.core.heartbeats().record_plan(node, role, &held, log);
+    } else if let PlanOrigin::Foreign(_) = origin {
         let detail = format!("this server is at event {}, and does not know {held}", state.head);
         return Err(refused(Code::Unavailable, detail));
     }
     if let Some(why) = http.core.foreign_plan_error(node) {
         return Err(refused(Code::Conflict, why));
     }
-    let is_ours = standing == PlanOrigin::Own;
+    let is_ours = origin == PlanOrigin::Own;
     let wait = Duration::from(ADOPT_DRAIN_TIMEOUT);
-    let comes_over = (!is_ours && role == NodeRole::Agent).then(|| Instant::now() + wait);
+    let adopt_deadline = (!is_ours && role == NodeRole::Agent).then(|| Instant::now() + wait);
     let held = if is_ours { held.generation } else { Generation::ZERO };
     let permit = http.node_streams.take()?;
     // Last, because it ends the older stream of the node.
-    let attends = role == NodeRole::Agent && !query.poll;
-    let log_requests = attends.then(|| http.log_relay.attend(node));
+    let serves_logs = role == NodeRole::Agent && !query.poll;
+    let log_requests = serves_logs.then(|| http.log_relay.connect(node));
     let (changes, reported) = (http.core.plan_changes(node, role), http.core.heartbeats().changed());
     let feed = Feed {
         http,
@@ -89,7 +89,7 @@ async fn answer(
         node,
         role,
         held,
-        comes_over,
+        adopt_deadline,
         changes,
         reported,
         stopping,
@@ -100,8 +100,8 @@ async fn answer(
 }
 
 /// Checks the name of a plan.
-pub(crate) fn named(held: Held) -> Result<Held> {
-    if held.is_sound() { Ok(held) } else { Err(refused(Code::InvalidRequest, "invalid plan identifier")) }
+pub(crate) fn validate_plan_id(plan: Held) -> Result<Held> {
+    if plan.is_valid() { Ok(plan) } else { Err(refused(Code::InvalidRequest, "invalid plan identifier")) }
 }
 
 /// Fails if a node was not enrolled with this role.
@@ -155,7 +155,7 @@ struct Feed {
     role: NodeRole,
     held: Generation,
     /// Until when an agent with a plan of an adopted log waits for the edges.
-    comes_over: Option<Instant>,
+    adopt_deadline: Option<Instant>,
     changes: watch::Receiver<()>,
     /// Signals reports of nodes.
     reported: watch::Receiver<u64>,
@@ -185,14 +185,14 @@ impl Feed {
     /// Whether an agent with a plan of another log has to wait, because edges may still route to instances that it would
     /// stop. Limited, since an edge may never report.
     fn waits(&mut self, state: &Decided) -> bool {
-        let Some(until) = self.comes_over else { return false };
+        let Some(until) = self.adopt_deadline else { return false };
         self.reported.borrow_and_update();
         let (observed, now) = self.http.core.observed();
         let is_over = Instant::now() >= until;
-        if is_over || plan::let_go(state, &observed, now, state.adopted_since()) {
-            self.comes_over = None;
+        if is_over || plan::edges_acknowledged(state, &observed, now, state.adopted_since()) {
+            self.adopt_deadline = None;
         }
-        self.comes_over.is_some()
+        self.adopt_deadline.is_some()
     }
 
     /// Waits for a report of a node while the agent has to wait for edges.
@@ -218,7 +218,7 @@ impl Feed {
             }
             let over = tokio::select! {
                 changed = self.changes.changed() => changed.is_err(),
-                () = Self::wait_over(self.comes_over, &mut self.reported) => false,
+                () = Self::wait_over(self.adopt_deadline, &mut self.reported) => false,
                 () = tokio::time::sleep_until(until) => true,
                 () = self.stopping.stopped() => true,
             };
@@ -235,7 +235,7 @@ impl Producer for Feed {
     async fn next(&mut self) -> Option<Bytes> {
         // On a whole second, so that the server wakes once for the pings of many streams.
         let early = Duration::from_millis(self.http.core.steady().as_ms() % 1000);
-        let pulse = Instant::now() + (Duration::from(NODE_STREAM_PING) - early);
+        let ping_at = Instant::now() + (Duration::from(NODE_STREAM_PING) - early);
         loop {
             if !self.lives() {
                 return None;
@@ -251,15 +251,15 @@ impl Producer for Feed {
             };
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
-                () = Self::wait_over(self.comes_over, &mut self.reported) => {}
+                () = Self::wait_over(self.adopt_deadline, &mut self.reported) => {}
                 log_request = log_request => {
                     // None if a newer stream of the same node has replaced this one.
                     return Some(match log_request? {
-                        Ask::Logs(ask) => streams::message("logs", &self.held.to_string(), &ask),
-                        Ask::Copy(ask) => streams::message("copy", &self.held.to_string(), &ask),
+                        AgentRequest::Logs(ask) => streams::message("logs", &self.held.to_string(), &ask),
+                        AgentRequest::Copy(ask) => streams::message("copy", &self.held.to_string(), &ask),
                     });
                 }
-                () = tokio::time::sleep_until(pulse) => return Some(streams::ping()),
+                () = tokio::time::sleep_until(ping_at) => return Some(streams::ping()),
                 () = self.stopping.stopped() => return None,
             }
         }

@@ -6,7 +6,8 @@
 
 use crate::{
     http::{
-        GuardedAction, Result, Shown, Write, bound, missing, proof, refused, submission::would_be_refused,
+        ActionPreview, GuardedAction, Result, Write, bound, missing, proof, refused,
+        submission::would_be_refused,
     },
     resources::ADOPT_LISTED_NAMES_MAX,
     resources::{instances, volumes::warnings},
@@ -47,7 +48,7 @@ fn find(state: &State, id: NodeId) -> Result<&Node> {
     state.nodes.get(&id).map(AsRef::as_ref).ok_or_else(|| missing(format_args!("node {id}")))
 }
 
-fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Shown {
+fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> ActionPreview {
     let name = &node.name;
     let (mut will, mut of) = (Vec::new(), BTreeMap::<String, u32>::new());
     for (_, instance) in state.instances_on(id).filter(|(_, instance)| instance.holds_memory()) {
@@ -67,7 +68,7 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Shown
             "its edge accepts no new connections; open ones last as long as their instances run".to_owned(),
         );
     }
-    Shown {
+    ActionPreview {
         will,
         touches: touched(state, id, &of),
         irreversible: match count {
@@ -80,7 +81,7 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Shown
         )],
         facts: instances::facts(state, state.instances_on(id)),
         state: bound(content),
-        ..Shown::default()
+        ..ActionPreview::default()
     }
 }
 
@@ -106,7 +107,13 @@ fn touched(state: &State, id: NodeId, of: &BTreeMap<String, u32>) -> Vec<String>
     touches
 }
 
-fn removing(state: &State, id: NodeId, node: &Node, observed: &Observed, content: &Content) -> Result<Shown> {
+fn removing(
+    state: &State,
+    id: NodeId,
+    node: &Node,
+    observed: &Observed,
+    content: &Content,
+) -> Result<ActionPreview> {
     let name = &node.name;
     if node.state != NodeState::Disabled {
         let detail = format!("node {name} is in use; it has to be disabled before it is removed");
@@ -138,7 +145,7 @@ fn removing(state: &State, id: NodeId, node: &Node, observed: &Observed, content
              running and routing them"
         ));
     }
-    Ok(Shown {
+    Ok(ActionPreview {
         will,
         touches: vec![format!("{name} ({id}), and no other node")],
         irreversible: warnings::going_with(state, id)
@@ -148,7 +155,7 @@ fn removing(state: &State, id: NodeId, node: &Node, observed: &Observed, content
         overrides,
         facts: instances::facts(state, state.instances_on(id)),
         state: bound(content),
-        ..Shown::default()
+        ..ActionPreview::default()
     })
 }
 

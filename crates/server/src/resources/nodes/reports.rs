@@ -22,7 +22,7 @@ pub(crate) async fn lease(
 ) -> Result<Versioned<LeaseAnswer>> {
     let node = caller.node()?;
     let lease: Lease = request.json()?;
-    plans::named(lease.held.clone().unwrap_or(lease.generation.into()))?;
+    plans::validate_plan_id(lease.held.clone().unwrap_or(lease.generation.into()))?;
     let state = http.core.state();
     plans::check_role(&state, node, lease.role)?;
     let now = http.core.heartbeat_time();
@@ -32,11 +32,11 @@ pub(crate) async fn lease(
     let identity = http.core.cluster_id();
     http.core.heartbeats().record_lease(node, &lease, now, LogRef { state: &state, identity: &identity });
     let generation = plans::newest(&state, node, lease.role).unwrap_or_default();
-    let servers = cluster::reached(&http);
+    let servers = cluster::api_addresses(&http);
     let is_edge = lease.role == NodeRole::Edge;
     let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
     let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));
-    let renew_in = http.core.heartbeats().renew_in(&state, (node, lease.role), now);
+    let renew_in = http.core.heartbeats().renew_in(&state, node, lease.role, now);
     let answer = LeaseAnswer {
         generation,
         server_time: now,

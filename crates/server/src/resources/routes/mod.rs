@@ -18,15 +18,18 @@ use holdfast_types::{
 /// `GET …/routes`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RouteRow>> {
     let (state, core) = (&read.state, &read.http.core);
-    let known = (&edge_plan(state, &core.cluster_id()), &core.heartbeats().snapshot());
+    let (plan, observed) = (edge_plan(state, &core.cluster_id()), core.heartbeats().snapshot());
     let of_org = state.routes.iter().filter(|(_, route)| state.org_of(route.env) == Some(org));
-    Ok(read.page(of_org.filter_map(|(id, route)| Some((id.to_string(), row(state, known, *id, route)?)))))
+    Ok(read.page(
+        of_org.filter_map(|(id, route)| Some((id.to_string(), row(state, &plan, &observed, *id, route)?))),
+    ))
 }
 
 /// A route, with its backends in the plan of the edges.
 pub(crate) fn row(
     state: &State,
-    (plan, observed): (&EdgePlan, &Observed),
+    plan: &EdgePlan,
+    observed: &Observed,
     id: RouteId,
     route: &Route,
 ) -> Option<RouteRow> {
@@ -37,7 +40,7 @@ pub(crate) fn row(
         RouteMatch::Tcp { listen } => (None, Some(*listen)),
         RouteMatch::Http { path, .. } => (Some(path.clone()), None),
     };
-    let word = match route.state {
+    let state_name = match route.state {
         RouteState::Requested => "requested",
         RouteState::Validated => "validated",
         RouteState::Active => "active",
@@ -54,10 +57,10 @@ pub(crate) fn row(
         host: route.matches.host(),
         path,
         listen,
-        state: word.to_owned(),
+        state: state_name.to_owned(),
         backends: backends
             .iter()
-            .map(|found| BackendRow { instance: found.instance, address: found.address })
+            .map(|backend| BackendRow { instance: backend.instance, address: backend.address })
             .collect(),
         why: holdfast_domain::routes::ports::closed(state, observed, route),
         warning: holdfast_domain::routes::coalescing::warning(state, observed, route),

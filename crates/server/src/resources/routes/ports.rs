@@ -25,7 +25,7 @@ pub(crate) async fn for_manifest(http: &Http, manifest: &Manifest) -> (Arc<State
     loop {
         let (state, observed) = (http.core.state(), observations.snapshot());
         let is_over = Instant::now() >= until;
-        if is_over || !Ports::is_asked_for(&state, manifest) || !is_unheard(&state, &observed) {
+        if is_over || !Ports::are_needed_for(&state, manifest) || !is_unheard(&state, &observed) {
             let ports = Ports::known(&state, &observed);
             return (state, ports);
         }

@@ -13,7 +13,7 @@ use crate::http::{
     Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
     StreamPermit,
     layers::{audit::Attempt, forwarding},
-    log_relay::Ask,
+    log_relay::AgentRequest,
     missing, refused, streams,
 };
 use crate::{
@@ -60,7 +60,7 @@ pub(crate) async fn out(
 ) -> Result<Response> {
     let copy = Copy::new(&http, &caller, &path, query, Direction::Out)?;
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
-        return copy.pass_on(&http, by, &parts);
+        return copy.forward_to_agent(&http, by, &parts);
     }
     let permit = http.streams.take()?;
     let pieces = copy.begin(&http, parts).await?;
@@ -80,7 +80,7 @@ pub(crate) async fn into(
     let mut body = Draining(Some(body.into_data_stream()));
     let copy = Copy::new(&http, &caller, &path, query, Direction::In)?;
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
-        return copy.pass_on(&http, by, &parts);
+        return copy.forward_to_agent(&http, by, &parts);
     }
     let _permit = http.streams.take()?;
     let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
@@ -135,13 +135,14 @@ impl Copy {
         direction: Direction,
     ) -> Result<Self> {
         let state = http.core.state();
-        let VolumeRef { id: volume, found, .. } = VolumeRef::find(&state, caller, path)?;
-        let node = state.nodes.get(&found.node).filter(|_| !found.is_gone());
-        let node_name = node.ok_or_else(|| missing(format_args!("volume {}", found.label)))?.name.to_string();
+        let VolumeRef { id: volume, record, .. } = VolumeRef::find(&state, caller, path)?;
+        let node = state.nodes.get(&record.node).filter(|_| !record.is_gone());
+        let node_name =
+            node.ok_or_else(|| missing(format_args!("volume {}", record.label)))?.name.to_string();
         let CopyQuery { path, keep_owners } = query;
         let ask =
             CopyAsk { ask: http.log_relay.number(), volume, direction, path, keep_owners, server: None };
-        Ok(Self { node: found.node, node_name, ask })
+        Ok(Self { node: record.node, node_name, ask })
     }
 
     /// Sends the ask to the agent, and waits until it begins to answer.
@@ -154,10 +155,10 @@ impl Copy {
             refused(Code::Unavailable, detail).with_hint("holdfast nodes")
         };
         let exchange = async {
-            if let Err(why) = http.log_relay.tell(self.node, Ask::Copy(self.ask.clone())) {
+            if let Err(why) = http.log_relay.send(self.node, AgentRequest::Copy(self.ask.clone())) {
                 let cluster = http.cluster.as_ref().ok_or_else(|| no_answer(why))?;
                 parts.headers.insert(ASK, self.ask.ask.into());
-                ask_others(cluster, parts).await.ok_or_else(|| no_answer(why))?;
+                broadcast(cluster, parts).await.ok_or_else(|| no_answer(why))?;
             }
             begins.await.map_err(|_| no_answer("gave no answer"))
         };
@@ -167,25 +168,25 @@ impl Copy {
     }
 
     /// Sends the ask of the server `by` to the agent, if that is connected here.
-    fn pass_on(self, http: &Http, by: NodeId, parts: &Parts) -> Result<Response> {
+    fn forward_to_agent(self, http: &Http, by: NodeId, parts: &Parts) -> Result<Response> {
         // That server's journal has the line.
         Attempt::is_written(parts);
         let ask = parts.headers.get(ASK).and_then(|ask| ask.to_str().ok()?.parse().ok());
         let member = http.cluster.as_ref().and_then(|cluster| cluster.log().status().members.remove(&by));
-        let place = member.and_then(|member| member.api.parse::<ServerAddress>().ok());
+        let address = member.and_then(|member| member.api.parse::<ServerAddress>().ok());
         let is_it =
-            |known: &String| known.split('#').next() == place.as_ref().map(|place| place.url.as_str());
-        let server = crate::resources::cluster::reached(http).into_iter().find(is_it);
+            |known: &String| known.split('#').next() == address.as_ref().map(|address| address.url.as_str());
+        let server = crate::resources::cluster::api_addresses(http).into_iter().find(is_it);
         let (Some(ask), Some(_)) = (ask, &server) else {
             return Err(refused(Code::Unavailable, "agents do not know the address of that server"));
         };
-        let sent = http.log_relay.tell(self.node, Ask::Copy(CopyAsk { ask, server, ..self.ask }));
+        let sent = http.log_relay.send(self.node, AgentRequest::Copy(CopyAsk { ask, server, ..self.ask }));
         sent.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
     }
 }
 
 /// Forwards the head of a request to all other servers; none if no one has passed its ask on.
-async fn ask_others(cluster: &Cluster, parts: Parts) -> Option<()> {
+async fn broadcast(cluster: &Cluster, parts: Parts) -> Option<()> {
     let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
     let others = status.members.keys().filter(|node| **node != status.own);
     let mut requests: FuturesUnordered<_> =

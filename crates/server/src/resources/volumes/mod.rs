@@ -35,7 +35,7 @@ use to_api::Rows;
 pub(crate) struct VolumeRef {
     pub(crate) env: EnvironmentRef,
     pub(crate) id: VolumeId,
-    pub(crate) found: Arc<Volume>,
+    pub(crate) record: Arc<Volume>,
 }
 
 impl FromPath for VolumeRef {
@@ -43,7 +43,7 @@ impl FromPath for VolumeRef {
         let VolumeName { env, name, replica, id } = VolumeName::find(state, caller, path)?;
         let id = id.or_else(|| Some(state.volumes.named(env.id, &name, replica)?.0));
         match id.and_then(|id| Some((id, state.volumes.get(id)?.clone()))) {
-            Some((id, found)) => Ok(Self { env, id, found }),
+            Some((id, record)) => Ok(Self { env, id, record }),
             None => Err(no_volume(&env, path)),
         }
     }
@@ -78,7 +78,7 @@ impl FromPath for VolumeName {
 }
 
 fn no_volume(env: &EnvironmentRef, path: &PathParams) -> crate::http::ApiError {
-    missing(format_args!("volume {} of {}/{}", &path["volume"], env.app, env.found.name))
+    missing(format_args!("volume {} of {}/{}", &path["volume"], env.app, env.record.name))
         .with_hint("holdfast volumes list")
 }
 
@@ -93,7 +93,7 @@ pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<Vo
     let is_wanted = |volume: &Volume| {
         let fits = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
         (volume.org == org && (*deleted || !volume.is_gone()))
-            && to_api::place(volume).is_some_and(|place| fits(app, &place.0) && fits(env, &place.1))
+            && to_api::app_and_env(volume).is_some_and(|names| fits(app, &names.0) && fits(env, &names.1))
     };
     let wanted = read.state.volumes.all.iter().filter(|(_, volume)| is_wanted(volume));
     let keyed = wanted.map(|(id, volume)| (format!("{} {id}", volume.label), (*id, volume)));
@@ -105,7 +105,7 @@ pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<Vo
 /// `GET …/volumes/{volume}`
 pub(crate) async fn show(read: Read, volume: VolumeRef) -> Result<VolumeRow> {
     let (observed, now) = read.http.core.observed();
-    let row = Rows { state: &read.state, observed: &observed, now }.full(volume.id, &volume.found);
+    let row = Rows { state: &read.state, observed: &observed, now }.full(volume.id, &volume.record);
     row.ok_or_else(|| no_volume(&volume.env, &read.path))
 }
 
@@ -130,9 +130,9 @@ pub(crate) async fn request(write: Write<VolumeTaskRequest>, volume: VolumeRef) 
 
 /// `POST …/volumes/{volume}/attach`: deploys the current manifest with an entry for the volume.
 pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef) -> Result<Command> {
-    let (state, VolumeRef { env, id, found }) = (&write.state, volume);
-    let (VolumeAttachRequest { process, path }, name) = (write.body, &found.name);
-    check_holds_name(state, Some(id), found.replica)?;
+    let (state, VolumeRef { env, id, record }) = (&write.state, volume);
+    let (VolumeAttachRequest { process, path }, name) = (write.body, &record.name);
+    check_holds_name(state, Some(id), record.replica)?;
     let release = current_release(state, &env)?;
     let mut manifest = (*release.manifest).clone();
     if !manifest.processes.contains_key(&process) {
@@ -149,9 +149,9 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
             owner: last_owner(state, &env, name, &process),
             process,
             path,
-            size: found.size,
-            backup: found.backup.clone(),
-            snapshot: found.snapshot.clone(),
+            size: record.size,
+            backup: record.backup.clone(),
+            snapshot: record.snapshot.clone(),
         }),
     }
     let request = changed(&env, manifest)?;
@@ -186,7 +186,7 @@ fn check_holds_name(state: &State, id: Option<VolumeId>, replica: u32) -> Result
 
 /// The owner that the process last had the volume with.
 fn last_owner(state: &State, env: &EnvironmentRef, name: &Name, process: &Name) -> Option<String> {
-    let releases = env.found.releases.iter().filter_map(|id| state.releases.get(id));
+    let releases = env.record.releases.iter().filter_map(|id| state.releases.get(id));
     let declared = releases.filter_map(|release| {
         let mut volumes = release.manifest.volumes.iter();
         Some((release.number, volumes.find(|it| it.name == *name && it.process == *process)?))
@@ -195,8 +195,8 @@ fn last_owner(state: &State, env: &EnvironmentRef, name: &Name, process: &Name) 
 }
 
 fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Release> {
-    diff::target(state, &env.found).ok_or_else(|| {
-        let detail = format!("{}/{} has no release yet", env.app, env.found.name);
+    diff::target(state, &env.record).ok_or_else(|| {
+        let detail = format!("{}/{} has no release yet", env.app, env.record.name);
         refused(Code::Conflict, detail).with_hint("holdfast apply")
     })
 }
@@ -204,5 +204,5 @@ fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Rel
 /// The request to apply a changed manifest. Its image stays pinned, so a tag that has moved changes nothing.
 fn changed(env: &EnvironmentRef, manifest: Manifest) -> Result<ApplyRequest> {
     apply::check(&manifest)?;
-    Ok(ApplyRequest { env: env.found.name.clone(), manifest, take_ports: Default::default(), digest: None })
+    Ok(ApplyRequest { env: env.record.name.clone(), manifest, take_ports: Default::default(), digest: None })
 }

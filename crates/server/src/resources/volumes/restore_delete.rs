@@ -7,7 +7,9 @@ use super::{
     to_api::{handle, node_name},
 };
 use crate::{
-    http::{GuardedAction, Result, Shown, Write, bound, proof, refused, submission::would_be_refused},
+    http::{
+        ActionPreview, GuardedAction, Result, Write, bound, proof, refused, submission::would_be_refused,
+    },
     resources::nodes,
 };
 use holdfast_api::{Code, Override, VolumeDeleteRequest, VolumeRestoreRequest};
@@ -70,10 +72,10 @@ fn origin(new: &Restored) -> String {
     }
 }
 
-fn restoring(state: &State, planned: &Restoration) -> Shown {
+fn restoring(state: &State, planned: &Restoration) -> ActionPreview {
     let Restoration { new, loss, abandons, content, .. } = planned;
     let (name, node) = (replica_name(&new.name, new.replica), node_name(state, new.node));
-    let mut shown = Shown {
+    let mut shown = ActionPreview {
         will: vec![format!("a new volume of {} on {node} is filled from {}", new.size, origin(new))],
         touches: vec![format!("{}/{name}, and no other volume", state.env_label(new.env))],
         facts: json!({
@@ -84,12 +86,12 @@ fn restoring(state: &State, planned: &Restoration) -> Shown {
             "lost_to": loss.and_then(|loss| loss.to),
         }),
         state: bound(content),
-        ..Shown::default()
+        ..ActionPreview::default()
     };
     shown.will.extend(abandons.map(|id| format!("the failed restore {id} is deleted")));
     let old = new.replaces.and_then(|id| Some((id, state.volumes.get(id)?)));
     match old.zip(*loss) {
-        Some(((id, old), loss)) => replacing(state, (id, old), loss, &mut shown),
+        Some(((id, old), loss)) => replacing(state, id, old, loss, &mut shown),
         None => shown.will.push(format!("it takes the name {name}, which is free; nothing is lost")),
     }
     shown.will.extend(for_process(state, new, &node));
@@ -114,7 +116,7 @@ fn for_process(state: &State, new: &Restored, node: &str) -> Option<String> {
 }
 
 /// What a restore means for the volume that has the name.
-fn replacing(state: &State, (id, old): (VolumeId, &Volume), loss: Loss, shown: &mut Shown) {
+fn replacing(state: &State, id: VolumeId, old: &Volume, loss: Loss, shown: &mut ActionPreview) {
     let (name, node) = (old.short_name(), node_name(state, old.node));
     shown.will.push(format!(
         "when it is ready it takes the name {name}, and the instance that has the old volume is stopped; if the \
@@ -143,20 +145,21 @@ fn replacing(state: &State, (id, old): (VolumeId, &Volume), loss: Loss, shown: &
 
 /// `POST …/volumes/{volume}/delete`
 pub(crate) async fn delete(write: Write<VolumeDeleteRequest>, volume: VolumeRef) -> Result<GuardedAction> {
-    let (state, force, VolumeRef { id, found, .. }) = (&write.state, write.body.force, volume);
+    let (state, force, VolumeRef { id, record, .. }) = (&write.state, write.body.force, volume);
     let shown = Content::of_volume(state, id);
     let loss = volumes::deletion(state, id, force).map_err(|rejection| would_be_refused(&rejection));
-    let explained = loss.map(|loss| Shown { state: bound(&shown), ..deleting(state, (id, &found), loss) });
+    let explained =
+        loss.map(|loss| ActionPreview { state: bound(&shown), ..deleting(state, id, &record, loss) });
     let command =
         move |confirmed| Command::Volume(VolumeCommand::Delete { volume: id, force, shown, confirmed });
-    Ok(GuardedAction::new(format!("volumes delete {}", found.label), explained, command))
+    Ok(GuardedAction::new(format!("volumes delete {}", record.label), explained, command))
 }
 
-fn deleting(state: &State, (id, volume): (VolumeId, &Volume), loss: Loss) -> Shown {
+fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionPreview {
     let (name, node) = (volume.short_name(), node_name(state, volume.node));
     let when = if volume.offline.is_some() { ", when it is back" } else { "" };
     let proven = volume.last_proven();
-    let mut shown = Shown {
+    let mut shown = ActionPreview {
         will: vec![format!("{node} removes the volume of {} with its snapshots{when}", volume.size)],
         touches: vec![format!("{} ({id}), and no other volume", volume.label)],
         facts: json!({
@@ -167,7 +170,7 @@ fn deleting(state: &State, (id, volume): (VolumeId, &Volume), loss: Loss) -> Sho
             "lost_from": loss.from,
             "lost_to": loss.to,
         }),
-        ..Shown::default()
+        ..ActionPreview::default()
     };
     if volume.is_pending {
         shown.will.push(format!("the restore is abandoned; volume {name} stays as it is"));

@@ -5,7 +5,7 @@
 //! guarded act.
 
 use crate::{
-    http::{ApiError, GuardedAction, Http, Prepared, Read, Result, Shown, Write, missing, refused},
+    http::{ActionPreview, ApiError, GuardedAction, Http, Prepared, Read, Result, Write, missing, refused},
     resources::secrets::name_of,
     secret::Secret,
 };
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 
 const BACKUPS_STAY_READABLE: &str = "backups_stay_readable";
 /// The place that the secrets are sealed for.
-const PLACE: &str = "backup store of volumes";
+const ENCRYPTION_CONTEXT: &str = "backup store of volumes";
 /// Two names of one setting.
 const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT", "AWS_ENDPOINT_URL"];
 
@@ -66,7 +66,7 @@ pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId)
         invariant: BACKUPS_STAY_READABLE.to_owned(),
         type_this: "I have the old settings".to_owned(),
     };
-    let shown = Shown {
+    let shown = ActionPreview {
         will: vec![
             format!("from now on the org's volumes are backed up to {}", new.url),
             "no backup is copied, deleted or encrypted again".to_owned(),
@@ -76,7 +76,7 @@ pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId)
         irreversible,
         facts: json!({ "store": old.url, "backups": backups_in(state, org, &old.url) }),
         state: json!({ "the store was set": state.volumes.stores.get(&org).map(|store| store.at.to_string()) }),
-        ..Shown::default()
+        ..ActionPreview::default()
     };
     Ok(GuardedAction::new("volumes store set".to_owned(), Ok(shown), |_| command))
 }
@@ -84,7 +84,8 @@ pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId)
 /// Decrypts the store of an org, if it has one.
 pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Option<BackupStore>> {
     let Some(store) = state.volumes.stores.get(&org) else { return Ok(None) };
-    let text = http.core.decrypt_password((org, PLACE), &store.sealed).await.map_err(Problem::from)?;
+    let text =
+        http.core.decrypt_password(org, ENCRYPTION_CONTEXT, &store.sealed).await.map_err(Problem::from)?;
     // The error of the parser could quote a secret.
     serde_json::from_str(&text)
         .map(Some)
@@ -93,7 +94,7 @@ pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Optio
 
 async fn command(http: &Http, org: OrgId, store: &BackupStore) -> Result<Command> {
     let text = serde_json::to_string(store).expect("a store is plain data");
-    let sealed = http.core.encrypt_password((org, PLACE), &text).await.map_err(Problem::from)?;
+    let sealed = http.core.encrypt_password(org, ENCRYPTION_CONTEXT, &text).await.map_err(Problem::from)?;
     Ok(Command::Volume(VolumeCommand::SetStore { org, url: store.url.clone(), sealed }))
 }
 
@@ -143,10 +144,10 @@ fn merged(old: Option<&BackupStore>, request: BackupStoreRequest) -> Result<Back
         || password.contains(char::is_control)
         || password.trim() != password
     {
-        let most = limits::REGISTRY_SECRET_BYTES;
+        let max = limits::REGISTRY_SECRET_BYTES;
         return Err(invalid(
             "password",
-            format!("a password is one line of 1 to {most} bytes, without spaces around it"),
+            format!("a password is one line of 1 to {max} bytes, without spaces around it"),
         ));
     }
     let variables =
@@ -170,10 +171,10 @@ fn variables(
             ));
         }
         if value.len() > limits::REGISTRY_SECRET_BYTES || !value.bytes().all(|byte| byte.is_ascii_graphic()) {
-            let most = limits::REGISTRY_SECRET_BYTES;
+            let max = limits::REGISTRY_SECRET_BYTES;
             return Err(invalid(
                 "credentials",
-                format!("{name} must be at most {most} ASCII characters without spaces"),
+                format!("{name} must be at most {max} ASCII characters without spaces"),
             ));
         }
         let is_replaced =

@@ -19,7 +19,7 @@ pub(crate) struct Rows<'a> {
 }
 
 /// The names of its app and environment, which may be deleted.
-pub(super) fn place(volume: &Volume) -> Option<(Name, Name)> {
+pub(super) fn app_and_env(volume: &Volume) -> Option<(Name, Name)> {
     let mut parts = volume.label.split('/');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?))
 }
@@ -80,7 +80,7 @@ impl Rows<'_> {
     /// With only its newest backup and its newest proven one.
     pub(super) fn short(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
         let (state, report, usage) = (self.state, &volume.report, self.usage(id, volume));
-        let (app, env) = place(volume)?;
+        let (app, env) = app_and_env(volume)?;
         let node_online = state.nodes.get(&volume.node).is_some_and(|it| it.health == NodeHealth::Reachable);
         let newest = report.backups.last();
         let newest_proven = report.backups.iter().rfind(|backup| backup.proof.is_some());
@@ -146,12 +146,13 @@ impl Rows<'_> {
             Condition::Creating | Condition::Ready => {}
         }
         if let Some(since) = volume.offline {
-            let way = match volume.last_proven() {
+            let next_step = match volume.last_proven() {
                 _ if volume.is_pending => format!("holdfast volumes delete {id}"),
                 Some(_) => format!("holdfast volumes restore {name} --to NODE"),
                 None => format!("holdfast volumes restore {name} --backup ID --to NODE, if it has a backup"),
             };
-            let hint = format!("it resumes when the node returns; if the node is permanently lost: {way}");
+            let hint =
+                format!("it resumes when the node returns; if the node is permanently lost: {next_step}");
             add(format!("node {node} is offline since {since}"), hint);
         }
         if self.is_nearly_full(id, volume) {

@@ -12,7 +12,8 @@ use holdfast_types::{
 
 /// Warnings before a manifest is applied. `id` is the environment, if it exists.
 pub(crate) fn of_apply(
-    (state, observed): (&State, &Observed),
+    state: &State,
+    observed: &Observed,
     id: Option<EnvId>,
     manifest: &Manifest,
     image: &PinnedImage,
@@ -61,7 +62,7 @@ pub(crate) fn of_apply(
             "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
         ));
     }
-    let stopping = manifest.processes.keys().filter(|process| stops_first(now, (manifest, image), process));
+    let stopping = manifest.processes.keys().filter(|process| stops_first(now, manifest, image, process));
     warnings.extend(stopping.map(|process| {
         format!(
             "{process} is down for a moment: with a volume, the old instance stops before the new one starts"
@@ -75,7 +76,7 @@ fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Vol
 }
 
 /// Whether the instances of a process are replaced by ones that need the same volume.
-fn stops_first(now: &Release, (manifest, image): (&Manifest, &PinnedImage), process: &Name) -> bool {
+fn stops_first(now: &Release, manifest: &Manifest, image: &PinnedImage, process: &Name) -> bool {
     let runs = |manifest: &Manifest| {
         let mounts =
             manifest.volumes_of(process).map(|it| (it.name.clone(), it.path.clone(), it.owner.clone()));

@@ -25,7 +25,7 @@ use std::{
 };
 
 const ABOUT: &str = "@about.json";
-const ITSELF: &str = "@value";
+const VALUE_FILE: &str = "@value";
 /// The version of `@about.json`.
 const VERSION: u32 = 1;
 /// The maximum size of `@about.json`.
@@ -50,17 +50,17 @@ struct Annotations {
 }
 
 /// The file of a key.
-fn place<T>(key: &ConfigKey, all: &BTreeMap<ConfigKey, T>) -> PathBuf {
+fn path_of<T>(key: &ConfigKey, all: &BTreeMap<ConfigKey, T>) -> PathBuf {
     let below = format!("{key}/");
     let next = all.range::<str, _>((Bound::Included(below.as_str()), Bound::Unbounded)).next();
     let is_folder = next.is_some_and(|(other, _)| other.as_str().starts_with(&below));
     let path = PathBuf::from(key.as_str());
-    if is_folder { path.join(ITSELF) } else { path }
+    if is_folder { path.join(VALUE_FILE) } else { path }
 }
 
 /// The files of all keys.
 fn paths<T>(all: &BTreeMap<ConfigKey, T>) -> BTreeMap<PathBuf, &ConfigKey> {
-    all.keys().map(|key| (place(key, all), key)).collect()
+    all.keys().map(|key| (path_of(key, all), key)).collect()
 }
 
 fn about(dir: &Path, folder: &Directory) -> Result<Option<About>, Failure> {
@@ -185,7 +185,7 @@ impl Reading<'_> {
                 Err(error) => Err(error.to_string()),
             };
             let at = self.dir.join(&text).display().to_string();
-            let text = if name == ITSELF { front } else { &text };
+            let text = if name == VALUE_FILE { front } else { &text };
             let key: Result<ConfigKey, _> =
                 text.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
             let annotations = key.as_ref().ok().and_then(|key| self.about.values.get(key));
@@ -212,7 +212,7 @@ fn value_of(
     bytes: &[u8],
     Annotations { kind, description, tags }: &Annotations,
 ) -> Result<ValueBody, String> {
-    let body = value::body(*kind, bytes).map_err(|unfit| unfit.to_string())?;
+    let body = value::body(*kind, bytes).map_err(|error| error.to_string())?;
     Ok(ValueBody { description: Some(description.clone()), tags: Some(tags.clone()), ..body })
 }
 

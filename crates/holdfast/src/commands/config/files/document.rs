@@ -34,7 +34,7 @@ pub fn read(format: Format, text: &str, keys: Keys) -> Result<Source, Fault> {
             value => {
                 let key = name.parse::<ConfigKey>().map_err(|error| error.to_string());
                 if key.as_ref().is_ok_and(|key| source.has(key)) {
-                    return Err(Fault { place: None, what: format!("duplicate key {name}") });
+                    return Err(Fault { position: None, what: format!("duplicate key {name}") });
                 }
                 source.add(&name, key, body(value));
             }
@@ -73,7 +73,7 @@ fn body(value: Json) -> Result<ValueBody, String> {
         (ValueKind::Number | ValueKind::Boolean, value) => value.to_string().into_bytes(),
         (kind, _) => return Err(format!("a value of type {kind} must be a string")),
     };
-    let body = value::body(kind, &bytes).map_err(|unfit| unfit.to_string())?;
+    let body = value::body(kind, &bytes).map_err(|error| error.to_string())?;
     Ok(ValueBody { kind: given, description, tags, ..body })
 }
 
@@ -85,7 +85,7 @@ mod tests {
     fn all(format: Format, text: &str, keys: Keys) -> Result<Values, Fault> {
         let source = read(format, text, keys)?;
         match source.rejected.first() {
-            Some(left) => Err(Fault { place: None, what: format!("{}: {}", left.at, left.why) }),
+            Some(left) => Err(Fault { position: None, what: format!("{}: {}", left.at, left.why) }),
             None => Ok(source.values),
         }
     }
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn parse_error_includes_location() {
         let twice = json("{\n  \"a\": 1,\n  \"a\": 2\n}").expect_err("twice");
-        assert_eq!((twice.place.map(|at| at.0), &*twice.what), (Some(3), "duplicate key a"));
+        assert_eq!((twice.position.map(|at| at.0), &*twice.what), (Some(3), "duplicate key a"));
         let key = json("{\n  \"a//b\": 1}").expect_err("no key");
         assert!(key.what.contains("\"a//b\" is not a valid configuration key"), "{key:?}");
         let kind = json(r#"{"a": {"kind": "number", "value": "x"}}"#).expect_err("no number");

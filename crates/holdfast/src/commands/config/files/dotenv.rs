@@ -51,7 +51,7 @@ pub fn read(text: &str) -> Result<Source, Fault> {
         }
         let line = if found.quote.is_none() { found.line } else { 0 };
         let key = found.name.parse().map_err(|error: holdfast_types::ParseError| error.to_string());
-        source.add_text(&found.name, key, (kind, found.text.as_bytes()), line);
+        source.add_text(&found.name, key, kind, found.text.as_bytes(), line);
     }
     Ok(source)
 }

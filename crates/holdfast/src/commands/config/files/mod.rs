@@ -62,9 +62,9 @@ pub struct Source {
 
 /// The message for a number or boolean that is written differently.
 pub fn respelled_note(key: &str, each: &Respelled) -> String {
-    let place = if each.line > 0 { format!("line {}: ", each.line) } else { String::new() };
+    let location = if each.line > 0 { format!("line {}: ", each.line) } else { String::new() };
     format!(
-        "{place}{key}: {} is a {} and becomes {}; quote it to keep its spelling",
+        "{location}{key}: {} is a {} and becomes {}; quote it to keep its spelling",
         each.spelled,
         holdfast_formats::kind(&each.value),
         each.value
@@ -112,7 +112,7 @@ impl Source {
     /// Adds a value without a type, and without the line end of a single line.
     pub fn add_untyped(&mut self, at: &str, key: Result<ConfigKey, String>, bytes: &[u8]) {
         let bytes = without_line_end(bytes);
-        self.add_text(at, key, (value::detect_kind(bytes), bytes), 0);
+        self.add_text(at, key, value::detect_kind(bytes), bytes, 0);
     }
 
     /// Adds unquoted text with a detected type. The type is not kept, because the server detects the same one, except for
@@ -121,13 +121,14 @@ impl Source {
         &mut self,
         at: &str,
         key: Result<ConfigKey, String>,
-        (kind, bytes): (ValueKind, &[u8]),
+        kind: ValueKind,
+        bytes: &[u8],
         line: usize,
     ) {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
         let number = Respelled::of(|| at.to_owned(), line, text).filter(|_| kind == ValueKind::String);
         self.respelled.extend(key.as_ref().ok().cloned().zip(number.map(|number| vec![number])));
-        let body = value::body(kind, bytes).map_err(|unfit| unfit.to_string());
+        let body = value::body(kind, bytes).map_err(|error| error.to_string());
         let body =
             body.map(|body| ValueBody { kind: body.kind.filter(|kind| *kind == ValueKind::Binary), ..body });
         self.add(at, key, body);
@@ -135,11 +136,11 @@ impl Source {
 }
 
 /// The format of a file or directory, from its name.
-pub fn format_of(place: &Path) -> Option<Format> {
-    if place.is_dir() || place.as_os_str().to_string_lossy().ends_with('/') {
+pub fn format_of(path: &Path) -> Option<Format> {
+    if path.is_dir() || path.as_os_str().to_string_lossy().ends_with('/') {
         return Some(Format::Dir);
     }
-    let name = place.file_name()?.to_string_lossy().to_lowercase();
+    let name = path.file_name()?.to_string_lossy().to_lowercase();
     if name == ".env" || name.starts_with(".env.") {
         return Some(Format::Dotenv);
     }
@@ -153,21 +154,21 @@ pub fn format_of(place: &Path) -> Option<Format> {
 }
 
 /// Reads a file or directory.
-pub fn read(place: &Path, format: Option<Format>, keys: Keys) -> Result<Source, Failure> {
-    let Some(format) = format.or_else(|| format_of(place)) else {
-        let what = format!("cannot detect the format of {} from its name", place.display());
+pub fn read(path: &Path, format: Option<Format>, keys: Keys) -> Result<Source, Failure> {
+    let Some(format) = format.or_else(|| format_of(path)) else {
+        let what = format!("cannot detect the format of {} from its name", path.display());
         return Err(Failure::usage(what, "--format dir, json, yaml, toml or dotenv"));
     };
     if keys == Keys::Levels && matches!(format, Format::Dir | Format::Dotenv) {
-        let what = format!("{} cannot be nested: --nested is for JSON, YAML and TOML", place.display());
+        let what = format!("{} cannot be nested: --nested is for JSON, YAML and TOML", path.display());
         return Err(Failure::usage(what, "leave --nested out"));
     }
     if format == Format::Dir {
-        return directory::read(place);
+        return directory::read(path);
     }
-    let bytes = edits::read_file(place, 2 * limits::CONFIG_BYTES.bytes())?;
+    let bytes = edits::read_file(path, 2 * limits::CONFIG_BYTES.bytes())?;
     let named =
-        if place.as_os_str() == "-" { "standard input".to_owned() } else { place.display().to_string() };
+        if path.as_os_str() == "-" { "standard input".to_owned() } else { path.display().to_string() };
     let text = String::from_utf8(bytes).map_err(|error| {
         let what = format!("{named} is not UTF-8 at byte {}", error.utf8_error().valid_up_to());
         Failure::from(Problem::new(Code::InvalidRequest, what))
@@ -179,7 +180,7 @@ pub fn read(place: &Path, format: Option<Format>, keys: Keys) -> Result<Source, 
         None => dotenv::read(text),
     };
     source.map_err(|fault| {
-        let what = match fault.place {
+        let what = match fault.position {
             Some((line, column)) => format!("{named}:{line}:{column}: {}", fault.what),
             None => format!("{named}: {}", fault.what),
         };
@@ -211,16 +212,17 @@ pub struct Written {
 /// # Errors
 /// The format cannot represent them.
 pub fn write(values: &Values, format: Format) -> Result<Written, Failure> {
-    let unfit = |why: holdfast_formats::Unwritable| Failure::usage(why.to_string(), "--format json or yaml");
+    let unwritable =
+        |why: holdfast_formats::Unwritable| Failure::usage(why.to_string(), "--format json or yaml");
     match (document_of(format), format) {
         (Some(format), _) => {
-            let written = holdfast_formats::write(format, &document::fields(values)).map_err(unfit)?;
+            let written = holdfast_formats::write(format, &document::fields(values)).map_err(unwritable)?;
             Ok(Written { bytes: written.text.into_bytes(), lost: Vec::new() })
         }
         (None, Format::Dir) => {
             Err(Failure::usage("a directory is not a document", "name a directory to write to"))
         }
-        (None, _) => dotenv::write(values).map_err(unfit),
+        (None, _) => dotenv::write(values).map_err(unwritable),
     }
 }
 

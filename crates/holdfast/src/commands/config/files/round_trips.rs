@@ -44,27 +44,27 @@ fn document(values: &Values) -> holdfast_client::Document {
     holdfast_client::Document { values, ..holdfast_client::Document::default() }
 }
 
-type Meant = BTreeMap<String, (ValueKind, Json)>;
+type TypedValues = BTreeMap<String, (ValueKind, Json)>;
 
-fn meant<'v>(values: impl IntoIterator<Item = (&'v ConfigKey, ValueKind, &'v Json)>) -> Meant {
+fn typed_values<'v>(values: impl IntoIterator<Item = (&'v ConfigKey, ValueKind, &'v Json)>) -> TypedValues {
     values.into_iter().map(|(key, kind, value)| (key.to_string(), (kind, value.clone()))).collect()
 }
 
-fn of(values: &Values) -> Meant {
-    meant(values.iter().map(|(key, body)| (key, kind(body), &body.value)))
+fn of(values: &Values) -> TypedValues {
+    typed_values(values.iter().map(|(key, body)| (key, kind(body), &body.value)))
 }
 
 /// What a client has that begins with a file.
-fn bootstrapped(path: &Path) -> Meant {
+fn bootstrapped(path: &Path) -> TypedValues {
     let settings = Settings::new("main".parse().expect("a name"), "shop".parse().expect("a namespace"));
     let settings = Settings { bootstrap: Some(path.to_owned()), ..settings };
     let (_client, config) = Client::open(settings, Vec::new(), Platform::default()).expect("it is sound");
-    let document = config.known().document.clone();
-    meant(document.values.values().map(|row| (&row.key, row.kind, &row.value)))
+    let document = config.snapshot().document.clone();
+    typed_values(document.values.values().map(|row| (&row.key, row.kind, &row.value)))
 }
 
 /// What `set` makes of what a program is given of each value.
-fn set(values: &Values) -> Meant {
+fn set(values: &Values) -> TypedValues {
     let typed = |(key, body): (&ConfigKey, &ValueBody)| {
         let bytes = Side::from(body).bytes();
         let set = value::body(kind(body), without_line_end(&bytes)).expect("it is of its kind");
@@ -74,7 +74,7 @@ fn set(values: &Values) -> Meant {
 }
 
 #[track_caller]
-fn same(way: &str, found: &Meant, wanted: &Meant) {
+fn same(way: &str, found: &TypedValues, wanted: &TypedValues) {
     let differs = wanted.iter().find(|(key, value)| found.get(*key) != Some(value));
     assert_eq!(differs.map(|(key, value)| (key, value, found.get(key))), None, "{way}");
     assert_eq!(found.len(), wanted.len(), "{way}");
@@ -112,7 +112,7 @@ fn values_round_trip_through_every_format() {
             };
             let mut values = values.clone();
             values.retain(|key, _| is_clear(key));
-            let clear = |mut found: Meant| {
+            let clear = |mut found: TypedValues| {
                 found.retain(|key, _| values.contains_key(key.as_str()));
                 found
             };

@@ -79,8 +79,8 @@ pub fn keep_secrets(source: &mut Source, rows: &[ValueRow]) {
                 (body.kind, body.value) = (secret.kind, secret.value);
                 source.guessed.remove(&row.key);
             }
-            Err(unfit) => {
-                let why = format!("the key is a secret, and {unfit}");
+            Err(error) => {
+                let why = format!("the key is a secret, and {error}");
                 source.values.remove(&row.key);
                 source.rejected.push(Rejected { at: row.key.to_string(), why });
             }

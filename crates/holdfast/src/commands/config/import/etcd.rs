@@ -4,7 +4,7 @@
 //! and `ETCDCTL_KEY` are files with a certificate and its key, `ETCDCTL_CACERT` is one with trusted authorities.
 
 use crate::commands::config::files::Source;
-use crate::{failure::Failure, roles::process::whole};
+use crate::{failure::Failure, roles::process::error_chain};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures_util::StreamExt as _;
 use holdfast_api::Code;
@@ -59,19 +59,19 @@ pub async fn read(url: &str, prefix: &str) -> Result<Source, Failure> {
     let end = after(prefix.as_bytes());
     // An empty key means the first one there is.
     let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
-    let (mut source, mut revision, mut most) = (Source::default(), None::<String>, ETCD_PAGE);
+    let (mut source, mut revision, mut page_size) = (Source::default(), None::<String>, ETCD_PAGE);
     loop {
         let ask = json!({
             "key": STANDARD.encode(&from),
             "range_end": STANDARD.encode(&end),
-            "limit": most.to_string(),
+            "limit": page_size.to_string(),
             "revision": revision.as_deref().unwrap_or("0"),
         });
         let page: Range = match etcd.call("/v3/kv/range", &ask).await {
             Ok(page) => page,
             // The size of a page is its number of keys, and answers are limited in bytes.
-            Err(Refused::TooLarge) if most > 1 => {
-                most /= 2;
+            Err(Refused::TooLarge) if page_size > 1 => {
+                page_size /= 2;
                 continue;
             }
             Err(refused) => return Err(etcd.failure(refused)),
@@ -132,7 +132,7 @@ enum Refused {
 impl Etcd {
     async fn new(url: &str) -> Result<Self, Failure> {
         let builder = reqwest::Client::builder()
-            .connect_timeout(limits::CLIENT_CONNECT.into())
+            .connect_timeout(limits::CLIENT_CONNECT_TIMEOUT.into())
             .timeout(limits::CLIENT_RESPONSE_TIMEOUT.into())
             .no_proxy();
         let builder = if url.starts_with("http://") {
@@ -156,11 +156,11 @@ impl Etcd {
         if let Some(token) = &self.token {
             request = request.header("authorization", token);
         }
-        let words = |error: reqwest::Error| Refused::Other(whole(&error));
-        let response = request.send().await.map_err(words)?;
+        let to_refusal = |error: reqwest::Error| Refused::Other(error_chain(&error));
+        let response = request.send().await.map_err(to_refusal)?;
         let (status, mut pieces, mut body) = (response.status(), response.bytes_stream(), Vec::new());
         while let Some(piece) = pieces.next().await {
-            body.extend_from_slice(&piece.map_err(words)?);
+            body.extend_from_slice(&piece.map_err(to_refusal)?);
             if body.len() > limits::CLIENT_RESPONSE_BYTES {
                 return Err(Refused::TooLarge);
             }
@@ -197,25 +197,25 @@ fn var(name: &str) -> Option<String> {
 fn file(name: &str) -> Result<Option<Vec<u8>>, Failure> {
     let Some(path) = var(name) else { return Ok(None) };
     let read = std::fs::read(&path).map(Some);
-    read.map_err(|error| unfit(name, &format!("{path} cannot be read: {error}")))
+    read.map_err(|error| invalid(name, &format!("{path} cannot be read: {error}")))
 }
 
-fn unfit(name: &str, why: &str) -> Failure {
+fn invalid(name: &str, why: &str) -> Failure {
     Failure::usage(format!("{name}: {why}; nothing was sent"), "name a file in PEM")
 }
 
 /// Adds trusted authorities and the client certificate, if they are given.
 fn with_certificates(mut builder: ClientBuilder) -> Result<ClientBuilder, Failure> {
     if let Some(pem) = file("ETCDCTL_CACERT")? {
-        let known = Certificate::from_pem_bundle(&pem);
-        let known = known.map_err(|error| unfit("ETCDCTL_CACERT", &whole(&error)))?;
-        builder = builder.tls_certs_only(known);
+        let roots = Certificate::from_pem_bundle(&pem);
+        let roots = roots.map_err(|error| invalid("ETCDCTL_CACERT", &error_chain(&error)))?;
+        builder = builder.tls_certs_only(roots);
     }
     if let Some(mut pem) = file("ETCDCTL_CERT")? {
         pem.push(b'\n');
         pem.extend(file("ETCDCTL_KEY")?.unwrap_or_default());
         let own = Identity::from_pem(&pem);
-        let own = own.map_err(|error| unfit("ETCDCTL_CERT and ETCDCTL_KEY", &whole(&error)))?;
+        let own = own.map_err(|error| invalid("ETCDCTL_CERT and ETCDCTL_KEY", &error_chain(&error)))?;
         builder = builder.identity(own);
     }
     Ok(builder)

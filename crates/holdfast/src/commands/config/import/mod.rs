@@ -139,9 +139,9 @@ fn without_secret<S: Serializer>(edit: &EditBody, to: S) -> Result<S::Ok, S::Err
 async fn read(args: &ImportArgs) -> Result<(Source, String), Failure> {
     match (&args.from_etcd, &args.source) {
         (Some(url), _) => Ok((etcd::read(url, &args.prefix).await?, format!("{} of {url}", args.prefix))),
-        (None, Some(place)) => {
+        (None, Some(path)) => {
             let keys = if args.nested { Keys::Levels } else { Keys::Whole };
-            Ok((files::read(place, args.format, keys)?, place.display().to_string()))
+            Ok((files::read(path, args.format, keys)?, path.display().to_string()))
         }
         (None, None) => Err(Failure::usage("no source given", "name a file or a directory")),
     }
@@ -171,8 +171,8 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
     let unchanged = source.values.len() - steps.iter().filter(|step| is_set(&step.edit)).count();
     source.rejected.extend(rules.map(|rules| rules.remove_invalid(&mut steps)).unwrap_or_default());
     let note = args.note.clone().unwrap_or_else(|| format!("import of {name}"));
-    let most = max_edit_bytes(&note);
-    source.rejected.extend(preflight::remove_oversized(&mut steps, most));
+    let max_bytes = max_edit_bytes(&note);
+    source.rejected.extend(preflight::remove_oversized(&mut steps, max_bytes));
     let is_reviewed = about.effective.direct != Some(true);
     let (before, mut drafts) = (steps.len(), Vec::new());
     if is_reviewed && !steps.is_empty() {
@@ -198,10 +198,10 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), Failure> {
         }
         return Ok(());
     }
-    let batches = batches(&steps, most);
+    let batches = batches(&steps, max_bytes);
     one_request(context, batches.len() + drafts.len())?;
     if !is_reviewed && batches.len() > 1 {
-        preflight::check_limits((namespace, &about.effective), &own, &batches)?;
+        preflight::check_limits(namespace, &about.effective, &own, &batches)?;
         preflight::require_no_stages(context, namespace).await?;
     }
     if args.dry_run {
@@ -323,8 +323,8 @@ fn proposes(proposed: &PutBody, wanted: &PutBody) -> bool {
     }
 }
 
-/// Prints at most `most` differences.
-fn print_changes(context: &Context, done: &Done<'_>, most: usize) {
+/// Prints at most `limit` differences.
+fn print_changes(context: &Context, done: &Done<'_>, limit: usize) {
     if !context.form.is_text() {
         return;
     }
@@ -334,7 +334,7 @@ fn print_changes(context: &Context, done: &Done<'_>, most: usize) {
     if !done.changes.is_empty() {
         output::note(&format!("{}:", done.namespace));
     }
-    let shown = done.changes.len().min(most);
+    let shown = done.changes.len().min(limit);
     for line in done.changes[..shown].iter().flat_map(|step| &step.shown) {
         output::note(line);
     }

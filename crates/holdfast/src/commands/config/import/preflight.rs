@@ -53,17 +53,17 @@ impl Rules {
 }
 
 /// Removes and returns edits that are larger than one write can be.
-pub fn remove_oversized(steps: &mut Vec<Step>, most: usize) -> Vec<Rejected> {
+pub fn remove_oversized(steps: &mut Vec<Step>, max_bytes: usize) -> Vec<Rejected> {
     let mut left = Vec::new();
     steps.retain(|step| {
         let sent = step.sent_bytes();
-        if sent > most {
+        if sent > max_bytes {
             let why = format!(
                 "it has {sent} bytes as JSON, more than one write can have; use the HTTP API to upload it"
             );
             left.push(Rejected { at: step.edit.key.to_string(), why });
         }
-        sent <= most
+        sent <= max_bytes
     });
     left
 }
@@ -73,7 +73,8 @@ pub fn remove_oversized(steps: &mut Vec<Step>, most: usize) -> Vec<Rejected> {
 /// # Errors
 /// A write would exceed them.
 pub fn check_limits(
-    (namespace, settings): (&NamespacePath, &NamespaceSettings),
+    namespace: &NamespacePath,
+    settings: &NamespaceSettings,
     own: &[(ConfigKey, u64)],
     batches: &[&[Step]],
 ) -> Result<(), Failure> {
@@ -90,11 +91,11 @@ pub fn check_limits(
                 (values, bytes) = (values + 1, bytes + Side::from(body).bytes().len() as u64);
             }
         }
-        let most = settings.entries.filter(|most| values > before.0.max(*most as usize));
-        let most = most.map(|most| format!("{values} values, and the limit is {most}"));
-        let large = settings.bytes.filter(|most| bytes > before.1.max(most.bytes()));
-        let large = large.map(|most| format!("{bytes} bytes of values, and the limit is {most}"));
-        if let Some(what) = most.or(large) {
+        let too_many = settings.entries.filter(|limit| values > before.0.max(*limit as usize));
+        let too_many = too_many.map(|limit| format!("{values} values, and the limit is {limit}"));
+        let large = settings.bytes.filter(|limit| bytes > before.1.max(limit.bytes()));
+        let large = large.map(|limit| format!("{bytes} bytes of values, and the limit is {limit}"));
+        if let Some(what) = too_many.or(large) {
             let what = format!("{namespace} would have {what}; nothing was sent");
             return Err(Failure::new(Code::TooMany, what, raise_limits(namespace)));
         }
@@ -165,7 +166,7 @@ mod tests {
             let bytes = Some(holdfast_types::ByteSize::from_bytes(bytes));
             let settings =
                 NamespaceSettings { entries: Some(entries), bytes, ..NamespaceSettings::default() };
-            check_limits((&namespace, &settings), &own, &[&first, &second]).map_err(|failure| failure.exit)
+            check_limits(&namespace, &settings, &own, &[&first, &second]).map_err(|failure| failure.exit)
         };
         assert_eq!(may(3, 4), Ok(()));
         assert_eq!((may(2, 4), may(3, 3)), (Err(5), Err(5)), "three values of four bytes for a moment");

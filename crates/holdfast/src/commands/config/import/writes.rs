@@ -28,11 +28,11 @@ pub fn max_edit_bytes(note: &str) -> usize {
 }
 
 /// Splits the edits into writes within the limits for requests and for stored changes.
-pub fn batches(steps: &[Step], most: usize) -> Vec<&[Step]> {
+pub fn batches(steps: &[Step], max_bytes: usize) -> Vec<&[Step]> {
     let (mut batches, mut from, mut bytes) = (Vec::new(), 0, 0);
     for (nth, step) in steps.iter().enumerate() {
         let size = size(&step.edit).max(step.sent_bytes());
-        if nth - from == limits::CONFIG_KEYS_PER_WRITE_MAX || nth > from && bytes + size > most {
+        if nth - from == limits::CONFIG_KEYS_PER_WRITE_MAX || nth > from && bytes + size > max_bytes {
             batches.push(&steps[from..nth]);
             (from, bytes) = (nth, 0);
         }
@@ -47,7 +47,7 @@ fn size(edit: &EditBody) -> usize {
     let PutBody::Set(body) = &edit.put else { return 0 };
     let tags = body.tags.as_ref().map(|tags| tags.iter().map(|tag| tag.as_str().len()).sum());
     Side::from(body).bytes().len()
-        + body.description.as_ref().map_or(limits::CONFIG_DESCRIPTION, String::len)
+        + body.description.as_ref().map_or(limits::CONFIG_DESCRIPTION_BYTES, String::len)
         + tags.unwrap_or(limits::CONFIG_TAGS * 63)
 }
 

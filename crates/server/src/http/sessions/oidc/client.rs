@@ -5,7 +5,7 @@ use super::{
     fetch::{Fetch, Response},
     id_token::{Expected, InvalidToken, Keys},
     pending::PendingLogin,
-    shown,
+    sanitized,
 };
 use crate::http::response::{ApiError, Result};
 use crate::{
@@ -72,13 +72,13 @@ impl Client {
 
     pub(crate) fn unavailable(&self, why: impl std::fmt::Display) -> ApiError {
         let detail = format!("request to {} failed: {why}", self.settings.title);
-        let problem = Problem::new(Code::ProviderUnavailable, shown(&detail));
+        let problem = Problem::new(Code::ProviderUnavailable, sanitized(&detail));
         problem.with_hint("try again later, or log in with a password or a token").into()
     }
 
     pub(crate) fn refused(&self, why: impl std::fmt::Display) -> ApiError {
         let detail = format!("{} refused this login: {why}", self.settings.title);
-        let problem = Problem::new(Code::LoginRefused, shown(&detail));
+        let problem = Problem::new(Code::LoginRefused, sanitized(&detail));
         problem.with_hint("start again; if it fails again, ask the provider's administrator").into()
     }
 
@@ -124,7 +124,8 @@ impl Client {
         let keys = self.read(&document.jwks_uri).await?;
         let keys = Keys::read(&keys)
             .map_err(|error| self.unavailable(format_args!("its key set is invalid: {error}")))?;
-        let supports = |way| document.token_endpoint_auth_methods_supported.iter().any(|taken| taken == way);
+        let supports =
+            |method| document.token_endpoint_auth_methods_supported.iter().any(|taken| taken == method);
         let metadata = Arc::new(Metadata {
             authorization: self.url(&document.authorization_endpoint)?,
             token: self.url(&document.token_endpoint)?,
@@ -177,11 +178,13 @@ impl Client {
         let token = self.exchange(&metadata, code, &login.verifier).await?;
         let now = http.core.now();
         let Provider { issuer, client_id: client, .. } = &self.settings;
-        let wanted = Expected { issuer, client, nonce: &login.nonce, now };
-        let subject = match wanted.subject(&token, &metadata.keys) {
+        let expected = Expected { issuer, client, nonce: &login.nonce, now };
+        let subject = match expected.subject(&token, &metadata.keys) {
             // The provider may have new keys. They are requested once: the token came from the provider, so strangers
             // cannot trigger this.
-            Err(InvalidToken::Key) => wanted.subject(&token, &self.discover(http.core.steady()).await?.keys),
+            Err(InvalidToken::Key) => {
+                expected.subject(&token, &self.discover(http.core.steady()).await?.keys)
+            }
             judged => judged,
         };
         subject.map_err(|error| {

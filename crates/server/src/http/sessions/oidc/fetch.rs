@@ -5,7 +5,7 @@
 
 use super::PROVIDER_WAIT;
 use crate::http::sessions::providers::is_loopback;
-use holdfast_egress::{Client, Policy, Refused, whole};
+use holdfast_egress::{Client, Policy, Refused, error_chain};
 use reqwest::{
     Method, RequestBuilder, StatusCode, Url,
     header::{ACCEPT, CONTENT_TYPE},
@@ -63,7 +63,7 @@ impl Fetch {
     /// # Errors
     /// No response, a too long one, or a forbidden URL.
     pub(crate) async fn get(&self, url: &Url) -> Result<Response, FetchError> {
-        self.ask(url, self.request(Method::GET, url).await?).await
+        self.send(url, self.request(Method::GET, url).await?).await
     }
 
     /// Posts a form, with basic authentication if `by` is set.
@@ -82,7 +82,7 @@ impl Fetch {
             Some((id, secret)) => request.basic_auth(id, Some(secret)),
             None => request,
         };
-        self.ask(url, request.body(form)).await
+        self.send(url, request.body(form)).await
     }
 
     async fn request(&self, method: Method, url: &Url) -> Result<RequestBuilder, FetchError> {
@@ -95,19 +95,19 @@ impl Fetch {
     }
 
     /// Sends a request once.
-    async fn ask(&self, url: &Url, request: RequestBuilder) -> Result<Response, FetchError> {
+    async fn send(&self, url: &Url, request: RequestBuilder) -> Result<Response, FetchError> {
         let failed = |error: reqwest::Error| match Refused::of(&error) {
             Some(refused) => refusal(url, refused),
-            None => FetchError(whole(&error)),
+            None => FetchError(error_chain(&error)),
         };
         let mut answer = request.header(ACCEPT, "application/json").send().await.map_err(failed)?;
         let mut response = Response { status: answer.status(), body: Vec::new() };
-        while let Some(piece) = answer.chunk().await.map_err(failed)? {
-            if response.body.len() + piece.len() > PROVIDER_RESPONSE_BYTES {
-                let most = PROVIDER_RESPONSE_BYTES;
-                return Err(FetchError(format!("{url} returned more than {most} bytes")));
+        while let Some(chunk) = answer.chunk().await.map_err(failed)? {
+            if response.body.len() + chunk.len() > PROVIDER_RESPONSE_BYTES {
+                let max = PROVIDER_RESPONSE_BYTES;
+                return Err(FetchError(format!("{url} returned more than {max} bytes")));
             }
-            response.body.extend_from_slice(&piece);
+            response.body.extend_from_slice(&chunk);
         }
         Ok(response)
     }

@@ -43,9 +43,9 @@ pub const PROVIDER_CACHE_TTL: DurationMs = DurationMs::from_secs(3600);
 /// Binds a login to its browser. `Lax`: the provider redirects the browser back to this site.
 const COOKIE: CookieName = CookieName { name: cookie::LOGIN, same_site: "Lax" };
 /// Maximum characters of a provider's text in a message.
-const SHOWN: usize = 200;
+const PROVIDER_TEXT_CHARS: usize = 200;
 /// Maximum length of the page to continue with: browsers limit cookies to 4 KB.
-const TO: usize = 1500;
+const RETURN_TO_BYTES: usize = 1500;
 
 /// The providers of this server and the logins in progress.
 #[derive(Default)]
@@ -72,14 +72,14 @@ impl Providers {
 
     /// The `Set-Cookie` header that stores a login in the browser, or deletes it.
     fn cookie(&self, login: &str) -> HeaderValue {
-        let life = if login.is_empty() { DurationMs::from_ms(0) } else { OIDC_LOGIN_TIMEOUT };
-        COOKIE.set(login, life, self.secure)
+        let ttl = if login.is_empty() { DurationMs::from_ms(0) } else { OIDC_LOGIN_TIMEOUT };
+        COOKIE.set(login, ttl, self.secure)
     }
 }
 
 /// Text from outside for a message: without control characters and shortened.
-fn shown(text: &str) -> String {
-    text.chars().filter(|letter| !letter.is_control()).take(SHOWN).collect()
+fn sanitized(text: &str) -> String {
+    text.chars().filter(|letter| !letter.is_control()).take(PROVIDER_TEXT_CHARS).collect()
 }
 
 /// The redirect to a provider.
@@ -139,7 +139,7 @@ impl ProviderLogin<'_> {
     }
 
     async fn redirect(&self, name: &str, to: String) -> Result<Redirect> {
-        is_begun_here(self.headers)?;
+        check_fetch_site(self.headers)?;
         let (http, client) = (self.http, self.http.providers.find(name)?);
         let previous = sessions::current_key(http, self.headers, self.connection);
         let device = Device::of(http, self.headers, self.connection).await;
@@ -154,7 +154,8 @@ impl ProviderLogin<'_> {
         let random = http.core.random();
         let make = || Secret::make(random).reveal().to_owned();
         let (state, nonce, verifier) = (make(), make(), make());
-        let (provider, to) = (client.settings.name.clone(), if to.len() > TO { "/".to_owned() } else { to });
+        let (provider, to) =
+            (client.settings.name.clone(), if to.len() > RETURN_TO_BYTES { "/".to_owned() } else { to });
         let login = PendingLogin { provider, device, previous, nonce, verifier, to, begun: now };
         let location = client.authorization_url(&metadata, &state, &login);
         let location = HeaderValue::from_str(&location).map_err(|error| client.unavailable(error))?;
@@ -202,9 +203,9 @@ impl ProviderLogin<'_> {
             return Err(client.refused(why.trim()));
         }
         // Only codes cost a request to the provider.
-        let tried = http.logins.begin_from(self.address(), login.device)?;
+        let attempt = http.logins.begin_from(self.address(), login.device)?;
         let subject = client.subject(http, &callback.code, &login).await?;
-        http.logins.forgive(&tried);
+        http.logins.forgive(&attempt);
         let identity = known.insert(Identity { issuer: client.settings.issuer.clone(), subject });
         let opened = sessions::open_linked(http, identity, login.previous, self.connection);
         let (person, Secrets { cookie, csrf }) = opened.ok_or_else(|| unlinked(client, identity))?;
@@ -224,7 +225,7 @@ impl ProviderLogin<'_> {
         let body = identity
             .map(|Identity { issuer, subject }| serde_json::json!({ "issuer": issuer, "subject": subject }));
         let request =
-            AuditRequest { method: "GET".into(), path: shown(&path), body, ..AuditRequest::default() };
+            AuditRequest { method: "GET".into(), path: sanitized(&path), body, ..AuditRequest::default() };
         let (kind, actor, outcome) = match ended {
             Ok(person) => (Ended::Executed, Actor::Person(person).to_string(), Outcome::Executed),
             Err(problem) => (kind(problem).unwrap_or(Ended::Denied), "nobody".to_owned(), problem.outcome),
@@ -243,7 +244,7 @@ impl ProviderLogin<'_> {
 
 fn unlinked(client: &Client, identity: &Identity) -> ApiError {
     let Identity { issuer, subject } = identity;
-    let (title, who) = (&client.settings.title, shown(subject));
+    let (title, who) = (&client.settings.title, sanitized(subject));
     let detail = format!("{title} identified you as {who}, but no user is linked to that identity");
     let (issuer, subject) = (quoted(issuer), quoted(subject));
     let hint =
@@ -258,7 +259,7 @@ fn quoted(word: &str) -> String {
 }
 
 /// Whether a login was started from a page of this server or by entering the address.
-fn is_begun_here(headers: &HeaderMap) -> Result<()> {
+fn check_fetch_site(headers: &HeaderMap) -> Result<()> {
     let site = headers.get(sessions::SEC_FETCH_SITE).map(|site| site.to_str().unwrap_or_default());
     if site.is_none_or(|site| ["same-origin", "none"].contains(&site)) {
         return Ok(());
@@ -273,8 +274,8 @@ mod tests {
 
     #[test]
     fn untrusted_text_is_truncated_and_quoted() {
-        assert_eq!(shown("a\nb\u{1b}[31m"), "ab[31m");
-        assert_eq!(shown(&"x".repeat(1000)).len(), SHOWN);
+        assert_eq!(sanitized("a\nb\u{1b}[31m"), "ab[31m");
+        assert_eq!(sanitized(&"x".repeat(1000)).len(), PROVIDER_TEXT_CHARS);
         assert_eq!(quoted("https://login.example/a"), "https://login.example/a");
         assert_eq!(quoted("x'; rm -rf /"), r"'x'\''; rm -rf /'");
     }

@@ -59,10 +59,10 @@ impl Pending {
         &self,
         state: &str,
         provider: &str,
-        kept: &str,
+        cookie: &str,
         now: Timestamp,
     ) -> Option<PendingLogin> {
-        let sealed = BASE64_URL_SAFE_NO_PAD.decode(kept).ok()?;
+        let sealed = BASE64_URL_SAFE_NO_PAD.decode(cookie).ok()?;
         let plain = self.key.get()?.open(&AssociatedData::Login { state }, &sealed.into()).ok()?;
         let login: PendingLogin = serde_json::from_str(&plain).ok()?;
         let is_first = login.provider.as_str() == provider && is_in_time(login.begun, now);
@@ -71,13 +71,13 @@ impl Pending {
 
     /// Whether it was not finished before.
     fn use_once(&self, state: &str, started: Timestamp, now: Timestamp) -> bool {
-        let mut back = self.used.lock();
-        back.retain(|_, started| is_in_time(*started, now));
-        if back.len() >= OIDC_REPLAY_CACHE_MAX {
-            let oldest = back.iter().min_by_key(|(_, started)| **started).map(|(state, _)| *state);
-            oldest.map(|oldest| back.remove(&oldest));
+        let mut used = self.used.lock();
+        used.retain(|_, started| is_in_time(*started, now));
+        if used.len() >= OIDC_REPLAY_CACHE_MAX {
+            let oldest = used.iter().min_by_key(|(_, started)| **started).map(|(state, _)| *state);
+            oldest.map(|oldest| used.remove(&oldest));
         }
-        back.insert(Sha256::digest(state.as_bytes()).into(), started).is_none()
+        used.insert(Sha256::digest(state.as_bytes()).into(), started).is_none()
     }
 }
 
@@ -107,22 +107,22 @@ mod tests {
     #[test]
     fn callback_is_single_use_and_bound_to_provider_and_browser() {
         let pending = Pending::default();
-        let (kept, other) = (begin(&pending, "s"), begin(&pending, "other"));
+        let (cookie, other) = (begin(&pending, "s"), begin(&pending, "other"));
         let late = NOW.plus(OIDC_LOGIN_TIMEOUT);
         let elsewhere = begin(&Pending::default(), "s");
-        for (state, provider, kept, now) in [
-            ("other", "corp", &kept, NOW),
-            ("s", "other", &kept, NOW),
+        for (state, provider, cookie, now) in [
+            ("other", "corp", &cookie, NOW),
+            ("s", "other", &cookie, NOW),
             ("s", "corp", &other, NOW),
             ("s", "corp", &String::new(), NOW),
             ("s", "corp", &elsewhere, NOW),
-            ("s", "corp", &kept, late),
+            ("s", "corp", &cookie, late),
         ] {
-            assert!(pending.take(state, provider, kept, now).is_none(), "{state} {provider} {now}");
+            assert!(pending.take(state, provider, cookie, now).is_none(), "{state} {provider} {now}");
         }
-        let taken = pending.take("s", "corp", &kept, NOW).expect("it comes back");
+        let taken = pending.take("s", "corp", &cookie, NOW).expect("it comes back");
         assert_eq!((taken.nonce.as_str(), taken.previous), ("n", Some([7; 32])));
-        assert!(pending.take("s", "corp", &kept, NOW).is_none(), "once");
+        assert!(pending.take("s", "corp", &cookie, NOW).is_none(), "once");
     }
 
     #[test]

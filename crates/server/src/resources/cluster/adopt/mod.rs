@@ -3,10 +3,10 @@
 //! The leader does it, since nodes report their plans to it. It is one event, and all later plans follow the plans that
 //! the event names.
 
-use super::{Executor, elsewhere};
+use super::{Executor, forward_to_executor};
 use crate::{
     http::{
-        ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Shown, Versioned,
+        ActionPreview, ApiError, Caller, Finished, Http, RawRequest, Reason, Result, Versioned,
         guarded_action::{self, already_done},
         proof, refused, write,
     },
@@ -35,7 +35,7 @@ pub(crate) const ADOPT_DRAIN_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: RawRequest) -> Result<Response> {
     let body: ClusterActRequest = request.json()?;
     if let Some(cluster) = &http.cluster
-        && let Some(answer) = elsewhere(&http, cluster, &request, Executor::Leader, true).await?
+        && let Some(answer) = forward_to_executor(&http, cluster, &request, Executor::Leader, true).await?
     {
         return Ok(answer);
     }
@@ -48,7 +48,7 @@ pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: Raw
     }
     let state = http.core.state();
     let plan = Plan::of(&state, http.core.cluster_id(), foreign_nodes::known(&http.core));
-    let shown = if plan.apart.rows.is_empty() { Err(nothing()) } else { Ok(plan.shown(&state)) };
+    let shown = if plan.apart.rows.is_empty() { Err(nothing_to_adopt()) } else { Ok(plan.shown(&state)) };
     let core = http.clone();
     let act = "cluster adopt".to_owned();
     guarded_action::run(&http, &caller, request, act, shown, move |confirmed| async move {
@@ -67,7 +67,7 @@ pub(crate) async fn adopt(State(http): State<Http>, caller: Caller, request: Raw
     .await
 }
 
-fn nothing() -> ApiError {
+fn nothing_to_adopt() -> ApiError {
     let detail = "there is nothing to adopt: no node has reported a plan from another log";
     let hint = "nodes report their plan when they connect; holdfast nodes list shows which have connected";
     refused(Code::Conflict, detail).with_hint(hint)
@@ -110,16 +110,17 @@ impl Plan {
         self.taken.iter().map(|each| each.generation).max().unwrap_or_default()
     }
 
-    fn shown(&self, state: &Decided) -> Shown {
+    fn shown(&self, state: &Decided) -> ActionPreview {
         let Self { identity, taken, apart, .. } = self;
         let first = apart.rows.iter().take(ADOPT_LISTED_NAMES_MAX);
-        let held: BTreeMap<String, String> = first.map(|row| (place(row), row.holds.to_string())).collect();
-        Shown {
+        let plans: BTreeMap<String, String> =
+            first.map(|row| (node_label(row), row.holds.to_string())).collect();
+        ActionPreview {
             will: self.will(state),
             touches: vec![
                 format!(
                     "{}: each replaces its current plan with the plan of log {identity}",
-                    named(apart.rows.iter().map(place))
+                    join_names(apart.rows.iter().map(node_label))
                 ),
                 "connections to stopped instances are closed after the grace period".to_owned(),
             ],
@@ -127,7 +128,7 @@ impl Plan {
                 "stopped instances are removed from their nodes, and this log cannot restart them".to_owned(),
                 format!(
                     "from then on these nodes refuse plans of {}",
-                    named(taken.iter().map(|each| format!("log {}", each.cluster)))
+                    join_names(taken.iter().map(|each| format!("log {}", each.cluster)))
                 ),
             ],
             invariants: vec![
@@ -146,11 +147,11 @@ impl Plan {
             facts: self.facts(),
             state: json!({
                 "the log": format!("{identity} in epoch {}", state.epoch_of(state.head)),
-                "the plans held": held,
+                "the plans held": plans,
                 "what all of them hold and would change": self.difference(),
             }),
             reason: Reason::Required,
-            ..Shown::default()
+            ..ActionPreview::default()
         }
     }
 
@@ -180,7 +181,7 @@ impl Plan {
         let Self { taken, apart, .. } = self;
         let mut will = vec![format!(
             "one event takes over {}; new plans start above generation {}",
-            named(
+            join_names(
                 taken.iter().map(|each| format!("plans up to {} of log {}", each.generation, each.cluster))
             ),
             self.highest(),
@@ -192,7 +193,7 @@ impl Plan {
             will.push(format!(
                 "{}: serves only the {} routes of this log; agents wait up to {} for edges to \
                 drain instances before stopping them",
-                named(edges),
+                join_names(edges),
                 state.routes.len(),
                 ADOPT_DRAIN_TIMEOUT,
             ));
@@ -201,7 +202,7 @@ impl Plan {
             will.push(format!(
                 "not reported yet: {}; their plans from these logs, up to the same \
                 generations, are adopted when they connect",
-                named(&apart.unheard)
+                join_names(&apart.unheard)
             ));
         }
         will
@@ -218,7 +219,7 @@ impl Plan {
         for row in agents().take(ADOPT_LISTED_NAMES_MAX) {
             let mut line = |what: &str, ids: &[InstanceId]| {
                 if !ids.is_empty() {
-                    let (count, ids) = (ids.len(), named(ids.iter().map(label)));
+                    let (count, ids) = (ids.len(), join_names(ids.iter().map(label)));
                     will.push(format!("{}: {what} {count}: {ids}", row.name));
                 }
             };
@@ -268,12 +269,12 @@ fn totals<'a>(rows: impl Iterator<Item = &'a ApartRow>) -> (usize, usize, usize)
     })
 }
 
-fn place(row: &ApartRow) -> String {
+fn node_label(row: &ApartRow) -> String {
     format!("{} of {}", role(row.role), row.name)
 }
 
 /// The first few, and the number of the others.
-fn named<T: std::fmt::Display>(all: impl IntoIterator<Item = T>) -> String {
+fn join_names<T: std::fmt::Display>(all: impl IntoIterator<Item = T>) -> String {
     let all: Vec<String> = all.into_iter().map(|each| each.to_string()).collect();
     let more = all.len().saturating_sub(ADOPT_LISTED_NAMES_MAX);
     let first = all[..all.len() - more].join(", ");

@@ -22,31 +22,31 @@ fn envelope(id: EventId, event: Event) -> Envelope {
     Envelope { id, epoch, at: START, actor, request, cause, sequence: 1, event }
 }
 
-fn enrolled(nth: u64) -> Event {
+fn enrolled(index: u64) -> Event {
     Event::NodeEnrolled {
-        node: node(nth),
+        node: node(index),
         // As long as a name may be.
-        name: format!("n{nth:062}").parse().expect("a name"),
+        name: format!("n{index:062}").parse().expect("a name"),
         roles: BTreeSet::from([NodeRole::Agent, NodeRole::Edge]),
         capacity: Capacity { memory: ByteSize::from_mib(1), cpu: MilliCpu::new(1) },
-        prefix: Ipv6Addr::from(0xfd00_u128 << 112 | u128::from(nth) << 64),
+        prefix: Ipv6Addr::from(0xfd00_u128 << 112 | u128::from(index) << 64),
         join: TokenId::from_u128(99),
     }
 }
 
-fn node(nth: u64) -> NodeId {
-    NodeId::from_u128(u128::from(nth))
+fn node(index: u64) -> NodeId {
+    NodeId::from_u128(u128::from(index))
 }
 
-fn lease(nth: u64, role: NodeRole, running: u128) -> Lease {
-    let (generation, epoch) = (Generation::new(5_000 + nth), Epoch::new(7));
+fn lease(index: u64, role: NodeRole, running: u128) -> Lease {
+    let (generation, epoch) = (Generation::new(5_000 + index), Epoch::new(7));
     let held = Held {
         cluster: "o".repeat(holdfast_types::limits::IDENTITY_BYTES),
         epoch,
         event: EventId::ZERO,
         generation,
     };
-    let running = (0..running).map(|each| InstanceId::from_u128(u128::from(nth) << 32 | each)).collect();
+    let running = (0..running).map(|each| InstanceId::from_u128(u128::from(index) << 32 | each)).collect();
     Lease {
         role,
         generation,
@@ -75,16 +75,16 @@ async fn fleet() -> Core {
     }
     let opened = Core::open(log, Arc::new(SimClock::new(START)), Arc::new(OsRandom));
     let (core, _driver) = opened.expect("a sound log");
-    for nth in 1..=NODES {
-        renew(&core, &lease(nth, NodeRole::Agent, 20), nth);
-        renew(&core, &lease(nth, NodeRole::Edge, 0), nth);
+    for index in 1..=NODES {
+        renew(&core, &lease(index, NodeRole::Agent, 20), index);
+        renew(&core, &lease(index, NodeRole::Edge, 0), index);
     }
     core
 }
 
-fn renew(core: &Core, lease: &Lease, nth: u64) {
+fn renew(core: &Core, lease: &Lease, index: u64) {
     let state = core.state();
-    core.heartbeats().record_lease(node(nth), lease, START, LogRef { state: &state, identity: IDENTITY });
+    core.heartbeats().record_lease(node(index), lease, START, LogRef { state: &state, identity: IDENTITY });
 }
 
 fn plan(core: &Core) -> Plan {
@@ -124,10 +124,10 @@ async fn large_fleet_is_fully_adopted_with_bounded_output() {
 #[tokio::test]
 async fn unknown_volumes_are_listed_with_bounded_output() {
     let core = fleet().await;
-    let usage = (1..=100).map(|nth| (VolumeId::from_u128(nth), Usage::default())).collect();
+    let usage = (1..=100).map(|index| (VolumeId::from_u128(index), Usage::default())).collect();
     let volumes = Some(NodeVolumes { usage, ..NodeVolumes::default() });
-    for nth in 1..=NODES {
-        renew(&core, &Lease { volumes: volumes.clone(), ..lease(nth, NodeRole::Agent, 20) }, nth);
+    for index in 1..=NODES {
+        renew(&core, &Lease { volumes: volumes.clone(), ..lease(index, NodeRole::Agent, 20) }, index);
     }
     let will = bound(&core, &core.state())["what it will do"].to_string();
     assert_eq!(will.matches(&VolumeId::from_u128(1).to_string()).count(), ADOPT_LISTED_NAMES_MAX, "{will}");
@@ -139,9 +139,9 @@ async fn unrelated_event_keeps_adoption_confirmation_valid() {
     let state = core.state();
     let before = bound(&core, &state);
     let mut later = Decided::clone(&state);
-    for nth in 1..=6_000_u128 {
-        let name = format!("org-{nth}").parse().expect("a name");
-        let event = Event::OrgCreated { org: OrgId::from_u128(nth), name };
+    for index in 1..=6_000_u128 {
+        let name = format!("org-{index}").parse().expect("a name");
+        let event = Event::OrgCreated { org: OrgId::from_u128(index), name };
         let next = later.head.next();
         later.apply(&envelope(next, event));
     }

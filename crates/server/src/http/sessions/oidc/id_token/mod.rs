@@ -19,7 +19,7 @@ use serde_json::Value;
 /// Keys of a provider that are looked at.
 const PROVIDER_KEYS: usize = 64;
 /// Maximum clock difference in seconds for `nbf`.
-const AHEAD: f64 = 60.0;
+const NBF_LEEWAY_SECS: f64 = 60.0;
 
 /// Why an ID token is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,7 +35,7 @@ pub(crate) enum InvalidToken {
     Algorithm(String),
     /// A claim is wrong.
     #[error("its ID token {0}")]
-    Says(&'static str),
+    Claim(&'static str),
     /// It has expired or is not valid yet. Tokens are created for each login, so a clock must be wrong.
     #[error(
         "its ID token is valid {bounds}, but the server time is {now}: a clock is wrong, the provider's or \
@@ -154,7 +154,7 @@ impl Expected<'_> {
         let claims: Claims = serde_json::from_slice(&signed(token, keys)?)
             .map_err(|_| InvalidToken::Unreadable("its claims are invalid"))?;
         if claims.iss != self.issuer {
-            return Err(InvalidToken::Says("is from another provider"));
+            return Err(InvalidToken::Claim("is from another provider"));
         }
         // A token for several clients could be replayed by each of them.
         let for_this_client = match &claims.aud {
@@ -162,7 +162,7 @@ impl Expected<'_> {
             Audience::Many(many) => !many.is_empty() && many.iter().all(|one| one == self.client),
         };
         if !for_this_client || claims.azp.is_some_and(|party| party != self.client) {
-            return Err(InvalidToken::Says("is for another client"));
+            return Err(InvalidToken::Claim("is for another client"));
         }
         let now = self.now.as_ms() as f64 / 1000.0;
         let clock = |word, seconds: f64| {
@@ -172,14 +172,14 @@ impl Expected<'_> {
         if now >= claims.exp {
             return clock("until", claims.exp);
         }
-        if let Some(begins) = claims.nbf.filter(|begins| now + AHEAD < *begins) {
+        if let Some(begins) = claims.nbf.filter(|begins| now + NBF_LEEWAY_SECS < *begins) {
             return clock("from", begins);
         }
         if claims.nonce.as_deref() != Some(self.nonce) {
-            return Err(InvalidToken::Says("is for another login"));
+            return Err(InvalidToken::Claim("is for another login"));
         }
-        if claims.sub.is_empty() || claims.sub.len() > limits::SUBJECT {
-            return Err(InvalidToken::Says("has no valid subject"));
+        if claims.sub.is_empty() || claims.sub.len() > limits::OIDC_SUBJECT_BYTES {
+            return Err(InvalidToken::Claim("has no valid subject"));
         }
         Ok(claims.sub)
     }
@@ -197,14 +197,14 @@ fn signed(token: &str, keys: &Keys) -> Result<Vec<u8>, InvalidToken> {
     }
     let algorithm = algorithm(&head.alg).ok_or_else(|| InvalidToken::Algorithm(head.alg.clone()))?;
     let (claims, signature) = (claims.ok_or_else(shape)?, signature.ok_or_else(shape)?);
-    let is_meant = |key: &&Key| {
+    let is_candidate = |key: &&Key| {
         (head.kid.is_none() || key.kid == head.kid)
             && key.alg.as_ref().is_none_or(|alg| *alg == head.alg)
             && key.usage.as_ref().is_none_or(|usage| usage == "sig")
     };
-    let is_good =
-        keys.0.iter().filter(is_meant).any(|key| key.signed(algorithm, message, &signature).is_some());
-    if is_good { Ok(claims) } else { Err(InvalidToken::Key) }
+    let is_valid =
+        keys.0.iter().filter(is_candidate).any(|key| key.signed(algorithm, message, &signature).is_some());
+    if is_valid { Ok(claims) } else { Err(InvalidToken::Key) }
 }
 
 impl Key {

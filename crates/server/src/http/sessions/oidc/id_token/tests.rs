@@ -15,7 +15,7 @@ fn keys(keys: &Value) -> Keys {
     Keys::read(json!({ "keys": keys }).to_string().as_bytes()).expect("keys")
 }
 
-fn wanted(at: u64) -> Expected<'static> {
+fn expected(at: u64) -> Expected<'static> {
     let now = Timestamp::from_ms(at * 1000);
     Expected { issuer: "https://login.example", client: "holdfast", nonce: "n-0S6_WzA2Mj", now }
 }
@@ -61,24 +61,24 @@ fn verifies_openssl_signatures_for_every_algorithm() {
     assert_eq!(tokens.len(), 10);
     for (name, token) in tokens {
         let token = token.as_str().expect("text");
-        assert_eq!(wanted(NOW).subject(token, &all).as_deref(), Ok("248289761001"), "{name}");
+        assert_eq!(expected(NOW).subject(token, &all).as_deref(), Ok("248289761001"), "{name}");
         let (signing_input, signature) = token.rsplit_once('.').expect("three parts");
-        let mut bent = decoded(signature).expect("base64");
-        for at in [0, bent.len() / 2, bent.len() - 1] {
-            bent[at] ^= 1;
-            let bent_token = format!("{signing_input}.{}", encoded(&bent));
-            assert_eq!(wanted(NOW).subject(&bent_token, &all), Err(InvalidToken::Key), "{name} {at}");
-            bent[at] ^= 1;
+        let mut tampered = decoded(signature).expect("base64");
+        for at in [0, tampered.len() / 2, tampered.len() - 1] {
+            tampered[at] ^= 1;
+            let tampered_token = format!("{signing_input}.{}", encoded(&tampered));
+            assert_eq!(expected(NOW).subject(&tampered_token, &all), Err(InvalidToken::Key), "{name} {at}");
+            tampered[at] ^= 1;
         }
         let (head, _) = signing_input.split_once('.').expect("three parts");
         let other = encoded(claims().to_string().replace("248289761001", "248289761002"));
         let other = format!("{head}.{other}.{signature}");
-        assert_eq!(wanted(NOW).subject(&other, &all), Err(InvalidToken::Key), "{name}");
-        let cut = format!("{signing_input}.{}", encoded(&bent[1..]));
-        assert_eq!(wanted(NOW).subject(&cut, &all), Err(InvalidToken::Key), "{name}");
+        assert_eq!(expected(NOW).subject(&other, &all), Err(InvalidToken::Key), "{name}");
+        let cut = format!("{signing_input}.{}", encoded(&tampered[1..]));
+        assert_eq!(expected(NOW).subject(&cut, &all), Err(InvalidToken::Key), "{name}");
     }
     let weak = vectors["weak"].as_str().expect("text");
-    assert_eq!(wanted(NOW).subject(weak, &all), Err(InvalidToken::Key), "a key of 1024 bits");
+    assert_eq!(expected(NOW).subject(weak, &all), Err(InvalidToken::Key), "a key of 1024 bits");
 }
 
 #[test]
@@ -87,33 +87,33 @@ fn accepts_modulus_with_leading_zeros() {
     let n = decoded(vectors["keys"][0]["n"].as_str().expect("text")).expect("base64");
     vectors["keys"][0]["n"] = json!(encoded([&[0], n.as_slice()].concat()));
     let token = vectors["tokens"]["RS256"].as_str().expect("text");
-    assert!(wanted(NOW).subject(token, &keys(&vectors["keys"])).is_ok());
+    assert!(expected(NOW).subject(token, &keys(&vectors["keys"])).is_ok());
 }
 
 #[test]
 fn token_cannot_choose_alg_none_or_its_own_key() {
     let (signer, vectors) = (Signer::new(), vectors());
     let own = keys(&json!([signer.key()]));
-    let says = |head: Value| wanted(NOW).subject(&signer.signs(&head, &claims().to_string()), &own);
-    assert!(says(head()).is_ok());
-    assert!(says(json!({ "alg": "EdDSA" })).is_ok(), "one that names no key");
+    let verify = |head: Value| expected(NOW).subject(&signer.signs(&head, &claims().to_string()), &own);
+    assert!(verify(head()).is_ok());
+    assert!(verify(json!({ "alg": "EdDSA" })).is_ok(), "one that names no key");
     for alg in ["none", "None", "HS256", "HS384", "HS512", "eddsa", "ES512", ""] {
-        assert_eq!(says(json!({ "alg": alg })), Err(InvalidToken::Algorithm(alg.into())), "{alg}");
+        assert_eq!(verify(json!({ "alg": alg })), Err(InvalidToken::Algorithm(alg.into())), "{alg}");
     }
     for alg in ["RS256", "PS512", "ES256", "ES384", "Ed25519"] {
         assert_eq!(
-            says(json!({ "alg": alg, "kid": "one" })),
+            verify(json!({ "alg": alg, "kid": "one" })),
             Err(InvalidToken::Key),
             "{alg} with a key of another"
         );
     }
-    assert_eq!(says(json!({ "alg": "EdDSA", "kid": "two" })), Err(InvalidToken::Key));
-    let unread = says(json!({ "alg": "EdDSA", "kid": "one", "crit": ["b64"], "b64": false }));
+    assert_eq!(verify(json!({ "alg": "EdDSA", "kid": "two" })), Err(InvalidToken::Key));
+    let unread = verify(json!({ "alg": "EdDSA", "kid": "one", "crit": ["b64"], "b64": false }));
     assert!(matches!(unread, Err(InvalidToken::Unreadable(_))), "{unread:?}");
     let brought = json!({ "alg": "EdDSA", "kid": "one", "jwk": signer.key(), "jku": "https://evil.example" });
     let token = signer.signs(&brought, &claims().to_string());
     assert_eq!(
-        wanted(NOW).subject(&token, &keys(&vectors["keys"])),
+        expected(NOW).subject(&token, &keys(&vectors["keys"])),
         Err(InvalidToken::Key),
         "a key of its own"
     );
@@ -122,7 +122,7 @@ fn token_cannot_choose_alg_none_or_its_own_key() {
         format!("{}.{}", encoded(json!({ "alg": "HS256" }).to_string()), encoded(claims().to_string()));
     let secret = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, signer.0.public_key().as_ref());
     let token = format!("{signing_input}.{}", encoded(ring::hmac::sign(&secret, signing_input.as_bytes())));
-    assert_eq!(wanted(NOW).subject(&token, &own), Err(InvalidToken::Algorithm("HS256".into())));
+    assert_eq!(expected(NOW).subject(&token, &own), Err(InvalidToken::Algorithm("HS256".into())));
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn keys_are_restricted_to_their_published_use() {
     let with = |change: &Value| {
         let mut key = signer.key();
         key.as_object_mut().expect("an object").extend(change.as_object().expect("an object").clone());
-        wanted(NOW).subject(&token, &keys(&json!([{ "kty": 7 }, { "kty": "new" }, key])))
+        expected(NOW).subject(&token, &keys(&json!([{ "kty": 7 }, { "kty": "new" }, key])))
     };
     assert!(with(&json!({})).is_ok(), "what is not known is left out");
     assert!(with(&json!({ "use": null, "alg": null })).is_ok());
@@ -156,11 +156,11 @@ fn keys_are_restricted_to_their_published_use() {
 fn claims_must_match_login_client_and_time() {
     let signer = Signer::new();
     let own = keys(&json!([signer.key()]));
-    let said = |text: &str| wanted(NOW).subject(&signer.signs(&head(), text), &own);
+    let verify = |text: &str| expected(NOW).subject(&signer.signs(&head(), text), &own);
     let with = |name: &str, value: Value| {
         let mut claims = claims();
         claims[name] = value;
-        said(&claims.to_string())
+        verify(&claims.to_string())
     };
     for (name, value) in [
         ("aud", json!(["holdfast"])),
@@ -168,7 +168,7 @@ fn claims_must_match_login_client_and_time() {
         ("exp", json!(NOW + 1)),
         ("exp", json!(NOW as f64 + 0.5)),
         ("nbf", json!(NOW + 60)),
-        ("sub", json!("s".repeat(limits::SUBJECT))),
+        ("sub", json!("s".repeat(limits::OIDC_SUBJECT_BYTES))),
         ("email", json!({ "of": "no interest" })),
     ] {
         assert!(with(name, value.clone()).is_ok(), "{name} {value}");
@@ -183,9 +183,9 @@ fn claims_must_match_login_client_and_time() {
         ("nonce", json!("")),
         ("nonce", json!("n-0S6_WzA2MJ")),
         ("sub", json!("")),
-        ("sub", json!("s".repeat(limits::SUBJECT + 1))),
+        ("sub", json!("s".repeat(limits::OIDC_SUBJECT_BYTES + 1))),
     ] {
-        assert!(matches!(with(name, value.clone()), Err(InvalidToken::Says(_))), "{name} {value}");
+        assert!(matches!(with(name, value.clone()), Err(InvalidToken::Claim(_))), "{name} {value}");
     }
     for (name, value) in [("exp", json!(NOW)), ("exp", json!(-1)), ("nbf", json!(NOW + 61))] {
         let why = with(name, value).expect_err("not now").to_string();
@@ -203,13 +203,13 @@ fn claims_must_match_login_client_and_time() {
         assert!(matches!(with(name, value.clone()), Err(InvalidToken::Unreadable(_))), "{name} {value}");
     }
     let twice = claims().to_string().replacen('{', "{\"sub\":\"somebody else\",", 1);
-    assert!(matches!(said(&twice), Err(InvalidToken::Unreadable(_))), "two subjects");
+    assert!(matches!(verify(&twice), Err(InvalidToken::Unreadable(_))), "two subjects");
     let good = signer.signs(&head(), &claims().to_string());
     for bad in
         ["", ".", "..", "a.b", "a.b.c", "a.b.c.d", &format!("{good}="), &format!("{good}."), &good[1..]]
     {
         assert!(
-            matches!(wanted(NOW).subject(bad, &own), Err(InvalidToken::Unreadable(_) | InvalidToken::Key)),
+            matches!(expected(NOW).subject(bad, &own), Err(InvalidToken::Unreadable(_) | InvalidToken::Key)),
             "{bad}"
         );
     }
