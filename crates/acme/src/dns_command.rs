@@ -109,9 +109,8 @@ mod tests {
         let program = dir.path().join("hang");
         fs::write(&program, "#!/bin/sh\nseq 5000 >&2\nsleep 600 &\necho \"child $!\" >&2\nwait\n").unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-        let error = run(&program, Action::Present, "shop.example", "value", DurationMs::from_secs(3))
-            .await
-            .unwrap_err();
+        let result = run(&program, Action::Present, "shop.example", "value", DurationMs::from_secs(3)).await;
+        let error = result.unwrap_err();
         assert!(
             error.message.contains("timed out after 3s") && error.message.len() < ACME_ERROR_BYTES,
             "{error}"

@@ -223,7 +223,10 @@ impl ServerCertVerifier for ChallengeVerifier {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        ProbeResult::{Edge, NoResponse, Other},
+        *,
+    };
 
     #[test]
     fn no_response_fails_check_unless_behind_nat() {
@@ -233,26 +236,12 @@ mod tests {
             evaluate(&"shop.example".parse().unwrap(), &found, &[known.parse().unwrap()])
         };
         let (public, six) = ("93.184.215.14", "2606:2800::1");
-        assert!(
-            evaluated(&[(public, ProbeResult::NoResponse)], "10.0.0.5").unwrap().unwrap().contains(public)
-        );
-        assert!(
-            evaluated(&[(public, ProbeResult::NoResponse)], "93.184.215.15")
-                .unwrap_err()
-                .contains("--public-address")
-        );
-        assert!(evaluated(&[(public, ProbeResult::Other)], "0.0.0.0").is_err());
+        let silent = [(public, NoResponse)];
+        assert!(evaluated(&silent, "10.0.0.5").unwrap().unwrap().contains(public));
+        assert!(evaluated(&silent, "93.184.215.15").unwrap_err().contains("--public-address"));
+        assert!(evaluated(&[(public, Other)], "0.0.0.0").is_err());
         // This server may lack IPv6. An AAAA record at which another server answers is stale.
-        assert!(
-            evaluated(&[(public, ProbeResult::Edge), (six, ProbeResult::NoResponse)], public)
-                .unwrap()
-                .unwrap()
-                .contains(six)
-        );
-        assert!(
-            evaluated(&[(public, ProbeResult::Edge), (six, ProbeResult::Other)], public)
-                .unwrap_err()
-                .contains(six)
-        );
+        assert!(evaluated(&[(public, Edge), (six, NoResponse)], public).unwrap().unwrap().contains(six));
+        assert!(evaluated(&[(public, Edge), (six, Other)], public).unwrap_err().contains(six));
     }
 }

@@ -1,8 +1,10 @@
-//! Plans and specifications for tests of this crate.
+//! Plans, specifications and configuration for tests of this crate.
 
+use holdfast_api::{ConfigNews, ConfigNewsPage, ValueRow};
 use holdfast_types::{
-    ByteSize, DurationMs, EnvId, Generation, InstanceId, MilliCpu, NodeId,
+    ByteSize, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, NodeId, ValueKind,
     plan::{Defaults, Desired, InstancePlan, InstanceSpec, NodePlan, PinnedImage},
+    volume::{DesiredVolume, Origin, VolumePlan},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +56,7 @@ pub(crate) fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
     NodePlan {
         node: NODE,
         cluster: "test".into(),
-        epoch: holdfast_types::Epoch::new(1),
+        epoch: Epoch::new(1),
         generation: Generation::new(generation),
         adoption: None,
         instances: numbers.iter().map(planned).collect(),
@@ -63,4 +65,53 @@ pub(crate) fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
         remote: Default::default(),
         volumes: Default::default(),
     }
+}
+
+/// The plan of a new empty volume.
+pub(crate) fn volume_plan() -> VolumePlan {
+    VolumePlan {
+        env: EnvId::from_u128(1),
+        label: "acme/shop/prod/data".into(),
+        desired: DesiredVolume::Active,
+        size: ByteSize::from_mib(16),
+        origin: Some(Origin::Empty),
+        writer: None,
+        snapshot: Default::default(),
+        backup: None,
+        tasks: BTreeMap::new(),
+    }
+}
+
+pub(crate) fn value_row(event: u64, key: &str, kind: ValueKind, value: serde_json::Value) -> ValueRow {
+    ValueRow {
+        key: key.parse().expect("a key"),
+        kind,
+        value,
+        description: String::new(),
+        tags: Vec::new(),
+        from: "shop/prod".parse().expect("a namespace"),
+        version: event as u32,
+        release: event as u32,
+        event: EventId::new(event),
+        shadows: None,
+    }
+}
+
+/// All values of a namespace at this event.
+pub(crate) fn config_news(event: u64, values: Vec<ValueRow>) -> ConfigNews {
+    ConfigNews {
+        event: EventId::new(event),
+        epoch: Epoch::new(1),
+        log: "test".into(),
+        release: event as u32,
+        whole: true,
+        more: false,
+        deleted: false,
+        values,
+        gone: Vec::new(),
+    }
+}
+
+pub(crate) fn config_page(news: Vec<ConfigNews>, after: EventId) -> ConfigNewsPage {
+    ConfigNewsPage { news, after, epoch: Epoch::new(1), log: "test".into(), age_ms: None }
 }

@@ -21,12 +21,12 @@ use std::{
 };
 use tokio::task::JoinHandle;
 
-struct Bench {
+struct Fixture {
     dir: tempfile::TempDir,
     layout: Layout,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let layout = Layout::new(dir.path().join("layout"));
@@ -41,6 +41,18 @@ impl Bench {
         ImageStore::open(&self.images(), Policy::default()).expect("opened")
     }
 
+    /// Adds an image to the layout, and pins it there.
+    fn add_image(&mut self, tag: &str, layers: &[Layer]) -> PinnedImage {
+        let digest = self.layout.image(tag, layers);
+        pin(self.layout.reference(tag), &digest)
+    }
+
+    /// Reads the blob of the layout that the path of a request names.
+    fn blobs(&self) -> impl Fn(&str) -> Vec<u8> + Send + Sync + use<> {
+        let dir = self.layout.path.join("blobs/sha256");
+        move |path| fs::read(dir.join(path.rsplit(':').next().expect("a digest"))).expect("a known blob")
+    }
+
     /// The stored layers, by chain id.
     fn layers(&self) -> Vec<String> {
         names(&self.images().join("layers"))
@@ -49,6 +61,16 @@ impl Bench {
 
 fn pin(reference: impl Into<String>, digest: &Digest) -> PinnedImage {
     PinnedImage { reference: reference.into(), digest: digest.clone() }
+}
+
+fn pin_at(registry: &Fake, digest: &Digest) -> PinnedImage {
+    pin(format!("127.0.0.1:{}/shop:1", registry.port), digest)
+}
+
+#[track_caller]
+fn assert_error(error: &ImageError, reason: Reason, parts: &[&str]) {
+    assert_eq!(error.reason(), reason, "{error}");
+    assert!(parts.iter().all(|part| error.to_string().contains(part)), "not all of {parts:?}: {error}");
 }
 
 /// A file as an instance sees it: from the uppermost layer that has it.
@@ -72,118 +94,94 @@ fn names(dir: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn an_image_is_pulled_by_digest_and_kept() {
-    let mut bench = Bench::new();
-    let wanted = bench.layout.image("1", &two_layers());
-    let registry = Registry::start(bench.dir.path());
-    let image = pin(registry.push(&bench.layout, "1", "shop"), &wanted);
-    let store = bench.store();
+    let mut fixture = Fixture::new();
+    let wanted = fixture.layout.image("1", &two_layers());
+    let registry = Registry::start(fixture.dir.path());
+    let image = pin(registry.push(&fixture.layout, "1", "shop"), &wanted);
+    let store = fixture.store();
     assert!(store.cached(&wanted).is_none());
     let found = store.ensure(&image).await.expect("pulled");
     assert_eq!((text(&found, "etc/a"), text(&found, "new")), ("upper".into(), "upper".into()));
     let removed = fs::symlink_metadata(found.layers[1].join("etc/b")).expect("a mark");
     assert_eq!((removed.file_type().is_char_device(), removed.rdev()), (true, 0));
     let config = &found.config;
-    assert_eq!(
-        (config.entrypoint.as_slice(), config.cmd.as_slice()),
-        (&["/bin/app".into()][..], &["serve".into()][..])
-    );
+    assert_eq!(config.entrypoint, ["/bin/app"]);
+    assert_eq!(config.cmd, ["serve"]);
     assert_eq!((config.user.as_str(), config.working_dir.as_str()), ("1000:1000", "/srv"));
-    assert_eq!(
-        (config.env.as_slice(), config.stop_signal.as_deref()),
-        (&["A=b".into()][..], Some("SIGQUIT"))
-    );
+    assert_eq!(config.env, ["A=b"]);
+    assert_eq!(config.stop_signal.as_deref(), Some("SIGQUIT"));
     assert!(Arc::ptr_eq(&found, &store.ensure(&image).await.expect("cached")));
-    assert!(names(&bench.images().join("tmp")).is_empty(), "nothing half made is left");
+    assert!(names(&fixture.images().join("tmp")).is_empty(), "nothing half made is left");
 }
 
 #[tokio::test]
 async fn fm_k_cached_image_needs_no_registry() {
-    let mut bench = Bench::new();
-    let (first, second) = (bench.layout.image("1", &two_layers()), bench.layout.image("2", &[]));
-    let mut registry = Registry::start(bench.dir.path());
-    let one = pin(registry.push(&bench.layout, "1", "shop"), &first);
-    let two = pin(registry.push(&bench.layout, "2", "shop"), &second);
-    let store = bench.store();
+    let mut fixture = Fixture::new();
+    let (first, second) = (fixture.layout.image("1", &two_layers()), fixture.layout.image("2", &[]));
+    let mut registry = Registry::start(fixture.dir.path());
+    let one = pin(registry.push(&fixture.layout, "1", "shop"), &first);
+    let two = pin(registry.push(&fixture.layout, "2", "shop"), &second);
+    let store = fixture.store();
     store.ensure(&one).await.expect("pulled");
     registry.kill();
     store.ensure(&one).await.expect("from the cache");
     // Also after a restart, and by another reference to the same digest.
-    let again = bench.store();
+    let again = fixture.store();
     assert_eq!(again.cached(&first).expect("still there").config.user, "1000:1000");
     again.ensure(&pin("registry.invalid/other:9", &first)).await.expect("the digest is what counts");
     let error = again.ensure(&two).await.expect_err("was never pulled");
-    assert_eq!(error.reason(), Reason::ImageUnavailable);
-    for part in [&two.reference, second.as_str(), "retrying", "cannot be reached"] {
-        assert!(error.to_string().contains(part), "{error}");
-    }
+    let parts = [two.reference.as_str(), second.as_str(), "retrying", "cannot be reached"];
+    assert_error(&error, Reason::ImageUnavailable, &parts);
 }
 
 #[tokio::test]
 async fn an_image_is_read_from_an_oci_layout() {
-    let mut bench = Bench::new();
-    let wanted = bench.layout.image("1", &two_layers());
-    let found = bench.store().ensure(&pin(bench.layout.reference("1"), &wanted)).await.expect("read");
+    let mut fixture = Fixture::new();
+    let wanted = fixture.layout.image("1", &two_layers());
+    let found = fixture.store().ensure(&pin(fixture.layout.reference("1"), &wanted)).await.expect("read");
     assert_eq!(text(&found, "new"), "upper");
     drop(found);
-    let (store, nothing) = (bench.store(), BTreeSet::new());
+    let (store, nothing) = (fixture.store(), BTreeSet::new());
     store.evict_unused(&nothing, Evict::AsNeeded).expect("evicted");
     assert!(store.cached(&wanted).is_some(), "it was used a moment ago, and there is space");
     store.evict_unused(&nothing, Evict::Everything).expect("evicted");
-    assert!(store.cached(&wanted).is_none() && bench.layers().is_empty());
+    assert!(store.cached(&wanted).is_none() && fixture.layers().is_empty());
     let missing = digest(b"nothing");
     let error =
-        bench.store().ensure(&pin(bench.layout.reference("1"), &missing)).await.expect_err("not there");
+        fixture.store().ensure(&pin(fixture.layout.reference("1"), &missing)).await.expect_err("not there");
     assert_eq!(error.reason(), Reason::ImageNotFound);
-    let error = bench.store().ensure(&pin("oci:/nowhere/at/all", &missing)).await.expect_err("not there");
+    let error = fixture.store().ensure(&pin("oci:/nowhere/at/all", &missing)).await.expect_err("not there");
     assert_eq!(error.reason(), Reason::ImageNotFound, "{error}");
 }
 
 #[tokio::test]
 async fn a_missing_image_is_reported_as_not_found() {
-    let mut bench = Bench::new();
-    let there = bench.layout.image("1", &[]);
-    let registry = Registry::start(bench.dir.path());
-    let reference = registry.push(&bench.layout, "1", "shop");
-    let store = bench.store();
+    let mut fixture = Fixture::new();
+    let there = fixture.layout.image("1", &[]);
+    let registry = Registry::start(fixture.dir.path());
+    let reference = registry.push(&fixture.layout, "1", "shop");
+    let store = fixture.store();
     store.ensure(&pin(&reference, &there)).await.expect("there");
     let missing = digest(b"never pushed");
     let error = store.ensure(&pin(&reference, &missing)).await.expect_err("missing");
-    assert_eq!(error.reason(), Reason::ImageNotFound);
-    assert!(error.to_string().contains(missing.as_str()) && error.to_string().contains("push it"), "{error}");
+    assert_error(&error, Reason::ImageNotFound, &[missing.as_str(), "push it"]);
 }
 
 #[tokio::test]
 async fn a_wrong_digest_is_refused_and_leaves_no_files() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let layers = two_layers();
     let (upper, upper_size) = (digest(&layers[1].packed), layers[1].packed.len());
-    let wanted = bench.layout.image("1", &layers);
+    let wanted = fixture.layout.image("1", &layers);
     type Spoil = fn(Vec<u8>) -> Answer;
+    let flip: Spoil = |mut bytes| {
+        bytes[20] ^= 1;
+        Answer::Bytes(bytes)
+    };
     let cases: [(&str, Spoil, Reason); 6] = [
-        (
-            "flipped",
-            |mut bytes| {
-                bytes[20] ^= 1;
-                Answer::Bytes(bytes)
-            },
-            Reason::ImageInvalid,
-        ),
-        (
-            "longer",
-            |mut bytes| {
-                bytes.push(0);
-                Answer::Bytes(bytes)
-            },
-            Reason::ImageInvalid,
-        ),
-        (
-            "shorter",
-            |mut bytes| {
-                bytes.pop();
-                Answer::Bytes(bytes)
-            },
-            Reason::ImageInvalid,
-        ),
+        ("flipped", flip, Reason::ImageInvalid),
+        ("longer", |bytes| Answer::Bytes([bytes, vec![0]].concat()), Reason::ImageInvalid),
+        ("shorter", |bytes| Answer::Bytes(bytes[..bytes.len() - 1].to_vec()), Reason::ImageInvalid),
         ("endless", Answer::Endless, Reason::ImageInvalid),
         ("cut", Answer::Cut, Reason::ImageUnavailable),
         ("gone", |_| Answer::Status("404 Not Found"), Reason::ImageNotFound),
@@ -191,16 +189,13 @@ async fn a_wrong_digest_is_refused_and_leaves_no_files() {
     assert!(upper_size > 20);
     for spoiled in [wanted.clone(), upper] {
         for (name, spoil, reason) in cases {
-            let (blobs, spoiled_now) = (bench.layout.path.join("blobs/sha256"), spoiled.clone());
+            let (blob, target) = (fixture.blobs(), spoiled.clone());
             let fake = Fake::start(move |path| {
-                let hex = path.rsplit(':').next().expect("a digest");
-                let bytes = fs::read(blobs.join(hex)).expect("known");
-                if hex == spoiled_now.hex() { spoil(bytes) } else { Answer::Bytes(bytes) }
+                if path.ends_with(target.hex()) { spoil(blob(path)) } else { Answer::Bytes(blob(path)) }
             });
-            let images = bench.dir.path().join(format!("images-{name}"));
+            let images = fixture.dir.path().join(format!("images-{name}"));
             let store = ImageStore::open(&images, Policy::default()).expect("opened");
-            let reference = format!("127.0.0.1:{}/shop:1", fake.port);
-            let error = store.ensure(&pin(reference, &wanted)).await.expect_err(name);
+            let error = store.ensure(&pin_at(&fake, &wanted)).await.expect_err(name);
             assert_eq!(error.reason(), reason, "{name}: {error}");
             assert!(names(&images.join("tmp")).is_empty(), "{name}");
             // Complete blobs are reused by the next attempt.
@@ -217,27 +212,22 @@ async fn a_wrong_digest_is_refused_and_leaves_no_files() {
 
 #[tokio::test]
 async fn a_layer_that_differs_from_its_diff_id_is_refused() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let mut layer = Layer::files(&[("a", "1")]);
     layer.diff_id = digest(b"something else");
-    let wanted = bench.layout.image("1", &[layer]);
-    let other = bench.layout.image_for("other", &[], "riscv64");
-    let store = bench.store();
-    let error = store.ensure(&pin(bench.layout.reference("1"), &wanted)).await.expect_err("a false diff_id");
-    assert_eq!(error.reason(), Reason::ImageInvalid);
-    assert!(
-        error.to_string().contains("layer 1") && error.to_string().contains("configuration says"),
-        "{error}"
-    );
+    let image = fixture.add_image("1", &[layer]);
+    let other = fixture.layout.image_for("other", &[], "riscv64");
+    let store = fixture.store();
+    let error = store.ensure(&image).await.expect_err("a false diff_id");
+    assert_error(&error, Reason::ImageInvalid, &["layer 1", "configuration says"]);
     let error =
-        store.ensure(&pin(bench.layout.reference("other"), &other)).await.expect_err("another platform");
-    assert!(error.to_string().contains("linux/riscv64"), "{error}");
-    assert_eq!(error.reason(), Reason::ImageInvalid);
+        store.ensure(&pin(fixture.layout.reference("other"), &other)).await.expect_err("another platform");
+    assert_error(&error, Reason::ImageInvalid, &["linux/riscv64"]);
 }
 
 #[tokio::test]
 async fn an_archive_that_escapes_is_refused_as_an_image() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let mut header = tar::Header::new_gnu();
     header.as_old_mut().name[..8].copy_from_slice(b"../../x\0");
     header.set_size(0);
@@ -245,57 +235,41 @@ async fn an_archive_that_escapes_is_refused_as_an_image() {
     header.set_uid(0);
     header.set_gid(0);
     header.set_cksum();
-    let wanted = bench.layout.image("1", &[Layer::gzip(header.as_bytes())]);
-    let error =
-        bench.store().ensure(&pin(bench.layout.reference("1"), &wanted)).await.expect_err("it escapes");
-    assert_eq!(error.reason(), Reason::ImageInvalid);
-    assert!(error.to_string().contains("leave the image's root"), "{error}");
-    assert!(!bench.images().join("x").exists() && !bench.dir.path().join("x").exists());
+    let image = fixture.add_image("1", &[Layer::gzip(header.as_bytes())]);
+    let error = fixture.store().ensure(&image).await.expect_err("it escapes");
+    assert_error(&error, Reason::ImageInvalid, &["leave the image's root"]);
+    assert!(!fixture.images().join("x").exists() && !fixture.dir.path().join("x").exists());
 }
 
 #[tokio::test]
 async fn a_registry_may_not_redirect_to_private_addresses_by_default() {
-    let mut bench = Bench::new();
-    let wanted = bench.layout.image("1", &two_layers());
-    let (blobs, manifest) = (bench.layout.path.join("blobs/sha256"), wanted.clone());
-    let from = move |path: &str| {
-        Answer::Bytes(fs::read(blobs.join(path.rsplit(':').next().expect("a digest"))).expect("known"))
-    };
-    let inner = Fake::start(from.clone());
-    let port = inner.port;
+    let mut fixture = Fixture::new();
+    let wanted = fixture.layout.image("1", &two_layers());
+    let inner = serve(&fixture);
+    let (blob, manifest, port) = (fixture.blobs(), wanted.clone(), inner.port);
     let outer = Fake::start(move |path| {
         if path.ends_with(manifest.hex()) {
-            from(path)
+            Answer::Bytes(blob(path))
         } else {
             Answer::Redirect(format!("http://127.0.0.1:{port}{path}"))
         }
     });
-    let image = pin(format!("127.0.0.1:{}/shop:1", outer.port), &wanted);
-    let error = bench.store().ensure(&image).await.expect_err("a blob is inside");
-    assert_eq!(error.reason(), Reason::ImageUnavailable);
-    assert!(error.to_string().contains("--egress-allow"), "{error}");
+    let image = pin_at(&outer, &wanted);
+    let error = fixture.store().ensure(&image).await.expect_err("a blob is inside");
+    assert_error(&error, Reason::ImageUnavailable, &["--egress-allow"]);
     assert_eq!(inner.connections(), 0);
     let allowed = Policy::new(vec!["127.0.0.1".parse().expect("a network")]);
-    let store = ImageStore::open(&bench.images(), allowed).expect("opened");
+    let store = ImageStore::open(&fixture.images(), allowed).expect("opened");
     store.ensure(&image).await.expect("pulled from where the registry says");
 }
 
 #[tokio::test]
 async fn concurrent_requests_for_an_image_cause_one_pull() {
-    let mut bench = Bench::new();
-    let wanted = bench.layout.image("1", &two_layers());
-    let blobs = bench.layout.path.join("blobs/sha256");
-    let fake = Fake::start(move |path| {
-        let hex = path.rsplit(':').next().expect("a digest");
-        Answer::Bytes(fs::read(blobs.join(hex)).expect("known"))
-    });
-    let (store, image) = (bench.store(), pin(format!("127.0.0.1:{}/shop:1", fake.port), &wanted));
-    let all: Vec<_> = (0..32)
-        .map(|_| {
-            let (store, image) = (store.clone(), image.clone());
-            tokio::spawn(async move { store.ensure(&image).await })
-        })
-        .collect();
+    let mut fixture = Fixture::new();
+    let wanted = fixture.layout.image("1", &two_layers());
+    let fake = serve(&fixture);
+    let (store, image) = (fixture.store(), pin_at(&fake, &wanted));
+    let all: Vec<_> = (0..32).map(|_| ensure(&store, &image)).collect();
     let first = store.ensure(&image).await.expect("pulled");
     for each in all {
         assert!(Arc::ptr_eq(&first, &each.await.expect("not cancelled").expect("pulled")));
@@ -305,10 +279,10 @@ async fn concurrent_requests_for_an_image_cause_one_pull() {
 
 #[tokio::test]
 async fn fm_a2_partial_layer_is_unused_after_crash_or_power_loss() {
-    let mut bench = Bench::new();
-    let wanted = bench.layout.image("1", &two_layers());
-    let image = pin(bench.layout.reference("1"), &wanted);
-    let found = bench.store().ensure(&image).await.expect("read");
+    let mut fixture = Fixture::new();
+    let wanted = fixture.layout.image("1", &two_layers());
+    let image = pin(fixture.layout.reference("1"), &wanted);
+    let found = fixture.store().ensure(&image).await.expect("read");
     let files = found.layers[1].clone();
     let marker = files.with_file_name("complete");
     let settled = || !fs::read_to_string(&marker).expect("marked").contains("boot");
@@ -336,12 +310,12 @@ async fn fm_a2_partial_layer_is_unused_after_crash_or_power_loss() {
         } else {
             fs::write(files.join("etc/a"), "").expect("written");
         }
-        fs::create_dir_all(bench.images().join("tmp/layer-0/diff/half")).expect("made");
-        fs::write(bench.images().join("tmp/blob-0"), "half").expect("written");
-        let store = bench.store();
+        fs::create_dir_all(fixture.images().join("tmp/layer-0/diff/half")).expect("made");
+        fs::write(fixture.images().join("tmp/blob-0"), "half").expect("written");
+        let store = fixture.store();
         assert!(store.cached(&wanted).is_none(), "{name}");
-        assert!(names(&bench.images().join("tmp")).is_empty(), "{name}");
-        assert_eq!(bench.layers().len(), 1, "{name}: the layer below is as good as before");
+        assert!(names(&fixture.images().join("tmp")).is_empty(), "{name}");
+        assert_eq!(fixture.layers().len(), 1, "{name}: the layer below is as good as before");
         let found = store.ensure(&image).await.expect("made anew");
         assert_eq!(text(&found, "etc/a"), "upper", "{name}");
     }
@@ -349,34 +323,39 @@ async fn fm_a2_partial_layer_is_unused_after_crash_or_power_loss() {
     let here = fs::read_to_string("/proc/sys/kernel/random/boot_id").expect("a boot has an id");
     let unsettled = whole.replacen('{', &format!("{{\"boot\":\"{}\",", here.trim()), 1);
     fs::write(&marker, unsettled).expect("written");
-    assert!(bench.store().cached(&wanted).is_some());
+    assert!(fixture.store().cached(&wanted).is_some());
     // A damaged blob is detected and fetched again, as is one that was removed by hand.
-    for blob in names(&bench.images().join("blobs/sha256")) {
-        fs::write(bench.images().join("blobs/sha256").join(blob), "damaged").expect("written");
+    for blob in names(&fixture.images().join("blobs/sha256")) {
+        fs::write(fixture.images().join("blobs/sha256").join(blob), "damaged").expect("written");
     }
-    let store = bench.store();
+    let store = fixture.store();
     fs::remove_dir_all(&files).expect("removed by hand");
     assert_eq!(text(&store.ensure(&image).await.expect("fetched again"), "etc/a"), "upper");
 }
 
 /// Text that compresses badly.
-fn noise(seed: u32) -> String {
+fn noise(seed: u32, length: usize) -> String {
     let next = |state: &u32| Some(state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223));
-    let states = std::iter::successors(Some(seed), next).take(3_000_000);
+    let states = std::iter::successors(Some(seed), next).take(length);
     states.map(|state| char::from(b' ' + (state >> 24) as u8 % 90)).collect()
 }
 
+/// A registry that serves the layout.
+fn serve(fixture: &Fixture) -> Fake {
+    let blob = fixture.blobs();
+    Fake::start(move |path| Answer::Bytes(blob(path)))
+}
+
 /// A registry that serves the layout. It sends this blob only after the test allows it.
-fn holding(bench: &Bench, held: Digest) -> (Fake, SyncSender<()>) {
-    let blobs = bench.layout.path.join("blobs/sha256");
+fn serve_gated(fixture: &Fixture, gated: Digest) -> (Fake, SyncSender<()>) {
+    let blob = fixture.blobs();
     let (go_on, proceed) = sync_channel(1);
     let proceed = Mutex::new(proceed);
     let fake = Fake::start(move |path| {
-        let hex = path.rsplit(':').next().expect("a digest");
-        if hex == held.hex() {
+        if path.ends_with(gated.hex()) {
             proceed.lock().expect("one at a time").recv().expect("the test continues");
         }
-        Answer::Bytes(fs::read(blobs.join(hex)).expect("known"))
+        Answer::Bytes(blob(path))
     });
     (fake, go_on)
 }
@@ -402,36 +381,35 @@ fn in_mb(bytes: usize) -> String {
 
 #[tokio::test]
 async fn pull_progress_is_reported() {
-    let mut bench = Bench::new();
-    let [one, two] = [1, 2].map(|seed| Layer::files(&[("noise", &noise(seed))]));
+    let mut fixture = Fixture::new();
+    let [one, two] = [1, 2].map(|seed| Layer::files(&[("noise", &noise(seed, 3_000_000))]));
     let (here, all) = (in_mb(one.packed.len()), in_mb(one.packed.len() + two.packed.len()));
-    let held = digest(&two.packed);
-    let wanted = bench.layout.image("1", &[one, two]);
-    let (fake, go_on) = holding(&bench, held);
-    let (store, image) = (bench.store(), pin(format!("127.0.0.1:{}/shop:1", fake.port), &wanted));
+    let gated = digest(&two.packed);
+    let wanted = fixture.layout.image("1", &[one, two]);
+    let (fake, go_on) = serve_gated(&fixture, gated);
+    let (store, image) = (fixture.store(), pin_at(&fake, &wanted));
     let pull = ensure(&store, &image);
     wait_for_status(&store, &wanted, &format!("pulling its image: {here} of {all} MB")).await;
-    go_on.send(()).expect("somebody waits");
+    go_on.send(()).expect("the registry waits");
     pull.await.expect("not cancelled").expect("pulled");
     assert_eq!(store.pull_progress(&wanted), None);
 }
 
 #[tokio::test]
 async fn concurrent_pulls_fetch_shared_layer_once() {
-    let mut bench = Bench::new();
-    let below = || Layer::files(&[("noise", &noise(1))]);
+    let mut fixture = Fixture::new();
+    let below = || Layer::files(&[("noise", &noise(1, 3_000_000))]);
     let shared = below();
-    let (held, all) = (digest(&shared.packed), in_mb(shared.packed.len()));
+    let (gated, all) = (digest(&shared.packed), in_mb(shared.packed.len()));
     let layers = |name: &str| [below(), Layer::files(&[("name", name)])];
-    let images = ["one", "two"].map(|name| bench.layout.image(name, &layers(name)));
-    let (fake, go_on) = holding(&bench, held);
-    let store = bench.store();
-    let image = |digest| pin(format!("127.0.0.1:{}/shop:1", fake.port), digest);
-    let pulls = images.each_ref().map(|digest| ensure(&store, &image(digest)));
+    let images = ["one", "two"].map(|name| fixture.layout.image(name, &layers(name)));
+    let (fake, go_on) = serve_gated(&fixture, gated);
+    let store = fixture.store();
+    let pulls = images.each_ref().map(|digest| ensure(&store, &pin_at(&fake, digest)));
     for digest in &images {
         wait_for_status(&store, digest, &format!("pulling its image: 0 of {all} MB")).await;
     }
-    go_on.send(()).expect("somebody waits");
+    go_on.send(()).expect("the registry waits");
     for (pull, name) in pulls.into_iter().zip(["one", "two"]) {
         assert_eq!(text(&pull.await.expect("not cancelled").expect("pulled"), "name"), name);
     }
@@ -440,49 +418,47 @@ async fn concurrent_pulls_fetch_shared_layer_once() {
 
 #[tokio::test]
 async fn partial_layer_download_is_resumed_and_verified() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let layers = two_layers();
     let packed = layers[0].packed.clone();
-    let wanted = bench.layout.image("1", &layers);
-    let registry = Registry::start(bench.dir.path());
-    let image = pin(registry.push(&bench.layout, "1", "shop"), &wanted);
-    let store = bench.store();
-    let partial = bench.images().join("partial").join(digest(&packed).hex());
+    let wanted = fixture.layout.image("1", &layers);
+    let registry = Registry::start(fixture.dir.path());
+    let image = pin(registry.push(&fixture.layout, "1", "shop"), &wanted);
+    let store = fixture.store();
+    let partial = fixture.images().join("partial").join(digest(&packed).hex());
     fs::write(&partial, vec![b'x'; packed.len() / 2]).expect("written");
     let error = store.ensure(&image).await.expect_err("what is there is no part of it");
     assert_eq!(error.reason(), Reason::ImageUnavailable, "{error}");
     fs::write(&partial, &packed[..packed.len() / 2]).expect("written");
     assert_eq!(text(&store.ensure(&image).await.expect("the rest came"), "etc/a"), "upper");
-    assert!(names(&bench.images().join("partial")).is_empty());
+    assert!(names(&fixture.images().join("partial")).is_empty());
 }
 
 #[tokio::test]
 async fn shared_layers_are_kept_while_referenced() {
-    let mut bench = Bench::new();
+    let mut fixture = Fixture::new();
     let base = || Layer::files(&[("base", "the same")]);
     let release = |text: &str| Layer::files(&[("release", text)]);
-    let one = bench.layout.image("1", &[base(), release("1")]);
-    let two = bench.layout.image("2", &[base(), release("2")]);
-    let [one, two] = [("1", &one), ("2", &two)].map(|(tag, digest)| pin(bench.layout.reference(tag), digest));
-    let _disk = SmallDisk::mount(bench.images(), c"size=12m");
-    let store = bench.store();
+    let [one, two] = ["1", "2"].map(|tag| fixture.add_image(tag, &[base(), release(tag)]));
+    let _disk = SmallDisk::mount(fixture.images());
+    let store = fixture.store();
     let (first, second) = tokio::join!(store.ensure(&one), store.ensure(&two));
     let (first, second) = (first.expect("read"), second.expect("read"));
-    assert_eq!((bench.layers().len(), &first.layers[0]), (3, &second.layers[0]));
+    assert_eq!((fixture.layers().len(), &first.layers[0]), (3, &second.layers[0]));
     // A disk this small is always nearly full, so every unused image is removed.
     drop((first, second));
     store.evict_unused(&BTreeSet::from([two.digest.clone()]), Evict::AsNeeded).expect("evicted");
-    assert_eq!(bench.layers().len(), 2);
+    assert_eq!(fixture.layers().len(), 2);
     let second = store.cached(&two.digest).expect("kept");
     assert_eq!((text(&second, "base"), text(&second, "release")), ("the same".into(), "2".into()));
-    assert!(bench.store().cached(&one.digest).is_none(), "also after a restart");
+    assert!(fixture.store().cached(&one.digest).is_none(), "also after a restart");
 }
 
 #[tokio::test]
 async fn reuses_image_unpacked_by_previous_version() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let wanted = digest(b"an old image");
-    let root = bench.images().join("roots").join(wanted.hex());
+    let root = fixture.images().join("roots").join(wanted.hex());
     fs::create_dir_all(root.join("rootfs")).expect("made");
     fs::write(root.join("rootfs/old"), "as it was").expect("written");
     let marker = format!(
@@ -490,7 +466,7 @@ async fn reuses_image_unpacked_by_previous_version() {
             "working_dir":"","user":"7","stop_signal":null,"diff_ids":[]}}}}"#
     );
     fs::write(root.join("complete"), marker).expect("written");
-    let found = bench.store().cached(&wanted).expect("it is whole");
+    let found = fixture.store().cached(&wanted).expect("it is whole");
     assert_eq!((text(&found, "old"), found.config.user.as_str()), ("as it was".into(), "7"));
 }
 
@@ -498,9 +474,9 @@ async fn reuses_image_unpacked_by_previous_version() {
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(path: PathBuf, options: &std::ffi::CStr) -> Self {
+    fn mount(path: PathBuf) -> Self {
         fs::create_dir_all(&path).expect("made");
-        rustix::mount::mount("tmpfs", &path, "tmpfs", rustix::mount::MountFlags::empty(), options)
+        rustix::mount::mount("tmpfs", &path, "tmpfs", rustix::mount::MountFlags::empty(), c"size=12m")
             .expect("a tmpfs can be mounted: run as root");
         Self(path)
     }
@@ -514,33 +490,22 @@ impl Drop for SmallDisk {
 
 #[tokio::test]
 async fn full_disk_is_reported_and_unused_images_are_evicted() {
-    let mut bench = Bench::new();
-    let mut noise = 1u32;
-    let mut big = |megabytes: usize| -> String {
-        // Text that does not compress: the layer takes its size twice, packed and unpacked.
-        let next = |noise: &mut u32| {
-            *noise = noise.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            *noise >> 24
-        };
-        (0..megabytes << 20).map(|_| char::from(b' ' + (next(&mut noise) % 94) as u8)).collect()
-    };
-    let mut image = |bench: &mut Bench, tag: &str, size| {
-        let digest = bench.layout.image(tag, &[Layer::files(&[("big", &big(size))])]);
-        pin(bench.layout.reference(tag), &digest)
-    };
-    let (one, two, three) = (image(&mut bench, "1", 2), image(&mut bench, "2", 2), image(&mut bench, "3", 4));
-    let _disk = SmallDisk::mount(bench.images(), c"size=12m");
-    let store = bench.store();
+    let mut fixture = Fixture::new();
+    // Text that does not compress: a layer takes its size twice, packed and unpacked.
+    let big = |seed, megabytes: usize| [Layer::files(&[("big", &noise(seed, megabytes << 20))])];
+    let one = fixture.add_image("1", &big(1, 2));
+    let two = fixture.add_image("2", &big(2, 2));
+    let three = fixture.add_image("3", &big(3, 4));
+    let _disk = SmallDisk::mount(fixture.images());
+    let store = fixture.store();
     let held = store.ensure(&one).await.expect("fits");
     drop(store.ensure(&two).await.expect("fits"));
     let error = store.ensure(&three).await.expect_err("does not fit");
-    assert_eq!(error.reason(), Reason::DiskFull, "{error}");
-    assert!(error.kind == ImageErrorKind::DiskFull && error.to_string().contains("free disk"), "{error}");
-    for part in ["holdfast images", "need more than 3Mi", "left", "--data-dir"] {
-        assert!(error.to_string().contains(part), "{error}");
-    }
+    assert!(error.kind == ImageErrorKind::DiskFull, "{error}");
+    let parts = ["free disk", "holdfast images", "need more than 3Mi", "left", "--data-dir"];
+    assert_error(&error, Reason::DiskFull, &parts);
     for half_made in ["tmp", "partial"] {
-        assert!(names(&bench.images().join(half_made)).is_empty(), "what did not fit was given back");
+        assert!(names(&fixture.images().join(half_made)).is_empty(), "what did not fit was given back");
     }
     // A disk this small is always nearly full, so everything is removed except images that are kept or in use.
     let freed = store.evict_unused(&BTreeSet::from([two.digest.clone()]), Evict::AsNeeded).expect("evicted");
@@ -549,7 +514,7 @@ async fn full_disk_is_reported_and_unused_images_are_evicted() {
     let freed = store.evict_unused(&BTreeSet::new(), Evict::AsNeeded).expect("evicted");
     assert!(freed.bytes() >= 2 << 20, "{freed}");
     assert!(store.cached(&two.digest).is_none());
-    assert_eq!(bench.layers().len(), 1);
+    assert_eq!(fixture.layers().len(), 1);
     assert_eq!(text(&held, "big").len(), 2 << 20);
     drop(held);
     store.evict_unused(&BTreeSet::new(), Evict::AsNeeded).expect("evicted");

@@ -293,7 +293,7 @@ mod tests {
         }
         assert_eq!(after(&servers, refused()), TWO);
         servers.record_renewal(&self::servers(ONE).current(), &lost());
-        assert_eq!(servers.current().pinned_url(), TWO, "what comes late of another server moves nobody");
+        assert_eq!(servers.current().pinned_url(), TWO, "a late result of another server is ignored");
     }
 
     #[tokio::test]
@@ -385,7 +385,7 @@ mod tests {
 
         servers.selection.send_modify(|selection| selection.failback_at = Instant::now());
         let answer = async {
-            let (mut socket, _) = listener.accept().await.expect("a look");
+            let (mut socket, _) = listener.accept().await.expect("a health check");
             let mut head = vec![0; 4096];
             let read = socket.read(&mut head).await.expect("a request");
             assert!(head[..read].starts_with(b"GET /health/ready "));

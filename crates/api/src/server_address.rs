@@ -236,10 +236,10 @@ mod tests {
             "https://holdfast.example".to_owned(),
             format!("https://10.0.0.5:7070#sha256={pin}"),
         ] {
-            assert_eq!(read(&text).expect("a place").to_string(), text);
+            assert_eq!(read(&text).expect("an address").to_string(), text);
         }
         let address =
-            read(&format!("https://10.0.0.5:7070/#sha256={}", pin.to_uppercase())).expect("a place");
+            read(&format!("https://10.0.0.5:7070/#sha256={}", pin.to_uppercase())).expect("an address");
         assert_eq!(address.to_string(), format!("https://10.0.0.5:7070#sha256={pin}"));
     }
 

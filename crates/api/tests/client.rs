@@ -56,17 +56,14 @@ fn read_request(stream: &mut UnixStream) -> String {
     loop {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         if let Some((head, body)) = text.split_once("\r\n\r\n") {
-            let length = head
-                .lines()
-                .find_map(|line| {
-                    line.to_ascii_lowercase().strip_prefix("content-length: ").map(str::to_owned)
-                })
-                .map_or(0, |length| length.parse().expect("a number"));
+            let head = head.to_ascii_lowercase();
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+            let length: usize = length.map_or(0, |length| length.parse().expect("a number"));
             if body.len() >= length {
                 return text;
             }
         }
-        match stream.read(&mut piece).expect("the client speaks") {
+        match stream.read(&mut piece).expect("a request") {
             0 => return text,
             count => bytes.extend_from_slice(&piece[..count]),
         }
@@ -80,14 +77,8 @@ fn name(text: &str) -> Name {
 async fn scale(url: &str) -> Result<holdfast_api::Receipt, ClientError> {
     let client = Client::new(url, Some("secret".into())).expect("a client");
     let request = ScaleRequest { process: name("web"), replicas: 3 };
-    client
-        .write(
-            routes::SCALE,
-            &[&name("main"), &name("shop"), &name("prod")],
-            RequestId::from_u128(7),
-            &request,
-        )
-        .await
+    let [org, app, env] = ["main", "shop", "prod"].map(name);
+    client.write(routes::SCALE, &[&org, &app, &env], RequestId::from_u128(7), &request).await
 }
 
 #[tokio::test]
@@ -96,7 +87,7 @@ async fn sends_nothing_to_impostor_on_server_port() {
     let address = port.local_addr().expect("bound");
     let url = format!("http://{address}");
     let taken = thread::spawn(move || {
-        let (mut stream, _) = port.accept().expect("the client looks who is there");
+        let (mut stream, _) = port.accept().expect("the client connects");
         let mut bytes = Vec::new();
         stream.read_to_end(&mut bytes).expect("it hangs up");
         bytes
@@ -116,7 +107,7 @@ async fn sends_nothing_to_impostor_on_server_port() {
 #[tokio::test]
 async fn connection_refused_means_not_executed() {
     let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
-    let error = scale(&format!("http://127.0.0.1:{port}")).await.expect_err("nobody listens");
+    let error = scale(&format!("http://127.0.0.1:{port}")).await.expect_err("the port is closed");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
     assert!(error.to_string().contains("refused"), "{error}");
     let error = scale("https://no-such-host.invalid:1").await.expect_err("no such name");
@@ -175,12 +166,12 @@ async fn distinguishes_problems_from_unexpected_responses() {
 
 #[tokio::test]
 async fn a_write_carries_its_request_id_and_the_token() {
-    let (send, heard) = std::sync::mpsc::sync_channel(1);
+    let (send, received) = std::sync::mpsc::sync_channel(1);
     let fake = Fake::start(move |mut stream| {
         send.send(read_request(&mut stream)).expect("the test waits");
     });
     let _ = scale(&fake.url).await;
-    let request = heard.recv().expect("a request").to_ascii_lowercase();
+    let request = received.recv().expect("a request").to_ascii_lowercase();
     assert!(request.starts_with("post /v1/orgs/main/apps/shop/envs/prod/scale http/1.1\r\n"), "{request}");
     assert!(request.contains("\r\nidempotency-key: 00000000000000000000000007\r\n"), "{request}");
     assert!(request.contains("\r\nauthorization: bearer secret\r\n"), "{request}");

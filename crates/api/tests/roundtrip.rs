@@ -299,7 +299,7 @@ proptest! {
             token: seed.maybe(TokenId::from_u128(seed.bits)), expires: seed.some.then_some(Timestamp::from_ms(seed.n)), cluster: seed.text.clone(),
             member: seed.maybe(seed.name.clone()),
         });
-        people_read_back(&seed);
+        users_round_trip(&seed);
     }
 
     #[test]
@@ -403,8 +403,8 @@ proptest! {
     }
 
     #[test]
-    fn problems_round_trip(seed in seeds(), place in 0..Code::ALL.len(), outcome in 0..3usize) {
-        let code = Code::ALL[place];
+    fn problems_round_trip(seed in seeds(), index in 0..Code::ALL.len(), outcome in 0..3usize) {
+        let code = Code::ALL[index];
         let outcome = [Outcome::Executed, Outcome::NotExecuted, Outcome::Unknown][outcome];
         let problem = Problem::new(code, seed.text.clone()).with_outcome(outcome);
         let problem = if seed.some {problem.with_hint("x").with_path("y").with_request(RequestId::from_u128(seed.bits))} else {problem};
@@ -421,7 +421,7 @@ fn an_unknown_key_in_a_request_is_refused() {
     assert!(error.to_string().contains("force"), "{error}");
 }
 
-fn people_read_back(seed: &Seed) {
+fn users_round_trip(seed: &Seed) {
     let (name, role, password) = (seed.name.clone(), TokenRole::Admin, Password::new(seed.text.clone()));
     same(LoginRequest { name: seed.text.clone(), password: password.clone() });
     same(LoginAnswer {

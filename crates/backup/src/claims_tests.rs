@@ -1,4 +1,4 @@
-//! Clusters that claim one place at the same moment, on stores of every kind.
+//! Clusters that claim one destination at the same moment, on stores of every kind.
 
 use crate::{
     key::Key,
@@ -34,7 +34,7 @@ struct Slow {
     inner: InMemory,
     conditions: Conditions,
     rng: AtomicU64,
-    /// Every word that was ever written about whose place it is.
+    /// Every owner marker that was ever written.
     owners: Mutex<BTreeSet<Vec<u8>>>,
 }
 
@@ -127,12 +127,12 @@ impl ObjectStore for Slow {
     }
 }
 
-/// Who got the place, of so many clusters that claim it at once; the last one may be killed on the way.
+/// The winners among clusters that claim the store at once; the last one may be killed on the way.
 async fn claimed(store: &Arc<Slow>, clusters: u64, killed: bool) -> Vec<String> {
     let claims = (0..clusters).map(|nth| {
         let slow = Arc::clone(store);
         tokio::spawn(async move {
-            let destination = Store::on(Arc::clone(&slow) as Arc<dyn ObjectStore>, "a place".into());
+            let destination = Store::on(Arc::clone(&slow) as Arc<dyn ObjectStore>, "the store".into());
             slow.wait().await;
             let cluster = format!("cluster {nth}");
             destination.claim(&Key::new([1; 32]), &cluster).await.map(|()| cluster)
@@ -182,10 +182,10 @@ async fn stale_claim_is_reported_and_own_claim_ignored() {
     let store = Arc::new(Slow::new(Conditions::Ignored, 1));
     let left = "holdfast backup\nversion 1\ncluster gone\n";
     store.inner.put(&"claims/0".into(), left.into()).await.expect("put");
-    let destination = Store::on(Arc::clone(&store) as Arc<dyn ObjectStore>, "a place".into());
+    let destination = Store::on(Arc::clone(&store) as Arc<dyn ObjectStore>, "the store".into());
     let key = Key::new([1; 32]);
     let error = destination.claim(&key, "new").await.expect_err("it is claimed").to_string();
-    assert!(error.contains("cluster gone claims a place") && error.contains("ends after 1h"), "{error}");
+    assert!(error.contains("cluster gone claims the store") && error.contains("ends after 1h"), "{error}");
     destination.claim(&key, "gone").await.expect("it is its own");
     assert_eq!(destination.owner().await.expect("marked").cluster, "gone");
 }

@@ -177,7 +177,7 @@ pub(crate) mod tests {
         assert_eq!(keys(&first), ["a", "b"]);
         let second = news(7, &[("b", json!("3"))], &["a"]);
         assert_eq!(keys(&document.take(second.clone()).expect("taken")), ["a", "b"]);
-        assert_eq!(keys(&document.take(second).expect("taken")), [""; 0], "told twice, taken once");
+        assert_eq!(keys(&document.take(second).expect("taken")), [""; 0], "sent twice, applied once");
         assert_eq!(keys(&document.take(news(6, &[("a", json!("9"))], &[])).expect("taken")), [""; 0]);
         assert_eq!((document.event, document.values.len()), (EventId::new(7), 1));
     }

@@ -154,7 +154,7 @@ mod tests {
         assert_ne!(first, second);
         selector.succeeded(second);
         now += Duration::from_secs(3600);
-        assert_eq!(next_server(&selector, &mut now), second, "whoever answers is asked again");
+        assert_eq!(next_server(&selector, &mut now), second, "a healthy server is kept");
     }
 
     #[test]

@@ -6,7 +6,9 @@ use futures_util::StreamExt;
 use holdfast_api::{
     ClientError, ClientWord, Code, ConfigNews, ConfigNewsPage, Problem, ValueRow, WatchQuery,
 };
-use holdfast_client::{Client, Config, Freshness, News, Platform, ReadError, Server, Settings, Source};
+use holdfast_client::{
+    Client, Config, Freshness, News, Platform, ReadError, Server, Settings, Snapshot, Source,
+};
 use holdfast_rt::{Clock, SimRandom};
 use holdfast_types::{DurationMs, Epoch, EventId, Timestamp, ValueKind};
 use std::{
@@ -27,18 +29,14 @@ struct History {
     log: String,
     values: Mutex<Vec<(String, u64)>>,
     head: watch::Sender<u64>,
-    /// What clients said of themselves.
+    /// The heartbeats of clients.
     heartbeats: Mutex<Vec<ClientWord>>,
 }
 
 impl History {
     fn new(log: &str) -> Arc<Self> {
-        Arc::new(Self {
-            log: log.into(),
-            values: Mutex::default(),
-            head: watch::Sender::new(0),
-            heartbeats: Mutex::default(),
-        })
+        let (log, head) = (log.into(), watch::Sender::new(0));
+        Arc::new(Self { log, head, values: Mutex::default(), heartbeats: Mutex::default() })
     }
 
     /// One more event: this key is its number.
@@ -104,7 +102,7 @@ struct Fake {
     /// Since when it is cut off from the other servers, if it is.
     alone: Mutex<Option<Instant>>,
     pages: AtomicU64,
-    /// It hears what clients say, and its answers are lost.
+    /// It receives heartbeats, and its responses are lost.
     is_unresponsive: AtomicBool,
 }
 
@@ -169,7 +167,7 @@ impl Server for Fake {
             tokio::select! {
                 _ = head.changed() => {}
                 _ = up.changed() => return Err(self.gone()),
-                () = tokio::time::sleep(Duration::from_secs(25)) => {}
+                () = sleep(25) => {}
             }
             news = self.look(query)?.1;
         }
@@ -185,7 +183,7 @@ impl Server for Fake {
             // It opens, nothing comes, and after a while it is taken for lost.
             let lost = ClientError::Unknown { server: self.name.into(), why: "timed out".into() };
             return Ok(futures_util::stream::once(async {
-                tokio::time::sleep(Duration::from_secs(30)).await;
+                sleep(30).await;
                 Err(lost)
             })
             .boxed());
@@ -244,6 +242,10 @@ struct Running {
 }
 
 impl Running {
+    async fn until(&self, wanted: impl FnMut(&Snapshot) -> bool) -> Snapshot {
+        self.config.wait_until(wanted).await.expect("it runs")
+    }
+
     async fn end(self) -> Config {
         self.shutdown.cancel();
         self.task.await.expect("no panic");
@@ -269,6 +271,27 @@ fn begin((client, config): (Client, Config)) -> Running {
     Running { config, shutdown, task }
 }
 
+fn start(settings: Settings, servers: &[Arc<Fake>]) -> Running {
+    begin(open(settings, servers, &clock()))
+}
+
+/// A history in which `port` is written, and its only server.
+fn server_with_port() -> (Arc<History>, Arc<Fake>) {
+    let history = History::new("one");
+    history.write("port");
+    let server = Fake::new("a", &history);
+    (history, server)
+}
+
+/// The settings of a client that sends heartbeats.
+fn named() -> Settings {
+    Settings { client: Some("web-1".parse().expect("an id")), ..settings(None) }
+}
+
+async fn sleep(seconds: u64) {
+    tokio::time::sleep(Duration::from_secs(seconds)).await;
+}
+
 fn clock() -> Arc<TokioClock> {
     Arc::new(TokioClock(Instant::now()))
 }
@@ -282,14 +305,14 @@ async fn reaches(config: &Config, event: u64) {
 async fn changes_arrive_once_in_order_despite_server_failures() {
     let history = History::new("one");
     let servers = ["a", "b", "c"].map(|name| Fake::new(name, &history));
-    let running = begin(open(settings(None), &servers, &clock()));
+    let running = start(settings(None), &servers);
     history.write("first");
     reaches(&running.config, 1).await;
     let mut changes = running.config.changes();
     for round in 0..60_usize {
         let (down, other) = (&servers[round % 3], &servers[(round + 1) % 3]);
         down.cut();
-        // Another one lags: what it does not know yet is not lost, and what it tells again is not new.
+        // Another one lags: what it does not know yet is not lost, and what it repeats is not new.
         other.lag.store(u64::from(round % 2 == 0), Ordering::Relaxed);
         let event = history.write(&format!("key{}", round % 7));
         let change = tokio::time::timeout(Duration::from_secs(120), changes.next()).await;
@@ -306,22 +329,20 @@ async fn changes_arrive_once_in_order_despite_server_failures() {
 #[tokio::test(start_paused = true)]
 async fn starts_offline_from_cache_then_catches_up() {
     let (dir, clock) = (tempfile::tempdir().expect("a directory"), clock());
-    let history = History::new("one");
-    let server = Fake::new("a", &history);
-    history.write("port");
+    let (history, server) = server_with_port();
     let running = begin(open(settings(Some(dir.path())), std::slice::from_ref(&server), &clock));
     reaches(&running.config, 1).await;
     let config = running.end().await;
     assert_eq!(config.get::<u16>("port").expect("a value").value, 1, "it answers after its end");
     server.cut();
-    tokio::time::sleep(Duration::from_secs(3600)).await;
+    sleep(3600).await;
     let running = begin(open(settings(Some(dir.path())), std::slice::from_ref(&server), &clock));
     let answer = running.config.get::<u16>("port").expect("a value, at once");
     assert!(matches!(answer.source, Source::Cached { .. }), "{answer:?}");
     let age = running.config.age().expect("it has one").as_ms();
     assert!((3_600_000..3_660_000).contains(&age), "{age}");
     let mut changes = running.config.changes();
-    let snapshot = running.config.wait_until(|snapshot| snapshot.trouble.is_some()).await.expect("it runs");
+    let snapshot = running.until(|snapshot| snapshot.trouble.is_some()).await;
     assert!(snapshot.trouble.expect("trouble").to_string().contains("a: cannot reach"));
     history.write("host");
     server.back();
@@ -337,8 +358,8 @@ async fn empty_client_connects_soon_after_server_starts() {
     for seconds in [3, 17, 40, 90] {
         let server = Fake::new("a", &history);
         server.cut();
-        let running = begin(open(settings(None), std::slice::from_ref(&server), &clock()));
-        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        let running = start(settings(None), std::slice::from_ref(&server));
+        sleep(seconds).await;
         server.back();
         let found = tokio::time::timeout(Duration::from_secs(3), running.config.ready()).await;
         assert!(found.is_ok_and(|snapshot| snapshot.is_some()), "it came up after {seconds} s");
@@ -381,7 +402,7 @@ async fn falls_back_to_polling_when_stream_is_blocked() {
     let history = History::new("one");
     let server = Fake::new("a", &history);
     server.allows_streams.store(false, Ordering::Relaxed);
-    let running = begin(open(settings(None), std::slice::from_ref(&server), &clock()));
+    let running = start(settings(None), std::slice::from_ref(&server));
     for number in 1..=20 {
         history.write("port");
         reaches(&running.config, number).await;
@@ -390,7 +411,7 @@ async fn falls_back_to_polling_when_stream_is_blocked() {
     history.write("port");
     reaches(&running.config, 21).await;
     assert!(before.1.elapsed() < Duration::from_secs(1), "a poll waits for news");
-    tokio::time::sleep(Duration::from_secs(250)).await;
+    sleep(250).await;
     let pages = server.pages.load(Ordering::Relaxed) - before.0;
     assert!(pages < 15, "{pages} pages in 250 seconds without news");
 }
@@ -402,36 +423,28 @@ async fn resyncs_on_new_log_and_ignores_lagging_server() {
     for number in 0..5 {
         one.write(&format!("old{number}"));
     }
-    let running = begin(open(settings(None), std::slice::from_ref(&server), &clock()));
+    let running = start(settings(None), std::slice::from_ref(&server));
     reaches(&running.config, 5).await;
     server.lag.store(3, Ordering::Relaxed);
     server.cut();
     server.back();
-    let snapshot = running.config.wait_until(|snapshot| snapshot.trouble.is_some()).await.expect("it runs");
-    assert_eq!(
-        (snapshot.document.event.get(), snapshot.document.values.len()),
-        (5, 5),
-        "nothing is given up"
-    );
+    let snapshot = running.until(|snapshot| snapshot.trouble.is_some()).await;
+    assert_eq!((snapshot.document.event.get(), snapshot.document.values.len()), (5, 5), "all are kept");
     server.lag.store(0, Ordering::Relaxed);
     restored.write("new");
     *server.history.lock().expect("no panic") = restored.clone();
     server.cut();
     server.back();
-    let snapshot =
-        running.config.wait_until(|snapshot| &*snapshot.document.log == "two").await.expect("it runs");
+    let snapshot = running.until(|snapshot| &*snapshot.document.log == "two").await;
     assert!(snapshot.document.log.len() == 3);
-    let snapshot =
-        running.config.wait_until(|snapshot| snapshot.document.event.get() == 1).await.expect("it runs");
+    let snapshot = running.until(|snapshot| snapshot.document.event.get() == 1).await;
     let keys: Vec<&str> = snapshot.document.values.keys().map(|key| key.as_str()).collect();
     assert_eq!(keys, ["new"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn notifies_subscriber_of_stale_and_fresh_values() {
-    let history = History::new("one");
-    let server = Fake::new("a", &history);
-    history.write("port");
+    let (_, server) = server_with_port();
     let settings = Settings { stale_after: DurationMs::from_secs(60), ..settings(None) };
     let (client, config) = open(settings, std::slice::from_ref(&server), &clock());
     let (sender, mut updates) = watch::channel(Vec::new());
@@ -469,7 +482,7 @@ async fn partitioned_server_is_used_only_as_last_resort() {
     alone.leave_alone(true);
     alone.lag.store(1, Ordering::Relaxed);
     history.write("port");
-    tokio::time::sleep(Duration::from_secs(20)).await;
+    sleep(20).await;
 
     let settings = || Settings { stale_after: DurationMs::from_secs(60), ..settings(None) };
     let running = begin(open(settings(), std::slice::from_ref(&alone), &clock));
@@ -480,9 +493,9 @@ async fn partitioned_server_is_used_only_as_last_resort() {
     let stale = running.config.wait_until(|snapshot| snapshot.freshness != Freshness::Fresh);
     tokio::time::timeout(Duration::from_secs(60), stale).await.expect("in time").expect("it runs");
     let before = alone.pages.load(Ordering::Relaxed);
-    tokio::time::sleep(Duration::from_secs(300)).await;
+    sleep(300).await;
     let pages = alone.pages.load(Ordering::Relaxed) - before;
-    assert!((10..60).contains(&pages), "it is asked {pages} times in 300 seconds");
+    assert!((10..60).contains(&pages), "it is polled {pages} times in 300 seconds");
     running.end().await;
 
     for servers in [[&alone, &good], [&good, &alone]] {
@@ -501,29 +514,27 @@ async fn ignores_partitioned_server_with_abandoned_log() {
     one.write("old");
     recovered.write("new");
     old.leave_alone(true);
-    let running = begin(open(settings(None), &[old, good.clone()], &clock()));
-    let live = running.config.wait_until(|snapshot| snapshot.source == Source::Live).await.expect("it runs");
+    let running = start(settings(None), &[old, good.clone()]);
+    let live = running.until(|snapshot| snapshot.source == Source::Live).await;
     assert_eq!(&*live.document.log, "two");
     good.cut();
-    let of_old = running
-        .config
-        .wait_until(|snapshot| snapshot.trouble.as_ref().is_some_and(|trouble| trouble.server == "a"));
-    assert_eq!(of_old.await.expect("it runs").document, live.document, "nothing is given up");
+    let is_of_old =
+        |snapshot: &Snapshot| snapshot.trouble.as_ref().is_some_and(|trouble| trouble.server == "a");
+    assert_eq!(running.until(is_of_old).await.document, live.document, "the values are kept");
 }
 
 #[tokio::test(start_paused = true)]
 async fn values_age_after_client_stops_or_panics() {
-    let (history, clock) = (History::new("one"), clock());
-    let server = Fake::new("a", &history);
-    history.write("port");
+    let (history, server) = server_with_port();
+    let clock = clock();
     let grows_old = async |config: &Config| {
-        tokio::time::sleep(Duration::from_secs(60)).await;
+        sleep(60).await;
         let (source, age) = (config.snapshot().source, config.age().expect("it has one"));
         assert!(age >= DurationMs::from_secs(60), "{source}, {age}");
     };
     let open = || open(settings(None), std::slice::from_ref(&server), &clock);
     let live = async |running: &Running| {
-        running.config.wait_until(|snapshot| snapshot.source == Source::Live).await.expect("it runs");
+        running.until(|snapshot| snapshot.source == Source::Live).await;
     };
     let running = begin(open());
     live(&running).await;
@@ -540,10 +551,8 @@ async fn values_age_after_client_stops_or_panics() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_subscriber_gets_one_coalesced_change() {
-    let history = History::new("one");
-    let server = Fake::new("a", &history);
-    history.write("first");
-    let running = begin(open(settings(None), &[server], &clock()));
+    let (history, server) = server_with_port();
+    let running = start(settings(None), &[server]);
     reaches(&running.config, 1).await;
     let mut changes = running.config.changes();
     let max = holdfast_client::CONFIG_READER_BACKLOG_MAX as u64;
@@ -555,50 +564,46 @@ async fn slow_subscriber_gets_one_coalesced_change() {
     assert_eq!((change.event.get(), change.keys.len()), (2 * max + 1, 10));
     assert_eq!(history.write("last"), 2 * max + 2);
     let change = changes.next().await.expect("it runs");
-    assert_eq!((change.event.get(), change.keys.len()), (2 * max + 2, 1), "nothing is told twice");
+    assert_eq!((change.event.get(), change.keys.len()), (2 * max + 2, 1), "nothing is delivered twice");
 }
 
 #[tokio::test(start_paused = true)]
 async fn named_client_reports_release_and_health() {
     let history = History::new("one");
     let servers = ["a", "b"].map(|name| Fake::new(name, &history));
-    let settings = Settings { client: Some("web-1".parse().expect("an id")), ..settings(None) };
-    let running = begin(open(settings, &servers, &clock()));
+    let running = start(named(), &servers);
     history.write("port");
     reaches(&running.config, 1).await;
     let heartbeats_after = async |seconds: u64| {
-        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        sleep(seconds).await;
         std::mem::take(&mut *history.heartbeats.lock().expect("no panic"))
     };
     let sent = heartbeats_after(100).await;
     assert!((3..=6).contains(&sent.len()), "{sent:?}");
-    let last = sent.last().expect("a word");
+    let last = sent.last().expect("a heartbeat");
     assert_eq!((last.client.as_str(), last.release, &last.trouble), ("web-1", 1, &None));
     assert!(sent.iter().all(|heartbeat| heartbeat.stays), "it is missed if it falls silent: {sent:?}");
     servers[0].cut();
     running.config.report_error(Some("orders fail"));
     let sent = heartbeats_after(5).await;
-    assert_eq!(sent.last().expect("a word").trouble.as_deref(), Some("orders fail"), "{sent:?}");
+    assert_eq!(sent.last().expect("a heartbeat").trouble.as_deref(), Some("orders fail"), "{sent:?}");
     history.write("port");
     running.config.report_error(None);
     let sent = heartbeats_after(5).await;
-    let last = sent.last().expect("a word");
+    let last = sent.last().expect("a heartbeat");
     assert_eq!((last.event.get(), last.release, &last.trouble), (2, 2, &None), "{sent:?}");
     running.end().await;
     let sent = heartbeats_after(0).await;
-    assert!(sent.last().is_some_and(|heartbeat| !heartbeat.stays), "it says that it ends: {sent:?}");
+    assert!(sent.last().is_some_and(|heartbeat| !heartbeat.stays), "it reports its shutdown: {sent:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn reports_shutdown_before_first_heartbeat_is_answered() {
-    let history = History::new("one");
-    let server = Fake::new("a", &history);
+    let (history, server) = server_with_port();
     server.is_unresponsive.store(true, Ordering::Relaxed);
-    history.write("port");
-    let settings = Settings { client: Some("web-1".parse().expect("an id")), ..settings(None) };
-    let running = begin(open(settings, &[server], &clock()));
+    let running = start(named(), &[server]);
     reaches(&running.config, 1).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(1).await;
     running.end().await;
     let heartbeats = history.heartbeats.lock().expect("no panic");
     assert_eq!(heartbeats.iter().map(|heartbeat| heartbeat.stays).collect::<Vec<_>>(), [true, false]);
@@ -609,10 +614,9 @@ async fn shutdown_report_fails_over_to_another_server() {
     let history = History::new("one");
     let servers = ["a", "b"].map(|name| Fake::new(name, &history));
     history.write("port");
-    let settings = Settings { client: Some("web-1".parse().expect("an id")), ..settings(None) };
-    let running = begin(open(settings, &servers, &clock()));
+    let running = start(named(), &servers);
     reaches(&running.config, 1).await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(1).await;
     servers[0].is_unresponsive.store(true, Ordering::Relaxed);
     running.end().await;
     let heartbeats = history.heartbeats.lock().expect("no panic");
@@ -621,13 +625,10 @@ async fn shutdown_report_fails_over_to_another_server() {
 
 #[tokio::test(start_paused = true)]
 async fn error_at_exit_persists_until_next_start_is_stable() {
-    let history = History::new("one");
-    let server = Fake::new("a", &history);
-    history.write("port");
-    let start = || {
-        let (client, quiet) = ("web-1".parse().expect("an id"), DurationMs::from_secs(10));
-        let settings = Settings { client: Some(client), quiet, ..settings(None) };
-        begin(open(settings, std::slice::from_ref(&server), &clock()))
+    let (history, server) = server_with_port();
+    let restart = || {
+        let settings = Settings { quiet: DurationMs::from_secs(10), ..named() };
+        start(settings, std::slice::from_ref(&server))
     };
     let troubles = || {
         let heartbeats = history.heartbeats.lock().expect("no panic");
@@ -635,26 +636,24 @@ async fn error_at_exit_persists_until_next_start_is_stable() {
     };
     let crashed = Some("it crashed".to_owned());
     for times in 1..=2 {
-        let running = start();
+        let running = restart();
         reaches(&running.config, 1).await;
-        tokio::time::sleep(Duration::from_secs(5)).await;
-        assert_eq!(troubles().len(), times - 1, "so soon nobody knows how it is");
+        sleep(5).await;
+        assert_eq!(troubles().len(), times - 1, "no heartbeat in the quiet period");
         running.config.report_error(crashed.as_deref());
         running.end().await;
         assert_eq!(troubles(), vec![crashed.clone(); times]);
     }
-    let running = start();
-    tokio::time::sleep(Duration::from_secs(15)).await;
+    let running = restart();
+    sleep(15).await;
     assert_eq!(troubles().last(), Some(&None), "it has lasted");
     running.end().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn settle_waits_with_jitter_and_returns_latest() {
-    let history = History::new("one");
-    let server = Fake::new("a", &history);
-    history.write("port");
-    let running = begin(open(settings(None), &[server], &clock()));
+    let (history, server) = server_with_port();
+    let running = start(settings(None), &[server]);
     reaches(&running.config, 1).await;
     let (random, mut waits) = (SimRandom::new(1), Vec::new());
     for event in 2..12 {

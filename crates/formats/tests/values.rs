@@ -118,7 +118,7 @@ fn fm_cfg11_third_party_parsers_agree_on_output() {
         wrong.extend(more.map(|key| format!("{reader}: {key} was never written")));
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-    assert!(read.len() >= 8, "all of them were asked: {:?}", read.keys());
+    assert!(read.len() >= 8, "every reader ran: {:?}", read.keys());
     let lost = written.shell_only.len() + written.left_out.len();
     assert!((5..25).contains(&lost), "most values have a writing for all: {:?}", written.lost());
 }
@@ -170,16 +170,16 @@ fn unquoted_yaml_scalars_keep_their_spelling() {
 
 #[test]
 fn reports_normalized_numbers_with_line_and_key() {
-    let told = |format, text| {
+    let list = |format, text| {
         let all = read(format, text).expect("a document").respelled.into_iter();
         let one = |each: holdfast_formats::Respelled| {
             format!("{} {} {} {}", each.line, each.key, each.spelled, each.value)
         };
         all.map(one).collect::<Vec<_>>()
     };
-    assert_eq!(told(Format::Json, "{\n\"a\": 1.5, \"b\": [1,\n3.10], \"c\": \"3.10\"}"), ["3 b 3.10 3.1"]);
-    assert_eq!(told(Format::Yaml, "a:\n  b: 3.10\n  c: '3.10'\n"), ["2 a/b 3.10 3.1"]);
-    assert_eq!(told(Format::Toml, "[a]\nb = 3.10\nc = 1.5\n"), ["2 a/b 3.10 3.1"]);
+    assert_eq!(list(Format::Json, "{\n\"a\": 1.5, \"b\": [1,\n3.10], \"c\": \"3.10\"}"), ["3 b 3.10 3.1"]);
+    assert_eq!(list(Format::Yaml, "a:\n  b: 3.10\n  c: '3.10'\n"), ["2 a/b 3.10 3.1"]);
+    assert_eq!(list(Format::Toml, "[a]\nb = 3.10\nc = 1.5\n"), ["2 a/b 3.10 3.1"]);
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn parses_handwritten_yaml_within_limits() {
     assert_eq!((&found["folded"], &found["5"]), (&json!("a b"), &json!("x")));
     let levels = (1..30).map(|nth| format!("a{nth}: &a{nth} [*a{0}, *a{0}, *a{0}, *a{0}]\n", nth - 1));
     let laughs = format!("a0: &a0 [x]\n{}", levels.collect::<String>());
-    for (text, place, why) in [
+    for (text, position, why) in [
         (laughs.as_str(), None, "it exceeds the namespace size limit"),
         ("a: 1\nb: 2\na: 3\n", Some((3, 1)), "duplicate key a"),
         ("a: {b: 1, b: 2}\n", Some((1, 11)), "duplicate key b"),
@@ -204,7 +204,7 @@ fn parses_handwritten_yaml_within_limits() {
     ] {
         let fault = read(Format::Yaml, text).expect_err(text);
         assert!(
-            fault.what.contains(why) && (place.is_none() || fault.position == place),
+            fault.what.contains(why) && (position.is_none() || fault.position == position),
             "{text}: {fault:?}"
         );
     }

@@ -3,10 +3,7 @@
 //! what the agent needs (root, the container runtime). Writes `start.json`.
 
 use holdfast_testkit::{Process, free_ports, get_plain};
-use std::{
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 const STARTS: usize = 11;
 /// How long a start may take before it counts as failed.
@@ -17,10 +14,7 @@ fn start() -> (f64, f64) {
     let dir = tempfile::Builder::new().prefix("holdfast-start-").tempdir().expect("a directory");
     let [api, tls, agent, edge] = free_ports().expect("ports");
     let at = |port: u16| format!("127.0.0.1:{port}");
-    let mut command = Command::new(holdfast_testkit::program());
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-        command.env_remove(name);
-    }
+    let mut command = holdfast_testkit::clean_command(holdfast_testkit::program());
     command.env("HOLDFAST_CONFIG", dir.path().join("context.toml")).current_dir(dir.path());
     command.args(["up", "--listen", &at(api), "--tls-listen", &at(tls), "--tcp-address", "127.0.0.1"]);
     command.args(["--edge-metrics", &at(edge), "--agent-metrics", &at(agent), "--name", "one"]);

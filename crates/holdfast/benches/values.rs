@@ -146,10 +146,7 @@ fn milliseconds(text: &str) -> f64 {
 fn start_holdfast(program: &str, dir: &Path) -> (Process, Served) {
     let [port] = free_ports().expect("ports");
     let (address, context) = (format!("127.0.0.1:{port}"), dir.join("context.toml"));
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-        command.env_remove(name);
-    }
+    let mut command = holdfast_testkit::clean_command(program);
     command.env("HOLDFAST_CONFIG", &context).current_dir(dir);
     command.args(["server", "--listen", &address]).arg("--data-dir").arg(dir.join("holdfast"));
     let mut server = Process::start(dir, "server", &mut command).expect("the server starts");

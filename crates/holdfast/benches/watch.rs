@@ -84,10 +84,7 @@ impl Side {
     fn holdfast(path: &str) -> Self {
         let (dir, [api, peer]) = (dir(), free_ports().expect("ports"));
         let program = |arguments: &[&str]| {
-            let mut command = Command::new(path);
-            for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-                command.env_remove(name);
-            }
+            let mut command = holdfast_testkit::clean_command(path);
             command.env("HOLDFAST_CONFIG", dir.path().join("context.toml")).current_dir(dir.path());
             command.args(arguments).args(["--data-dir", "data"]);
             command

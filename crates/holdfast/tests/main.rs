@@ -12,6 +12,7 @@ mod operators;
 mod restore;
 mod roles;
 mod runbooks;
+mod support;
 mod truth;
 mod up;
 mod volumes;

@@ -3,20 +3,18 @@
 //! `promtool` (Debian's package `prometheus`) reads them as Prometheus does. A real `up`, with backups,
 //! says which figures there are; rules and dashboard may read no others. Needs root, as agents do.
 
-use holdfast_testkit::{Process, free_ports, get_plain, wait_for};
+use crate::support::{CliExt, get_page, run, write_key};
+use crate::up::{Roles, UpFixture};
+use holdfast_testkit::{cluster::TIMEOUT, wait_for};
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     io::Write,
-    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Command, Output, Stdio},
-    time::Duration,
 };
 
-/// How long a wait for something that must happen may take.
-const TIMEOUT: Duration = Duration::from_secs(40);
 /// Series of one role of a small installation, at most: a label without a bound shows here.
 const SERIES: usize = 500;
 
@@ -226,59 +224,22 @@ fn single_dashboard_has_valid_expressions() {
     passes(&["check", "rules", &file.path().display().to_string()], "");
 }
 
-/// A whole Holdfast that backs itself up.
-struct MonitoringFixture {
-    dir: tempfile::TempDir,
-    /// API, TLS, the agent's and the edge's metrics.
-    ports: [u16; 4],
-    up: Option<Process>,
+/// Starts an `up` that backs itself up.
+fn start_with_backups() -> UpFixture {
+    let mut fixture = UpFixture::new(Roles::All);
+    fs::create_dir(fixture.dir.path().join("backups")).expect("created");
+    write_key(&fixture.dir.path().join("key"), 0);
+    let mut command = fixture.up();
+    command.args(["--backup-to", "backups", "--backup-key-file", "key", "--backup-archive", "1s"]);
+    fixture.start_with(command.args(["--backup-every", "2s", "--backup-drill", "2s"]));
+    fixture
 }
 
-impl MonitoringFixture {
-    fn start() -> Self {
-        let dir = tempfile::Builder::new().prefix("holdfast-watch-").tempdir().expect("a directory");
-        fs::create_dir(dir.path().join("backups")).expect("made");
-        let key = dir.path().join("key");
-        fs::write(&key, "A".repeat(43) + "=").expect("written");
-        fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).expect("private");
-        let mut fixture = Self { dir, ports: free_ports().expect("ports"), up: None };
-        let [api, tls, agent, edge] = fixture.ports.map(|port| format!("127.0.0.1:{port}"));
-        let mut command = fixture.command();
-        command.args(["up", "--data-dir", "data", "--listen", &api, "--tls-listen", &tls]);
-        command.args(["--tcp-address", "127.0.0.1", "--agent-metrics", &agent, "--edge-metrics", &edge]);
-        command.args(["--backup-to", "backups", "--backup-key-file", "key", "--backup-archive", "1s"]);
-        command.args(["--backup-every", "2s", "--backup-drill", "2s"]);
-        fixture.up = Some(Process::start(fixture.dir.path(), "up", &mut command).expect("up starts"));
-        fixture
-    }
-
-    fn command(&self) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-            command.env_remove(name);
-        }
-        command.current_dir(self.dir.path()).env("HOLDFAST_CONFIG", self.dir.path().join("context.toml"));
-        command
-    }
-
-    /// The figures of server, agent and edge.
-    fn pages(&self) -> Option<[String; 3]> {
-        let [api, _, agent, edge] = self.ports;
-        let page = |port: u16| {
-            let answer = get_plain(&format!("127.0.0.1:{port}"), "/metrics", Duration::from_secs(2)).ok()?;
-            (answer.status == 200).then(|| String::from_utf8_lossy(&answer.body).into_owned())
-        };
-        Some([page(api)?, page(agent)?, page(edge)?])
-    }
-}
-
-impl Drop for MonitoringFixture {
-    fn drop(&mut self) {
-        if let Some(up) = self.up.take() {
-            up.terminate(TIMEOUT).ok();
-        }
-        holdfast_testkit::clear_host(self.dir.path()).ok();
-    }
+/// The metrics of server, agent and edge.
+fn metrics_pages(fixture: &UpFixture) -> Option<[String; 3]> {
+    let [api, _, _, agent, edge] = fixture.ports;
+    let page = |port: u16| get_page(&format!("127.0.0.1:{port}"), "/metrics");
+    Some([page(api)?, page(agent)?, page(edge)?])
 }
 
 /// The kind of each figure of a page. Every line must belong to one that has its help and its kind before it.
@@ -302,18 +263,16 @@ fn kinds(page: &str) -> BTreeMap<String, String> {
 }
 
 /// What the doctor says of a server that is well, and of one that is not there.
-fn the_doctor_looks(fixture: &MonitoringFixture, server: &str) {
+fn the_doctor_looks(fixture: &UpFixture, server: &str) {
     let look = |server: &str| {
         let output =
-            fixture.command().args(["doctor", "--json", "--data-dir", "data", "--server", server]).output();
-        let output = output.expect("it runs");
-        let report: Value =
-            serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"));
+            run(fixture.command().args(["doctor", "--json", "--data-dir", "data", "--server", server]));
+        let report = output.json().expect("a report");
         let findings = report["findings"].as_array().expect("findings").clone();
         let wanting = findings.iter().filter(|finding| finding["verdict"] == "attention");
         assert!(wanting.clone().all(|finding| finding["next"].is_string()), "each has a command: {report}");
         let code = i32::from(wanting.count() > 0);
-        assert_eq!((output.status.code(), &report["ok"]), (Some(code), &Value::Bool(code == 0)), "{report}");
+        assert_eq!((output.code, &report["ok"]), (code, &Value::Bool(code == 0)), "{report}");
         findings
     };
     let verdict = |findings: &[Value], check: &str| {
@@ -328,13 +287,12 @@ fn the_doctor_looks(fixture: &MonitoringFixture, server: &str) {
     }
     let away = look("http://127.0.0.1:1");
     assert_eq!(verdict(&away, "server").as_deref(), Some("attention"), "{away:?}");
-    let bash = fixture.command().args(["completion", "bash"]).output().expect("it runs");
-    assert!(String::from_utf8_lossy(&bash.stdout).contains("__doctor"), "{bash:?}");
+    run(fixture.command().args(["completion", "bash"])).stdout_has(&["__doctor"]);
 }
 
 #[test]
 fn rules_and_dashboard_use_exported_metrics() {
-    let fixture = MonitoringFixture::start();
+    let fixture = start_with_backups();
     let wanted = [
         "holdfast_backup_age_seconds{",
         "holdfast_backup_drill_age_seconds{",
@@ -342,18 +300,15 @@ fn rules_and_dashboard_use_exported_metrics() {
     ];
     let pages = wait_for("the figures of all roles, a backup and a drill", TIMEOUT, || {
         // The owner's token is handed over by way of the saved context.
-        let pages = fixture.pages().filter(|_| fixture.dir.path().join("context.toml").exists())?;
+        let pages = metrics_pages(&fixture).filter(|_| fixture.context().exists())?;
         let leases = pages[0].matches("\nholdfast_lease_age_seconds{").count() == 2;
         (leases && wanted.iter().all(|name| pages[0].contains(name))).then_some(pages)
     })
-    .unwrap_or_else(|error| panic!("{error}: {:?}", fixture.pages()));
-    let server = format!("http://127.0.0.1:{}", fixture.ports[0]);
-    let snapshot =
-        fixture.command().args(["cluster", "snapshot", "--server", &server]).output().expect("it runs");
-    assert!(snapshot.status.success(), "{snapshot:?}");
-    the_doctor_looks(&fixture, &server);
+    .unwrap_or_else(|error| panic!("{error}: {:?}", metrics_pages(&fixture)));
+    fixture.cli(&["cluster", "snapshot"]).success();
+    the_doctor_looks(&fixture, &fixture.url());
     let mut exported = BTreeSet::new();
-    for page in fixture.pages().into_iter().chain([pages]).flatten() {
+    for page in metrics_pages(&fixture).into_iter().chain([pages]).flatten() {
         passes(&["check", "metrics"], &page);
         for (name, kind) in kinds(&page) {
             if kind == "histogram" {
@@ -365,7 +320,7 @@ fn rules_and_dashboard_use_exported_metrics() {
         assert!(series <= SERIES, "{series} series");
     }
     // A label, which each line of a server has.
-    let [page, ..] = fixture.pages().expect("it runs");
+    let [page, ..] = metrics_pages(&fixture).expect("it runs");
     let named = |line: &str| line.starts_with('#') || line.contains("holdfast_cluster=\"");
     assert!(page.lines().all(named), "{page}");
     exported.insert("holdfast_cluster".to_owned());

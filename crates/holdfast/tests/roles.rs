@@ -1,25 +1,34 @@
-//! Roles as processes: what they say when they cannot start, and how they end.
+//! Roles as processes: their errors at startup, and how they end.
 
+use crate::support::{
+    CliExt, PROGRAM, flip_bit, free_addresses, isolated, log_segments, run, temp_dir, wait_until,
+};
+use holdfast_testkit::{Cli, Process, free_ports, kill};
 use std::{
-    io::{BufRead, BufReader, Write as _},
+    fs,
+    io::{BufRead, BufReader},
     os::unix::fs::PermissionsExt,
     path::Path,
-    process::{Child, Command, Output, Stdio},
+    process::{Child, Command, Stdio},
 };
 
-fn holdfast(dir: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-        command.env_remove(name);
-    }
-    command.current_dir(dir).env("HOLDFAST_CONFIG", dir.join("context.toml")).args(args).stdin(Stdio::null());
+/// The command line in `dir`, with arguments split at spaces.
+fn command(dir: &Path, line: &str) -> Command {
+    let mut command = isolated(PROGRAM, dir);
+    command.args(line.split(' '));
     command
 }
 
-/// Runs to the end, and answers with the exit code and what it said on standard error.
-fn said(command: &mut Command) -> (i32, String) {
-    let Output { status, stderr, .. } = command.output().expect("the program runs");
-    (status.code().unwrap_or(-1), String::from_utf8_lossy(&stderr).into_owned())
+fn cli(dir: &Path, line: &str) -> Cli {
+    run(&mut command(dir, line))
+}
+
+fn cli_with_input(dir: &Path, line: &str, input: &str) -> Cli {
+    Cli::run(&mut command(dir, line), &format!("{input}\n")).expect("the program runs")
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).expect("it exists").permissions().mode() & 0o777
 }
 
 /// A server that ends with the test.
@@ -29,17 +38,20 @@ struct Server {
 }
 
 impl Server {
-    /// Starts one, and waits for the token that it prints when it is up for the first time.
+    /// Starts one, and waits for the token that it prints at its first start.
     fn start(dir: &Path, listen: &str) -> Self {
-        let mut command = holdfast(dir, &["server", "--data-dir", "data", "--listen", listen]);
-        let mut child =
-            command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("the program runs");
+        let mut command = command(dir, &format!("server --data-dir data --listen {listen}"));
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("a server");
         let mut line = String::new();
-        let out = child.stdout.take().expect("piped");
-        BufReader::new(out).read_line(&mut line).expect("it speaks");
+        BufReader::new(child.stdout.take().expect("piped")).read_line(&mut line).expect("a line");
         let token = line.trim().rsplit(' ').next().unwrap_or_default().to_owned();
         assert!(token.starts_with("hf_"), "{line:?}");
         Self { child, token }
+    }
+
+    fn terminate(&mut self) {
+        kill(self.child.id(), libc::SIGTERM);
+        assert_eq!(self.child.wait().expect("it ends").code(), Some(0), "SIGTERM is a clean exit");
     }
 }
 
@@ -50,249 +62,147 @@ impl Drop for Server {
     }
 }
 
-fn free_address() -> String {
-    let [port] = holdfast_testkit::free_ports().expect("a port");
-    format!("127.0.0.1:{port}")
-}
-
 #[test]
 fn server_provides_token_and_keeps_data_dir_private() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let listen = free_address();
-    let mut server = Server::start(dir.path(), &listen);
+    let temp = temp_dir();
+    let (dir, [listen, other]) = (temp.path(), free_addresses());
+    let mut server = Server::start(dir, &listen);
 
-    let context = dir.path().join("context.toml");
-    let (code, err) = said(&mut holdfast(dir.path(), &["wait", "ready", "--timeout", "10s"]));
-    assert_eq!(code, 0, "{err}");
-    assert_eq!(std::fs::metadata(&context).expect("saved").permissions().mode() & 0o777, 0o600);
-    assert!(std::fs::read_to_string(&context).expect("saved").contains(&server.token));
-    assert!(!dir.path().join("data/owner-token").exists(), "only the owner has it now");
-    let (code, err) = said(&mut holdfast(dir.path(), &["whoami"]));
-    assert_eq!(code, 0, "the next command simply works: {err}");
-    let (_, err) = said(&mut holdfast(dir.path(), &["nodes", "join-token"]));
-    assert!(err.contains("loopback only") && err.contains("--listen 0.0.0.0:7070"), "{err}");
+    let context = dir.join("context.toml");
+    cli(dir, "wait ready --timeout 10s").success();
+    assert_eq!(mode(&context), 0o600);
+    assert!(fs::read_to_string(&context).expect("saved").contains(&server.token));
+    assert!(!dir.join("data/owner-token").exists(), "only the owner has it now");
+    cli(dir, "whoami").success();
+    cli(dir, "nodes join-token").stderr_has(&["loopback only", "--listen 0.0.0.0:7070"]);
 
-    let other = free_address();
-    let (code, err) = said(&mut holdfast(dir.path(), &["server", "--data-dir", "data", "--listen", &other]));
-    assert_eq!(code, 1, "{err}");
-    assert!(err.contains("in use by another process"), "{err}");
-    let (code, err) =
-        said(&mut holdfast(dir.path(), &["server", "--data-dir", "other", "--listen", &listen]));
-    assert_eq!(code, 1, "{err}");
-    assert!(err.contains("cannot listen on") && err.contains("--listen"), "{err}");
+    cli(dir, &format!("server --data-dir data --listen {other}")).fails(1, &["in use by another process"]);
+    cli(dir, &format!("server --data-dir other --listen {listen}"))
+        .fails(1, &["cannot listen on", "--listen"]);
 
-    let pid = i32::try_from(server.child.id()).expect("a pid");
-    // SAFETY: a plain system call on a child that was not waited for yet.
-    assert_eq!(unsafe { libc::kill(pid, libc::SIGTERM) }, 0);
-    assert_eq!(server.child.wait().expect("it ends").code(), Some(0), "SIGTERM is an orderly end");
-    let (code, err) = said(&mut holdfast(dir.path(), &["log", "verify", "--data-dir", "data"]));
-    assert_eq!(code, 0, "{err}");
-    let output =
-        holdfast(dir.path(), &["log", "cat", "--data-dir", "data", "--json"]).output().expect("it runs");
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    server.terminate();
+    cli(dir, "log verify --data-dir data").success();
+    let text = cli(dir, "log cat --data-dir data --json").stdout;
     assert!(text.lines().next().is_some_and(|line| line.contains("\"kind\":\"cluster.created\"")), "{text}");
-    assert!(!text.contains("\"hash\""), "hashes of secrets are nobody's to read: {text}");
+    assert!(!text.contains("\"hash\""), "hashes of secrets are not printed: {text}");
 }
 
 #[test]
 fn server_survives_closed_output_pipe() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let listen = free_address();
-    let mut command = holdfast(dir.path(), &["server", "--data-dir", "data", "--listen", &listen]);
+    let (dir, [listen]) = (temp_dir(), free_addresses());
+    let mut command = command(dir.path(), &format!("server --data-dir data --listen {listen}"));
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program runs");
     // As `holdfast server 2>&1 | head` does: its output is not read.
     drop((child.stdout.take(), child.stderr.take()));
     let mut server = Server { child, token: String::new() };
-    let url = format!("http://{listen}");
-    let (code, err) =
-        said(&mut holdfast(dir.path(), &["wait", "ready", "--timeout", "20s", "--server", &url]));
-    assert_eq!(code, 0, "{err}");
-    let (code, err) = said(&mut holdfast(dir.path(), &["whoami"]));
-    assert_eq!(code, 0, "the token was saved, though nobody saw it: {err}");
-    let pid = i32::try_from(server.child.id()).expect("a pid");
-    // SAFETY: a plain system call on a child that was not waited for yet.
-    assert_eq!(unsafe { libc::kill(pid, libc::SIGTERM) }, 0);
-    assert_eq!(server.child.wait().expect("it ends").code(), Some(0), "SIGTERM is an orderly end");
+    cli(dir.path(), &format!("wait ready --timeout 20s --server http://{listen}")).success();
+    // The token was saved, though it could not be printed.
+    cli(dir.path(), "whoami").success();
+    server.terminate();
 }
 
 #[test]
 fn corrupt_log_fails_startup_with_location() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let listen = free_address();
+    let (dir, [listen]) = (temp_dir(), free_addresses());
     drop(Server::start(dir.path(), &listen));
-    let log = dir.path().join("data/log");
-    let segment = std::fs::read_dir(&log)
-        .expect("a log")
-        .flatten()
-        .map(|entry| entry.path())
-        .find(|path| path.extension().is_some_and(|kind| kind == "seg"))
-        .expect("a segment");
-    let mut bytes = std::fs::read(&segment).expect("read");
-    bytes[8] ^= 1;
-    std::fs::write(&segment, bytes).expect("written");
-    let (code, err) = said(&mut holdfast(dir.path(), &["server", "--data-dir", "data", "--listen", &listen]));
-    assert_eq!(code, 1, "{err}");
-    assert!(err.contains(".seg") && err.contains("damaged"), "{err}");
-    let (code, err) = said(&mut holdfast(dir.path(), &["log", "verify", "--data-dir", "data"]));
-    assert_eq!(code, 1, "{err}");
+    flip_bit(&log_segments(&dir.path().join("data"))[0], 8);
+    cli(dir.path(), &format!("server --data-dir data --listen {listen}")).fails(1, &[".seg", "damaged"]);
+    cli(dir.path(), "log verify --data-dir data").exits(1);
 }
 
 #[test]
 fn unjoined_machine_prints_join_hint() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (code, err) = said(&mut holdfast(dir.path(), &["edge", "--data-dir", "edge"]));
-    assert_eq!(code, 2, "{err}");
-    assert!(err.contains("holdfast nodes join-token"), "{err}");
-    let (code, err) = said(&mut holdfast(dir.path(), &["log", "verify", "--data-dir", "none"]));
-    assert_eq!(code, 4, "{err}");
-}
-
-/// Runs with one line on standard input; the exit code and all that it said.
-fn with_line(command: &mut Command, line: &str) -> (i32, String) {
-    let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the program runs");
-    let mut input = child.stdin.take().expect("piped");
-    writeln!(input, "{line}").expect("it reads");
-    drop(input);
-    let output = child.wait_with_output().expect("it ends");
-    let text = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-    (output.status.code().unwrap_or(-1), text.concat())
+    let dir = temp_dir();
+    cli(dir.path(), "edge --data-dir edge").fails(2, &["holdfast nodes join-token"]);
+    cli(dir.path(), "log verify --data-dir none").exits(4);
 }
 
 #[test]
 fn user_logs_in_via_cli_and_loses_access_on_removal() {
     const PASSWORD: &str = "tables of green rain";
-    let dir = tempfile::tempdir().expect("a directory");
-    let listen = free_address();
-    let server = Server::start(dir.path(), &listen);
-    let (code, err) = said(&mut holdfast(dir.path(), &["wait", "ready", "--timeout", "20s"]));
-    assert_eq!(code, 0, "{err}");
-    let create = ["users", "create", "ann", "--role", "developer"];
-    let (code, said_all) = with_line(&mut holdfast(dir.path(), &create), PASSWORD);
-    assert_eq!(code, 0, "{said_all}");
-    let (code, said_all) =
-        with_line(&mut holdfast(dir.path(), &["users", "create", "bea", "--role", "admin"]), "short");
-    assert_eq!(code, 2, "{said_all}");
+    const NEW_PASSWORD: &str = "seven rivers in winter";
+    let (owner_dir, ann_dir, [listen]) = (temp_dir(), temp_dir(), free_addresses());
+    let (owner, ann) = (owner_dir.path(), ann_dir.path());
+    let server = Server::start(owner, &listen);
+    cli(owner, "wait ready --timeout 20s").success();
+    cli_with_input(owner, "users create ann --role developer", PASSWORD).success();
+    cli_with_input(owner, "users create bea --role admin", "short").exits(2);
 
-    let hers = dir.path().join("hers");
-    std::fs::create_dir(&hers).expect("a directory");
     let url = format!("http://{listen},http://127.0.0.1:1");
-    let login = ["login", "ann", "--server", &url];
-    let (code, said_all) = with_line(&mut holdfast(&hers, &login), "not the password at all");
-    assert_eq!(code, 3, "{said_all}");
-    let (code, said_all) = with_line(&mut holdfast(&hers, &login), PASSWORD);
-    assert_eq!((code, said_all.contains(PASSWORD)), (0, false), "{said_all}");
-    let saved = hers.join("context.toml");
-    assert_eq!(std::fs::metadata(&saved).expect("saved").permissions().mode() & 0o777, 0o600);
-    let whoami = holdfast(&hers, &["whoami"]).output().expect("it runs").stdout;
-    let whoami = String::from_utf8_lossy(&whoami).into_owned();
-    assert!(whoami.contains("(ann) is developer of main"), "{whoami}");
-    let (code, err) = said(&mut holdfast(&hers, &["whoami", "--server", &url]));
-    assert_eq!(code, 0, "the token is for all servers that were named: {err}");
-    let (code, said_all) = with_line(&mut holdfast(&hers, &login), PASSWORD);
-    assert_eq!(code, 2, "a token is not forgotten by the way: {said_all}");
-    let changed = "tables of green rain\nseven rivers in winter";
-    let (code, said_all) = with_line(&mut holdfast(&hers, &["users", "password"]), changed);
-    assert_eq!((code, said_all.contains("holdfast login")), (0, true), "{said_all}");
-    let (code, err) = said(&mut holdfast(&hers, &["whoami"]));
-    assert_eq!(code, 3, "it ended with the password by which it was made: {err}");
-    let again = [&login[..], &["--replace"]].concat();
-    let (code, said_all) = with_line(&mut holdfast(&hers, &again), PASSWORD);
-    assert_eq!(code, 3, "{said_all}");
-    let (code, said_all) = with_line(&mut holdfast(&hers, &again), "seven rivers in winter");
-    assert_eq!(code, 0, "{said_all}");
-    let (code, err) = said(&mut holdfast(&hers, &["logout"]));
-    assert_eq!(code, 0, "{err}");
-    let (code, err) = said(&mut holdfast(&hers, &["whoami"]));
-    assert_eq!(code, 3, "forgotten: {err}");
-    let (code, said_all) = with_line(&mut holdfast(&hers, &login), "seven rivers in winter");
-    assert_eq!(code, 0, "{said_all}");
-    let (code, err) = said(&mut holdfast(&hers, &["tokens"]));
-    assert_eq!(code, 3, "a developer reads no tokens: {err}");
-    let (code, err) = said(&mut holdfast(dir.path(), &["users", "set", "ann", "--role", "viewer"]));
-    assert_eq!(code, 0, "{err}");
-    let (code, err) = said(&mut holdfast(&hers, &["whoami"]));
-    assert_eq!(code, 3, "her token may more than she may now: {err}");
+    let login = format!("login ann --server {url}");
+    cli_with_input(ann, &login, "not the password at all").exits(3);
+    let output = cli_with_input(ann, &login, PASSWORD).success().combined();
+    assert!(!output.contains(PASSWORD), "{output}");
+    assert_eq!(mode(&ann.join("context.toml")), 0o600);
+    cli(ann, "whoami").stdout_has(&["(ann) is developer of main"]);
+    // The token is for all servers that were named.
+    cli(ann, &format!("whoami --server {url}")).success();
+    // A second login does not silently replace the token.
+    cli_with_input(ann, &login, PASSWORD).exits(2);
+    let changed = cli_with_input(ann, "users password", &format!("{PASSWORD}\n{NEW_PASSWORD}")).success();
+    assert!(changed.combined().contains("holdfast login"), "{changed:?}");
+    // A new password revokes the tokens of the old one.
+    cli(ann, "whoami").exits(3);
+    cli_with_input(ann, &format!("{login} --replace"), PASSWORD).exits(3);
+    cli_with_input(ann, &format!("{login} --replace"), NEW_PASSWORD).success();
+    cli(ann, "logout").success();
+    cli(ann, "whoami").exits(3);
+    cli_with_input(ann, &login, NEW_PASSWORD).success();
+    // A developer cannot list tokens.
+    cli(ann, "tokens").exits(3);
+    // A token with a higher role than its user's stops working.
+    cli(owner, "users set ann --role viewer").success();
+    cli(ann, "whoami").exits(3);
     // `members` is a hidden alias of `users`.
-    let (code, err) = said(&mut holdfast(dir.path(), &["members", "delete", "ann"]));
-    assert_eq!(code, 0, "{err}");
-    let (code, err) = said(&mut holdfast(&hers, &["whoami"]));
-    assert_eq!(code, 3, "{err}");
+    cli(owner, "members delete ann").success();
+    cli(ann, "whoami").exits(3);
     drop(server);
-    let log =
-        holdfast(dir.path(), &["log", "cat", "--data-dir", "data", "--json"]).output().expect("it runs");
-    let log = String::from_utf8_lossy(&log.stdout).into_owned();
-    assert!(log.contains("person.removed"), "{log}");
-    assert!(!log.contains("argon2") && !log.contains(PASSWORD), "{log}");
+    let log = cli(owner, "log cat --data-dir data --json").stdout;
+    assert!(log.contains("person.removed") && !log.contains("argon2") && !log.contains(PASSWORD), "{log}");
 }
 
 #[test]
 fn exposed_server_serves_tls_pinned_by_fingerprint() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let [port] = holdfast_testkit::free_ports().expect("a port");
-    let server = Server::start(dir.path(), &format!("0.0.0.0:{port}"));
-    let (code, err) = said(&mut holdfast(dir.path(), &["wait", "ready", "--timeout", "20s"]));
-    assert_eq!(code, 0, "the saved context has the fingerprint: {err}");
-    let saved = std::fs::read_to_string(dir.path().join("context.toml")).expect("saved");
+    let temp = temp_dir();
+    let (dir, [port]) = (temp.path(), free_ports().expect("a port"));
+    let server = Server::start(dir, &format!("0.0.0.0:{port}"));
+    // The saved context has the fingerprint.
+    cli(dir, "wait ready --timeout 20s").success();
+    let saved = fs::read_to_string(dir.join("context.toml")).expect("saved");
     let pin = saved.split("sha256=").nth(1).expect("a fingerprint").split('"').next().expect("its end");
-    let status = holdfast(dir.path(), &["cluster", "status", "--json"]).output().expect("it runs");
-    assert!(String::from_utf8_lossy(&status.stdout).contains(&format!("sha256={pin}")), "{status:?}");
+    cli(dir, "cluster status --json").stdout_has(&[&format!("sha256={pin}")]);
 
     // Another fingerprint, none, and plain HTTP: nothing is sent, including the token.
-    let url = format!("https://127.0.0.1:{port}");
-    let ask = |url: &str| {
-        said(holdfast(dir.path(), &["whoami", "--server", url]).env("HOLDFAST_TOKEN", &server.token))
-    };
-    let (code, err) = ask(&format!("{url}#sha256={}", "ab".repeat(32)));
-    assert_eq!(code, 6, "{err}");
-    assert!(
-        err.contains(&format!("sha256={pin}")) && err.contains(&"ab".repeat(32)),
-        "both are shown: {err}"
-    );
-    assert!(err.contains("nothing was sent") && err.contains("next: holdfast cluster status"), "{err}");
-    assert_eq!(ask(&url).0, 0, "the one that is known is kept");
-    let (code, err) = ask(&format!("https://localhost:{port}"));
-    assert!(code == 6 && err.contains("pass the fingerprint"), "{err}");
-    assert_eq!(ask(&format!("http://127.0.0.1:{port}")).0, 0, "in plain, the known server of that address");
-    assert_eq!(ask(&format!("http://0.0.0.0:{port}")).0, 2, "plain HTTP is for loopback addresses");
-    assert_eq!(ask(&format!("{url}#sha256={pin}")).0, 0);
-
-    // What knows no fingerprints is given the authority's certificate, and goes by names.
-    let curl = |server: &str| {
-        let mut command = Command::new("curl");
-        command.args(["-sS", "--max-time", "20", "--cacert", "data/peer/ca.pem"]).arg(server);
-        command.current_dir(dir.path()).output().expect("curl: make setup installs it")
-    };
-    for host in ["127.0.0.1", "localhost"] {
-        let Output { status, stderr, .. } = curl(&format!("https://{host}:{port}/health/ready"));
-        assert!(status.success(), "{host}: {}", String::from_utf8_lossy(&stderr));
-    }
-
-    // A machine that joins believes the fingerprint that came with its secret, now and later.
+    let (url, wrong) = (format!("https://127.0.0.1:{port}"), "ab".repeat(32));
     let pinned = format!("{url}#sha256={pin}");
-    let made = holdfast(dir.path(), &["nodes", "join-token", "--server", &pinned, "--json"])
-        .env("HOLDFAST_TOKEN", &server.token)
-        .output()
-        .expect("it runs");
-    let made: serde_json::Value = serde_json::from_slice(&made.stdout).expect("JSON");
-    let secret = made["result"]["secret"].as_str().expect("a secret").to_owned();
-    assert!(secret.ends_with(&format!(".sha256={pin}")), "{secret}");
-    let edge = ["edge", "--data-dir", "edge", "--name", "e1", "--tls-listen", "127.0.0.1:0"];
-    let join = ["--edge-metrics", "127.0.0.1:0", "--join-token", &secret, "--server", &url];
-    let mut child = holdfast(dir.path(), &[&edge[..], &join].concat())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .expect("the program runs");
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(20);
-    let mut seen = String::new();
-    while std::time::Instant::now() < until && (!seen.contains("e1") || seen.contains("never")) {
-        let nodes = holdfast(dir.path(), &["nodes", "list"]).output().expect("it runs");
-        seen = String::from_utf8_lossy(&nodes.stdout).into_owned();
-        std::thread::sleep(std::time::Duration::from_millis(100));
+    let with_token = |line: &str| run(command(dir, line).env("HOLDFAST_TOKEN", &server.token));
+    let whoami = |url: &str| with_token(&format!("whoami --server {url}"));
+    let refused = whoami(&format!("{url}#sha256={wrong}")).fails(6, &[&format!("sha256={pin}"), &wrong]);
+    refused.stderr_has(&["nothing was sent", "next: holdfast cluster status"]);
+    assert_eq!(whoami(&url).code, 0, "the saved fingerprint is used");
+    whoami(&format!("https://localhost:{port}")).fails(6, &["pass the fingerprint"]);
+    assert_eq!(whoami(&format!("http://127.0.0.1:{port}")).code, 0, "the saved server at that address");
+    assert_eq!(whoami(&format!("http://0.0.0.0:{port}")).code, 2, "plain HTTP is for loopback addresses");
+    whoami(&pinned).success();
+
+    // Clients without fingerprints trust the authority's certificate, and verify names.
+    for host in ["127.0.0.1", "localhost"] {
+        let flags = ["-sS", "--max-time", "20", "--cacert", "data/peer/ca.pem"];
+        run(isolated("curl", dir).args(flags).arg(format!("https://{host}:{port}/health/ready"))).success();
     }
-    let _ended = child.kill().and_then(|()| child.wait());
-    assert!(seen.contains("e1") && !seen.contains("never"), "its leases come: {seen}");
-    let node = std::fs::read_to_string(dir.path().join("edge/node.toml")).expect("kept");
+
+    // A machine that joins trusts the fingerprint in its join token, now and later.
+    let created = with_token(&format!("nodes join-token --server {pinned} --json")).expect_json();
+    let secret = created["result"]["secret"].as_str().expect("a secret");
+    assert!(secret.ends_with(&format!(".sha256={pin}")), "{secret}");
+    let mut edge =
+        command(dir, &format!("edge --data-dir edge --name e1 --join-token {secret} --server {url}"));
+    edge.args(["--tls-listen", "127.0.0.1:0", "--edge-metrics", "127.0.0.1:0"]);
+    let _edge = Process::start(dir, "edge", &mut edge).expect("an edge");
+    wait_until("the edge to renew its lease", || {
+        let nodes = cli(dir, "nodes list").stdout;
+        nodes.contains("e1") && !nodes.contains("never")
+    });
+    let node = fs::read_to_string(dir.join("edge/node.toml")).expect("saved");
     assert!(node.contains(&pinned), "{node}");
 }

@@ -17,6 +17,8 @@
 mod clocks;
 pub mod cluster;
 mod entry;
+#[cfg(test)]
+mod fixtures;
 mod memory;
 mod traits;
 pub mod wal;

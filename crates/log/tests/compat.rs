@@ -113,11 +113,11 @@ fn this_version_writes_version_1_byte_for_byte() {
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path());
     let mut compared = 0;
-    for place in ["", "snapshots"] {
-        for entry in fs::read_dir(kept().join(place)).expect("is there") {
+    for subdir in ["", "snapshots"] {
+        for entry in fs::read_dir(kept().join(subdir)).expect("is there") {
             let entry = entry.expect("reads");
             if entry.file_type().expect("has a type").is_file() && entry.file_name() != "vote" {
-                let now = fs::read(dir.path().join(place).join(entry.file_name())).expect("is written too");
+                let now = fs::read(dir.path().join(subdir).join(entry.file_name())).expect("is written too");
                 assert!(now == fs::read(entry.path()).expect("reads"), "{}", entry.path().display());
                 compared += 1;
             }

@@ -1,12 +1,10 @@
 //! Every log keeps the same promises. Clusters of several members: `cluster.rs`.
 
-use crate::alone;
-use crate::conformance_suite;
-
-use alone::open;
-use conformance_suite as conformance;
+use crate::{
+    conformance_suite as conformance,
+    fixtures::{create, open_leader},
+};
 use holdfast_log::{Batch, Log, MemoryLog, Record, cluster::ClusterLog, wal::Options};
-use holdfast_rt::SimDisk;
 use holdfast_types::EventId;
 use std::sync::Arc;
 
@@ -22,14 +20,14 @@ fn memory_log() {
 
 #[test]
 fn single_member_cluster_with_small_limits() {
-    conformance::all(&|| Arc::new(open(&SimDisk::new(1), tight()).0));
+    conformance::all(&|| Arc::new(open_leader(&create(1), tight()).0));
 }
 
 /// The same history from memory, from segments and from the archive, across restarts.
 #[test]
 fn history_matches_across_memory_segments_and_archive() {
-    let disk = SimDisk::new(2);
-    let (log, _) = open(&disk, Options::default());
+    let disk = create(2);
+    let (log, _) = open_leader(&disk, Options::default());
     conformance::reads_large_histories(&log);
     let head = log.head().event;
     let read = |log: &ClusterLog| {
@@ -44,7 +42,7 @@ fn history_matches_across_memory_segments_and_archive() {
     };
     let from_memory = read(&log);
     drop(log);
-    let (log, _) = open(&disk, tight());
+    let (log, _) = open_leader(&disk, tight());
     assert_eq!(log.head().event, head);
     assert_eq!(read(&log), from_memory);
     // Two snapshots at the head, and everything but the last segment is history.
@@ -57,6 +55,6 @@ fn history_matches_across_memory_segments_and_archive() {
     assert!(archived > 0, "{:?}", disk.files());
     assert_eq!(read(&log)[..from_memory.len()], from_memory[..]);
     drop(log);
-    let (log, _) = open(&disk, tight());
+    let (log, _) = open_leader(&disk, tight());
     assert_eq!(log.read(EventId::ZERO, usize::MAX).expect("reads")[..from_memory.len()], from_memory[..]);
 }

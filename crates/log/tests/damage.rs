@@ -1,35 +1,29 @@
 //! Damage: every byte of a small log, flipped or cut off, is found, named, and never glossed over.
 
+use crate::fixtures::{CLUSTER, DIR, create, create_member, files, id, open_wal, share, used_length, verify};
 use bytes::Bytes;
 use holdfast_log::{
     Kind, Record,
     wal::{self, OpenError, Options, RawEntry, Wal, epoch_payload},
 };
 use holdfast_rt::{Disk, SimDisk};
-use holdfast_types::{EventId, Index, NodeId, Term};
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
-
-const DIR: &str = "/log";
+use holdfast_types::{EventId, Index, Term};
+use std::{path::Path, sync::Arc};
 
 fn small() -> Options {
     Options { segment_bytes: 1200, reserve_bytes: 64, recent_bytes: 0, ..Options::default() }
 }
 
 fn open(disk: &SimDisk) -> Result<(Wal, wal::Recovered), OpenError> {
-    Wal::open(Arc::new(disk.clone()), Path::new(DIR), small())
+    Wal::open(share(disk), Path::new(DIR), small())
 }
-
-const NODE: NodeId = NodeId::from_u128(1);
 
 fn group(number: u64) -> Vec<RawEntry> {
     let event =
-        |place: u64| Bytes::from(format!("event {place} of group {number}").repeat(1 + number as usize % 4));
+        |index: u64| Bytes::from(format!("event {index} of group {number}").repeat(1 + number as usize % 4));
     let batch = |count: u64| {
         let events: Vec<_> = (0..count).map(event).collect();
-        RawEntry::batch(Term::new(1), NODE, &events)
+        RawEntry::batch(Term::new(1), id(1), &events)
     };
     (1..=1 + number % 3).map(batch).collect()
 }
@@ -40,10 +34,8 @@ fn everything(wal: &Wal) -> Vec<Record> {
 
 /// A log with an archive, two snapshots and several segments, and all its events.
 fn example() -> (SimDisk, Wal, Vec<Record>) {
-    let disk = SimDisk::new(1);
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    Wal::create(&shared, Path::new(DIR), "damage", NODE).expect("creates");
-    let mut wal = open(&disk).expect("opens").0;
+    let disk = create(1);
+    let mut wal = open_wal(&disk, small());
     for number in 0..14 {
         wal.append(&group(number)).expect("appends");
         wal.commit();
@@ -57,29 +49,31 @@ fn example() -> (SimDisk, Wal, Vec<Record>) {
     (disk, wal, events)
 }
 
-fn files(disk: &SimDisk, suffix: &str) -> Vec<(PathBuf, u64)> {
-    disk.files().into_iter().filter(|(path, _)| path.to_string_lossy().ends_with(suffix)).collect()
+fn closed_example() -> (SimDisk, Vec<Record>) {
+    let (disk, wal, events) = example();
+    wal.close().expect("closes");
+    (disk, events)
 }
 
 /// Opens a damaged copy, which must refuse and change nothing, or have all the events.
 fn refused(disk: &SimDisk, events: &[Record], what: &str) -> Option<OpenError> {
-    let before: Vec<_> = disk.files().into_iter().map(|(path, _)| disk.read(&path).expect("reads")).collect();
+    let contents =
+        || -> Vec<_> { disk.files().into_iter().map(|(path, _)| disk.read(&path).expect("reads")).collect() };
+    let before = contents();
     match open(disk) {
         Ok((wal, recovered)) => {
             assert_eq!(everything(&wal), events, "{what}: {recovered:?}");
             None
         }
         Err(error) => {
-            let after: Vec<_> =
-                disk.files().into_iter().map(|(path, _)| disk.read(&path).expect("reads")).collect();
-            assert!(before == after, "{what}: a refused start changed something");
+            assert!(before == contents(), "{what}: a refused start changed something");
             Some(error)
         }
     }
 }
 
 /// The file that an error names, and where.
-fn place(error: &OpenError) -> (&Path, u64) {
+fn location(error: &OpenError) -> (&Path, u64) {
     match error {
         OpenError::Damaged { segment, offset, .. } | OpenError::Shortened { segment, offset, .. } => {
             (segment, *offset)
@@ -91,21 +85,19 @@ fn place(error: &OpenError) -> (&Path, u64) {
 
 #[test]
 fn a_flipped_byte_anywhere_in_a_segment_stops_the_start() {
-    let (disk, wal, events) = example();
-    wal.close().expect("closes");
+    let (disk, events) = closed_example();
     let segments = files(&disk, ".seg");
     assert!(segments.len() >= 3);
     for (number, (path, size)) in segments.iter().enumerate() {
-        let content = disk.read(path).expect("reads");
-        let used = content.iter().rposition(|byte| *byte != 0).expect("has content") + 1;
+        let used = used_length(&disk, path);
         for at in 0..*size as usize {
             let copy = disk.copy();
             copy.damage(path, |bytes| bytes[at] ^= 1 << (at % 8));
             let what = format!("{}, byte {at}", path.display());
-            let report = wal::verify(&copy, Path::new(DIR)).expect("verifies");
+            let report = verify(&copy);
             match refused(&copy, &events, &what) {
                 Some(error) => {
-                    let (named, offset) = place(&error);
+                    let (named, offset) = location(&error);
                     assert_eq!(named, path, "{what}");
                     assert!(offset <= at as u64, "{what}: named {offset}");
                     assert!(!report.is_good(), "{what}: {report:?}");
@@ -119,11 +111,9 @@ fn a_flipped_byte_anywhere_in_a_segment_stops_the_start() {
 
 #[test]
 fn a_segment_cut_short_anywhere_stops_the_start() {
-    let (disk, wal, events) = example();
-    wal.close().expect("closes");
+    let (disk, events) = closed_example();
     for (path, size) in files(&disk, ".seg") {
-        let content = disk.read(&path).expect("reads");
-        let used = content.iter().rposition(|byte| *byte != 0).expect("has content") + 1;
+        let used = used_length(&disk, &path);
         for length in 0..size as usize {
             let copy = disk.copy();
             copy.damage(&path, |bytes| bytes.truncate(length));
@@ -131,7 +121,7 @@ fn a_segment_cut_short_anywhere_stops_the_start() {
             match refused(&copy, &events, &what) {
                 Some(OpenError::Missing { .. }) | None if length >= used => {}
                 Some(error @ OpenError::Missing { .. }) => assert!(error.to_string().contains("missing")),
-                Some(error) => assert_eq!(place(&error).0, path, "{what}"),
+                Some(error) => assert_eq!(location(&error).0, path, "{what}"),
                 None => panic!("{what} went unnoticed"),
             }
         }
@@ -152,7 +142,7 @@ fn unclean_shutdown_can_lose_only_last_group() {
         let copy = disk.copy();
         copy.damage(&path, |bytes| bytes[at] ^= 0x40);
         match open(&copy) {
-            Err(error) => assert_eq!(place(&error).0, path),
+            Err(error) => assert_eq!(location(&error).0, path),
             Ok((wal, recovered)) if wal.head() != head => {
                 let cut = recovered.dropped.expect("is reported");
                 assert_eq!((&cut.segment, cut.offset <= at as u64), (&path, true));
@@ -168,15 +158,14 @@ fn unclean_shutdown_can_lose_only_last_group() {
 
 #[test]
 fn archive_corruption_fails_verify_scan_and_read() {
-    let (disk, wal, events) = example();
-    wal.close().expect("closes");
+    let (disk, events) = closed_example();
     let archives = files(&disk, ".zst");
     assert!(!archives.is_empty());
     for (path, size) in archives {
         for at in 0..size as usize {
             let copy = disk.copy();
             copy.damage(&path, |bytes| bytes[at] ^= 0x04);
-            let report = wal::verify(&copy, Path::new(DIR)).expect("verifies");
+            let report = verify(&copy);
             assert!(report.problems.iter().any(|problem| problem.path == path), "byte {at}: {report:?}");
             assert!(wal::scan(&copy, Path::new(DIR), EventId::ZERO, |_, _| {}).is_err(), "byte {at}");
             if let Ok((wal, _)) = open(&copy) {
@@ -202,9 +191,9 @@ fn corrupt_snapshot_is_skipped_and_preserved() {
     for at in 0..*size as usize {
         let copy = disk.copy();
         copy.damage(path, |bytes| bytes[at] ^= 0x80);
-        let report = wal::verify(&copy, Path::new(DIR)).expect("verifies");
+        let report = verify(&copy);
         assert!(report.problems.iter().any(|problem| problem.path == *path));
-        let wal = open(&copy).expect("opens").0;
+        let wal = open_wal(&copy, small());
         let (older, content) = wal.load_snapshot().expect("falls back").expect("is there");
         assert!(older < newest && content == b"the state", "byte {at}");
         copy.damage(&snapshots[0].0, |bytes| bytes.truncate(at.min(20)));
@@ -215,8 +204,7 @@ fn corrupt_snapshot_is_skipped_and_preserved() {
 
 #[test]
 fn missing_file_fails_open_and_verify() {
-    let (disk, wal, _) = example();
-    wal.close().expect("closes");
+    let (disk, _) = closed_example();
     let mut missing = files(&disk, ".seg");
     missing.extend(files(&disk, ".zst"));
     for (path, _) in missing {
@@ -230,30 +218,28 @@ fn missing_file_fails_open_and_verify() {
             ),
             "{error}"
         );
-        let report = wal::verify(&copy, Path::new(DIR)).expect("verifies");
+        let report = verify(&copy);
         assert!(!report.is_good(), "{}: {report:?}", path.display());
     }
     let copy = disk.copy();
     copy.remove(&Path::new(DIR).join("format")).expect("removes");
     assert!(matches!(open(&copy), Err(OpenError::NotCreated { .. })));
-    let shared: Arc<dyn Disk> = Arc::new(copy);
-    let refused = Wal::create(&shared, Path::new(DIR), "damage", NODE);
+    let refused = Wal::create(&share(&copy), Path::new(DIR), CLUSTER, id(1));
     assert!(matches!(refused, Err(wal::CreateError::Remains { .. })), "a new log would hide the old one");
 }
 
 #[test]
 fn a_good_log_verifies_and_scans() {
-    let (disk, wal, events) = example();
-    wal.close().expect("closes");
-    let report = wal::verify(&disk, Path::new(DIR)).expect("verifies");
+    let (disk, events) = closed_example();
+    let report = verify(&disk);
     assert!(report.is_good() && report.torn_tail.is_none(), "{report:?}");
-    assert_eq!((report.events, report.cluster.as_str()), (events.len() as u64, "damage"));
+    assert_eq!((report.events, report.cluster.as_str()), (events.len() as u64, CLUSTER));
     for after in 0..=events.len() as u64 {
         let mut scanned = Vec::new();
         wal::scan(&disk, Path::new(DIR), EventId::new(after), |header, parts| {
             if header.kind == Kind::Batch {
-                for (place, bytes) in parts.iter().enumerate() {
-                    let id = header.first.plus(place as u64);
+                for (index, bytes) in parts.iter().enumerate() {
+                    let id = header.first.plus(index as u64);
                     if id.get() > after {
                         scanned.push(Record { id, epoch: header.epoch, bytes: bytes.clone() });
                     }
@@ -267,8 +253,7 @@ fn a_good_log_verifies_and_scans() {
 
 #[test]
 fn rejects_newer_format_with_hint() {
-    let (disk, wal, _) = example();
-    wal.close().expect("closes");
+    let (disk, _) = closed_example();
     disk.damage(&Path::new(DIR).join("format"), |bytes| {
         *bytes =
             String::from_utf8(bytes.clone()).expect("text").replace("version 1", "version 4").into_bytes();
@@ -282,7 +267,7 @@ fn rejects_newer_format_with_hint() {
 fn second_open_reports_lock_holder() {
     let dir = tempfile::tempdir().expect("a directory");
     let disk: Arc<dyn Disk> = Arc::new(holdfast_rt::RealDisk);
-    Wal::create(&disk, dir.path(), "locks", NODE).expect("creates");
+    Wal::create(&disk, dir.path(), "locks", id(1)).expect("creates");
     let (wal, _) = Wal::open(disk.clone(), dir.path(), small()).expect("opens");
     let error = Wal::open(disk.clone(), dir.path(), small()).expect_err("is in use");
     assert!(
@@ -294,13 +279,11 @@ fn second_open_reports_lock_holder() {
 
 #[test]
 fn truncation_persists_and_log_continues() {
-    let disk = SimDisk::new(1);
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    Wal::create_member(&shared, Path::new(DIR), "cuts", NODE).expect("creates");
-    let mut wal = open(&disk).expect("opens").0;
+    let disk = create_member(1, id(1));
+    let mut wal = open_wal(&disk, small());
     (0..14).for_each(|number| wal.append(&group(number)).expect("appends"));
     let all = |disk: &SimDisk| {
-        let mut wal = open(&disk.copy()).expect("opens").0;
+        let mut wal = open_wal(&disk.copy(), small());
         wal.commit();
         (wal.head(), everything(&wal))
     };
@@ -315,7 +298,7 @@ fn truncation_persists_and_log_continues() {
         assert_eq!((head, &left[..]), (wal.tail(), &events[..left.len()]));
     }
     assert!(files(&disk, ".seg").len() < segments, "whole segments were cut");
-    let (term, leader) = (Term::new(2), NodeId::from_u128(2));
+    let (term, leader) = (Term::new(2), id(2));
     let entry = |kind, payload: Bytes| RawEntry { kind, term, leader, payload };
     let event = RawEntry::batch(term, leader, &["goes on".into()]);
     let members = entry(Kind::Membership, "1,2,3".into());
@@ -326,5 +309,5 @@ fn truncation_persists_and_log_continues() {
     let (head, left) = (wal.head(), everything(&wal));
     wal.close().expect("closes");
     assert_eq!(all(&disk), (head, left));
-    assert!(wal::verify(&disk, Path::new(DIR)).expect("verifies").is_good());
+    assert!(verify(&disk).is_good());
 }

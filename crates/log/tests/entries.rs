@@ -1,31 +1,28 @@
 //! Reading a directory entry by entry while its writer goes on, and writing a new one from entries.
 
+use crate::fixtures::{DIR, create, create_member, id, open_wal, share};
 use bytes::Bytes;
 use holdfast_log::{
     Head,
     wal::{Entries, EntriesError, ExportedEntry, NewLog, NewLogError, Options, RawEntry, Wal},
 };
-use holdfast_rt::{Disk, Fault, SimDisk};
-use holdfast_types::{EventId, Index, NodeId, Term};
-use std::{path::Path, sync::Arc};
-
-const DIR: &str = "/log";
-const NODE: NodeId = NodeId::from_u128(1);
+use holdfast_rt::{Fault, SimDisk};
+use holdfast_types::{EventId, Index, Term};
+use std::path::Path;
 
 fn small() -> Options {
     Options { segment_bytes: 1500, reserve_bytes: 200, recent_bytes: 300, ..Options::default() }
 }
 
-fn new_disk() -> (SimDisk, Arc<dyn Disk>) {
-    let sim = SimDisk::new(1);
-    (sim.clone(), Arc::new(sim))
+fn open_entries(disk: &SimDisk) -> Entries {
+    Entries::open(share(disk), Path::new(DIR)).expect("opens")
 }
 
 fn append(wal: &mut Wal, batches: usize) {
     for number in 0..batches {
         let event = |nth| Bytes::from(format!("event {nth} of batch {number}"));
         let events: Vec<_> = (0..=number % 3).map(event).collect();
-        wal.append(&[RawEntry::batch(Term::new(1), NODE, &events)]).expect("appends");
+        wal.append(&[RawEntry::batch(Term::new(1), id(1), &events)]).expect("appends");
         wal.commit();
     }
 }
@@ -36,10 +33,9 @@ fn all(entries: &mut Entries, until: Index) -> Vec<ExportedEntry> {
 
 #[test]
 fn reads_entries_during_writes_and_from_archive() {
-    let (_, disk) = new_disk();
-    Wal::create(&disk, Path::new(DIR), "demo", NODE).expect("creates");
-    let mut wal = Wal::open(Arc::clone(&disk), Path::new(DIR), small()).expect("opens").0;
-    let mut entries = Entries::open(Arc::clone(&disk), Path::new(DIR)).expect("opens");
+    let disk = create(1);
+    let mut wal = open_wal(&disk, small());
+    let mut entries = open_entries(&disk);
     let mut found = Vec::new();
     for round in 0..6 {
         append(&mut wal, 7);
@@ -49,17 +45,17 @@ fn reads_entries_during_writes_and_from_archive() {
         wal.save_snapshot(wal.head().event, Box::new(|to| to.write_all(b"state"))).expect("a snapshot");
     }
     assert!(wal.last_archived() > Index::ZERO);
-    let mut again = Entries::open(Arc::clone(&disk), Path::new(DIR)).expect("opens");
+    let mut again = open_entries(&disk);
     assert!(all(&mut again, wal.head().index) == found, "from the archive it is the same");
     let records: Vec<_> = found.iter().flat_map(|entry| entry.records().expect("adds up")).collect();
     assert_eq!(records, wal.read(EventId::ZERO, 1000).expect("reads"));
 
     // From any entry on.
     let mut head = Head::NOTHING;
-    for (place, entry) in found.iter().enumerate() {
+    for (index, entry) in found.iter().enumerate() {
         head = entry.follows(&head).expect("it follows");
         again.seek(&head).expect("it is there");
-        assert!(all(&mut again, wal.head().index) == found[place + 1..]);
+        assert!(all(&mut again, wal.head().index) == found[index + 1..]);
         let other = Head { chain: [1; 32], ..head };
         assert!(matches!(again.seek(&other), Err(EntriesError::Diverged { .. })));
     }
@@ -71,12 +67,11 @@ fn reads_entries_during_writes_and_from_archive() {
 /// the old ones.
 #[test]
 fn truncated_entries_are_not_served_from_memory() {
-    let (_, disk) = new_disk();
-    Wal::create_member(&disk, Path::new(DIR), "demo", NODE).expect("creates");
-    let mut wal = Wal::open(Arc::clone(&disk), Path::new(DIR), small()).expect("opens").0;
-    let batch = |term, text: &'static [u8]| RawEntry::batch(Term::new(term), NODE, &[text.into()]);
+    let disk = create_member(1, id(1));
+    let mut wal = open_wal(&disk, small());
+    let batch = |term, text: &'static [u8]| RawEntry::batch(Term::new(term), id(1), &[text.into()]);
     wal.append(&[batch(1, b"one"), batch(1, b"never committed"), batch(1, b"nor this")]).expect("appends");
-    let mut entries = Entries::open(Arc::clone(&disk), Path::new(DIR)).expect("opens");
+    let mut entries = open_entries(&disk);
     assert_eq!(all(&mut entries, Index::new(1)).len(), 1, "one is committed");
     wal.cut_suffix(Index::new(1)).expect("cuts");
     wal.append(&[batch(2, b"two"), batch(2, b"three")]).expect("appends");
@@ -88,11 +83,10 @@ fn truncated_entries_are_not_served_from_memory() {
 
 #[test]
 fn exported_entries_round_trip_and_reject_truncation() {
-    let (_, disk) = new_disk();
-    Wal::create(&disk, Path::new(DIR), "demo", NODE).expect("creates");
-    let mut wal = Wal::open(Arc::clone(&disk), Path::new(DIR), small()).expect("opens").0;
+    let disk = create(1);
+    let mut wal = open_wal(&disk, small());
     append(&mut wal, 5);
-    let found = all(&mut Entries::open(Arc::clone(&disk), Path::new(DIR)).expect("opens"), wal.head().index);
+    let found = all(&mut open_entries(&disk), wal.head().index);
     let mut bytes = Vec::new();
     found.iter().for_each(|entry| entry.put(&mut bytes));
     assert_eq!(bytes.len(), found.iter().map(ExportedEntry::size).sum::<usize>());
@@ -117,14 +111,13 @@ fn exported_entries_round_trip_and_reject_truncation() {
 /// Power goes, or the disk fails or fills up, at every single operation of writing a new log.
 #[test]
 fn fm_b_log_creation_is_atomic_under_disk_faults() {
-    let (_, source) = new_disk();
-    Wal::create(&source, Path::new(DIR), "demo", NODE).expect("creates");
-    let mut wal = Wal::open(Arc::clone(&source), Path::new(DIR), small()).expect("opens").0;
+    let source = create(1);
+    let mut wal = open_wal(&source, small());
     append(&mut wal, 40);
     let head = wal.head();
-    let found = all(&mut Entries::open(source, Path::new(DIR)).expect("opens"), head.index);
-    let write = |disk: &Arc<dyn Disk>| -> Result<(), NewLogError> {
-        let mut log = NewLog::begin(Arc::clone(disk), Path::new("/new"), "new", NODE)?;
+    let found = all(&mut open_entries(&source), head.index);
+    let write = |disk: &SimDisk| -> Result<(), NewLogError> {
+        let mut log = NewLog::begin(share(disk), Path::new("/new"), "new", id(1))?;
         let mut fill = || {
             found.iter().try_for_each(|entry| log.push(entry))?;
             log.snapshot(EventId::new(3), b"state")?;
@@ -142,14 +135,14 @@ fn fm_b_log_creation_is_atomic_under_disk_faults() {
     for fault in [Fault::Crash, Fault::Io, Fault::NoSpace] {
         let mut operation = 1;
         loop {
-            let (sim, disk) = new_disk();
-            sim.fail_in(operation, fault);
+            let disk = SimDisk::new(1);
+            disk.fail_in(operation, fault);
             let written = write(&disk);
-            sim.clear_faults();
+            disk.clear_faults();
             if fault == Fault::Crash {
-                sim.restart();
+                disk.restart();
             }
-            match Wal::open(Arc::clone(&disk), Path::new("/new"), small()) {
+            match Wal::open(share(&disk), Path::new("/new"), small()) {
                 Ok((wal, _)) => assert_eq!(wal.head(), head, "{fault:?} at {operation}"),
                 Err(_) => assert!(written.is_err(), "{fault:?} at {operation}"),
             }

@@ -1,26 +1,21 @@
 //! The log on a disk that fails: what is answered, what goes on, what stops.
 
-use crate::alone;
-use crate::conformance_suite;
-
-use alone::{DIR, Deaths, open as open_with};
+use crate::{
+    conformance_suite as conformance,
+    fixtures::{DIR, create, id, open_leader, open_wal, share},
+};
 use bytes::Bytes;
-use conformance_suite as conformance;
 use holdfast_log::{
     AppendError, Batch, Log,
     cluster::ClusterLog,
     wal::{GroupError, Options, RawEntry, Wal},
 };
-use holdfast_rt::{Disk, Fault, Operation, SimDisk};
-use holdfast_types::{EventId, NodeId, Term};
-use std::{path::Path, sync::Arc};
+use holdfast_rt::{Fault, Operation};
+use holdfast_types::{EventId, Term};
+use std::path::Path;
 
 fn small() -> Options {
     Options { segment_bytes: 2048, reserve_bytes: 256, recent_bytes: 0, ..Options::default() }
-}
-
-fn open(disk: &SimDisk) -> (ClusterLog, Deaths) {
-    open_with(disk, small())
 }
 
 fn batch(size: usize) -> Batch {
@@ -36,7 +31,7 @@ fn append_again(log: &ClusterLog, size: usize) -> Result<u64, AppendError> {
     loop {
         match append(log, size) {
             Err(AppendError::NoSpace) => std::thread::yield_now(),
-            answer => return answer,
+            result => return result,
         }
     }
 }
@@ -44,8 +39,8 @@ fn append_again(log: &ClusterLog, size: usize) -> Result<u64, AppendError> {
 /// Row J1 and CFG6 for the log: a full disk refuses writes, certainly, keeps reads, and mends itself.
 #[test]
 fn fm_j1_full_disk_rejects_appends_and_log_recovers() {
-    let disk = SimDisk::new(1);
-    let (log, deaths) = open(&disk);
+    let disk = create(1);
+    let (log, errors) = open_leader(&disk, small());
     for _ in 0..10 {
         append(&log, 100).expect("there is space");
     }
@@ -62,9 +57,9 @@ fn fm_j1_full_disk_rejects_appends_and_log_recovers() {
     assert_eq!(log.head(), head, "a refused append leaves nothing");
     disk.set_capacity(None);
     assert_eq!(append_again(&log, 5000), Ok(head.event.get() + 1));
-    assert!(deaths.lock().expect("no panic").is_empty(), "a full disk is no reason to die");
+    assert_eq!(errors.count(), 0, "a full disk is no reason to die");
     drop(log);
-    let (log, _) = open(&disk);
+    let (log, _) = open_leader(&disk, small());
     assert_eq!(log.head().event, head.event.next());
     conformance::assert_gapless(&log.read(EventId::ZERO, 1000).expect("reads"));
 }
@@ -74,11 +69,9 @@ fn fm_j1_full_disk_rejects_appends_and_log_recovers() {
 fn partial_append_on_full_disk_leaves_nothing() {
     for operation in 1..12 {
         for seed in 0..20 {
-            let disk = SimDisk::new(seed);
-            let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-            Wal::create(&shared, Path::new(DIR), "faults", NodeId::from_u128(1)).expect("creates");
-            let mut wal = Wal::open(shared.clone(), Path::new(DIR), small()).expect("opens").0;
-            let entry = |size| [RawEntry::batch(Term::new(1), NodeId::from_u128(1), &batch(size).events)];
+            let disk = create(seed);
+            let mut wal = open_wal(&disk, small());
+            let entry = |size| [RawEntry::batch(Term::new(1), id(1), &batch(size).events)];
             wal.append(&entry(500)).expect("appends");
             let head = wal.tail();
             disk.fail_in(operation, Fault::NoSpace);
@@ -97,7 +90,7 @@ fn partial_append_on_full_disk_leaves_nothing() {
             let head = wal.tail();
             drop(wal);
             disk.restart();
-            let (wal, recovered) = Wal::open(shared, Path::new(DIR), small()).expect("opens");
+            let (wal, recovered) = Wal::open(share(&disk), Path::new(DIR), small()).expect("opens");
             assert_eq!((wal.head(), recovered.dropped), (head, None), "operation {operation}, seed {seed}");
         }
     }
@@ -108,27 +101,27 @@ fn partial_append_on_full_disk_leaves_nothing() {
 fn fm_p2_a_failed_sync_stops_the_log_for_good() {
     for fault in [Fault::Io, Fault::NoSpace] {
         for seed in 0..50 {
-            let disk = SimDisk::new(seed);
-            let (log, deaths) = open(&disk);
+            let disk = create(seed);
+            let (log, errors) = open_leader(&disk, small());
             append(&log, 100).expect("appends");
             let before = log.head();
             disk.fail_next(Operation::Sync, fault);
             let waiting: Vec<_> =
-                (0..10).map(|place| log.append(before.event.plus(place), batch(1))).collect();
-            let answers: Vec<_> = waiting.into_iter().map(|future| future.wait()).collect();
-            assert_eq!(answers[0], Err(AppendError::Unknown), "seed {seed}: it may or may not be there");
-            let is_refused = |answer: &Result<_, _>| {
-                matches!(answer, Err(AppendError::Unknown | AppendError::NoAuthority { .. }))
+                (0..10).map(|index| log.append(before.event.plus(index), batch(1))).collect();
+            let results: Vec<_> = waiting.into_iter().map(|future| future.wait()).collect();
+            assert_eq!(results[0], Err(AppendError::Unknown), "seed {seed}: it may or may not be there");
+            let is_refused = |result: &Result<_, _>| {
+                matches!(result, Err(AppendError::Unknown | AppendError::NoAuthority { .. }))
             };
-            assert!(answers.iter().all(is_refused), "seed {seed}: {answers:?}");
+            assert!(results.iter().all(is_refused), "seed {seed}: {results:?}");
             let operations = disk.operations();
             assert!(append(&log, 1).is_err());
             assert_eq!(log.head(), before, "readers see what is durable and no more");
             log.close();
-            assert_eq!(deaths.lock().expect("no panic").len(), 1, "seed {seed}: the process must end, once");
+            assert_eq!(errors.count(), 1, "seed {seed}: the process must end, once");
             assert_eq!(disk.operations(), operations, "nothing was written afterwards");
             disk.restart();
-            let (log, _) = open(&disk);
+            let (log, _) = open_leader(&disk, small());
             assert!(log.head().event >= before.event, "seed {seed}: what was acknowledged is there");
         }
     }
@@ -137,8 +130,8 @@ fn fm_p2_a_failed_sync_stops_the_log_for_good() {
 /// What was taken before the log knew that the disk is full waits for space, and with it what follows.
 #[test]
 fn queued_appends_wait_behind_append_without_space() {
-    let disk = SimDisk::new(4);
-    let (log, deaths) = open(&disk);
+    let disk = create(4);
+    let (log, errors) = open_leader(&disk, small());
     append(&log, 10).expect("appends");
     disk.set_capacity(Some(disk.used()));
     let first = log.append(EventId::new(1), batch(3000));
@@ -147,18 +140,18 @@ fn queued_appends_wait_behind_append_without_space() {
     assert_eq!(first.wait().map(|appended| appended.last.get()), Ok(2));
     let second = second.wait().map(|appended| appended.last.get());
     assert!(matches!(second, Ok(3) | Err(AppendError::NoSpace)), "{second:?}");
-    assert!(deaths.lock().expect("no panic").is_empty());
+    assert_eq!(errors.count(), 0);
 }
 
 #[test]
 fn restart_opens_new_epoch_and_records_keep_theirs() {
-    let disk = SimDisk::new(5);
-    let (log, _) = open(&disk);
+    let disk = create(5);
+    let (log, _) = open_leader(&disk, small());
     append(&log, 10).expect("appends");
     let first = log.head().epoch;
     drop(log);
     disk.restart();
-    let (log, _) = open(&disk);
+    let (log, _) = open_leader(&disk, small());
     assert_eq!((log.head().epoch, log.head().event), (first.next(), EventId::new(1)));
     append(&log, 10).expect("appends");
     let epochs: Vec<_> =
@@ -166,11 +159,11 @@ fn restart_opens_new_epoch_and_records_keep_theirs() {
     assert_eq!(epochs, [first, first.next()]);
 }
 
-/// A snapshot that cannot be written is harmless (row CFG7), and a closed log still answers reads.
+/// A snapshot that cannot be written is harmless (row CFG7), and a closed log still serves reads.
 #[test]
 fn fm_cfg7_failed_snapshot_keeps_previous_one() {
-    let disk = SimDisk::new(6);
-    let (log, deaths) = open(&disk);
+    let disk = create(6);
+    let (log, errors) = open_leader(&disk, small());
     append(&log, 100).expect("appends");
     let save = |content: usize| {
         log.save_snapshot(log.head().event, Box::new(move |out| out.write_all(&vec![9; content])))
@@ -183,7 +176,7 @@ fn fm_cfg7_failed_snapshot_keeps_previous_one() {
     append(&log, 100).expect("its space was given back");
     disk.set_capacity(None);
     save(200).expect("saves");
-    assert!(deaths.lock().expect("no panic").is_empty());
+    assert_eq!(errors.count(), 0);
     log.close();
     assert_eq!(append(&log, 1), Err(AppendError::Stopped));
     assert_eq!(log.read(EventId::ZERO, 10).expect("reads").len(), 3);

@@ -1,6 +1,5 @@
 //! The integration tests of this crate, as one executable: each further one costs a link.
 
-mod alone;
 mod cluster;
 mod compat;
 mod conformance;
@@ -9,6 +8,7 @@ mod consensus_faults;
 mod damage;
 mod entries;
 mod faults;
+mod fixtures;
 mod hooked_disk;
 mod in_process;
 mod member;

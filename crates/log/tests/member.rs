@@ -5,77 +5,79 @@
     reason = "real threads over a simulated disk: a test waits for them in real time"
 )]
 
+use crate::fixtures::{
+    CLUSTER, DIR, FatalErrors, create, create_member, id, open_alone, open_leader, open_wal, share, verify,
+    wait_for_authority, wait_until,
+};
 use bytes::Bytes;
 use holdfast_log::{
     AppendError, Batch, Kind, Log,
-    cluster::{Alone, ClusterLog, Failover, Member, Options as ClusterOptions, Promotion},
+    cluster::{Failover, Member, Options as ClusterOptions, Promotion},
     wal::{
-        self, DurableState, Incarnation, LogStopped, MemberLog, Mistake, NewCluster, Options, RawEntry, Vote,
-        Wal, epoch_payload,
+        self, DurableState, Incarnation, LogStopped, MemberLog, Mistake, NewCluster, OnDurable, Options,
+        RawEntry, Vote, epoch_payload,
     },
 };
-use holdfast_rt::{Disk, DiskError, Fault, Operation, SimClock, SimDisk, ThreadSpawner};
+use holdfast_rt::{Disk, Fault, Operation, SimClock, SimDisk, ThreadSpawner};
 use holdfast_types::{DurationMs, Epoch, EventId, Index, NodeId, Term, Timestamp};
 use std::{
     path::Path,
-    sync::{
-        Arc, Mutex,
-        mpsc::{self, Receiver},
-    },
-    time::{Duration, Instant},
+    sync::{Arc, mpsc},
+    time::Duration,
 };
 
-const DIR: &str = "/log";
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-fn id(number: u128) -> NodeId {
-    NodeId::from_u128(number)
-}
+const NEW_CLUSTER: NewCluster<'static> =
+    NewCluster { cluster: "another", node: id(7), members: b"the seventh", why: b"it burns" };
 
 fn small() -> Options {
     Options { segment_bytes: 2048, reserve_bytes: 1024, recent_bytes: 300, ..Options::default() }
 }
 
-fn share(disk: &SimDisk) -> Arc<dyn Disk> {
-    Arc::new(disk.clone())
+fn cluster_options() -> ClusterOptions {
+    ClusterOptions { wal: small(), ..ClusterOptions::default() }
 }
 
-/// What `on_fatal` was called with.
-type Deaths = Arc<Mutex<Vec<String>>>;
-
-fn fatal() -> (wal::Fatal, Deaths) {
-    let deaths = Deaths::default();
-    let recorded = deaths.clone();
-    (Box::new(move |error: &DiskError| recorded.lock().expect("no panic").push(error.to_string())), deaths)
-}
-
-fn count(deaths: &Deaths) -> usize {
-    deaths.lock().expect("no panic").len()
-}
-
-fn try_member(disk: &SimDisk) -> Result<(MemberLog, Deaths), String> {
-    let (fatal, deaths) = fatal();
-    let founding = Bytes::from_static(b"the founder");
+fn try_member(disk: &SimDisk) -> Result<(MemberLog, FatalErrors), String> {
+    let errors = FatalErrors::default();
+    let (founding, fatal) = (Bytes::from_static(b"the founder"), errors.handler());
     let opened = MemberLog::open(share(disk), Path::new(DIR), small(), founding, 7, &ThreadSpawner, fatal);
-    opened.map(|(log, _)| (log, deaths)).map_err(|error| format!("{error:?}"))
+    opened.map(|(log, _)| (log, errors)).map_err(|error| format!("{error:?}"))
 }
 
-fn member(disk: &SimDisk) -> (MemberLog, Deaths) {
+fn member(disk: &SimDisk) -> (MemberLog, FatalErrors) {
     try_member(disk).expect("opens")
 }
 
-/// Hands something over; the receiver hears when it is durable.
-fn told(start: impl FnOnce(holdfast_log::wal::OnDurable)) -> Receiver<Result<(), LogStopped>> {
-    let (tell, told) = mpsc::sync_channel(1);
-    start(Box::new(move |result| {
-        let _gone = tell.send(result);
-    }));
-    told
+/// A member whose only entry opens the first epoch.
+fn member_with_epoch() -> (SimDisk, MemberLog, FatalErrors) {
+    let disk = create_member(1, id(1));
+    let (log, errors) = member(&disk);
+    append(&log, vec![opening(id(1))]);
+    (disk, log, errors)
 }
 
+/// Starts a write and waits until it is durable or has failed.
+#[track_caller]
+fn durable(start: impl FnOnce(OnDurable)) -> Result<(), LogStopped> {
+    let (sender, receiver) = mpsc::sync_channel(1);
+    start(Box::new(move |result| {
+        let _gone = sender.send(result);
+    }));
+    receiver.recv_timeout(TIMEOUT).expect("the write completes")
+}
+
+#[track_caller]
 fn append(log: &MemberLog, entries: Vec<RawEntry>) {
-    let told = told(|done| log.append(entries, done).expect("in their form"));
-    assert_eq!(told.recv_timeout(TIMEOUT), Ok(Ok(())));
+    durable(|done| log.append(entries, done).expect("valid entries")).expect("appends");
+}
+
+/// Saves a vote for node 2.
+#[track_caller]
+fn save_vote(log: &MemberLog, term: u64) -> Vote {
+    let vote = Vote { term: Term::new(term), voted_for: Some(id(2)) };
+    durable(|done| log.save_vote(vote, done)).expect("saves");
+    vote
 }
 
 fn entry(kind: Kind, payload: impl Into<Bytes>) -> RawEntry {
@@ -86,28 +88,19 @@ fn opening(leader: NodeId) -> RawEntry {
     RawEntry { leader, ..entry(Kind::Epoch, epoch_payload(leader, b"first")) }
 }
 
-fn soon(what: &str, mut is: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is() {
-        assert!(Instant::now() < deadline, "waited too long for {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
-/// Ends within bounds, or the test fails.
-fn ends(what: &str, act: impl FnOnce() + Send + 'static) {
-    let (tell, receiver) = mpsc::sync_channel(1);
+fn assert_finishes(what: &str, act: impl FnOnce() + Send + 'static) {
+    let (sender, receiver) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         act();
-        let _gone = tell.send(());
+        let _gone = sender.send(());
     });
     assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(()), "{what} does not end");
 }
 
 /// The log of one machine with events, archived ones too, and a snapshot at its end.
-fn plain(disk: &SimDisk) -> EventId {
-    Wal::create(&share(disk), Path::new(DIR), "one machine", id(1)).expect("creates");
-    let mut wal = Wal::open(share(disk), Path::new(DIR), small()).expect("opens").0;
+fn standalone_log(seed: u64) -> (SimDisk, EventId) {
+    let disk = create(seed);
+    let mut wal = open_wal(&disk, small());
     for number in 0..40 {
         let event = Bytes::from(format!("event {number} {}", "x".repeat(100)));
         wal.append(&[RawEntry::batch(Term::new(1), id(1), &[event])]).expect("appends");
@@ -119,7 +112,7 @@ fn plain(disk: &SimDisk) -> EventId {
     }
     let event = wal.head().event;
     wal.close().expect("closes");
-    event
+    (disk, event)
 }
 
 /// Everything in a log that had no consensus is committed, whenever its first start as a member is cut
@@ -128,8 +121,7 @@ fn plain(disk: &SimDisk) -> EventId {
 fn standalone_to_member_conversion_is_atomic() {
     let mut cuts = 0;
     for operation in 1.. {
-        let disk = SimDisk::new(operation);
-        let event = plain(&disk);
+        let (disk, event) = standalone_log(operation);
         disk.fail_in(operation, Fault::Crash);
         drop(try_member(&disk));
         let cut = !disk.is_powered();
@@ -154,8 +146,7 @@ fn standalone_to_member_conversion_is_atomic() {
 #[test]
 fn corrupt_commit_index_never_leaves_snapshot_ahead() {
     for lost in [false, true] {
-        let disk = SimDisk::new(1);
-        let event = plain(&disk);
+        let (disk, event) = standalone_log(1);
         drop(member(&disk));
         let note = Path::new(DIR).join("committed");
         if lost {
@@ -175,8 +166,7 @@ fn corrupt_commit_index_never_leaves_snapshot_ahead() {
 #[test]
 fn commit_index_and_membership_are_persisted_at_once() {
     for operation in 1..12 {
-        let disk = SimDisk::new(operation);
-        Wal::create_member(&share(&disk), Path::new(DIR), "notes", id(1)).expect("creates");
+        let disk = create_member(operation, id(1));
         let (log, _) = member(&disk);
         let members = |text: &'static str| entry(Kind::Membership, text.as_bytes());
         append(&log, vec![opening(id(1)), members("old"), members("new")]);
@@ -197,10 +187,7 @@ fn commit_index_and_membership_are_persisted_at_once() {
 
 #[test]
 fn unchanged_state_is_not_persisted_again() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "notes", id(1)).expect("creates");
-    let (log, _) = member(&disk);
-    append(&log, vec![opening(id(1))]);
+    let (disk, log, _) = member_with_epoch();
     log.commit(Index::new(1)).expect("durable");
     log.note_committed().expect("noted");
     let operations = disk.operations();
@@ -210,23 +197,18 @@ fn unchanged_state_is_not_persisted_again() {
 
 #[test]
 fn fm_cfg6_votes_incarnations_and_fences_need_no_space() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
-    let (log, deaths) = member(&disk);
-    append(&log, vec![opening(id(1))]);
+    let (disk, log, errors) = member_with_epoch();
     // Not even the reserve is needed, which entries may use up.
     disk.set_capacity(Some(0));
     for term in 7..12 {
-        let vote = Vote { term: Term::new(term), voted_for: Some(id(2)) };
-        let told = told(|done| log.save_vote(vote, done));
-        assert_eq!(told.recv_timeout(TIMEOUT), Ok(Ok(())));
+        save_vote(&log, term);
     }
     assert!(!log.is_short_of_space());
-    let life = Incarnation { count: 1, nonce: 1 };
+    let incarnation = Incarnation { count: 1, nonce: 1 };
     assert_eq!(
-        log.incarnations().admit(id(2), life, DurableState::default()),
+        log.incarnations().admit(id(2), incarnation, DurableState::default()),
         Ok(()),
-        "another member begins a life"
+        "a peer restarts"
     );
     assert_eq!(log.fence().expect("fenced"), Epoch::ZERO);
     let own = log.incarnations().own();
@@ -236,22 +218,17 @@ fn fm_cfg6_votes_incarnations_and_fences_need_no_space() {
     let (log, _) = member(&disk);
     assert_eq!(log.vote(), Vote { term: Term::new(11), voted_for: Some(id(2)) });
     assert_eq!((log.fenced(), log.incarnations().own().count), (Some(Epoch::ZERO), own.count + 1));
-    assert_eq!(log.incarnations().known(id(2), life), Some(Ok(())));
-    assert_eq!(count(&deaths), 0, "a full disk is no reason to die");
+    assert_eq!(log.incarnations().known(id(2), incarnation), Some(Ok(())));
+    assert_eq!(errors.count(), 0, "a full disk is no reason to die");
 }
 
 /// On a file system that copies on write even that wants space: then a vote waits as entries do.
 #[test]
 fn a_vote_that_finds_no_space_waits_for_it() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
-    let (log, deaths) = member(&disk);
-    append(&log, vec![opening(id(1))]);
+    let (disk, log, errors) = member_with_epoch();
     (0..3).for_each(|_| disk.fail_next(Operation::Write, Fault::NoSpace));
-    let vote = Vote { term: Term::new(7), voted_for: Some(id(2)) };
-    let told = told(|done| log.save_vote(vote, done));
-    assert_eq!(told.recv_timeout(TIMEOUT), Ok(Ok(())));
-    assert_eq!((count(&deaths), disk.faulted()), (0, 3));
+    let vote = save_vote(&log, 7);
+    assert_eq!((errors.count(), disk.faulted()), (0, 3));
     log.close();
     drop(log);
     disk.restart();
@@ -260,22 +237,19 @@ fn a_vote_that_finds_no_space_waits_for_it() {
 
 #[test]
 fn uncommitted_entries_are_truncated_on_full_disk() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
-    let (log, deaths) = member(&disk);
+    let disk = create_member(1, id(1));
+    let (log, errors) = member(&disk);
     append(&log, vec![opening(id(1)), entry(Kind::Blank, ""), entry(Kind::Blank, "")]);
     disk.set_capacity(Some(disk.used()));
-    let cut = told(|done| log.cut(Index::new(1), done));
-    assert_eq!(cut.recv_timeout(TIMEOUT), Ok(Ok(())), "the reserve is given up for it");
-    assert_eq!((log.tail().index, count(&deaths)), (Index::new(1), 0));
+    durable(|done| log.cut(Index::new(1), done)).expect("the reserve is given up for it");
+    assert_eq!((log.tail().index, errors.count()), (Index::new(1), 0));
 }
 
 #[test]
 fn standalone_to_member_conversion_works_on_full_disk() {
-    let disk = SimDisk::new(1);
-    let event = plain(&disk);
+    let (disk, event) = standalone_log(1);
     let options = Options { reserve_bytes: 64 << 10, ..small() };
-    let mut wal = Wal::open(share(&disk), Path::new(DIR), options).expect("opens").0;
+    let mut wal = open_wal(&disk, options);
     wal.append(&[entry(Kind::Blank, "")]).expect("appends");
     drop(wal);
     disk.set_capacity(Some(disk.used()));
@@ -284,17 +258,14 @@ fn standalone_to_member_conversion_works_on_full_disk() {
 
 #[test]
 fn disk_failure_during_space_probe_stops_log() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "fails", id(1)).expect("creates");
-    let (log, deaths) = member(&disk);
-    append(&log, vec![opening(id(1))]);
+    let (disk, log, errors) = member_with_epoch();
     disk.set_capacity(Some(disk.used()));
     append(&log, vec![entry(Kind::Blank, ""); 8]);
-    soon("the reserve to run short", || log.is_short_of_space());
+    wait_until("the reserve to run short", || log.is_short_of_space());
     disk.fail_next(Operation::Allocate, Fault::Io);
-    soon("the log to stop", || count(&deaths) == 1);
-    let refused = told(|done| log.append(vec![entry(Kind::Blank, "")], done).expect("in its form"));
-    assert_eq!(refused.recv_timeout(TIMEOUT), Ok(Err(LogStopped)));
+    wait_until("the log to stop", || errors.count() == 1);
+    let refused = durable(|done| log.append(vec![entry(Kind::Blank, "")], done).expect("a valid entry"));
+    assert_eq!(refused, Err(LogStopped));
 }
 
 /// Appends until the next segment finds no space. The last entry still fits into the reserve.
@@ -308,10 +279,7 @@ fn fail_rotation(disk: &SimDisk, log: &MemberLog) {
 /// Found by the simulator: the leader refused writes forever.
 #[test]
 fn new_segment_ends_space_shortage() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
-    let (log, _) = member(&disk);
-    append(&log, vec![opening(id(1))]);
+    let (disk, log, _) = member_with_epoch();
     fail_rotation(&disk, &log);
     append(&log, vec![entry(Kind::Blank, "")]);
     assert!(!log.is_short_of_space());
@@ -319,54 +287,32 @@ fn new_segment_ends_space_shortage() {
 
 #[test]
 fn intact_reserve_ends_space_shortage() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "full", id(1)).expect("creates");
+    let disk = create_member(1, id(1));
     // An earlier start has left more than the reserve, so there is nothing to allocate.
     let options = Options { reserve_bytes: 64 << 10, ..small() };
-    let mut wal = Wal::open(share(&disk), Path::new(DIR), options).expect("opens").0;
+    let mut wal = open_wal(&disk, options);
     wal.append(&[opening(id(1))]).expect("appends");
     drop(wal);
     let (log, _) = member(&disk);
     fail_rotation(&disk, &log);
-    soon("the shortage to end", || !log.is_short_of_space());
-}
-
-fn alone(disk: &SimDisk) -> (ClusterLog, Deaths) {
-    let options = ClusterOptions { wal: small(), ..ClusterOptions::default() };
-    let (fatal, deaths) = fatal();
-    let opened =
-        ClusterLog::open(share(disk), Path::new(DIR), options, &ThreadSpawner, Arc::new(Alone), fatal);
-    (opened.expect("opens").0, deaths)
-}
-
-/// Where only an operator gives the lead to another.
-fn by_operator(disk: &SimDisk) -> ClusterLog {
-    let failover = Failover::Operator;
-    let options = ClusterOptions { wal: small(), failover, ..ClusterOptions::default() };
-    let (fatal, _) = fatal();
-    let opened =
-        ClusterLog::open(share(disk), Path::new(DIR), options, &ThreadSpawner, Arc::new(Alone), fatal);
-    opened.expect("opens").0
+    wait_until("the shortage to end", || !log.is_short_of_space());
 }
 
 /// Found by the simulator: the primary of before had the other's epoch, and not that it was committed.
 #[test]
 fn manual_failover_deposed_primary_does_not_campaign() {
-    let disk = SimDisk::new(1);
-    Wal::create(&share(&disk), Path::new(DIR), "an operator", id(1)).expect("creates");
-    let first = by_operator(&disk);
-    leads(&first);
-    first.close();
-    let again = by_operator(&disk);
-    leads(&again);
-    again.close();
+    let disk = create(1);
+    let start = || open_alone(&disk, ClusterOptions { failover: Failover::Operator, ..cluster_options() }).0;
+    for _ in 0..2 {
+        let log = start();
+        wait_for_authority(&log);
+        log.close();
+    }
     let (log, _) = member(&disk);
-    let term = Term::new(9);
-    let vote = Vote { term, voted_for: Some(id(2)) };
-    assert_eq!(told(|done| log.save_vote(vote, done)).recv_timeout(TIMEOUT), Ok(Ok(())));
+    let term = save_vote(&log, 9).term;
     append(&log, vec![RawEntry { term, ..opening(id(2)) }]);
     log.close();
-    let silent = by_operator(&disk);
+    let silent = start();
     // It would have stood ten times.
     std::thread::sleep(10 * ClusterOptions::default().election.1);
     assert_eq!(silent.status().term, term);
@@ -378,29 +324,21 @@ fn manual_failover_deposed_primary_does_not_campaign() {
     silent.close();
 }
 
-fn leads(log: &ClusterLog) {
-    soon("authority", || log.authority().borrow().is_some());
-}
-
 /// Found by the simulator: the leader's clock alone set the time until the next health check.
 #[test]
 fn one_clock_cannot_set_time_after_adding_a_voter() {
-    let disk = SimDisk::new(1);
-    Wal::create(&share(&disk), Path::new(DIR), "grows", id(1)).expect("creates");
+    let disk = create(1);
     let (noon, second) = (Timestamp::from_ms(1_800_000_000_000), DurationMs::from_secs(1));
     let clock = Arc::new(SimClock::new(noon));
-    let options = ClusterOptions { wal: small(), clock: clock.clone(), ..ClusterOptions::default() };
-    let opened =
-        ClusterLog::open(share(&disk), Path::new(DIR), options, &ThreadSpawner, Arc::new(Alone), fatal().0);
-    let log = opened.expect("opens").0;
-    leads(&log);
+    let (log, _) = open_alone(&disk, ClusterOptions { clock: clock.clone(), ..cluster_options() });
+    wait_for_authority(&log);
     let time = || log.clocks().and_then(|clocks| clocks.time);
     assert_eq!(time(), Some(noon));
 
     // The new member never responds: the changes take effect but time out, and its clock stays unknown.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let timeout = Duration::from_millis(10);
-    soon("a second voter", || {
+    wait_until("a second voter", || {
         let _timed_out = runtime.block_on(log.add_learner(id(2), Member::default(), timeout));
         let _timed_out = runtime.block_on(log.set_voters([id(1), id(2)].into(), timeout));
         log.status().voters.len() == 2
@@ -412,43 +350,38 @@ fn one_clock_cannot_set_time_after_adding_a_voter() {
 
 #[test]
 fn a_stop_ends_while_the_writer_waits_for_space() {
-    let disk = SimDisk::new(1);
-    Wal::create(&share(&disk), Path::new(DIR), "stops", id(1)).expect("creates");
-    let (log, deaths) = alone(&disk);
-    leads(&log);
+    let disk = create(1);
+    let (log, errors) = open_leader(&disk, small());
     disk.set_capacity(Some(disk.used()));
     let large = Batch::new(vec![Bytes::from(vec![b'x'; 1500])]);
     let waiting = log.append(EventId::ZERO, large);
-    soon("the writer to wait for space", || {
+    wait_until("the writer to wait for space", || {
         log.append(EventId::ZERO, Batch::new(vec!["more".into()])).wait() == Err(AppendError::NoSpace)
     });
     let closing = log.clone();
-    ends("closing", move || closing.close());
+    assert_finishes("closing", move || closing.close());
     assert_eq!(waiting.wait(), Err(AppendError::Unknown));
-    assert_eq!(count(&deaths), 0, "an orderly stop");
+    assert_eq!(errors.count(), 0, "an orderly stop");
 }
 
 /// Votes are waited for by consensus itself, which must end all the same.
 #[test]
 fn a_stop_ends_while_a_vote_waits_for_space() {
-    let disk = SimDisk::new(1);
-    Wal::create(&share(&disk), Path::new(DIR), "stops", id(1)).expect("creates");
-    alone(&disk).0.close();
+    let disk = create(1);
+    open_alone(&disk, cluster_options()).0.close();
     disk.set_capacity(Some(disk.used() - 200));
-    let (log, deaths) = alone(&disk);
-    ends("closing", move || log.close());
-    assert_eq!(count(&deaths), 0, "an orderly stop");
+    let (log, errors) = open_alone(&disk, cluster_options());
+    assert_finishes("closing", move || log.close());
+    assert_eq!(errors.count(), 0, "an orderly stop");
 }
 
 #[test]
 fn a_founder_opens_an_epoch_of_its_own() {
-    let disk = SimDisk::new(1);
-    Wal::create(&share(&disk), Path::new(DIR), "founds", id(1)).expect("creates");
-    for life in 1..4 {
-        let (log, _) = alone(&disk);
-        leads(&log);
+    let disk = create(1);
+    for starts in 1..4 {
+        let (log, _) = open_leader(&disk, small());
         let held = log.authority().borrow().expect("held");
-        assert_eq!(held.epoch, Epoch::new(1 + life), "the first is the one with which the log was made");
+        assert_eq!(held.epoch, Epoch::new(1 + starts), "the first is the one with which the log was made");
         assert!(held.term > Term::new(1), "a term that was led before is not led again");
         log.close();
     }
@@ -457,8 +390,7 @@ fn a_founder_opens_an_epoch_of_its_own() {
 #[test]
 fn fm_cfg8_joiner_restarted_before_sync_does_not_bootstrap() {
     for fed in 0..3 {
-        let disk = SimDisk::new(1);
-        Wal::create_member(&share(&disk), Path::new(DIR), "joins", id(2)).expect("creates");
+        let disk = create_member(1, id(2));
         let (log, _) = member(&disk);
         for _ in 0..fed {
             append(&log, vec![opening(id(1))]);
@@ -466,7 +398,7 @@ fn fm_cfg8_joiner_restarted_before_sync_does_not_bootstrap() {
         log.commit(Index::new(fed)).expect("durable");
         log.close();
         drop(log);
-        let (log, _) = alone(&disk);
+        let (log, _) = open_alone(&disk, cluster_options());
         assert!(log.status().voters.is_empty(), "fed {fed} entries");
         assert_eq!(log.head().index, Index::new(fed));
         assert!(log.authority().borrow().is_none());
@@ -478,25 +410,23 @@ fn fm_cfg8_joiner_restarted_before_sync_does_not_bootstrap() {
 fn fm_p2_recovery_is_atomic() {
     let (mut cuts, mut old) = (0, 0);
     for operation in 1.. {
-        let disk = SimDisk::new(operation);
-        let event = plain(&disk);
+        let (disk, event) = standalone_log(operation);
         let (log, _) = member(&disk);
         append(&log, vec![entry(Kind::Blank, "")]);
         log.close();
         drop(log);
-        let anew = NewCluster { cluster: "another", node: id(7), members: b"the seventh", why: b"it burns" };
-        let again = || wal::recover(&share(&disk), Path::new(DIR), &anew);
+        let again = || wal::recover(&share(&disk), Path::new(DIR), &NEW_CLUSTER);
         disk.fail_in(operation, Fault::Crash);
         let _power_may_fail = again();
         let cut = !disk.is_powered();
         disk.clear_faults();
         disk.restart();
         let before = wal::position(&share(&disk), Path::new(DIR)).expect("reads");
-        if before.cluster == "one machine" {
+        if before.cluster == CLUSTER {
             assert_eq!((before.node, before.tail.index.get()), (id(1), 43), "cut at {operation}: untouched");
             old += 1;
         }
-        if operation % 2 == 0 || before.cluster == "one machine" {
+        if operation % 2 == 0 || before.cluster == CLUSTER {
             again().expect("repeated");
         }
         // Or a start goes on with it.
@@ -512,7 +442,7 @@ fn fm_p2_recovery_is_atomic() {
         assert!(log.vote().term >= log.head().term, "the next leader is elected in a later term");
         assert_eq!(log.read(EventId::ZERO, 1000).expect("reads").len(), 40);
         drop(log);
-        let report = wal::verify(&disk, Path::new(DIR)).expect("verifies");
+        let report = verify(&disk);
         assert!(report.is_good(), "{:?}", report.problems);
         if !cut {
             break;
@@ -527,40 +457,34 @@ fn fm_p2_recovery_is_atomic() {
 #[test]
 fn recovery_counts_only_durable_entries() {
     for operation in 1..60 {
-        let disk = SimDisk::new(operation);
-        plain(&disk);
+        let (disk, _) = standalone_log(operation);
         drop(member(&disk).0);
         let careless = Options { mistake: Some(Mistake::AnswerBeforeSync), ..small() };
-        let mut wal = Wal::open(share(&disk), Path::new(DIR), careless).expect("opens").0;
+        let mut wal = open_wal(&disk, careless);
         wal.append(&[entry(Kind::Blank, ""), entry(Kind::Blank, "")]).expect("written, not synced");
         disk.kill();
         drop(wal);
-        let anew = NewCluster { cluster: "another", node: id(7), members: b"the seventh", why: b"it burns" };
         disk.fail_in(operation, Fault::Crash);
-        let _power_may_fail = wal::recover(&share(&disk), Path::new(DIR), &anew);
+        let _power_may_fail = wal::recover(&share(&disk), Path::new(DIR), &NEW_CLUSTER);
         disk.clear_faults();
         disk.restart();
-        wal::recover(&share(&disk), Path::new(DIR), &anew).expect("goes on, or begins");
+        wal::recover(&share(&disk), Path::new(DIR), &NEW_CLUSTER).expect("goes on, or begins");
         let (log, _) = member(&disk);
         let (index, .., members) = log.members().expect("founded");
         assert_eq!(&members[..], b"the seventh", "cut at {operation}");
         assert_eq!(index.next(), log.tail().index, "cut at {operation}: the members, then the epoch");
         drop(log);
-        let report = wal::verify(&disk, Path::new(DIR)).expect("verifies");
+        let report = verify(&disk);
         assert!(report.is_good(), "cut at {operation}: {:?}", report.problems);
     }
 }
 
 #[test]
 fn fence_survives_epochs_of_already_known_elections() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "lags", id(1)).expect("creates");
-    let (log, _) = member(&disk);
-    append(&log, vec![opening(id(1))]);
+    let (disk, log, _) = member_with_epoch();
     log.commit(Index::new(1)).expect("durable");
     // It has voted in term 2 and has the entry that opened its epoch, and lags in knowing it committed.
-    let voted = told(|done| log.save_vote(Vote { term: Term::new(2), voted_for: Some(id(2)) }, done));
-    assert_eq!(voted.recv_timeout(TIMEOUT), Ok(Ok(())));
+    save_vote(&log, 2);
     append(&log, vec![RawEntry { term: Term::new(2), ..opening(id(2)) }]);
     assert_eq!(log.fence().expect("fenced"), Epoch::new(1));
     log.commit(Index::new(2)).expect("durable");
@@ -582,12 +506,11 @@ fn fence_survives_epochs_of_already_known_elections() {
 
 #[test]
 fn rejected_directory_cannot_restart() {
-    let disk = SimDisk::new(1);
-    plain(&disk);
-    let (log, deaths) = member(&disk);
-    let life = log.incarnations().own().count;
+    let (disk, _) = standalone_log(1);
+    let (log, errors) = member(&disk);
+    let incarnation = log.incarnations().own().count;
     log.refused("node 1 was started from an older copy of its directory");
-    assert_eq!(count(&deaths), 1, "the process ends");
+    assert_eq!(errors.count(), 1, "the process ends");
     drop(log);
     disk.restart();
     for _ in 0..2 {
@@ -595,21 +518,19 @@ fn rejected_directory_cannot_restart() {
         assert!(why.contains("older copy"), "{why}");
     }
     // The old cluster's refusal is none of a new one.
-    let anew = NewCluster { cluster: "another", node: id(7), members: b"the seventh", why: b"it burns" };
-    wal::recover(&share(&disk), Path::new(DIR), &anew).expect("recovers");
-    assert_eq!(member(&disk).0.incarnations().own().count, life + 1, "no start was counted meanwhile");
+    wal::recover(&share(&disk), Path::new(DIR), &NEW_CLUSTER).expect("recovers");
+    assert_eq!(member(&disk).0.incarnations().own().count, incarnation + 1, "no start was counted meanwhile");
 }
 
 #[test]
 fn concurrent_rejections_mark_directory_before_exit() {
     for seed in 0..500 {
-        let disk = SimDisk::new(seed);
-        plain(&disk);
+        let (disk, _) = standalone_log(seed);
         let ((log, _), together) = (member(&disk), std::sync::Barrier::new(4));
         let refuse = || {
             together.wait();
             log.refused("it runs twice");
-            assert!(holdfast_rt::Disk::read(&disk, &Path::new(DIR).join("refused")).is_ok(), "seed {seed}");
+            assert!(disk.read(&Path::new(DIR).join("refused")).is_ok(), "seed {seed}");
         };
         std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(refuse))));
     }
@@ -617,18 +538,12 @@ fn concurrent_rejections_mark_directory_before_exit() {
 
 #[test]
 fn truncated_entries_are_saved_first_and_oldest_kept() {
-    let disk = SimDisk::new(1);
-    Wal::create_member(&share(&disk), Path::new(DIR), "aside", id(1)).expect("creates");
-    let (log, _) = member(&disk);
-    append(&log, vec![opening(id(1))]);
+    let (disk, log, _) = member_with_epoch();
     let batch = || RawEntry::batch(Term::new(1), id(1), &["event".into()]);
-    let cut = || {
-        let cut = told(|done| log.cut(Index::new(1), done));
-        assert_eq!(cut.recv_timeout(TIMEOUT), Ok(Ok(())));
-    };
+    let cut = || durable(|done| log.cut(Index::new(1), done)).expect("truncates");
     append(&log, vec![entry(Kind::Blank, "")]);
     cut();
-    assert!(log.aside().is_empty(), "nothing that anybody asked for");
+    assert!(log.aside().is_empty(), "blank entries are not saved");
     for number in 0..holdfast_log::TRUNCATED_ENTRY_FILES_MAX + 3 {
         // Larger than a segment, and of several.
         append(&log, (0..30).map(|_| batch()).collect());

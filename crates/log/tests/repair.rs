@@ -1,38 +1,23 @@
 //! A damaged log is repaired from running members: the leader first proves its leadership, and damage found by a read
 //! is repaired at the next start.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "real members on real threads: a test waits for them in real time"
-)]
-
-use crate::in_process;
-
-use bytes::Bytes;
+use crate::{
+    fixtures::{DIR, files, used_length, verify, wait_until},
+    in_process::{Network, TestCluster, options, other_than, write},
+};
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::{
-    Batch, Log, ReadError, Record,
-    cluster::{
-        self, Answer, ClusterLog, Member, NotRepaired, OpenClusterError, Options, Others, Question,
-        TransportError,
-    },
-    wal::{self, Repaired, Wal},
+    Log, ReadError,
+    cluster::{Answer, Failover, Member, Options, Others, Question, TransportError, repair},
+    wal::{self, Repaired},
 };
-use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
 use holdfast_types::{EventId, NodeId};
-use in_process::{Board, ELECTION, HEARTBEAT, Line, PATIENCE, id, soon};
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex},
-};
+use std::path::{Path, PathBuf};
 
-const DIR: &str = "/log";
+/// The other members, as seen by the node that is repaired.
+struct Peers<'a>(&'a Network, NodeId);
 
-/// The others, as one that repairs asks them.
-struct Asked<'a>(&'a Board, NodeId);
-
-impl Others for Asked<'_> {
+impl Others for Peers<'_> {
     fn ask(
         &self,
         to: NodeId,
@@ -46,165 +31,102 @@ impl Others for Asked<'_> {
     fn report_status(&self, _how: &str) {}
 }
 
-/// Three members, each on a disk of its own.
-struct Three {
-    board: Arc<Board>,
-    disks: BTreeMap<NodeId, SimDisk>,
-    deaths: Arc<Mutex<Vec<String>>>,
-    runtime: tokio::runtime::Runtime,
+fn start() -> TestCluster {
+    let wal = wal::Options {
+        segment_bytes: 2048,
+        reserve_bytes: 1024,
+        recent_bytes: 300,
+        ..wal::Options::default()
+    };
+    TestCluster::on_sim_disks(3, Options { wal, ..options(Failover::Automatic) })
 }
 
-fn small() -> wal::Options {
-    wal::Options { segment_bytes: 2048, reserve_bytes: 1024, recent_bytes: 300, ..wal::Options::default() }
+/// Writes events and waits until every running member has them.
+fn write_events(cluster: &TestCluster, count: usize) {
+    let leader = cluster.leader();
+    (0..count).for_each(|number| write(&leader, &format!("event {number} {}", "x".repeat(100))));
+    cluster.wait_for_replication(&leader);
 }
 
-impl Three {
-    fn new() -> Self {
-        let disks: BTreeMap<NodeId, SimDisk> =
-            (1..=3).map(|number| (id(number), SimDisk::new(number as u64))).collect();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-        let (board, deaths) = Default::default();
-        let three = Self { board, disks, deaths, runtime: runtime.expect("a runtime") };
-        Wal::create(&three.disk(id(1)), Path::new(DIR), "repairs", id(1)).expect("made");
-        three.start(id(1)).expect("opens");
-        let first = three.board.leader();
-        for number in 2..=3 {
-            Wal::create_member(&three.disk(id(number)), Path::new(DIR), "repairs", id(number)).expect("made");
-            three.start(id(number)).expect("opens");
-            let added = first.add_learner(id(number), Member::default(), PATIENCE);
-            three.runtime.block_on(added).expect("added");
-        }
-        let voters = (1..=3).map(id).collect();
-        three.runtime.block_on(first.set_voters(voters, PATIENCE)).expect("voters");
-        three
-    }
-
-    fn disk(&self, node: NodeId) -> Arc<dyn Disk> {
-        Arc::new(self.disks[&node].clone())
-    }
-
-    fn start(&self, node: NodeId) -> Result<ClusterLog, OpenClusterError> {
-        let options =
-            Options { election: ELECTION, heartbeat: HEARTBEAT, wal: small(), ..Options::default() };
-        let way = Arc::new(Line { board: Arc::clone(&self.board), from: node });
-        let deaths = Arc::clone(&self.deaths);
-        let fatal = Box::new(move |error: &holdfast_rt::DiskError| {
-            deaths.lock().expect("no panics").push(error.to_string());
-        });
-        let (log, _) =
-            ClusterLog::open(self.disk(node), Path::new(DIR), options, &ThreadSpawner, way, fatal)?;
-        self.board.starts(log.clone());
-        Ok(log)
-    }
-
-    fn stop(&self, node: NodeId) {
-        self.board.ends(node).close();
-    }
-
-    fn repair(&self, node: NodeId) -> Result<Vec<Repaired>, NotRepaired> {
-        let disk = self.disk(node);
-        self.runtime.block_on(cluster::repair(&disk, Path::new(DIR), &small(), &Asked(&self.board, node)))
-    }
-
-    fn follower(&self) -> NodeId {
-        let leader = self.board.leader().node();
-        [id(2), id(3), id(1)].into_iter().find(|node| *node != leader).expect("one of them")
-    }
-
-    fn write(&self, count: usize) {
-        let log = self.board.leader();
-        for number in 0..count {
-            let batch = Batch::new(vec![Bytes::from(format!("event {number} {}", "x".repeat(100)))]);
-            log.append(log.head().event, batch).wait().expect("appended");
-        }
-    }
-
-    fn level(&self, node: NodeId) -> ClusterLog {
-        let head = self.board.leader().head().event;
-        let log = self.board.member(node);
-        soon("it to have everything", || (log.head().event >= head).then_some(()));
-        log
-    }
-
-    fn all(&self, log: &ClusterLog) -> Vec<Record> {
-        log.read(EventId::ZERO, usize::MAX).expect("reads")
-    }
-
-    fn file(&self, node: NodeId, suffix: &str) -> PathBuf {
-        let files = self.disks[&node].files().into_iter().map(|(path, _)| path);
-        files.filter(|path| path.to_string_lossy().ends_with(suffix)).max().expect("such a file")
-    }
+fn last_file(cluster: &TestCluster, node: NodeId, suffix: &str) -> PathBuf {
+    files(&cluster.disks[&node], suffix).into_iter().max().expect("such a file").0
 }
 
-impl Drop for Three {
-    fn drop(&mut self) {
-        self.board.close();
-    }
+/// Repairs the one damaged file of a stopped member.
+fn repair_one(cluster: &TestCluster, node: NodeId) -> Repaired {
+    let (disk, peers) = (cluster.disk(node), Peers(&cluster.network, node));
+    let repaired = cluster.block_on(repair(&disk, Path::new(DIR), &cluster.options.wal, &peers));
+    let mut repaired = repaired.expect("repaired");
+    assert_eq!(repaired.len(), 1, "{repaired:?}");
+    repaired.remove(0)
+}
+
+#[track_caller]
+fn assert_catches_up(cluster: &TestCluster, node: NodeId) {
+    let leader = cluster.leader();
+    cluster.wait_for_replication(&leader);
+    let [own, leaders] =
+        [cluster.member(node), leader].map(|log| log.read(EventId::ZERO, usize::MAX).expect("reads"));
+    assert_eq!(own, leaders);
 }
 
 #[test]
 fn fm_cfg6_corrupt_tail_is_repaired_from_confirmed_leader() {
-    let three = Three::new();
-    three.write(40);
-    let hurt = three.follower();
-    three.level(hurt);
-    three.stop(hurt);
-    let path = three.file(hurt, ".seg");
-    let bytes = three.disks[&hurt].read(&path).expect("reads");
-    let end = bytes.iter().rposition(|byte| *byte != 0).expect("has content");
-    three.disks[&hurt].damage(&path, |bytes| bytes[end] ^= 1);
-    let error = three.start(hurt).expect_err("damaged");
+    let cluster = start();
+    write_events(&cluster, 40);
+    let follower = other_than(cluster.leader().node());
+    cluster.stop(follower);
+    let path = last_file(&cluster, follower, ".seg");
+    let end = used_length(&cluster.disks[&follower], &path) - 1;
+    cluster.disks[&follower].damage(&path, |bytes| bytes[end] ^= 1);
+    let error = cluster.try_start(follower).expect_err("damaged");
     assert!(error.is_damage(), "{error}");
-    three.write(10);
+    write_events(&cluster, 10);
     // An isolated leader does not claim to lead.
-    let leader = three.board.leader();
-    three.board.cut(leader.node());
-    let result = three.runtime.block_on(leader.answer(Question::Lead));
+    let leader = cluster.leader();
+    cluster.network.cut(leader.node());
+    let result = cluster.block_on(leader.answer(Question::Lead));
     assert!(result.is_err(), "{result:?}");
-    three.board.heal();
+    cluster.network.heal();
 
-    let done = three.repair(hurt).expect("repaired");
-    assert_eq!(done.len(), 1, "{done:?}");
-    three.start(hurt).expect("opens");
-    three.write(10);
-    let log = three.level(hurt);
-    assert_eq!(three.all(&log), three.all(&three.board.leader()));
-    assert_eq!(wal::quarantined(&*three.disk(hurt), Path::new(DIR)).expect("lists"), done[0].kept);
+    let repaired = repair_one(&cluster, follower);
+    cluster.start(follower);
+    write_events(&cluster, 10);
+    assert_catches_up(&cluster, follower);
+    assert_eq!(wal::quarantined(&*cluster.disk(follower), Path::new(DIR)).expect("lists"), repaired.kept);
 }
 
 #[test]
 fn fm_cfg6_corruption_found_by_read_is_repaired_on_restart() {
-    let three = Three::new();
-    three.write(60);
-    let hurt = three.follower();
-    let log = three.level(hurt);
+    let cluster = start();
+    write_events(&cluster, 60);
+    let follower = other_than(cluster.leader().node());
+    let log = cluster.member(follower);
     log.save_snapshot(log.head().event, Box::new(|out| out.write_all(b"state"))).expect("saved");
-    three.write(5);
-    let log = three.level(hurt);
+    write_events(&cluster, 5);
     log.save_snapshot(log.head().event, Box::new(|out| out.write_all(b"state"))).expect("saved");
-    three.stop(hurt);
-    let path = three.file(hurt, ".zst");
-    three.disks[&hurt].damage(&path, |bytes| {
+    cluster.stop(follower);
+    let path = last_file(&cluster, follower, ".zst");
+    cluster.disks[&follower].damage(&path, |bytes| {
         let middle = bytes.len() / 2 + 84;
         bytes[middle] ^= 0x55;
     });
     // It is not needed to start; the first read ends the process.
-    let log = three.start(hurt).expect("opens");
-    soon("the members to be known", || (log.status().members.len() == 3).then_some(()));
+    cluster.start(follower);
+    let log = cluster.member(follower);
+    wait_until("the members to be known", || log.status().members.len() == 3);
     let error = log.read(EventId::ZERO, usize::MAX).expect_err("damaged");
     assert!(matches!(&error, ReadError::Damaged { path: named, .. } if *named == path), "{error}");
-    let deaths = three.deaths.lock().expect("no panics").clone();
-    assert!(deaths.len() == 1 && deaths[0].contains("damaged"), "{deaths:?}");
+    let errors = cluster.fatal_errors();
+    assert!(errors.len() == 1 && errors[0].1.contains("damaged"), "{errors:?}");
     drop(log);
-    three.stop(hurt);
+    cluster.stop(follower);
 
-    let error = three.start(hurt).expect_err("it is known now");
+    let error = cluster.try_start(follower).expect_err("it is known now");
     assert!(error.is_damage(), "{error}");
-    let done = three.repair(hurt).expect("repaired");
-    assert_eq!(done.len(), 1, "{done:?}");
-    three.start(hurt).expect("opens");
-    let log = three.level(hurt);
-    assert_eq!(three.all(&log), three.all(&three.board.leader()));
-    let report = wal::verify(&*three.disk(hurt), Path::new(DIR)).expect("verifies");
+    repair_one(&cluster, follower);
+    cluster.start(follower);
+    assert_catches_up(&cluster, follower);
+    let report = verify(&cluster.disks[&follower]);
     assert!(report.is_good(), "{:?}", report.problems);
 }

@@ -1,21 +1,16 @@
 //! Requests to private addresses, caused by image references or by responses of registries. A private listener that is
 //! not allowed must get no connection.
 
+use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::{Network, Policy};
-use holdfast_oci::{FetchError, Login, Platform, RegistryAccess, Source, Trust, resolve};
+use holdfast_oci::{FetchError, Login, Source, Trust};
 use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, digest};
+use holdfast_types::Digest;
 use rcgen::{CertificateParams, KeyPair};
 use std::{fs, process::Command, sync::Arc};
 
-async fn pinned(reference: &str, policy: Policy, trust: Trust) -> Result<String, FetchError> {
-    resolve(
-        reference,
-        None,
-        &Platform::host(),
-        RegistryAccess { registries: &policy.into(), trust, login: Login::None },
-    )
-    .await
-    .map(|pinned| pinned.digest.to_string())
+async fn pinned(reference: &str, policy: Policy, trust: Trust) -> Result<Digest, FetchError> {
+    digest_of(reference, &policy.into(), trust, Login::None).await
 }
 
 fn allowing(networks: &[&str]) -> Policy {
@@ -23,7 +18,7 @@ fn allowing(networks: &[&str]) -> Policy {
 }
 
 #[track_caller]
-fn is_inside(result: Result<String, FetchError>, what: &str) {
+fn assert_blocked(result: Result<Digest, FetchError>, what: &str) {
     let error = result.expect_err(what);
     assert!(matches!(error, FetchError::Inside { .. }), "{what}: {error:?}");
     assert!(error.to_string().contains("--egress-allow"), "{what}: {error}");
@@ -31,36 +26,34 @@ fn is_inside(result: Result<String, FetchError>, what: &str) {
 
 #[tokio::test]
 async fn a_private_registry_is_used_only_if_named_or_allowed() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut layout = Layout::new(dir.path().join("layout"));
+    let (dir, mut layout) = temp_layout();
     let one = layout.image("1", &[Layer::files(&[("a", "1")])]);
     let listener = Fake::start(|_| Answer::Status("200 OK"));
     for host in ["127.0.0.1", "localhost", "2130706433", "127.1", "0x7f.1", "[::ffff:127.0.0.1]", "[::1]"] {
         let reference = format!("{host}:{}/x:1", listener.port);
-        is_inside(pinned(&reference, Policy::default(), Trust::Untrusted).await, host);
+        assert_blocked(pinned(&reference, Policy::default(), Trust::Untrusted).await, host);
     }
     assert_eq!(listener.connections(), 0);
     let registry = Registry::start(dir.path());
     let reference = registry.push(&layout, "1", "team/shop");
-    is_inside(pinned(&reference, Policy::default(), Trust::Untrusted).await, "not named");
-    is_inside(pinned(&reference, allowing(&["10.0.0.0/8"]), Trust::Untrusted).await, "another network");
+    assert_blocked(pinned(&reference, Policy::default(), Trust::Untrusted).await, "not named");
+    assert_blocked(pinned(&reference, allowing(&["10.0.0.0/8"]), Trust::Untrusted).await, "another network");
     let named = pinned(&reference, Policy::default(), Trust::Trusted).await;
     let allowed = pinned(&reference, allowing(&["127.0.0.1"]), Trust::Untrusted).await;
-    assert_eq!([named.expect("named"), allowed.expect("allowed")], [one.to_string(), one.to_string()]);
+    assert_eq!([named.expect("named"), allowed.expect("allowed")], [one.clone(), one]);
 }
 
 /// An image whose parts are served by its registry or by other servers.
 struct Parts {
     layout: Layout,
-    image: holdfast_types::Digest,
+    image: Digest,
     layer: Layer,
     _dir: tempfile::TempDir,
 }
 
 impl Parts {
     fn new() -> Self {
-        let dir = tempfile::tempdir().expect("a directory");
-        let mut layout = Layout::new(dir.path().join("layout"));
+        let (dir, mut layout) = temp_layout();
         let layer = Layer::files(&[("a", "1")]);
         let image = layout.image("1", std::slice::from_ref(&layer));
         Self { layout, image, layer, _dir: dir }
@@ -101,18 +94,18 @@ async fn registry_redirect_to_private_address_needs_allowlist() {
     });
     let reference = |tag: &str| format!("127.0.0.1:{}/x:{tag}", outer.port);
     for tag in ["redirect", "token", "name"] {
-        is_inside(pinned(&reference(tag), Policy::default(), Trust::Trusted).await, tag);
+        assert_blocked(pinned(&reference(tag), Policy::default(), Trust::Trusted).await, tag);
     }
     let source = Source::new(&reference("1"), &Policy::default().into(), Trust::Trusted, Login::None)
         .expect("a source");
     let layer = parts.layer_from(&source).await.expect_err("a redirect");
     assert!(matches!(layer, FetchError::Inside { .. }), "{layer:?}");
-    assert_eq!(inner.connections(), 0, "nothing was asked inside");
+    assert_eq!(inner.connections(), 0, "no request reached the private address");
 
     let allowed = || allowing(&["127.0.0.0/8"]);
     for tag in ["redirect", "token", "name"] {
         let found = pinned(&reference(tag), allowed(), Trust::Untrusted).await.expect(tag);
-        assert_eq!(found, parts.image.to_string());
+        assert_eq!(found, parts.image);
     }
     let source =
         Source::new(&reference("1"), &allowed().into(), Trust::Untrusted, Login::None).expect("a source");
@@ -181,27 +174,27 @@ async fn private_registry() {
     let storage = Fake::start_at("10.9.0.2", Some(tls.clone()), parts.storage());
     let here = Fake::start_at("127.0.0.1", Some(tls.clone()), parts.storage());
     let plain = Fake::start_at("10.9.0.2", None, parts.storage());
-    let sends = {
-        let places = [
+    let redirect = {
+        let targets = [
             ("storage", format!("https://10.9.0.2:{}", storage.port)),
             ("here", format!("https://127.0.0.1:{}", here.port)),
             ("plain", format!("http://10.9.0.2:{}", plain.port)),
         ];
         move |path: &str| {
-            let place = places.iter().find(|(tag, _)| path.ends_with(tag)).expect("a tag of this test");
-            Answer::Redirect(format!("{}{path}", place.1))
+            let (_, url) = targets.iter().find(|(tag, _)| path.ends_with(tag)).expect("a tag of this test");
+            Answer::Redirect(format!("{url}{path}"))
         }
     };
-    let private = Fake::start_at("10.9.0.1", Some(tls.clone()), sends.clone());
-    let public = Fake::start_at("203.0.113.1", Some(tls), sends);
-    let ask = async |address: &str, port: u16, tag: &str| {
+    let private = Fake::start_at("10.9.0.1", Some(tls.clone()), redirect.clone());
+    let public = Fake::start_at("203.0.113.1", Some(tls), redirect);
+    let request = async |address: &str, port: u16, tag: &str| {
         pinned(&format!("{address}:{port}/x:{tag}"), Policy::default(), Trust::Trusted).await
     };
-    is_inside(ask("203.0.113.1", public.port, "storage").await, "a public registry stays outside");
+    assert_blocked(request("203.0.113.1", public.port, "storage").await, "a public registry stays outside");
     assert_eq!(storage.connections(), 0);
-    let found = ask("10.9.0.1", private.port, "storage").await;
-    assert_eq!(found.expect("a neighbour"), parts.image.to_string());
-    is_inside(ask("10.9.0.1", private.port, "here").await, "this machine is none");
-    ask("10.9.0.1", private.port, "plain").await.expect_err("without TLS");
+    let found = request("10.9.0.1", private.port, "storage").await;
+    assert_eq!(found.expect("a neighbour"), parts.image);
+    assert_blocked(request("10.9.0.1", private.port, "here").await, "loopback stays blocked");
+    request("10.9.0.1", private.port, "plain").await.expect_err("without TLS");
     assert_eq!([here.connections(), plain.connections()], [0, 0]);
 }

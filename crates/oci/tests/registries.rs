@@ -1,11 +1,12 @@
 //! Common kinds of registries: private, with their own certificate authority, rate limited, and on unreliable networks.
 
+use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::Policy;
 use holdfast_oci::{
     Descriptor, DockerConfig, FetchError, Login, Platform, Registries, RegistryAccess, Settings, Source,
     Trust, resolve,
 };
-use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Ranges, Registry, USER, digest};
+use holdfast_testkit::oci::{Answer, Fake, Layer, Ranges, Registry, USER, digest};
 use holdfast_types::{Digest, registry::Credential};
 use rcgen::{CertificateParams, DnType, KeyPair};
 use std::{
@@ -20,8 +21,7 @@ fn user(name: &str, secret: &str) -> Credential {
 }
 
 async fn pinned(reference: &str, registries: &Registries, login: Login) -> Result<Digest, FetchError> {
-    let access = RegistryAccess { registries, trust: Trust::Trusted, login };
-    resolve(reference, None, &Platform::host(), access).await.map(|pinned| pinned.digest)
+    digest_of(reference, registries, Trust::Trusted, login).await
 }
 
 /// A certificate authority, and a certificate for a registry on loopback.
@@ -41,9 +41,8 @@ fn certificates(dir: &Path) {
 
 #[tokio::test]
 async fn private_registry_works_and_reports_missing_settings() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let (dir, mut layout) = temp_layout();
     certificates(dir.path());
-    let mut layout = Layout::new(dir.path().join("layout"));
     let one = layout.image("1", &[Layer::files(&[("a", "1")])]);
     let registry = Registry::start_private(dir.path());
     let reference = registry.push(&layout, "1", "team/shop");
@@ -112,9 +111,9 @@ async fn download_resumes_with_or_without_range_support() {
         let reference = format!("127.0.0.1:{}/x:1", fake.port);
         let source = Source::new(&reference, &Policy::default().into(), Trust::Trusted, Login::None)
             .expect("a source");
-        let mut came = Vec::new();
-        source.blob(&wanted, &mut came).await.expect("in the end");
-        assert!(came == bytes, "{ranges:?}");
+        let mut received = Vec::new();
+        source.blob(&wanted, &mut received).await.expect("in the end");
+        assert!(received == bytes, "{ranges:?}");
         assert_eq!(fake.connections(), bytes.len().div_ceil(cut), "{ranges:?}: nothing comes twice");
         let dir = tempfile::tempdir().expect("a directory");
         let half = dir.path().join("half");
@@ -132,8 +131,7 @@ async fn download_resumes_with_or_without_range_support() {
 
 #[tokio::test]
 async fn retry_after_of_a_registry_is_respected() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut layout = Layout::new(dir.path().join("layout"));
+    let (_dir, mut layout) = temp_layout();
     let one = layout.image("1", &[]);
     let manifest = fs::read(layout.blob_path(&one)).expect("written");
     let (request_count, bytes) = (AtomicUsize::new(0), manifest.clone());
@@ -154,13 +152,12 @@ async fn retry_after_of_a_registry_is_respected() {
         assert!(matches!(limited, FetchError::Limited { .. }), "{limited:?}");
         assert!(limited.to_string().contains("retry at"), "{limited}");
     }
-    assert_eq!(late.connections(), 1, "it is not asked before its time");
+    assert_eq!(late.connections(), 1, "no request before Retry-After");
 }
 
 #[tokio::test]
 async fn tokens_use_credentials_and_are_cached_until_expiry() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut layout = Layout::new(dir.path().join("layout"));
+    let (_dir, mut layout) = temp_layout();
     let one = layout.image("1", &[]);
     let manifest = fs::read(layout.blob_path(&one)).expect("written");
     let fake = Fake::start(move |_| Answer::NeedsToken(manifest.clone()));
@@ -175,10 +172,10 @@ async fn tokens_use_credentials_and_are_cached_until_expiry() {
             let found = pinned(&reference, &registries, Login::User(login.clone())).await;
             assert_eq!(found.expect("with a token"), one);
         }
-        let heard = fake.requests.lock().expect("no test panics here").clone();
+        let requests = fake.requests.lock().expect("no test panics here").clone();
         let token_requests: Vec<&String> =
-            heard.iter().filter(|request| request.contains(" /token")).collect();
-        assert_eq!(token_requests.len(), 1, "one token for both: {heard:?}");
+            requests.iter().filter(|request| request.contains(" /token")).collect();
+        assert_eq!(token_requests.len(), 1, "one token for both: {requests:?}");
         let token_requests = token_requests[0].to_ascii_lowercase();
         assert!(
             token_requests.contains(&expected.to_ascii_lowercase())
@@ -190,8 +187,7 @@ async fn tokens_use_credentials_and_are_cached_until_expiry() {
 
 #[tokio::test]
 async fn a_resolved_digest_is_deployed_although_its_tag_moves() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut layout = Layout::new(dir.path().join("layout"));
+    let (dir, mut layout) = temp_layout();
     let shown = layout.image("1", &[Layer::files(&[("a", "1")])]);
     let newer = layout.image("2", &[Layer::files(&[("a", "2")])]);
     let registry = Registry::start(dir.path());

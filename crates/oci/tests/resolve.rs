@@ -1,29 +1,25 @@
 //! Resolving references to digests: from layouts, from a real registry, and from faulty ones.
 
+use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::Policy;
-use holdfast_oci::{FetchError, Login, Platform, RegistryAccess, Trust, resolve};
-use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, architecture, digest};
+use holdfast_oci::{FetchError, Login, Trust};
+use holdfast_testkit::oci::{Answer, Fake, Layer, Registry, architecture, digest};
+use holdfast_types::Digest;
 use std::fs;
 
-async fn pinned(reference: &str) -> Result<String, FetchError> {
-    let registries = Policy::default().into();
-    let access = RegistryAccess { registries: &registries, trust: Trust::Trusted, login: Login::None };
-    resolve(reference, None, &Platform::host(), access).await.map(|pinned| {
-        assert_eq!(pinned.reference, reference);
-        pinned.digest.to_string()
-    })
+async fn pinned(reference: &str) -> Result<Digest, FetchError> {
+    digest_of(reference, &Policy::default().into(), Trust::Trusted, Login::None).await
 }
 
 #[tokio::test]
 async fn a_layout_is_pinned_by_tag_and_through_an_index() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut layout = Layout::new(dir.path().join("layout"));
+    let (dir, mut layout) = temp_layout();
     let one = layout.image("1.0", &[Layer::files(&[("a", "1")])]);
     let other = layout.image_for("riscv", &[], "riscv64");
     let index = layout.index("all", &[("riscv64", &other), (architecture(), &one)]);
     assert_ne!(index, one);
-    assert_eq!(pinned(&layout.reference("1.0")).await.expect("there"), one.to_string());
-    assert_eq!(pinned(&layout.reference("all")).await.expect("there"), one.to_string());
+    assert_eq!(pinned(&layout.reference("1.0")).await.expect("there"), one);
+    assert_eq!(pinned(&layout.reference("all")).await.expect("there"), one);
     let missing = pinned(&layout.reference("2.0")).await.expect_err("no such tag");
     assert!(matches!(missing, FetchError::NotFound { .. }), "{missing}");
     assert!(missing.to_string().contains("\"1.0\"") && missing.to_string().contains("2.0"), "{missing}");
@@ -44,8 +40,7 @@ async fn a_layout_is_pinned_by_tag_and_through_an_index() {
 
 #[tokio::test]
 async fn a_registry_is_pinned_by_tag_by_digest_and_through_an_index() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut layout = Layout::new(dir.path().join("layout"));
+    let (dir, mut layout) = temp_layout();
     let one = layout.image("1.0", &[Layer::files(&[("a", "1")])]);
     let other = layout.image_for("riscv", &[], "riscv64");
     let index = layout.index("all", &[("riscv64", &other), (architecture(), &one)]);
@@ -54,7 +49,7 @@ async fn a_registry_is_pinned_by_tag_by_digest_and_through_an_index() {
     let all = registry.push(&layout, "all", "team/shop");
     let name = tagged.trim_end_matches(":1.0").to_owned();
     for reference in [tagged.clone(), all, format!("{name}@{one}"), format!("{name}@{index}")] {
-        assert_eq!(pinned(&reference).await.expect("there"), one.to_string(), "{reference}");
+        assert_eq!(pinned(&reference).await.expect("there"), one, "{reference}");
     }
     for missing in [format!("{name}:2.0"), tagged.replace("shop", "shoe"), format!("{name}@{}", digest(b"x"))]
     {
@@ -70,8 +65,7 @@ async fn a_registry_is_pinned_by_tag_by_digest_and_through_an_index() {
 
 #[tokio::test]
 async fn rejects_misbehaving_registry_by_name() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut layout = Layout::new(dir.path().join("layout"));
+    let (_dir, mut layout) = temp_layout();
     let one = layout.image("1.0", &[]);
     let manifest = fs::read(layout.blob_path(&one)).expect("written");
     let bytes = manifest.clone();
@@ -86,7 +80,7 @@ async fn rejects_misbehaving_registry_by_name() {
         _ => Answer::Bytes(b"{\"schemaVersion\": 2}".to_vec()),
     });
     let name = format!("127.0.0.1:{}/x", fake.port);
-    assert_eq!(pinned(&format!("{name}:token")).await.expect("with a token"), one.to_string());
+    assert_eq!(pinned(&format!("{name}:token")).await.expect("with a token"), one);
     type Fits = fn(&FetchError) -> bool;
     let cases: [(&str, Fits, &str); 6] = [
         ("endless", |e| matches!(e, FetchError::Invalid { .. }), "more than 4Mi"),

@@ -421,7 +421,7 @@ mod tests {
         let (_, seen) = run_scenario(3);
         let of = |process: u32| seen.iter().filter(|number| **number % 3 == process - 1).count();
         assert_eq!(of(3), 15, "undisturbed");
-        assert_eq!(of(1), 4 * 3, "told three times while it was stopped, it sees the last");
+        assert_eq!(of(1), 4 * 3, "of three changes during the stop it sees the last");
         assert_eq!(of(2), 6, "two rounds, and then it was killed");
     }
 
@@ -433,7 +433,7 @@ mod tests {
             let (sender, receiver) = std::sync::mpsc::sync_channel(1);
             inside.spawn(async move {
                 crate::yield_now().await;
-                sender.send(7).expect("somebody waits");
+                sender.send(7).expect("the receiver is open");
             });
             inside.settle(|| false);
             receiver.try_recv()

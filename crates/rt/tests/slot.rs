@@ -1,13 +1,23 @@
 //! The slot and the simulated disk it is tried on.
 
-use holdfast_rt as rt;
-use rt::{Disk, Fault, RealDisk, SimDisk, SimRandom, Slot, SlotError, replace_file};
+use holdfast_rt::{Disk, Fault, RealDisk, SimDisk, SimRandom, Slot, SlotError, replace_file};
 use std::{path::Path, sync::Arc};
 
 const DIR: &str = "/data";
 
 fn slot(disk: &SimDisk) -> Slot {
     Slot::open(Arc::new(disk.clone()), Path::new(DIR), "plan").expect("opens")
+}
+
+#[track_caller]
+fn load(disk: &SimDisk) -> Vec<u8> {
+    slot(disk).load().expect("loads").expect("is there").bytes
+}
+
+fn disk_with_dir(seed: u64) -> SimDisk {
+    let disk = SimDisk::new(seed);
+    disk.create_dir(Path::new(DIR)).expect("creates");
+    disk
 }
 
 #[test]
@@ -39,12 +49,12 @@ fn corruption_at_any_byte_is_reported_and_quarantined() {
             });
             let loaded = slot(&disk).load().expect("falls back").expect("is there");
             assert_eq!(loaded.bytes, b"older", "byte {at}");
-            let damaged = loaded.fallback.expect("says so").damaged;
-            assert!(disk.exists(&damaged).expect("asks"), "the damaged file is kept");
+            let damaged = loaded.fallback.expect("is reported").damaged;
+            assert!(disk.exists(&damaged).expect("reads"), "the damaged file is kept");
             // The good one stays where the next load and the next store find it.
-            assert_eq!(slot(&disk).load().expect("loads").expect("is there").bytes, b"older");
+            assert_eq!(load(&disk), b"older");
             slot(&disk).store(b"newest").expect("stores");
-            assert_eq!(slot(&disk).load().expect("loads").expect("is there").bytes, b"newest");
+            assert_eq!(load(&disk), b"newest");
         }
     }
 }
@@ -106,18 +116,16 @@ fn full_disk_keeps_previous_content() {
     slot(&disk).store(b"before").expect("stores");
     disk.set_capacity(Some(disk.used() + 100));
     assert!(matches!(slot(&disk).store(&[1; 500]), Err(SlotError::Disk(error)) if error.is_no_space()));
-    assert_eq!(slot(&disk).load().expect("loads").expect("is there").bytes, b"before");
+    assert_eq!(load(&disk), b"before");
     disk.set_capacity(None);
     slot(&disk).store(b"after").expect("there is space again");
-    assert_eq!(slot(&disk).load().expect("loads").expect("is there").bytes, b"after");
+    assert_eq!(load(&disk), b"after");
 }
 
 #[test]
 fn file_replacement_is_atomic() {
     for seed in 0..500 {
-        let disk = SimDisk::new(seed);
-        let path = Path::new("/data/file");
-        disk.create_dir(Path::new(DIR)).expect("creates");
+        let (disk, path) = (disk_with_dir(seed), Path::new("/data/file"));
         replace_file(&disk, path, &[1; 2000]).expect("replaces");
         disk.fail_in(1 + seed % 8, Fault::Crash);
         let acked = replace_file(&disk, path, &[2; 3000]).is_ok();
@@ -134,9 +142,7 @@ fn simulated_disk_drops_unsynced_writes() {
     let mut lost_names = 0;
     let mut torn = 0;
     for seed in 0..200 {
-        let disk = SimDisk::new(seed);
-        let path = Path::new("/data/file");
-        disk.create_dir(Path::new(DIR)).expect("creates");
+        let (disk, path) = (disk_with_dir(seed), Path::new("/data/file"));
         let file = disk.create(path).expect("creates");
         file.write_at(0, &[7; 2048]).expect("writes");
         disk.restart();
@@ -155,9 +161,7 @@ fn simulated_disk_drops_unsynced_writes() {
 fn later_sync_does_not_recover_failed_sync() {
     let mut lost = 0;
     for seed in 0..100 {
-        let disk = SimDisk::new(seed);
-        let path = Path::new("/data/file");
-        disk.create_dir(Path::new(DIR)).expect("creates");
+        let (disk, path) = (disk_with_dir(seed), Path::new("/data/file"));
         let file = disk.create(path).expect("creates");
         disk.sync_dir(Path::new(DIR)).expect("syncs");
         file.write_at(0, &[7; 2048]).expect("writes");
@@ -180,8 +184,7 @@ fn lock_is_exclusive_and_named_in_error() {
     drop(held);
     drop(RealDisk.lock(&path, "pid 3").expect("is free again"));
 
-    let disk = SimDisk::new(0);
-    disk.create_dir(Path::new(DIR)).expect("creates");
+    let disk = disk_with_dir(0);
     let held = disk.lock(Path::new("/data/lock"), "").expect("locks");
     assert!(disk.lock(Path::new("/data/lock"), "").expect_err("is held").is_locked());
     disk.restart();
@@ -201,7 +204,7 @@ fn the_real_disk_reserves_space_that_reads_as_zeroes() {
     assert_eq!(file.size().expect("has a size"), 1 << 20);
     let content = RealDisk.read(&path).expect("reads");
     assert!(content.starts_with(b"kept") && content[4..].iter().all(|byte| *byte == 0));
-    assert!(RealDisk.free_space(dir.path()).expect("asks") > 0);
+    assert!(RealDisk.free_space(dir.path()).expect("reads") > 0);
     assert_eq!(RealDisk.list(dir.path()).expect("lists"), ["file"]);
 }
 
@@ -238,8 +241,8 @@ fn undecodable_content_falls_back_to_previous() {
         let slot = slot(&disk);
         assert_eq!(slot.load().expect("loads").expect("is there").bytes, wanted);
         let moved = slot.put_newest_aside().expect("moved");
-        assert_eq!(moved, Some(Path::new(DIR).join(aside)), "it is kept for people");
-        assert!(disk.exists(&Path::new(DIR).join(aside)).expect("asks"));
+        assert_eq!(moved, Some(Path::new(DIR).join(aside)), "it is kept for inspection");
+        assert!(disk.exists(&Path::new(DIR).join(aside)).expect("reads"));
     }
     assert_eq!(slot(&disk).load().expect("loads"), None);
     assert_eq!(slot(&disk).put_newest_aside().expect("nothing to move"), None);

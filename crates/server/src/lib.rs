@@ -12,6 +12,8 @@ pub mod cluster;
 mod config;
 mod core;
 pub mod encryption;
+#[cfg(test)]
+mod fixtures;
 mod heartbeats;
 mod http;
 pub mod peer;

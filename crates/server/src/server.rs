@@ -633,8 +633,8 @@ mod tests {
         let error = tokio::time::timeout(std::time::Duration::from_secs(20), running)
             .await
             .expect("it ends by itself")
-            .expect_err("it was not told to");
+            .expect_err("the stop was not requested");
         assert!(error.to_string().contains("the log writer"), "{error}");
-        tokio::net::TcpStream::connect(address).await.expect_err("nobody listens any more");
+        tokio::net::TcpStream::connect(address).await.expect_err("the listener is closed");
     }
 }

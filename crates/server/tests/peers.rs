@@ -84,7 +84,7 @@ async fn soon<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// A side that asks, without a log.
+/// A client side, without a log.
 struct Caller(PeerTransport);
 
 impl Caller {
@@ -92,17 +92,22 @@ impl Caller {
         Self(PeerTransport::new(tls, Handle::current(), clock()))
     }
 
-    fn ask(&self, to: u128, address: SocketAddr, text: &str) -> JoinHandle<Result<Bytes, TransportError>> {
+    fn spawn_call(
+        &self,
+        to: u128,
+        address: SocketAddr,
+        text: &str,
+    ) -> JoinHandle<Result<Bytes, TransportError>> {
         let text = Bytes::copy_from_slice(text.as_bytes());
         tokio::spawn(self.0.call(id(to), &at(address), text, TIMEOUT))
     }
 
-    async fn asked(&self, to: u128, address: SocketAddr, text: &str) -> Result<Bytes, TransportError> {
-        self.ask(to, address, text).await.expect("no panic")
+    async fn call(&self, to: u128, address: SocketAddr, text: &str) -> Result<Bytes, TransportError> {
+        self.spawn_call(to, address, text).await.expect("no panic")
     }
 
     fn health(&self, of: u128) -> Health {
-        self.0.health().remove(&id(of)).expect("it was asked")
+        self.0.health().remove(&id(of)).expect("it was called")
     }
 }
 
@@ -110,14 +115,21 @@ impl Caller {
 #[derive(Default)]
 struct Echo {
     begun: AtomicUsize,
-    standing: Mutex<Membership>,
+    membership: Mutex<Membership>,
     gate: Option<Semaphore>,
 }
 
-/// What [`Echo`] is asked through.
-struct Ears(Arc<Echo>);
+impl Echo {
+    /// One that holds back slow requests until the test adds permits.
+    fn gated() -> Self {
+        Self { gate: Some(Semaphore::new(0)), ..Self::default() }
+    }
+}
 
-impl RequestHandler for Ears {
+/// The request handler of an [`Echo`].
+struct EchoHandler(Arc<Echo>);
+
+impl RequestHandler for EchoHandler {
     fn receive(&self, message: Bytes) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let echo = Arc::clone(&self.0);
         async move {
@@ -126,7 +138,7 @@ impl RequestHandler for Ears {
                 gate.acquire().await.expect("never closed").forget();
             }
             match &message[..] {
-                b"no" => Err(TransportError::Refused("as it was asked to".into())),
+                b"no" => Err(TransportError::Refused("as requested".into())),
                 _ => Ok(message),
             }
         }
@@ -134,11 +146,11 @@ impl RequestHandler for Ears {
     }
 
     fn membership(&self) -> Membership {
-        self.0.standing.lock().expect("no panics").clone()
+        self.0.membership.lock().expect("no panics").clone()
     }
 }
 
-/// A side that is asked.
+/// A server side.
 struct Served {
     address: SocketAddr,
     echo: Arc<Echo>,
@@ -159,7 +171,7 @@ impl Served {
         let task = tokio::spawn(serve(
             listener,
             tls,
-            Arc::new(Ears(Arc::clone(&echo))),
+            Arc::new(EchoHandler(Arc::clone(&echo))),
             contacts.clone(),
             stop.clone(),
         ));
@@ -199,6 +211,19 @@ async fn raw(trusted: &Identity, shown: &Identity, to: NodeId, address: SocketAd
     TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("this side is content")
 }
 
+/// A new authority, and its member 1 served by this echo.
+async fn first_member(echo: Echo) -> (Authority, Served) {
+    let authority = authority();
+    let served = Served::new(tls(&authority, 1), echo).await;
+    (authority, served)
+}
+
+/// A raw connection from member 2 to member 1.
+async fn connect_as_second(authority: &Authority, served: &Served) -> TlsStream<TcpStream> {
+    let own = identity(authority, 2);
+    raw(&own, &own, id(1), served.address).await
+}
+
 fn frame(length: usize, kind: u8, bytes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(length).expect("a length");
     [&length.to_le_bytes()[..], &7u64.to_le_bytes(), &[kind], bytes].concat()
@@ -210,7 +235,7 @@ fn hello(version: u8, node: NodeId) -> Vec<u8> {
 }
 
 /// The kind and content of the next frame.
-async fn heard(stream: &mut TlsStream<TcpStream>) -> (u8, String) {
+async fn read_frame(stream: &mut TlsStream<TcpStream>) -> (u8, String) {
     let mut header = [0; 13];
     stream.read_exact(&mut header).await.expect("a header");
     let length = u32::from_le_bytes(header[..4].try_into().expect("four"));
@@ -233,12 +258,12 @@ async fn peer_request_gets_response() {
         (Caller::new(tls(&authority, 1)), Served::new(tls(&authority, 2), Echo::default()).await);
     for length in [0, 1, holdfast_server::PEER_CHUNK_BYTES + 1, holdfast_server::PEER_MESSAGE] {
         let text = "x".repeat(length);
-        assert_eq!(caller.asked(2, served.address, &text).await.expect("answered"), text);
+        assert_eq!(caller.call(2, served.address, &text).await.expect("answered"), text);
     }
-    assert_eq!(refusal(caller.asked(2, served.address, "no").await), "as it was asked to");
+    assert_eq!(refusal(caller.call(2, served.address, "no").await), "as requested");
     let too_much = "x".repeat(holdfast_server::PEER_MESSAGE + 1);
-    assert!(refusal(caller.asked(2, served.address, &too_much).await).contains("maximum"));
-    assert_eq!(caller.asked(2, served.address, "still there").await.expect("answered"), "still there");
+    assert!(refusal(caller.call(2, served.address, &too_much).await).contains("maximum"));
+    assert_eq!(caller.call(2, served.address, "still there").await.expect("answered"), "still there");
     let health = caller.health(2);
     assert!(health.connected && health.last_heard.is_some() && health.last_failure.is_none(), "{health:?}");
     let contact = served.contacts.all()[&id(1)];
@@ -256,7 +281,7 @@ async fn returning_peer_is_contacted_without_backoff() {
     // Until it rests for long between two tries.
     let deadline = Instant::now() + TIMEOUT;
     loop {
-        let why = caller.asked(2, address, "there?").await.expect_err("nobody listens").to_string();
+        let why = caller.call(2, address, "there?").await.expect_err("no listener").to_string();
         let rest =
             why.split("retrying in ").nth(1).and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
         if rest.is_some_and(|ms| ms > limits::PEER_RETRY_MAX.as_ms() / 2) {
@@ -267,7 +292,7 @@ async fn returning_peer_is_contacted_without_backoff() {
     }
     let _served = Served::at(address, tls(&authority, 2), Echo::default()).await;
     caller.0.peer_connected(id(2));
-    assert_eq!(caller.asked(2, address, "there?").await.expect("answered"), "there?");
+    assert_eq!(caller.call(2, address, "there?").await.expect("answered"), "there?");
 }
 
 #[tokio::test]
@@ -275,7 +300,7 @@ async fn rejects_peer_from_other_ca() {
     let (ours, theirs) = (authority(), authority());
     let served = Served::new(tls(&ours, 1), Echo::default()).await;
     let foreign = Caller::new(tls(&theirs, 2));
-    let why = refusal(foreign.asked(1, served.address, "hello").await);
+    let why = refusal(foreign.call(1, served.address, "hello").await);
     assert!(why.contains("its certificate is from another CA"), "{why}");
     let (_, shown) = foreign.health(1).last_failure.expect("it failed");
     assert!(shown.contains(&why), "{shown}");
@@ -295,28 +320,25 @@ async fn rejects_peer_from_other_ca() {
 
 #[tokio::test]
 async fn hangup_or_timeout_is_not_recorded_as_rejection() {
-    let authority = authority();
-    let served = Served::new(tls(&authority, 1), Echo::default()).await;
+    let (authority, served) = first_member(Echo::default()).await;
     let mut probe = TcpStream::connect(served.address).await.expect("it listens");
     probe.shutdown().await.expect("closed");
     assert_eq!(probe.read(&mut [0]).await.expect("closed in order"), 0);
     assert_eq!(served.contacts.refused(), None);
 
-    let own = identity(&authority, 2);
-    let mut stream = raw(&own, &own, id(1), served.address).await;
+    let mut stream = connect_as_second(&authority, &served).await;
     stream.write_all(&hello(1, id(2))).await.expect("written");
-    assert_eq!(heard(&mut stream).await.0, 2, "welcome");
-    let (kind, why) = heard(&mut stream).await;
+    assert_eq!(read_frame(&mut stream).await.0, 2, "welcome");
+    let (kind, why) = read_frame(&mut stream).await;
     assert!(kind == 3 && why.contains("no data for"), "{kind} {why}");
     assert_eq!(served.contacts.refused(), None);
 }
 
 #[tokio::test]
 async fn rejects_peer_from_other_cluster() {
-    let authority = authority();
-    let served = Served::new(tls(&authority, 1), Echo::default()).await;
+    let (authority, served) = first_member(Echo::default()).await;
     let caller = Caller::new(tls(&authority, 2).claiming("other", id(2)));
-    let why = refusal(caller.asked(1, served.address, "hello").await);
+    let why = refusal(caller.call(1, served.address, "hello").await);
     assert_eq!(why, "another cluster (other, not one)");
     assert_eq!(served.refused().await, why);
     let (_, shown) = caller.health(1).last_failure.expect("it failed");
@@ -326,28 +348,25 @@ async fn rejects_peer_from_other_cluster() {
 
 #[tokio::test]
 async fn rejects_peer_impersonating_another() {
-    let authority = authority();
-    let served = Served::new(tls(&authority, 1), Echo::default()).await;
+    let (authority, served) = first_member(Echo::default()).await;
     let caller = Caller::new(tls(&authority, 2).claiming(CLUSTER, id(3)));
-    let why = refusal(caller.asked(1, served.address, "hello").await);
+    let why = refusal(caller.call(1, served.address, "hello").await);
     assert!(why.contains(&format!("it claims to be member {}", id(3))), "{why}");
     assert_eq!(served.refused().await, why);
     assert_eq!(served.begun(), 0);
     // The other direction: the responder must be the member that was called.
     let caller = Caller::new(tls(&authority, 2));
-    let why = refusal(caller.asked(3, served.address, "hello").await);
+    let why = refusal(caller.call(3, served.address, "hello").await);
     assert!(why.contains(&format!("is not member {}", id(3))), "{why}");
     assert_eq!(served.begun(), 0);
 }
 
 #[tokio::test]
 async fn version_mismatch_is_reported_to_peer() {
-    let authority = authority();
-    let served = Served::new(tls(&authority, 1), Echo::default()).await;
-    let own = identity(&authority, 2);
-    let mut stream = raw(&own, &own, id(1), served.address).await;
+    let (authority, served) = first_member(Echo::default()).await;
+    let mut stream = connect_as_second(&authority, &served).await;
     stream.write_all(&hello(9, id(2))).await.expect("written");
-    let (kind, why) = heard(&mut stream).await;
+    let (kind, why) = read_frame(&mut stream).await;
     assert_eq!(kind, 3);
     assert!(why.contains("protocol version 9"), "{why}");
     assert_eq!(stream.read(&mut [0]).await.expect("closed in order"), 0);
@@ -355,51 +374,45 @@ async fn version_mismatch_is_reported_to_peer() {
 
 #[tokio::test]
 async fn a_frame_above_the_limit_closes_the_connection() {
-    let authority = authority();
-    let served = Served::new(tls(&authority, 1), Echo::default()).await;
-    let own = identity(&authority, 2);
-    let mut stream = raw(&own, &own, id(1), served.address).await;
+    let (authority, served) = first_member(Echo::default()).await;
+    let mut stream = connect_as_second(&authority, &served).await;
     stream.write_all(&hello(1, id(2))).await.expect("written");
-    assert_eq!(heard(&mut stream).await.0, 2, "welcome");
+    assert_eq!(read_frame(&mut stream).await.0, 2, "welcome");
     // Nothing follows the header: a reader that accepted the size would wait for the content.
     stream.write_all(&frame(u32::MAX as usize, 4, &[])).await.expect("written");
-    let (kind, why) = heard(&mut stream).await;
+    let (kind, why) = read_frame(&mut stream).await;
     assert_eq!(kind, 3);
     assert!(why.contains("frame too large: 4294967295 bytes"), "{why}");
     assert_eq!(stream.read(&mut [0]).await.expect("closed in order"), 0);
     assert_eq!(served.begun(), 0);
     let caller = Caller::new(tls(&authority, 3));
-    caller.asked(1, served.address, "others").await.expect("are served");
+    caller.call(1, served.address, "others").await.expect("are served");
 }
 
 #[tokio::test]
 async fn rejects_oversized_handshake() {
-    let authority = authority();
-    let served = Served::new(tls(&authority, 1), Echo::default()).await;
-    let own = identity(&authority, 2);
-    let mut stream = raw(&own, &own, id(1), served.address).await;
+    let (authority, served) = first_member(Echo::default()).await;
+    let mut stream = connect_as_second(&authority, &served).await;
     stream.write_all(&frame(holdfast_server::PEER_HELLO_BYTES + 1, 1, &[])).await.expect("written");
-    assert!(heard(&mut stream).await.1.contains("maximum"));
+    assert!(read_frame(&mut stream).await.1.contains("maximum"));
 }
 
 #[tokio::test]
 async fn slow_requests_do_not_hold_up_a_quick_one() {
-    let authority = authority();
-    let gate = Some(Semaphore::new(0));
-    let served = Served::new(tls(&authority, 1), Echo { gate, ..Echo::default() }).await;
+    let (authority, served) = first_member(Echo::gated()).await;
     let caller = Caller::new(tls(&authority, 2));
     let text = "slow".repeat(holdfast_server::PEER_CHUNK_BYTES);
-    let slow: Vec<_> = (0..64).map(|_| caller.ask(1, served.address, &text)).collect();
+    let slow: Vec<_> = (0..64).map(|_| caller.spawn_call(1, served.address, &text)).collect();
     soon("all of them to be under way", || (served.begun() == 64).then_some(())).await;
-    assert_eq!(caller.asked(1, served.address, "quick").await.expect("answered"), "quick");
+    assert_eq!(caller.call(1, served.address, "quick").await.expect("answered"), "quick");
     assert!(slow.iter().all(|each| !each.is_finished()), "the quick one is first");
 
     // As many as may be are under way; one more is not sent, and that is an answer.
     let more: Vec<_> =
-        (64..holdfast_server::PEER_REQUESTS).map(|_| caller.ask(1, served.address, "slow")).collect();
+        (64..holdfast_server::PEER_REQUESTS).map(|_| caller.spawn_call(1, served.address, "slow")).collect();
     let full = holdfast_server::PEER_REQUESTS + 1;
-    soon("every place to be taken", || (served.begun() == full).then_some(())).await;
-    let refused = caller.asked(1, served.address, "quick").await;
+    soon("every slot to be taken", || (served.begun() == full).then_some(())).await;
+    let refused = caller.call(1, served.address, "quick").await;
     assert!(
         matches!(&refused, Err(TransportError::Unreachable(why)) if why.contains("waiting for a response"))
     );
@@ -413,22 +426,20 @@ async fn slow_requests_do_not_hold_up_a_quick_one() {
 
 #[tokio::test]
 async fn broken_connection_distinguishes_lost_from_unreachable() {
-    let authority = authority();
-    let gate = Some(Semaphore::new(0));
-    let served = Served::new(tls(&authority, 1), Echo { gate, ..Echo::default() }).await;
+    let (authority, served) = first_member(Echo::gated()).await;
     let (address, caller) = (served.address, Caller::new(tls(&authority, 2)));
-    let slow = caller.ask(1, address, "slow");
+    let slow = caller.spawn_call(1, address, "slow");
     soon("it to be under way", || (served.begun() == 1).then_some(())).await;
     served.stop().await;
     let lost = slow.await.expect("no panic");
     assert!(matches!(lost, Err(TransportError::Lost(_))), "{lost:?}");
-    let gone = caller.asked(1, address, "hello").await;
+    let gone = caller.call(1, address, "hello").await;
     assert!(matches!(gone, Err(TransportError::Unreachable(_))), "{gone:?}");
     assert!(!caller.health(1).connected && caller.health(1).last_failure.is_some());
 
     let again = Served::at(address, tls(&authority, 1), Echo::default()).await;
     let deadline = Instant::now() + TIMEOUT;
-    while let Err(error) = caller.asked(1, address, "hello").await {
+    while let Err(error) = caller.call(1, address, "hello").await {
         assert!(matches!(error, TransportError::Unreachable(_)), "{error}");
         assert!(Instant::now() < deadline, "{error}");
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -451,7 +462,7 @@ async fn unreachable_peer_is_retried_with_backoff() {
     let caller = Caller::new(tls(&authority(), 2));
     let start = Instant::now();
     for _ in 0..1000 {
-        caller.asked(1, address, "hello").await.expect_err("nobody who speaks TLS");
+        caller.call(1, address, "hello").await.expect_err("the listener does not use TLS");
     }
     // Each try is followed by a wait twice as long as the one before.
     let most = 2 + start.elapsed().as_millis() / u128::from(limits::PEER_RETRY_MIN.as_ms());
@@ -461,23 +472,21 @@ async fn unreachable_peer_is_retried_with_backoff() {
 
 #[tokio::test]
 async fn rejects_removed_member() {
-    let authority = authority();
-    let gate = Some(Semaphore::new(0));
-    let served = Served::new(tls(&authority, 1), Echo { gate, ..Echo::default() }).await;
+    let (authority, served) = first_member(Echo::gated()).await;
     let caller = Caller::new(tls(&authority, 3));
-    let slow = caller.ask(1, served.address, "slow");
+    let slow = caller.spawn_call(1, served.address, "slow");
     soon("it to be under way", || (served.begun() == 1).then_some(())).await;
     let members = BTreeSet::from([id(1), id(2)]);
-    let standing = Membership { own: Some(id(1)), leader: Some(id(1)), members, leads: true };
-    *served.echo.standing.lock().expect("no panics") = standing;
+    let membership = Membership { own: Some(id(1)), leader: Some(id(1)), members, leads: true };
+    *served.echo.membership.lock().expect("no panics") = membership;
     let lost = slow.await.expect("no panic").expect_err("it may not stay").to_string();
     assert!(lost.contains(&format!("not a member: {}", id(3))), "{lost}");
     let another = Caller::new(tls(&authority, 3));
-    let why = refusal(another.asked(1, served.address, "hello").await);
+    let why = refusal(another.call(1, served.address, "hello").await);
     assert_eq!(why, format!("not a member: {}", id(3)));
     assert_eq!(served.refused().await, why);
     let member = Caller::new(tls(&authority, 2));
-    member.asked(1, served.address, "hello").await.expect("a member is answered");
+    member.call(1, served.address, "hello").await.expect("a member is answered");
     assert_eq!(served.begun(), 2);
 }
 
@@ -711,11 +720,11 @@ fn removed_voter_is_ignored() {
     let rest = cluster.running.keys().copied().filter(|node| *node != gone).collect();
     cluster.runtime.block_on(leader.set_voters(rest, Duration::from_secs(20))).expect("removed");
     // Whether it knows or not: it asks the leader, and is told.
-    let (asks, to) = (cluster.running[&gone].transport.clone(), leader.node());
+    let (transport, to) = (cluster.running[&gone].transport.clone(), leader.node());
     let why = cluster.soon("a refusal", || {
         let _left_on_the_line =
-            cluster.runtime.spawn(asks.call(to, &cluster.members[&to], Bytes::new(), TIMEOUT));
-        let (_, why) = asks.health().remove(&to)?.last_failure?;
+            cluster.runtime.spawn(transport.call(to, &cluster.members[&to], Bytes::new(), TIMEOUT));
+        let (_, why) = transport.health().remove(&to)?.last_failure?;
         why.contains("not a member").then_some(why)
     });
     assert!(why.contains(&gone.to_string()), "{why}");

@@ -113,16 +113,14 @@ fn open(log: Arc<Failing>) -> WriterFixture {
 
 impl WriterFixture {
     async fn begun() -> Self {
-        let log = Arc::new(Failing::default());
-        let fixture = open(log);
+        let fixture = open(Arc::default());
         let owner = NewToken { name: "owner".parse().expect("a name"), hash: [1; 32], expires: None };
         let command = Command::Cluster(ClusterCommand::Bootstrap {
             cluster: "c".into(),
             org: "main".parse().expect("a name"),
             owner,
         });
-        let answer = fixture.core.submit(command, Actor::System, None).await;
-        assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+        event_of(&fixture.core.submit(command, Actor::System, None).await);
         fixture
     }
 
@@ -188,7 +186,7 @@ async fn full_disk_reports_not_executed_and_allows_retry() {
     let refused = fixture.token(5, "reader").await;
     assert!(matches!(refused, Answer::Unavailable { storage_full: true, .. }), "{refused:?}");
     assert_eq!(fixture.core.state().head, head);
-    assert!(fixture.core.is_full(), "it can be told without writing");
+    assert!(fixture.core.is_full(), "it is known without a write");
     let later = fixture.token(5, "reader").await;
     assert!(!fixture.core.is_full(), "and is over with the first write that fits");
     assert!(
@@ -258,15 +256,15 @@ async fn writes_depending_on_overwritten_batch_are_not_published() {
     let let_go = fixture.log.late.clone().lock_owned().await;
     let events = events.into_iter().map(|record| record.bytes).collect();
     *fixture.log.usurper.lock().expect("one test") = Some(Batch::new(events));
-    let ask = || {
+    let send = || {
         let fixture = fixture.clone();
         tokio::spawn(async move { fixture.token(5, "reader").await })
     };
-    let first = ask();
+    let first = send();
     let mut durable = fixture.log.subscribe();
     durable.wait_for(|head| *head > begun).await.expect("the other node writes");
     // A copy, which has nothing to write and rests on the first.
-    let copy = ask();
+    let copy = send();
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -361,16 +359,8 @@ async fn future_dated_log_continues_and_resets_once_clock_is_steady() {
     event_of(&fixture.token_by(late, "reader").await);
     let ahead = fixture.core.state().at;
     // All verdicts are forgotten, and the horizon is ahead of whatever is asked under a right clock.
-    event_of(
-        &fixture
-            .core
-            .submit(
-                Command::Request(RequestCommand::MoveHorizon { to: ahead.plus(day) }),
-                Actor::System,
-                None,
-            )
-            .await,
-    );
+    let forget = Command::Request(RequestCommand::MoveHorizon { to: ahead.plus(day) });
+    event_of(&fixture.core.submit(forget, Actor::System, None).await);
 
     let fixture = fixture.reopen().await;
     assert!(

@@ -69,7 +69,7 @@ impl Debian<'_> {
         files.extend(GENERATED.map(str::to_owned));
         let mut list = String::new();
         for path in files.iter().filter(|path| fs::symlink_metadata(path).is_ok()) {
-            writeln!(list, ".{path}").expect("memory takes it");
+            writeln!(list, ".{path}").expect("writing to a string cannot fail");
         }
         let names = root.with_extension("files");
         fs::write(&names, list).map_err(|error| Failure::new("write the list of files", error))?;

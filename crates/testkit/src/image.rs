@@ -74,6 +74,17 @@ pub fn build(folder: &Path, authority: &Authority, hosts: &[&str], recipes: &[Re
     fs::remove_dir_all(&staging).map_err(|error| Failure::new("remove the image's folder", error))
 }
 
+/// Builds an OCI layout with healthy images `v1` and `v2`. Returns the authority of their certificate for `host`.
+///
+/// # Errors
+/// As [`build`].
+pub fn build_healthy(folder: &Path, host: &str) -> Outcome<Authority> {
+    let authority = Authority::new()?;
+    let recipes = ["v1", "v2"].map(|version| Recipe { version, behaviour: Behaviour::Healthy });
+    build(folder, &authority, &[host], &recipes)?;
+    Ok(authority)
+}
+
 /// The image that all versions share: the app and its libraries.
 fn build_base(folder: &Path, tag: &str) -> Outcome {
     let (app, root) = (crate::demo_app().display().to_string(), folder.with_extension("root"));

@@ -17,7 +17,7 @@ mod certificate;
 pub use certificate::Authority;
 
 mod programs;
-pub use programs::{demo_app, program};
+pub use programs::{clean_command, demo_app, program};
 
 pub mod bench;
 

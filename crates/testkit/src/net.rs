@@ -3,7 +3,7 @@
 //! Nothing of the machine's own network is touched. Names hold the id of the process that made them,
 //! so that two tests never meet, and what a killed test left behind can be told and removed.
 
-use crate::{Failure, Outcome, Stamp, instances};
+use crate::{Failure, Outcome, Stamp, image::run, instances};
 use std::{
     fs::File,
     net::Ipv4Addr,
@@ -48,15 +48,8 @@ pub struct Host {
     entry: Arc<File>,
 }
 
-fn run(program: &str, arguments: &[&str]) -> Outcome {
-    let failed = |why: &str| Failure::new(format!("{program} {}", arguments.join(" ")), why.trim());
-    let output = Command::new(program).args(arguments).output();
-    let output = output.map_err(|error| failed(&error.to_string()))?;
-    if output.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
-}
-
 fn ip(arguments: &str) -> Outcome {
-    run("ip", &arguments.split(' ').collect::<Vec<_>>())
+    run(Command::new("ip").args(arguments.split(' '))).map(drop)
 }
 
 impl Net {
@@ -91,7 +84,7 @@ impl Net {
         ip(&format!("-n {name} addr add {address}/24 dev eth0"))?;
         ip(&format!("-n {name} link set eth0 up"))?;
         ip(&format!("-n {name} link set lo up"))?;
-        run("ip", &["netns", "exec", &name, "nft", TABLE])
+        run(Command::new("ip").args(["netns", "exec", &name, "nft", TABLE])).map(drop)
     }
 
     /// Gives a machine a new namespace: interfaces, routes, rules and connections are gone, as after a reboot.
@@ -155,12 +148,12 @@ impl Host {
     pub fn shell(&self, script: &str) -> Outcome<String> {
         let mut command = Command::new("sh");
         self.run_here(command.args(["-ec", script]));
-        crate::image::run(&mut command)
+        run(&mut command)
     }
 
     /// Runs an nftables command. [`Host::heal`] empties the chains `in` and `out` of the table `inet cut`.
     pub fn nft(&self, rule: &str) {
-        run("ip", &["netns", "exec", &self.name, "nft", rule]).expect("a rule of nftables");
+        run(Command::new("ip").args(["netns", "exec", &self.name, "nft", rule])).expect("a valid rule");
     }
 
     /// Drops what comes from or goes to one other machine.

@@ -96,6 +96,12 @@ impl Cli {
         let output = format!("{}{}", self.stdout, self.stderr);
         Err(Failure::new(format!("holdfast exited with {}", self.code), output.trim()))
     }
+
+    /// As [`Cli::executed`], but panics if the command has failed.
+    #[track_caller]
+    pub fn success(self) -> Self {
+        self.executed().expect("exit code 0")
+    }
 }
 
 /// The three processes, their ports and their directory.
@@ -265,6 +271,15 @@ impl Platform {
         Ok(())
     }
 
+    /// Kills the server and starts it again.
+    ///
+    /// # Errors
+    /// It does not come up.
+    pub fn restart_server(&mut self) -> Outcome {
+        self.kill_hard(Role::Server);
+        self.start_server()
+    }
+
     /// Starts the agent. The first start needs a server for the enrolment.
     ///
     /// # Errors
@@ -319,10 +334,7 @@ impl Platform {
 
     /// A command with the context of this platform, without `HOLDFAST_` variables of the caller.
     pub fn program(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
-        let mut command = Command::new(program);
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-            command.env_remove(name);
-        }
+        let mut command = crate::clean_command(program);
         command.current_dir(&self.dir).env("HOLDFAST_CONFIG", self.context());
         command
     }
@@ -371,6 +383,33 @@ impl Platform {
         let mut command = self.command();
         command.env("HOLDFAST_CONFIG", self.context_of(user)).args(arguments).args(["--server", &self.url()]);
         Cli::run(&mut command, input)
+    }
+
+    /// Runs a command as the owner. Panics unless it exits with 0.
+    #[track_caller]
+    pub fn run(&self, arguments: &[&str]) -> Cli {
+        self.run_with_input(arguments, "")
+    }
+
+    /// [`Platform::run`] with `input` as the standard input.
+    #[track_caller]
+    pub fn run_with_input(&self, arguments: &[&str], input: &str) -> Cli {
+        let output = self.cli_as(OWNER, arguments, input).expect("holdfast starts");
+        assert_eq!(output.code, 0, "{arguments:?}: {}{}", output.stdout, output.stderr);
+        output
+    }
+
+    /// [`Platform::run`] with `--json`. Returns the parsed output.
+    #[track_caller]
+    pub fn json(&self, arguments: &[&str]) -> serde_json::Value {
+        self.run(&[arguments, &["--json"]].concat()).json().expect("JSON")
+    }
+
+    /// Creates a token and returns its secret. Panics if that fails.
+    #[track_caller]
+    pub fn create_token(&self, name: &str, role: &str, flags: &[&str]) -> String {
+        let output = self.json(&[&["tokens", "create", name, "--role", role][..], flags].concat());
+        output["result"]["secret"].as_str().expect("a secret").to_owned()
     }
 
     /// Writes a manifest and applies it.

@@ -50,7 +50,7 @@ pub fn free_ports<const N: usize>() -> Outcome<[u16; N]> {
             ports.push(port);
         }
     }
-    Ok(ports.try_into().expect("exactly as many as asked for"))
+    Ok(ports.try_into().expect("N ports"))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Where the built programs are.
 
-use std::{env, path::PathBuf};
+use std::{env, ffi::OsStr, path::PathBuf, process::Command};
 
 /// The `holdfast` program that was built with the running one. Benchmarks get `HOLDFAST_PROGRAM` instead, if it is set.
 pub fn program() -> PathBuf {
@@ -11,6 +11,15 @@ pub fn program() -> PathBuf {
 /// The web server of the demo's image.
 pub fn demo_app() -> PathBuf {
     built("demo-app")
+}
+
+/// A command without the `HOLDFAST_` variables of the caller.
+pub fn clean_command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
+        command.env_remove(name);
+    }
+    command
 }
 
 /// Programs are in `target/PROFILE`; tests and benchmarks are in `deps` below it.

@@ -1,6 +1,6 @@
 //! A host in memory with a simulated clock. It stands in for the edge too, and answers challenges on real ports.
 
-use crate::fault_proxy::Front;
+use crate::fault_proxy::FaultProxy;
 use futures_util::FutureExt;
 use holdfast_acme::{Certificate, Config, Edges, Host, HostError, Issuer, Secret, Wanted};
 use holdfast_testkit::{Pebble, PebbleOptions, free_ports};
@@ -32,9 +32,9 @@ use tokio::{
 };
 
 /// How long the issuer may go without a write before a test fails.
-const STUCK: Duration = Duration::from_secs(120);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub fn span(text: &str) -> DurationMs {
+pub fn duration(text: &str) -> DurationMs {
     text.parse().expect("a duration")
 }
 
@@ -195,18 +195,18 @@ pub async fn serve_http(address: (&str, u16), page: impl Fn(&str) -> String + Se
                 let (mut stream, mut head) = (BufReader::<TcpStream>::new(stream), String::new());
                 while stream.read_line(&mut head).await.is_ok_and(|length| length > 2) {}
                 let body = page(head.lines().next().unwrap_or_default());
-                let answer = format!(
+                let response = format!(
                     "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
                     body.len()
                 );
-                stream.write_all(answer.as_bytes()).await.ok();
+                stream.write_all(response.as_bytes()).await.ok();
             });
         }
     });
 }
 
-async fn serve_challenges(fake_host: &Arc<FakeHost>, http: u16, tls: u16) {
-    let pages = fake_host.clone();
+async fn serve_challenges(host: &Arc<FakeHost>, http: u16, tls: u16) {
+    let pages = host.clone();
     serve_http(("127.0.0.1", http), move |line| {
         let token = line.split(' ').nth(1).and_then(|path| path.strip_prefix("/.well-known/acme-challenge/"));
         let mut state = pages.state();
@@ -215,7 +215,7 @@ async fn serve_challenges(fake_host: &Arc<FakeHost>, http: u16, tls: u16) {
         found.unwrap_or_default()
     })
     .await;
-    let mut config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(fake_host.clone());
+    let mut config = ServerConfig::builder().with_no_client_auth().with_cert_resolver(host.clone());
     config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind(("127.0.0.1", tls)).await.expect("a free port");
@@ -226,10 +226,10 @@ async fn serve_challenges(fake_host: &Arc<FakeHost>, http: u16, tls: u16) {
     });
 }
 
-/// Pebble, a [`Front`] before it, a host, and an issuer that runs while time passes.
-pub struct Stage {
-    pub fake_host: Arc<FakeHost>,
-    pub front: Arc<Front>,
+/// Pebble, a [`FaultProxy`] before it, a host, and an issuer that runs while time passes.
+pub struct Fixture {
+    pub host: Arc<FakeHost>,
+    pub proxy: Arc<FaultProxy>,
     pub pebble: Pebble,
     /// For the next issuer that starts.
     pub config: Config,
@@ -237,7 +237,7 @@ pub struct Stage {
     run: Option<Pin<Box<dyn Future<Output = Infallible>>>>,
 }
 
-impl Stage {
+impl Fixture {
     pub async fn new() -> Self {
         Self::with(|_| {}).await
     }
@@ -245,37 +245,46 @@ impl Stage {
     pub async fn with(change: impl FnOnce(&mut PebbleOptions)) -> Self {
         ring::default_provider().install_default().ok();
         let ([http, tls], dir) = (free_ports().expect("ports"), tempfile::tempdir().expect("a folder"));
-        let fake_host = Arc::new(FakeHost::default());
-        fake_host.state().now =
-            Timestamp::from_ms(UNIX_EPOCH.elapsed().expect("after 1970").as_secs() * 1000);
-        fake_host.state().edges =
+        let host = Arc::new(FakeHost::default());
+        host.state().now = Timestamp::from_ms(UNIX_EPOCH.elapsed().expect("after 1970").as_secs() * 1000);
+        host.state().edges =
             Edges { addresses: vec![[127, 0, 0, 1].into()], http_port: Some(http), tls_port: Some(tls) };
-        serve_challenges(&fake_host, http, tls).await;
+        serve_challenges(&host, http, tls).await;
         let mut options = PebbleOptions::new(http, tls);
         change(&mut options);
         let pebble = Pebble::start(dir.path(), &options).expect("pebble starts");
-        let front = Front::start(&pebble, fake_host.clone()).await;
+        let proxy = FaultProxy::start(&pebble, host.clone()).await;
         let config = Config {
             ca_file: Some(pebble.ca_file.clone()),
             resolver: Some(pebble.resolver),
             counts_limits: true,
-            pause: span("1ms"),
-            ..Config::new(format!("{}/dir", front.url))
+            pause: duration("1ms"),
+            ..Config::new(format!("{}/dir", proxy.url))
         };
-        Self { fake_host, front, pebble, config, dir, run: None }
+        Self { host, proxy, pebble, config, dir, run: None }
     }
 
     pub fn want(&self, name: &str) {
         let name: HostPattern = name.parse().expect("a name");
-        self.fake_host
-            .state()
-            .names
-            .insert(name.clone(), Wanted { name, certificate: None, renewal: Renewal::default() });
+        let wanted = Wanted { name: name.clone(), certificate: None, renewal: Renewal::default() };
+        self.host.state().names.insert(name, wanted);
+    }
+
+    /// Adds a name and lets the issuer run without advancing the clock.
+    pub async fn order(&mut self, name: &str) {
+        self.want(name);
+        self.advance("0s").await;
+    }
+
+    /// Makes the CA unreachable between these times from now.
+    pub fn schedule_outage(&self, from: &str, until: &str) {
+        let now = self.host.now();
+        self.proxy.state().outage = (now.plus(duration(from)), now.plus(duration(until)));
     }
 
     pub fn request(&self, name: &str) {
         let name: HostPattern = name.parse().expect("a name");
-        self.fake_host.state().names.get_mut(&name).expect("wanted").renewal.request();
+        self.host.state().names.get_mut(&name).expect("wanted").renewal.request();
     }
 
     /// Drops the issuer. The next one knows only what is stored.
@@ -284,25 +293,26 @@ impl Stage {
     }
 
     /// Lets simulated time pass, until the issuer has nothing to do or is killed. Returns whether it lives.
-    pub async fn pass(&mut self, time: &str) -> bool {
-        let fake_host = self.fake_host.clone();
-        let horizon = fake_host.now().plus(span(time));
-        fake_host.state().horizon = horizon;
-        fake_host.changed.notify_one();
+    pub async fn advance(&mut self, time: &str) -> bool {
+        let host = self.host.clone();
+        let horizon = host.now().plus(duration(time));
+        host.state().horizon = horizon;
+        host.changed.notify_one();
         let run = self.run.get_or_insert_with(|| {
-            let (issuer, fake_host) =
-                (Issuer::new(self.config.clone()).expect("good flags"), fake_host.clone());
-            // The first wait of a new issuer must not end before it has said that it is idle.
-            fake_host.changed.notified().now_or_never();
-            Box::pin(async move { issuer.run(fake_host).await })
+            let (issuer, host) = (Issuer::new(self.config.clone()).expect("good flags"), host.clone());
+            // The first wait of a new issuer must not end before it has reported that it is idle.
+            host.changed.notified().now_or_never();
+            Box::pin(async move { issuer.run(host).await })
         });
         loop {
-            let writes = fake_host.state().writes;
+            let writes = host.state().writes;
             tokio::select! {
                 never = &mut *run => match never {},
-                () = fake_host.idle.notified() => return true,
-                () = fake_host.killed.notified() => break,
-                () = tokio::time::sleep(STUCK) => assert!(fake_host.state().writes > writes, "the issuer is stuck"),
+                () = host.idle.notified() => return true,
+                () = host.killed.notified() => break,
+                () = tokio::time::sleep(PROGRESS_TIMEOUT) => {
+                    assert!(host.state().writes > writes, "the issuer is stuck");
+                }
             }
         }
         self.restart();
@@ -310,7 +320,7 @@ impl Stage {
     }
 
     pub fn name(&self, name: &str) -> Wanted {
-        self.fake_host.state().names[&name.parse::<HostPattern>().expect("a name")].clone()
+        self.host.state().names[&name.parse::<HostPattern>().expect("a name")].clone()
     }
 
     #[track_caller]

@@ -3,7 +3,7 @@
 //! It is also a stand-in for what pebble 2.4 lacks: renewal information, `Retry-After`, and a simulated clock, for which
 //! it signs pebble's certificates anew with other dates.
 
-use crate::fake_host::{FakeHost, span};
+use crate::fake_host::{FakeHost, duration};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use holdfast_acme::Host;
@@ -36,7 +36,7 @@ pub struct State {
     /// Half of all answers fail: before pebble has the request, or after.
     pub fails_half: bool,
     /// No request is answered from the one time to the other.
-    pub away: (Timestamp, Timestamp),
+    pub outage: (Timestamp, Timestamp),
     /// New orders for this name get this status, problem, detail and `Retry-After`.
     pub refusal: Option<(&'static str, u16, &'static str, &'static str, Option<u64>)>,
     /// The window that is suggested, by the certificate's identifier; `None` if there is no renewal information.
@@ -64,7 +64,7 @@ impl State {
     fn count(&mut self, bucket: String, size: f64, period: &str, now: Timestamp) {
         let (tokens, at) = self.buckets.get(&bucket).copied().unwrap_or((size, now));
         let tokens =
-            size.min(tokens + size * now.since(at).as_ms() as f64 / span(period).as_ms() as f64) - 1.0;
+            size.min(tokens + size * now.since(at).as_ms() as f64 / duration(period).as_ms() as f64) - 1.0;
         if tokens < 0.0 {
             self.broken.push(format!("{bucket} at {now}"));
         }
@@ -100,27 +100,27 @@ impl State {
     }
 }
 
-pub struct Front {
+pub struct FaultProxy {
     pub url: String,
     state: Mutex<State>,
-    fake_host: Arc<FakeHost>,
+    host: Arc<FakeHost>,
     client: reqwest::Client,
     /// Pebble gets one request at a time: with many at once, version 2.4 has stopped answering.
     turn: tokio::sync::Mutex<()>,
     signer: rcgen::Issuer<'static, KeyPair>,
 }
 
-impl Front {
-    pub async fn start(pebble: &Pebble, fake_host: Arc<FakeHost>) -> Arc<Self> {
+impl FaultProxy {
+    pub async fn start(pebble: &Pebble, host: Arc<FakeHost>) -> Arc<Self> {
         let [port] = free_ports().expect("a port");
-        let front = Arc::new(Self {
+        let proxy = Arc::new(Self {
             url: format!("https://127.0.0.1:{port}"),
             state: Mutex::new(State {
                 upstream: Some(pebble.address),
-                lifetime: span("90d"),
+                lifetime: duration("90d"),
                 ..State::default()
             }),
-            fake_host,
+            host,
             turn: tokio::sync::Mutex::default(),
             client: reqwest::Client::builder()
                 .no_proxy()
@@ -137,19 +137,19 @@ impl Front {
             ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).expect("they fit");
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
         let (listener, served) =
-            (TcpListener::bind(("127.0.0.1", port)).await.expect("a free port"), front.clone());
+            (TcpListener::bind(("127.0.0.1", port)).await.expect("a free port"), proxy.clone());
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 stream.set_nodelay(true).ok();
-                let (handshake, front) = (acceptor.accept(stream), served.clone());
+                let (handshake, proxy) = (acceptor.accept(stream), served.clone());
                 tokio::spawn(async move {
-                    let service = service_fn(|request| front.answer(request));
+                    let service = service_fn(|request| proxy.answer(request));
                     let stream = TokioIo::new(handshake.await.ok()?);
                     hyper::server::conn::http1::Builder::new().serve_connection(stream, service).await.ok()
                 });
             }
         });
-        front
+        proxy
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
@@ -158,18 +158,18 @@ impl Front {
 
     /// An error cuts the connection.
     async fn answer(&self, request: Request<Incoming>) -> Result<Answer, &'static str> {
-        let (now, dice) = (self.fake_host.now(), getrandom::u32().expect("randomness") % 8);
+        let (now, roll) = (self.host.now(), getrandom::u32().expect("randomness") % 8);
         let fails = {
             let mut state = self.state();
             state.requests += 1;
-            if (state.away.0..state.away.1).contains(&now) {
+            if (state.outage.0..state.outage.1).contains(&now) {
                 return Err("away");
             }
-            let fails = state.fails_half && dice < 4;
+            let fails = state.fails_half && roll < 4;
             state.failed += usize::from(fails);
             fails
         };
-        match dice {
+        match roll {
             0 if fails => Ok(problem(500, "serverInternal", "on purpose", None)),
             1 if fails => {
                 Ok(Response::builder().status(503).body("<h1>Maintenance</h1>".into()).expect("valid"))

@@ -281,11 +281,12 @@ fn remove_others(dir: &Path, used: &BTreeSet<PathBuf>) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures;
     use async_trait::async_trait;
     use futures_util::{StreamExt as _, stream};
-    use holdfast_api::{ClientError, ClientWord, ConfigNews, ConfigNewsPage, WatchQuery};
+    use holdfast_api::{ClientError, ClientWord, ConfigNewsPage, WatchQuery};
     use holdfast_client::{News, Server};
-    use holdfast_types::{Epoch, EventId};
+    use holdfast_types::EventId;
 
     /// A server without news, which receives the reports of its client.
     #[derive(Debug)]
@@ -298,19 +299,7 @@ mod tests {
         }
 
         async fn page(&self, _query: &WatchQuery) -> Result<ConfigNewsPage, ClientError> {
-            let (event, epoch, log) = (EventId::new(1), Epoch::new(1), "test".to_owned());
-            let news = ConfigNews {
-                event,
-                epoch,
-                log: log.clone(),
-                release: 1,
-                whole: true,
-                more: false,
-                deleted: false,
-                values: Vec::new(),
-                gone: Vec::new(),
-            };
-            Ok(ConfigNewsPage { news: vec![news], after: event, epoch, log, age_ms: None })
+            Ok(fixtures::config_page(vec![fixtures::config_news(1, Vec::new())], EventId::new(1)))
         }
 
         async fn stream(&self, _query: &WatchQuery) -> Result<News, ClientError> {

@@ -138,26 +138,13 @@ fn forget_others(dir: &Path, name: &str, keep: &[Option<PathBuf>]) -> io::Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_api::ValueRow;
     use serde_json::{Value, json};
     use std::sync::Arc;
 
     fn document(event: u64, values: &[(&str, ValueKind, Value)]) -> Document {
         let row = |(key, kind, value): &(&str, ValueKind, Value)| {
-            let key: ConfigKey = key.parse().expect("a key");
-            let row = ValueRow {
-                key: key.clone(),
-                kind: *kind,
-                value: value.clone(),
-                description: String::new(),
-                tags: Vec::new(),
-                from: "shop".parse().expect("a namespace"),
-                version: 1,
-                release: 1,
-                event: EventId::new(event),
-                shadows: None,
-            };
-            (key, Arc::new(row))
+            let row = crate::fixtures::value_row(event, key, *kind, value.clone());
+            (row.key.clone(), Arc::new(row))
         };
         Document {
             event: EventId::new(event),
@@ -211,7 +198,7 @@ mod tests {
         write(dir.path(), &namespace, &number(2)).expect("written");
         assert_eq!(written_event(dir.path(), &namespace), Some(EventId::new(2)));
         let old = fs::read_to_string(dir.path().join(&first).join("values/n"));
-        assert_eq!(old.expect("it is there for who reads it"), "1");
+        assert_eq!(old.expect("open files stay readable"), "1");
         write(dir.path(), &namespace, &number(3)).expect("written");
         assert!(!dir.path().join(&first).exists());
         assert_eq!(seen(dir.path(), "shop"), Some(json!({"n": 3})));

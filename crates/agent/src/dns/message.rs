@@ -154,17 +154,9 @@ fn address(name: &str) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use simple_dns::Question as DnsQuestion;
 
-    fn build_query(name: &str, kind: TYPE) -> Vec<u8> {
-        let mut packet = Packet::new_query(7);
-        packet.questions.push(DnsQuestion::new(
-            Name::new(name).expect("a name"),
-            kind.into(),
-            CLASS::IN.into(),
-            false,
-        ));
-        packet.build_bytes_vec().expect("encoded")
+    fn build_query(name: &'static str, kind: TYPE) -> Vec<u8> {
+        crate::dns::tests::question(name, kind).build_bytes_vec().expect("encoded")
     }
 
     fn read(bytes: &[u8]) -> Packet<'_> {

@@ -1,6 +1,7 @@
 //! The resolver with real nameservers: dnsmasq, on loopback addresses that no other test uses.
 
 use super::{Table, server::Server, table::tests::entry};
+use holdfast_testkit::Process;
 use simple_dns::{
     CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE,
     rdata::{OPT, RData},
@@ -8,9 +9,9 @@ use simple_dns::{
 use std::{
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
-    process::{Child, Command, Stdio},
+    process::Command,
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 use tokio::net::{TcpSocket, UdpSocket};
 
@@ -18,40 +19,6 @@ use tokio::net::{TcpSocket, UdpSocket};
 fn own(last: u8) -> Ipv4Addr {
     let [.., a, b] = std::process::id().to_be_bytes();
     Ipv4Addr::new(127, 1 + a % 254, b, last)
-}
-
-/// A nameserver of the host.
-struct Nameserver(Child);
-
-impl Nameserver {
-    fn start(at: Ipv4Addr, records: &[&str]) -> Self {
-        let mut command = Command::new("dnsmasq");
-        command.args([
-            "-k",
-            "-C",
-            "/dev/null",
-            "--no-hosts",
-            "--no-resolv",
-            "--bind-interfaces",
-            "--pid-file=",
-        ]);
-        command.args(["--user=root", "--local=/test/"]).arg(format!("--listen-address={at}")).args(records);
-        let child =
-            command.stderr(Stdio::null()).spawn().expect("dnsmasq-base is installed; see scripts/setup.sh");
-        let start = Instant::now();
-        while std::net::TcpStream::connect((at, 53)).is_err() {
-            assert!(start.elapsed() < Duration::from_secs(10), "dnsmasq does not listen on {at}");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        Self(child)
-    }
-}
-
-impl Drop for Nameserver {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 struct TestResolver {
@@ -77,6 +44,19 @@ impl TestResolver {
                 .expect("sockets");
         tokio::spawn(Arc::new(server).serve());
         resolver
+    }
+
+    /// Starts a nameserver of the host.
+    fn start_nameserver(&self, at: Ipv4Addr, records: &[&str]) -> Process {
+        let mut command = Command::new("dnsmasq");
+        command.args(["-k", "-C", "/dev/null", "--no-hosts", "--no-resolv", "--bind-interfaces"]);
+        command.args(["--pid-file=", "--user=root", "--local=/test/"]);
+        command.arg(format!("--listen-address={at}")).args(records);
+        let started = Process::start(self.dir.path(), &format!("dnsmasq-{at}"), &mut command);
+        let mut process = started.expect("dnsmasq-base is installed; see scripts/setup.sh");
+        let connect = || std::net::TcpStream::connect((at, 53)).ok();
+        process.wait_until("its port", Duration::from_secs(10), connect).expect("dnsmasq listens");
+        process
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -127,14 +107,10 @@ fn own_packet(bytes: &[u8]) -> Packet<'static> {
     Packet::parse(Vec::leak(bytes.to_vec())).expect("a message")
 }
 
-fn question(name: &'static str, kind: TYPE) -> Packet<'static> {
+pub(super) fn question(name: &'static str, kind: TYPE) -> Packet<'static> {
     let mut packet = Packet::new_query(7);
-    packet.questions.push(Question::new(
-        Name::new(name).expect("a name"),
-        kind.into(),
-        CLASS::IN.into(),
-        false,
-    ));
+    let name = Name::new(name).expect("a name");
+    packet.questions.push(Question::new(name, kind.into(), CLASS::IN.into(), false));
     packet.set_flags(PacketFlag::RECURSION_DESIRED);
     packet
 }
@@ -154,8 +130,8 @@ async fn external_names_use_the_current_nameservers_of_the_host() {
     let many: Vec<String> = (0..200).map(|last| format!("--host-record=many.test,192.0.2.{last}")).collect();
     let mut records: Vec<&str> = many.iter().map(String::as_str).collect();
     records.extend(["--host-record=only4.test,192.0.2.7", "--host-record=old.test,192.0.2.8"]);
-    let first = Nameserver::start(own(11), &records);
-    let _second = Nameserver::start(own(12), &["--host-record=only4.test,192.0.2.99"]);
+    let first = resolver.start_nameserver(own(11), &records);
+    let _second = resolver.start_nameserver(own(12), &["--host-record=only4.test,192.0.2.99"]);
     resolver.write("resolv.conf", &format!("nameserver {}\nnameserver {}\n", own(11), own(12)));
 
     let answer = resolver.query("only4.test", TYPE::A).await;

@@ -1,23 +1,27 @@
-//! Archives that mean harm, and archives that mean well in unusual ways.
+//! Malicious archives, and valid but unusual ones.
 
-use super::overlay;
-use super::{error::PullError, stream::Budget, tree::Tree, unpack};
-use crate::{image::stream::IMAGE_FILES, image::tree::IMAGE_DEPTH};
-use holdfast_types::{Digest, limits};
+use super::{
+    error::PullError,
+    overlay,
+    stream::{Budget, IMAGE_FILES},
+    tree::{IMAGE_DEPTH, Tree},
+    unpack,
+};
+use holdfast_testkit::oci::{Layer, digest};
+use holdfast_types::limits;
 use proptest::prelude::*;
 use rustix::fd::{AsRawFd, OwnedFd};
-use sha2::{Digest as _, Sha256};
 use std::{
     cell::RefCell,
     collections::BTreeMap,
     fs,
-    io::{Cursor, Write},
+    io::Cursor,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::PathBuf,
 };
 
 /// A directory with layers and things beside them that must stay as they are.
-struct Bench {
+struct Fixture {
     dir: tempfile::TempDir,
     /// The layers as an instance sees them.
     seen: RefCell<Option<OwnedFd>>,
@@ -25,7 +29,7 @@ struct Bench {
 
 const OUTSIDE: &str = "untouched";
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         fs::create_dir_all(dir.path().join("outside/deep")).expect("made");
@@ -105,8 +109,9 @@ impl Bench {
     }
 }
 
-fn digest(bytes: &[u8]) -> Digest {
-    Digest::from_sha256(Sha256::digest(bytes).into())
+/// Why an image with one layer of these members is refused.
+fn refusal(members: &[Vec<u8>]) -> String {
+    Fixture::new().refusal(&[archive(members)])
 }
 
 /// One member with any name whatever; the usual writers refuse the ones that matter here.
@@ -165,24 +170,24 @@ fn archive(members: &[Vec<u8>]) -> Vec<u8> {
 #[test]
 fn a_name_with_dots_is_refused() {
     for name in ["../x", "a/../../x", "..", "a/..", "/../x", "./../outside/file"] {
-        let why = Bench::new().refusal(&[archive(&[file(name, "evil")])]);
+        let why = refusal(&[file(name, "evil")]);
         assert!(why.contains("would leave the image's root"), "{name}: {why}");
     }
 }
 
 #[test]
 fn absolute_paths_start_at_the_image_root() {
-    let bench = Bench::new();
-    let name = format!("{}/outside/file", bench.dir.path().display());
-    bench.unpack(&[archive(&[file(&name, "evil"), file("/x", "y")])]).expect("unpacked");
-    assert_eq!(bench.read("x"), "y");
-    assert_eq!(bench.read(&name[1..]), "evil");
+    let fixture = Fixture::new();
+    let name = format!("{}/outside/file", fixture.dir.path().display());
+    fixture.unpack(&[archive(&[file(&name, "evil"), file("/x", "y")])]).expect("unpacked");
+    assert_eq!(fixture.read("x"), "y");
+    assert_eq!(fixture.read(&name[1..]), "evil");
 }
 
 #[test]
 fn a_link_does_not_lead_outside() {
-    let bench = Bench::new();
-    let outside = bench.dir.path().join("outside").display().to_string();
+    let fixture = Fixture::new();
+    let outside = fixture.dir.path().join("outside").display().to_string();
     let members = [
         symlink("up", "../outside"),
         file("up/file", "evil"),
@@ -191,27 +196,27 @@ fn a_link_does_not_lead_outside() {
         symlink("many", "../../../../../../../../../../.."),
         file("many/new", "evil"),
     ];
-    bench.unpack(&[archive(&members)]).expect("all of it stays inside");
-    assert_eq!(bench.read("outside/file"), "evil");
-    assert_eq!(bench.read("new"), "evil");
+    fixture.unpack(&[archive(&members)]).expect("all of it stays inside");
+    assert_eq!(fixture.read("outside/file"), "evil");
+    assert_eq!(fixture.read("new"), "evil");
     // The file behind a link is not written through it: the link itself is replaced.
-    let bench = Bench::new();
-    bench.unpack(&[archive(&[symlink("l", "../file"), file("l", "evil")])]).expect("unpacked");
-    assert_eq!(bench.read("l"), "evil");
+    let fixture = Fixture::new();
+    fixture.unpack(&[archive(&[symlink("l", "../file"), file("l", "evil")])]).expect("unpacked");
+    assert_eq!(fixture.read("l"), "evil");
 }
 
 #[test]
 fn link_cycles_are_refused() {
-    let why = Bench::new().refusal(&[archive(&[symlink("a", "b"), symlink("b", "a"), file("a/x", "")])]);
+    let why = refusal(&[symlink("a", "b"), symlink("b", "a"), file("a/x", "")]);
     assert!(why.contains("not a directory"), "{why}");
-    let why = Bench::new().refusal(&[archive(&[file("a", ""), file("a/x", "")])]);
+    let why = refusal(&[file("a", ""), file("a/x", "")]);
     assert!(why.contains("not a directory"), "{why}");
 }
 
 #[test]
 fn a_hard_link_stays_inside() {
-    let bench = Bench::new();
-    let outside = bench.dir.path().join("outside").display().to_string();
+    let fixture = Fixture::new();
+    let outside = fixture.dir.path().join("outside").display().to_string();
     for (name, members) in [
         ("dots", vec![hard_link("h", "../outside/file")]),
         ("absolute", vec![hard_link("h", &format!("{outside}/file"))]),
@@ -220,34 +225,34 @@ fn a_hard_link_stays_inside() {
         ("nothing", vec![hard_link("h", "nothing")]),
         ("itself", vec![hard_link("h", "h")]),
     ] {
-        let why = Bench::new().refusal(&[archive(&members)]);
+        let why = refusal(&members);
         assert!(why.contains("hard link") || why.contains("leave the image's root"), "{name}: {why}");
     }
     // The link itself gets a second name; writing to it replaces it.
     let link = format!("{outside}/file");
-    bench
+    fixture
         .unpack(&[archive(&[symlink("l", &link), hard_link("h", "l"), file("h", "evil")])])
         .expect("unpacked");
-    assert_eq!(bench.read("h"), "evil");
+    assert_eq!(fixture.read("h"), "evil");
 }
 
 #[test]
 fn hard_links_share_their_file_also_across_layers() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let upper = archive(&[hard_link("c", "a"), hard_link("a", "./a"), file("b", "other")]);
-    bench.unpack(&[archive(&[file("a", "same"), hard_link("b", "a")]), upper]).expect("unpacked");
+    fixture.unpack(&[archive(&[file("a", "same"), hard_link("b", "a")]), upper]).expect("unpacked");
     assert_eq!(
-        (bench.read("a"), bench.read("c"), bench.read("b")),
+        (fixture.read("a"), fixture.read("c"), fixture.read("b")),
         ("same".into(), "same".into(), "other".into())
     );
-    let inode = |name| fs::metadata(bench.root().join(name)).expect("there").ino();
+    let inode = |name| fs::metadata(fixture.root().join(name)).expect("there").ino();
     assert_eq!(inode("a"), inode("c"));
     assert_ne!(inode("a"), inode("b"));
 }
 
 #[test]
 fn whiteouts_remove_from_lower_layers_only() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let lower = archive(&[
         file("d/old", ""),
         file("d/sub/old", ""),
@@ -269,42 +274,33 @@ fn whiteouts_remove_from_lower_layers_only() {
         file("nowhere/.wh.x", ""),
         file(".wh..wh.plnk/1.2", ""),
     ]);
-    bench.unpack(&[lower, upper]).expect("unpacked");
-    for (path, there) in [
-        ("d/old", false),
-        ("d/sub", false),
-        ("d/new1", true),
-        ("d/new2", true),
-        ("gone", false),
-        ("nowhere", false),
-        (".wh..wh.plnk", false),
-        ("d/.wh..wh..opq", false),
-        (".wh.gone", false),
-    ] {
-        assert_eq!(bench.has(path), there, "{path}");
+    fixture.unpack(&[lower, upper]).expect("unpacked");
+    assert!(fixture.has("d/new1") && fixture.has("d/new2"));
+    for path in ["d/old", "d/sub", "gone", "nowhere", ".wh..wh.plnk", "d/.wh..wh..opq", ".wh.gone"] {
+        assert!(!fixture.has(path), "{path}");
     }
-    assert_eq!((bench.read("tree").as_str(), bench.read("kept").as_str()), ("now a file", "anew"));
+    assert_eq!((fixture.read("tree").as_str(), fixture.read("kept").as_str()), ("now a file", "anew"));
 }
 
 #[test]
 fn whiteouts_do_not_reach_outside() {
-    let bench = Bench::new();
-    let outside = bench.dir.path().join("outside").display().to_string();
+    let fixture = Fixture::new();
+    let outside = fixture.dir.path().join("outside").display().to_string();
     let lower = archive(&[symlink("up", "../outside"), symlink("abs", &outside), symlink("self", "../file")]);
     let upper = archive(&[file("up/.wh.file", ""), file("abs/.wh..wh..opq", ""), file(".wh.self", "")]);
-    bench.unpack(&[lower, upper]).expect("they find nothing to remove");
-    assert!(!bench.has("self"));
+    fixture.unpack(&[lower, upper]).expect("they find nothing to remove");
+    assert!(!fixture.has("self"));
     for name in [".wh.", ".wh...", ".wh.."] {
-        let why = Bench::new().refusal(&[archive(&[]), archive(&[file(name, "")])]);
+        let why = Fixture::new().refusal(&[archive(&[]), archive(&[file(name, "")])]);
         assert!(why.contains("invalid whiteout"), "{name}: {why}");
     }
-    let why = Bench::new().refusal(&[archive(&[]), archive(&[file("../.wh.file", "")])]);
+    let why = Fixture::new().refusal(&[archive(&[]), archive(&[file("../.wh.file", "")])]);
     assert!(why.contains("would leave"), "{why}");
 }
 
 #[test]
 fn the_usual_links_of_distributions_work() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let lower = archive(&[
         dir("usr/bin"),
         symlink("bin", "usr/bin"),
@@ -319,14 +315,14 @@ fn the_usual_links_of_distributions_work() {
         dir("e"),
         file("e/x", "in a real e"),
     ]);
-    bench.unpack(&[lower, upper]).expect("unpacked");
-    assert_eq!((bench.read("usr/bin/sh").as_str(), bench.read("run/pid").as_str()), ("shell", "1"));
-    assert!(!bench.has("d/x"), "a directory in a layer replaces a link below it");
+    fixture.unpack(&[lower, upper]).expect("unpacked");
+    assert_eq!((fixture.read("usr/bin/sh").as_str(), fixture.read("run/pid").as_str()), ("shell", "1"));
+    assert!(!fixture.has("d/x"), "a directory in a layer replaces a link below it");
 }
 
 #[test]
 fn owners_modes_and_times_are_kept_and_devices_skipped() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let mut header = tar::Header::new_gnu();
     header.set_path("su").expect("short");
     header.set_mode(0o4755);
@@ -343,19 +339,20 @@ fn owners_modes_and_times_are_kept_and_devices_skipped() {
         symlink("l", "nowhere"),
         dir("."),
     ];
-    bench.unpack(&[archive(&members)]).expect("unpacked");
-    let meta = fs::metadata(bench.root().join("su")).expect("there");
+    fixture.unpack(&[archive(&members)]).expect("unpacked");
+    let meta = fs::metadata(fixture.root().join("su")).expect("there");
     assert_eq!((meta.mode() & 0o7777, meta.uid(), meta.gid(), meta.mtime()), (0o4755, 7, 8, 1_000_000_000));
-    assert!(!bench.has("null") && !bench.has("disk") && bench.has("pipe") && bench.has("l"));
-    assert_eq!(fs::metadata(bench.root()).expect("there").permissions().mode() & 0o7777, 0o755);
+    assert!(!fixture.has("null") && !fixture.has("disk") && fixture.has("pipe") && fixture.has("l"));
+    assert_eq!(fs::metadata(fixture.root()).expect("there").permissions().mode() & 0o7777, 0o755);
 }
 
 #[test]
 fn oversized_content_is_refused_before_it_is_written() {
-    let bench = Bench::new();
-    let why = bench.refusal(&[archive(&[sized(b'0', "huge", "", b"", limits::IMAGE_UNPACKED.bytes() + 1)])]);
+    let fixture = Fixture::new();
+    let why =
+        fixture.refusal(&[archive(&[sized(b'0', "huge", "", b"", limits::IMAGE_UNPACKED.bytes() + 1)])]);
     assert!(why.contains("16Gi"), "{why}");
-    assert!(!bench.has("huge"));
+    assert!(!fixture.has("huge"));
     for (name, members) in [
         ("a sparse file", sized(b'S', "s", "", b"", 1 << 60)),
         ("a sparse file as pax", [pax("GNU.sparse.realsize", "9999999999999"), file("s", "")].concat()),
@@ -365,7 +362,7 @@ fn oversized_content_is_refused_before_it_is_written() {
         ("a skipped device", sized(b'0', "n", "", b"", u64::MAX >> 1)),
         ("many headers", (0..20).flat_map(|_| pax("comment", "x")).collect()),
     ] {
-        let why = Bench::new().refusal(&[archive(&[members])]);
+        let why = refusal(&[members]);
         assert!(why.contains("sparse") || why.contains("16Gi") || why.contains("too"), "{name}: {why}");
     }
 }
@@ -382,18 +379,15 @@ fn pax(key: &str, value: &str) -> Vec<u8> {
 #[test]
 fn rejects_excessive_depth_and_entry_count() {
     let deep = "d/".repeat(IMAGE_DEPTH + 1);
-    assert!(Bench::new().refusal(&[archive(&[dir(&deep)])]).contains("nested deeper"));
-    // A link is no ladder to get deeper.
+    assert!(refusal(&[dir(&deep)]).contains("nested deeper"));
+    // The limit also holds through a link.
     let half = "d/".repeat(IMAGE_DEPTH - 10);
-    let ladder = archive(&[
-        dir(&half),
-        symlink("l", half.trim_end_matches('/')),
-        file(&format!("l/{}x", "e/".repeat(20)), ""),
-    ]);
-    assert!(Bench::new().refusal(&[ladder]).contains("nested deeper"));
-    assert!(Bench::new().refusal(&[archive(&[dir(&"d/".repeat(2500))])]).contains("is too long"));
+    let link = symlink("l", half.trim_end_matches('/'));
+    let below_link = file(&format!("l/{}x", "e/".repeat(20)), "");
+    assert!(refusal(&[dir(&half), link, below_link]).contains("nested deeper"));
+    assert!(refusal(&[dir(&"d/".repeat(2500))]).contains("is too long"));
     let part = "x".repeat(256);
-    assert!(Bench::new().refusal(&[archive(&[file(&part, "")])]).contains("invalid file name"));
+    assert!(refusal(&[file(&part, "")]).contains("invalid file name"));
     let mut budget = Budget::default();
     for _ in 0..IMAGE_FILES {
         budget.file().expect("within the limit");
@@ -404,26 +398,22 @@ fn rejects_excessive_depth_and_entry_count() {
 #[test]
 fn detects_compression_by_magic_and_rejects_corruption() {
     let plain = archive(&[file("a", &"text ".repeat(1000)), file("b", "end")]);
-    let gzip = |bytes: &[u8]| {
-        let mut to = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        to.write_all(bytes).expect("in memory");
-        to.finish().expect("in memory")
-    };
+    let gzip = |bytes: &[u8]| Layer::gzip(bytes).packed;
     let (front, back) = plain.split_at(700);
     let members = [gzip(front), gzip(back)].concat();
     let zstd = zstd::encode_all(plain.as_slice(), 1).expect("in memory");
-    let unpack = |packed: &[u8], bench: &Bench| {
-        let tree = Tree::open(&bench.dir.path().join("outside"), None)?;
+    let unpack = |packed: &[u8], fixture: &Fixture| {
+        let tree = Tree::open(&fixture.dir.path().join("outside"), None)?;
         unpack::layer(tree, Cursor::new(packed.to_vec()), &digest(&plain), &mut Budget::default())
     };
     for packed in [&plain, &gzip(&plain), &members, &zstd] {
-        let bench = Bench::new();
-        unpack(packed, &bench).expect("unpacked");
-        assert_eq!(fs::read_to_string(bench.dir.path().join("outside/b")).expect("there"), "end");
+        let fixture = Fixture::new();
+        unpack(packed, &fixture).expect("unpacked");
+        assert_eq!(fs::read_to_string(fixture.dir.path().join("outside/b")).expect("there"), "end");
     }
     for packed in [&gzip(&plain), &members, &zstd, &plain] {
         for cut in [1, packed.len() / 2, packed.len() - 1] {
-            match unpack(&packed[..cut], &Bench::new()) {
+            match unpack(&packed[..cut], &Fixture::new()) {
                 Err(PullError::Image(_)) => {}
                 other => panic!("{other:?} for {cut} of {} bytes", packed.len()),
             }
@@ -431,7 +421,7 @@ fn detects_compression_by_magic_and_rejects_corruption() {
     }
     let mut flipped = plain.clone();
     flipped[600] ^= 1;
-    let why = unpack(&flipped, &Bench::new()).expect_err("another hash").to_string();
+    let why = unpack(&flipped, &Fixture::new()).expect_err("another hash").to_string();
     assert!(why.contains("configuration says"), "{why}");
 }
 
@@ -452,8 +442,8 @@ fn some_layer() -> impl Strategy<Value = Vec<(u8, String, String)>> {
     let name = prop_oneof![12 => clean, 1 => some_path()];
     let link = prop_oneof![
         4 => some_path(),
-        1 => Just("BENCH/outside".to_owned()),
-        1 => Just("BENCH/outside/file".to_owned()),
+        1 => Just("FIXTURE/outside".to_owned()),
+        1 => Just("FIXTURE/outside/file".to_owned()),
         1 => Just("../outside".to_owned()),
         1 => Just("/".to_owned()),
     ];
@@ -464,11 +454,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     /// Whatever an archive holds, nothing beside the root changes; and if it is refused, the
-    /// archive is blamed, not the disk. `Bench::unpack` compares everything outside.
+    /// archive is blamed, not the disk. `Fixture::unpack` compares everything outside.
     #[test]
     fn no_archive_changes_anything_outside_the_root(layers in prop::collection::vec(some_layer(), 1..4)) {
-        let bench = Bench::new();
-        let here = bench.dir.path().display().to_string();
+        let fixture = Fixture::new();
+        let here = fixture.dir.path().display().to_string();
         let layers: Vec<Vec<u8>> = layers
             .iter()
             .map(|layer| {
@@ -476,13 +466,13 @@ proptest! {
                     .iter()
                     .map(|(kind, name, link)| {
                         let body: &[u8] = if *kind == b'0' { b"evil" } else { b"" };
-                        member(*kind, name, &link.replace("BENCH", &here), body)
+                        member(*kind, name, &link.replace("FIXTURE", &here), body)
                     })
                     .collect();
                 archive(&members)
             })
             .collect();
-        match bench.unpack(&layers) {
+        match fixture.unpack(&layers) {
             Ok(()) | Err(PullError::Image(_)) => {}
             Err(other) => prop_assert!(false, "{other:?}"),
         }

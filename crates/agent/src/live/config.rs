@@ -1,9 +1,9 @@
 //! Configuration of instances: available before they start, updated without a restart, and kept without a server.
 
 use super::*;
-use holdfast_api::{ClientError, ConfigNews, ConfigNewsPage, ValueRow, WatchQuery};
+use holdfast_api::{ClientError, ConfigNews, ConfigNewsPage, WatchQuery};
 use holdfast_client::{News, Server};
-use holdfast_types::{EventId, plan::Reason};
+use holdfast_types::{EventId, ValueKind};
 
 /// Serves one value, which is the number of its event.
 #[derive(Debug, Default)]
@@ -16,36 +16,13 @@ impl FakeConfig {
     fn news(&self, after: Option<EventId>) -> Result<Vec<ConfigNews>, ClientError> {
         let event = *self.port.borrow();
         if self.is_gone.load(Ordering::Relaxed) || event == 0 {
-            return Err(ClientError::NotSent { server: "test".into(), why: "gone".into() });
+            return Err(unreachable("gone"));
         }
         if after == Some(EventId::new(event)) {
             return Ok(Vec::new());
         }
-        let row = ValueRow {
-            key: "web/port".parse().expect("a key"),
-            kind: holdfast_types::ValueKind::Number,
-            value: event.into(),
-            description: String::new(),
-            tags: Vec::new(),
-            from: "shop/prod".parse().expect("a namespace"),
-            version: event as u32,
-            release: event as u32,
-            event: EventId::new(event),
-            shadows: None,
-        };
-        let (release, event) = (event as u32, EventId::new(event));
-        let (epoch, log) = (holdfast_types::Epoch::new(1), "test".to_owned());
-        Ok(vec![ConfigNews {
-            event,
-            epoch,
-            log,
-            release,
-            whole: true,
-            more: false,
-            deleted: false,
-            values: vec![row],
-            gone: Vec::new(),
-        }])
+        let row = fixtures::value_row(event, "web/port", ValueKind::Number, event.into());
+        Ok(vec![fixtures::config_news(event, vec![row])])
     }
 }
 
@@ -62,13 +39,7 @@ impl Server for FakeConfigServer {
     async fn page(&self, query: &WatchQuery) -> Result<ConfigNewsPage, ClientError> {
         let news = self.0.news(query.after)?;
         let after = news.last().map_or(query.after.unwrap_or_default(), |last| last.event);
-        Ok(ConfigNewsPage {
-            news,
-            after,
-            epoch: holdfast_types::Epoch::new(1),
-            log: "test".into(),
-            age_ms: None,
-        })
+        Ok(fixtures::config_page(news, after))
     }
 
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError> {
@@ -84,19 +55,18 @@ impl Server for FakeConfigServer {
 }
 
 /// Serves the files below `/run/config`.
-fn reader(number: u128) -> InstanceSpec {
-    let mut spec = web(number);
-    spec.command =
-        vec!["/bin/httpd".into(), "-f".into(), "-p".into(), "8080".into(), "-h".into(), "/run/config".into()];
-    spec.config = vec!["shop/prod".parse().expect("a namespace")];
-    spec.health.as_mut().expect("it has one").path = Some("/shop.prod/values.json".into());
-    spec
+fn reader() -> Instance {
+    let mut app = web();
+    app.spec.command = ["/bin/httpd", "-f", "-p", "8080", "-h", "/run/config"].map(str::to_owned).into();
+    app.spec.config = vec!["shop/prod".parse().expect("a namespace")];
+    app.spec.health.as_mut().expect("a probe").path = Some("/shop.prod/values.json".into());
+    app
 }
 
-async fn reads(spec: &InstanceSpec, port: u64) {
+async fn reads(app: &Instance, port: u64) {
     let start = Instant::now();
     loop {
-        let text = fetch(spec, "/shop.prod/values/web/port").await.unwrap_or_default();
+        let text = fetch(app, "/shop.prod/values/web/port").await.unwrap_or_default();
         if text.ends_with(&format!("\r\n\r\n{port}")) {
             return;
         }
@@ -116,28 +86,25 @@ async fn copy(host: &Host, event: u64) -> (std::path::PathBuf, String) {
 
 #[tokio::test]
 async fn fm_cfg9_config_updates_live_and_survives_power_loss() {
-    let mut host = Host::new();
-    let number = number();
-    let (id, spec) = (InstanceId::from_u128(number), reader(number));
-    let fake_config = Arc::clone(&host.control.config);
+    let (mut host, app) = (Host::new(), reader());
+    let (id, fake_config) = (app.id, Arc::clone(&host.control.config));
     host.start_agent().await;
-    host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
-    let waits = |change: &Change| matches!(change, Change::Waiting { reason: Reason::ConfigMissing, .. });
-    let why = host.control.wait_for(id, "waiting for its values", waits).await;
+    host.control.declare(&[&app]);
+    let why = host.control.wait_blocked(id, Reason::ConfigMissing).await;
     assert!(format!("{why:?}").contains("configuration shop/prod is not available yet"), "{why:?}");
     fake_config.port.send_replace(1);
     host.control.wait_ready(id).await;
-    reads(&spec, 1).await;
+    reads(&app, 1).await;
     let pid = host.pid(id);
     fake_config.port.send_replace(2);
-    reads(&spec, 2).await;
+    reads(&app, 2).await;
     assert_eq!(host.pid(id), pid, "not restarted");
     let (_, older) = copy(&host, 2).await;
     host.kill_agent().await;
     fake_config.port.send_replace(3);
-    reads(&spec, 2).await;
+    reads(&app, 2).await;
     host.start_agent().await;
-    reads(&spec, 3).await;
+    reads(&app, 3).await;
     assert_eq!(host.pid(id), pid, "adopted, and up to date again");
     let (path, _) = copy(&host, 3).await;
     fake_config.is_gone.store(true, Ordering::Relaxed);
@@ -151,24 +118,17 @@ async fn fm_cfg9_config_updates_live_and_survives_power_loss() {
         host.cut_power(id);
         lose().expect("it was there");
         host.start_agent().await;
-        reads(&spec, 3).await;
+        reads(&app, 3).await;
     }
 }
 
 #[tokio::test]
 async fn an_instance_cannot_write_its_configuration() {
-    let mut host = Host::new();
-    let number = number();
-    let mut spec = script(number, "touch /run/config/x || echo refused; exec sleep 1000");
-    spec.config = vec!["shop/prod".parse().expect("a namespace")];
-    let id = InstanceId::from_u128(number);
+    let (mut host, mut app) = (Host::new(), script("touch /run/config/x || echo refused; exec sleep 1000"));
+    app.spec.config = vec!["shop/prod".parse().expect("a namespace")];
     host.control.config.port.send_replace(1);
-    host.start_agent().await;
-    host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
-    host.control.wait_ready(id).await;
-    let log = &host.paths().instance(id).log;
-    wait_until("it was refused", || std::fs::read_to_string(log).unwrap_or_default().contains("refused"))
-        .await;
-    host.control.declare(2, &[]);
-    host.control.wait_collected(id).await;
+    host.start_instances(&[&app]).await;
+    host.wait_output(app.id, "refused").await;
+    host.control.declare(&[]);
+    host.control.wait_collected(app.id).await;
 }

@@ -1,42 +1,32 @@
 //! A host with a full disk.
 
 use super::*;
-use holdfast_types::{ByteSize, VolumeId, plan::Reason};
+use holdfast_types::volume::Mount;
 use std::{fs, io::Write};
 
 #[tokio::test]
 async fn fm_j1_full_disk_blocks_only_new_instances_and_recovers() {
     let mut host = Host::new();
     host.small_disk = Some(SmallDisk::mount(host.data()));
-    let numbers = [number(), number()];
-    let [old, new] = numbers.map(|number| (InstanceId::from_u128(number), Desired::Running, web(number)));
-    host.start_agent().await;
-    host.control.declare(1, std::slice::from_ref(&old));
-    host.control.wait_ready(old.0).await;
-    let pid = host.pid(old.0);
+    let (old, new) = (web(), web());
+    host.start_instances(&[&old]).await;
+    let pid = host.pid(old.id);
     let ballast = host.data().join("ballast");
     let room = crate::host::disk_pressure::space(&host.data()).expect("it is mounted").free;
     std::fs::write(&ballast, vec![1; room as usize - (1 << 20)]).expect("written");
-    let control = Arc::clone(&host.control);
-    wait_until("the lease says so", || {
-        let leases = control.leases.lock();
-        leases.last().is_some_and(|lease| lease.pressure == Some(Reason::DiskFull))
-    })
-    .await;
-    let (its_number, bound) = new_id();
-    let mount =
-        holdfast_types::volume::Mount { volume: VolumeId::from_u128(1), path: "/data".into(), owner: None };
-    let with_volume = (bound, Desired::Running, InstanceSpec { volumes: vec![mount], ..web(its_number) });
-    host.control.declare(2, &[old.clone(), new.clone(), with_volume]);
-    let lacks = |change: &Change| matches!(change, Change::Waiting { reason: Reason::VolumeUnavailable, .. });
-    host.control.wait_for(bound, "accepted, because it can run nowhere else", lacks).await;
-    let waits = |change: &Change| matches!(change, Change::Waiting { reason: Reason::DiskFull, .. });
-    host.control.wait_for(new.0, "waiting for space", waits).await;
-    assert!(fetch(&old.2, "/").await.is_ok(), "what runs runs on");
+    host.control.wait_lease("the disk is full", |lease| lease.pressure == Some(Reason::DiskFull)).await;
+    let mut with_volume = web();
+    with_volume.spec.volumes =
+        vec![Mount { volume: VolumeId::from_u128(1), path: "/data".into(), owner: None }];
+    host.control.declare(&[&old, &new, &with_volume]);
+    // It is accepted, because it can run nowhere else.
+    host.control.wait_blocked(with_volume.id, Reason::VolumeUnavailable).await;
+    host.control.wait_blocked(new.id, Reason::DiskFull).await;
+    assert!(fetch(&old, "/").await.is_ok(), "running instances are unaffected");
     std::fs::remove_file(&ballast).expect("removed");
-    host.control.wait_ready(new.0).await;
-    assert_eq!(host.pid(old.0), pid);
-    let leases = control.leases.lock();
+    host.control.wait_ready(new.id).await;
+    assert_eq!(host.pid(old.id), pid);
+    let leases = host.control.leases.lock();
     assert_eq!(leases.last().expect("there are leases").pressure, None);
 }
 
@@ -56,11 +46,8 @@ async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
     fs::write(old_log.join("origin.json"), "{}").expect("written");
     fs::write(old_log.join("00000001"), vec![1; 9 << 20]).expect("written");
 
-    let numbers = [number(), number()];
-    let [old, new] = numbers.map(|number| (InstanceId::from_u128(number), Desired::Running, web(number)));
-    host.start_agent().await;
-    host.control.declare(1, std::slice::from_ref(&old));
-    host.control.wait_ready(old.0).await;
+    let (old, new) = (web(), web());
+    host.start_instances(&[&old]).await;
     let reserve = || fs::metadata(data.join("reserve")).map_or(0, |file| file.len());
     wait_until("room is reserved", || reserve() > 0).await;
     let whole_reserve = reserve();
@@ -68,20 +55,19 @@ async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
 
     let ballast = data.join("ballast");
     fill(&ballast);
-    let pressure = || host.control.leases.lock().last().and_then(|lease| lease.pressure);
-    wait_until("the lease says so", || pressure() == Some(Reason::DiskFull)).await;
+    host.control.wait_lease("the disk is full", |lease| lease.pressure == Some(Reason::DiskFull)).await;
     assert!(!exists(&old_log), "old logs go first");
     fill(&ballast);
-    host.control.declare(2, &[old.clone(), new.clone()]);
-    let waits = |change: &Change| matches!(change, Change::Waiting { reason: Reason::DiskFull, .. });
-    host.control.wait_for(new.0, "the plan and a report are stored", waits).await;
+    host.control.declare(&[&old, &new]);
+    // The plan and a report are stored.
+    host.control.wait_blocked(new.id, Reason::DiskFull).await;
     assert!(reserve() < whole_reserve, "the disk was really full");
     fill(&ballast);
     let written = fill(&in_volume);
     assert!(written > 24 << 20, "a volume has all of its room: {written}");
 
     fs::remove_file(&ballast).expect("removed");
-    host.control.wait_ready(new.0).await;
+    host.control.wait_ready(new.id).await;
     wait_until("the reserve is whole again", || reserve() == whole_reserve).await;
     assert_eq!(fs::metadata(&in_volume).expect("kept").len(), written);
     host.kill_agent().await;

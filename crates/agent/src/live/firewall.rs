@@ -2,7 +2,6 @@
 //! in the network of the host. Forwarding is enabled on the host, as on a router.
 
 use super::*;
-use holdfast_types::plan::Reason;
 use rustix::{
     net::sockopt::set_ipv6_freebind,
     thread::{CapabilitySet, LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe},
@@ -23,7 +22,23 @@ pub(super) const MACHINE_FOUR: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 2);
 const ALL: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// A machine in the network of the host. Removed when dropped.
-pub(super) struct Machine(pub(super) Child);
+pub(super) struct Machine(Child);
+
+impl Machine {
+    /// Starts a process in a new network namespace.
+    pub(super) async fn start() -> Self {
+        let child = Command::new("unshare").args(["--net", "sleep", "1000"]).spawn().expect("util-linux");
+        let machine = Self(child);
+        let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).expect("a process");
+        let pid = machine.pid().to_string();
+        wait_until("it has a namespace", || namespace(&pid) != namespace("thread-self")).await;
+        machine
+    }
+
+    pub(super) fn pid(&self) -> i32 {
+        self.0.id() as i32
+    }
+}
 
 impl Drop for Machine {
     fn drop(&mut self) {
@@ -43,16 +58,13 @@ pub(super) async fn own_network() -> Machine {
     unsafe { unshare_unsafe(UnshareFlags::NEWNET) }.expect("tests run as root");
     must("ip", "link set lo up");
     std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1").expect("a setting of this namespace");
-    let machine = Command::new("unshare").args(["--net", "sleep", "1000"]).spawn().expect("util-linux");
-    let machine = Machine(machine);
-    let pid = machine.0.id();
-    let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).expect("a process");
-    wait_until("it has a namespace", || namespace(&pid.to_string()) != namespace("thread-self")).await;
+    let machine = Machine::start().await;
+    let pid = machine.pid();
     must("ip", &format!("link add lan type veth peer name far netns {pid}"));
     must("ip", &format!("address add {HOST}/64 dev lan nodad"));
     must("ip", &format!("address add {HOST_FOUR}/24 dev lan"));
     must("ip", "link set lan up");
-    within(pid as i32, || {
+    within(pid, || {
         must("ip", "link set lo up");
         must("ip", &format!("address add {MACHINE}/64 dev far nodad"));
         must("ip", &format!("address add {MACHINE_FOUR}/24 dev far"));
@@ -66,10 +78,14 @@ pub(super) async fn own_network() -> Machine {
 pub(super) fn within<T: Send>(pid: i32, act: impl FnOnce() -> T + Send) -> T {
     let in_namespace = move || {
         let namespace = File::open(format!("/proc/{pid}/ns/net")).expect("it runs");
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may");
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("setns");
         act()
     };
     std::thread::scope(|scope| scope.spawn(in_namespace).join().expect("it does not panic"))
+}
+
+fn connects(pid: i32, to: SocketAddr) -> bool {
+    within(pid, move || TcpStream::connect_timeout(&to, Duration::from_secs(3)).is_ok())
 }
 
 /// The index of an instance's interface, which link-local addresses need.
@@ -107,9 +123,6 @@ impl TestNetwork {
             ("instance to the link-local address of its host", red.0, gateway.into()),
             ("network to instance", self.machine, (blue.1, 8080).into()),
         ];
-        let connects = |pid: i32, to: SocketAddr| {
-            within(pid, move || TcpStream::connect_timeout(&to, Duration::from_secs(3)).is_ok())
-        };
         let mut open: Vec<&str> = std::thread::scope(|scope| {
             let tries = ways.map(|(way, pid, to)| (way, scope.spawn(move || connects(pid, to))));
             tries
@@ -152,20 +165,11 @@ impl TestNetwork {
 }
 
 /// Two instances that are ready, so the host can connect to them.
-async fn two(host: &mut Host, machine: &Machine) -> (TestNetwork, Vec<(InstanceId, InstanceSpec)>) {
-    let one = |env: u128| {
-        let number = number();
-        (InstanceId::from_u128(number), InstanceSpec { env_id: EnvId::from_u128(env), ..web(number) })
-    };
-    let all = vec![one(1), one(2)];
-    host.start_agent().await;
-    let running: Vec<_> = all.iter().map(|(id, spec)| (*id, Desired::Running, spec.clone())).collect();
-    host.control.declare(1, &running);
-    for (id, _) in &all {
-        host.control.wait_ready(*id).await;
-    }
-    let one = |at: usize| (host.pid(all[at].0), all[at].1.address);
-    (TestNetwork { red: one(0), blue: one(1), machine: machine.0.id() as i32 }, all)
+async fn two(host: &mut Host, machine: &Machine) -> (TestNetwork, [Instance; 2]) {
+    let all = [web_in(1), web_in(2)];
+    host.start_instances(&all.each_ref()).await;
+    let [red, blue] = all.each_ref().map(|app| (host.pid(app.id), app.spec.address));
+    (TestNetwork { red, blue, machine: machine.pid() }, all)
 }
 
 fn tables() -> String {
@@ -181,17 +185,17 @@ async fn fm_h3_isolation_survives_agent_crash_and_rule_flush() {
     assert_eq!(network.open().await, [""; 0]);
     assert!(host.metrics().await.contains("holdfast_agent_firewalled 1\n"));
     host.kill_agent().await;
-    assert_eq!(network.open().await, [""; 0], "nobody looks after them, and they are closed");
+    assert_eq!(network.open().await, [""; 0], "isolated without an agent");
 
     // As after a version without a firewall. All connections are possible, so the checks above were valid.
     must("nft", "flush ruleset");
-    for (id, _) in &all {
-        must("ip", &format!("link set {} group default", crate::network::veth::host_end(*id)));
+    for app in &all {
+        must("ip", &format!("link set {} group default", crate::network::veth::host_end(app.id)));
     }
     assert_eq!(network.open().await.len(), 7);
     host.start_agent().await;
     assert_eq!(network.open().await, [""; 0], "closed before anything else is done");
-    let pids: Vec<i32> = all.iter().map(|(id, _)| host.pid(*id)).collect();
+    let pids: Vec<i32> = all.iter().map(|app| host.pid(app.id)).collect();
     assert_eq!(pids, [network.red.0, network.blue.0], "none was started anew");
 
     let table = host.paths().name;
@@ -202,8 +206,8 @@ async fn fm_h3_isolation_survives_agent_crash_and_rule_flush() {
             assert!(start.elapsed() < Duration::from_secs(5), "open after: nft {removal}");
         }
     }
-    for (_, spec) in &all {
-        assert!(fetch(spec, "/").await.expect("its host reaches it").contains("hello"));
+    for app in &all {
+        assert!(fetch(app, "/").await.expect("its host reaches it").contains("hello"));
     }
 }
 
@@ -215,11 +219,8 @@ async fn the_firewall_table_is_removed_with_the_last_instance() {
     let (network, _) = two(&mut host, &machine).await;
     let (own, others) = (host.paths().name, other.paths().name);
     assert!(tables().contains(&own) && tables().contains(&others), "{}", tables());
-    for stopped in [&mut other, &mut host] {
-        let (task, token) = stopped.agent.take().expect("it runs");
-        token.cancel();
-        task.await.expect("it ends well");
-    }
+    other.stop_agent().await;
+    host.stop_agent().await;
     assert!(tables().contains(&own) && !tables().contains(&others), "{}", tables());
     assert_eq!(network.open().await, [""; 0]);
 }
@@ -232,10 +233,7 @@ async fn host_service_is_allowed_by_address_and_port() {
     let mut host = Host::new();
     host.services = vec![service];
     let (network, _) = two(&mut host, &machine).await;
-    let connects = |to: SocketAddr| {
-        within(network.red.0, move || TcpStream::connect_timeout(&to, Duration::from_secs(3)).is_ok())
-    };
-    assert!(connects(service) && !connects(other));
+    assert!(connects(network.red.0, service) && !connects(network.red.0, other));
     assert_eq!(network.open().await, [""; 0]);
 }
 
@@ -258,45 +256,40 @@ async fn remote_edges_are_allowed_by_address() {
 #[tokio::test]
 async fn fm_h3_firewall_failure_blocks_only_new_instances() {
     let _machine = own_network().await;
-    let mut host = Host::new();
-    let (first, second) = (number(), number());
-    let (id, spec) = (InstanceId::from_u128(first), web(first));
-    host.start_agent().await;
-    host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
-    host.control.wait_ready(id).await;
+    let (mut host, app, other) = (Host::new(), web(), web());
+    host.start_instances(&[&app]).await;
     host.kill_agent().await;
 
     // The kernel lets no other program change a table that has an owner, until the owner ends.
     let table = host.paths().name;
     must("nft", &format!("delete table inet {table}"));
     let mut owner = Command::new("nft").arg("-i").stdin(Stdio::piped()).spawn().expect("nft is installed");
-    let mut typed = owner.stdin.take().expect("a pipe");
-    writeln!(typed, "add table inet {table} {{ flags owner; }}").expect("typed");
+    let mut stdin = owner.stdin.take().expect("a pipe");
+    writeln!(stdin, "add table inet {table} {{ flags owner; }}").expect("written");
     wait_until("the table has an owner", || tables().contains(&table)).await;
     host.start_agent().await;
     assert!(host.metrics().await.contains("holdfast_agent_firewalled 0\n"));
-    let other = (InstanceId::from_u128(second), Desired::Running, web(second));
-    host.control.declare(2, &[(id, Desired::Running, spec.clone()), other.clone()]);
+    host.control.declare(&[&app, &other]);
     let waiting = |change: &Change| matches!(change, Change::Waiting { .. });
-    let change = host.control.wait_for(other.0, "waiting", waiting).await;
+    let change = host.control.wait_for(other.id, "waiting", waiting).await;
     assert!(
         matches!(&change, Change::Waiting { reason: Reason::NetworkFailed, detail }
             if detail.contains("firewall") && detail.contains("not permitted")),
         "{change:?}"
     );
-    assert!(!crate::network::veth::exists(&crate::network::veth::host_end(other.0)));
-    assert!(fetch(&spec, "/").await.is_ok(), "what runs goes on");
+    assert!(!crate::network::veth::exists(&crate::network::veth::host_end(other.id)));
+    assert!(fetch(&app, "/").await.is_ok(), "running instances are unaffected");
 
-    drop(typed);
+    drop(stdin);
     owner.wait().expect("it ends");
-    host.control.wait_ready(other.0).await;
+    host.control.wait_ready(other.id).await;
     assert!(host.metrics().await.contains("holdfast_agent_firewalled 1\n"));
 }
 
 #[test]
 fn missing_nftables_support_is_reported_before_any_change() {
     // As in a container without this capability. This applies to the thread and the processes it starts.
-    rustix::thread::remove_capability_from_bounding_set(CapabilitySet::NET_ADMIN).expect("root may");
+    rustix::thread::remove_capability_from_bounding_set(CapabilitySet::NET_ADMIN).expect("tests run as root");
     let refused =
         crate::host::preflight::preflight(Path::new("/nowhere")).expect_err("nft may not look at its tables");
     assert!(matches!(refused, crate::PreflightError::NoFirewall { .. }), "{refused}");

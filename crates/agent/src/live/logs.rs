@@ -6,15 +6,14 @@ use holdfast_api::LogSelect;
 
 impl Host {
     /// The agent's response to a request for all stored output of an instance.
-    async fn log(&self, ask: u64, instance: InstanceId, select: Option<LogSelect>) -> String {
-        let ask = LogsAsk { ask, instance, tail_lines: u32::MAX, follow: false, select };
-        self.control.log_requests.send_replace(Some(ask));
-        let is_answered = || self.control.answered.lock().contains(&ask.ask);
-        wait_until("the log was answered", is_answered).await;
-        self.answer(ask.ask)
+    async fn log(&self, request_id: u64, instance: InstanceId, select: Option<LogSelect>) -> String {
+        let request = LogsAsk { ask: request_id, instance, tail_lines: u32::MAX, follow: false, select };
+        self.control.log_requests.send_replace(Some(request));
+        wait_until("the response has ended", || self.control.answered.lock().contains(&request_id)).await;
+        self.response(request_id)
     }
 
-    fn answer(&self, request_id: u64) -> String {
+    fn response(&self, request_id: u64) -> String {
         let answers = self.control.answers.lock();
         String::from_utf8_lossy(answers.get(&request_id).map_or(&[], Vec::as_slice)).into_owned()
     }
@@ -22,35 +21,32 @@ impl Host {
 
 #[tokio::test]
 async fn logs_are_followed_and_outlive_runs_and_instances() {
-    let mut host = Host::new();
-    let (number, id) = new_id();
     let text = "seq 1 3; id nobody-of-this-name; while ! [ -e /more ]; do sleep 0.05; done; seq 6 8; exit 3";
-    let spec = script(number, text);
-    host.start_agent().await;
-    host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
-    host.control.wait_ready(id).await;
-    let log = &host.paths().instance(id).log;
-    let printed = |text: &str| std::fs::read_to_string(log).unwrap_or_default().contains(text);
-    wait_until("it printed", || printed("F 3\n") && printed("stderr F id: ")).await;
-    host.control.log_requests.send_replace(Some(LogsAsk {
-        ask: 1,
-        instance: id,
-        tail_lines: 4,
-        follow: true,
-        select: None,
-    }));
-    wait_until("the tail came", || host.answer(1).lines().count() == 4).await;
+    let (mut host, app) = (Host::new(), script(text));
+    let id = app.id;
+    host.start_instances(&[&app]).await;
+    host.wait_output(id, "F 3\n").await;
+    host.wait_output(id, "stderr F id: ").await;
+    let request = LogsAsk { ask: 1, instance: id, tail_lines: 4, follow: true, select: None };
+    host.control.log_requests.send_replace(Some(request));
+    wait_until("the tail came", || host.response(1).lines().count() == 4).await;
     std::fs::write(format!("/proc/{}/root/more", host.pid(id)), "").expect("a mark inside");
-    wait_until("what came was followed", || host.answer(1).contains("\n6\n7\n8\n")).await;
+    wait_until("new lines are followed", || host.response(1).contains("\n6\n7\n8\n")).await;
     host.control.wait_crashed(id).await;
-    let select =
-        LogSelect { env: spec.env_id, list: false, lines: false, previous: true, since: None, stream: None };
+    let select = LogSelect {
+        env: app.spec.env_id,
+        list: false,
+        lines: false,
+        previous: true,
+        since: None,
+        stream: None,
+    };
     let previous = host.log(2, id, Some(select)).await;
     assert!(
         previous.contains("1\n2\n3\n") && previous.contains("id: ") && previous.ends_with("\n6\n7\n8\n"),
         "{previous}"
     );
-    host.control.declare(2, &[(id, Desired::Stopped, spec)]);
+    host.control.declare(&[&app.stopped()]);
     host.control.wait_collected(id).await;
     let kept = host.log(3, id, Some(select)).await;
     assert!(kept.starts_with(&previous), "{kept}");
@@ -61,18 +57,15 @@ async fn logs_are_followed_and_outlive_runs_and_instances() {
 /// `conmon` 2.1.6 closes the previous file when it starts a new one.
 #[tokio::test]
 async fn latest_output_of_fast_writer_is_always_readable() {
-    let mut host = Host::new();
-    let (number, id) = new_id();
+    let (mut host, app) = (Host::new(), script("cat /big; exec sleep 1000"));
     let (lines, length) = (60_000, 1000);
     let text: String = (0..lines).map(|line| format!("{line:0width$}\n", width = length - 1)).collect();
     std::fs::write(host.dir.path().join("image/big"), text).expect("written");
-    host.start_agent().await;
-    host.control.declare(1, &[(id, Desired::Running, script(number, "cat /big; exec sleep 1000"))]);
-    host.control.wait_ready(id).await;
+    host.start_instances(&[&app]).await;
     let mut reads = 0;
     loop {
         reads += 1;
-        let log = host.log(reads, id, None).await;
+        let log = host.log(reads, app.id, None).await;
         // A line may still be in transit.
         let whole = &log[..log.rfind('\n').map_or(0, |end| end + 1)];
         let numbers: Vec<usize> = whole.lines().map(|line| line.parse().expect("a number")).collect();
@@ -88,10 +81,10 @@ async fn latest_output_of_fast_writer_is_always_readable() {
         }
     }
     // The stored logs are limited in size, and full files are compressed.
-    let logs = &host.paths().instance(id).logs;
+    let logs = &host.paths().instance(app.id).logs;
     let size = || -> u64 {
         let files = std::fs::read_dir(logs).expect("a directory").flatten();
         files.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     };
-    wait_until("what is old was removed", || size() <= 2 * LOG_ROTATE_BYTES.bytes()).await;
+    wait_until("old files are removed", || size() <= 2 * LOG_ROTATE_BYTES.bytes()).await;
 }

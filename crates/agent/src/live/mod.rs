@@ -24,7 +24,7 @@ mod recovery;
 mod registry;
 mod secrets;
 mod volume_jobs;
-pub(crate) mod volumes;
+mod volumes;
 
 use crate::{
     agent::Agent,
@@ -38,9 +38,9 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_api::{ClientError, LeaseAnswer, LogsAsk, NodeMessage, NodeRegistry, NodeSecrets};
 use holdfast_types::{
-    EnvId, Generation, InstanceId, Timestamp, VolumeId,
+    ByteSize, DurationMs, EnvId, Generation, InstanceId, Timestamp, VolumeId,
     manifest::{Health, HealthKind},
-    plan::{Change, Desired, InstancePlan, InstanceSpec, Lease, NodePlan, PinnedImage, Transition},
+    plan::{Change, Desired, InstancePlan, InstanceSpec, Lease, NodePlan, PinnedImage, Reason, Transition},
     volume::{BackupStore, VolumePlan, VolumeReport},
 };
 use parking_lot::Mutex;
@@ -99,40 +99,29 @@ impl Control {
         if self.is_gone.load(Ordering::Relaxed) { Err(unreachable("gone")) } else { Ok(()) }
     }
 
-    fn declare(&self, generation: u64, instances: &[(InstanceId, Desired, InstanceSpec)]) {
-        self.declare_with(generation, instances, BTreeMap::new());
+    /// The generation of the last plan.
+    fn generation(&self) -> u64 {
+        self.plan.borrow().as_ref().map_or(0, |plan| plan.generation.get())
+    }
+
+    /// Publishes the next plan.
+    fn declare(&self, instances: &[&Instance]) {
+        self.declare_with(instances, BTreeMap::new());
     }
 
     /// The same, with the environments that may connect to another one, by the latter.
-    fn declare_with(
-        &self,
-        generation: u64,
-        instances: &[(InstanceId, Desired, InstanceSpec)],
-        allowed: BTreeMap<EnvId, BTreeSet<EnvId>>,
-    ) {
-        let planned = |(id, desired, spec): &(InstanceId, Desired, InstanceSpec)| {
-            (*id, InstancePlan { desired: *desired, spec: spec.clone() })
-        };
-        self.plan.send_replace(Some(NodePlan {
-            node: fixtures::NODE,
-            cluster: "test".into(),
-            epoch: holdfast_types::Epoch::new(1),
-            generation: Generation::new(generation),
-            adoption: None,
-            instances: instances.iter().map(planned).collect(),
-            allowed,
-            kept_images: BTreeSet::new(),
-            remote: Default::default(),
-            volumes: self.planned_volumes.lock().clone(),
-        }));
+    fn declare_with(&self, instances: &[&Instance], allowed: BTreeMap<EnvId, BTreeSet<EnvId>>) {
+        let planned =
+            |one: &&Instance| (one.id, InstancePlan { desired: one.desired, spec: one.spec.clone() });
+        let instances = instances.iter().map(planned).collect();
+        let volumes = self.planned_volumes.lock().clone();
+        let plan = NodePlan { instances, allowed, volumes, ..fixtures::plan(self.generation() + 1, &[]) };
+        self.plan.send_replace(Some(plan));
     }
 
     fn seen(&self, id: InstanceId) -> Vec<Change> {
         let reports = self.reports.lock();
-        reports
-            .get(&id)
-            .map(|all| all.iter().map(|report| report.change.clone()).collect())
-            .unwrap_or_default()
+        reports.get(&id).into_iter().flatten().map(|report| report.change.clone()).collect()
     }
 
     fn count(&self, id: InstanceId, wanted: impl Fn(&Change) -> bool) -> usize {
@@ -152,6 +141,26 @@ impl Control {
 
     async fn wait_crashed(&self, id: InstanceId) -> Change {
         self.wait_for(id, "crashed", |change| matches!(change, Change::Crashed { .. })).await
+    }
+
+    /// Waits for a report that the instance is or was waiting for this reason.
+    async fn wait_blocked(&self, id: InstanceId, wanted: Reason) -> Change {
+        let is_wanted =
+            |change: &Change| matches!(change, Change::Waiting { reason, .. } if *reason == wanted);
+        self.wait_for(id, &format!("waiting with {wanted}"), is_wanted).await
+    }
+
+    /// Waits until the last lease meets a condition.
+    async fn wait_lease(&self, what: &str, wanted: impl Fn(&Lease) -> bool) {
+        wait_until(what, || self.leases.lock().last().is_some_and(&wanted)).await;
+    }
+
+    async fn wait_plan_stored(&self) {
+        self.wait_lease("the plan is stored", |lease| lease.generation.get() == self.generation()).await;
+    }
+
+    async fn wait_adopted(&self, id: InstanceId) {
+        wait_until("it is adopted", || self.leases.lock().iter().any(|lease| lease.running == [id])).await;
     }
 
     async fn wait_collected(&self, id: InstanceId) {
@@ -313,9 +322,8 @@ impl Host {
         let bin = dir.path().join("image/bin");
         std::fs::create_dir_all(&bin).expect("the image");
         std::fs::copy("/bin/busybox", bin.join("busybox")).expect("busybox-static is installed");
-        for name in
-            ["sh", "sleep", "httpd", "cat", "seq", "tail", "head", "touch", "id", "ip", "mkdir", "mount"]
-        {
+        let tools = "cat chmod env grep head httpd id ip mkdir mknod mount seq sh sleep stat tail touch";
+        for name in tools.split(' ') {
             std::os::unix::fs::symlink("busybox", bin.join(name)).expect("a link");
         }
         Self {
@@ -368,7 +376,7 @@ impl Host {
         std::os::unix::fs::symlink(self.dir.path().join("image"), dir.join("rootfs")).expect("a link");
         let config = crate::image::ImageConfig::default();
         let record = serde_json::json!({
-            "version": 1, "digest": digest, "unpacked": holdfast_types::ByteSize::from_mib(1), "config": config
+            "version": 1, "digest": digest, "unpacked": ByteSize::from_mib(1), "config": config
         });
         std::fs::write(dir.join("complete"), record.to_string()).expect("written");
     }
@@ -380,6 +388,21 @@ impl Host {
         self.agent = Some((tokio::spawn(agent.run(token.clone())), token));
     }
 
+    /// Starts the agent, and waits until these instances are ready.
+    async fn start_instances(&mut self, instances: &[&Instance]) {
+        self.start_agent().await;
+        self.control.declare(instances);
+        for instance in instances {
+            self.control.wait_ready(instance.id).await;
+        }
+    }
+
+    async fn stop_agent(&mut self) {
+        let (task, token) = self.agent.take().expect("an agent runs");
+        token.cancel();
+        task.await.expect("a clean stop");
+    }
+
     /// Ends the agent as if it was killed, without any cleanup.
     async fn kill_agent(&mut self) {
         let (task, _) = self.agent.take().expect("an agent runs");
@@ -389,13 +412,15 @@ impl Host {
 
     /// The agent's metrics.
     async fn metrics(&self) -> String {
-        use tokio::io::{AsyncReadExt, AsyncWriteExt};
         let address = self.metrics.expect("an agent was started");
-        let mut stream = tokio::net::TcpStream::connect(address).await.expect("metrics are served");
-        stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").await.expect("asked");
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await.expect("answered");
-        text
+        exchange(address, "GET /metrics HTTP/1.1\r\n\r\n").await.expect("metrics are served")
+    }
+
+    /// Waits until the log file of an instance contains a text, and returns the file.
+    async fn wait_output(&self, id: InstanceId, wanted: &str) -> String {
+        let read = || std::fs::read_to_string(self.paths().instance(id).log).unwrap_or_default();
+        wait_until(wanted, || read().contains(wanted)).await;
+        read()
     }
 
     /// The process id of an instance, from the runtime.
@@ -406,10 +431,7 @@ impl Host {
 
     /// Kills all processes of an instance, the monitor first, as a power failure would.
     fn cut_power(&self, id: InstanceId) {
-        let marker = id.to_string();
-        for pid in processes_with(&marker) {
-            kill(pid);
-        }
+        processes_with(&id.to_string()).into_iter().for_each(kill);
         kill(self.pid(id));
     }
 }
@@ -450,16 +472,8 @@ impl Drop for Host {
         }
         for entry in std::fs::read_dir(&paths.one_offs).into_iter().flatten().flatten() {
             let state = paths.runtime.with_file_name("one-offs");
-            run(
-                "runc",
-                &[
-                    "--root",
-                    &state.to_string_lossy(),
-                    "delete",
-                    "--force",
-                    &entry.file_name().to_string_lossy(),
-                ],
-            );
+            let name = entry.file_name();
+            run("runc", &["--root", &state.to_string_lossy(), "delete", "--force", &name.to_string_lossy()]);
             let _ = ["secrets", "root"].map(|name| rootfs::unmount(&entry.path().join(name)));
         }
         let _ = holdfast_pool::release(&paths.pool);
@@ -491,51 +505,75 @@ fn processes_with(marker: &str) -> Vec<i32> {
     .collect()
 }
 
-/// A specification with its own address that runs this shell script.
-fn script(number: u128, text: &str) -> InstanceSpec {
-    let mut spec = fixtures::spec(number);
-    spec.command = vec!["/bin/sh".into(), "-c".into(), text.into()];
-    spec
+/// Whether a process is in this instance.
+fn is_in(pid: i32, id: InstanceId) -> bool {
+    std::fs::read_to_string(format!("/proc/{pid}/cgroup")).is_ok_and(|text| text.contains(&id.to_string()))
+}
+
+/// An instance in a plan.
+#[derive(Clone)]
+struct Instance {
+    id: InstanceId,
+    desired: Desired,
+    spec: InstanceSpec,
+}
+
+impl Instance {
+    fn stopped(&self) -> Self {
+        Self { desired: Desired::Stopped, ..self.clone() }
+    }
+}
+
+/// A new instance with its own address that runs this command.
+fn command(words: &[&str]) -> Instance {
+    let (number, command) = (number(), words.iter().map(|word| (*word).to_owned()).collect());
+    let spec = InstanceSpec { command, ..fixtures::spec(number) };
+    Instance { id: InstanceId::from_u128(number), desired: Desired::Running, spec }
+}
+
+fn script(text: &str) -> Instance {
+    command(&["/bin/sh", "-c", text])
 }
 
 /// A web server on port 8080, probed on `/`.
-fn web(number: u128) -> InstanceSpec {
-    let mut spec = script(number, "mkdir /www; echo hello > /www/index.html; exec httpd -f -p 8080 -h /www");
-    spec.ports = [("http".parse().expect("a name"), 8080)].into();
-    spec.health = Some(Health {
+fn web() -> Instance {
+    let mut app = script("mkdir /www; echo hello > /www/index.html; exec httpd -f -p 8080 -h /www");
+    app.spec.ports = [("http".parse().expect("a name"), 8080)].into();
+    app.spec.health = Some(Health {
         path: Some("/".into()),
-        interval: holdfast_types::DurationMs::from_ms(100),
-        timeout: holdfast_types::DurationMs::from_ms(500),
-        grace: holdfast_types::DurationMs::from_secs(10),
+        interval: DurationMs::from_ms(100),
+        timeout: DurationMs::from_ms(500),
+        grace: DurationMs::from_secs(10),
         ..Health::new(HealthKind::Http, Some("http".parse().expect("a name")))
     });
-    spec
+    app
+}
+
+fn web_in(env: u128) -> Instance {
+    let mut app = web();
+    app.spec.env_id = EnvId::from_u128(env);
+    app
 }
 
 async fn wait_until(what: &str, condition: impl Fn() -> bool) {
     eventually!(what, condition());
 }
 
-/// The ids of a new instance.
-fn new_id() -> (u128, InstanceId) {
-    let number = number();
-    (number, InstanceId::from_u128(number))
-}
-
 /// Starts an agent with one ready web server.
-async fn host_with_web() -> (Host, InstanceId, InstanceSpec) {
-    let (mut host, (number, id)) = (Host::new(), new_id());
-    let spec = web(number);
-    host.start_agent().await;
-    host.control.declare(1, &[(id, Desired::Running, spec.clone())]);
-    host.control.wait_ready(id).await;
-    (host, id, spec)
+async fn host_with_web() -> (Host, InstanceId, Instance) {
+    let (mut host, app) = (Host::new(), web());
+    host.start_instances(&[&app]).await;
+    (host, app.id, app)
 }
 
-async fn fetch(spec: &InstanceSpec, path: &str) -> std::io::Result<String> {
+async fn fetch(app: &Instance, path: &str) -> std::io::Result<String> {
+    exchange((app.spec.address, 8080).into(), &format!("GET {path} HTTP/1.0\r\n\r\n")).await
+}
+
+async fn exchange(address: std::net::SocketAddr, request: &str) -> std::io::Result<String> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let mut stream = tokio::net::TcpStream::connect((spec.address, 8080)).await?;
-    stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await?;
+    let mut stream = tokio::net::TcpStream::connect(address).await?;
+    stream.write_all(request.as_bytes()).await?;
     let mut text = String::new();
     stream.read_to_string(&mut text).await?;
     Ok(text)

@@ -10,7 +10,6 @@ use std::{
     io::{Read as _, Write as _},
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     os::fd::AsRawFd,
-    process::Command,
 };
 
 const FOUR: &str = "/proc/sys/net/ipv4/ip_forward";
@@ -69,8 +68,7 @@ async fn reached(pid: i32, addresses: &[IpAddr]) -> usize {
 }
 
 struct Running {
-    id: InstanceId,
-    spec: InstanceSpec,
+    app: Instance,
     pid: i32,
     addresses: [IpAddr; 2],
 }
@@ -81,22 +79,13 @@ fn endpoint(host: &Host, id: InstanceId) -> Endpoint {
 }
 
 /// Runs one instance in each of these environments.
-async fn run_in(host: &mut Host, envs: &[u128]) -> Vec<Running> {
-    host.start_agent().await;
-    let spec = |env: &u128| {
-        let number = number();
-        (InstanceId::from_u128(number), InstanceSpec { env_id: EnvId::from_u128(*env), ..web(number) })
-    };
-    let all: Vec<_> = envs.iter().map(spec).collect();
-    let wanted: Vec<_> = all.iter().map(|(id, spec)| (*id, Desired::Running, spec.clone())).collect();
-    host.control.declare(1, &wanted);
-    let mut running = Vec::new();
-    for (id, spec) in all {
-        host.control.wait_ready(id).await;
-        let addresses = [IpAddr::from(spec.address), endpoint(host, id).address.into()];
-        running.push(Running { id, pid: host.pid(id), spec, addresses });
-    }
-    running
+async fn run_in<const N: usize>(host: &mut Host, envs: [u128; N]) -> [Running; N] {
+    let all = envs.map(web_in);
+    host.start_instances(&all.each_ref()).await;
+    all.map(|app| {
+        let addresses = [IpAddr::from(app.spec.address), endpoint(host, app.id).address.into()];
+        Running { pid: host.pid(app.id), app, addresses }
+    })
 }
 
 /// A host without forwarding, and services on the machine next to it: one returns client addresses, one is a cloud's.
@@ -105,7 +94,7 @@ async fn host_of_a_cloud() -> (Machine, u16) {
     std::fs::write(SIX, "0").expect("a setting of this namespace");
     std::fs::write(FOUR, "0").expect("a setting of this namespace");
     must("ip", &format!("route add {CLOUD} via {MACHINE_FOUR}"));
-    let port = within(machine.0.id() as i32, || {
+    let port = within(machine.pid(), || {
         must("ip", &format!("address add {CLOUD}/32 dev lo"));
         // The metadata service, and a control plane.
         for port in [80, 7070] {
@@ -127,8 +116,7 @@ async fn instances_reach_only_their_environment_and_the_internet() {
     host.services = vec![(CLOUD, port).into()];
     let control = Arc::get_mut(&mut host.control).expect("no agent has it");
     control.servers = vec![format!("https://{MACHINE_FOUR}:7070#ab")];
-    let all = run_in(&mut host, &[1, 1, 2]).await;
-    let [red, sister, blue] = all.as_slice() else { panic!("three") };
+    let [red, sister, blue] = run_in(&mut host, [1, 1, 2]).await;
     let gateway = Ipv4Addr::new(10, 77, 0, 1);
 
     assert_eq!(arrives(red.pid, (MACHINE_FOUR, port)).await, Ok(HOST_FOUR.to_string()));
@@ -156,32 +144,29 @@ async fn instances_reach_only_their_environment_and_the_internet() {
     assert!(!connects(red.pid, (MACHINE_FOUR, 7070)).await, "the control plane");
     assert!(connects(red.pid, (CLOUD, port)).await, "this one was opened");
 
-    let wanted: Vec<_> = all.iter().map(|one| (one.id, Desired::Running, one.spec.clone())).collect();
-    host.control.declare_with(2, &wanted, [(blue.spec.env_id, [red.spec.env_id].into())].into());
+    let all = [&red.app, &sister.app, &blue.app];
+    host.control.declare_with(&all, [(blue.app.spec.env_id, [red.app.spec.env_id].into())].into());
     eventually!("it is let in", reached(red.pid, &blue.addresses).await == 2);
     assert_eq!(reached(blue.pid, &red.addresses).await, 0, "the other way was not granted");
-    host.control.declare(3, &wanted);
+    host.control.declare(&all);
     eventually!("it is closed again", reached(red.pid, &blue.addresses).await == 0);
     drop(machine);
 }
 
 /// Another machine whose default route leads through the host.
 async fn guest(machine: &Machine) -> Machine {
-    let guest =
-        Machine(Command::new("unshare").args(["--net", "sleep", "1000"]).spawn().expect("util-linux"));
-    let pid = guest.0.id();
-    let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).expect("a process");
-    wait_until("it has a namespace", || namespace(&pid.to_string()) != namespace("thread-self")).await;
+    let guest = Machine::start().await;
+    let pid = guest.pid();
     must("ip", &format!("link add guest type veth peer name out netns {pid}"));
     must("ip", "address add 198.51.100.1/24 dev guest");
     must("ip", "link set guest up");
-    within(pid as i32, || {
+    within(pid, || {
         must("ip", "address add 198.51.100.2/24 dev out");
         must("ip", "link set out up");
         must("ip", "route add default via 198.51.100.1");
     });
     let back = format!("route add 198.51.100.0/24 via {HOST_FOUR}");
-    within(machine.0.id() as i32, || must("ip", &back));
+    within(machine.pid(), || must("ip", &back));
     guest
 }
 
@@ -190,23 +175,18 @@ async fn forwarding_is_instance_only_unless_enabled_externally() {
     let (machine, port) = host_of_a_cloud().await;
     std::fs::write("/proc/sys/net/ipv6/conf/lan/accept_ra", "1").expect("a setting of this namespace");
     let guest = guest(&machine).await;
-    let guest_pid = guest.0.id() as i32;
+    let guest_pid = guest.pid();
     let mut host = Host::new();
-    let all = run_in(&mut host, &[1]).await;
-    let pid = all[0].pid;
+    let [Running { app, pid, .. }] = run_in(&mut host, [1]).await;
     let read = |path: &str| std::fs::read_to_string(path).expect("a setting").trim().to_owned();
     assert!(connects(pid, (MACHINE_FOUR, port)).await && connects(pid, (MACHINE, port)).await);
     assert!(!connects(guest_pid, (MACHINE_FOUR, port)).await, "the host was no router before");
     assert_eq!(read("/proc/sys/net/ipv6/conf/lan/accept_ra"), "2", "or the host would lose its way out");
     must("ip", &format!("route add default via {MACHINE_FOUR}"));
-    let data = host.data();
-    let check_outbound = || {
-        let data = data.clone();
-        async move {
-            tokio::task::spawn_blocking(move || crate::network::outbound_check::check_outbound(&data))
-                .await
-                .expect("no panic")
-        }
+    let check_outbound = async || {
+        let data = host.data();
+        let check = move || crate::network::outbound_check::check_outbound(&data);
+        tokio::task::spawn_blocking(check).await.expect("no panic")
     };
     assert_eq!(check_outbound().await, Some(OutboundStatus::Open));
     must("nft", "add table inet strict");
@@ -215,45 +195,39 @@ async fn forwarding_is_instance_only_unless_enabled_externally() {
     must("nft", "flush ruleset");
     eventually!("addresses are masked again", arrives(pid, (MACHINE_FOUR, port)).await.is_ok());
     for setting in [FOUR, SIX] {
-        std::fs::write(setting, "0").expect("somebody turns it off");
+        std::fs::write(setting, "0").expect("written");
         wait_until("it is on again", || read(setting) == "2").await;
     }
     assert!(connects(pid, (MACHINE_FOUR, port)).await && connects(pid, (MACHINE, port)).await);
     assert!(!connects(guest_pid, (MACHINE_FOUR, port)).await);
     // As Docker does at its start.
-    std::fs::write(FOUR, "1").expect("another program wants it");
-    eventually!(
-        "what others forward is none of our business",
-        connects(guest_pid, (MACHINE_FOUR, port)).await
-    );
+    std::fs::write(FOUR, "1").expect("written");
+    eventually!("other traffic is forwarded", connects(guest_pid, (MACHINE_FOUR, port)).await);
 
-    host.control.declare(2, &[]);
-    let own = host.paths().instance(all[0].id);
+    host.control.declare(&[]);
+    let own = host.paths().instance(app.id);
     wait_until("it is gone", || !exists(&own.dir)).await;
-    let (task, token) = host.agent.take().expect("it runs");
-    token.cancel();
-    task.await.expect("it ends well");
-    assert_eq!([read(FOUR), read(SIX)], ["1", "0"], "what was ours is put back");
+    host.stop_agent().await;
+    assert_eq!([read(FOUR), read(SIX)], ["1", "0"], "the agent reverts only its own changes");
 }
 
 #[tokio::test]
 async fn running_legacy_instance_gains_ipv4() {
     let (machine, port) = host_of_a_cloud().await;
     let mut host = Host::new();
-    let all = run_in(&mut host, &[1]).await;
-    let one = &all[0];
+    let [Running { app, pid, .. }] = run_in(&mut host, [1]).await;
     host.kill_agent().await;
-    std::fs::remove_file(&host.paths().instance(one.id).endpoint).expect("it was there");
-    within(one.pid, || must("ip", "-4 address flush dev eth0"));
-    let end = crate::network::veth::host_end(one.id);
+    std::fs::remove_file(&host.paths().instance(app.id).endpoint).expect("it was there");
+    within(pid, || must("ip", "-4 address flush dev eth0"));
+    let end = crate::network::veth::host_end(app.id);
     must("ip", &format!("-4 address flush dev {end}"));
     must("ip", &format!("link set {end} group {}", crate::network::ipam::GROUPS | host.paths().seed));
-    assert!(!connects(one.pid, (MACHINE_FOUR, port)).await);
+    assert!(!connects(pid, (MACHINE_FOUR, port)).await);
     host.start_agent().await;
-    eventually!("it reaches the outside", connects(one.pid, (MACHINE_FOUR, port)).await);
-    assert_eq!(host.pid(one.id), one.pid, "it was not started anew");
-    assert!(fetch(&one.spec, "/").await.is_ok());
-    let address = endpoint(&host, one.id).address;
+    eventually!("it reaches the outside", connects(pid, (MACHINE_FOUR, port)).await);
+    assert_eq!(host.pid(app.id), pid, "it was not started anew");
+    assert!(fetch(&app, "/").await.is_ok());
+    let address = endpoint(&host, app.id).address;
     assert!(tokio::net::TcpStream::connect((address, 8080)).await.is_ok(), "its host reaches it");
     drop(machine);
 }

@@ -1,25 +1,15 @@
 //! Recovery after failures of the agent, the control plane, and the host.
 
 use super::*;
-use holdfast_types::plan::Reason;
 
 #[tokio::test]
 async fn fm_g_agent_restart_adopts_running_instances() {
-    let mut host = Host::new();
-    let numbers = [number(), number()];
-    let all: Vec<_> = numbers
-        .iter()
-        .map(|number| (InstanceId::from_u128(*number), Desired::Running, web(*number)))
-        .collect();
-    host.start_agent().await;
-    host.control.declare(1, &all);
-    for (id, ..) in &all {
-        host.control.wait_ready(*id).await;
-    }
-    let pids: Vec<i32> = all.iter().map(|(id, ..)| host.pid(*id)).collect();
+    let (mut host, all) = (Host::new(), [web(), web()]);
+    host.start_instances(&all.each_ref()).await;
+    let pids = all.each_ref().map(|app| host.pid(app.id));
     host.kill_agent().await;
-    for (_, _, spec) in &all {
-        assert!(fetch(spec, "/").await.is_ok(), "instances run without an agent");
+    for app in &all {
+        assert!(fetch(app, "/").await.is_ok(), "instances run without an agent");
     }
     host.control.is_gone.store(true, Ordering::Relaxed);
     host.start_agent().await;
@@ -28,20 +18,20 @@ async fn fm_g_agent_restart_adopts_running_instances() {
     control.leases.lock().clear();
     wait_until("both are adopted", || control.leases.lock().iter().any(|lease| lease.running.len() == 2))
         .await;
-    for ((id, _, spec), pid) in all.iter().zip(pids) {
-        assert_eq!(host.pid(*id), pid, "the same process");
-        assert!(fetch(spec, "/").await.is_ok());
+    for (app, pid) in all.iter().zip(pids) {
+        assert_eq!(host.pid(app.id), pid, "the same process");
+        assert!(fetch(app, "/").await.is_ok());
         assert_eq!(
-            control.seen(*id),
+            control.seen(app.id),
             [Change::Preparing, Change::Booting, Change::Ready],
-            "nothing is said twice"
+            "reported once"
         );
     }
 }
 
 #[tokio::test]
 async fn exit_during_agent_downtime_is_reported_and_restarted() {
-    let (mut host, id, spec) = host_with_web().await;
+    let (mut host, id, app) = host_with_web().await;
     host.kill_agent().await;
     kill(host.pid(id));
     let exit = &host.paths().instance(id).exit;
@@ -54,41 +44,32 @@ async fn exit_during_agent_downtime_is_reported_and_restarted() {
         matches!(&crash, Change::Crashed { reason: Reason::Killed, detail, .. } if detail == "killed by signal 9"),
         "{crash:?}"
     );
-    assert!(fetch(&spec, "/").await.is_ok());
+    assert!(fetch(&app, "/").await.is_ok());
 }
 
 #[tokio::test]
 async fn fm_a2_stored_plan_starts_offline_after_power_loss() {
-    let mut host = Host::new();
-    let numbers = [number(), number()];
-    let all: Vec<_> = numbers
-        .iter()
-        .map(|number| (InstanceId::from_u128(*number), Desired::Running, web(*number)))
-        .collect();
-    host.start_agent().await;
-    host.control.declare(1, &all);
-    for (id, ..) in &all {
-        host.control.wait_ready(*id).await;
-    }
+    let (mut host, all) = (Host::new(), [web(), web()]);
+    host.start_instances(&all.each_ref()).await;
     host.kill_agent().await;
-    all.iter().for_each(|(id, ..)| host.cut_power(*id));
+    all.iter().for_each(|app| host.cut_power(app.id));
     // The second one also loses its runtime state, because /run is empty after a boot.
-    std::fs::remove_dir_all(host.paths().runtime.join(all[1].0.to_string())).expect("it had state");
+    std::fs::remove_dir_all(host.paths().runtime.join(all[1].id.to_string())).expect("it had state");
     host.control.is_gone.store(true, Ordering::Relaxed);
     host.start_agent().await;
-    for (_, _, spec) in &all {
-        eventually!("it answers again", fetch(spec, "/").await.is_ok());
+    for app in &all {
+        eventually!("it answers again", fetch(app, "/").await.is_ok());
     }
     host.control.is_gone.store(false, Ordering::Relaxed);
-    for (id, ..) in &all {
-        let crash = host.control.wait_crashed(*id).await;
+    for app in &all {
+        let crash = host.control.wait_crashed(app.id).await;
         assert!(matches!(&crash, Change::Crashed { reason: Reason::Killed, .. }), "{crash:?}");
     }
 }
 
 #[tokio::test]
 async fn fm_a_crashed_instances_restart_without_control_plane() {
-    let (host, id, spec) = host_with_web().await;
+    let (host, id, app) = host_with_web().await;
     host.control.is_gone.store(true, Ordering::Relaxed);
     let pid = host.pid(id);
     kill(pid);
@@ -96,32 +77,25 @@ async fn fm_a_crashed_instances_restart_without_control_plane() {
         let text = std::fs::read_to_string(host.paths().instance(id).bundle.join("pid")).unwrap_or_default();
         text.trim().parse::<i32>().is_ok_and(|found| found != pid)
     };
-    eventually!("it came back", is_new() && fetch(&spec, "/").await.is_ok());
-    assert_eq!(
-        host.control.count(id, |change| matches!(change, Change::Crashed { .. })),
-        0,
-        "nobody heard of it yet"
-    );
+    eventually!("it came back", is_new() && fetch(&app, "/").await.is_ok());
+    assert_eq!(host.control.count(id, |change| matches!(change, Change::Crashed { .. })), 0, "offline");
     host.control.is_gone.store(false, Ordering::Relaxed);
     host.control.wait_crashed(id).await;
 }
 
 #[tokio::test]
 async fn an_instance_whose_monitor_died_is_left_running() {
-    let (mut host, id, spec) = host_with_web().await;
+    let (mut host, id, app) = host_with_web().await;
     let pid = host.pid(id);
-    for monitor in processes_with(&id.to_string()) {
-        kill(monitor);
-    }
+    processes_with(&id.to_string()).into_iter().for_each(kill);
     host.kill_agent().await;
     host.start_agent().await;
-    let control = Arc::clone(&host.control);
-    control.leases.lock().clear();
-    wait_until("it is adopted", || control.leases.lock().iter().any(|lease| lease.running == [id])).await;
+    host.control.leases.lock().clear();
+    host.control.wait_adopted(id).await;
     assert_eq!(host.pid(id), pid);
-    assert!(fetch(&spec, "/").await.is_ok());
+    assert!(fetch(&app, "/").await.is_ok());
     kill(pid);
-    let crash = control.wait_crashed(id).await;
+    let crash = host.control.wait_crashed(id).await;
     assert!(matches!(crash, Change::Crashed { reason: Reason::Killed, .. }), "{crash:?}");
 }
 
@@ -154,12 +128,9 @@ async fn agent_starts_with_corrupt_reports_and_busy_metrics_port() {
     host.start_agent().await;
     assert_eq!(host.metrics, None, "not yet");
     // This control plane ignores sequence numbers that are not higher than its last one.
-    wait_until("it is said to be ready again", || {
-        host.control.count(id, |change| *change == Change::Ready) == 2
-    })
-    .await;
+    eventually!("it is ready again", host.control.count(id, |change| *change == Change::Ready) == 2);
     assert_eq!(host.pid(id), pid, "adopted, not started again");
-    assert!(exists(&host.data().join("reports.damaged-1")), "kept for people");
+    assert!(exists(&host.data().join("reports.damaged-1")), "kept for the operator");
     drop(taken);
     host.metrics = Some(host.metrics_wanted);
     let connect = || tokio::net::TcpStream::connect(host.metrics_wanted);

@@ -1,11 +1,10 @@
 //! Snapshots, backups, verifications and restores, with a real pool, real instances and a directory as the store.
 
 use super::{
-    volumes::{Planned, VOLUME, empty, host_with_writer, stopped, writer},
+    volumes::{VOLUME, host_with_writer, writer},
     *,
 };
 use holdfast_types::{
-    ByteSize, DurationMs,
     manifest::{BackupPolicy, SnapshotPolicy},
     volume::{Backup, Condition, DesiredVolume, Origin, Task, TaskResult},
 };
@@ -49,7 +48,10 @@ impl Host {
     /// Declares the next plan with the same instances.
     fn change_volume(&self, change: impl FnOnce(&mut VolumePlan)) {
         let planned = self.control.plan.borrow().clone().map(|plan| plan.instances).unwrap_or_default();
-        let all: Vec<Planned> = planned.into_iter().map(|(id, one)| (id, one.desired, one.spec)).collect();
+        let all: Vec<Instance> = planned
+            .into_iter()
+            .map(|(id, one)| Instance { id, desired: one.desired, spec: one.spec })
+            .collect();
         self.plan_volume(&all.iter().collect::<Vec<_>>(), change);
     }
 
@@ -101,7 +103,8 @@ impl Host {
     /// Plans another volume, and waits until it is ready or has failed.
     async fn restore(&self, number: u128, origin: Origin) -> (PathBuf, VolumeReport) {
         let id = VolumeId::from_u128(number);
-        self.control.planned_volumes.lock().insert(id, VolumePlan { origin: Some(origin), ..empty() });
+        let plan = VolumePlan { origin: Some(origin), ..fixtures::volume_plan() };
+        self.control.planned_volumes.lock().insert(id, plan);
         self.change_volume(|_| ());
         let report = || self.control.volumes.lock().get(&id).cloned().unwrap_or_default();
         eventually!("the restore ends", report().condition != Condition::Creating);
@@ -114,9 +117,14 @@ impl Host {
         let own = mounts.lines().filter(|line| line.contains(&*self.data().to_string_lossy()));
         let left: Vec<_> = own.filter(|line| line.contains("one-offs") || line.contains("aside")).collect();
         assert_eq!(left, [""; 0]);
-        let names =
-            holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &self.paths().pool.join("mnt")).expect("listed");
-        assert!(!names.iter().any(|name| name.contains("aside") || name.contains("backup")), "{names:?}");
+        let names = self.pool_entries();
+        assert!(!names.contains("aside") && !names.contains("backup"), "{names}");
+    }
+
+    /// The names of the volumes, snapshots and copies in the pool.
+    fn pool_entries(&self) -> String {
+        let dir = self.paths().pool.join("mnt");
+        holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &dir).expect("listed").join(" ")
     }
 }
 
@@ -149,7 +157,7 @@ async fn snapshot_runs_between_hooks_and_post_hook_always_runs() {
     std::fs::remove_file(host.in_volume("notes")).expect("removed");
     std::fs::rename(host.in_volume("refuse"), host.in_volume("hold")).expect("renamed");
     let interrupted = host.submit(Task::Snapshot);
-    let pid_file = host.paths().instance(a.0).bundle.join(format!("{VOLUME}.pid"));
+    let pid_file = host.paths().instance(a.id).bundle.join(format!("{VOLUME}.pid"));
     wait_until("the first command runs", || exists(&pid_file)).await;
     // After SIGKILL the command goes on. An agent that is only dropped would kill it, if it found its process id.
     let hidden = pid_file.with_extension("hidden");
@@ -161,8 +169,7 @@ async fn snapshot_runs_between_hooks_and_post_hook_always_runs() {
     std::fs::write(pid_file.with_file_name(format!(".{VOLUME}.pid")), "").expect("written");
     host.control.leases.lock().clear();
     host.start_agent().await;
-    wait_until("it is adopted", || host.control.leases.lock().iter().any(|lease| lease.running == [a.0]))
-        .await;
+    host.control.wait_adopted(a.id).await;
     std::fs::remove_file(host.in_volume("hold")).expect("removed");
     assert_eq!(host.result(interrupted).await, TaskResult::Snapshot(4), "no number is used twice");
     assert_eq!(host.read_in_volume("notes"), "before flushed after before flushed after ");
@@ -174,8 +181,8 @@ async fn only_the_last_snapshots_of_handovers_are_kept() {
     assert_eq!(host.task(Task::Snapshot).await, TaskResult::Snapshot(1));
     for release in 2..=4 {
         let new = writer("b", release);
-        host.plan_volume(&[&stopped(&old), &new], |plan| plan.writer = Some(new.0));
-        host.control.wait_ready(new.0).await;
+        host.plan_volume(&[&old.stopped(), &new], |plan| plan.writer = Some(new.id));
+        host.control.wait_ready(new.id).await;
         old = new;
     }
     let listed =
@@ -186,10 +193,10 @@ async fn only_the_last_snapshots_of_handovers_are_kept() {
 #[tokio::test]
 async fn a_backup_is_verified_in_a_container_of_the_app_and_restored() {
     let (mut host, mut a) = (Host::new(), writer("a", 1));
-    (a.2.secrets, a.2.variables) = (Some(1), [("MODE".into(), "fast".into())].into());
+    (a.spec.secrets, a.spec.variables) = (Some(1), [("MODE".into(), "fast".into())].into());
     host.control.set_secret(1, "secret");
     host.start_agent().await;
-    host.plan_volume(&[&a], |plan| (plan.writer, plan.size) = (Some(a.0), ByteSize::from_mib(24)));
+    host.plan_volume(&[&a], |plan| (plan.writer, plan.size) = (Some(a.id), ByteSize::from_mib(24)));
     host.wait_log("+a").await;
     assert_failed(&host.task(Task::Backup).await, &["holdfast volumes store set"]);
     assert!(host.report().backup_failure.is_some());
@@ -216,7 +223,7 @@ async fn a_backup_is_verified_in_a_container_of_the_app_and_restored() {
     // Without a writer, its secrets and a server.
     host.change_volume(|plan| plan.backup = policy(3600, &sh("test $MODE-$(cat /data/table) = fast-old")));
     host.plan_volume(&[], |plan| plan.writer = None);
-    host.control.wait_collected(a.0).await;
+    host.control.wait_collected(a.id).await;
     host.control.secrets.lock().clear();
     assert!(host.prove().await.proof.is_some_and(|proof| proof.with_command));
     host.assert_tidy();
@@ -307,21 +314,12 @@ async fn interrupted_jobs_rerun_without_blocking_snapshots() {
         policy(3600, &[]).map(|policy| BackupPolicy { rate: Some(ByteSize::from_bytes(16 << 10)), ..policy });
     host.change_volume(|plan| plan.backup = slow);
     let backup = host.submit(Task::Backup);
-    let entries = host.paths().pool.join("mnt");
-    let has_snapshot = || {
-        holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &entries)
-            .is_ok_and(|all| all.concat().contains("backup"))
-    };
-    wait_until("the backup runs", has_snapshot).await;
+    wait_until("the backup runs", || host.pool_entries().contains("backup")).await;
     assert_eq!(host.task(Task::Snapshot).await, TaskResult::Snapshot(1));
     assert!(!host.report().results.contains_key(&backup));
     let marker = format!("verifying-{}", number());
     host.change_volume(|plan| plan.backup = policy(3600, &sh(&format!("sleep 1000; echo {marker}"))));
-    let generation = host.control.plan.borrow().as_ref().map(|plan| plan.generation);
-    wait_until("the plan is stored", || {
-        host.control.leases.lock().last().map(|lease| lease.generation) == generation
-    })
-    .await;
+    host.control.wait_plan_stored().await;
     host.kill_agent().await;
     host.start_agent().await;
     assert!(matches!(host.result(backup).await, TaskResult::Backup(_)));
@@ -335,11 +333,7 @@ async fn interrupted_jobs_rerun_without_blocking_snapshots() {
     assert_eq!(host.read_in_volume("log"), "+a ", "the instance was left alone");
     host.change_volume(|plan| plan.desired = DesiredVolume::Fenced);
     wait_until("it is cancelled", || processes_with(&marker).is_empty()).await;
-    let has_copy = || {
-        holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &entries)
-            .is_ok_and(|all| all.concat().contains("aside"))
-    };
-    wait_until("its copy is removed", || !has_copy()).await;
+    wait_until("its copy is removed", || !host.pool_entries().contains("aside")).await;
     host.assert_tidy();
     assert_eq!((host.report().verify_failure, host.report().snapshots.len()), (None, 1));
 }
@@ -354,7 +348,7 @@ async fn backups_are_made_verified_and_expired_without_a_server() {
     host.kill_agent().await;
     host.start_agent().await;
     eventually!("the first backup is pruned", !exists(&repository.join("snapshots").join(&first.id)));
-    assert_eq!(secrets::holding(&host.data(), PASSWORD), Vec::<PathBuf>::new());
+    assert_eq!(secrets::files_containing(&host.data(), PASSWORD), Vec::<PathBuf>::new());
     host.control.is_gone.store(false, Ordering::Relaxed);
     let report =
         host.wait_report("expired", |report| report.backups.iter().all(|one| one.id != first.id)).await;

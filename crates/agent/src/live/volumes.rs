@@ -2,61 +2,30 @@
 
 use super::*;
 use crate::agent::AGENT_STARTS;
-use holdfast_types::{
-    ByteSize, DurationMs,
-    plan::Reason,
-    volume::{Condition, DesiredVolume, Mount, Origin},
-};
+use holdfast_types::volume::{Condition, DesiredVolume, Mount};
 use std::os::unix::fs::{FileExt, MetadataExt};
 
 pub(super) const VOLUME: VolumeId = VolumeId::from_u128(1);
 
-/// The plan of a new empty volume.
-pub(crate) fn empty() -> VolumePlan {
-    VolumePlan {
-        env: EnvId::from_u128(1),
-        label: "acme/shop/prod/data".into(),
-        desired: DesiredVolume::Active,
-        size: ByteSize::from_mib(16),
-        origin: Some(Origin::Empty),
-        writer: None,
-        snapshot: Default::default(),
-        backup: None,
-        tasks: BTreeMap::new(),
-    }
-}
-
-pub(super) type Planned = (InstanceId, Desired, InstanceSpec);
-
 /// An instance that notes its start and its end in `/data/log`. It ends on its stop signal once `/data/hold` is gone.
-pub(super) fn writer(name: &str, release: u32) -> Planned {
-    let (number, id) = new_id();
+pub(super) fn writer(name: &str, release: u32) -> Instance {
     let stop = format!(
         "touch /data/stopping; while [ -e /data/hold ]; do sleep 0.01; done; echo -{name} >> /data/log"
     );
     let run = format!(
         "echo +{name} >> /data/log; busybox sync /data/log /data; while :; do sleep 1000 & wait; done"
     );
-    let mut spec = script(number, &format!("trap '{stop}; exit' TERM; {run}"));
-    spec.volumes = vec![Mount { volume: VOLUME, path: "/data".into(), owner: None }];
-    (spec.release, spec.stop_grace) = (Some(release), DurationMs::from_secs(60));
-    (id, Desired::Running, spec)
-}
-
-pub(super) fn stopped((id, _, spec): &Planned) -> Planned {
-    (*id, Desired::Stopped, spec.clone())
+    let mut app = script(&format!("trap '{stop}; exit' TERM; {run}"));
+    app.spec.volumes = vec![Mount { volume: VOLUME, path: "/data".into(), owner: None }];
+    (app.spec.release, app.spec.stop_grace) = (Some(release), DurationMs::from_secs(60));
+    app
 }
 
 impl Host {
     /// Declares the next plan, with a change of the volume.
-    pub(super) fn plan_volume(&self, instances: &[&Planned], change: impl FnOnce(&mut VolumePlan)) {
-        change(self.control.planned_volumes.lock().entry(VOLUME).or_insert_with(empty));
-        self.plan_next(instances);
-    }
-
-    pub(super) fn plan_next(&self, instances: &[&Planned]) {
-        let last = self.control.plan.borrow().as_ref().map_or(0, |plan| plan.generation.get());
-        self.control.declare(last + 1, &instances.iter().copied().cloned().collect::<Vec<_>>());
+    pub(super) fn plan_volume(&self, instances: &[&Instance], change: impl FnOnce(&mut VolumePlan)) {
+        change(self.control.planned_volumes.lock().entry(VOLUME).or_insert_with(fixtures::volume_plan));
+        self.control.declare(instances);
     }
 
     /// A file in the volume, while that is mounted.
@@ -119,12 +88,12 @@ impl Host {
 }
 
 /// A host with the running instance `a`.
-pub(super) async fn host_with_writer() -> (Host, Planned) {
+pub(super) async fn host_with_writer() -> (Host, Instance) {
     let (mut host, a) = (Host::new(), writer("a", 1));
     host.start_agent().await;
-    host.plan_volume(&[&a], |plan| plan.writer = Some(a.0));
+    host.plan_volume(&[&a], |plan| plan.writer = Some(a.id));
     host.wait_log("+a").await;
-    host.control.wait_ready(a.0).await;
+    host.control.wait_ready(a.id).await;
     (host, a)
 }
 
@@ -133,22 +102,22 @@ async fn new_release_prepares_early_and_starts_after_old_stops() {
     let (host, a) = host_with_writer().await;
     let b = writer("b", 2);
     host.plan_volume(&[&a, &b], |plan| plan.origin = None);
-    host.wait_waiting(b.0, Reason::VolumeInUse).await;
-    let prepared = host.pid(b.0);
-    assert!(crate::network::veth::exists(&crate::network::veth::host_end(b.0)), "its network is ready");
-    host.plan_volume(&[&stopped(&a), &b], |plan| plan.writer = Some(b.0));
+    host.wait_waiting(b.id, Reason::VolumeInUse).await;
+    let prepared = host.pid(b.id);
+    assert!(crate::network::veth::exists(&crate::network::veth::host_end(b.id)), "its network is ready");
+    host.plan_volume(&[&a.stopped(), &b], |plan| plan.writer = Some(b.id));
     host.wait_log("+a-a+b").await;
-    assert_eq!(host.pid(b.0), prepared, "the container that waited");
+    assert_eq!(host.pid(b.id), prepared, "the container that waited");
     let report = host
         .wait_report("handed over", |report| report.handover.is_some() && !report.snapshots.is_empty())
         .await;
-    assert_eq!(report.handover.map(|handover| handover.to), Some(b.0));
+    assert_eq!(report.handover.map(|handover| handover.to), Some(b.id));
     // The release fails, and the previous one returns to the volume as it is.
     let again = writer("a", 1);
-    host.plan_volume(&[&stopped(&b), &again], |plan| plan.writer = Some(again.0));
+    host.plan_volume(&[&b.stopped(), &again], |plan| plan.writer = Some(again.id));
     host.wait_log("+a-a+b-b+a").await;
     let report = host
-        .wait_report("handed back", |report| report.handover.is_some_and(|last| last.to == again.0))
+        .wait_report("handed back", |report| report.handover.is_some_and(|last| last.to == again.id))
         .await;
     assert_eq!(report.snapshots.iter().map(|one| one.before_release).collect::<Vec<_>>(), [Some(2)]);
 }
@@ -157,56 +126,54 @@ async fn new_release_prepares_early_and_starts_after_old_stops() {
 async fn single_writer_holds_across_plans_and_agent_restart() {
     let (mut host, a) = host_with_writer().await;
     std::fs::write(host.in_volume("hold"), "").expect("written");
-    let (b, pid) = (writer("b", 1), host.pid(a.0));
-    host.plan_volume(&[&a, &b], |plan| plan.writer = Some(b.0));
-    host.wait_waiting(b.0, Reason::VolumeInUse).await;
-    host.plan_next(&[&stopped(&a), &b]);
+    let (b, pid) = (writer("b", 1), host.pid(a.id));
+    host.plan_volume(&[&a, &b], |plan| plan.writer = Some(b.id));
+    host.wait_waiting(b.id, Reason::VolumeInUse).await;
+    host.control.declare(&[&a.stopped(), &b]);
     wait_until("it has its stop signal", || exists(&host.in_volume("stopping"))).await;
     host.kill_agent_and_threads().await;
     // Nothing that the agent has stored says who has the volume.
     std::fs::remove_dir_all(host.paths().volumes).expect("it had records");
-    std::fs::remove_file(host.paths().instance(a.0).spec).expect("it was started");
+    std::fs::remove_file(host.paths().instance(a.id).spec).expect("it was started");
     for name in ["reports", "reports.previous"] {
         std::fs::remove_file(host.data().join(name)).expect("it had reports");
     }
     host.control.reports.lock().clear();
     host.start_agent().await;
-    host.wait_waiting(b.0, Reason::VolumeInUse).await;
-    assert_eq!((host.starts_and_ends().as_str(), host.pid(a.0)), ("+a", pid));
+    host.wait_waiting(b.id, Reason::VolumeInUse).await;
+    assert_eq!((host.starts_and_ends().as_str(), host.pid(a.id)), ("+a", pid));
     std::fs::remove_file(host.in_volume("hold")).expect("removed");
     eventually!("b starts", host.starts_and_ends().ends_with("-a+b"));
 }
 
 #[tokio::test]
 async fn waiting_instances_do_not_keep_others_from_starting() {
-    let (mut host, (number, other)) = (Host::new(), new_id());
-    let waiting: Vec<Planned> = (0..AGENT_STARTS).map(|_| writer("w", 1)).collect();
+    let (mut host, other) = (Host::new(), script("exec sleep 1000"));
+    let waiting: Vec<Instance> = (0..AGENT_STARTS).map(|_| writer("w", 1)).collect();
     host.start_agent().await;
     host.plan_volume(&waiting.iter().collect::<Vec<_>>(), |_| ());
-    for (id, ..) in &waiting {
-        host.wait_waiting(*id, Reason::VolumeInUse).await;
+    for app in &waiting {
+        host.wait_waiting(app.id, Reason::VolumeInUse).await;
     }
-    let other = (other, Desired::Running, fixtures::spec(number));
-    host.plan_next(&waiting.iter().chain([&other]).collect::<Vec<_>>());
-    host.control.wait_ready(other.0).await;
+    host.control.declare(&waiting.iter().chain([&other]).collect::<Vec<_>>());
+    host.control.wait_ready(other.id).await;
     assert_eq!(host.starts_and_ends(), "", "the plan names no writer");
-    host.plan_volume(&[&waiting[0]], |plan| plan.writer = Some(waiting[0].0));
+    host.plan_volume(&[&waiting[0]], |plan| plan.writer = Some(waiting[0].id));
     host.wait_log("+w").await;
-    host.control.wait_collected(waiting[1].0).await;
+    host.control.wait_collected(waiting[1].id).await;
 }
 
 #[tokio::test]
 async fn fm_a2_volume_instance_survives_crash_and_power_loss() {
     let (mut host, a) = host_with_writer().await;
     host.wait_report("ready", |report| report.condition == Condition::Ready).await;
-    let pid = host.pid(a.0);
+    let pid = host.pid(a.id);
     host.kill_agent_and_threads().await;
     host.control.volumes.lock().clear();
     host.control.leases.lock().clear();
     host.start_agent().await;
     host.wait_report("reported again", |report| report.size == ByteSize::from_mib(16)).await;
-    wait_until("it is adopted", || host.control.leases.lock().iter().any(|lease| lease.running == [a.0]))
-        .await;
+    host.control.wait_adopted(a.id).await;
     let first = host.control.leases.lock()[0].volumes.clone().expect("each lease has them");
     assert!(first.room.bytes() > 0 && first.usage[&VOLUME].free > ByteSize::from_mib(8), "{first:?}");
     assert!(host.metrics().await.contains("holdfast_agent_volumes{condition=\"ready\"} 1"));
@@ -217,12 +184,12 @@ async fn fm_a2_volume_instance_survives_crash_and_power_loss() {
     host.start_agent().await;
     host.wait_report("ready again", |report| report.sequence > last && report.condition == Condition::Ready)
         .await;
-    assert_eq!((host.starts_and_ends().as_str(), host.pid(a.0)), ("+a", pid));
+    assert_eq!((host.starts_and_ends().as_str(), host.pid(a.id)), ("+a", pid));
     host.control.is_gone.store(true, Ordering::Relaxed);
     kill(pid);
     host.wait_log("+a+a").await;
     std::fs::File::open(host.in_volume("log")).and_then(|log| log.sync_all()).expect("synced");
-    host.cut_power_with_pool(a.0).await;
+    host.cut_power_with_pool(a.id).await;
     host.start_agent().await;
     host.wait_log("+a+a+a").await;
 }
@@ -235,16 +202,16 @@ async fn an_empty_volume_gets_the_content_and_owner_of_the_image() {
     std::fs::write(data.join("log"), "image\n").expect("written");
     std::os::unix::fs::chown(&data, Some(70), Some(71)).expect("changed");
     host.start_agent().await;
-    host.plan_volume(&[&a], |plan| plan.writer = Some(a.0));
+    host.plan_volume(&[&a], |plan| plan.writer = Some(a.id));
     host.wait_log("image+a").await;
     let owner = || std::fs::metadata(host.in_volume("")).map(|top| (top.uid(), top.gid())).expect("mounted");
     assert_eq!(owner(), (70, 71));
     let mut b = writer("b", 1);
-    b.2.volumes[0].owner = Some("5:6".into());
-    host.plan_next(&[&a, &b]);
-    host.wait_waiting(b.0, Reason::VolumeInUse).await;
+    b.spec.volumes[0].owner = Some("5:6".into());
+    host.control.declare(&[&a, &b]);
+    host.wait_waiting(b.id, Reason::VolumeInUse).await;
     assert_eq!(owner(), (70, 71), "not while another has it");
-    host.plan_volume(&[&b], |plan| plan.writer = Some(b.0));
+    host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));
     host.wait_log("image+a-a+b").await;
     assert_eq!(owner(), (5, 6));
 }
@@ -256,11 +223,11 @@ async fn a_volume_grows_in_use_or_at_the_next_hand_over() {
     host.plan_volume(&[&a, &b], |plan| plan.size = size);
     let report = host.wait_report("tried", |report| report.size == size || report.grow_error.is_some()).await;
     assert!(report.grow_error.as_ref().is_none_or(|why| why.contains("at the next deploy")), "{report:?}");
-    host.wait_waiting(b.0, Reason::VolumeInUse).await;
-    host.plan_volume(&[&b], |plan| plan.writer = Some(b.0));
+    host.wait_waiting(b.id, Reason::VolumeInUse).await;
+    host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));
     host.wait_log("+a-a+b").await;
     host.wait_report("grown", |report| report.size == size && report.grow_error.is_none()).await;
-    let inside = PathBuf::from(format!("/proc/{}/root/data/large", host.pid(b.0)));
+    let inside = PathBuf::from(format!("/proc/{}/root/data/large", host.pid(b.id)));
     std::fs::write(inside, vec![1; 24 << 20]).expect("it fits now");
 }
 
@@ -268,27 +235,25 @@ async fn a_volume_grows_in_use_or_at_the_next_hand_over() {
 async fn fenced_volume_is_never_written_and_kept_until_deleted() {
     let (mut host, a) = host_with_writer().await;
     host.plan_volume(&[&a], |plan| plan.desired = DesiredVolume::Fenced);
-    assert!(host.wait_waiting(a.0, Reason::VolumeUnavailable).await.contains("replaced by a restore"));
+    assert!(host.wait_waiting(a.id, Reason::VolumeUnavailable).await.contains("replaced by a restore"));
     host.wait_unmounted().await;
     let b = writer("b", 1);
-    host.plan_volume(&[&b], |plan| (plan.desired, plan.writer) = (DesiredVolume::Active, Some(b.0)));
-    assert!(host.wait_waiting(b.0, Reason::VolumeUnavailable).await.contains("replaced by a restore"));
+    host.plan_volume(&[&b], |plan| (plan.desired, plan.writer) = (DesiredVolume::Active, Some(b.id)));
+    assert!(host.wait_waiting(b.id, Reason::VolumeUnavailable).await.contains("replaced by a restore"));
     host.control.planned_volumes.lock().clear();
-    host.plan_next(&[]);
-    let plan = host.control.plan.borrow().as_ref().map(|plan| plan.generation);
-    let is_stored = || host.control.leases.lock().last().map(|lease| lease.generation) == plan;
-    wait_until("the plan is stored", is_stored).await;
+    host.control.declare(&[]);
+    host.control.wait_plan_stored().await;
     host.kill_agent_and_threads().await;
     host.control.leases.lock().clear();
     host.start_agent().await;
     let is_listed = |lease: &Lease| lease.volumes.as_ref().is_some_and(|it| it.usage.contains_key(&VOLUME));
-    wait_until("servers hear of it", || host.control.leases.lock().last().is_some_and(is_listed)).await;
+    host.control.wait_lease("the lease lists it", is_listed).await;
     assert!(exists(&host.volume_image()), "what is not in the plan is left alone");
     host.plan_volume(&[&b], |plan| plan.desired = DesiredVolume::Deleted);
     host.wait_report("deleted", |report| report.condition == Condition::Deleted).await;
     assert!(!exists(&host.volume_image()));
     host.control.planned_volumes.lock().clear();
-    host.plan_next(&[]);
+    host.control.declare(&[]);
     let records = || std::fs::read_dir(host.paths().volumes).expect("listed").count();
     wait_until("its record is removed", || records() == 0).await;
 }
@@ -298,9 +263,9 @@ async fn reports_volume_that_does_not_fit() {
     let (mut host, a) = (Host::new(), writer("a", 1));
     host.small_disk = Some(SmallDisk::mount(host.paths().pool));
     host.start_agent().await;
-    host.plan_volume(&[&a], |plan| plan.writer = Some(a.0));
+    host.plan_volume(&[&a], |plan| plan.writer = Some(a.id));
     host.wait_report("failed", |report| matches!(report.condition, Condition::Failed(_))).await;
-    assert!(host.wait_waiting(a.0, Reason::VolumeUnavailable).await.contains("cannot be created"));
+    assert!(host.wait_waiting(a.id, Reason::VolumeUnavailable).await.contains("cannot be created"));
     host.small_disk = None;
     host.wait_log("+a").await;
 }
@@ -309,16 +274,16 @@ async fn reports_volume_that_does_not_fit() {
 async fn fm_j2_missing_or_corrupt_volume_is_not_created_or_mounted() {
     let (mut host, a) = host_with_writer().await;
     std::fs::File::open(host.in_volume("log")).and_then(|log| log.sync_all()).expect("synced");
-    host.cut_power_with_pool(a.0).await;
+    host.cut_power_with_pool(a.id).await;
     let (pool, aside) = (host.paths().pool, host.dir.path().join("aside"));
     std::fs::rename(&pool, &aside).expect("moved");
     host.start_agent().await;
     // The plan still has its origin.
     host.wait_report("missing", |report| matches!(report.condition, Condition::Damaged(_))).await;
-    assert!(host.wait_waiting(a.0, Reason::VolumeDamaged).await.contains("missing"));
+    assert!(host.wait_waiting(a.id, Reason::VolumeDamaged).await.contains("missing"));
     std::fs::rename(&aside, &pool).expect("its disk is back");
     host.wait_log("+a+a").await;
-    host.plan_next(&[]);
+    host.control.declare(&[]);
     host.wait_unmounted().await;
     let image = std::fs::File::options().write(true).open(host.volume_image()).expect("opened");
     let is_attached = || {
@@ -331,8 +296,8 @@ async fn fm_j2_missing_or_corrupt_volume_is_not_created_or_mounted() {
     image.write_all_at(&vec![0; 1 << 20], 4096).and_then(|()| image.sync_all()).expect("zeroed");
     drop(image);
     let b = writer("b", 1);
-    host.plan_volume(&[&b], |plan| plan.writer = Some(b.0));
-    host.wait_waiting(b.0, Reason::VolumeDamaged).await;
+    host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));
+    host.wait_waiting(b.id, Reason::VolumeDamaged).await;
     host.wait_report("damaged", |report| matches!(report.condition, Condition::Damaged(_))).await;
     assert!(exists(&host.volume_image()) && !exists(&host.in_volume("")), "kept, and not mounted");
 }
@@ -340,26 +305,21 @@ async fn fm_j2_missing_or_corrupt_volume_is_not_created_or_mounted() {
 #[tokio::test]
 async fn fm_j2_filesystem_error_stops_instance_permanently() {
     let (mut host, a) = host_with_writer().await;
-    let pid = host.pid(a.0);
+    let pid = host.pid(a.id);
     let device = std::fs::metadata(host.in_volume("")).expect("mounted").dev();
     let device = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
     let device = std::fs::read_link(device).expect("a block device");
     let switch = Path::new("/sys/fs/ext4").join(device.file_name().expect("a name")).join("trigger_fs_error");
     std::fs::write(switch, "a test").expect("ext4 records an error");
-    assert!(host.wait_waiting(a.0, Reason::VolumeDamaged).await.contains("holdfast volumes restore"));
-    assert!(!is_in(pid, a.0), "its process has ended");
+    assert!(host.wait_waiting(a.id, Reason::VolumeDamaged).await.contains("holdfast volumes restore"));
+    assert!(!is_in(pid, a.id), "its process has ended");
     host.wait_report("damaged", |report| matches!(report.condition, Condition::Damaged(_))).await;
     host.wait_unmounted().await;
     host.kill_agent_and_threads().await;
     host.start_agent().await;
     let b = writer("b", 1);
-    host.plan_volume(&[&a, &b], |plan| plan.writer = Some(b.0));
-    host.wait_waiting(b.0, Reason::VolumeDamaged).await;
-    assert_eq!(host.control.count(a.0, |change| *change == Change::Booting), 1);
+    host.plan_volume(&[&a, &b], |plan| plan.writer = Some(b.id));
+    host.wait_waiting(b.id, Reason::VolumeDamaged).await;
+    assert_eq!(host.control.count(a.id, |change| *change == Change::Booting), 1);
     assert!(exists(&host.volume_image()));
-}
-
-fn is_in(pid: i32, id: InstanceId) -> bool {
-    std::fs::read_to_string(format!("/proc/{pid}/cgroup"))
-        .is_ok_and(|groups| groups.contains(&id.to_string()))
 }

@@ -23,7 +23,7 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn begin(own: InstancePaths) -> Self {
+    fn begin(own: InstancePaths) -> Self {
         let file = OpenOptions::new().append(true).create(true).open(&own.log).expect("open");
         Self { own, file, seconds: 0 }
     }
@@ -46,11 +46,19 @@ impl Monitor {
     }
 }
 
-pub(super) fn store(dir: &Path) -> (Arc<Store>, InstancePaths) {
+fn store(dir: &Path) -> (Arc<Store>, InstancePaths) {
     let paths = AgentPaths::new(dir);
     let own = paths.instance(ID);
     std::fs::create_dir_all(&own.dir).expect("a directory");
     (Arc::new(Store::new(paths)), own)
+}
+
+/// A store with one started instance.
+pub(super) fn started() -> (tempfile::TempDir, Arc<Store>, Monitor) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (store, own) = store(dir.path());
+    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
+    (dir, store, Monitor::begin(own))
 }
 
 fn tail_request(tail_lines: u32) -> LogsAsk {
@@ -67,7 +75,7 @@ async fn read(store: &Arc<Store>, request: LogsAsk) -> String {
     String::from_utf8(parts.concat()).expect("text")
 }
 
-async fn chosen(store: &Arc<Store>, select: LogSelect) -> String {
+async fn read_selected(store: &Arc<Store>, select: LogSelect) -> String {
     read(store, LogsAsk { select: Some(select), ..tail_request(100) }).await
 }
 
@@ -106,28 +114,26 @@ async fn records_are_filtered_by_run_time_and_stream() {
     let mut monitor = Monitor::begin(own);
     monitor.line("first run");
     monitor.print("stderr", "P", "fatal");
-    assert_eq!(chosen(&store, LogSelect { previous: true, ..select() }).await, "");
+    assert_eq!(read_selected(&store, LogSelect { previous: true, ..select() }).await, "");
     store.ended(ID, "exit status 3", now);
-    assert_eq!(chosen(&store, LogSelect { previous: true, ..select() }).await, "first run\nfatal");
+    assert_eq!(read_selected(&store, LogSelect { previous: true, ..select() }).await, "first run\nfatal");
     store.begin(ID, &fixtures::spec(1), now).expect("begun again");
     monitor.line("second run");
-    assert_eq!(chosen(&store, LogSelect { previous: true, ..select() }).await, "first run\nfatal\n");
-    assert_eq!(chosen(&store, LogSelect { stream: Some(LogStream::Stderr), ..select() }).await, "fatal\n");
+    assert_eq!(read_selected(&store, LogSelect { previous: true, ..select() }).await, "first run\nfatal\n");
+    let stderr = LogSelect { stream: Some(LogStream::Stderr), ..select() };
+    assert_eq!(read_selected(&store, stderr).await, "fatal\n");
     let since = Some(Timestamp::from_ms(1_795_212_002_000));
-    assert_eq!(chosen(&store, LogSelect { since, ..select() }).await, "fatal\nsecond run\n");
+    assert_eq!(read_selected(&store, LogSelect { since, ..select() }).await, "fatal\nsecond run\n");
     let foreign = LogSelect { env: EnvId::from_u128(99), ..select() };
-    assert_eq!(chosen(&store, foreign).await, "", "another environment's");
-    let lines = chosen(&store, LogSelect { since, lines: true, ..select() }).await;
+    assert_eq!(read_selected(&store, foreign).await, "", "another environment's");
+    let lines = read_selected(&store, LogSelect { since, lines: true, ..select() }).await;
     let first: LogLine = serde_json::from_str(lines.lines().next().expect("a line")).expect("JSON");
     assert_eq!(first, LogLine::of(1_795_212_002_000_000_000, LogStream::Stderr, b"fatal", true));
 }
 
 #[tokio::test]
 async fn follow_spans_files_and_drains_removed_instance() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (store, own) = store(dir.path());
-    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
-    let mut monitor = Monitor::begin(own.clone());
+    let (_dir, store, mut monitor) = started();
     monitor.line("old");
     let mut text = answer(Arc::clone(&store), LogsAsk { follow: true, ..tail_request(0) });
     let mut next = async || {
@@ -149,20 +155,17 @@ async fn follow_spans_files_and_drains_removed_instance() {
     assert_eq!(received, "last of this file\nnext file\n");
     monitor.line("goodbye");
     store.archive(ID, Timestamp::ZERO).expect("archived");
-    std::fs::remove_dir_all(&own.dir).expect("removed");
+    std::fs::remove_dir_all(&monitor.own.dir).expect("removed");
     assert_eq!(next().await.as_deref(), Some("goodbye\n"));
     assert_eq!(next().await, None);
-    assert_eq!(chosen(&store, select()).await, "old\nnew\nlast of this file\nnext file\ngoodbye\n");
+    assert_eq!(read_selected(&store, select()).await, "old\nnew\nlast of this file\nnext file\ngoodbye\n");
     let (id, origin, gone) = store.list(Some(select().env)).pop().expect("it is listed");
     assert_eq!((id, gone, origin.ended.expect("it ended").1.as_str()), (ID, true, "stopped"));
 }
 
 #[tokio::test]
 async fn a_monitor_buffers_output_without_an_agent() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (store, own) = store(dir.path());
-    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
-    let mut monitor = Monitor::begin(own);
+    let (_dir, store, mut monitor) = started();
     for file in ["one", "two", "three"] {
         monitor.line(file);
         if file != "three" {
@@ -198,7 +201,7 @@ async fn an_edge_writes_only_to_logs_that_exist() {
         refused = send_access(network, &lines) => assert_eq!(refused, 1),
     }
     assert_eq!(store.present(), [ID]);
-    let line = chosen(&store, LogSelect { lines: true, ..select() }).await;
+    let line = read_selected(&store, LogSelect { lines: true, ..select() }).await;
     let line: LogLine = serde_json::from_str(&line).expect("one line");
     assert_eq!((line.stream, line.text.as_str()), (LogStream::Access, "GET /"));
     assert!(SystemClock.now().as_ms().abs_diff(line.at / 1_000_000) < 60_000, "{line:?}");
@@ -206,14 +209,11 @@ async fn an_edge_writes_only_to_logs_that_exist() {
 
 #[tokio::test]
 async fn the_access_log_is_merged_with_the_output_by_time() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (store, own) = store(dir.path());
+    let (_dir, store, mut monitor) = started();
     let request = |second: &str, text: &str| {
         let record = format!("2026-11-20T22:00:{second}00000000+00:00 access F {text}\n");
         store.append_access(ID, record.as_bytes()).expect("stored");
     };
-    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
-    let mut monitor = Monitor::begin(own.clone());
     let mut followed = answer(Arc::clone(&store), LogsAsk { follow: true, ..tail_request(9) });
     monitor.line("one");
     assert_eq!(followed.next().await.expect("a line"), "one\n");
@@ -224,15 +224,16 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
     request("02.5", "b");
     monitor.line("three");
     assert_eq!(read(&store, tail_request(3)).await, "two\n[access] b\nthree\n");
-    assert_eq!(chosen(&store, LogSelect { previous: true, ..select() }).await, "one\n[access] a\ntwo\n");
+    let previous = LogSelect { previous: true, ..select() };
+    assert_eq!(read_selected(&store, previous).await, "one\n[access] a\ntwo\n");
     let only = |stream| LogSelect { stream: Some(stream), ..select() };
-    assert_eq!(chosen(&store, only(LogStream::Access)).await, "[access] a\n[access] b\n");
+    assert_eq!(read_selected(&store, only(LogStream::Access)).await, "[access] a\n[access] b\n");
     // Five files.
     let large = "x".repeat(LOG_ROTATE_BYTES.bytes() as usize / 128);
     (0..5 * 128).for_each(|_| request("04.0", &large));
     request("05.0", "last");
     store.archive(ID, Timestamp::ZERO).expect("archived");
-    std::fs::remove_dir_all(&own.dir).expect("removed");
+    std::fs::remove_dir_all(&monitor.own.dir).expect("removed");
     let kept = read(&store, LogsAsk { select: Some(select()), ..tail_request(u32::MAX) }).await;
     let kept: Vec<&str> = kept.lines().map(|line| line.get(..13).unwrap_or(line)).collect();
     assert_eq!(

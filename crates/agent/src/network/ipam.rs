@@ -584,7 +584,7 @@ mod tests {
             RangeRequest { configured: Some(net("10.9.0.0/20")), ..serving }.choose().expect("it goes on");
         assert!(range == previous && warning.is_some_and(|text| text.contains("drain")));
         let after_reboot = RangeRequest { routes: &later, is_in_use: false, ..serving };
-        assert_ne!(after_reboot.choose().expect("there is one").0, previous, "nobody has an address of it");
+        assert_ne!(after_reboot.choose().expect("there is one").0, previous, "no address of it is in use");
     }
 
     #[test]

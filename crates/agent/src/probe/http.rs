@@ -207,18 +207,22 @@ mod tests {
         }
     }
 
-    /// What a probe says to this answer, and what it sent.
-    async fn exchange(answer: &[u8], request: Request<'_>) -> (Result<(), String>, String) {
+    /// The result of a probe that gets this response, and the request that it sent.
+    async fn exchange(response: &[u8], request: Request<'_>) -> (Result<(), String>, String) {
         let (near, mut far) = duplex(64 << 10);
         let serve = async {
             let mut sent = Vec::new();
             while !sent.ends_with(b"\r\n\r\n") && far.read_buf(&mut sent).await.is_ok_and(|count| count > 0) {
             }
-            far.write_all(answer).await.expect("the probe reads");
+            far.write_all(response).await.expect("the probe reads");
             drop(far);
             String::from_utf8(sent).expect("text")
         };
         tokio::join!(get(near, request), serve)
+    }
+
+    async fn failure(response: &[u8], request: Request<'_>) -> String {
+        exchange(response, request).await.0.expect_err("the probe fails")
     }
 
     #[test]
@@ -235,8 +239,8 @@ mod tests {
         let headers: BTreeMap<String, String> =
             [("user-agent".to_owned(), "me".to_owned()), ("X-Key".into(), "1".into())].into();
         let request = Request { host: "shop.test", headers: &headers, ..plain() };
-        let (answer, sent) = exchange(b"HTTP/1.1 302 Found\r\n\r\n", request).await;
-        assert_eq!(answer, Ok(()));
+        let (result, sent) = exchange(b"HTTP/1.1 302 Found\r\n\r\n", request).await;
+        assert_eq!(result, Ok(()));
         assert!(sent.starts_with("GET /up HTTP/1.1\r\n") && sent.contains("Host: shop.test\r\n"), "{sent}");
         assert!(sent.contains("X-Key: 1\r\n") && sent.contains("user-agent: me\r\n"), "{sent}");
         assert_eq!(sent.to_ascii_lowercase().matches("user-agent").count(), 1);
@@ -245,27 +249,23 @@ mod tests {
     #[tokio::test]
     async fn probe_rejection_suggests_setting() {
         let unknown_host = b"HTTP/1.1 400 Bad Request\r\n\r\n<!doctype html>";
-        let error = exchange(unknown_host, plain()).await.0.expect_err("400");
+        let error = failure(unknown_host, plain()).await;
         assert!(error.contains("[fd00::1]:80") && error.contains("set health.host"), "{error}");
-        let error =
-            exchange(unknown_host, Request { is_host_declared: true, ..plain() }).await.0.expect_err("400");
+        let error = failure(unknown_host, Request { is_host_declared: true, ..plain() }).await;
         assert!(error.ends_with("expected 200-399"), "{error}");
-        let error = exchange(unknown_host, Request { is_proxied: true, ..plain() }).await.0.expect_err("400");
+        let error = failure(unknown_host, Request { is_proxied: true, ..plain() }).await;
         assert!(error.contains("proxy_protocol"), "{error}");
         let nginx =
             b"HTTP/1.1 400 Bad Request\r\n\r\n<title>400 The plain HTTP request was sent to HTTPS port";
         for tls in [&nginx[..], b"\x15\x03\x01\x00\x02\x02\x16"] {
-            assert!(exchange(tls, plain()).await.0.expect_err("TLS").ends_with("scheme = \"https\""));
+            assert!(failure(tls, plain()).await.ends_with("scheme = \"https\""));
         }
         let sick = b"HTTP/1.1 503 No\r\n\r\nno database\n";
-        assert_eq!(
-            exchange(sick, plain()).await.0.expect_err("503"),
-            "GET /up: status 503 (no database); expected 200-399"
-        );
+        assert_eq!(failure(sick, plain()).await, "GET /up: status 503 (no database); expected 200-399");
         let chunked = b"HTTP/1.1 503 No\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nnope\n\r\n0\r\n\r\n";
-        assert!(exchange(chunked, plain()).await.0.expect_err("503").contains("503 (nope)"));
-        assert!(exchange(b"", plain()).await.0.expect_err("closed").contains("PROXY header"));
-        assert!(exchange(b"SSH-2.0-x\r\n", plain()).await.0.expect_err("SSH").contains("SSH-2.0"));
+        assert!(failure(chunked, plain()).await.contains("503 (nope)"));
+        assert!(failure(b"", plain()).await.contains("PROXY header"));
+        assert!(failure(b"SSH-2.0-x\r\n", plain()).await.contains("SSH-2.0"));
     }
 
     #[tokio::test]

@@ -188,7 +188,7 @@ mod tests {
             tracker.record(bad(), start),
             Verdict::Report(Change::Unready { detail: "refused".into() })
         );
-        assert_eq!(tracker.record(bad(), start), Verdict::Same, "said once");
+        assert_eq!(tracker.record(bad(), start), Verdict::Same, "reported once");
         assert_eq!(tracker.record(Ok(()), start), Verdict::Report(Change::Ready));
     }
 
@@ -218,7 +218,7 @@ mod tests {
         let mut tracker = HealthTracker::new(None, false, start);
         assert_eq!(tracker.record(bad(), after(1)), Verdict::Same);
         assert_eq!(tracker.record(bad(), after(2)), late("refused"));
-        assert_eq!(tracker.record(bad(), after(20)), Verdict::Same, "said already");
+        assert_eq!(tracker.record(bad(), after(20)), Verdict::Same, "already reported");
         assert_eq!(tracker.record(Err("localhost".into()), after(3600)), late("localhost"));
         assert_eq!(tracker.record(Ok(()), after(7200)), Verdict::Report(Change::Ready));
         let lost: Vec<Verdict> = (0..9).map(|_| tracker.record(bad(), after(9000))).collect();

@@ -115,12 +115,12 @@ mod tests {
         }
         let [usual, own] = [usual, own].map(|output| String::from_utf8(output.stdout).expect("text"));
         let ignored = |text: &str| {
-            let mask = text.lines().find_map(|line| line.strip_prefix("SigIgn:\t")).expect("it is told");
+            let mask = text.lines().find_map(|line| line.strip_prefix("SigIgn:\t")).expect("a signal mask");
             u64::from_str_radix(mask, 16).expect("a mask") & 1 << (libc::SIGUSR2 - 1) != 0
         };
         let descriptor = leak.as_raw_fd().to_string();
         let leaked = |text: &str| text.lines().any(|line| line == descriptor);
-        assert!(usual.contains(&service) && ignored(&usual) && leaked(&usual), "the test is one: {usual}");
+        assert!(usual.contains(&service) && ignored(&usual) && leaked(&usual), "a plain child: {usual}");
         assert!(!own.contains(&service) && !ignored(&own) && !leaked(&own), "{own}");
         assert!(usual.contains("THP_enabled:\t0") && own.contains("THP_enabled:\t1"), "{own}");
         assert!(own.contains("SigBlk:\t0000000000000000") && !own.contains("CARGO"), "{own}");

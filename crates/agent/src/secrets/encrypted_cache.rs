@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(kept.get(two).expect("none"), None);
         let bytes = disk.read(&kept.path(one)).expect("there");
         assert!(!bytes.windows(7).any(|part| part == b"hunter2"));
-        replace_file(disk.as_ref(), &kept.path(two), &bytes).expect("put in another's place");
+        replace_file(disk.as_ref(), &kept.path(two), &bytes).expect("copied");
         assert!(matches!(kept.get(two), Err(SealedError::Damaged)));
         assert!(matches!(kept.get(SecretsId { version: 6, ..one }), Err(SealedError::Damaged)));
         assert!(matches!(open(&disk, 2).get(one), Err(SealedError::Damaged)), "it is another node's");

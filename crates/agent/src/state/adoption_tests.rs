@@ -22,7 +22,7 @@ fn open(disk: &SimDisk) -> Result<PlanStore, OpenError> {
     PlanStore::open(Arc::new(disk.clone()), Path::new(DIR), fixtures::NODE, "test")
 }
 
-fn journal(disk: &SimDisk) -> Journal {
+fn open_journal(disk: &SimDisk) -> Journal {
     Journal::open(Arc::new(disk.clone()), Path::new(DIR), NOW).expect("it opens")
 }
 
@@ -87,7 +87,7 @@ fn agent_without_volume_support_rejects_plan_with_volumes() {
         let stored = slot.load().expect("it is read").expect("a plan").bytes;
         serde_json::from_slice::<serde_json::Value>(&stored).expect("JSON")["version"].as_u64()
     };
-    let volumes = [(holdfast_types::VolumeId::from_u128(1), crate::live::volumes::empty())].into();
+    let volumes = [(holdfast_types::VolumeId::from_u128(1), fixtures::volume_plan())].into();
     assert_eq!(version(NodePlan { volumes, ..fixtures::plan(5, &[1]) }), Some(2));
     assert_eq!(version(fixtures::plan(6, &[1])), Some(1));
 }
@@ -95,39 +95,37 @@ fn agent_without_volume_support_rejects_plan_with_volumes() {
 #[test]
 fn reports_all_instances_again_after_log_takeover() {
     let disk = SimDisk::new(1);
-    let reports_journal = journal(&disk);
-    reports_journal.report_to(&fixtures::plan(5, &[1, 2]), NOW);
+    let journal = open_journal(&disk);
+    journal.report_to(&fixtures::plan(5, &[1, 2]), NOW);
     [Change::Preparing, Change::Booting, Change::Ready]
         .into_iter()
-        .for_each(|change| reports_journal.note(ID, NOW, change));
-    [Change::Stopped, Change::Collected]
-        .into_iter()
-        .for_each(|change| reports_journal.note(OTHER, NOW, change));
-    reports_journal.store().expect("stored");
-    reports_journal.confirm(&BTreeMap::from([(ID, 3), (OTHER, 2)]));
-    assert!(reports_journal.unconfirmed().is_empty());
-    reports_journal.note(OTHER, NOW, Change::Preparing);
-    reports_journal.note(OTHER, NOW, Change::Collected);
-    reports_journal.report_to(&fixtures::plan(6, &[1, 2]), NOW);
-    reports_journal.store().expect("stored");
-    assert_eq!(reports_journal.unconfirmed().len(), 2, "the same log gets only the unconfirmed reports");
+        .for_each(|change| journal.note(ID, NOW, change));
+    [Change::Stopped, Change::Collected].into_iter().for_each(|change| journal.note(OTHER, NOW, change));
+    journal.store().expect("stored");
+    journal.confirm(&BTreeMap::from([(ID, 3), (OTHER, 2)]));
+    assert!(journal.unconfirmed().is_empty());
+    journal.note(OTHER, NOW, Change::Preparing);
+    journal.note(OTHER, NOW, Change::Collected);
+    journal.report_to(&fixtures::plan(6, &[1, 2]), NOW);
+    journal.store().expect("stored");
+    assert_eq!(journal.unconfirmed().len(), 2, "the same log gets only the unconfirmed reports");
     // The plan is stored, and a power failure happens before the journal is.
-    drop(reports_journal);
+    drop(journal);
     disk.restart();
-    let reports_journal = journal(&disk);
-    reports_journal.report_to(&adopting(7, 6), NOW);
-    reports_journal.store().expect("stored");
-    let reports: Vec<_> = reports_journal
+    let journal = open_journal(&disk);
+    journal.report_to(&adopting(7, 6), NOW);
+    journal.store().expect("stored");
+    let reports: Vec<_> = journal
         .unconfirmed()
         .into_iter()
         .map(|report| (report.instance, report.sequence, report.change))
         .collect();
     assert_eq!(reports, [(ID, 4, Change::Ready)], "the reports for the other log are dropped");
-    assert_eq!(reports_journal.last(OTHER), None, "nothing of it is left: if it is wanted again it is new");
-    drop(reports_journal);
-    let reports_journal = journal(&disk);
-    reports_journal.report_to(&adopting(8, 6), NOW);
-    assert_eq!(reports_journal.unconfirmed().len(), 1, "said once");
+    assert_eq!(journal.last(OTHER), None, "nothing of it is left: if it is wanted again it is new");
+    drop(journal);
+    let journal = open_journal(&disk);
+    journal.report_to(&adopting(8, 6), NOW);
+    assert_eq!(journal.unconfirmed().len(), 1, "reported once");
 }
 
 #[test]

@@ -449,7 +449,7 @@ mod tests {
                 let received: Vec<&Change> = server.iter().filter(of).map(|report| &report.change).collect();
                 assert!(
                     matches!(received[..], [Change::Crashed { .. }, Change::Booting]),
-                    "{names:?}: the server heard {received:?}"
+                    "{names:?}: the server received {received:?}"
                 );
                 let aside = disk.list(Path::new("/data")).expect("listed");
                 let kept = aside.iter().filter(|name| name.contains("damaged")).count();

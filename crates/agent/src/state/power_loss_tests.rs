@@ -53,7 +53,7 @@ fn fm_a2_agent_plan_survives_power_loss_on_faulty_disk() {
             let mut plans = open_plans(&disk);
             let held = plans.held().generation;
             assert!(held >= acknowledged, "seed {seed}: {acknowledged} was acknowledged, {held} is here");
-            assert!(held.get() <= offered, "seed {seed}: nobody ever offered {held}");
+            assert!(held.get() <= offered, "seed {seed}: {held} was never offered");
             if let Some(plan) = plans.current() {
                 assert_eq!(**plan, sample(held.get()), "seed {seed}: the plan is whole");
             }
@@ -127,7 +127,7 @@ fn fm_a2_agent_reports_exactly_once_on_faulty_disk() {
         for id in ids {
             let newest = server.keys().filter(|(of, _)| *of == id).map(|(_, sequence)| *sequence).max();
             journal.note(id, Timestamp::ZERO, Change::Stopped);
-            journal.store().expect("the disk is well");
+            journal.store().expect("no fault is injected");
             let next = journal.unconfirmed().into_iter().rfind(|report| report.instance == id);
             let next = next.expect("it was noted").sequence;
             assert!(newest.is_none_or(|newest| next > newest), "seed {seed}: numbers go on");

@@ -9,7 +9,7 @@ use super::{
 };
 use holdfast_rt::{Disk, DiskError, Fault, Random, SimClock, SimDisk, SimRandom, if_exists, replace_file};
 use holdfast_types::{
-    ByteSize, EnvId, Timestamp, VolumeId,
+    ByteSize, Timestamp, VolumeId,
     volume::{Condition, DesiredVolume, Origin, VolumePlan, VolumeReport},
 };
 use serde::{Deserialize, Serialize};
@@ -145,15 +145,9 @@ impl SimHost {
         let known = |(origin, number)| VolumeModel {
             id: VolumeId::from_u128(number),
             plan: VolumePlan {
-                env: EnvId::from_u128(1),
-                label: "acme/shop/prod/data".into(),
-                desired: DesiredVolume::Active,
                 size: ByteSize::from_mib(32),
                 origin: Some(origin),
-                writer: None,
-                snapshot: Default::default(),
-                backup: None,
-                tasks: BTreeMap::new(),
+                ..crate::fixtures::volume_plan()
             },
             reports: BTreeMap::new(),
             writes: 0,
@@ -162,7 +156,7 @@ impl SimHost {
             is_lost: false,
         };
         let disk = SimDisk::new(seed);
-        disk.create_dir(Path::new(POOL)).expect("the disk is well");
+        disk.create_dir(Path::new(POOL)).expect("no fault is injected");
         Self {
             seed,
             disk,
@@ -186,7 +180,7 @@ impl SimHost {
         let agent = Agent { pool, records: self.volumes.iter().map(open).collect() };
         for (known, record) in self.volumes.iter_mut().zip(&agent.records) {
             known.record_report(self.seed, record);
-            known.check(self.seed, record, read(&self.disk, known.id).expect("the disk is well"));
+            known.check(self.seed, record, read(&self.disk, known.id).expect("no fault is injected"));
         }
         agent
     }
@@ -231,7 +225,7 @@ impl SimHost {
     fn settle(&mut self) {
         let agent = self.start();
         for (known, record) in self.volumes.iter_mut().zip(&agent.records) {
-            known.advance(&agent.pool, record, Load::Idle).expect("the disk is well");
+            known.advance(&agent.pool, record, Load::Idle).expect("no fault is injected");
             let (record, exists) = (record.get(), agent.pool.get(known.id).expect("read").is_some());
             let is_right = match (&record.report.condition, known.plan.desired) {
                 (condition, DesiredVolume::Deleted) => *condition == Condition::Deleted && !exists,

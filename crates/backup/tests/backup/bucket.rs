@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use holdfast_backup::{
-    AmazonS3Builder, Archiver, Key, ObjectError, Reuse, Store, To, backup, list, prune, restore, verify,
+    AmazonS3Builder, Archiver, ObjectError, Reuse, Store, To, backup, list, prune, restore, verify,
 };
 use holdfast_rt::SystemClock;
 use holdfast_types::DurationMs;
@@ -57,8 +57,8 @@ async fn backup_and_restore_round_trip_through_bucket() {
     let (at, serving) = serve(&root).await;
     let store = bucket(at, "the-secret");
     let (key, identity) = (key(), new_identity());
-    let made = || backup(&store, &key, fixture.source(), &SystemClock, Reuse::Objects);
-    let first = made().await.expect("a backup");
+    let back_up = || backup(&store, &key, fixture.source(), &SystemClock, Reuse::Objects);
+    let first = back_up().await.expect("a backup");
     assert!(first.sent.objects >= 3);
     let mut archiver = Archiver::start(store.clone(), key.clone(), fixture.source()).await.expect("starts");
     append(&mut wal, 3, 100);
@@ -71,9 +71,9 @@ async fn backup_and_restore_round_trip_through_bucket() {
     assert_eq!(restored.await.expect("restores").head, head);
     assert!(events(&new).1 == all);
 
-    let second = made().await.expect("a backup");
+    let second = back_up().await.expect("a backup");
     assert_eq!((second.sent.objects, list(&store).await.expect("lists").len()), (1, 2));
-    let one = NonZeroUsize::new(1).expect("not zero");
+    let one = NonZeroUsize::MIN;
     let pruned = prune(&store, &key, &SystemClock, one, DurationMs::from_ms(0)).await.expect("prunes");
     assert_eq!((pruned.kept, pruned.removed), (vec![second.id], vec![first.id]));
     assert_eq!(pruned.objects.objects, 2, "the end of the first backup, and what was archived");
@@ -82,10 +82,10 @@ async fn backup_and_restore_round_trip_through_bucket() {
     // Others' credentials, another key, a server that is gone.
     let refused = list(&bucket(at, "a guess")).await.expect_err("not signed by the user");
     assert!(matches!(refused, ObjectError::Store { .. }), "{refused}");
-    let error = verify(&store, &Key::new([8; 32]), None).await.expect_err("another key").to_string();
+    let error = verify(&store, &other_key(), None).await.expect_err("another key").to_string();
     assert!(error.contains("sealed with the key"), "{error}");
     serving.abort();
     let _aborted = serving.await;
-    let error = made().await.expect_err("nobody listens");
-    assert!(std::error::Error::source(&error).is_some(), "it says why: {error}");
+    let error = back_up().await.expect_err("the server is gone");
+    assert!(std::error::Error::source(&error).is_some(), "no cause: {error}");
 }

@@ -4,8 +4,7 @@ use crate::fixture::*;
 use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use holdfast_backup::{
-    Archiver, BackupError, Key, ObjectError, RestoreError, Reuse, Store, To, VerifyError, backup, list,
-    verify,
+    BackupError, ObjectError, RestoreError, Reuse, Store, To, VerifyError, backup, verify,
 };
 use holdfast_rt::SystemClock;
 use holdfast_types::EventId;
@@ -29,23 +28,23 @@ async fn backed_up() -> BackupFixture {
     let heads = append(&mut wal, 36, 100_000);
     save_snapshot(&wal, heads[2].event);
     fixture.backup().await;
-    let mut archiver = Archiver::start(fixture.store.clone(), key(), fixture.source()).await.expect("starts");
+    let mut archiver = fixture.archiver().await;
     append(&mut wal, 3, 100);
     wal.close().expect("closes");
     archiver.step().await.expect("archives");
-    verify(&fixture.store, &key(), None).await.expect("verifies");
+    fixture.verify(None).await.expect("verifies");
     fixture
 }
 
-/// What an error and everything behind it says.
-fn told(error: &dyn std::error::Error) -> String {
+/// The messages of an error and its causes.
+fn error_chain(error: &dyn std::error::Error) -> String {
     std::iter::successors(Some(error), |error| error.source()).map(|error| format!("{error}; ")).collect()
 }
 
 async fn assert_useless(fixture: &BackupFixture, object: &str, what: &str) {
-    let error = verify(&fixture.store, &key(), None).await.expect_err(what);
+    let error = fixture.verify(None).await.expect_err(what);
     assert!(error.to_string().contains(object), "{what}: {error} does not name {object}");
-    let error = told(&fixture.restore("new", To::Last).await.expect_err(what));
+    let error = error_chain(&fixture.restore("new", To::Last).await.expect_err(what));
     assert!(error.contains(object), "{what}: {error} does not name {object}");
     assert_no_log(&fixture.dir("new"));
 }
@@ -80,19 +79,19 @@ async fn detects_and_reports_any_object_corruption() {
         let [first, second] = [one, other].map(|name| fs::read(fixture.objects.join(name)).expect("reads"));
         fs::write(fixture.objects.join(one), &second).expect("writes");
         fs::write(fixture.objects.join(other), &first).expect("writes");
-        let error = verify(&fixture.store, &key(), None).await.expect_err("they are swapped").to_string();
+        let error = fixture.verify(None).await.expect_err("they are swapped").to_string();
         assert!(error.contains(one.as_str()) || error.contains(other.as_str()), "{error}");
         fs::write(fixture.objects.join(one), &first).expect("writes");
         fs::write(fixture.objects.join(other), &second).expect("writes");
     }
-    verify(&fixture.store, &key(), None).await.expect("all is as it was");
+    fixture.verify(None).await.expect("all is as it was");
 }
 
 #[tokio::test]
 async fn restores_up_to_corruption_on_request() {
     let fixture = backed_up().await;
     let (_, all) = events(&fixture.log);
-    let archived = fixture.stored().into_iter().find(|name| name.starts_with("log/")).expect("one");
+    let archived = fixture.first_stored("log/");
     let path = fixture.objects.join(&archived);
     let good = fs::read(&path).expect("reads");
     fs::write(&path, &good[..good.len() - 20]).expect("writes");
@@ -104,7 +103,7 @@ async fn restores_up_to_corruption_on_request() {
 
     // A part in the middle of what was archived is gone.
     fs::write(&path, &good).expect("writes");
-    let mut archiver = Archiver::start(fixture.store.clone(), key(), fixture.source()).await.expect("starts");
+    let mut archiver = fixture.archiver().await;
     for _ in 0..2 {
         append(&mut fixture.open(), 2, 100);
         archiver.step().await.expect("archives");
@@ -113,7 +112,7 @@ async fn restores_up_to_corruption_on_request() {
     let error = fixture.restore("gap", To::Last).await.expect_err("a part is missing");
     assert!(matches!(error, RestoreError::Broken { reached: found, .. } if found == reached), "{error}");
     // The next archiver detects the gap and closes it.
-    let mut archiver = Archiver::start(fixture.store.clone(), key(), fixture.source()).await.expect("starts");
+    let mut archiver = fixture.archiver().await;
     archiver.step().await.expect("archives");
     let (head, _) = events(&fixture.log);
     assert_eq!(fixture.restore("whole", To::Last).await.expect("restores").head, head);
@@ -122,7 +121,7 @@ async fn restores_up_to_corruption_on_request() {
 #[tokio::test]
 async fn wrong_key_is_reported_and_decrypts_nothing() {
     let fixture = backed_up().await;
-    let other = Key::new([8; 32]);
+    let other = other_key();
     let error = verify(&fixture.store, &other, None).await.expect_err("another key");
     let VerifyError::Object(ObjectError::OtherKey { wanted, given, .. }) = error else { panic!("{error}") };
     assert_eq!((wanted, given), (key().id(), other.id()));
@@ -137,16 +136,16 @@ async fn wrong_key_is_reported_and_decrypts_nothing() {
 #[tokio::test]
 async fn corrupt_object_is_not_silently_reused() {
     let fixture = backed_up().await;
-    let manifests = list(&fixture.store).await.expect("lists");
-    let part = fixture.stored().into_iter().find(|name| name.starts_with("objects/")).expect("one");
+    let manifests = fixture.list().await;
+    let part = fixture.first_stored("objects/");
     let mut bytes = fs::read(fixture.objects.join(&part)).expect("reads");
     bytes[100] ^= 1;
     fs::write(fixture.objects.join(&part), &bytes).expect("writes");
-    let error = backup(&fixture.store, &key(), fixture.source(), &SystemClock, Reuse::Objects).await;
+    let error = fixture.backup_of(fixture.source(), &key()).await;
     assert!(matches!(error, Err(BackupError::Verify(_))), "{error:?}");
-    assert_eq!(list(&fixture.store).await.expect("lists"), manifests, "it does not count");
+    assert_eq!(fixture.list().await, manifests, "it does not count");
     let whole = backup(&fixture.store, &key(), fixture.source(), &SystemClock, Reuse::Nothing).await;
-    verify(&fixture.store, &key(), Some(whole.expect("a backup").id)).await.expect("mended");
+    fixture.verify(Some(whole.expect("a backup").id)).await.expect("mended");
 }
 
 #[tokio::test]
@@ -161,15 +160,15 @@ async fn a_damaged_log_is_not_backed_up() {
     let mut bad = good.clone();
     bad[good.len() / 2] ^= 1;
     fs::write(&segments[1], &bad).expect("writes");
-    let error = backup(&fixture.store, &key(), fixture.source(), &SystemClock, Reuse::Objects).await;
+    let error = fixture.backup_of(fixture.source(), &key()).await;
     let error = error.expect_err("it is damaged");
     let why = std::error::Error::source(&error).expect("a reason").to_string();
     assert!(why.contains(&segments[1].display().to_string()) && why.contains("offset"), "{why}");
     fs::remove_file(&segments[1]).expect("removes");
-    let error = backup(&fixture.store, &key(), fixture.source(), &SystemClock, Reuse::Objects).await;
+    let error = fixture.backup_of(fixture.source(), &key()).await;
     let error = error.expect_err("a segment is missing");
     assert!(std::error::Error::source(&error).expect("a reason").to_string().contains("missing"));
-    assert!(list(&fixture.store).await.expect("lists").is_empty());
+    assert!(fixture.list().await.is_empty());
 }
 
 /// A store that takes so many calls and then fails.
@@ -186,8 +185,10 @@ impl fmt::Display for Failing {
 }
 
 impl Failing {
-    pub fn after(inner: LocalFileSystem, calls: i64) -> Self {
-        Self { inner, left: AtomicI64::new(calls) }
+    /// The store of a fixture, failing after this many calls.
+    pub fn store(fixture: &BackupFixture, calls: i64) -> Store {
+        let inner = LocalFileSystem::new_with_prefix(&fixture.objects).expect("a store");
+        Store::on(Arc::new(Self { inner, left: AtomicI64::new(calls) }), "a store that fails".into())
     }
 
     fn call(&self) -> Result<()> {
@@ -244,28 +245,23 @@ async fn store_failure_keeps_older_backups_and_allows_next() {
     append(&mut fixture.open(), 40, 100_000);
     let mut calls = 0;
     loop {
-        let inner = LocalFileSystem::new_with_prefix(&fixture.objects).expect("a store");
-        let failing = Arc::new(Failing::after(inner, calls));
-        let store = Store::on(failing, "a store that fails".into());
+        let store = Failing::store(&fixture, calls);
         let done = backup(&store, &key(), fixture.source(), &SystemClock, Reuse::Objects).await;
-        let all = list(&fixture.store).await.expect("lists");
+        let all = fixture.list().await;
         if done.is_ok() {
             assert_eq!(all.len(), 2);
             break;
         }
-        assert_eq!(
-            verify(&fixture.store, &key(), Some(all[0].id)).await.expect("as it was").head,
-            first.head
-        );
+        assert_eq!(fixture.verify(Some(all[0].id)).await.expect("as it was").head, first.head);
         if all.len() > 1 {
             // The manifest was written, and only reading it back failed: it is a whole backup.
-            verify(&fixture.store, &key(), Some(all[1].id)).await.expect("whole");
+            fixture.verify(Some(all[1].id)).await.expect("whole");
             break;
         }
         calls += 1;
     }
     assert!(calls > 5, "it was tried at {calls} calls");
-    verify(&fixture.store, &key(), Some(fixture.backup().await.id)).await.expect("the next one is whole");
+    fixture.verify(Some(fixture.backup().await.id)).await.expect("the next one is whole");
 }
 
 /// A file system of 4 MiB, taken down when dropped.
@@ -294,7 +290,7 @@ async fn fm_b_a_full_disk_stops_a_restore_and_leaves_no_log() {
     let RestoreError::New(holdfast_log::wal::NewLogError::Disk(disk)) = &error else { panic!("{error}") };
     assert!(disk.is_no_space(), "{error}");
     assert_no_log(&small.0);
-    // What was written is gone, so that less can be restored into the same place.
+    // What was written is gone, so that less can be restored into the same directory.
     let restored =
         fixture.restore_into(&small.0, To::Event(EventId::new(10))).await.expect("a megabyte fits");
     assert_eq!(events(&small.0).0, restored.end);

@@ -2,22 +2,26 @@
 
 use bytes::Bytes;
 use holdfast_backup::{
-    Directory, Done, Key, NewIdentity, Restored, Reuse, Source, Store, To, backup, restore,
+    Archiver, BackupError, Directory, Done, Id, Key, Listed, NewIdentity, Pruned, RestoreError, Restored,
+    Reuse, Source, Store, To, Verified, VerifyError, backup, list, prune, restore, verify,
 };
 use holdfast_log::{
-    Head, Record,
+    Head, Log, Record,
+    cluster::{self, Alone, ClusterLog, Failover},
     wal::{Options, RawEntry, Wal},
 };
-use holdfast_rt::{Disk, RealDisk, SystemClock};
-use holdfast_types::{EventId, NodeId, Timestamp};
+use holdfast_rt::{Disk, DiskError, RealDisk, SystemClock, ThreadSpawner};
+use holdfast_types::{DurationMs, EventId, NodeId, Timestamp};
 use std::{
     fs,
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     sync::Arc,
 };
 use tempfile::TempDir;
 
 pub const CLUSTER: &str = "the old cluster";
+pub const OTHER_CLUSTER: &str = "another cluster";
 
 pub fn disk() -> Arc<dyn Disk> {
     Arc::new(RealDisk)
@@ -25,6 +29,10 @@ pub fn disk() -> Arc<dyn Disk> {
 
 pub fn key() -> Key {
     Key::new([7; 32])
+}
+
+pub fn other_key() -> Key {
+    Key::new([8; 32])
 }
 
 /// Small segments, so that every log here has several.
@@ -59,9 +67,18 @@ pub struct BackupFixture {
 impl BackupFixture {
     /// An empty log.
     pub fn new() -> Self {
+        Self::of(CLUSTER, NodeId::from_u128(1))
+    }
+
+    /// Another cluster, with an empty log and a store of its own.
+    pub fn other_cluster() -> Self {
+        Self::of(OTHER_CLUSTER, NodeId::from_u128(2))
+    }
+
+    fn of(cluster: &str, node: NodeId) -> Self {
         let tmp = tempfile::tempdir().expect("a directory");
         let (log, objects) = (tmp.path().join("log"), tmp.path().join("store"));
-        Wal::create(&disk(), &log, CLUSTER, NodeId::from_u128(1)).expect("a log");
+        Wal::create(&disk(), &log, cluster, node).expect("a log");
         let store = Store::directory(&objects).expect("a store");
         Self { tmp, log, objects, store }
     }
@@ -75,18 +92,41 @@ impl BackupFixture {
     }
 
     pub async fn backup(&self) -> Done {
-        backup(&self.store, &key(), self.source(), &SystemClock, Reuse::Objects).await.expect("a backup")
+        self.backup_of(self.source(), &key()).await.expect("a backup")
+    }
+
+    /// Backs up any log into this store.
+    pub async fn backup_of(&self, source: Arc<dyn Source>, key: &Key) -> Result<Done, BackupError> {
+        backup(&self.store, key, source, &SystemClock, Reuse::Objects).await
+    }
+
+    pub async fn archiver(&self) -> Archiver {
+        Archiver::start(self.store.clone(), key(), self.source()).await.expect("starts")
+    }
+
+    pub async fn list(&self) -> Vec<Listed> {
+        list(&self.store).await.expect("lists")
+    }
+
+    pub async fn verify(&self, id: Option<Id>) -> Result<Verified, VerifyError> {
+        verify(&self.store, &key(), id).await
+    }
+
+    /// Prunes without a grace period.
+    pub async fn prune(&self, keep: usize) -> Pruned {
+        let keep = NonZeroUsize::new(keep).expect("not zero");
+        prune(&self.store, &key(), &SystemClock, keep, DurationMs::from_ms(0)).await.expect("prunes")
     }
 
     pub fn dir(&self, name: &str) -> PathBuf {
         self.tmp.path().join(name)
     }
 
-    pub async fn restore(&self, name: &str, to: To) -> Result<Restored, holdfast_backup::RestoreError> {
+    pub async fn restore(&self, name: &str, to: To) -> Result<Restored, RestoreError> {
         self.restore_into(&self.dir(name), to).await
     }
 
-    pub async fn restore_into(&self, dir: &Path, to: To) -> Result<Restored, holdfast_backup::RestoreError> {
+    pub async fn restore_into(&self, dir: &Path, to: To) -> Result<Restored, RestoreError> {
         restore(&self.store, &key(), None, disk(), dir, to, &new_identity(), time_of).await
     }
 
@@ -103,6 +143,20 @@ impl BackupFixture {
         found.sort();
         found
     }
+
+    pub fn first_stored(&self, prefix: &str) -> String {
+        self.stored().into_iter().find(|name| name.starts_with(prefix)).expect("such an object")
+    }
+}
+
+/// Opens a log as a single server does, and waits until it leads.
+pub async fn open_leader(dir: &Path, failover: Failover) -> ClusterLog {
+    let options = cluster::Options { failover, wal: options(), ..cluster::Options::default() };
+    let fatal = Box::new(|error: &DiskError| panic!("{error}"));
+    let log =
+        ClusterLog::open(disk(), dir, options, &ThreadSpawner, Arc::new(Alone), fatal).expect("opens").0;
+    log.authority().wait_for(Option::is_some).await.expect("it leads");
+    log
 }
 
 pub fn new_identity() -> NewIdentity {

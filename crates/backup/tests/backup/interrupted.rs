@@ -1,12 +1,10 @@
-//! A backup and a restore that are killed, at whatever place they happen to be.
+//! A backup and a restore that are killed, at any point.
 
 use crate::fixture::*;
-use holdfast_backup::{Reuse, Store, To, backup, list, prune, restore, verify};
+use holdfast_backup::{Reuse, Store, To, backup, restore};
 use holdfast_rt::SystemClock;
-use holdfast_types::DurationMs;
 use std::{
     env, fs,
-    num::NonZeroUsize,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::Arc,
@@ -49,7 +47,7 @@ fn kill_at(mut child: Child, dir: &Path, count: usize) -> bool {
         entry.as_ref().is_ok_and(|entry| !entry.file_name().to_string_lossy().contains('#'))
     };
     let files = || fs::read_dir(dir).map_or(0, |found| found.filter(whole).count());
-    while files() < count && child.try_wait().expect("asks").is_none() {
+    while files() < count && child.try_wait().expect("polls").is_none() {
         assert!(began.elapsed() < Duration::from_secs(60), "it does nothing");
         std::thread::yield_now();
     }
@@ -66,25 +64,24 @@ async fn fm_b_killed_backup_keeps_older_backups_and_resumes() {
     let mut killed = 0;
     // From the first new object on; past the last one it is verifying.
     for count in 2..8 {
-        let list_before = list(&fixture.store).await.expect("lists");
+        let list_before = fixture.list().await;
         killed += usize::from(kill_at(start(&fixture, "backup"), &fixture.objects.join("objects"), count));
-        let all = list(&fixture.store).await.expect("lists");
+        let all = fixture.list().await;
         assert!(all.starts_with(&list_before));
         for listed in &all {
-            verify(&fixture.store, &key(), Some(listed.id)).await.expect("what is listed is whole");
+            fixture.verify(Some(listed.id)).await.expect("what is listed is whole");
         }
     }
     assert!(killed > 0, "no child was caught at its work");
-    assert_eq!(list(&fixture.store).await.expect("lists")[0].id, first.id);
+    assert_eq!(fixture.list().await[0].id, first.id);
     let done = fixture.backup().await;
     assert!(done.reused.objects > 0, "what was sent before it was killed is not sent again");
     assert_eq!(fixture.restore("new", To::Last).await.expect("restores").head, events(&fixture.log).0);
     // What was being written when it was killed is not there for ever.
     fs::write(fixture.objects.join("objects/0123#1"), b"half").expect("writes");
-    let (one, now) = (NonZeroUsize::new(1).expect("not zero"), DurationMs::from_ms(0));
-    prune(&fixture.store, &key(), &SystemClock, one, now).await.expect("prunes");
+    fixture.prune(1).await;
     assert!(!fixture.stored().iter().any(|name| name.contains('#')), "{:?}", fixture.stored());
-    verify(&fixture.store, &key(), None).await.expect("verifies");
+    fixture.verify(None).await.expect("verifies");
 }
 
 #[tokio::test]

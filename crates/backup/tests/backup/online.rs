@@ -1,39 +1,25 @@
 //! Backups while a writer writes as fast as it can.
 
 use crate::fixture::*;
-use holdfast_backup::{Archiver, Live, Reuse, Source, To, backup, verify};
-use holdfast_log::{
-    Batch, Log,
-    cluster::{Alone, ClusterLog, Options},
-};
-use holdfast_rt::{SystemClock, ThreadSpawner};
+use holdfast_backup::{Archiver, Live, Source, To};
+use holdfast_log::{Batch, Log, cluster::Failover};
 use holdfast_types::{DurationMs, EventId};
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
 
-/// The log as a server has it open.
-async fn open(fixture: &BackupFixture) -> Arc<ClusterLog> {
-    let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
-    let options = Options { wal: options(), ..Options::default() };
-    let opened = ClusterLog::open(disk(), &fixture.log, options, &ThreadSpawner, Arc::new(Alone), fatal);
-    let log = opened.expect("opens").0;
-    log.authority().wait_for(Option::is_some).await.expect("it leads");
-    Arc::new(log)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fm_b_backup_under_write_load_has_valid_chain() {
     let fixture = BackupFixture::new();
-    let log = open(&fixture).await;
-    let go_on = Arc::new(AtomicBool::new(true));
+    let log = Arc::new(open_leader(&fixture.log, Failover::Automatic).await);
+    let running = Arc::new(AtomicBool::new(true));
     let writer = std::thread::spawn({
-        let (log, go_on) = (Arc::clone(&log), Arc::clone(&go_on));
+        let (log, running) = (Arc::clone(&log), Arc::clone(&running));
         move || {
             let mut expected = log.head().event;
             let mut sealed = expected;
-            while go_on.load(Ordering::SeqCst) {
+            while running.load(Ordering::SeqCst) {
                 let events: Vec<_> = (1..=5).map(|nth| event((expected.get() + nth) * 100, 600)).collect();
                 let appended = log.append(expected, Batch::new(events)).wait().expect("an append");
                 expected = appended.last;
@@ -48,8 +34,8 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
     });
     let source: Arc<dyn Source> = Arc::new(Live::new(Arc::clone(&log) as Arc<dyn Log>, disk(), &fixture.log));
     let key = key();
-    let made = |source| backup(&fixture.store, &key, source, &SystemClock, Reuse::Objects);
-    let mut done = vec![made(Arc::clone(&source)).await.expect("a backup")];
+    let back_up = |source| fixture.backup_of(source, &key);
+    let mut done = vec![back_up(Arc::clone(&source)).await.expect("a backup")];
     let archiver =
         Archiver::start(fixture.store.clone(), key.clone(), Arc::clone(&source)).await.expect("starts");
     let (stop, stopped) = tokio::sync::watch::channel(false);
@@ -57,11 +43,11 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
         step.as_ref().expect("archives");
     }));
     for _ in 0..6 {
-        done.push(made(Arc::clone(&source)).await.expect("a backup"));
+        done.push(back_up(Arc::clone(&source)).await.expect("a backup"));
     }
     // Of the same directory, without the handle.
-    done.push(made(fixture.source()).await.expect("a backup"));
-    go_on.store(false, Ordering::SeqCst);
+    done.push(back_up(fixture.source()).await.expect("a backup"));
+    running.store(false, Ordering::SeqCst);
     let last = writer.join().expect("the writer");
     stop.send(true).expect("it listens");
     archiving.await.expect("it ends");
@@ -71,7 +57,7 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
     assert_eq!(head.event, last);
     assert!(done.first().expect("one").head.event < done[5].head.event, "the log grew meanwhile");
     for done in &done {
-        assert_eq!(verify(&fixture.store, &key, Some(done.id)).await.expect("verifies").head, done.head);
+        assert_eq!(fixture.verify(Some(done.id)).await.expect("verifies").head, done.head);
     }
     let restored = fixture.restore("new", To::Last).await.expect("restores");
     assert_eq!(restored.head, head, "what was archived reaches the last append");
@@ -89,7 +75,7 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
 #[tokio::test]
 async fn events_in_older_backup_count_as_committed() {
     let fixture = BackupFixture::new();
-    let log = open(&fixture).await;
+    let log = Arc::new(open_leader(&fixture.log, Failover::Automatic).await);
     let append = async || {
         let at = log.head().event;
         log.append(at, Batch::new(vec![event((at.get() + 1) * 100, 600)])).await.expect("an append");
@@ -99,7 +85,7 @@ async fn events_in_older_backup_count_as_committed() {
     }
     let source: Arc<dyn Source> = Arc::new(Live::new(Arc::clone(&log) as Arc<dyn Log>, disk(), &fixture.log));
     let (key, beside) = (key(), fixture.source());
-    let live = backup(&fixture.store, &key, Arc::clone(&source), &SystemClock, Reuse::Objects).await;
+    let live = fixture.backup_of(Arc::clone(&source), &key).await;
     let live = live.expect("a backup");
     assert!(beside.head().expect("reads").index < live.head.index, "it knows less as committed");
     assert_eq!(fixture.backup().await.head, live.head, "nothing was lost");

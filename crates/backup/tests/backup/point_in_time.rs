@@ -2,12 +2,12 @@
 
 use crate::fixture::*;
 use holdfast_backup::{
-    Archiver, BackupError, Directory, Fingerprinter, Live, RestoreError, Reuse, Source, To, backup, drill,
-    list, prune, restore, verify,
+    Archiver, BackupError, Directory, Fingerprinter, Live, NewIdentity, RestoreError, Reuse, Source, To,
+    backup, drill, prune, restore,
 };
 use holdfast_log::{
     Batch, Kind, Log,
-    cluster::{self, Alone, ClusterLog, Failover},
+    cluster::{ClusterLog, Failover},
     wal::{EntriesError, MemberLog, NewLogError, RawEntry, Wal, epoch_payload},
 };
 use holdfast_rt::{SystemClock, ThreadSpawner};
@@ -30,7 +30,7 @@ async fn restored_log_keeps_events_and_chain_under_new_name() {
     wal.close().expect("closes");
 
     let done = fixture.backup().await;
-    let verified = verify(&fixture.store, &key(), None).await.expect("verifies");
+    let verified = fixture.verify(None).await.expect("verifies");
     assert_eq!((verified.id, verified.head), (done.id, done.head));
     let (head, old) = events(&fixture.log);
     assert_eq!(done.head, head);
@@ -62,14 +62,14 @@ async fn restored_log_keeps_events_and_chain_under_new_name() {
     assert!(report.problems[0].what.contains("belongs to another log"), "{:?}", report.problems);
 }
 
-/// Half of the log in the backup, half in what was archived since; every event of both is asked for.
+/// Half of the log in the backup, half in what was archived since; every event of both is a target.
 #[tokio::test]
 async fn fm_b_restore_stops_at_last_batch_before_event_or_time() {
     let fixture = BackupFixture::new();
     let mut wal = fixture.open();
     let mut borders = append(&mut wal, 9, 200);
     fixture.backup().await;
-    let mut archiver = Archiver::start(fixture.store.clone(), key(), fixture.source()).await.expect("starts");
+    let mut archiver = fixture.archiver().await;
     for _ in 0..3 {
         borders.extend(append(&mut wal, 2, 200));
         // In use by `wal`, so its very last write is not known to be durable yet.
@@ -81,21 +81,21 @@ async fn fm_b_restore_stops_at_last_batch_before_event_or_time() {
     assert_eq!(archiver.archived().event, last);
     let (_, all) = events(&fixture.log);
 
-    for asked in 0..=last.get() {
-        let border = borders.iter().rev().find(|head| head.event.get() <= asked);
-        let inside = borders.iter().find(|head| head.event.get() > asked).map(|head| head.event);
+    for target in 0..=last.get() {
+        let border = borders.iter().rev().find(|head| head.event.get() <= target);
+        let inside = borders.iter().find(|head| head.event.get() > target).map(|head| head.event);
         let begins = border.map_or(0, |head| head.event.get());
         for (kind, to) in [
-            ("event", To::Event(EventId::new(asked))),
-            ("time", To::Time(Timestamp::from_ms(asked * 100 + 50))),
+            ("event", To::Event(EventId::new(target))),
+            ("time", To::Time(Timestamp::from_ms(target * 100 + 50))),
         ] {
-            let name = format!("{kind}-{asked}");
+            let name = format!("{kind}-{target}");
             let restored = fixture.restore(&name, to).await.expect("restores");
             assert_eq!(restored.head.event.get(), begins, "{name}");
             if let Some(border) = border {
-                assert_eq!(restored.head, *border, "{name}: the chain of that place");
+                assert_eq!(restored.head, *border, "{name}: the chain at that entry");
             }
-            let wanted = if kind == "event" && asked > begins { inside } else { None };
+            let wanted = if kind == "event" && target > begins { inside } else { None };
             assert_eq!(restored.inside_batch_to, wanted, "{name}");
             let (head, found) = events(&fixture.dir(&name));
             assert_eq!(head, restored.end);
@@ -138,13 +138,10 @@ async fn stored_objects_are_not_uploaded_again() {
     assert_eq!(whole.sent.objects, more.sent.objects + more.reused.objects);
 
     // Another key shares nothing, neither names nor content.
-    let other = holdfast_backup::Key::new([8; 32]);
-    let under = backup(&fixture.store, &other, fixture.source(), &SystemClock, Reuse::Objects)
-        .await
-        .expect("another");
+    let under = fixture.backup_of(fixture.source(), &other_key()).await.expect("another");
     assert_eq!(under.reused.objects, 0);
-    assert_eq!(list(&fixture.store).await.expect("lists").len(), 5);
-    verify(&fixture.store, &key(), Some(whole.id)).await.expect("the others are as they were");
+    assert_eq!(fixture.list().await.len(), 5);
+    fixture.verify(Some(whole.id)).await.expect("the others are as they were");
 }
 
 #[tokio::test]
@@ -156,7 +153,7 @@ async fn prune_keeps_referenced_and_recent_objects() {
         append(&mut wal, 3, 500);
         done.push(fixture.backup().await);
     }
-    let mut archiver = Archiver::start(fixture.store.clone(), key(), fixture.source()).await.expect("starts");
+    let mut archiver = fixture.archiver().await;
     append(&mut wal, 3, 500);
     archiver.step().await.expect("archives");
     append(&mut wal, 3, 500);
@@ -168,22 +165,21 @@ async fn prune_keeps_referenced_and_recent_objects() {
     assert_eq!(young.objects.objects, 0, "all objects are young");
     assert_eq!(young.removed, [done[0].id, done[1].id]);
     assert_eq!(fixture.stored().len(), before.len() - 2, "two manifests");
-    let old = prune(&fixture.store, &key(), &SystemClock, two, DurationMs::from_ms(0)).await.expect("prunes");
+    let old = fixture.prune(2).await;
     assert_eq!(old.objects.objects, 2, "what the first two named alone");
     for done in &done[2..] {
-        verify(&fixture.store, &key(), Some(done.id)).await.expect("verifies");
+        fixture.verify(Some(done.id)).await.expect("verifies");
     }
     let (head, _) = events(&fixture.log);
     assert_eq!(fixture.restore("all", To::Last).await.expect("restores").head, head);
     // A newer backup takes the place of what was archived before it.
     fixture.backup().await;
-    let done =
-        prune(&fixture.store, &key(), &SystemClock, two, DurationMs::from_ms(0)).await.expect("prunes");
+    let done = fixture.prune(2).await;
     assert!(done.objects.objects >= 2);
     assert!(!fixture.stored().iter().any(|name| name.starts_with("log/")));
     assert_eq!(fixture.restore("still", To::Last).await.expect("restores").head, head);
     // Without the key of a kept backup it is not known what it needs.
-    let other = holdfast_backup::Key::new([8; 32]);
+    let other = other_key();
     let before = fixture.stored();
     prune(&fixture.store, &other, &SystemClock, two, DurationMs::from_ms(0)).await.expect_err("another key");
     assert_eq!(fixture.stored(), before);
@@ -231,8 +227,7 @@ async fn a_directory_that_is_not_empty_is_left_alone() {
     let refused = fixture.restore_into(&fixture.log, To::Last).await.expect_err("it holds a log");
     assert!(refused.to_string().contains("not empty"), "{refused}");
 
-    let mut same = new_identity();
-    same.cluster = CLUSTER.into();
+    let same = NewIdentity { cluster: CLUSTER.into(), ..new_identity() };
     let refused =
         restore(&fixture.store, &key(), None, disk(), &fixture.dir("new"), To::Last, &same, time_of).await;
     assert!(matches!(refused, Err(RestoreError::SameCluster { .. })));
@@ -252,7 +247,7 @@ async fn truncated_or_forked_log_does_not_overwrite_backup() {
     let good = fixture.backup().await;
 
     let source = || Arc::new(Directory::new(disk(), &fork.log));
-    let behind = backup(&fixture.store, &key(), source(), &SystemClock, Reuse::Objects).await;
+    let behind = fixture.backup_of(source(), &key()).await;
     assert!(matches!(behind, Err(BackupError::Behind { last, .. }) if last == good.id), "{behind:?}");
     append(&mut fork.open(), 4, 200);
     for reuse in [Reuse::Objects, Reuse::Nothing] {
@@ -265,14 +260,13 @@ async fn truncated_or_forked_log_does_not_overwrite_backup() {
     archiver.step().await.expect_err("it has another history");
     assert_eq!(fixture.restore("new", To::Last).await.expect("restores").head, good.head);
 
-    // Another cluster has no place there at all.
-    let other = BackupFixture { log: fixture.dir("other"), ..BackupFixture::new() };
-    Wal::create(&disk(), &other.log, "another cluster", NodeId::from_u128(1)).expect("a log");
-    let other = backup(&fixture.store, &key(), other.source(), &SystemClock, Reuse::Objects).await;
+    // Another cluster may not use the store at all.
+    let other = BackupFixture::other_cluster();
+    let other = fixture.backup_of(other.source(), &key()).await;
     assert!(other.expect_err("not its store").to_string().contains(CLUSTER));
 }
 
-fn copy(from: &std::path::Path, to: &std::path::Path) {
+fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
     for entry in fs::read_dir(from).expect("lists") {
         let entry = entry.expect("an entry");
@@ -322,29 +316,22 @@ fn member(dir: &Path) -> MemberLog {
 #[tokio::test]
 async fn restored_cluster_log_continues_without_old_members() {
     let fixture = BackupFixture::new();
-    let open = |dir: &Path, failover: Failover| {
-        let options = cluster::Options { failover, wal: options(), ..cluster::Options::default() };
-        let fatal = Box::new(|error: &holdfast_rt::DiskError| panic!("{error}"));
-        ClusterLog::open(disk(), dir, options, &ThreadSpawner, Arc::new(Alone), fatal).expect("opens").0
-    };
     let write = async |log: &ClusterLog, count: u64| {
-        let mut authority = log.authority();
-        authority.wait_for(Option::is_some).await.expect("it is elected");
         for _ in 0..count {
             let head = log.head().event;
             log.append(head, Batch::new(vec![event(head.get() * 100 + 100, 300)])).await.expect("appends");
         }
         log.head()
     };
-    let old = open(&fixture.log, Failover::Automatic);
+    let old = open_leader(&fixture.log, Failover::Automatic).await;
     write(&old, 20).await;
     let live: Arc<dyn Source> = Arc::new(Live::new(Arc::new(old.clone()), disk(), &fixture.log));
-    let done = backup(&fixture.store, &key(), live, &SystemClock, Reuse::Objects).await.expect("a backup");
+    let done = fixture.backup_of(live, &key()).await.expect("a backup");
     old.close();
     for (name, failover) in [("automatic", Failover::Automatic), ("operator", Failover::Operator)] {
         let restored = fixture.restore(name, To::Event(EventId::new(15))).await.expect("restores");
         assert_eq!(restored.of, CLUSTER);
-        let new = open(&fixture.dir(name), failover);
+        let new = open_leader(&fixture.dir(name), failover).await;
         let head = write(&new, 3).await;
         assert_eq!(head.event, EventId::new(18));
         assert!(head.epoch > done.head.epoch, "{name}: it has an authority of its own");
@@ -367,18 +354,16 @@ async fn member_log_is_restored_to_commit_point() {
     };
     let (one, two) = (make("one", 1), make("two", 2));
     let source = |dir| Arc::new(Directory::new(disk(), dir));
-    let done =
-        backup(&fixture.store, &key(), source(&one), &SystemClock, Reuse::Objects).await.expect("a backup");
+    let done = fixture.backup_of(source(&one), &key()).await.expect("a backup");
     assert_eq!(done.head.index, Index::new(30), "what comes after is not committed");
-    let other =
-        backup(&fixture.store, &key(), source(&two), &SystemClock, Reuse::Objects).await.expect("a backup");
+    let other = fixture.backup_of(source(&two), &key()).await.expect("a backup");
     assert_eq!((other.sent.objects, other.head), (0, done.head), "the same entries make the same objects");
 
     let restored = fixture.restore("new", To::Last).await.expect("restores");
     assert_eq!(restored.head, done.head);
     let member = member(&fixture.dir("new"));
     assert_eq!(member.head().event, done.head.event, "all of it is known to be committed");
-    let (index, _, leader, payload) = member.members().expect("somebody is a member");
+    let (index, _, leader, payload) = member.members().expect("it has members");
     assert!(index > done.head.index, "none of the old ones");
     assert_eq!((leader, payload.as_ref()), (NodeId::from_u128(9), FOUNDER));
     let all = member.read(EventId::ZERO, 1000).expect("reads");
@@ -397,5 +382,5 @@ async fn live_directory_is_backed_up_to_known_durable_point() {
     wal.append(&[batch.clone(), batch]).expect("appends");
     assert_eq!(fixture.backup().await.head, heads[9], "one write counts as a whole");
     drop(wal);
-    assert!(fixture.backup().await.head.event.get() == heads[9].event.get() + 2, "nobody writes any more");
+    assert!(fixture.backup().await.head.event.get() == heads[9].event.get() + 2, "the log is closed");
 }

@@ -1,24 +1,19 @@
-//! Two clusters that were told one place: refused, and parted where an older release let them both in.
+//! Two clusters with the same destination: rejected, and separated where an older release let them both in.
 
 use crate::{damage::Failing, fixture::*};
 use holdfast_backup::{
-    Archiver, BackupError, Key, ObjectError, Origin, RepairError, Reuse, Store, To, backup, list,
-    plan_repair, prune, repair, restore, survey, verify,
+    Archiver, BackupError, Key, ObjectError, Origin, RepairError, Store, To, plan_repair, prune, repair,
+    restore, survey, verify,
 };
-use holdfast_log::wal::Wal;
 use holdfast_rt::SystemClock;
-use holdfast_types::{DurationMs, NodeId};
-use object_store::local::LocalFileSystem;
+use holdfast_types::DurationMs;
 use std::{
     collections::BTreeMap,
     fs,
     num::NonZeroUsize,
     path::Path,
-    sync::Arc,
     time::{Duration, SystemTime},
 };
-
-const OTHER: &str = "another cluster";
 
 /// Every file below a directory, and what is in it.
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
@@ -38,18 +33,11 @@ fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     all
 }
 
-/// Another cluster, with a store of its own.
-fn another(fixture: &BackupFixture) -> BackupFixture {
-    let other = BackupFixture { log: fixture.dir("other"), ..BackupFixture::new() };
-    Wal::create(&disk(), &other.log, OTHER, NodeId::from_u128(2)).expect("a log");
-    other
-}
-
 /// Two backups after so many batches each, and so many archived behind them.
 async fn backed_up(fixture: &BackupFixture, key: &Key, batches: u64, archived: u64) {
     for _ in 0..2 {
         append(&mut fixture.open(), batches, 300 + batches as usize);
-        backup(&fixture.store, key, fixture.source(), &SystemClock, Reuse::Objects).await.expect("a backup");
+        fixture.backup_of(fixture.source(), key).await.expect("a backup");
     }
     let mut archiver =
         Archiver::start(fixture.store.clone(), key.clone(), fixture.source()).await.expect("starts");
@@ -60,7 +48,7 @@ async fn backed_up(fixture: &BackupFixture, key: &Key, batches: u64, archived: u
 /// What a store that ignored the conditions of older releases holds after two clusters used it.
 async fn taken(others_key: &Key) -> (BackupFixture, BackupFixture) {
     let fixture = BackupFixture::new();
-    let other = another(&fixture);
+    let other = BackupFixture::other_cluster();
     backed_up(&fixture, &key(), 20, 3).await;
     // What is archived of it goes on where that of the first one ends.
     backed_up(&other, others_key, 15, 30).await;
@@ -74,15 +62,15 @@ async fn taken(others_key: &Key) -> (BackupFixture, BackupFixture) {
 async fn fm_b2_a_second_cluster_is_refused_and_changes_nothing() {
     let fixture = BackupFixture::new();
     backed_up(&fixture, &key(), 5, 3).await;
-    let (before, other) = (files(&fixture.objects), another(&fixture));
+    let (before, other) = (files(&fixture.objects), BackupFixture::other_cluster());
     append(&mut other.open(), 9, 100);
-    for key in [key(), Key::new([8; 32])] {
-        let refused = backup(&fixture.store, &key, other.source(), &SystemClock, Reuse::Objects).await;
+    for key in [key(), other_key()] {
+        let refused = fixture.backup_of(other.source(), &key).await;
         let Err(BackupError::Object(error @ ObjectError::OtherCluster { .. })) = refused else {
             panic!("{refused:?}")
         };
         for expected in
-            ["another cluster's backups are here", CLUSTER, OTHER, "(since 20", "another directory"]
+            ["another cluster's backups are here", CLUSTER, OTHER_CLUSTER, "(since 20", "another directory"]
         {
             assert!(error.to_string().contains(expected), "{expected}: {error}");
         }
@@ -93,7 +81,7 @@ async fn fm_b2_a_second_cluster_is_refused_and_changes_nothing() {
 
     // Without the mark, which a rule for old objects may have removed, they still are the first one's.
     fs::remove_file(fixture.objects.join("cluster")).expect("removed");
-    let refused = backup(&fixture.store, &key(), other.source(), &SystemClock, Reuse::Objects).await;
+    let refused = fixture.backup_of(other.source(), &key()).await;
     assert!(matches!(refused, Err(BackupError::Object(ObjectError::Mixed { .. }))), "{refused:?}");
     fixture.backup().await;
     assert_eq!(fixture.store.owner().await.expect("marked anew").cluster, CLUSTER);
@@ -101,16 +89,16 @@ async fn fm_b2_a_second_cluster_is_refused_and_changes_nothing() {
 
 #[tokio::test]
 async fn taken_over_destination_fails_without_further_loss() {
-    for others_key in [key(), Key::new([8; 32])] {
+    for others_key in [key(), other_key()] {
         let (fixture, _other) = taken(&others_key).await;
         let before = files(&fixture.objects);
         let hint = "holdfast cluster repair-backups";
-        let made = backup(&fixture.store, &key(), fixture.source(), &SystemClock, Reuse::Objects).await;
-        let made = made.expect_err("it was taken").to_string();
-        assert!(made.contains("another cluster has taken") && made.contains(hint), "{made}");
+        let error = fixture.backup_of(fixture.source(), &key()).await;
+        let error = error.expect_err("it was taken").to_string();
+        assert!(error.contains("another cluster has taken") && error.contains(hint), "{error}");
         let archived = Archiver::start(fixture.store.clone(), key(), fixture.source()).await;
         assert!(archived.expect_err("it was taken").to_string().contains(hint));
-        let read = verify(&fixture.store, &key(), None).await.expect_err("they are mixed").to_string();
+        let read = fixture.verify(None).await.expect_err("they are mixed").to_string();
         assert!(read.contains("two clusters") && read.contains(hint), "{read}");
         let restored = fixture.restore("new", To::Last).await.expect_err("they are mixed").to_string();
         assert!(restored.contains(hint), "{restored}");
@@ -129,11 +117,10 @@ async fn taken_over_destination_fails_without_further_loss() {
     }
 }
 
-/// Parts the place with a store that fails at every single call in turn, as if it was killed there.
-async fn part_bit_by_bit(fixture: &BackupFixture, owner: Option<&str>) {
+/// Repairs the destination through a store that fails at every single call in turn, as if it was killed there.
+async fn repair_with_failures(fixture: &BackupFixture, owner: Option<&str>) {
     for calls in 0..10_000 {
-        let inner = LocalFileSystem::new_with_prefix(&fixture.objects).expect("a store");
-        let failing = Store::on(Arc::new(Failing::after(inner, calls)), "a store that fails".into());
+        let failing = Failing::store(fixture, calls);
         let Ok(found) = plan_repair(&failing, &key(), owner).await else { continue };
         if repair(&failing, &key(), &found).await.is_ok() {
             assert!(calls > 10, "it was tried at {calls} calls");
@@ -145,7 +132,7 @@ async fn part_bit_by_bit(fixture: &BackupFixture, owner: Option<&str>) {
 
 #[tokio::test]
 async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
-    for others_key in [key(), Key::new([8; 32])] {
+    for others_key in [key(), other_key()] {
         let (fixture, other) = taken(&others_key).await;
         let shares_key = others_key.id() == key().id();
         let found = plan_repair(&fixture.store, &key(), None).await;
@@ -154,24 +141,23 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
         } else {
             assert_eq!(found.expect("one cluster").owner, CLUSTER)
         }
-        let missing = plan_repair(&fixture.store, &key(), Some("nobody")).await;
+        let missing = plan_repair(&fixture.store, &key(), Some("unknown")).await;
         assert!(matches!(missing, Err(RepairError::NotThere { .. })), "{missing:?}");
-        part_bit_by_bit(&fixture, Some(CLUSTER)).await;
+        repair_with_failures(&fixture, Some(CLUSTER)).await;
         assert!(plan_repair(&fixture.store, &key(), None).await.expect("one cluster").is_done());
 
         // The owner has all it had, and goes on.
-        assert_eq!(list(&fixture.store).await.expect("lists").len(), 2);
+        assert_eq!(fixture.list().await.len(), 2);
         let head = events(&fixture.log).0;
-        assert_eq!(verify(&fixture.store, &key(), None).await.expect("verifies").reach, head);
+        assert_eq!(fixture.verify(None).await.expect("verifies").reach, head);
         assert_eq!(fixture.restore("new", To::Last).await.expect("restores").head, head);
         append(&mut fixture.open(), 2, 300);
         fixture.backup().await;
-        let (one, now) = (NonZeroUsize::MIN, DurationMs::from_ms(0));
-        prune(&fixture.store, &key(), &SystemClock, one, now).await.expect("prunes");
-        verify(&fixture.store, &key(), None).await.expect("verifies");
+        fixture.prune(1).await;
+        fixture.verify(None).await.expect("verifies");
 
-        // So has the other, in a place of its own.
-        let name = if shares_key { OTHER.to_owned() } else { format!("key-{}", others_key.id()) };
+        // So has the other, in its own directory.
+        let name = if shares_key { OTHER_CLUSTER.to_owned() } else { format!("key-{}", others_key.id()) };
         let moved = Store::directory(&fixture.objects.join("others").join(name)).expect("a store");
         if !shares_key {
             let found = plan_repair(&moved, &others_key, None).await.expect("one cluster");
@@ -179,7 +165,7 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
         }
         let all = verify(&moved, &others_key, None).await.expect("verifies");
         assert_eq!(all.reach, events(&other.log).0);
-        let refused = backup(&fixture.store, &others_key, other.source(), &SystemClock, Reuse::Objects).await;
+        let refused = fixture.backup_of(other.source(), &others_key).await;
         assert!(matches!(refused, Err(BackupError::Object(ObjectError::OtherCluster { .. }))), "{refused:?}");
     }
 }
@@ -191,8 +177,8 @@ async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
     append(&mut fixture.open(), 5, 300);
     fixture.backup().await;
     let mark = fixture.objects.join("cluster");
-    fs::write(&mark, format!("holdfast backup\nversion 1\ncluster {OTHER}\n")).expect("writes");
-    let object = fixture.stored().into_iter().find(|name| name.starts_with("objects/")).expect("one");
+    fs::write(&mark, format!("holdfast backup\nversion 1\ncluster {OTHER_CLUSTER}\n")).expect("writes");
+    let object = fixture.first_stored("objects/");
     let good = fs::read(fixture.objects.join(&object)).expect("reads");
     fs::write(fixture.objects.join(&object), &good[1..]).expect("writes");
     let found = plan_repair(&fixture.store, &key(), None).await.expect("one cluster");
@@ -209,17 +195,15 @@ async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
 /// `cp` and `aws s3 sync` write objects in any order, and date them anew.
 #[tokio::test]
 async fn old_key_backups_belong_to_owner_in_copied_store() {
-    let (fixture, former) = (BackupFixture::new(), Key::new([8; 32]));
+    let (fixture, former) = (BackupFixture::new(), other_key());
     for key in [&former, &key()] {
         append(&mut fixture.open(), 5, 300);
-        backup(&fixture.store, key, fixture.source(), &SystemClock, Reuse::Objects).await.expect("a backup");
+        fixture.backup_of(fixture.source(), key).await.expect("a backup");
     }
-    let oldest = list(&fixture.store).await.expect("lists")[0].id;
+    let oldest = fixture.list().await[0].id;
     let manifest = fs::File::options().write(true).open(fixture.objects.join(format!("manifests/{oldest}")));
     let later = SystemTime::now() + Duration::from_secs(60);
     manifest.and_then(|manifest| manifest.set_modified(later)).expect("dated");
     assert!(plan_repair(&fixture.store, &key(), None).await.expect("one cluster").is_done());
-    let (one, now) = (NonZeroUsize::MIN, DurationMs::from_ms(0));
-    let pruned = prune(&fixture.store, &key(), &SystemClock, one, now).await.expect("prunes");
-    assert_eq!(pruned.removed, [oldest]);
+    assert_eq!(fixture.prune(1).await.removed, [oldest]);
 }

@@ -1,14 +1,13 @@
 //! A log that is taken back and what nodes hold then: generations, standings, instances.
 
-use crate::sim_cluster::{SimCluster, manifest};
+use crate::sim_cluster::{SimCluster, confirmed, manifest};
 use holdfast_domain::{
-    Actor, ClusterCommand, Command, Confirmation, Confirmed, Event, InstanceCommand, NodeCommand, Rejection,
-    State, node_plans,
+    ClusterCommand, Command, Event, InstanceCommand, NodeCommand, Rejection, State, node_plans,
     state::{ForeignReason, InstanceState, PlanOrigin, Taken},
 };
 use holdfast_types::{
-    ByteSize, Epoch, EventId, Generation, InstanceId, NodeId, Timestamp, TokenId,
-    plan::{Change, NodeRole, Transition},
+    Epoch, EventId, Generation, InstanceId, NodeId,
+    plan::{Change, Transition},
     plan_lineage::{Held, follows},
 };
 
@@ -25,38 +24,24 @@ fn taken(cluster: &str, generation: Generation) -> Taken {
 }
 
 fn adopt(taken: Vec<Taken>, absent: Vec<InstanceId>) -> Command {
-    let confirmed = Confirmed {
-        actor: Actor::Token(TokenId::from_u128(1)),
-        kind: Confirmation::Person,
-        acknowledged: Vec::new(),
-        reason: "restored".into(),
-        at: Timestamp::from_ms(1_800_000_000_000),
-    };
+    let confirmed = confirmed("restored");
     Command::Cluster(ClusterCommand::Adopt { cluster: NEW.into(), taken, absent, confirmed })
 }
 
-/// Two instances that serve on one node, and what the node holds a while later in a history that this
-/// world does not go on with.
-fn taken_back() -> (SimCluster, NodeId, Held) {
+/// Two instances that serve on one node, and what the node holds a while later in a history that is
+/// then lost.
+fn restored() -> (SimCluster, NodeId, Held) {
     let mut sim = SimCluster::new();
-    let node = sim.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
+    let node = sim.add_host("one", 1024);
     sim.ok(Command::Node(NodeCommand::Activate { node }));
     sim.apply(manifest("shop", "1", &[("web", 2, 64)], Some("shop.example"))).expect("applied");
-    handle(&mut sim);
+    sim.run(40);
     let mut future = sim.clone();
     future.apply(manifest("shop", "2", &[("web", 2, 64)], Some("shop.example"))).expect("applied");
-    handle(&mut future);
+    future.run(40);
     let plan = node_plans::node_plan(&future.state, OLD, node).expect("a plan");
     assert!(plan.generation.get() > sim.state.head.get());
     (sim, node, plan.name())
-}
-
-fn handle(sim: &mut SimCluster) {
-    for _ in 0..40 {
-        sim.plan();
-        sim.agents(&mut |_, _| Change::Ready);
-        sim.lease_all();
-    }
 }
 
 fn name_of(state: &State, node: NodeId) -> Held {
@@ -65,7 +50,7 @@ fn name_of(state: &State, node: NodeId) -> Held {
 
 #[test]
 fn distinguishes_own_plans_from_foreign_plans() {
-    let (sim, node, later) = taken_back();
+    let (sim, node, later) = restored();
     let state = &sim.state;
     let own = name_of(state, node);
     assert_eq!(
@@ -75,26 +60,18 @@ fn distinguishes_own_plans_from_foreign_plans() {
     assert_eq!(state.plan_origin(NEW, &own), PlanOrigin::Own);
     assert_eq!(state.plan_origin(NEW, &Held::default()), PlanOrigin::Own, "no plan");
     assert_eq!(state.plan_origin(NEW, &Held::from(own.generation)), PlanOrigin::Own, "of an earlier version");
+    let enrolled_elsewhere = Held { cluster: OLD.into(), ..Held::default() };
+    let ahead = Held { cluster: NEW.into(), ..later.clone() };
+    let other_epoch = Held { epoch: Epoch::new(5), ..own };
     assert_eq!(state.plan_origin(NEW, &later), PlanOrigin::Foreign(ForeignReason::OtherLog));
-    let none = Held { cluster: OLD.into(), ..Held::default() };
-    assert_eq!(
-        state.plan_origin(NEW, &none),
-        PlanOrigin::Foreign(ForeignReason::OtherLog),
-        "enrolled elsewhere"
-    );
-    let ahead = Held { cluster: NEW.into(), ..later };
+    assert_eq!(state.plan_origin(NEW, &enrolled_elsewhere), PlanOrigin::Foreign(ForeignReason::OtherLog));
     assert_eq!(state.plan_origin(NEW, &ahead), PlanOrigin::Foreign(ForeignReason::Ahead));
-    let branch = Held { epoch: Epoch::new(5), ..own };
-    assert_eq!(
-        state.plan_origin(NEW, &branch),
-        PlanOrigin::Foreign(ForeignReason::Branch),
-        "written under another authority"
-    );
+    assert_eq!(state.plan_origin(NEW, &other_epoch), PlanOrigin::Foreign(ForeignReason::Branch));
 }
 
 #[test]
 fn adoption_raises_plan_generations_above_nodes() {
-    let (mut sim, node, later) = taken_back();
+    let (mut sim, node, later) = restored();
     let before = name_of(&sim.state, node);
     assert!(follows(&later, &before, sim.state.adoption().as_ref()).is_err());
     let events = sim.ok(adopt(vec![taken(OLD, later.generation)], Vec::new()));
@@ -111,12 +88,8 @@ fn adoption_raises_plan_generations_above_nodes() {
     assert_eq!(state.plan_origin(NEW, &later), PlanOrigin::Adopted);
     assert_eq!(state.plan_origin(NEW, &before), PlanOrigin::Own);
     assert_eq!(state.plan_origin(NEW, &after), PlanOrigin::Own);
-    let beyond = held(OLD, 1, later.generation.get() + 1);
-    assert_eq!(
-        state.plan_origin(NEW, &beyond),
-        PlanOrigin::Foreign(ForeignReason::OtherLog),
-        "not what was shown"
-    );
+    let beyond_adopted = held(OLD, 1, later.generation.get() + 1);
+    assert_eq!(state.plan_origin(NEW, &beyond_adopted), PlanOrigin::Foreign(ForeignReason::OtherLog));
     // Between the two counts there is nothing.
     let between = Held::from(Generation::new(since.get() - 1));
     assert_eq!(state.event_of(between.generation), None);
@@ -130,7 +103,7 @@ fn adoption_raises_plan_generations_above_nodes() {
 
 #[test]
 fn second_adoption_raises_again_and_repeat_is_noop() {
-    let (mut sim, node, later) = taken_back();
+    let (mut sim, node, later) = restored();
     sim.ok(adopt(vec![taken(OLD, later.generation)], Vec::new()));
     let (head, first) = (sim.state.head, sim.state.adopted_since());
     assert_eq!(sim.ok(adopt(vec![taken(OLD, later.generation)], Vec::new())), []);
@@ -148,7 +121,7 @@ fn second_adoption_raises_again_and_repeat_is_noop() {
 
 #[test]
 fn truncated_log_adopts_its_lost_tail() {
-    let (mut sim, node, later) = taken_back();
+    let (mut sim, node, later) = restored();
     let lost = Held { cluster: NEW.into(), epoch: Epoch::new(9), ..later };
     sim.ok(adopt(vec![taken(NEW, lost.generation)], Vec::new()));
     assert_eq!(sim.state.plan_origin(NEW, &lost), PlanOrigin::Adopted);
@@ -158,7 +131,7 @@ fn truncated_log_adopts_its_lost_tail() {
 
 #[test]
 fn instance_state_is_reported_again_after_adoption() {
-    let (mut sim, node, later) = taken_back();
+    let (mut sim, node, later) = restored();
     let ids: Vec<InstanceId> = sim.state.instances_on(node).map(|(id, _)| id).collect();
     let [runs, gone] = ids[..] else { panic!("{ids:?}") };
     let sequence = sim.state.instances[&runs].report;
@@ -169,7 +142,7 @@ fn instance_state_is_reported_again_after_adoption() {
     let edges = node_plans::edge_plan(&sim.state, NEW);
     let backends: Vec<InstanceId> =
         edges.routes.values().flat_map(|route| &route.backends).map(|backend| backend.instance).collect();
-    assert_eq!(backends, [runs], "nobody is sent to what does not run");
+    assert_eq!(backends, [runs], "only running instances get traffic");
     // The agent began it anew and counts from 1, as for one that it never had.
     let at = sim.now;
     let report = |sequence, change| Transition { instance: gone, sequence, at, change };
@@ -181,12 +154,13 @@ fn instance_state_is_reported_again_after_adoption() {
 
 #[test]
 fn an_adoption_is_bounded() {
-    let (mut sim, _, _) = taken_back();
+    let (mut sim, _, _) = restored();
     let many: Vec<Taken> =
         (0..=holdfast_domain::ADOPTED_LOGS).map(|nth| taken(&nth.to_string(), Generation::new(1))).collect();
     let refused = sim.submit(adopt(many, Vec::new())).expect_err("too many");
     assert!(matches!(refused, Rejection::TooMany { .. }), "{refused}");
-    let refused = sim.submit(adopt(vec![taken("", Generation::new(1))], Vec::new())).expect_err("nobody");
+    let refused =
+        sim.submit(adopt(vec![taken("", Generation::new(1))], Vec::new())).expect_err("no cluster id");
     assert!(matches!(refused, Rejection::Invalid { .. }), "{refused}");
     // Past the bound the first adopted are forgotten: a node that still holds one is shown again.
     for nth in 0..=holdfast_domain::ADOPTED_LOGS {

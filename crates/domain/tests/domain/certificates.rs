@@ -1,11 +1,11 @@
 //! Certificates: which one a host is served with, what time does to them, and the stored form of their events.
 
 use crate::{
-    codec::{envelopes, is_still_read},
-    sim_cluster::{SimCluster, manifest, name},
+    codec::decode_golden,
+    sim_cluster::{SimCluster, assert_refused, confirmed, kinds, manifest, name},
 };
 use holdfast_domain::{
-    Command, Envelope, Event, Rejection,
+    Command, Event, Rejection,
     certificates::{Age, Certificate, CertificateCommand, CertificateEvent, needs_cleanup},
     node_plans::edge_plan,
     routes::ports::closed,
@@ -28,13 +28,13 @@ fn host(text: &str) -> HostPattern {
     text.parse().expect("a host")
 }
 
-fn print(number: u8) -> Digest {
+fn fingerprint(number: u8) -> Digest {
     Digest::from_sha256([number; 32])
 }
 
 fn certificate(number: u8, names: &[&str], from: Timestamp, lifetime: u64) -> Arc<Certificate> {
     let facts = Facts {
-        fingerprint: print(number),
+        fingerprint: fingerprint(number),
         names: names.iter().map(|name| host(name)).collect(),
         issuer: "Test CA".into(),
         not_before: from,
@@ -68,7 +68,7 @@ fn run(sim: &mut SimCluster, command: CertificateCommand) -> Result<Vec<&'static
     let events = sim.submit(Command::Certificate(command))?;
     let after = edge_plan(&sim.state, "log");
     assert!(after == before || after.generation > before.generation, "{events:?}");
-    Ok(events.iter().map(Event::kind).collect())
+    Ok(kinds(&events))
 }
 
 pub fn upload(sim: &mut SimCluster, number: u8, names: &[&str], lifetime: u64) {
@@ -87,11 +87,11 @@ fn issue(sim: &mut SimCluster, number: u8, lifetime: u64) {
 
 fn after(sim: &mut SimCluster, span: DurationMs) -> Vec<&'static str> {
     sim.wait(span);
-    let kinds = run(sim, CertificateCommand::Tidy).expect("never refused");
+    let emitted = run(sim, CertificateCommand::Tidy).expect("never refused");
     if needs_cleanup(&sim.state, sim.now) {
-        return [kinds, after(sim, days(0))].concat();
+        return [emitted, after(sim, days(0))].concat();
     }
-    kinds
+    emitted
 }
 
 fn served(sim: &SimCluster, name: &str) -> Option<Digest> {
@@ -108,21 +108,21 @@ fn uploaded_certificate_is_served_until_expiry_then_acme() {
     let org = sim.org;
     issue(&mut sim, 1, 90);
     upload(&mut sim, 2, &["*.acme.example"], 30);
-    assert_eq!(served(&sim, SHOP), Some(print(2)));
+    assert_eq!(served(&sim, SHOP), Some(fingerprint(2)));
     assert!(!sim.state.needs_acme(org, &host(SHOP)));
     let renew = CertificateCommand::Renew { org, host: host(SHOP) };
-    assert!(run(&mut sim, renew.clone()).expect_err("uploaded").to_string().contains("upload a newer one"));
+    assert_refused(run(&mut sim, renew.clone()), "upload a newer one");
 
     route(&mut sim, "deep", "a.b.acme.example");
     assert_eq!(served(&sim, "a.b.acme.example"), None, "a wildcard is one label");
     assert_eq!(after(&mut sim, days(30)), ["certificate.expired"]);
-    assert_eq!(served(&sim, SHOP), Some(print(1)));
+    assert_eq!(served(&sim, SHOP), Some(fingerprint(1)));
     assert_eq!(run(&mut sim, renew).expect("wanted again"), ["certificate.requested"]);
 
     // The clock was wrong.
     sim.now = sim.now.minus(days(30));
     assert_eq!(after(&mut sim, days(0)), ["certificate.valid"]);
-    assert_eq!(served(&sim, SHOP), Some(print(2)));
+    assert_eq!(served(&sim, SHOP), Some(fingerprint(2)));
 }
 
 #[test]
@@ -132,18 +132,16 @@ fn upload_replaces_per_name_and_is_deleted_whole() {
     upload(&mut sim, 3, &["*.acme.example"], 90);
     upload(&mut sim, 1, &["blog.acme.example", SHOP], 90);
     upload(&mut sim, 2, &[SHOP], 90);
-    assert_eq!([SHOP, "blog.acme.example"].map(|name| served(&sim, name)), [2, 1].map(|n| Some(print(n))));
-    let delete = |sim: &SimCluster, org| CertificateCommand::Delete {
-        org,
-        fingerprint: print(1),
-        confirmed: sim.confirmed(&[]),
-    };
-    let (foreign, own) = (delete(&sim, OrgId::from_u128(99)), delete(&sim, sim.org));
+    assert_eq!(served(&sim, SHOP), Some(fingerprint(2)));
+    assert_eq!(served(&sim, "blog.acme.example"), Some(fingerprint(1)));
+    let delete =
+        |org| CertificateCommand::Delete { org, fingerprint: fingerprint(1), confirmed: confirmed("") };
+    let (foreign, own) = (delete(OrgId::from_u128(99)), delete(sim.org));
     assert!(matches!(run(&mut sim, foreign), Err(Rejection::NotFound { .. })));
     assert_eq!(run(&mut sim, own).expect("deleted"), ["act.confirmed", "certificate.deleted"]);
-    assert_eq!(served(&sim, "blog.acme.example"), Some(print(3)));
+    assert_eq!(served(&sim, "blog.acme.example"), Some(fingerprint(3)));
     upload(&mut sim, 4, &["*.acme.example"], 90);
-    assert_eq!(served(&sim, SHOP), Some(print(4)), "a wildcard replaces what it covers");
+    assert_eq!(served(&sim, SHOP), Some(fingerprint(4)), "a wildcard replaces what it covers");
 }
 
 #[test]
@@ -159,7 +157,7 @@ fn a_certificate_outlives_its_route_until_it_expires() {
     assert!(record(&mut sim, late).is_empty());
 
     route(&mut sim, "shop", SHOP);
-    assert_eq!(served(&sim, SHOP), Some(print(1)));
+    assert_eq!(served(&sim, SHOP), Some(fingerprint(1)));
     sim.delete_env(sim.env("shop", "prod")).expect("deleted");
     assert_eq!(after(&mut sim, days(5)), ["certificate.expired", "certificate.dropped"]);
     assert_eq!(sim.state.certificates, Default::default());
@@ -197,7 +195,7 @@ fn route_explains_missing_certificate_and_alerts_early() {
     sim.observed.is_acme_off = true;
     let why = why(&sim).expect("expired");
     assert!(why.contains("expired at") && why.contains("--acme-directory off"), "{why}");
-    assert_eq!((served(&sim, SHOP), alerts(&sim)), (Some(print(1)), 2));
+    assert_eq!((served(&sim, SHOP), alerts(&sim)), (Some(fingerprint(1)), 2));
 }
 
 /// One of each kind.
@@ -205,10 +203,10 @@ pub fn events() -> Vec<Event> {
     use CertificateEvent as E;
     let (org, host, at) = (OrgId::from_u128(2), || host(SHOP), Timestamp::from_ms(1_800_000_000_000));
     let (certificate, sealed) = (|| certificate(1, &[SHOP], at, 90), || Some(vec![4, 5].into()));
-    let aged = |age| E::Aged { org, fingerprint: print(1), not_after: at, age, serves: Some(host()) };
+    let aged = |age| E::Aged { org, fingerprint: fingerprint(1), not_after: at, age, serves: Some(host()) };
     let all = [
         E::Uploaded { org, certificate: certificate() },
-        E::Deleted { org, fingerprint: print(1) },
+        E::Deleted { org, fingerprint: fingerprint(1) },
         E::Requested { org, host: host() },
         E::Issued { org, host: host(), certificate: certificate(), renewal: Arc::default() },
         E::Scheduled { org, host: host(), renewal: Arc::default() },
@@ -229,7 +227,5 @@ pub fn events() -> Vec<Event> {
 /// Written when certificates came to format 4.
 #[test]
 fn decodes_format_4_certificates() {
-    let is_theirs = |envelope: &Envelope| matches!(envelope.event, Event::Certificate(_));
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_theirs).collect();
-    assert_eq!(is_still_read("events-v4-certificates", &began), [57].into());
+    assert_eq!(decode_golden("events-v4-certificates", &events()), [57].into());
 }

@@ -1,25 +1,24 @@
 //! Notification channels: which alerts wait for them, what is refused, and the stored form of their event.
 
 use crate::{
-    codec::{envelopes, is_still_read},
-    sim_cluster::{SimCluster, image, manifest, name},
+    codec::decode_golden,
+    sim_cluster::{SimCluster, manifest, name},
 };
 use holdfast_domain::{
-    BackupNote, BackupStep, Command, DeployCommand, DeployFailure, Envelope, Event, NodeCommand, NodeHealth,
-    Rejection,
+    BackupNote, BackupStep, Command, DeployCommand, DeployFailure, Event, NodeCommand, NodeHealth, Rejection,
     config::Who,
     webhooks::{Channel, ChannelKind, WebhookCommand, WebhookEvent},
 };
-use holdfast_types::{ByteSize, DeployId, OrgId, WebhookId, plan::NodeRole};
+use holdfast_types::{DeployId, OrgId, WebhookId};
 
 fn slack() -> Channel {
     Channel { kind: ChannelKind::Slack, target: vec![1, 2, 3].into() }
 }
 
-fn create(sim: &mut SimCluster, called: &str, alerts: &[&str]) -> Result<WebhookId, Rejection> {
+fn create(sim: &mut SimCluster, channel_name: &str, alerts: &[&str]) -> Result<WebhookId, Rejection> {
     let command = WebhookCommand::CreateChannel {
         org: sim.org,
-        name: name(called),
+        name: name(channel_name),
         url: "https://hooks.slack.example/…".into(),
         alerts: alerts.iter().map(|alert| (*alert).into()).collect(),
         channel: slack(),
@@ -33,17 +32,11 @@ fn create(sim: &mut SimCluster, called: &str, alerts: &[&str]) -> Result<Webhook
 #[test]
 fn a_channel_gets_the_alerts_that_it_was_created_for() {
     let mut sim = SimCluster::new();
-    let node = sim.node("one", &[NodeRole::Agent], ByteSize::from_mib(512));
+    let node = sim.add_agent("one", 512);
     let all = create(&mut sim, "ops", &["deploy.failed", "backup.failed", "node.offline"]).expect("created");
     let backups = create(&mut sim, "backups", &["backup.failed"]).expect("created");
 
-    sim.ok(Command::Deploy(DeployCommand::Apply {
-        org: sim.org,
-        env: name("prod"),
-        manifest: Box::new(manifest("shop", "1.5", &[("web", 1, 64)], None)),
-        image: image("registry.test/shop:1.5"),
-        ports: Default::default(),
-    }));
+    sim.apply(manifest("shop", "1.5", &[("web", 1, 64)], None)).expect("applied");
     let deploy: DeployId = *sim.state.deploys.keys().next().expect("a deploy");
     let failure = DeployFailure::Deadline { waiting: "an instance".into() };
     sim.ok(Command::Deploy(DeployCommand::Fail { deploy, failure }));
@@ -106,9 +99,5 @@ pub fn events() -> Vec<Event> {
 /// Written when format 3 began.
 #[test]
 fn decodes_initial_format_3() {
-    let theirs = events();
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
-    assert_eq!(began.len(), theirs.len());
-    is_still_read("events-v3", &began);
+    decode_golden("events-v3", &events());
 }

@@ -1,15 +1,11 @@
-//! The log's time was told from a wrong clock, and is set back: nothing waits for as long as the clock was wrong, and
+//! The log's time came from a wrong clock, and is set back: nothing waits for as long as the clock was wrong, and
 //! no request runs twice.
 
-use crate::sim_cluster::{SimCluster, manifest, name};
+use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::{
-    Actor, ClusterCommand, Command, Event, Handled, NewToken, RequestCommand, Role, Spent, TokenCommand,
-    state::DeployState,
+    Actor, ClusterCommand, Command, Event, Handled, RequestCommand, Role, Spent, state::DeployState,
 };
-use holdfast_types::{
-    ByteSize, DurationMs, RequestId, Timestamp, TokenId, limits,
-    plan::{Change, NodeRole},
-};
+use holdfast_types::{DurationMs, RequestId, Timestamp, TokenId, limits};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -17,59 +13,39 @@ const DAY: DurationMs = DurationMs::from_secs(24 * 3600);
 const HOURS: DurationMs = DurationMs::from_secs(8 * 3600);
 
 fn token(sim: &mut SimCluster, hash: u8, life: DurationMs) -> TokenId {
-    let token = NewToken { name: name("ci"), hash: [hash; 32], expires: Some(sim.now.plus(life)) };
-    let events = sim.ok(Command::Token(TokenCommand::Create { org: sim.org, role: Role::Owner, token }));
-    let Event::TokenCreated { token, .. } = events[0] else { panic!("a token") };
-    token
-}
-
-/// A minute in which agents and planners do what there is to do.
-fn rest(sim: &mut SimCluster) {
-    for _ in 0..60 {
-        sim.lease_all();
-        sim.plan();
-        sim.agents(&mut |_, _| Change::Ready);
-        sim.wait(DurationMs::from_secs(1));
-    }
+    sim.create_token(hash, Role::Owner, Some(sim.now.plus(life)))
 }
 
 #[test]
 fn clock_correction_resets_deadlines_from_wrong_clock() {
     let mut sim = SimCluster::new();
-    sim.node("n1", &[NodeRole::Agent], ByteSize::from_mib(512));
+    sim.add_agent("n1", 512);
     let (before, ended) = (token(&mut sim, 8, HOURS), token(&mut sim, 7, DurationMs::from_secs(1)));
     sim.wait(DurationMs::from_secs(60));
     let right = sim.now;
     sim.now = right.plus(DAY).plus(DAY);
     let late = token(&mut sim, 9, HOURS);
     sim.apply(manifest("shop", "1", &[("web", 1, 32)], None)).expect("accepted");
-    rest(&mut sim);
+    sim.run(60);
     let env = sim.env("shop", "prod");
     assert!(sim.state.instances_of(env).count() > 0 && sim.state.at > right.plus(DAY));
 
-    assert_eq!(
-        sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: sim.state.at, spent: Spent::default() })),
-        []
-    );
-    let by_others = Command::Cluster(ClusterCommand::CorrectClock { to: right, spent: Spent::default() });
-    let settled = sim.submit_as(Actor::Token(before), &by_others, None, None);
+    let correct = |to| Command::Cluster(ClusterCommand::CorrectClock { to, spent: Spent::default() });
+    assert_eq!(sim.ok(correct(sim.state.at)), []);
+    let handled = sim.submit_as(Actor::Token(before), &correct(right), None, None);
     assert!(
-        matches!(&settled, Handled::Decided { events, .. } if events.is_empty())
-            || matches!(settled, Handled::Rejected(_))
+        matches!(&handled, Handled::Decided { events, .. } if events.is_empty())
+            || matches!(handled, Handled::Rejected(_))
     );
     sim.now = right;
-    let events = sim.ok(by_others);
+    let events = sim.ok(correct(right));
     assert!(matches!(events[..], [Event::ClockCorrected { to, .. }] if to == right), "{events:?}");
-    assert_eq!(
-        sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: right, spent: Spent::default() })),
-        [],
-        "once is enough"
-    );
+    assert_eq!(sim.ok(correct(right)), [], "once is enough");
 
     let state = &sim.state;
     assert_eq!(state.at, right);
     let expires = |token| state.tokens[&token].expires;
-    assert_eq!(expires(late), Some(right.plus(HOURS)), "it lives for as long as was said");
+    assert_eq!(expires(late), Some(right.plus(HOURS)), "it keeps its lifetime");
     assert!(expires(before).expect("an end") < right.plus(HOURS) && state.tokens[&before].lives(right));
     assert!(!state.tokens[&ended].lives(right));
     for deploy in state.deploys.values() {
@@ -84,15 +60,15 @@ fn clock_correction_resets_deadlines_from_wrong_clock() {
     // What comes next is decided at once.
     sim.observed.since = right;
     sim.apply(manifest("shop", "2", &[("web", 1, 32)], None)).expect("accepted");
-    rest(&mut sim);
-    let latest = sim.state.envs[&env].latest.expect("a deploy");
+    sim.run(60);
+    let latest = sim.latest_deploy(env);
     assert_eq!(sim.state.deploys[&latest].state, DeployState::Succeeded);
 }
 
 #[derive(Clone, Debug)]
 enum Step {
     /// A request created this long after the start, by the client's clock.
-    Ask(u8),
+    Request(u8),
     /// All verdicts but so many are forgotten.
     Forget(u8),
     /// The server's clock is ahead from now on.
@@ -103,7 +79,7 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        8 => (0..60u8).prop_map(Step::Ask),
+        8 => (0..60u8).prop_map(Step::Request),
         2 => (0..8u8).prop_map(Step::Forget),
         1 => Just(Step::Ahead),
         1 => any::<bool>().prop_map(Step::Correct),
@@ -113,17 +89,17 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn request_runs_once_across_clock_rollbacks(all in prop::collection::vec(step(), 1..120)) {
-        let (mut sim, asker) = (SimCluster::new(), Actor::Token(TokenId::from_u128(1)));
+        let (mut sim, actor) = (SimCluster::new(), Actor::Token(TokenId::from_u128(1)));
         let (first, second) = (sim.now, DurationMs::from_secs(1));
         let (mut right, mut over) = (first, BTreeSet::new());
         let id = |nth: u8| RequestId::from_parts(first.plus(DurationMs::from_secs(u64::from(nth))), 1);
         for step in all {
             (sim.now, right) = (sim.now.plus(second), right.plus(second));
             match step {
-                Step::Ask(nth) => {
+                Step::Request(nth) => {
                     let void = Command::Request(RequestCommand::Void { request: RequestId::from_parts(sim.now, 1 << 40) });
-                    let settled = sim.submit_as(asker, &void, Some((id(nth), [1; 32])), None);
-                    prop_assert!(!matches!(settled, Handled::Decided { .. }) || over.insert(id(nth)), "{nth} ran twice");
+                    let handled = sim.submit_as(actor, &void, Some((id(nth), [1; 32])), None);
+                    prop_assert!(!matches!(handled, Handled::Decided { .. }) || over.insert(id(nth)), "{nth} ran twice");
                 }
                 Step::Forget(left) => {
                     if let Some(to) = sim.state.requests.horizon_for(left.into()) {

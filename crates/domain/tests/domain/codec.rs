@@ -2,9 +2,11 @@
 
 mod variant_indexes;
 
-use self::variant_indexes::place;
+use self::variant_indexes::variant_index;
 use crate::{
-    channels, format_2,
+    channels,
+    config::key,
+    format_2,
     sim_cluster::{image, manifest, name},
 };
 use holdfast_domain::{
@@ -16,13 +18,21 @@ use holdfast_domain::{
     webhooks::{GivenUp, WebhookEvent},
 };
 use holdfast_types::{
-    AppId, ByteSize, ChangeId, ConfigKey, DeployId, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu,
+    AppId, ByteSize, ChangeId, DeployId, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu,
     NamespaceId, NodeId, OrgId, PersonId, ReleaseId, RequestId, RouteId, SecretKey, Stages, Timestamp,
     TokenId, ValueKind, WebhookId,
     manifest::ProxyProtocol,
     plan::{Capacity, Change, NodeRole, Reason, RouteMatch},
 };
 use std::{collections::BTreeSet, net::Ipv6Addr, path::PathBuf};
+
+const AT: Timestamp = Timestamp::from_ms(1_800_000_000_000);
+const TOKEN: Actor = Actor::Token(TokenId::from_u128(10));
+
+fn confirmation(actor: Actor, kind: Confirmation, acknowledged: &[&str], reason: &str) -> Confirmed {
+    let acknowledged = acknowledged.iter().map(|text| (*text).to_owned()).collect();
+    Confirmed { actor, kind, acknowledged, reason: reason.into(), at: AT }
+}
 
 fn changes() -> Vec<Change> {
     let (reason, detail) = (Reason::OomKilled, "killed at 64Mi".to_owned());
@@ -48,17 +58,11 @@ fn verdicts() -> Vec<Verdict> {
 /// The roles of people that came to format 1 after owners and viewers.
 const LATER_ROLES: [Role; 4] = [Role::Admin, Role::Operator, Role::Developer, Role::Auditor];
 
-/// A token of every role.
-fn tokens() -> Vec<Event> {
-    let (token, at) = (TokenId::from_u128(10), Timestamp::from_ms(1_800_000_000_000));
-    let made = |role| {
-        let joins = matches!(role, Role::Join | Role::MemberJoin);
-        let (org, expires) = ((role == Role::Owner).then_some(OrgId::from_u128(2)), joins.then_some(at));
-        let node = (role == Role::Node).then_some(NodeId::from_u128(9));
-        Event::TokenCreated { token, org, name: name("t"), role, node, hash: [7; 32], expires }
-    };
-    let all = [Role::Owner, Role::Viewer, Role::Join, Role::Node, Role::MemberJoin];
-    all.into_iter().chain(LATER_ROLES).map(made).collect()
+fn token_created(role: Role) -> Event {
+    let (token, joins) = (TokenId::from_u128(10), matches!(role, Role::Join | Role::MemberJoin));
+    let (org, expires) = ((role == Role::Owner).then_some(OrgId::from_u128(2)), joins.then_some(AT));
+    let node = (role == Role::Node).then_some(NodeId::from_u128(9));
+    Event::TokenCreated { token, org, name: name("t"), role, node, hash: [7; 32], expires }
 }
 
 /// What came to format 1 with the members of a cluster.
@@ -72,13 +76,7 @@ fn of_members() -> Vec<Event> {
         votes,
         join,
     };
-    let confirmed = |kind| Confirmed {
-        actor: Actor::Token(TokenId::from_u128(10)),
-        kind,
-        acknowledged: vec!["acked_is_durable".into()],
-        reason: "größer".into(),
-        at: Timestamp::from_ms(1_800_000_000_000),
-    };
+    let confirmed = |kind| confirmation(TOKEN, kind, &["acked_is_durable"], "größer");
     let act = |kind| Event::ActConfirmed {
         act: "cluster handover".into(),
         target: "m1".into(),
@@ -114,13 +112,7 @@ fn adoption() -> Event {
         generation: Generation::new(4711),
         epoch: Epoch::new(9),
     });
-    let confirmed = Confirmed {
-        actor: Actor::Token(TokenId::from_u128(10)),
-        kind: Confirmation::Person,
-        acknowledged: Vec::new(),
-        reason: "restored".into(),
-        at: Timestamp::from_ms(1_800_000_000_000),
-    };
+    let confirmed = confirmation(TOKEN, Confirmation::Person, &[], "restored");
     let absent = vec![InstanceId::from_u128(7)];
     Event::ClusterAdopted { cluster: "b1b2".into(), taken: taken.to_vec(), absent, confirmed }
 }
@@ -132,25 +124,13 @@ fn of_secrets() -> Vec<Event> {
     let secret = |text: &str| text.parse::<SecretKey>().expect("a name");
     let set = [(secret("A"), vec![0, 159, 146].into()), (secret("B_2"), Vec::new().into())].into();
     let unset = [secret("C")].into();
-    let started = Event::DeployStarted {
-        deploy,
-        env,
-        release: ReleaseId::from_u128(5),
-        kind: DeployKind::Secrets,
-        deadline: Timestamp::from_ms(1_800_000_000_000),
-        attempts: 3,
-    };
+    let (release, kind) = (ReleaseId::from_u128(5), DeployKind::Secrets);
+    let started = Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3 };
     let events = [
         SecretEvent::KeyMade { env: None, key: key.clone() },
         SecretEvent::KeyWrapped { env: Some(env), key },
         SecretEvent::VersionMade { env, version, set, unset, back_to: None },
-        SecretEvent::VersionMade {
-            env,
-            version: 3,
-            set: Default::default(),
-            unset: Default::default(),
-            back_to: Some(1),
-        },
+        SecretEvent::VersionMade { env, version: 3, set: [].into(), unset: [].into(), back_to: Some(1) },
         SecretEvent::RolloutScheduled { env, version, deploy },
         SecretEvent::Revealed { env, version, name: secret("A") },
     ];
@@ -175,15 +155,9 @@ fn of_people() -> Vec<Event> {
         role: Role::Operator,
         holder,
         hash: [7; 32],
-        expires: Some(Timestamp::from_ms(1_800_000_000_000)),
+        expires: Some(AT),
     };
-    let confirmed = Confirmed {
-        actor: Actor::Person(person),
-        kind: Confirmation::Service,
-        acknowledged: Vec::new(),
-        reason: "planned".into(),
-        at: Timestamp::from_ms(1_800_000_000_000),
-    };
+    let confirmed = confirmation(Actor::Person(person), Confirmation::Service, &[], "planned");
     vec![
         Event::PersonAdded { person, org, name: name("ann"), role: Role::Owner, hash: hash.clone() },
         Event::PersonRoleChanged { person, role: Role::Auditor },
@@ -199,13 +173,7 @@ fn of_people() -> Vec<Event> {
 fn of_deletions() -> Vec<Event> {
     let (org, app, env, node) =
         (OrgId::from_u128(2), AppId::from_u128(3), EnvId::from_u128(4), NodeId::from_u128(9));
-    let confirmed = Confirmed {
-        actor: Actor::Token(TokenId::from_u128(10)),
-        kind: Confirmation::Script,
-        acknowledged: vec!["partial_view_removes_nothing".into()],
-        reason: "größer".into(),
-        at: Timestamp::from_ms(1_800_000_000_000),
-    };
+    let confirmed = confirmation(TOKEN, Confirmation::Script, &["partial_view_removes_nothing"], "größer");
     vec![
         Event::DeployFailed { deploy: DeployId::from_u128(6), failure: DeployFailure::Deleted },
         Event::EnvironmentDeleted { env, org, confirmed: None },
@@ -235,18 +203,8 @@ fn text(text: &str) -> std::sync::Arc<str> {
     text.into()
 }
 
-fn key(text: &str) -> ConfigKey {
-    text.parse().expect("a key")
-}
-
 fn forced() -> Confirmed {
-    Confirmed {
-        actor: Actor::Person(PersonId::from_u128(12)),
-        kind: Confirmation::Person,
-        acknowledged: vec!["four_eyes".into()],
-        reason: "fire".into(),
-        at: Timestamp::from_ms(1_800_000_000_000),
-    }
+    confirmation(Actor::Person(PersonId::from_u128(12)), Confirmation::Person, &["four_eyes"], "fire")
 }
 
 /// One of each kind of value, and what is no value.
@@ -296,7 +254,6 @@ fn of_namespaces() -> Vec<Config> {
 
 fn of_changes() -> Vec<Config> {
     let (change, namespace, by) = (CHANGE, NAMESPACE, Who::Person(PersonId::from_u128(12)));
-    let at = Timestamp::from_ms(1_800_000_000_000);
     vec![
         Config::Drafted { change, namespace, by: Who::Platform, title: text("t"), edits: edits() },
         Config::Edited {
@@ -313,7 +270,7 @@ fn of_changes() -> Vec<Config> {
         Config::Rejected { change, namespace, by, revision: 1, reason: text("no") },
         Config::Reopened { change, namespace, release: 2, keys: vec![key("a")] },
         Config::Withdrawn { change, namespace, by, reason: text("") },
-        Config::Scheduled { change, namespace, by, at: Some(at) },
+        Config::Scheduled { change, namespace, by, at: Some(AT) },
         Config::Scheduled { change, namespace, by, at: None },
         Config::Suspended { change, namespace, why: text("it moved") },
         Config::Published { change, namespace, by, release: 2, break_glass: None },
@@ -383,7 +340,6 @@ fn of_platform() -> Vec<Event> {
     let (release, deploy) = (ReleaseId::from_u128(5), DeployId::from_u128(6));
     let (instance, route, node) = (InstanceId::from_u128(7), RouteId::from_u128(8), NodeId::from_u128(9));
     let token = TokenId::from_u128(10);
-    let at = Timestamp::from_ms(1_800_000_000_000);
     let mut declared = manifest("shop", "1.4", &[("web", 2, 64), ("worker", 1, 32)], Some("shop.example"));
     declared.deploy.stable = holdfast_types::limits::DEPLOY_MIN_HEALTHY_TIME;
     let capacity = Capacity { memory: ByteSize::from_mib(512), cpu: MilliCpu::new(1500) };
@@ -428,19 +384,15 @@ fn of_platform() -> Vec<Event> {
         Event::NodeActivated { node },
         Event::NodeDraining { node },
         Event::TokenRevoked { token },
-        Event::HorizonMoved { to: at },
+        Event::HorizonMoved { to: AT },
     ]
 }
 
 fn correction() -> Event {
     let [from, to, horizon] =
         [1_800_000_000_000, 1_799_900_000_000, 1_799_800_000_000].map(Timestamp::from_ms);
-    Event::ClockCorrected {
-        from,
-        to,
-        horizon,
-        spent: vec![RequestId::from_u128(11), RequestId::from_u128(12)],
-    }
+    let spent = vec![RequestId::from_u128(11), RequestId::from_u128(12)];
+    Event::ClockCorrected { from, to, horizon, spent }
 }
 
 /// At least one of every variant, and of every variant inside them.
@@ -448,7 +400,6 @@ fn every_event() -> Vec<Event> {
     let (env, release, deploy) = (EnvId::from_u128(4), ReleaseId::from_u128(5), DeployId::from_u128(6));
     let (instance, route, node) = (InstanceId::from_u128(7), RouteId::from_u128(8), NodeId::from_u128(9));
     let (token, request) = (TokenId::from_u128(10), RequestId::from_u128(11));
-    let at = Timestamp::from_ms(1_800_000_000_000);
     let host = RouteMatch::Tls { host: "shop.example".parse().expect("a host") };
     let (process, port) = (name("web"), name("http"));
     let mut events = of_platform();
@@ -463,16 +414,8 @@ fn every_event() -> Vec<Event> {
         DeployFailure::Superseded { by: deploy },
     ];
     events.extend(failures.map(|failure| Event::DeployFailed { deploy, failure }));
-    events.extend(
-        [DeployKind::Apply, DeployKind::Rollback, DeployKind::Restart].map(|kind| Event::DeployStarted {
-            deploy,
-            env,
-            release,
-            kind,
-            deadline: at,
-            attempts: 3,
-        }),
-    );
+    let started = |kind| Event::DeployStarted { deploy, env, release, kind, deadline: AT, attempts: 3 };
+    events.extend([DeployKind::Apply, DeployKind::Rollback, DeployKind::Restart].map(started));
     events.extend([host, RouteMatch::Tcp { listen: 5432 }].map(|matches| {
         let (process, port, proxy_protocol) = (process.clone(), port.clone(), ProxyProtocol::Off);
         Event::RouteRequested { route, env, matches, process, port, proxy_protocol }
@@ -480,9 +423,10 @@ fn every_event() -> Vec<Event> {
     events.extend(
         [NodeHealth::Reachable, NodeHealth::Offline].map(|health| Event::NodeHealthChanged { node, health }),
     );
-    events.extend(tokens());
+    let roles = [Role::Owner, Role::Viewer, Role::Join, Role::Node, Role::MemberJoin];
+    events.extend(roles.into_iter().chain(LATER_ROLES).map(token_created));
     let changed =
-        |(nth, change)| Event::InstanceChanged { instance, report: nth as u64 + 1, seen: at, change };
+        |(nth, change)| Event::InstanceChanged { instance, report: nth as u64 + 1, seen: AT, change };
     events.extend(changes().into_iter().enumerate().map(changed));
     let decided =
         |verdict| Event::RequestDecided { request, principal: Actor::Token(token), body: [1; 32], verdict };
@@ -496,8 +440,8 @@ fn every_event() -> Vec<Event> {
     events
 }
 
-pub fn envelopes() -> Vec<Envelope> {
-    let actors = [Actor::System, Actor::Token(TokenId::from_u128(10)), Actor::Node(NodeId::from_u128(9))];
+fn envelopes() -> Vec<Envelope> {
+    let actors = [Actor::System, TOKEN, Actor::Node(NodeId::from_u128(9))];
     every_event()
         .into_iter()
         .zip(1..)
@@ -520,7 +464,7 @@ const BEGAN_WITH: usize = 33;
 
 #[test]
 fn every_variant_round_trips() {
-    let seen: BTreeSet<usize> = every_event().iter().map(place).collect();
+    let seen: BTreeSet<usize> = every_event().iter().map(variant_index).collect();
     assert_eq!(seen, (0..VARIANTS).collect(), "every variant is tried");
     for envelope in envelopes() {
         let bytes = codec::encode(&envelope);
@@ -574,9 +518,12 @@ fn compat(file: &str) -> PathBuf {
 }
 
 /// The files were written once and are never written again: each event as its length in four bytes,
-/// big end first, and its stored form; the twin is JSON. `BEGIN_COMPAT=1` writes them only where there
-/// are none. Says which variants are in the file.
-pub fn is_still_read(file: &str, began: &[Envelope]) -> BTreeSet<usize> {
+/// big end first, and its stored form; the twin is JSON. `BEGIN_COMPAT=1` writes `events` only where there
+/// are no files. Returns the variants that are in the file.
+pub fn decode_golden(file: &str, events: &[Event]) -> BTreeSet<usize> {
+    let mut began = envelopes();
+    began.retain(|envelope| events.contains(&envelope.event));
+    assert_eq!(began.len(), events.len(), "each event is in `every_event` once");
     let (stored, twin) = (compat(&format!("{file}.bin")), compat(&format!("{file}.json")));
     if std::env::var_os("BEGIN_COMPAT").is_some() && !stored.exists() {
         let mut bytes = Vec::new();
@@ -603,133 +550,92 @@ pub fn is_still_read(file: &str, began: &[Envelope]) -> BTreeSet<usize> {
         rest = after;
     }
     assert_eq!(count, twin.len());
-    twin.iter().map(|envelope| place(&envelope.event)).collect()
+    twin.iter().map(|envelope| variant_index(&envelope.event)).collect()
 }
 
 /// Written by the release that began format 1.
 #[test]
 fn decodes_format_1() {
-    let seen = is_still_read("events-v1", &[]);
+    let seen = decode_golden("events-v1", &[]);
     assert_eq!(seen, (0..BEGAN_WITH).collect(), "the file has every variant that format 1 began with");
 }
 
 /// Written when members came to format 1, with the role of their join tokens.
 #[test]
 fn decodes_format_1_members() {
-    let is_theirs = |event: &Event| {
-        let of_people = of_people().contains(event);
-        (BEGAN_WITH..36).contains(&place(event)) && !of_people
-            || matches!(event, Event::TokenCreated { role: Role::MemberJoin, .. })
-    };
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| is_theirs(&envelope.event)).collect();
-    let seen = is_still_read("events-v1-members", &began);
+    let events = [of_members(), vec![token_created(Role::MemberJoin)]].concat();
+    let seen = decode_golden("events-v1-members", &events);
     assert_eq!(seen, (BEGAN_WITH..36).chain([29]).collect(), "every variant that came then");
 }
 
 /// Written when what the server notes of its backups came to format 1.
 #[test]
 fn decodes_format_1_backups() {
-    let is_theirs = |envelope: &Envelope| matches!(envelope.event, Event::BackupNoted { .. });
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_theirs).collect();
-    let seen = is_still_read("events-v1-backups", &began);
-    assert_eq!(seen, [36].into_iter().collect(), "every variant that came then");
+    assert_eq!(decode_golden("events-v1-backups", &of_backups()), [36].into());
 }
 
 /// Written when adoption came to format 1.
 #[test]
 fn decodes_format_1_adoption() {
-    let is_one = |envelope: &Envelope| matches!(envelope.event, Event::ClusterAdopted { .. });
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
-    assert_eq!(is_still_read("events-v1-adoption", &began), [37].into());
+    assert_eq!(decode_golden("events-v1-adoption", &[adoption()]), [37].into());
 }
 
 /// Written when more roles of people came to format 1.
 #[test]
 fn decodes_format_1_roles() {
-    let is_one = |envelope: &Envelope| match &envelope.event {
-        Event::TokenCreated { role, .. } => LATER_ROLES.contains(role),
-        _ => false,
-    };
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
-    assert_eq!(is_still_read("events-v1-roles", &began), [29].into());
+    assert_eq!(decode_golden("events-v1-roles", &LATER_ROLES.map(token_created)), [29].into());
 }
 
 /// Written when people who log in came to format 1.
 #[test]
 fn decodes_format_1_users() {
-    let theirs = of_people();
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
-    let seen = is_still_read("events-v1-people", &began);
-    assert_eq!(seen, [35, 38, 39, 40, 41, 42].into());
+    assert_eq!(decode_golden("events-v1-people", &of_people()), [35, 38, 39, 40, 41, 42].into());
 }
 
 /// Written when deletions came to format 1.
 #[test]
 fn decodes_format_1_deletions() {
-    let is_theirs = |envelope: &Envelope| of_deletions().contains(&envelope.event);
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_theirs).collect();
-    assert_eq!(is_still_read("events-v1-deletions", &began), [13, 43, 44, 45, 46].into());
+    assert_eq!(decode_golden("events-v1-deletions", &of_deletions()), [13, 43, 44, 45, 46].into());
 }
 
 /// Written when configuration came to format 1.
 #[test]
 fn decodes_format_1_configuration() {
-    let theirs = of_config();
-    let is_one = |envelope: &Envelope| theirs.contains(&envelope.event);
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
-    assert_eq!(is_still_read("events-v1-config", &began), [47].into());
+    assert_eq!(decode_golden("events-v1-config", &of_config()), [47].into());
 }
 
 /// Written when logins by way of a provider came to format 1.
 #[test]
 fn decodes_format_1_identities() {
-    let theirs = of_identities();
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
-    assert_eq!(is_still_read("events-v1-identities", &began), [48, 49].into());
+    assert_eq!(decode_golden("events-v1-identities", &of_identities()), [48, 49].into());
 }
 
 /// Written when releases that go out in stages came to format 1.
 #[test]
 fn decodes_format_1_stages() {
-    let theirs = of_stages();
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
-    assert_eq!(is_still_read("events-v1-stages", &began), [47].into());
+    assert_eq!(decode_golden("events-v1-stages", &of_stages()), [47].into());
 }
 
 /// Written when those who write in a namespace came to format 1.
 #[test]
 fn decodes_format_1_writers() {
-    let theirs = of_writers();
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
-    assert_eq!(is_still_read("events-v1-writers", &began), [47].into());
+    assert_eq!(decode_golden("events-v1-writers", &of_writers()), [47].into());
 }
 
 /// Written when webhooks came to format 1.
 #[test]
 fn decodes_format_1_webhooks() {
-    let is_one = |envelope: &Envelope| matches!(envelope.event, Event::Webhook(_));
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
-    assert_eq!(is_still_read("events-v1-webhooks", &began), [50].into());
+    assert_eq!(decode_golden("events-v1-webhooks", &of_webhooks()), [50].into());
 }
 
 /// Written when secrets came to format 1.
 #[test]
 fn decodes_format_1_secrets() {
-    let theirs = of_secrets();
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
-    assert_eq!(is_still_read("events-v1-secrets", &began), [9, 47, 51].into());
+    assert_eq!(decode_golden("events-v1-secrets", &of_secrets()), [9, 47, 51].into());
 }
 
 /// Written when corrections of the log's time came to format 1.
 #[test]
 fn decodes_format_1_corrections() {
-    let is_one = |envelope: &Envelope| matches!(envelope.event, Event::ClockCorrected { .. });
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
-    assert_eq!(is_still_read("events-v1-correction", &began), [52].into());
+    assert_eq!(decode_golden("events-v1-correction", &[correction()]), [52].into());
 }

@@ -1,32 +1,22 @@
 //! Single rules of deletions and of nodes that are taken out, each by itself. How they go is in the
 //! transcript `deletion`, and that they break nothing in the properties.
 
-use crate::sim_cluster::{SimCluster, manifest, name};
+use crate::sim_cluster::{SimCluster, manifest, name, scale};
 use holdfast_domain::{
     Actor, AppCommand, Command, Content, DeployCommand, Event, NodeCommand, PARTIAL_VIEW_REMOVES_NOTHING,
     Rejection, node_plans,
     state::{InstanceState, NodeState},
 };
-use holdfast_types::{
-    ByteSize, DurationMs, EnvId,
-    plan::{Change, NodeRole},
-};
-
-fn pass(sim: &mut SimCluster) {
-    sim.wait(DurationMs::from_secs(1));
-    sim.lease_all();
-    sim.agents(&mut |_, _| Change::Ready);
-    sim.plan();
-}
+use holdfast_types::{EnvId, plan::Change};
 
 fn serving() -> (SimCluster, EnvId) {
     let mut sim = SimCluster::new();
-    sim.node("a", &[NodeRole::Agent], ByteSize::from_mib(512));
-    sim.node("b", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(512));
+    sim.add_agent("a", 512);
+    sim.add_host("b", 512);
     for (app, host) in [("shop", "shop.example"), ("blog", "blog.example")] {
         sim.apply(manifest(app, "1", &[("web", 2, 64)], Some(host))).expect("accepted");
     }
-    (0..8).for_each(|_| pass(&mut sim));
+    sim.run(8);
     let env = sim.env("shop", "prod");
     (sim, env)
 }
@@ -36,37 +26,24 @@ fn nonempty_delete_needs_confirmation_of_current_content() {
     let (mut sim, env) = serving();
     let app = sim.state.envs[&env].app;
     let (of_env, of_app) = (Content::of_env(&sim.state, env), Content::of_app(&sim.state, app));
-    let unconfirmed = sim
-        .submit(Command::App(AppCommand::DeleteEnvironment { env, shown: of_env.clone(), confirmed: None }))
-        .expect_err("it has content");
-    assert_eq!(unconfirmed.code(), "confirmation_required");
-    let unconfirmed = sim
-        .submit(Command::App(AppCommand::Delete { app, shown: of_app.clone(), confirmed: None }))
-        .expect_err("it has content");
-    assert_eq!(unconfirmed.code(), "confirmation_required");
-    sim.ok(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: 1 }));
+    let delete_env =
+        |confirmed| Command::App(AppCommand::DeleteEnvironment { env, shown: of_env.clone(), confirmed });
+    let delete_app = |confirmed| Command::App(AppCommand::Delete { app, shown: of_app.clone(), confirmed });
+    for command in [delete_env(None), delete_app(None)] {
+        assert_eq!(sim.submit(command).expect_err("it has content").code(), "confirmation_required");
+    }
+    sim.ok(scale(env, "web", 1));
     let confirmed = Some(sim.confirmed(&[]));
-    for command in [
-        Command::App(AppCommand::DeleteEnvironment {
-            env,
-            shown: of_env.clone(),
-            confirmed: confirmed.clone(),
-        }),
-        Command::App(AppCommand::Delete { app, shown: of_app, confirmed: confirmed.clone() }),
-    ] {
+    for command in [delete_env(confirmed.clone()), delete_app(confirmed.clone())] {
         let moved = sim.submit(command).expect_err("it was scaled meanwhile");
         assert_eq!(moved.code(), "confirmation_stale");
         assert!(moved.to_string().contains("instances of web was 2 and is 1"), "{moved}");
     }
     // What changes by itself does not matter.
-    sim.ok(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: 2 }));
+    sim.ok(scale(env, "web", 2));
     let id = sim.state.instances_of(env).next().expect("it runs").0;
     sim.report(id, Change::Unready { detail: "no answer".into() });
-    let events = sim.ok(Command::App(AppCommand::DeleteEnvironment {
-        env,
-        shown: of_env,
-        confirmed: confirmed.clone(),
-    }));
+    let events = sim.ok(delete_env(confirmed.clone()));
     assert!(
         matches!(&events[..], [Event::RouteRemoved { .. }, Event::EnvironmentDeleted { confirmed: by, .. }] if *by == confirmed),
         "{events:?}"
@@ -96,8 +73,8 @@ fn empty_delete_needs_no_confirmation() {
     assert_eq!(shown.iter().count(), 0, "no environment is left, though its instances still drain");
     sim.ok(Command::App(AppCommand::Delete { app, shown, confirmed: None }));
     assert!(!sim.state.app_names.contains_key(&(sim.org, name("shop"))));
-    assert!(sim.state.apps.contains_key(&app), "its instances are still somebody's");
-    (0..8).for_each(|_| pass(&mut sim));
+    assert!(sim.state.apps.contains_key(&app), "it is kept until its instances are gone");
+    sim.run(8);
     assert!(!sim.state.apps.contains_key(&app) && !sim.state.envs.contains_key(&env));
     assert!(sim.state.releases.values().all(|release| release.env != env));
     assert_eq!(sim.views.deploys().envs.len(), 1, "the other is untouched");
@@ -111,7 +88,7 @@ fn deleted_env_rejects_commands_and_leaves_others_intact() {
     let before: Vec<_> = sim.state.instances_of(other).map(|(id, found)| (id, found.clone())).collect();
     sim.delete_env(env).expect("as shown");
     for command in [
-        Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: 1 }),
+        scale(env, "web", 1),
         Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }),
         Command::Deploy(DeployCommand::Rollback { env, release: None, ports: Default::default() }),
         Command::App(AppCommand::DeleteEnvironment { env, shown: Content::default(), confirmed: None }),
@@ -119,7 +96,7 @@ fn deleted_env_rejects_commands_and_leaves_others_intact() {
         let refused = sim.submit(command).expect_err("it is gone");
         assert!(matches!(refused, Rejection::NotFound { .. }), "{refused}");
     }
-    (0..8).for_each(|_| pass(&mut sim));
+    sim.run(8);
     assert_eq!(Content::of_env(&sim.state, other), of_other);
     let after: Vec<_> = sim.state.instances_of(other).map(|(id, found)| (id, found.clone())).collect();
     assert_eq!(before, after);
@@ -147,20 +124,20 @@ fn node_removal_clears_name_credential_and_instances() {
     let (mut sim, _) = serving();
     let node = sim.node_named("a");
     let credential = *sim.state.tokens.iter().find(|(_, token)| token.node == Some(node)).expect("one").0;
-    sim.machines.get_mut(&node).expect("listed").up = false;
-    (0..35).for_each(|_| pass(&mut sim));
+    sim.machine(node).up = false;
+    sim.run(35);
     let held = sim.state.instances_on(node).count();
-    assert!(held > 0, "nobody has heard it stop anything");
+    assert!(held > 0, "it has not reported a stop");
     sim.disable(node).expect("as shown");
-    let refused = sim.remove(node, &[]).expect_err("nobody says that it is off");
+    let refused = sim.remove(node, &[]).expect_err("not acknowledged");
     assert_eq!(refused.code(), "conflict");
-    sim.remove(node, &[PARTIAL_VIEW_REMOVES_NOTHING]).expect("somebody says so");
+    sim.remove(node, &[PARTIAL_VIEW_REMOVES_NOTHING]).expect("acknowledged");
     assert!(sim.state.tokens[&credential].dead && !sim.state.nodes.contains_key(&node));
     assert_eq!(sim.state.instances_on(node).count(), 0);
-    (0..8).for_each(|_| pass(&mut sim));
+    sim.run(8);
     let ready = sim.state.instances.values().filter(|found| found.state == InstanceState::Ready).count();
     assert_eq!(ready, 4, "all of it runs on what is left");
     // The name is free.
-    let again = sim.node("a", &[NodeRole::Agent], ByteSize::from_mib(512));
+    let again = sim.add_agent("a", 512);
     assert_eq!(sim.state.nodes[&again].state, NodeState::Active);
 }

@@ -1,10 +1,10 @@
 //! The events of format 2, which only members that read it are sent.
 
 use crate::{
-    codec::{envelopes, is_still_read},
+    codec::decode_golden,
     sim_cluster::{image, manifest, name},
 };
-use holdfast_domain::{Envelope, Event, registries::RegistryEvent};
+use holdfast_domain::{Event, registries::RegistryEvent};
 use holdfast_types::{
     EnvId, OrgId, ReleaseId,
     manifest::{Health, HealthKind},
@@ -12,7 +12,7 @@ use holdfast_types::{
 
 /// What only members that read format 2 are sent.
 pub fn events() -> Vec<Event> {
-    let mut declared = manifest("shop", "1.5", &[("web", 2, 64)], None);
+    let mut declared = Box::new(manifest("shop", "1.5", &[("web", 2, 64)], None));
     declared.deploy.stable = holdfast_types::limits::DEPLOY_MIN_HEALTHY_TIME;
     declared.network.allow_from = ["blog/prod".parse().expect("an environment")].into();
     let web = declared.processes.get_mut(&name("web")).expect("it is there");
@@ -26,22 +26,12 @@ pub fn events() -> Vec<Event> {
         Event::Registry(RegistryEvent::LoggedIn { org, registry: registry.clone(), username, sealed }),
         Event::Registry(RegistryEvent::LoggedOut { org, registry }),
         Event::FormatRaised { format: 2 },
-        Event::ReleaseDeclared {
-            release,
-            env,
-            number: 2,
-            manifest: Box::new(declared),
-            image,
-            content: [8; 32],
-        },
+        Event::ReleaseDeclared { release, env, number: 2, manifest: declared, image, content: [8; 32] },
     ]
 }
 
 /// Written when format 2 began.
 #[test]
 fn decodes_initial_format_2() {
-    let theirs = events();
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| theirs.contains(&envelope.event)).collect();
-    assert_eq!(is_still_read("events-v2", &began), [53, 54, 55].into());
+    assert_eq!(decode_golden("events-v2", &events()), [53, 54, 55].into());
 }

@@ -1,16 +1,14 @@
-//! HTTP routes: who may have a host, what edges are told, and when a cluster is ready for them.
+//! HTTP routes: who may have a host, what edges get, and when a cluster is ready for them.
 
 use crate::{
-    codec::{envelopes, is_still_read},
-    sim_cluster::{SimCluster, image, manifest, name},
+    codec::decode_golden,
+    sim_cluster::{SimCluster, apply_command, manifest, name, scale},
 };
-use holdfast_domain::{
-    Command, DeployCommand, Envelope, Event, Ports, Rejection, node_plans::edge_plan, state::Org,
-};
+use holdfast_domain::{Event, Ports, Rejection, node_plans::edge_plan, state::Org};
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, OrgId, RouteId,
     manifest::{HttpOptions, HttpVersion, Manifest, ProxyProtocol, RouteMode},
-    plan::{Change, EdgeRoute, NodeRole, RouteMatch},
+    plan::{Change, EdgeRoute, RouteMatch},
 };
 
 /// The events of HTTP routes.
@@ -20,15 +18,9 @@ pub fn events() -> Vec<Event> {
     let (process, port, proxy_protocol) = (name("web"), name("http"), ProxyProtocol::Off);
     let http =
         HttpOptions { hsts: Some(DurationMs::from_secs(60)), access_log: true, ..HttpOptions::default() };
+    let matches = RouteMatch::Http { host, path };
     vec![
-        Event::RouteRequested {
-            route,
-            env,
-            matches: RouteMatch::Http { host, path },
-            process,
-            port,
-            proxy_protocol,
-        },
+        Event::RouteRequested { route, env, matches, process, port, proxy_protocol },
         Event::RouteConfigured { route, http },
     ]
 }
@@ -36,11 +28,7 @@ pub fn events() -> Vec<Event> {
 /// Written when format 4 began.
 #[test]
 fn decodes_initial_http_route_events() {
-    let ours = events();
-    let began: Vec<Envelope> =
-        envelopes().into_iter().filter(|envelope| ours.contains(&envelope.event)).collect();
-    assert_eq!(began.len(), ours.len());
-    is_still_read("events-v4-routes", &began);
+    decode_golden("events-v4-routes", &events());
 }
 
 /// An app with one route: `shop.example/api` is a host and a path.
@@ -53,13 +41,12 @@ fn app(app: &str, mode: RouteMode, route: &str) -> Manifest {
 }
 
 fn apply(sim: &mut SimCluster, org: OrgId, manifest: Manifest, ports: Ports) -> Result<(), Rejection> {
-    let (image, env, manifest) = (image(&manifest.image.reference), name("prod"), Box::new(manifest));
-    sim.submit(Command::Deploy(DeployCommand::Apply { org, env, manifest, image, ports })).map(drop)
+    sim.submit(apply_command(org, manifest, ports)).map(drop)
 }
 
 fn sim() -> SimCluster {
     let mut sim = SimCluster::new();
-    sim.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(4096));
+    sim.add_host("one", 4096);
     sim
 }
 
@@ -167,10 +154,6 @@ fn new_route_overrides_wider_one_once_it_has_a_backend() {
     let count = |sim: &SimCluster| edge_plan(&sim.state, "test").routes.len();
     assert_eq!(count(&sim), 1);
     settle(&mut sim, |_, routes| assert!(routes.iter().all(|route| !route.backends.is_empty())));
-    sim.ok(Command::Deploy(DeployCommand::Scale {
-        env: sim.env("api", "prod"),
-        process: name("web"),
-        replicas: 0,
-    }));
+    sim.ok(scale(sim.env("api", "prod"), "web", 0));
     settle(&mut sim, |sim, _| assert_eq!(count(sim), 2, "its requests are not the wildcard's"));
 }

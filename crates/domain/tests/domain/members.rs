@@ -1,9 +1,8 @@
 //! Members of the cluster: admitted once with a secret of their own kind, removed for ever.
 
-use crate::sim_cluster::{SimCluster, name};
+use crate::sim_cluster::{SimCluster, confirmed, name, new_token};
 use holdfast_domain::{
-    Actor, ClusterCommand, Command, Confirmation, Confirmed, Done, Event, Handled, NewMember, NewToken,
-    NodeCommand, Rejection, Role,
+    Actor, ClusterCommand, Command, Done, Event, Handled, NewMember, NewToken, NodeCommand, Rejection, Role,
 };
 use holdfast_types::{
     ByteSize, DurationMs, MilliCpu, NodeId, RequestId, Timestamp, TokenId, limits, plan::Capacity,
@@ -12,13 +11,15 @@ use holdfast_types::{
 const SECRET: [u8; 32] = [5; 32];
 const FIRST: NodeId = NodeId::from_u128(77);
 
-fn member(called: &str, peer: &str) -> NewMember {
-    NewMember { name: name(called), peer: peer.into(), api: "https://one.example:7070".into(), votes: true }
+fn member(text: &str, peer: &str) -> NewMember {
+    NewMember { name: name(text), peer: peer.into(), api: "https://one.example:7070".into(), votes: true }
 }
 
+/// A cluster of one member, with the join secret `SECRET`.
 fn sim() -> SimCluster {
     let mut sim = SimCluster::new();
     sim.ok(found(FIRST, false));
+    secret(&mut sim, SECRET, None);
     sim
 }
 
@@ -39,16 +40,9 @@ fn admit(sim: &mut SimCluster, hash: [u8; 32], new: NewMember) -> Result<NodeId,
     }
 }
 
-fn confirmed(reason: &str) -> Confirmed {
-    let (actor, kind) = (Actor::Token(TokenId::from_u128(1)), Confirmation::Person);
-    let at = Timestamp::from_ms(1_800_000_000_000);
-    Confirmed { actor, kind, acknowledged: Vec::new(), reason: reason.into(), at }
-}
-
 #[test]
 fn a_member_is_admitted_once_for_each_secret() {
     let mut sim = sim();
-    secret(&mut sim, SECRET, None);
     let two = admit(&mut sim, SECRET, member("two", "[fd00::2]:7071")).expect("admitted");
     assert_ne!(two, FIRST);
     let found = &sim.state.members[&two];
@@ -67,10 +61,7 @@ fn a_member_is_admitted_once_for_each_secret() {
 #[test]
 fn join_token_kinds_are_not_interchangeable() {
     let mut sim = sim();
-    secret(&mut sim, SECRET, None);
-    sim.ok(Command::Node(NodeCommand::CreateJoin {
-        token: NewToken { name: name("join"), hash: [6; 32], expires: None },
-    }));
+    sim.ok(Command::Node(NodeCommand::CreateJoin { token: new_token(6) }));
     let (of_member, of_node) = (sim.state.token_hashes[&SECRET], sim.state.token_hashes[&[6; 32]]);
     assert_eq!(sim.state.tokens[&of_member].role, Role::MemberJoin);
     let crossed = admit(&mut sim, [6; 32], member("two", "10.0.0.2:7071"));
@@ -96,18 +87,15 @@ fn join_token_kinds_are_not_interchangeable() {
 #[test]
 fn retried_request_returns_same_member() {
     let mut sim = sim();
-    secret(&mut sim, SECRET, None);
-    let asker = Actor::Token(sim.state.token_hashes[&SECRET]);
+    let actor = Actor::Token(sim.state.token_hashes[&SECRET]);
     let request = Some((RequestId::from_parts(sim.now, 1), [1; 32]));
-    let command = Command::Cluster(ClusterCommand::AdmitMember {
-        secret: SECRET,
-        member: member("two", "10.0.0.2:7071"),
-    });
-    let node = match sim.submit_as(asker, &command, request, None) {
+    let new = member("two", "10.0.0.2:7071");
+    let command = Command::Cluster(ClusterCommand::AdmitMember { secret: SECRET, member: new });
+    let node = match sim.submit_as(actor, &command, request, None) {
         Handled::Decided { outcome: Ok(Done { node: Some(node), .. }), .. } => node,
         other => panic!("{other:?}"),
     };
-    match sim.submit_as(asker, &command, request, None) {
+    match sim.submit_as(actor, &command, request, None) {
         Handled::Repeated(decided) => {
             let holdfast_domain::Verdict::Executed(done) = decided.verdict else { panic!("{decided:?}") };
             assert_eq!(done.node, Some(node));
@@ -115,15 +103,14 @@ fn retried_request_returns_same_member() {
         other => panic!("{other:?}"),
     }
     let other = Some((RequestId::from_parts(sim.now, 2), [1; 32]));
-    let settled = sim.submit_as(asker, &command, other, None);
-    assert!(matches!(settled, Handled::Decided { outcome: Err(Rejection::TokenDead), .. }), "{settled:?}");
+    let handled = sim.submit_as(actor, &command, other, None);
+    assert!(matches!(handled, Handled::Decided { outcome: Err(Rejection::TokenDead), .. }), "{handled:?}");
     assert_eq!(sim.state.members.len(), 2);
 }
 
 #[test]
 fn a_removed_member_stays_removed_and_its_name_is_free() {
     let mut sim = sim();
-    secret(&mut sim, SECRET, None);
     let two = admit(&mut sim, SECRET, member("two", "10.0.0.2:7071")).expect("admitted");
     let remove = |node| Command::Cluster(ClusterCommand::RemoveMember { node, confirmed: confirmed("sold") });
     let events = sim.ok(remove(two));
@@ -134,18 +121,17 @@ fn a_removed_member_stays_removed_and_its_name_is_free() {
     let again = admit(&mut sim, [6; 32], member("two", "10.0.0.2:7071")).expect("the name is free");
     assert_ne!(again, two, "an id is never used twice");
     assert!(!sim.state.members[&two].is_present());
-    let nobody = sim.submit(remove(NodeId::from_u128(1))).expect_err("no such member");
-    assert_eq!(nobody.code(), "not_found");
+    let unknown = sim.submit(remove(NodeId::from_u128(1))).expect_err("no such member");
+    assert_eq!(unknown.code(), "not_found");
 }
 
 #[test]
 fn the_only_voter_is_not_removed() {
     let mut sim = sim();
-    secret(&mut sim, SECRET, None);
     let reader = NewMember { votes: false, ..member("two", "10.0.0.2:7071") };
     let two = admit(&mut sim, SECRET, reader).expect("admitted");
     let remove = |node| Command::Cluster(ClusterCommand::RemoveMember { node, confirmed: confirmed("") });
-    let refused = sim.submit(remove(FIRST)).expect_err("nobody could decide any more");
+    let refused = sim.submit(remove(FIRST)).expect_err("the only voter");
     assert_eq!(refused.to_string(), "member one is the only voter, so it cannot be removed");
     sim.ok(remove(two));
 }
@@ -153,7 +139,6 @@ fn the_only_voter_is_not_removed() {
 #[test]
 fn names_and_addresses_must_be_unique_and_valid() {
     let mut sim = sim();
-    secret(&mut sim, SECRET, None);
     let mut refused = |new: NewMember| admit(&mut sim, SECRET, new).expect_err("refused").code();
     assert_eq!(refused(member("one", "10.0.0.2:7071")), "name_taken");
     assert_eq!(refused(member("two", "10.0.0.1:7071")), "conflict");
@@ -168,25 +153,20 @@ fn names_and_addresses_must_be_unique_and_valid() {
     for nth in 1..limits::MEMBERS {
         let hash = [100 + nth as u8; 32];
         secret(&mut sim, hash, None);
-        admit(&mut sim, hash, member(&format!("m{nth}"), &format!("10.1.0.{nth}:7071"))).expect("a place");
+        admit(&mut sim, hash, member(&format!("m{nth}"), &format!("10.1.0.{nth}:7071"))).expect("admitted");
     }
-    let full = admit(&mut sim, SECRET, member("two", "10.0.0.2:7071")).expect_err("no place");
+    let full = admit(&mut sim, SECRET, member("two", "10.0.0.2:7071")).expect_err("full");
     assert_eq!(full.code(), "too_many");
 }
 
 #[test]
 fn recovering_server_is_member_despite_earlier_admission() {
     let mut sim = sim();
-    let hash = [9; 32];
-    secret(&mut sim, hash, None);
-    admit(&mut sim, hash, member("two", "10.0.0.2:7071")).expect("a place");
+    admit(&mut sim, SECRET, member("two", "10.0.0.2:7071")).expect("admitted");
     let own = NodeId::from_u128(78);
     let new = |recovered| {
-        Command::Cluster(ClusterCommand::FoundMember {
-            node: own,
-            member: member("three", "10.0.0.3:7071"),
-            recovered,
-        })
+        let member = member("three", "10.0.0.3:7071");
+        Command::Cluster(ClusterCommand::FoundMember { node: own, member, recovered })
     };
     assert_eq!(sim.submit(new(false)), Err(Rejection::Begun));
     assert_eq!(sim.ok(new(true)).len(), 1);
@@ -199,10 +179,9 @@ fn only_platform_bootstraps_cluster_and_only_once() {
     let mut sim = SimCluster::new();
     let found = |node| found(node, false);
     let stranger = Actor::Token(TokenId::from_u128(1));
-    let settled = sim.submit_as(stranger, &found(FIRST), None, None);
-    assert!(matches!(settled, Handled::Decided { outcome: Err(Rejection::Begun), .. }), "{settled:?}");
+    assert_eq!(sim.decide_as(stranger, &found(FIRST)), Err(Rejection::Begun));
     sim.ok(found(FIRST));
-    assert!(sim.ok(found(FIRST)).is_empty(), "said again at every start");
+    assert!(sim.ok(found(FIRST)).is_empty(), "repeated at every start");
     assert_eq!(sim.submit(found(NodeId::from_u128(78))), Err(Rejection::Begun));
 }
 
@@ -210,11 +189,8 @@ fn only_platform_bootstraps_cluster_and_only_once() {
 fn guarded_action_writes_bounded_audit_record() {
     let mut sim = sim();
     let record = |act: &str, reason: &str| {
-        Command::Cluster(ClusterCommand::ConfirmAct {
-            act: act.into(),
-            target: "one".into(),
-            confirmed: confirmed(reason),
-        })
+        let (act, target) = (act.into(), "one".into());
+        Command::Cluster(ClusterCommand::ConfirmAct { act, target, confirmed: confirmed(reason) })
     };
     let before = sim.state.cluster_sequence;
     let events = sim.ok(record("cluster handover", "planned"));

@@ -1,15 +1,18 @@
 //! Prefixes of nodes, and what their plans say about other hosts.
 
-use crate::sim_cluster::{SimCluster, manifest, name};
+use crate::{
+    overlay::{announce, announcement},
+    sim_cluster::{SimCluster, assert_refused, manifest, name},
+};
 use holdfast_domain::{
     Addressing, ClusterCommand, Command, Event, NewToken, NodeCommand, Rejection, State,
     node_plans::node_plan, overlay::OverlayCommand,
 };
 use holdfast_types::{
-    ByteSize, DurationMs, Generation, MilliCpu, NodeId,
+    ByteSize, Generation, MilliCpu, NodeId,
     manifest::Manifest,
     network::{IpPrefix, Ranges},
-    plan::{Capacity, Change, NodePlan, NodeRole},
+    plan::{Capacity, NodePlan, NodeRole},
 };
 use std::collections::BTreeSet;
 
@@ -96,27 +99,18 @@ fn a_host_whose_network_overlaps_is_refused_with_the_cause() {
     join(&mut sim, "a", unset, &["10.0.0.0/8"]).expect("the first host is not affected by a default");
     let prefixes = join(&mut sim, "b", unset, &["10.0.0.0/8"]).expect("another default is taken");
     assert_eq!(prefixes[1], net("172.24.4.0/22"));
-    let refused = join(&mut sim, "c", unset, &["172.25.3.0/24"]).expect_err("it overlaps").to_string();
-    assert!(refused.contains("172.24.0.0/14 overlaps with 172.25.3.0/24 (on eth0)"), "{refused}");
+    let result = join(&mut sim, "c", unset, &["172.25.3.0/24"]);
+    assert_refused(result, "172.24.0.0/14 overlaps with 172.25.3.0/24 (on eth0)");
     let other = Ranges { ipv4: Some(net("10.9.0.0/16")), ipv6: Some(net("fd12::/48")) };
-    let refused = join(&mut sim, "c", other, &["172.24.5.0/24"]).expect_err("it overlaps").to_string();
-    assert!(refused.contains("172.24.4.0/22 of node b overlaps with 172.24.5.0/24"), "{refused}");
-    let refused = join(&mut sim, "c", other, &["fd12:0:0:7::/64"]).expect_err("it overlaps").to_string();
-    assert!(refused.contains("--ipv6-range"), "{refused}");
+    let result = join(&mut sim, "c", other, &["172.24.5.0/24"]);
+    assert_refused(result, "172.24.4.0/22 of node b overlaps with 172.24.5.0/24");
+    let result = join(&mut sim, "c", other, &["fd12:0:0:7::/64"]);
+    assert_refused(result, "--ipv6-range");
     join(&mut sim, "c", other, &["172.25.3.0/24"]).expect("no prefix is in it");
 }
 
-fn settle(sim: &mut SimCluster) {
-    for _ in 0..20 {
-        sim.lease_all();
-        sim.agents(&mut |_, _| Change::Ready);
-        sim.plan();
-        sim.wait(DurationMs::from_secs(2));
-    }
-}
-
 /// An app whose instances run on the nodes with this value of the label `rack`.
-fn app(app: &str, tag: &str, (rack, replicas): (&str, u32), allow_from: &[&str]) -> Manifest {
+fn app(app: &str, tag: &str, rack: &str, replicas: u32, allow_from: &[&str]) -> Manifest {
     let mut manifest = manifest(app, tag, &[("web", replicas, 64)], None);
     manifest.network.allow_from =
         allow_from.iter().map(|text| text.parse().expect("an environment")).collect();
@@ -158,22 +152,21 @@ fn assert_generations_follow_content(sim: &SimCluster) {
 fn plan_lists_related_instances_and_changes_only_with_them() {
     let mut sim = upgraded();
     let [a, b, c, d] = [("a", "x"), ("b", "x"), ("c", "y"), ("d", "z")].map(|(text, rack)| {
-        let node = sim.node(text, &[NodeRole::Agent], ByteSize::from_mib(1024));
+        let node = sim.add_agent(text, 1024);
         let set = [(name("rack"), rack.parse().expect("a value"))].into();
         sim.ok(Command::Node(NodeCommand::Configure { node, set, remove: [].into(), drain_parallel: None }));
-        crate::overlay::announce(&mut sim, node, text.parse().expect("one letter"), 51820)
-            .expect("announced");
+        announce(&mut sim, node, text.parse().expect("one letter"), 51820).expect("announced");
         node
     });
     let deploy = |sim: &mut SimCluster, manifest| {
         sim.apply(manifest).expect("applied");
-        settle(sim);
+        sim.run(40);
     };
     // The grant is older than its client.
-    deploy(&mut sim, app("db", "1", ("y", 1), &["shop/prod"]));
-    deploy(&mut sim, app("shop", "1", ("x", 2), &[]));
-    deploy(&mut sim, app("blog", "1", ("z", 1), &[]));
-    let edge = sim.node("edge", &[NodeRole::Edge], ByteSize::default());
+    deploy(&mut sim, app("db", "1", "y", 1, &["shop/prod"]));
+    deploy(&mut sim, app("shop", "1", "x", 2, &[]));
+    deploy(&mut sim, app("blog", "1", "z", 1, &[]));
+    let edge = sim.add_edge("edge");
     join(&mut sim, "late", Ranges::default(), &[]).expect("running instances get IPv4 addresses");
     remove(&mut sim, "late");
     let [shop, db, blog] = ["shop", "db", "blog"].map(|app| sim.env(app, "prod"));
@@ -193,15 +186,15 @@ fn plan_lists_related_instances_and_changes_only_with_them() {
     let generations =
         |sim: &SimCluster| -> [Generation; 2] { [c, d].map(|node| plan(&sim.state, node).generation) };
     let before = generations(&sim);
-    deploy(&mut sim, app("shop", "2", ("x", 2), &[]));
+    deploy(&mut sim, app("shop", "2", "x", 2, &[]));
     assert!(generations(&sim)[0] > before[0] && generations(&sim)[1] == before[1]);
 
-    deploy(&mut sim, app("db", "1", ("y", 1), &["blog/prod"]));
+    deploy(&mut sim, app("db", "1", "y", 1, &["blog/prod"]));
     assert_eq!([known(&sim, a), known(&sim, c)], [[(shop, 1)].into(), [(blog, 1)].into()]);
-    deploy(&mut sim, app("shop", "2", ("x", 2), &["db/prod"]));
+    deploy(&mut sim, app("shop", "2", "x", 2, &["db/prod"]));
     for env in [blog, shop] {
         sim.delete_env(env).expect("deleted");
-        settle(&mut sim);
+        sim.run(40);
     }
     remove(&mut sim, "edge");
     let remote = plan(&sim.state, c).remote;
@@ -212,14 +205,14 @@ fn plan_lists_related_instances_and_changes_only_with_them() {
 #[test]
 fn names_reach_upgraded_hosts_only_if_both_are_in_overlay() {
     let mut sim = upgraded();
-    let [a, b] = ["a", "b"].map(|text| sim.node(text, &[NodeRole::Agent], ByteSize::from_mib(1024)));
+    let [a, b] = ["a", "b"].map(|text| sim.add_agent(text, 1024));
     sim.apply(manifest("shop", "1", &[("web", 2, 64)], None)).expect("applied");
-    settle(&mut sim);
+    sim.run(40);
     let shop = sim.env("shop", "prod");
     for (node, key) in [(a, 'a'), (b, 'b')] {
         let before = plan(&sim.state, node);
         assert!(!before.remote.envs[&shop].instances[0].ready);
-        let announcement = crate::overlay::announcement(key, 1);
+        let announcement = announcement(key, 1);
         sim.ok(Command::Overlay(OverlayCommand::Announce { node, announcement }));
         assert!(plan(&sim.state, node).generation > before.generation, "an earlier version stored less");
     }
@@ -229,11 +222,11 @@ fn names_reach_upgraded_hosts_only_if_both_are_in_overlay() {
 #[test]
 fn host_numbers_wrap_and_skip_used() {
     let mut sim = upgraded();
-    let node = sim.node("a", &[NodeRole::Agent], ByteSize::from_mib(1024));
+    let node = sim.add_agent("a", 1024);
     let mut numbers = Vec::new();
     for app in ["shop", "blog", "wiki"] {
         sim.apply(manifest(app, "1", &[("web", 1, 64)], None)).expect("applied");
-        settle(&mut sim);
+        sim.run(40);
         numbers.extend(sim.state.instances_of(sim.env(app, "prod")).filter_map(|(_, one)| one.host_number));
         // As after a thousand more deploys.
         let found = std::sync::Arc::make_mut(sim.state.nodes.get_mut(&node).expect("enrolled"));
@@ -250,8 +243,6 @@ pub fn events_of_hosts() -> Vec<Event> {
 /// Written when they came to format 4.
 #[test]
 fn decodes_format_4_hosts() {
-    let (mut began, theirs) = (crate::codec::envelopes(), events_of_hosts());
-    began.retain(|envelope| theirs.contains(&envelope.event));
-    let seen = crate::codec::is_still_read("events-v4-hosts", &began);
+    let seen = crate::codec::decode_golden("events-v4-hosts", &events_of_hosts());
     assert!(seen.is_superset(&[58, 59, 60, 61].into()), "{seen:?}");
 }

@@ -1,13 +1,13 @@
 //! The loss of nodes: leases, suspicion, unique processes, and the limits of moves.
 
-use crate::sim_cluster::{SimCluster, decision, manifest, name};
+use crate::sim_cluster::{SimCluster, assert_refused, decision, manifest, name};
 use holdfast_domain::{
     Alert, Command, Content, DeployCommand, Event, InstanceCommand, NodeCommand, NodeHealth,
     PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, node_plans, plan,
     state::InstanceState,
 };
 use holdfast_types::{
-    ByteSize, DurationMs, InstanceId, NodeId,
+    DurationMs, InstanceId, NodeId,
     manifest::Manifest,
     plan::{Change, NodeRole},
 };
@@ -26,7 +26,7 @@ pub fn events() -> Vec<Event> {
 /// Hosts with an agent and an edge each, and this app.
 fn hosts<const N: usize>(names: [&str; N], mib: u64, app: Manifest) -> (SimCluster, [NodeId; N]) {
     let mut sim = SimCluster::new();
-    let nodes = names.map(|text| sim.node(text, &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(mib)));
+    let nodes = names.map(|text| sim.add_host(text, mib));
     sim.apply(app).expect("accepted");
     seconds(&mut sim, 10);
     (sim, nodes)
@@ -53,10 +53,6 @@ fn seconds(sim: &mut SimCluster, count: u32) {
     }
 }
 
-fn power(sim: &mut SimCluster, node: NodeId, up: bool) {
-    sim.machines.get_mut(&node).expect("known").up = up;
-}
-
 /// The nodes of the backends in the plan of edges.
 fn routed(sim: &SimCluster) -> Vec<NodeId> {
     let routes = node_plans::edge_plan(&sim.state, "test").routes;
@@ -73,7 +69,7 @@ fn raised(sim: &SimCluster) -> Vec<Alert> {
 }
 
 fn explained(sim: &SimCluster) -> String {
-    format!("{:?}", plan::explain(&sim.state, sim.env("shop", "prod"), &sim.observed, sim.now))
+    format!("{:?}", sim.explain(sim.env("shop", "prod")))
 }
 
 fn confirm(sim: &mut SimCluster, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
@@ -91,7 +87,7 @@ fn only(sim: &SimCluster) -> (InstanceId, NodeId) {
 #[test]
 fn lost_host_is_routed_until_lease_expires_then_replaced() {
     let (mut sim, [a, b]) = hosts(["a", "b"], 512, web(2));
-    power(&mut sim, a, false);
+    sim.machine(a).up = false;
     seconds(&mut sim, 9);
     assert_eq!(placed(&sim), 2);
     let end = sim.now.plus(DurationMs::from_secs(1));
@@ -108,7 +104,7 @@ fn lost_host_is_routed_until_lease_expires_then_replaced() {
         explanation.contains("node a") && !explanation.contains("Problem"),
         "it has converged without the node: {explanation}"
     );
-    power(&mut sim, a, true);
+    sim.machine(a).up = true;
     for _ in 0..5 {
         seconds(&mut sim, 1);
         assert_eq!(routed(&sim), [b, b]);
@@ -120,11 +116,11 @@ fn lost_host_is_routed_until_lease_expires_then_replaced() {
 fn instance_without_alternative_node_is_not_restarted() {
     let (mut sim, [a, _]) = hosts(["a", "b"], 64, web(2));
     let before = routed(&sim);
-    power(&mut sim, a, false);
+    sim.machine(a).up = false;
     seconds(&mut sim, 100);
     assert_eq!(routed(&sim), before);
     assert!(explained(&sim).contains("1 on offline nodes"), "{}", explained(&sim));
-    power(&mut sim, a, true);
+    sim.machine(a).up = true;
     seconds(&mut sim, 5);
     assert_eq!((routed(&sim), placed(&sim)), (before, 2));
 }
@@ -132,7 +128,7 @@ fn instance_without_alternative_node_is_not_restarted() {
 #[test]
 fn new_or_paused_leader_gives_nodes_grace_period() {
     let (mut sim, [a, ..]) = hosts(["a", "b", "c"], 512, web(3));
-    power(&mut sim, a, false);
+    sim.machine(a).up = false;
     (sim.observed.since, sim.observed.nodes) = (sim.now, Default::default());
     seconds(&mut sim, 19);
     sim.observed.resumed = sim.now;
@@ -146,9 +142,9 @@ fn new_or_paused_leader_gives_nodes_grace_period() {
 fn new_node_is_not_offline_before_first_lease() {
     let (mut sim, _) = hosts(["a"], 512, web(1));
     seconds(&mut sim, 60);
-    let new = sim.node("new", &[NodeRole::Agent], ByteSize::from_mib(64));
+    let new = sim.add_agent("new", 64);
     sim.observed.nodes.remove(&new);
-    power(&mut sim, new, false);
+    sim.machine(new).up = false;
     seconds(&mut sim, 19);
     assert_eq!(sim.state.nodes[&new].health, NodeHealth::Reachable);
     seconds(&mut sim, 1);
@@ -158,15 +154,15 @@ fn new_node_is_not_offline_before_first_lease() {
 #[test]
 fn brief_staggered_host_outages_move_nothing() {
     let (mut sim, [a, b, _]) = hosts(["a", "b", "c"], 512, web(3));
-    power(&mut sim, a, false);
+    sim.machine(a).up = false;
     seconds(&mut sim, 3);
-    power(&mut sim, b, false);
+    sim.machine(b).up = false;
     seconds(&mut sim, 60);
     assert_eq!(raised(&sim), [Alert::Suspicion]);
     assert!(explained(&sim).contains("2 of 3 nodes are silent at once"));
-    power(&mut sim, a, true);
+    sim.machine(a).up = true;
     seconds(&mut sim, 8);
-    power(&mut sim, b, true);
+    sim.machine(b).up = true;
     seconds(&mut sim, 30);
     assert_eq!((placed(&sim), raised(&sim)), (3, vec![]));
 }
@@ -175,7 +171,7 @@ fn brief_staggered_host_outages_move_nothing() {
 fn a_suspicion_ends_when_the_loss_is_confirmed() {
     let (mut sim, [a, b, c]) = hosts(["a", "b", "c"], 512, web(3));
     assert!(confirm(&mut sim, a, &[PARTIAL_VIEW_REMOVES_NOTHING]).is_err(), "it is not offline");
-    [a, b].into_iter().for_each(|node| power(&mut sim, node, false));
+    [a, b].into_iter().for_each(|node| sim.machine(node).up = false);
     seconds(&mut sim, 30);
     assert!(confirm(&mut sim, a, &[]).is_err(), "nothing is acknowledged");
     confirm(&mut sim, a, &[PARTIAL_VIEW_REMOVES_NOTHING]).expect("it is offline");
@@ -183,12 +179,12 @@ fn a_suspicion_ends_when_the_loss_is_confirmed() {
     assert_eq!(placed(&sim), 4, "the confirmed one at once");
     seconds(&mut sim, 20);
     assert_eq!((routed(&sim), raised(&sim)), (vec![c, c, c], vec![]));
-    power(&mut sim, a, true);
+    sim.machine(a).up = true;
     seconds(&mut sim, 1);
     assert!(!sim.state.scheduler.is_lost(a), "the confirmation is of one loss");
 }
 
-/// The world checks `unique_runs_once` at every placement.
+/// The simulator checks `unique_runs_once` at every placement.
 #[test]
 fn unique_process_stops_first_in_deploys_and_drains() {
     let (mut sim, _) = hosts(["a", "b"], 512, unique("1"));
@@ -205,7 +201,7 @@ fn unique_process_stops_first_in_deploys_and_drains() {
     let more = DeployCommand::Scale { env, process: process.clone(), replicas: 2 };
     let late = InstanceCommand::Allocate { env, process, deploy, node };
     for command in [Command::Deploy(more), Command::Instance(late)] {
-        assert!(decision(&sim, &command).expect_err("one is there").to_string().contains("unique"));
+        assert_refused(decision(&sim, &command), "unique");
     }
 }
 
@@ -213,7 +209,7 @@ fn unique_process_stops_first_in_deploys_and_drains() {
 fn unique_process_moves_only_after_confirmed_host_loss() {
     let (mut sim, _) = hosts(["a", "b"], 512, unique("1"));
     let (first, node) = only(&sim);
-    power(&mut sim, node, false);
+    sim.machine(node).up = false;
     seconds(&mut sim, 300);
     assert_eq!((placed(&sim), sim.state.instances[&first].state), (1, InstanceState::Ready));
     let command = format!("holdfast nodes confirm-lost {}", sim.state.nodes[&node].name);
@@ -227,13 +223,13 @@ fn unique_process_moves_only_after_confirmed_host_loss() {
 /// Cuts off the host of an instance until it is replaced; returns how many seconds that took.
 fn flap(sim: &mut SimCluster) -> u32 {
     let (node, before) = (routed(sim)[0], placed(sim));
-    power(sim, node, false);
+    sim.machine(node).up = false;
     let took = (1..=400).find(|_| {
         seconds(sim, 1);
         placed(sim) > before
     });
     seconds(sim, 5);
-    power(sim, node, true);
+    sim.machine(node).up = true;
     seconds(sim, 3);
     took.unwrap_or(u32::MAX)
 }
@@ -265,8 +261,8 @@ fn hourly_move_limit_stops_moves_and_alerts() {
 fn edge_on_new_host_gets_startup_grace_period() {
     let (mut sim, _) = hosts(["a", "b"], 512, web(2));
     seconds(&mut sim, 60);
-    let new = sim.node("c", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(512));
-    sim.machines.get_mut(&new).expect("known").roles.remove(&NodeRole::Edge);
+    let new = sim.add_host("c", 512);
+    sim.machine(new).roles.remove(&NodeRole::Edge);
     sim.observed.nodes.get_mut(&new).expect("heard").edge = None;
     seconds(&mut sim, 29);
     assert_eq!(raised(&sim), []);
@@ -277,10 +273,10 @@ fn edge_on_new_host_gets_startup_grace_period() {
 #[test]
 fn unresponsive_edge_on_live_host_raises_alert() {
     let (mut sim, [a, _]) = hosts(["a", "b"], 512, web(2));
-    sim.machines.get_mut(&a).expect("known").roles.remove(&NodeRole::Edge);
+    sim.machine(a).roles.remove(&NodeRole::Edge);
     seconds(&mut sim, 30);
     assert_eq!(raised(&sim), [Alert::EdgeDown]);
-    sim.machines.get_mut(&a).expect("known").roles.insert(NodeRole::Edge);
+    sim.machine(a).roles.insert(NodeRole::Edge);
     seconds(&mut sim, 1);
     assert_eq!(raised(&sim), []);
 }

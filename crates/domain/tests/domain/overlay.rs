@@ -1,12 +1,12 @@
 //! Keys and endpoints of nodes, and the overlay plans that follow from them.
 
-use crate::sim_cluster::{SimCluster, manifest};
+use crate::sim_cluster::{SimCluster, assert_refused, manifest};
 use holdfast_domain::{
     Command, Event, Rejection,
     overlay::{self, OverlayCommand, OverlayEvent},
 };
 use holdfast_types::{
-    ByteSize, NodeId,
+    NodeId,
     overlay::{Announcement, OverlayPlan},
     plan::NodeRole,
 };
@@ -37,8 +37,8 @@ fn plan(sim: &SimCluster, node: NodeId) -> OverlayPlan {
 /// An agent and an edge.
 fn sim() -> (SimCluster, NodeId, NodeId) {
     let mut sim = SimCluster::new();
-    let one = sim.node("one", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
-    let two = sim.node("two", &[NodeRole::Edge], ByteSize::default());
+    let one = sim.add_host("one", 1024);
+    let two = sim.add_edge("two");
     let format = std::mem::replace(&mut sim.state.format, 3);
     assert_eq!(announce(&mut sim, one, 'a', 1), Err(Rejection::NotUpgraded));
     sim.state.format = format;
@@ -83,5 +83,5 @@ fn an_endpoint_inside_the_overlay_is_refused() {
     let endpoint = (sim.state.nodes[&one].overlay_address(), 51820).into();
     let announcement = Announcement { endpoint, ..announcement('b', 1) };
     let refused = sim.submit(Command::Overlay(OverlayCommand::Announce { node: two, announcement }));
-    assert!(refused.expect_err("it would loop").to_string().contains("outside the prefixes"));
+    assert_refused(refused, "outside the prefixes");
 }

@@ -1,15 +1,15 @@
 //! Labels, spreading, one per host, the spare host, and drains.
 
-use crate::{planning::pass, sim_cluster::*};
+use crate::sim_cluster::{SimCluster, assert_refused, crashed, manifest, name, scale};
 use holdfast_domain::{
-    Command, DeployCommand, Event, NodeCommand, Rejection,
+    Command, Event, NodeCommand, Rejection,
     plan::{self, Round},
     state::{DeployState, InstanceState},
 };
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, Labels, NodeId,
+    EnvId, InstanceId, Labels, NodeId,
     manifest::{Manifest, Placement, Strategy as Order},
-    plan::{NodeRole, Reason},
+    plan::Reason,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,8 +27,8 @@ fn configure(node: NodeId, set: &str, remove: &[&str], drain_parallel: Option<u3
     Command::Node(NodeCommand::Configure { node, set: labels(set), remove, drain_parallel })
 }
 
-fn join(sim: &mut SimCluster, called: &str, mib: u64, set: &str) -> NodeId {
-    let node = sim.node(called, &[NodeRole::Agent], ByteSize::from_mib(mib));
+fn join(sim: &mut SimCluster, node_name: &str, mib: u64, set: &str) -> NodeId {
+    let node = sim.add_agent(node_name, mib);
     sim.ok(configure(node, set, &[], None));
     node
 }
@@ -36,16 +36,17 @@ fn join(sim: &mut SimCluster, called: &str, mib: u64, set: &str) -> NodeId {
 /// An edge, and agents by name, memory and labels.
 fn cluster(hosts: &[(&str, u64, &str)]) -> SimCluster {
     let mut sim = SimCluster::new();
-    sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(0));
-    for (called, mib, set) in hosts {
+    sim.add_edge("edge");
+    for (node_name, mib, set) in hosts {
         sim.wait(holdfast_types::DurationMs::from_ms(1));
-        join(&mut sim, called, *mib, set);
+        join(&mut sim, node_name, *mib, set);
     }
     sim
 }
 
-fn app(called: &str, tag: &str, (replicas, mib): (u32, u64), rules: &Placement) -> Manifest {
-    let mut manifest = manifest(called, tag, &[("web", replicas, mib)], Some(&format!("{called}.example")));
+fn app(app_name: &str, tag: &str, replicas: u32, mib: u64, rules: &Placement) -> Manifest {
+    let mut manifest =
+        manifest(app_name, tag, &[("web", replicas, mib)], Some(&format!("{app_name}.example")));
     manifest.processes.values_mut().for_each(|process| process.placement = rules.clone());
     manifest.deploy.deadline = holdfast_types::DurationMs::from_secs(600);
     manifest
@@ -56,27 +57,23 @@ fn settle(sim: &mut SimCluster) {
     let mut quiet = 0;
     for _ in 0..300 {
         let head = sim.state.head;
-        pass(sim);
+        sim.run(1);
         quiet = if sim.state.head == head { quiet + 1 } else { 0 };
         if quiet == 3 {
             return;
         }
     }
-    panic!("the planner does not come to rest");
+    panic!("the planner does not converge");
 }
 
 fn deploy(sim: &mut SimCluster, manifest: Manifest) -> EnvId {
-    let called = manifest.app.to_string();
+    let app_name = manifest.app.to_string();
     sim.apply(manifest).expect("accepted");
     settle(sim);
-    let env = sim.env(&called, "prod");
-    let latest = sim.state.envs[&env].latest.expect("a deploy");
+    let env = sim.env(&app_name, "prod");
+    let latest = sim.latest_deploy(env);
     assert_eq!(sim.state.deploys[&latest].state, DeployState::Succeeded, "{}", explained(sim, env));
     env
-}
-
-fn scale(sim: &mut SimCluster, env: EnvId, replicas: u32) -> Result<Vec<Event>, Rejection> {
-    sim.submit(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas }))
 }
 
 fn live(sim: &SimCluster, env: EnvId) -> BTreeSet<InstanceId> {
@@ -92,8 +89,7 @@ fn hosts(sim: &SimCluster, env: EnvId) -> Vec<&str> {
 }
 
 fn explained(sim: &SimCluster, env: EnvId) -> String {
-    let lines = plan::explain(&sim.state, env, &sim.observed, sim.now);
-    lines.iter().map(|line| format!("{}: {}\n", line.subject, line.why)).collect()
+    sim.explain(env).iter().map(|line| format!("{}: {}\n", line.subject, line.why)).collect()
 }
 
 fn drain(sim: &SimCluster, node: NodeId) -> plan::Drain {
@@ -125,12 +121,11 @@ fn labels_are_set_removed_and_bounded() {
         (configure(a, "disk=ssd", &["disk"], None), "both set and removed"),
         (configure(a, "", &[], Some(0)), "at least 1"),
     ] {
-        let refused = sim.submit(command).expect_err(why).to_string();
-        assert!(refused.contains(why), "{refused}");
+        assert_refused(sim.submit(command), why);
     }
     sim.state.format = 3;
     assert_eq!(sim.submit(configure(a, "disk=ssd", &[], None)), Err(Rejection::NotUpgraded));
-    assert_eq!(sim.apply(app("shop", "1", (1, 64), &one_per_host())), Err(Rejection::NotUpgraded));
+    assert_eq!(sim.apply(app("shop", "1", 1, 64, &one_per_host())), Err(Rejection::NotUpgraded));
 }
 
 #[test]
@@ -144,12 +139,12 @@ fn zones_stay_even_through_deploys_and_scaling() {
     let in_b = |sim: &SimCluster, env| hosts(sim, env).iter().filter(|host| **host == "b1").count();
     let mut env = None;
     for tag in ["1", "2", "3"] {
-        let env = *env.insert(deploy(&mut sim, app("shop", tag, (6, 64), &Placement::default())));
+        let env = *env.insert(deploy(&mut sim, app("shop", tag, 6, 64, &Placement::default())));
         assert_eq!(hosts(&sim, env), ["a1", "a2", "a3", "b1", "b1", "b1"], "release {tag}");
     }
     let env = env.expect("deployed");
     for replicas in [4, 2] {
-        scale(&mut sim, env, replicas).expect("accepted");
+        sim.ok(scale(env, "web", replicas));
         settle(&mut sim);
         assert_eq!(in_b(&sim, env), replicas as usize / 2);
     }
@@ -158,10 +153,10 @@ fn zones_stay_even_through_deploys_and_scaling() {
 #[test]
 fn scale_down_picks_fullest_host_not_newest_instance() {
     let mut sim = cluster(&[("a", 512, "")]);
-    let env = deploy(&mut sim, app("shop", "1", (2, 64), &Placement::default()));
+    let env = deploy(&mut sim, app("shop", "1", 2, 64, &Placement::default()));
     join(&mut sim, "b", 512, "");
     for replicas in [3, 2] {
-        scale(&mut sim, env, replicas).expect("accepted");
+        sim.ok(scale(env, "web", replicas));
         settle(&mut sim);
     }
     assert_eq!(hosts(&sim, env), ["a", "b"]);
@@ -171,7 +166,7 @@ fn scale_down_picks_fullest_host_not_newest_instance() {
 fn preferred_nodes_are_used_until_they_are_full() {
     let mut sim = cluster(&[("a", 512, ""), ("b", 128, "disk=ssd")]);
     let rules = Placement { prefer: labels("disk=ssd"), ..Placement::default() };
-    let env = deploy(&mut sim, app("shop", "1", (3, 64), &rules));
+    let env = deploy(&mut sim, app("shop", "1", 3, 64, &rules));
     assert_eq!(hosts(&sim, env), ["a", "b", "b"]);
 }
 
@@ -181,7 +176,7 @@ fn one_per_host_rolls_with_as_many_replicas_as_hosts() {
     for sizes in [[128, 128, 128], [64, 128, 64]] {
         let mut sim = cluster(&[("a", sizes[0], ""), ("b", sizes[1], ""), ("c", sizes[2], "")]);
         for tag in ["1", "2", "3"] {
-            let env = deploy(&mut sim, app("shop", tag, (3, 64), &one_per_host()));
+            let env = deploy(&mut sim, app("shop", tag, 3, 64, &one_per_host()));
             assert_eq!(hosts(&sim, env), ["a", "b", "c"]);
         }
     }
@@ -191,7 +186,7 @@ fn one_per_host_rolls_with_as_many_replicas_as_hosts() {
 fn rule_change_replaces_only_violating_instances() {
     for order in [Order::Rolling, Order::Recreate] {
         let shop = |rules: &Placement| {
-            let mut manifest = app("shop", "1", (3, 64), rules);
+            let mut manifest = app("shop", "1", 3, 64, rules);
             manifest.deploy.strategy = order;
             manifest
         };
@@ -210,7 +205,7 @@ fn rule_change_replaces_only_violating_instances() {
 #[test]
 fn instance_serves_until_moved_after_node_loses_label() {
     let mut sim = cluster(&[("a", 512, "disk=ssd"), ("b", 512, "")]);
-    let env = deploy(&mut sim, app("shop", "1", (1, 64), &requiring("disk=ssd")));
+    let env = deploy(&mut sim, app("shop", "1", 1, 64, &requiring("disk=ssd")));
     sim.ok(configure(sim.node_named("a"), "", &["disk"], None));
     settle(&mut sim);
     assert_eq!(hosts(&sim, env), ["a"]);
@@ -228,7 +223,7 @@ fn placement_is_explained_host_by_host() {
     let mut sim = cluster(&[("a", 512, ssd), ("b", 512, "disk=hdd"), ("c", 32, ssd), ("d", 512, ssd)]);
     sim.ok(Command::Node(NodeCommand::Drain { node: sim.node_named("d") }));
     let rules = Placement { one_per_host: true, prefer: labels("gpu=yes"), ..requiring("disk=ssd") };
-    let env = deploy(&mut sim, app("shop", "1", (1, 64), &rules));
+    let env = deploy(&mut sim, app("shop", "1", 1, 64, &rules));
     join(&mut sim, "e", 512, "disk=ssd gpu=yes");
     let rows = plan::candidates(&sim.state, env, &sim.observed, sim.now);
     let rows: Vec<String> =
@@ -244,7 +239,7 @@ fn placement_is_explained_host_by_host() {
     ];
     assert_eq!(rows.len(), expected.len());
     rows.iter().zip(&expected).for_each(|(row, start)| assert!(row.starts_with(start), "{row}"));
-    scale(&mut sim, env, 3).expect("accepted");
+    sim.ok(scale(env, "web", 3));
     settle(&mut sim);
     let why = explained(&sim, env);
     for part in ["a already has", "b lacks the required", "c has 32Mi", "d takes no", "e already has"] {
@@ -255,21 +250,22 @@ fn placement_is_explained_host_by_host() {
 #[test]
 fn spare_host_is_reserved_until_host_loss() {
     let mut sim = cluster(&[("a", 256, "")]);
-    let refused = sim.apply(app("shop", "1", (1, 64), &spare_host())).expect_err("one host");
-    assert!(refused.to_string().contains("if node a is lost, 1 of its instances"), "{refused}");
+    let refused = sim.apply(app("shop", "1", 1, 64, &spare_host()));
+    assert_refused(refused, "if node a is lost, 1 of its instances");
     let b = join(&mut sim, "b", 256, "");
-    let env = deploy(&mut sim, app("shop", "1", (4, 64), &spare_host()));
-    assert!(matches!(scale(&mut sim, env, 5), Err(Rejection::NoSpareHost { .. })));
+    let env = deploy(&mut sim, app("shop", "1", 4, 64, &spare_host()));
+    assert!(matches!(sim.submit(scale(env, "web", 5)), Err(Rejection::NoSpareHost { .. })));
     let refused =
-        sim.apply(app("blog", "1", (1, 64), &Placement::default())).expect_err("it would take the room");
+        sim.apply(app("blog", "1", 1, 64, &Placement::default())).expect_err("it would take the room");
     assert!(refused.to_string().starts_with("process web of shop/prod keeps room"), "{refused}");
-    sim.machines.get_mut(&b).expect("known").up = false;
-    (0..40).for_each(|_| pass(&mut sim));
+    sim.machine(b).up = false;
+    sim.run(40);
     assert_eq!(hosts(&sim, env), ["a"; 4]);
     assert!(explained(&sim, env).contains("spare host of web: if node a is lost"));
-    scale(&mut sim, env, 2).expect("less is always accepted");
+    // Scaling down is always accepted.
+    sim.ok(scale(env, "web", 2));
     settle(&mut sim);
-    deploy(&mut sim, app("shop", "2", (4, 64), &spare_host()));
+    deploy(&mut sim, app("shop", "2", 4, 64, &spare_host()));
 }
 
 /// Plans every environment against one state, as the server does.
@@ -286,8 +282,8 @@ fn round(sim: &mut SimCluster) {
 #[test]
 fn environments_in_one_round_do_not_double_book_memory() {
     let mut sim = cluster(&[("a", 64, ""), ("b", 64, ""), ("c", 64, "")]);
-    for called in ["one", "two", "three"] {
-        sim.apply(app(called, "1", (1, 64), &Placement::default())).expect("accepted");
+    for app_name in ["one", "two", "three"] {
+        sim.apply(app(app_name, "1", 1, 64, &Placement::default())).expect("accepted");
     }
     round(&mut sim);
     assert_eq!(sim.state.instances.len(), 3);
@@ -298,7 +294,7 @@ fn drain_respects_concurrency_limit() {
     for (order, parallel) in [(Order::Rolling, 1), (Order::Rolling, 3), (Order::Recreate, 2)] {
         let mut sim = cluster(&[("a", 1024, "")]);
         for nth in 0..5 {
-            let mut manifest = app(&format!("app{nth}"), "1", (2, 64), &Placement::default());
+            let mut manifest = app(&format!("app{nth}"), "1", 2, 64, &Placement::default());
             manifest.deploy.strategy = order;
             deploy(&mut sim, manifest);
         }
@@ -328,8 +324,8 @@ fn drain_respects_concurrency_limit() {
 #[test]
 fn stuck_drain_reports_reason_and_blocks_no_other_process() {
     let mut sim = cluster(&[("a", 512, "disk=ssd")]);
-    let pinned = deploy(&mut sim, app("db", "1", (1, 64), &requiring("disk=ssd")));
-    let free = deploy(&mut sim, app("shop", "1", (1, 64), &Placement::default()));
+    let pinned = deploy(&mut sim, app("db", "1", 1, 64, &requiring("disk=ssd")));
+    let free = deploy(&mut sim, app("shop", "1", 1, 64, &Placement::default()));
     let (a, b) = (sim.node_named("a"), join(&mut sim, "b", 512, ""));
     sim.ok(configure(a, "", &[], Some(1)));
     sim.ok(Command::Node(NodeCommand::Drain { node: a }));
@@ -375,7 +371,7 @@ fn any_rules() -> impl Strategy<Value = Placement> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The world checks memory and availability after every event.
+    /// The simulator checks memory and availability after every event.
     #[test]
     fn a_deploy_finishes_within_its_rules_if_there_is_room(
         machines in any_cluster(),
@@ -389,7 +385,7 @@ proptest! {
             if units <= u64::from(replicas) || (rules.one_per_host && allowed().count() < replicas as usize) {
                 continue;
             }
-            let env = deploy(&mut sim, app("shop", &tag.to_string(), (replicas, 64), &rules));
+            let env = deploy(&mut sim, app("shop", &tag.to_string(), replicas, 64, &rules));
             let nodes: Vec<NodeId> = live(&sim, env).iter().map(|id| sim.state.instances[id].node).collect();
             prop_assert_eq!(nodes.len(), replicas as usize);
             prop_assert!(nodes.iter().all(|node| rules.allows(&sim.state.nodes[node].labels)));
@@ -400,9 +396,9 @@ proptest! {
     #[test]
     fn zones_and_their_hosts_differ_by_at_most_one(machines in any_cluster(), counts in [1..9u32, 1..9u32]) {
         let mut sim = built(&machines.iter().map(|(_, zone, ssd)| (16, *zone, *ssd)).collect::<Vec<_>>());
-        let env = deploy(&mut sim, app("shop", "1", (counts[0], 64), &Placement::default()));
-        deploy(&mut sim, app("shop", "2", (counts[0], 64), &Placement::default()));
-        scale(&mut sim, env, counts[1]).expect("accepted");
+        let env = deploy(&mut sim, app("shop", "1", counts[0], 64, &Placement::default()));
+        deploy(&mut sim, app("shop", "2", counts[0], 64, &Placement::default()));
+        sim.ok(scale(env, "web", counts[1]));
         settle(&mut sim);
         let (mut zones, used) = (BTreeMap::<u8, Vec<usize>>::new(), hosts(&sim, env));
         for (nth, (_, zone, _)) in machines.iter().enumerate() {
@@ -420,10 +416,10 @@ proptest! {
     ) {
         let (mut sim, mut protected) = (built(&machines), Vec::new());
         for (nth, (rules, spare_host, replicas, mib)) in apps.into_iter().enumerate() {
-            let called = format!("app{nth}");
-            if sim.apply(app(&called, "1", (replicas, mib), &Placement { spare_host, ..rules })).is_ok() {
+            let app_name = format!("app{nth}");
+            if sim.apply(app(&app_name, "1", replicas, mib, &Placement { spare_host, ..rules })).is_ok() {
                 settle(&mut sim);
-                protected.extend(spare_host.then(|| (sim.env(&called, "prod"), replicas as usize)));
+                protected.extend(spare_host.then(|| (sim.env(&app_name, "prod"), replicas as usize)));
             }
         }
         for nth in 0..machines.len() {

@@ -1,33 +1,33 @@
 //! Single rules of the planners, each by itself.
 
-use crate::sim_cluster::{SimCluster, crashed, decision, image, manifest, name};
+use crate::sim_cluster::{SimCluster, assert_refused, crashed, decision, image, manifest, name, scale};
 use holdfast_domain::{
-    Command, DeployCommand, DeployFailure, Event, InstanceCommand, NodeCommand, NodeHealth, Rejection,
-    node_plans, plan,
-    plan::placement::{Ask, Fleet, Placed},
+    Command, DeployFailure, Event, InstanceCommand, NodeCommand, NodeHealth, Rejection, node_plans,
+    plan::{
+        self,
+        placement::{Ask, Fleet, Placed},
+    },
     state::InstanceState,
 };
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, MilliCpu, NodeId, limits,
+    manifest::{Manifest, Process, Strategy},
     plan::{Change, NodeRole, Reason},
 };
 use std::collections::BTreeMap;
 
-pub fn pass(sim: &mut SimCluster) {
-    sim.wait(DurationMs::from_secs(1));
-    sim.lease_all();
-    sim.agents(&mut |_, _| Change::Ready);
-    sim.plan();
+fn shop(tag: &str) -> Manifest {
+    manifest("shop", tag, &[("web", 2, 64)], Some("shop.example"))
 }
 
 /// Two agents and an edge, and an app that serves with two instances.
 fn serving() -> (SimCluster, EnvId) {
     let mut sim = SimCluster::new();
-    sim.node("a", &[NodeRole::Agent], ByteSize::from_mib(512));
-    sim.node("b", &[NodeRole::Agent], ByteSize::from_mib(512));
-    sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(0));
-    sim.apply(manifest("shop", "1", &[("web", 2, 64)], Some("shop.example"))).expect("accepted");
-    (0..8).for_each(|_| pass(&mut sim));
+    sim.add_agent("a", 512);
+    sim.add_agent("b", 512);
+    sim.add_edge("edge");
+    sim.apply(shop("1")).expect("accepted");
+    sim.run(8);
     let env = sim.env("shop", "prod");
     assert!(sim.state.envs[&env].serving.is_some(), "it serves");
     (sim, env)
@@ -43,8 +43,8 @@ fn backoff_doubles_up_to_maximum() {
 fn nodes_keep_the_images_of_the_releases_that_served_last() {
     let (mut sim, env) = serving();
     for tag in ["2", "3", "4", "5", "6"] {
-        sim.apply(manifest("shop", tag, &[("web", 2, 64)], Some("shop.example"))).expect("accepted");
-        (0..40).for_each(|_| pass(&mut sim));
+        sim.apply(shop(tag)).expect("accepted");
+        sim.run(40);
     }
     assert_eq!(sim.state.envs[&env].promoted.len(), 6);
     let kept = |node: &str| {
@@ -59,7 +59,7 @@ fn nodes_keep_the_images_of_the_releases_that_served_last() {
 #[test]
 fn a_first_deploy_places_everything_at_once_and_spreads_it() {
     let mut sim = SimCluster::new();
-    let nodes = ["a", "b"].map(|text| sim.node(text, &[NodeRole::Agent], ByteSize::from_mib(512)));
+    let nodes = ["a", "b"].map(|text| sim.add_agent(text, 512));
     sim.apply(manifest("shop", "1", &[("web", 2, 64)], None)).expect("accepted");
     sim.plan();
     let placed: Vec<NodeId> = sim.state.instances.values().map(|found| found.node).collect();
@@ -70,14 +70,9 @@ fn a_first_deploy_places_everything_at_once_and_spreads_it() {
 #[test]
 fn failing_deploy_ends_with_last_reason_and_rollback_hint() {
     let (mut sim, env) = serving();
-    sim.apply(manifest("shop", "2", &[("web", 2, 64)], Some("shop.example"))).expect("accepted");
-    for _ in 0..10 {
-        sim.wait(DurationMs::from_secs(1));
-        sim.lease_all();
-        sim.agents(&mut |_, _| crashed(Reason::OomKilled));
-        sim.plan();
-    }
-    let failed = sim.state.envs[&env].latest.expect("there was one");
+    sim.apply(shop("2")).expect("accepted");
+    sim.run_with(10, |_, _| crashed(Reason::OomKilled));
+    let failed = sim.latest_deploy(env);
     let failure = sim.state.deploys[&failed].failure.clone();
     assert!(
         matches!(failure, Some(DeployFailure::Attempts { reason: Reason::OomKilled, .. })),
@@ -89,7 +84,7 @@ fn failing_deploy_ends_with_last_reason_and_rollback_hint() {
     );
     let ready = sim.state.instances.values().filter(|found| found.state == InstanceState::Ready);
     assert_eq!(ready.count(), 2, "what served goes on");
-    let lines = plan::explain(&sim.state, env, &sim.observed, sim.now);
+    let lines = sim.explain(env);
     assert!(
         lines.iter().any(|line| line.subject == "deploy" && line.why.contains("oom_killed")),
         "{lines:?}"
@@ -101,12 +96,12 @@ fn failing_deploy_ends_with_last_reason_and_rollback_hint() {
 fn fm_n1_release_crashing_after_ready_replaces_nothing() {
     let (mut sim, env) = serving();
     let served: Vec<_> = sim.state.instances.keys().copied().collect();
-    let mut next = manifest("shop", "2", &[("web", 2, 64)], Some("shop.example"));
+    let mut next = shop("2");
     next.deploy.stable = DurationMs::from_secs(10);
     sim.apply(next).expect("accepted");
     let deploy = sim.state.envs[&env].rolling.expect("under way");
     for _ in 0..30 {
-        pass(&mut sim);
+        sim.run(1);
         let rolling = sim.state.instances.iter().find(|(_, found)| found.deploy == deploy);
         let dies = rolling.filter(|(_, found)| {
             found.state == InstanceState::Ready && sim.now.since(found.since) >= DurationMs::from_secs(2)
@@ -124,18 +119,13 @@ fn fm_n1_release_crashing_after_ready_replaces_nothing() {
 #[test]
 fn fm_n2_stop_first_restarts_old_release_on_failure() {
     let (mut sim, env) = serving();
-    let mut next = manifest("shop", "2", &[("web", 2, 64)], Some("shop.example"));
-    next.deploy.strategy = holdfast_types::manifest::Strategy::Recreate;
+    let mut next = shop("2");
+    next.deploy.strategy = Strategy::Recreate;
     sim.apply(next).expect("accepted");
-    for _ in 0..30 {
-        sim.wait(DurationMs::from_secs(1));
-        sim.lease_all();
-        sim.agents(&mut |state, id| match state.releases[&state.instances[&id].release].number {
-            1 => Change::Ready,
-            _ => crashed(Reason::Exited),
-        });
-        sim.plan();
-    }
+    sim.run_with(30, |state, id| match state.releases[&state.instances[&id].release].number {
+        1 => Change::Ready,
+        _ => crashed(Reason::Exited),
+    });
     assert!(sim.state.envs[&env].rolling.is_none(), "it was given up");
     let serves = plan::serves(&sim.state, env);
     assert_eq!((serves.as_str(), sim.state.instances.len()), ("release 1 still serves", 2));
@@ -145,18 +135,14 @@ fn fm_n2_stop_first_restarts_old_release_on_failure() {
 fn deploy_without_capacity_reports_it_and_times_out() {
     let (mut sim, env) = serving();
     sim.apply(manifest("shop", "2", &[("web", 2, 1024)], Some("shop.example"))).expect("accepted");
-    pass(&mut sim);
-    let lines = plan::explain(&sim.state, env, &sim.observed, sim.now);
-    let web = lines.iter().find(|line| line.subject == "web").expect("it is not as wanted");
-    assert!(
-        web.why.contains("no node has room: a has 448Mi of memory left and 1Gi is required"),
-        "{}",
-        web.why
-    );
+    sim.run(1);
+    let lines = sim.explain(env);
+    let why = &lines.iter().find(|line| line.subject == "web").expect("a difference").why;
+    assert!(why.contains("no node has room: a has 448Mi of memory left and 1Gi is required"), "{why}");
     let wake = plan::next_wake(&sim.state, env, &sim.observed, sim.now).expect("a deadline");
     assert!(wake <= sim.now.plus(DurationMs::from_secs(60)));
-    (0..62).for_each(|_| pass(&mut sim));
-    let failed = sim.state.envs[&env].latest.expect("there was one");
+    sim.run(62);
+    let failed = sim.latest_deploy(env);
     let Some(DeployFailure::Deadline { waiting }) = &sim.state.deploys[&failed].failure else {
         panic!("no deadline")
     };
@@ -167,7 +153,7 @@ fn deploy_without_capacity_reports_it_and_times_out() {
 fn silent_edge_does_not_count_as_acknowledged() {
     let (mut sim, env) = serving();
     let edge = sim.node_named("edge");
-    sim.ok(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: 1 }));
+    sim.ok(scale(env, "web", 1));
     sim.plan();
     let draining = |sim: &SimCluster| {
         let found = sim.state.instances.iter().find(|(_, found)| found.state == InstanceState::Draining);
@@ -178,18 +164,16 @@ fn silent_edge_does_not_count_as_acknowledged() {
     // A server that has just started has not heard of the edge: partial_view_removes_nothing.
     sim.observed.nodes.remove(&edge);
     sim.observed.since = sim.now;
-    assert!(plan::rollout(&sim.state, env, &sim.observed, sim.now).is_empty());
+    assert!(sim.rollout(env).is_empty());
     // It is heard of, with the plan from before; then with the new one and connections still open.
     sim.lease(edge);
-    assert!(plan::rollout(&sim.state, env, &sim.observed, sim.now).is_empty());
-    sim.machines.get_mut(&edge).expect("known").generation = sim.state.edge_generation;
+    assert!(sim.rollout(env).is_empty());
+    sim.machine(edge).generation = sim.state.edge_generation;
     sim.lease(edge);
-    let seen = sim.observed.nodes.get_mut(&edge).and_then(|seen| seen.edge.as_mut()).expect("leased");
-    seen.draining.insert(id);
-    assert!(plan::rollout(&sim.state, env, &sim.observed, sim.now).is_empty());
-    let seen = sim.observed.nodes.get_mut(&edge).and_then(|seen| seen.edge.as_mut()).expect("leased");
-    seen.draining.clear();
-    let steps = plan::rollout(&sim.state, env, &sim.observed, sim.now);
+    sim.edge_status(edge).draining.insert(id);
+    assert!(sim.rollout(env).is_empty());
+    sim.edge_status(edge).draining.clear();
+    let steps = sim.rollout(env);
     assert_eq!(steps.len(), 1);
     assert_eq!(steps[0].command, Command::Instance(InstanceCommand::Release { instance: id, forced: false }));
 }
@@ -198,11 +182,11 @@ fn silent_edge_does_not_count_as_acknowledged() {
 fn open_connections_drain_for_process_stop_timeout() {
     for (grace, open) in [(300, 300), (1, 15)].map(|(grace, open)| (DurationMs::from_secs(grace), open)) {
         let (mut sim, env) = serving();
-        let mut calls = manifest("shop", "1", &[("web", 2, 64)], Some("shop.example"));
+        let mut calls = shop("1");
         calls.processes.get_mut(&name("web")).expect("declared").stop_grace = grace;
         sim.apply(calls).expect("accepted");
-        (0..20).for_each(|_| pass(&mut sim));
-        sim.ok(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: 1 }));
+        sim.run(20);
+        sim.ok(scale(env, "web", 1));
         sim.plan();
         let (edge, drained) = (sim.node_named("edge"), sim.now);
         let is_draining = |state: InstanceState| state == InstanceState::Draining;
@@ -211,17 +195,12 @@ fn open_connections_drain_for_process_stop_timeout() {
         let mut steps_at = |seconds: u64| {
             sim.now = drained.plus(DurationMs::from_secs(seconds));
             sim.lease_all();
-            let seen = sim.observed.nodes.get_mut(&edge).and_then(|seen| seen.edge.as_mut()).expect("leased");
-            seen.draining.insert(id);
-            plan::rollout(&sim.state, env, &sim.observed, sim.now)
+            sim.edge_status(edge).draining.insert(id);
+            sim.rollout(env)
         };
         assert!(steps_at(open - 1).is_empty(), "{grace}");
-        let steps = steps_at(open);
-        assert_eq!(
-            steps[0].command,
-            Command::Instance(InstanceCommand::Release { instance: id, forced: true }),
-            "{grace}"
-        );
+        let release = Command::Instance(InstanceCommand::Release { instance: id, forced: true });
+        assert_eq!(steps_at(open)[0].command, release, "{grace}");
     }
 }
 
@@ -229,8 +208,8 @@ fn open_connections_drain_for_process_stop_timeout() {
 fn open_connections_are_cut_after_maximum_wait() {
     let (mut sim, env) = serving();
     let edge = sim.node_named("edge");
-    sim.machines.get_mut(&edge).expect("known").lag = u32::MAX;
-    sim.ok(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: 1 }));
+    sim.machine(edge).lag = u32::MAX;
+    sim.ok(scale(env, "web", 1));
     sim.plan();
     let drained = sim.now;
     let mut events = Vec::new();
@@ -238,7 +217,7 @@ fn open_connections_are_cut_after_maximum_wait() {
         assert!(events.is_empty());
         sim.wait(DurationMs::from_secs(1));
         sim.lease_all();
-        let steps = plan::rollout(&sim.state, env, &sim.observed, sim.now);
+        let steps = sim.rollout(env);
         events.extend(steps.into_iter().flat_map(|step| sim.step(step)));
     }
     assert!(matches!(events[..], [Event::InstanceReleased { forced: true, .. }]), "{events:?}");
@@ -248,26 +227,22 @@ fn open_connections_are_cut_after_maximum_wait() {
 fn lost_node_instances_are_replaced_unless_most_are_lost() {
     let (mut sim, env) = serving();
     let (a, b) = (sim.node_named("a"), sim.node_named("b"));
-    sim.machines.get_mut(&a).expect("known").up = false;
+    sim.machine(a).up = false;
     let count = |sim: &SimCluster, node: NodeId| {
         sim.state.instances_on(node).filter(|(_, found)| found.is_live()).count()
     };
-    (0..9).for_each(|_| pass(&mut sim));
-    assert_eq!(
-        (count(&sim, a), sim.state.nodes[&a].health),
-        (1, NodeHealth::Reachable),
-        "not before its time"
-    );
-    (0..8).for_each(|_| pass(&mut sim));
+    sim.run(9);
+    assert_eq!((count(&sim, a), sim.state.nodes[&a].health), (1, NodeHealth::Reachable), "not yet");
+    sim.run(8);
     assert_eq!(sim.state.nodes[&a].health, NodeHealth::Offline);
     assert_eq!((count(&sim, a), count(&sim, b)), (0, 2));
-    sim.machines.get_mut(&b).expect("known").up = false;
-    (0..40).for_each(|_| pass(&mut sim));
+    sim.machine(b).up = false;
+    sim.run(40);
     assert_eq!(sim.state.nodes[&b].health, NodeHealth::Offline);
     assert_eq!(count(&sim, b), 2, "both silent at once: the observer suspects itself");
     let why = plan::suspicion(&sim.state, &sim.observed, sim.now).expect("most are silent");
     assert!(why.contains("2 of 2 nodes are silent at once"), "{why}");
-    assert!(!plan::explain(&sim.state, env, &sim.observed, sim.now).is_empty());
+    assert!(!sim.explain(env).is_empty());
 }
 
 #[test]
@@ -276,7 +251,7 @@ fn node_drains_without_downtime() {
     let a = sim.node_named("a");
     sim.ok(Command::Node(NodeCommand::Drain { node: a }));
     for _ in 0..12 {
-        pass(&mut sim);
+        sim.run(1);
         let ready =
             sim.state.instances_of(env).filter(|(_, found)| found.state == InstanceState::Ready).count();
         assert!(ready >= 2, "what is wanted stays up");
@@ -287,9 +262,9 @@ fn node_drains_without_downtime() {
 #[test]
 fn removed_process_serves_until_new_release_is_ready() {
     let mut sim = SimCluster::new();
-    sim.node("a", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(1024));
-    sim.apply(manifest("shop", "1", &[("web", 2, 64)], Some("shop.example"))).expect("accepted");
-    (0..8).for_each(|_| pass(&mut sim));
+    sim.add_host("a", 1024);
+    sim.apply(shop("1")).expect("accepted");
+    sim.run(8);
     sim.apply(manifest("shop", "2", &[("front", 2, 64)], Some("shop.example"))).expect("accepted");
     let ready = |sim: &SimCluster, process: &str| {
         let here = sim.state.instances.values();
@@ -297,9 +272,9 @@ fn removed_process_serves_until_new_release_is_ready() {
     };
     while ready(&sim, "front") < 2 {
         assert_eq!(ready(&sim, "web"), 2);
-        pass(&mut sim);
+        sim.run(1);
     }
-    (0..10).for_each(|_| pass(&mut sim));
+    sim.run(10);
     assert_eq!((ready(&sim, "web"), ready(&sim, "front")), (0, 2));
     let route = sim.state.routes.values().next().expect("its route");
     assert_eq!((route.process.as_str(), route.state), ("front", holdfast_domain::state::RouteState::Active));
@@ -314,28 +289,27 @@ fn place(sim: &SimCluster, asks: &[Ask]) -> Vec<Placed> {
 fn placement_refuses_with_a_reason_per_node() {
     let mut sim = SimCluster::new();
     let env = EnvId::from_u128(1);
-    let ask = Ask::new(env, &name("web"), &holdfast_types::manifest::Process::new(ByteSize::from_mib(64)), 1);
+    let ask = Ask::new(env, &name("web"), &Process::new(ByteSize::from_mib(64)), 1);
     let none = place(&sim, std::slice::from_ref(&ask)).remove(0).unplaced.expect("no nodes");
     assert_eq!(none.to_string(), "no node has room: no node has joined as an agent");
-    let silent = sim.node("silent", &[NodeRole::Agent], ByteSize::from_mib(512));
+    let silent = sim.add_agent("silent", 512);
     sim.observed.nodes.remove(&silent);
-    let short = sim.node("short", &[NodeRole::Agent], ByteSize::from_mib(512));
-    let seen = sim.observed.nodes.get_mut(&short).and_then(|seen| seen.agent.as_mut()).expect("leased");
-    seen.pressure = Some(Reason::DiskFull);
-    sim.node("tiny", &[NodeRole::Agent], ByteSize::from_mib(8));
+    let short = sim.add_agent("short", 512);
+    sim.agent_status(short).pressure = Some(Reason::DiskFull);
+    sim.add_agent("tiny", 8);
     sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(512));
     let text = place(&sim, &[ask]).remove(0).unplaced.expect("no room").to_string();
     for part in ["silent has not reported yet", "short is short of resources (disk_full)", "tiny has 8Mi"] {
         assert!(text.contains(part), "{text}");
     }
-    assert!(!text.contains("edge"), "an edge is no place for instances: {text}");
+    assert!(!text.contains("edge"), "an edge takes no instances: {text}");
 }
 
 #[test]
 fn placement_spreads_evenly_within_memory() {
     let mut sim = SimCluster::new();
     for nth in 0..40 {
-        sim.node(&format!("n{nth}"), &[NodeRole::Agent], ByteSize::from_mib(640 + 64 * (nth % 3)));
+        sim.add_agent(&format!("n{nth}"), 640 + 64 * (nth % 3));
     }
     let ask = |env: u128, process: &str, mib, count| Ask {
         env: EnvId::from_u128(env),
@@ -370,8 +344,7 @@ fn placement_spreads_evenly_within_memory() {
     assert_eq!(spread(&placed[1].nodes), (40, 1, 2));
     assert_eq!(placed[2].nodes.len(), 70);
     assert!(placed[3].nodes.len() < 900 && placed[3].unplaced.is_some());
-    let left = |placed: &[NodeId]| placed.len();
-    assert!(left(&placed[3].nodes) > 100, "the rest of the memory is used");
+    assert!(placed[3].nodes.len() > 100, "the rest of the memory is used");
 }
 
 #[test]
@@ -388,8 +361,8 @@ fn memory_limit_is_also_enforced_on_decide() {
 #[test]
 fn stale_drain_step_is_rechecked_against_ready_instances() {
     let (mut sim, env) = serving();
-    sim.ok(Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: 1 }));
-    let steps = plan::rollout(&sim.state, env, &sim.observed, sim.now);
+    sim.ok(scale(env, "web", 1));
+    let steps = sim.rollout(env);
     let drained = steps.iter().find_map(|step| match step.command {
         Command::Instance(InstanceCommand::Drain { instance }) => Some(instance),
         _ => None,
@@ -397,13 +370,11 @@ fn stale_drain_step_is_rechecked_against_ready_instances() {
     let drained = drained.expect("one too many");
     let other = sim.state.instances.keys().copied().find(|id| *id != drained).expect("there were two");
     sim.report(other, crashed(Reason::Exited));
-    let refused = sim
-        .submit(Command::Instance(InstanceCommand::Drain { instance: drained }))
-        .expect_err("it is the last");
-    assert!(refused.to_string().contains("only 0 others are ready"), "{refused}");
+    let drain = Command::Instance(InstanceCommand::Drain { instance: drained });
+    assert_refused(sim.submit(drain.clone()), "only 0 others are ready");
     sim.report(other, Change::Ready);
     sim.lease_all();
-    sim.ok(Command::Instance(InstanceCommand::Drain { instance: drained }));
+    sim.ok(drain);
 }
 
 #[test]

@@ -1,10 +1,8 @@
 //! Which ports a route may listen on: those of each role, those of Holdfast, and those that an environment keeps.
 
-use crate::sim_cluster::{SimCluster, image, manifest, name};
+use crate::sim_cluster::{SimCluster, apply_command, manifest, name};
 use holdfast_domain::{
-    Actor, ClusterCommand, Command, DeployCommand, Done, Event, Handled, NewMember, NewToken, Ports,
-    Rejection, Role, TokenCommand,
-    plan::explain,
+    Actor, ClusterCommand, Command, DeployCommand, Done, NewMember, Ports, Rejection, Role,
     routes::ports::{closed, reserved_on},
     state::Holder,
 };
@@ -25,27 +23,13 @@ fn on(app: &str, port: u16) -> Manifest {
 }
 
 fn token(sim: &mut SimCluster, role: Role) -> Actor {
-    let token = NewToken { name: name("token"), hash: [role as u8 + 100; 32], expires: None };
-    let events = sim.ok(Command::Token(TokenCommand::Create { org: sim.org, role, token }));
-    let Event::TokenCreated { token, .. } = events[0] else { panic!("a token") };
-    Actor::Token(token)
+    Actor::Token(sim.create_token(role as u8 + 100, role, None))
 }
 
 /// A program with these scopes and the role of an operator.
 fn service(sim: &mut SimCluster, scopes: &[&str]) -> Actor {
-    let token = NewToken { name: name("ci"), hash: [scopes.len() as u8 + 200; 32], expires: None };
     let holder = Holder::Service(scopes.iter().map(|scope| scope.parse().expect("a scope")).collect());
-    let events =
-        sim.ok(Command::Token(TokenCommand::Issue { org: sim.org, role: Role::Operator, holder, token }));
-    let Event::TokenIssued { token, .. } = events[0] else { panic!("a token") };
-    Actor::Token(token)
-}
-
-fn submit(sim: &mut SimCluster, actor: Actor, command: &Command) -> Result<Done, Rejection> {
-    match sim.submit_as(actor, command, None, None) {
-        Handled::Decided { outcome, .. } => outcome,
-        other => panic!("{other:?}"),
-    }
+    Actor::Token(sim.issue_token(scopes.len() as u8 + 200, Role::Operator, holder))
 }
 
 fn apply(
@@ -55,9 +39,7 @@ fn apply(
     confirmed: &[u16],
 ) -> Result<Done, Rejection> {
     let ports = Ports { confirmed: confirmed.iter().copied().collect(), ..known(sim) };
-    let image = image(&manifest.image.reference);
-    let (org, env, manifest) = (sim.org, name("prod"), Box::new(manifest));
-    submit(sim, actor, &Command::Deploy(DeployCommand::Apply { org, env, manifest, image, ports }))
+    sim.decide_as(actor, &apply_command(sim.org, manifest, ports))
 }
 
 fn known(sim: &SimCluster) -> Ports {
@@ -70,17 +52,11 @@ fn refused(outcome: Result<Done, Rejection>, port: u16) -> &'static str {
     rejection.code()
 }
 
-/// A node with an edge that tells of these ports.
+/// A node with an edge that reports these ports.
 fn edge(sim: &mut SimCluster, own: u16, others: &[u16]) -> NodeId {
     let node = sim.node("eu-1", &[NodeRole::Edge], ByteSize::from_mib(64));
-    let seen = sim.observed.nodes.get_mut(&node).and_then(|seen| seen.edge.as_mut());
-    let others = others.iter().copied().collect();
-    seen.expect("it has a lease").ports = Arc::new(Listening {
-        own: [own].into(),
-        others,
-        http: Some(Default::default()),
-        ..Listening::default()
-    });
+    let (own, others, http) = ([own].into(), others.iter().copied().collect(), Some(Default::default()));
+    sim.edge_status(node).ports = Arc::new(Listening { own, others, http, ..Listening::default() });
     node
 }
 
@@ -124,11 +100,8 @@ fn rejects_route_on_holdfast_port() {
         api: "https://10.0.0.1:17170/".into(),
         votes: true,
     };
-    sim.ok(Command::Cluster(ClusterCommand::FoundMember {
-        node: NodeId::from_u128(9),
-        member,
-        recovered: false,
-    }));
+    let found = ClusterCommand::FoundMember { node: NodeId::from_u128(9), member, recovered: false };
+    sim.ok(Command::Cluster(found));
     for role in [Role::Owner, Role::Operator, Role::Developer] {
         let actor = token(&mut sim, role);
         for port in [7070, 7071, 7072, 7073, 12_443, 17_070, 17_170, 17_171] {
@@ -153,7 +126,7 @@ fn developer_ports_are_in_range_and_env_keeps_its_port() {
         apply(&mut sim, developer, on(app, port), &[]).expect("in the range");
     }
     sim.observed.route_ports = "5432-5432".parse().expect("a range");
-    apply(&mut sim, developer, on("one", 5432), &[]).expect("in the range that the server was told");
+    apply(&mut sim, developer, on("one", 5432), &[]).expect("in the configured range");
     sim.observed.route_ports = Default::default();
 
     apply(&mut sim, operator, on("db", 5433), &[]).expect("an operator takes any");
@@ -163,7 +136,7 @@ fn developer_ports_are_in_range_and_env_keeps_its_port() {
     let env = sim.env("db", "prod");
     let first = sim.state.envs[&env].releases[0];
     let back = Command::Deploy(DeployCommand::Rollback { env, release: Some(first), ports: known(&sim) });
-    submit(&mut sim, developer, &back).expect("so it has for this release");
+    sim.decide_as(developer, &back).expect("so it has for this release");
     sim.delete_env(env).expect("deleted");
     assert_eq!(refused(apply(&mut sim, developer, next, &[]), 5433), "forbidden", "it is new again");
 }
@@ -195,7 +168,7 @@ fn port_used_by_other_program_needs_confirmation() {
     assert_eq!(done.summary, "deploying release 2 of db");
 }
 
-/// The server was told another port than when the route was made, or an older version allowed the route.
+/// The server is configured with another port than when the route was made, or an older version allowed the route.
 #[test]
 fn route_on_port_now_used_by_holdfast_shows_closed() {
     let mut sim = SimCluster::new();
@@ -203,7 +176,7 @@ fn route_on_port_now_used_by_holdfast_shows_closed() {
     apply(&mut sim, developer, on("shop", 17_480), &[]).expect("free then");
     let env = sim.env("shop", "prod");
     let of_route = |sim: &SimCluster| {
-        let lines = explain(&sim.state, env, &sim.observed, sim.now);
+        let lines = sim.explain(env);
         lines.into_iter().find(|line| line.subject == "route port 17480").expect("not active yet")
     };
     assert_eq!(of_route(&sim).actual, "validated");
@@ -233,6 +206,6 @@ fn an_operators_rollback_is_not_refused_for_a_port() {
     served(&mut sim, manifest("shop", "2", &[("web", 1, 64)], None));
     let ports = Ports { reserved: [5433].into(), ..known(&sim) };
     let back = Command::Deploy(DeployCommand::Rollback { env, release: first.release, ports });
-    submit(&mut sim, developer, &back).expect_err("a developer's is checked");
-    submit(&mut sim, operator, &back).expect("it comes back");
+    sim.decide_as(developer, &back).expect_err("a developer's is checked");
+    sim.decide_as(operator, &back).expect("it comes back");
 }

@@ -1,13 +1,13 @@
 //! Whatever people declare and whatever breaks, the planners keep the invariants that
-//! [`SimCluster`](crate::world::World) checks at every event, and bring a world that behaves to rest.
+//! [`SimCluster`] checks at every event, and converge once nothing fails.
 
-use crate::sim_cluster::{SimCluster, crashed, manifest, name, speaking};
+use crate::sim_cluster::{SimCluster, crashed, manifest, name, scale, with_port};
 use holdfast_domain::{
     Command, DeployCommand, NodeCommand, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, State, codec,
-    plan, state::InstanceState, view,
+    state::InstanceState, view,
 };
 use holdfast_types::{
-    ByteSize, DurationMs, EventId, InstanceId, NodeId,
+    DurationMs, EventId, InstanceId, NodeId,
     manifest::{Manifest, ProxyProtocol, Strategy as DeployStrategy},
     plan::{Change, NodeRole, Reason},
 };
@@ -16,65 +16,24 @@ use proptest::prelude::*;
 /// What may happen, by small numbers that are taken modulo what there is.
 #[derive(Clone, Debug)]
 enum Act {
-    Apply {
-        app: u8,
-        tag: u8,
-        web: u32,
-        worker: Option<u32>,
-        mib: u64,
-        shape: u8,
-    },
-    Scale {
-        app: u8,
-        worker: bool,
-        to: u32,
-    },
-    Restart {
-        app: u8,
-    },
-    Rollback {
-        app: u8,
-    },
-    Crash {
-        nth: usize,
-    },
-    Unready {
-        nth: usize,
-    },
-    Kill {
-        node: usize,
-    },
-    Revive {
-        node: usize,
-    },
-    Drain {
-        node: usize,
-    },
-    Activate {
-        node: usize,
-    },
-    DeleteEnv {
-        app: u8,
-    },
-    DeleteApp {
-        app: u8,
-    },
-    Disable {
-        node: usize,
-    },
-    /// Disabled or not, heard or not: it is refused, or done.
-    Remove {
-        node: usize,
-        said_off: bool,
-    },
-    Lag {
-        node: usize,
-        passes: u32,
-    },
+    Apply { app: u8, tag: u8, web: u32, worker: Option<u32>, mib: u64, shape: u8 },
+    Scale { app: u8, worker: bool, to: u32 },
+    Restart { app: u8 },
+    Rollback { app: u8 },
+    Crash { nth: usize },
+    Unready { nth: usize },
+    Kill { node: usize },
+    Revive { node: usize },
+    Drain { node: usize },
+    Activate { node: usize },
+    DeleteEnv { app: u8 },
+    DeleteApp { app: u8 },
+    Disable { node: usize },
+    // Disabled or not, heard or not: it is refused, or done.
+    Remove { node: usize, acknowledged: bool },
+    Lag { node: usize, passes: u32 },
     Forget,
-    Run {
-        passes: u32,
-    },
+    Run { passes: u32 },
 }
 
 fn act() -> impl Strategy<Value = Act> {
@@ -97,7 +56,7 @@ fn act() -> impl Strategy<Value = Act> {
         1 => (0..2u8).prop_map(|app| Act::DeleteEnv { app }),
         1 => (0..2u8).prop_map(|app| Act::DeleteApp { app }),
         1 => (0..5usize).prop_map(|node| Act::Disable { node }),
-        1 => (0..5usize, any::<bool>()).prop_map(|(node, said_off)| Act::Remove { node, said_off }),
+        1 => (0..5usize, any::<bool>()).prop_map(|(node, acknowledged)| Act::Remove { node, acknowledged }),
         2 => (0..5usize, 1..40u32).prop_map(|(node, passes)| Act::Lag { node, passes }),
         1 => Just(Act::Forget),
         8 => (1..45u32).prop_map(|passes| Act::Run { passes }),
@@ -114,14 +73,7 @@ fn fate(state: &State, id: InstanceId) -> Change {
     }
 }
 
-fn pass(sim: &mut SimCluster, mut fate: impl FnMut(&State, InstanceId) -> Change) -> usize {
-    sim.wait(DurationMs::from_secs(1));
-    sim.lease_all();
-    sim.agents(&mut fate);
-    sim.plan()
-}
-
-/// A release that cannot run may have been promoted with no instance at all. When the world behaves
+/// A release that cannot run may have been promoted with no instance at all. In a healthy cluster
 /// what serves does run.
 fn kind_fate(state: &State, id: InstanceId) -> Change {
     let instance = &state.instances[&id];
@@ -149,7 +101,7 @@ fn nth_live(sim: &SimCluster, nth: usize) -> Option<InstanceId> {
 fn shaped(declared: Manifest, shape: u8) -> Manifest {
     let (port, number) = if shape & 1 == 0 { ("http", 8080) } else { ("web", 9090) };
     let proxy_protocol = if shape & 2 == 0 { ProxyProtocol::Off } else { ProxyProtocol::V2 };
-    let mut declared = speaking(declared, port, number, proxy_protocol);
+    let mut declared = with_port(declared, port, number, proxy_protocol);
     if shape & 8 != 0 {
         let mut second = declared.routes[0].clone();
         second.host = Some(format!("{}-2.example", declared.app).parse().expect("a host name"));
@@ -184,27 +136,21 @@ fn run(sim: &mut SimCluster, act: &Act) {
             let declared = manifest(app(nth), &tag.to_string(), &processes, Some(&host));
             match sim.apply(shaped(declared, shape)) {
                 Ok(_) | Err(Rejection::NoRoomBeside { .. }) => {}
-                Err(refused) => panic!("a sound manifest is accepted: {refused}"),
+                Err(refused) => panic!("a valid manifest is accepted: {refused}"),
             }
         }
         Act::Scale { app, worker, to } => {
-            let process = name(if worker { "worker" } else { "web" });
+            let process = if worker { "worker" } else { "web" };
             let env = env(sim, app);
             // It may be refused: the process may not be there.
-            env.map(|env| sim.submit(Command::Deploy(DeployCommand::Scale { env, process, replicas: to })));
+            env.map(|env| sim.submit(scale(env, process, to)));
         }
         Act::Restart { app } => drop(env(sim, app).map(|env| {
             sim.submit(Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }))
         })),
         Act::Rollback { app } => {
-            let env = env(sim, app);
-            env.map(|env| {
-                sim.submit(Command::Deploy(DeployCommand::Rollback {
-                    env,
-                    release: None,
-                    ports: Default::default(),
-                }))
-            });
+            let rollback = |env| DeployCommand::Rollback { env, release: None, ports: Default::default() };
+            env(sim, app).map(|env| sim.submit(Command::Deploy(rollback(env))));
         }
         Act::Crash { nth } => {
             let found = nth_live(sim, nth);
@@ -214,8 +160,8 @@ fn run(sim: &mut SimCluster, act: &Act) {
             let found = nth_live(sim, nth).filter(|id| sim.state.instances[id].state == InstanceState::Ready);
             found.map(|id| sim.report(id, Change::Unready { detail: "no answer".into() }));
         }
-        Act::Kill { node } => sim.machines.get_mut(&nth_node(sim, node)).expect("listed").up = false,
-        Act::Revive { node } => sim.machines.get_mut(&nth_node(sim, node)).expect("listed").up = true,
+        Act::Kill { node } => sim.machine(nth_node(sim, node)).up = false,
+        Act::Revive { node } => sim.machine(nth_node(sim, node)).up = true,
         Act::Drain { node } => {
             drop(sim.submit(Command::Node(NodeCommand::Drain { node: nth_node(sim, node) })))
         }
@@ -225,15 +171,13 @@ fn run(sim: &mut SimCluster, act: &Act) {
         Act::DeleteEnv { .. } | Act::DeleteApp { .. } | Act::Disable { .. } | Act::Remove { .. } => {
             take_out(sim, act);
         }
-        Act::Lag { node, passes } => sim.machines.get_mut(&nth_node(sim, node)).expect("listed").lag = passes,
+        Act::Lag { node, passes } => sim.machine(nth_node(sim, node)).lag = passes,
         Act::Forget => {
             // A server restarts: it has seen nothing so far.
             sim.observed.since = sim.now;
             sim.observed.nodes.clear();
         }
-        Act::Run { passes } => (0..passes).for_each(|_| {
-            let _ = pass(sim, fate);
-        }),
+        Act::Run { passes } => sim.run_with(passes, fate),
     }
 }
 
@@ -254,7 +198,7 @@ fn take_out(sim: &mut SimCluster, act: &Act) {
             app.map(|app| sim.delete_app(app).expect("it is as shown"));
         }
         Act::Disable { node } => drop(sim.disable(nth_node(sim, node)).expect("it is as shown")),
-        Act::Remove { node, said_off } => {
+        Act::Remove { node, acknowledged } => {
             let id = nth_node(sim, node);
             // The other instances still have a node and an edge.
             let is_last = |role| {
@@ -267,7 +211,7 @@ fn take_out(sim: &mut SimCluster, act: &Act) {
             if !needed {
                 // Once it has stopped what it had, the next try succeeds.
                 drop(sim.disable(id).expect("it is as shown"));
-                drop(sim.remove(id, if said_off { &[PARTIAL_VIEW_REMOVES_NOTHING] } else { &[] }));
+                drop(sim.remove(id, if acknowledged { &[PARTIAL_VIEW_REMOVES_NOTHING] } else { &[] }));
             }
         }
         _ => {}
@@ -276,11 +220,11 @@ fn take_out(sim: &mut SimCluster, act: &Act) {
 
 fn sim(acts: &[Act]) -> SimCluster {
     let mut sim = SimCluster::new();
-    sim.node("big", &[NodeRole::Agent], ByteSize::from_mib(16 << 10));
-    sim.node("small-1", &[NodeRole::Agent], ByteSize::from_mib(200));
-    sim.node("small-2", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(400));
-    sim.node("edge-1", &[NodeRole::Edge], ByteSize::from_mib(0));
-    sim.node("edge-2", &[NodeRole::Edge], ByteSize::from_mib(0));
+    sim.add_agent("big", 16 << 10);
+    sim.add_agent("small-1", 200);
+    sim.add_host("small-2", 400);
+    sim.add_edge("edge-1");
+    sim.add_edge("edge-2");
     acts.iter().for_each(|act| run(&mut sim, act));
     sim
 }
@@ -288,28 +232,23 @@ fn sim(acts: &[Act]) -> SimCluster {
 /// Everything comes back and stays well; passes until nothing moves any more.
 fn calm(sim: &mut SimCluster) -> u32 {
     for id in sim.machines.keys().copied().collect::<Vec<_>>() {
-        let machine = sim.machines.get_mut(&id).expect("listed");
+        let machine = sim.machine(id);
         (machine.up, machine.lag) = (true, 0);
         drop(sim.submit(Command::Node(NodeCommand::Activate { node: id })));
     }
     let mut quiet = 0;
     for passes in 0..400 {
         let head = sim.state.head;
-        let taken = pass(sim, kind_fate);
+        let taken = sim.tick(kind_fate);
         quiet = if taken == 0 && head == sim.state.head { quiet + 1 } else { 0 };
         // Longer than any wait there is: a backoff, a deadline, a drain.
         if quiet > 65 {
             return passes;
         }
     }
-    let lines: Vec<_> = sim
-        .state
-        .envs
-        .keys()
-        .flat_map(|env| plan::explain(&sim.state, *env, &sim.observed, sim.now))
-        .collect();
+    let lines: Vec<_> = sim.state.envs.keys().flat_map(|env| sim.explain(*env)).collect();
     let tail: Vec<_> = sim.log.iter().rev().take(12).map(|e| format!("{} {:?}", e.id, e.event)).collect();
-    panic!("the world does not come to rest: {lines:#?}\n{tail:#?}");
+    panic!("the cluster does not converge: {lines:#?}\n{tail:#?}");
 }
 
 fn check_rest(sim: &SimCluster) {
@@ -320,7 +259,7 @@ fn check_rest(sim: &SimCluster) {
     for (id, env) in &sim.state.envs {
         assert!(!sim.state.is_deleted(*id), "what was deleted is forgotten");
         assert_eq!(env.rolling, None, "{}: every deploy has ended", sim.state.env_label(*id));
-        let lines = plan::explain(&sim.state, *id, &sim.observed, sim.now);
+        let lines = sim.explain(*id);
         assert!(
             lines.iter().all(|line| line.subject == "deploy" || line.why.ends_with("and is ready again")),
             "nothing to explain but a failed deploy and past crashes: {lines:?}"
@@ -351,7 +290,7 @@ proptest! {
     #![proptest_config(config(1500))]
 
     /// Never oversubscribed, never below what must stay up, every step accepted (all checked inside
-    /// the world), and at rest within bounded passes once the world behaves.
+    /// the simulator), and converged within bounded passes once nothing fails.
     #[test]
     fn healthy_cluster_converges(acts in prop::collection::vec(act(), 1..40)) {
         let mut sim = sim(&acts);

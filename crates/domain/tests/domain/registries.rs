@@ -1,40 +1,13 @@
 //! Which registries may be inside a network, by what the log holds of those who deployed from them.
 
-use crate::sim_cluster::{SimCluster, image, manifest, name};
-use holdfast_domain::{Actor, Command, DeployCommand, Handled, NewToken, Role, TokenCommand};
-use holdfast_types::{
-    ByteSize, DurationMs,
-    plan::{Change, NodeRole, Reason, registry_of},
-};
-
-fn token(sim: &mut SimCluster, nth: u8, role: Role) -> Actor {
-    let token = NewToken { name: name("t"), hash: [nth; 32], expires: None };
-    sim.ok(Command::Token(TokenCommand::Create { org: sim.org, role, token }));
-    Actor::Token(sim.state.token_hashes[&[nth; 32]])
-}
+use crate::sim_cluster::{SimCluster, apply_command, manifest};
+use holdfast_domain::{Actor, Role};
+use holdfast_types::plan::{Change, Reason, registry_of};
 
 fn deploy(sim: &mut SimCluster, actor: Actor, app: &str, reference: &str) {
     let mut manifest = manifest(app, "1", &[("web", 1, 64)], None);
     manifest.image.reference = reference.into();
-    let (org, image) = (sim.org, image(reference));
-    let command = Command::Deploy(DeployCommand::Apply {
-        org,
-        env: name("prod"),
-        manifest: Box::new(manifest),
-        image,
-        ports: Default::default(),
-    });
-    let settled = sim.submit_as(actor, &command, None, None);
-    assert!(matches!(settled, Handled::Decided { outcome: Ok(_), .. }), "{settled:?}");
-}
-
-fn rest(sim: &mut SimCluster, mut fate: impl FnMut() -> Change) {
-    for _ in 0..12 {
-        sim.wait(DurationMs::from_secs(1));
-        sim.lease_all();
-        sim.agents(&mut |_, _| fate());
-        sim.plan();
-    }
+    sim.decide_as(actor, &apply_command(sim.org, manifest, Default::default())).expect("applied");
 }
 
 fn named(sim: &SimCluster) -> Vec<&str> {
@@ -44,21 +17,20 @@ fn named(sim: &SimCluster) -> Vec<&str> {
 #[test]
 fn registry_is_added_by_operator_deploy_or_served_release() {
     let mut sim = SimCluster::new();
-    sim.node("a", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(512));
-    let [developer, operator] =
-        [(2, Role::Developer), (3, Role::Operator)].map(|(nth, role)| token(&mut sim, nth, role));
+    sim.add_host("a", 512);
+    let [developer, operator] = [(2, Role::Developer), (3, Role::Operator)]
+        .map(|(nth, role)| Actor::Token(sim.create_token(nth, role, None)));
 
     deploy(&mut sim, operator, "shop", "10.0.0.1:5000/shop:1");
-    assert_eq!(named(&sim), ["10.0.0.1:5000"], "at once: what is wrong with the image is another's to mend");
+    assert_eq!(named(&sim), ["10.0.0.1:5000"], "added at once for an operator");
 
     deploy(&mut sim, developer, "blog", "Registry.Internal:5000/blog:1");
-    let fails = || Change::Failed { reason: Reason::CommandInvalid, detail: String::new() };
-    rest(&mut sim, fails);
+    sim.run_with(12, |_, _| Change::Failed { reason: Reason::CommandInvalid, detail: String::new() });
     assert_eq!(named(&sim), ["10.0.0.1:5000"], "a developer's deploy that failed names nothing");
 
     deploy(&mut sim, developer, "blog", "registry.internal:5000/blog:2");
     assert_eq!(named(&sim), ["10.0.0.1:5000"]);
-    rest(&mut sim, || Change::Ready);
+    sim.run(12);
     assert_eq!(named(&sim), ["10.0.0.1:5000", "registry.internal:5000"], "it serves");
 
     sim.delete_env(sim.env("blog", "prod")).expect("deleted");

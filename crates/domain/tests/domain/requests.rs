@@ -1,36 +1,30 @@
 //! `request_runs_once`: a request has at most one effect, whatever is sent again or late.
 
-use crate::sim_cluster::{SimCluster, manifest, name};
+use crate::sim_cluster::{SimCluster, manifest, name, scale};
 use holdfast_domain::{
-    Actor, Command, Context, DeployCommand, Done, Envelope, Event, Handled, NewToken, Rejection,
-    RequestCommand, Role, TokenCommand, Verdict,
+    Actor, Command, Context, Done, Envelope, Event, Handled, Rejection, RequestCommand, Role, TokenCommand,
+    Verdict,
     plan::{Step, garbage},
 };
-use holdfast_types::{
-    ByteSize, DurationMs, EnvId, Epoch, RequestId, Timestamp, TokenId, limits, plan::NodeRole,
-};
+use holdfast_types::{DurationMs, EnvId, RequestId, Timestamp, TokenId, limits};
 use proptest::prelude::*;
 
-const ASKER: Actor = Actor::Token(TokenId::from_u128(1));
+const CALLER: Actor = Actor::Token(TokenId::from_u128(1));
 
 fn sim() -> (SimCluster, EnvId) {
     let mut sim = SimCluster::new();
-    sim.node("n1", &[NodeRole::Agent], ByteSize::from_mib(512));
+    sim.add_agent("n1", 512);
     sim.apply(manifest("shop", "1", &[("web", 1, 32)], None)).expect("accepted");
     let env = sim.env("shop", "prod");
     (sim, env)
 }
 
-fn scale(env: EnvId, to: u32) -> Command {
-    Command::Deploy(DeployCommand::Scale { env, process: name("web"), replicas: to })
+fn send(sim: &mut SimCluster, id: RequestId, body: u8, command: &Command) -> Handled {
+    sim.submit_as(CALLER, command, Some((id, [body; 32])), None)
 }
 
-fn ask(sim: &mut SimCluster, id: RequestId, body: u8, command: &Command) -> Handled {
-    sim.submit_as(ASKER, command, Some((id, [body; 32])), None)
-}
-
-fn executed(settled: &Handled) -> Done {
-    match settled {
+fn executed(handled: &Handled) -> Done {
+    match handled {
         Handled::Decided { outcome: Ok(done), .. } => done.clone(),
         other => panic!("{other:?}"),
     }
@@ -40,11 +34,11 @@ fn executed(settled: &Handled) -> Done {
 fn repeated_request_returns_original_result() {
     let (mut sim, env) = sim();
     let id = RequestId::from_parts(sim.now, 1);
-    let done = executed(&ask(&mut sim, id, 1, &scale(env, 3)));
+    let done = executed(&send(&mut sim, id, 1, &scale(env, "web", 3)));
     let head = sim.state.head;
     assert_eq!(sim.state.envs[&env].scale[&name("web")], 3);
-    sim.ok(scale(env, 5));
-    match ask(&mut sim, id, 1, &scale(env, 3)) {
+    sim.ok(scale(env, "web", 5));
+    match send(&mut sim, id, 1, &scale(env, "web", 3)) {
         Handled::Repeated(decided) => {
             assert_eq!(decided.verdict, Verdict::Executed(done));
             assert_eq!(decided.event, head);
@@ -58,30 +52,30 @@ fn repeated_request_returns_original_result() {
 fn a_refusal_and_a_no_op_are_remembered_too() {
     let (mut sim, env) = sim();
     let refused = RequestId::from_parts(sim.now, 1);
-    let bad = Command::Deploy(DeployCommand::Scale { env, process: name("cron"), replicas: 1 });
-    let first = ask(&mut sim, refused, 1, &bad);
+    let bad = scale(env, "cron", 1);
+    let first = send(&mut sim, refused, 1, &bad);
     assert!(matches!(first, Handled::Decided { outcome: Err(Rejection::NoSuchProcess { .. }), .. }));
-    let Handled::Repeated(decided) = ask(&mut sim, refused, 1, &bad) else { panic!("it was decided before") };
+    let Handled::Repeated(decided) = send(&mut sim, refused, 1, &bad) else { panic!("not repeated") };
     let Verdict::Refused { code, text } = &decided.verdict else { panic!("{decided:?}") };
     assert_eq!(code, "no_such_process");
     assert!(text.contains("it has web"), "{text}");
     let idle = RequestId::from_parts(sim.now, 2);
-    let done = executed(&ask(&mut sim, idle, 2, &scale(env, 1)));
+    let done = executed(&send(&mut sim, idle, 2, &scale(env, "web", 1)));
     assert_eq!(done.summary, "web is already at 1");
-    assert!(matches!(ask(&mut sim, idle, 2, &scale(env, 1)), Handled::Repeated(_)));
+    assert!(matches!(send(&mut sim, idle, 2, &scale(env, "web", 1)), Handled::Repeated(_)));
 }
 
 #[test]
 fn rejects_reused_id_with_different_body_or_actor() {
     let (mut sim, env) = sim();
     let id = RequestId::from_parts(sim.now, 1);
-    executed(&ask(&mut sim, id, 1, &scale(env, 3)));
+    executed(&send(&mut sim, id, 1, &scale(env, "web", 3)));
     let head = sim.state.head;
-    let other_body = ask(&mut sim, id, 2, &scale(env, 4));
+    let other_body = send(&mut sim, id, 2, &scale(env, "web", 4));
     assert_eq!(other_body, Handled::Rejected(Rejection::RequestReused(id)));
     let other = Actor::Token(TokenId::from_u128(2));
-    let other_asker = sim.submit_as(other, &scale(env, 3), Some((id, [1; 32])), None);
-    assert_eq!(other_asker, Handled::Rejected(Rejection::RequestReused(id)));
+    let other_caller = sim.submit_as(other, &scale(env, "web", 3), Some((id, [1; 32])), None);
+    assert_eq!(other_caller, Handled::Rejected(Rejection::RequestReused(id)));
     assert_eq!(sim.state.head, head, "nothing was written");
 }
 
@@ -89,9 +83,9 @@ fn rejects_reused_id_with_different_body_or_actor() {
 fn a_voided_request_stays_voided() {
     let (mut sim, env) = sim();
     let (id, voiding) = (RequestId::from_parts(sim.now, 1), RequestId::from_parts(sim.now, 2));
-    executed(&ask(&mut sim, voiding, 9, &Command::Request(RequestCommand::Void { request: id })));
+    executed(&send(&mut sim, voiding, 9, &Command::Request(RequestCommand::Void { request: id })));
     for body in [1, 2] {
-        let late = ask(&mut sim, id, body, &scale(env, 3));
+        let late = send(&mut sim, id, body, &scale(env, "web", 3));
         assert_eq!(late, Handled::Rejected(Rejection::Voided(id)));
     }
     assert_eq!(sim.state.wanted(&sim.state.envs[&env])[&name("web")], 1);
@@ -103,14 +97,14 @@ fn a_voided_request_stays_voided() {
 fn cannot_void_executed_request_or_self() {
     let (mut sim, env) = sim();
     let id = RequestId::from_parts(sim.now, 1);
-    executed(&ask(&mut sim, id, 1, &scale(env, 3)));
+    executed(&send(&mut sim, id, 1, &scale(env, "web", 3)));
     let late = sim.submit(Command::Request(RequestCommand::Void { request: id })).expect_err("it ran");
     assert!(late.to_string().contains("is executed at event"), "{late}");
     let own = RequestId::from_parts(sim.now, 2);
-    let settled = ask(&mut sim, own, 1, &Command::Request(RequestCommand::Void { request: own }));
+    let handled = send(&mut sim, own, 1, &Command::Request(RequestCommand::Void { request: own }));
     assert!(
-        matches!(settled, Handled::Decided { outcome: Err(Rejection::RequestReused(_)), .. }),
-        "{settled:?}"
+        matches!(handled, Handled::Decided { outcome: Err(Rejection::RequestReused(_)), .. }),
+        "{handled:?}"
     );
 }
 
@@ -118,22 +112,22 @@ fn cannot_void_executed_request_or_self() {
 fn horizon_is_monotonic_and_eviction_never_reexecutes() {
     let (mut sim, env) = sim();
     let id = RequestId::from_parts(sim.now, 1);
-    executed(&ask(&mut sim, id, 1, &scale(env, 3)));
+    executed(&send(&mut sim, id, 1, &scale(env, "web", 3)));
     sim.wait(limits::REQUEST_ID_TTL);
     sim.wait(DurationMs::from_secs(1200));
     let step = garbage(&sim.state, sim.now).pop().expect("the horizon lags");
     sim.step(step);
     assert!(sim.state.requests.get(id).is_none(), "the verdict is forgotten");
-    assert_eq!(sim.state.requests.count(ASKER), 0);
+    assert_eq!(sim.state.requests.count(CALLER), 0);
     assert!(garbage(&sim.state, sim.now).is_empty(), "not again at once");
     let horizon = sim.state.requests.horizon();
-    let late = ask(&mut sim, id, 1, &scale(env, 3));
+    let late = send(&mut sim, id, 1, &scale(env, "web", 3));
     assert!(matches!(late, Handled::Rejected(Rejection::RequestExpired { .. })), "{late:?}");
     assert!(sim.ok(Command::Request(RequestCommand::MoveHorizon { to: Timestamp::ZERO })).is_empty());
     assert_eq!(sim.state.requests.horizon(), horizon);
     let ahead =
         RequestId::from_parts(sim.now.plus(limits::REQUEST_ID_SKEW_MAX).plus(DurationMs::from_ms(1)), 1);
-    let early = ask(&mut sim, ahead, 1, &scale(env, 3));
+    let early = send(&mut sim, ahead, 1, &scale(env, "web", 3));
     assert!(matches!(early, Handled::Rejected(Rejection::RequestAhead { .. })), "{early:?}");
 }
 
@@ -145,20 +139,11 @@ fn sustained_writes_are_accepted_and_never_reexecuted() {
     let id = |nth: u64| RequestId::from_parts(first.plus(DurationMs::from_ms(nth * spacing)), 1);
     let last = holdfast_domain::VERDICTS as u64;
     for nth in 0..=last {
-        let (principal, body) = (ASKER, [1; 32]);
+        let (principal, body) = (CALLER, [1; 32]);
         let verdict = Verdict::Executed(Done { summary: "written".into(), ..Done::default() });
         let event = Event::RequestDecided { request: id(nth), principal, body, verdict };
-        let (at, sequence) = (id(nth).time(), 1);
-        let envelope = Envelope {
-            id: sim.state.head.next(),
-            epoch: Epoch::new(1),
-            at,
-            actor: ASKER,
-            request: Some(id(nth)),
-            cause: None,
-            sequence,
-            event,
-        };
+        let (at, request) = (id(nth).time(), Some(id(nth)));
+        let envelope = Envelope { at, actor: CALLER, request, ..sim.envelope(event) };
         sim.state.apply(&envelope);
     }
     // No client waits for an answer that was forgotten meanwhile.
@@ -172,36 +157,22 @@ fn sustained_writes_are_accepted_and_never_reexecuted() {
     sim.now = id(last).time();
     let step = garbage(&sim.state, sim.now).pop().expect("it is full");
     let Command::Request(RequestCommand::MoveHorizon { to }) = step.command else { panic!("{step:?}") };
-    sim.state.apply(&Envelope {
-        id: sim.state.head.next(),
-        epoch: Epoch::new(1),
-        at: sim.now,
-        actor: Actor::System,
-        request: None,
-        cause: None,
-        sequence: 1,
-        event: Event::HorizonMoved { to },
-    });
+    let moved = sim.envelope(Event::HorizonMoved { to });
+    sim.state.apply(&moved);
     assert_eq!(sim.state.requests.len(), holdfast_domain::VERDICTS / 10 * 9);
     assert_eq!(garbage(&sim.state, sim.now), [], "there is room for a while");
     // At this pace a lost answer is found again for 37 minutes.
     assert!(sim.now.since(to) > DurationMs::from_secs(37 * 60));
-    let ask = |nth: u64| {
-        let context = Context {
-            now: sim.now,
-            actor: ASKER,
-            judged: None,
-            request: Some((id(nth), [1; 32])),
-            cause: None,
-            random: 1,
-        };
-        holdfast_domain::handle(&sim.state, &scale(env, 2), &context)
+    let send = |nth: u64| {
+        let request = Some((id(nth), [1; 32]));
+        let context = Context { now: sim.now, actor: CALLER, judged: None, request, cause: None, random: 1 };
+        holdfast_domain::handle(&sim.state, &scale(env, "web", 2), &context)
     };
     let forgotten = last - holdfast_domain::VERDICTS as u64 / 10 * 9;
-    let late = ask(forgotten);
+    let late = send(forgotten);
     assert!(matches!(late, Handled::Rejected(Rejection::RequestExpired { .. })), "{late:?}");
-    assert!(matches!(ask(forgotten + 1), Handled::Repeated(_)));
-    assert!(matches!(ask(last + 1), Handled::Decided { outcome: Ok(_), .. }), "and it goes on");
+    assert!(matches!(send(forgotten + 1), Handled::Repeated(_)));
+    assert!(matches!(send(last + 1), Handled::Decided { outcome: Ok(_), .. }), "and it goes on");
 }
 
 #[derive(Clone, Debug)]
@@ -235,8 +206,8 @@ proptest! {
             let by = |nth: u8| Actor::Token(TokenId::from_u128(1 + u128::from(nth)));
             match sent {
                 Sent::Write(nth, actor) => {
-                    let settled = sim.submit_as(by(actor), &scale(env, 2), Some((id(nth), [1; 32])), None);
-                    prop_assert!(!matches!(settled, Handled::Decided { .. }) || over.insert(nth), "{nth} ran twice");
+                    let handled = sim.submit_as(by(actor), &scale(env, "web", 2), Some((id(nth), [1; 32])), None);
+                    prop_assert!(!matches!(handled, Handled::Decided { .. }) || over.insert(nth), "{nth} ran twice");
                 }
                 Sent::Void(nth, actor) => {
                     let voided = sim.submit_as(by(actor), &Command::Request(RequestCommand::Void { request: id(nth) }), None, None);
@@ -258,22 +229,24 @@ proptest! {
 #[test]
 fn rejects_queued_command_of_revoked_token() {
     let (mut sim, env) = sim();
-    let token = made(&mut sim, None);
-    let asker = Actor::Token(token);
+    let token = sim.create_token(9, Role::Owner, None);
+    let caller = Actor::Token(token);
     let id = |sim: &SimCluster, nth| RequestId::from_parts(sim.now, nth);
     let before = id(&sim, 1);
-    executed(&sim.submit_as(asker, &scale(env, 3), Some((before, [1; 32])), None));
+    executed(&sim.submit_as(caller, &scale(env, "web", 3), Some((before, [1; 32])), None));
     sim.ok(Command::Token(TokenCommand::Revoke { token }));
     let head = sim.state.head;
-    let outcome = sim.submit_as(asker, &scale(env, 3), Some((before, [1; 32])), None);
-    assert!(matches!(outcome, Handled::Repeated(_)), "what was decided is still told: {outcome:?}");
+    let outcome = sim.submit_as(caller, &scale(env, "web", 3), Some((before, [1; 32])), None);
+    assert!(matches!(outcome, Handled::Repeated(_)), "the stored outcome is still returned: {outcome:?}");
     let (late, voiding) = (id(&sim, 2), id(&sim, 3));
     let void = Command::Request(RequestCommand::Void { request: late });
-    for (command, request) in
-        [(&scale(env, 5), Some((late, [2; 32]))), (&void, Some((voiding, [3; 32]))), (&scale(env, 5), None)]
-    {
-        let settled = sim.submit_as(asker, command, request, None);
-        assert_eq!(settled, Handled::Rejected(Rejection::TokenDead), "{command:?}");
+    for (command, request) in [
+        (&scale(env, "web", 5), Some((late, [2; 32]))),
+        (&void, Some((voiding, [3; 32]))),
+        (&scale(env, "web", 5), None),
+    ] {
+        let handled = sim.submit_as(caller, command, request, None);
+        assert_eq!(handled, Handled::Rejected(Rejection::TokenDead), "{command:?}");
     }
     assert_eq!(Rejection::TokenDead.code(), "unauthenticated");
     assert_eq!(sim.state.head, head, "nothing was written, so the request is not remembered");
@@ -284,17 +257,10 @@ fn rejects_queued_command_of_revoked_token() {
 fn rejects_queued_command_of_expired_token() {
     let (mut sim, env) = sim();
     let ends = sim.now.plus(DurationMs::from_secs(60));
-    let asker = Actor::Token(made(&mut sim, Some(ends)));
+    let caller = Actor::Token(sim.create_token(9, Role::Owner, Some(ends)));
     sim.wait(DurationMs::from_secs(59));
-    let scaled = |sim: &mut SimCluster, to| sim.submit_as(asker, &scale(env, to), None, None);
+    let scaled = |sim: &mut SimCluster, to| sim.submit_as(caller, &scale(env, "web", to), None, None);
     executed(&scaled(&mut sim, 3));
     sim.wait(DurationMs::from_secs(1));
     assert_eq!(scaled(&mut sim, 4), Handled::Rejected(Rejection::TokenDead));
-}
-
-fn made(sim: &mut SimCluster, expires: Option<Timestamp>) -> TokenId {
-    let token = NewToken { name: name("ci"), hash: [9; 32], expires };
-    let events = sim.ok(Command::Token(TokenCommand::Create { org: sim.org, role: Role::Owner, token }));
-    let Event::TokenCreated { token, .. } = events[0] else { panic!("a token") };
-    token
 }

@@ -1,16 +1,16 @@
 //! Secrets: deploys that wait for them, versions that are carried like deploys, and walls between
 //! environments.
 
-use crate::sim_cluster::{SimCluster, crashed, manifest, name};
+use crate::sim_cluster::{SimCluster, assert_refused, crashed, manifest, name};
 use holdfast_domain::{
     Command, DeployFailure, Event, Rejection, State, node_plans, plan,
     secrets::{KeyName, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped},
     state::{DeployState, InstanceState},
 };
 use holdfast_types::{
-    ByteSize, DeployId, DurationMs, EnvId, SecretKey, limits,
+    DeployId, DurationMs, EnvId, SecretKey, limits,
     manifest::Manifest,
-    plan::{Change, NodeRole, Reason},
+    plan::{Change, Reason},
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,23 +38,11 @@ fn change(state: &State, env: EnvId, set: &[&str], unset: &[&str]) -> Command {
 }
 
 fn set(sim: &mut SimCluster, env: EnvId, names: &[&str]) -> Vec<Event> {
-    let command = change(&sim.state, env, names, &[]);
-    sim.ok(command)
+    sim.ok(change(&sim.state, env, names, &[]))
 }
 
 fn roll_back(env: EnvId, to: Option<u32>) -> Command {
     Command::Secrets(SecretsCommand::RollBack { env, to })
-}
-
-fn pass(sim: &mut SimCluster) {
-    sim.wait(DurationMs::from_secs(1));
-    sim.lease_all();
-    sim.agents(&mut |_, _| Change::Ready);
-    sim.plan();
-}
-
-fn passes(sim: &mut SimCluster, count: usize) {
-    (0..count).for_each(|_| pass(sim));
 }
 
 fn requiring(tag: &str, names: &[&str]) -> Manifest {
@@ -65,58 +53,57 @@ fn requiring(tag: &str, names: &[&str]) -> Manifest {
 
 fn machines() -> SimCluster {
     let mut sim = SimCluster::new();
-    sim.node("a", &[NodeRole::Agent], ByteSize::from_mib(1024));
-    sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(0));
+    sim.add_agent("a", 1024);
+    sim.add_edge("edge");
     sim
+}
+
+/// A cluster with release 1 of `shop`, which requires these secrets, applied and not yet deployed.
+fn applied(required: &[&str]) -> (SimCluster, EnvId) {
+    let mut sim = machines();
+    sim.apply(requiring("1", required)).expect("accepted");
+    let env = sim.env("shop", "prod");
+    (sim, env)
 }
 
 /// The versions that live instances have.
 fn versions(sim: &SimCluster, env: EnvId) -> Vec<Option<u32>> {
-    let mut all: Vec<Option<u32>> = sim
-        .state
-        .instances_of(env)
-        .filter(|(_, instance)| instance.is_live())
-        .map(|(_, instance)| instance.secrets)
-        .collect();
+    let live = sim.state.instances_of(env).filter(|(_, instance)| instance.is_live());
+    let mut all: Vec<Option<u32>> = live.map(|(_, instance)| instance.secrets).collect();
     all.sort_unstable();
     all
 }
 
 fn why(sim: &SimCluster, env: EnvId, subject: &str) -> Option<plan::Difference> {
-    let lines = plan::explain(&sim.state, env, &sim.observed, sim.now);
-    lines.into_iter().find(|line| line.subject == subject)
+    sim.explain(env).into_iter().find(|line| line.subject == subject)
 }
 
 #[test]
 fn deploy_waits_for_required_secrets_then_continues() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &["DATABASE_URL", "API_KEY"])).expect("accepted");
-    let env = sim.env("shop", "prod");
-    passes(&mut sim, 5);
+    let (mut sim, env) = applied(&["DATABASE_URL", "API_KEY"]);
+    sim.run(5);
     assert!(versions(&sim, env).is_empty(), "nothing is placed");
     let line = why(&sim, env, "deploy").expect("it waits");
     assert_eq!(line.actual, "waiting");
     let wanted = "holdfast secrets set API_KEY DATABASE_URL --app shop --env prod";
     assert!(line.why.contains(wanted), "{}", line.why);
     set(&mut sim, env, &["API_KEY"]);
-    passes(&mut sim, 2);
+    sim.run(2);
     assert!(versions(&sim, env).is_empty(), "one is still missing");
     let line = why(&sim, env, "deploy").expect("it waits");
     assert!(line.why.contains("the secrets DATABASE_URL: "), "{}", line.why);
     let events = set(&mut sim, env, &["DATABASE_URL"]);
     let started = events.iter().filter(|event| matches!(event, Event::DeployStarted { .. })).count();
     assert_eq!(started, 0, "the deploy that waited goes on");
-    passes(&mut sim, 8);
+    sim.run(8);
     assert_eq!(versions(&sim, env), [Some(2), Some(2)]);
     assert!(sim.state.envs[&env].serving.is_some());
-    assert!(plan::explain(&sim.state, env, &sim.observed, sim.now).is_empty());
+    assert!(sim.explain(env).is_empty());
 }
 
 #[test]
 fn reveal_records_opened_version_despite_newer_one() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &[])).expect("accepted");
-    let env = sim.env("shop", "prod");
+    let (mut sim, env) = applied(&[]);
     for _ in 0..2 {
         set(&mut sim, env, &["A"]);
     }
@@ -134,23 +121,21 @@ fn reveal_records_opened_version_despite_newer_one() {
 
 #[test]
 fn deploy_missing_secrets_times_out_and_keeps_old_release() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &[])).expect("accepted");
-    passes(&mut sim, 8);
-    let env = sim.env("shop", "prod");
+    let (mut sim, env) = applied(&[]);
+    sim.run(8);
     sim.apply(requiring("2", &["API_KEY"])).expect("accepted");
-    pass(&mut sim);
+    sim.run(1);
     // Meanwhile one of those that serve is lost for good, and gets another in its place.
     let (lost, _) = sim.state.instances_of(env).next().expect("two serve");
     sim.report(lost, Change::Failed { reason: Reason::CommandInvalid, detail: String::new() });
-    passes(&mut sim, 12);
+    sim.run(12);
     let serving = sim.state.envs[&env].serving.expect("version 1");
     let ready = sim.state.instances_of(env).filter(|(_, found)| found.state == InstanceState::Ready);
     assert_eq!(ready.filter(|(_, found)| found.deploy == serving).count(), 2, "version 1 is kept whole");
     let wake = plan::next_wake(&sim.state, env, &sim.observed, sim.now).expect("a deadline");
     assert!(wake <= sim.now.plus(DurationMs::from_secs(60)));
-    passes(&mut sim, 60);
-    let failed = sim.state.envs[&env].latest.expect("there was one");
+    sim.run(60);
+    let failed = sim.latest_deploy(env);
     let Some(DeployFailure::Deadline { waiting }) = &sim.state.deploys[&failed].failure else {
         panic!("no deadline: {:?}", sim.state.deploys[&failed])
     };
@@ -159,22 +144,20 @@ fn deploy_missing_secrets_times_out_and_keeps_old_release() {
 
 #[test]
 fn new_version_replaces_instances_and_can_be_rolled_back() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &[])).expect("accepted");
-    passes(&mut sim, 8);
-    let env = sim.env("shop", "prod");
+    let (mut sim, env) = applied(&[]);
+    sim.run(8);
     assert_eq!(versions(&sim, env), [None, None], "there were none");
     set(&mut sim, env, &["API_KEY"]);
-    pass(&mut sim);
+    sim.run(1);
     let line = why(&sim, env, "secrets").expect("both versions are there");
     assert_eq!((line.desired.as_str(), line.why.contains("one by one")), ("version 1", true), "{line:?}");
-    passes(&mut sim, 30);
+    sim.run(30);
     assert_eq!(versions(&sim, env), [Some(1), Some(1)]);
     set(&mut sim, env, &["API_KEY", "OTHER"]);
-    passes(&mut sim, 30);
+    sim.run(30);
     assert_eq!(versions(&sim, env), [Some(2), Some(2)]);
     sim.ok(roll_back(env, None));
-    passes(&mut sim, 30);
+    sim.run(30);
     assert_eq!(versions(&sim, env), [Some(3), Some(3)]);
     let bundle = &sim.state.secrets.bundles[&env];
     assert_eq!(bundle.versions[&3].values, bundle.versions[&1].values);
@@ -183,31 +166,24 @@ fn new_version_replaces_instances_and_can_be_rolled_back() {
     let further = sim.submit(roll_back(env, None)).expect_err("there is nothing before the first");
     assert!(matches!(further, Rejection::Secrets(SecretRefusal::NoEarlier { .. })), "{further}");
     assert!(matches!(sim.submit(roll_back(env, Some(9))), Err(Rejection::NotFound { .. })));
-    assert_eq!(sim.ok(roll_back(env, Some(1))), [], "it is so already");
+    assert_eq!(sim.ok(roll_back(env, Some(1))), [], "no changes");
 }
 
 /// Row I1 of the failure model, as decisions see it.
 #[test]
 fn failed_rotation_shows_mixed_versions_and_rolls_back() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &[])).expect("accepted");
-    let env = sim.env("shop", "prod");
+    let (mut sim, env) = applied(&[]);
     set(&mut sim, env, &["API_KEY"]);
-    passes(&mut sim, 20);
+    sim.run(20);
     set(&mut sim, env, &["API_KEY"]);
     let mut tried = 0;
-    for _ in 0..40 {
-        sim.wait(DurationMs::from_secs(1));
-        sim.lease_all();
-        // The first that gets version 2 works, and no other.
-        sim.agents(&mut |state, id| {
-            let is_new = state.instances[&id].secrets == Some(2);
-            tried += usize::from(is_new);
-            if is_new && tried > 1 { crashed(Reason::Exited) } else { Change::Ready }
-        });
-        sim.plan();
-    }
-    let failed = sim.state.envs[&env].latest.expect("there was one");
+    // The first that gets version 2 works, and no other.
+    sim.run_with(40, |state, id| {
+        let is_new = state.instances[&id].secrets == Some(2);
+        tried += usize::from(is_new);
+        if is_new && tried > 1 { crashed(Reason::Exited) } else { Change::Ready }
+    });
+    let failed = sim.latest_deploy(env);
     assert_eq!(sim.state.deploys[&failed].state, DeployState::Failed);
     assert_eq!(versions(&sim, env), [Some(1), Some(2)], "mixed");
     let line = why(&sim, env, "secrets").expect("it is shown");
@@ -215,49 +191,40 @@ fn failed_rotation_shows_mixed_versions_and_rolls_back() {
     assert!(line.why.contains("holdfast secrets rollback"), "{}", line.why);
     assert!(plan::rollback_hint(&sim.state, failed).expect("one").contains("holdfast secrets rollback"));
     sim.ok(roll_back(env, None));
-    passes(&mut sim, 30);
+    sim.run(30);
     assert_eq!(versions(&sim, env), [Some(3), Some(3)]);
     assert_eq!(sim.state.secrets.bundles[&env].versions[&3].back_to, Some(1), "to what serves");
-    assert!(plan::explain(&sim.state, env, &sim.observed, sim.now).is_empty());
+    assert!(sim.explain(env).is_empty());
 }
 
 /// Lets time pass while every instance that has secrets ends; gives the rollout that fails for it.
 fn fails_with_secrets(sim: &mut SimCluster, env: EnvId) -> DeployId {
-    for _ in 0..40 {
-        sim.wait(DurationMs::from_secs(1));
-        sim.lease_all();
-        sim.agents(&mut |state, id| match state.instances[&id].secrets {
-            Some(_) => crashed(Reason::Exited),
-            None => Change::Ready,
-        });
-        sim.plan();
-    }
-    sim.state.envs[&env].latest.expect("there was one")
+    sim.run_with(40, |state, id| match state.instances[&id].secrets {
+        Some(_) => crashed(Reason::Exited),
+        None => Change::Ready,
+    });
+    sim.latest_deploy(env)
 }
 
 #[test]
 fn setting_same_secrets_resumes_stopped_rollout_or_is_noop() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &[])).expect("accepted");
-    passes(&mut sim, 8);
-    let env = sim.env("shop", "prod");
+    let (mut sim, env) = applied(&[]);
+    sim.run(8);
     set(&mut sim, env, &["API_KEY"]);
     let again = || Command::Secrets(SecretsCommand::Carry { env, base: 1 });
     assert_eq!(sim.ok(again()), [], "it is under way");
     let failed = fails_with_secrets(&mut sim, env);
     assert_eq!(sim.state.deploys[&failed].state, DeployState::Failed);
     assert_ne!(sim.ok(again()), [], "what was wrong was not the value");
-    passes(&mut sim, 30);
+    sim.run(30);
     assert_eq!(versions(&sim, env), [Some(1), Some(1)]);
     assert_eq!(sim.ok(again()), []);
 }
 
 #[test]
 fn first_secrets_roll_back_when_no_instance_uses_them() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &[])).expect("accepted");
-    passes(&mut sim, 8);
-    let env = sim.env("shop", "prod");
+    let (mut sim, env) = applied(&[]);
+    sim.run(8);
     set(&mut sim, env, &["API_KEY"]);
     let failed = fails_with_secrets(&mut sim, env);
     let back = plan::rollback_hint(&sim.state, failed).expect("one");
@@ -266,18 +233,16 @@ fn first_secrets_roll_back_when_no_instance_uses_them() {
         "all are as before: {back}"
     );
     sim.ok(roll_back(env, None));
-    passes(&mut sim, 30);
+    sim.run(30);
     assert_eq!(versions(&sim, env), [Some(2), Some(2)]);
     assert!(sim.state.secrets.bundles[&env].versions[&2].values.is_empty(), "as before the first");
-    assert!(plan::explain(&sim.state, env, &sim.observed, sim.now).is_empty());
+    assert!(sim.explain(env).is_empty());
     assert!(sim.submit(roll_back(env, None)).is_err(), "and no further");
 }
 
 #[test]
 fn rejects_unsetting_required_or_wrong_version_secret() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &["API_KEY"])).expect("accepted");
-    let env = sim.env("shop", "prod");
+    let (mut sim, env) = applied(&["API_KEY"]);
     let stale = change(&sim.state, env, &["API_KEY"], &[]);
     set(&mut sim, env, &["API_KEY", "OTHER"]);
     let refused = sim.submit(stale).expect_err("another was quicker");
@@ -285,14 +250,12 @@ fn rejects_unsetting_required_or_wrong_version_secret() {
         matches!(refused, Rejection::Secrets(SecretRefusal::Moved { base: 0, newest: 1, .. })),
         "{refused}"
     );
-    passes(&mut sim, 10);
+    sim.run(10);
     let without = change(&sim.state, env, &[], &["API_KEY"]);
-    let refused = sim.submit(without).expect_err("it is required").to_string();
-    assert!(refused.contains("release 1 of shop/prod requires API_KEY"), "{refused}");
+    assert_refused(sim.submit(without), "release 1 of shop/prod requires API_KEY");
     let unknown = change(&sim.state, env, &[], &["TYPO"]);
     assert!(matches!(sim.submit(unknown), Err(Rejection::NotFound { .. })));
-    let other = change(&sim.state, env, &[], &["OTHER"]);
-    sim.ok(other);
+    sim.ok(change(&sim.state, env, &[], &["OTHER"]));
     let empty = change(&sim.state, env, &[], &[]);
     assert!(matches!(sim.submit(empty), Err(Rejection::Invalid { .. })));
     let many: Vec<String> = (0..=limits::SECRETS).map(|nth| format!("S{nth}")).collect();
@@ -303,11 +266,9 @@ fn rejects_unsetting_required_or_wrong_version_secret() {
 
 #[test]
 fn old_versions_are_pruned_unless_in_use() {
-    let mut sim = machines();
-    sim.apply(requiring("1", &[])).expect("accepted");
-    let env = sim.env("shop", "prod");
+    let (mut sim, env) = applied(&[]);
     set(&mut sim, env, &["A"]);
-    passes(&mut sim, 10);
+    sim.run(10);
     assert_eq!(versions(&sim, env), [Some(1), Some(1)]);
     // No pass in between: all instances still have the first.
     (0..holdfast_domain::SECRET_VERSIONS + 5).for_each(|_| drop(set(&mut sim, env, &["A"])));
@@ -324,7 +285,7 @@ enum Act {
     Set { app: usize, names: Vec<usize> },
     Unset { app: usize, name: usize },
     Back { app: usize, to: Option<u32> },
-    Run { passes: usize },
+    Run { passes: u32 },
 }
 
 const APPS: [&str; 2] = ["shop", "blog"];
@@ -338,7 +299,7 @@ fn act() -> impl Strategy<Value = Act> {
         3 => (0..2usize, some).prop_map(|(app, names)| Act::Set { app, names }),
         1 => (0..2usize, 0..NAMES.len()).prop_map(|(app, name)| Act::Unset { app, name }),
         1 => (0..2usize, prop::option::of(1..6u32)).prop_map(|(app, to)| Act::Back { app, to }),
-        3 => (1..12usize).prop_map(|passes| Act::Run { passes }),
+        3 => (1..12u32).prop_map(|passes| Act::Run { passes }),
     ]
 }
 
@@ -411,7 +372,7 @@ proptest! {
                         drop(sim.submit(roll_back(env, to)));
                     }
                 }
-                Act::Run { passes: count } => passes(&mut sim, count),
+                Act::Run { passes } => sim.run(passes),
             }
             at_home(&sim);
         }

@@ -1,27 +1,23 @@
-//! A world without a clock: a log in memory, nodes whose agents do what their plan says, edges that
+//! A simulated cluster: a log in memory, nodes whose agents do what their plan says, edges that
 //! take plans over sooner or later. Every event is checked against the invariants as it is applied.
 
+mod setup;
+
+pub use self::setup::*;
 use holdfast_domain::{
-    Actor, AppCommand, ClusterCommand, Command, Confirmation, Confirmed, Content, Context, Decision,
-    DeployCommand, Envelope, Event, Handled, InstanceCommand, NewToken, NodeCommand, NodeHealth, Ports,
-    Rejection, State, handle, node_plans,
+    Actor, AppCommand, ClusterCommand, Command, Confirmed, Content, Context, Envelope, Event, Handled,
+    InstanceCommand, NewToken, NodeCommand, NodeHealth, Ports, Rejection, State, handle, node_plans,
     plan::{self, NodeStatus, Observed, RoleStatus, Step},
     state::{DeployState, Instance, InstanceState, Node, Route},
     view::Views,
 };
 use holdfast_types::{
-    AppId, ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name,
-    NodeId, OrgId, RequestId, RouteId, Timestamp,
-    manifest::{
-        self, DeployPolicy, Image, Manifest, Port, Process, ProxyProtocol, RouteMode, SCHEMA, Strategy,
-    },
-    plan::{Capacity, Change, Desired, NodeRole, PinnedImage, Reason, Transition},
+    AppId, ByteSize, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name, NodeId,
+    OrgId, RequestId, RouteId, Timestamp,
+    manifest::{Manifest, Strategy},
+    plan::{Capacity, Change, Desired, NodeRole, Reason, Transition},
 };
 use std::collections::{BTreeMap, BTreeSet};
-
-pub fn name(text: &str) -> Name {
-    text.parse().expect("a name")
-}
 
 /// A machine: what its agent knows and its edge has taken over.
 #[derive(Clone, Debug)]
@@ -55,9 +51,9 @@ pub struct SimCluster {
     pub now: Timestamp,
     pub machines: BTreeMap<NodeId, Machine>,
     pub org: OrgId,
-    /// By which state the next who ask are let in; by the present one if none.
+    /// The event at which the next commands were authorized; the head if none.
     pub judged: Option<EventId>,
-    dice: u128,
+    random: u128,
 }
 
 const START: u64 = 1_800_000_000_000;
@@ -74,7 +70,7 @@ impl SimCluster {
             machines: BTreeMap::new(),
             org: OrgId::from_u128(0),
             judged: None,
-            dice: 7,
+            random: 7,
         };
         let owner = NewToken { name: name("first"), hash: [1; 32], expires: None };
         sim.ok(Command::Cluster(ClusterCommand::Bootstrap {
@@ -82,17 +78,17 @@ impl SimCluster {
             org: name("acme"),
             owner,
         }));
-        sim.org = *sim.state.org_names.get("acme".parse::<Name>().as_ref().expect("a name")).expect("made");
+        sim.org = *sim.state.org_names.get(&name("acme")).expect("created");
         sim
     }
 
-    fn roll(&mut self) -> u128 {
+    fn next_random(&mut self) -> u128 {
         // An odd step of full period: every id differs, every run is the same.
-        self.dice = self
-            .dice
+        self.random = self
+            .random
             .wrapping_mul(0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645)
             .wrapping_add(0x5851_F42D_4C95_7F2D);
-        self.dice >> 17
+        self.random >> 17
     }
 
     pub fn submit_as(
@@ -102,15 +98,15 @@ impl SimCluster {
         request: Option<(RequestId, [u8; 32])>,
         cause: Option<EventId>,
     ) -> Handled {
-        let random = self.roll();
+        let random = self.next_random();
         let context = Context { now: self.now, actor, judged: self.judged, request, cause, random };
-        let settled = handle(&self.state, command, &context);
-        if let Handled::Decided { events, .. } = &settled {
+        let handled = handle(&self.state, command, &context);
+        if let Handled::Decided { events, .. } = &handled {
             for event in events {
                 self.write(event.clone(), actor, request.map(|(id, _)| id), cause);
             }
         }
-        settled
+        handled
     }
 
     fn write(&mut self, event: Event, actor: Actor, request: Option<RequestId>, cause: Option<EventId>) {
@@ -126,20 +122,28 @@ impl SimCluster {
     }
 
     pub fn submit(&mut self, command: Command) -> Result<Vec<Event>, Rejection> {
-        match self.submit_as(Actor::System, &command, None, None) {
+        self.submit_by(Actor::System, command)
+    }
+
+    pub fn submit_by(&mut self, actor: Actor, command: Command) -> Result<Vec<Event>, Rejection> {
+        match self.submit_as(actor, &command, None, None) {
             Handled::Decided { events, outcome } => outcome.map(|_| events),
             Handled::Rejected(rejection) => Err(rejection),
             Handled::Repeated(_) => unreachable!("no request was given"),
         }
     }
 
+    #[track_caller]
     pub fn ok(&mut self, command: Command) -> Vec<Event> {
         let text = format!("{command:?}");
-        self.submit(command).unwrap_or_else(|rejection| panic!("{text}: {rejection}"))
+        match self.submit(command) {
+            Ok(events) => events,
+            Err(rejection) => panic!("{text}: {rejection}"),
+        }
     }
 
     pub fn node(&mut self, text: &str, roles: &[NodeRole], memory: ByteSize) -> NodeId {
-        let random = self.roll().to_be_bytes();
+        let random = self.next_random().to_be_bytes();
         let (mut hash, mut credential) = ([2; 32], [3; 32]);
         hash[..16].copy_from_slice(&random);
         credential[..16].copy_from_slice(&random);
@@ -149,12 +153,11 @@ impl SimCluster {
         let Event::TokenCreated { token: join, .. } = events[0] else { panic!("a token") };
         let roles: BTreeSet<NodeRole> = roles.iter().copied().collect();
         let capacity = Capacity { memory, cpu: MilliCpu::new(4000) };
-        let (named, held) = (name(text), roles.clone());
         let events = self.ok(Command::Node(NodeCommand::Enrol {
             addressing: Default::default(),
             join,
-            name: named,
-            roles: held,
+            name: name(text),
+            roles: roles.clone(),
             capacity,
             labels: Default::default(),
             credential,
@@ -245,7 +248,7 @@ impl SimCluster {
             Change::Stopped | Change::Collected => Life::Stopped,
             _ => Life::Booting,
         };
-        let machine = self.machines.get_mut(&node).expect("a node of this world");
+        let machine = self.machines.get_mut(&node).expect("a simulated node");
         machine.reports.insert(instance, (sequence, life));
         let at = self.now;
         self.ok(Command::Instance(InstanceCommand::Report {
@@ -254,7 +257,7 @@ impl SimCluster {
         }))
     }
 
-    /// Decides a step. In a world where nothing else happens meanwhile each must be accepted.
+    /// Decides a step. Nothing else happens meanwhile, so it must be accepted.
     pub fn step(&mut self, step: Step) -> Vec<Event> {
         let Step { command, cause, why } = step;
         match self.submit_as(Actor::System, &command, None, Some(cause)) {
@@ -283,15 +286,10 @@ impl SimCluster {
         taken
     }
 
-    /// What a confirmation is, where it does not matter whose.
+    /// A confirmation that acknowledges these invariants.
     pub fn confirmed(&self, acknowledged: &[&str]) -> Confirmed {
-        Confirmed {
-            actor: Actor::System,
-            kind: Confirmation::Person,
-            acknowledged: acknowledged.iter().map(|text| (*text).to_owned()).collect(),
-            reason: String::new(),
-            at: self.now,
-        }
+        let acknowledged = acknowledged.iter().map(|text| (*text).to_owned()).collect();
+        Confirmed { acknowledged, at: self.now, ..confirmed("") }
     }
 
     /// Deletes an environment as it is, confirmed.
@@ -312,7 +310,7 @@ impl SimCluster {
         self.submit(Command::Node(NodeCommand::Disable { node, shown, confirmed }))
     }
 
-    /// Removes a node as it is; its machine is none of this world any more.
+    /// Removes a node as it is, and its machine.
     pub fn remove(&mut self, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
         let (shown, confirmed) = (Content::of_removal(&self.state, node), self.confirmed(acknowledged));
         let events = self.submit(Command::Node(NodeCommand::Remove { node, shown, confirmed }))?;
@@ -331,14 +329,7 @@ impl SimCluster {
     }
 
     pub fn apply(&mut self, manifest: Manifest) -> Result<Vec<Event>, Rejection> {
-        let (org, image) = (self.org, image(&manifest.image.reference));
-        self.submit(Command::Deploy(DeployCommand::Apply {
-            org,
-            env: name("prod"),
-            manifest: Box::new(manifest),
-            image,
-            ports: Ports::known(&self.state, &self.observed),
-        }))
+        self.submit(apply_command(self.org, manifest, Ports::known(&self.state, &self.observed)))
     }
 
     /// How many edges are to route, and how many of them are not known to be offline.
@@ -420,12 +411,12 @@ impl SimCluster {
             _ => {}
         }
         if before.edge_generation != self.state.edge_generation {
-            self.check_speech();
+            self.check_backends();
         }
     }
 
-    /// Every backend is spoken to as its own release declared it.
-    fn check_speech(&self) {
+    /// Every backend has the port and the PROXY protocol of its own release.
+    fn check_backends(&self) {
         for (id, route) in node_plans::edge_plan(&self.state, "test").routes {
             for backend in route.backends {
                 let instance = &self.state.instances[&backend.instance];
@@ -436,7 +427,7 @@ impl SimCluster {
                     .find(|own| own.host == route.matches.host() && own.process == instance.process);
                 let Some(declared) = declared else { continue };
                 let ports = &own.processes[&instance.process].ports;
-                let port = ports.iter().find(|port| port.name == declared.port).expect("a sound manifest");
+                let port = ports.iter().find(|port| port.name == declared.port).expect("a valid manifest");
                 assert_eq!(backend.address.port(), port.port, "{id}");
                 let proxy_protocol = backend.proxy_protocol.unwrap_or(route.proxy_protocol);
                 assert_eq!(proxy_protocol, declared.proxy_protocol, "{id}");
@@ -566,61 +557,4 @@ fn next(
         }),
         (Life::Ready | Life::Failed, _) => None,
     }
-}
-
-pub fn image(reference: &str) -> PinnedImage {
-    let mut bytes = [0; 32];
-    bytes[..reference.len().min(32)].copy_from_slice(&reference.as_bytes()[..reference.len().min(32)]);
-    PinnedImage { reference: reference.to_owned(), digest: Digest::from_sha256(bytes) }
-}
-
-/// A manifest: image `tag`, processes with replicas and memory, a host that leads to the first.
-pub fn manifest(app: &str, tag: &str, processes: &[(&str, u32, u64)], host: Option<&str>) -> Manifest {
-    let process = |replicas, mib| Process {
-        replicas,
-        ports: vec![Port { name: name("http"), port: 8080, protocol: None }],
-        ..Process::new(ByteSize::from_mib(mib))
-    };
-    let route = |host: &str| manifest::Route {
-        host: Some(host.parse().expect("a host name")),
-        ..manifest::Route::new(RouteMode::Tls, name(processes[0].0), name("http"))
-    };
-    Manifest {
-        schema: SCHEMA,
-        app: name(app),
-        image: Image { reference: format!("registry.test/{app}:{tag}") },
-        processes: processes.iter().map(|(text, count, mib)| (name(text), process(*count, *mib))).collect(),
-        routes: host.map(route).into_iter().collect(),
-        volumes: Vec::new(),
-        secrets: Default::default(),
-        config: Default::default(),
-        deploy: DeployPolicy {
-            deadline: DurationMs::from_secs(60),
-            stable: DurationMs::from_ms(0),
-            ..DeployPolicy::default()
-        },
-        network: Default::default(),
-    }
-}
-
-/// The same with the port of every process renamed and moved, and PROXY protocol as said.
-pub fn speaking(mut manifest: Manifest, port: &str, number: u16, proxy_protocol: ProxyProtocol) -> Manifest {
-    for process in manifest.processes.values_mut() {
-        process.ports = vec![Port { name: name(port), port: number, protocol: None }];
-    }
-    for route in &mut manifest.routes {
-        (route.port, route.proxy_protocol) = (name(port), proxy_protocol);
-    }
-    manifest
-}
-
-pub fn crashed(reason: Reason) -> Change {
-    Change::Crashed { reason, detail: String::new(), restarts: 1 }
-}
-
-/// Nothing but the decision, for commands that are not to be applied.
-pub fn decision(sim: &SimCluster, command: &Command) -> Result<Decision, Rejection> {
-    let context =
-        Context { now: sim.now, actor: Actor::System, judged: None, request: None, cause: None, random: 1 };
-    holdfast_domain::decide(&sim.state, command, &context)
 }

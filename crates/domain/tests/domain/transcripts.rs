@@ -4,7 +4,7 @@
 //! are what happened, written by the test itself when `UPDATE_TRANSCRIPTS=1` is set. Ids are
 //! replaced by names in the order they come up: `web.1`, `release.2`, `deploy.1`.
 
-use crate::sim_cluster::{SimCluster, manifest, name, speaking};
+use crate::sim_cluster::{SimCluster, manifest, name, scale, with_port};
 use holdfast_domain::{
     Actor, Command, DeployCommand, DeployFailure, Event, Handled, InstanceCommand, NewToken, NodeCommand,
     Rejection, RequestCommand, Role, TokenCommand, Verdict, node_plans, plan, state::InstanceState,
@@ -16,15 +16,15 @@ use holdfast_types::{
 };
 use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
 
-struct Story {
+struct Runner {
     sim: SimCluster,
-    /// What an id is called, by its text.
+    /// What an id is named, by its text.
     names: Vec<(String, String)>,
     counts: BTreeMap<String, u32>,
     instances: BTreeMap<String, InstanceId>,
     tokens: BTreeMap<String, TokenId>,
     requests: BTreeMap<String, RequestId>,
-    said: usize,
+    printed: usize,
     out: String,
 }
 
@@ -32,22 +32,22 @@ fn check(feature: &str) {
     let path =
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/transcripts").join(format!("{feature}.txt"));
     let text = std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let transcript = tell(&text);
+    let transcript = run_transcript(&text);
     if std::env::var_os("UPDATE_TRANSCRIPTS").is_some() {
         std::fs::write(&path, transcript).expect("tests/transcripts can be written");
         return;
     }
-    assert!(text == transcript, "{feature} went otherwise (UPDATE_TRANSCRIPTS=1 rewrites it):\n{transcript}");
+    assert!(text == transcript, "{feature} differs (UPDATE_TRANSCRIPTS=1 rewrites it):\n{transcript}");
 }
 
 /// Runs every `given` and `when` line and puts what happened under each `then`.
-fn tell(text: &str) -> String {
+fn run_transcript(text: &str) -> String {
     let mut transcript = String::new();
     for (nth, fixture) in text.split("\n\n\n").enumerate() {
         if nth > 0 {
             transcript.push_str("\n\n\n");
         }
-        let mut story = Story::new();
+        let mut runner = Runner::new();
         let mut section = "";
         for line in fixture.trim_end().lines() {
             let first = line.split(' ').next().unwrap_or("");
@@ -56,18 +56,18 @@ fn tell(text: &str) -> String {
             }
             match (section, line) {
                 ("then", "then") => {
-                    let output = story.speak();
+                    let output = runner.take_output();
                     let output = if output.trim().is_empty() { "  nothing" } else { output.trim_end() };
                     let _ = writeln!(transcript, "then\n{output}");
                 }
                 ("then", _) if !line.is_empty() => {}
                 ("given" | "when", _) if line.starts_with("  ") => {
                     let _ = writeln!(transcript, "{line}");
-                    story.run(line.trim());
+                    runner.run(line.trim());
                     if section == "given" {
-                        story.said = story.sim.log.len();
-                        story.name_all();
-                        story.out.clear();
+                        runner.printed = runner.sim.log.len();
+                        runner.name_all();
+                        runner.out.clear();
                     }
                 }
                 _ => {
@@ -81,10 +81,10 @@ fn tell(text: &str) -> String {
     transcript
 }
 
-impl Story {
+impl Runner {
     fn new() -> Self {
         let sim = SimCluster::new();
-        let said = sim.log.len();
+        let printed = sim.log.len();
         Self {
             sim,
             names: Vec::new(),
@@ -92,7 +92,7 @@ impl Story {
             instances: BTreeMap::new(),
             tokens: BTreeMap::new(),
             requests: BTreeMap::new(),
-            said,
+            printed,
             out: String::new(),
         }
     }
@@ -104,9 +104,9 @@ impl Story {
         }
         let count = self.counts.entry(kind.to_owned()).or_insert(0);
         *count += 1;
-        let called = format!("{kind}.{count}");
-        self.names.push((id, called.clone()));
-        called
+        let alias = format!("{kind}.{count}");
+        self.names.push((id, alias.clone()));
+        alias
     }
 
     fn learn(&mut self, event: &Event) {
@@ -116,22 +116,22 @@ impl Story {
             }
             Event::DeployStarted { deploy, .. } => drop(self.call(deploy, "deploy")),
             Event::InstanceAllocated { instance, process, .. } => {
-                let called = self.call(instance, process.as_str());
-                self.instances.insert(called, *instance);
+                let alias = self.call(instance, process.as_str());
+                self.instances.insert(alias, *instance);
             }
             Event::RouteRequested { route, matches, .. } => {
-                let called = matches.to_string();
-                self.names.push((route.to_string(), called));
+                let alias = matches.to_string();
+                self.names.push((route.to_string(), alias));
             }
             Event::NodeEnrolled { node, name, .. } => self.names.push((node.to_string(), name.to_string())),
             Event::TokenCreated { token, name, role, .. } => {
-                let called = match role {
+                let alias = match role {
                     Role::Node => format!("credential-of-{name}"),
                     Role::Join | Role::MemberJoin => format!("join-{name}"),
                     _ => name.to_string(),
                 };
-                self.tokens.insert(called.clone(), *token);
-                self.names.push((token.to_string(), called));
+                self.tokens.insert(alias.clone(), *token);
+                self.names.push((token.to_string(), alias));
             }
             Event::EnvironmentCreated { env, name, .. } => {
                 self.names.push((env.to_string(), name.to_string()))
@@ -146,22 +146,22 @@ impl Story {
         self.names.clear();
         self.counts.clear();
         events.iter().for_each(|event| self.learn(event));
-        for (called, id) in &self.requests {
-            self.names.push((id.to_string(), called.clone()));
+        for (alias, id) in &self.requests {
+            self.names.push((id.to_string(), alias.clone()));
         }
     }
 
-    /// What has happened since it was last told.
-    fn speak(&mut self) -> String {
-        self.tell_events();
+    /// What has happened since the last output.
+    fn take_output(&mut self) -> String {
+        self.print_events();
         std::mem::take(&mut self.out)
     }
 
-    fn tell_events(&mut self) {
+    fn print_events(&mut self) {
         self.name_all();
         let news: Vec<Event> =
-            self.sim.log[self.said..].iter().map(|envelope| envelope.event.clone()).collect();
-        self.said = self.sim.log.len();
+            self.sim.log[self.printed..].iter().map(|envelope| envelope.event.clone()).collect();
+        self.printed = self.sim.log.len();
         for event in news {
             let line = self.plain(&render(&event));
             let _ = writeln!(self.out, "  {line}");
@@ -170,15 +170,15 @@ impl Story {
 
     fn plain(&self, text: &str) -> String {
         let mut text = text.to_owned();
-        for (id, called) in &self.names {
-            text = text.replace(id, called);
-            text = text.replace(&format!("ins_…{}", &id[id.len() - 6..]), called);
+        for (id, alias) in &self.names {
+            text = text.replace(id, alias);
+            text = text.replace(&format!("ins_…{}", &id[id.len() - 6..]), alias);
         }
         text
     }
 
     fn note(&mut self, line: &str) {
-        self.tell_events();
+        self.print_events();
         let line = self.plain(line);
         let _ = writeln!(self.out, "  {line}");
     }
@@ -193,9 +193,9 @@ impl Story {
         self.note(&format!("refused ({}): {rejection}", rejection.code()));
     }
 
-    fn instance(&mut self, called: &str) -> InstanceId {
+    fn instance(&mut self, alias: &str) -> InstanceId {
         self.name_all();
-        *self.instances.get(called).unwrap_or_else(|| panic!("no instance {called}"))
+        *self.instances.get(alias).unwrap_or_else(|| panic!("no instance {alias}"))
     }
 
     fn run(&mut self, line: &str) {
@@ -213,11 +213,11 @@ impl Story {
                 let command = self.command(line);
                 self.submit(command);
             }
-            ["report", called, ref rest @ ..] => {
-                let id = self.instance(called);
+            ["report", alias, ref rest @ ..] => {
+                let id = self.instance(alias);
                 self.sim.report(id, change(rest));
             }
-            ["report-again", called, ref rest @ ..] => self.report_again(called, &change(rest)),
+            ["report-again", alias, ref rest @ ..] => self.report_again(alias, &change(rest)),
             ["node-drain", text] => {
                 let node = self.sim.node_named(text);
                 self.submit(Command::Node(NodeCommand::Drain { node }));
@@ -234,16 +234,11 @@ impl Story {
             ["leases"] => self.sim.lease_all(),
             ["plan"] => drop(self.sim.plan()),
             ["wait", span] => self.sim.wait(span.parse().expect("a span")),
-            ["pass", count] => (0..count.parse::<u32>().expect("a number")).for_each(|_| {
-                self.sim.wait(holdfast_types::DurationMs::from_secs(1));
-                self.sim.lease_all();
-                self.sim.agents(&mut |_, _| Change::Ready);
-                self.sim.plan();
-            }),
+            ["pass", count] => self.sim.run(count.parse().expect("a number")),
             ["explain"] => self.explain(),
             ["way-back"] => {
                 let env = self.sim.env("shop", "prod");
-                let latest = self.sim.state.envs[&env].latest.expect("there was a deploy");
+                let latest = self.sim.latest_deploy(env);
                 let text = plan::rollback_hint(&self.sim.state, latest);
                 self.note(&format!("way back: {}", text.unwrap_or_else(|| "not needed".into())));
             }
@@ -256,8 +251,8 @@ impl Story {
                 self.submit(Command::Token(TokenCommand::Revoke { token }));
             }
             ["enrol-again", text] => self.enrol_again(text),
-            ["request", called, ref rest @ ..] => self.request(called, 1, &rest.join(" ")),
-            ["request-changed", called, ref rest @ ..] => self.request(called, 2, &rest.join(" ")),
+            ["request", alias, ref rest @ ..] => self.request(alias, 1, &rest.join(" ")),
+            ["request-changed", alias, ref rest @ ..] => self.request(alias, 2, &rest.join(" ")),
             ["horizon"] => {
                 let steps = plan::garbage(&self.sim.state, self.sim.now);
                 steps.into_iter().for_each(|step| drop(self.sim.step(step)));
@@ -268,10 +263,7 @@ impl Story {
 
     fn take_out(&mut self, words: &[&str]) {
         let result = match *words {
-            ["delete-env"] => {
-                let env = self.sim.env("shop", "prod");
-                self.sim.delete_env(env)
-            }
+            ["delete-env"] => self.sim.delete_env(self.sim.env("shop", "prod")),
             ["delete-app", text] => {
                 let app = self.sim.state.app_names[&(self.sim.org, name(text))];
                 self.sim.delete_app(app)
@@ -294,8 +286,7 @@ impl Story {
     }
 
     fn machine(&mut self, text: &str) -> &mut crate::sim_cluster::Machine {
-        let node = self.sim.node_named(text);
-        self.sim.machines.get_mut(&node).expect("a node of this world")
+        self.sim.machine(self.sim.node_named(text))
     }
 
     /// `web=2` is a process and its replicas, `web=2@64` with its cap in Mi, a word with a dot a host,
@@ -315,7 +306,7 @@ impl Story {
         let port = rest.iter().find_map(|word| word.strip_prefix("on:")).unwrap_or("http:8080");
         let (port, number) = port.split_once(':').expect("name:number");
         let proxy_protocol = if rest.contains(&"proxy-v2") { ProxyProtocol::V2 } else { ProxyProtocol::Off };
-        declared = speaking(declared, port, number.parse().expect("a number"), proxy_protocol);
+        declared = with_port(declared, port, number.parse().expect("a number"), proxy_protocol);
         if let Some(process) = rest.iter().find_map(|word| word.strip_prefix("to:")) {
             declared.routes.iter_mut().for_each(|route| route.process = name(process));
         }
@@ -336,11 +327,7 @@ impl Story {
         match words[..] {
             ["scale", to] => {
                 let (process, to) = to.split_once('=').expect("process=count");
-                Command::Deploy(DeployCommand::Scale {
-                    env,
-                    process: name(process),
-                    replicas: to.parse().expect("a number"),
-                })
+                scale(env, process, to.parse().expect("a number"))
             }
             ["restart"] => Command::Deploy(DeployCommand::Restart { env, ports: Default::default() }),
             ["rollback"] => {
@@ -351,21 +338,21 @@ impl Story {
                 let release = Some(self.sim.state.envs[&env].releases[number - 1]);
                 Command::Deploy(DeployCommand::Rollback { env, release, ports: Default::default() })
             }
-            ["void", called] => {
-                let request = self.request_id(called);
+            ["void", alias] => {
+                let request = self.request_id(alias);
                 Command::Request(RequestCommand::Void { request })
             }
             _ => panic!("no such command: {line}"),
         }
     }
 
-    fn request_id(&mut self, called: &str) -> RequestId {
+    fn request_id(&mut self, alias: &str) -> RequestId {
         let fresh = RequestId::from_parts(self.sim.now, self.requests.len() as u128 + 1);
-        *self.requests.entry(called.to_owned()).or_insert(fresh)
+        *self.requests.entry(alias.to_owned()).or_insert(fresh)
     }
 
-    fn request(&mut self, called: &str, body: u8, line: &str) {
-        let id = self.request_id(called);
+    fn request(&mut self, alias: &str, body: u8, line: &str) {
+        let id = self.request_id(alias);
         let command = self.command(line);
         let actor = Actor::Token(TokenId::from_u128(77));
         match self.sim.submit_as(actor, &command, Some((id, [body; 32])), None) {
@@ -376,8 +363,8 @@ impl Story {
         }
     }
 
-    fn report_again(&mut self, called: &str, change: &Change) {
-        let instance = self.instance(called);
+    fn report_again(&mut self, alias: &str, change: &Change) {
+        let instance = self.instance(alias);
         let found = &self.sim.state.instances[&instance];
         let (node, sequence, at) = (found.node, found.report, self.sim.now);
         let transitions =
@@ -405,7 +392,7 @@ impl Story {
 
     fn explain(&mut self) {
         let env = self.sim.env("shop", "prod");
-        let lines = plan::explain(&self.sim.state, env, &self.sim.observed, self.sim.now);
+        let lines = self.sim.explain(env);
         if lines.is_empty() {
             self.note("all is as wanted");
         }
@@ -415,7 +402,7 @@ impl Story {
         }
     }
 
-    /// What edges are told of every route, as they will use it.
+    /// The backends of every route in the plan of edges.
     fn backends(&mut self) {
         for route in node_plans::edge_plan(&self.sim.state, "test").routes.values() {
             let RouteMatch::Tls { host } = &route.matches else { panic!("only names here") };
@@ -431,14 +418,14 @@ impl Story {
 
     fn instances(&mut self) {
         self.name_all();
-        for (called, id) in self.instances.clone() {
+        for (alias, id) in self.instances.clone() {
             let state = self.sim.state.instances.get(&id).map(|found| {
                 let released =
                     if found.released && found.state == InstanceState::Draining { ", released" } else { "" };
                 format!("{:?}{released} on {}", found.state, self.sim.state.nodes[&found.node].name)
                     .to_lowercase()
             });
-            self.note(&format!("{called} is {}", state.unwrap_or_else(|| "gone".into())));
+            self.note(&format!("{alias} is {}", state.unwrap_or_else(|| "gone".into())));
         }
     }
 }

@@ -1,91 +1,64 @@
 //! `an_org_keeps_an_owner`, and what ends with a person.
 
-use crate::sim_cluster::{SimCluster, name};
+use crate::sim_cluster::{SimCluster, name, new_token, set_role};
 use holdfast_domain::{
-    Actor, Command, Event, Handled, NewToken, Rejection, Role, TokenCommand, UserCommand,
+    Actor, Command, Handled, Rejection, Role, TokenCommand, UserCommand,
     state::{Holder, Identity, Scope},
 };
-use holdfast_types::{DurationMs, PersonId, Timestamp, TokenId};
+use holdfast_types::{DurationMs, PersonId, TokenId};
 use proptest::prelude::*;
 
-fn add(sim: &mut SimCluster, called: &str, role: Role) -> PersonId {
-    let command =
-        Command::User(UserCommand::Add { org: sim.org, name: name(called), role, hash: "hash".into() });
-    match sim.ok(command)[0] {
-        Event::PersonAdded { person, .. } => person,
-        ref other => panic!("{other:?}"),
-    }
+fn remove(person: PersonId) -> Command {
+    Command::User(UserCommand::Remove { person })
 }
 
-fn token(nth: u8, expires: Option<Timestamp>) -> NewToken {
-    NewToken { name: name("t"), hash: [nth; 32], expires }
-}
-
-fn issue(sim: &mut SimCluster, nth: u8, role: Role, holder: Holder) -> TokenId {
-    let command = Command::Token(TokenCommand::Issue { org: sim.org, role, holder, token: token(nth, None) });
-    match sim.ok(command)[0] {
-        Event::TokenIssued { token, .. } => token,
-        ref other => panic!("{other:?}"),
-    }
+fn revoke(token: TokenId) -> Command {
+    Command::Token(TokenCommand::Revoke { token })
 }
 
 fn first(sim: &SimCluster) -> TokenId {
     sim.state.token_hashes[&[1; 32]]
 }
 
-fn role(person: PersonId, role: Role) -> Command {
-    Command::User(UserCommand::Set { person, role: Some(role), hash: None })
-}
-
 #[test]
 fn cannot_remove_last_owner_user_or_token() {
     let mut sim = SimCluster::new();
-    let ann = add(&mut sim, "ann", Role::Owner);
-    let first = first(&sim);
-    sim.ok(Command::Token(TokenCommand::Revoke { token: first }));
+    let ann = sim.add_user("ann", Role::Owner);
+    sim.ok(revoke(first(&sim)));
     // A token of her own ends with her, so it is no other owner.
-    issue(&mut sim, 9, Role::Owner, Holder::Person(ann));
-    assert_eq!(sim.submit(Command::User(UserCommand::Remove { person: ann })), Err(Rejection::LastOwner));
-    assert_eq!(sim.submit(role(ann, Role::Admin)), Err(Rejection::LastOwner));
-    let ci = issue(&mut sim, 8, Role::Owner, Holder::Service([].into()));
-    sim.ok(role(ann, Role::Admin));
-    assert_eq!(sim.submit(Command::Token(TokenCommand::Revoke { token: ci })), Err(Rejection::LastOwner));
-    add(&mut sim, "bea", Role::Owner);
-    sim.ok(Command::Token(TokenCommand::Revoke { token: ci }));
+    sim.issue_token(9, Role::Owner, Holder::Person(ann));
+    assert_eq!(sim.submit(remove(ann)), Err(Rejection::LastOwner));
+    assert_eq!(sim.submit(set_role(ann, Role::Admin)), Err(Rejection::LastOwner));
+    let ci = sim.issue_token(8, Role::Owner, Holder::Service([].into()));
+    sim.ok(set_role(ann, Role::Admin));
+    assert_eq!(sim.submit(revoke(ci)), Err(Rejection::LastOwner));
+    sim.add_user("bea", Role::Owner);
+    sim.ok(revoke(ci));
 }
 
 #[test]
 fn expired_token_does_not_count_as_owner() {
     let mut sim = SimCluster::new();
-    let ann = add(&mut sim, "ann", Role::Owner);
+    let ann = sim.add_user("ann", Role::Owner);
     let ends = sim.now.plus(DurationMs::from_secs(60));
-    sim.ok(Command::Token(TokenCommand::Create {
-        org: sim.org,
-        role: Role::Owner,
-        token: token(9, Some(ends)),
-    }));
-    let first = first(&sim);
-    sim.ok(Command::Token(TokenCommand::Revoke { token: first }));
+    sim.create_token(9, Role::Owner, Some(ends));
+    sim.ok(revoke(first(&sim)));
     sim.wait(DurationMs::from_secs(60));
-    assert_eq!(sim.submit(Command::User(UserCommand::Remove { person: ann })), Err(Rejection::LastOwner));
+    assert_eq!(sim.submit(remove(ann)), Err(Rejection::LastOwner));
 }
 
 #[test]
 fn removing_user_revokes_tokens_and_frees_name() {
     let mut sim = SimCluster::new();
-    let ann = add(&mut sim, "ann", Role::Developer);
-    let own = issue(&mut sim, 9, Role::Developer, Holder::Person(ann));
-    let again = Command::User(UserCommand::Add {
-        org: sim.org,
-        name: name("ann"),
-        role: Role::Viewer,
-        hash: "h".into(),
-    });
+    let ann = sim.add_user("ann", Role::Developer);
+    let own = sim.issue_token(9, Role::Developer, Holder::Person(ann));
+    let (org, role) = (sim.org, Role::Viewer);
+    let again = Command::User(UserCommand::Add { org, name: name("ann"), role, hash: "h".into() });
     assert!(matches!(sim.submit(again.clone()), Err(Rejection::NameTaken { .. })));
-    sim.ok(Command::User(UserCommand::Remove { person: ann }));
+    sim.ok(remove(ann));
     assert!(sim.state.tokens[&own].dead && !sim.state.token_hashes.contains_key(&[9; 32]));
     assert!(sim.state.people[&ann].hash.is_empty(), "nothing of the password is kept");
-    for gone in [Command::User(UserCommand::Remove { person: ann }), role(ann, Role::Viewer)] {
+    for gone in [remove(ann), set_role(ann, Role::Viewer)] {
         assert!(matches!(sim.submit(gone), Err(Rejection::NotFound { .. })));
     }
     sim.ok(again);
@@ -95,12 +68,12 @@ fn removing_user_revokes_tokens_and_frees_name() {
 #[test]
 fn rejects_queued_command_of_removed_user() {
     let mut sim = SimCluster::new();
-    let ann = add(&mut sim, "ann", Role::Owner);
-    sim.ok(Command::User(UserCommand::Remove { person: ann }));
+    let ann = sim.add_user("ann", Role::Owner);
+    sim.ok(remove(ann));
     let command =
-        Command::Token(TokenCommand::Create { org: sim.org, role: Role::Viewer, token: token(9, None) });
-    let settled = sim.submit_as(Actor::Person(ann), &command, None, None);
-    assert_eq!(settled, Handled::Rejected(Rejection::TokenDead));
+        Command::Token(TokenCommand::Create { org: sim.org, role: Role::Viewer, token: new_token(9) });
+    let handled = sim.submit_as(Actor::Person(ann), &command, None, None);
+    assert_eq!(handled, Handled::Rejected(Rejection::TokenDead));
 }
 
 fn identity(subject: &str) -> Identity {
@@ -110,7 +83,7 @@ fn identity(subject: &str) -> Identity {
 #[test]
 fn identity_is_unique_and_ends_on_unlink_or_user_removal() {
     let mut sim = SimCluster::new();
-    let (ann, bea) = (add(&mut sim, "ann", Role::Viewer), add(&mut sim, "bea", Role::Viewer));
+    let (ann, bea) = (sim.add_user("ann", Role::Viewer), sim.add_user("bea", Role::Viewer));
     let link = |person, subject| Command::User(UserCommand::Link { person, identity: identity(subject) });
     sim.ok(link(ann, "1"));
     let linked = sim.state.people[&ann].link.clone().expect("linked").event;
@@ -118,16 +91,16 @@ fn identity_is_unique_and_ends_on_unlink_or_user_removal() {
     assert!(matches!(sim.submit(link(bea, "1")), Err(Rejection::LifeCycle { .. })), "hers");
     sim.ok(link(ann, "1"));
     assert!(sim.state.people[&ann].proves(linked), "the same again changes nothing");
-    let own = issue(&mut sim, 9, Role::Viewer, Holder::Person(ann));
+    let own = sim.issue_token(9, Role::Viewer, Holder::Person(ann));
     sim.ok(link(ann, "1"));
     assert!(!sim.state.tokens[&own].dead);
     sim.ok(link(ann, "2"));
-    assert!(sim.state.tokens[&own].dead, "whoever logged in as the first may have made it");
+    assert!(sim.state.tokens[&own].dead, "the first identity may have created it");
     assert!(!sim.state.people[&ann].proves(linked), "another identity shuts what the first had opened");
     sim.ok(link(bea, "1"));
     sim.ok(Command::User(UserCommand::Unlink { person: bea }));
     sim.ok(Command::User(UserCommand::Unlink { person: bea }));
-    sim.ok(Command::User(UserCommand::Remove { person: ann }));
+    sim.ok(remove(ann));
     assert!(sim.state.identities.is_empty() && sim.state.people[&ann].link.is_none());
     assert!(matches!(sim.submit(link(ann, "3")), Err(Rejection::NotFound { .. })));
     let long = Identity { subject: "s".repeat(256), ..identity("") };
@@ -140,17 +113,17 @@ fn identity_is_unique_and_ends_on_unlink_or_user_removal() {
 #[test]
 fn rejects_queued_command_of_changed_user() {
     let mut sim = SimCluster::new();
-    let ann = add(&mut sim, "ann", Role::Admin);
-    let own = issue(&mut sim, 9, Role::Admin, Holder::Person(ann));
+    let ann = sim.add_user("ann", Role::Admin);
+    let own = sim.issue_token(9, Role::Admin, Holder::Person(ann));
     sim.judged = Some(sim.state.head);
     let command =
-        Command::Token(TokenCommand::Create { org: sim.org, role: Role::Viewer, token: token(8, None) });
+        Command::Token(TokenCommand::Create { org: sim.org, role: Role::Viewer, token: new_token(8) });
     sim.submit_as(Actor::Person(ann), &command, None, None);
     sim.judged = Some(sim.state.head);
-    sim.ok(role(ann, Role::Viewer));
+    sim.ok(set_role(ann, Role::Viewer));
     for actor in [Actor::Person(ann), Actor::Token(own)] {
-        let settled = sim.submit_as(actor, &command, None, None);
-        assert_eq!(settled, Handled::Rejected(Rejection::AuthorityMoved(name("ann"))));
+        let handled = sim.submit_as(actor, &command, None, None);
+        assert_eq!(handled, Handled::Rejected(Rejection::AuthorityMoved(name("ann"))));
     }
     // Later requests are judged by the state at that time.
     sim.judged = Some(sim.state.head);
@@ -160,13 +133,13 @@ fn rejects_queued_command_of_changed_user() {
 #[test]
 fn rejects_stale_update_of_concurrently_changed_user() {
     let mut sim = SimCluster::new();
-    let bob = add(&mut sim, "bob", Role::Viewer);
+    let bob = sim.add_user("bob", Role::Viewer);
     sim.judged = Some(sim.state.head);
-    sim.ok(role(bob, Role::Owner));
+    sim.ok(set_role(bob, Role::Owner));
     let moved = || Err(Rejection::AuthorityMoved(name("bob")));
     let password = Command::User(UserCommand::Set { person: bob, role: None, hash: Some("other".into()) });
     assert_eq!(sim.submit(password.clone()), moved());
-    assert_eq!(sim.submit(Command::User(UserCommand::Remove { person: bob })), moved());
+    assert_eq!(sim.submit(remove(bob)), moved());
     sim.judged = Some(sim.state.head);
     sim.ok(password);
 }
@@ -174,10 +147,10 @@ fn rejects_stale_update_of_concurrently_changed_user() {
 #[test]
 fn password_change_revokes_user_tokens() {
     let mut sim = SimCluster::new();
-    let ann = add(&mut sim, "ann", Role::Developer);
-    let own = issue(&mut sim, 9, Role::Developer, Holder::Person(ann));
-    let other = issue(&mut sim, 8, Role::Developer, Holder::Service([].into()));
-    sim.ok(role(ann, Role::Viewer));
+    let ann = sim.add_user("ann", Role::Developer);
+    let own = sim.issue_token(9, Role::Developer, Holder::Person(ann));
+    let other = sim.issue_token(8, Role::Developer, Holder::Service([].into()));
+    sim.ok(set_role(ann, Role::Viewer));
     assert!(!sim.state.tokens[&own].dead, "another role ends no token");
     sim.ok(Command::User(UserCommand::Set { person: ann, role: None, hash: Some("other".into()) }));
     assert!(sim.state.tokens[&own].dead && !sim.state.tokens[&other].dead);
@@ -190,7 +163,7 @@ fn machines_cannot_have_user_roles() {
         let command =
             Command::User(UserCommand::Add { org: sim.org, name: name("m"), role, hash: "h".into() });
         assert!(matches!(sim.submit(command), Err(Rejection::Invalid { .. })));
-        let (holder, token) = (Holder::Service([].into()), token(9, None));
+        let (holder, token) = (Holder::Service([].into()), new_token(9));
         let command = Command::Token(TokenCommand::Issue { org: sim.org, role, holder, token });
         assert!(matches!(sim.submit(command), Err(Rejection::Invalid { .. })));
     }
@@ -236,26 +209,26 @@ proptest! {
         let mut sim = SimCluster::new();
         let (org, mut nth) = (sim.org, 10u8);
         for step in steps {
-            let called = |who: u8| name(["ann", "bea", "cid", "dan"][usize::from(who)]);
-            let of = |sim: &SimCluster, who| sim.state.person_names.get(&called(who)).copied();
+            let user_name = |who: u8| name(["ann", "bea", "cid", "dan"][usize::from(who)]);
+            let of = |sim: &SimCluster, who| sim.state.person_names.get(&user_name(who)).copied();
             let command = match step {
                 Step::Add(who, owner) => {
                     let role = if owner { Role::Owner } else { Role::Viewer };
-                    Some(Command::User(UserCommand::Add { org, name: called(who), role, hash: "h".into() }))
+                    Some(Command::User(UserCommand::Add { org, name: user_name(who), role, hash: "h".into() }))
                 }
-                Step::Demote(who) => of(&sim, who).map(|person| role(person, Role::Admin)),
-                Step::Remove(who) => of(&sim, who).map(|person| Command::User(UserCommand::Remove { person })),
+                Step::Demote(who) => of(&sim, who).map(|person| set_role(person, Role::Admin)),
+                Step::Remove(who) => of(&sim, who).map(remove),
                 Step::Issue(who, own) => {
                     nth += 1;
                     let holder = match of(&sim, who).filter(|_| own) {
                         Some(person) => Holder::Person(person),
                         None => Holder::Service([].into()),
                     };
-                    Some(Command::Token(TokenCommand::Issue { org, role: Role::Owner, holder, token: token(nth, None) }))
+                    Some(Command::Token(TokenCommand::Issue { org, role: Role::Owner, holder, token: new_token(nth) }))
                 }
                 Step::Revoke(which) => {
                     let token = sim.state.tokens.keys().nth(usize::from(which)).copied();
-                    token.map(|token| Command::Token(TokenCommand::Revoke { token }))
+                    token.map(revoke)
                 }
             };
             command.map(|command| sim.submit(command));

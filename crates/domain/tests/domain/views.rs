@@ -5,17 +5,13 @@ use holdfast_domain::{
     Envelope, Event,
     view::{self, Checkpointed, Fault, View, Views},
 };
-use holdfast_types::{ByteSize, DeployId, EventId, plan::NodeRole};
+use holdfast_types::{DeployId, EventId};
 
 fn log() -> Vec<Envelope> {
     let mut sim = SimCluster::new();
-    sim.node("n1", &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(512));
+    sim.add_host("n1", 512);
     sim.apply(manifest("shop", "1", &[("web", 2, 32)], Some("shop.example"))).expect("accepted");
-    for _ in 0..8 {
-        sim.lease_all();
-        sim.agents(&mut |_, _| holdfast_types::plan::Change::Ready);
-        sim.plan();
-    }
+    sim.run(8);
     sim.log
 }
 

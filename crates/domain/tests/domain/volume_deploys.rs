@@ -1,6 +1,6 @@
 //! Deploys of processes with volumes: placement, hand-overs, failures, lost nodes.
 
-use crate::sim_cluster::{SimCluster, crashed, decision, manifest, name};
+use crate::sim_cluster::{SimCluster, assert_refused, crashed, decision, manifest, name, scale};
 use holdfast_domain::{
     Command, Content, DeployCommand, InstanceCommand, NodeCommand, PARTIAL_VIEW_REMOVES_NOTHING, Ports,
     SchedulerCommand, node_plans, plan,
@@ -11,7 +11,7 @@ use holdfast_domain::{
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, InstanceId, NodeId, VolumeId,
     manifest::{BackupPolicy, Manifest, Strategy, Volume},
-    plan::{Change, Desired, InstanceSpec, NodePlan, NodeRole, Reason},
+    plan::{Change, Desired, InstanceSpec, NodePlan, Reason},
     volume::{Backup, Condition, NodeVolumes, Proof, Snapshot, Usage, VolumeReport},
 };
 use std::{
@@ -24,16 +24,8 @@ const fn mib(count: u64) -> ByteSize {
 }
 
 fn volume(text: &str, size: u64) -> Volume {
-    let (path, snapshot) = (format!("/{text}"), Default::default());
-    Volume {
-        name: name(text),
-        process: name("db"),
-        path,
-        size: mib(size),
-        backup: None,
-        owner: None,
-        snapshot,
-    }
+    let (name, process, path) = (name(text), name("db"), format!("/{text}"));
+    Volume { name, process, path, size: mib(size), backup: None, owner: None, snapshot: Default::default() }
 }
 
 /// A routed process with the volume `data` that takes most of a node's memory. The image `broken` crashes, and
@@ -47,7 +39,7 @@ fn bare(tag: &str, replicas: u32) -> Manifest {
 }
 
 /// Hosts of 1 GiB of memory, whose agents know volumes. The files of each volume take 50 MiB.
-struct VolumeDeployFixture {
+struct Fixture {
     sim: SimCluster,
     nodes: Vec<NodeId>,
     /// The size of each node's pool in MiB; none for an old agent.
@@ -59,12 +51,12 @@ struct VolumeDeployFixture {
     least_ready: usize,
 }
 
-impl VolumeDeployFixture {
+impl Fixture {
     fn new(hosts: usize) -> Self {
         let mut sim = SimCluster::new();
-        let host = |text: &&str| sim.node(text, &[NodeRole::Agent], mib(1024));
+        let host = |text: &&str| sim.add_agent(text, 1024);
         let nodes: Vec<NodeId> = ["a", "b", "c"][..hosts].iter().map(host).collect();
-        sim.node("edge", &[NodeRole::Edge], mib(0));
+        sim.add_edge("edge");
         let pools = nodes.iter().map(|node| (*node, 1000)).collect();
         Self { sim, nodes, pools, pressed: BTreeSet::new(), running: BTreeMap::new(), least_ready: 0 }
     }
@@ -88,7 +80,7 @@ impl VolumeDeployFixture {
     fn finish(&mut self) -> DeployState {
         self.least_ready = usize::MAX;
         self.seconds(80);
-        self.sim.state.deploys[&self.sim.state.envs[&self.env()].latest.expect("one")].state
+        self.sim.state.deploys[&self.sim.latest_deploy(self.env())].state
     }
 
     fn seconds(&mut self, count: u32) {
@@ -109,8 +101,7 @@ impl VolumeDeployFixture {
             let sizes: BTreeMap<_, _> = ready.map(|(id, it)| (id, it.report.size.bytes() >> 20)).collect();
             let room = mib(pool - sizes.values().sum::<u64>());
             let usage = sizes.keys().map(|id| (*id, Usage { used: mib(50), ..Usage::default() })).collect();
-            let agent =
-                self.sim.observed.nodes.get_mut(node).and_then(|it| it.agent.as_mut()).expect("an agent");
+            let agent = self.sim.agent_status(*node);
             agent.volumes = Some(Arc::new(NodeVolumes { room, unsupported: None, usage }));
             agent.pressure = self.pressed.contains(node).then_some(Reason::DiskFull);
         }
@@ -176,13 +167,8 @@ impl VolumeDeployFixture {
         for mount in spec.volumes.iter().filter(|_| spec.release > Some(1)) {
             self.report(mount.volume, |report| {
                 let (number, pause) = (report.snapshots.len() as u32 + 1, DurationMs::from_ms(1));
-                report.snapshots.push(Snapshot {
-                    number,
-                    at,
-                    before_release: spec.release,
-                    size: mib(1),
-                    pause,
-                });
+                let before_release = spec.release;
+                report.snapshots.push(Snapshot { number, at, before_release, size: mib(1), pause });
             });
         }
         Change::Booting
@@ -214,7 +200,7 @@ impl VolumeDeployFixture {
     }
 
     fn explained(&self) -> String {
-        let lines = plan::explain(&self.sim.state, self.env(), &self.sim.observed, self.sim.now);
+        let lines = self.sim.explain(self.env());
         lines.iter().map(|line| format!("{}: {}: {}\n", line.subject, line.actual, line.why)).collect()
     }
 
@@ -232,23 +218,15 @@ impl VolumeDeployFixture {
             .unwrap_or_default()
     }
 
-    fn power(&mut self, node: NodeId, up: bool) {
-        self.sim.machines.get_mut(&node).expect("known").up = up;
-    }
-
     fn scale(&mut self, replicas: u32) {
-        self.sim.ok(Command::Deploy(DeployCommand::Scale { env: self.env(), process: name("db"), replicas }));
+        self.sim.ok(scale(self.env(), "db", replicas));
         self.seconds(20);
     }
 
     /// Gives `data` a proven backup.
     fn back_up(&mut self) {
-        let (org, at) = (self.sim.org, self.sim.now);
-        self.sim.ok(Command::Volume(VolumeCommand::SetStore {
-            org,
-            url: "/store".into(),
-            sealed: vec![1].into(),
-        }));
+        let (org, at, sealed) = (self.sim.org, self.sim.now, vec![1].into());
+        self.sim.ok(Command::Volume(VolumeCommand::SetStore { org, url: "/store".into(), sealed }));
         let (took, content) = (DurationMs::from_secs(1), Digest::from_sha256([1; 32]));
         let (id, repository) = ("ab".repeat(32), "/store/a".to_owned());
         let proof = Some(Proof { at, restored_in: took, with_command: false });
@@ -271,8 +249,7 @@ impl VolumeDeployFixture {
 
     #[track_caller]
     fn refuses(&self, command: InstanceCommand, words: &str) {
-        let text = decision(&self.sim, &Command::Instance(command)).expect_err("refused").to_string();
-        assert!(text.contains(words), "{text}");
+        assert_refused(decision(&self.sim, &Command::Instance(command)), words);
     }
 }
 
@@ -287,7 +264,7 @@ fn database_filling_its_node_is_replaced_with_any_manifest() {
             app.processes.values_mut().for_each(|process| process.unique = unique);
             app
         };
-        let mut fixture = VolumeDeployFixture::with(1, release("1"));
+        let mut fixture = Fixture::with(1, release("1"));
         let ((data, node), old) = (fixture.data(0), fixture.ready()[0].1);
         fixture.sim.apply(release("2")).expect("accepted");
         fixture.seconds(2);
@@ -310,7 +287,7 @@ fn database_filling_its_node_is_replaced_with_any_manifest() {
 
 #[test]
 fn every_deploy_kind_replaces_replicas_one_at_a_time() {
-    let mut fixture = VolumeDeployFixture::with(3, db("1", 3));
+    let mut fixture = Fixture::with(3, db("1", 3));
     let (env, volumes) = (fixture.env(), [0, 1, 2].map(|replica| fixture.data(replica).0));
     let ports = Ports::known(&fixture.sim.state, &fixture.sim.observed);
     let key = Some(Wrapped { by: KeyName([1; 8]), key: vec![1].into() });
@@ -335,7 +312,7 @@ fn every_deploy_kind_replaces_replicas_one_at_a_time() {
 
 #[test]
 fn scale_down_detaches_highest_and_scale_up_reattaches() {
-    let mut fixture = VolumeDeployFixture::with(3, db("1", 3));
+    let mut fixture = Fixture::with(3, db("1", 3));
     let (before, first) = (fixture.writers(), fixture.ready()[0]);
     fixture.scale(1);
     assert_eq!(fixture.ready(), [first]);
@@ -345,7 +322,7 @@ fn scale_down_detaches_highest_and_scale_up_reattaches() {
 
 #[test]
 fn an_image_that_cannot_be_pulled_stops_nothing() {
-    let mut fixture = VolumeDeployFixture::with(1, db("1", 1));
+    let mut fixture = Fixture::with(1, db("1", 1));
     let before = fixture.ready();
     assert_eq!((fixture.deploy(db("missing", 1)), fixture.least_ready), (DeployState::Failed, 1));
     assert_eq!((fixture.ready(), fixture.sim.state.instances.len()), (before, 1));
@@ -354,7 +331,7 @@ fn an_image_that_cannot_be_pulled_stops_nothing() {
 
 #[test]
 fn failure_restarts_previous_release_and_offers_snapshot() {
-    let mut fixture = VolumeDeployFixture::with(2, db("1", 2));
+    let mut fixture = Fixture::with(2, db("1", 2));
     let before = fixture.writers();
     assert_eq!((fixture.deploy(db("broken", 2)), fixture.least_ready), (DeployState::Failed, 1));
     assert_eq!(fixture.writers(), before);
@@ -369,7 +346,7 @@ fn failure_restarts_previous_release_and_offers_snapshot() {
 
 #[test]
 fn a_process_gains_and_loses_a_volume() {
-    let mut fixture = VolumeDeployFixture::with(1, bare("1", 1));
+    let mut fixture = Fixture::with(1, bare("1", 1));
     assert_eq!((fixture.deploy(db("missing", 1)), fixture.least_ready), (DeployState::Failed, 1));
     assert_eq!(fixture.deploy(db("1", 1)), DeployState::Succeeded);
     let data = fixture.data(0).0;
@@ -379,15 +356,13 @@ fn a_process_gains_and_loses_a_volume() {
     assert!(fixture.sim.apply(without.clone()).expect_err("no memory").to_string().contains("recreate"));
     without.deploy.strategy = Strategy::Recreate;
     assert_eq!((fixture.deploy(without), fixture.writers()), (DeployState::Succeeded, vec![(4, vec![])]));
-    assert_eq!(
-        (fixture.deploy(db("1", 1)), fixture.writers()),
-        (DeployState::Succeeded, vec![(3, vec![data])])
-    );
+    assert_eq!(fixture.deploy(db("1", 1)), DeployState::Succeeded);
+    assert_eq!(fixture.writers(), vec![(3, vec![data])]);
 }
 
 #[test]
 fn volumes_are_created_only_on_eligible_nodes() {
-    let mut fixture = VolumeDeployFixture::new(3);
+    let mut fixture = Fixture::new(3);
     let [old, pressed, small] = fixture.nodes[..] else { panic!("three hosts") };
     fixture.pools.remove(&old);
     fixture.pressed.insert(pressed);
@@ -403,20 +378,17 @@ fn volumes_are_created_only_on_eligible_nodes() {
     fixture.seconds(5);
     fixture.explains("c has room for 150Mi");
     assert!(fixture.sim.state.volumes.all.is_empty());
-    assert!(
-        plan::next_wake(&fixture.sim.state, fixture.env(), &fixture.sim.observed, fixture.sim.now)
-            <= Some(fixture.sim.now.plus(holdfast_domain::PLACEMENT_RETRY))
-    );
+    let SimCluster { state, observed, now, .. } = &fixture.sim;
+    let wake = plan::next_wake(state, fixture.env(), observed, *now);
+    assert!(wake <= Some(now.plus(holdfast_domain::PLACEMENT_RETRY)));
     fixture.pools.insert(small, 200);
-    assert_eq!(
-        (fixture.finish(), fixture.sim.state.volumes.on_node(small).count()),
-        (DeployState::Succeeded, 2)
-    );
+    assert_eq!(fixture.finish(), DeployState::Succeeded);
+    assert_eq!(fixture.sim.state.volumes.on_node(small).count(), 2);
 }
 
 #[test]
 fn space_reserved_in_one_pass_is_not_reallocated() {
-    let mut fixture = VolumeDeployFixture::new(1);
+    let mut fixture = Fixture::new(1);
     fixture.pools.insert(fixture.nodes[0], 250);
     let mut app = db("1", 3);
     app.processes.values_mut().for_each(|process| process.memory = mib(64));
@@ -426,18 +398,12 @@ fn space_reserved_in_one_pass_is_not_reallocated() {
 
 #[test]
 fn volumes_that_exist_decide_the_node() {
-    let mut fixture = VolumeDeployFixture::with(3, manifest("shop", "1", &[("web", 1, 64)], None));
+    let mut fixture = Fixture::with(3, manifest("shop", "1", &[("web", 1, 64)], None));
     let [_, b, c] = fixture.nodes[..] else { panic!("three hosts") };
     for (text, node) in [("data", c), ("wal", b)] {
         let (env, rooms) = (fixture.env(), Rooms::of(&fixture.sim.observed));
-        let create = VolumeCommand::Create {
-            env,
-            name: name(text),
-            replica: 0,
-            size: mib(100),
-            node: Some(node),
-            rooms,
-        };
+        let (name, size, node) = (name(text), mib(100), Some(node));
+        let create = VolumeCommand::Create { env, name, replica: 0, size, node, rooms };
         fixture.sim.ok(Command::Volume(create));
     }
     let both = Manifest { volumes: vec![volume("data", 100), volume("wal", 100)], ..db("2", 1) };
@@ -446,19 +412,12 @@ fn volumes_that_exist_decide_the_node() {
     assert_eq!(fixture.deploy(both), DeployState::Failed);
     fixture.explains(words);
     fixture.sim.apply(db("2", 1)).expect("accepted");
-    let (env, process) = (fixture.env(), name("db"));
+    let env = fixture.env();
     let deploy = fixture.sim.state.envs[&env].rolling.expect("one");
-    fixture.refuses(
-        InstanceCommand::Allocate { env, process: process.clone(), deploy, node: c },
-        "declared with volumes",
-    );
-    let on = |node, replica| InstanceCommand::AllocateReplica {
-        env,
-        process: process.clone(),
-        replica,
-        deploy,
-        node,
-    };
+    let plain = InstanceCommand::Allocate { env, process: name("db"), deploy, node: c };
+    fixture.refuses(plain, "declared with volumes");
+    let on =
+        |node, replica| InstanceCommand::AllocateReplica { env, process: name("db"), replica, deploy, node };
     fixture.refuses(on(b, 0), "not the node of its volumes");
     fixture.refuses(on(c, 1), "not wanted");
     fixture.seconds(1);
@@ -469,17 +428,15 @@ fn volumes_that_exist_decide_the_node() {
 
 #[test]
 fn larger_size_grows_volume_and_invalid_change_is_refused() {
-    let mut fixture = VolumeDeployFixture::with(1, db("1", 1));
+    let mut fixture = Fixture::with(1, db("1", 1));
     let sized = |size| Manifest { volumes: vec![volume("data", size)], ..db("1", 1) };
     assert!(fixture.refusal(&sized(40)).contains("of which 50Mi are used"));
     assert!(fixture.refusal(&sized(1001)).contains("has room for 900Mi of volumes, and 901Mi more"));
     assert_eq!([fixture.refusal(&sized(60)), fixture.refusal(&sized(1000))], ["", ""]);
     let before = fixture.ready();
     for (declared, size) in [(300, 300), (60, 300), (1001, 300)] {
-        assert_eq!(
-            (fixture.deploy(sized(declared)), fixture.ready()),
-            (DeployState::Succeeded, before.clone())
-        );
+        assert_eq!(fixture.deploy(sized(declared)), DeployState::Succeeded);
+        assert_eq!(fixture.ready(), before);
         assert_eq!(fixture.sim.state.volumes.all[&fixture.data(0).0].size, mib(size));
     }
     fixture.explains("volume data: 300Mi: node a has room for 700Mi");
@@ -495,50 +452,48 @@ fn larger_size_grows_volume_and_invalid_change_is_refused() {
 
 #[test]
 fn waits_for_lost_node_until_volume_is_restored_elsewhere() {
-    let mut fixture = VolumeDeployFixture::with(3, db("1", 1));
+    let mut fixture = Fixture::with(3, db("1", 1));
     fixture.back_up();
     let ((_, node), before) = (fixture.data(0), fixture.ready());
-    fixture.power(node, false);
+    fixture.sim.machine(node).up = false;
     fixture.seconds(60);
-    let (shown, confirmed) = (
-        Content::of_removal(&fixture.sim.state, node),
-        fixture.sim.confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]),
-    );
+    let shown = Content::of_removal(&fixture.sim.state, node);
+    let confirmed = fixture.sim.confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]);
     fixture.sim.ok(Command::Scheduler(SchedulerCommand::ConfirmLost { node, shown, confirmed }));
     fixture.seconds(60);
     assert_eq!(fixture.sim.state.instances.len(), 1);
     fixture.explains("volume data: on a lost node: db is not started elsewhere");
     fixture.explains("holdfast volumes restore data --backup abababab --to NODE");
     fixture.refuses(InstanceCommand::Lose { instance: before[0].1 }, "bound to its volumes");
-    fixture.power(node, true);
+    fixture.sim.machine(node).up = true;
     fixture.seconds(5);
     assert_eq!((fixture.ready(), fixture.explained()), (before, String::new()));
 
-    fixture.power(node, false);
+    fixture.sim.machine(node).up = false;
     fixture.running.clear();
     fixture.seconds(60);
     let to = fixture.other_than(node);
     fixture.restore(to);
     fixture.seconds(10);
     assert_eq!((fixture.writers(), fixture.data(0).1), (vec![(1, vec![fixture.data(0).0])], to));
-    fixture.power(node, true);
+    fixture.sim.machine(node).up = true;
     fixture.seconds(5);
     assert_eq!((fixture.sim.state.instances.len(), fixture.explained()), (1, String::new()));
 }
 
 #[test]
 fn a_restored_volume_gets_no_writer_while_the_old_one_may_run() {
-    let mut fixture = VolumeDeployFixture::with(3, db("1", 1));
+    let mut fixture = Fixture::with(3, db("1", 1));
     fixture.back_up();
     let (before, node) = (fixture.writers(), fixture.data(0).1);
     fixture.restore(fixture.other_than(node));
-    fixture.power(node, false);
+    fixture.sim.machine(node).up = false;
     fixture.seconds(6);
     fixture.explains("has stopped");
     fixture.seconds(60);
     assert_eq!(fixture.writers(), before);
     fixture.explains("holdfast nodes confirm-lost");
-    fixture.power(node, true);
+    fixture.sim.machine(node).up = true;
     fixture.seconds(10);
     assert_eq!(fixture.writers(), [(1, vec![fixture.data(0).0])]);
     assert_ne!(fixture.writers(), before);
@@ -546,7 +501,7 @@ fn a_restored_volume_gets_no_writer_while_the_old_one_may_run() {
 
 #[test]
 fn a_drain_leaves_instances_with_volumes_and_says_why() {
-    let mut fixture = VolumeDeployFixture::with(2, db("1", 1));
+    let mut fixture = Fixture::with(2, db("1", 1));
     let ((data, node), before) = (fixture.data(0), fixture.ready());
     fixture.sim.ok(Command::Node(NodeCommand::Drain { node }));
     fixture.seconds(30);
@@ -557,10 +512,8 @@ fn a_drain_leaves_instances_with_volumes_and_says_why() {
         drain.stuck[0].starts_with("shop/prod db: it stays, because volume data is on this node"),
         "{drain:?}"
     );
-    assert_eq!(
-        (fixture.deploy(db("2", 1)), fixture.writers()),
-        (DeployState::Succeeded, vec![(2, vec![data])])
-    );
+    assert_eq!(fixture.deploy(db("2", 1)), DeployState::Succeeded);
+    assert_eq!(fixture.writers(), vec![(2, vec![data])]);
     fixture.sim.disable(node).expect("accepted");
     fixture.seconds(30);
     assert!(fixture.running.is_empty());
@@ -569,14 +522,12 @@ fn a_drain_leaves_instances_with_volumes_and_says_why() {
 
 #[test]
 fn damaged_volume_gets_no_instance_and_offers_backup() {
-    let mut fixture = VolumeDeployFixture::with(1, db("1", 1));
+    let mut fixture = Fixture::with(1, db("1", 1));
     fixture.back_up();
     let (data, node) = fixture.data(0);
     fixture.report(data, |report| report.condition = Condition::Damaged("bad superblock".to_owned()));
-    fixture.sim.report(
-        fixture.ready()[0].1,
-        Change::Failed { reason: Reason::VolumeDamaged, detail: String::new() },
-    );
+    let failed = Change::Failed { reason: Reason::VolumeDamaged, detail: String::new() };
+    fixture.sim.report(fixture.ready()[0].1, failed);
     fixture.seconds(30);
     assert!(fixture.sim.state.instances.is_empty());
     fixture.explains(

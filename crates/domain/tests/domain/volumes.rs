@@ -4,7 +4,7 @@ pub mod event_encoding;
 mod reports;
 mod restores;
 
-use crate::sim_cluster::{SimCluster, manifest, name};
+use crate::sim_cluster::{SimCluster, assert_refused, kinds, manifest, name};
 use holdfast_domain::{
     Alert, Command, Content, DeployCommand, Event, NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection,
     node_plans, plan,
@@ -14,7 +14,7 @@ use holdfast_domain::{
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, NodeId, Timestamp, VolumeId, limits,
     manifest::{self, BackupPolicy, Manifest},
-    plan::{Change, NodePlan, NodeRole, Reason},
+    plan::{Change, NodePlan, Reason},
     volume::{
         Backup, Condition, DesiredVolume, Failure, NodeVolumes, Proof, Snapshot, Task, TaskResult, Usage,
         VolumeReport,
@@ -50,16 +50,6 @@ fn snapshot(number: u32, at: Timestamp) -> Snapshot {
     Snapshot { number, at, before_release: None, size: mib(64), pause: DurationMs::from_ms(9) }
 }
 
-fn kinds(events: &[Event]) -> Vec<&'static str> {
-    events.iter().map(Event::kind).collect()
-}
-
-#[track_caller]
-fn refused(outcome: Outcome, words: &str) {
-    let text = outcome.expect_err("refused").to_string();
-    assert!(text.contains(words), "{text}");
-}
-
 fn bare() -> Manifest {
     manifest("shop", "1", &[("db", 1, 64)], None)
 }
@@ -80,23 +70,22 @@ fn database() -> Manifest {
 }
 
 /// Three nodes with a pool of 1 GiB each, and the database on the first, `home`.
-struct VolumeFixture {
+struct Fixture {
     sim: SimCluster,
     env: EnvId,
     data: VolumeId,
     home: NodeId,
     other: NodeId,
-    /// What agents last said.
+    /// The last report of each volume.
     reports: BTreeMap<VolumeId, VolumeReport>,
     /// How much of each volume is used, in MiB.
     used: u64,
 }
 
-impl VolumeFixture {
+impl Fixture {
     fn new() -> Self {
         let mut sim = SimCluster::new();
-        let [home, other, _] =
-            ["home", "other", "third"].map(|it| sim.node(it, &[NodeRole::Agent], mib(512)));
+        let [home, other, _] = ["home", "other", "third"].map(|it| sim.add_agent(it, 512));
         sim.apply(bare()).expect("accepted");
         let (org, env) = (sim.org, sim.env("shop", "prod"));
         let mut fixture =
@@ -168,8 +157,8 @@ impl VolumeFixture {
         &self.sim.state.volumes.all[&id]
     }
 
-    fn create(&mut self, called: &str, size: u64, node: Option<NodeId>) -> Result<VolumeId, Rejection> {
-        let (env, name, size, rooms) = (self.env, name(called), mib(size), self.rooms());
+    fn create(&mut self, volume_name: &str, size: u64, node: Option<NodeId>) -> Result<VolumeId, Rejection> {
+        let (env, name, size, rooms) = (self.env, name(volume_name), mib(size), self.rooms());
         match self.send(VolumeCommand::Create { env, name, replica: 0, size, node, rooms })?[0] {
             Event::Volume(VolumeEvent::Created { volume, .. }) => Ok(volume),
             ref other => panic!("{other:?}"),
@@ -213,7 +202,7 @@ impl VolumeFixture {
     }
 
     fn power(&mut self, node: NodeId, up: bool) {
-        self.sim.machines.get_mut(&node).expect("known").up = up;
+        self.sim.machine(node).up = up;
         self.seconds(if up { 10 } else { 60 });
         assert_eq!(self.sim.state.nodes[&node].health == NodeHealth::Reachable, up);
     }
@@ -226,7 +215,7 @@ impl VolumeFixture {
 
 #[test]
 fn the_plan_has_the_volume_its_policy_and_its_writer() {
-    let fixture = VolumeFixture::new();
+    let fixture = Fixture::new();
     let plan = fixture.plan(fixture.home);
     let (volume, (id, instance)) =
         (&plan.volumes[&fixture.data], plan.instances.first_key_value().expect("one"));
@@ -237,7 +226,7 @@ fn the_plan_has_the_volume_its_policy_and_its_writer() {
 
 #[test]
 fn path_change_restarts_process_but_size_or_policy_do_not() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (writer, mut next) = (fixture.sim.state.writer(fixture.data), database());
     (next.volumes[0].size, next.volumes[0].backup) = (mib(128), None);
     fixture.deploy(next.clone());
@@ -250,7 +239,7 @@ fn path_change_restarts_process_but_size_or_policy_do_not() {
 
 #[test]
 fn a_deploy_that_fails_changes_no_retention() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let mut next = database();
     next.image.reference.push('1');
     next.volumes[0].backup.as_mut().expect("a policy").keep = 1;
@@ -265,37 +254,37 @@ fn a_deploy_that_fails_changes_no_retention() {
 
 #[test]
 fn reserved_space_is_not_allocated_twice() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (home, other) = (fixture.home, fixture.other);
     let big = fixture.create("big", 900, None).expect("fits");
     assert_eq!(fixture.volume(big).node, home, "beside the other volume of its replica");
-    refused(fixture.create("more", 100, Some(home)).map(|_| vec![]), "room for 60Mi of volumes, and 100Mi");
+    assert_refused(fixture.create("more", 100, Some(home)), "room for 60Mi of volumes, and 100Mi");
     fixture.grow(124).expect("all that is left");
-    refused(fixture.grow(125), "room for 0B");
-    refused(fixture.create("huge", 2000, None).map(|_| vec![]), "no node can take a volume of 2000Mi");
-    refused(fixture.create("tiny", 1, None).map(|_| vec![]), "volume size must be between 16Mi");
-    refused(fixture.create("data", 64, Some(other)).map(|_| vec![]), "the name data is taken");
-    let seen = fixture.sim.observed.nodes.get_mut(&other).and_then(|it| it.agent.as_mut()).expect("seen");
-    seen.pressure = Some(Reason::DiskFull);
-    refused(fixture.create("more", 64, Some(other)).map(|_| vec![]), "its disk is nearly full");
+    assert_refused(fixture.grow(125), "room for 0B");
+    assert_refused(fixture.create("huge", 2000, None), "no node can take a volume of 2000Mi");
+    assert_refused(fixture.create("tiny", 1, None), "volume size must be between 16Mi");
+    assert_refused(fixture.create("data", 64, Some(other)), "the name data is taken");
+    fixture.sim.agent_status(other).pressure = Some(Reason::DiskFull);
+    assert_refused(fixture.create("more", 64, Some(other)), "its disk is nearly full");
     fixture.sim.lease(other);
-    refused(fixture.create("more", 64, Some(other)).map(|_| vec![]), "too old for volumes");
+    assert_refused(fixture.create("more", 64, Some(other)), "too old for volumes");
 }
 
 #[test]
 fn a_volume_never_shrinks() {
-    let mut fixture = VolumeFixture::new();
-    refused(fixture.grow(32), "volume data has 64Mi, of which 10Mi are used, and a volume never shrinks");
+    let mut fixture = Fixture::new();
+    let shrunk = fixture.grow(32);
+    assert_refused(shrunk, "volume data has 64Mi, of which 10Mi are used, and a volume never shrinks");
     assert_eq!(fixture.grow(64), Ok(vec![]));
 }
 
 #[test]
 fn tasks_are_bounded_and_end_with_their_results() {
-    let mut fixture = VolumeFixture::new();
-    refused(fixture.request(Task::Verify), "has no backup");
-    refused(fixture.request(Task::DeleteSnapshot(1)), "snapshot 1 of volume data does not exist");
+    let mut fixture = Fixture::new();
+    assert_refused(fixture.request(Task::Verify), "has no backup");
+    assert_refused(fixture.request(Task::DeleteSnapshot(1)), "snapshot 1 of volume data does not exist");
     (0..limits::VOLUME_TASKS).for_each(|_| drop(fixture.request(Task::Snapshot).expect("waits")));
-    refused(fixture.request(Task::Backup), "tasks that wait");
+    assert_refused(fixture.request(Task::Backup), "tasks that wait");
     let now = fixture.sim.now;
     let events = fixture.report(fixture.data, |report| {
         report.snapshots.push(snapshot(1, now));
@@ -304,21 +293,21 @@ fn tasks_are_bounded_and_end_with_their_results() {
     assert_eq!(events, ["volume.snapshot_taken", "volume.task_ended"]);
     let tasks = &fixture.plan(fixture.home).volumes[&fixture.data].tasks;
     assert!(tasks.contains_key(&1) && !tasks.contains_key(&2));
-    refused(fixture.request(Task::Snapshot), "snapshots of one volume");
+    assert_refused(fixture.request(Task::Snapshot), "snapshots of one volume");
     fixture.sim.state.volumes.stores.clear();
-    refused(fixture.request(Task::Backup), "no backup store");
+    assert_refused(fixture.request(Task::Backup), "no backup store");
 }
 
 #[test]
 fn delete_needs_detached_verified_volume_and_keeps_backups() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (data, env, home) = (fixture.data, fixture.env, fixture.home);
-    refused(fixture.delete(data, true), "attached to process db");
+    assert_refused(fixture.delete(data, true), "attached to process db");
     fixture.deploy(bare());
     assert_eq!(fixture.plan(home).volumes[&data].desired, DesiredVolume::Active, "detaching deletes nothing");
-    refused(fixture.delete(data, false), "has no proven backup");
-    refused(fixture.sim.delete_env(env), "still has volumes: shop/prod/data");
-    refused(fixture.sim.delete_app(fixture.sim.state.envs[&env].app), "still has volumes");
+    assert_refused(fixture.delete(data, false), "has no proven backup");
+    assert_refused(fixture.sim.delete_env(env), "still has volumes: shop/prod/data");
+    assert_refused(fixture.sim.delete_app(fixture.sim.state.envs[&env].app), "still has volumes");
     let made = fixture.prove(1);
     let loss = holdfast_domain::volumes::deletion(&fixture.sim.state, data, false).expect("allowed");
     assert_eq!(loss.from, Some(made.at));
@@ -335,15 +324,16 @@ fn delete_needs_detached_verified_volume_and_keeps_backups() {
 
 #[test]
 fn a_node_with_a_volume_is_not_removed() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     fixture.power(fixture.home, false);
     fixture.sim.disable(fixture.home).expect("disabled");
-    refused(fixture.sim.remove(fixture.home, &[PARTIAL_VIEW_REMOVES_NOTHING]), "node home still has volumes");
+    let removed = fixture.sim.remove(fixture.home, &[PARTIAL_VIEW_REMOVES_NOTHING]);
+    assert_refused(removed, "node home still has volumes");
 }
 
 #[test]
 fn volume_events_wait_until_all_members_support_them() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     fixture.sim.state.format = 4;
     assert_eq!(fixture.create("more", 64, None), Err(Rejection::NotUpgraded));
     let mut next = database();
@@ -356,7 +346,7 @@ fn volume_events_wait_until_all_members_support_them() {
 
 #[test]
 fn alerts_begin_and_end_with_their_conditions() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (data, failure) = (fixture.data, Some(Failure { at: fixture.sim.now, error: "no bucket".into() }));
     assert_eq!(fixture.alerts(), []);
     fixture.report(data, |report| report.backup_failure = failure.clone());
@@ -378,15 +368,14 @@ fn alerts_begin_and_end_with_their_conditions() {
     fixture.power(fixture.home, true);
     fixture.report(data, |report| report.condition = Condition::Damaged("bad block".into()));
     assert_eq!(fixture.alerts(), [Alert::VolumeDamaged]);
-    let seen = fixture.sim.observed.nodes.get_mut(&fixture.other).and_then(|it| it.agent.as_mut());
-    seen.expect("seen").pressure = Some(Reason::DiskFull);
+    fixture.sim.agent_status(fixture.other).pressure = Some(Reason::DiskFull);
     let steps = plan::alerts(&fixture.sim.state, &fixture.sim.observed, fixture.sim.now);
     assert_eq!(steps.iter().map(|step| &*step.why).collect::<Vec<_>>(), ["disk.pressure"]);
 }
 
 #[test]
 fn the_alert_of_one_volume_does_not_hide_that_of_another() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     fixture.sim.ok(Command::Webhook(WebhookCommand::CreateChannel {
         org: fixture.sim.org,
         name: name("ops"),

@@ -29,6 +29,14 @@ fn open(disk: &SimDisk) -> Result<PlanStore, OpenError> {
     PlanStore::open(Arc::new(disk.clone()), Path::new(DIR))
 }
 
+/// A store on a new disk that has accepted the plan of this generation.
+fn store_with(generation: u64) -> (SimDisk, PlanStore) {
+    let disk = SimDisk::new(1);
+    let mut store = open(&disk).expect("an empty disk");
+    store.accept(plan(generation)).expect("the first plan");
+    (disk, store)
+}
+
 #[test]
 fn plan_persists_across_restart() {
     let disk = SimDisk::new(1);
@@ -47,9 +55,7 @@ fn plan_persists_across_restart() {
 
 #[test]
 fn generation_never_falls() {
-    let disk = SimDisk::new(1);
-    let mut store = open(&disk).expect("an empty disk");
-    store.accept(plan(5)).expect("the first plan");
+    let (disk, mut store) = store_with(5);
     assert!(matches!(store.accept(plan(4)), Err(Refused::Misfit(Misfit::Older { .. }))));
     let mut store = open(&disk).expect("a good disk");
     assert!(
@@ -62,24 +68,8 @@ fn generation_never_falls() {
 }
 
 #[test]
-fn the_plan_of_another_cluster_is_refused() {
-    let disk = SimDisk::new(1);
-    let mut store = open(&disk).expect("an empty disk");
-    store.accept(plan(5)).expect("the first plan");
-    let other = EdgePlan { cluster: "there".into(), ..plan(6) };
-    let refused = store.accept(other).expect_err("it is another's");
-    assert!(
-        refused.to_string().starts_with("it is from log \"there\", which has not adopted plan 5"),
-        "{refused}"
-    );
-    assert_eq!(open(&disk).expect("a good disk").name().generation, Generation::new(5));
-}
-
-#[test]
 fn full_disk_rejects_new_plan_and_keeps_current() {
-    let disk = SimDisk::new(1);
-    let mut store = open(&disk).expect("an empty disk");
-    store.accept(plan(1)).expect("the first plan");
+    let (disk, mut store) = store_with(1);
     disk.set_capacity(Some(disk.used() + 100));
     assert!(matches!(store.accept(plan(2)), Err(Refused::Store(_))));
     assert_eq!(store.name().generation, Generation::new(1));
@@ -99,9 +89,7 @@ fn a_plan_of_a_newer_format_stops_the_start() {
 
 #[test]
 fn a_damaged_plan_falls_back_to_the_previous_one() {
-    let disk = SimDisk::new(1);
-    let mut store = open(&disk).expect("an empty disk");
-    store.accept(plan(1)).expect("a good disk");
+    let (disk, mut store) = store_with(1);
     store.accept(plan(2)).expect("a good disk");
     disk.damage(&Path::new(DIR).join(FILE), |bytes| bytes[200] ^= 1);
     assert_eq!(open(&disk).expect("the one before is whole").name().generation, Generation::new(1));
@@ -171,9 +159,10 @@ fn adopting(generation: u64, upto: u64) -> EdgePlan {
 
 #[test]
 fn follows_new_log_after_it_adopts_current_plan() {
-    let disk = SimDisk::new(1);
-    let mut store = open(&disk).expect("an empty disk");
-    store.accept(plan(5)).expect("the first plan");
+    let (disk, mut store) = store_with(5);
+    let other = EdgePlan { cluster: "there".into(), ..plan(6) };
+    let error = store.accept(other).expect_err("a plan of another log").to_string();
+    assert!(error.starts_with("it is from log \"there\", which has not adopted plan 5"), "{error}");
     assert!(matches!(store.accept(adopting(6, 4)), Err(Refused::Misfit(Misfit::OtherLog { .. }))));
     assert_eq!(open(&disk).expect("a good disk").name().generation, Generation::new(5));
     assert!(matches!(store.accept(adopting(6, 5)), Ok(Accepted::New(_))));

@@ -45,16 +45,21 @@ impl Silent {
     }
 }
 
-async fn serve(edge: &Running, control: &Control, generation: u64, port: u16, backends: Vec<Backend>) {
-    control.publish(plan(generation, vec![tcp_route(env(1), port, backends)]));
-    until("the port is open", || {
-        edge.handle.generation().get() == generation && edge.metric("holdfast_edge_ports_waiting") == 0
-    })
-    .await;
+/// Routes a new port to these backends, and returns the port.
+async fn serve(edge: &TestEdge, backends: Vec<Backend>) -> u16 {
+    let port = free_port();
+    edge.apply(1, vec![tcp_route(env(1), port, backends)]).await;
+    port
+}
+
+/// Opens a connection through the edge. Returns the sockets of the client and of the backend.
+async fn relay(edge: &TestEdge) -> (TcpStream, TcpStream) {
+    let (listener, backend) = raw_backend(1).await;
+    connect_pair(serve(edge, vec![backend]).await, &listener).await
 }
 
 /// A metric of the only route.
-fn of_route(edge: &Running, name: &str) -> u64 {
+fn of_route(edge: &TestEdge, name: &str) -> u64 {
     let metrics = edge.handle.metrics();
     let line = format!("\nholdfast_edge_route_{name}{{route=");
     let (_, rest) = metrics.split_once(&line).unwrap_or_else(|| panic!("no {name} in {metrics}"));
@@ -64,22 +69,21 @@ fn of_route(edge: &Running, name: &str) -> u64 {
 
 #[tokio::test]
 async fn refusing_backend_is_ejected_then_restored() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (alive, dead) = (Server::plain(1, env(1)).await, dead_backend(2));
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    serve(&edge, &control, 1, port, vec![dead.clone(), alive.backend.clone()]).await;
+    let edge = TestEdge::start();
+    let port = serve(&edge, vec![dead.clone(), alive.backend.clone()]).await;
     for _ in 0..20 {
-        assert_eq!(visit_tcp(loopback(port)).await.expect("served by the other"), who(&alive.backend));
+        assert_eq!(visit_tcp(loopback(port)).await.expect("served by the other"), greeting(&alive.backend));
     }
     assert_eq!(edge.of("backend_ejected", dead.instance), 1);
     let refused = edge.of("backend_refused_total", dead.instance);
-    assert!((1..=3).contains(&refused), "left alone after it refused, not asked {refused} times");
+    assert!((1..=3).contains(&refused), "{refused} attempts on an ejected backend");
 
     let back = Server::plain_at(2, env(1), dead.address).await;
     let start = Instant::now();
     let mut reached = String::new();
-    while reached != who(&back.backend) {
-        assert!(start.elapsed() < PATIENCE, "it is never taken back");
+    while reached != greeting(&back.backend) {
+        assert!(start.elapsed() < TIMEOUT, "it is never taken back");
         reached = visit_tcp(loopback(port)).await.expect("served");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -89,18 +93,15 @@ async fn refusing_backend_is_ejected_then_restored() {
 
 #[tokio::test]
 async fn a_silent_backend_costs_one_connect_timeout() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (alive, silent) = (Server::plain(1, env(1)).await, Silent::new(2));
-    let mut config = config(dir.path());
-    config.connect_wait = Duration::from_millis(300);
-    let (edge, port) = (start(config, Some(&control)), free_port());
-    serve(&edge, &control, 1, port, vec![silent.backend.clone(), alive.backend.clone()]).await;
+    let edge = TestEdge::start_with(|config| config.connect_wait = Duration::from_millis(300));
+    let port = serve(&edge, vec![silent.backend.clone(), alive.backend.clone()]).await;
     let begin = Instant::now();
-    assert_eq!(visit_tcp(loopback(port)).await.expect("the next is tried"), who(&alive.backend));
+    assert_eq!(visit_tcp(loopback(port)).await.expect("the next is tried"), greeting(&alive.backend));
     assert!(begin.elapsed() >= Duration::from_millis(300));
     let begin = Instant::now();
     for _ in 0..10 {
-        assert_eq!(visit_tcp(loopback(port)).await.expect("served"), who(&alive.backend));
+        assert_eq!(visit_tcp(loopback(port)).await.expect("served"), greeting(&alive.backend));
     }
     assert!(begin.elapsed() < Duration::from_millis(300), "it is left alone: {:?}", begin.elapsed());
     edge.stop().await;
@@ -108,22 +109,21 @@ async fn a_silent_backend_costs_one_connect_timeout() {
 
 #[tokio::test]
 async fn ejected_backends_are_used_when_no_other_is_left() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let dead = dead_backend(1);
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    serve(&edge, &control, 1, port, vec![dead.clone()]).await;
+    let edge = TestEdge::start();
+    let port = serve(&edge, vec![dead.clone()]).await;
     let mut client = TcpStream::connect(loopback(port)).await.expect("the edge accepts");
-    assert_eq!(client.read(&mut [0; 1]).await.ok().unwrap_or(0), 0, "closed, for there is nobody");
+    assert_eq!(client.read(&mut [0; 1]).await.ok().unwrap_or(0), 0, "closed without a backend");
     until("it is counted", || edge.result("backends_failed") == 1).await;
     assert_eq!(of_route(&edge, "closed_total"), 1, "by its route as well");
     assert_eq!(of_route(&edge, "backends_ejected"), 1);
     let back = Server::plain_at(1, env(1), dead.address).await;
-    assert_eq!(visit_tcp(loopback(port)).await.expect("at once"), who(&back.backend));
+    assert_eq!(visit_tcp(loopback(port)).await.expect("at once"), greeting(&back.backend));
     assert_eq!(of_route(&edge, "connections_total"), 1);
     assert_eq!((of_route(&edge, "closed_total"), of_route(&edge, "backends_ejected")), (1, 0));
     assert_eq!(edge.metric("holdfast_edge_backend_ejections_total"), 1);
     // Counters continue from plan to plan, also for a route that has lost its backends.
-    serve(&edge, &control, 2, port, Vec::new()).await;
+    edge.apply(2, vec![tcp_route(env(1), port, Vec::new())]).await;
     assert_eq!((of_route(&edge, "connections_total"), of_route(&edge, "backends")), (1, 0));
     assert_eq!(edge.metric("holdfast_edge_routes_without_backend"), 1);
     edge.stop().await;
@@ -131,17 +131,14 @@ async fn ejected_backends_are_used_when_no_other_is_left() {
 
 #[tokio::test]
 async fn a_killed_backend_ends_its_connections_and_is_counted() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (one, other) = (Server::tls(1, env(1)).await, Server::tls(2, env(1)).await);
-    let edge = start(config(dir.path()), Some(&control));
+    let edge = TestEdge::start();
     let backends = vec![one.backend.clone(), other.backend.clone()];
-    control.publish(plan(1, vec![tls_route(env(1), "shop.test", backends)]));
-    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
+    edge.apply(1, vec![tls_route(env(1), "shop.test", backends)]).await;
     let (mut on_one, mut on_other) = (Vec::new(), Vec::new());
     for _ in 0..10 {
-        let mut stream = tls_connect(edge.tls(), "shop.test", Speech::default()).await.expect("served");
-        let reached = read_who(&mut stream).await.expect("served");
-        if reached == who(&one.backend) { on_one.push(stream) } else { on_other.push(stream) }
+        let (stream, reached) = edge.connect("shop.test").await;
+        if reached == greeting(&one.backend) { on_one.push(stream) } else { on_other.push(stream) }
     }
     assert_eq!((on_one.len(), on_other.len()), (5, 5));
     one.kill();
@@ -154,7 +151,7 @@ async fn a_killed_backend_ends_its_connections_and_is_counted() {
         check_echo(stream, b"still here").await.expect("the others are not touched");
     }
     for _ in 0..10 {
-        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), who(&other.backend));
+        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&other.backend));
     }
     drop(on_other);
     until("all is closed", || edge.handle.open_connections() == 0).await;
@@ -164,19 +161,14 @@ async fn a_killed_backend_ends_its_connections_and_is_counted() {
 
 #[tokio::test]
 async fn a_reset_of_the_backend_is_a_reset_for_the_client() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let backend = tokio::net::TcpListener::bind(loopback(0)).await.expect("a port");
-    let address = backend.local_addr().expect("bound");
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    serve(&edge, &control, 1, port, vec![Backend::new(instance(1), env(1), address)]).await;
-    let mut client = TcpStream::connect(loopback(port)).await.expect("open");
-    let (mut server, _) = backend.accept().await.expect("the edge connects");
+    let edge = TestEdge::start();
+    let (mut client, mut server) = relay(&edge).await;
     server.write_all(b"half an ans").await.expect("open");
     let mut got = [0; 11];
     client.read_exact(&mut got).await.expect("what was sent before");
     server.set_zero_linger().expect("open");
     drop(server);
-    let error = client.read(&mut [0; 1]).await.expect_err("a cut answer is no whole answer");
+    let error = client.read(&mut [0; 1]).await.expect_err("a truncated response is an error");
     assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     until("it is counted", || edge.of("backend_closed_first_total", instance(1)) == 1).await;
     edge.stop().await;
@@ -184,13 +176,8 @@ async fn a_reset_of_the_backend_is_a_reset_for_the_client() {
 
 #[tokio::test]
 async fn delivers_response_sent_before_backend_stops_reading() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let backend = tokio::net::TcpListener::bind(loopback(0)).await.expect("a port");
-    let address = backend.local_addr().expect("bound");
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    serve(&edge, &control, 1, port, vec![Backend::new(instance(1), env(1), address)]).await;
-    let mut client = TcpStream::connect(loopback(port)).await.expect("open");
-    let (mut server, _) = backend.accept().await.expect("the edge connects");
+    let edge = TestEdge::start();
+    let (mut client, mut server) = relay(&edge).await;
     server.write_all(b"too large").await.expect("open");
     drop(server);
     let mut got = Vec::new();
@@ -207,15 +194,8 @@ async fn delivers_response_sent_before_backend_stops_reading() {
 
 #[tokio::test]
 async fn closes_lingering_client_after_backend_closes() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let backend = tokio::net::TcpListener::bind(loopback(0)).await.expect("a port");
-    let address = backend.local_addr().expect("bound");
-    let mut config = config(dir.path());
-    config.half_closed_wait = Duration::from_millis(400);
-    let (edge, port) = (start(config, Some(&control)), free_port());
-    serve(&edge, &control, 1, port, vec![Backend::new(instance(1), env(1), address)]).await;
-    let mut client = TcpStream::connect(loopback(port)).await.expect("open");
-    let (mut server, _) = backend.accept().await.expect("the edge connects");
+    let edge = TestEdge::start_with(|config| config.half_closed_wait = Duration::from_millis(400));
+    let (mut client, mut server) = relay(&edge).await;
     server.shutdown().await.expect("open");
     // The connection stays open while it is used.
     for _ in 0..10 {
@@ -234,14 +214,11 @@ async fn closes_lingering_client_after_backend_closes() {
 
 #[tokio::test]
 async fn a_silent_client_is_closed_at_the_limit() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let mut config = config(dir.path());
-    config.hello_wait = Duration::from_millis(200);
-    let edge = start(config, Some(&control));
+    let edge = TestEdge::start_with(|config| config.hello_wait = Duration::from_millis(200));
     let begin = Instant::now();
-    assert!(say_and_wait(edge.tls(), b"\x16\x03\x01\x02\x00\x01").await.is_empty());
+    assert!(send_raw(edge.tls(), b"\x16\x03\x01\x02\x00\x01").await.is_empty());
     assert!(begin.elapsed() >= Duration::from_millis(200));
-    assert!(say_and_wait(edge.tls(), b"").await.is_empty());
+    assert!(send_raw(edge.tls(), b"").await.is_empty());
     // A single byte now and then does not extend the time limit.
     let mut slow = TcpStream::connect(edge.tls()).await.expect("the edge accepts");
     let begin = Instant::now();
@@ -270,23 +247,20 @@ async fn an_endless_hello_is_closed_at_the_limit() {
         endless.extend((part.len() as u16).to_be_bytes());
         endless.extend(part);
     }
-    assert!(say_and_wait(edge.tls(), &endless[..limits::CLIENT_HELLO_BYTES]).await.is_empty());
+    assert!(send_raw(edge.tls(), &endless[..limits::CLIENT_HELLO_BYTES]).await.is_empty());
     until("it is counted", || edge.result("hello_too_long") == 1).await;
     edge.stop().await;
 }
 
 #[tokio::test]
 async fn connections_over_the_limit_are_accepted_and_closed() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let server = Server::plain(1, env(1)).await;
-    let mut config = config(dir.path());
-    config.max_connections = 2;
-    let (edge, port) = (start(config, Some(&control)), free_port());
-    serve(&edge, &control, 1, port, vec![server.backend.clone()]).await;
+    let edge = TestEdge::start_with(|config| config.max_connections = 2);
+    let port = serve(&edge, vec![server.backend.clone()]).await;
     let mut held = Vec::new();
     for _ in 0..2 {
         let mut stream = TcpStream::connect(loopback(port)).await.expect("open");
-        read_who(&mut stream).await.expect("served");
+        read_greeting(&mut stream).await.expect("served");
         held.push(stream);
     }
     assert_eq!(edge.metric("holdfast_edge_open_connections"), 2);
@@ -297,7 +271,7 @@ async fn connections_over_the_limit_are_accepted_and_closed() {
     }
     held.pop();
     until("there is room", || edge.handle.open_connections() == 1).await;
-    assert_eq!(visit_tcp(loopback(port)).await.expect("served"), who(&server.backend));
+    assert_eq!(visit_tcp(loopback(port)).await.expect("served"), greeting(&server.backend));
     drop(held);
     edge.stop().await;
 }

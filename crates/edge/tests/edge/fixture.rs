@@ -30,13 +30,13 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
 
 /// The timeout of all conditions; reached only if a test fails.
-pub const PATIENCE: Duration = Duration::from_secs(20);
+pub const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Waits for a condition. Panics with its name if it is not met.
-pub async fn until(what: &str, mut fact: impl FnMut() -> bool) {
+pub async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !fact() {
-        assert!(start.elapsed() < PATIENCE, "never came true: {what}");
+    while !condition() {
+        assert!(start.elapsed() < TIMEOUT, "timed out: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
@@ -49,7 +49,7 @@ pub struct Control {
     /// The response to leases.
     pub reserved: Mutex<Option<BTreeSet<u16>>>,
     pub server_names: Mutex<Option<BTreeSet<holdfast_types::HostName>>>,
-    /// The certificates that it sends if it is asked for them.
+    /// The certificates that it serves.
     pub certificates: Mutex<Vec<CertifiedKey>>,
     pub up: AtomicBool,
     pub streams: AtomicU64,
@@ -167,13 +167,48 @@ impl ControlLink for ToControl {
 }
 
 /// A running edge.
-pub struct Running {
+pub struct TestEdge {
     pub handle: Handle,
     pub shutdown: CancellationToken,
     pub task: JoinHandle<()>,
+    pub control: Arc<Control>,
+    /// Its data directory, unless the test owns that.
+    _dir: Option<tempfile::TempDir>,
 }
 
-impl Running {
+impl TestEdge {
+    /// Starts an edge with its own directory and control plane.
+    pub fn start() -> Self {
+        Self::start_with(|_| ())
+    }
+
+    pub fn start_with(change: impl FnOnce(&mut Config)) -> Self {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut config = config(dir.path());
+        change(&mut config);
+        Self { _dir: Some(dir), ..start(config, Some(&Control::new())) }
+    }
+
+    /// Publishes a plan, and waits until it is in effect and its ports are open.
+    pub async fn apply(&self, generation: u64, routes: Vec<EdgeRoute>) {
+        self.control.publish(plan(generation, routes));
+        until("the plan is in effect", || self.handle.generation().get() == generation).await;
+        until("its ports are open", || self.metric("holdfast_edge_ports_waiting") == 0).await;
+    }
+
+    /// The same, and waits for the acknowledgement in a lease.
+    pub async fn apply_acked(&self, generation: u64, routes: Vec<EdgeRoute>) {
+        self.apply(generation, routes).await;
+        until("the plan is acknowledged", || self.control.acknowledged() == generation).await;
+    }
+
+    /// Opens a TLS connection to a backend. Returns it with the first line of the backend.
+    pub async fn connect(&self, host: &str) -> (TlsStream<TcpStream>, String) {
+        let mut stream = tls_connect(self.tls(), host, TlsOptions::default()).await.expect("a handshake");
+        let line = read_greeting(&mut stream).await.expect("a greeting");
+        (stream, line)
+    }
+
     pub fn tls(&self) -> SocketAddr {
         self.handle.tls_address().expect("the tests listen for TLS")
     }
@@ -209,12 +244,12 @@ pub fn config(dir: &Path) -> Config {
     config
 }
 
-pub fn start(config: Config, control: Option<&Arc<Control>>) -> Running {
+pub fn start(config: Config, control: Option<&Arc<Control>>) -> TestEdge {
     let link = control.map(|control| Arc::new(ToControl(Arc::clone(control))) as Arc<dyn ControlLink>);
     let edge = Edge::start(config, Arc::new(RealDisk), link).expect("it starts");
     let (handle, shutdown) = (edge.handle(), CancellationToken::new());
     let task = tokio::spawn(edge.run(shutdown.clone()));
-    Running { handle, shutdown, task }
+    TestEdge { handle, shutdown, task, control: control.map_or_else(Control::new, Arc::clone), _dir: None }
 }
 
 pub fn loopback(port: u16) -> SocketAddr {
@@ -225,6 +260,23 @@ pub fn loopback(port: u16) -> SocketAddr {
 pub fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind(loopback(0)).expect("there are free ports");
     listener.local_addr().expect("bound").port()
+}
+
+pub fn is_open(port: u16) -> bool {
+    std::net::TcpStream::connect(loopback(port)).is_ok()
+}
+
+/// A backend in environment 1 whose connections the test accepts.
+pub async fn raw_backend(number: u128) -> (TcpListener, Backend) {
+    let listener = TcpListener::bind(loopback(0)).await.expect("a free port");
+    let backend = Backend::new(instance(number), env(1), listener.local_addr().expect("bound"));
+    (listener, backend)
+}
+
+/// Connects to a port of the edge. Returns the sockets of the client and of the backend.
+pub async fn connect_pair(port: u16, backend: &TcpListener) -> (TcpStream, TcpStream) {
+    let client = TcpStream::connect(loopback(port)).await.expect("the port is open");
+    (client, backend.accept().await.expect("the edge connects").0)
 }
 
 pub fn env(number: u128) -> EnvId {
@@ -278,7 +330,7 @@ impl Server {
         let listener = TcpListener::bind(address).await.expect("the address is free");
         let address = listener.local_addr().expect("bound");
         let backend = Backend::new(instance(number), env, address);
-        let (stop, greeting) = (CancellationToken::new(), who(&backend));
+        let (stop, greeting) = (CancellationToken::new(), greeting(&backend));
         let stopped = stop.clone();
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             loop {
@@ -300,6 +352,16 @@ impl Server {
         Self { backend, stop }
     }
 
+    /// A TLS route of its environment that leads only to it.
+    pub fn tls_route(&self, host: &str) -> EdgeRoute {
+        tls_route(self.backend.env, host, vec![self.backend.clone()])
+    }
+
+    /// The same for a TCP port.
+    pub fn tcp_route(&self, port: u16) -> EdgeRoute {
+        tcp_route(self.backend.env, port, vec![self.backend.clone()])
+    }
+
     /// Stops it and closes every connection to it.
     pub fn kill(&self) {
         self.stop.cancel();
@@ -313,7 +375,7 @@ impl Drop for Server {
 }
 
 /// The first line that a backend sends.
-pub fn who(backend: &Backend) -> String {
+pub fn greeting(backend: &Backend) -> String {
     format!("{} {}\n", backend.instance, backend.env)
 }
 
@@ -389,7 +451,7 @@ mod any_certificate {
 
 /// The options of a TLS client.
 #[derive(Clone, Copy, Default)]
-pub struct Speech {
+pub struct TlsOptions {
     /// The size of its TLS records.
     pub fragment: Option<usize>,
     /// Sends no server name.
@@ -398,27 +460,35 @@ pub struct Speech {
     pub protocol: Option<&'static str>,
 }
 
-pub async fn tls_connect(edge: SocketAddr, host: &str, speech: Speech) -> io::Result<TlsStream<TcpStream>> {
-    tls_over(TcpStream::connect(edge).await?, host, speech).await
+pub async fn tls_connect(
+    edge: SocketAddr,
+    host: &str,
+    options: TlsOptions,
+) -> io::Result<TlsStream<TcpStream>> {
+    tls_over(TcpStream::connect(edge).await?, host, options).await
 }
 
-pub async fn tls_over(stream: TcpStream, host: &str, speech: Speech) -> io::Result<TlsStream<TcpStream>> {
+pub async fn tls_over(
+    stream: TcpStream,
+    host: &str,
+    options: TlsOptions,
+) -> io::Result<TlsStream<TcpStream>> {
     let mut config = rustls::ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the default versions")
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider())))
         .with_no_client_auth();
-    config.max_fragment_size = speech.fragment;
-    config.alpn_protocols = speech.protocol.into_iter().map(Vec::from).collect();
-    config.enable_sni = !speech.nameless;
+    config.max_fragment_size = options.fragment;
+    config.alpn_protocols = options.protocol.into_iter().map(Vec::from).collect();
+    config.enable_sni = !options.nameless;
     stream.set_nodelay(true)?;
     let host = host.to_owned().try_into().expect("a server name");
     TlsConnector::from(Arc::new(config)).connect(host, stream).await
 }
 
 /// Reads the first line of a backend.
-pub async fn read_who(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
+pub async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
     let mut line = Vec::new();
     while line.last() != Some(&b'\n') {
         line.push(stream.read_u8().await?);
@@ -428,18 +498,18 @@ pub async fn read_who(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Strin
 
 /// One complete TLS connection with an echo. Returns the first line of the backend.
 pub async fn visit(edge: SocketAddr, host: &str) -> io::Result<String> {
-    let mut stream = tls_connect(edge, host, Speech::default()).await?;
-    let who = read_who(&mut stream).await?;
-    check_echo(&mut stream, b"hello, it is me").await?;
-    Ok(who)
+    greeting_and_echo(tls_connect(edge, host, TlsOptions::default()).await?).await
 }
 
 /// One complete TCP connection; as [`visit`].
 pub async fn visit_tcp(address: SocketAddr) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address).await?;
-    let who = read_who(&mut stream).await?;
+    greeting_and_echo(TcpStream::connect(address).await?).await
+}
+
+async fn greeting_and_echo(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<String> {
+    let line = read_greeting(&mut stream).await?;
     check_echo(&mut stream, b"hello, it is me").await?;
-    Ok(who)
+    Ok(line)
 }
 
 pub async fn check_echo(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), text: &[u8]) -> io::Result<()> {
@@ -452,15 +522,14 @@ pub async fn check_echo(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), text
 }
 
 /// Sends some bytes, and returns everything received until the connection ends.
-pub async fn say_and_wait(edge: SocketAddr, bytes: &[u8]) -> Vec<u8> {
+pub async fn send_raw(edge: SocketAddr, bytes: &[u8]) -> Vec<u8> {
     let mut stream = TcpStream::connect(edge).await.expect("the edge accepts");
     stream.write_all(bytes).await.expect("the edge reads");
     let mut back = Vec::new();
     let read =
-        tokio::time::timeout(PATIENCE, stream.read_to_end(&mut back)).await.expect("it is closed in time");
-    match read {
-        Ok(_) => {}
-        Err(error) => assert_eq!(error.kind(), io::ErrorKind::ConnectionReset),
+        tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut back)).await.expect("it is closed in time");
+    if let Err(error) = read {
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
     }
     back
 }

@@ -14,21 +14,18 @@ use tokio::net::TcpStream;
 #[tokio::test(flavor = "multi_thread")]
 async fn thousands_of_changes_under_load_drop_and_misroute_nothing() {
     const CHANGES: u64 = 2000;
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let mut shop = Vec::new();
-    let mut blog = Vec::new();
-    let mut raw = Vec::new();
+    let (mut shop, mut blog, mut raw) = (Vec::new(), Vec::new(), Vec::new());
     for number in 0..3 {
         shop.push(Server::tls(10 + number, env(1)).await);
         blog.push(Server::tls(20 + number, env(2)).await);
         raw.push(Server::plain(30 + number, env(3)).await);
     }
-    let (edge, port, coming) = (start(config(dir.path()), Some(&control)), free_port(), free_port());
+    let (edge, port, coming) = (TestEdge::start(), free_port(), free_port());
     let (tls, raw_address) = (edge.tls(), loopback(port));
     let change = |generation: u64| {
         let some = |servers: &[Server]| {
             let out = (generation % 4) as usize;
-            let kept = servers.iter().enumerate().filter(|(place, _)| *place != out);
+            let kept = servers.iter().enumerate().filter(|(index, _)| *index != out);
             let mut backends: Vec<_> = kept.map(|(_, server)| server.backend.clone()).collect();
             backends.rotate_left(generation as usize % 2);
             backends
@@ -44,7 +41,7 @@ async fn thousands_of_changes_under_load_drop_and_misroute_nothing() {
         }
         plan(generation, routes)
     };
-    control.publish(change(1));
+    edge.control.publish(change(1));
     until("the first plan is served", || {
         edge.handle.generation().get() == 1 && std::net::TcpStream::connect(raw_address).is_ok()
     })
@@ -68,17 +65,17 @@ async fn thousands_of_changes_under_load_drop_and_misroute_nothing() {
         }));
     }
     for host in ["shop.test", "blog.test"] {
-        let mut stream = tls_connect(tls, host, Speech::default()).await.expect("served");
+        let mut stream = tls_connect(tls, host, TlsOptions::default()).await.expect("served");
         let over = Arc::clone(&over);
         workers.push(tokio::spawn(async move {
-            read_who(&mut stream).await.expect("served");
+            read_greeting(&mut stream).await.expect("served");
             while !over.load(SeqCst) {
                 check_echo(&mut stream, &[7; 5000]).await.expect("an open connection is not touched");
             }
         }));
     }
     for generation in 2..=CHANGES {
-        control.publish(change(generation));
+        edge.control.publish(change(generation));
         until("the change is in effect", || edge.handle.generation().get() == generation).await;
     }
     over.store(true, SeqCst);
@@ -90,71 +87,62 @@ async fn thousands_of_changes_under_load_drop_and_misroute_nothing() {
     for result in ["no_route", "no_backend", "backends_failed"] {
         assert_eq!(edge.result(result), 0, "{result}");
     }
-    until("all of it is acknowledged", || control.acknowledged() == CHANGES).await;
+    until("all of it is acknowledged", || edge.control.acknowledged() == CHANGES).await;
     edge.stop().await;
 }
 
 #[tokio::test]
 async fn connect_attempt_from_older_plan_delays_ack() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let silent = Silent::new(1);
-    let mut config = config(dir.path());
-    config.connect_wait = Duration::from_millis(1500);
-    let (edge, port) = (start(config, Some(&control)), free_port());
-    control.publish(plan(1, vec![tcp_route(env(1), port, vec![silent.backend.clone()])]));
-    until("the first plan is acknowledged", || control.acknowledged() == 1).await;
-    until("the port is open", || edge.metric("holdfast_edge_ports_waiting") == 0).await;
+    let edge = TestEdge::start_with(|config| config.connect_wait = Duration::from_millis(1500));
+    let port = free_port();
+    edge.apply_acked(1, vec![tcp_route(env(1), port, vec![silent.backend.clone()])]).await;
     let waiting = TcpStream::connect(loopback(port)).await.expect("the edge accepts");
     until("it looks for its backend", || edge.handle.open_connections() == 1).await;
-    control.publish(plan(2, vec![tcp_route(env(1), port, vec![])]));
-    until("the second plan is in effect", || edge.handle.generation().get() == 2).await;
+    edge.apply(2, vec![tcp_route(env(1), port, vec![])]).await;
     assert_eq!(
         edge.metric("holdfast_edge_plan_acknowledged_generation"),
         1,
         "the attempt may still reach the backend"
     );
     until("the attempt ends", || edge.handle.open_connections() == 0).await;
-    until("the second plan is acknowledged", || control.acknowledged() == 2).await;
+    until("the second plan is acknowledged", || edge.control.acknowledged() == 2).await;
     drop(waiting);
     edge.stop().await;
 }
 
 #[tokio::test]
 async fn an_instance_drains_until_its_last_connection_ends() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (old, new) = (Server::tls(1, env(1)).await, Server::tls(2, env(1)).await);
-    let edge = start(config(dir.path()), Some(&control));
-    control.publish(plan(1, vec![tls_route(env(1), "shop.test", vec![old.backend.clone()])]));
-    until("the first plan is acknowledged", || control.acknowledged() == 1).await;
-    let mut stream = tls_connect(edge.tls(), "shop.test", Speech::default()).await.expect("served");
-    assert_eq!(read_who(&mut stream).await.expect("served"), who(&old.backend));
-    control.publish(plan(2, vec![tls_route(env(1), "shop.test", vec![new.backend.clone()])]));
-    until("the second plan is acknowledged", || control.acknowledged() == 2).await;
-    let lease = control.lease().expect("renewed");
+    let edge = TestEdge::start();
+    edge.apply_acked(1, vec![old.tls_route("shop.test")]).await;
+    let (mut stream, reached) = edge.connect("shop.test").await;
+    assert_eq!(reached, greeting(&old.backend));
+    edge.apply_acked(2, vec![new.tls_route("shop.test")]).await;
+    let lease = edge.control.lease().expect("renewed");
     assert_eq!((lease.role, lease.draining), (NodeRole::Edge, vec![instance(1)]));
     for _ in 0..5 {
-        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), who(&new.backend));
+        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&new.backend));
     }
     check_echo(&mut stream, b"still here").await.expect("the open one is not touched");
     drop(stream);
-    until("it has drained", || control.lease().is_some_and(|lease| lease.draining.is_empty())).await;
+    until("it has drained", || edge.control.lease().is_some_and(|lease| lease.draining.is_empty())).await;
     assert_eq!(edge.of("backend_closed_first_total", instance(1)), 0);
     edge.stop().await;
 }
 
 #[tokio::test]
 async fn a_moved_name_is_served_by_its_new_owner_only() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let servers = [Server::tls(1, env(1)).await, Server::tls(2, env(2)).await];
-    let edge = start(config(dir.path()), Some(&control));
+    let edge = TestEdge::start();
     for generation in 1..=40 {
         let owner = &servers[generation as usize % 2].backend;
-        control.publish(plan(generation, vec![tls_route(owner.env, "shop.test", vec![owner.clone()])]));
+        edge.control.publish(plan(generation, vec![tls_route(owner.env, "shop.test", vec![owner.clone()])]));
         until("the plan is acknowledged", || {
             edge.metric("holdfast_edge_plan_acknowledged_generation") == generation
         })
         .await;
-        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), who(owner));
+        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(owner));
     }
     edge.stop().await;
 }
@@ -164,17 +152,16 @@ async fn generation_never_falls() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (newer, older) = (Server::tls(1, env(1)).await, Server::tls(2, env(1)).await);
     let edge = start(config(dir.path()), Some(&control));
-    control.publish(plan(5, vec![tls_route(env(1), "shop.test", vec![newer.backend.clone()])]));
-    until("the plan is acknowledged", || control.acknowledged() == 5).await;
-    control.publish(plan(4, vec![tls_route(env(1), "shop.test", vec![older.backend.clone()])]));
+    edge.apply_acked(5, vec![newer.tls_route("shop.test")]).await;
+    control.publish(plan(4, vec![older.tls_route("shop.test")]));
     until("the older plan is refused", || edge.metric("holdfast_edge_plans_refused_total") > 0).await;
-    assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), who(&newer.backend));
-    let other = plan(6, vec![tls_route(env(1), "shop.test", vec![older.backend.clone()])]);
+    assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&newer.backend));
+    let other = plan(6, vec![older.tls_route("shop.test")]);
     let refused = edge.metric("holdfast_edge_plans_refused_total");
     control.publish(EdgePlan { cluster: "another".into(), ..other });
     until("the other's plan is refused", || edge.metric("holdfast_edge_plans_refused_total") > refused + 1)
         .await;
-    assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), who(&newer.backend));
+    assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&newer.backend));
     assert_eq!(control.acknowledged(), 5);
     edge.stop().await;
     let edge = start(config(dir.path()), None);
@@ -192,10 +179,7 @@ async fn fm_e2_edge_serves_from_disk_without_control() {
         let _there = machine.enter();
         start(config(dir.path()), Some(&control))
     };
-    let routes = vec![
-        tls_route(env(1), "shop.test", vec![shop.backend.clone()]),
-        tcp_route(env(2), port, vec![raw.backend.clone()]),
-    ];
+    let routes = vec![shop.tls_route("shop.test"), raw.tcp_route(port)];
     control.publish(plan(7, routes));
     until("the plan is acknowledged", || control.acknowledged() == 7).await;
     // The edge is killed without any cleanup.
@@ -205,35 +189,32 @@ async fn fm_e2_edge_serves_from_disk_without_control() {
 
     control.set_up(false);
     let edge = start(config(dir.path()), Some(&control));
-    assert_eq!(visit(edge.tls(), "shop.test").await.expect("at once"), who(&shop.backend));
+    assert_eq!(visit(edge.tls(), "shop.test").await.expect("at once"), greeting(&shop.backend));
     until("the raw port is open", || edge.metric("holdfast_edge_ports_waiting") == 0).await;
-    assert_eq!(visit_tcp(loopback(port)).await.expect("served"), who(&raw.backend));
+    assert_eq!(visit_tcp(loopback(port)).await.expect("served"), greeting(&raw.backend));
     assert_eq!(edge.handle.generation().get(), 7);
 
     control.set_up(true);
-    control.publish(plan(8, vec![tls_route(env(1), "shop.test", vec![shop.backend.clone()])]));
+    control.publish(plan(8, vec![shop.tls_route("shop.test")]));
     until("it catches up", || control.acknowledged() == 8).await;
     edge.stop().await;
 }
 
 #[tokio::test]
 async fn fm_a_edge_serves_while_control_is_down() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let shop = Server::tls(1, env(1)).await;
-    let edge = start(config(dir.path()), Some(&control));
-    control.publish(plan(1, vec![tls_route(env(1), "shop.test", vec![shop.backend.clone()])]));
-    until("the plan is acknowledged", || control.acknowledged() == 1).await;
-    let mut stream = tls_connect(edge.tls(), "shop.test", Speech::default()).await.expect("served");
-    read_who(&mut stream).await.expect("served");
-    control.set_up(false);
+    let edge = TestEdge::start();
+    edge.apply_acked(1, vec![shop.tls_route("shop.test")]).await;
+    let (mut stream, _) = edge.connect("shop.test").await;
+    edge.control.set_up(false);
     until("the edge knows", || edge.metric("holdfast_edge_control_linked") == 0).await;
     for _ in 0..50 {
-        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), who(&shop.backend));
+        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&shop.backend));
         check_echo(&mut stream, b"still here").await.expect("open connections are not touched");
     }
-    control.publish(plan(2, vec![tls_route(env(1), "shop.test", vec![shop.backend.clone()])]));
-    control.set_up(true);
-    until("it catches up", || control.acknowledged() == 2).await;
+    edge.control.publish(plan(2, vec![shop.tls_route("shop.test")]));
+    edge.control.set_up(true);
+    until("it catches up", || edge.control.acknowledged() == 2).await;
     check_echo(&mut stream, b"still here").await.expect("open connections are not touched");
     drop(stream);
     edge.stop().await;
@@ -241,24 +222,19 @@ async fn fm_a_edge_serves_while_control_is_down() {
 
 #[tokio::test]
 async fn only_removed_ports_are_closed() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let raw = Server::plain(1, env(1)).await;
-    let (edge, stays, goes) = (start(config(dir.path()), Some(&control)), free_port(), free_port());
-    let route = |port| tcp_route(env(1), port, vec![raw.backend.clone()]);
-    control.publish(plan(1, vec![route(stays), route(goes)]));
-    until("both are open", || {
-        edge.handle.generation().get() == 1 && edge.metric("holdfast_edge_ports_waiting") == 0
-    })
-    .await;
+    let (edge, stays, goes) = (TestEdge::start(), free_port(), free_port());
+    let route = |port| raw.tcp_route(port);
+    edge.apply(1, vec![route(stays), route(goes)]).await;
     let mut on_gone = TcpStream::connect(loopback(goes)).await.expect("open");
-    read_who(&mut on_gone).await.expect("served");
-    control.publish(plan(2, vec![route(stays)]));
-    until("it is closed", || std::net::TcpStream::connect(loopback(goes)).is_err()).await;
+    read_greeting(&mut on_gone).await.expect("served");
+    edge.control.publish(plan(2, vec![route(stays)]));
+    until("it is closed", || !is_open(goes)).await;
     check_echo(&mut on_gone, b"still here").await.expect("only the listener is closed");
-    assert_eq!(visit_tcp(loopback(stays)).await.expect("served"), who(&raw.backend));
-    control.publish(plan(3, vec![route(goes)]));
-    until("it is open again", || std::net::TcpStream::connect(loopback(goes)).is_ok()).await;
-    assert_eq!(visit_tcp(loopback(goes)).await.expect("served"), who(&raw.backend));
+    assert_eq!(visit_tcp(loopback(stays)).await.expect("served"), greeting(&raw.backend));
+    edge.control.publish(plan(3, vec![route(goes)]));
+    until("it is open again", || is_open(goes)).await;
+    assert_eq!(visit_tcp(loopback(goes)).await.expect("served"), greeting(&raw.backend));
     drop(on_gone);
     edge.stop().await;
 }

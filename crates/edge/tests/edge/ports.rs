@@ -1,25 +1,18 @@
 //! Ports that belong to no route: those reserved for Holdfast, and those in use by another program.
 
 use crate::fixture::*;
+use holdfast_edge::Config;
 use std::{collections::BTreeSet, net::TcpListener};
-
-fn is_open(port: u16) -> bool {
-    std::net::TcpStream::connect(loopback(port)).is_ok()
-}
 
 /// A restarted server finds its port free, whatever an older log allowed, also if the edge starts without the server.
 #[tokio::test]
 async fn routes_cannot_bind_server_ports() {
-    let (dir, control, backend) =
-        (tempfile::tempdir().expect("a directory"), Control::new(), Server::plain(1, env(1)).await);
+    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
+    let backend = Server::plain(1, env(1)).await;
     let (api, own) = (free_port(), free_port());
-    let config = || {
-        let mut config = config(dir.path());
-        config.servers = [api].into();
-        config
-    };
+    let config = || Config { servers: [api].into(), ..config(dir.path()) };
     let edge = start(config(), Some(&control));
-    let routes = [api, own, 7070].map(|port| tcp_route(env(1), port, vec![backend.backend.clone()]));
+    let routes = [api, own, 7070].map(|port| backend.tcp_route(port));
     control.publish(plan(1, routes.into()));
     until("the other route is served", || is_open(own)).await;
     assert!(!is_open(api));
@@ -35,12 +28,12 @@ async fn routes_cannot_bind_server_ports() {
 
 #[tokio::test]
 async fn a_reserved_port_stays_closed_without_servers() {
-    let (dir, control, backend) =
-        (tempfile::tempdir().expect("a directory"), Control::new(), Server::plain(1, env(1)).await);
+    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
+    let backend = Server::plain(1, env(1)).await;
     let reserve = |ports: Option<BTreeSet<u16>>| *control.reserved.lock().expect("not poisoned") = ports;
     let (peers, own) = (free_port(), free_port());
     let edge = start(config(dir.path()), Some(&control));
-    let routes = [peers, own].map(|port| tcp_route(env(1), port, vec![backend.backend.clone()]));
+    let routes = [peers, own].map(|port| backend.tcp_route(port));
     control.publish(plan(1, routes.into()));
     until("both routes are served", || is_open(peers) && is_open(own)).await;
     reserve(Some([peers].into()));
@@ -50,15 +43,14 @@ async fn a_reserved_port_stays_closed_without_servers() {
 
     let edge = start(config(dir.path()), None);
     until("the other route is served from disk", || is_open(own)).await;
-    assert!(!is_open(peers), "it was told before");
+    assert!(!is_open(peers), "the reservation is stored");
     edge.stop().await;
 
     // A server that does not know all of them yet releases none.
     reserve(None);
     let edge = start(config(dir.path()), Some(&control));
     let before = control.leases.lock().expect("not poisoned").len();
-    until("it has heard the server", || control.leases.lock().expect("not poisoned").len() > before + 1)
-        .await;
+    until("a lease is answered", || control.leases.lock().expect("not poisoned").len() > before + 1).await;
     assert!(!is_open(peers));
     reserve(Some(BTreeSet::new()));
     until("the port is a route's again", || is_open(peers)).await;
@@ -67,19 +59,18 @@ async fn a_reserved_port_stays_closed_without_servers() {
 
 #[tokio::test]
 async fn lease_reports_ports_in_use() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let other = TcpListener::bind(loopback(0)).expect("a port");
     let (taken, own) = (other.local_addr().expect("bound").port(), free_port());
-    let edge = start(config(dir.path()), Some(&control));
-    control.publish(plan(1, vec![tcp_route(env(1), taken, vec![]), tcp_route(env(1), own, vec![])]));
+    let edge = TestEdge::start();
+    edge.control.publish(plan(1, vec![tcp_route(env(1), taken, vec![]), tcp_route(env(1), own, vec![])]));
     until("the free port is open", || is_open(own)).await;
-    let told = |port| control.lease().is_some_and(|lease| lease.ports.others.contains(&port));
-    until("the lease names the other program's port", || told(taken)).await;
-    let ports = control.lease().expect("a lease").ports;
+    let is_listed = |port| edge.control.lease().is_some_and(|lease| lease.ports.others.contains(&port));
+    until("the lease names the other program's port", || is_listed(taken)).await;
+    let ports = edge.control.lease().expect("a lease").ports;
     assert!(!ports.others.contains(&own) && !ports.others.contains(&edge.tls().port()), "{ports:?}");
     assert!(ports.own.contains(&edge.tls().port()) && ports.own.contains(&7070), "{ports:?}");
     drop(other);
     until("the edge has the port", || is_open(taken)).await;
-    until("the lease says so", || !told(taken)).await;
+    until("the lease drops it", || !is_listed(taken)).await;
     edge.stop().await;
 }

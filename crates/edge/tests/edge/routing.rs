@@ -5,7 +5,6 @@ use holdfast_types::{
     manifest::ProxyProtocol,
     plan::{Backend, EdgeRoute},
 };
-use std::{net::SocketAddr, time::Duration};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -13,30 +12,25 @@ use tokio::{
 
 #[tokio::test]
 async fn names_reach_the_environment_that_owns_them() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (shop, blog) = (Server::tls(1, env(1)).await, Server::tls(2, env(2)).await);
-    let edge = start(config(dir.path()), Some(&control));
-    let routes = vec![
-        tls_route(env(1), "shop.test", vec![shop.backend.clone()]),
-        tls_route(env(2), "blog.test", vec![blog.backend.clone()]),
-    ];
-    control.publish(plan(1, routes));
-    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
+    let edge = TestEdge::start();
+    let routes = vec![shop.tls_route("shop.test"), blog.tls_route("blog.test")];
+    edge.apply(1, routes).await;
     for _ in 0..5 {
-        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), who(&shop.backend));
-        assert_eq!(visit(edge.tls(), "blog.test").await.expect("served"), who(&blog.backend));
-        assert_eq!(visit(edge.tls(), "BLOG.Test").await.expect("served"), who(&blog.backend));
+        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&shop.backend));
+        assert_eq!(visit(edge.tls(), "blog.test").await.expect("served"), greeting(&blog.backend));
+        assert_eq!(visit(edge.tls(), "BLOG.Test").await.expect("served"), greeting(&blog.backend));
     }
     for fragment in [32, 50, 200] {
-        let speech = Speech { fragment: Some(fragment), nameless: false, protocol: None };
-        let mut stream = tls_connect(edge.tls(), "shop.test", speech).await.expect("records do not matter");
-        assert_eq!(read_who(&mut stream).await.expect("served"), who(&shop.backend));
+        let options = TlsOptions { fragment: Some(fragment), nameless: false, protocol: None };
+        let mut stream = tls_connect(edge.tls(), "shop.test", options).await.expect("records do not matter");
+        assert_eq!(read_greeting(&mut stream).await.expect("served"), greeting(&shop.backend));
     }
-    assert!(visit(edge.tls(), "other.test").await.is_err(), "nobody owns it");
-    assert!(visit(edge.tls(), "www.shop.test").await.is_err(), "nobody owns it");
-    let speech = Speech { fragment: None, nameless: true, protocol: None };
-    assert!(tls_connect(edge.tls(), "shop.test", speech).await.is_err(), "there is no default");
-    assert!(say_and_wait(edge.tls(), b"GET / HTTP/1.1\r\n\r\n").await.is_empty());
+    assert!(visit(edge.tls(), "other.test").await.is_err(), "it has no route");
+    assert!(visit(edge.tls(), "www.shop.test").await.is_err(), "it has no route");
+    let options = TlsOptions { fragment: None, nameless: true, protocol: None };
+    assert!(tls_connect(edge.tls(), "shop.test", options).await.is_err(), "there is no default");
+    assert!(send_raw(edge.tls(), b"GET / HTTP/1.1\r\n\r\n").await.is_empty());
     until("every end is counted", || {
         (edge.result("no_route"), edge.result("no_name"), edge.result("not_tls")) == (2, 1, 1)
     })
@@ -46,11 +40,9 @@ async fn names_reach_the_environment_that_owns_them() {
 
 #[tokio::test]
 async fn a_hello_may_come_byte_by_byte() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let shop = Server::tls(1, env(1)).await;
-    let edge = start(config(dir.path()), Some(&control));
-    control.publish(plan(1, vec![tls_route(env(1), "shop.test", vec![shop.backend.clone()])]));
-    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
+    let edge = TestEdge::start();
+    edge.apply(1, vec![shop.tls_route("shop.test")]).await;
 
     // Between the client and the edge, every byte is sent in its own segment.
     let slow = TcpListener::bind(loopback(0)).await.expect("a port");
@@ -71,26 +63,24 @@ async fn a_hello_may_come_byte_by_byte() {
         back.await.expect("no panic").expect("the edge answers");
         count
     });
-    assert_eq!(visit(address, "shop.test").await.expect("served"), who(&shop.backend));
+    assert_eq!(visit(address, "shop.test").await.expect("served"), greeting(&shop.backend));
     assert!(relay.await.expect("no panic") > 200);
     edge.stop().await;
 }
 
 #[tokio::test]
 async fn no_cross_env_route() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (own, foreign) = (Server::tls(1, env(1)).await, Server::tls(2, env(2)).await);
-    let edge = start(config(dir.path()), Some(&control));
+    let edge = TestEdge::start();
     let backends = vec![foreign.backend.clone(), own.backend.clone()];
     let routes = vec![
         tls_route(env(1), "shop.test", backends),
         tls_route(env(1), "only-foreign.test", vec![foreign.backend.clone()]),
-        tls_route(env(2), "shop.test", vec![foreign.backend.clone()]),
+        foreign.tls_route("shop.test"),
     ];
-    control.publish(plan(1, routes));
-    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
+    edge.apply(1, routes).await;
     for _ in 0..10 {
-        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), who(&own.backend));
+        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&own.backend));
     }
     assert!(visit(edge.tls(), "only-foreign.test").await.is_err());
     until("the end is counted", || edge.result("no_backend") == 1).await;
@@ -100,13 +90,11 @@ async fn no_cross_env_route() {
 
 #[tokio::test]
 async fn balances_connections_round_robin() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let servers =
         [Server::plain(1, env(1)).await, Server::plain(2, env(1)).await, Server::plain(3, env(1)).await];
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
+    let (edge, port) = (TestEdge::start(), free_port());
     let backends: Vec<Backend> = servers.iter().map(|server| server.backend.clone()).collect();
-    control.publish(plan(1, vec![tcp_route(env(1), port, backends)]));
-    until("the port is open", || std::net::TcpStream::connect(loopback(port)).is_ok()).await;
+    edge.apply(1, vec![tcp_route(env(1), port, backends)]).await;
     for _ in 0..30 {
         visit_tcp(loopback(port)).await.expect("served");
     }
@@ -119,56 +107,44 @@ async fn balances_connections_round_robin() {
 
 #[tokio::test]
 async fn each_direction_closes_independently() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let backend = TcpListener::bind(loopback(0)).await.expect("a port");
-    let address = backend.local_addr().expect("bound");
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    let target = Backend::new(instance(1), env(1), address);
-    control.publish(plan(1, vec![tcp_route(env(1), port, vec![target])]));
-    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
-    let connect = async || loop {
-        match TcpStream::connect(loopback(port)).await {
-            Ok(client) => return client,
-            Err(_) => tokio::time::sleep(Duration::from_millis(2)).await,
-        }
-    };
+    let (listener, backend) = raw_backend(1).await;
+    let (edge, port) = (TestEdge::start(), free_port());
+    edge.apply(1, vec![tcp_route(env(1), port, vec![backend])]).await;
 
     // The client closes first and still gets the complete response, which is larger than any buffer.
-    let answer: Vec<u8> = (0..6_000_000u32).map(|place| (place % 251) as u8).collect();
-    let mut client = connect().await;
-    let (mut server, _) = backend.accept().await.expect("the edge connects");
-    client.write_all(b"question").await.expect("open");
+    let response: Vec<u8> = (0..6_000_000u32).map(|index| (index % 251) as u8).collect();
+    let (mut client, mut server) = connect_pair(port, &listener).await;
+    client.write_all(b"request").await.expect("open");
     client.shutdown().await.expect("open");
-    let mut question = Vec::new();
-    server.read_to_end(&mut question).await.expect("the client's end comes through");
-    assert_eq!(question, b"question");
-    let sent = answer.clone();
+    let mut request = Vec::new();
+    server.read_to_end(&mut request).await.expect("the client's end comes through");
+    assert_eq!(request, b"request");
+    let sent = response.clone();
     let server = tokio::spawn(async move {
         server.write_all(&sent).await.expect("the client still reads");
     });
     let mut got = Vec::new();
-    client.read_to_end(&mut got).await.expect("a whole answer");
-    assert!(got == answer, "{} bytes of {}", got.len(), answer.len());
+    client.read_to_end(&mut got).await.expect("a whole response");
+    assert!(got == response, "{} bytes of {}", got.len(), response.len());
     server.await.expect("no panic");
     until("it is counted", || edge.result("client_closed") == 1).await;
     assert_eq!(edge.of("backend_closed_first_total", instance(1)), 0);
 
     // The backend closes first and still gets everything from the client. It also speaks first, although the edge now
     // expects the client to.
-    let mut client = connect().await;
-    let (mut server, _) = backend.accept().await.expect("the edge connects");
+    let (mut client, mut server) = connect_pair(port, &listener).await;
     server.write_all(b"only this").await.expect("open");
     server.shutdown().await.expect("open");
     let mut got = Vec::new();
     client.read_to_end(&mut got).await.expect("the backend's end comes through");
     assert_eq!(got, b"only this");
-    let sent = answer.clone();
+    let sent = response.clone();
     let client = tokio::spawn(async move {
         client.write_all(&sent).await.expect("the backend still reads");
     });
     let mut got = Vec::new();
     server.read_to_end(&mut got).await.expect("all of it");
-    assert!(got == answer, "{} bytes of {}", got.len(), answer.len());
+    assert!(got == response, "{} bytes of {}", got.len(), response.len());
     client.await.expect("no panic");
     drop(server);
     until("it is counted", || edge.result("backend_closed") == 1).await;
@@ -176,96 +152,62 @@ async fn each_direction_closes_independently() {
     edge.stop().await;
 }
 
-#[tokio::test]
-async fn proxy_protocol_carries_client_address() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let backend = TcpListener::bind(loopback(0)).await.expect("a port");
-    let address = backend.local_addr().expect("bound");
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    let target = Backend::new(instance(1), env(1), address);
-    let route = EdgeRoute { proxy_protocol: ProxyProtocol::V2, ..tcp_route(env(1), port, vec![target]) };
-    control.publish(plan(1, vec![route]));
-    until("the port is open", || {
-        edge.metric("holdfast_edge_ports_waiting") == 0 && edge.handle.generation().get() == 1
-    })
-    .await;
-    let mut client = TcpStream::connect(loopback(port)).await.expect("the port is open");
-    client.write_all(b"after the header").await.expect("open");
-    client.shutdown().await.expect("open");
-    let (mut server, _) = backend.accept().await.expect("the edge connects");
-    let mut got = Vec::new();
-    server.read_to_end(&mut got).await.expect("all of it");
-    let from: SocketAddr = client.local_addr().expect("open");
-    assert_eq!(&got[..16], b"\r\n\r\n\0\r\nQUIT\n\x21\x21\x00\x24");
-    assert_eq!(got[16..32], std::net::Ipv6Addr::LOCALHOST.octets());
-    assert_eq!(got[48..50], from.port().to_be_bytes());
-    assert_eq!(got[50..52], port.to_be_bytes());
-    assert_eq!(&got[52..], b"after the header");
-    drop((client, server));
-    edge.stop().await;
-}
-
 /// During a rollout, instances of two releases serve one route, and each gets the protocol that its own release
-/// declares. A backend without a declaration gets the protocol of the route.
+/// declares. A backend without a declaration gets the protocol of the route. The header has the client's address.
 #[tokio::test]
 async fn each_backend_gets_the_protocol_it_declares() {
     const HEADER: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
+    let (edge, port) = (TestEdge::start(), free_port());
     let cases = [
         (ProxyProtocol::Off, Some(ProxyProtocol::V2), true),
         (ProxyProtocol::V2, Some(ProxyProtocol::Off), false),
         (ProxyProtocol::V2, None, true),
         (ProxyProtocol::Off, None, false),
     ];
-    for (nth, (by_route, own, is_told)) in (1..).zip(cases) {
-        let backend = TcpListener::bind(loopback(0)).await.expect("a port");
-        let address = backend.local_addr().expect("bound");
-        let target = Backend { proxy_protocol: own, ..Backend::new(instance(nth.into()), env(1), address) };
+    for (nth, (by_route, own, has_header)) in (1..).zip(cases) {
+        let (listener, backend) = raw_backend(nth.into()).await;
+        let target = Backend { proxy_protocol: own, ..backend };
         let route = EdgeRoute { proxy_protocol: by_route, ..tcp_route(env(1), port, vec![target]) };
-        control.publish(plan(nth, vec![route]));
-        until("the plan is taken over", || {
-            edge.metric("holdfast_edge_ports_waiting") == 0 && edge.handle.generation().get() == nth
-        })
-        .await;
+        edge.apply(nth, vec![route]).await;
         let mut client = TcpStream::connect(loopback(port)).await.expect("the port is open");
         client.write_all(b"hello").await.expect("open");
         client.shutdown().await.expect("open");
-        let (mut server, _) = backend.accept().await.expect("the edge connects");
+        let (mut server, _) = listener.accept().await.expect("the edge connects");
         let mut got = Vec::new();
         server.read_to_end(&mut got).await.expect("all of it");
-        assert_eq!(got.starts_with(HEADER), is_told, "{by_route:?} with {own:?}");
-        assert!(got.ends_with(b"hello"));
+        assert_eq!(got.starts_with(HEADER), has_header, "{by_route:?} with {own:?}");
+        if has_header {
+            assert_eq!(&got[12..16], b"\x21\x21\x00\x24");
+            assert_eq!(got[16..32], std::net::Ipv6Addr::LOCALHOST.octets());
+            assert_eq!(got[48..50], client.local_addr().expect("open").port().to_be_bytes());
+            assert_eq!(got[50..52], port.to_be_bytes());
+        }
+        assert_eq!(&got[if has_header { 52 } else { 0 }..], b"hello");
     }
     edge.stop().await;
 }
 
 #[tokio::test]
 async fn postgresql_clients_are_routed_by_server_name() {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
     const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 48];
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
-    let (secure, front) =
-        (Server::tls(1, env(1)).await, tokio::net::TcpListener::bind(loopback(0)).await.expect("free"));
-    let database = Backend::new(instance(2), env(1), front.local_addr().expect("bound"));
-    control.publish(plan(1, vec![tls_route(env(1), "db.test", vec![database])]));
-    let edge = start(config(dir.path()), Some(&control));
-    until("the plan is in effect", || control.acknowledged() == 1).await;
+    let (secure, (front, database)) = (Server::tls(1, env(1)).await, raw_backend(2).await);
+    let edge = TestEdge::start();
+    edge.apply_acked(1, vec![tls_route(env(1), "db.test", vec![database])]).await;
     let inner = secure.backend.address;
     tokio::spawn(async move {
         let (mut stream, _) = front.accept().await?;
         assert_eq!(stream.read_u64().await?.to_be_bytes(), SSL_REQUEST);
         stream.write_all(b"S").await?;
-        tokio::io::copy_bidirectional(&mut stream, &mut tokio::net::TcpStream::connect(inner).await?).await
+        tokio::io::copy_bidirectional(&mut stream, &mut TcpStream::connect(inner).await?).await
     });
-    let mut stream = tokio::net::TcpStream::connect(edge.tls()).await.expect("accepted");
-    for (request, answer) in [(GSS_REQUEST, b'N'), (SSL_REQUEST, b'S')] {
+    let mut stream = TcpStream::connect(edge.tls()).await.expect("accepted");
+    for (request, response) in [(GSS_REQUEST, b'N'), (SSL_REQUEST, b'S')] {
         stream.write_all(&request).await.expect("written");
-        assert_eq!(stream.read_u8().await.expect("an answer"), answer);
+        assert_eq!(stream.read_u8().await.expect("a response"), response);
     }
-    let mut stream = tls_over(stream, "db.test", Speech::default()).await.expect("a handshake");
-    assert_eq!(read_who(&mut stream).await.expect("a line"), who(&secure.backend));
+    let mut stream = tls_over(stream, "db.test", TlsOptions::default()).await.expect("a handshake");
+    assert_eq!(read_greeting(&mut stream).await.expect("a line"), greeting(&secure.backend));
     let without_tls = [0, 0, 0, 8, 0, 3, 0, 0];
-    assert_eq!(say_and_wait(edge.tls(), &without_tls).await, b"");
+    assert_eq!(send_raw(edge.tls(), &without_tls).await, b"");
 }

@@ -14,15 +14,12 @@ use tokio::{
 
 #[tokio::test]
 async fn open_connections_drain_after_shutdown() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let server = Server::tls(1, env(1)).await;
-    let edge = start(config(dir.path()), Some(&control));
-    control.publish(plan(1, vec![tls_route(env(1), "shop.test", vec![server.backend.clone()])]));
-    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
-    let mut stream = tls_connect(edge.tls(), "shop.test", Speech::default()).await.expect("served");
-    read_who(&mut stream).await.expect("served");
+    let edge = TestEdge::start();
+    edge.apply(1, vec![server.tls_route("shop.test")]).await;
+    let (mut stream, _) = edge.connect("shop.test").await;
     edge.shutdown.cancel();
-    until("nobody new is let in", || std::net::TcpStream::connect(edge.tls()).is_err()).await;
+    until("new connections are refused", || std::net::TcpStream::connect(edge.tls()).is_err()).await;
     check_echo(&mut stream, b"still here").await.expect("the open one goes on");
     assert!(!edge.task.is_finished());
     drop(stream);
@@ -31,15 +28,10 @@ async fn open_connections_drain_after_shutdown() {
 
 #[tokio::test]
 async fn a_drain_ends_at_its_limit() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let server = Server::tls(1, env(1)).await;
-    let mut config = config(dir.path());
-    config.drain_wait = Duration::from_millis(300);
-    let edge = start(config, Some(&control));
-    control.publish(plan(1, vec![tls_route(env(1), "shop.test", vec![server.backend.clone()])]));
-    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
-    let mut stream = tls_connect(edge.tls(), "shop.test", Speech::default()).await.expect("served");
-    read_who(&mut stream).await.expect("served");
+    let edge = TestEdge::start_with(|config| config.drain_wait = Duration::from_millis(300));
+    edge.apply(1, vec![server.tls_route("shop.test")]).await;
+    let (mut stream, _) = edge.connect("shop.test").await;
     let (begin, handle) = (Instant::now(), edge.handle.clone());
     edge.stop().await;
     assert!(begin.elapsed() >= Duration::from_millis(300));
@@ -61,24 +53,20 @@ async fn busy_main_port_fails_startup_with_port_in_error() {
 
 #[tokio::test]
 async fn busy_route_port_does_not_block_other_routes() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let server = Server::plain(1, env(1)).await;
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
+    let (edge, port) = (TestEdge::start(), free_port());
     let taken = std::net::TcpListener::bind(loopback(0)).expect("a port");
     let taken_port = taken.local_addr().expect("bound").port();
-    let routes = vec![
-        tcp_route(env(1), taken_port, vec![server.backend.clone()]),
-        tcp_route(env(1), port, vec![server.backend.clone()]),
-    ];
-    control.publish(plan(1, routes));
+    let routes = vec![server.tcp_route(taken_port), server.tcp_route(port)];
+    edge.control.publish(plan(1, routes));
     until("the free one is open", || {
         edge.handle.generation().get() == 1 && edge.metric("holdfast_edge_ports_waiting") == 1
     })
     .await;
-    assert_eq!(visit_tcp(loopback(port)).await.expect("served"), who(&server.backend));
+    assert_eq!(visit_tcp(loopback(port)).await.expect("served"), greeting(&server.backend));
     drop(taken);
     until("the other is open", || edge.metric("holdfast_edge_ports_waiting") == 0).await;
-    assert_eq!(visit_tcp(loopback(taken_port)).await.expect("served"), who(&server.backend));
+    assert_eq!(visit_tcp(loopback(taken_port)).await.expect("served"), greeting(&server.backend));
     edge.stop().await;
 }
 
@@ -93,13 +81,13 @@ async fn metrics_are_served_as_prometheus_text() {
     let get = async |line: &str| {
         let mut stream = TcpStream::connect(address).await.expect("it accepts");
         stream.write_all(format!("{line}\r\nHost: edge\r\n\r\n").as_bytes()).await.expect("open");
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.expect("an answer");
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.expect("a response");
+        response
     };
-    let answer = get("GET /metrics HTTP/1.1").await;
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{answer}");
-    let (_, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
+    let response = get("GET /metrics HTTP/1.1").await;
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{response}");
+    let (_, body) = response.split_once("\r\n\r\n").expect("a head and a body");
     for line in body.lines() {
         let sample = line.strip_prefix("holdfast_edge_").and_then(|rest| rest.rsplit_once(' '));
         let is_sample = sample.is_some_and(|(_, value)| value.parse::<f64>().is_ok());
@@ -112,16 +100,12 @@ async fn metrics_are_served_as_prometheus_text() {
 
 #[tokio::test]
 async fn an_unspecified_address_listens_on_ipv4_and_ipv6() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let server = Server::tls(1, env(1)).await;
-    let mut config = config(dir.path());
-    config.listen_tls = Some("[::]:0".parse().expect("an address"));
-    let edge = start(config, Some(&control));
-    control.publish(plan(1, vec![tls_route(env(1), "shop.test", vec![server.backend.clone()])]));
-    until("the plan is in effect", || edge.handle.generation().get() == 1).await;
+    let edge = TestEdge::start_with(|config| config.listen_tls = Some("[::]:0".parse().expect("an address")));
+    edge.apply(1, vec![server.tls_route("shop.test")]).await;
     let port = edge.tls().port();
     for address in [loopback(port), std::net::SocketAddr::from(([127, 0, 0, 1], port))] {
-        assert_eq!(visit(address, "shop.test").await.expect("served"), who(&server.backend));
+        assert_eq!(visit(address, "shop.test").await.expect("served"), greeting(&server.backend));
     }
     edge.stop().await;
 }
@@ -130,18 +114,10 @@ async fn an_unspecified_address_listens_on_ipv4_and_ipv6() {
 /// backlog at the stop.
 #[tokio::test]
 async fn clients_in_the_backlog_are_served_after_a_stop() {
-    let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());
     let (secure, plain) = (Server::tls(1, env(1)).await, Server::plain(2, env(1)).await);
-    let (edge, port) = (start(config(dir.path()), Some(&control)), free_port());
-    let routes = vec![
-        tls_route(env(1), "shop.test", vec![secure.backend.clone()]),
-        tcp_route(env(1), port, vec![plain.backend.clone()]),
-    ];
-    control.publish(plan(1, routes));
-    until("both are open", || {
-        edge.handle.generation().get() == 1 && edge.metric("holdfast_edge_ports_waiting") == 0
-    })
-    .await;
+    let (edge, port) = (TestEdge::start(), free_port());
+    let routes = vec![secure.tls_route("shop.test"), plain.tcp_route(port)];
+    edge.apply(1, routes).await;
     // More than a task of the runtime accepts at once.
     let connect = |address| {
         let stream = std::net::TcpStream::connect(address).expect("the backlog has room");
@@ -151,15 +127,16 @@ async fn clients_in_the_backlog_are_served_after_a_stop() {
     // A client of TLS is in the backlog once it has sent its hello.
     let at_tls = connect(edge.tls());
     at_tls.writable().await.expect("connected");
-    let mut handshake = std::pin::pin!(tls_over(at_tls, "shop.test", Speech::default()));
+    let mut handshake = std::pin::pin!(tls_over(at_tls, "shop.test", TlsOptions::default()));
     assert!(futures_util::poll!(&mut handshake).is_pending());
     let at_port: Vec<TcpStream> = (0..200).map(|_| connect(loopback(port))).collect();
     edge.shutdown.cancel();
     let mut stream = handshake.await.expect("served");
-    assert_eq!(read_who(&mut stream).await.expect("served"), who(&secure.backend));
+    assert_eq!(read_greeting(&mut stream).await.expect("served"), greeting(&secure.backend));
     for (number, mut stream) in at_port.into_iter().enumerate() {
-        let reply = read_who(&mut stream).await.unwrap_or_else(|error| panic!("client {number}: {error}"));
-        assert_eq!(reply, who(&plain.backend));
+        let reply =
+            read_greeting(&mut stream).await.unwrap_or_else(|error| panic!("client {number}: {error}"));
+        assert_eq!(reply, greeting(&plain.backend));
     }
     drop(stream);
     edge.stop().await;

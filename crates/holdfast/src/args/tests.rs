@@ -15,38 +15,10 @@ fn the_command_line_is_consistent() {
 fn documented_commands_are_defined() {
     let command = Cli::command();
     let known: Vec<&str> = command.get_subcommands().map(clap::Command::get_name).collect();
-    for name in [
-        "up",
-        "server",
-        "agent",
-        "edge",
-        "apply",
-        "deploy",
-        "status",
-        "explain",
-        "ps",
-        "logs",
-        "scale",
-        "restart",
-        "rollback",
-        "releases",
-        "events",
-        "wait",
-        "apps",
-        "envs",
-        "routes",
-        "nodes",
-        "tokens",
-        "requests",
-        "cluster",
-        "config",
-        "log",
-        "views",
-        "version",
-        "doctor",
-        "completion",
-        "audit",
-    ] {
+    let documented = "up server agent edge apply deploy status explain ps logs scale restart rollback releases \
+                      events wait apps envs routes nodes tokens requests cluster config log views version \
+                      doctor completion audit";
+    for name in documented.split(' ') {
         assert!(known.contains(&name), "{name} is missing");
     }
 }

@@ -339,6 +339,11 @@ mod tests {
         }
     }
 
+    /// The context with or without `--server`, outside the directory of an app.
+    fn compose(server: Option<&str>, saved: Saved) -> Result<Context, Failure> {
+        Context::compose(&Global { server: server.map(str::to_owned), ..Global::default() }, saved, None)
+    }
+
     #[test]
     fn precedence_is_flags_then_directory_then_saved() {
         let shop: Name = "shop".parse().expect("valid");
@@ -349,22 +354,19 @@ mod tests {
         let global = Global { app: Some("flag".parse().expect("valid")), ..Global::default() };
         let context = Context::compose(&global, saved(), Some(shop)).expect("composed");
         assert_eq!(context.app().expect("an app").as_str(), "flag");
-        let context = Context::compose(&Global::default(), saved(), None).expect("composed");
+        let context = compose(None, saved()).expect("composed");
         assert_eq!(context.app().expect("an app").as_str(), "old");
-        let context = Context::compose(&Global::default(), Saved::default(), None).expect("composed");
+        let context = compose(None, Saved::default()).expect("composed");
         assert_eq!(context.app().expect_err("no app").exit, 2);
         assert_eq!(context.client.server(), DEFAULT_SERVER);
     }
 
     #[test]
     fn a_saved_token_is_not_given_to_another_server() {
-        let has =
-            |global: &Global| Context::compose(global, saved(), None).expect("composed").client.has_token();
-        assert!(has(&Global::default()));
-        let other = Global { server: Some("https://elsewhere:7070".into()), ..Global::default() };
-        assert!(!has(&other));
-        let same = Global { server: Some("https://10.0.0.1:7070/".into()), ..Global::default() };
-        assert!(has(&same));
+        let has_token = |server: Option<&str>| compose(server, saved()).expect("composed").client.has_token();
+        assert!(has_token(None));
+        assert!(!has_token(Some("https://elsewhere:7070")));
+        assert!(has_token(Some("https://10.0.0.1:7070/")));
         let detail = |server: &str, token: Option<&str>| {
             let global = Global {
                 server: Some(server.to_owned()),
@@ -389,8 +391,7 @@ mod tests {
     fn socket_server_accepts_url_with_fingerprint() {
         let has = |server: String| {
             let saved = Saved { server: Some(DEFAULT_SERVER.into()), ..saved() };
-            let global = Global { server: Some(server), ..Global::default() };
-            Context::compose(&global, saved, None).expect("composed").client.has_token()
+            compose(Some(&server), saved).expect("composed").client.has_token()
         };
         let pin = format!("sha256={}", "ab".repeat(32));
         assert!(has(format!("https://127.0.0.1:7070#{pin}")));
@@ -401,12 +402,8 @@ mod tests {
 
     #[test]
     fn parses_fallback_servers_after_the_first() {
-        let two = |server: Option<&str>, saved: Saved| {
-            let global = Global { server: server.map(str::to_owned), ..Global::default() };
-            Context::compose(&global, saved, None).expect("composed")
-        };
         let listed = Saved { server: Some("https://10.0.0.1:7070,https://10.0.0.2:7070/".into()), ..saved() };
-        let context = two(None, listed.clone());
+        let context = compose(None, listed.clone()).expect("composed");
         assert_eq!(context.client.server(), "https://10.0.0.1:7070");
         assert_eq!(context.others.len(), 1);
         assert_eq!(context.others[0].server(), "https://10.0.0.2:7070");
@@ -414,14 +411,14 @@ mod tests {
         let id = context.intent();
         assert!(!context.resolves(id).contains("--server"));
         // One of those that are known is known; one more is not.
-        assert!(two(Some("https://10.0.0.2:7070"), listed.clone()).client.has_token());
-        let context = two(Some("https://10.0.0.2:7070, https://10.0.0.3:7070"), listed.clone());
+        assert!(compose(Some("https://10.0.0.2:7070"), listed.clone()).expect("composed").client.has_token());
+        let context =
+            compose(Some("https://10.0.0.2:7070, https://10.0.0.3:7070"), listed.clone()).expect("composed");
         assert!(!context.client.has_token() && !context.others[0].has_token());
         let shows =
             format!("holdfast requests show {id} --server https://10.0.0.2:7070,https://10.0.0.3:7070 ");
         assert!(context.resolves(id).starts_with(&shows), "{}", context.resolves(id));
-        let none = Global { server: Some(" , ".into()), ..Global::default() };
-        assert_eq!(Context::compose(&none, listed, None).expect_err("none").exit, 2);
+        assert_eq!(compose(Some(" , "), listed).expect_err("none").exit, 2);
     }
 
     #[test]
@@ -430,8 +427,7 @@ mod tests {
         let known = format!("https://10.0.0.1:7070#{one}");
         let composed = |given: Option<&str>| {
             let saved = Saved { server: Some(known.clone()), ..saved() };
-            let global = Global { server: given.map(str::to_owned), ..Global::default() };
-            Context::compose(&global, saved, None).expect("composed").client
+            compose(given, saved).expect("composed").client
         };
         for given in [None, Some("https://10.0.0.1:7070"), Some("https://10.0.0.1:7070/"), Some(&*known)] {
             let client = composed(given);
@@ -440,13 +436,11 @@ mod tests {
         let other = format!("https://10.0.0.1:7070#{two}");
         let client = composed(Some(&other));
         assert_eq!((client.server(), client.has_token()), (other.clone(), false), "another server");
-        let plain = Global { server: Some("http://10.0.0.1:7070".into()), ..Global::default() };
-        let refused = Context::compose(&plain, saved(), None).expect_err("plain HTTP off loopback");
+        let refused = compose(Some("http://10.0.0.1:7070"), saved()).expect_err("plain HTTP off loopback");
         assert_eq!(refused.exit, 2);
         let known = format!("https://127.0.0.1:7070#{one}");
         let saved = Saved { server: Some(known.clone()), ..saved() };
-        let plain = Global { server: Some(DEFAULT_SERVER.into()), ..Global::default() };
-        let client = Context::compose(&plain, saved, None).expect("composed").client;
+        let client = compose(Some(DEFAULT_SERVER), saved).expect("composed").client;
         assert_eq!((client.server(), client.has_token()), (known, true), "by its address alone");
     }
 }

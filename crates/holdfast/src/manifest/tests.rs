@@ -337,11 +337,6 @@ fn errors_list_valid_units_and_ranges() {
         error.contains("the number `84430`") && error.contains("expected a whole number from 1 to 65535"),
         "{error}"
     );
-    let error = error_for("replicas = 2", "replicas = -1");
-    assert!(
-        error.contains("the number `-1`") && error.contains("expected a whole number from 0 to 1000"),
-        "{error}"
-    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ mod clients;
 mod postgres_by_name;
 pub mod recipes;
 
-use holdfast_testkit::{Failure, Outcome, Platform, wait_for};
+use holdfast_testkit::{Failure, Outcome, Platform, program, wait_for};
 use recipes::{RECIPES, Recipe};
 use std::{
     fs,
@@ -21,7 +21,7 @@ use std::{
 /// How long a server may take until it answers.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long one may take to stop.
-const STOPS: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The TOML blocks of `docs/apps.md`, by the app that they declare.
 fn manifest_of(app: &str) -> String {
@@ -33,7 +33,7 @@ fn manifest_of(app: &str) -> String {
 }
 
 /// The manifest with the image and the port of this run.
-fn here(app: &str, layout: &Path, port: u16) -> String {
+fn local_manifest(app: &str, layout: &Path, port: u16) -> String {
     let replaced = |line: &str| match line.split_once(" = ") {
         Some(("ref", _)) => format!("ref = \"oci:{}:{app}\"", layout.display()),
         Some(("listen", _)) => format!("listen = {port}"),
@@ -43,33 +43,33 @@ fn here(app: &str, layout: &Path, port: u16) -> String {
     manifest_of(app).lines().map(replaced).collect::<Vec<_>>().join("\n") + "\n[deploy]\nstable = \"1s\"\n"
 }
 
-/// Sends what the recipe asks, and waits for an answer that begins as it says.
-fn answers(recipe: &Recipe, port: u16) -> Outcome {
+/// Sends the request of a recipe until the expected response comes.
+fn wait_response(recipe: &Recipe, port: u16) -> Outcome {
     wait_for(&format!("an answer of {}", recipe.app), TIMEOUT, || {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
-        stream.write_all(recipe.question).ok()?;
-        let mut answer = [0; 128];
-        let length = stream.read(&mut answer).ok()?;
-        answer[..length].windows(recipe.answer.len()).any(|part| part == recipe.answer).then_some(())
+        stream.write_all(recipe.request).ok()?;
+        let mut response = [0; 128];
+        let length = stream.read(&mut response).ok()?;
+        response[..length].windows(recipe.response.len()).any(|part| part == recipe.response).then_some(())
     })
 }
 
-fn try_out(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
+fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
     let app = recipe.app;
     recipe.image.build(layout, app)?;
     // Free since before the edge began to look which ports others listen on.
     let port = platform.tcp_port();
-    let manifest = here(app, layout, port);
+    let manifest = local_manifest(app, layout, port);
     platform.apply(&manifest)?.executed()?;
-    answers(recipe, port)?;
+    wait_response(recipe, port)?;
     platform.cli(&["restart", "--app", app])?.executed()?;
-    answers(recipe, port)?;
+    wait_response(recipe, port)?;
     let process = manifest.lines().find_map(|line| line.strip_prefix("[processes.")?.strip_suffix(']'));
     let process = process.expect("a manifest has a process");
     let other = manifest.replacen("\nmemory = ", "\nenv = { TRY = \"2\" }\nmemory = ", 1);
     platform.apply(&other)?.executed()?;
-    answers(recipe, port)?;
+    wait_response(recipe, port)?;
     let instance = platform.running().pop().expect("it runs").instance;
     let stopped = Instant::now();
     platform.cli(&["scale", &format!("{process}=0"), "--app", app])?.executed()?;
@@ -89,7 +89,7 @@ fn try_out(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
     let took =
         gone.zip(released).map(|(gone, released)| Duration::from_millis(gone.saturating_sub(released)));
     println!("{app}: stopped {took:?} after its release, {:?} after the command", stopped.elapsed());
-    if took.is_some_and(|took| took <= STOPS) {
+    if took.is_some_and(|took| took <= STOP_TIMEOUT) {
         Ok(())
     } else {
         Err(Failure(format!("it takes {took:?} to stop")))
@@ -98,24 +98,19 @@ fn try_out(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
 
 /// A directory in memory, if there is room: an image of Debian has thousands of files, which some disks take minutes to
 /// remove.
-fn roomy() -> std::io::Result<tempfile::TempDir> {
+pub fn large_tempdir() -> tempfile::TempDir {
     const ROOM: u64 = 4 << 30;
-    let memory = "/dev/shm";
-    if rustix::fs::statvfs(memory).is_ok_and(|found| found.f_bavail * found.f_frsize > ROOM) {
-        tempfile::tempdir_in(memory)
-    } else {
-        tempfile::tempdir()
-    }
+    let has_room = rustix::fs::statvfs("/dev/shm").is_ok_and(|stats| stats.f_bavail * stats.f_frsize > ROOM);
+    if has_room { tempfile::tempdir_in("/dev/shm") } else { tempfile::tempdir() }.expect("a directory")
 }
 
 /// `then` gets the platform and the layout with the image, for more tests without building it again.
-fn runs_as_the_guide_says(app: &str, then: fn(&Platform, &Path) -> Outcome) {
+fn test_recipe(app: &str, then: fn(&Platform, &Path) -> Outcome) {
     let recipe = RECIPES.iter().find(|recipe| recipe.app == app).expect("a recipe of this app");
-    let dir = roomy().expect("a directory");
-    let mut platform =
-        Platform::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path()).expect("a platform");
+    let dir = large_tempdir();
+    let mut platform = Platform::new(&program(), dir.path()).expect("a platform");
     platform.start().expect("it starts");
-    if let Err(why) = try_out(&platform, recipe, &dir.path().join("images")) {
+    if let Err(why) = run_lifecycle(&platform, recipe, &dir.path().join("images")) {
         let output = platform.cli(&["logs", "--app", app, "--previous"]).map(|output| output.stdout);
         panic!("{why}\nIts output:\n{}", output.unwrap_or_default());
     }
@@ -125,13 +120,13 @@ fn runs_as_the_guide_says(app: &str, then: fn(&Platform, &Path) -> Outcome) {
 
 macro_rules! servers {
     ($($(#[$attribute:meta])* $app:ident)*) => {
-        $(#[test] $(#[$attribute])* fn $app() { runs_as_the_guide_says(stringify!($app), |_, _| Ok(())) })*
+        $(#[test] $(#[$attribute])* fn $app() { test_recipe(stringify!($app), |_, _| Ok(())) })*
     };
 }
 
 #[test]
 fn postgres() {
-    runs_as_the_guide_says("postgres", postgres_by_name::two_databases_share_the_port);
+    test_recipe("postgres", postgres_by_name::two_databases_share_the_port);
 }
 
 servers! {

@@ -22,7 +22,7 @@ pub fn two_databases_share_the_port(platform: &Platform, layout: &Path) -> Outco
         );
         platform.apply(&manifest)?.executed()?;
     }
-    let ask = |host: &str, mode: &str| {
+    let connect = |host: &str, mode: &str| {
         let port = platform.tls_port();
         let to = format!(
             "host={host}.db.test hostaddr=127.0.0.1 port={port} user=postgres sslmode={mode} connect_timeout=20"
@@ -32,14 +32,14 @@ pub fn two_databases_share_the_port(platform: &Platform, layout: &Path) -> Outco
         run(Command::new("psql").args(["--no-psqlrc", "-Atc", query, &to]))
     };
     for app in APPS {
-        assert_eq!(wait_for(app, TIMEOUT, || ask(app, "require").ok())?, format!("{app}|t\n"));
-        let log = platform.cli(&["logs", "--app", app])?.executed()?.stdout;
+        assert_eq!(wait_for(app, TIMEOUT, || connect(app, "require").ok())?, format!("{app}|t\n"));
+        let log = platform.run(&["logs", "--app", app]).stdout;
         assert!(
             log.contains("ready to accept") && !log.contains("startup packet"),
             "the agent disturbs it: {log}"
         );
     }
-    ask("other", "require").expect_err("no route has this name");
-    ask("orders", "disable").expect_err("only TLS has a name");
+    connect("other", "require").expect_err("no route has this name");
+    connect("orders", "disable").expect_err("only TLS has a name");
     Ok(())
 }

@@ -9,9 +9,9 @@ pub struct Recipe {
     /// What it is made of.
     pub image: Debian<'static>,
     /// What it is sent.
-    pub question: &'static [u8],
-    /// What its answer holds.
-    pub answer: &'static [u8],
+    pub request: &'static [u8],
+    /// A part of its response.
+    pub response: &'static [u8],
 }
 
 /// Makes the cluster at the first start, then runs the server as its own user: what the usual images do.
@@ -76,124 +76,105 @@ const HAPROXY: &str = "defaults\n  mode http\n  timeout connect 5s\n  timeout cl
                        frontend web\n  bind *:8080\n  http-request return status 200 content-type text/plain string ok\n";
 
 const SSL_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
+const HTTP_GET: &[u8] = b"GET / HTTP/1.1\r\nHost: shop.example\r\nConnection: close\r\n\r\n";
 const MQTT_CONNECT: &[u8] =
     &[0x10, 16, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 60, 0, 4, b't', b'e', b's', b't'];
 
-const fn with(
+const fn recipe(
     app: &'static str,
     packages: &'static [&'static str],
     files: &'static [(&'static str, &'static str, u32)],
     config: &'static [&'static str],
-    question: &'static [u8],
-    answer: &'static [u8],
+    request: &'static [u8],
+    response: &'static [u8],
 ) -> Recipe {
-    Recipe { app, image: Debian { packages, files, config }, question, answer }
+    Recipe { app, image: Debian { packages, files, config }, request, response }
 }
 
 /// All of `docs/apps.md`.
 pub const RECIPES: &[Recipe] = &[
-    with(
+    recipe(
         "postgres",
         &["postgresql", "util-linux"],
         &[("/entry.sh", POSTGRES, 0o755)],
-        &["--config.entrypoint", "/entry.sh", "--config.cmd", "postgres", "--config.stopsignal", "SIGINT"],
+        &["--config.entrypoint=/entry.sh", "--config.cmd=postgres", "--config.stopsignal=SIGINT"],
         SSL_REQUEST,
         b"N",
     ),
-    with(
+    recipe(
         "mariadb",
         &["mariadb-server"],
         &[("/entry.sh", MARIADB, 0o755)],
-        &["--config.entrypoint", "/entry.sh"],
+        &["--config.entrypoint=/entry.sh"],
         b"",
         b"MariaDB",
     ),
-    with(
+    recipe(
         "redis",
         &["redis-server", "util-linux"],
         &[("/entry.sh", REDIS, 0o755)],
-        &["--config.entrypoint", "/entry.sh", "--config.cmd", "redis-server"],
+        &["--config.entrypoint=/entry.sh", "--config.cmd=redis-server"],
         b"PING\r\n",
         b"+PONG",
     ),
-    with(
+    recipe(
         "memcached",
         &["memcached"],
         &[],
-        &["--config.cmd", "memcached", "--config.user", "memcache"],
+        &["--config.cmd=memcached", "--config.user=memcache"],
         b"version\r\n",
         b"VERSION",
     ),
-    with(
+    recipe(
         "mosquitto",
         &["mosquitto"],
         &[("/etc/mosquitto/mosquitto.conf", "listener 1883\nallow_anonymous true\n", 0o644)],
-        &["--config.cmd", "mosquitto", "--config.cmd", "-c", "--config.cmd", "/etc/mosquitto/mosquitto.conf"],
+        &["--config.cmd=mosquitto", "--config.cmd=-c", "--config.cmd=/etc/mosquitto/mosquitto.conf"],
         MQTT_CONNECT,
         &[0x20, 2, 0, 0],
     ),
-    with("nats", &["nats-server"], &[], &["--config.cmd", "nats-server"], b"", b"INFO "),
-    with(
+    recipe("nats", &["nats-server"], &[], &["--config.cmd=nats-server"], b"", b"INFO "),
+    recipe(
         "postfix",
         &["postfix"],
         &[("/entry.sh", POSTFIX, 0o755)],
-        &["--config.entrypoint", "/entry.sh"],
+        &["--config.entrypoint=/entry.sh"],
         b"",
         b"220 ",
     ),
-    with(
+    recipe(
         "nginx",
         &["nginx-light"],
         &[("/etc/nginx/conf.d/web.conf", NGINX, 0o644)],
-        &[
-            "--config.cmd",
-            "nginx",
-            "--config.cmd",
-            "-g",
-            "--config.cmd",
-            "daemon off;",
-            "--config.stopsignal",
-            "SIGQUIT",
-        ],
-        b"GET / HTTP/1.1\r\nHost: shop.example\r\nConnection: close\r\n\r\n",
+        &["--config.cmd=nginx", "--config.cmd=-g", "--config.cmd=daemon off;", "--config.stopsignal=SIGQUIT"],
+        HTTP_GET,
         b"HTTP/1.1 200",
     ),
-    with(
+    recipe(
         "haproxy",
         &["haproxy"],
         &[("/etc/haproxy/haproxy.cfg", HAPROXY, 0o644)],
         &[
-            "--config.cmd",
-            "haproxy",
-            "--config.cmd",
-            "-W",
-            "--config.cmd",
-            "-db",
-            "--config.cmd",
-            "-f",
-            "--config.cmd",
-            "/etc/haproxy/haproxy.cfg",
-            "--config.stopsignal",
-            "SIGUSR1",
+            "--config.cmd=haproxy",
+            "--config.cmd=-W",
+            "--config.cmd=-db",
+            "--config.cmd=-f",
+            "--config.cmd=/etc/haproxy/haproxy.cfg",
+            "--config.stopsignal=SIGUSR1",
         ],
-        b"GET / HTTP/1.1\r\nHost: shop.example\r\nConnection: close\r\n\r\n",
+        HTTP_GET,
         b"HTTP/1.1 200",
     ),
-    with(
+    recipe(
         "django",
         &["gunicorn", "python3-django"],
         &[("/srv/shop.py", DJANGO, 0o644)],
         &[
-            "--config.workingdir",
-            "/srv",
-            "--config.user",
-            "www-data",
-            "--config.cmd",
-            "gunicorn",
-            "--config.cmd",
-            "--bind=0.0.0.0:8000",
-            "--config.cmd",
-            "shop:application",
+            "--config.workingdir=/srv",
+            "--config.user=www-data",
+            "--config.cmd=gunicorn",
+            "--config.cmd=--bind=0.0.0.0:8000",
+            "--config.cmd=shop:application",
         ],
         b"GET /up HTTP/1.1\r\nHost: shop.example\r\nConnection: close\r\n\r\n",
         b"HTTP/1.1 200",

@@ -3,82 +3,36 @@
 
 use crate::browser::{
     driver::{Browser, Launcher},
-    navigation::{accessible, made, picture},
+    fixture::Console,
 };
-use holdfast_testkit::Platform;
-use std::{io::Write as _, path::Path, process::Stdio};
-
-const PASSWORD: &str = "correct horse battery";
-
-pub struct ConfigConsole {
-    pub platform: Platform,
-    _dir: tempfile::TempDir,
-}
-
-impl ConfigConsole {
-    pub fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("holdfast-web-").tempdir().expect("a directory");
-        let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
-        let mut platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
-        platform.start_server().expect("a server");
-        Self { platform, _dir: dir }
-    }
-
-    fn says(&self, words: &[&str], input: &str) {
-        let mut command = self.platform.program(env!("CARGO_BIN_EXE_holdfast"));
-        command.args(words).args(["--server", &self.platform.url()]);
-        command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("the program runs");
-        // The child may have exited without reading it.
-        let _unread = child.stdin.take().expect("piped").write_all(input.as_bytes());
-        let output = child.wait_with_output().expect("it ends");
-        assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
-    }
-
-    pub fn line(&self, line: &str) {
-        self.says(&line.split(' ').collect::<Vec<_>>(), "");
-    }
-
-    /// A member in a browser of its own.
-    pub fn member(&self, name: &str) -> Browser {
-        self.says(&["users", "create", name, "--role", "admin"], &format!("{PASSWORD}\n"));
-        let browser = Browser::start(&Launcher::local());
-        browser.go(&format!("{}/config", self.platform.url()));
-        browser.type_in("#name", name);
-        browser.type_in("#password", PASSWORD);
-        browser.click("form button");
-        browser.wait_text("Log out");
-        browser
-    }
-}
 
 /// Two namespaces with values of several kinds; what is changed in `shop/prod` is reviewed by ann or bob.
-fn filled(console: &ConfigConsole) {
-    console.line("config namespaces create shop --direct yes --description Everywhere");
+fn create_namespaces(console: &Console) {
+    console.run("config namespaces create shop --direct yes --description Everywhere");
     let values = ["db/pool=10", "log/level=info", "limits={\"upload\":\"10Mi\",\"burst\":20}"];
     let about = ["--note", "the first values", "--description", "what every shop has"];
-    console.says(&[&["config", "set", "shop"], values.as_slice(), &about].concat(), "");
-    console.line("config namespaces create shop/prod --direct yes");
+    console.platform.run(&[&["config", "set", "shop"], values.as_slice(), &about].concat());
+    console.run("config namespaces create shop/prod --direct yes");
     let motd = "Open from nine to five.\nClosed on Sundays.\nOrders by mail.\n";
-    console.says(
+    console.platform.run_with_input(
         &["config", "set", "shop/prod", "db/pool=20", "--from-file", "motd=-", "--note", "two machines"],
         motd,
     );
     let review = "--direct no --approvals 1 --four-eyes yes --reviewer ann --reviewer bob";
-    console.line(&format!("config namespaces set shop/prod {review}"));
+    console.run(&format!("config namespaces set shop/prod {review}"));
 }
 
 #[test]
 fn two_users_release_change_and_third_reads_history() {
-    let console = ConfigConsole::new();
-    let (ann, bob) = (console.member("ann"), console.member("bob"));
-    filled(&console);
+    let console = Console::start();
+    let (ann, bob) = (console.admin("ann"), console.admin("bob"));
+    create_namespaces(&console);
     let url = console.platform.url();
     ann.go(&format!("{url}/config/shop%2Fprod/rules"));
     ann.wait_text("Approvals of a change");
     ann.unfold("set-rules");
     ann.unfold("set-schema");
-    accessible(&ann, "the rules of a namespace");
+    ann.assert_accessible("the rules of a namespace");
     drafts(&ann, &url);
     approves(&bob, &url);
     bob.go(&format!("{url}/config/shop%2Fprod"));
@@ -88,26 +42,26 @@ fn two_users_release_change_and_third_reads_history() {
     bob.wait_text("Open from nine to six.");
     bob.wait_text("release 2");
     let reader = Browser::start(&Launcher::local());
-    reader.log_in(&url, &made(&console.platform, "reader", "viewer", "1h"));
+    reader.log_in(&url, &console.token("reader", "viewer", "1h"));
     reads(&reader, &url);
 }
 
 fn drafts(ann: &Browser, url: &str) {
     ann.go(&format!("{url}/config"));
     ann.wait_text("shop/prod");
-    accessible(ann, "namespaces");
+    ann.assert_accessible("namespaces");
     ann.type_in("#search", "SUNDAYS");
     ann.click("form[role=\"search\"] button");
     ann.wait_text("Search results");
     assert!(ann.has("#found a[href=\"/config/shop%2Fprod/values/motd\"]"), "{}", ann.page_text());
-    accessible(ann, "what was found in all namespaces");
+    ann.assert_accessible("what was found in all namespaces");
     ann.go(&format!("{url}/config/shop%2Fprod"));
     ann.wait_text("after 1 approval");
     ann.wait_text("log/level");
-    accessible(ann, "a namespace");
+    ann.assert_accessible("a namespace");
     for scheme in ["light", "dark"] {
         ann.set_color_scheme(scheme);
-        ann.screenshot(&picture(&format!("config-{scheme}.png")));
+        ann.screenshot(&format!("config-{scheme}.png"));
     }
     ann.set_color_scheme("light");
     ann.go(&format!("{url}/config/shop%2Fprod?search=sundays"));
@@ -117,7 +71,7 @@ fn drafts(ann: &Browser, url: &str) {
     ann.unfold("draft-change");
     ann.type_in("#draft-change-value", "Open from nine to six.\nClosed on Sundays.\nOrders by mail.\n");
     ann.type_in("#draft-change-title", "Open for longer");
-    accessible(ann, "a form for a change");
+    ann.assert_accessible("a form for a change");
     ann.send("draft-change");
     ann.wait_text("Draft a change: executed");
     ann.click("main a[href^=\"/changes/\"]");
@@ -136,44 +90,39 @@ fn drafts(ann: &Browser, url: &str) {
     ann.send("edit-change");
     ann.wait_text("executed");
     ann.click("main a[href^=\"/changes/\"]");
-    ann.unfold("submit-change");
-    ann.send("submit-change");
+    ann.submit("submit-change", &[]);
     ann.wait_text("Submit for review: executed");
     ann.click("main a[href^=\"/changes/\"]");
     ann.wait_text("authors cannot approve their own changes");
     assert!(!ann.has("form[action$=\"/do/approve-change\"]"), "it is her own");
-    accessible(ann, "a change of one's own");
+    ann.assert_accessible("a change of one's own");
 }
 
 fn approves(bob: &Browser, url: &str) {
     bob.go(&format!("{url}/changes"));
     bob.wait_text("Waiting for your approval");
-    accessible(bob, "changes");
+    bob.assert_accessible("changes");
     bob.click("#mine a[href^=\"/changes/\"]");
     for expected in ["Base", "Current", "Proposed", "- Open from nine to five.", "+ Open from nine to six."] {
         bob.wait_text(expected);
     }
     for scheme in ["light", "dark"] {
         bob.set_color_scheme(scheme);
-        accessible(bob, &format!("a change ({scheme})"));
-        bob.screenshot(&picture(&format!("change-{scheme}.png")));
+        bob.assert_accessible(&format!("a change ({scheme})"));
+        bob.screenshot(&format!("change-{scheme}.png"));
     }
     bob.set_color_scheme("light");
-    bob.unfold("comment-change");
-    bob.type_in("#comment-change-text", "Good.");
-    bob.send("comment-change");
+    bob.submit("comment-change", &[("text", "Good.")]);
     bob.click("main a[href^=\"/changes/\"]");
     bob.wait_text("Good.");
-    bob.unfold("approve-change");
-    bob.send("approve-change");
+    bob.submit("approve-change", &[]);
     bob.wait_text("Approve: executed");
 }
 
 /// Ann's page has stood open meanwhile, and lets her publish by now.
 fn publishes(ann: &Browser) {
     ann.wait_text("Good.");
-    ann.unfold("publish-change");
-    ann.send("publish-change");
+    ann.submit("publish-change", &[]);
     ann.wait_text("Publish: executed");
 }
 
@@ -190,24 +139,24 @@ fn reads(reader: &Browser, url: &str) {
     reader.without_script(false);
     reader.go(&format!("{url}/config/shop%2Fprod/values/db%2Fpool"));
     reader.wait_text("overridden");
-    accessible(reader, "a value");
-    reader.screenshot(&picture("value-light.png"));
+    reader.assert_accessible("a value");
+    reader.screenshot("value-light.png");
     reader.go(&format!("{url}/config/shop%2Fprod/compare?to=2"));
     reader.wait_text("Release 1");
-    accessible(reader, "what a release changed");
+    reader.assert_accessible("what a release changed");
 }
 
 #[test]
 fn staged_release_rolls_out_and_is_reverted_from_page() {
-    let console = ConfigConsole::new();
-    let ann = console.member("ann");
-    console.line("config namespaces create shop --direct yes");
-    console.line("config set shop db/pool=10 --note before");
-    console.line("config rollout stages shop web-1;50%:10m;100%:1h");
+    let console = Console::start();
+    let ann = console.admin("ann");
+    console.run("config namespaces create shop --direct yes");
+    console.run("config set shop db/pool=10 --note before");
+    console.run("config rollout stages shop web-1;50%:10m;100%:1h");
     let url = console.platform.url();
     ann.go(&format!("{url}/config/shop/rollout"));
     ann.wait_text("No rollout in progress");
-    console.line("config set shop db/pool=20 --note more");
+    console.run("config set shop db/pool=20 --note more");
     ann.wait_text("1 of 3");
     for (client, release, trouble) in [("web-1", 2, "null"), ("web-2", 1, "\"orders fail\"")] {
         let status = ann.script_async(&format!(
@@ -220,16 +169,13 @@ fn staged_release_rolls_out_and_is_reverted_from_page() {
         assert_eq!(status, true, "{client}");
     }
     ann.wait_text("orders fail");
-    accessible(&ann, "who has which release");
-    ann.screenshot(&picture("stages-light.png"));
-    ann.unfold("promote-release");
-    ann.send("promote-release");
+    ann.assert_accessible("who has which release");
+    ann.screenshot("stages-light.png");
+    ann.submit("promote-release", &[]);
     ann.wait_text("Continue to the next stage: executed");
     ann.go(&format!("{url}/config/shop/rollout"));
     ann.wait_text("2 of 3");
-    ann.unfold("abort-release");
-    ann.type_in("#abort-release-why", "orders fail");
-    ann.send("abort-release");
+    ann.submit("abort-release", &[("why", "orders fail")]);
     ann.wait_text("Abort the rollout: executed");
     ann.go(&format!("{url}/config/shop"));
     ann.wait_text("release 2 was aborted: orders fail");

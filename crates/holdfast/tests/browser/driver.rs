@@ -2,7 +2,8 @@
 //!
 //! A client crate would bring an HTTP stack of its own; this is a dozen calls with one JSON body each.
 
-use holdfast_testkit::{Process, wait_for};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use holdfast_testkit::{Process, alive, image::run, wait_for};
 use serde_json::{Value, json};
 use std::{
     io::{self, Read, Write},
@@ -226,10 +227,34 @@ impl Browser {
         text
     }
 
+    /// Waits until `condition` holds. A timeout reports the page.
+    pub fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
+        wait_for(what, TIMEOUT, || condition().then_some(()))
+            .unwrap_or_else(|error| panic!("{error} at {}: {}", self.url(), self.page_text()));
+    }
+
     /// Waits until the page shows this text.
     pub fn wait_text(&self, text: &str) {
-        wait_for(text, TIMEOUT, || self.page_text().contains(text).then_some(()))
-            .unwrap_or_else(|error| panic!("{error} at {}: {}", self.url(), self.page_text()));
+        self.wait_until(text, || self.page_text().contains(text));
+    }
+
+    /// Waits until the banner about the connection shows this text.
+    pub fn wait_banner(&self, text: &str) {
+        self.wait_until(text, || self.text("#lost").contains(text));
+    }
+
+    /// Asserts that axe-core finds nothing against WCAG 2.2 AA and good practice.
+    #[track_caller]
+    pub fn assert_accessible(&self, what: &str) {
+        let axe = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools/axe.min.js");
+        self.script(&std::fs::read_to_string(axe).expect("target/tools/axe.min.js: make setup fetches it"));
+        let violations = self.script_async(
+            "const done = arguments[arguments.length - 1];
+             axe.run(document).then(
+               (all) => done(all.violations.map((one) => [one.id, one.nodes.map((node) => node.html + ' ' + node.failureSummary)])),
+               (error) => done([String(error)]));",
+        );
+        assert_eq!(violations, json!([]), "axe-core on {what}: {violations:#}");
     }
 
     /// Runs a script in the page. What it returns.
@@ -277,8 +302,8 @@ impl Browser {
         self.devtools("Emulation.setEmulatedMedia", &features);
     }
 
-    /// A screenshot of the whole page, up to 1,800 pixels of it, as people scroll.
-    pub fn screenshot(&self, path: &Path) {
+    /// Saves up to 1,800 pixels of the page: in the documentation with `UPDATE_IMAGES`, or else beside the build.
+    pub fn screenshot(&self, name: &str) {
         let window = self.command("GET", "/window/rect", &Value::Null);
         let total = self.script("return document.documentElement.scrollHeight").as_u64().expect("a number");
         let shown = self.script("return window.innerHeight").as_u64().expect("a number");
@@ -287,17 +312,18 @@ impl Browser {
         self.command("POST", "/window/rect", &json!({ "width": window["width"], "height": tall }));
         let shot = self.command("GET", "/screenshot", &Value::Null);
         self.command("POST", "/window/rect", &json!({ "width": window["width"], "height": height }));
-        let bytes = base64(shot.as_str().expect("text"));
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
-        std::fs::write(path, bytes).expect("written");
+        let bytes = STANDARD.decode(shot.as_str().expect("text")).expect("base64");
+        let folder =
+            if std::env::var_os("UPDATE_IMAGES").is_some() { "docs/images" } else { "target/browser" };
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(folder);
+        std::fs::create_dir_all(&folder).expect("a folder");
+        std::fs::write(folder.join(name), bytes).expect("written");
     }
 
     /// Opens another window and goes on in it. The one before.
     pub fn open_window(&self) -> String {
-        let before = self.command("GET", "/window", &Value::Null).as_str().expect("a window").to_owned();
         let response = self.command("POST", "/window/new", &json!({ "type": "tab" }));
-        self.command("POST", "/window", &json!({ "handle": response["handle"] }));
-        before
+        self.window(response["handle"].as_str().expect("a window"))
     }
 
     /// Goes on in another window.
@@ -307,11 +333,23 @@ impl Browser {
         before
     }
 
+    /// Sends the login form with a token.
+    pub fn enter_token(&self, token: &str) {
+        self.type_in("#token", token);
+        self.click("#with-token");
+    }
+
+    /// Sends the login form with a password.
+    pub fn enter_password(&self, name: &str, password: &str) {
+        self.type_in("#name", name);
+        self.type_in("#password", password);
+        self.click("form button");
+    }
+
     /// Logs in with a token.
     pub fn log_in(&self, url: &str, token: &str) {
         self.go(&format!("{url}/login"));
-        self.type_in("#token", token);
-        self.click("#with-token");
+        self.enter_token(token);
         self.wait_text("Log out");
     }
 
@@ -324,8 +362,7 @@ impl Browser {
     pub fn unfold_with(&self, act: &str, token: &str) {
         self.unfold(act);
         self.click(&format!("#{act}-login"));
-        self.type_in("#token", token);
-        self.click("#with-token");
+        self.enter_token(token);
     }
 
     /// Ends the browser and its driver by SIGKILL, with whatever was on its way.
@@ -336,10 +373,20 @@ impl Browser {
             let Some(parent) = all.get(index).copied() else { break };
             all.extend(children(parent));
         }
-        let is_browser = |pid: &u32| name(*pid).starts_with("chromium");
+        let name = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+        let is_browser = |pid: &u32| alive(*pid) && name(*pid).starts_with("chromium");
         assert!(all.iter().any(is_browser), "the browser itself is among them");
         all.iter().for_each(|pid| holdfast_testkit::kill(*pid, 9));
         wait_for("its end", TIMEOUT, || (!all.iter().any(is_browser)).then_some(())).expect("it is gone");
+    }
+
+    /// Opens the form of an act, types into these fields, and sends it.
+    pub fn submit(&self, act: &str, fields: &[(&str, &str)]) {
+        self.unfold(act);
+        for (field, text) in fields {
+            self.type_in(&format!("#{act}-{field}"), text);
+        }
+        self.send(act);
     }
 
     /// Sends the form of an act.
@@ -354,6 +401,14 @@ impl Drop for Browser {
         let _gone_already = self.try_command("DELETE", "", None);
         self.driver.take();
     }
+}
+
+/// The flag that makes Chromium trust the key of a certificate.
+pub fn trust_flag(certificate: &Path) -> String {
+    let script = "openssl x509 -in \"$0\" -noout -pubkey | openssl pkey -pubin -outform der | \
+                  openssl dgst -sha256 -binary | openssl base64";
+    let key = run(Command::new("sh").args(["-c", script]).arg(certificate)).expect("the hash of its key");
+    format!("--ignore-certificate-errors-spki-list={}", key.trim())
 }
 
 /// The port on which a driver listens, by what it has printed.
@@ -371,14 +426,6 @@ fn children(of: u32) -> Vec<u32> {
         .collect()
 }
 
-/// What a process calls itself; nothing once it has ended.
-fn name(pid: u32) -> String {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let is_dead = stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('Z'));
-    let name = stat.split('(').nth(1).and_then(|rest| rest.split(')').next()).unwrap_or_default();
-    if is_dead { String::new() } else { name.to_owned() }
-}
-
 /// A whole answer, if it is there.
 fn parse_response(bytes: &[u8]) -> Option<Value> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
@@ -386,20 +433,4 @@ fn parse_response(bytes: &[u8]) -> Option<Value> {
     let length = head.lines().find_map(|line| line.strip_prefix("content-length:"))?;
     let length: usize = length.trim().parse().ok()?;
     serde_json::from_slice(bytes.get(end + 4..end + 4 + length)?).ok()
-}
-
-fn base64(text: &str) -> Vec<u8> {
-    let digit = |byte: u8| match byte {
-        b'A'..=b'Z' => u32::from(byte - b'A'),
-        b'a'..=b'z' => u32::from(byte - b'a') + 26,
-        b'0'..=b'9' => u32::from(byte - b'0') + 52,
-        b'+' => 62,
-        _ => 63,
-    };
-    let digits: Vec<u32> = text.bytes().filter(|byte| *byte != b'=').map(digit).collect();
-    let bytes = digits.chunks(4).flat_map(|four| {
-        let bits = four.iter().fold(0, |bits, digit| bits << 6 | digit) << (6 * (4 - four.len()));
-        bits.to_be_bytes().into_iter().skip(1).take(four.len() - 1)
-    });
-    bytes.collect()
 }

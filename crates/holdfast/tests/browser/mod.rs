@@ -5,6 +5,7 @@
 //! which `make setup` brings; without them it fails and says so. `UPDATE_IMAGES=1` keeps pictures in `docs/images`.
 
 pub mod driver;
+mod fixture;
 
 mod change_workflow;
 mod config;

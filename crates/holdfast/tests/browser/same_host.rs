@@ -3,10 +3,10 @@
 
 use crate::browser::{
     driver::{Browser, Launcher, TIMEOUT},
-    navigation::{made, owner},
+    fixture::Console,
 };
-use holdfast_testkit::{Authority, Cli, Platform, Programs, Role, wait_for};
-use std::{fs, path::Path, process::Command};
+use holdfast_testkit::{Authority, Cli, Programs, Role, wait_for};
+use std::{fs, process::Command};
 
 const CONSOLE: &str = "console.corp.test";
 const SIBLING: &str = "shop.corp.test";
@@ -24,35 +24,32 @@ frontend echo
 "#;
 
 struct Fixture {
-    platform: Platform,
+    console: Console,
     developer: String,
     /// The URL of the console.
     url: String,
-    dir: tempfile::TempDir,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("holdfast-web-").tempdir().expect("a directory");
+        let mut console = Console::new();
+        let dir = console.dir.path();
         let authority = Authority::new().expect("an authority");
-        authority.write_leaf(&[CONSOLE, SIBLING], dir.path()).expect("a certificate");
-        let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.path().join(name).display().to_string());
+        authority.write_leaf(&[CONSOLE, SIBLING], dir).expect("a certificate");
+        let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.join(name).display().to_string());
         let pem = [&cert, &key].map(|path| fs::read_to_string(path).expect("written")).concat();
         let files = [("/haproxy.cfg", HAPROXY, 0o644), ("/tls.pem", &pem, 0o644)];
         let image = Programs { programs: &["/usr/sbin/haproxy"], files: &files, ..Programs::default() };
-        image.build(&dir.path().join("image"), "1").expect("an image");
-        let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
-        let mut platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
-        platform.start().expect("server, agent and edge");
-        let upload = platform.cli(&["certs", "upload", "--cert", &cert, "--key", &key]);
-        upload.and_then(Cli::executed).expect("uploaded");
-        let url = platform.url().replace("http://127.0.0.1", &format!("https://{CONSOLE}"));
-        Self { developer: made(&platform, "dev", "developer", "1h"), platform, url, dir }
+        image.build(&dir.join("image"), "1").expect("an image");
+        console.platform.start().expect("server, agent and edge");
+        console.platform.run(&["certs", "upload", "--cert", &cert, "--key", &key]);
+        let url = console.platform.url().replace("http://127.0.0.1", &format!("https://{CONSOLE}"));
+        Self { developer: console.token("dev", "developer", "1h"), console, url }
     }
 
     /// Applies the app with an `http`, a `tls` and a `tcp` route. The owner does, since the port can be any.
     fn apply(&self, http: &str, tls: &str) -> Cli {
-        let (image, tcp) = (self.dir.path().join("image"), self.platform.tcp_port());
+        let (image, tcp) = (self.console.dir.path().join("image"), self.console.platform.tcp_port());
         let manifest = format!(
             r#"schema = 1
             app = "echo"
@@ -69,7 +66,7 @@ impl Fixture {
             ports = [{{ name = "http", port = 8080, protocol = "http" }}, {{ name = "tls", port = 8443 }}]"#,
             image.display()
         );
-        self.platform.apply(&manifest).expect("it runs")
+        self.console.platform.apply(&manifest).expect("it runs")
     }
 
     /// Sends a request to the server as the app could. The head and the body of the response.
@@ -79,7 +76,8 @@ impl Fixture {
         for header in headers.lines().filter(|line| !line.starts_with("sec-fetch-site")) {
             curl.args(["-H", header]);
         }
-        let output = curl.arg(self.platform.url().replace("http:", "https:") + path).output().expect("curl");
+        let output =
+            curl.arg(self.console.platform.url().replace("http:", "https:") + path).output().expect("curl");
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
@@ -119,7 +117,7 @@ impl Fixture {
 
     /// Lets the app on a port set the cookie of a session of its own. The address of a page in that session.
     fn plant(&self, browser: &Browser, port: u16) -> String {
-        let login = self.platform.url().replace("http:", "https:") + "/login";
+        let login = self.console.platform.url().replace("http:", "https:") + "/login";
         let mut curl = Command::new("curl");
         curl.args(["-sik", "--noproxy", "*", "-H", "sec-fetch-site: same-origin", "-d"]);
         let output = curl.args([format!("token={}", self.developer), login]).output().expect("curl");
@@ -134,7 +132,7 @@ impl Fixture {
 #[test]
 fn app_on_console_host_gains_no_access() {
     let mut fixture = Fixture::new();
-    let (edge, tcp) = (fixture.platform.tls_port(), fixture.platform.tcp_port());
+    let (edge, tcp) = (fixture.console.platform.tls_port(), fixture.console.platform.tcp_port());
     let flags = [
         "--ignore-certificate-errors",
         "--no-proxy-server",
@@ -143,10 +141,10 @@ fn app_on_console_host_gains_no_access() {
     // A new browser for each release: an open connection keeps its mode.
     let log_in = |fixture: &Fixture| {
         let browser = Browser::start_with(&Launcher::local(), &flags);
-        browser.log_in(&fixture.url, &owner(&fixture.platform));
+        browser.log_in(&fixture.url, &fixture.console.owner_token());
         browser
     };
-    fixture.apply(CONSOLE, SIBLING).executed().expect("applied");
+    fixture.apply(CONSOLE, SIBLING).success();
     let browser = log_in(&fixture);
     assert!(!fixture.visit(&browser, SIBLING, edge) && !fixture.visit(&browser, SIBLING, tcp));
     assert!(!fixture.visit(&browser, CONSOLE, edge), "the edge removes the cookie");
@@ -155,41 +153,39 @@ fn app_on_console_host_gains_no_access() {
 
     // The first page of a session need not be one of the console's.
     browser.go(&format!("{}/login?to=/none", fixture.url));
-    browser.type_in("#token", &owner(&fixture.platform));
-    browser.click("#with-token");
+    browser.enter_token(&fixture.console.owner_token());
     browser.wait_text("there is no such page");
     assert!(fixture.visit(&browser, CONSOLE, tcp));
     browser.go(&fixture.plant(&browser, tcp));
     browser.wait_text("Your session has ended");
     drop(browser);
 
-    fixture.apply(SIBLING, CONSOLE).executed().expect("applied");
+    fixture.apply(SIBLING, CONSOLE).success();
     let browser = log_in(&fixture);
     assert!(fixture.visit(&browser, CONSOLE, edge) && !fixture.visit(&browser, SIBLING, edge));
     drop(browser);
 
     reserve_name(&mut fixture);
-    fixture.platform.stop().expect("an end");
+    fixture.console.platform.stop().expect("a clean shutdown");
 }
 
 /// Once the server knows its name, the edge closes the route that has it, and no new one gets it.
 fn reserve_name(fixture: &mut Fixture) {
-    fixture.platform.kill_hard(Role::Server);
-    fixture.platform.serve_with(&["--server-name", CONSOLE]);
-    fixture.platform.start_server().expect("a server");
+    fixture.console.platform.serve_with(&["--server-name", CONSOLE]);
+    fixture.console.platform.restart_server().expect("a server");
     let succeeds = |host: &str, port: u16, trust: &[&str]| {
         let mut curl = Command::new("curl");
         curl.args(["-sf", "--noproxy", "*", "--connect-to", "::127.0.0.1:"]).args(trust);
         curl.arg(format!("https://{host}:{port}/login")).output().expect("curl").status.success()
     };
-    let edge = fixture.platform.tls_port();
+    let edge = fixture.console.platform.tls_port();
     wait_for("the route to close", TIMEOUT, || (!succeeds(CONSOLE, edge, &["-k"])).then_some(()))
         .expect("closed");
     assert!(succeeds(SIBLING, edge, &["-k"]));
-    let authority = fixture.platform.data(Role::Server).join("peer/ca.pem").display().to_string();
+    let authority = fixture.console.platform.data(Role::Server).join("peer/ca.pem").display().to_string();
     let api = fixture.url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
     assert!(succeeds(CONSOLE, api, &["--cacert", &authority]), "the certificate has the name");
-    let routes = fixture.platform.cli(&["routes", "--json"]).and_then(Cli::executed).expect("routes").stdout;
+    let routes = fixture.console.run("routes --json").stdout;
     assert!(routes.contains("is the name of a Holdfast server"), "{routes}");
     let refused = fixture.apply(CONSOLE, SIBLING);
     assert!(refused.code == 2 && refused.stderr.contains("routes[0].host"), "{refused:?}");

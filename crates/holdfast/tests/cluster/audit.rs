@@ -1,27 +1,18 @@
 //! The audit log of three members: each attempt is recorded once, whichever member is killed, and tampering is
 //! detected.
 
-use crate::cluster::faulty_disk::Disk;
-use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
-use holdfast_testkit::cluster::http_client::{Answer, Call, TransportError};
-use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
-use holdfast_testkit::wait_for;
-use holdfast_types::RequestId;
+use crate::cluster::{ALL, faulty_disk::Disk};
+use holdfast_testkit::cluster::http_client::{self, Answer, Call};
+use holdfast_testkit::cluster::ledger::{self, new_request_id};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, retry, wait_some};
 use serde_json::{Value, json};
 
-const ALL: [usize; 3] = [0, 1, 2];
-
 fn id() -> String {
-    RequestId::from_parts(SystemClock.now(), OsRandom.u128()).to_string()
+    new_request_id().to_string()
 }
 
-fn send(cluster: &Cluster, at: usize, path: &str, id: &str, body: &Value) -> Result<Answer, TransportError> {
-    let headers = [("idempotency-key", id)];
-    cluster.call(at, &Call { method: "POST", path, headers: &headers, body: Some(body) }, REQUEST_TIMEOUT)
-}
-
-fn token() -> Value {
-    json!({ "name": "ci", "role": "viewer", "expires_in": "1h" })
+fn send(cluster: &Cluster, at: usize, path: &str, id: &str, body: &Value) -> Answer {
+    cluster.post(at, path, &[("idempotency-key", id)], body)
 }
 
 /// Everything that a member knows of the audit.
@@ -30,7 +21,7 @@ fn audit(cluster: &Cluster, at: usize) -> Value {
 }
 
 /// The types of the rows about a request, in their order.
-fn of(audit: &Value, id: &str) -> Vec<String> {
+fn row_types(audit: &Value, id: &str) -> Vec<String> {
     let rows = audit["rows"].as_array().expect("rows").iter();
     let rows = rows.filter(|row| row["request"]["id"] == id);
     rows.map(|row| row["type"].as_str().expect("a type").to_owned()).collect()
@@ -41,43 +32,47 @@ fn journal<'a>(audit: &'a Value, name: &str) -> &'a Value {
     all.iter().find(|journal| journal["name"] == name).expect("every member is named")
 }
 
-/// Waits until a member reads the journals of all: who could not be reached a moment ago is tried again after a pause.
-fn reads_all(cluster: &Cluster, at: usize) {
-    wait_for("all journals to be read", TIMEOUT, || {
+/// Waits until a member's audit meets the condition.
+fn wait_audit(cluster: &Cluster, at: usize, what: &str, condition: impl Fn(&Value) -> bool) {
+    retry(what, || {
         let shown = audit(cluster, at);
-        NAMES.iter().take(3).all(|name| journal(&shown, name)["unread"].is_null()).then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}: {:#}", audit(cluster, at)));
+        if condition(&shown) { Ok(()) } else { Err(shown.to_string()) }
+    });
+}
+
+/// Waits until a member reads all journals: a member that was unreachable is tried again after a pause.
+fn reads_all(cluster: &Cluster, at: usize) {
+    wait_audit(cluster, at, "all journals to be read", |shown| {
+        NAMES.iter().take(3).all(|name| journal(shown, name)["unread"].is_null())
+    });
 }
 
 /// One attempt of every kind, each with its id and how the audit calls it. Members 1 and 2 are gone for a
 /// while.
 fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
-    let (executed, refused, denied) = (id(), id(), id());
-    let (failed, abandoned) = (id(), id());
-    assert_eq!(send(cluster, 1, "/v1/tokens", &executed, &token()).expect("an answer").status, 200);
+    let (executed, refused, denied, failed, abandoned) = (id(), id(), id(), id(), id());
+    assert_eq!(send(cluster, 1, "/v1/tokens", &executed, &ledger::token()).status, 200);
     let scale = json!({ "process": "web", "replicas": 1, "password": "hunter2" });
     let path = "/v1/orgs/default/apps/none/envs/prod/scale";
-    let answer = send(cluster, 1, path, &refused, &scale).expect("an answer");
+    let answer = send(cluster, 1, path, &refused, &scale);
     assert!((400..500).contains(&answer.status), "{answer:?}");
     let headers = [("idempotency-key", denied.as_str()), ("authorization", "Bearer hf_guessed")];
-    let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&token()) };
-    let answer = holdfast_testkit::cluster::http_client::call(cluster.host(2), &call, REQUEST_TIMEOUT)
-        .expect("an answer");
+    let token = ledger::token();
+    let call = Call::post("/v1/tokens", &headers, &token);
+    let answer = http_client::call(cluster.host(2), &call, REQUEST_TIMEOUT).expect("a response");
     assert_eq!(answer.status, 401, "{answer:?}");
 
     // Explained at member 2, which shuts down cleanly before the confirmation.
     let body = json!({ "node": NAMES[2], "reason": "to be abandoned" });
-    let answer = send(cluster, 2, "/v1/cluster/fence?explain", &abandoned, &body).expect("an answer");
+    let answer = send(cluster, 2, "/v1/cluster/fence?explain", &abandoned, &body);
     assert_eq!(answer.status, 200, "{answer:?}");
     cluster.stop(2);
     cluster.kill(1);
     // What is written before it knows that it is alone may be executed once the others are back.
-    wait_for("member 0 to know that it is alone", TIMEOUT, || {
+    wait_some("member 0 to know that it is alone", || {
         cluster.get(0, "/health/ready").ok().filter(|answer| answer.status == 503)
-    })
-    .expect("it does");
-    let answer = send(cluster, 0, "/v1/tokens", &failed, &token()).expect("an answer");
+    });
+    let answer = send(cluster, 0, "/v1/tokens", &failed, &ledger::token());
     assert!(answer.status >= 500, "{answer:?}");
     cluster.start(1);
     cluster.start(2);
@@ -100,7 +95,7 @@ fn audit_lists_each_attempt_once_after_any_member_is_killed() {
     let once = |cluster: &Cluster, at: usize| {
         let shown = audit(cluster, at);
         for (id, kind) in &attempts {
-            assert_eq!(of(&shown, id), [*kind], "{id} at {}: {shown:#}", NAMES[at]);
+            assert_eq!(row_types(&shown, id), [*kind], "{id} at {}: {shown:#}", NAMES[at]);
         }
         let text = shown.to_string();
         assert!(text.contains("[redacted]") && !text.contains("hunter2") && !text.contains("hf_guessed"));
@@ -112,12 +107,10 @@ fn audit_lists_each_attempt_once_after_any_member_is_killed() {
     for at in ALL {
         cluster.kill(at);
         let other = (at + 1) % 3;
-        wait_for("the dead member's journal to be named", TIMEOUT, || {
-            let shown = audit(&cluster, other);
-            let dead = journal(&shown, NAMES[at]);
-            (dead["unread"].is_string() && dead["as_of"].is_u64()).then_some(())
-        })
-        .unwrap_or_else(|error| panic!("{error}: {:#}", audit(&cluster, other)));
+        wait_audit(&cluster, other, "the dead member's journal to be named", |shown| {
+            let dead = journal(shown, NAMES[at]);
+            dead["unread"].is_string() && dead["as_of"].is_u64()
+        });
         // What was read of it before is still shown.
         once(&cluster, other);
         cluster.start(at);
@@ -126,13 +119,13 @@ fn audit_lists_each_attempt_once_after_any_member_is_killed() {
         reads_all(&cluster, at);
         once(&cluster, at);
     }
-    the_command_line_tells_the_same(&cluster, &attempts);
-    a_cut_line_and_a_flipped_byte_are_found(&mut cluster);
+    assert_cli_agrees(&cluster, &attempts);
+    assert_tampering_is_detected(&mut cluster);
 }
 
-fn the_command_line_tells_the_same(cluster: &Cluster, attempts: &[(String, &'static str)]) {
-    let table = cluster.cli(1, &["audit", "--limit", "200"]).executed().expect("a table").stdout;
-    let export = cluster.cli(1, &["audit", "--all", "--json"]).executed().expect("an export").stdout;
+fn assert_cli_agrees(cluster: &Cluster, attempts: &[(String, &'static str)]) {
+    let table = cluster.run(1, &["audit", "--limit", "200"]).stdout;
+    let export = cluster.run(1, &["audit", "--all", "--json"]).stdout;
     for (id, kind) in attempts {
         let line = table.lines().find(|line| line.contains(id)).unwrap_or_else(|| panic!("{id} in {table}"));
         assert!(line.contains(kind), "{line}");
@@ -146,8 +139,8 @@ fn the_command_line_tells_the_same(cluster: &Cluster, attempts: &[(String, &'sta
     assert!(shown.stdout.contains("(not final)"), "{shown:?}");
 }
 
-fn a_cut_line_and_a_flipped_byte_are_found(cluster: &mut Cluster) {
-    let sound = cluster.cli(0, &["audit", "verify"]).executed().expect("all are sound");
+fn assert_tampering_is_detected(cluster: &mut Cluster) {
+    let sound = cluster.run(0, &["audit", "verify"]);
     for name in NAMES.iter().take(3) {
         assert!(sound.stdout.lines().any(|line| line.starts_with(name)), "{sound:?}");
     }
@@ -190,30 +183,25 @@ fn full_disk_rejects_guarded_actions_and_shows_in_readiness() {
     cluster.set_data_dir(0, disk.data());
     cluster.bootstrap(&[]);
     let body = json!({ "node": NAMES[0], "reason": "the disk is full" });
-    let explained = send(&cluster, 0, "/v1/cluster/fence?explain", &id(), &body).expect("an answer");
-    let token = explained.body["token"].as_str().expect("a token").to_owned();
+    let explain = || {
+        let explained = send(&cluster, 0, "/v1/cluster/fence?explain", &id(), &body);
+        explained.body["token"].as_str().expect("a token").to_owned()
+    };
+    let confirm = |token: &str| cluster.post(0, "/v1/cluster/fence", &[("holdfast-confirm", token)], &body);
+    let token = explain();
     disk.fill();
-    let headers = [("holdfast-confirm", token.as_str())];
-    let call = Call { method: "POST", path: "/v1/cluster/fence", headers: &headers, body: Some(&body) };
-    let refused = cluster.call(0, &call, REQUEST_TIMEOUT).expect("an answer");
+    let refused = confirm(&token);
     assert_eq!((refused.status, refused.code()), (503, "unavailable"), "{refused:?}");
     assert!(refused.body["detail"].as_str().is_some_and(|text| text.contains("cannot record the")));
-    let ready = cluster.get(0, "/health/ready").expect("an answer");
+    let ready = cluster.response(0, "/health/ready");
     assert_eq!(ready.status, 200, "{ready:?}");
     let reason = ready.body["reason"].as_str().unwrap_or_default();
     assert!(reason.contains("the audit log cannot be written"), "{ready:?}");
-    assert_eq!(cluster.get(0, "/v1/nodes").expect("an answer").status, 200, "reads go on");
+    assert_eq!(cluster.response(0, "/v1/nodes").status, 200, "reads go on");
     disk.clear();
-    wait_for("the gap to be written", TIMEOUT, || {
-        let shown = audit(&cluster, 0);
-        let rows = shown["rows"].as_array()?;
-        rows.iter().find(|row| row["type"] == "lost").map(drop)
-    })
-    .unwrap_or_else(|error| panic!("{error}: {:#}", audit(&cluster, 0)));
-    let explained = send(&cluster, 0, "/v1/cluster/fence?explain", &id(), &body).expect("an answer");
-    let token = explained.body["token"].as_str().expect("a token").to_owned();
-    let headers = [("holdfast-confirm", token.as_str())];
-    let call = Call { method: "POST", path: "/v1/cluster/fence", headers: &headers, body: Some(&body) };
-    let done = cluster.call(0, &call, REQUEST_TIMEOUT).expect("an answer");
+    wait_audit(&cluster, 0, "the gap to be written", |shown| {
+        shown["rows"].as_array().is_some_and(|rows| rows.iter().any(|row| row["type"] == "lost"))
+    });
+    let done = confirm(&explain());
     assert_eq!(done.status, 200, "{done:?}");
 }

@@ -1,30 +1,10 @@
 //! Members that elect their leader: `failover = automatic`.
 
-use crate::cluster::{config_consistency::Followed, reviews::Review};
-use holdfast_testkit::cluster::http_client::Call;
-use holdfast_testkit::cluster::ledger::{Reported, Writers, write};
-use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, REQUEST_TIMEOUT, STABLE_LEADER, TIMEOUT};
+use crate::cluster::{ALL, config_consistency::Followed, others, reviews::Review};
+use holdfast_testkit::cluster::ledger::{self, Reported, Writers, assert_writable, wait_writable, write};
+use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, STABLE_LEADER, wait_some};
 use holdfast_testkit::net::Direction;
-use holdfast_testkit::wait_for;
 use std::time::{Duration, Instant, SystemTime};
-
-const ALL: [usize; 3] = [0, 1, 2];
-
-/// The members other than one.
-fn others(of: usize) -> Vec<usize> {
-    ALL.into_iter().filter(|at| *at != of).collect()
-}
-
-/// Waits until a write through a member is executed.
-fn writable(cluster: &Cluster, at: usize) {
-    let mut last = String::new();
-    wait_for("a write to be executed", TIMEOUT, || {
-        let line = write(cluster, at);
-        last = format!("{:?} {}", line.reported, line.detail);
-        matches!(line.reported, Reported::Executed(_)).then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}; the last through {}: {last}", NAMES[at]));
-}
 
 #[test]
 fn a_cluster_of_three_forms_serves_and_forwards() {
@@ -33,8 +13,7 @@ fn a_cluster_of_three_forms_serves_and_forwards() {
     let leader = cluster.wait_leader(&ALL);
     let follower = others(leader)[0];
     for at in ALL {
-        let line = write(&cluster, at);
-        assert!(matches!(line.reported, Reported::Executed(_)), "through {}: {line:?}", NAMES[at]);
+        assert_writable(&cluster, at);
     }
     cluster.caught_up(&ALL);
     reads_are_labelled(&cluster, leader, follower);
@@ -42,12 +21,11 @@ fn a_cluster_of_three_forms_serves_and_forwards() {
 
     // All at once, and twice.
     for _ in 0..2 {
-        ALL.iter().for_each(|at| cluster.kill(*at));
-        ALL.iter().for_each(|at| cluster.launch(*at).expect("a server"));
-        ALL.iter().for_each(|at| cluster.wait_live(*at));
+        cluster.kill_all(&ALL);
+        cluster.start_all(&ALL);
     }
     cluster.wait_voters(3);
-    writable(&cluster, follower);
+    wait_writable(&cluster, &[follower]);
     let events = cluster.assert_consistent(&ALL);
     let founded = events.iter().filter(|event| event["kind"] == "cluster.created").count();
     assert_eq!(founded, 1, "one history");
@@ -55,33 +33,30 @@ fn a_cluster_of_three_forms_serves_and_forwards() {
 }
 
 fn reads_are_labelled(cluster: &Cluster, leader: usize, follower: usize) {
-    let read = |at, path: &str| cluster.get(at, path).expect("an answer");
-    let own = read(leader, "/v1/tokens");
+    let own = cluster.response(leader, "/v1/tokens");
     assert_eq!((own.status, own.header("holdfast-age")), (200, None), "{own:?}");
-    let copy = read(follower, "/v1/tokens");
+    let copy = cluster.response(follower, "/v1/tokens");
     let age: u64 = copy.header("holdfast-age").expect("an age").parse().expect("milliseconds");
     assert!(copy.status == 200 && age < 10_000, "{copy:?}");
     for consistency in ["leader", "linearizable", "stale"] {
-        let answer = read(follower, &format!("/v1/tokens?consistency={consistency}"));
+        let answer = cluster.response(follower, &format!("/v1/tokens?consistency={consistency}"));
         assert_eq!(answer.status, 200, "{consistency}: {answer:?}");
         assert!(answer.header("holdfast-event").is_some(), "{consistency}: {answer:?}");
         let is_local = answer.header("holdfast-age").is_some();
         assert_eq!(is_local, consistency == "stale", "{consistency}: {answer:?}");
     }
-    let wrong = read(follower, "/v1/tokens?consistency=eventual");
+    let wrong = cluster.response(follower, "/v1/tokens?consistency=eventual");
     assert_eq!(wrong.status, 400, "{wrong:?}");
 
-    let id = holdfast_testkit::cluster::ledger::new_request_id().to_string();
+    let id = ledger::new_request_id().to_string();
     let headers = [("idempotency-key", id.as_str()), ("holdfast-forward", "redirect")];
-    let body = holdfast_testkit::cluster::ledger::token();
-    let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&body) };
-    let sent_on = cluster.call(follower, &call, REQUEST_TIMEOUT).expect("an answer");
+    let sent_on = cluster.post(follower, "/v1/tokens", &headers, &ledger::token());
     let there = format!("{}/v1/tokens", cluster.api(leader));
     assert_eq!((sent_on.status, sent_on.header("location")), (307, Some(there.as_str())), "{sent_on:?}");
 
     for at in ALL {
-        assert_eq!(read(at, "/health/live").status, 200);
-        let ready = read(at, "/health/ready");
+        assert_eq!(cluster.response(at, "/health/live").status, 200);
+        let ready = cluster.response(at, "/health/ready");
         let role = if at == leader { "leader" } else { "follower" };
         assert_eq!((ready.status, ready.body["role"].as_str()), (200, Some(role)), "{ready:?}");
     }
@@ -100,12 +75,12 @@ fn fm_cfg2_leader_failover_keeps_acknowledged_writes() {
     let due = scheduled.schedule(&cluster, rest[0], Duration::from_secs(10));
     let killed = Instant::now();
     cluster.kill(leader);
-    assert!(SystemTime::now() < due, "whoever would have published it is gone before its time");
+    assert!(SystemTime::now() < due, "the leader is gone before the change is due");
     let next = cluster.wait_leader(&rest);
     assert_ne!(next, leader);
     writers.wait_executed(30);
     // Reads went on all the while and go on.
-    assert_eq!(cluster.get(rest[0], "/v1/nodes").expect("an answer").status, 200);
+    assert_eq!(cluster.response(rest[0], "/v1/nodes").status, 200);
     followed.goes_on(&cluster, &rest);
     cluster.start(leader);
     cluster.wait_voters(3);
@@ -135,12 +110,12 @@ fn minority(members: usize, victims: usize) {
     let writers = Writers::start(&cluster, &alive);
     writers.wait_executed(20);
     let mut followed = Followed::begin(&cluster, &all);
-    gone.iter().for_each(|at| cluster.kill(*at));
+    cluster.kill_all(gone);
     writers.wait_executed(30);
     for at in &alive {
-        assert_eq!(cluster.get(*at, "/v1/nodes").expect("an answer").status, 200, "reads go on");
-        assert_eq!(cluster.get(*at, "/health/ready").expect("an answer").status, 200);
-        assert!(matches!(review.approve(&cluster, *at), Reported::Executed(_)), "reviews go on");
+        assert_eq!(cluster.response(*at, "/v1/nodes").status, 200, "reads go on");
+        assert_eq!(cluster.response(*at, "/health/ready").status, 200);
+        assert!(review.approve(&cluster, *at).is_executed(), "reviews go on");
     }
     followed.goes_on(&cluster, &alive);
     gone.iter().for_each(|at| cluster.start(*at));
@@ -149,7 +124,7 @@ fn minority(members: usize, victims: usize) {
     writers.wait_executed(10);
     let ledger = writers.stop();
     let count = ledger.verify(&cluster, &all);
-    let first = ledger.0.iter().find(|line| !matches!(line.reported, Reported::Executed(_)));
+    let first = ledger.0.iter().find(|record| !record.reported.is_executed());
     assert_eq!((count.not_executed, count.unknown), (0, 0), "{first:?}");
     review.ends(&cluster, &all);
 }
@@ -173,42 +148,39 @@ fn fm_cfg3_quorum_loss_blocks_writes_stale_reads_are_opt_in() {
     let writers = Writers::start(&cluster, &[leader]);
     writers.wait_executed(20);
     let followed = Followed::begin(&cluster, &ALL);
-    rest.iter().for_each(|at| cluster.kill(*at));
-    let refused = wait_for("a write that is refused for want of a majority", TIMEOUT, || {
-        let line = write(&cluster, leader);
-        assert!(!matches!(line.reported, Reported::Executed(_)), "{line:?}");
-        (line.reported == Reported::NotExecuted).then_some(line)
+    cluster.kill_all(&rest);
+    let refused = wait_some("a write that is refused for lack of a majority", || {
+        let record = write(&cluster, leader);
+        assert!(!record.reported.is_executed(), "{record:?}");
+        (record.reported == Reported::NotExecuted).then_some(record)
     });
-    let refused = refused.expect("a refusal");
     assert!(refused.detail.starts_with("503") && refused.detail.contains("majority"), "{refused:?}");
     assert_eq!(review.approve(&cluster, leader), Reported::NotExecuted, "nor is anything approved");
-    let ready = wait_for("a readiness that says so", TIMEOUT, || {
-        cluster.get(leader, "/health/ready").ok().filter(|answer| answer.status == 503)
-    });
-    let ready = ready.expect("not ready");
+    let wait_unavailable = |path: &str| {
+        wait_some(&format!("503 for {path}"), || {
+            cluster.get(leader, path).ok().filter(|answer| answer.status == 503)
+        })
+    };
+    let ready = wait_unavailable("/health/ready");
     assert_eq!(ready.code(), "no_quorum", "{ready:?}");
-    let linearizable = cluster.get(leader, "/v1/tokens?consistency=linearizable").expect("an answer");
+    let linearizable = cluster.response(leader, "/v1/tokens?consistency=linearizable");
     assert_eq!(linearizable.status, 503, "{linearizable:?}");
-    let refused = wait_for("reads that are too old to be given unasked", TIMEOUT, || {
-        cluster.get(leader, "/v1/tokens").ok().filter(|answer| answer.status == 503)
-    });
-    assert_eq!(refused.expect("refused").code(), "no_quorum");
-    let stale = cluster.get(leader, "/v1/tokens?consistency=stale").expect("an answer");
+    assert_eq!(wait_unavailable("/v1/tokens").code(), "no_quorum", "plain reads become too old");
+    let stale = cluster.response(leader, "/v1/tokens?consistency=stale");
     assert!(stale.status == 200 && stale.header("holdfast-age").is_some(), "{stale:?}");
     followed.is_read(&cluster, &[leader]);
 
-    rest.iter().for_each(|at| cluster.launch(*at).expect("a server"));
-    rest.iter().for_each(|at| cluster.wait_live(*at));
+    cluster.start_all(&rest);
     cluster.wait_voters(3);
     followed.ends(&cluster, &ALL);
     writers.wait_executed(10);
     writers.stop().verify(&cluster, &ALL);
     review.ends(&cluster, &ALL);
-    assert_eq!(cluster.get(leader, "/health/ready").expect("an answer").status, 200);
+    assert_eq!(cluster.response(leader, "/health/ready").status, 200);
 }
 
 /// The leader is cut off with its own clients; everybody else goes on.
-fn cut_off(way: Direction) {
+fn cut_off(direction: Direction) {
     let cluster = Cluster::of_three();
     let leader = cluster.wait_leader(&ALL);
     let rest = others(leader);
@@ -217,40 +189,34 @@ fn cut_off(way: Direction) {
     inside.wait_executed(10);
     outside.wait_executed(10);
     let mut followed = Followed::begin(&cluster, &ALL);
-    cluster.host(leader).cut(way);
+    cluster.host(leader).cut(direction);
     let next = cluster.wait_leader(&rest);
     outside.wait_executed(20);
     followed.goes_on(&cluster, &rest);
     let started = Instant::now();
-    let read = cluster.get(leader, "/v1/tokens?consistency=linearizable").expect("an answer");
-    let words = read.body.to_string().chars().take(200).collect::<String>();
-    assert_eq!(
-        read.status,
-        503,
-        "{} leads {:?}, was {}: {words} {:?}",
-        NAMES[next],
-        cluster.leader_of(&ALL),
-        NAMES[leader],
-        cluster.status(leader)
-    );
+    let read = cluster.response(leader, "/v1/tokens?consistency=linearizable");
+    assert_eq!(read.status, 503, "{} leads, was {}: {read:?}", NAMES[next], NAMES[leader]);
     assert!(started.elapsed() < Duration::from_secs(6), "fast, and not after {:?}", started.elapsed());
-    let stale = cluster.get(leader, "/v1/tokens?consistency=stale").expect("an answer");
+    let stale = cluster.response(leader, "/v1/tokens?consistency=stale");
     assert!(stale.status == 200 && stale.header("holdfast-age").is_some(), "{stale:?}");
     let known = cluster.cli(leader, &["tokens", "list", "--stale"]);
     assert!(known.code == 0 && known.stderr.contains("may have newer data"), "{known:?}");
     let lost = review.approve(&cluster, leader);
-    assert!(!matches!(lost, Reported::Executed(_)), "nothing is approved where nobody decides: {lost:?}");
+    assert!(!lost.is_executed(), "nothing is approved without a quorum: {lost:?}");
     followed.is_read(&cluster, &[leader]);
     let cut = Instant::now();
     cluster.host(leader).heal();
     cluster.wait_voters(3);
-    writable(&cluster, leader);
+    wait_writable(&cluster, &[leader]);
     followed.ends(&cluster, &ALL);
     let (inside, outside) = (inside.stop(), outside.stop());
     review.ends(&cluster, &ALL);
-    assert!(outside.count(|line| line.sent > cut) > 0, "writes went on");
+    assert!(outside.count(|record| record.sent > cut) > 0, "writes went on");
     let count = inside.verify(&cluster, &ALL);
-    eprintln!("{way:?}: {next} took over; inside {count:?}, outside {:?}", outside.verify(&cluster, &ALL));
+    eprintln!(
+        "{direction:?}: {next} took over; inside {count:?}, outside {:?}",
+        outside.verify(&cluster, &ALL)
+    );
 }
 
 #[test]
@@ -289,19 +255,16 @@ fn fm_cfg5_paused_follower_costs_bounded_memory_and_recovers() {
     writers.wait_executed(600);
     let grown = resident(cluster.pid(leader)).saturating_sub(before);
     assert!(grown < 64 << 10, "the leader took {grown} KiB more");
-    let lag = wait_for("the lag to be shown", TIMEOUT, || {
-        let status = cluster.status(leader)?;
-        let rows = status["members"].as_array()?.clone();
-        rows.into_iter().find(|row| row["name"] == NAMES[slow] && row["trouble"].is_string())
+    wait_some("the lag to be shown", || {
+        cluster.member_status(leader, slow).filter(|row| row["trouble"].is_string())
     });
-    assert!(lag.is_ok(), "{:?}", cluster.status(leader));
-    assert!(matches!(review.approve(&cluster, other), Reported::Executed(_)), "without the slow one");
+    assert!(review.approve(&cluster, other).is_executed(), "without the slow one");
     followed.goes_on(&cluster, &[leader, other]);
     cluster.signal(slow, libc::SIGCONT);
     cluster.caught_up_to(slow, cluster.head(leader).expect("a head"));
 
     // One that joins late gets everything from the first event on, though there are snapshots.
-    cluster.cli(leader, &["cluster", "snapshot"]).executed().expect("a snapshot");
+    cluster.run(leader, &["cluster", "snapshot"]);
     let secret = cluster.join_token(leader);
     cluster.try_join(3, NAMES[3], leader, &secret).executed().expect("let in");
     cluster.start(3);
@@ -311,8 +274,7 @@ fn fm_cfg5_paused_follower_costs_bounded_memory_and_recovers() {
     let count = writers.stop().verify(&cluster, &[0, 1, 2, 3]);
     assert!(count.executed >= 650, "{count:?}");
     review.ends(&cluster, &[0, 1, 2, 3]);
-    let output = cluster.cli(3, &["views", "rebuild", "--json"]).executed();
-    if let Ok(output) = output {
+    if let Ok(output) = cluster.cli(3, &["views", "rebuild", "--json"]).executed() {
         assert!(!output.stdout.contains("\"equal\":false"), "{output:?}");
     }
 }

@@ -1,18 +1,13 @@
 //! Clocks of servers that jump: the time of a cluster is that of a majority, and a log that was written under a wrong
 //! clock goes on.
 
+use crate::cluster::{ALL, others};
 use holdfast_rt::{Clock, SystemClock};
-use holdfast_testkit::cluster::{Cluster, TIMEOUT};
+use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_until};
 use holdfast_testkit::wait_for;
 use holdfast_types::{DurationMs, Timestamp, limits};
 use serde_json::Value;
 use std::time::Duration;
-
-const ALL: [usize; 3] = [0, 1, 2];
-
-fn run(cluster: &Cluster, at: usize, line: &[&str]) -> String {
-    cluster.cli(at, line).executed().unwrap_or_else(|error| panic!("{line:?}: {error}")).stdout
-}
 
 /// When an event was written, by the log.
 fn at(event: &Value) -> Timestamp {
@@ -30,39 +25,35 @@ fn none_is_ahead(events: &[Value]) {
 fn fm_t1_leader_clock_jump_only_moves_leadership() {
     let mut cluster = Cluster::machines(3);
     ALL.iter().for_each(|at| cluster.set_clock(*at, "+0"));
-    cluster.bootstrap(&[]);
-    ALL[1..].iter().for_each(|at| cluster.join(*at));
-    cluster.wait_voters(3);
+    cluster.form(3, &[]);
     let wrong = cluster.wait_leader(&ALL);
-    let others: Vec<usize> = ALL.into_iter().filter(|at| *at != wrong).collect();
-    let right = others[0];
-    run(&cluster, right, &["config", "namespaces", "create", "shop"]);
-    run(&cluster, right, &["config", "set", "shop", "price=1"]);
-    run(&cluster, right, &["config", "draft", "shop", "price=2", "--title", "tomorrow", "--submit"]);
+    let rest = others(wrong);
+    let right = rest[0];
+    cluster.run(right, &["config", "namespaces", "create", "shop"]);
+    cluster.run(right, &["config", "set", "shop", "price=1"]);
+    cluster.run(right, &["config", "draft", "shop", "price=2", "--title", "tomorrow", "--submit"]);
     // The next command looks the change up at this follower.
     cluster.caught_up(&ALL);
-    run(&cluster, right, &["config", "schedule", "--at", "10h", "--yes"]);
-    let made = run(&cluster, right, &["tokens", "create", "ci", "--role", "developer", "--expires-in", "8h"]);
-    let token = made.split_whitespace().find(|word| word.starts_with("hf_")).expect("a secret").to_owned();
-    let price = |at: usize| run(&cluster, at, &["config", "get", "shop", "price", "--token", &token]);
+    cluster.run(right, &["config", "schedule", "--at", "10h", "--yes"]);
+    let made = cluster.run(right, &["tokens", "create", "ci", "--role", "developer", "--expires-in", "8h"]);
+    let token =
+        made.stdout.split_whitespace().find(|word| word.starts_with("hf_")).expect("a secret").to_owned();
+    let price = |at: usize| cluster.run(at, &["config", "get", "shop", "price", "--token", &token]).stdout;
 
     cluster.caught_up(&ALL);
     cluster.set_clock(wrong, "+2d");
-    let next = cluster.wait_leader(&others);
+    let next = cluster.wait_leader(&rest);
     // A client there has the wrong clock too, and reads need no clock.
     ALL.iter()
         .for_each(|at| assert_eq!(price(*at).trim(), "1", "published early, or a token that ended early"));
-    run(&cluster, next, &["config", "set", "shop", "a=1"]);
-    let tells = |cluster: &Cluster, what: &str| {
-        wait_for(what, TIMEOUT, || cluster.log(wrong).contains(what).then_some(()))
-            .unwrap_or_else(|error| panic!("{error}: {}", cluster.log(wrong)));
-    };
-    tells(&cluster, "this machine's clock differs");
+    cluster.run(next, &["config", "set", "shop", "a=1"]);
+    let wait_logged = |text: &str| wait_until(text, || cluster.log(wrong).contains(text));
+    wait_logged("this machine's clock differs");
 
     cluster.set_clock(wrong, "+0");
-    tells(&cluster, "this machine's clock is correct again");
+    wait_logged("this machine's clock is correct again");
     for at in ALL {
-        run(&cluster, at, &["config", "set", "shop", "a=2"]);
+        cluster.run(at, &["config", "set", "shop", "a=2"]);
         assert_eq!(price(at).trim(), "1");
     }
     none_is_ahead(&cluster.assert_consistent(&ALL));
@@ -73,13 +64,13 @@ fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     let mut cluster = Cluster::machines(1);
     cluster.set_clock(0, "+2h");
     cluster.bootstrap(&[]);
-    run(&cluster, 0, &["config", "namespaces", "create", "shop"]);
-    run(&cluster, 0, &["tokens", "create", "ci", "--role", "developer", "--expires-in", "8h"]);
+    cluster.run(0, &["config", "namespaces", "create", "shop"]);
+    cluster.run(0, &["tokens", "create", "ci", "--role", "developer", "--expires-in", "8h"]);
     cluster.stop(0);
 
     cluster.set_clock(0, "+0");
     cluster.start(0);
-    run(&cluster, 0, &["config", "set", "shop", "a=1"]);
+    cluster.run(0, &["config", "set", "shop", "a=1"]);
     let ready = cluster.read(0, "/health/ready");
     let reason = ready["reason"].as_str().unwrap_or_default();
     assert!(reason.starts_with("the log's time is 2h ahead of the clocks"), "{ready}");
@@ -89,9 +80,9 @@ fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
         cluster.events(0).into_iter().find(|event| event["kind"] == "clock.corrected")
     });
     none_is_ahead(&[corrected.expect("the clock is steady")]);
-    run(&cluster, 0, &["config", "set", "shop", "a=2"]);
+    cluster.run(0, &["config", "set", "shop", "a=2"]);
     none_is_ahead(&cluster.events(0)[cluster.events(0).len() - 1..]);
-    let tokens: Value = serde_json::from_str(&run(&cluster, 0, &["tokens", "list", "--json"])).expect("JSON");
+    let tokens = cluster.run_json(0, &["tokens", "list", "--json"]);
     let rows = tokens["rows"].as_array().or(tokens.as_array()).expect("tokens");
     let ci = rows.iter().find(|row| row["name"] == "ci").expect("listed");
     let ends: Timestamp = serde_json::from_value(ci["expires"].clone()).expect("an end");
@@ -101,6 +92,6 @@ fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     // And it is over for good.
     cluster.stop(0);
     cluster.start(0);
-    run(&cluster, 0, &["config", "set", "shop", "a=3"]);
+    cluster.run(0, &["config", "set", "shop", "a=3"]);
     none_is_ahead(&cluster.events(0)[cluster.events(0).len() - 1..]);
 }

@@ -1,10 +1,11 @@
 //! A namespace that is written, read and watched while members fail: a watch at each of them goes on where it was and
 //! sees every release once and in order, and what was written through a member can be read there.
 
+use crate::cluster::execute;
 use holdfast_api::{ConfigNews, SseParser};
 use holdfast_testkit::cluster::http_client::{self, Call};
-use holdfast_testkit::cluster::ledger::{Reported, classify, new_request_id};
-use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
+use holdfast_testkit::cluster::ledger::new_request_id;
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT, retry};
 use holdfast_testkit::net::Host;
 use holdfast_testkit::wait_for;
 use holdfast_types::limits;
@@ -23,12 +24,14 @@ use std::{
 pub const WATCH: &str = "/v1/orgs/main/config/followed/watch";
 const VALUE: &str = "/v1/orgs/main/config/followed/values/count";
 /// Between two attempts to open a stream.
-const REST: Duration = Duration::from_millis(50);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Asks for news on a machine, after what was seen last. Of HTTP/1.0, so that the body comes as it is.
-pub fn ask(
-    (host, token): (&Host, &str),
-    (path, accept): (&str, &str),
+/// Requests news on a machine, after the id `last`. Uses HTTP/1.0, so that the body is not chunked.
+pub fn request_news(
+    host: &Host,
+    token: &str,
+    path: &str,
+    accept: &str,
     last: Option<&str>,
     silence: Duration,
 ) -> std::io::Result<TcpStream> {
@@ -39,7 +42,7 @@ pub fn ask(
     Ok(socket)
 }
 
-/// The body of an answer that says yes, as far as it came; none before its head is whole.
+/// The body of a successful response, as far as it came; none before its head is complete.
 pub fn body(answer: &[u8]) -> Option<Result<&[u8], String>> {
     let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
     let line = String::from_utf8_lossy(&answer[..end]).lines().next().unwrap_or_default().to_owned();
@@ -57,12 +60,13 @@ pub struct Stream {
 impl Stream {
     /// Goes on after what was seen last. It is lost when nothing at all comes for as long as `silence`.
     pub fn open(
-        of: (&Host, &str),
+        host: &Host,
+        token: &str,
         path: &str,
         last: Option<&str>,
         silence: Duration,
     ) -> std::io::Result<Self> {
-        let socket = ask(of, (path, "text/event-stream"), last, silence)?;
+        let socket = request_news(host, token, path, "text/event-stream", last, silence)?;
         Ok(Self { socket, parser: SseParser::default(), head: Some(Vec::new()) })
     }
 
@@ -100,8 +104,7 @@ pub struct Followed {
 impl Followed {
     /// Makes it, and has it written once through each of these members, which are watched from now on.
     pub fn begin(cluster: &Cluster, members: &[usize]) -> Self {
-        let body = json!({ "path": "followed" });
-        written(cluster, members[0], ("POST", "/v1/orgs/main/config"), &body);
+        execute(cluster, members[0], "POST", "/v1/orgs/main/config", &json!({ "path": "followed" }));
         let stop = Arc::new(AtomicBool::new(false));
         let watch = |at: &usize| (*at, follow(cluster, *at, &stop));
         let mut followed = Self { written: 0, seen: members.iter().map(watch).collect(), stop };
@@ -114,12 +117,14 @@ impl Followed {
     pub fn goes_on(&mut self, cluster: &Cluster, members: &[usize]) {
         for at in members {
             self.written += 1;
-            let event = written(cluster, *at, ("PUT", VALUE), &json!({ "value": self.written }));
+            let (event, _) = execute(cluster, *at, "PUT", VALUE, &json!({ "value": self.written }));
             // One that was just started says for a moment that it is not that far.
             let path = format!("{VALUE}?at_least={event}");
-            let read = || cluster.get(*at, &path).ok().filter(|answer| answer.status == 200);
-            let answer = wait_for("a value to be read", TIMEOUT, read)
-                .unwrap_or_else(|error| panic!("{error} on {}: {:?}", NAMES[*at], cluster.get(*at, &path)));
+            let answer =
+                retry(&format!("a value to be read on {}", NAMES[*at]), || match cluster.get(*at, &path) {
+                    Ok(answer) if answer.status == 200 => Ok(answer),
+                    other => Err(format!("{other:?}")),
+                });
             assert_eq!(answer.body["value"], self.written, "{answer:?}");
         }
     }
@@ -141,7 +146,7 @@ impl Followed {
 
     fn is_seen(&self) {
         for (at, seen) in &self.seen {
-            let seen = || seen.lock().expect("no watch panics while it holds this").clone();
+            let seen = || seen.lock().expect("not poisoned").clone();
             let all = || (seen().last() == Some(&self.written)).then_some(());
             wait_for("a watch to see the last release", TIMEOUT, all).unwrap_or_else(|error| {
                 panic!("{error}: {} of {:?} on {}", self.written, seen(), NAMES[*at])
@@ -155,23 +160,6 @@ impl Drop for Followed {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
-}
-
-/// Has one write executed through a member, however often it has to be sent: at which event.
-pub fn written(cluster: &Cluster, at: usize, (method, path): (&str, &str), body: &serde_json::Value) -> u64 {
-    let id = new_request_id().to_string();
-    let headers = [("idempotency-key", id.as_str())];
-    let call = Call { method, path, headers: &headers, body: Some(body) };
-    let mut last = String::new();
-    let executed = wait_for("a write of configuration", TIMEOUT, || {
-        let (outcome, words) = classify(&cluster.call(at, &call, REQUEST_TIMEOUT));
-        last = words;
-        match outcome {
-            Reported::Executed(event) => Some(event),
-            _ => None,
-        }
-    });
-    executed.unwrap_or_else(|error| panic!("{error} through {}: {last}", NAMES[at]))
 }
 
 /// Writes much, whatever becomes of it, so that a small disk is full soon.
@@ -196,18 +184,16 @@ fn follow(cluster: &Cluster, at: usize, stop: &Arc<AtomicBool>) -> Seen {
         let mut last = None::<String>;
         while !stop.load(Ordering::Relaxed) {
             let opened =
-                Stream::open((&host, &token), WATCH, last.as_deref(), limits::STREAM_READ_TIMEOUT.into());
-            let Ok(mut stream) = opened else {
-                std::thread::sleep(REST);
-                continue;
-            };
-            while let Some(news) = stream.read() {
-                for (id, news) in news {
-                    last = id;
-                    releases.lock().expect("nobody panics while it holds this").push(news.release);
+                Stream::open(&host, &token, WATCH, last.as_deref(), limits::STREAM_READ_TIMEOUT.into());
+            if let Ok(mut stream) = opened {
+                while let Some(news) = stream.read() {
+                    for (id, news) in news {
+                        last = id;
+                        releases.lock().expect("not poisoned").push(news.release);
+                    }
                 }
             }
-            std::thread::sleep(REST);
+            std::thread::sleep(RETRY_PAUSE);
         }
     });
     seen

@@ -2,18 +2,18 @@
 //! see `holdfast_rt::Failpoint`. The failure model says what each may leave; every act has words of its own, which
 //! stand in the epoch that it opened, so that afterwards the logs themselves say what came of it.
 
-use crate::cluster::log_corruption::REPAIR;
+use crate::cluster::{ALL, log_corruption::REPAIR, others};
+use holdfast_log::{Kind, wal};
 use holdfast_rt::Failpoint::{self, *};
+use holdfast_rt::RealDisk;
 use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
-use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, write};
-use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
+use holdfast_testkit::cluster::ledger::{Ledger, Writers, wait_writable};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT, retry};
 use holdfast_testkit::net::Direction;
 use holdfast_testkit::wait_for;
 use holdfast_types::EventId;
 use serde_json::{Value, json};
 use std::thread::JoinHandle;
-
-const ALL: [usize; 3] = [0, 1, 2];
 
 /// Who is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,19 +124,12 @@ fn fm_p2_every_boundary_is_covered() {
     // line are in the tests of operators' control, and those of certificates are with the runbooks.
     let operators = ["write.", "act.explained", "act.judged", "act.done", "call.", "placement."];
     let elsewhere = |at: &Failpoint| {
-        [
-            MemberAdmitted,
-            WebhookArrived,
-            KeyWrapped,
-            Failpoint::ChallengeOffered,
-            Failpoint::CertificateReceived,
-        ]
-        .contains(at)
+        [MemberAdmitted, WebhookArrived, KeyWrapped, ChallengeOffered, CertificateReceived].contains(at)
             || REPAIR.contains(at)
             || operators.iter().any(|name| at.name().starts_with(name))
     };
     for boundary in Failpoint::ALL.iter().filter(|at| !elsewhere(at)) {
-        assert!(rows.iter().any(|(_, at, ..)| at == boundary), "nobody is killed at {}", boundary.name());
+        assert!(rows.iter().any(|(_, at, ..)| at == boundary), "no member is killed at {}", boundary.name());
     }
 }
 
@@ -144,22 +137,22 @@ fn fm_p2_every_boundary_is_covered() {
 struct Act {
     why: String,
     gives: Gives,
-    said: Result<Answer, TransportError>,
+    response: Result<Answer, TransportError>,
     moved: bool,
 }
 
-/// A cluster in which authority changes, and what everybody was told.
+/// A cluster in which authority changes, and the outcomes that clients got.
 struct Trial {
     cluster: Cluster,
     primary: usize,
-    told: Ledger,
+    ledger: Ledger,
     acts: Vec<Act>,
 }
 
 impl Trial {
     fn of(cluster: Cluster) -> Self {
         let primary = cluster.wait_leader(&ALL);
-        Self { cluster, primary, told: Ledger::default(), acts: Vec::new() }
+        Self { cluster, primary, ledger: Ledger::default(), acts: Vec::new() }
     }
 
     /// The epoch and the term that a member knows.
@@ -169,57 +162,35 @@ impl Trial {
         (number("epoch"), number("term"))
     }
 
-    /// All members have all entries, so that any of them may be promoted.
-    fn settled(&self) {
-        wait_for("all members to have every entry", TIMEOUT, || {
-            let status = self.cluster.status(0)?;
-            let rows = status["members"].as_array()?;
-            let first = rows.first()?["index"].as_u64()?;
-            rows.iter().all(|row| row["index"] == first).then_some(())
-        })
-        .unwrap_or_else(|error| panic!("{error}: {:?}", self.cluster.status(0)));
-    }
-
-    /// A write through each of these is executed.
-    fn writable(&mut self, members: &[usize]) {
-        for at in members {
-            let mut last = String::new();
-            wait_for("a write to be executed", TIMEOUT, || {
-                let line = write(&self.cluster, *at);
-                last = format!("{:?} {}", line.reported, line.detail);
-                self.told.0.push(line);
-                matches!(self.told.0.last()?.reported, Reported::Executed(_)).then_some(())
-            })
-            .unwrap_or_else(|error| panic!("{error}; the last through {}: {last}", NAMES[*at]));
-        }
+    /// A write through each member is executed.
+    fn writable(&mut self) {
+        self.ledger.0.extend(wait_writable(&self.cluster, &ALL).0);
     }
 
     /// Explains an act and gives what confirms it; asks until it is not denied, for a primary that has
     /// just gone was heard a moment ago.
-    fn explained(&self, at: usize, act: &str, about: usize, why: &str) -> Asked {
+    fn explained(&self, at: usize, act: &str, about: usize, why: &str) -> Confirmation {
         let path = format!("/v1/cluster/{act}");
         let body = json!({ "node": NAMES[about], "reason": why });
-        let mut last = None;
-        let token = wait_for("an act that is explained", TIMEOUT, || {
-            let path = format!("{path}?explain");
-            let call = Call { method: "POST", path: &path, headers: &[], body: Some(&body) };
-            last = Some(self.cluster.call(at, &call, REQUEST_TIMEOUT));
-            let Some(Ok(answer)) = &last else { return None };
-            (answer.status == 200).then(|| answer.body["token"].as_str().expect("a token").to_owned())
+        let explain = format!("{path}?explain");
+        let token = retry(&format!("an explanation of {act} {}", NAMES[about]), || {
+            match self.cluster.call(at, &Call::post(&explain, &[], &body), REQUEST_TIMEOUT) {
+                Ok(answer) if answer.status == 200 => {
+                    Ok(answer.body["token"].as_str().expect("a token").to_owned())
+                }
+                other => Err(format!("{other:?}")),
+            }
         });
-        let token = token.unwrap_or_else(|error| panic!("{act} {}: {error}: {last:?}", NAMES[about]));
-        Asked { at, path, body, token }
+        Confirmation { at, path, body, token }
     }
 
     /// Confirms an act, and does not wait for what comes of it.
-    fn confirm(&self, request: Asked) -> JoinHandle<Result<Answer, TransportError>> {
-        let (host, bearer) =
-            (self.cluster.host(request.at).clone(), format!("Bearer {}", self.cluster.token()));
+    fn confirm(&self, request: Confirmation) -> JoinHandle<Result<Answer, TransportError>> {
+        let (host, token) = (self.cluster.host(request.at).clone(), self.cluster.token().to_owned());
         std::thread::spawn(move || {
-            let headers = [("authorization", bearer.as_str()), ("holdfast-confirm", request.token.as_str())];
-            let call =
-                Call { method: "POST", path: &request.path, headers: &headers, body: Some(&request.body) };
-            http_client::call(&host, &call, REQUEST_TIMEOUT)
+            let headers = [("holdfast-confirm", request.token.as_str())];
+            let call = Call::post(&request.path, &headers, &request.body);
+            http_client::call_as(&host, &token, &call, REQUEST_TIMEOUT)
         })
     }
 
@@ -229,20 +200,20 @@ impl Trial {
         let victim = if who == Who::Target { target } else { third };
         let why = format!("{} of {}, {}", boundary.name(), NAMES[victim], self.acts.len());
         eprintln!("{} is promoted: {why}", NAMES[target]);
-        self.settled();
+        self.cluster.wait_replicated();
         let before = self.authority(old);
         self.cluster.host(old).cut(Direction::Both);
         let request = self.explained(target, "promote", target, &why);
         self.cluster.arm(victim, boundary, times);
-        let said = self.confirm(request);
+        let response = self.confirm(request);
         self.cluster.wait_killed(victim, boundary);
         if gives == Gives::New {
             // All of them at once, and twice: what is decided is decided.
-            ALL.iter().filter(|at| **at != victim).for_each(|at| self.cluster.kill(*at));
+            self.cluster.kill_all(&others(victim));
             self.cluster.host(old).heal();
-            self.all_again();
-            ALL.iter().for_each(|at| self.cluster.kill(*at));
-            self.all_again();
+            self.cluster.start_all(&ALL);
+            self.cluster.kill_all(&ALL);
+            self.cluster.start_all(&ALL);
         } else {
             // A voter is back while the candidate still asks; the candidate when the old one is heard.
             if victim == target {
@@ -253,14 +224,9 @@ impl Trial {
                 self.cluster.host(old).heal();
             }
         }
-        let said = said.join().expect("it does not panic");
+        let response = response.join().expect("it does not panic");
         self.cluster.host(old).heal();
-        self.came_of(Act { why, gives, said, moved: false }, (old, target), before);
-    }
-
-    fn all_again(&mut self) {
-        ALL.iter().for_each(|at| self.cluster.launch(*at).expect("a server"));
-        ALL.iter().for_each(|at| self.cluster.wait_live(*at));
+        self.check_outcome(Act { why, gives, response, moved: false }, old, target, before);
     }
 
     /// One handover to the next member, under load, in which a member dies.
@@ -273,7 +239,7 @@ impl Trial {
         };
         let why = format!("{} of {}, {}", boundary.name(), NAMES[victim], self.acts.len());
         eprintln!("{} hands over to {}: {why}", NAMES[old], NAMES[target]);
-        self.settled();
+        self.cluster.wait_replicated();
         let before = self.authority(old);
         // Through one that does not die.
         let at = if victim == third { old } else { third };
@@ -281,40 +247,40 @@ impl Trial {
         writers.wait_executed(3);
         let request = self.explained(at, "handover", target, &why);
         self.cluster.arm(victim, boundary, times);
-        let said = self.confirm(request);
+        let response = self.confirm(request);
         self.cluster.wait_killed(victim, boundary);
         self.cluster.start(victim);
-        let said = said.join().expect("it does not panic");
-        self.told.0.extend(writers.stop().0);
-        self.came_of(Act { why, gives, said, moved: false }, (old, target), before);
+        let response = response.join().expect("it does not panic");
+        self.ledger.0.extend(writers.stop().0);
+        self.check_outcome(Act { why, gives, response, moved: false }, old, target, before);
     }
 
     /// The primary stands still in the middle of a handover, another is elected, and it goes on.
     fn handover_that_stands_still(&mut self) {
         let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
         let why = format!("{} stands still, {}", NAMES[old], self.acts.len());
-        self.settled();
+        self.cluster.wait_replicated();
         let before = self.authority(old);
         let writers = Writers::start(&self.cluster, &[third]);
         writers.wait_executed(3);
         let request = self.explained(third, "handover", target, &why);
         self.cluster.arm_to_stop(old, HandoverCaughtUp);
-        let said = self.confirm(request);
+        let response = self.confirm(request);
         self.cluster.wait_stopped(old);
         self.cluster.wait_leader(&[target, third]);
         writers.wait_executed(3);
         self.cluster.signal(old, libc::SIGCONT);
-        let said = said.join().expect("it does not panic");
-        self.told.0.extend(writers.stop().0);
-        self.came_of(Act { why, gives: Gives::Either, said, moved: false }, (old, target), before);
+        let response = response.join().expect("it does not panic");
+        self.ledger.0.extend(writers.stop().0);
+        self.check_outcome(Act { why, gives: Gives::Either, response, moved: false }, old, target, before);
     }
 
     /// Kills the leader, then the first member that reaches a failpoint of the election.
     fn election(&mut self, (_, boundary, times, _): Row) {
         let old = self.primary;
         eprintln!("{} is gone; {}", NAMES[old], boundary.name());
-        self.settled();
-        let voters: Vec<usize> = ALL.into_iter().filter(|at| *at != old).collect();
+        self.cluster.wait_replicated();
+        let voters = others(old);
         voters.iter().for_each(|at| self.cluster.arm(*at, boundary, times));
         self.cluster.kill(old);
         let victim = self.cluster.wait_any_killed(&voters, boundary);
@@ -330,7 +296,7 @@ impl Trial {
             self.cluster.start(at);
         }
         self.primary = self.one_leads();
-        self.writable(&ALL);
+        self.writable();
     }
 
     /// The only leader.
@@ -342,15 +308,15 @@ impl Trial {
     }
 
     /// Afterwards one authority stands, and all can write.
-    fn came_of(&mut self, act: Act, (old, target): (usize, usize), before: (u64, u64)) {
+    fn check_outcome(&mut self, act: Act, old: usize, target: usize, before: (u64, u64)) {
         let next = self.one_leads();
-        self.writable(&ALL);
+        self.writable();
         let allowed = match act.gives {
             Gives::Nothing | Gives::Old => next == old,
             Gives::Either => next == old || next == target,
             Gives::New => next == target,
         };
-        let Act { why, gives, said, .. } = &act;
+        let Act { why, gives, response, .. } = &act;
         assert!(
             allowed || self.elects(),
             "{why}: {} leads after {}, and must be {gives:?}",
@@ -360,8 +326,8 @@ impl Trial {
         if *gives == Gives::Nothing && next == old && !self.elects() {
             assert_eq!(self.authority(old), before, "{why}: as if never asked");
         }
-        let succeeded = said.as_ref().is_ok_and(|answer| answer.status == 200);
-        assert!(!succeeded || next == target || self.elects(), "{why}: it said that it succeeded: {said:?}");
+        let succeeded = response.as_ref().is_ok_and(|answer| answer.status == 200);
+        assert!(!succeeded || next == target || self.elects(), "{why}: it reported success: {response:?}");
         self.primary = next;
         self.acts.push(Act { moved: next == target, ..act });
     }
@@ -371,27 +337,26 @@ impl Trial {
         self.cluster.status(0).expect("a status")["failover"] == "automatic"
     }
 
-    /// Holds what was told against what the logs say.
-    fn judge(mut self) {
-        self.settled();
+    /// Checks the reported outcomes against the logs.
+    fn verify(mut self) {
+        self.cluster.wait_replicated();
         let elects = self.elects();
-        let count = self.told.verify(&self.cluster, &ALL);
+        let count = self.ledger.verify(&self.cluster, &ALL);
         assert!(count.executed >= self.acts.len(), "{count:?}");
-        self.settled();
-        ALL.iter().for_each(|at| self.cluster.kill(*at));
+        self.cluster.wait_replicated();
+        self.cluster.kill_all(&ALL);
         let opened: Vec<Vec<(u64, String)>> = ALL.iter().map(|at| epochs(&self.cluster, *at)).collect();
         for (at, epochs) in opened.iter().enumerate() {
             assert_eq!(epochs, &opened[0], "{} has other epochs than one", NAMES[at]);
         }
         let numbers: Vec<u64> = opened[0].iter().map(|(epoch, _)| *epoch).collect();
         assert_eq!(numbers, (1..=numbers.len() as u64).collect::<Vec<_>>(), "one entry opens each epoch");
-        for Act { why, gives, said, moved } in &self.acts {
+        for Act { why, gives, response, moved } in &self.acts {
             let opened = opened[0].iter().filter(|(_, words)| words.contains(why)).count();
-            let outcome =
-                said.as_ref().ok().and_then(|answer| answer.body["outcome"].as_str().map(str::to_owned));
-            let outcome = match said {
-                Ok(answer) if answer.status == 200 => "executed".to_owned(),
-                _ => outcome.unwrap_or_else(|| "unknown".to_owned()),
+            let outcome = match response {
+                Ok(answer) if answer.status == 200 => "executed",
+                Ok(answer) => answer.body["outcome"].as_str().unwrap_or("unknown"),
+                Err(_) => "unknown",
             };
             eprintln!("{why}: {gives:?}, {outcome}, {opened} epochs");
             assert!(opened <= 1, "{why}: {opened} epochs of one act");
@@ -401,7 +366,7 @@ impl Trial {
             let led_after_all = elects && *moved && outcome == "executed";
             assert!(
                 outcome == truth || outcome == "unknown" || led_after_all,
-                "{why}: told as {outcome}: {said:?}"
+                "{why}: reported as {outcome}: {response:?}"
             );
             if !elects {
                 // One that was elected and died before its epoch stands again by itself, without those words.
@@ -418,7 +383,7 @@ impl Trial {
 }
 
 /// What confirms an act.
-struct Asked {
+struct Confirmation {
     at: usize,
     path: String,
     body: Value,
@@ -428,22 +393,13 @@ struct Asked {
 /// The epochs in a member's log, and what each says of why it was opened.
 fn epochs(cluster: &Cluster, at: usize) -> Vec<(u64, String)> {
     let mut epochs = Vec::new();
-    holdfast_log::wal::scan(
-        &holdfast_rt::RealDisk,
-        &cluster.data(at).join("log"),
-        EventId::ZERO,
-        |header, parts| {
-            if header.kind == holdfast_log::Kind::Epoch {
-                let why = parts
-                    .first()
-                    .and_then(holdfast_log::wal::read_epoch)
-                    .map(|(_, why)| why)
-                    .unwrap_or_default();
-                epochs.push((header.epoch.get(), String::from_utf8_lossy(&why).into_owned()));
-            }
-        },
-    )
-    .expect("the log reads");
+    wal::scan(&RealDisk, &cluster.data(at).join("log"), EventId::ZERO, |header, parts| {
+        if header.kind == Kind::Epoch {
+            let why = parts.first().and_then(wal::read_epoch).map(|(_, why)| why).unwrap_or_default();
+            epochs.push((header.epoch.get(), String::from_utf8_lossy(&why).into_owned()));
+        }
+    })
+    .expect("a readable log");
     epochs
 }
 
@@ -451,21 +407,21 @@ fn epochs(cluster: &Cluster, at: usize) -> Vec<(u64, String)> {
 fn fm_p1_crash_before_election_has_no_effect() {
     let mut trial = Trial::of(Cluster::with_manual_failover());
     BEFORE.iter().for_each(|row| trial.promotion(*row));
-    trial.judge();
+    trial.verify();
 }
 
 #[test]
 fn fm_p2_crash_during_election_leaves_old_or_new_authority() {
     let mut trial = Trial::of(Cluster::with_manual_failover());
     DURING.iter().for_each(|row| trial.promotion(*row));
-    trial.judge();
+    trial.verify();
 }
 
 #[test]
 fn fm_p2_crash_during_handover_leaves_one_authority() {
     let mut trial = Trial::of(Cluster::with_manual_failover());
     HANDING.iter().for_each(|row| trial.handover(*row));
-    trial.judge();
+    trial.verify();
 }
 
 #[test]
@@ -474,32 +430,32 @@ fn fm_p2_crash_in_automatic_mode_leaves_one_authority() {
     ELECTING.iter().for_each(|row| trial.election(*row));
     HANDING_ELECTED.iter().for_each(|row| trial.handover(*row));
     trial.handover_that_stands_still();
-    trial.judge();
+    trial.verify();
 }
 
 #[test]
 fn fm_p3_crash_after_commit_keeps_new_authority() {
     let mut trial = Trial::of(Cluster::with_manual_failover());
     AFTER.iter().for_each(|row| trial.promotion(*row));
-    trial.judge();
+    trial.verify();
 }
 
 #[test]
 fn fm_p5_voter_crash_at_promise_leaves_authority_unchanged() {
     let mut trial = Trial::of(Cluster::with_manual_failover());
     PROMISES.iter().for_each(|row| trial.promotion(*row));
-    for Act { said, why, .. } in &trial.acts {
-        let answer = said.as_ref().expect("an answer");
+    for Act { response, why, .. } in &trial.acts {
+        let answer = response.as_ref().expect("an answer");
         assert_eq!(answer.code(), "denied", "{answer:?}");
         assert!(journal(&trial.cluster, 1, why).contains(&"denied".to_owned()), "{why}");
     }
-    trial.judge();
+    trial.verify();
 }
 
 /// How an act ended, each time it was tried, in a member's journal.
 fn journal(cluster: &Cluster, at: usize, why: &str) -> Vec<String> {
     let mut ended = Vec::new();
-    holdfast_server::Journal::read(&holdfast_rt::RealDisk, cluster.data(at), |entry| {
+    holdfast_server::Journal::read(&RealDisk, cluster.data(at), |entry| {
         if serde_json::to_string(&entry.request).expect("plain data").contains(why) {
             ended.push(entry.ended.as_str().to_owned());
         }
@@ -511,16 +467,16 @@ fn journal(cluster: &Cluster, at: usize, why: &str) -> Vec<String> {
 #[test]
 fn fm_o3_promotion_survives_disconnect_and_uses_reason_once() {
     let mut trial = Trial::of(Cluster::with_manual_failover());
-    trial.settled();
+    trial.cluster.wait_replicated();
     trial.cluster.host(0).cut(Direction::Both);
-    let why = "nobody waits for this";
+    let why = "the client does not wait";
     let request = trial.explained(1, "promote", 1, why);
     // It is paused after it starts; the client disconnects before it resumes.
     trial.cluster.arm_to_stop(1, VoteOwn);
-    let (host, bearer) = (trial.cluster.host(1).clone(), format!("Bearer {}", trial.cluster.token()));
+    let bearer = format!("Bearer {}", trial.cluster.token());
     let headers = [("authorization", bearer.as_str()), ("holdfast-confirm", request.token.as_str())];
-    let call = Call { method: "POST", path: &request.path, headers: &headers, body: Some(&request.body) };
-    let client = http_client::send(&host, &call, REQUEST_TIMEOUT);
+    let call = Call::post(&request.path, &headers, &request.body);
+    let client = http_client::send(trial.cluster.host(1), &call, REQUEST_TIMEOUT);
     trial.cluster.wait_stopped(1);
     client.set_nonblocking(true).expect("set");
     client.peek(&mut [0]).expect_err("no answer yet");
@@ -532,14 +488,13 @@ fn fm_o3_promotion_survives_disconnect_and_uses_reason_once() {
     .unwrap_or_else(|error| panic!("{error}: {:?}", journal(&trial.cluster, 1, why)));
     assert_eq!(trial.cluster.wait_leader(&[1, 2]), 1);
     trial.cluster.host(0).heal();
-    trial.writable(&ALL);
+    trial.writable();
     // The next epoch of the same process is an automatic one.
-    trial.cluster.kill(0);
-    trial.cluster.kill(2);
+    trial.cluster.kill_all(&[0, 2]);
     trial.cluster.start(2);
     trial.cluster.start(0);
-    trial.writable(&ALL);
-    let said = Err(TransportError::Unknown("the client hung up".into()));
-    trial.acts.push(Act { why: why.to_owned(), gives: Gives::New, said, moved: true });
-    trial.judge();
+    trial.writable();
+    let response = Err(TransportError::Unknown("the client hung up".into()));
+    trial.acts.push(Act { why: why.to_owned(), gives: Gives::New, response, moved: true });
+    trial.verify();
 }

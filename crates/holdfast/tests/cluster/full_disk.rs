@@ -1,36 +1,30 @@
 //! A member whose disk is full, on a real small file system.
 
 use crate::cluster::{
+    ALL,
     config_consistency::{Followed, write_much},
     faulty_disk::Disk,
     reviews::Review,
 };
-use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, write};
-use holdfast_testkit::cluster::{Cluster, NAMES, TIMEOUT};
+use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, assert_writable, wait_writable, write};
+use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_some};
 use holdfast_testkit::wait_for;
 use std::path::PathBuf;
-
-const ALL: [usize; 3] = [0, 1, 2];
 
 /// Three members; the first one, which leads, has the small disk.
 fn on(disk: &Disk, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::machines(3);
     cluster.set_data_dir(0, disk.data());
-    cluster.bootstrap(flags);
-    cluster.join(1);
-    cluster.join(2);
-    cluster.wait_voters(3);
+    cluster.form(3, flags);
     cluster
 }
 
 /// Whether a member says of another that its disk is short of space.
 fn short(cluster: &Cluster, observer: usize, of: usize) -> Option<bool> {
-    let status = cluster.status(observer)?;
-    let rows = status["members"].as_array()?;
-    rows.iter().find(|row| row["name"] == NAMES[of])?["short_of_space"].as_bool()
+    cluster.member_status(observer, of)?["short_of_space"].as_bool()
 }
 
-/// Writes until the member with the full disk has used its reserve. What was said.
+/// Writes until the member with the full disk has used its reserve. Returns the reported outcomes.
 fn use_up(cluster: &Cluster) -> Ledger {
     let writers = Writers::eager(cluster, &[1, 1, 1, 2, 2, 2, 0, 0]);
     let noticed = wait_for("the full disk to be noticed", TIMEOUT, || {
@@ -43,18 +37,10 @@ fn use_up(cluster: &Cluster) -> Ledger {
 }
 
 fn recovers(cluster: &Cluster, disk: &Disk) {
-    assert_eq!(cluster.get(0, "/v1/nodes").expect("an answer").status, 200, "reads go on");
+    assert_eq!(cluster.response(0, "/v1/nodes").status, 200, "reads go on");
     disk.clear();
-    wait_for("space to be noticed", TIMEOUT, || short(cluster, 1, 0).filter(|short| !short))
-        .expect("by itself");
-    for at in ALL {
-        let mut last = None;
-        wait_for("a write", TIMEOUT, || {
-            last = Some(write(cluster, at));
-            last.as_ref().is_some_and(|line| matches!(line.reported, Reported::Executed(_))).then_some(())
-        })
-        .unwrap_or_else(|error| panic!("{error}: {last:?}"));
-    }
+    wait_some("space to be noticed", || short(cluster, 1, 0).filter(|short| !short));
+    wait_writable(cluster, &ALL);
 }
 
 #[test]
@@ -68,8 +54,7 @@ fn fm_cfg6_leader_with_full_disk_hands_over_and_recovers() {
     let ledger = use_up(&cluster);
     let next = cluster.wait_leader(&[1, 2]);
     assert_ne!(next, 0);
-    let line = write(&cluster, next);
-    assert!(matches!(line.reported, Reported::Executed(_)), "the others write on: {line:?}");
+    assert_writable(&cluster, next);
     followed.goes_on(&cluster, &[1, 2]);
     followed.is_read(&cluster, &ALL);
     recovers(&cluster, &disk);
@@ -88,13 +73,13 @@ fn fm_cfg6_full_primary_rejects_writes_and_requests_handover() {
     let ledger = use_up(&cluster);
     followed.is_read(&cluster, &ALL);
     for at in ALL {
-        let line = write(&cluster, at);
-        assert_eq!(line.reported, Reported::NotExecuted, "{line:?}");
-        assert!(line.detail.starts_with("507 storage_full"), "{line:?}");
+        let record = write(&cluster, at);
+        assert_eq!(record.reported, Reported::NotExecuted, "{record:?}");
+        assert!(record.detail.starts_with("507 storage_full"), "{record:?}");
     }
     assert_eq!(review.approve(&cluster, 1), Reported::NotExecuted, "nor is anything approved");
-    assert_eq!(cluster.leader_of(&ALL), Some(0), "nobody takes authority by itself");
-    let ready = cluster.get(0, "/health/ready").expect("an answer");
+    assert_eq!(cluster.leader_of(&ALL), Some(0), "no member takes over by itself");
+    let ready = cluster.response(0, "/health/ready");
     let body = ready.body.to_string();
     assert!(body.contains("disk") && body.contains("handover"), "it asks for a handover: {ready:?}");
     recovers(&cluster, &disk);
@@ -108,20 +93,18 @@ fn fm_cfg7_snapshot_write_or_read_failure_loses_nothing() {
     let disk = Disk::new(24);
     let mut cluster = on(&disk, &[]);
     let review = Review::begin(&cluster, 0, "shop");
-    let made = |cluster: &Cluster| {
-        let line = write(cluster, 0);
-        assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
+    let snapshot = |cluster: &Cluster| {
+        assert_writable(cluster, 0);
         cluster.cli(0, &["cluster", "snapshot", "--json"])
     };
     for _ in 0..2 {
-        made(&cluster).executed().expect("a snapshot");
+        snapshot(&cluster).executed().expect("a snapshot");
     }
     // One that cannot be made says why, and writes go on.
     disk.fill();
-    let refused = made(&cluster);
+    let refused = snapshot(&cluster);
     assert!([1, 6].contains(&refused.code) && refused.stderr.contains("space"), "{refused:?}");
-    let line = write(&cluster, 0);
-    assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
+    assert_writable(&cluster, 0);
     disk.clear();
     // The newest is damaged: the one before is used, and nothing is missing.
     cluster.stop(0);
@@ -136,5 +119,5 @@ fn fm_cfg7_snapshot_write_or_read_failure_loses_nothing() {
     cluster.start(0);
     cluster.wait_voters(3);
     review.ends(&cluster, &ALL);
-    made(&cluster).executed().expect("a snapshot");
+    snapshot(&cluster).executed().expect("a snapshot");
 }

@@ -1,16 +1,16 @@
 //! Becoming a member, and not becoming one: each refusal says what differs, and the same command may
 //! be run again.
 
-use crate::cluster::reviews::Review;
+use crate::cluster::{ALL, assert_contains, others, reviews::Review, run_confirmed};
 use holdfast_rt::Failpoint;
-use holdfast_testkit::cluster::ledger::{Reported, write};
-use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, TIMEOUT};
-use holdfast_testkit::{Cli, wait_for};
+use holdfast_testkit::Cli;
+use holdfast_testkit::cluster::ledger::{assert_writable, wait_writable};
+use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, retry, wait_some, wait_until};
 
-/// That it was refused, and said so.
-fn refused(output: &Cli, words: &[&str]) {
+#[track_caller]
+fn assert_refused(output: &Cli, reason: &str) {
     assert!([1, 5].contains(&output.code), "{output:?}");
-    words.iter().for_each(|word| assert!(output.stderr.contains(word), "{word:?} is not said: {output:?}"));
+    assert_contains(&output.stderr, &[reason]);
 }
 
 #[test]
@@ -29,21 +29,19 @@ fn fm_cfg8_rejected_join_reports_mismatch() {
     cluster.wait_voters(3);
 
     // A secret works only once.
-    refused(&cluster.try_join(3, NAMES[3], 0, &secret), &["used"]);
+    assert_refused(&cluster.try_join(3, NAMES[3], 0, &secret), "used");
     // A name that is taken.
     let secret = cluster.join_token(1);
-    refused(&cluster.try_join(3, NAMES[0], 0, &secret), &["one"]);
+    assert_refused(&cluster.try_join(3, NAMES[0], 0, &secret), "one");
     // That was no use of it: the same secret lets one in under another name, through a follower.
-    let leader = cluster.wait_leader(&[0, 1, 2]);
-    let follower = [0, 1, 2].into_iter().find(|at| *at != leader).expect("one of them");
+    let follower = others(cluster.wait_leader(&ALL))[0];
     cluster.try_join(3, NAMES[3], follower, &secret).executed().expect("let in");
     cluster.start(3);
     cluster.wait_voters(4);
     // A secret made of words is not sent anywhere.
     let nonsense = cluster.try_join(3, NAMES[3], 0, "words");
     assert_eq!(nonsense.code, 2, "{nonsense:?}");
-    let line = write(&cluster, 3);
-    assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
+    assert_writable(&cluster, 3);
     // Those who came later know what was in review before.
     review.ends(&cluster, &[0, 1, 2, 3]);
 }
@@ -58,22 +56,20 @@ fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
     let token =
         other.stdout.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token").to_owned();
     cluster.start(1);
-    let foreign = wait_for("a secret of the other cluster", TIMEOUT, || {
+    let foreign = wait_some("a secret of the other cluster", || {
         cluster.cli(1, &["cluster", "join-token", "--token", &token]).executed().ok()
     });
-    let foreign = foreign.expect("a secret").stdout.trim().to_owned();
+    let foreign = foreign.stdout.trim().to_owned();
     // A secret of one cluster at the address of the other is not even shown to it.
-    refused(
-        &cluster.try_join(2, NAMES[2], 0, &foreign),
-        &["does not belong to the cluster of the join token"],
-    );
-    refused(&cluster.try_join(2, NAMES[2], 1, &own), &["does not belong to the cluster of the join token"]);
+    let reason = "does not belong to the cluster of the join token";
+    assert_refused(&cluster.try_join(2, NAMES[2], 0, &foreign), reason);
+    assert_refused(&cluster.try_join(2, NAMES[2], 1, &own), reason);
     // A directory that has a log of its own is not given another.
-    refused(&cluster.try_join(1, NAMES[1], 0, &own), &["holds the log of node"]);
+    assert_refused(&cluster.try_join(1, NAMES[1], 0, &own), "holds the log of node");
     // Nothing listens at that address.
     let secret = cluster.join_token(0);
-    let nobody = cluster.try_join(2, NAMES[2], 2, &secret);
-    assert!(nobody.code == 6 && nobody.stderr.contains("10.77.0.3:7071"), "{nobody:?}");
+    let unreachable = cluster.try_join(2, NAMES[2], 2, &secret);
+    assert!(unreachable.code == 6 && unreachable.stderr.contains("10.77.0.3:7071"), "{unreachable:?}");
     // Failover and elections are the cluster's, whatever was there before.
     cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("let in");
     cluster.start(2);
@@ -86,72 +82,60 @@ fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
     assert!(text.contains("automatic"), "{text}");
     std::fs::write(&file, text.replace("automatic", "operator")).expect("written");
     cluster.start(2);
-    wait_for("the refusal to be told", TIMEOUT, || {
+    wait_some("the refusal to be reported", || {
         let status = cluster.status(0)?.to_string();
         (status.contains("failover") || cluster.log_tail(2).contains("failover")).then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.status(0)));
+    });
     cluster.stop(2);
     std::fs::write(&file, text).expect("written");
     cluster.start(2);
     cluster.wait_voters_on(&[0, 2], 2);
-    let line = write(&cluster, 2);
-    assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
+    assert_writable(&cluster, 2);
 }
 
 #[test]
 fn rejects_removed_member_and_member_with_stale_disk() {
-    let mut cluster = Cluster::of(ClusterOptions { members: 3, spare: 0, ..ClusterOptions::default() });
+    let mut cluster = Cluster::of_three();
     // What a member has now, to be put back later: a disk from before.
-    let line = write(&cluster, 2);
-    assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
-    cluster.caught_up(&[0, 1, 2]);
+    assert_writable(&cluster, 2);
+    cluster.caught_up(&ALL);
     cluster.stop(2);
     let copy = cluster.dir().join("copy");
     let copied = std::process::Command::new("cp").arg("-a").arg(cluster.data(2)).arg(&copy).status();
     assert!(copied.expect("cp runs").success());
     cluster.start(2);
     cluster.wait_voters(3);
-    for at in [0, 1, 2] {
-        let line = write(&cluster, at);
-        assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
+    for at in ALL {
+        assert_writable(&cluster, at);
     }
-    cluster.caught_up(&[0, 1, 2]);
+    cluster.caught_up(&ALL);
     cluster.kill(2);
     let original = cluster.dir().join("original");
     std::fs::rename(cluster.data(2), &original).expect("put aside");
     std::fs::rename(&copy, cluster.data(2)).expect("put back");
     cluster.launch(2).expect("a process");
-    wait_for("the member that forgot to be refused by name", TIMEOUT, || {
-        cluster.log_tail(2).contains("copy of its directory").then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}: {:?} {}", cluster.status(0), cluster.log_tail(2)));
+    wait_until("the member that forgot to be refused by name", || {
+        cluster.log_tail(2).contains("copy of its directory")
+    });
     // It ends of that, and does not count on.
-    wait_for("it to end", TIMEOUT, || (!cluster.runs(2)).then_some(())).expect("it ends");
+    wait_until("it to end", || !cluster.runs(2));
     cluster.launch(2).expect("a process");
-    wait_for("it to refuse its directory", TIMEOUT, || {
-        cluster.log_tail(2).contains("must not be started again").then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}: {}", cluster.log_tail(2)));
-    wait_for("it to end", TIMEOUT, || (!cluster.runs(2)).then_some(())).expect("it ends");
+    wait_until("it to refuse its directory", || cluster.log_tail(2).contains("must not be started again"));
+    wait_until("it to end", || !cluster.runs(2));
 
     // Then the member is removed, for ever, while it does not run; the original too.
     std::fs::remove_dir_all(cluster.data(2)).expect("wiped");
     std::fs::rename(&original, cluster.data(2)).expect("put back");
     let leader = cluster.wait_leader(&[0, 1]);
     let act = ["cluster", "remove", NAMES[2], "--reason", "its disk is from before"];
-    let shown =
-        cluster.cli(leader, &[&act[..], &["--explain", "--json"]].concat()).executed().expect("explained");
-    let token = shown.json().expect("JSON")["token"].as_str().expect("a token").to_owned();
-    let done = cluster.cli(leader, &[&act[..], &["--confirm", &token]].concat()).executed().expect("removed");
+    let done = run_confirmed(&cluster, leader, &act);
     assert!(done.stdout.contains("no longer a member"), "{done:?}");
     cluster.wait_voters_on(&[0, 1], 2);
     cluster.launch(2).expect("a process");
-    wait_for("the removed member to be refused by name", TIMEOUT, || {
+    wait_until("the removed member to be refused by name", || {
         let diagnostics = format!("{:?} {:?} {}", cluster.status(0), cluster.status(1), cluster.log_tail(2));
-        diagnostics.contains("not a member").then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}: {:?} {}", cluster.status(0), cluster.log_tail(2)));
+        diagnostics.contains("not a member")
+    });
     cluster.kill(2);
     // Wiped, it joins as a new member under the old name, and gets everything from the first event on.
     std::fs::remove_dir_all(cluster.data(2)).expect("wiped");
@@ -161,11 +145,10 @@ fn rejects_removed_member_and_member_with_stale_disk() {
     assert!(!before.contains(joined.stdout.trim()), "an id is never used twice: {joined:?}");
     cluster.start(2);
     cluster.wait_voters(3);
-    for at in [0, 1, 2] {
-        let line = write(&cluster, at);
-        assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
+    for at in ALL {
+        assert_writable(&cluster, at);
     }
-    cluster.assert_consistent(&[0, 1, 2]);
+    cluster.assert_consistent(&ALL);
 }
 
 #[test]
@@ -181,14 +164,10 @@ fn join_with_lost_response_is_unknown_and_retry_completes() {
     assert!(lost.stderr.contains("run the same command again"), "{lost:?}");
     cluster.start(0);
     cluster.wait_leader(&[0, 1]);
-    let output = wait_for("the same command to finish it", TIMEOUT, || {
-        let output = cluster.try_join(2, NAMES[2], 1, &secret);
-        (output.code == 0).then_some(output)
-    });
-    output.expect("let in");
+    retry("the same command to finish it", || cluster.try_join(2, NAMES[2], 1, &secret).executed());
     cluster.start(2);
     cluster.wait_voters(3);
-    let events = cluster.assert_consistent(&[0, 1, 2]);
+    let events = cluster.assert_consistent(&ALL);
     let admitted = events.iter().filter(|event| event["kind"] == "member.admitted").count();
     assert_eq!(admitted, 3, "the founder and the two that joined, each once");
 }
@@ -216,12 +195,11 @@ fn follower_name_is_reserved_until_renamed() {
         cluster.stop(1);
         std::fs::write(&file, settings.replace(&cluster.api(1), api)).expect("written");
         cluster.start(1);
-        wait_for(api, TIMEOUT, || {
+        wait_until(api, || {
             let plan = cluster.cli(0, &["apply", "--plan", "-f", &manifest]);
             let is_refused = plan.stderr.contains("two.corp.test is the name of a Holdfast server");
-            (if is_reserved { is_refused } else { plan.code == 0 }).then_some(())
-        })
-        .expect("the leader knows the name");
+            if is_reserved { is_refused } else { plan.code == 0 }
+        });
     }
 }
 
@@ -252,25 +230,13 @@ fn moved_member_is_found_and_read_only_member_has_no_ca_key() {
         let text = std::fs::read_to_string(&file).expect("settings").replace(":7071", ":7072");
         std::fs::write(&file, text).expect("written");
     }
+    cluster.start(1);
+    cluster.start(2);
     for at in [1, 2] {
-        cluster.start(at);
+        wait_some("a member to be found at its new address", || {
+            cluster.member_status(0, at)?["peer"].as_str()?.ends_with(":7072").then_some(())
+        });
     }
-    wait_for("the members to be found where they are now", TIMEOUT, || {
-        let status = cluster.status(0)?;
-        let rows = status["members"].as_array()?.clone();
-        let moved = |name: &str| {
-            rows.iter().any(|row| {
-                row["name"] == name && row["peer"].as_str().is_some_and(|peer| peer.ends_with(":7072"))
-            })
-        };
-        (moved(NAMES[1]) && moved(NAMES[2])).then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.status(0)));
-    for at in [0, 1, 2] {
-        wait_for("a write", TIMEOUT, || {
-            matches!(write(&cluster, at).reported, Reported::Executed(_)).then_some(())
-        })
-        .expect("executed");
-    }
+    wait_writable(&cluster, &ALL);
     cluster.assert_consistent(&[0, 1, 2, 3]);
 }

@@ -1,29 +1,26 @@
 //! Clusters with `failover = operator`: no member takes over automatically, and a promotion is atomic.
 
-use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, write};
-use holdfast_testkit::cluster::{Cluster, NAMES, TIMEOUT};
-use holdfast_testkit::{Cli, wait_for};
+use crate::cluster::{ALL, assert_contains, confirmation_token, run_confirmed};
+use holdfast_testkit::Cli;
+use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, wait_writable, write};
+use holdfast_testkit::cluster::{Cluster, NAMES, retry, wait_until};
+use holdfast_testkit::net::Direction;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-const ALL: [usize; 3] = [0, 1, 2];
-
-/// Explains an act at a member; the token.
-fn explained(cluster: &Cluster, at: usize, act: &[&str]) -> (Value, String) {
-    let output = cluster.cli(at, &[&["cluster"], act, &["--explain", "--json"]].concat());
-    let shown = output.executed().unwrap_or_else(|error| panic!("{act:?}: {error}")).json().expect("JSON");
-    let token = shown["token"].as_str().expect("a token").to_owned();
-    (shown, token)
-}
-
 /// Confirms an act at a member.
 fn confirm(cluster: &Cluster, at: usize, act: &[&str], token: &str) -> Cli {
-    cluster.cli(at, &[&["cluster"], act, &["--confirm", token, "--json"]].concat())
+    cluster.cli(at, &[act, &["--confirm", token, "--json"]].concat())
 }
 
 /// The arguments of a promotion.
-fn promote(node: usize) -> [&'static str; 4] {
-    ["promote", NAMES[node], "--reason", "the primary is gone"]
+fn promote(node: usize) -> [&'static str; 5] {
+    ["cluster", "promote", NAMES[node], "--reason", "the primary is gone"]
+}
+
+/// Runs the promotion of a member at that member, with more flags.
+fn try_promote(cluster: &Cluster, node: usize, flags: &[&str]) -> Cli {
+    cluster.cli(node, &[promote(node).as_slice(), flags].concat())
 }
 
 /// Explains and confirms a promotion, asked of that member. The epoch it opened.
@@ -33,43 +30,25 @@ fn promoted(cluster: &Cluster, node: usize) -> u64 {
     done.json().expect("JSON")["epoch"].as_u64().expect("an epoch")
 }
 
-/// Waits until all members have all entries, so that any of them may be promoted.
-fn settled(cluster: &Cluster) {
-    wait_for("all members to have every entry", TIMEOUT, || {
-        let status = cluster.status(0)?;
-        let rows = status["members"].as_array()?;
-        let first = rows.first()?["index"].as_u64()?;
-        rows.iter().all(|row| row["index"] == first).then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.status(0)));
-}
-
 /// Promotes whichever of these has the most: only that one may be.
 fn promoted_of(cluster: &Cluster, members: &[usize]) -> (usize, u64) {
-    let mut last = Vec::new();
-    let found = wait_for("one that may be promoted", TIMEOUT, || {
-        last.clear();
-        members.iter().copied().find(|at| {
-            let act = [&["cluster"], promote(*at).as_slice(), &["--explain"]].concat();
-            last.push(cluster.cli(*at, &act));
-            last.last().is_some_and(|output| output.code == 0)
-        })
+    let node = retry("a member that may be promoted", || {
+        let mut denials = Vec::new();
+        for at in members {
+            match try_promote(cluster, *at, &["--explain"]).executed() {
+                Ok(_) => return Ok(*at),
+                Err(denial) => denials.push(denial),
+            }
+        }
+        Err(denials)
     });
-    let node = found.unwrap_or_else(|error| panic!("{error}: {last:?}"));
     (node, promoted(cluster, node))
 }
 
 /// A promotion is denied while the dead primary still counts as recently heard. Retries until it does not.
 fn explained_in_time(cluster: &Cluster, node: usize) -> (Value, String) {
-    let act = [&["cluster"], promote(node).as_slice(), &["--explain", "--json"]].concat();
-    let mut last = None;
-    let shown = wait_for("a promotion that is not denied", TIMEOUT, || {
-        let output = cluster.cli(node, &act);
-        let shown = (output.code == 0).then(|| output.json().expect("JSON"));
-        last = Some(output);
-        shown
-    })
-    .unwrap_or_else(|error| panic!("{error}: {last:?}"));
+    let explain = || try_promote(cluster, node, &["--explain", "--json"]).executed();
+    let shown = retry("a promotion that is not denied", explain).json().expect("JSON");
     let token = shown["token"].as_str().expect("a token").to_owned();
     (shown, token)
 }
@@ -79,59 +58,44 @@ fn epoch(cluster: &Cluster, at: usize) -> u64 {
     cluster.status(at).expect("a status")["epoch"].as_u64().expect("a number")
 }
 
-/// A write through each of these is executed.
-fn writable(cluster: &Cluster, members: &[usize]) {
-    for at in members {
-        let mut last = String::new();
-        wait_for("a write to be executed", TIMEOUT, || {
-            let line = write(cluster, *at);
-            last = format!("{:?} {}", line.reported, line.detail);
-            matches!(line.reported, Reported::Executed(_)).then_some(())
-        })
-        .unwrap_or_else(|error| panic!("{error}; the last through {}: {last}", NAMES[*at]));
-    }
-}
-
 /// Checks that none of these becomes leader within several election timeouts.
-fn nobody_leads(cluster: &Cluster, members: &[usize]) {
+fn assert_no_leader(cluster: &Cluster, members: &[usize]) {
     let since = Instant::now();
     while since.elapsed() < Duration::from_secs(2) {
-        assert_eq!(cluster.leader_of(members), None, "nobody was told to lead");
+        assert_eq!(cluster.leader_of(members), None, "no member was promoted");
     }
 }
 
 #[test]
 fn fm_p4_dead_primary_blocks_writes_until_manual_promotion() {
     let mut cluster = Cluster::with_manual_failover();
-    writable(&cluster, &ALL);
+    wait_writable(&cluster, &ALL);
     let before = epoch(&cluster, 1);
     cluster.kill(0);
-    nobody_leads(&cluster, &[1, 2]);
+    assert_no_leader(&cluster, &[1, 2]);
     for at in [1, 2] {
         let refused = write(&cluster, at);
         assert_eq!(refused.reported, Reported::NotExecuted, "{refused:?}");
         assert!(refused.detail.contains("503") && refused.detail.contains("promote"), "{refused:?}");
-        let copy = cluster.get(at, "/v1/tokens?consistency=stale").expect("an answer");
+        let copy = cluster.response(at, "/v1/tokens?consistency=stale");
         assert_eq!(copy.status, 200, "{copy:?}");
         assert!(copy.header("holdfast-age").is_some(), "labelled: {copy:?}");
         for consistency in ["leader", "linearizable"] {
-            let answer =
-                cluster.get(at, &format!("/v1/tokens?consistency={consistency}")).expect("an answer");
+            let answer = cluster.response(at, &format!("/v1/tokens?consistency={consistency}"));
             assert_eq!(answer.status, 503, "{consistency}: {answer:?}");
         }
-        assert_eq!(cluster.get(at, "/health/live").expect("an answer").status, 200);
-        assert_eq!(cluster.get(at, "/health/ready").expect("an answer").status, 503, "no writable node");
+        assert_eq!(cluster.response(at, "/health/live").status, 200);
+        assert_eq!(cluster.response(at, "/health/ready").status, 503, "no writable node");
     }
     // Also not after restarts of those that are left.
     for at in [1, 2] {
-        cluster.kill(at);
-        cluster.start(at);
+        cluster.restart(at);
     }
-    nobody_leads(&cluster, &[1, 2]);
+    assert_no_leader(&cluster, &[1, 2]);
     // The member that the last epoch names needs no promotion.
     cluster.start(0);
     assert_eq!(cluster.wait_leader(&ALL), 0);
-    writable(&cluster, &ALL);
+    wait_writable(&cluster, &ALL);
     assert_eq!(epoch(&cluster, 0), before + 1, "elected again, not resumed");
     cluster.assert_consistent(&ALL);
 }
@@ -139,35 +103,32 @@ fn fm_p4_dead_primary_blocks_writes_until_manual_promotion() {
 #[test]
 fn fm_p1_a_promotion_changes_nothing_before_it_is_confirmed() {
     let mut cluster = Cluster::with_manual_failover();
-    writable(&cluster, &[0]);
-    settled(&cluster);
+    wait_writable(&cluster, &[0]);
+    cluster.wait_replicated();
     cluster.kill(0);
     let (shown, token) = explained_in_time(&cluster, 1);
     let text = shown.to_string();
     for name in ["one_authority", "acked_is_durable", "promotion_is_atomic"] {
-        assert!(text.contains(name), "{name} is told with its proof: {shown}");
+        assert!(text.contains(name), "{name} is named with its proof: {shown}");
     }
     let before = epoch(&cluster, 1);
-    for (wrong, code) in
-        [("act_00", "confirmation_invalid"), (&token[..token.len() - 1], "confirmation_invalid")]
-    {
+    for wrong in ["act_00", &token[..token.len() - 1]] {
         let output = confirm(&cluster, 1, &promote(1), wrong);
         assert_eq!(output.code, 5, "{output:?}");
-        assert!(format!("{}{}", output.stdout, output.stderr).contains(code), "{output:?}");
+        assert_contains(&(output.stdout + &output.stderr), &["confirmation_invalid"]);
     }
     // The token is for this act, with these words, and for no other.
-    let other = ["promote", "two", "--reason", "another one"];
+    let other = ["cluster", "promote", "two", "--reason", "another one"];
     assert_eq!(confirm(&cluster, 1, &other, &token).code, 5, "another reason");
     assert_eq!(confirm(&cluster, 2, &promote(2), &token).code, 5, "another node");
     // It dies with the node that gave it.
     let (_, token) = explained_in_time(&cluster, 1);
-    cluster.kill(1);
-    cluster.start(1);
+    cluster.restart(1);
     assert_eq!(confirm(&cluster, 1, &promote(1), &token).code, 5, "a restart forgets it");
     // Nor does a script answer with --yes.
-    let yes = cluster.cli(1, &[["cluster"].as_slice(), promote(1).as_slice(), &["--yes"]].concat());
+    let yes = try_promote(&cluster, 1, &["--yes"]);
     assert_eq!(yes.code, 5, "{yes:?}");
-    nobody_leads(&cluster, &[1, 2]);
+    assert_no_leader(&cluster, &[1, 2]);
     assert_eq!(epoch(&cluster, 1), before, "as if never asked");
     // What was shown has changed: another one was promoted meanwhile.
     let (_, stale) = explained_in_time(&cluster, 2);
@@ -176,27 +137,27 @@ fn fm_p1_a_promotion_changes_nothing_before_it_is_confirmed() {
     assert_eq!(late.code, 5, "{late:?}");
     assert_eq!(cluster.wait_leader(&[1, 2]), 1);
     assert_eq!(epoch(&cluster, 1), before + 1, "one promotion, one epoch");
-    writable(&cluster, &[1, 2]);
+    wait_writable(&cluster, &[1, 2]);
     cluster.start(0);
-    writable(&cluster, &ALL);
+    wait_writable(&cluster, &ALL);
     cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn fm_p2_crash_in_transition_leaves_old_or_new_authority() {
     let mut cluster = Cluster::with_manual_failover();
-    writable(&cluster, &[0]);
+    wait_writable(&cluster, &[0]);
     let mut primary = 0;
     // The target, then the third, each killed a little later every time.
     for (round, delay) in [0, 5, 15, 30, 60].into_iter().enumerate() {
         let target = (primary + 1) % 3;
         let third = (primary + 2) % 3;
         let victim = if round % 2 == 0 { target } else { third };
-        settled(&cluster);
+        cluster.wait_replicated();
         cluster.kill(primary);
         let (_, token) = explained_in_time(&cluster, target);
         let before = epoch(&cluster, target);
-        let arguments = [["cluster"].as_slice(), promote(target).as_slice(), &["--confirm", &token]].concat();
+        let arguments = [promote(target).as_slice(), &["--confirm", &token]].concat();
         let child = cluster.spawn_cli(target, &arguments);
         // When in the transition it dies is what differs, not whether.
         std::thread::sleep(Duration::from_millis(delay));
@@ -206,8 +167,8 @@ fn fm_p2_crash_in_transition_leaves_old_or_new_authority() {
         cluster.start(primary);
         let next = cluster.wait_leader(&ALL);
         assert!(next == primary || next == target, "the old one or the new one, not {}", NAMES[next]);
-        assert!(!output.status.success() || next == target, "{output:?}: it said that it succeeded");
-        writable(&cluster, &ALL);
+        assert!(!output.status.success() || next == target, "{output:?}: it reported success");
+        wait_writable(&cluster, &ALL);
         let leaders = ALL.iter().filter(|at| cluster.leads(**at)).count();
         assert_eq!(leaders, 1, "one authority");
         assert!(epoch(&cluster, next) > before);
@@ -226,26 +187,24 @@ fn fm_p3_promotion_survives_restarts_and_old_primary_follows() {
     writers.wait_executed(20);
     // The old primary returns, and follows.
     cluster.start(0);
-    writable(&cluster, &ALL);
+    wait_writable(&cluster, &ALL);
     assert_eq!(cluster.leader_of(&ALL), Some(next));
     // Every node is restarted, all at once, and twice.
     for _ in 0..2 {
-        ALL.iter().for_each(|at| cluster.kill(*at));
-        ALL.iter().for_each(|at| cluster.launch(*at).expect("a server"));
-        ALL.iter().for_each(|at| cluster.wait_live(*at));
+        cluster.kill_all(&ALL);
+        cluster.start_all(&ALL);
     }
     assert_eq!(cluster.wait_leader(&ALL), next, "the one that the last epoch names");
-    wait_for("an epoch of its own", TIMEOUT, || (epoch(&cluster, next) > first).then_some(()))
-        .expect("opened");
+    wait_until("an epoch of its own", || epoch(&cluster, next) > first);
     writers.wait_executed(10);
     // And back: A, B, A.
     let ledger = writers.stop();
-    settled(&cluster);
+    cluster.wait_replicated();
     cluster.kill(next);
     let back = promoted(&cluster, 0);
     assert!(back > first);
     cluster.start(next);
-    writable(&cluster, &ALL);
+    wait_writable(&cluster, &ALL);
     assert_eq!(cluster.wait_leader(&ALL), 0);
     let count = ledger.verify(&cluster, &ALL);
     assert!(count.executed >= 50, "{count:?}");
@@ -254,8 +213,8 @@ fn fm_p3_promotion_survives_restarts_and_old_primary_follows() {
 #[test]
 fn fm_p5_promotion_without_replicas_fails_without_effect() {
     let mut cluster = Cluster::with_manual_failover();
-    writable(&cluster, &[0]);
-    settled(&cluster);
+    wait_writable(&cluster, &[0]);
+    cluster.wait_replicated();
     cluster.kill(0);
     let (_, token) = explained_in_time(&cluster, 1);
     let before = epoch(&cluster, 1);
@@ -269,46 +228,42 @@ fn fm_p5_promotion_without_replicas_fails_without_effect() {
     cluster.start(2);
     cluster.start(0);
     assert_eq!(cluster.wait_leader(&ALL), 0);
-    writable(&cluster, &ALL);
+    wait_writable(&cluster, &ALL);
     cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
     let mut cluster = Cluster::with_manual_failover();
-    writable(&cluster, &[0]);
+    wait_writable(&cluster, &[0]);
     let before = epoch(&cluster, 0);
     let denied = |cluster: &Cluster, node: usize, words: &[&str]| {
-        let act = [["cluster"].as_slice(), promote(node).as_slice(), &["--explain"]].concat();
-        let output = cluster.cli(node, &act);
+        let output = try_promote(cluster, node, &["--explain"]);
         assert_eq!(output.code, 5, "{output:?}");
-        words.iter().for_each(|word| assert!(output.stderr.contains(word), "{word}: {output:?}"));
+        assert_contains(&output.stderr, words);
     };
     denied(&cluster, 1, &["one_authority", "the leader is alive", "handover"]);
     denied(&cluster, 0, &["is already the leader"]);
-    let unknown = cluster.cli(1, &["cluster", "promote", "nobody", "--reason", "x", "--explain"]);
+    let unknown = cluster.cli(1, &["cluster", "promote", "unknown", "--reason", "x", "--explain"]);
     assert_eq!(unknown.code, 4, "{unknown:?}");
 
     // The target does not hear the primary, and another member does: one positive sign is enough.
     // An entry that is written meanwhile has it denied for lacking that one.
-    let mut output = None;
-    wait_for("a denial because the leader is alive", TIMEOUT, || {
+    retry("a denial because the leader is alive", || {
         cluster.host(1).heal();
-        settled(&cluster);
-        cluster.host(1).cut_from(cluster.host(0), holdfast_testkit::net::Direction::Both);
-        let output =
-            output.insert(cluster.cli(1, &[["cluster"].as_slice(), &promote(1), &["--explain"]].concat()));
+        cluster.wait_replicated();
+        cluster.host(1).cut_from(cluster.host(0), Direction::Both);
+        let output = try_promote(&cluster, 1, &["--explain"]);
         assert_eq!(output.code, 5, "{output:?}");
-        (output.stderr.contains("one_authority") && output.stderr.contains("the leader is alive"))
-            .then_some(())
-    })
-    .unwrap_or_else(|error| panic!("{error}: {output:?}"));
-    writable(&cluster, &[0, 2]);
+        let is_named =
+            output.stderr.contains("one_authority") && output.stderr.contains("the leader is alive");
+        if is_named { Ok(()) } else { Err(output) }
+    });
+    wait_writable(&cluster, &[0, 2]);
     cluster.host(1).heal();
 
     // Alone: silence proves nothing.
-    cluster.kill(0);
-    cluster.kill(2);
+    cluster.kill_all(&[0, 2]);
     denied(&cluster, 1, &["one_authority", "no quorum", "unreachable voters do not count"]);
     cluster.start(2);
 
@@ -316,19 +271,17 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
     cluster.kill(1);
     cluster.start(0);
     cluster.wait_leader(&[0, 2]);
-    writable(&cluster, &[0, 2]);
+    wait_writable(&cluster, &[0, 2]);
     cluster.caught_up(&[0, 2]);
     cluster.kill(0);
     cluster.start(1);
-    wait_for("a denial for what it lacks", TIMEOUT, || {
-        let act = [["cluster"].as_slice(), promote(1).as_slice(), &["--explain"]].concat();
-        cluster.cli(1, &act).stderr.contains("acked_is_durable").then_some(())
-    })
-    .expect("denied by name");
-    nobody_leads(&cluster, &[1, 2]);
+    wait_until("a denial for what it lacks", || {
+        try_promote(&cluster, 1, &["--explain"]).stderr.contains("acked_is_durable")
+    });
+    assert_no_leader(&cluster, &[1, 2]);
     cluster.start(0);
     assert_eq!(cluster.wait_leader(&ALL), 0);
-    writable(&cluster, &ALL);
+    wait_writable(&cluster, &ALL);
     assert!(epoch(&cluster, 0) > before);
     cluster.assert_consistent(&ALL);
 }
@@ -336,22 +289,22 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
 #[test]
 fn fm_p7_an_old_primary_that_is_cut_off_cannot_commit() {
     let cluster = Cluster::with_manual_failover();
-    writable(&cluster, &ALL);
+    wait_writable(&cluster, &ALL);
     let old = Writers::start(&cluster, &[0]);
     old.wait_executed(10);
-    cluster.host(0).cut(holdfast_testkit::net::Direction::Both);
+    cluster.host(0).cut(Direction::Both);
     let (next, _) = promoted_of(&cluster, &[1, 2]);
     let new = Writers::start(&cluster, &[1, 2]);
     new.wait_executed(20);
     // It believes what it likes: nothing that it says is confirmed.
-    let read = cluster.get(0, "/v1/tokens?consistency=linearizable").expect("an answer");
+    let read = cluster.response(0, "/v1/tokens?consistency=linearizable");
     assert_eq!(read.status, 503, "{read:?}");
     let alone = old.stop();
     let tail = write(&cluster, 0);
-    assert!(!matches!(tail.reported, Reported::Executed(_)), "{tail:?}");
-    assert_eq!(cluster.leader_of(&[1, 2]), Some(next), "it has disturbed nobody");
+    assert!(!tail.reported.is_executed(), "{tail:?}");
+    assert_eq!(cluster.leader_of(&[1, 2]), Some(next), "it has not disturbed the others");
     cluster.host(0).heal();
-    writable(&cluster, &[0]);
+    wait_writable(&cluster, &[0]);
     assert_eq!(cluster.leader_of(&ALL), Some(next));
     let count = new.stop().verify(&cluster, &ALL);
     assert!(count.executed >= 20 && count.unknown == 0, "{count:?}");
@@ -368,11 +321,10 @@ fn fm_p2_a_handover_cut_short_leaves_one_authority() {
         let victim = [target, primary][round % 2];
         let writers = Writers::start(&cluster, &[third]);
         writers.wait_executed(5);
-        let act = ["handover", NAMES[target], "--reason", "a new kernel"];
-        let (_, token) = explained(&cluster, third, &act);
+        let act = ["cluster", "handover", NAMES[target], "--reason", "a new kernel"];
+        let token = confirmation_token(&cluster, third, &act);
         let before = epoch(&cluster, third);
-        let child =
-            cluster.spawn_cli(third, &[["cluster"].as_slice(), &act, &["--confirm", &token]].concat());
+        let child = cluster.spawn_cli(third, &[act.as_slice(), &["--confirm", &token]].concat());
         // When in the transition it dies is what differs, not whether.
         std::thread::sleep(Duration::from_millis(delay));
         cluster.kill(victim);
@@ -380,10 +332,10 @@ fn fm_p2_a_handover_cut_short_leaves_one_authority() {
         cluster.start(victim);
         let next = cluster.wait_leader(&ALL);
         assert!(next == primary || next == target, "the old one or the new one, not {}", NAMES[next]);
-        writable(&cluster, &ALL);
+        wait_writable(&cluster, &ALL);
         let leaders = ALL.iter().filter(|at| cluster.leads(**at)).count();
         assert_eq!(leaders, 1, "one authority");
-        assert!(!output.status.success() || next == target, "it said that it was done: {output:?}");
+        assert!(!output.status.success() || next == target, "it reported success: {output:?}");
         assert!(epoch(&cluster, next) >= before);
         ledger.0.extend(writers.stop().0);
         primary = next;
@@ -398,17 +350,16 @@ fn handover_and_back_loses_no_writes() {
     writers.wait_executed(20);
     for to in [1, 0] {
         let before = epoch(&cluster, to);
-        let act = ["handover", NAMES[to], "--reason", "a new kernel"];
+        let act = ["cluster", "handover", NAMES[to], "--reason", "a new kernel"];
         // Asked of any member; the one that leads does it.
-        let (_, token) = explained(&cluster, 2, &act);
+        let token = confirmation_token(&cluster, 2, &act);
         let done = confirm(&cluster, 2, &act, &token).executed().expect("a handover").json().expect("JSON");
         assert!(done["gap_ms"].as_u64().is_some_and(|gap| gap < 5_000), "{done}");
         assert_eq!(cluster.wait_leader(&ALL), to);
         assert!(epoch(&cluster, to) > before);
         writers.wait_executed(20);
     }
-    let ledger = writers.stop();
-    let count = ledger.verify(&cluster, &ALL);
+    let count = writers.stop().verify(&cluster, &ALL);
     assert_eq!(count.unknown, 0, "planned change leaves no doubt: {count:?}");
     assert!(count.executed >= 60, "{count:?}");
 }
@@ -420,25 +371,21 @@ fn fm_b_standby_is_promoted_after_permanent_primary_loss() {
     writers.wait_executed(30);
     cluster.kill(0);
     std::fs::remove_dir_all(cluster.data(0)).expect("the disk is lost");
-    nobody_leads(&cluster, &[1, 2]);
+    assert_no_leader(&cluster, &[1, 2]);
     let (next, epoch_now) = promoted_of(&cluster, &[1, 2]);
     assert_eq!(epoch(&cluster, next), epoch_now);
-    writable(&cluster, &[1, 2]);
+    wait_writable(&cluster, &[1, 2]);
     writers.wait_executed(30);
-    let ledger = writers.stop();
     // Nothing that was acknowledged before or after is missing, and it is the same on both.
-    let count = ledger.verify(&cluster, &[1, 2]);
+    let count = writers.stop().verify(&cluster, &[1, 2]);
     assert!(count.executed >= 30, "{count:?}");
     for at in [1, 2] {
-        let rebuilt = cluster.cli(at, &["views", "rebuild", "--json"]).executed().expect("rebuilt");
-        let rows = rebuilt.json().expect("JSON");
+        let rows = cluster.run_json(at, &["views", "rebuild", "--json"]);
         let rows = rows.as_array().expect("views");
         assert!(!rows.is_empty() && rows.iter().all(|row| row["equal"] == true), "{rows:?}");
     }
     // A member that lost its disk is removed; a new directory replaces it.
-    let remove = ["remove", NAMES[0], "--reason", "its disk is lost"];
-    let (_, token) = explained(&cluster, next, &remove);
-    confirm(&cluster, next, &remove, &token).executed().expect("removed");
+    run_confirmed(&cluster, next, &["cluster", "remove", NAMES[0], "--reason", "its disk is lost"]);
     let secret = cluster.join_token(next);
     cluster.try_join(0, "fresh", next, &secret).executed().expect("let in");
     cluster.start(0);

@@ -1,25 +1,25 @@
 //! Another master key for three members: each has it in a file of its own, and the leader rewraps the data keys.
 
+use crate::cluster::{ALL, others, run_confirmed};
 use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
 use holdfast_testkit::cluster::ledger::new_request_id;
-use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
+use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT, wait_some};
 use holdfast_testkit::wait_for;
 use serde_json::{Value, json};
 use std::fs;
 
-const ALL: [usize; 3] = [0, 1, 2];
 const NEW: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n";
 const SECRET: &str = "hunter2";
 
-/// Waits until each of these members says, or does not say, that secrets are closed there.
-fn says(cluster: &Cluster, members: &[usize], is_closed: bool) {
+/// Waits until each of these members reports, or does not report, that it cannot open secrets.
+fn wait_reported(cluster: &Cluster, members: &[usize], is_closed: bool) {
     let answers = || members.iter().map(|at| cluster.get(*at, "/health/ready"));
     // One that has just been started may know no leader yet, and says nothing else then.
-    let is_so = |answer: Result<Answer, TransportError>| {
+    let matches = |answer: Result<Answer, TransportError>| {
         let body = answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body.to_string());
         body.is_some_and(|body| body.contains("no secret opens here") == is_closed)
     };
-    wait_for("members to say how it is", TIMEOUT, || answers().all(is_so).then_some(()))
+    wait_for("members to report their keys", TIMEOUT, || answers().all(matches).then_some(()))
         .unwrap_or_else(|error| panic!("{error}: closed {is_closed}: {:?}", answers().collect::<Vec<_>>()));
 }
 
@@ -29,70 +29,63 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
     let value = cluster.dir().join("value");
     fs::write(&value, SECRET).expect("written");
     let from = format!("db/password={}", value.display());
-    let run = |cluster: &Cluster, at: usize, line: &[&str]| {
-        cluster.cli(at, line).executed().unwrap_or_else(|error| panic!("{line:?}: {error}"))
-    };
-    run(&cluster, 0, &["config", "namespaces", "create", "shop", "--direct", "yes"]);
-    run(&cluster, 0, &["config", "set", "shop", "--from-file", &from, "--type", "secret"]);
+    cluster.run(0, &["config", "namespaces", "create", "shop", "--direct", "yes"]);
+    cluster.run(0, &["config", "set", "shop", "--from-file", &from, "--type", "secret"]);
     let create = ["tokens", "create", "rescue", "--role", "developer", "--scope", "secrets:reveal", "--json"];
-    let made = run(&cluster, 0, &create).json().expect("JSON");
+    let made = cluster.run_json(0, &create);
     let token = made["result"]["secret"].as_str().expect("shown once").to_owned();
     let opens = |cluster: &Cluster, at: usize| {
         let reveal = ["config", "get", "shop", "db/password", "--reveal", "--token", &token];
-        assert_eq!(run(cluster, at, &reveal).stdout.trim_end(), SECRET);
+        assert_eq!(cluster.run(at, &reveal).stdout.trim_end(), SECRET);
     };
 
-    // The new one in front everywhere, then one member that does not lead is told.
+    // The new one in front everywhere, then the rotation is requested at a follower.
     let files = ALL.map(|at| cluster.data(at).join("master.key"));
     let old = fs::read_to_string(&files[0]).expect("made by the founder");
     files.iter().for_each(|file| fs::write(file, format!("{NEW}{old}")).expect("written"));
     let leader = cluster.wait_leader(&ALL);
     let follower = (leader + 1) % ALL.len();
-    let done = run(&cluster, follower, &["secrets", "rotate-key", "--json"]).json().expect("JSON");
+    let done = cluster.run_json(follower, &["secrets", "rotate-key", "--json"]);
     assert_eq!((&done["keys"], &done["anew"]), (&json!(1), &json!(1)), "{done}");
     assert!(done["lacking"].is_null(), "{done}");
     // The others have opened nothing since, and know the key all the same.
     cluster.caught_up(&ALL);
-    says(&cluster, &ALL, false);
+    wait_reported(&cluster, &ALL, false);
     opens(&cluster, follower);
 
     // Without the old one, and each started anew.
     for at in ALL {
         fs::write(&files[at], NEW).expect("written");
-        cluster.kill(at);
-        cluster.start(at);
+        cluster.restart(at);
         cluster.wait_voters(ALL.len());
     }
-    says(&cluster, &ALL, false);
+    wait_reported(&cluster, &ALL, false);
     for _ in ALL {
         let leader = cluster.wait_leader(&ALL);
-        let others: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
-        opens(&cluster, others[0]);
+        let rest = others(leader);
+        opens(&cluster, rest[0]);
         cluster.kill(leader);
-        opens(&cluster, cluster.wait_leader(&others));
+        opens(&cluster, cluster.wait_leader(&rest));
         cluster.start(leader);
         cluster.wait_voters(ALL.len());
     }
 
     // One that was forgotten says so, until it is given the key. If it comes to lead, it gives the lead away.
     fs::write(&files[2], &old).expect("written");
-    cluster.kill(2);
-    cluster.start(2);
+    cluster.restart(2);
     cluster.wait_voters(ALL.len());
-    says(&cluster, &[2], true);
+    wait_reported(&cluster, &[2], true);
     if cluster.wait_leader(&ALL) != 2 {
         let act = ["cluster", "handover", NAMES[2], "--reason", "it is its turn"];
-        let shown = run(&cluster, 0, &[&act[..], &["--explain", "--json"]].concat()).json().expect("JSON");
-        let token = shown["token"].as_str().expect("a token");
-        run(&cluster, 0, &[&act[..], &["--confirm", token]].concat());
+        run_confirmed(&cluster, 0, &act);
     }
     cluster.wait_leader(&[0, 1]);
-    let done = run(&cluster, 0, &["secrets", "rotate-key", "--json"]).json().expect("JSON");
+    let done = cluster.run_json(0, &["secrets", "rotate-key", "--json"]);
     let lacking = done["lacking"].as_array().expect("one");
     assert!(lacking.len() == 1 && lacking[0].to_string().contains(NAMES[2]), "{done}");
     an_instance_is_given_its_secrets(&cluster, 2);
     fs::write(&files[2], NEW).expect("written");
-    says(&cluster, &ALL, false);
+    wait_reported(&cluster, &ALL, false);
 }
 
 /// An image with only a manifest; it is never run.
@@ -112,19 +105,17 @@ fn image(cluster: &Cluster) -> String {
 
 /// A node whose server lacks the master key: the member that leads opens the secrets for it.
 fn an_instance_is_given_its_secrets(cluster: &Cluster, at: usize) {
-    let run =
-        |line: &[&str]| cluster.cli(at, line).executed().unwrap_or_else(|error| panic!("{line:?}: {error}"));
-    let ask = |method: &str, path: &str, headers: &[(&str, &str)], body: Option<&Value>| {
+    let call = |method: &str, path: &str, headers: &[(&str, &str)], body: Option<&Value>| {
         let answer =
             http_client::call(cluster.host(at), &Call { method, path, headers, body }, REQUEST_TIMEOUT);
         answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
     };
-    let made = run(&["nodes", "join-token", "--json"]).json().expect("JSON");
+    let made = cluster.run_json(at, &["nodes", "join-token", "--json"]);
     let secret = made["result"]["secret"].as_str().expect("a secret").split('.').next();
     let node = json!({ "join_token": secret, "name": "outpost", "roles": ["agent"],
         "capacity": { "memory": "1Gi", "cpu": 1.0 } });
     let id = new_request_id().to_string();
-    let node = ask("POST", "/v1/enrol", &[("idempotency-key", id.as_str())], Some(&node)).expect("a node");
+    let node = call("POST", "/v1/enrol", &[("idempotency-key", id.as_str())], Some(&node)).expect("a node");
     let bearer = format!("Bearer {}", node["credential"].as_str().expect("a credential"));
     let own = [("authorization", bearer.as_str())];
 
@@ -135,19 +126,18 @@ fn an_instance_is_given_its_secrets(cluster: &Cluster, at: usize) {
         image(cluster)
     );
     fs::write(&manifest, text).expect("written");
-    run(&["apply", "-f", &manifest.display().to_string(), "--yes", "--no-wait"]);
+    cluster.run(at, &["apply", "-f", &manifest.display().to_string(), "--yes", "--no-wait"]);
     cluster.caught_up(&ALL);
-    run(&["secrets", "set", &format!("API_KEY={SECRET}"), "--app", "shop", "--no-wait"]);
+    cluster.run(at, &["secrets", "set", &format!("API_KEY={SECRET}"), "--app", "shop", "--no-wait"]);
     let lease = json!({ "role": "agent", "generation": 0, "pressure": null, "running": [] });
     let stream =
         format!("/v1/node/agent-stream?poll=true&cluster={}", node["cluster"].as_str().expect("one"));
-    let spec = wait_for("an instance to be placed", TIMEOUT, || {
-        ask("POST", "/v1/node/lease", &own, Some(&lease))?;
-        let plan = ask("GET", &stream, &own, None)?;
+    let spec = wait_some("an instance to be placed", || {
+        call("POST", "/v1/node/lease", &own, Some(&lease))?;
+        let plan = call("GET", &stream, &own, None)?;
         Some(plan["instances"].as_object()?.values().next()?["spec"].clone())
-    })
-    .expect("placed");
+    });
     let (env, version) = (spec["env_id"].as_str().expect("an id"), &spec["secrets"]);
-    let given = ask("GET", &format!("/v1/node/secrets?env={env}&version={version}"), &own, None);
+    let given = call("GET", &format!("/v1/node/secrets?env={env}&version={version}"), &own, None);
     assert_eq!(given, Some(json!({ "secrets": { "API_KEY": SECRET } })));
 }

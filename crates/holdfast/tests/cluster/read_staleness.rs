@@ -1,17 +1,16 @@
 //! How old a read is, at members that stood still or were killed while others wrote: everything that was acknowledged
 //! before that must be in it.
 
+use crate::cluster::{ALL, others};
 use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
-use holdfast_testkit::cluster::ledger::{Reported, Writers};
-use holdfast_testkit::cluster::{Cluster, TIMEOUT};
+use holdfast_testkit::cluster::ledger::Writers;
+use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_some, wait_until};
 use holdfast_testkit::net::Host;
-use holdfast_testkit::wait_for;
 use std::{
     thread::JoinHandle,
     time::{Duration, Instant},
 };
 
-const ALL: [usize; 3] = [0, 1, 2];
 /// So many ask a member that stands still, and are answered first when it goes on.
 const WAITING: usize = 12;
 /// How long reads are compared after that.
@@ -31,10 +30,7 @@ struct Read {
 }
 
 fn read(host: &Host, token: &str) -> Result<Answer, TransportError> {
-    let bearer = format!("Bearer {token}");
-    let headers = [("authorization", bearer.as_str())];
-    let call = Call { method: "GET", path: "/v1/tokens", headers: &headers, body: None };
-    http_client::call(host, &call, TIMEOUT)
+    http_client::call_as(host, token, &Call::get("/v1/tokens"), TIMEOUT)
 }
 
 fn answered(after: Instant, answer: Result<Answer, TransportError>) -> Option<Read> {
@@ -56,11 +52,11 @@ fn afterwards(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
 fn stands_still(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
     cluster.signal(at, libc::SIGSTOP);
     std::thread::sleep(STILL);
-    let ask = |_| {
+    let spawn_read = |_| {
         let (host, token) = (cluster.host(at).clone(), cluster.token().to_owned());
         std::thread::spawn(move || read(&host, &token))
     };
-    let waiting: Vec<JoinHandle<_>> = (0..WAITING).map(ask).collect();
+    let waiting: Vec<JoinHandle<_>> = (0..WAITING).map(spawn_read).collect();
     // Until their questions are in its buffers.
     std::thread::sleep(Duration::from_millis(100));
     let goes_on = Instant::now();
@@ -75,8 +71,7 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.wait_leader(&ALL);
     let follower = (leader + 1) % ALL.len();
-    let others: Vec<usize> = ALL.into_iter().filter(|at| *at != follower).collect();
-    let writers = Writers::eager(&cluster, &others);
+    let writers = Writers::eager(&cluster, &others(follower));
     writers.wait_executed(50);
     let mut reads = Vec::new();
     stands_still(&cluster, follower, &mut reads);
@@ -85,12 +80,11 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
     cluster.start(follower);
     afterwards(&cluster, follower, &mut reads);
     // Until it has caught up the leader answers for it, which may take all that time.
-    wait_for("reads that the follower answers itself", TIMEOUT, || {
+    wait_until("reads that the follower answers itself", || {
         let sent = Instant::now();
         reads.extend(answered(sent, read(cluster.host(follower), cluster.token())));
-        (reads.iter().filter(|read| read.age.is_some()).count() > 20).then_some(())
-    })
-    .expect("it catches up");
+        reads.iter().filter(|read| read.age.is_some()).count() > 20
+    });
     let of_follower = reads.len();
     // One that led goes on to believe it for a moment.
     stands_still(&cluster, leader, &mut reads);
@@ -102,22 +96,17 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
             Some("unknown") => continue,
             Some(age) => Duration::from_millis(age.parse().expect("milliseconds")),
         };
-        // An age is told in whole milliseconds, cut off.
+        // An age is reported in whole milliseconds, cut off.
         let since = read.after - age - Duration::from_millis(1);
-        let newest =
-            ledger.0.iter().filter(|line| line.answered < since).filter_map(|line| match line.reported {
-                Reported::Executed(event) => Some(event),
-                _ => None,
-            });
-        let newest = newest.max().unwrap_or_default();
+        let earlier = ledger.0.iter().filter(|record| record.answered < since);
+        let newest = earlier.filter_map(|record| record.reported.event()).max().unwrap_or_default();
         assert!(read.event >= newest, "{read:?} lacks event {newest}, which was acknowledged before");
     }
     let own = reads[..of_follower].iter().filter(|read| read.age.is_some()).count();
     assert!(own > 20 && reads.len() > of_follower, "{own} of {of_follower}, and {}", reads.len());
-    wait_for("its data to be fresh", TIMEOUT, || {
+    wait_some("its data to be fresh", || {
         // It may have been elected while the leader stood still, and says no age then.
         let age = answered(Instant::now(), read(cluster.host(follower), cluster.token()))?.age;
         age.map_or(Some(0), |age| age.parse::<u64>().ok()).filter(|age| *age < 1000)
-    })
-    .expect("an age of a moment");
+    });
 }

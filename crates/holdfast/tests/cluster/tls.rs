@@ -1,41 +1,35 @@
 //! Servers that others reach: everything between people and members is TLS, and one fingerprint, or the
 //! authority's certificate, is good for all of them.
 
-use holdfast_testkit::cluster::http_client::Call;
+use crate::cluster::{ALL, saved_fingerprint};
 use holdfast_testkit::cluster::ledger;
-use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, STABLE_LEADER};
+use holdfast_testkit::cluster::{Cluster, STABLE_LEADER};
 use std::process::Stdio;
-
-const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
 fn requests_forwarding_and_redirects_use_tls() {
     let mut cluster = Cluster::machines(ALL.len());
     cluster.listen_externally();
-    cluster.bootstrap(STABLE_LEADER);
-    ALL[1..].iter().for_each(|at| cluster.join(*at));
-    cluster.wait_voters(ALL.len());
+    cluster.form(ALL.len(), STABLE_LEADER);
     let leader = cluster.wait_leader(&ALL);
     let [one, two] = [1, 2].map(|step| (leader + step) % ALL.len());
 
     // What `cluster init` saved for its user names the address and the fingerprint.
-    let saved = std::fs::read_to_string(cluster.dir().join(format!("{}.toml", NAMES[0]))).expect("saved");
-    let pin = saved.split('#').nth(1).expect("a fingerprint").split('"').next().expect("its end");
-    assert!(saved.contains(&format!("{}#{pin}", cluster.api(0))), "{saved}");
+    let pin = saved_fingerprint(&cluster);
     let named = |at: usize| format!("{}#{pin}", cluster.api(at));
-    let cli = |from: usize, to: &str, words: &[&str]| cluster.cli(from, &[words, &["--server", to]].concat());
+    let run = |from: usize, to: &str, words: &[&str]| cluster.run(from, &[words, &["--server", to]].concat());
 
     // One fingerprint for all, from any machine; a write on a follower is handed on, and every member knows.
     for at in ALL {
-        let output = cli(one, &named(at), &["cluster", "status", "--json"]).executed().expect("a status");
-        assert!(output.stdout.contains(pin), "{}", output.stdout);
+        let output = run(one, &named(at), &["cluster", "status", "--json"]);
+        assert!(output.stdout.contains(&pin), "{}", output.stdout);
     }
     let id = ledger::new_request_id().to_string();
     let create = ["tokens", "create", "ci", "--role", "viewer", "--request-id", &id];
-    cli(two, &named(one), &create).executed().expect("handed on");
+    run(two, &named(one), &create);
     cluster.caught_up(&ALL);
     for at in ALL {
-        let output = cli(one, &named(at), &["requests", "show", &id]).executed().expect("known there");
+        let output = run(one, &named(at), &["requests", "show", &id]);
         assert!(output.stdout.contains("executed"), "{}", output.stdout);
     }
 
@@ -43,8 +37,7 @@ fn requests_forwarding_and_redirects_use_tls() {
     let id = ledger::new_request_id().to_string();
     let headers = [("idempotency-key", id.as_str()), ("holdfast-forward", "redirect")];
     let body = ledger::token();
-    let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&body) };
-    let sent_on = cluster.call(two, &call, REQUEST_TIMEOUT).expect("an answer");
+    let sent_on = cluster.post(two, "/v1/tokens", &headers, &body);
     let there = format!("{}/v1/tokens", cluster.api(leader));
     assert_eq!((sent_on.status, sent_on.header("location")), (307, Some(there.as_str())), "{sent_on:?}");
     let curl = |more: &[&str], url: &str| {
@@ -55,15 +48,9 @@ fn requests_forwarding_and_redirects_use_tls() {
     let bearer = format!("authorization: Bearer {}", cluster.token());
     let (key, body) = (format!("idempotency-key: {id}"), body.to_string());
     let args = ["-H", &bearer, "-H", &key, "-H", "content-type: application/json", "-d", &body];
-    let redirect = [
-        "-H",
-        "holdfast-forward: redirect",
-        "-L",
-        "--location-trusted",
-        "-w",
-        " %{http_code} %{url_effective}",
-    ];
-    let done = curl(&[&args[..], &redirect].concat(), &format!("{}/v1/tokens", cluster.api(two)));
+    let redirect = ["-H", "holdfast-forward: redirect", "-L", "--location-trusted"];
+    let report = ["-w", " %{http_code} %{url_effective}"];
+    let done = curl(&[&args[..], &redirect, &report].concat(), &format!("{}/v1/tokens", cluster.api(two)));
     let text = String::from_utf8_lossy(&done.stdout).into_owned();
     assert!(done.status.success() && text.contains("\"executed\""), "{text} {done:?}");
     assert!(text.ends_with(&format!(" 200 {there}")), "{text}");
@@ -74,6 +61,6 @@ fn requests_forwarding_and_redirects_use_tls() {
     cluster.wait_leader(&[one, two]);
     cluster.caught_up(&[one, two]);
     let show = ["requests", "show", &id, "--server", &other];
-    let output = cluster.cli(two, &show).executed().expect("known there");
+    let output = cluster.run(two, &show);
     assert!(output.stdout.contains("executed"), "{}", output.stdout);
 }

@@ -1,19 +1,23 @@
 //! Configuration watches while members are killed, paused and partitioned: a resumed watch sees every change once and
 //! in order, on any member.
 
-use crate::cluster::config_consistency::{self, Followed, Stream, ask, body, written};
+use crate::cluster::{
+    ALL,
+    config_consistency::{self, Followed, Stream, body, request_news},
+    execute, others,
+};
 use holdfast_api::{ConfigNews, ConfigNewsPage, local_socket};
 use holdfast_client::{Client, Platform, Remote, Settings, Snapshot, Source};
 use holdfast_testkit::cluster::http_client::{self, Call};
 use holdfast_testkit::cluster::ledger::new_request_id;
-use holdfast_testkit::cluster::{Cluster, NAMES, TIMEOUT};
+use holdfast_testkit::cluster::{Cluster, NAMES, TIMEOUT, wait_some};
 use holdfast_testkit::net::{Direction, Host};
 use holdfast_testkit::wait_for;
 use holdfast_types::limits;
 use serde_json::json;
 use std::{
     io::Read,
-    net::{Shutdown, TcpListener},
+    net::TcpListener,
     os::unix::net::UnixStream,
     sync::{
         Arc, Mutex, MutexGuard,
@@ -24,7 +28,6 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-const ALL: [usize; 3] = [0, 1, 2];
 /// Releases that are written while everything happens.
 const CHANGES: u32 = 10_000;
 const WRITERS: usize = 12;
@@ -37,9 +40,9 @@ const NAMESPACE: &str = "/v1/orgs/main/config/load";
 const WATCH: &str = "/v1/orgs/main/config/load/watch";
 const VALUES: &str = "/v1/orgs/main/config/load/values";
 /// How long a part of the writes may take where the machine is busy with other things as well.
-const PART: Duration = Duration::from_secs(100);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(100);
 /// A watch that could go elsewhere does so after so long without a byte.
-const IMPATIENCE: Duration = Duration::from_secs(3);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Between two pages, and before a client tries again.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -56,11 +59,11 @@ fn write_all(cluster: &Cluster, newest: &Arc<AtomicU32>) -> Vec<JoinHandle<()>> 
                 let value = json!({ "value": format!("{nth} {count}") });
                 let edit = json!({ "key": format!("writer/{nth}"), "put": { "set": value } });
                 let body = json!({ "edits": [edit] });
-                let (bearer, id) = (format!("Bearer {token}"), new_request_id().to_string());
-                let headers = [("authorization", bearer.as_str()), ("idempotency-key", id.as_str())];
-                let call = Call { method: "POST", path: VALUES, headers: &headers, body: Some(&body) };
+                let id = new_request_id().to_string();
+                let headers = [("idempotency-key", id.as_str())];
+                let call = Call::post(VALUES, &headers, &body);
                 // Whatever became of it: the log numbers what was done, and that is what is compared.
-                if http_client::call(&host, &call, IMPATIENCE).is_err() {
+                if http_client::call_as(&host, &token, &call, FAILOVER_TIMEOUT).is_err() {
                     std::thread::sleep(PAUSE);
                 }
             }
@@ -71,13 +74,13 @@ fn write_all(cluster: &Cluster, newest: &Arc<AtomicU32>) -> Vec<JoinHandle<()>> 
 
 /// Fills a segment of the log through one member.
 fn fill(cluster: &Cluster, at: usize) {
-    written(cluster, at, ("POST", "/v1/orgs/main/config"), &json!({ "path": "large" }));
+    execute(cluster, at, "POST", "/v1/orgs/main/config", &json!({ "path": "large" }));
     for nth in 0..LARGE {
         let value = json!({ "value": format!("{nth} {}", "x".repeat(LARGE_BYTES)) });
-        written(cluster, at, ("PUT", "/v1/orgs/main/config/large/values/filling"), &value);
+        execute(cluster, at, "PUT", "/v1/orgs/main/config/large/values/filling", &value);
         for small in 0..BETWEEN {
             let value = json!({ "value": format!("{nth} {small}") });
-            written(cluster, at, ("PUT", &format!("{VALUES}/early")), &value);
+            execute(cluster, at, "PUT", &format!("{VALUES}/early"), &value);
         }
     }
 }
@@ -100,8 +103,8 @@ struct Seen {
     releases: Vec<u32>,
     /// The values in each of them.
     values: Vec<String>,
-    /// From where it can go on: the first such place, and the last.
-    places: Option<[String; 2]>,
+    /// From where it can go on: the first such cursor, and the last.
+    cursors: Option<[String; 2]>,
     /// How often it began to read somewhere.
     opened: usize,
     /// How long it was without news at the most, and when it had some last.
@@ -115,7 +118,7 @@ impl Seen {
     }
 
     fn last(&self) -> Option<String> {
-        self.places.as_ref().map(|[_, last]| last.clone())
+        self.cursors.as_ref().map(|[_, last]| last.clone())
     }
 
     fn take(&mut self, news: &ConfigNews) {
@@ -125,9 +128,9 @@ impl Seen {
         self.gap = self.gap.max(heard.map_or(Duration::ZERO, |heard| heard.elapsed()));
     }
 
-    fn reached(&mut self, place: String) {
-        let first = self.places.take().map_or_else(|| place.clone(), |[first, _]| first);
-        self.places = Some([first, place]);
+    fn reached(&mut self, cursor: String) {
+        let first = self.cursors.take().map_or_else(|| cursor.clone(), |[first, _]| first);
+        self.cursors = Some([first, cursor]);
     }
 }
 
@@ -145,7 +148,7 @@ struct Watch {
 }
 
 fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock().expect("nobody panics while it holds this")
+    seen.lock().expect("not poisoned")
 }
 
 impl Watch {
@@ -161,11 +164,13 @@ impl Watch {
                 }
                 lock(&own).opened += 1;
                 let at = if course == Course::Stays { first } else { (first + nth) % hosts.len() };
-                let of = (&hosts[at], token.as_str());
+                let host = &hosts[at];
                 match course {
-                    Course::Polls => page(of, &own),
-                    Course::Stays => stream(of, &own, (usize::MAX, limits::STREAM_READ_TIMEOUT.into())),
-                    Course::Roams => stream(of, &own, (150 + nth * 37 % 400, IMPATIENCE)),
+                    Course::Polls => page(host, &token, &own),
+                    Course::Stays => {
+                        stream(host, &token, &own, usize::MAX, limits::STREAM_READ_TIMEOUT.into())
+                    }
+                    Course::Roams => stream(host, &token, &own, 150 + nth * 37 % 400, FAILOVER_TIMEOUT),
                 }
             }
         });
@@ -177,7 +182,7 @@ impl Watch {
 
     /// It has seen every release, each once and in order. The values of each.
     fn ends(self) -> Vec<String> {
-        wait_for("a watch to see everything", PART, || self.thread.is_finished().then_some(()))
+        wait_for("a watch to see everything", PHASE_TIMEOUT, || self.thread.is_finished().then_some(()))
             .unwrap_or_else(|error| panic!("{error}: {:?} is at {}", self.course, lock(&self.seen).newest()));
         let (course, mut seen) = (self.course, lock(&self.seen));
         let wanted: Vec<u32> = (0..=CHANGES).collect();
@@ -195,9 +200,9 @@ impl Watch {
 }
 
 /// Reads a stream until it is lost, or so many news were taken.
-fn stream(of: (&Host, &str), seen: &Mutex<Seen>, (most, silence): (usize, Duration)) {
+fn stream(host: &Host, token: &str, seen: &Mutex<Seen>, most: usize, silence: Duration) {
     let last = lock(seen).last();
-    let Ok(mut stream) = Stream::open(of, WATCH, last.as_deref(), silence) else {
+    let Ok(mut stream) = Stream::open(host, token, WATCH, last.as_deref(), silence) else {
         return std::thread::sleep(PAUSE);
     };
     let mut taken = 0;
@@ -220,17 +225,25 @@ fn stream(of: (&Host, &str), seen: &Mutex<Seen>, (most, silence): (usize, Durati
 }
 
 /// One page of news, if it comes whole.
-fn read_page(of: (&Host, &str), path: &str, last: Option<&str>, silence: Duration) -> Option<ConfigNewsPage> {
-    let mut socket = ask(of, (path, "application/json"), last, silence).ok()?;
+fn read_page(
+    host: &Host,
+    token: &str,
+    path: &str,
+    last: Option<&str>,
+    silence: Duration,
+) -> Option<ConfigNewsPage> {
+    let mut socket = request_news(host, token, path, "application/json", last, silence).ok()?;
     let mut answer = Vec::new();
     socket.read_to_end(&mut answer).ok()?;
     serde_json::from_slice(body(&answer)?.ok()?).ok()
 }
 
 /// Asks for one page. One that does not come whole was not seen.
-fn page(of: (&Host, &str), seen: &Mutex<Seen>) {
+fn page(host: &Host, token: &str, seen: &Mutex<Seen>) {
     let last = lock(seen).last();
-    if let Some(page) = read_page(of, &format!("{WATCH}?wait=true"), last.as_deref(), IMPATIENCE) {
+    if let Some(page) =
+        read_page(host, token, &format!("{WATCH}?wait=true"), last.as_deref(), FAILOVER_TIMEOUT)
+    {
         let mut seen = lock(seen);
         page.news.iter().for_each(|news| seen.take(news));
         seen.reached(format!("{}.{}@{}", page.after, page.epoch, page.log));
@@ -241,16 +254,16 @@ fn page(of: (&Host, &str), seen: &Mutex<Seen>) {
 #[test]
 fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     let mut cluster = Cluster::of_three();
-    written(&cluster, 0, ("POST", "/v1/orgs/main/config"), &json!({ "path": "load" }));
+    execute(&cluster, 0, "POST", "/v1/orgs/main/config", &json!({ "path": "load" }));
     cluster.caught_up(&ALL);
 
     let leader = cluster.wait_leader(&ALL);
-    let steady = ALL.into_iter().find(|at| *at != leader).expect("a follower");
+    let steady = others(leader)[0];
     let courses = [(steady, Course::Stays), (0, Course::Roams), (1, Course::Roams), (2, Course::Polls)];
     let watches = courses.map(|(first, course)| Watch::begin(&cluster, first, course));
     let newest = Arc::new(AtomicU32::new(0));
     let until = |cluster: &Cluster, share: u32| {
-        wait_for("writes to go on", PART, || {
+        wait_for("writes to go on", PHASE_TIMEOUT, || {
             let release = cluster.get(steady, NAMESPACE).ok()?.body["release"].as_u64()?;
             newest.store(release as u32, Ordering::Relaxed);
             (release >= u64::from(CHANGES * share / 100)).then_some(())
@@ -261,7 +274,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     // What is old is sealed, and late watches read it there: behind the older one of two snapshots.
     fill(&cluster, leader);
     for at in ALL.into_iter().chain(ALL) {
-        cluster.cli(at, &["cluster", "snapshot"]).executed().expect("a snapshot");
+        cluster.run(at, &["cluster", "snapshot"]);
     }
     let sealed = std::fs::read_dir(cluster.data(steady).join("log/archive")).expect("an archive").count();
     assert!(sealed > 0, "nothing was sealed");
@@ -290,21 +303,21 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     }
     until(&cluster, 100);
     writers.into_iter().for_each(|writer| writer.join().expect("a writer that ends"));
-    let [first, _] = lock(&watches[0].seen).places.clone().expect("it began");
+    let [first, _] = lock(&watches[0].seen).cursors.clone().expect("it began");
     let seen = watches.map(Watch::ends);
     let late = watch_after(&cluster, steady, &first);
     assert!(late.iter().map(|(release, _)| *release).eq(1..=CHANGES), "from sealed segments");
     let late: Vec<String> = late.into_iter().map(|(_, values)| values).collect();
-    let [steady_one, others @ ..] = &seen;
-    for other in others.iter().map(|other| &other[1..]).chain([&late[..]]) {
+    let [steady_one, rest @ ..] = &seen;
+    for other in rest.iter().map(|other| &other[1..]).chain([&late[..]]) {
         let differs = steady_one[1..].iter().zip(other).find(|(one, other)| one != other);
         assert_eq!(differs, None, "the same values at the same release");
     }
-    is_what_held(&cluster, steady, steady_one);
+    assert_final_values(&cluster, steady, steady_one);
 }
 
 /// All that was seen comes to the values that held with the last release.
-fn is_what_held(cluster: &Cluster, at: usize, seen: &[String]) {
+fn assert_final_values(cluster: &Cluster, at: usize, seen: &[String]) {
     let held = cluster.read(at, &format!("{VALUES}?release={CHANGES}"));
     let rows = held["rows"].as_array().expect("rows");
     assert_eq!(rows.len(), WRITERS + 1, "{held}");
@@ -313,6 +326,11 @@ fn is_what_held(cluster: &Cluster, at: usize, seen: &[String]) {
         let last = seen.iter().rfind(|values| values.starts_with(&key));
         assert_eq!(last, Some(&format!("{key}{}", row["value"])));
     }
+}
+
+fn open_stream(cluster: &Cluster, at: usize, path: &str, last: Option<&str>) -> Stream {
+    let silence = limits::STREAM_READ_TIMEOUT.into();
+    Stream::open(cluster.host(at), cluster.token(), path, last, silence).expect("a stream")
 }
 
 /// The next news of a stream.
@@ -328,69 +346,58 @@ fn next(stream: &mut Stream) -> (Option<String>, ConfigNews) {
 #[test]
 fn fm_cfg2_paused_leader_does_not_treat_newer_cursor_as_lost() {
     let cluster = Cluster::of_three();
-    let mut written = Followed::begin(&cluster, &ALL);
+    let mut followed = Followed::begin(&cluster, &ALL);
     let leader = cluster.wait_leader(&ALL);
-    let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
+    let rest = others(leader);
     cluster.signal(leader, libc::SIGSTOP);
     let other = cluster.wait_leader(&rest);
-    written.goes_on(&cluster, &rest);
-    let open = |at: usize, last: Option<&str>| {
-        let of = (cluster.host(at), cluster.token());
-        Stream::open(of, config_consistency::WATCH, last, limits::STREAM_READ_TIMEOUT.into())
-            .expect("a stream")
-    };
+    followed.goes_on(&cluster, &rest);
+    let open = |at: usize, last: Option<&str>| open_stream(&cluster, at, config_consistency::WATCH, last);
     let (id, all) = next(&mut open(other, None));
-    // It is asked before it goes on, so that it looks at this while it still takes itself for the leader.
+    // The stream is opened before it goes on, so that it looks at this while it still takes itself for the leader.
     let mut stream = open(leader, id.as_deref());
     cluster.signal(leader, libc::SIGCONT);
     cluster.wait_voters(3);
-    written.goes_on(&cluster, &[other]);
+    followed.goes_on(&cluster, &[other]);
     let (_, one) = next(&mut stream);
     assert_eq!((all.whole, one.whole, one.release), (true, false, all.release + 1), "{one:?}");
-    written.ends(&cluster, &ALL);
+    followed.ends(&cluster, &ALL);
 }
 
 /// A proxy to a member for outside clients, unaffected by partitions. It counts them.
-struct Door {
+struct Proxy {
     url: String,
     callers: Arc<AtomicU32>,
 }
 
-impl Door {
+impl Proxy {
     fn open(host: &Host) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = port.local_addr().expect("bound");
         let (url, listener) = (format!("http://{address}"), local_socket::listen(address).expect("root"));
         let (host, callers) = (host.clone(), Arc::new(AtomicU32::new(0)));
-        let door = Self { url, callers: Arc::clone(&callers) };
+        let proxy = Self { url, callers: Arc::clone(&callers) };
         std::thread::spawn(move || {
             let _held = port;
             for caller in listener.incoming().flatten() {
                 callers.fetch_add(1, Ordering::Relaxed);
                 let connect = || UnixStream::connect(local_socket::path(http_client::API));
                 let Ok(server) = host.inside(connect) else { continue };
-                for (from, to) in [(&caller, &server), (&server, &caller)] {
-                    let [mut from, mut to] = [from, to].map(|side| side.try_clone().expect("a descriptor"));
-                    std::thread::spawn(move || {
-                        // Whichever side ends, the other one hears of it.
-                        let _passed = std::io::copy(&mut from, &mut to);
-                        let _ended = to.shutdown(Shutdown::Write);
-                    });
-                }
+                http_client::relay(&caller, &server);
             }
         });
-        door
+        proxy
     }
 }
 
 #[test]
 fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
     let cluster = Cluster::of_three();
-    let mut written = Followed::begin(&cluster, &ALL);
-    let platform = ALL.map(|at| Door::open(cluster.host(at)));
+    let mut followed = Followed::begin(&cluster, &ALL);
+    let proxies = ALL.map(|at| Proxy::open(cluster.host(at)));
     let (org, namespace) = ("main".parse().expect("a name"), "followed".parse().expect("a namespace"));
-    let asked = |door: &Door| holdfast_api::Client::new(&door.url, Some(cluster.token().to_owned()));
-    let servers = Remote::each(platform.iter().map(|door| asked(door).expect("a URL")), &org, &namespace);
+    let connect = |proxy: &Proxy| holdfast_api::Client::new(&proxy.url, Some(cluster.token().to_owned()));
+    let servers = Remote::each(proxies.iter().map(|proxy| connect(proxy).expect("a URL")), &org, &namespace);
     let opened = Client::open(Settings::new(org, namespace), servers, Platform::default());
     let (client, config) = opened.expect("a client");
     let runtime = tokio::runtime::Runtime::new().expect("an event loop");
@@ -398,25 +405,22 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
     let reads = |count: u32| {
         let is_read = |known: &Snapshot| known.get::<u32>("count").is_ok_and(|read| read.value == count);
         let live = || Some(config.snapshot()).filter(|known| known.source == Source::Live && is_read(known));
-        wait_for("a client to read what was written last", PART, live)
+        wait_for("a client to read what was written last", PHASE_TIMEOUT, live)
             .unwrap_or_else(|error| panic!("{error}: {count}, {:?}", config.snapshot()));
     };
     reads(3);
 
-    let apart = ALL.into_iter().max_by_key(|at| platform[*at].callers.load(Ordering::Relaxed));
+    let apart = ALL.into_iter().max_by_key(|at| proxies[*at].callers.load(Ordering::Relaxed));
     let apart = apart.expect("the one that it follows");
-    let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != apart).collect();
+    let rest = others(apart);
     cluster.host(apart).cut(Direction::Both);
     cluster.wait_leader(&rest);
-    written.goes_on(&cluster, &rest);
+    followed.goes_on(&cluster, &rest);
     reads(5);
 
     // A client without another server still gets this member's data, its age, and notice that no updates will come.
-    let of = (cluster.host(apart), cluster.token());
-    let page = |path: &str| read_page(of, path, None, IMPATIENCE);
-    let old =
-        wait_for("its age", TIMEOUT, || page(config_consistency::WATCH).filter(|page| page.age_ms.is_some()));
-    let old = old.expect("a page");
+    let page = |path: &str| read_page(cluster.host(apart), cluster.token(), path, None, FAILOVER_TIMEOUT);
+    let old = wait_some("its age", || page(config_consistency::WATCH).filter(|page| page.age_ms.is_some()));
     assert_eq!(old.news.last().map(values).as_deref(), Some("count=3"));
     assert!(old.age_ms >= Some(holdfast_server::STALE_AFTER.as_ms()), "{old:?}");
     let more = page(&format!("{}?wait=true&after={}", config_consistency::WATCH, old.after))
@@ -425,14 +429,13 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
 
     cluster.host(apart).heal();
     cluster.wait_voters(3);
-    written.ends(&cluster, &ALL);
+    followed.ends(&cluster, &ALL);
     reads(8);
 }
 
 /// What a watch sees that was away all the while: releases with their values.
 fn watch_after(cluster: &Cluster, at: usize, id: &str) -> Vec<(u32, String)> {
-    let of = (cluster.host(at), cluster.token());
-    let mut stream = Stream::open(of, WATCH, Some(id), limits::STREAM_READ_TIMEOUT.into()).expect("a stream");
+    let mut stream = open_stream(cluster, at, WATCH, Some(id));
     let mut seen = Vec::<(u32, String)>::new();
     while seen.last().is_none_or(|(last, _)| *last < CHANGES) {
         let news = stream.read().expect("goes on");

@@ -1,13 +1,11 @@
 //! Webhooks across the end of the member that sends them.
 
-use crate::cluster::config_rollouts::post;
+use crate::cluster::{ALL, config_rollouts::post};
 use holdfast_rt::Failpoint;
-use holdfast_testkit::cluster::{Cluster, STABLE_LEADER, TIMEOUT};
-use holdfast_testkit::{Receiver, wait_for};
+use holdfast_testkit::Receiver;
+use holdfast_testkit::cluster::{Cluster, STABLE_LEADER, wait_some};
 use serde_json::{Value, json};
 use std::net::TcpListener;
-
-const ALL: [usize; 3] = [0, 1, 2];
 
 fn change(cluster: &Cluster, value: u32) {
     let body = json!({ "edits": [{ "key": "a", "put": { "set": { "value": value } } }] });
@@ -18,16 +16,13 @@ fn change(cluster: &Cluster, value: u32) {
 fn events_arrive_in_order_when_sender_dies_before_ack() {
     let mut cluster = Cluster::machines(4);
     cluster.serve_with(&["--webhook-allow", "10.77.0.0/24"]);
-    cluster.bootstrap(STABLE_LEADER);
-    cluster.join(1);
-    cluster.join(2);
-    cluster.wait_voters(3);
+    cluster.form(3, STABLE_LEADER);
     let machine = cluster.host(3);
     let listener = machine.inside(|| TcpListener::bind((machine.address(), 8000))).expect("a port");
     let receiver = Receiver::start(listener).expect("a receiver");
-    cluster.cli(0, &["config", "namespaces", "create", "shop"]).executed().expect("a namespace");
+    cluster.run(0, &["config", "namespaces", "create", "shop"]);
     let create = ["webhooks", "create", "chat", &receiver.url(), "--event", "config"];
-    cluster.cli(0, &create).executed().expect("a webhook");
+    cluster.run(0, &create);
     let mut value = 0;
     for _ in 0..3 {
         let leader = cluster.wait_leader(&ALL);
@@ -41,25 +36,27 @@ fn events_arrive_in_order_when_sender_dies_before_ack() {
         cluster.start(leader);
         cluster.wait_voters(3);
     }
-    wait_for("the webhook to get everything", TIMEOUT, || {
+    wait_some("the webhook to get everything", || {
         let row = &cluster.get(0, "/v1/orgs/main/webhooks").ok()?.body["rows"][0];
         // A member that has just started may not know all of them yet.
         (row["waiting"] == 0 && row["delivered"].as_u64() >= Some(39)).then_some(())
-    })
-    .expect("in time");
+    });
     // The member that was started last may still be applying events.
     cluster.caught_up(&ALL);
     let written = cluster.events(0).into_iter().filter(|event| event["kind"] == "config.written");
     let written: Vec<u64> = written.map(|event| event["id"].as_u64().expect("a number")).collect();
     assert_eq!(written.len(), 39);
-    let came = receiver.messages();
-    assert!(came.iter().all(|message| message["log"] == came[0]["log"]), "one log");
-    let place = |message: &Value| ["epoch", "event"].map(|key| message[key].as_u64().expect("a number"));
-    let came: Vec<[u64; 2]> = came.iter().map(place).collect();
-    assert!(came.len() >= written.len() + 3, "what a killed leader did not write down came again: {came:?}");
-    // What every receiver is told to do.
+    let received = receiver.messages();
+    assert!(received.iter().all(|message| message["log"] == received[0]["log"]), "one log");
+    let position = |message: &Value| ["epoch", "event"].map(|key| message[key].as_u64().expect("a number"));
+    let received: Vec<[u64; 2]> = received.iter().map(position).collect();
+    assert!(
+        received.len() >= written.len() + 3,
+        "what a killed leader did not write down came again: {received:?}"
+    );
+    // Deduplicate, as receivers must.
     let mut taken: Vec<[u64; 2]> = Vec::new();
-    for message in came {
+    for message in received {
         if taken.last().is_none_or(|last| message > *last) {
             taken.push(message);
         }

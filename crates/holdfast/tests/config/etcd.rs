@@ -1,19 +1,15 @@
 //! From a running etcd.
 
-use crate::config::config_server::{ConfigServer, OWNER};
+use crate::config::config_server::ConfigServer;
+use crate::support::{CliExt, run};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_testkit::{Authority, Process, free_ports};
-use std::{
-    process::{Command, Stdio},
-    time::Duration,
-};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use holdfast_testkit::{Authority, Cli, Process, cluster::TIMEOUT, free_ports};
+use std::process::Command;
 
 struct Etcd {
     url: String,
-    /// By which `curl` is let in.
-    pass: Vec<String>,
+    /// The TLS flags of `curl`.
+    curl_flags: Vec<String>,
     _process: Process,
 }
 
@@ -22,7 +18,7 @@ impl Etcd {
         Self::start_with(server, "http", &[], &[])
     }
 
-    fn start_with(server: &ConfigServer, scheme: &str, flags: &[&str], pass: &[&str]) -> Self {
+    fn start_with(server: &ConfigServer, scheme: &str, flags: &[&str], curl_flags: &[&str]) -> Self {
         let [client, peer] = free_ports().expect("ports");
         let (url, peers) = (format!("{scheme}://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
         let mut command = Command::new("etcd");
@@ -34,11 +30,12 @@ impl Etcd {
             .expect("etcd, of the package etcd-server: make setup");
         let answers = || {
             let mut curl = Command::new("curl");
-            curl.args(["--silent", "--fail", "--max-time", "1", &format!("{url}/health")]).args(pass);
-            curl.stdout(Stdio::null()).status().is_ok_and(|ended| ended.success()).then_some(())
+            curl.args(["--silent", "--fail", "--max-time", "1", &format!("{url}/health")]).args(curl_flags);
+            (run(&mut curl).code == 0).then_some(())
         };
         process.wait_until("etcd", TIMEOUT, answers).expect("an etcd that answers");
-        Self { url, pass: pass.iter().map(|word| (*word).to_owned()).collect(), _process: process }
+        let curl_flags = curl_flags.iter().map(|word| (*word).to_owned()).collect();
+        Self { url, curl_flags, _process: process }
     }
 
     /// Writes a value through the same gateway, as `etcdctl put` does.
@@ -61,17 +58,13 @@ impl Etcd {
     fn post(&self, path: &str, body: &str) {
         let mut curl = Command::new("curl");
         curl.args(["--silent", "--show-error", "--fail", "--data", "@-", &format!("{}{path}", self.url)]);
-        curl.args(&self.pass);
-        let mut child = curl.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().expect("curl");
-        std::io::Write::write_all(&mut child.stdin.take().expect("piped"), body.as_bytes())
-            .expect("it reads");
-        assert!(child.wait().expect("it ends").success(), "{path}");
+        Cli::run(curl.args(&self.curl_flags), body).expect("curl runs").success();
     }
 }
 
 #[test]
 fn imports_keys_under_prefix_and_lists_skipped() {
-    let server = ConfigServer::new();
+    let server = ConfigServer::with_namespaces(&["shop"]);
     let etcd = Etcd::start(&server);
     for (key, value) in [
         (&b"/shop/db/pool"[..], &b"20"[..]),
@@ -91,16 +84,11 @@ fn imports_keys_under_prefix_and_lists_skipped() {
     for nth in 0..6 {
         etcd.put(format!("/shop/large/{nth}").as_bytes(), &vec![b'x'; 1 << 20]);
     }
-    server.owner("config namespaces create shop --direct yes").done();
     let line = format!("config import shop --from-etcd {} --prefix /shop/", etcd.url);
-    let dry = server.owner(&format!("{line} --dry-run"));
-    assert_eq!(dry.code, 2, "{}", dry.err);
-    assert!(dry.err.contains("! /shop/a b is invalid"), "{}", dry.err);
-    assert!(dry.err.contains("+ db/pool = 20"), "{}", dry.err);
-    assert!(server.owner("config history shop").done().err.contains("no release yet"));
-    let refused = server.owner(&format!("{line} --yes")).refused(2);
-    assert!(refused.contains("--skip"), "{refused}");
-    server.owner(&format!("{line} --yes --skip")).done();
+    server.owner(&format!("{line} --dry-run")).fails(2, &["! /shop/a b is invalid", "+ db/pool = 20"]);
+    server.owner("config history shop").success().stderr_has(&["no release yet"]);
+    server.owner(&format!("{line} --yes")).fails(2, &["--skip"]);
+    server.owner(&format!("{line} --yes --skip")).success();
     for (key, value) in [
         ("db/pool", &b"20"[..]),
         ("motd", b"one\ntwo\n"),
@@ -110,55 +98,46 @@ fn imports_keys_under_prefix_and_lists_skipped() {
         ("limits", b"{\"a\":2,\"b\":1}"),
         ("many/1199", b"x"),
     ] {
-        assert_eq!(server.owner(&format!("config get shop {key}")).done().bytes, value, "{key}");
+        assert_eq!(server.bytes(&format!("config get shop {key}")), value, "{key}");
     }
-    assert_eq!(server.owner("config get shop large/5").done().bytes.len(), 1 << 20);
+    assert_eq!(server.bytes("config get shop large/5").len(), 1 << 20);
     let rows = server.owner("config list shop --json");
-    assert!(rows.code == 0 && !rows.out.contains("not below it") && !rows.out.contains("nor this"));
-    let same = server.owner(&format!("{line} --yes --skip")).done();
-    assert!(same.out.contains("nothing to write"), "{}", same.out);
+    assert!(rows.code == 0 && !rows.stdout.contains("not below it") && !rows.stdout.contains("nor this"));
+    server.owner(&format!("{line} --yes --skip")).success().stdout_has(&["nothing to write"]);
 }
 
 #[test]
 fn authenticates_to_etcd_and_reports_unreachable_server() {
-    let server = ConfigServer::new();
-    server.owner("config namespaces create shop --direct yes").done();
-    let gone = server.owner("config import shop --from-etcd http://127.0.0.1:1 --yes").refused(6);
-    assert!(gone.contains("etcd at http://127.0.0.1:1 cannot be read"), "{gone}");
+    let server = ConfigServer::with_namespaces(&["shop"]);
+    let gone = server.owner("config import shop --from-etcd http://127.0.0.1:1 --yes").exits(6);
+    gone.stderr_has(&["etcd at http://127.0.0.1:1 cannot be read"]);
     let etcd = Etcd::start(&server);
     etcd.put(b"a", b"1");
     etcd.post("/v3/auth/user/add", r#"{"name":"root","password":"secret"}"#);
     etcd.post("/v3/auth/user/grant", r#"{"user":"root","role":"root"}"#);
     etcd.post("/v3/auth/enable", "{}");
-    let line = ["config", "import", "shop", "--from-etcd", &etcd.url, "--yes"];
-    let refused = server.run(OWNER, &line, b"").refused(6);
-    assert!(refused.contains("ETCDCTL_USER"), "{refused}");
-    server.run_with(&[("ETCDCTL_USER", "root:secret")], &line).done();
-    assert_eq!(server.owner("config get shop a").done().out, "1");
+    let line = format!("config import shop --from-etcd {} --yes", etcd.url);
+    server.owner(&line).fails(6, &["ETCDCTL_USER"]);
+    server.run_with(&[("ETCDCTL_USER", "root:secret")], &line).success();
+    assert_eq!(server.stdout("config get shop a"), "1");
 }
 
 #[test]
 fn uses_etcdctl_client_certificate() {
-    let server = ConfigServer::new();
-    server.owner("config namespaces create shop --direct yes").done();
+    let server = ConfigServer::with_namespaces(&["shop"]);
     let authority = Authority::new().expect("an authority");
     authority.write_leaf(&["127.0.0.1"], &server.path("")).expect("a certificate");
-    let encoded = STANDARD.encode(authority.der());
-    let lines: Vec<&str> =
-        (0..encoded.len()).step_by(64).map(|from| &encoded[from..encoded.len().min(from + 64)]).collect();
-    let pem = format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", lines.join("\n"));
-    let known = server.file("known.pem", pem);
+    let known = server.file("known.pem", authority.pem());
     let [certificate, key] = ["cert.pem", "key.pem"].map(|name| server.path(name).display().to_string());
     let (known, certificate, key) = (known.as_str(), certificate.as_str(), key.as_str());
     let own =
         ["--cert-file", certificate, "--key-file", key, "--client-cert-auth", "--trusted-ca-file", known];
-    let pass = ["--cacert", known, "--cert", certificate, "--key", key];
-    let etcd = Etcd::start_with(&server, "https", &own, &pass);
+    let curl_flags = ["--cacert", known, "--cert", certificate, "--key", key];
+    let etcd = Etcd::start_with(&server, "https", &own, &curl_flags);
     etcd.put(b"a", b"1");
-    let line = ["config", "import", "shop", "--from-etcd", &etcd.url, "--yes"];
-    let refused = server.run_with(&[("ETCDCTL_CACERT", known)], &line).refused(6);
-    assert!(refused.contains("ETCDCTL_CERT=FILE"), "{refused}");
+    let line = format!("config import shop --from-etcd {} --yes", etcd.url);
+    server.run_with(&[("ETCDCTL_CACERT", known)], &line).fails(6, &["ETCDCTL_CERT=FILE"]);
     let files = [("ETCDCTL_CACERT", known), ("ETCDCTL_CERT", certificate), ("ETCDCTL_KEY", key)];
-    server.run_with(&files, &line).done();
-    assert_eq!(server.owner("config get shop a").done().out, "1");
+    server.run_with(&files, &line).success();
+    assert_eq!(server.stdout("config get shop a"), "1");
 }

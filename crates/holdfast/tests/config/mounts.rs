@@ -1,6 +1,7 @@
 //! Files that are mounted one by one, as `docker run -v FILE:FILE` and `subPath` of Kubernetes do it. Needs root.
 
-use crate::config::config_server::{ConfigServer, OWNER};
+use crate::config::config_server::ConfigServer;
+use crate::support::{CliExt, run};
 use std::{
     fs,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
@@ -8,31 +9,23 @@ use std::{
     process::Command,
 };
 
-/// Runs a script in a mount namespace of its own. What it said on both streams.
-fn apart(script: &str) -> (i32, String) {
-    let output = Command::new("unshare").args(["-m", "sh", "-c", script]).output().expect("unshare runs");
-    let printed = [output.stdout, output.stderr].concat();
-    (output.status.code().unwrap_or(-1), String::from_utf8(printed).expect("text"))
+/// Runs a script in its own mount namespace. Returns the exit code and both output streams.
+fn unshare(script: &str) -> (i32, String) {
+    let output = run(Command::new("unshare").args(["-m", "sh", "-c", script]));
+    (output.code, output.combined())
 }
 
 /// `config render shop/prod --to FILE` as a line for a shell.
 fn render(server: &ConfigServer, to: &Path, more: &str) -> String {
-    let words = ["config", "render", "shop/prod", "--format", "json", "--once", "--to"];
-    format!("{} {} {} {more}", server.line(&words), to.display(), server.server())
-}
-
-/// A server, and what is rendered of it.
-fn values() -> ConfigServer {
-    let server = ConfigServer::new();
-    for line in ["namespaces create shop", "namespaces create shop/prod", "set shop/prod a=1"] {
-        server.owner(&format!("config {line}")).done();
-    }
-    server
+    server.shell_line(&format!("config render shop/prod --format json --once --to {} {more}", to.display()))
 }
 
 #[test]
 fn fm_cfg13_unreplaceable_file_is_written_in_place_safely() {
-    let server = values();
+    let server = ConfigServer::new();
+    for line in ["namespaces create shop", "namespaces create shop/prod", "set shop/prod a=1"] {
+        server.owner(&format!("config {line}")).success();
+    }
     mounted(&server);
     in_a_closed_directory(&server);
     on_a_full_disk(&server);
@@ -40,14 +33,14 @@ fn fm_cfg13_unreplaceable_file_is_written_in_place_safely() {
 
 /// The file of a host, mounted onto one of a container.
 fn mounted(server: &ConfigServer) {
-    let (host, app, marker) = (server.path("host.json"), server.path("app.json"), server.path("told"));
+    let (host, app, marker) = (server.path("host.json"), server.path("app.json"), server.path("notified"));
     fs::write(&host, "what was there before, and is longer than all values").expect("written");
     fs::set_permissions(&host, fs::Permissions::from_mode(0o640)).expect("set");
     fs::write(&app, "").expect("written");
     let before = fs::metadata(&host).expect("there");
     let mount = format!("mount --bind {} {}", host.display(), app.display());
-    let tells = format!("--command 'cp {} {}'", app.display(), marker.display());
-    let (code, output) = apart(&format!("{mount} && {}", render(server, &app, &tells)));
+    let notify = format!("--command 'cp {} {}'", app.display(), marker.display());
+    let (code, output) = unshare(&format!("{mount} && {}", render(server, &app, &notify)));
     assert_eq!(code, 0, "{output}");
     assert!(output.contains("written in place") && output.contains("mount its directory"), "{output}");
     let text = fs::read_to_string(&host).expect("read");
@@ -55,7 +48,7 @@ fn mounted(server: &ConfigServer) {
         serde_json::from_str::<serde_json::Value>(&text).expect("JSON"),
         serde_json::json!({ "a": 1 })
     );
-    assert_eq!(fs::read_to_string(marker).expect("its reader was told"), text);
+    assert_eq!(fs::read_to_string(marker).expect("the command has run"), text);
     let after = fs::metadata(&host).expect("there");
     assert_eq!((after.ino(), after.mode()), (before.ino(), before.mode()));
     for left in fs::read_dir(server.path("")).expect("listed") {
@@ -63,9 +56,9 @@ fn mounted(server: &ConfigServer) {
         assert!(!left.to_string_lossy().starts_with('.'), "{left:?} is left over");
     }
     // One that is mounted to be read only.
-    server.owner("config set shop/prod a=2").done();
+    server.owner("config set shop/prod a=2").success();
     let only = format!("{mount} && mount -o remount,bind,ro {}", app.display());
-    let (code, output) = apart(&format!("{only} && {}", render(server, &app, "")));
+    let (code, output) = unshare(&format!("{only} && {}", render(server, &app, "")));
     assert!(code != 0 && output.contains("Read-only"), "{output}");
     assert_eq!(fs::read_to_string(&host).expect("read"), text);
 }
@@ -77,19 +70,22 @@ fn in_a_closed_directory(server: &ConfigServer) {
     fs::write(&file, "old").expect("written");
     let (at, to) = (dir.display(), file.display());
     let mount = format!("mount --bind {at} {at} && mount --bind {to} {to} && mount -o remount,bind,ro {at}");
-    let (code, output) = apart(&format!("{mount} && {}", render(server, &file, "--command 'echo told'")));
-    assert!(code == 0 && output.contains("written in place") && output.contains("told"), "{code}: {output}");
+    let (code, output) =
+        unshare(&format!("{mount} && {}", render(server, &file, "--command 'echo reloaded-ok'")));
+    assert!(
+        code == 0 && output.contains("written in place") && output.contains("reloaded-ok"),
+        "{code}: {output}"
+    );
     assert!(fs::read_to_string(&file).expect("read").contains("\"a\""));
 }
 
 fn on_a_full_disk(server: &ConfigServer) {
     let (disk, app, copy) = (server.path("disk"), server.path("app.json"), server.path("copy"));
     fs::create_dir(&disk).expect("made");
-    let large = format!("b={}", "x".repeat(90_000));
-    server.run(OWNER, &["config", "set", "shop/prod", &large], b"").done();
+    server.owner(&format!("config set shop/prod b={}", "x".repeat(90_000))).success();
     let (disk, full, render) = (disk.display(), disk.join("app.json"), render(server, &app, ""));
     let (full, app, copy_to) = (full.display(), app.display(), copy.display());
-    let (code, output) = apart(&format!(
+    let (code, output) = unshare(&format!(
         "mount -t tmpfs -o size=64k none {disk} && echo old > {full} && mount --bind {full} {app} && \
          {{ {render}; code=$?; cp {full} {copy_to}; exit $code; }}"
     ));

@@ -2,6 +2,8 @@
 //! write over what is not theirs.
 
 use crate::config::config_server::{ConfigServer, OWNER};
+use crate::support::{CliExt, run};
+use holdfast_testkit::Cli;
 use std::{
     fs,
     os::unix::fs::symlink,
@@ -10,12 +12,6 @@ use std::{
 
 /// What a pipeline has in its variables.
 const STOLEN: &str = "hunter2-of-the-pipeline";
-
-fn server() -> ConfigServer {
-    let server = ConfigServer::new();
-    server.owner("config namespaces create shop --direct yes").done();
-    server
-}
 
 /// A folder with these files.
 fn folder(server: &ConfigServer, name: &str, files: &[(&str, &str)]) -> PathBuf {
@@ -29,20 +25,19 @@ fn folder(server: &ConfigServer, name: &str, files: &[(&str, &str)]) -> PathBuf 
 }
 
 fn keys(server: &ConfigServer) -> Vec<String> {
-    let rows = server.owner("config list shop --json").json();
+    let rows = server.json("config list shop --json");
     let key = |row: &serde_json::Value| row["key"].as_str().expect("a key").to_owned();
     rows.as_array().expect("rows").iter().map(key).collect()
 }
 
-fn import(server: &ConfigServer, from: &Path, more: &[&str]) -> crate::config::config_server::Said {
-    let from = from.display().to_string();
-    let words = [&["config", "import", "shop", &from, "--yes"], more].concat();
-    server.run_with(&[("CI_SECRET", STOLEN)], &words)
+fn import(server: &ConfigServer, from: &Path, flags: &[&str]) -> Cli {
+    let mut command = server.command(OWNER, "config import shop --yes");
+    run(command.arg(from).args(flags).env("CI_SECRET", STOLEN))
 }
 
 #[test]
 fn import_rejects_symlink_outside_folder() {
-    let server = server();
+    let server = ConfigServer::with_namespaces(&["shop"]);
     let outside = server.file("outside", STOLEN);
     let config = "[http]\n\textraheader = AUTHORIZATION: basic hunter2-of-the-pipeline\n";
     let about = r#"{"holdfast_config": 1, "values": {".git/config": {"kind": "text"}}}"#;
@@ -70,29 +65,29 @@ fn import_rejects_symlink_outside_folder() {
     for (name, plant, why) in plants {
         let dir = folder(&server, name, &[("db/pool", "20"), (".git/config", config)]);
         plant(&dir, &outside);
-        let refused = import(&server, &dir, &[]).refused(2);
+        let refused = import(&server, &dir, &[]).exits(2).stderr;
         let at = format!("{}/x", dir.display());
         assert!(refused.contains(&at) && refused.contains(why), "{name}: {refused}");
         assert!(!refused.contains(STOLEN), "{name}: {refused}");
         assert_eq!(keys(&server), Vec::<String>::new(), "{name}");
     }
     // A folder says itself what it has, and cannot say that of what git keeps.
-    let dir = folder(&server, "told", &[("@about.json", about), (".git/config", config)]);
-    let refused = import(&server, &dir, &[]).refused(2);
+    let dir = folder(&server, "described", &[("@about.json", about), (".git/config", config)]);
+    let refused = import(&server, &dir, &[]).exits(2).stderr;
     assert!(refused.contains("credentials") && !refused.contains(STOLEN), "{refused}");
     fs::remove_file(dir.join("@about.json")).expect("removed");
     symlink("/proc/self/environ", dir.join("@about.json")).expect("a link");
-    let refused = import(&server, &dir, &[]).refused(2);
+    let refused = import(&server, &dir, &[]).exits(2).stderr;
     assert!(refused.contains("leads out") && !refused.contains(STOLEN), "{refused}");
     // Who goes on without it loses nothing that may be behind it.
-    server.owner("config set shop x/kept=1 gone=1").done();
-    import(&server, &server.path("above"), &["--skip", "--delete"]).done();
+    server.owner("config set shop x/kept=1 gone=1").success();
+    import(&server, &server.path("above"), &["--skip", "--delete"]).success();
     assert_eq!(keys(&server), ["db/pool", "x/kept"]);
 }
 
 #[test]
 fn import_follows_symlinks_within_folder() {
-    let server = server();
+    let server = ConfigServer::with_namespaces(&["shop"]);
     let files = [("..2026_11/pool", "20"), ("..2026_11/tls/name", "shop"), ("prod/size", "1")];
     let dir = folder(&server, "mounted", &files);
     for (to, name) in [
@@ -107,42 +102,39 @@ fn import_follows_symlinks_within_folder() {
     symlink(dir.join("prod/size"), dir.join("size")).expect("a link");
     // The folder itself is the user's word.
     symlink(&dir, server.path("named")).expect("a link");
-    import(&server, &server.path("named"), &[]).done();
+    import(&server, &server.path("named"), &[]).success();
     assert_eq!(keys(&server), ["pool", "prod/size", "size", "staging/size", "tls/name"]);
     // So is a file; but not if it leads to the variables of this process.
     let file = server.file("real.json", r#"{"pool": 21}"#);
     symlink(&file, server.path("link.json")).expect("a link");
-    import(&server, &server.path("link.json"), &[]).done();
-    assert_eq!(server.owner("config get shop pool").done().out, "21");
+    import(&server, &server.path("link.json"), &[]).success();
+    assert_eq!(server.stdout("config get shop pool"), "21");
     symlink("/proc/self/environ", server.path("a.env")).expect("a link");
-    let refused = import(&server, &server.path("a.env"), &[]).refused(2);
+    let refused = import(&server, &server.path("a.env"), &[]).exits(2).stderr;
     assert!(refused.contains("link into /proc") && !refused.contains(STOLEN), "{refused}");
 }
 
 #[test]
 fn pipes_and_sockets_are_refused_without_waiting() {
-    let server = server();
+    let server = ConfigServer::with_namespaces(&["shop"]);
     let dir = folder(&server, "special", &[("a", "1")]);
-    let made = std::process::Command::new("mkfifo").arg(dir.join("pipe")).status().expect("mkfifo");
-    assert!(made.success());
+    run(std::process::Command::new("mkfifo").arg(dir.join("pipe"))).success();
     let _socket = std::os::unix::net::UnixListener::bind(dir.join("socket")).expect("a socket");
-    let refused = import(&server, &dir, &[]).refused(2);
-    assert!(refused.contains("2 keys or values are invalid") && refused.contains("pipe"), "{refused}");
-    import(&server, &dir, &["--skip"]).done();
+    import(&server, &dir, &[]).fails(2, &["2 keys or values are invalid", "pipe"]);
+    import(&server, &dir, &["--skip"]).success();
     assert_eq!(keys(&server), ["a"]);
 }
 
 #[test]
 fn export_never_writes_through_symlink() {
-    let server = server();
-    server.owner("config set shop db/pool=20 motd=hello").done();
+    let server = ConfigServer::with_namespaces(&["shop"]);
+    server.owner("config set shop db/pool=20 motd=hello").success();
     let victim = server.file("victim", "mine");
     fs::create_dir(server.path("home")).expect("made");
     fs::write(server.path("home/pool"), "mine").expect("written");
     let dir = server.path("export");
-    let to = dir.display().to_string();
-    let replace = ["config", "export", "shop", &to, "--replace"];
-    server.run(OWNER, &replace, b"").done();
+    let replace = format!("config export shop {} --replace", dir.display());
+    server.owner(&replace).success();
     let mine = || {
         assert_eq!(fs::read_to_string(&victim).expect("there"), "mine");
         assert_eq!(fs::read_to_string(server.path("home/pool")).expect("there"), "mine");
@@ -150,39 +142,34 @@ fn export_never_writes_through_symlink() {
     // A file, then a directory, as the next version of a repository may have them.
     fs::remove_file(dir.join("motd")).expect("removed");
     symlink(&victim, dir.join("motd")).expect("a link");
-    let refused = server.run(OWNER, &replace, b"").refused(1);
-    assert!(refused.contains("motd") && refused.contains("symlinks are not followed"), "{refused}");
+    server.owner(&replace).fails(1, &["motd", "symlinks are not followed"]);
     mine();
     fs::remove_file(dir.join("motd")).expect("removed");
     fs::remove_dir_all(dir.join("db")).expect("removed");
     symlink("../home", dir.join("db")).expect("a link");
-    server.run(OWNER, &replace, b"").refused(1);
+    server.owner(&replace).exits(1);
     mine();
     // What the earlier export had is not taken away there either.
-    server.owner("config unset shop db/pool").done();
-    server.run(OWNER, &replace, b"").refused(1);
+    server.owner("config unset shop db/pool").success();
+    server.owner(&replace).exits(1);
     mine();
     // One file, and what is made beside it.
     let file = server.path("export/values.json");
     symlink(&victim, &file).expect("a link");
     symlink(&victim, server.path("export/values.json.new")).expect("a link");
-    let file = file.display().to_string();
-    for words in [
-        vec!["config", "export", "shop", &file, "--replace"],
-        vec!["config", "render", "shop", "--format", "json", "--to", &file, "--once"],
-    ] {
-        let output = server.run(OWNER, &words, b"");
+    let render = |to: &Path| format!("config render shop --format json --to {} --once", to.display());
+    for line in [format!("config export shop {} --replace", file.display()), render(&file)] {
+        let output = server.owner(&line);
         assert!(
-            output.code != 0 && output.err.contains("leads out of the directory"),
-            "{words:?}: {output:?}"
+            output.code != 0 && output.stderr.contains("leads out of the directory"),
+            "{line}: {output:?}"
         );
         mine();
     }
     let own = server.path("export/own.json");
     symlink("target.json", &own).expect("a link");
     fs::write(server.path("export/target.json"), "{}").expect("written");
-    let own = own.display().to_string();
-    server.run(OWNER, &["config", "render", "shop", "--format", "json", "--to", &own, "--once"], b"").done();
+    server.owner(&render(&own)).success();
     let text = fs::read_to_string(server.path("export/target.json")).expect("there");
     assert!(text.contains("hello") && fs::read_link(&own).is_ok(), "{text}");
 }

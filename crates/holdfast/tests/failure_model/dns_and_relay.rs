@@ -1,17 +1,16 @@
 //! Names, and apps that listen on IPv4 alone, while the agent is gone: both have a process of their own.
 
-use super::TIMEOUT;
-use holdfast_testkit::{Debian, Platform, Role, free_ports, wait_for};
+use super::wait;
+use holdfast_testkit::{Debian, Platform, Role, free_ports, program};
 use std::{
     io::{Read, Write},
     net::TcpStream,
-    path::Path,
     process::Command,
     time::Duration,
 };
 
-/// What an instance is told about a name, by its own file and its own tool.
-fn looked_up(platform: &Platform, name: &str) -> String {
+/// Resolves a name inside the instance, with its own `resolv.conf`.
+fn nslookup(platform: &Platform, name: &str) -> String {
     let instance = platform.running().pop().expect("it runs");
     let pid = instance.main().pid.to_string();
     let output = Command::new("nsenter")
@@ -27,11 +26,11 @@ fn connect(port: u16) -> Option<TcpStream> {
     Some(stream)
 }
 
-/// Asks over a connection, and tells whether the file came.
+/// Whether a request on this connection returns the file.
 fn is_served(mut stream: TcpStream) -> bool {
-    let mut answer = String::new();
+    let mut response = String::new();
     let sent = stream.write_all(b"GET /hello HTTP/1.0\r\n\r\n");
-    sent.and_then(|()| stream.read_to_string(&mut answer)).is_ok() && answer.ends_with("hello\n")
+    sent.and_then(|()| stream.read_to_string(&mut response)).is_ok() && response.ends_with("hello\n")
 }
 
 /// The app looks a name up first of all, as programs do that connect to a database, and ends if it gets no answer.
@@ -48,8 +47,8 @@ fn fm_g_dns_and_ipv4_only_apps_survive_agent_loss() {
     let files = [("/www/hello", "hello\n", 0o644), ("/start", START, 0o755)];
     let image = Debian { packages: &["busybox-static"], files: &files, config: &[] };
     image.build(&layout, "web").expect("an image");
-    let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
-    let mut platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
+
+    let mut platform = Platform::new(&program(), &dir.path().join("run")).expect("a platform");
     platform.start().expect("it starts");
     let [port] = free_ports().expect("a port");
     let manifest = format!(
@@ -72,15 +71,15 @@ attempts = 1
 "#,
         layout.display()
     );
-    platform.apply(&manifest).expect("an answer").executed().expect("it is deployed");
-    wait_for("an answer", TIMEOUT, || is_served(connect(port)?).then_some(())).expect("an answer");
-    assert!(looked_up(&platform, "web.internal").contains("Name:\tweb.internal"));
+    platform.apply(&manifest).expect("holdfast starts").success();
+    wait("a response", || is_served(connect(port)?).then_some(()));
+    assert!(nslookup(&platform, "web.internal").contains("Name:\tweb.internal"));
 
     let open = connect(port).expect("a connection");
     platform.kill_hard(Role::Agent);
-    assert!(looked_up(&platform, "web.internal").contains("Name:\tweb.internal"), "a name without the agent");
+    assert!(nslookup(&platform, "web.internal").contains("Name:\tweb.internal"), "a name without the agent");
     assert!(is_served(connect(port).expect("a connection")), "a new connection without the agent");
     platform.start_agent().expect("the agent again");
     assert!(is_served(open), "a connection that was open before");
-    platform.stop().expect("an orderly end");
+    platform.stop().expect("a clean shutdown");
 }

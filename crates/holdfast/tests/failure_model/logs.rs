@@ -1,7 +1,7 @@
 //! Following logs across releases.
 
-use super::{DeployedApp, TIMEOUT};
-use holdfast_testkit::{Process, wait_for};
+use super::{DeployedApp, wait};
+use holdfast_testkit::Process;
 use std::fs;
 
 #[test]
@@ -10,13 +10,10 @@ fn log_follow_continues_across_releases() {
     let mut command = app.platform.program(env!("CARGO_BIN_EXE_holdfast"));
     command.args(["logs", "--follow", "--app", "demo", "--server", &app.platform.url()]);
     let follower = Process::start(app.dir.path(), "follower", &mut command).expect("it starts");
-    let says = |text: &str| {
-        wait_for(text, TIMEOUT, || fs::read_to_string(follower.log()).ok()?.contains(text).then_some(()))
-            .expect("it is printed");
-    };
-    says("demo-app v1 serves");
-    let next = format!("oci:{}:v2", app.layout.display());
-    app.apply(&next).expect("an answer").executed().expect("version 2 deployed");
-    says("demo-app v2 serves");
-    app.platform.stop().expect("an orderly end");
+    let wait_printed =
+        |text: &str| wait(text, || fs::read_to_string(follower.log()).ok()?.contains(text).then_some(()));
+    wait_printed("demo-app v1 serves");
+    app.deploy("v2");
+    wait_printed("demo-app v2 serves");
+    app.platform.stop().expect("a clean shutdown");
 }

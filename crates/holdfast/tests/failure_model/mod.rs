@@ -14,18 +14,19 @@ mod logs;
 mod secrets;
 
 use holdfast_testkit::{
-    Authority, CLOSED_FIRST, Cli, Load, Manifest, OPEN, Outcome, Platform, Registry, Role, Routes, Running,
-    Stamp, Tally, get_blocking,
-    image::{Behaviour, Recipe, build},
-    wait_for,
+    CLOSED_FIRST, Cli, Load, Manifest, OPEN, Platform, Registry, Role, Routes, Running, Stamp, Tally, Target,
+    get_blocking, image::build_healthy, program, wait_for,
 };
 use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 const HOST: &str = "shop.example";
-/// How long a wait for something that must happen may take.
+/// The timeout for expected results.
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// A platform with version 1 deployed and served, in a directory of its own.
@@ -36,91 +37,130 @@ struct DeployedApp {
     dir: tempfile::TempDir,
 }
 
-/// Images v1 and v2 in an OCI layout.
-fn images(dir: &Path) -> (PathBuf, Authority) {
-    let authority = Authority::new().expect("an authority");
-    let recipes = ["v1", "v2"].map(|version| Recipe { version, behaviour: Behaviour::Healthy });
-    let layout = dir.join("image");
-    build(&layout, &authority, &[HOST], &recipes).expect("the demo's image");
-    (layout, authority)
-}
-
 impl DeployedApp {
     /// Everything runs; nothing is deployed.
     fn empty() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-fm-").tempdir().expect("a directory");
-        let (layout, authority) = images(dir.path());
-        let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
-        let mut platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
+        let layout = dir.path().join("image");
+        let authority = build_healthy(&layout, HOST).expect("the demo's images");
+        let mut platform = Platform::new(&program(), &dir.path().join("run")).expect("a platform");
         platform.start().expect("server, agent and edge");
-        let routes = platform.routes(HOST, authority.der()).expect("two ways in");
+        let routes = platform.routes(HOST, authority.der()).expect("two routes");
         Self { platform, routes, layout, dir }
     }
 
     /// Version 1 with two instances is deployed and served.
     fn serving() -> Self {
         let app = Self::empty();
-        let image = format!("oci:{}:v1", app.layout.display());
-        app.apply(&image).expect("an answer").executed().expect("version 1 deployed");
-        app.answered();
-        app.converged();
+        app.deploy("v1");
+        app.wait_serving();
+        app.wait_converged();
         app
     }
 
-    fn apply(&self, image: &str) -> Outcome<Cli> {
-        let manifest = Manifest { image, host: HOST, tcp: self.platform.tcp_port(), replicas: 2 };
-        self.platform.apply(&manifest.text())
+    /// Runs a command, which may fail.
+    fn cli(&self, arguments: &[&str]) -> Cli {
+        self.platform.cli(arguments).expect("holdfast starts")
+    }
+
+    fn image(&self, version: &str) -> String {
+        format!("oci:{}:{version}", self.layout.display())
+    }
+
+    fn manifest(&self, image: &str, replicas: u32) -> String {
+        Manifest { image, host: HOST, tcp: self.platform.tcp_port(), replicas }.text()
+    }
+
+    fn apply(&self, manifest: &str, flags: &[&str]) -> Cli {
+        self.platform.apply_with(manifest, flags).expect("holdfast starts")
+    }
+
+    /// Deploys two instances of a version.
+    #[track_caller]
+    fn deploy(&self, version: &str) {
+        self.apply(&self.manifest(&self.image(version), 2), &[]).success();
     }
 
     fn load(&self) -> Load {
         Load::start(&self.routes).expect("a load")
     }
 
-    /// Waits until both ways in are answered.
-    fn answered(&self) {
+    /// The version that the edge serves.
+    fn version(&self) -> Option<String> {
+        let response = get_blocking(&self.routes.tcp, "/version", Duration::from_secs(3)).ok()?;
+        String::from_utf8(response.body).ok()?.strip_suffix('\n').map(str::to_owned)
+    }
+
+    /// Waits until both routes respond.
+    #[track_caller]
+    fn wait_serving(&self) {
         for target in [&self.routes.tls, &self.routes.tcp] {
-            wait_for("an answer on every route", TIMEOUT, || {
-                let answer = get_blocking(target, "/", Duration::from_secs(3)).ok()?;
-                (answer.status == 200).then_some(())
-            })
-            .expect("an answer");
+            wait_until("a response on every route", || responds(target));
         }
     }
 
-    /// Waits until the control plane says that all is as declared.
-    fn converged(&self) {
-        wait_for("everything to be as declared", TIMEOUT, || {
-            let status = self.platform.cli(&["status", "--app", "demo", "--json"]).ok()?.json().ok()?;
+    #[track_caller]
+    fn wait_converged(&self) {
+        wait("the app to converge", || {
+            let status = self.cli(&["status", "--app", "demo", "--json"]).json().ok()?;
             (status["converged"] == true).then_some(())
-        })
-        .expect("a converged environment");
+        });
     }
 
-    /// The two instances that run, by `/proc`.
-    fn two(&self) -> Vec<Running> {
-        wait_for("two instances to run", TIMEOUT, || Some(self.platform.running()).filter(|all| are_two(all)))
-            .expect("two instances")
+    /// Waits until two instances run, according to `/proc`.
+    #[track_caller]
+    fn two_instances(&self) -> Vec<Running> {
+        wait("two instances to run", || Some(self.platform.running()).filter(|all| are_two(all)))
+    }
+
+    /// Cuts the power, and starts the agent and the edge from their disks.
+    fn reboot_without_server(&mut self) {
+        self.platform.cut_power().expect("all processes end");
+        assert!(self.platform.running().is_empty());
+        self.platform.start_agent().expect("the agent, without a server");
+        self.platform.start_edge().expect("the edge, without a server");
     }
 
     /// Kills an instance under load and returns how many connections ended with it, by the edge's
     /// count, once it runs and is routed to again.
     fn kill_one(&self) -> u64 {
         let before = self.platform.metrics().expect("the edge's counters");
-        let victim = self.two().remove(0);
+        let victim = self.two_instances().remove(0);
         victim.main().kill(libc::SIGKILL);
         let id = victim.instance.as_str();
-        wait_for("the killed instance to run again", TIMEOUT, || {
+        wait("the killed instance to run again", || {
             let now = self.platform.running();
             now.iter().find(|one| one.instance == id && one.main() != victim.main()).map(drop)
-        })
-        .expect("a restart");
-        wait_for("the edge to send to it again", TIMEOUT, || {
+        });
+        wait("the edge to send to it again", || {
             (self.platform.metrics().ok()?.of_instance(OPEN, id) > 0).then_some(())
-        })
-        .expect("the instance in use");
+        });
         let after = self.platform.metrics().expect("the edge's counters");
         after.of_instance(CLOSED_FIRST, id) - before.of_instance(CLOSED_FIRST, id)
     }
+}
+
+#[track_caller]
+fn wait<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+    wait_for(what, TIMEOUT, condition).expect("no timeout")
+}
+
+#[track_caller]
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait(what, || condition().then_some(()));
+}
+
+fn responds(target: &Target) -> bool {
+    get_blocking(target, "/", Duration::from_secs(3)).is_ok_and(|response| response.status == 200)
+}
+
+fn write_key(path: &Path, key: &str) {
+    fs::write(path, key).expect("written");
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600)).expect("a mode");
+}
+
+fn ids(running: &[Running]) -> BTreeSet<String> {
+    running.iter().map(|one| one.instance.clone()).collect()
 }
 
 /// Whether these are two instances, each with its init and its program: the program starts a moment later.
@@ -133,35 +173,40 @@ fn processes(running: &[Running]) -> Vec<Stamp> {
     running.iter().flat_map(|running| running.processes.clone()).collect()
 }
 
-/// Lets what is under way end and returns the count.
-fn counted(load: &Load) -> Tally {
-    load.settle().expect("clients that move");
+/// Waits for the requests in flight, and returns the results since the last call.
+fn take_tally(load: &Load) -> Tally {
+    load.settle().expect("requests complete");
     load.take()
 }
 
-/// Lets clients go on for a while: what is shown is that nothing happens.
-fn meanwhile(seconds: u64) {
+#[track_caller]
+fn assert_no_failures(load: &Load) -> Tally {
+    let tally = take_tally(load);
+    assert_eq!(tally.failed, 0, "{tally:?}");
+    tally
+}
+
+/// Lets the load run for a while, to show that nothing happens.
+fn sleep_secs(seconds: u64) {
     std::thread::sleep(Duration::from_secs(seconds));
 }
 
 #[test]
 fn fm_a_edge_serves_while_server_is_dead() {
     let mut app = DeployedApp::serving();
-    let before = processes(&app.two());
+    let before = processes(&app.two_instances());
     let load = app.load();
     app.platform.kill_hard(Role::Server);
-    meanwhile(5);
-    let refused = app.platform.cli(&["scale", "web=3", "--app", "demo"]).expect("an answer");
+    sleep_secs(5);
+    let refused = app.cli(&["scale", "web=3", "--app", "demo"]);
     assert_eq!(refused.code, 6, "a write without a server is certainly not executed: {refused:?}");
     app.platform.start_server().expect("the server again");
-    app.converged();
-    let tally = counted(&load);
-    assert_eq!(tally.failed, 0, "{tally:?}");
+    app.wait_converged();
+    let tally = assert_no_failures(&load);
     assert!(tally.requests > 500, "{tally:?}");
-    assert_eq!(processes(&app.two()), before, "nothing in the data plane was restarted");
-    let scaled = app.platform.cli(&["scale", "web=1", "--app", "demo"]).expect("an answer");
-    scaled.executed().expect("writes work again");
-    app.platform.stop().expect("an orderly end");
+    assert_eq!(processes(&app.two_instances()), before, "nothing in the data plane was restarted");
+    app.platform.run(&["scale", "web=1", "--app", "demo"]);
+    app.platform.stop().expect("a clean shutdown");
 }
 
 #[test]
@@ -170,160 +215,132 @@ fn fm_a_crashed_instance_restarts_without_server() {
     let load = app.load();
     app.platform.kill_hard(Role::Server);
     let cut = app.kill_one();
-    let tally = counted(&load);
+    let tally = take_tally(&load);
     assert!(tally.failed <= cut, "{cut} connections were open on the instance: {tally:?}");
-    meanwhile(1);
-    let tally = counted(&load);
-    assert_eq!(tally.failed, 0, "afterwards all is well: {tally:?}");
+    sleep_secs(1);
+    assert_no_failures(&load);
     app.platform.start_server().expect("the server again");
-    app.converged();
-    app.platform.stop().expect("an orderly end");
+    app.wait_converged();
+    app.platform.stop().expect("a clean shutdown");
 }
 
 #[test]
 fn fm_a2_cached_plans_restore_workloads_after_power_cut() {
     let mut app = DeployedApp::serving();
-    let before = app.two();
-    app.platform.cut_power().expect("nothing left");
-    assert!(app.platform.running().is_empty());
-    app.platform.start_agent().expect("the agent, without a server");
-    app.platform.start_edge().expect("the edge, without a server");
-    app.answered();
-    let after = app.two();
-    let ids = |running: &[Running]| running.iter().map(|one| one.instance.clone()).collect::<Vec<_>>();
+    let before = app.two_instances();
+    app.reboot_without_server();
+    app.wait_serving();
+    let after = app.two_instances();
     assert_eq!(ids(&after), ids(&before), "the same instances, as new processes");
     let load = app.load();
-    meanwhile(2);
-    let tally = counted(&load);
-    assert_eq!(tally.failed, 0, "{tally:?}");
+    sleep_secs(2);
+    assert_no_failures(&load);
     app.platform.start_server().expect("the server, later");
-    app.converged();
-    assert_eq!(processes(&app.two()), processes(&after), "a late server restarts nothing");
-    app.platform.stop().expect("an orderly end");
+    app.wait_converged();
+    assert_eq!(processes(&app.two_instances()), processes(&after), "a late server restarts nothing");
+    app.platform.stop().expect("a clean shutdown");
 }
 
 #[test]
 fn fm_c_view_rebuilt_from_log_is_identical() {
     let mut app = DeployedApp::serving();
     let load = app.load();
-    let listed = app.platform.cli(&["views", "list", "--json"]).expect("an answer");
-    let listed = listed.executed().expect("the views").json().expect("JSON");
+    let listed = app.platform.json(&["views", "list"]);
     let names: Vec<&str> = rows(&listed).iter().filter_map(|row| row["name"].as_str()).collect();
     assert!(!names.is_empty(), "{listed}");
     for name in names {
-        let output = app.platform.cli(&["views", "rebuild", name, "--json"]).expect("an answer");
-        let output = output.executed().expect("a rebuilt view").json().expect("JSON");
-        for row in rows(&output) {
+        for row in rows(&app.platform.json(&["views", "rebuild", name])) {
             assert_eq!(row["equal"], true, "{row}");
             assert_eq!(row["before"], row["after"], "{row}");
             assert!(row["events"].as_u64().is_some_and(|events| events > 0), "folded from events: {row}");
         }
     }
     // Appends go on, and what they change is seen.
-    let scaled = app.platform.cli(&["scale", "web=3", "--app", "demo"]).expect("an answer");
-    scaled.executed().expect("a write after the rebuild");
-    app.converged();
+    app.platform.run(&["scale", "web=3", "--app", "demo"]);
+    app.wait_converged();
     assert_eq!(app.platform.running().len(), 3);
-    let tally = counted(&load);
-    assert_eq!(tally.failed, 0, "{tally:?}");
-    app.platform.stop().expect("an orderly end");
+    assert_no_failures(&load);
+    app.platform.stop().expect("a clean shutdown");
 }
 
-/// The rows of an answer that is one row, a list of them, or a page.
-fn rows(answer: &serde_json::Value) -> Vec<&serde_json::Value> {
-    match answer.as_array().or_else(|| answer["rows"].as_array()) {
+/// The rows of an output that is one row, a list of them, or a page.
+fn rows(output: &serde_json::Value) -> Vec<&serde_json::Value> {
+    match output.as_array().or_else(|| output["rows"].as_array()) {
         Some(rows) => rows.iter().collect(),
-        None => vec![answer],
+        None => vec![output],
     }
 }
 
 #[test]
 fn fm_e2_a_killed_edge_serves_from_disk_without_a_server() {
     let mut app = DeployedApp::serving();
-    let before = processes(&app.two());
+    let before = processes(&app.two_instances());
     app.platform.kill_hard(Role::Server);
     app.platform.kill_hard(Role::Edge);
     let gone = get_blocking(&app.routes.tls, "/", Duration::from_secs(2));
     assert!(gone.is_err(), "no edge, no public traffic");
     let start = Instant::now();
     app.platform.start_edge().expect("the edge, without a server");
-    app.answered();
+    app.wait_serving();
     let took = start.elapsed();
     assert!(took < Duration::from_secs(5), "an edge serves from disk at once, and this took {took:?}");
     let load = app.load();
-    meanwhile(2);
-    let tally = counted(&load);
-    assert_eq!(tally.failed, 0, "{tally:?}");
-    assert_eq!(processes(&app.two()), before, "instances never noticed");
+    sleep_secs(2);
+    assert_no_failures(&load);
+    assert_eq!(processes(&app.two_instances()), before, "instances never noticed");
     app.platform.start_server().expect("the server, later");
-    let image = format!("oci:{}:v2", app.layout.display());
-    app.apply(&image).expect("an answer").executed().expect("the edge catches up: version 2 is deployed");
-    let tally = counted(&load);
-    assert_eq!(tally.failed, 0, "{tally:?}");
+    app.deploy("v2");
+    let tally = assert_no_failures(&load);
     assert!(tally.versions.contains_key("v2"), "{tally:?}");
-    app.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("a clean shutdown");
 }
 
 #[test]
 fn fm_g_restarted_agent_adopts_running_instances() {
     let mut app = DeployedApp::serving();
-    let before = app.two();
+    let before = app.two_instances();
     let load = app.load();
     app.platform.kill_hard(Role::Agent);
-    meanwhile(3);
-    assert_eq!(processes(&app.two()), processes(&before), "instances live without their agent");
+    sleep_secs(3);
+    assert_eq!(processes(&app.two_instances()), processes(&before), "instances live without their agent");
     app.platform.start_agent().expect("the agent again");
-    app.converged();
-    let tally = counted(&load);
-    assert_eq!(tally.failed, 0, "{tally:?}");
-    assert_eq!(processes(&app.two()), processes(&before), "adopted, not restarted");
+    app.wait_converged();
+    assert_no_failures(&load);
+    assert_eq!(processes(&app.two_instances()), processes(&before), "adopted, not restarted");
     // Adopted means watched: an instance that dies now is started again.
     let cut = app.kill_one();
-    let tally = counted(&load);
+    let tally = take_tally(&load);
     assert!(tally.failed <= cut, "{cut} connections were open on the instance: {tally:?}");
-    app.platform.stop().expect("an orderly end");
+    app.platform.stop().expect("a clean shutdown");
 }
 
 #[test]
 fn fm_k_only_cached_images_deploy_without_registry() {
-    let app = DeployedApp::empty();
-    let mut platform = app.platform;
+    let mut app = DeployedApp::empty();
     let mut registry = Registry::start(app.dir.path()).expect("a registry");
-    let first = registry.push(&app.layout, "v1", "shop").expect("a push");
-    let second = registry.push(&app.layout, "v2", "shop").expect("a push");
-    let port = platform.tcp_port();
-    let text = |image| Manifest { image, host: HOST, tcp: port, replicas: 2 }.text();
-    platform.apply(&text(&first)).expect("an answer").executed().expect("version 1 deployed");
+    let images = ["v1", "v2"].map(|tag| registry.push(&app.layout, tag, "shop").expect("a push"));
+    let [first, second] = images.map(|image| app.manifest(&image, 2));
+    app.apply(&first, &[]).success();
 
     // What runs goes on, and what is cached can be started again.
     registry.kill_hard();
-    let restarted = platform.cli(&["restart", "--app", "demo"]).expect("an answer");
-    restarted.executed().expect("fresh instances of a cached image");
-    let refused = platform.apply(&text(&second)).expect("an answer");
+    app.platform.run(&["restart", "--app", "demo"]);
+    let refused = app.apply(&second, &[]);
     assert_ne!(refused.code, 0, "a tag cannot be pinned without its registry: {refused:?}");
 
     // A deploy that was pinned before and needs a pull now waits, and says why.
     registry.resume().expect("the registry for a moment");
-    platform.kill_hard(Role::Agent);
-    std::fs::write(platform.dir().join("holdfast.toml"), text(&second)).expect("a manifest");
-    let written = platform.cli(&["apply", "--yes", "--no-wait"]).expect("an answer");
-    written.executed().expect("version 2 declared");
+    app.platform.kill_hard(Role::Agent);
+    app.apply(&second, &["--no-wait"]).success();
     registry.kill_hard();
-    platform.start_agent().expect("the agent again");
-    wait_for("an instance that says image_unavailable", TIMEOUT, || {
-        let rows = platform.cli(&["ps", "--app", "demo", "--json"]).ok()?.stdout;
-        rows.contains("image_unavailable").then_some(())
-    })
-    .expect("the reason");
-    let answer = get_blocking(&app.routes.tcp, "/version", Duration::from_secs(3)).expect("version 1");
-    assert_eq!(answer.body, b"v1\n");
+    app.platform.start_agent().expect("the agent again");
+    wait_until("an instance with the reason image_unavailable", || {
+        app.cli(&["ps", "--app", "demo", "--json"]).stdout.contains("image_unavailable")
+    });
+    assert_eq!(app.version().as_deref(), Some("v1"));
 
     // The registry is back; recovery is automatic.
     registry.resume().expect("the registry again");
-    wait_for("version 2 to answer", TIMEOUT, || {
-        let answer = get_blocking(&app.routes.tcp, "/version", Duration::from_secs(3)).ok()?;
-        (answer.body == b"v2\n").then_some(())
-    })
-    .expect("the deploy to go on by itself");
-    platform.stop().expect("an orderly end");
+    wait_until("version 2 to be served", || app.version().as_deref() == Some("v2"));
+    app.platform.stop().expect("a clean shutdown");
 }

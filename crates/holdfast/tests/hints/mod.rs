@@ -3,17 +3,16 @@
 //!
 //! Needs `umoci`, for an image: `make setup` brings it.
 
-use holdfast_testkit::{Platform, Role};
+use crate::support::{CliExt, PROGRAM, new_platform, temp_dir};
+use holdfast_testkit::{Cli, Platform, Role};
 use std::{
     collections::BTreeMap,
-    io::Write as _,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::Stdio,
 };
 
-/// So many codes at least are tried.
-const TRIED: usize = 30;
+/// The minimum number of codes with a scenario.
+const MIN_CODES: usize = 30;
 
 /// What is in front of the codes of `steps.txt`, for all of them.
 const FIRST: &str = "first";
@@ -94,9 +93,8 @@ struct HintFixture {
 
 impl HintFixture {
     fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("holdfast-hints-").tempdir().expect("a directory");
-        let binary = Path::new(env!("CARGO_BIN_EXE_holdfast"));
-        let mut platform = Platform::new(binary, &dir.path().join("run")).expect("a platform");
+        let dir = temp_dir();
+        let mut platform = new_platform(dir.path());
         platform.start_server().expect("a server");
         let (work, programs) = (dir.path().join("work"), dir.path().join("programs"));
         for made in [&work, &programs] {
@@ -104,33 +102,28 @@ impl HintFixture {
         }
         std::fs::write(programs.join("uuid"), UUID).expect("written");
         std::fs::set_permissions(programs.join("uuid"), std::fs::Permissions::from_mode(0o755)).expect("set");
-        std::os::unix::fs::symlink(binary, programs.join("holdfast")).expect("linked");
+        std::os::unix::fs::symlink(PROGRAM, programs.join("holdfast")).expect("linked");
         let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
         Self { platform, path, work, _dir: dir }
     }
 
     /// Runs a line in a shell as this user. Returns both output streams, as an error if it failed.
-    fn run(&self, who: &str, line: &str, input: &str) -> Result<String, String> {
+    fn run(&self, user: &str, line: &str, input: &str) -> Result<String, String> {
         let contexts = self.platform.dir();
         let context =
-            if who == "owner" { self.platform.context() } else { contexts.join(format!("{who}.toml")) };
+            if user == "owner" { self.platform.context() } else { contexts.join(format!("{user}.toml")) };
         let mut command = self.platform.program("sh");
         command.args(["-c", line]).current_dir(&self.work).env("PATH", &self.path);
         command.env("HOLDFAST_CONFIG", context).env("HOLDFAST_SERVER", self.platform.url());
         command.env("CONTEXTS", contexts).env("DATA", self.platform.data(Role::Server));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("a shell runs");
-        // A command that reads nothing has ended already.
-        let _unread = child.stdin.take().expect("piped").write_all(input.as_bytes());
-        let output = child.wait_with_output().expect("it ends");
-        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        if output.status.success() { Ok(printed) } else { Err(format!("$ {line}\n{printed}")) }
+        let output = Cli::run(&mut command, input).expect("a shell runs");
+        if output.code == 0 { Ok(output.combined()) } else { Err(format!("$ {line}\n{}", output.combined())) }
     }
 
     /// Meets a problem, and gives the command of its next step.
-    fn fails(&self, who: &str, line: &str, code: &str) -> Result<Step, String> {
-        let output =
-            self.run(who, line, "").map_or_else(|output| output, |output| format!("it succeeded:\n{output}"));
+    fn fails(&self, user: &str, line: &str, code: &str) -> Result<Step, String> {
+        let result = self.run(user, line, "");
+        let output = result.map_or_else(|output| output, |output| format!("it succeeded:\n{output}"));
         let next = output.lines().find_map(|line| line.strip_prefix("  next: "));
         let is_it = output.contains(&format!("\n  see: holdfast help {code}\n"));
         let command = next.filter(|_| is_it).and_then(|next| command_of(next, line));
@@ -139,22 +132,22 @@ impl HintFixture {
 
     /// Runs the lines of a code, or says what is wrong.
     fn try_out(&self, code: &str, lines: &[(&str, &str)]) -> Result<(), String> {
-        let (mut who, mut typed, mut fill) = ("owner", String::new(), BTreeMap::new());
+        let (mut user, mut typed, mut fill) = ("owner", String::new(), BTreeMap::new());
         let (mut failed, mut step) = (("", ""), Step::Again(String::new()));
         for &(word, rest) in lines {
             match word {
-                "as" => who = rest,
-                "given" | "mends" => drop(self.run(who, rest, "")?),
+                "as" => user = rest,
+                "given" | "mends" => drop(self.run(user, rest, "")?),
                 "types" => typed = format!("{typed}{rest}\n"),
                 "fill" => {
                     fill.extend(rest.split_once('='));
                 }
-                "fails" => (failed, step) = ((who, rest), self.fails(who, rest, code)?),
-                "leads" => step = step.then(self.fails(who, step.command(), "confirmation_required")?),
+                "fails" => (failed, step) = ((user, rest), self.fails(user, rest, code)?),
+                "leads" => step = step.then(self.fails(user, step.command(), "confirmation_required")?),
                 "works" | "shows" => {
                     let words = step.command().split(' ').map(|word| fill.get(word).copied().unwrap_or(word));
                     let command = words.collect::<Vec<_>>().join(" ");
-                    let output = self.run(who, &command, &typed)?;
+                    let output = self.run(user, &command, &typed)?;
                     if !output.contains(rest) {
                         return Err(format!(
                             "{rest:?} is not what its next step says:\n$ {command}\n{output}"
@@ -190,7 +183,7 @@ fn each_error_hint_resolves_its_error() {
         cases.iter().filter(|(_, lines)| lines.iter().all(|(word, _)| *word != "untried")).collect();
     let codes = tried.iter().filter(|(code, _)| code.parse::<holdfast_api::Code>().is_ok()).count();
     assert_eq!(codes + 1, tried.len(), "all but {FIRST:?} are codes");
-    assert!(codes >= TRIED, "{codes} codes are tried");
+    assert!(codes >= MIN_CODES, "{codes} codes are tried");
     let fixture = HintFixture::new();
     let faults: Vec<String> = tried
         .into_iter()

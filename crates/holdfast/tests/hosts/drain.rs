@@ -1,10 +1,10 @@
 //! A real database on one host, its app on two others, and a drain.
 
-use crate::apps::recipes::RECIPES;
-use crate::hosts::multi_host_cluster::{assert_none_failed, directory};
+use crate::apps::{large_tempdir, recipes::RECIPES};
+use crate::hosts::multi_host_cluster::assert_none_failed;
 use crate::runbooks::page::Page;
-use holdfast_testkit::{Debian, Hosts, Load, Outcome};
-use std::{path::Path, time::Duration};
+use holdfast_testkit::{Debian, Hosts, Load, Outcome, program};
+use std::time::Duration;
 
 const PORT: u16 = 10080;
 
@@ -35,19 +35,19 @@ fn postgres_stays_reachable_by_name_during_drain() {
 }
 
 fn drain_a_host(page: &mut Page) -> Outcome {
-    let dir = directory();
-    let mut hosts = Hosts::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path(), 3)?;
+    let dir = large_tempdir();
+    let mut hosts = Hosts::new(&program(), dir.path(), 3)?;
     let postgres = RECIPES.iter().find(|recipe| recipe.app == "postgres").expect("a recipe").image;
     let files = [postgres.files, &[("/shop", SHOP, 0o755)]].concat();
     Debian { files: &files, ..postgres }.build(&hosts.dir().join("image"), "postgres")?;
     // The image takes long to unpack, and the machine is busy meanwhile.
     hosts.add_flags(0, &["--node-lease", "1m"]);
-    (1..3).for_each(|at| hosts.add_flags(at, &["--label", "tier=web"]));
+    (1..3).for_each(|index| hosts.add_flags(index, &["--label", "tier=web"]));
     hosts.start_all()?;
-    hosts.cli(&["nodes", "label", "h0", "disk=ssd"])?.executed()?;
+    hosts.run(&["nodes", "label", "h0", "disk=ssd"])?;
     hosts.apply(&database(&hosts), &["--no-wait"])?.executed()?;
-    hosts.apply(&shop(&hosts, "shop", PORT), &[])?.executed()?;
-    assert_eq!([0, 1, 2].map(|at| hosts.running(at).len())[1..], [1, 1]);
+    hosts.deploy(&shop(&hosts, "shop", PORT))?;
+    assert_eq!([0, 1, 2].map(|index| hosts.running(index).len())[1..], [1, 1]);
 
     let edges = [("h0", hosts.target(0, PORT)), ("h1", hosts.target(1, PORT))];
     let status = |target, path| hosts.get(target, path).ok().map(|answer| answer.status);
@@ -58,19 +58,19 @@ fn drain_a_host(page: &mut Page) -> Outcome {
     let before = load.take();
 
     // The same program in an environment without the grant.
-    hosts.apply(&shop(&hosts, "blog", PORT + 1), &[])?.executed()?;
+    hosts.deploy(&shop(&hosts, "blog", PORT + 1))?;
     let refused = hosts.wait("the other app", || hosts.get(&hosts.target(0, PORT + 1), "/").ok())?;
     let why = String::from_utf8_lossy(&refused.body);
     assert!(refused.status == 502 && why.contains("db.orders.internal"), "{why}");
-    hosts.cli(&["scale", "web=0", "--app", "blog"])?.executed()?;
+    hosts.run(&["scale", "web=0", "--app", "blog"])?;
 
     // No other host may take the instance, until the operator provides one.
-    let words = [("NODE", "h2"), ("OTHER", "h0"), ("APP", "shop")];
-    hosts.cli(&["nodes", "drain", "h2"])?.executed()?;
-    hosts.wait("the reason", || page.output("look", &hosts, &words).contains("drain stuck").then_some(()))?;
-    page.run("cancel", &hosts, &words);
+    let vars = [("NODE", "h2"), ("OTHER", "h0"), ("APP", "shop")];
+    hosts.run(&["nodes", "drain", "h2"])?;
+    hosts.wait("the reason", || page.output("look", &hosts, &vars).contains("drain stuck").then_some(()))?;
+    page.run("cancel", &hosts, &vars);
     page.run("label", &hosts, &[("OTHER", "h0"), ("NAME=VALUE", "tier=web")]);
-    page.run("over", &hosts, &words);
+    page.run("over", &hosts, &vars);
     assert!(hosts.running(2).is_empty());
     hosts.wait("rows from the new instance", || {
         load.peek().hosts.keys().find(|host| !before.hosts.contains_key(*host)).map(drop)

@@ -15,35 +15,35 @@ fn lose_an_edge(page: &mut Page) -> Outcome {
     fixture.serve()?;
     let data = fixture.hosts.data(1).display().to_string();
     let url = fixture.hosts.url();
-    let words = [("NODE", "h1"), ("DATA", data.as_str()), ("SERVER", url.as_str())];
+    let vars = [("NODE", "h1"), ("DATA", data.as_str()), ("SERVER", url.as_str())];
     fixture.hosts.wait("its address in the records", || {
-        page.output("dns", &fixture.hosts, &words).contains("A 10.77.0.2").then_some(())
+        page.output("dns", &fixture.hosts, &vars).contains("A 10.77.0.2").then_some(())
     })?;
 
     fixture.hosts.kill(1)?;
     fixture.wait_state(1, "offline")?;
-    assert!(page.output("look", &fixture.hosts, &words).contains("demo.example"));
-    let records = page.output("dns", &fixture.hosts, &words);
+    assert!(page.output("look", &fixture.hosts, &vars).contains("demo.example"));
+    let records = page.output("dns", &fixture.hosts, &vars);
     assert!(records.contains("A 10.77.0.1") && !records.contains("A 10.77.0.2"), "{records}");
 
     // It has its routes and its tunnel from its disk.
     fixture.hosts.cut(1, Traffic::Control, Direction::Both);
-    page.run("start", &fixture.hosts, &words);
+    page.run("start", &fixture.hosts, &vars);
     fixture.hosts.start(1)?;
     fixture.wait_answers_from(1, &fixture.ready_on(&[0, 2])?)?;
     fixture.hosts.heal();
     fixture.wait_state(1, "active")?;
 
     // A deploy does not wait for an edge that is cut off, which catches up afterwards.
-    for (way, version) in [(Direction::In, "v2"), (Direction::Out, "v1"), (Direction::Both, "v2")] {
-        fixture.hosts.cut(1, Traffic::All, way);
+    for (direction, version) in [(Direction::In, "v2"), (Direction::Out, "v1"), (Direction::Both, "v2")] {
+        fixture.hosts.cut(1, Traffic::All, direction);
         fixture.wait_state(1, "offline")?;
-        fixture.hosts.apply(&fixture.manifest(version, ""), &[])?.executed()?;
+        fixture.hosts.deploy(&fixture.manifest(version, ""))?;
         fixture.hosts.heal();
         fixture.wait_full_strength(&[0, 2])?;
     }
     for step in ["drain", "activate", "over"] {
-        page.run(step, &fixture.hosts, &words);
+        page.run(step, &fixture.hosts, &vars);
     }
     fixture.load(0).settle()?;
     assert_none_failed(&fixture.load(0).take(), "at the other edge");

@@ -2,7 +2,8 @@
 
 use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed};
 use crate::runbooks::page::Page;
-use holdfast_testkit::{Hosts, Outcome, Site, Traffic, net::Direction};
+use holdfast_testkit::{Hosts, Outcome, Site, Traffic, get_plain, net::Direction};
+use std::time::Duration;
 
 #[test]
 fn fm_f1_dead_host_is_replaced_and_rejoins_safely() {
@@ -11,7 +12,7 @@ fn fm_f1_dead_host_is_replaced_and_rejoins_safely() {
 
 fn lose_a_host(page: &mut Page) -> Outcome {
     let mut fixture = MultiHostCluster::serving("6s")?;
-    let words = [("NODE", "h2"), ("APP", "demo")];
+    let vars = [("NODE", "h2"), ("APP", "demo")];
     fixture.deploy_unique(2)?;
     let before = fixture.hosts.instances("demo")?;
     let old = fixture.ready_on(&[2])?.pop_first().expect("each host has an instance");
@@ -24,11 +25,11 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     let mut new = fixture.hosts.instances("demo")?;
     new.retain(|row| before.iter().all(|old| old["id"] != row["id"]));
     assert!(new.len() == 1 && !addresses.contains(&&new[0]["address"]), "{new:?}");
-    assert!(page.output("look", &fixture.hosts, &words).contains("offline"));
-    page.run("over", &fixture.hosts, &words);
+    assert!(page.output("look", &fixture.hosts, &vars).contains("offline"));
+    page.run("over", &fixture.hosts, &vars);
 
     assert_eq!(fixture.hosts_of("cron"), [0; 0], "a unique process waits for the confirmation");
-    page.run("confirm", &fixture.hosts, &words);
+    page.run("confirm", &fixture.hosts, &vars);
     fixture.hosts.wait("the unique process to run elsewhere", || fixture.hosts_of("cron").pop())?;
 
     // The worst return: it starts its stored plan, the edges reach it, and no server corrects it.
@@ -37,11 +38,7 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     let address = before.iter().find(|row| row["id"] == old).and_then(|row| row["address"].as_str());
     let address = format!("[{}]:8080", address.expect("an address"));
     fixture.hosts.wait("its old instance to answer an edge's host", || {
-        fixture
-            .hosts
-            .host(0)
-            .inside(|| holdfast_testkit::get_plain(&address, "/", std::time::Duration::from_secs(1)))
-            .ok()
+        fixture.hosts.host(0).inside(|| get_plain(&address, "/", Duration::from_secs(1))).ok()
     })?;
     Site::EDGES.into_iter().try_for_each(|edge| fixture.wait_steady(edge, 60))?;
 
@@ -59,10 +56,7 @@ fn lose_a_host(page: &mut Page) -> Outcome {
         let node = fixture.hosts.node(2).ok()?;
         (node["state"] == "active" && node["instances"].is_null()).then_some(())
     })?;
-    let metrics = fixture
-        .hosts
-        .host(2)
-        .inside(|| holdfast_testkit::get_plain("127.0.0.1:7073", "/metrics", Hosts::TIMEOUT))?;
+    let metrics = fixture.hosts.host(2).inside(|| get_plain("127.0.0.1:7073", "/metrics", Hosts::TIMEOUT))?;
     let metrics = String::from_utf8_lossy(&metrics.body).into_owned();
     // An agent that acts on its stored plan first counts the instances as crashed, then starts them.
     for counter in ["holdfast_agent_crashes_total 0", "holdfast_agent_starts_total 0"] {
@@ -73,7 +67,7 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     assert_eq!(tally.answers_from(&old), 0, "an instance that was replaced got requests");
 
     for step in ["drain", "activate", "disable", "remove", "over"] {
-        page.run(step, &fixture.hosts, &words);
+        page.run(step, &fixture.hosts, &vars);
     }
     assert!(fixture.hosts.node(2).is_err() && fixture.hosts.node(1).is_ok());
     assert_none_failed(&fixture.take()?, "the removal");
@@ -86,9 +80,9 @@ fn fm_a2_hosts_reconnect_after_power_cut_without_server() -> Outcome {
     fixture.deploy_unique(2)?;
     let (all, without_server) = (fixture.ready_on(&[0, 1, 2])?, fixture.ready_on(&[1, 2])?);
     fixture.hosts.kill_all()?;
-    assert!((0..3).all(|at| fixture.hosts.running(at).is_empty()));
+    assert!((0..3).all(|index| fixture.hosts.running(index).is_empty()));
 
-    [2, 1].into_iter().try_for_each(|at| fixture.hosts.start(at))?;
+    [2, 1].into_iter().try_for_each(|index| fixture.hosts.start(index))?;
     fixture.wait_answers_from(1, &without_server)?;
     fixture.wait_steady(1, 60)?;
     fixture.hosts.wait("the unique process", || (fixture.hosts_of("cron") == [2]).then_some(()))?;
@@ -102,9 +96,9 @@ fn fm_a2_hosts_reconnect_after_power_cut_without_server() -> Outcome {
 #[test]
 fn fm_f1_host_with_one_way_partition_is_replaced() -> Outcome {
     let fixture = MultiHostCluster::serving("6s")?;
-    for way in [Direction::In, Direction::Out] {
+    for direction in [Direction::In, Direction::Out] {
         let old = fixture.ready_on(&[2])?.pop_first().expect("each host has an instance");
-        fixture.hosts.cut(2, Traffic::All, way);
+        fixture.hosts.cut(2, Traffic::All, direction);
         fixture.wait_full_strength(&[0, 1])?;
         fixture.take()?;
         assert_eq!(fixture.hosts.running(2).len(), 1, "its instance runs on behind the cut");
@@ -112,11 +106,11 @@ fn fm_f1_host_with_one_way_partition_is_replaced() -> Outcome {
         fixture.wait_empty(2)?;
         fixture.wait_state(2, "active")?;
         let tally = fixture.take()?;
-        assert_none_failed(&tally, &format!("after the cut {way:?}"));
+        assert_none_failed(&tally, &format!("after the cut {direction:?}"));
         assert_eq!(tally.answers_from(&old), 0, "an instance that was replaced got requests");
-        if way == Direction::In {
+        if direction == Direction::In {
             fixture.wait_linked()?;
-            fixture.hosts.cli(&["restart", "--app", "demo"])?.executed()?;
+            fixture.hosts.run(&["restart", "--app", "demo"])?;
             fixture.wait_spread()?;
         }
     }

@@ -1,18 +1,14 @@
 //! Names and isolation of instances on different hosts. Connections are made in the network namespaces of instances.
 
-use crate::hosts::multi_host_cluster::directory;
-use holdfast_testkit::{Cli, Hosts, Outcome, Site};
-use rustix::{
-    process::{Pid, Signal, kill_process},
-    thread::{LinkNameSpaceType, move_into_link_name_space},
-};
+use crate::apps::large_tempdir;
+use holdfast_testkit::{Cli, Hosts, Outcome, Site, program};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::{
     collections::BTreeSet,
     fs,
     io::ErrorKind,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     os::fd::AsFd,
-    path::Path,
     time::Duration,
 };
 
@@ -32,10 +28,10 @@ pub struct Instance {
 }
 
 impl Instance {
-    pub fn find(hosts: &Hosts, app: &str, at: usize) -> Outcome<Self> {
-        hosts.wait(&format!("an instance of {app} on host {at}"), || {
+    pub fn find(hosts: &Hosts, app: &str, index: usize) -> Outcome<Self> {
+        hosts.wait(&format!("an instance of {app} on host {index}"), || {
             let rows = hosts.instances(app).ok()?;
-            hosts.running(at).iter().find_map(|running| {
+            hosts.running(index).iter().find_map(|running| {
                 let row = rows.iter().find(|row| row["id"] == running.instance.as_str())?;
                 Some(Self { pid: running.main().pid, address: row["address"].as_str()?.parse().ok()? })
             })
@@ -100,18 +96,17 @@ health = {{ type = "http", port = "http", path = "/ready", interval = "500ms", t
 "#,
         image.display()
     );
-    hosts.apply(&manifest, &[])?.executed().map(drop)
+    hosts.deploy(&manifest)
 }
 
 /// Freezes the server, the agents and the edges. Resolvers, relays and tunnels go on.
 fn freeze_roles(hosts: &Hosts) {
     let mut agents = 0;
-    for process in (0..2).flat_map(|at| hosts.host(at).processes()) {
+    for process in (0..2).flat_map(|index| hosts.host(index).processes()) {
         let line = fs::read_to_string(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
         let role = line.split('\0').nth(1).unwrap_or_default();
         if ["up", "join", "server", "agent", "edge"].contains(&role) {
-            kill_process(Pid::from_raw(process.pid.cast_signed()).expect("a process"), Signal::STOP)
-                .expect("ours");
+            process.kill(libc::SIGSTOP);
             agents += usize::from(role == "agent");
         }
     }
@@ -146,8 +141,8 @@ fn assert_nothing_leaves_without_the_tunnel(hosts: &Hosts, from: Instance, to: [
 
 #[test]
 fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
-    let dir = directory();
-    let mut site = Site::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path())?;
+    let dir = large_tempdir();
+    let mut site = Site::new(&program(), dir.path())?;
     let hosts = &mut site.hosts;
     hosts.add_flags(0, &["--node-lease", "60s", "--ipv4-range", "10.91.0.0/16", "--ipv6-range", "fd77::/48"]);
     hosts.add_flags(1, &["--roles", "agent", "--label", "disk=ssd"]);

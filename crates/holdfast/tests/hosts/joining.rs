@@ -1,6 +1,6 @@
 //! `holdfast join`, and the way in from outside: `holdfast dns` and `holdfast doctor`.
 
-use crate::hosts::multi_host_cluster::{MultiHostCluster, directory};
+use crate::{apps::large_tempdir, hosts::multi_host_cluster::MultiHostCluster};
 use holdfast_testkit::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Direction};
 use std::{fs, path::Path, process::Command};
 
@@ -25,7 +25,7 @@ fn assert_refused(hosts: &Hosts, prefix: &[&str], arguments: &[&str], why: &str)
 }
 
 /// Starts a join, and waits until it says that the node is ready.
-fn joined(hosts: &Hosts, log: &str, arguments: &[&str]) -> Outcome<Process> {
+fn start_join(hosts: &Hosts, log: &str, arguments: &[&str]) -> Outcome<Process> {
     let mut process = Process::start(hosts.dir(), log, &mut join(hosts, &[], arguments))?;
     let log = process.log().to_owned();
     process.wait_until("the node to be ready", Hosts::TIMEOUT, || {
@@ -36,10 +36,10 @@ fn joined(hosts: &Hosts, log: &str, arguments: &[&str]) -> Outcome<Process> {
 
 #[test]
 fn printed_join_command_works_and_reports_bad_input() -> Outcome {
-    let dir = directory();
+    let dir = large_tempdir();
     let mut hosts = Hosts::new(Path::new(BINARY), dir.path(), 2)?;
     hosts.start(0)?;
-    let printed = hosts.cli(&["nodes", "join-token"])?.executed()?.stdout;
+    let printed = hosts.run(&["nodes", "join-token"])?.stdout;
     let command =
         printed.lines().find_map(|line| line.strip_prefix("sudo holdfast join ")).expect("a command");
     let [url, "--token", token] = command.split(' ').collect::<Vec<_>>()[..] else { panic!("{printed}") };
@@ -64,9 +64,12 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
 
     // None of these has spent the token.
     let flags = with(&["--name", "h1", "--zone", "north", "--label", "disk=ssd", "--reserve-memory", "64Mi"]);
-    let first = joined(&hosts, "first", &[&flags[..], &["--edge", SIX[0]]].concat())?;
+    let first = start_join(&hosts, "first", &[&flags[..], &["--edge", SIX[0]]].concat())?;
     let outside = "its traffic with other hosts is not encrypted, because its agent has --edge";
-    says(&hosts, &[&format!("attention  overlay   h1 has no overlay: {outside}"), "with --advertise IP"])?;
+    wait_doctor(
+        &hosts,
+        &[&format!("attention  overlay   h1 has no overlay: {outside}"), "with --advertise IP"],
+    )?;
     assert!(hosts.cli(&["nodes"])?.stderr.contains(&format!("h1: {outside}")));
     let (node, other) = (hosts.node(1)?, hosts.node(0)?);
     assert_eq!(node["labels"], serde_json::json!({ "disk": "ssd", "zone": "north" }));
@@ -85,25 +88,25 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
 
     // As if it was killed after the server had enrolled it, and before it had stored the answer.
     fs::remove_file(&identity).and_then(|()| fs::write(&pending, begun)).expect("restored");
-    let _second = joined(&hosts, "second", &flags)?;
+    let _second = start_join(&hosts, "second", &flags)?;
     assert_eq!(hosts.node(1)?["id"], node["id"]);
     hosts.wait("both hosts to be listed as ready", || {
         (hosts.cli(&["nodes"]).ok()?.stdout.matches(" ready ").count() == 2).then_some(())
     })?;
 
-    says(&hosts, &["ok         overlay   2 links between hosts, all up"])?;
+    wait_doctor(&hosts, &["ok         overlay   2 links between hosts, all up"])?;
     hosts.cut(1, Traffic::Overlay, Direction::Both);
-    says(&hosts, &["attention  overlay   h0 to h1: "]).map(drop)
+    wait_doctor(&hosts, &["attention  overlay   h0 to h1: "]).map(drop)
 }
 
-/// Waits until the doctor, on the client's machine, says all of this. Returns its output.
-fn says(hosts: &Hosts, parts: &[&str]) -> Outcome<String> {
+/// Waits until the doctor, on the client's machine, prints all of this. Returns its output.
+fn wait_doctor(hosts: &Hosts, parts: &[&str]) -> Outcome<String> {
     let saved = fs::read_to_string(hosts.dir().join("context-h0.toml")).expect("the owner's context");
     let saved: toml::Table = saved.parse().expect("TOML");
     let value = |key: &str| saved[key].as_str().expect("text");
     let server = value("server").replace("127.0.0.1", &hosts.host(0).address().to_string());
     let mut last = String::new();
-    let output = hosts.wait(&format!("the doctor to say {parts:?}"), || {
+    let output = hosts.wait(&format!("the doctor to print {parts:?}"), || {
         let mut command = hosts.program(hosts.count(), BINARY);
         command.args(["doctor", "--server", &server, "--resolver", &resolver(hosts)]);
         last = Cli::run(command.env("HOLDFAST_TOKEN", value("token")), "").ok()?.stdout;
@@ -175,9 +178,10 @@ fn fm_l1_doctor_reports_unreachable_address_family() -> Outcome {
     let record = serde_json::json!({ "name": HOST, "ttl": 60, "type": "AAAA", "address": own });
     assert_eq!(hosts.json(&["dns"])?[1], record);
     let dns = name_server(hosts, &format!("{four}{six}"))?;
-    let reached = |at: &str| format!("edge h0 at {at}:443 is reachable from here and from the server");
+    let reached =
+        |address: &str| format!("edge h0 at {address}:443 is reachable from here and from the server");
     let (by_four, by_six) = (reached("10.77.0.1"), reached(&format!("[{own}]")));
-    let output = says(
+    let output = wait_doctor(
         hosts,
         &[&by_four, &by_six, &format!("ok         dns       {HOST} resolves to 10.77.0.1, {own}")],
     )?;
@@ -187,28 +191,34 @@ fn fm_l1_doctor_reports_unreachable_address_family() -> Outcome {
         .host(0)
         .nft(&format!("add rule inet cut in ip6 saddr {client} tcp dport 443 reject with tcp reset"));
     let blocked = format!("IPv6 clients cannot connect through edge h0 at [{own}]:443");
-    says(hosts, &[&by_four, &blocked, "the server reaches it, so a firewall or NAT in between blocks it"])?;
+    wait_doctor(
+        hosts,
+        &[&by_four, &blocked, "the server reaches it, so a firewall or NAT in between blocks it"],
+    )?;
     hosts.heal();
     for cut in
         cuts(&format!("ip6 saddr {client} tcp dport 443"), &format!("ip6 daddr {client} tcp sport 443"))
     {
         hosts.host(0).nft(&cut);
-        says(hosts, &[&by_four, &blocked])?;
+        wait_doctor(hosts, &[&by_four, &blocked])?;
         hosts.heal();
     }
 
     apply(hosts, "[network]\nipv4 = false")?;
     wait_zone(hosts, &six)?;
     assert!(hosts.cli(&["dns"])?.stderr.contains("clients without IPv6 cannot connect"));
-    says(hosts, &["has an A record for 10.77.0.1, although its environment sets ipv4 = false"])?;
+    wait_doctor(hosts, &["has an A record for 10.77.0.1, although its environment sets ipv4 = false"])?;
     dns.kill_hard();
     let _dns = name_server(hosts, &six)?;
-    says(hosts, &[&by_six, &format!("{HOST} resolves to {own}\n"), "IPv4-only clients cannot connect"])?;
+    wait_doctor(
+        hosts,
+        &[&by_six, &format!("{HOST} resolves to {own}\n"), "IPv4-only clients cannot connect"],
+    )?;
 
     // The recovery: the environment asks for IPv4 again, and the record is missing until it is set.
     apply(hosts, "[network]\nipv4 = true")?;
     wait_zone(hosts, &format!("{four}{six}"))?;
-    says(hosts, &["has no A record for 10.77.0.1: IPv4-only clients cannot connect"]).map(drop)
+    wait_doctor(hosts, &["has no A record for 10.77.0.1: IPv4-only clients cannot connect"]).map(drop)
 }
 
 #[test]
@@ -221,14 +231,14 @@ fn fm_l2_doctor_reports_wrong_and_missing_dns_records() -> Outcome {
     let zone = [record("A", "10.77.0.1"), record("A", "10.77.0.2"), record("AAAA", SIX[0])].concat();
     wait_zone(hosts, &zone)?;
 
-    says(hosts, &[&format!("attention  dns       {HOST} gets no answer from DNS")])?;
+    wait_doctor(hosts, &[&format!("attention  dns       {HOST} gets no answer from DNS")])?;
     let [(_, tls), ..] = fixture.routes(0)?;
     hosts.wait("an answer by address", || (hosts.get(&tls, "/").ok()?.status == 200).then_some(()))?;
 
     assert_eq!(hosts.node(0)?["instances"], serde_json::json!({ "demo/prod/web": 1 }));
 
     let dns = name_server(hosts, "")?;
-    says(hosts, &[&format!("{HOST} has no A or AAAA record: no client can connect")])?;
+    wait_doctor(hosts, &[&format!("{HOST} has no A or AAAA record: no client can connect")])?;
     dns.kill_hard();
     let dns = name_server(hosts, &[record("A", "10.77.0.1"), record("A", "192.0.2.7")].concat())?;
     let wrong = [
@@ -237,15 +247,15 @@ fn fm_l2_doctor_reports_wrong_and_missing_dns_records() -> Outcome {
         "has no A record for 10.77.0.2: that edge gets none of its clients",
         "IPv6-only clients cannot connect",
     ];
-    says(hosts, &wrong)?;
+    wait_doctor(hosts, &wrong)?;
     dns.kill_hard();
 
     let _dns = name_server(hosts, &zone)?;
     let right = format!("ok         dns       {HOST} resolves to 10.77.0.1, 10.77.0.2, {}", SIX[0]);
-    says(hosts, &[&right, "edge h1 at 10.77.0.2:443 is reachable from here and from the server"])?;
+    wait_doctor(hosts, &[&right, "edge h1 at 10.77.0.2:443 is reachable from here and from the server"])?;
     for cut in cuts("udp sport 53", "udp dport 53") {
         hosts.host(0).nft(&cut);
-        says(hosts, &[&format!("{HOST} (seen from the server) gets no answer from DNS")])?;
+        wait_doctor(hosts, &[&format!("{HOST} (seen from the server) gets no answer from DNS")])?;
         hosts.heal();
     }
     Ok(())

@@ -1,10 +1,9 @@
-//! What the tests of this binary share. [`MultiHostCluster::serving`] is the usual start; [`holdfast_testkit::Hosts`] has the failures.
+//! What the tests of this binary share. [`MultiHostCluster::serving`] is the usual start; [`Hosts`] has the failures.
 
-use crate::runbooks::page::Machine;
-use holdfast_testkit::{Outcome, Site, Tally};
+use crate::{apps::large_tempdir, runbooks::page::Machine};
+use holdfast_testkit::{Hosts, Outcome, Site, Tally, program};
 use std::{
     ops::{Deref, DerefMut},
-    path::Path,
     process::Command,
 };
 
@@ -17,8 +16,8 @@ pub struct MultiHostCluster {
 impl MultiHostCluster {
     /// Nothing runs yet. `lease` should be at least 5s: with less, a busy machine loses healthy hosts.
     pub fn new(lease: &str) -> Outcome<Self> {
-        let dir = directory();
-        let mut site = Site::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path())?;
+        let dir = large_tempdir();
+        let mut site = Site::new(&program(), dir.path())?;
         site.hosts.add_flags(0, &["--node-lease", lease]);
         Ok(Self { site, _dir: dir })
     }
@@ -35,7 +34,7 @@ impl MultiHostCluster {
     pub fn serve(&mut self) -> Outcome {
         self.hosts.start_all()?;
         self.wait_linked()?;
-        self.hosts.apply(&self.manifest("v1", ""), &[])?.executed()?;
+        self.hosts.deploy(&self.manifest("v1", ""))?;
         self.upload_certificate()?;
         self.wait_answering("/")?;
         self.start_load("/")?;
@@ -44,8 +43,8 @@ impl MultiHostCluster {
     }
 
     /// Deploys the app `cron`, whose one process is unique, on a host.
-    pub fn deploy_unique(&self, at: usize) -> Outcome {
-        self.hosts.cli(&["nodes", "label", &holdfast_testkit::Hosts::name(at), "cron=yes"])?.executed()?;
+    pub fn deploy_unique(&self, index: usize) -> Outcome {
+        self.hosts.run(&["nodes", "label", &Hosts::name(index), "cron=yes"])?;
         let manifest = format!(
             r#"schema = 1
             app = "cron"
@@ -54,18 +53,14 @@ impl MultiHostCluster {
             processes.cron = {{ memory = "64Mi", unique = true, placement.prefer.cron = "yes" }}"#,
             self.hosts.dir().display()
         );
-        self.hosts.apply(&manifest, &[])?.executed().map(drop)
+        self.hosts.deploy(&manifest)
     }
 
     /// The hosts on which a process of an app runs, according to `/proc`.
     pub fn hosts_of(&self, app: &str) -> Vec<usize> {
-        let wanted = format!("HOLDFAST_APP={app}");
-        let is_of_app = |running: &holdfast_testkit::Running| {
-            let variables =
-                std::fs::read(format!("/proc/{}/environ", running.main().pid)).unwrap_or_default();
-            variables.split(|byte| *byte == 0).any(|pair| pair == wanted.as_bytes())
-        };
-        (0..self.hosts.count()).filter(|at| self.hosts.running(*at).iter().any(is_of_app)).collect()
+        let mut hosts: Vec<usize> = self.hosts.running_app(app).into_iter().map(|(index, _)| index).collect();
+        hosts.dedup();
+        hosts
     }
 }
 
@@ -84,17 +79,10 @@ impl DerefMut for MultiHostCluster {
 }
 
 /// Runbooks are typed on host 0.
-impl Machine for holdfast_testkit::Hosts {
+impl Machine for Hosts {
     fn program(&self, program: &str) -> Command {
         Self::program(self, 0, program)
     }
-}
-
-/// A temporary directory, in memory if there is room: an image of Debian has thousands of files on each host.
-pub fn directory() -> tempfile::TempDir {
-    const ROOM: u64 = 4 << 30;
-    let has_room = rustix::fs::statvfs("/dev/shm").is_ok_and(|found| found.f_bavail * found.f_frsize > ROOM);
-    if has_room { tempfile::tempdir_in("/dev/shm") } else { tempfile::tempdir() }.expect("a directory")
 }
 
 /// Asserts that there were requests, and that none failed.

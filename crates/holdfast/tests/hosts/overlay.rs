@@ -1,8 +1,9 @@
 //! The tunnel between hosts, without instances. Host 2 has only an edge, and announces an address at which nothing
 //! reaches it, as behind NAT.
 
-use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed, directory};
-use holdfast_testkit::{Hosts, Outcome, Traffic, net::Direction};
+use crate::apps::large_tempdir;
+use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed};
+use holdfast_testkit::{Hosts, Outcome, Traffic, net::Direction, program};
 use serde_json::Value;
 use std::{
     io::{Read as _, Write as _},
@@ -14,12 +15,12 @@ use std::{
 const INTERFACE: &str = "$(ip -brief link | grep -o '^hfw[0-9a-f]*')";
 
 /// A part of the configuration of a host's tunnel.
-fn wg(hosts: &Hosts, at: usize, part: &str) -> Outcome<String> {
-    hosts.host(at).shell(&format!("wg show {INTERFACE} {part}")).map(|text| text.trim().to_owned())
+fn wg(hosts: &Hosts, index: usize, part: &str) -> Outcome<String> {
+    hosts.host(index).shell(&format!("wg show {INTERFACE} {part}")).map(|text| text.trim().to_owned())
 }
 
 fn start(dir: &Path) -> Outcome<Hosts> {
-    let mut hosts = Hosts::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir, 3)?;
+    let mut hosts = Hosts::new(&program(), dir, 3)?;
     hosts.add_flags(2, &["--roles", "edge", "--advertise", "192.0.2.9"]);
     hosts.start_all()?;
     wait_for_links(&hosts)?;
@@ -41,8 +42,8 @@ fn wait_for_links(hosts: &Hosts) -> Outcome {
 }
 
 /// The address of a host in the overlay.
-fn address(hosts: &Hosts, at: usize) -> Ipv6Addr {
-    let identity = std::fs::read_to_string(hosts.data(at).join("node.toml")).expect("an identity");
+fn address(hosts: &Hosts, index: usize) -> Ipv6Addr {
+    let identity = std::fs::read_to_string(hosts.data(index).join("node.toml")).expect("an identity");
     let identity: toml::Table = identity.parse().expect("TOML");
     let prefix: Ipv6Addr = identity["prefix"].as_str().and_then(|text| text.parse().ok()).expect("a prefix");
     Ipv6Addr::from_bits(prefix.to_bits() | 1)
@@ -76,11 +77,11 @@ impl Connection {
 }
 
 /// The kernel's WireGuard and a new `wireguard-go` merge segments themselves. An old one gets a device that does.
-fn assert_receive_offload(hosts: &Hosts, at: usize) -> Outcome {
-    if hosts.host(at).shell(&format!("ip -details link show {INTERFACE}"))?.contains(" pi on ") {
+fn assert_receive_offload(hosts: &Hosts, index: usize) -> Outcome {
+    if hosts.host(index).shell(&format!("ip -details link show {INTERFACE}"))?.contains(" pi on ") {
         let read = "mount -t sysfs sysfs /sys; cat /sys/class/net/hfw*/tun_flags /sys/class/net/hfw*/gro_flush_timeout";
         // `IFF_TUN` and `IFF_NAPI`.
-        assert_eq!(hosts.host(at).shell(&format!("unshare --mount sh -ec '{read}'"))?, "0x11\n100000\n");
+        assert_eq!(hosts.host(index).shell(&format!("unshare --mount sh -ec '{read}'"))?, "0x11\n100000\n");
     }
     Ok(())
 }
@@ -92,7 +93,7 @@ fn confirm(hosts: &Hosts, act: &[&str]) -> Outcome {
 
 #[test]
 fn connection_survives_rekey_tunnel_loss_and_new_address() -> Outcome {
-    let dir = directory();
+    let dir = large_tempdir();
     let mut hosts = start(dir.path())?;
     let connection = Connection::open(&hosts, 1, 2)?;
     assert_receive_offload(&hosts, 1)?;
@@ -100,7 +101,7 @@ fn connection_survives_rekey_tunnel_loss_and_new_address() -> Outcome {
     let peers = |hosts: &Hosts| wg(hosts, 1, "peers").unwrap_or_default();
 
     let old = key(&hosts)?;
-    hosts.cli(&["nodes", "rotate-key", "h2"])?.executed()?;
+    hosts.run(&["nodes", "rotate-key", "h2"])?;
     let new = hosts.wait("the new key", || key(&hosts).ok().filter(|new| *new != old))?;
     connection.exchange();
     assert!(peers(&hosts).contains(&new) && !peers(&hosts).contains(&old));
@@ -136,7 +137,7 @@ fn connection_survives_rekey_tunnel_loss_and_new_address() -> Outcome {
 
 #[test]
 fn links_report_blocked_port_mtu_and_drop_removed_peer() -> Outcome {
-    let dir = directory();
+    let dir = large_tempdir();
     let hosts = start(dir.path())?;
     for (from, to, longest) in [(0, 1, 1400), (1, 0, 1400), (1, 2, 1000)] {
         let source = hosts.host(from).address();

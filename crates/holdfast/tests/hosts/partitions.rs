@@ -12,23 +12,16 @@ use std::{collections::BTreeSet, net::IpAddr};
 fn fm_d_partitioned_scheduler_reschedules_nothing() -> Outcome {
     let fixture = MultiHostCluster::serving("8s")?;
     let all = fixture.ready_on(&[0, 1, 2])?;
-    for way in [Direction::In, Direction::Out, Direction::Both] {
-        fixture.hosts.cut(0, Traffic::Control, way);
-        [1, 2].into_iter().try_for_each(|at| fixture.wait_state(at, "offline"))?;
-        fixture.hosts.wait("the suspicion", || {
-            fixture
-                .hosts
-                .cli(&["nodes"])
-                .ok()?
-                .stderr
-                .contains("2 of 3 nodes are silent at once")
-                .then_some(())
-        })?;
+    for direction in [Direction::In, Direction::Out, Direction::Both] {
+        fixture.hosts.cut(0, Traffic::Control, direction);
+        [1, 2].into_iter().try_for_each(|index| fixture.wait_state(index, "offline"))?;
+        let (hosts, note) = (&fixture.hosts, "2 of 3 nodes are silent at once");
+        hosts.wait(note, || hosts.cli(&["nodes"]).ok()?.stderr.contains(note).then_some(()))?;
         fixture.wait_full_strength(&[0, 1, 2])?;
         fixture.hosts.heal();
-        [1, 2].into_iter().try_for_each(|at| fixture.wait_state(at, "active"))?;
-        assert_eq!(fixture.hosts.instances("demo")?.len(), Site::REPLICAS, "cut {way:?}");
-        assert_eq!(fixture.ready_on(&[0, 1, 2])?, all, "cut {way:?}");
+        [1, 2].into_iter().try_for_each(|index| fixture.wait_state(index, "active"))?;
+        assert_eq!(fixture.hosts.instances("demo")?.len(), Site::REPLICAS, "cut {direction:?}");
+        assert_eq!(fixture.ready_on(&[0, 1, 2])?, all, "cut {direction:?}");
     }
     assert_none_failed(&fixture.take()?, "the cuts");
     Ok(())
@@ -53,17 +46,17 @@ fn fm_h1_host_serves_during_control_plane_partition() -> Outcome {
     assert_none_failed(&fixture.take()?, "cut both ways");
 
     // Without room it stays in the routes of all edges.
-    fixture.hosts.apply(&fixture.manifest("v2", "placement.one_per_host = true\n"), &[])?.executed()?;
+    fixture.hosts.deploy(&fixture.manifest("v2", "placement.one_per_host = true\n"))?;
     fixture.wait_spread()?;
     let (own, running) = (fixture.ready_on(&[1])?, fixture.hosts.running(1));
-    for way in [Direction::In, Direction::Out] {
-        fixture.hosts.cut(1, Traffic::Control, way);
+    for direction in [Direction::In, Direction::Out] {
+        fixture.hosts.cut(1, Traffic::Control, direction);
         fixture.wait_state(1, "offline")?;
         Site::EDGES.into_iter().try_for_each(|edge| fixture.wait_answers_from(edge, &own))?;
         assert_eq!(fixture.hosts_of("cron"), [1], "a unique process is neither stopped nor started again");
         fixture.hosts.heal();
         fixture.wait_state(1, "active")?;
-        assert_none_failed(&fixture.take()?, &format!("cut {way:?}"));
+        assert_none_failed(&fixture.take()?, &format!("cut {direction:?}"));
     }
     assert_eq!(fixture.hosts.running(1), running, "nothing was restarted");
     Ok(())
@@ -77,32 +70,32 @@ fn fm_h2_edges_avoid_unreachable_hosts() {
 fn cut_the_overlay(page: &mut Page) -> Outcome {
     // The lease never ends, so whatever helps here is done by the edges alone.
     let fixture = MultiHostCluster::serving("1h")?;
-    let words = [("NODE", "h2")];
+    let vars = [("NODE", "h2")];
     let (all, reachable) = (fixture.ready_on(&[0, 1, 2])?, fixture.ready_on(&[0, 1])?);
     let behind = fixture.ready_on(&[2])?.pop_first().expect("each host has an instance");
     let instances =
-        (0..3).map(|at| Instance::find(&fixture.hosts, "demo", at)).collect::<Outcome<Vec<_>>>()?;
+        (0..3).map(|index| Instance::find(&fixture.hosts, "demo", index)).collect::<Outcome<Vec<_>>>()?;
     let wait_named = |hosts: usize| {
         let wanted: BTreeSet<IpAddr> = instances[..hosts].iter().map(|one| one.address.into()).collect();
         fixture.hosts.wait(&format!("the internal name to lead to {wanted:?}"), || {
             (instances[0].resolve("web.internal", AAAA) == wanted).then_some(())
         })
     };
-    for way in [Direction::In, Direction::Out, Direction::Both] {
+    for direction in [Direction::In, Direction::Out, Direction::Both] {
         wait_named(3)?;
-        fixture.hosts.cut(2, Traffic::Overlay, way);
+        fixture.hosts.cut(2, Traffic::Overlay, direction);
         Site::EDGES.into_iter().try_for_each(|edge| fixture.wait_steady(edge, 30))?;
         fixture.take()?;
         Site::EDGES.into_iter().try_for_each(|edge| fixture.wait_answers_from(edge, &reachable))?;
         let tally = fixture.take()?;
-        assert_none_failed(&tally, &format!("cut {way:?}"));
+        assert_none_failed(&tally, &format!("cut {direction:?}"));
         assert_eq!(tally.answers_from(&behind), 0, "the cut has no effect");
         wait_named(2)?;
-        if way == Direction::Both {
+        if direction == Direction::Both {
             fixture.hosts.wait("the cause to be named", || {
-                page.output("look", &fixture.hosts, &words).contains("UDP").then_some(())
+                page.output("look", &fixture.hosts, &vars).contains("UDP").then_some(())
             })?;
-            assert!(page.output("host", &fixture.hosts, &words).contains("51820"));
+            assert!(page.output("host", &fixture.hosts, &vars).contains("51820"));
             fixture.hosts.wait("the status of the app to name the link", || {
                 let notes = fixture.hosts.cli(&["status", "--app", "demo"]).ok()?.stderr;
                 notes
@@ -117,10 +110,10 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
 
     // The link stays down, so the operator moves the instances.
     fixture.hosts.cut(2, Traffic::Overlay, Direction::Both);
-    page.run("drain", &fixture.hosts, &words);
+    page.run("drain", &fixture.hosts, &vars);
     fixture.wait_full_strength(&[0, 1])?;
     fixture.hosts.heal();
     fixture.wait_linked()?;
-    page.run("over", &fixture.hosts, &words);
+    page.run("over", &fixture.hosts, &vars);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Every connection of every command that changes something, cut at every place that is different, in
+//! Every connection of every command that changes something, cut at every position that is different, in
 //! every way: what the command line says is held against the log. No verdict may be wrong.
 //!
 //! Most cuts are tried on the command line's own code in this process: [`holdfast_api::WriteAttempt`], which sends, asks
@@ -7,21 +7,23 @@
 //! share of them.
 
 use crate::operators::{
-    loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id, to_cli},
-    proxy::{Cut, How, Place, Proxy, Which},
+    fake_agent::enrol,
+    loopback_cluster::LoopbackCluster,
+    name,
+    proxy::{Cut, How, Position, Proxy, Which},
+    shop,
 };
 use holdfast_api::{
-    ActDone, ApplyRequest, Client, ClientError, ClusterActRequest, ConfirmedBy, DeployRequest, EnrolRequest,
-    JoinTokenRequest, MemberJoinRequest, NodeClient, Outcome, Password, PersonChange, PersonRequest, Problem,
-    Receipt, RequestState, RequestVerdict, RestartRequest, RollbackRequest, ScaleRequest, TokenRequest,
-    TokenRole, WriteAttempt, WriteResult, operation::PathParams, routes,
+    ActDone, ApplyRequest, Client, ClientError, ClusterActRequest, ConfirmedBy, DeployRequest,
+    JoinTokenRequest, MemberJoinRequest, Outcome, Password, PersonChange, PersonRequest, Problem, Receipt,
+    RequestState, RequestVerdict, RestartRequest, RollbackRequest, ScaleRequest, TokenRequest, TokenRole,
+    WriteAttempt, WriteResult, operation::PathParams, routes,
 };
-use holdfast_testkit::{free_ports, wait_for};
-use holdfast_types::{
-    ByteSize, DurationMs, MilliCpu, Name, RequestId, TokenId,
-    plan::{Capacity, NodeRole},
-};
-use std::{collections::BTreeMap, net::SocketAddr, path::Path, process::Command, sync::Arc, time::Duration};
+use holdfast_testkit::cluster::ledger::new_request_id;
+use holdfast_testkit::cluster::wait_output;
+use holdfast_testkit::free_ports;
+use holdfast_types::{ByteSize, DurationMs, MilliCpu, RequestId, TokenId, plan::Capacity};
+use std::{collections::BTreeMap, net::SocketAddr, process::Command, sync::Arc, time::Duration};
 
 /// Cuts of a test run; one of so many is tried on the program.
 const SHARE: usize = 330;
@@ -30,7 +32,7 @@ const ON_THE_PROGRAM: usize = 11;
 const AT_ONCE: usize = 48;
 /// How long a client in this process waits for an answer, and then asks: less than a person would.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
-const ASK: Duration = Duration::from_millis(1500);
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The node that is drained and activated. Nothing runs there.
 const NODE: &str = "somewhere";
@@ -38,24 +40,24 @@ const NODE: &str = "somewhere";
 const SCOPE: &str = "confirm:apps.delete";
 
 /// What members that are added would log in with.
-const PASSWORD: &str = "a password for nobody";
+const PASSWORD: &str = "a password for tests";
 
-/// The places, in the order of time.
-const PLACES: [Place; 14] = [
-    Place::Taken,
-    Place::Head(0),
-    Place::Head(400),
-    Place::Head(1000),
-    Place::Body(0),
-    Place::Body(500),
-    Place::Body(1000),
-    Place::Sent,
-    Place::Done,
-    Place::AnswerHead(10),
-    Place::AnswerHead(1000),
-    Place::AnswerBody(0),
-    Place::AnswerBody(1000),
-    Place::Answered,
+/// The positions, in the order of time.
+const POSITIONS: [Position; 14] = [
+    Position::Taken,
+    Position::Head(0),
+    Position::Head(400),
+    Position::Head(1000),
+    Position::Body(0),
+    Position::Body(500),
+    Position::Body(1000),
+    Position::Sent,
+    Position::Done,
+    Position::AnswerHead(10),
+    Position::AnswerHead(1000),
+    Position::AnswerBody(0),
+    Position::AnswerBody(1000),
+    Position::Answered,
 ];
 const HOWS: [How; 3] = [How::Reset, How::Finish, How::Silence];
 const WHICH: [Which; 3] = [Which::Writes, Which::WritesAndAfter, Which::All];
@@ -144,31 +146,27 @@ struct Trial {
     on_the_program: bool,
 }
 
-/// What was told of it.
+/// The outcome that its client reported.
 #[derive(Clone, Debug)]
-#[expect(dead_code, reason = "words are for whoever reads a mistake")]
-struct Told {
+#[expect(dead_code, reason = "the message is only printed with a mistake")]
+struct Report {
     trial: Trial,
     exit: i32,
     outcome: String,
     writes: usize,
-    words: String,
+    message: String,
 }
 
-fn name(text: &str) -> Name {
-    text.parse().expect("a name")
-}
-
-/// Trial number so and so: every verb meets every cut in the end, and in a share every place.
+/// Trial number so and so: every verb meets every cut in the end, and in a share every position.
 fn trial(number: usize) -> Trial {
-    let cuts = PLACES.len() * HOWS.len() * WHICH.len();
+    let cuts = POSITIONS.len() * HOWS.len() * WHICH.len();
     let (round, verb) = (number / VERBS.len(), number % VERBS.len());
     // Steps that have no divisor with the counts.
     let at = (round * 41 + verb * 13) % cuts;
     let cut = Cut {
-        place: PLACES[at % PLACES.len()],
-        how: HOWS[at / PLACES.len() % HOWS.len()],
-        which: WHICH[at / PLACES.len() / HOWS.len()],
+        position: POSITIONS[at % POSITIONS.len()],
+        how: HOWS[at / POSITIONS.len() % HOWS.len()],
+        which: WHICH[at / POSITIONS.len() / HOWS.len()],
     };
     Trial {
         verb: VERBS[verb],
@@ -178,41 +176,16 @@ fn trial(number: usize) -> Trial {
     }
 }
 
-/// What the app is made from: an image with nothing in it.
-pub fn image(dir: &Path) -> String {
-    let layout = dir.join("image").display().to_string();
-    for arguments in [["init", "--layout", &layout], ["new", "--image", &format!("{layout}:v1")]] {
-        holdfast_testkit::image::run(Command::new("umoci").args(arguments))
-            .expect("an image (make setup brings umoci)");
-    }
-    format!("oci:{layout}:v1")
-}
-
 /// A server with an app that has two releases. Nothing of it is wanted to run, so that without any node one of them
 /// serves: what serves nothing is not restarted.
 fn cluster() -> (LoopbackCluster, String) {
     let cluster = LoopbackCluster::of(1);
-    let image = image(cluster.dir());
-    ["64Mi", "65Mi"].iter().for_each(|memory| apply(&cluster, &image, memory));
-    let server = cluster.url(0);
-    cluster
-        .cli(&["scale", "web=0", "--app", "shop", "--no-wait", "--server", &server])
-        .executed()
-        .expect("scaled");
-    let converged = ["wait", "converged", "--timeout", "30s", "--server", &server];
-    cluster.cli(&converged).executed().expect("it serves");
+    let image = shop::apply(&cluster);
+    shop::write_manifest(&cluster, &image, "65Mi");
+    cluster.run(0, &["apply", "--yes", "--no-wait"]);
+    cluster.run(0, &["scale", "web=0", "--app", "shop", "--no-wait"]);
+    cluster.run(0, &["wait", "converged", "--timeout", "30s"]);
     (cluster, image)
-}
-
-/// Declares the app.
-pub fn apply(cluster: &LoopbackCluster, image: &str, memory: &str) {
-    let text = format!(
-        "schema = 1\napp = \"shop\"\n[image]\nref = \"{image}\"\n[processes.web]\nmemory = \"{memory}\"\n\
-         [deploy]\nstable = \"200ms\"\n"
-    );
-    std::fs::write(cluster.dir().join("holdfast.toml"), text).expect("written");
-    let apply = ["apply", "--yes", "--no-wait", "--server", &cluster.url(0)];
-    cluster.cli(&apply).executed().expect("applied");
 }
 
 /// The app or the node that a trial takes away.
@@ -235,16 +208,14 @@ async fn prepared(direct: &Client, trial: Trial, image: &str) -> String {
             return made.result.token.expect("its id").to_string();
         }
         Verb::RemoveMember => {
-            let name = name(&newcomer(trial));
-            let password = Password::new(PASSWORD);
-            let member = PersonRequest { name, role: TokenRole::Viewer, password: Some(password) };
+            let member = viewer(&newcomer(trial));
             direct.write(routes::MEMBER_ADD, &[], new_request_id(), &member).await.expect("added");
         }
         Verb::DeleteApp | Verb::DeleteEnv => {
             let apply = declared(&doomed(trial), image, "64Mi");
             direct.write(routes::APPLY, &[&name("main")], new_request_id(), &apply).await.expect("applied");
         }
-        Verb::DisableNode | Verb::RemoveNode => enrol(direct, &doomed(trial)).await,
+        Verb::DisableNode | Verb::RemoveNode => add_node(direct, &doomed(trial)).await,
         _ => {}
     }
     let explain = async |path: &str, id| {
@@ -260,6 +231,22 @@ async fn prepared(direct: &Client, trial: Trial, image: &str) -> String {
         Some(path) => explain(&path, trial.id).await,
         None => String::new(),
     }
+}
+
+/// A viewer to add.
+fn viewer(user: &str) -> PersonRequest {
+    PersonRequest { name: name(user), role: TokenRole::Viewer, password: Some(Password::new(PASSWORD)) }
+}
+
+/// Enrols a node that has no room for an instance.
+async fn add_node(direct: &Client, node: &str) {
+    enrol(direct, node, Capacity { memory: ByteSize::from_mib(1), cpu: MilliCpu::new(100) }).await;
+}
+
+/// The command line's way to send a write.
+fn attempt(client: &Client, id: RequestId) -> WriteAttempt<'_> {
+    let next = "holdfast requests …";
+    WriteAttempt { id, to: client, others: &[], lookup_timeout: LOOKUP_TIMEOUT, next }
 }
 
 /// What is applied.
@@ -281,24 +268,24 @@ fn token(scopes: Option<Vec<String>>) -> TokenRequest {
 /// `prepared`: what [`prepared`] made.
 async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Result<(), ClientError> {
     let (org, app, env) = (name("main"), name("shop"), name("prod"));
-    let (place, id): (PathParams<'_>, _) = (&[&org, &app, &env], trial.id);
+    let (params, id): (PathParams<'_>, _) = (&[&org, &app, &env], trial.id);
     let number = u32::try_from(id.as_u128() % 5).expect("small") + 1;
     let hour = DurationMs::from_secs(3600);
     let gone = |receipt: Receipt| assert_eq!((receipt.request_id, receipt.outcome), (id, Outcome::Executed));
     match trial.verb {
         Verb::Scale => client
-            .write(routes::SCALE, place, id, &ScaleRequest { process: name("web"), replicas: number })
+            .write(routes::SCALE, params, id, &ScaleRequest { process: name("web"), replicas: number })
             .await
             .map(gone),
         Verb::Restart => {
-            client.write(routes::RESTART, place, id, &RestartRequest { process: None }).await.map(gone)
+            client.write(routes::RESTART, params, id, &RestartRequest { process: None }).await.map(gone)
         }
         Verb::Rollback => client
-            .write(routes::ROLLBACK, place, id, &RollbackRequest { release: Some("1".into()) })
+            .write(routes::ROLLBACK, params, id, &RollbackRequest { release: Some("1".into()) })
             .await
             .map(gone),
         Verb::Deploy => client
-            .write(routes::DEPLOY, place, id, &DeployRequest { image: image.to_owned() })
+            .write(routes::DEPLOY, params, id, &DeployRequest { image: image.to_owned() })
             .await
             .map(gone),
         Verb::CreateToken => client.write(routes::TOKEN_CREATE, &[], id, &token(None)).await.map(gone),
@@ -320,17 +307,7 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
         Verb::DrainNode => client.order(routes::NODE_DRAIN, &[&NODE], id).await.map(gone),
         Verb::ActivateNode => client.order(routes::NODE_ACTIVATE, &[&NODE], id).await.map(gone),
         Verb::AddMember => {
-            let name = name(&newcomer(trial));
-            let password = Password::new(PASSWORD);
-            client
-                .write(
-                    routes::MEMBER_ADD,
-                    &[],
-                    id,
-                    &PersonRequest { name, role: TokenRole::Viewer, password: Some(password) },
-                )
-                .await
-                .map(gone)
+            client.write(routes::MEMBER_ADD, &[], id, &viewer(&newcomer(trial))).await.map(gone)
         }
         Verb::SetMember => {
             let role = if number > 3 { TokenRole::Viewer } else { TokenRole::Developer };
@@ -384,7 +361,7 @@ fn line(trial: Trial, image: &str, prepared: &str) -> Vec<String> {
 fn voided(came: Result<RequestState, ClientError>) -> (i32, Outcome, String) {
     match came {
         Ok(state) => {
-            assert_eq!(state.state, RequestVerdict::Voided, "nobody else sends it: {state:?}");
+            assert_eq!(state.state, RequestVerdict::Voided, "no other client sends it: {state:?}");
             (0, Outcome::Executed, String::new())
         }
         Err(error @ (ClientError::Unknown { .. } | ClientError::BadAnswer { .. })) => {
@@ -398,17 +375,17 @@ fn voided(came: Result<RequestState, ClientError>) -> (i32, Outcome, String) {
 }
 
 /// A trial in this process.
-async fn in_process(to: SocketAddr, secret: String, image: Arc<String>, token: String, trial: Trial) -> Told {
+async fn in_process(
+    to: SocketAddr,
+    secret: String,
+    image: Arc<String>,
+    token: String,
+    trial: Trial,
+) -> Report {
     let proxy = Proxy::start(to, trial.cut).await;
     let client = Client::new(&proxy.url, Some(secret)).expect("a client").with_timeout(REQUEST_TIMEOUT);
-    let sending = WriteAttempt {
-        id: trial.id,
-        to: &client,
-        others: &[],
-        lookup_timeout: ASK,
-        next: "holdfast requests …",
-    };
-    let (exit, outcome, words) = if trial.verb == Verb::Void {
+    let sending = attempt(&client, trial.id);
+    let (exit, outcome, message) = if trial.verb == Verb::Void {
         voided(client.start(routes::REQUEST_VOID, &[&trial.id]).await)
     } else {
         match sending.once(async |client| call(client, trial, &image, &token).await, |_| {}).await {
@@ -418,65 +395,64 @@ async fn in_process(to: SocketAddr, secret: String, image: Arc<String>, token: S
             Err(problem) => (i32::from(problem.exit_code()), problem.outcome, problem.to_string()),
         }
     };
-    Told { trial, exit, outcome: outcome.to_string(), writes: proxy.writes().len(), words }
+    Report { trial, exit, outcome: outcome.to_string(), writes: proxy.writes().len(), message }
 }
 
 /// A trial of the program.
-async fn with_the_program(to: SocketAddr, mut command: Command, trial: Trial) -> Told {
+async fn with_the_program(to: SocketAddr, mut command: Command, trial: Trial) -> Report {
     let proxy = Proxy::start(to, trial.cut).await;
     command.args(["--server", &proxy.url]);
-    let output = tokio::task::spawn_blocking(move || command.output()).await.expect("no panic");
-    let said = to_cli(&output.expect("the program runs"));
-    let text = if said.code == 0 { &said.stdout } else { &said.stderr };
+    let run = move || wait_output(command.spawn().expect("the program runs"));
+    let output = tokio::task::spawn_blocking(run).await.expect("no panic");
+    let text = if output.code == 0 { &output.stdout } else { &output.stderr };
     let value: serde_json::Value =
-        serde_json::from_str(text.trim()).unwrap_or_else(|error| panic!("{error}: {trial:?}: {said:?}"));
-    let outcome = match (trial.verb, said.code) {
+        serde_json::from_str(text.trim()).unwrap_or_else(|error| panic!("{error}: {trial:?}: {output:?}"));
+    let outcome = match (trial.verb, output.code) {
         (Verb::Void, 0) if value["state"] == "voided" => Some("executed"),
         _ => value["outcome"].as_str(),
     };
-    let outcome = outcome.unwrap_or_else(|| panic!("{trial:?}: {said:?}")).to_owned();
-    if said.code == 7 && outcome == "unknown" {
+    let outcome = outcome.unwrap_or_else(|| panic!("{trial:?}: {output:?}")).to_owned();
+    if output.code == 7 && outcome == "unknown" {
         let hint = value["hint"].as_str().unwrap_or_default();
-        // Voiding can be said again, and that resolves it.
+        // Voiding can be repeated, and that resolves it.
         let next: &[&str] = if trial.verb == Verb::Void { &["void"] } else { &["show", "void"] };
         for verb in next {
-            assert!(hint.contains(&format!("holdfast requests {verb} {}", trial.id)), "{trial:?}: {said:?}");
+            assert!(
+                hint.contains(&format!("holdfast requests {verb} {}", trial.id)),
+                "{trial:?}: {output:?}"
+            );
         }
     }
-    let words = said.stderr.trim().to_owned();
-    Told { trial, exit: said.code, outcome, writes: proxy.writes().len(), words }
+    let message = output.stderr.trim().to_owned();
+    Report { trial, exit: output.code, outcome, writes: proxy.writes().len(), message }
 }
 
-async fn all_of(cluster: &LoopbackCluster, image: &str, count: usize) -> Vec<Told> {
-    let to: SocketAddr = cluster.address(0).parse().expect("an address");
+async fn all_of(cluster: &LoopbackCluster, image: &str, count: usize) -> Vec<Report> {
+    let to = cluster.address(0);
     let image = Arc::new(image.to_owned());
-    let places = Arc::new(tokio::sync::Semaphore::new(AT_ONCE));
+    let slots = Arc::new(tokio::sync::Semaphore::new(AT_ONCE));
     // Each of them is a process.
     let programs = Arc::new(tokio::sync::Semaphore::new(8));
     // A user has only so many confirmations at a time, and the oldest gives way.
     let confirmations = Arc::new(tokio::sync::Semaphore::new(4));
     let password = cluster.dir().join("password");
     std::fs::write(&password, format!("{PASSWORD}\n")).expect("written");
-    let stays = PersonRequest {
-        name: name("stays"),
-        role: TokenRole::Viewer,
-        password: Some(Password::new(PASSWORD)),
-    };
+    let stays = viewer("stays");
     cluster.client(0).write(routes::MEMBER_ADD, &[], new_request_id(), &stays).await.expect("added");
-    enrol(&cluster.client(0), NODE).await;
+    add_node(&cluster.client(0), NODE).await;
     let begun = (0..count).map(|number| {
-        let (places, programs) = (Arc::clone(&places), Arc::clone(&programs));
+        let (slots, programs) = (Arc::clone(&slots), Arc::clone(&programs));
         let confirmations = Arc::clone(&confirmations);
         let (image, secret) = (Arc::clone(&image), cluster.token().to_owned());
-        let (trial, direct, mut command) = (trial(number), cluster.client(0), cluster.command(&[]));
+        let (trial, direct, mut command) = (trial(number), cluster.client(0), cluster.command(0, &[]));
         command.stdin(std::fs::File::open(&password).expect("a password"));
         tokio::spawn(async move {
-            let semaphore = if trial.on_the_program { programs } else { places };
+            let semaphore = if trial.on_the_program { programs } else { slots };
             let _confirmation = match trial.guarded() {
                 Some(_) => Some(confirmations.acquire_owned().await.expect("never closed")),
                 None => None,
             };
-            let _place = semaphore.acquire_owned().await.expect("never closed");
+            let _slot = semaphore.acquire_owned().await.expect("never closed");
             let token = prepared(&direct, trial, &image).await;
             if trial.on_the_program {
                 command.args(line(trial, &image, &token));
@@ -487,47 +463,30 @@ async fn all_of(cluster: &LoopbackCluster, image: &str, count: usize) -> Vec<Tol
         })
     });
     let begun: Vec<_> = begun.collect();
-    let mut outcomes = Vec::new();
+    let mut reports = Vec::new();
     for trial in begun {
-        outcomes.push(trial.await.expect("no panic"));
+        reports.push(trial.await.expect("no panic"));
     }
-    outcomes
+    reports
 }
 
-/// Makes a node of which nothing runs, and that has no room for an instance.
-async fn enrol(direct: &Client, called: &str) {
-    let life = JoinTokenRequest { expires_in: DurationMs::from_secs(3600) };
-    let secret =
-        direct.write(routes::JOIN_TOKENS, &[], new_request_id(), &life).await.expect("made").result.secret;
-    let request = EnrolRequest {
-        host_networks: None,
-        join_token: secret.expect("its secret"),
-        name: name(called),
-        roles: vec![NodeRole::Agent],
-        capacity: Capacity { memory: ByteSize::from_mib(1), cpu: MilliCpu::new(100) },
-        labels: Default::default(),
-        credential: None,
-    };
-    NodeClient::enrol(&direct.server(), new_request_id(), &request).await.expect("enrolled");
-}
-
-/// What is wrong with what was told, if anything is.
-fn wrong(outcome: &Told, verdict: RequestVerdict) -> Option<&'static str> {
-    let ran = verdict == outcome.trial.verb.verdict();
-    let known = match outcome.exit {
+/// What is wrong with what was reported, if anything is.
+fn wrong(report: &Report, verdict: RequestVerdict) -> Option<&'static str> {
+    let ran = verdict == report.trial.verb.verdict();
+    let known = match report.exit {
         0 => Some("executed"),
         1..=6 => Some("not_executed"),
         _ => None,
     };
-    if known.is_some_and(|known| known != outcome.outcome)
-        || outcome.exit == 7 && outcome.outcome == "not_executed"
+    if known.is_some_and(|known| known != report.outcome)
+        || report.exit == 7 && report.outcome == "not_executed"
     {
         return Some("the exit code and the outcome say different things");
     }
-    match outcome.outcome.as_str() {
-        "executed" if !ran => Some("told as executed, and it was not"),
-        "not_executed" if ran => Some("told as not executed, and it was"),
-        _ if outcome.writes > 1 => Some("it was sent more than once"),
+    match report.outcome.as_str() {
+        "executed" if !ran => Some("reported as executed, and it was not"),
+        "not_executed" if ran => Some("reported as not executed, and it was"),
+        _ if report.writes > 1 => Some("it was sent more than once"),
         _ => None,
     }
 }
@@ -537,48 +496,51 @@ fn fm_o5_dropped_connection_never_yields_wrong_verdict() {
     let count = std::env::var("HOLDFAST_CUTS").ok().and_then(|count| count.parse().ok()).unwrap_or(SHARE);
     let (mut cluster, image) = cluster();
     let started = std::time::Instant::now();
-    let outcomes = cluster.block(all_of(&cluster, &image, count));
+    let reports = cluster.block(all_of(&cluster, &image, count));
     let took = started.elapsed();
     // What was under way when its client went is decided by now, or never was begun.
     let head = cluster.events(0).len();
-    cluster.restart(0);
+    cluster.restart_and_wait(0);
     assert!(cluster.events(0).len() >= head);
     let mut counts: BTreeMap<(i32, String, RequestVerdict), usize> = BTreeMap::new();
     let mut mistakes = Vec::new();
-    for outcomes in &outcomes {
-        let (id, mut state) = (outcomes.trial.id, cluster.state(0, outcomes.trial.id));
+    for report in &reports {
+        let (id, mut state) = (report.trial.id, cluster.state(0, report.trial.id));
         let before = state.state;
-        if outcomes.outcome == "unknown" && !state.is_final {
+        if report.outcome == "unknown" && !state.is_final {
             // The second of the two commands that were named: from here on it is certain.
             state = cluster.block(cluster.client(0).start(routes::REQUEST_VOID, &[&id])).expect("voided");
-            assert!(state.is_final, "{outcomes:?}: {state:?}");
+            assert!(state.is_final, "{report:?}: {state:?}");
         }
-        *counts.entry((outcomes.exit, outcomes.outcome.clone(), before)).or_default() += 1;
-        if let Some(why) = wrong(outcomes, state.state) {
-            mistakes.push(format!("{why}: {outcomes:?}: {state:?}"));
+        *counts.entry((report.exit, report.outcome.clone(), before)).or_default() += 1;
+        if let Some(why) = wrong(report, state.state) {
+            mistakes.push(format!("{why}: {report:?}: {state:?}"));
         }
     }
     // By the events themselves: whole, once, and nothing of what did not run.
     let caused = cluster.events_by_request(0);
-    for outcomes in &outcomes {
-        let ran = cluster.runs(&caused, outcomes.trial);
-        if (outcomes.outcome == "executed" && !ran) || (outcomes.outcome == "not_executed" && ran) {
-            mistakes.push(format!("by the events of the log: {ran}: {outcomes:?}"));
+    for report in &reports {
+        let Trial { verb, id, .. } = report.trial;
+        // A voided request causes no events: its verdict comes from another request.
+        let is_logged = verb == Verb::Void || caused.contains_key(&id);
+        let ran = is_logged && cluster.state(0, id).state == verb.verdict();
+        if (report.outcome == "executed" && !ran) || (report.outcome == "not_executed" && ran) {
+            mistakes.push(format!("by the events of the log: {ran}: {report:?}"));
         }
     }
-    eprintln!("{} cuts in {took:?}; exit, outcome, the log then: {counts:#?}", outcomes.len());
+    eprintln!("{} cuts in {took:?}; exit, outcome, the log then: {counts:#?}", reports.len());
     assert_eq!(mistakes, Vec::<String>::new());
-    let distinct = |outcome: &str| outcomes.iter().filter(|outcomes| outcomes.outcome == outcome).count();
+    let distinct = |outcome: &str| reports.iter().filter(|report| report.outcome == outcome).count();
     for outcome in ["executed", "not_executed", "unknown"] {
         assert!(distinct(outcome) > 0, "the cuts make all three: {counts:?}");
     }
     let ran = |verb: &Verb| {
-        outcomes.iter().any(|outcomes| {
-            outcomes.trial.verb == *verb && outcomes.outcome == "executed" && outcomes.exit == 0
-        })
+        reports
+            .iter()
+            .any(|report| report.trial.verb == *verb && report.outcome == "executed" && report.exit == 0)
     };
     let never: Vec<Verb> = VERBS.into_iter().filter(|verb| !ran(verb)).collect();
-    let of_them: Vec<_> = outcomes.iter().filter(|outcomes| never.contains(&outcomes.trial.verb)).collect();
+    let of_them: Vec<_> = reports.iter().filter(|report| never.contains(&report.trial.verb)).collect();
     assert_eq!(never, [], "each of them can be executed, or nothing is proven of it: {of_them:#?}");
 }
 
@@ -593,34 +555,23 @@ fn fm_o5_failed_connect_reports_not_executed() {
     for (number, to) in [(0, port), (1, port), (2, port), (3, silent.address), (4, silent.address)] {
         let trial = trial(number);
         let client = Client::new(&format!("http://{to}"), Some(secret.clone())).expect("a client");
-        let sending = WriteAttempt {
-            id: trial.id,
-            to: &client,
-            others: &[],
-            lookup_timeout: ASK,
-            next: "holdfast requests …",
-        };
+        let sending = attempt(&client, trial.id);
         let came =
             cluster.block(sending.once(async |client| call(client, trial, &image, &nothing).await, |_| {}));
-        let problem: Box<Problem> = came.map(drop).expect_err("nobody answers");
+        let problem: Box<Problem> = came.map(drop).expect_err("no server answers");
         assert_eq!((problem.exit_code(), problem.outcome), (6, Outcome::NotExecuted), "{problem:?}");
     }
-    let output = cluster.cli(&[
-        "tokens",
-        "create",
-        "ci",
-        "--role",
-        "viewer",
-        "--server",
-        &format!("http://{}", silent.address),
-    ]);
+    let to = format!("http://{}", silent.address);
+    let output = cluster.cli(0, &["tokens", "create", "ci", "--role", "viewer", "--server", &to]);
     assert_eq!(output.code, 6, "{output:?}");
     // One that is named may have been sent before, and of that nothing is known here.
     let (id, to) = (new_request_id().to_string(), format!("http://{port}"));
-    let output = cluster.cli(&["tokens", "revoke", "tok_0", "--server", &to, "--request-id", &id, "--json"]);
+    let output =
+        cluster.cli(0, &["tokens", "revoke", "tok_0", "--server", &to, "--request-id", &id, "--json"]);
     assert_eq!(output.code, 2, "{output:?}");
     let token = TokenId::from_u128(5).to_string();
-    let output = cluster.cli(&["tokens", "revoke", &token, "--server", &to, "--request-id", &id, "--json"]);
+    let output =
+        cluster.cli(0, &["tokens", "revoke", &token, "--server", &to, "--request-id", &id, "--json"]);
     let problem: Problem = serde_json::from_str(output.stderr.trim()).expect("a problem");
     assert_eq!((output.code, problem.hint), (6, Some(format!("holdfast requests show {id}"))), "{output:?}");
     assert!(problem.detail.contains("an earlier attempt"), "{output:?}");
@@ -641,26 +592,9 @@ impl Full {
         assert_eq!(shorter, 0);
         let address = listener.local_addr().expect("bound");
         let mut waiting = Vec::new();
-        wait_for("a queue that is full", TIMEOUT, || {
-            match std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300)) {
-                Ok(stream) => {
-                    waiting.push(stream);
-                    None
-                }
-                Err(_) => Some(()),
-            }
-        })
-        .expect("it fills up");
+        while let Ok(stream) = std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300)) {
+            waiting.push(stream);
+        }
         Self { address, _listener: listener, _waiting: waiting }
-    }
-}
-
-impl LoopbackCluster {
-    /// Whether a request ran, by the events that it caused and by its verdict among them.
-    fn runs(&self, caused: &BTreeMap<RequestId, Vec<String>>, trial: Trial) -> bool {
-        // One that changes nothing and is executed all the same leaves its verdict alone.
-        // A voided request causes nothing and has its verdict by another.
-        let is_there = trial.verb == Verb::Void || caused.contains_key(&trial.id);
-        is_there && self.state(0, trial.id).state == trial.verb.verdict()
     }
 }

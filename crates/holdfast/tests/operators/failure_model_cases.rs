@@ -1,15 +1,12 @@
 //! The rows, one by one: an ordinary write and a guarded act, with one server and with three.
 
-use crate::operators::{
-    dropped_connections,
-    loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id, to_cli},
-    proxy::{Cut, Proxy},
-};
+use crate::operators::{create_token, loopback_cluster::LoopbackCluster, shop, words};
 use holdfast_api::RequestVerdict;
 use holdfast_rt::Failpoint::{self, *};
-use holdfast_testkit::{Cli, wait_for};
+use holdfast_testkit::Cli;
+use holdfast_testkit::cluster::ledger::new_request_id;
+use holdfast_testkit::cluster::{wait_output, wait_until};
 use holdfast_types::RequestId;
-use std::process::Child;
 
 /// What the log must say of a request afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,39 +33,46 @@ const ACT: [(Failpoint, Truth); 6] = [
     (ActDone, Truth::Executed),
 ];
 
-/// The command line that makes a token, as this request.
-fn create(id: RequestId, servers: &str) -> Vec<String> {
-    let words = ["tokens", "create", "ci", "--role", "viewer", "--json", "--request-id"];
-    let mut words: Vec<String> = words.iter().map(ToString::to_string).collect();
-    words.extend([id.to_string(), "--server".to_owned(), servers.to_owned()]);
-    words
+/// The command line that removes a member, as this request.
+fn remove(member: &str, id: RequestId, servers: &str) -> String {
+    format!("cluster remove {member} --reason sold --json --request-id {id} --server {servers}")
 }
 
-/// The command line that removes a member, as this request, with more words.
-fn remove(member: &str, id: RequestId, servers: &str, more: &[&str]) -> Vec<String> {
-    let words = ["cluster", "remove", member, "--reason", "sold", "--json", "--request-id"];
-    let mut words: Vec<String> = words.iter().map(ToString::to_string).collect();
-    words.extend([id.to_string(), "--server".to_owned(), servers.to_owned()]);
-    words.extend(more.iter().map(ToString::to_string));
-    words
-}
-
-fn words(line: &[String]) -> Vec<&str> {
-    line.iter().map(String::as_str).collect()
+/// The same, with the token that confirms it.
+fn confirm_removal(member: &str, id: RequestId, servers: &str, token: &str) -> String {
+    format!("{} --confirm {token}", remove(member, id, servers))
 }
 
 /// Has an act explained and gives its token.
-fn explained(cluster: &LoopbackCluster, line: &[String]) -> String {
-    let explained = cluster.cli(&[words(line), vec!["--explain"]].concat());
-    let explained = explained.executed().expect("an explanation").json().expect("JSON");
-    explained["token"].as_str().expect("a token").to_owned()
+fn explained(cluster: &LoopbackCluster, line: &str) -> String {
+    let explanation = cluster.run_json(0, &words(&format!("{line} --explain")));
+    explanation["token"].as_str().expect("a token").to_owned()
 }
 
-fn end(child: Child) -> Cli {
-    to_cli(&child.wait_with_output().expect("the program ends"))
+/// Runs a command during which the only server dies at the failpoint and is started again.
+fn run_with_crash(cluster: &mut LoopbackCluster, line: &str, failpoint: Failpoint) -> Cli {
+    cluster.arm(0, failpoint, 1);
+    let child = cluster.spawn_cli(0, &words(line));
+    cluster.wait_killed(0, failpoint);
+    cluster.start_and_wait(0);
+    wait_output(child)
 }
 
-/// The outcome that the command line told with `--json`, of its receipt or of its problem.
+/// Runs a command during which the leader dies at the failpoint. Returns the next leader too.
+fn run_with_failover(
+    cluster: &mut LoopbackCluster,
+    leader: usize,
+    line: &str,
+    failpoint: Failpoint,
+) -> (Cli, usize) {
+    cluster.arm(leader, failpoint, 1);
+    let child = cluster.spawn_cli(0, &words(line));
+    cluster.wait_killed(leader, failpoint);
+    let next = cluster.leader();
+    (wait_output(child), next)
+}
+
+/// The outcome that the command line reported with `--json`, of its receipt or of its problem.
 fn outcome(output: &Cli) -> String {
     let text = if output.code == 0 { &output.stdout } else { &output.stderr };
     let value: serde_json::Value =
@@ -76,8 +80,8 @@ fn outcome(output: &Cli) -> String {
     value["outcome"].as_str().unwrap_or_else(|| panic!("no outcome: {output:?}")).to_owned()
 }
 
-/// What the command line told is the truth, and with what it named the truth is certain at this server.
-fn agrees(cluster: &LoopbackCluster, at: usize, (output, id): (&Cli, RequestId), truth: Truth) {
+/// The reported outcome is true, and the commands in its hint make it certain at this server.
+fn assert_outcome(cluster: &LoopbackCluster, at: usize, output: &Cli, id: RequestId, truth: Truth) {
     match (output.code, truth) {
         (0, Truth::Executed) => assert_eq!(outcome(output), "executed"),
         (7, _) => {
@@ -86,11 +90,9 @@ fn agrees(cluster: &LoopbackCluster, at: usize, (output, id): (&Cli, RequestId),
                 assert!(output.stderr.contains(&format!("holdfast requests {verb} {id}")), "{output:?}");
             }
         }
-        _ => panic!("{truth:?}, and it was told {output:?}"),
+        _ => panic!("{truth:?}, but it reported {output:?}"),
     }
-    let url = cluster.url(at);
-    let show = ["requests", "show", &id.to_string(), "--server", &url];
-    let shown = cluster.cli(&show);
+    let shown = cluster.cli(at, &["requests", "show", &id.to_string()]);
     match truth {
         Truth::Executed => {
             assert_eq!(shown.code, 0, "{shown:?}");
@@ -107,63 +109,56 @@ fn agrees(cluster: &LoopbackCluster, at: usize, (output, id): (&Cli, RequestId),
 }
 
 /// The members are as the truth has it: one that is removed goes as soon as a leader sees to it.
-fn shows(cluster: &LoopbackCluster, at: usize, member: &str, truth: Truth) {
+fn assert_membership(cluster: &LoopbackCluster, at: usize, member: &str, truth: Truth) {
     match truth {
         Truth::NotExecuted => assert!(cluster.has_member(at, member)),
-        Truth::Executed => {
-            wait_for("a member to be gone", TIMEOUT, || (!cluster.has_member(at, member)).then_some(()))
-                .expect("it was removed");
-        }
+        Truth::Executed => wait_until("a member to be gone", || !cluster.has_member(at, member)),
     }
 }
 
 /// Lines of a server's journal that hold this.
-fn journal(cluster: &LoopbackCluster, at: usize, text: &str) -> Vec<String> {
+fn journal(cluster: &LoopbackCluster, at: usize, part: &str) -> Vec<String> {
     let dir = std::fs::read_dir(cluster.data(at).join("audit")).expect("a journal");
     let files = dir.filter_map(|entry| std::fs::read(entry.ok()?.path()).ok());
-    let lines: Vec<String> = files
-        .flat_map(|bytes| String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect::<Vec<_>>())
-        .collect();
-    lines.into_iter().filter(|line| line.contains(text)).collect()
+    let text: String = files.map(|bytes| String::from_utf8_lossy(&bytes).into_owned() + "\n").collect();
+    text.lines().filter(|line| line.contains(part)).map(str::to_owned).collect()
 }
 
 fn confirmed(cluster: &LoopbackCluster, at: usize, id: RequestId) -> bool {
     journal(cluster, at, &id.to_string()).iter().any(|line| line.contains(r#""confirmed""#))
 }
 
-impl LoopbackCluster {
-    /// A proxy before a server.
-    pub fn proxy(&self, at: usize, cut: Cut) -> Proxy {
-        let to = self.address(at).parse().expect("an address");
-        self.block(async { Proxy::start(to, cut).await })
-    }
+/// A single server, and an offline member `ghost` to remove.
+fn cluster_with_ghost() -> LoopbackCluster {
+    let cluster = LoopbackCluster::of(1);
+    cluster.add_offline_member("ghost");
+    cluster
 }
 
 #[test]
 fn fm_o1_client_death_before_send_has_no_effect() {
-    let cluster = LoopbackCluster::of(1);
-    cluster.add_offline_member("ghost");
-    let proxy = cluster.proxy(0, Cut::NONE);
+    let cluster = cluster_with_ghost();
+    let proxy = cluster.proxy();
     let (write, act) = (new_request_id(), new_request_id());
-    let create = create(write, &proxy.url);
-    let token = explained(&cluster, &remove("ghost", act, &cluster.url(0), &[]));
-    let remove = remove("ghost", act, &proxy.url, &["--confirm", &token]);
+    let create = create_token("ci", write, &proxy.url);
+    let token = explained(&cluster, &remove("ghost", act, &cluster.api(0)));
+    let remove = confirm_removal("ghost", act, &proxy.url, &token);
     let before = cluster.events_by_request(0);
     cluster.run_until_killed(&words(&create), CallBegun);
     cluster.run_until_killed(&words(&remove), CallBegun);
-    assert_eq!(proxy.heard(), Vec::<String>::new(), "nothing was sent");
+    assert_eq!(proxy.requests(), Vec::<String>::new(), "nothing was sent");
     assert_eq!(cluster.events_by_request(0), before, "no record of anything");
     assert!(cluster.has_member(0, "ghost") && journal(&cluster, 0, &act.to_string()).is_empty());
     for id in [write, act] {
-        let shown = cluster.cli(&["requests", "show", &id.to_string(), "--server", &cluster.url(0)]);
+        let shown = cluster.cli(0, &["requests", "show", &id.to_string()]);
         assert_eq!(shown.code, 7, "not seen so far: {shown:?}");
     }
     // The user runs the same command again.
     for line in [&create, &remove] {
-        cluster.cli(&words(line)).executed().expect("done now");
+        cluster.run(0, &words(line));
     }
-    assert_eq!(proxy.writes().len(), 2, "{:?}", proxy.heard());
-    shows(&cluster, 0, "ghost", Truth::Executed);
+    assert_eq!(proxy.writes().len(), 2, "{:?}", proxy.requests());
+    assert_membership(&cluster, 0, "ghost", Truth::Executed);
     for id in [write, act] {
         assert_eq!(cluster.effects(0, id).len(), 1);
     }
@@ -171,37 +166,32 @@ fn fm_o1_client_death_before_send_has_no_effect() {
 
 #[test]
 fn fm_o2_unconfirmed_action_is_discarded_on_crash() {
-    let mut cluster = LoopbackCluster::of(1);
-    cluster.add_offline_member("ghost");
+    let mut cluster = cluster_with_ghost();
     let before = cluster.events_by_request(0);
-    let proxy = cluster.proxy(0, Cut::NONE);
+    let proxy = cluster.proxy();
     // The client dies with the explanation in its hands.
     let id = new_request_id();
-    cluster.run_until_killed(&words(&remove("ghost", id, &proxy.url, &[])), CallExplained);
-    assert_eq!(proxy.heard(), ["POST /v1/cluster/remove?explain HTTP/1.1"]);
+    cluster.run_until_killed(&words(&remove("ghost", id, &proxy.url)), CallExplained);
+    assert_eq!(proxy.requests(), ["POST /v1/cluster/remove?explain HTTP/1.1"]);
     // The server dies as it hands the token out.
-    cluster.arm(0, ActExplained);
-    let lost = cluster.cli(&words(&remove("ghost", id, &proxy.url, &[])));
-    cluster.wait_killed(0);
+    cluster.arm(0, ActExplained, 1);
+    let lost = cluster.cli(0, &words(&remove("ghost", id, &proxy.url)));
+    cluster.wait_killed(0, ActExplained);
     assert_eq!((lost.code, outcome(&lost).as_str()), (6, "not_executed"), "{lost:?}");
-    cluster.start(0);
+    cluster.start_and_wait(0);
     // The confirmation dies with the server.
-    let token = explained(&cluster, &remove("ghost", id, &proxy.url, &[]));
-    cluster.restart(0);
-    let confirm = remove("ghost", id, &proxy.url, &["--confirm", &token]);
-    let refused = cluster.cli(&words(&confirm));
+    let token = explained(&cluster, &remove("ghost", id, &proxy.url));
+    cluster.restart_and_wait(0);
+    let confirm = confirm_removal("ghost", id, &proxy.url, &token);
+    let refused = cluster.cli(0, &words(&confirm));
     assert_eq!((refused.code, outcome(&refused).as_str()), (5, "not_executed"), "{refused:?}");
     assert!(refused.stderr.contains("confirmation_invalid"), "{refused:?}");
     // It dies when the token is used up and nothing was written down: used up it stays.
-    let token = explained(&cluster, &remove("ghost", id, &proxy.url, &[]));
-    cluster.arm(0, ActJudged);
-    let confirm = remove("ghost", id, &proxy.url, &["--confirm", &token]);
-    let child = cluster.spawn_cli(&words(&confirm), None);
-    cluster.wait_killed(0);
-    cluster.start(0);
-    let output = end(child);
+    let token = explained(&cluster, &remove("ghost", id, &proxy.url));
+    let confirm = confirm_removal("ghost", id, &proxy.url, &token);
+    let output = run_with_crash(&mut cluster, &confirm, ActJudged);
     assert_eq!((output.code, outcome(&output).as_str()), (7, "unknown"), "{output:?}");
-    assert_eq!(cluster.cli(&words(&confirm)).code, 5, "the token died with the server");
+    assert_eq!(cluster.cli(0, &words(&confirm)).code, 5, "the token died with the server");
     assert!(!confirmed(&cluster, 0, id), "nothing says that it was confirmed");
     assert_eq!(cluster.events_by_request(0), before, "nothing was done");
     assert!(cluster.has_member(0, "ghost") && cluster.void(0, id));
@@ -213,51 +203,48 @@ fn fm_o3_log_records_outcome_of_confirmed_action() {
     for (round, (boundary, truth)) in ACT.into_iter().enumerate() {
         let (name, id) = (format!("ghost-{round}"), new_request_id());
         cluster.add_offline_member(&name);
-        let proxy = cluster.proxy(0, Cut::NONE);
-        let token = explained(&cluster, &remove(&name, id, &cluster.url(0), &[]));
-        cluster.arm(0, boundary);
-        let line = remove(&name, id, &proxy.url, &["--confirm", &token]);
-        let child = cluster.spawn_cli(&words(&line), None);
-        cluster.wait_killed(0);
-        cluster.start(0);
-        let output = end(child);
-        eprintln!("server killed at {}: {truth:?}, told {}", boundary.name(), output.code);
-        assert_eq!(proxy.writes().len(), 1, "sent once: {:?}", proxy.heard());
-        agrees(&cluster, 0, (&output, id), truth);
-        shows(&cluster, 0, &name, truth);
+        let proxy = cluster.proxy();
+        let token = explained(&cluster, &remove(&name, id, &cluster.api(0)));
+        let line = confirm_removal(&name, id, &proxy.url, &token);
+        let output = run_with_crash(&mut cluster, &line, boundary);
+        eprintln!("server killed at {}: {truth:?}, exit code {}", boundary.name(), output.code);
+        assert_eq!(proxy.writes().len(), 1, "sent once: {:?}", proxy.requests());
+        assert_outcome(&cluster, 0, &output, id, truth);
+        assert_membership(&cluster, 0, &name, truth);
         assert_eq!(confirmed(&cluster, 0, id), boundary != ActJudged, "written down before it is done");
     }
 }
 
 #[test]
 fn fm_o3_request_completes_when_waiting_client_dies() {
-    let cluster = LoopbackCluster::of(1);
-    cluster.add_offline_member("ghost");
-    let proxy = cluster.proxy(0, Cut::NONE);
+    let cluster = cluster_with_ghost();
+    let proxy = cluster.proxy();
     let (write, act) = (new_request_id(), new_request_id());
-    let token = explained(&cluster, &remove("ghost", act, &cluster.url(0), &[]));
-    let lines =
-        [(write, create(write, &proxy.url)), (act, remove("ghost", act, &proxy.url, &["--confirm", &token]))];
+    let token = explained(&cluster, &remove("ghost", act, &cluster.api(0)));
+    let lines = [
+        (write, create_token("ci", write, &proxy.url)),
+        (act, confirm_removal("ghost", act, &proxy.url, &token)),
+    ];
     for (id, line) in &lines {
         // The server is paused before it responds; the client is gone when it resumes.
         cluster.arm_to_stop(0, WriteDurable);
-        let mut child = cluster.spawn_cli(&words(line), None);
+        let mut child = cluster.spawn_cli(0, &words(line));
         cluster.wait_stopped(0);
         child.kill().expect("SIGKILL");
         child.wait().expect("reaped");
-        cluster.resume(0);
-        wait_for("a verdict", TIMEOUT, || cluster.state(0, *id).is_final.then_some(())).expect("it goes on");
+        cluster.signal(0, libc::SIGCONT);
+        wait_until("a verdict", || cluster.state(0, *id).is_final);
         assert_eq!(cluster.verdict(0, *id), RequestVerdict::Executed);
         assert_eq!(cluster.effects(0, *id).len(), 1);
     }
     assert_eq!(proxy.writes().len(), 2);
-    shows(&cluster, 0, "ghost", Truth::Executed);
+    assert_membership(&cluster, 0, "ghost", Truth::Executed);
     // The server dies before it responds, and the write is durable.
     let id = new_request_id();
-    cluster.run_until_killed(&words(&create(id, &proxy.url)), CallAnswered);
+    cluster.run_until_killed(&words(&create_token("ci", id, &proxy.url)), CallAnswered);
     assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
     // The same command again does nothing and gives the first one's outcome.
-    let again = cluster.cli(&words(&create(id, &proxy.url))).executed().expect("the same outcome");
+    let again = cluster.run(0, &words(&create_token("ci", id, &proxy.url)));
     assert!(again.stdout.contains("executed before"), "{again:?}");
     assert_eq!(cluster.effects(0, id).len(), 1);
 }
@@ -265,31 +252,22 @@ fn fm_o3_request_completes_when_waiting_client_dies() {
 #[test]
 fn fm_o3_other_server_reports_outcome_after_leader_death() {
     let mut cluster = LoopbackCluster::of(3);
-    for (round, (boundary, truth)) in
-        [(ActConfirmed, Truth::NotExecuted), (WriteDurable, Truth::Executed)].into_iter().enumerate()
+    cluster.add_offline_member("ghost-0");
+    cluster.add_offline_member("ghost-1");
+    for (name, boundary, truth) in
+        [("ghost-0", ActConfirmed, Truth::NotExecuted), ("ghost-1", WriteDurable, Truth::Executed)]
     {
-        let (name, id) = (format!("ghost-{round}"), new_request_id());
-        if round == 0 {
-            cluster.add_offline_member("ghost-0");
-            cluster.add_offline_member("ghost-1");
-        }
+        let id = new_request_id();
         let leader = cluster.leader();
-        let token = explained(&cluster, &remove(&name, id, &cluster.url(leader), &[]));
-        cluster.arm(leader, boundary);
-        let line = remove(&name, id, &cluster.urls(leader), &["--confirm", &token]);
-        let child = cluster.spawn_cli(&words(&line), None);
-        cluster.wait_killed(leader);
-        let next = cluster.leader();
-        let output = end(child);
+        let token = explained(&cluster, &remove(name, id, &cluster.api(leader)));
+        let line = confirm_removal(name, id, &cluster.urls(leader), &token);
+        let (output, next) = run_with_failover(&mut cluster, leader, &line, boundary);
         let code = if truth == Truth::Executed { 0 } else { 7 };
         assert_eq!(output.code, code, "leader killed at {}: {output:?}", boundary.name());
-        agrees(&cluster, next, (&output, id), truth);
-        cluster.start(leader);
-        wait_for("the verdict where it is back", TIMEOUT, || {
-            cluster.state(leader, id).is_final.then_some(())
-        })
-        .expect("it catches up");
-        shows(&cluster, next, &name, truth);
+        assert_outcome(&cluster, next, &output, id, truth);
+        cluster.start_and_wait(leader);
+        wait_until("the verdict where it is back", || cluster.state(leader, id).is_final);
+        assert_membership(&cluster, next, name, truth);
     }
 }
 
@@ -298,21 +276,17 @@ fn fm_o4_server_crash_around_dispatch_is_atomic() {
     let mut cluster = LoopbackCluster::of(1);
     let mut done = Vec::new();
     for (boundary, truth) in WRITE {
-        let (id, proxy) = (new_request_id(), cluster.proxy(0, Cut::NONE));
-        cluster.arm(0, boundary);
-        let child = cluster.spawn_cli(&words(&create(id, &proxy.url)), None);
-        cluster.wait_killed(0);
-        cluster.start(0);
-        let output = end(child);
-        eprintln!("killed at {}: {truth:?}, told {}", boundary.name(), output.code);
-        assert_eq!(proxy.writes().len(), 1, "sent once: {:?}", proxy.heard());
-        agrees(&cluster, 0, (&output, id), truth);
+        let (id, proxy) = (new_request_id(), cluster.proxy());
+        let output = run_with_crash(&mut cluster, &create_token("ci", id, &proxy.url), boundary);
+        eprintln!("killed at {}: {truth:?}, exit code {}", boundary.name(), output.code);
+        assert_eq!(proxy.writes().len(), 1, "sent once: {:?}", proxy.requests());
+        assert_outcome(&cluster, 0, &output, id, truth);
         done.push((id, truth));
     }
     // Never replayed: neither by a restart, nor by another.
     let before = cluster.events_by_request(0);
-    cluster.restart(0);
-    cluster.restart(0);
+    cluster.restart_and_wait(0);
+    cluster.restart_and_wait(0);
     assert_eq!(cluster.events_by_request(0), before);
     for (id, truth) in done {
         assert_eq!(cluster.effects(0, id).len(), usize::from(truth == Truth::Executed));
@@ -324,20 +298,16 @@ fn fm_o4_peer_reports_outcome_of_leader_crash_at_dispatch() {
     let mut cluster = LoopbackCluster::of(3);
     for (boundary, truth) in WRITE {
         let (id, leader) = (new_request_id(), cluster.leader());
-        cluster.arm(leader, boundary);
-        let child = cluster.spawn_cli(&words(&create(id, &cluster.urls(leader))), None);
-        cluster.wait_killed(leader);
-        let next = cluster.leader();
-        let output = end(child);
+        let line = create_token("ci", id, &cluster.urls(leader));
+        let (output, next) = run_with_failover(&mut cluster, leader, &line, boundary);
         let code = if truth == Truth::Executed { 0 } else { 7 };
         assert_eq!(output.code, code, "leader killed at {}: {output:?}", boundary.name());
-        agrees(&cluster, next, (&output, id), truth);
-        cluster.start(leader);
-        let found = wait_for("the same verdict everywhere", TIMEOUT, || {
+        assert_outcome(&cluster, next, &output, id, truth);
+        cluster.start_and_wait(leader);
+        wait_until("the same verdict everywhere", || {
             let states: Vec<_> = (0..3).map(|at| cluster.state(at, id)).collect();
-            (states[0] == states[1] && states[1] == states[2] && states[0].is_final).then_some(())
+            states[0] == states[1] && states[1] == states[2] && states[0].is_final
         });
-        found.unwrap_or_else(|error| panic!("{error}: {:?}", cluster.state(leader, id)));
     }
 }
 
@@ -347,29 +317,28 @@ fn fm_o6_refusal_is_verbatim_and_unlogged_outcome_unknown() {
     let leader = cluster.leader();
     // A rule says no: the words are those of the server, also of the log afterwards.
     let id = new_request_id();
-    dropped_connections::apply(&cluster, &dropped_connections::image(cluster.dir()), "64Mi");
-    let text = id.to_string();
-    let line = ["scale", "nobody=3", "--app", "shop", "--json", "--request-id", &text, "--server"];
-    let url = cluster.url(leader);
-    let refused = cluster.cli(&[&line[..], &[url.as_str()]].concat());
+    shop::apply(&cluster);
+    let url = cluster.api(leader);
+    let line = format!("scale nosuch=3 --app shop --json --request-id {id} --server {url}");
+    let refused = cluster.cli(0, &words(&line));
     assert_eq!((refused.code, outcome(&refused).as_str()), (4, "not_executed"), "{refused:?}");
     let state = cluster.state(leader, id);
     assert_eq!((state.state, state.is_final), (RequestVerdict::Refused, true), "{state:?}");
     let reason = state.reason.expect("why");
     let problem: serde_json::Value = serde_json::from_str(refused.stderr.trim()).expect("a problem");
     assert_eq!(problem["detail"], reason);
-    let shown = cluster.cli(&["requests", "show", &id.to_string(), "--server", &url]);
+    let shown = cluster.cli(0, &["requests", "show", &id.to_string(), "--server", &url]);
     assert!(shown.code == 0 && shown.stdout.contains(&reason), "{shown:?}");
 
     // The log fails: without a majority nothing is certain, and nothing is said.
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
-    others.iter().for_each(|at| cluster.kill(*at));
+    cluster.kill_all(&others);
     let id = new_request_id();
-    let output = cluster.cli(&[words(&create(id, &url)), vec!["--timeout", "3s"]].concat());
+    let output = cluster.cli(0, &[words(&create_token("ci", id, &url)), vec!["--timeout", "3s"]].concat());
     assert!([6, 7].contains(&output.code), "{output:?}");
     let lost = output.code == 7;
     assert_eq!(outcome(&output), if lost { "unknown" } else { "not_executed" });
-    others.iter().for_each(|at| cluster.start(*at));
+    others.iter().for_each(|at| cluster.start_and_wait(*at));
     let next = cluster.leader();
     if lost {
         // It answers again: now it is certain, whichever way.
@@ -382,10 +351,9 @@ fn fm_o6_refusal_is_verbatim_and_unlogged_outcome_unknown() {
 
 #[test]
 fn fm_o7_invalid_and_abandoned_requests_have_no_effect() {
-    let cluster = LoopbackCluster::of(1);
-    cluster.add_offline_member("ghost");
+    let cluster = cluster_with_ghost();
     let before = cluster.events_by_request(0);
-    let proxy = cluster.proxy(0, Cut::NONE);
+    let proxy = cluster.proxy();
     // What makes no sense is not sent, and nothing is made of it.
     let manifest = cluster.dir().join("holdfast.toml");
     std::fs::write(&manifest, "schema = 1\napp = \"shop\"\n[procesess.web]\nmemory = \"64Mi\"\n")
@@ -393,19 +361,19 @@ fn fm_o7_invalid_and_abandoned_requests_have_no_effect() {
     for line in
         [&["apply", "--yes"][..], &["tokens", "create", "CI!", "--role", "viewer"], &["scale", "web=many"]]
     {
-        let output = cluster.cli(&[line, &["--json", "--server", &proxy.url]].concat());
+        let output = cluster.cli(0, &[line, &["--json", "--server", &proxy.url]].concat());
         assert_eq!((output.code, outcome(&output).as_str()), (2, "not_executed"), "{line:?}: {output:?}");
     }
-    assert_eq!(proxy.heard(), Vec::<String>::new());
+    assert_eq!(proxy.requests(), Vec::<String>::new());
     // Input that only the server can check is refused with the reason, never corrected.
     for (line, code) in [
-        (&["scale", "web=3", "--app", "nobody"][..], 4),
-        (&["cluster", "remove", "nobody", "--reason", "sold"], 4),
-        (&["nodes", "drain", "nobody"], 4),
+        (&["scale", "web=3", "--app", "nosuch"][..], 4),
+        (&["cluster", "remove", "nosuch", "--reason", "sold"], 4),
+        (&["nodes", "drain", "nosuch"], 4),
     ] {
-        let output = cluster.cli(&[line, &["--json", "--server", &proxy.url]].concat());
+        let output = cluster.cli(0, &[line, &["--json", "--server", &proxy.url]].concat());
         assert_eq!((output.code, outcome(&output).as_str()), (code, "not_executed"), "{line:?}: {output:?}");
-        assert!(output.stderr.contains("nobody"), "{output:?}");
+        assert!(output.stderr.contains("nosuch"), "{output:?}");
     }
     let refused = cluster.events_by_request(0);
     let new = refused.iter().filter(|(id, _)| !before.contains_key(id));
@@ -416,7 +384,7 @@ fn fm_o7_invalid_and_abandoned_requests_have_no_effect() {
     );
     // An act that was explained and left: nothing happens, and nothing is cleaned up.
     let id = new_request_id();
-    let left = cluster.cli(&words(&remove("ghost", id, &proxy.url, &[])));
+    let left = cluster.cli(0, &words(&remove("ghost", id, &proxy.url)));
     assert_eq!(left.code, 5, "{left:?}");
     assert!(cluster.has_member(0, "ghost"));
     assert_eq!(cluster.events_by_request(0), refused);

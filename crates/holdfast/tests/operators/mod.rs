@@ -8,6 +8,7 @@
 mod config_clients;
 mod dropped_connections;
 mod failure_model_cases;
+mod fake_agent;
 mod idempotency;
 mod logs;
 mod loopback_cluster;
@@ -15,5 +16,22 @@ mod oci_layouts;
 mod prompt;
 mod proxy;
 mod scheduler;
+mod shop;
 mod terminal_escapes;
 mod volume_copy;
+
+use holdfast_types::{Name, RequestId};
+
+fn name(text: &str) -> Name {
+    text.parse().expect("a name")
+}
+
+/// The command line that creates a token, as this request.
+fn create_token(name: &str, id: RequestId, servers: &str) -> String {
+    format!("tokens create {name} --role viewer --json --request-id {id} --server {servers}")
+}
+
+/// The arguments of a command line.
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}

@@ -1,6 +1,6 @@
 //! `oci:PATH` is a path on the server's machine, where the server may be root: what it gives away to those who name one.
 
-use crate::operators::{dropped_connections::image, loopback_cluster::LoopbackCluster};
+use crate::operators::{loopback_cluster::LoopbackCluster, shop};
 use holdfast_testkit::Cli;
 use std::{
     fs::{self, Permissions},
@@ -10,11 +10,8 @@ use std::{
 
 /// Asks what an image would change.
 fn plan(cluster: &LoopbackCluster, token: &str, image: &str) -> Cli {
-    let text = format!(
-        "schema = 1\napp = \"shop\"\n[image]\nref = \"{image}\"\n[processes.web]\nmemory = \"64Mi\"\n"
-    );
-    fs::write(cluster.dir().join("holdfast.toml"), text).expect("written");
-    cluster.cli(&["apply", "--plan", "--token", token, "--server", &cluster.url(0)])
+    shop::write_manifest(cluster, image, "64Mi");
+    cluster.cli(0, &["apply", "--plan", "--token", token])
 }
 
 fn refused(output: Cli, why: &str) -> String {
@@ -25,11 +22,9 @@ fn refused(output: Cli, why: &str) -> String {
 #[test]
 fn developer_can_use_only_world_accessible_layouts() {
     let cluster = LoopbackCluster::of(1);
-    let image = image(cluster.dir());
-    let create = ["tokens", "create", "dev", "--role", "developer", "--json", "--server", &cluster.url(0)];
-    let made = cluster.cli(&create).executed().expect("a token").stdout;
-    let made: serde_json::Value = serde_json::from_str(&made).expect("JSON");
-    let developer = made["result"]["secret"].as_str().expect("its secret").to_owned();
+    let image = shop::image(&cluster);
+    let created = cluster.run_json(0, &["tokens", "create", "dev", "--role", "developer", "--json"]);
+    let developer = created["result"]["secret"].as_str().expect("its secret").to_owned();
     fs::set_permissions(cluster.dir(), Permissions::from_mode(0o700)).expect("set");
     plan(&cluster, cluster.token(), &image).executed().expect("an operator names any");
     let none = image.replace("image:v1", "none");
@@ -47,7 +42,7 @@ fn developer_can_use_only_world_accessible_layouts() {
 #[test]
 fn reads_only_files_belonging_to_layout() {
     let cluster = LoopbackCluster::of(1);
-    let image = image(cluster.dir());
+    let image = shop::image(&cluster);
     let try_it = |image: &str, why: &str| refused(plan(&cluster, cluster.token(), image), why);
     plan(&cluster, cluster.token(), &image).executed().expect("sound");
     // By a process that has another root, or a file open.

@@ -1,11 +1,10 @@
 //! A person at a terminal who is interrupted: at a question, and while waiting.
 
-use crate::operators::{
-    loopback_cluster::{LoopbackCluster, TIMEOUT, new_request_id, to_cli},
-    proxy::{Cut, Proxy},
-};
+use crate::operators::{loopback_cluster::LoopbackCluster, proxy::Proxy};
 use holdfast_api::RequestVerdict;
 use holdfast_rt::Failpoint::*;
+use holdfast_testkit::cluster::ledger::new_request_id;
+use holdfast_testkit::cluster::{TIMEOUT, wait_output, wait_until};
 use holdfast_testkit::{kill, wait_for};
 use holdfast_types::RequestId;
 use std::{
@@ -21,7 +20,7 @@ use std::{
 };
 
 /// The command line at a terminal of its own.
-pub struct Seat {
+pub struct Terminal {
     child: Child,
     keys: File,
     shown: Arc<Mutex<String>>,
@@ -29,19 +28,19 @@ pub struct Seat {
 }
 
 /// Both ends of a terminal.
-fn terminal() -> (OwnedFd, OwnedFd) {
+fn open_pty() -> (OwnedFd, OwnedFd) {
     let (mut near, mut far) = (0, 0);
     let none = std::ptr::null_mut();
-    // SAFETY: both places are integers of this function, and nothing else is asked for.
+    // SAFETY: both pointers are to integers of this function, and nothing else is asked for.
     let opened = unsafe { libc::openpty(&mut near, &mut far, none, none.cast(), none.cast()) };
     assert_eq!(opened, 0, "a terminal");
     // SAFETY: both were just opened and have no other owner.
     unsafe { (OwnedFd::from_raw_fd(near), OwnedFd::from_raw_fd(far)) }
 }
 
-impl Seat {
+impl Terminal {
     pub fn of(mut command: Command) -> Self {
-        let (near, far) = terminal();
+        let (near, far) = open_pty();
         let copy = || far.try_clone().expect("a descriptor");
         command.stdin(copy()).stdout(copy()).stderr(copy());
         // SAFETY: only system calls that may be made between fork and exec.
@@ -98,70 +97,70 @@ impl Seat {
     }
 }
 
-fn remove(cluster: &LoopbackCluster, proxy: &Proxy, id: RequestId) -> Seat {
+/// Starts the removal of a member, and waits for its prompt.
+fn remove(cluster: &LoopbackCluster, proxy: &Proxy, id: RequestId) -> Terminal {
     let id = id.to_string();
     let line =
         ["cluster", "remove", "ghost", "--reason", "sold", "--request-id", &id, "--server", &proxy.url];
-    Seat::of(cluster.command(&line))
+    let terminal = Terminal::of(cluster.command(0, &line));
+    terminal.shows("Type yes to");
+    terminal
 }
 
 #[test]
 fn fm_o7_interrupt_at_prompt_changes_nothing() {
     let cluster = LoopbackCluster::of(1);
     cluster.add_offline_member("ghost");
-    let proxy = cluster.proxy(0, Cut::NONE);
+    let proxy = cluster.proxy();
     let before = cluster.events_by_request(0);
     let id = new_request_id();
     // Ctrl-C, Ctrl-D, and what is no yes.
     for keys in ["\x03", "\x04", "y\n"] {
-        let mut seat = remove(&cluster, &proxy, id);
-        seat.shows("Type yes to");
-        seat.types(keys);
-        assert_eq!(seat.ends("nothing was done"), 5, "{keys:?}");
+        let mut terminal = remove(&cluster, &proxy, id);
+        terminal.types(keys);
+        assert_eq!(terminal.ends("nothing was done"), 5, "{keys:?}");
     }
     // A signal from elsewhere.
-    let seat = remove(&cluster, &proxy, id);
-    seat.shows("Type yes to");
-    kill(seat.child.id(), libc::SIGTERM);
-    assert_eq!(seat.ends("interrupted; nothing was done"), 5);
+    let terminal = remove(&cluster, &proxy, id);
+    kill(terminal.child.id(), libc::SIGTERM);
+    assert_eq!(terminal.ends("interrupted; nothing was done"), 5);
     // A terminal that is closed.
-    let mut seat = remove(&cluster, &proxy, id);
-    seat.shows("Type yes to");
-    kill(seat.child.id(), libc::SIGHUP);
-    seat.child.wait().expect("it ends");
-    drop(seat);
+    let mut terminal = remove(&cluster, &proxy, id);
+    kill(terminal.child.id(), libc::SIGHUP);
+    terminal.child.wait().expect("it ends");
+    drop(terminal);
     // Of a plain question the same is true.
     for (keys, words) in
         [("\x03", "interrupted; nothing was sent"), ("\x04", "not confirmed; nothing was sent")]
     {
-        let mut seat = Seat::of(cluster.command(&["rollback", "--app", "shop", "--server", &proxy.url]));
-        seat.shows("[y/N]");
-        seat.types(keys);
-        assert_eq!(seat.ends(words), 5, "{keys:?}");
+        let mut terminal =
+            Terminal::of(cluster.command(0, &["rollback", "--app", "shop", "--server", &proxy.url]));
+        terminal.shows("[y/N]");
+        terminal.types(keys);
+        assert_eq!(terminal.ends(words), 5, "{keys:?}");
     }
     assert_eq!(proxy.writes(), Vec::<String>::new(), "nothing but explanations were asked for");
     assert_eq!(cluster.events_by_request(0), before);
     assert!(cluster.has_member(0, "ghost") && !cluster.state(0, id).is_final);
     // Confirming executes it.
-    let mut seat = remove(&cluster, &proxy, id);
-    seat.shows("Type yes to");
-    seat.types("yes\n");
-    assert_eq!(seat.ends("is no longer a member"), 0);
+    let mut terminal = remove(&cluster, &proxy, id);
+    terminal.types("yes\n");
+    assert_eq!(terminal.ends("is no longer a member"), 0);
     assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
 }
 
 #[test]
 fn fm_o3_interrupt_while_waiting_prints_lookup_hint() {
     let cluster = LoopbackCluster::of(1);
-    let line = ["tokens", "create", "ci", "--role", "viewer", "--server", &cluster.url(0)];
+    let line = ["tokens", "create", "ci", "--role", "viewer"];
     for json in [false, true] {
         cluster.arm_to_stop(0, WriteReceived);
         let more: &[&str] = if json { &["--json"] } else { &[] };
-        let child = cluster.spawn_cli(&[&line[..], more].concat(), None);
+        let child = cluster.spawn_cli(0, &[&line[..], more].concat());
         cluster.wait_stopped(0);
         kill(child.id(), libc::SIGINT);
-        let output = to_cli(&child.wait_with_output().expect("it ends"));
-        cluster.resume(0);
+        let output = wait_output(child);
+        cluster.signal(0, libc::SIGCONT);
         assert_eq!((output.code, output.stdout.as_str()), (7, ""), "{output:?}");
         let id = if json {
             let problem: serde_json::Value = serde_json::from_str(&output.stderr).expect("one object");
@@ -169,11 +168,11 @@ fn fm_o3_interrupt_while_waiting_prints_lookup_hint() {
             problem["request_id"].as_str().expect("an id").to_owned()
         } else {
             let first = output.stderr.lines().next().unwrap_or_default();
-            first.strip_prefix("request ").expect("it was told before").to_owned()
+            first.strip_prefix("request ").expect("the id is printed first").to_owned()
         };
         assert!(output.stderr.contains(&format!("holdfast requests show {id}")), "{output:?}");
         let id: RequestId = id.parse().expect("an id");
-        wait_for("a verdict", TIMEOUT, || cluster.state(0, id).is_final.then_some(())).expect("it ran");
+        wait_until("a verdict", || cluster.state(0, id).is_final);
         assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
         assert_eq!(cluster.effects(0, id), ["token.created"]);
     }

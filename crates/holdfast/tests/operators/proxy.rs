@@ -1,5 +1,5 @@
-//! A proxy between the command line and a server, that cuts a connection where a test says, and keeps a
-//! book of what was asked.
+//! A proxy between the command line and a server, that cuts a connection where a test says, and records
+//! the requests.
 //!
 //! A request is read whole before any of it is passed on, and so is an answer: so a cut at a byte is a cut
 //! at that byte, whatever pieces the network made of it. Clients come over TLS and know the proxy's certificate.
@@ -20,7 +20,7 @@ type Client = TlsStream<TcpStream>;
 
 /// Where a connection is cut. Of a head or a body, so many thousandths are passed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum Position {
     /// It is taken, and nothing is read.
     Taken,
     /// In the head of the request.
@@ -64,17 +64,17 @@ pub enum Which {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cut {
     pub which: Which,
-    pub place: Place,
+    pub position: Position,
     pub how: How,
 }
 
 impl Cut {
-    pub const NONE: Self = Self { which: Which::None, place: Place::Taken, how: How::Reset };
+    pub const NONE: Self = Self { which: Which::None, position: Position::Taken, how: How::Reset };
 }
 
 /// What one proxy has seen.
 #[derive(Debug, Default)]
-struct Book {
+struct Recorded {
     /// The first line of each request.
     lines: Vec<String>,
     begun: bool,
@@ -83,7 +83,7 @@ struct Book {
 /// A proxy for one server. It stops accepting when dropped.
 pub struct Proxy {
     pub url: String,
-    book: Arc<Mutex<Book>>,
+    recorded: Arc<Mutex<Recorded>>,
     accepting: tokio::task::JoinHandle<()>,
 }
 
@@ -96,8 +96,8 @@ impl Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (tls, pin) = certificate();
         let url = format!("https://{}#{pin}", listener.local_addr().expect("bound"));
-        let book = Arc::<Mutex<Book>>::default();
-        let kept = Arc::clone(&book);
+        let recorded = Arc::<Mutex<Recorded>>::default();
+        let kept = Arc::clone(&recorded);
         let accepting = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let (tls, kept) = (tls.clone(), Arc::clone(&kept));
@@ -105,17 +105,17 @@ impl Proxy {
                 tokio::spawn(async move { pass(&tls, client, to, cut, &kept).await.ok() });
             }
         });
-        Self { url, book, accepting }
+        Self { url, recorded, accepting }
     }
 
     /// The first line of each request that was read here.
-    pub fn heard(&self) -> Vec<String> {
-        lock(&self.book).lines.clone()
+    pub fn requests(&self) -> Vec<String> {
+        lock(&self.recorded).lines.clone()
     }
 
     /// Those of them that change something.
     pub fn writes(&self) -> Vec<String> {
-        self.heard().into_iter().filter(|line| is_write(line)).collect()
+        self.requests().into_iter().filter(|line| is_write(line)).collect()
     }
 }
 
@@ -140,8 +140,8 @@ fn certificate() -> (TlsAcceptor, Fingerprint) {
     (TlsAcceptor::from(Arc::new(config)), pin)
 }
 
-fn lock(book: &Mutex<Book>) -> std::sync::MutexGuard<'_, Book> {
-    book.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(recorded: &Mutex<Recorded>) -> std::sync::MutexGuard<'_, Recorded> {
+    recorded.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn is_write(line: &str) -> bool {
@@ -192,10 +192,10 @@ async fn pass(
     mut client: TcpStream,
     to: SocketAddr,
     cut: Cut,
-    book: &Mutex<Book>,
+    recorded: &Mutex<Recorded>,
 ) -> std::io::Result<()> {
-    let after = cut.which == Which::WritesAndAfter && lock(book).begun;
-    if cut.place == Place::Taken && (cut.which == Which::All || after) {
+    let after = cut.which == Which::WritesAndAfter && lock(recorded).begun;
+    if cut.position == Position::Taken && (cut.which == Which::All || after) {
         end(vec![&mut client], cut.how).await;
         return Ok(());
     }
@@ -204,9 +204,9 @@ async fn pass(
     let line = String::from_utf8_lossy(&sent_request.bytes).lines().next().unwrap_or_default().to_owned();
     let writes = is_write(&line);
     {
-        let mut book = lock(book);
-        book.begun |= writes;
-        book.lines.push(line);
+        let mut recorded = lock(recorded);
+        recorded.begun |= writes;
+        recorded.lines.push(line);
     }
     let is_cut = match cut.which {
         Which::None => false,
@@ -214,27 +214,29 @@ async fn pass(
         Which::WritesAndAfter => writes || after,
         Which::All => true,
     };
-    let Some(place) = is_cut.then_some(cut.place) else { return through(client, to, &sent_request).await };
-    if place == Place::Taken {
+    let Some(position) = is_cut.then_some(cut.position) else {
+        return through(client, to, &sent_request).await;
+    };
+    if position == Position::Taken {
         end(vec![client.get_mut().0], cut.how).await;
         return Ok(());
     }
     let mut server = TcpStream::connect(to).await?;
-    let request = match place {
-        Place::Head(part) => sent_request.in_head(part),
-        Place::Body(part) => sent_request.in_body(part),
+    let request = match position {
+        Position::Head(part) => sent_request.in_head(part),
+        Position::Body(part) => sent_request.in_body(part),
         _ => &sent_request.bytes,
     };
     server.write_all(request).await?;
-    if matches!(place, Place::Head(_) | Place::Body(_) | Place::Sent) {
+    if matches!(position, Position::Head(_) | Position::Body(_) | Position::Sent) {
         end(vec![client.get_mut().0, &mut server], cut.how).await;
         return Ok(());
     }
     let answer = message(&mut server).await?;
-    let passed = match place {
-        Place::AnswerHead(part) => answer.in_head(part),
-        Place::AnswerBody(part) => answer.in_body(part),
-        Place::Answered => &answer.bytes,
+    let passed = match position {
+        Position::AnswerHead(part) => answer.in_head(part),
+        Position::AnswerBody(part) => answer.in_body(part),
+        Position::Answered => &answer.bytes,
         _ => &[],
     };
     client.write_all(passed).await?;
@@ -264,8 +266,7 @@ async fn end(mut streams: Vec<&mut TcpStream>, how: How) {
         match how {
             How::Reset => {
                 // Dropped with this, a connection is reset.
-                let linger = libc::linger { l_onoff: 1, l_linger: 0 };
-                set_linger(stream, linger);
+                set_linger(stream, libc::linger { l_onoff: 1, l_linger: 0 });
             }
             How::Finish => {
                 // One that is gone has ended already.
@@ -279,7 +280,7 @@ async fn end(mut streams: Vec<&mut TcpStream>, how: How) {
 fn set_linger(stream: &TcpStream, linger: libc::linger) {
     use std::os::fd::AsRawFd as _;
     let size = libc::socklen_t::try_from(size_of::<libc::linger>()).expect("a few bytes");
-    // SAFETY: the descriptor is open while the stream is borrowed, and the value is of the size said.
+    // SAFETY: the descriptor is open while the stream is borrowed, and the value is of the given size.
     let set = unsafe {
         libc::setsockopt(
             stream.as_raw_fd(),

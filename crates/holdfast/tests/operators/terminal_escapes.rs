@@ -1,12 +1,8 @@
 //! What others say acts on no terminal: apps in their logs, agents, and developers in what they write.
 
-use crate::operators::{
-    dropped_connections::{apply, image},
-    logs::{agent, answers, lives, placed},
-    loopback_cluster::LoopbackCluster,
-    prompt::Seat,
-};
+use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, prompt::Terminal, shop};
 use holdfast_rt::Clock as _;
+use holdfast_testkit::cluster::wait_some;
 use holdfast_types::plan::{Change, Reason, Transition};
 
 /// A log in the pieces in which it comes: colours, then a clipboard that is filled, a line that is written over, a
@@ -21,10 +17,10 @@ const LOG: &[&[u8]] = &[
     b"\xaelive\n\x1b[31mred",
 ];
 /// What a developer writes.
-const SAID: &str = "ok\u{1b}]0;title\u{7}\u{1b}[1A\u{9b}2K\r\u{202e}\u{7f}done";
+const UNTRUSTED: &str = "ok\u{1b}]0;title\u{7}\u{1b}[1A\u{9b}2K\r\u{202e}\u{7f}done";
 
 /// Whether a letter is nothing but a letter, a tab or the end of a line as a terminal shows it.
-fn is_still(text: &str) -> bool {
+fn is_inert(text: &str) -> bool {
     let text = text.replace("\r\n", "\n");
     !text.contains(|letter: char| letter.is_control() && !"\n\t".contains(letter) || letter == '\u{202e}')
 }
@@ -32,24 +28,16 @@ fn is_still(text: &str) -> bool {
 #[test]
 fn logs_are_raw_when_piped_and_coloured_on_terminal() {
     let cluster = LoopbackCluster::of(1);
-    let image = image(cluster.dir());
-    cluster.block(async {
-        let agent = agent(&cluster).await;
-        drop((holdfast_rt::spawn(lives(agent.clone())), holdfast_rt::spawn(answers(agent, LOG))));
+    FakeAgent::start(&cluster, "somewhere").serve_logs(&cluster, LOG);
+    shop::apply(&cluster);
+    let instance = shop::instance(&cluster).to_string();
+    let logs = ["logs", &instance];
+    let output = wait_some("the agent to answer", || {
+        cluster.command(0, &logs).output().ok().filter(|output| output.status.success())
     });
-    apply(&cluster, &image, "64Mi");
-    let (instance, url) = (placed(&cluster).to_string(), cluster.url(0));
-    let logs = ["logs", &instance, "--server", &url];
-    let answered = || cluster.command(&logs).output().ok().filter(|output| output.status.success());
-    let output = holdfast_testkit::wait_for(
-        "the agent to answer",
-        crate::operators::loopback_cluster::TIMEOUT,
-        answered,
-    )
-    .expect("a log");
     assert_eq!(output.stdout, LOG.concat(), "a program gets every byte");
 
-    let (code, shown) = Seat::of(cluster.command(&logs)).ended();
+    let (code, shown) = Terminal::of(cluster.command(0, &logs)).ended();
     assert_eq!(code, 0, "{shown}");
     for line in [
         "\u{1b}[32mgreen\u{1b}[0m\r\n",
@@ -61,10 +49,10 @@ fn logs_are_raw_when_piped_and_coloured_on_terminal() {
     }
     let rest =
         ["32", "31", "0"].iter().fold(shown, |text, colour| text.replace(&format!("\u{1b}[{colour}m"), ""));
-    assert!(is_still(&rest), "{rest:?}");
+    assert!(is_inert(&rest), "{rest:?}");
 
-    let (_, shown) = Seat::of(cluster.command(&[&logs[..], &["--json"]].concat())).ended();
-    assert!(is_still(&shown), "{shown:?}");
+    let (_, shown) = Terminal::of(cluster.command(0, &[&logs[..], &["--json"]].concat())).ended();
+    assert!(is_inert(&shown), "{shown:?}");
     let lines = shown.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
     let lines: Vec<String> = lines.map(|line| line["line"].as_str().expect("a line").to_owned()).collect();
     assert_eq!(lines[1], "\u{1b}]52;c;aGk=\u{7}evil\rgood", "it is the same text by its numbers");
@@ -73,28 +61,26 @@ fn logs_are_raw_when_piped_and_coloured_on_terminal() {
 #[test]
 fn untrusted_text_is_escaped_on_terminal() {
     let cluster = LoopbackCluster::of(1);
-    let (image, url) = (image(cluster.dir()), cluster.url(0));
-    let node = cluster.block(agent(&cluster));
-    cluster.block(async { drop(holdfast_rt::spawn(lives(node.clone()))) });
-    apply(&cluster, &image, "64Mi");
-    let change = Change::Waiting { reason: Reason::ImageUnavailable, detail: SAID.to_owned() };
-    let transition =
-        Transition { instance: placed(&cluster), sequence: 1, at: holdfast_rt::SystemClock.now(), change };
-    cluster.block(node.report(vec![transition])).expect("taken");
-    let value = format!("motd={SAID}");
-    for line in [
-        &["config", "namespaces", "create", "shop", "--direct", "yes"][..],
-        &["config", "set", "shop", &value, "--description", SAID, "--note", "a\u{9b}note"],
-    ] {
-        cluster.cli(&[line, &["--server", &url]].concat()).executed().expect("written");
-    }
+    let agent = FakeAgent::start(&cluster, "somewhere");
+    shop::apply(&cluster);
+    let change = Change::Waiting { reason: Reason::ImageUnavailable, detail: UNTRUSTED.to_owned() };
+    let transition = Transition {
+        instance: shop::instance(&cluster),
+        sequence: 1,
+        at: holdfast_rt::SystemClock.now(),
+        change,
+    };
+    cluster.block(agent.client.report(vec![transition])).expect("taken");
+    let value = format!("motd={UNTRUSTED}");
+    cluster.run(0, &["config", "namespaces", "create", "shop", "--direct", "yes"]);
+    cluster.run(0, &["config", "set", "shop", &value, "--description", UNTRUSTED, "--note", "a\u{9b}note"]);
     // To a program it is what it was.
-    let get = ["config", "get", "shop", "motd", "--server", &url];
-    assert_eq!(cluster.command(&get).output().expect("it runs").stdout, SAID.as_bytes());
+    let get = ["config", "get", "shop", "motd"];
+    assert_eq!(cluster.command(0, &get).output().expect("it runs").stdout, UNTRUSTED.as_bytes());
     let at_terminal = |line: &[&str]| {
-        let words = [line, &["--server", &url, "--app", "shop"]].concat();
-        let (_, shown) = Seat::of(cluster.command(&words)).ended();
-        assert!(is_still(&shown), "{words:?}: {shown:?}");
+        let words = [line, &["--app", "shop"]].concat();
+        let (_, shown) = Terminal::of(cluster.command(0, &words)).ended();
+        assert!(is_inert(&shown), "{words:?}: {shown:?}");
         shown
     };
     for line in [
@@ -116,8 +102,8 @@ fn untrusted_text_is_escaped_on_terminal() {
         &["config", "export", "shop", "-"][..],
         &["config", "export", "shop", "-", "--format", "yaml"],
         &["config", "export", "shop", "-", "--format", "dotenv"],
-        &["config", "get", "shop", "none", "--default", SAID],
-        &["apply", "--plan", "-f", SAID],
+        &["config", "get", "shop", "none", "--default", UNTRUSTED],
+        &["apply", "--plan", "-f", UNTRUSTED],
     ] {
         let text = at_terminal(line);
         assert!(text.contains("done"), "{line:?}: {text:?}");

@@ -1,67 +1,40 @@
 //! Copies of volumes where there are several servers: the agent comes to the one that the client has asked.
 
-use crate::operators::{
-    dropped_connections::{apply, image},
-    logs::agent,
-    loopback_cluster::{LoopbackCluster, TIMEOUT},
-};
+use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, shop};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_api::{
     ClientError, Code, NodeClient, NodeMessage,
     copy::{self, CopyQuery, Direction, Frame},
 };
-use holdfast_testkit::wait_for;
-use holdfast_types::{
-    ByteSize, Generation,
-    plan::{Lease, NodeRole},
-    plan_lineage::Held,
-    volume::NodeVolumes,
-};
+use holdfast_testkit::cluster::wait_some;
+use holdfast_types::{ByteSize, plan_lineage::Held, volume::NodeVolumes};
 use std::time::Duration;
 use tokio::sync::mpsc;
-
-async fn lives(agent: NodeClient) {
-    let lease = Lease {
-        role: NodeRole::Agent,
-        generation: Generation::ZERO,
-        held: None,
-        pressure: None,
-        running: Vec::new(),
-        notes: Default::default(),
-        draining: Vec::new(),
-        ports: Default::default(),
-        images: None,
-        volumes: Some(NodeVolumes { room: ByteSize::from_mib(1024), ..NodeVolumes::default() }),
-    };
-    loop {
-        let _again_soon = agent.renew(&lease).await;
-        tokio::time::sleep(Duration::from_millis(300)).await;
-    }
-}
 
 /// A volume whose files are their paths, and that takes only such files. For `broken` its answer has no last frame.
 async fn copies(agent: NodeClient) {
     loop {
         let mut messages = Box::pin(stream::iter(agent.agent_stream(Held::default()).await).flatten());
         while let Some(Ok(message)) = messages.next().await {
-            let NodeMessage::Copy(ask) = message else { continue };
-            let path = ask.path.clone();
-            let frames = match ask.direction {
+            let NodeMessage::Copy(request) = message else { continue };
+            let path = request.path.clone();
+            let frames = match request.direction {
                 _ if path == "broken" => stream::once(async { Bytes::from_static(&[0, 0, 0, 0, 0]) }).boxed(),
                 Direction::Out => copy::produce(move |to| to.write_all(path.as_bytes())).boxed(),
                 Direction::In => {
                     // The server passes the input on once the answer has begun.
-                    let ((outcome, frames), agent, ask) = (mpsc::channel(1), agent.clone(), ask.clone());
+                    let ((outcome, frames), agent, request) =
+                        (mpsc::channel(1), agent.clone(), request.clone());
                     tokio::spawn(async move {
-                        let input = agent.copy_input(&ask).await.expect("the client waits");
+                        let input = agent.copy_input(&request).await.expect("the client waits");
                         let stored = copy::consume(input, move |from| expect(from, &path)).await;
                         outcome.send(stored.map_or_else(Frame::Failed, |()| Frame::End)).await
                     });
                     copy::encode(frames).boxed()
                 }
             };
-            let _client_may_be_gone = agent.answer_copy(&ask, frames).await;
+            let _client_may_be_gone = agent.answer_copy(&request, frames).await;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -74,13 +47,11 @@ fn expect(from: &mut dyn std::io::Read, text: &str) -> std::io::Result<()> {
 #[test]
 fn volume_copy_works_through_any_server() {
     let cluster = LoopbackCluster::of(2);
-    cluster.block(async {
-        let agent = agent(&cluster).await;
-        drop((holdfast_rt::spawn(lives(agent.clone())), holdfast_rt::spawn(copies(agent))));
-    });
-    apply(&cluster, &image(cluster.dir()), "64Mi");
-    let create = ["volumes", "create", "data", "--size", "16Mi", "--no-wait", "--server", &cluster.url(0)];
-    wait_for("a node with room", TIMEOUT, || cluster.cli(&create).executed().ok()).expect("a volume");
+    let volumes = NodeVolumes { room: ByteSize::from_mib(1024), ..NodeVolumes::default() };
+    cluster.spawn(copies(FakeAgent::with_volumes(&cluster, "somewhere", Some(volumes)).client));
+    shop::apply(&cluster);
+    let create = ["volumes", "create", "data", "--size", "16Mi", "--no-wait"];
+    wait_some("a node with room", || cluster.cli(0, &create).executed().ok());
 
     let volume: holdfast_api::operation::PathParams<'_> = &[&"main", &"shop", &"prod", &"data"];
     let query = |path: &str| CopyQuery { path: path.into(), keep_owners: false };
@@ -97,7 +68,7 @@ fn volume_copy_works_through_any_server() {
             .map_err(|error: ClientError| error.code())
     };
     for at in [0, 1] {
-        wait_for("the agent to answer", TIMEOUT, || out(at, "a file").ok()).expect("a copy");
+        wait_some("the agent to answer", || out(at, "a file").ok());
         assert_eq!(into(at, "a file"), Ok(()), "server {at}");
         assert_eq!(into(at, "another"), Err(Some(Code::VolumeFailed)));
         assert_eq!(into(at, "broken"), Err(Some(Code::UnknownOutcome)));

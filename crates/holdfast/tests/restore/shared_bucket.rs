@@ -1,22 +1,13 @@
-//! Two clusters that are told one bucket, on a real S3 server that ignores conditions on writes.
+//! Two clusters configured with the same bucket, on a real S3 server that ignores conditions on writes.
 
-use crate::restore::{RestoreFixture, Said, TIMEOUT};
-use holdfast_testkit::{Process, free_ports, get_plain};
+use crate::restore::RestoreFixture;
+use crate::support::{CliExt, run};
+use holdfast_testkit::{Cli, Process, cluster::TIMEOUT, free_ports, get_plain};
 use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
-const PLACE: &str = "s3://backups/log";
-const FLAGS: [&str; 10] = [
-    "--backup-to",
-    PLACE,
-    "--backup-key-file",
-    "key",
-    "--backup-archive",
-    "1s",
-    "--backup-every",
-    "1h",
-    "--backup-drill",
-    "off",
-];
+const DESTINATION: &str = "s3://backups/log";
+const FLAGS: &str = "--backup-to s3://backups/log --backup-key-file key --backup-archive 1s \
+                     --backup-every 1h --backup-drill off";
 
 /// A server with one bucket in `s3/`, which `make setup` brings.
 fn bucket(fixture: &mut RestoreFixture) -> Process {
@@ -25,11 +16,8 @@ fn bucket(fixture: &mut RestoreFixture) -> Process {
     assert!(modules.is_dir(), "{}: make setup brings it", modules.display());
     let [port] = free_ports().expect("a port");
     let mut command = Command::new("node");
-    command
-        .arg(root.join("tests/bucket/bucket.mjs"))
-        .arg(modules)
-        .arg(port.to_string())
-        .arg(fixture.path("s3"));
+    command.arg(root.join("tests/bucket/bucket.mjs")).arg(modules);
+    command.arg(port.to_string()).arg(fixture.path("s3"));
     let mut process =
         Process::start(fixture.dir.path(), "bucket", &mut command).expect("node: make setup installs it");
     let address = format!("127.0.0.1:{port}");
@@ -63,74 +51,63 @@ fn objects(fixture: &RestoreFixture) -> BTreeMap<String, Vec<u8>> {
     all
 }
 
-fn look(fixture: &RestoreFixture, what: &str) -> Said {
-    fixture.run(&["cluster", "backup", "--to", PLACE, "--key-file", "key", what])
+fn inspect(fixture: &RestoreFixture, flag: &str) -> Cli {
+    fixture.run(&format!("cluster backup --to {DESTINATION} --key-file key {flag}"))
 }
 
-/// As the second cluster marked the place under releases that trusted the condition.
+/// As the second cluster marked the destination under releases that trusted the condition.
 fn mark(fixture: &RestoreFixture, cluster: &str) {
-    let curl = format!("{}/backups/log/cluster", fixture.environment["AWS_ENDPOINT"]);
+    let url = format!("{}/backups/log/cluster", fixture.environment["AWS_ENDPOINT"]);
     let text = format!("holdfast backup\nversion 1\ncluster {cluster}\n");
     let signed = ["--aws-sigv4", "aws:amz:us-east-1:s3", "--user", "S3RVER:S3RVER"];
     let mut put = Command::new("curl");
     put.args(["--silent", "--fail-with-body", "-X", "PUT", "-H", "If-None-Match: *", "--data-binary", &text]);
     put.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
-    let done = put.args(signed).arg(curl).output().expect("curl: make setup installs it");
-    assert!(done.status.success(), "not written, though it is there: {done:?}");
+    run(put.args(signed).arg(url)).success();
 }
 
 #[test]
 fn fm_b2_second_cluster_cannot_claim_backup_destination() {
     let mut fixture = RestoreFixture::new();
     let bucket = bucket(&mut fixture);
-    fixture.start_with("data", &FLAGS);
+    fixture.start_with("data", FLAGS);
     fixture.write("early");
-    fixture.until_well();
+    fixture.until_healthy();
     fixture.kill();
     let before = objects(&fixture);
 
     let own = ("HOLDFAST_CONFIG".to_owned(), fixture.path("second.toml").display().to_string());
     fixture.environment.extend([own]);
-    fixture.start_with("second", &FLAGS);
-    let found = fixture.until_fails("backup", "another cluster's backups are here");
-    assert!(found["last"].is_null(), "{found}");
-    let backup_output = fixture.run(&["cluster", "backup"]);
-    assert!(
-        backup_output.code != 0 && backup_output.err.contains("Use another directory or prefix"),
-        "{}",
-        backup_output.err
-    );
+    fixture.start_with("second", FLAGS);
+    let status = fixture.until_fails("backup", "another cluster's backups are here");
+    assert!(status["last"].is_null(), "{status}");
+    let output = fixture.run("cluster backup");
+    assert!(output.code != 0 && output.stderr.contains("Use another directory or prefix"), "{output:?}");
     fixture.kill();
     fixture.environment.remove("HOLDFAST_CONFIG");
     assert!(objects(&fixture) == before, "the second cluster has changed something");
-    look(&fixture, "--verify").done();
+    inspect(&fixture, "--verify").success();
 
-    // An older release of the second one has taken the place.
+    // An older release of the second one has taken the destination.
     mark(&fixture, "of-the-second");
-    fixture.start_with("data", &FLAGS);
+    fixture.start_with("data", FLAGS);
     fixture.until_fails("archive", "another cluster has taken");
-    let repair = ["cluster", "repair-backups", "--to", PLACE, "--key-file", "key"];
-    for what in ["--verify", "--list"] {
-        let output = look(&fixture, what);
-        assert!(
-            output.err.contains("holdfast cluster repair-backups"),
-            "{what}: {}{}",
-            output.out,
-            output.err
-        );
+    for flag in ["--verify", "--list"] {
+        inspect(&fixture, flag).stderr_has(&["holdfast cluster repair-backups"]);
     }
-    let listed = fixture.run(&["cluster", "backup", "--to", PLACE, "--list"]).done();
-    assert!(listed.err.contains("another cluster may have taken it"), "{}", listed.err);
-    let explained = fixture.run(&[&repair[..], &["--explain", "--json"]].concat()).json();
-    let token = explained["token"].as_str().expect("one");
-    fixture.run(&repair).refused(5, &["confirmation required", token]);
-    fixture.run(&[&repair[..], &["--confirm", "place_0"]].concat()).refused(5, &["has changed since"]);
-    fixture.run(&[&repair[..], &["--confirm", token]].concat()).done();
-    fixture.until_well();
+    let listed = fixture.run(&format!("cluster backup --to {DESTINATION} --list")).success();
+    listed.stderr_has(&["another cluster may have taken it"]);
+    let repair = format!("cluster repair-backups --to {DESTINATION} --key-file key");
+    let explained = fixture.run(&format!("{repair} --explain --json")).expect_json();
+    let token = explained["token"].as_str().expect("a token");
+    fixture.run(&repair).fails(5, &["confirmation required", token]);
+    fixture.run(&format!("{repair} --confirm place_0")).fails(5, &["has changed since"]);
+    fixture.run(&format!("{repair} --confirm {token}")).success();
+    fixture.until_healthy();
     fixture.write("later");
-    fixture.run(&["cluster", "backup"]).done();
+    fixture.run("cluster backup").success();
     fixture.kill();
-    look(&fixture, "--verify").done();
-    assert!(fixture.run(&repair).done().out.contains("nothing to repair"));
+    inspect(&fixture, "--verify").success();
+    fixture.run(&repair).success().stdout_has(&["nothing to repair"]);
     drop(bucket);
 }

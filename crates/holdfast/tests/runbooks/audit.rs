@@ -1,10 +1,8 @@
 //! The page about files of the audit that were taken away: by the real `logrotate`, and from a killed server.
 
-use crate::runbooks::{At, page::Page};
+use crate::runbooks::{At, page::Page, send_denied};
+use crate::support::{CliExt, eventually, run, wait_until};
 use holdfast_testkit::cluster::Cluster;
-use holdfast_testkit::cluster::TIMEOUT;
-use holdfast_testkit::cluster::http_client;
-use holdfast_testkit::wait_for;
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
@@ -19,53 +17,48 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     let mut page = Page::read("audit-lines-missing");
     let data = cluster.data(0).to_owned();
     let rotation = Rotation { dir: cluster.dir().to_owned(), file: data.join("audit/journal") };
-    denied(&cluster, 2);
+    send_denied(&cluster, 2);
 
     // Under the server: it says so by itself, and nothing is missing.
     rotation.run("compress");
-    wait_for("a line about the file", TIMEOUT, || {
+    wait_until("a line about the file", || {
         let lost = cluster.cli(0, &["audit", "--type", "lost"]).stdout;
-        lost.contains("was moved, deleted or truncated").then_some(())
-    })
-    .expect("it is noticed while nothing is attempted");
-    denied(&cluster, 2);
+        lost.contains("was moved, deleted or truncated")
+    });
+    send_denied(&cluster, 2);
     rotation.run("copytruncate");
-    denied(&cluster, 2);
+    send_denied(&cluster, 2);
     let output = page.output("look", &At(&cluster, 0), &[]);
     assert!(output.contains("none is missing") && output.contains("intact"), "{output}");
-    wait_for("both to be counted", TIMEOUT, || {
-        let figures =
-            cluster.program(0, "curl").args(["--silent", "http://127.0.0.1:7070/metrics"]).output().ok()?;
-        let figures = String::from_utf8_lossy(&figures.stdout).into_owned();
-        let taken = figures.lines().find(|line| line.starts_with("holdfast_audit_files_taken_total{"))?;
+    eventually("both to be counted", || {
+        let metrics =
+            run(cluster.program(0, "curl").args(["--silent", "http://127.0.0.1:7070/metrics"])).stdout;
+        let taken = metrics.lines().find(|line| line.starts_with("holdfast_audit_files_taken_total{"))?;
         taken.ends_with(" 2").then_some(())
-    })
-    .expect("for the alert");
+    });
     assert!(cluster.log(0).contains("the file audit/journal was moved"), "the server's own log says it");
 
     // Killed before it could notice.
     cluster.kill(0);
     rotation.run("compress");
     cluster.start(0);
-    denied(&cluster, 1);
+    send_denied(&cluster, 1);
     let output = page.output("missing", &At(&cluster, 0), &[]);
     let name = output.split("audit/").find(|rest| rest.starts_with("journal.0")).expect("a name to put back");
     let name = name.split(|letter: char| letter != '.' && !letter.is_ascii_alphanumeric()).next();
     let (data, aside) = (data.display().to_string(), cluster.dir().join("aside").display().to_string());
     let words = [("DATA", &*data), ("NAME", name.expect("a name")), ("ASIDE", &*aside)];
-    let doctor = cluster.cli(0, &["doctor"]).stdout;
-    assert!(doctor.contains("lines of the audit journal are missing"), "{doctor}");
+    cluster.cli(0, &["doctor"]).stdout_has(&["lines of the audit journal are missing"]);
     let back = page.output("back", &At(&cluster, 0), &words);
     assert!(back.contains("intact"), "{back}");
 
     // Without a copy: what is left is moved away.
     fs::remove_file(Path::new(&data).join("audit").join(words[1].1)).expect("removed");
     page.run("missing", &At(&cluster, 0), &words);
-    wait_for("the segment behind the gap to be sealed", TIMEOUT, || {
+    eventually("the segment behind the gap to be sealed", || {
         let mut names = fs::read_dir(Path::new(&data).join("audit")).ok()?.flatten();
         names.find(|name| name.file_name().to_string_lossy().split('.').count() == 4).map(drop)
-    })
-    .expect("with the next line");
+    });
     page.run("without", &At(&cluster, 0), &words);
     let over = page.output("over", &At(&cluster, 0), &words);
     assert!(over.contains("intact"), "{over}");
@@ -87,23 +80,6 @@ impl Rotation {
         fs::write(&settings, text).expect("written");
         // It trusts no settings that others may write.
         fs::set_permissions(&settings, fs::Permissions::from_mode(0o644)).expect("set");
-        let mut command = Command::new("logrotate");
-        command.arg("--force").arg("--state").arg(&state).arg(&settings);
-        let ran = command.output().expect("logrotate: make setup");
-        assert!(ran.status.success(), "{ran:?}");
-    }
-}
-
-/// Makes this many denied requests.
-fn denied(cluster: &Cluster, times: usize) {
-    let headers = [("authorization", "Bearer hf_guessed")];
-    let call = http_client::Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };
-    for _ in 0..times {
-        assert_eq!(
-            http_client::call(cluster.host(0), &call, holdfast_testkit::cluster::REQUEST_TIMEOUT)
-                .expect("an answer")
-                .status,
-            401
-        );
+        run(Command::new("logrotate").arg("--force").arg("--state").arg(&state).arg(&settings)).success();
     }
 }

@@ -1,19 +1,18 @@
 //! Certificates with a real server, a real edge and `pebble`. No instance runs: the edge's 503 page is served over TLS.
 
-use crate::runbooks::{
-    hosts::TIMEOUT,
-    page::{Machine, Page},
+use crate::runbooks::page::{Machine, Page};
+use crate::support::{
+    CliExt, PROGRAM, eventually, find_word, free_addresses, get_page, isolated, new_platform, run, temp_dir,
 };
 use holdfast_rt::{Clock as _, SystemClock};
 use holdfast_testkit::{
-    Authority, Cli, Pebble, PebbleOptions, Platform, Process, Role, Target, free_ports, get_blocking,
-    image::run, wait_for,
+    Authority, Cli, Pebble, PebbleOptions, Platform, Process, Role, Target, cluster::TIMEOUT, get_blocking,
+    wait_for,
 };
 use serde_json::Value;
 use std::{fs, path::Path, process::Command, time::Duration};
 
 const HOST: &str = "shop.example";
-const PROGRAM: &str = env!("CARGO_BIN_EXE_holdfast");
 
 struct Site {
     platform: Platform,
@@ -32,12 +31,12 @@ impl Machine for Site {
 impl Site {
     /// No role runs yet.
     fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("holdfast-rb-").tempdir().expect("a directory");
-        let platform = Platform::new(Path::new(PROGRAM), &dir.path().join("run")).expect("a platform");
+        let dir = temp_dir();
+        let platform = new_platform(dir.path());
         let options = PebbleOptions::new(platform.http_port(), platform.tls_port());
         let pebble = Pebble::start(dir.path(), &options).expect("pebble");
         for arguments in [["init", "--layout", "image"], ["new", "--image", "image:v1"]] {
-            run(Command::new("umoci").args(arguments).current_dir(platform.dir())).expect("an empty image");
+            run(Command::new("umoci").args(arguments).current_dir(platform.dir())).success();
         }
         Self { platform, pebble, dir }
     }
@@ -57,17 +56,17 @@ impl Site {
             "schema = 1\napp = 'shop'\n{image}\nprocesses.web = {{ {process} }}\nroutes = [{{ {route} }}]"
         );
         fs::write(dir.join("holdfast.toml"), text).expect("a manifest");
-        self.cli("apply --yes --no-wait").executed().expect("declared");
+        self.cli("apply --yes --no-wait").success();
     }
 
     fn cli(&self, line: &str) -> Cli {
         self.platform.cli(&line.split(' ').collect::<Vec<_>>()).expect("it runs")
     }
 
-    fn says(&self, line: &str, words: &str) {
-        let said = || Some(self.cli(line)).map(|said| said.stdout + &said.stderr);
-        let found = wait_for(words, TIMEOUT, || said().filter(|said| said.contains(words)));
-        found.unwrap_or_else(|error| panic!("{line}: {error}: {:?}", said()));
+    /// Repeats a command until its output contains `text`.
+    fn wait_for_output(&self, line: &str, text: &str) {
+        let found = wait_for(text, TIMEOUT, || self.cli(line).combined().contains(text).then_some(()));
+        found.unwrap_or_else(|error| panic!("{line}: {error}: {:?}", self.cli(line)));
     }
 
     fn serves(&self, root: &[u8]) {
@@ -78,39 +77,29 @@ impl Site {
 
     /// Runs a command without the platform's `--server`, and returns its output.
     fn output(&self, line: &str) -> String {
-        let output = self.platform.program(PROGRAM).args(line.split(' ')).output().expect("it runs");
-        assert!(output.status.success(), "{line}: {output:?}");
-        String::from_utf8(output.stdout).expect("text")
+        run(self.platform.program(PROGRAM).args(line.split(' '))).success().stdout
     }
 
     fn start(&self, name: &str, line: &str) -> Process {
         let mut command = self.platform.program(PROGRAM);
-        command
-            .args(line.split(' '))
-            .args(["--data-dir", name])
-            .env("HOLDFAST_KILL_AT", format!("{name}.kill"));
+        command.args(line.split(' ')).args(["--data-dir", name]);
+        command.env("HOLDFAST_KILL_AT", format!("{name}.kill"));
         Process::start(self.platform.dir(), name, &mut command).expect("it starts")
     }
 
     /// Makes the platform's server the third of a cluster. Returns the other two, and the flags for the first, which leads.
     fn serve_in_a_cluster(&mut self) -> ([Process; 2], String) {
-        let [api_one, api_two, peer_one, peer_two, peer_three] =
-            free_ports().expect("ports").map(|port| format!("127.0.0.1:{port}"));
+        let [api_one, api_two, peer_one, peer_two, peer_three] = free_addresses();
         let (dir, flags) = (self.platform.dir(), self.pebble.flags().join(" "));
         let steady = holdfast_testkit::cluster::STABLE_LEADER.join(" ");
         let made = self.output(&format!(
             "cluster init --data-dir one --name one --peer {peer_one} --api http://{api_one} {steady}"
         ));
-        let token = made.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token");
+        let token = find_word(&made, "hf_");
         fs::write(self.platform.context(), format!("server = '{}'\ntoken = '{token}'", self.platform.url()))
             .expect("a context");
         let mut one = self.start("one", &format!("server --listen {api_one} {flags}"));
-        let is_ready = || {
-            holdfast_testkit::get_plain(&api_one, "/health/ready", TIMEOUT)
-                .ok()
-                .filter(|answer| answer.status == 200)
-        };
-        one.wait_until("a leader", TIMEOUT, is_ready).expect("it leads");
+        one.wait_until("a leader", TIMEOUT, || get_page(&api_one, "/health/ready")).expect("it leads");
         let join = |name: &str, data: &Path, peer: &str, api: &str| {
             let secret =
                 self.output(&format!("cluster join-token --server http://{api_one} --token {token}"));
@@ -127,19 +116,14 @@ impl Site {
             (status["members"].as_array()?.iter().filter(|row| row["votes"] == true).count() == 3)
                 .then_some(())
         };
-        wait_for("three voters", TIMEOUT, all_vote).expect("a cluster");
+        eventually("three voters", all_vote);
         ([one, two], format!("--server http://{api_one} --token {token}"))
     }
 
     fn confirmed(&self, line: &str) {
-        let explained = self
-            .cli(&format!("{line} --explain --json"))
-            .executed()
-            .expect("explained")
-            .json()
-            .expect("JSON");
+        let explained = self.cli(&format!("{line} --explain --json")).expect_json();
         let token = explained["token"].as_str().expect("a token");
-        self.cli(&format!("{line} --confirm {token}")).executed().expect("done");
+        self.cli(&format!("{line} --confirm {token}")).success();
     }
 
     fn has_ordered_once(&self) {
@@ -149,7 +133,7 @@ impl Site {
     }
 
     fn fingerprint(&self) -> Value {
-        self.cli("certs --json").json().expect("JSON")[0]["certificate"]["fingerprint"].clone()
+        self.cli("certs --json").expect_json()[0]["certificate"]["fingerprint"].clone()
     }
 }
 
@@ -161,17 +145,17 @@ fn runbook_failing_certificate() {
     site.platform.start_edge().expect("an edge");
     site.declare();
     for line in ["certs", "routes", "status", "apply --yes --no-wait", "doctor"] {
-        site.says(line, "is not a public name");
+        site.wait_for_output(line, "is not a public name");
     }
 
     let mut untrusted = site.pebble.flags();
     untrusted.drain(2..4);
     site.serve(&untrusted);
-    site.says("certs", "--acme-ca-file");
+    site.wait_for_output("certs", "--acme-ca-file");
     site.pebble.set_addresses(HOST, &["127.0.0.2"]).expect("another machine");
     site.serve(&site.pebble.flags());
-    site.cli("certs renew shop.example").executed().expect("requested");
-    site.says("certs", "127.0.0.2");
+    site.cli("certs renew shop.example").success();
+    site.wait_for_output("certs", "127.0.0.2");
     assert!(page.output("look", &site, &[]).contains("missing"));
 
     site.pebble.set_addresses(HOST, &[]).expect("this machine");
@@ -203,9 +187,10 @@ fn one_that_expires_tomorrow(site: &Site) {
     let key = rcgen::KeyPair::generate().expect("a key");
     let both = key.serialize_pem() + &params.self_signed(&key).expect("signed").pem();
     fs::write(site.platform.dir().join("both.pem"), both).expect("written");
-    site.cli("certs upload --cert both.pem --key both.pem").executed().expect("one file may have both");
-    site.says("doctor", "shop.example has a certificate that expires in");
-    site.says("events", "certificate.expiring");
+    // One file may have both.
+    site.cli("certs upload --cert both.pem --key both.pem").success();
+    site.wait_for_output("doctor", "shop.example has a certificate that expires in");
+    site.wait_for_output("events", "certificate.expiring");
 }
 
 #[test]
@@ -234,28 +219,27 @@ fn new_leader_completes_acme_order_with_one_edge_down() {
     // So the edges' server does not lead at first, and has to forward their requests.
     site.confirmed("cluster fence three --reason test");
     site.platform.start_edge().expect("an edge");
-    let made = site.cli("nodes join-token --json").json().expect("JSON");
+    let made = site.cli("nodes join-token --json").expect_json();
     let (secret, url) = (made["result"]["secret"].as_str().expect("a secret"), site.platform.url());
     let (tls, http) = (site.platform.tls_port(), site.platform.http_port());
     let listen =
         format!("--tls-listen 127.0.0.2:{tls} --http-listen 127.0.0.2:{http} --edge-metrics 127.0.0.2:0");
     let second =
         site.start("second", &format!("edge --name second --join-token {secret} --server {url} {listen}"));
-    let both_are_heard = || {
+    let both_acknowledged = || {
         let nodes: Value = serde_json::from_str(&site.output(&format!("nodes --json {at_leader}"))).ok()?;
         (nodes.as_array()?.iter().filter(|row| row["edge_acknowledged"].is_u64()).count() == 2).then_some(())
     };
-    wait_for("two edges", TIMEOUT, both_are_heard).expect("the leader hears them");
+    eventually("two edges", both_acknowledged);
     second.kill_hard();
 
     for name in ["one.kill", "two.kill"] {
         fs::write(site.platform.dir().join(name), "challenge.offered").expect("armed");
     }
     site.declare();
-    let killed = wait_for("the leader's end", TIMEOUT, || {
-        others.iter_mut().position(|server| server.ended().is_some())
-    });
-    let survivor = ["two.kill", "one.kill"][killed.expect("it has offered the challenge")];
+    let killed =
+        eventually("the leader's end", || others.iter_mut().position(|server| server.ended().is_some()));
+    let survivor = ["two.kill", "one.kill"][killed];
     fs::remove_file(site.platform.dir().join(survivor)).expect("the next leader waits for the dead edge");
     site.serves(&site.pebble.root);
     site.has_ordered_once();
@@ -263,17 +247,16 @@ fn new_leader_completes_acme_order_with_one_edge_down() {
 
 #[test]
 fn a_server_does_not_start_with_acme_flags_that_cannot_work() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = temp_dir();
     for flags in [
         "--acme-directory ca.example",
         "--acme-ca-file missing.pem",
         "--acme-eab-kid one",
         "--acme-eab-key-file missing --acme-eab-kid one",
     ] {
-        let mut command = Command::new(PROGRAM);
+        let mut command = isolated(PROGRAM, dir.path());
         // It could not listen there, so it ends even if it accepts the flags.
-        command.args(["server", "--listen", "192.0.2.1:7070"]).args(flags.split(' ')).current_dir(dir.path());
-        let stderr = String::from_utf8(command.output().expect("it runs").stderr).expect("text");
-        assert!(stderr.contains(flags.split(' ').next().expect("a flag")), "{flags}: {stderr}");
+        command.args(["server", "--listen", "192.0.2.1:7070"]).args(flags.split(' '));
+        run(&mut command).stderr_has(&[flags.split(' ').next().expect("a flag")]);
     }
 }

@@ -1,34 +1,28 @@
 //! Pages about disks of members: full, damaged, rolled back.
 
 use crate::cluster::faulty_disk::Disk;
-use crate::runbooks::{At, page::Page};
-use holdfast_testkit::cluster::http_client::{self, Call};
+use crate::runbooks::{ALL, At, page::Page, send_denied, write_through};
+use crate::support::{copy_dir, eventually, flip_bit, log_segments, wait_until};
 use holdfast_testkit::cluster::ledger::{Reported, Writers, write};
-use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, TIMEOUT};
+use holdfast_testkit::cluster::{Cluster, NAMES, TIMEOUT};
 use holdfast_testkit::wait_for;
-use std::{
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::path::Path;
 
-const ALL: [usize; 3] = [0, 1, 2];
-
-fn executed(cluster: &Cluster, at: usize) {
-    let line = wait_for("a write", TIMEOUT, || {
-        Some(write(cluster, at)).filter(|line| matches!(line.reported, Reported::Executed(_)))
-    });
-    line.expect("executed");
-}
-
-#[test]
-fn runbook_full_disk() {
-    let disk = Disk::new(24);
+/// Three members with manual failover. The first leads, and has its data on `disk`.
+fn cluster_with_leader_on(disk: &Disk) -> Cluster {
     let mut cluster = Cluster::machines(3);
     cluster.set_data_dir(0, disk.data());
     cluster.bootstrap(&["--failover", "operator"]);
     cluster.join(1);
     cluster.join(2);
     cluster.wait_voters(3);
+    cluster
+}
+
+#[test]
+fn runbook_full_disk() {
+    let disk = Disk::new(24);
+    let cluster = cluster_with_leader_on(&disk);
     let mut page = Page::read("disk-full");
     let data = disk.data().display().to_string();
     let words = [("DATA", data.as_str()), ("NODE", NAMES[1])];
@@ -38,7 +32,7 @@ fn runbook_full_disk() {
         Some(page.output("look", &At(&cluster, 0), &words)).filter(|output| output.contains("short of space"))
     });
     writers.stop();
-    looked.expect("told");
+    looked.expect("it is reported");
     let refused = write(&cluster, 1);
     assert!(refused.detail.starts_with("507 storage_full"), "{refused:?}");
     // On a completely full disk the confirmation cannot be recorded.
@@ -46,56 +40,44 @@ fn runbook_full_disk() {
     ease(&disk, 512 << 10);
     page.run("handover", &At(&cluster, 1), &words);
     assert_eq!(cluster.wait_leader(&ALL), 1);
-    executed(&cluster, 1);
+    write_through(&cluster, 1);
     disk.clear();
-    wait_for("space to be noticed", TIMEOUT, || {
-        let output = page.output("over", &At(&cluster, 0), &words);
-        (!output.contains("short of space")).then_some(())
-    })
-    .expect("by itself");
-    executed(&cluster, 0);
+    wait_until("space to be noticed", || {
+        !page.output("over", &At(&cluster, 0), &words).contains("short of space")
+    });
+    write_through(&cluster, 0);
     cluster.assert_consistent(&ALL);
 }
 
 #[test]
 fn runbook_hung_disk() {
     let disk = Disk::device();
-    let mut cluster = Cluster::machines(3);
-    cluster.set_data_dir(0, disk.data());
-    cluster.bootstrap(&["--failover", "operator"]);
-    cluster.join(1);
-    cluster.join(2);
-    cluster.wait_voters(3);
+    let cluster = cluster_with_leader_on(&disk);
     let mut page = Page::read("disk-hangs");
     let words = [("NODE", NAMES[1])];
     disk.freeze();
     let writers = Writers::start(&cluster, &[0]);
-    wait_for("the disk to be missed", TIMEOUT, || {
-        Some(page.output("look", &At(&cluster, 2), &words))
-            .filter(|output| output.contains("has not answered for"))
-    })
-    .expect("told");
-    assert_eq!(cluster.leader_of(&ALL), Some(0), "nobody takes authority by itself");
-    let ready = cluster.get(0, "/health/ready").expect("an answer").body.to_string();
+    wait_until("the disk to be missed", || {
+        page.output("look", &At(&cluster, 2), &words).contains("has not answered for")
+    });
+    assert_eq!(cluster.leader_of(&ALL), Some(0), "no automatic failover");
+    let ready = cluster.get(0, "/health/ready").expect("a response").body.to_string();
     assert!(ready.contains("has not answered for") && ready.contains("handover"), "{ready}");
-    wait_for("the others to know", TIMEOUT, || {
+    eventually("the others to know", || {
         cluster.get(2, "/health/ready").ok().filter(|answer| answer.status == 503)
-    })
-    .expect("that nothing can be written");
+    });
     let refused = write(&cluster, 2);
     assert_eq!(refused.reported, Reported::NotExecuted, "{refused:?}");
     assert!(refused.detail.contains("its disk does not answer"), "{refused:?}");
     page.run("handover", &At(&cluster, 2), &words);
     assert_eq!(cluster.wait_leader(&[1, 2]), 1);
-    executed(&cluster, 2);
+    write_through(&cluster, 2);
     // It follows, and still cannot be written to.
-    executed(&cluster, 0);
+    write_through(&cluster, 0);
     disk.thaw();
-    wait_for("the disk to be found", TIMEOUT, || {
-        let output = page.output("over", &At(&cluster, 0), &words);
-        (!output.contains("has not answered for")).then_some(())
-    })
-    .expect("by itself");
+    wait_until("the disk to be found", || {
+        !page.output("over", &At(&cluster, 0), &words).contains("has not answered for")
+    });
     writers.stop().verify(&cluster, &ALL);
 }
 
@@ -109,25 +91,18 @@ fn ease(disk: &Disk, bytes: u64) {
 
 /// Flips a byte in the middle of the records of the last segment below a data directory.
 fn flip(data: &Path) {
-    let found = std::fs::read_dir(data.join("log")).expect("a log").flatten().map(|entry| entry.path());
-    let segments = found.filter(|path| path.extension().is_some_and(|end| end == "seg"));
-    let path: PathBuf = segments.max().expect("a segment");
+    let path = log_segments(data).pop().expect("a segment");
     let mut bytes = std::fs::read(&path).expect("read");
     let end = bytes.iter().rposition(|byte| *byte != 0).expect("has content");
     bytes[128 + (end - 128) / 2] ^= 0x10;
     std::fs::write(path, bytes).expect("written");
 }
 
-fn copy(from: &Path, to: &Path) {
-    let status = Command::new("cp").arg("-a").arg(from).arg(to).status().expect("cp");
-    assert!(status.success());
-}
-
 #[test]
 fn runbooks_corrupt_record_and_stale_data_dir() {
     let mut cluster = Cluster::of_three();
     for at in ALL {
-        executed(&cluster, at);
+        write_through(&cluster, at);
     }
     let leader = cluster.wait_leader(&ALL);
     let (hurt, old) = ((leader + 1) % 3, (leader + 2) % 3);
@@ -141,7 +116,7 @@ fn damaged(cluster: &mut Cluster, hurt: usize) {
     cluster.caught_up(&ALL);
     cluster.stop(hurt);
     let alone = cluster.dir().join("alone");
-    copy(cluster.data(hurt), &alone);
+    copy_dir(cluster.data(hurt), &alone);
     flip(&alone);
     let alone = alone.display().to_string();
     let output = page.output("alone", &At(cluster, hurt), &[("DATA", &alone)]);
@@ -163,11 +138,11 @@ fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
     let mut page = Page::read("older-copy");
     cluster.stop(old);
     let (data, before) = (cluster.data(old).to_owned(), cluster.dir().join("before"));
-    copy(&data, &before);
+    copy_dir(&data, &before);
     cluster.start(old);
     cluster.wait_voters(3);
     for _ in 0..5 {
-        executed(cluster, old);
+        write_through(cluster, old);
     }
     cluster.caught_up(&ALL);
     cluster.kill(old);
@@ -176,7 +151,7 @@ fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
     cluster.launch(old).expect("a process");
     wait_for("the copy to be refused", TIMEOUT, || data.join("log/refused").exists().then_some(()))
         .unwrap_or_else(|error| panic!("{error}: {}", cluster.log_tail(old)));
-    wait_for("it to end", TIMEOUT, || (!cluster.runs(old)).then_some(())).expect("it takes no part");
+    wait_until("it to end", || !cluster.runs(old));
     let (text, peer, member) = (data.display().to_string(), cluster.peer(old), cluster.peer(works));
     let node = [("NODE", NAMES[old])];
     page.run("remove", &At(cluster, works), &node);
@@ -206,42 +181,30 @@ fn runbook_unwritable_audit_log() {
     let mut page = Page::read("audit-unwritable");
     let (data, aside) = (disk.data().display().to_string(), cluster.dir().join("kept").display().to_string());
     let words = [("DATA", data.as_str()), ("ASIDE", &aside)];
-    denied(&cluster);
+    send_denied(&cluster, 1);
     disk.fill();
     // What is left of the journal's last block takes a few lines more.
-    wait_for("the audit not to be written", TIMEOUT, || {
-        denied(&cluster);
+    eventually("the audit not to be written", || {
+        send_denied(&cluster, 1);
         let ready = cluster.get(0, "/health/ready").ok()?;
         ready.body["reason"].is_string().then_some(())
-    })
-    .expect("it is noticed");
+    });
     let looked = page.output("look", &At(&cluster, 0), &words);
     assert!(looked.contains("the audit log cannot be written, and guarded actions are refused"), "{looked}");
     disk.clear();
-    wait_for("the gap to be written", TIMEOUT, || {
-        page.output("space", &At(&cluster, 0), &words).contains("attempts between").then_some(())
-    })
-    .expect("by itself");
+    wait_until("the gap to be written", || {
+        page.output("space", &At(&cluster, 0), &words).contains("attempts between")
+    });
     cluster.stop(0);
-    let path = disk.data().join("audit/journal");
-    let mut bytes = std::fs::read(&path).expect("a journal");
-    bytes[40] ^= 1;
-    std::fs::write(&path, bytes).expect("written");
+    flip_bit(&disk.data().join("audit/journal"), 40);
     cluster.start(0);
     let damaged = page.output("damaged", &At(&cluster, 0), &words);
     assert!(damaged.contains("at entry 1"), "{damaged}");
     cluster.stop(0);
     page.run("aside", &At(&cluster, 0), &words);
     cluster.start(0);
-    denied(&cluster);
+    send_denied(&cluster, 1);
     let over = page.output("over", &At(&cluster, 0), &words);
     assert!(over.contains("1-1") && over.contains("intact"), "{over}");
     assert!(Path::new(&aside).join("journal").exists());
-}
-
-/// Makes a denied request.
-fn denied(cluster: &Cluster) {
-    let headers = [("authorization", "Bearer hf_guessed")];
-    let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: None };
-    assert_eq!(http_client::call(cluster.host(0), &call, REQUEST_TIMEOUT).expect("an answer").status, 401);
 }

@@ -1,11 +1,9 @@
 //! The page about a majority that is lost: for a while, and for good.
 
-use crate::runbooks::{At, page::Page};
+use crate::runbooks::{ALL, At, page::Page};
+use crate::support::wait_until;
+use holdfast_testkit::cluster::Cluster;
 use holdfast_testkit::cluster::ledger::{Reported, write};
-use holdfast_testkit::cluster::{Cluster, TIMEOUT};
-use holdfast_testkit::wait_for;
-
-const ALL: [usize; 3] = [0, 1, 2];
 
 #[test]
 fn runbook_lost_quorum() {
@@ -18,10 +16,9 @@ fn runbook_lost_quorum() {
     let (left, other) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.kill(leader);
     cluster.kill(other);
-    wait_for("the loss to be noticed", TIMEOUT, || {
-        page.output("look", &At(&cluster, left), &[]).contains("no quorum").then_some(())
-    })
-    .expect("it is told");
+    wait_until("the loss to be noticed", || {
+        page.output("look", &At(&cluster, left), &[]).contains("no quorum")
+    });
     let output = page.output("fence", &At(&cluster, left), &[]);
     assert!(output.contains("fence"), "{output}");
     // The others come back, and the one that is fenced follows.
@@ -43,11 +40,10 @@ fn runbook_lost_quorum() {
     page.run("start", &At(&cluster, next), &words);
     cluster.start(next);
     assert_eq!(cluster.wait_leader(&[next]), next);
-    wait_for("the lost members to be none any more", TIMEOUT, || {
+    wait_until("the lost members to be none any more", || {
         let events = cluster.cli(next, &["events", "--json"]).stdout;
-        (events.matches("member.removed").count() >= 2).then_some(())
-    })
-    .expect("written down");
+        events.matches("member.removed").count() >= 2
+    });
     page.run("after", &At(&cluster, next), &words);
     assert!(cluster.head(next) >= Some(event), "nothing that was acknowledged is missing");
     let line = write(&cluster, next);

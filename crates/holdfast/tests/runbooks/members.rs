@@ -1,26 +1,17 @@
 //! Pages about members: who leads, who is down, who lags, who joins.
 
-use crate::runbooks::{At, page::Page};
-use holdfast_testkit::cluster::ledger::{Reported, new_request_id, write};
+use crate::runbooks::{ALL, At, page::Page, write_through};
+use crate::support::{eventually, wait_until};
+use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, TIMEOUT};
 use holdfast_testkit::wait_for;
 use std::fs;
-
-const ALL: [usize; 3] = [0, 1, 2];
-
-/// Writes through a member, and what the request was.
-fn written(cluster: &Cluster, at: usize) -> String {
-    let line = wait_for("a write", TIMEOUT, || {
-        Some(write(cluster, at)).filter(|line| matches!(line.reported, Reported::Executed(_)))
-    });
-    line.expect("executed").request.to_string()
-}
 
 #[test]
 fn runbooks_members_and_leader() {
     let made = ClusterOptions { members: 3, spare: 1, flags: &["--failover", "operator"] };
     let mut cluster = Cluster::of(made);
-    written(&cluster, 0);
+    write_through(&cluster, 0);
     the_lead_is_moved(&cluster);
     the_leader_is_lost(&mut cluster);
     a_member_is_down(&mut cluster);
@@ -39,7 +30,7 @@ fn the_lead_is_moved(cluster: &Cluster) {
     assert!(page.output("look", &At(cluster, 1), &[]).contains("one leads"));
     page.run("handover", &At(cluster, 1), &[("NODE", NAMES[1])]);
     assert_eq!(cluster.wait_leader(&ALL), 1);
-    let request = written(cluster, 1);
+    let request = write_through(cluster, 1);
     cluster.caught_up(&ALL);
     assert!(page.output("unknown", &At(cluster, 2), &[("REQUEST", &request)]).contains("executed"));
     page.run("over", &At(cluster, 2), &[]);
@@ -48,16 +39,15 @@ fn the_lead_is_moved(cluster: &Cluster) {
 /// The second is killed; the third is promoted.
 fn the_leader_is_lost(cluster: &mut Cluster) {
     let mut page = Page::read("promotion");
-    let request = written(cluster, 1);
+    let request = write_through(cluster, 1);
     cluster.caught_up(&ALL);
     cluster.kill(1);
     let node = [("NODE", NAMES[2]), ("REQUEST", request.as_str())];
     // While the primary was heard a moment ago, that is a sign that it lives.
-    wait_for("the promotion to be explained", TIMEOUT, || {
+    wait_until("the promotion to be explained", || {
         let act = ["cluster", "promote", NAMES[2], "--reason", "trying", "--explain"];
-        (cluster.cli(2, &act).code == 0).then_some(())
-    })
-    .expect("it can be proven");
+        cluster.cli(2, &act).code == 0
+    });
     assert!(page.output("look", &At(cluster, 2), &node).contains("no server leads"));
     assert!(page.output("script", &At(cluster, 2), &node).contains("--confirm act_"));
     page.run("promote", &At(cluster, 2), &node);
@@ -84,7 +74,7 @@ fn a_member_is_down(cluster: &mut Cluster) {
 fn a_member_lags(cluster: &Cluster) {
     let mut page = Page::read("replication-lag");
     cluster.signal(1, libc::SIGSTOP);
-    written(cluster, 2);
+    write_through(cluster, 2);
     page.run("look", &At(cluster, 2), &[]);
     let data = cluster.data(1).display().to_string();
     page.run("machine", &At(cluster, 1), &[("DATA", &data)]);
@@ -101,7 +91,7 @@ fn one_lacks_the_master_key(cluster: &mut Cluster) {
         &["config", "namespaces", "create", "shop", "--direct", "yes"][..],
         &["config", "set", "shop", "db/password=hunter2", "--type", "secret"],
     ] {
-        cluster.cli(2, line).executed().expect("written");
+        cluster.cli(2, line).success();
     }
     let (data, carried) = (cluster.data(1).to_path_buf(), cluster.dir().join("carried"));
     fs::rename(data.join("master.key"), &carried).expect("it had one");
@@ -109,18 +99,14 @@ fn one_lacks_the_master_key(cluster: &mut Cluster) {
     cluster.start(1);
     cluster.wait_voters(3);
     cluster.caught_up(&ALL);
-    wait_for("the member to say so", TIMEOUT, || {
+    eventually("the member to report it", || {
         let ready = cluster.get(1, "/health/ready").ok()?;
         ready.body["reason"].as_str()?.contains("no secret opens here").then_some(())
-    })
-    .expect("said");
+    });
     assert!(page.output("look", &At(cluster, 1), &[]).contains("no secret opens here"));
     let (data, carried) = (data.display().to_string(), carried.display().to_string());
     page.run("key", &At(cluster, 1), &[("KEY", &carried), ("DATA", &data)]);
-    wait_for("the key to be read", TIMEOUT, || {
-        page.output("over", &At(cluster, 1), &[]).contains("accepts writes").then_some(())
-    })
-    .expect("by itself");
+    wait_until("the key to be read", || page.output("over", &At(cluster, 1), &[]).contains("accepts writes"));
 }
 
 /// The second starts on a machine whose clock is ahead.
@@ -129,24 +115,20 @@ fn a_clock_is_wrong(cluster: &mut Cluster) {
     cluster.kill(1);
     cluster.set_clock(1, "+3h");
     cluster.start(1);
-    let looked = wait_for("the others to notice", TIMEOUT, || {
+    let looked = eventually("the others to notice", || {
         let output = page.output("look", &At(cluster, 0), &[]);
         output.contains("two: its clock is 3h ahead of the others").then_some(output)
     });
-    let looked = looked.expect("told");
     assert!(looked.contains("timedatectl"), "{looked}");
     // It learns of that by its own health checks.
-    wait_for("the member to say so", TIMEOUT, || {
+    wait_for("the member to report it", TIMEOUT, || {
         let ready = cluster.get(1, "/health/ready").ok().filter(|answer| answer.status == 200)?;
         ready.body["reason"].as_str()?.contains("so it cannot lead").then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.get(1, "/health/ready")));
     page.run("machine", &At(cluster, 1), &[]);
     cluster.set_clock(1, "+0");
-    wait_for("it to be right", TIMEOUT, || {
-        (!page.output("over", &At(cluster, 1), &[]).contains("the others")).then_some(())
-    })
-    .expect("by itself");
+    wait_until("it to be right", || !page.output("over", &At(cluster, 1), &[]).contains("the others"));
     cluster.wait_voters(3);
 }
 
@@ -164,7 +146,7 @@ fn snapshots_and_views(cluster: &Cluster) {
 
 fn outcomes(cluster: &Cluster) {
     let mut page = Page::read("unknown-outcome");
-    let (seen, never) = (written(cluster, 0), new_request_id().to_string());
+    let (seen, never) = (write_through(cluster, 0), new_request_id().to_string());
     let words = [("REQUEST", seen.as_str()), ("OTHER", never.as_str())];
     cluster.caught_up(&ALL);
     assert!(page.output("show", &At(cluster, 1), &words).contains("executed"));

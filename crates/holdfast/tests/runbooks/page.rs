@@ -8,11 +8,11 @@
 //!   ```
 //! ```
 
+use crate::support::{CliExt, PROGRAM, run};
 use holdfast_testkit::Cli;
 use std::{
     collections::BTreeSet,
     fs,
-    io::Write,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -69,23 +69,14 @@ impl Page {
         for line in &block.lines {
             let command = substitute(&line.command, placeholders);
             let typed: Vec<String> = line.typed.iter().map(|typed| substitute(typed, placeholders)).collect();
-            let wanted = match line.ending {
-                Ending::Exits(code) => code,
-                Ending::RunsOn => 0,
+            let (script, code) = match line.ending {
+                Ending::Exits(code) => (command.clone(), code),
+                // The test starts it, and it would not end: only its flags are checked here.
+                Ending::RunsOn => (format!("{} --help", without_redirects(&command)), 0),
             };
-            let ran = match line.ending {
-                // The test starts it, and it would not end: that it is understood is tried here.
-                Ending::RunsOn => {
-                    run_in_shell(machine, &format!("{} --help", without_redirects(&command)), &typed)
-                }
-                Ending::Exits(_) => run_in_shell(machine, &command, &typed),
-            };
-            assert_eq!(
-                ran.code, wanted,
-                "{}, step {step}: $ {command}\n{}{}",
-                self.name, ran.stdout, ran.stderr
-            );
-            outputs.push(ran);
+            let output = run_in_shell(machine, &script, &typed);
+            assert_eq!(output.code, code, "{}, step {step}: $ {command}\n{}", self.name, output.combined());
+            outputs.push(output);
         }
         self.executed.insert(step.to_owned());
         outputs
@@ -93,20 +84,15 @@ impl Page {
 
     /// The same, with all output as one string.
     pub fn output(&mut self, step: &str, machine: &dyn Machine, placeholders: Placeholders<'_>) -> String {
-        let output = self.run(step, machine, placeholders);
-        output.into_iter().map(|output| output.stdout + &output.stderr).collect()
+        self.run(step, machine, placeholders).iter().map(Cli::combined).collect()
     }
 }
 
 impl Drop for Page {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            let left: Vec<&str> = self
-                .steps
-                .iter()
-                .map(|step| &*step.name)
-                .filter(|name| !self.executed.contains(*name))
-                .collect();
+            let names = self.steps.iter().map(|step| &*step.name);
+            let left: Vec<&str> = names.filter(|name| !self.executed.contains(*name)).collect();
             assert!(left.is_empty(), "{}: these steps were not run: {left:?}", self.name);
         }
     }
@@ -177,27 +163,13 @@ pub fn substitute(text: &str, placeholders: Placeholders<'_>) -> String {
 
 /// Runs a command in a shell, on a terminal if something is to be typed.
 fn run_in_shell(machine: &dyn Machine, script: &str, typed: &[String]) -> Cli {
-    let mut command = if typed.is_empty() { machine.program("bash") } else { machine.program("script") };
-    if typed.is_empty() {
-        command.args(["-c", script]).stdin(Stdio::null())
-    } else {
-        command.args(["--quiet", "--return", "--command", script, "/dev/null"]).stdin(Stdio::piped())
-    };
-    let own = Path::new(env!("CARGO_BIN_EXE_holdfast")).parent().expect("a folder");
+    let mut command = machine.program(if typed.is_empty() { "bash" } else { "script" });
+    let own = Path::new(PROGRAM).parent().expect("a folder");
     let path = std::env::var("PATH").unwrap_or_default();
     command.env("PATH", format!("{}:{path}", own.display())).env("SHELL", "/bin/bash");
-    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("a shell");
-    if let Some(mut terminal) = child.stdin.take() {
-        for line in typed {
-            // One that has ended without asking is told by its exit code.
-            let _ = writeln!(terminal, "{line}");
-        }
+    if typed.is_empty() {
+        return run(command.args(["-c", script]).stdin(Stdio::null()));
     }
-    let output = child.wait_with_output().expect("it ends");
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Cli {
-        code: output.status.code().unwrap_or(-1),
-        stdout: text(&output.stdout),
-        stderr: text(&output.stderr),
-    }
+    command.args(["--quiet", "--return", "--command", script, "/dev/null"]);
+    Cli::run(&mut command, &(typed.join("\n") + "\n")).expect("a shell")
 }

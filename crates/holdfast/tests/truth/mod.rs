@@ -5,12 +5,14 @@ mod confirmations;
 mod lost_responses;
 mod offline_fence;
 
+use crate::support::{CliExt, PROGRAM, free_addresses, isolated, run, temp_dir};
+use holdfast_testkit::Cli;
 use serde_json::{Value, json};
 use std::{
     io::{Read, Write},
     net::{Shutdown, TcpListener},
     os::unix::net::UnixStream,
-    process::{Command, Output, Stdio},
+    process::Stdio,
     sync::{Arc, Mutex},
     thread,
 };
@@ -20,7 +22,8 @@ const DEPLOY: &str = "dep_01JD0000000000000000000002";
 
 /// What the fake server does with a request that it has read.
 enum Reaction {
-    Answer(u16, Value),
+    Ok(Value),
+    Error(u16, Value),
     /// Only so many bytes of the answer.
     Part(usize, Value),
     /// Responds, then stops listening.
@@ -30,31 +33,42 @@ enum Reaction {
 
 /// Method and path of a request, and its whole text.
 #[derive(Clone, Debug)]
-struct Heard {
+struct Request {
     line: String,
     text: String,
 }
 
-struct Fake {
-    url: String,
-    heard: Arc<Mutex<Vec<Heard>>>,
+impl Request {
+    fn is_post(&self) -> bool {
+        self.line.starts_with("POST")
+    }
+
+    fn is_plan(&self) -> bool {
+        self.line.contains("plan=true")
+    }
 }
 
-impl Fake {
-    fn start(mut react: impl FnMut(&Heard) -> Reaction + Send + 'static) -> Self {
+struct FakeServer {
+    url: String,
+    requests: Arc<Mutex<Vec<Request>>>,
+}
+
+impl FakeServer {
+    fn start(mut react: impl FnMut(&Request) -> Reaction + Send + 'static) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = port.local_addr().expect("bound");
         let (url, listener) =
             (format!("http://{address}"), holdfast_api::local_socket::listen(address).expect("root"));
-        let heard = Arc::new(Mutex::new(Vec::new()));
-        let list = Arc::clone(&heard);
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let list = Arc::clone(&requests);
         thread::spawn(move || {
-            let _held = port;
+            let _reserved = port;
             while let Ok((mut stream, _)) = listener.accept() {
                 let Some(request) = read_request(&mut stream) else { continue };
                 list.lock().expect("no panic").push(request.clone());
                 let (status, part, body, last) = match react(&request) {
-                    Reaction::Answer(status, body) => (status, usize::MAX, body, false),
+                    Reaction::Ok(body) => (200, usize::MAX, body, false),
+                    Reaction::Error(status, body) => (status, usize::MAX, body, false),
                     Reaction::Part(part, body) => (200, part, body, false),
                     Reaction::Last(body) => (200, usize::MAX, body, true),
                     Reaction::Cut => continue,
@@ -75,36 +89,43 @@ impl Fake {
                 let _ = stream.shutdown(Shutdown::Both);
             }
         });
-        Self { url, heard }
+        Self { url, requests }
     }
 
-    fn writes(&self) -> Vec<Heard> {
-        let heard = self.heard.lock().expect("no panic");
-        heard
-            .iter()
-            .filter(|request| request.line.starts_with("POST") && !request.line.contains("plan=true"))
-            .cloned()
-            .collect()
+    fn always(body: Value) -> Self {
+        Self::start(move |_| Reaction::Ok(body.clone()))
+    }
+
+    /// Closes each connection without a response.
+    fn cutting() -> Self {
+        Self::start(|_| Reaction::Cut)
+    }
+
+    fn cli(&self, args: &[&str]) -> Cli {
+        holdfast(&self.url, args)
+    }
+
+    fn writes(&self) -> Vec<Request> {
+        let requests = self.requests.lock().expect("no panic");
+        requests.iter().filter(|request| request.is_post() && !request.is_plan()).cloned().collect()
     }
 
     fn count(&self) -> usize {
-        self.heard.lock().expect("no panic").len()
+        self.requests.lock().expect("no panic").len()
     }
 }
 
-fn read_request(stream: &mut UnixStream) -> Option<Heard> {
+fn read_request(stream: &mut UnixStream) -> Option<Request> {
     let (mut bytes, mut piece) = (Vec::new(), [0; 4096]);
     loop {
         let text = String::from_utf8_lossy(&bytes).into_owned();
         if let Some((head, body)) = text.split_once("\r\n\r\n") {
-            let announced = head.lines().find_map(|line| {
-                line.to_ascii_lowercase()
-                    .strip_prefix("content-length: ")
-                    .and_then(|length| length.parse().ok())
-            });
+            let lowercase = head.to_ascii_lowercase();
+            let announced =
+                lowercase.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             if body.len() >= announced.unwrap_or(0) {
                 let line = head.lines().next().unwrap_or_default().trim_end_matches(" HTTP/1.1").to_owned();
-                return Some(Heard { line, text });
+                return Some(Request { line, text });
             }
         }
         match stream.read(&mut piece) {
@@ -114,38 +135,19 @@ fn read_request(stream: &mut UnixStream) -> Option<Heard> {
     }
 }
 
-struct Said {
-    code: i32,
-    out: String,
-    err: String,
-}
-
 /// Runs the command line with nothing of the caller's own context, and no terminal.
-fn holdfast(url: &str, args: &[&str]) -> Said {
+fn holdfast(url: &str, args: &[&str]) -> Cli {
     holdfast_into(url, args, Stdio::piped())
 }
 
 /// The same, with this as standard output.
-fn holdfast_into(url: &str, args: &[&str], stdout: Stdio) -> Said {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-        command.env_remove(name);
-    }
-    let output: Output = command
-        .current_dir(dir.path())
-        .env("HOLDFAST_CONFIG", dir.path().join("context.toml"))
-        .args(args)
-        .args(["--server", url, "--token", "hf_test", "--app", "shop"])
-        .stdin(Stdio::null())
-        .stdout(stdout)
-        .output()
-        .expect("the program runs");
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Said { code: output.status.code().unwrap_or(-1), out: text(&output.stdout), err: text(&output.stderr) }
+fn holdfast_into(url: &str, args: &[&str], stdout: Stdio) -> Cli {
+    let dir = temp_dir();
+    let flags = ["--server", url, "--token", "hf_test", "--app", "shop"];
+    run(isolated(PROGRAM, dir.path()).args(args).args(flags).stdout(stdout))
 }
 
-fn scale(url: &str) -> Said {
+fn scale(url: &str) -> Cli {
     holdfast(url, &["scale", "web=3", "--no-wait", "--request-id", ID])
 }
 
@@ -154,19 +156,41 @@ fn receipt() -> Value {
         "events": [{ "id": 42, "kind": "scale.set", "subject": "env_01JD0000000000000000000003" }], "result": {} })
 }
 
-fn state(state: &str, is_final: bool, event: Option<u64>, reason: Option<&str>, code: Option<&str>) -> Value {
-    let outcome = match state {
-        "executed" => "executed",
-        "refused" | "voided" => "not_executed",
-        _ => "unknown",
-    };
-    json!({ "request_id": ID, "state": state, "final": is_final, "outcome": outcome, "event": event,
-        "reason": reason, "code": code, "at": null })
+/// The state of the request in the log.
+fn state(state: &str, outcome: &str) -> Value {
+    json!({ "request_id": ID, "state": state, "final": state != "not_seen", "outcome": outcome, "event": null,
+        "reason": null, "code": null, "at": null })
+}
+
+fn not_seen() -> Value {
+    state("not_seen", "unknown")
+}
+
+fn executed() -> Value {
+    let mut state = state("executed", "executed");
+    state["event"] = json!(42);
+    state
+}
+
+fn voided(event: u64) -> Value {
+    let mut state = state("voided", "not_executed");
+    (state["event"], state["reason"]) = (json!(event), json!("by its owner"));
+    state
+}
+
+fn refused(code: &str, reason: &str) -> Value {
+    let mut state = state("refused", "not_executed");
+    (state["event"], state["code"], state["reason"]) = (json!(9), json!(code), json!(reason));
+    state
 }
 
 fn problem(code: &str, status: u16, outcome: &str) -> Value {
-    json!({ "type": format!("docs/errors/{code}.md"), "title": "t", "status": status, "detail": "told by the server",
+    json!({ "type": format!("docs/errors/{code}.md"), "title": "t", "status": status, "detail": "from the server",
         "code": code, "outcome": outcome })
+}
+
+fn refusal(status: u16, code: &str) -> Reaction {
+    Reaction::Error(status, problem(code, status, "not_executed"))
 }
 
 /// The one event of the request.
@@ -181,75 +205,51 @@ fn scaled() -> Value {
 }
 
 /// A server that loses every answer to a write, and says this of requests.
-fn losing(verdict: Value) -> Fake {
-    Fake::start(move |request| match request.line.split(' ').collect::<Vec<_>>()[..] {
-        ["GET", path] if path == format!("/v1/requests/{ID}") => Reaction::Answer(200, verdict.clone()),
-        ["GET", path] if path.starts_with("/v1/events") => Reaction::Answer(200, scaled()),
+fn losing_responses(verdict: Value) -> FakeServer {
+    FakeServer::start(move |request| match request.line.split(' ').collect::<Vec<_>>()[..] {
+        ["GET", path] if path == format!("/v1/requests/{ID}") => Reaction::Ok(verdict.clone()),
+        ["GET", path] if path.starts_with("/v1/events") => Reaction::Ok(scaled()),
         _ => Reaction::Cut,
     })
 }
 
 #[test]
 fn unreachable_server_exits_6_and_sends_nothing() {
-    let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
+    let [closed] = free_addresses();
     for args in [&["scale", "web=3"][..], &["status"], &["apps"], &["events"]] {
-        let output = holdfast(&format!("http://127.0.0.1:{port}"), args);
-        assert_eq!(output.code, 6, "{args:?}: {}", output.err);
-        assert!(output.err.contains("nothing was sent"), "{}", output.err);
-        assert!(output.err.contains("next: holdfast up"), "{}", output.err);
-        assert_eq!(output.out, "");
+        let output = holdfast(&format!("http://{closed}"), args);
+        assert_eq!(output.code, 6, "{args:?}: {}", output.stderr);
+        output.stderr_has(&["nothing was sent", "next: holdfast up"]);
+        assert_eq!(output.stdout, "");
     }
 }
 
 #[test]
 fn response_is_printed_as_receipt() {
-    let fake = Fake::start(|_| Reaction::Answer(200, receipt()));
-    let output = scale(&fake.url);
-    assert_eq!(
-        (output.code, output.out.as_str()),
-        (0, &*format!("executed  request {ID}  event 42 (scale.set)\n"))
-    );
+    let fake = FakeServer::always(receipt());
+    assert_eq!(scale(&fake.url).success().stdout, format!("executed  request {ID}  event 42 (scale.set)\n"));
     let writes = fake.writes();
     assert_eq!(writes.len(), 1);
     assert_eq!(writes[0].line, "POST /v1/orgs/main/apps/shop/envs/prod/scale");
-    assert!(
-        writes[0]
-            .text
-            .to_ascii_lowercase()
-            .contains(&format!("idempotency-key: {}", ID.to_ascii_lowercase()))
-    );
+    assert!(writes[0].text.to_lowercase().contains(&format!("idempotency-key: {}", ID.to_lowercase())));
 }
 
 #[test]
 fn lost_response_is_looked_up_and_not_retried() {
-    let executed = || state("executed", true, Some(42), None, None);
-    let fake = losing(executed());
-    let output = scale(&fake.url);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.err.contains("confirmed by the log: executed at event 42"), "{}", output.err);
-    assert!(output.out.contains("event 42 (scale.set)"), "{}", output.out);
+    let fake = losing_responses(executed());
+    let output = scale(&fake.url).success();
+    output.stderr_has(&["confirmed by the log: executed at event 42"]);
+    output.stdout_has(&["event 42 (scale.set)"]);
     assert_eq!(fake.writes().len(), 1);
 
-    let cases = [
-        (
-            state("refused", true, Some(9), Some("the name is gone"), Some("route_taken")),
-            5,
-            "the name is gone",
-        ),
-        (
-            state("refused", true, Some(9), Some("no such process"), Some("no_such_process")),
-            4,
-            "no such process",
-        ),
-        (state("voided", true, Some(9), Some("by its owner"), None), 5, "voided: by its owner"),
-        (state("expired", true, None, None, None), 7, "horizon"),
-    ];
-    for (verdict, code, words) in cases {
-        let fake = losing(verdict);
-        let output = scale(&fake.url);
-        assert_eq!(output.code, code, "{}", output.err);
-        assert!(output.err.contains(words), "{words}: {}", output.err);
-        assert_eq!(output.out, "");
+    for (verdict, code, message) in [
+        (refused("route_taken", "the name is gone"), 5, "the name is gone"),
+        (refused("no_such_process", "no such process"), 4, "no such process"),
+        (voided(9), 5, "voided: by its owner"),
+        (state("expired", "unknown"), 7, "horizon"),
+    ] {
+        let fake = losing_responses(verdict);
+        assert_eq!(scale(&fake.url).fails(code, &[message]).stdout, "");
         assert_eq!(fake.writes().len(), 1);
     }
 }
@@ -257,28 +257,25 @@ fn lost_response_is_looked_up_and_not_retried() {
 #[test]
 fn truncated_response_is_looked_up() {
     for part in [0, 1, 20, 70, 100, 150] {
-        let fake = Fake::start(move |request| match request.line.starts_with("POST") {
+        let fake = FakeServer::start(move |request| match request.is_post() {
             true => Reaction::Part(part, receipt()),
-            false if request.line.contains("/requests/") => {
-                Reaction::Answer(200, state("executed", true, Some(42), None, None))
-            }
-            false => Reaction::Answer(200, scaled()),
+            false if request.line.contains("/requests/") => Reaction::Ok(executed()),
+            false => Reaction::Ok(scaled()),
         });
         let output = scale(&fake.url);
-        assert_eq!(output.code, 0, "{part}: {}", output.err);
-        assert!(output.out.starts_with(&format!("executed  request {ID}")), "{part}: {}", output.out);
+        assert_eq!(output.code, 0, "{part}: {}", output.stderr);
+        assert!(output.stdout.starts_with(&format!("executed  request {ID}")), "{part}: {}", output.stdout);
         assert_eq!(fake.writes().len(), 1, "{part}");
     }
 }
 
 #[test]
 fn unknown_outcome_exits_7_with_both_next_steps() {
-    for fake in [losing(state("not_seen", false, None, None, None)), Fake::start(|_| Reaction::Cut)] {
-        let output = scale(&fake.url);
-        assert_eq!(output.code, 7, "{}", output.err);
-        assert!(output.err.contains(&format!("holdfast requests show {ID}")), "{}", output.err);
-        assert!(output.err.contains(&format!("holdfast requests void {ID}")), "{}", output.err);
-        assert_eq!(output.out, "");
+    for fake in [losing_responses(not_seen()), FakeServer::cutting()] {
+        let output = scale(&fake.url).exits(7);
+        output.stderr_has(&[&format!("holdfast requests show {ID}")]);
+        output.stderr_has(&[&format!("holdfast requests void {ID}")]);
+        assert_eq!(output.stdout, "");
         assert_eq!(fake.writes().len(), 1);
     }
 }
@@ -286,51 +283,49 @@ fn unknown_outcome_exits_7_with_both_next_steps() {
 #[test]
 fn every_refusal_has_its_exit_code() {
     let cases = [
-        ("invalid_request", 400, "not_executed", 2),
-        ("body_too_large", 413, "not_executed", 2),
-        ("unauthenticated", 401, "not_executed", 3),
-        ("forbidden", 403, "not_executed", 3),
-        ("not_found", 404, "not_executed", 4),
-        ("conflict", 409, "not_executed", 5),
-        ("request_id_reused", 422, "not_executed", 5),
-        ("too_many", 429, "not_executed", 5),
-        ("unavailable", 503, "not_executed", 6),
-        ("storage_full", 507, "not_executed", 6),
-        ("internal", 500, "not_executed", 1),
+        ("invalid_request", 400, 2),
+        ("body_too_large", 413, 2),
+        ("unauthenticated", 401, 3),
+        ("forbidden", 403, 3),
+        ("not_found", 404, 4),
+        ("conflict", 409, 5),
+        ("request_id_reused", 422, 5),
+        ("too_many", 429, 5),
+        ("unavailable", 503, 6),
+        ("storage_full", 507, 6),
+        ("internal", 500, 1),
     ];
-    for (code, status, outcome, exit) in cases {
-        let fake = Fake::start(move |_| Reaction::Answer(status, problem(code, status, outcome)));
+    for (code, status, exit) in cases {
+        let fake = FakeServer::start(move |_| refusal(status, code));
         let output = scale(&fake.url);
-        assert_eq!(output.code, exit, "{code}: {}", output.err);
-        assert!(output.err.contains("told by the server"), "{}", output.err);
-        assert_eq!(fake.count(), 1, "{code}: asked for no more");
-        let output = holdfast(&fake.url, &["status"]);
-        assert_eq!(output.code, exit, "{code}, reading: {}", output.err);
+        assert_eq!(output.code, exit, "{code}: {}", output.stderr);
+        output.stderr_has(&["from the server"]);
+        assert_eq!(fake.count(), 1, "{code}: no further request");
+        let output = fake.cli(&["status"]);
+        assert_eq!(output.code, exit, "{code}, reading: {}", output.stderr);
     }
-    let fake = Fake::start(|request| match request.line.starts_with("POST") {
-        true => Reaction::Answer(504, problem("unknown_outcome", 504, "unknown")),
-        false if request.line.contains("/requests/") => {
-            Reaction::Answer(200, state("executed", true, Some(42), None, None))
-        }
-        false => Reaction::Answer(200, scaled()),
+    let fake = FakeServer::start(|request| match request.is_post() {
+        true => Reaction::Error(504, problem("unknown_outcome", 504, "unknown")),
+        false if request.line.contains("/requests/") => Reaction::Ok(executed()),
+        false => Reaction::Ok(scaled()),
     });
     assert_eq!(scale(&fake.url).code, 0, "an unknown outcome is looked up");
 }
 
 #[test]
 fn with_json_an_error_is_one_problem_object() {
-    let fake = Fake::start(|_| Reaction::Answer(409, problem("conflict", 409, "not_executed")));
-    let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
+    let fake = FakeServer::start(|_| refusal(409, "conflict"));
+    let [closed] = free_addresses();
     let cases: [(&str, &[&str], &str, i32); 4] = [
         (&fake.url, &["scale", "web=3", "--json"], "conflict", 5),
-        (&format!("http://127.0.0.1:{port}"), &["status", "--json"], "unavailable", 6),
+        (&format!("http://{closed}"), &["status", "--json"], "unavailable", 6),
         (&fake.url, &["scale", "web", "--json"], "invalid_request", 2),
         (&fake.url, &["apply", "--json"], "invalid_manifest", 2),
     ];
     for (url, args, code, exit) in cases {
         let output = holdfast(url, args);
-        assert_eq!((output.code, output.out.as_str()), (exit, ""), "{args:?}: {}", output.err);
-        let value: Value = serde_json::from_str(output.err.trim()).expect("one object");
+        assert_eq!((output.code, output.stdout.as_str()), (exit, ""), "{args:?}: {}", output.stderr);
+        let value = output.problem();
         assert_eq!(value["code"], code, "{args:?}: {value}");
         assert_eq!(value["outcome"], "not_executed", "{args:?}: {value}");
     }
@@ -338,7 +333,7 @@ fn with_json_an_error_is_one_problem_object() {
 
 /// A directory with a manifest, and its path.
 fn manifest() -> (tempfile::TempDir, String) {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = temp_dir();
     let path = dir.path().join("holdfast.toml");
     let text =
         "schema = 1\napp = \"shop\"\n[image]\nref = \"r/shop:1\"\n[processes.web]\nmemory = \"64Mi\"\n";
@@ -352,16 +347,20 @@ fn plan(changes: Value) -> Value {
         "image": { "reference": "r/shop:1", "digest": format!("sha256:{}", "a".repeat(64)) } })
 }
 
+fn plan_of_new_app() -> Value {
+    plan(json!([{ "path": "app", "before": null, "after": "shop" }]))
+}
+
 /// A server that takes an apply, and whose deploy stands like this.
-fn deploying(state: &'static str) -> Fake {
-    Fake::start(move |request| {
-        if request.line.contains("plan=true") {
-            return Reaction::Answer(200, plan(json!([{ "path": "app", "before": null, "after": "shop" }])));
+fn deploying(state: &'static str) -> FakeServer {
+    FakeServer::start(move |request| {
+        if request.is_plan() {
+            return Reaction::Ok(plan_of_new_app());
         }
-        if request.line.starts_with("POST") {
-            return Reaction::Answer(200, applied());
+        if request.is_post() {
+            return Reaction::Ok(applied());
         }
-        Reaction::Answer(200, deploy_row(state))
+        Reaction::Ok(deploy_row(state))
     })
 }
 
@@ -382,83 +381,56 @@ fn deploy_row(state: &str) -> Value {
         "way_back": failed.then_some("holdfast rollback 2 --app shop") })
 }
 
-fn apply(fake: &Fake, more: &[&str]) -> Said {
+fn apply(fake: &FakeServer, more: &[&str]) -> Cli {
     let (_dir, path) = manifest();
-    let mut args = vec!["apply", "-f", &path, "--request-id", ID];
-    args.extend(more);
-    holdfast(&fake.url, &args)
+    fake.cli(&[&["apply", "-f", &path, "--request-id", ID], more].concat())
 }
 
 #[test]
 fn non_interactive_apply_without_yes_sends_nothing() {
     let fake = deploying("succeeded");
-    let output = apply(&fake, &[]);
-    assert_eq!(output.code, 5, "{}", output.err);
-    assert!(output.err.contains("--yes"), "{}", output.err);
-    assert!(output.err.contains("  + app = shop"), "the difference is shown: {}", output.err);
+    apply(&fake, &[]).fails(5, &["--yes", "  + app = shop"]);
     assert!(fake.writes().is_empty());
-    let output = apply(&fake, &["--plan"]);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains("  + app = shop"), "{}", output.out);
+    apply(&fake, &["--plan"]).success().stdout_has(&["  + app = shop"]);
     assert!(fake.writes().is_empty());
 }
 
 #[test]
 fn apply_waits_for_the_deploy_and_prints_a_receipt() {
     let fake = deploying("succeeded");
-    let output = apply(&fake, &["--yes"]);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(
-        output.err.contains("warning: mind the gap") && output.err.contains("placed web on one"),
-        "{}",
-        output.err
-    );
-    assert!(output.out.contains("events 6–7 (release.created, …, deploy.started)"), "{}", output.out);
-    assert!(output.out.contains(&format!("release 3  sha256:{}", "a".repeat(64))), "{}", output.out);
-    assert!(output.out.contains(&format!("deploy {DEPLOY}  succeeded after ")), "{}", output.out);
-    let output = apply(&fake, &["--yes", "--json"]);
-    let value: Value = serde_json::from_str(&output.out).expect("one object");
-    assert_eq!(
-        (&value["request_id"], &value["deploy"]["state"]),
-        (&json!(ID), &json!("succeeded")),
-        "{value}"
-    );
+    let output = apply(&fake, &["--yes"]).success();
+    output.stderr_has(&["warning: mind the gap", "placed web on one"]);
+    output.stdout_has(&["events 6–7 (release.created, …, deploy.started)"]);
+    assert!(output.stdout.contains(&format!("release 3  sha256:{}", "a".repeat(64))), "{}", output.stdout);
+    output.stdout_has(&[&format!("deploy {DEPLOY}  succeeded after ")]);
+    let value = apply(&fake, &["--yes", "--json"]).expect_json();
+    assert!(value["request_id"] == ID && value["deploy"]["state"] == "succeeded", "{value}");
 }
 
 #[test]
 fn json_failed_apply_prints_only_problem_to_stderr() {
-    let refusing = Fake::start(|request| {
-        if request.line.contains("plan=true") {
-            Reaction::Answer(200, plan(json!([{ "path": "app", "before": null, "after": "shop" }])))
-        } else {
-            Reaction::Answer(409, problem("conflict", 409, "not_executed"))
-        }
+    let refusing = FakeServer::start(|request| {
+        if request.is_plan() { Reaction::Ok(plan_of_new_app()) } else { refusal(409, "conflict") }
     });
     for (fake, code) in [(refusing, "conflict"), (deploying("failed"), "deploy_failed")] {
-        let output = apply(&fake, &["--yes", "--json"]);
-        let value: Value = serde_json::from_str(output.err.trim())
-            .unwrap_or_else(|error| panic!("{error}: one object and no warning before it: {}", output.err));
+        let value = apply(&fake, &["--yes", "--json"]).problem();
         assert_eq!(value["code"], code, "{value}");
     }
 }
 
 #[test]
 fn failed_deploy_exits_1_with_reason_and_rollback_hint() {
-    let output = apply(&deploying("failed"), &["--yes"]);
-    assert_eq!(output.code, 1, "{}", output.err);
-    assert!(output.err.contains("failed: oom_killed: at its cap"), "{}", output.err);
-    assert!(output.err.contains("next: holdfast rollback 2 --app shop"), "{}", output.err);
-    assert!(output.out.contains(&format!("executed  request {ID}")), "{}", output.out);
+    let output = apply(&deploying("failed"), &["--yes"]).exits(1);
+    output.stderr_has(&["failed: oom_killed: at its cap", "next: holdfast rollback 2 --app shop"]);
+    output.stdout_has(&[&format!("executed  request {ID}")]);
 }
 
 #[test]
 fn deploy_timeout_exits_7_with_wait_hint() {
-    let output = apply(&deploying("rolling"), &["--yes", "--timeout", "600ms"]);
-    assert_eq!(output.code, 7, "{}", output.err);
-    assert!(output.err.contains(&format!("next: holdfast wait {DEPLOY}")), "{}", output.err);
-    let output = apply(&deploying("rolling"), &["--yes", "--no-wait"]);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains(&format!("deploy {DEPLOY}  under way")), "{}", output.out);
+    let output = apply(&deploying("rolling"), &["--yes", "--timeout", "600ms"]).exits(7);
+    output.stderr_has(&[&format!("next: holdfast wait {DEPLOY}")]);
+    let output = apply(&deploying("rolling"), &["--yes", "--no-wait"]).success();
+    output.stdout_has(&[&format!("deploy {DEPLOY}  under way")]);
 }
 
 /// How reading goes wrong after a write was executed.
@@ -471,29 +443,27 @@ enum Loss {
 }
 
 /// A server that executes a write with this receipt, and then cannot be read.
-fn silent_after(receipt: Value, loss: Loss) -> Fake {
-    Fake::start(move |request| {
-        if request.line.contains("plan=true") {
-            return Reaction::Answer(200, plan(json!([{ "path": "app", "before": null, "after": "shop" }])));
+fn silent_after(receipt: Value, loss: Loss) -> FakeServer {
+    FakeServer::start(move |request| {
+        if request.is_plan() {
+            return Reaction::Ok(plan_of_new_app());
         }
-        match (request.line.starts_with("POST"), loss) {
+        match (request.is_post(), loss) {
             (true, Loss::Gone) => Reaction::Last(receipt.clone()),
-            (true, _) => Reaction::Answer(200, receipt.clone()),
-            (false, Loss::Unavailable) => Reaction::Answer(503, problem("unavailable", 503, "not_executed")),
-            (false, Loss::Unauthenticated) => {
-                Reaction::Answer(401, problem("unauthenticated", 401, "not_executed"))
-            }
+            (true, _) => Reaction::Ok(receipt.clone()),
+            (false, Loss::Unavailable) => refusal(503, "unavailable"),
+            (false, Loss::Unauthenticated) => refusal(401, "unauthenticated"),
             (false, Loss::Gone | Loss::Cuts) => Reaction::Cut,
         }
     })
 }
 
 /// What was executed, and cannot be followed any further: exit 7, never a word against the write.
-fn still_going(output: &Said, next: &str, about: &str) {
-    assert_eq!(output.code, 7, "{about}: {}", output.err);
-    assert!(output.out.contains("executed"), "{about}: the receipt is printed: {}", output.out);
-    assert!(!output.out.contains("nothing changed"), "{about}: {}", output.out);
-    let last = output.err.lines().last().unwrap_or_default();
+fn assert_exit_7(output: &Cli, next: &str, about: &str) {
+    assert_eq!(output.code, 7, "{about}: {}", output.stderr);
+    assert!(output.stdout.contains("executed"), "{about}: the receipt is printed: {}", output.stdout);
+    assert!(!output.stdout.contains("nothing changed"), "{about}: {}", output.stdout);
+    let last = output.stderr.lines().last().unwrap_or_default();
     let problem: Value = serde_json::from_str(last).expect("one problem object");
     assert_eq!(problem["code"], "still_going", "{about}: {problem}");
     assert_eq!(problem["outcome"], "executed", "{about}: {problem}");
@@ -508,61 +478,56 @@ fn failed_read_does_not_mask_executed_write() {
     for loss in [Loss::Gone, Loss::Cuts, Loss::Unavailable, Loss::Unauthenticated] {
         let fake = silent_after(receipt(), loss);
         let args = ["scale", "web=3", "--request-id", ID, "--timeout", "1s", "--json"];
-        still_going(
-            &holdfast(&fake.url, &args),
-            "holdfast wait converged --app shop",
-            &format!("scale, {loss:?}"),
-        );
+        assert_exit_7(&fake.cli(&args), "holdfast wait converged --app shop", &format!("scale, {loss:?}"));
         assert_eq!(fake.writes().len(), 1);
         let fake = silent_after(applied(), loss);
         let output = apply(&fake, &["--yes", "--timeout", "1s", "--json"]);
-        still_going(&output, &format!("holdfast wait {DEPLOY} --app shop"), &format!("apply, {loss:?}"));
+        assert_exit_7(&output, &format!("holdfast wait {DEPLOY} --app shop"), &format!("apply, {loss:?}"));
         assert_eq!(fake.writes().len(), 1);
     }
 }
 
 /// A server that loses the answer to an apply, knows that it was executed, and whose events cannot
 /// be read so many times.
-fn forgetful(failures: usize) -> Fake {
+fn with_unreadable_events(failures: usize) -> FakeServer {
     let mut left = failures;
-    Fake::start(move |request| {
-        if request.line.contains("plan=true") {
-            return Reaction::Answer(200, plan(json!([{ "path": "app", "before": null, "after": "shop" }])));
+    FakeServer::start(move |request| {
+        if request.is_plan() {
+            return Reaction::Ok(plan_of_new_app());
         }
-        if request.line.starts_with("POST") {
+        if request.is_post() {
             return Reaction::Cut;
         }
         if request.line.contains("/requests/") {
-            return Reaction::Answer(200, state("executed", true, Some(42), None, None));
+            return Reaction::Ok(executed());
         }
         if request.line.starts_with("GET /v1/events") {
             if left > 0 {
                 left -= 1;
-                return Reaction::Answer(503, problem("unavailable", 503, "not_executed"));
+                return refusal(503, "unavailable");
             }
-            return Reaction::Answer(200, page("deploy.started", "deploy", DEPLOY));
+            return Reaction::Ok(page("deploy.started", "deploy", DEPLOY));
         }
-        Reaction::Answer(200, deploy_row("failed"))
+        Reaction::Ok(deploy_row("failed"))
     })
 }
 
 #[test]
 fn unreadable_events_are_not_reported_as_no_changes() {
-    let fake = forgetful(2);
+    let fake = with_unreadable_events(2);
     let output = apply(&fake, &["--yes"]);
-    assert_eq!(output.code, 1, "read again, and the deploy that failed is found: {}", output.err);
-    assert!(output.out.contains(&format!("deploy {DEPLOY}  failed")), "{}", output.out);
+    assert_eq!(output.code, 1, "read again, and the deploy that failed is found: {}", output.stderr);
+    output.stdout_has(&[&format!("deploy {DEPLOY}  failed")]);
 
-    let fake = forgetful(usize::MAX);
+    let fake = with_unreadable_events(usize::MAX);
     let output = apply(&fake, &["--yes", "--json"]);
-    still_going(&output, "holdfast wait converged --app shop", "apply");
-    let fake = forgetful(usize::MAX);
+    assert_exit_7(&output, "holdfast wait converged --app shop", "apply");
+    let fake = with_unreadable_events(usize::MAX);
     let output = apply(&fake, &["--yes", "--no-wait"]);
-    assert_eq!(output.code, 0, "executed, and nothing else was asked for: {}", output.err);
+    assert_eq!(output.code, 0, "executed, and no wait was requested: {}", output.stderr);
     assert!(
-        output.out.contains("could not be read") && !output.out.contains("nothing changed"),
-        "{}",
-        output.out
+        output.stdout.contains("could not be read") && !output.stdout.contains("nothing changed"),
+        "{output:?}"
     );
     assert_eq!(fake.writes().len(), 1);
 }
@@ -577,73 +542,54 @@ fn unwritable_stdout_does_not_change_write_exit_code() {
         let fake = deploying(state);
         for (stdout, about) in [(closed(), "closed"), (full(), "full")] {
             let output = holdfast_into(&fake.url, &args, stdout);
-            assert_eq!(output.code, exit, "{state}, {about}: {}", output.err);
-            assert!(output.err.contains("standard output cannot be written"), "{about}: {}", output.err);
+            assert_eq!(output.code, exit, "{state}, {about}: {}", output.stderr);
+            output.stderr_has(&["standard output cannot be written"]);
         }
         let wait = ["wait", DEPLOY];
         assert_eq!(holdfast_into(&fake.url, &wait, closed()).code, exit, "waiting, {state}");
     }
     // What was only read is lost with its reader, and a full disk is a failure then.
-    let fake = Fake::start(|_| Reaction::Answer(200, state("executed", true, Some(42), None, None)));
+    let fake = FakeServer::always(executed());
     let show = ["requests", "show", ID];
-    assert_eq!(holdfast_into(&fake.url, &show, closed()).code, 0);
-    let fake = Fake::start(|_| Reaction::Answer(200, scaled()));
-    assert_eq!(holdfast_into(&fake.url, &["events"], closed()).code, 0);
-    assert_eq!(holdfast_into(&fake.url, &["events"], full()).code, 1);
+    holdfast_into(&fake.url, &show, closed()).success();
+    let fake = FakeServer::always(scaled());
+    holdfast_into(&fake.url, &["events"], closed()).success();
+    holdfast_into(&fake.url, &["events"], full()).exits(1);
 }
 
 #[test]
 fn rollback_without_target_requires_confirmation() {
     let fake = deploying("succeeded");
-    let output = holdfast(&fake.url, &["rollback"]);
-    assert_eq!(output.code, 5, "{}", output.err);
-    assert!(output.err.contains("--yes"), "{}", output.err);
+    fake.cli(&["rollback"]).fails(5, &["--yes"]);
     assert!(fake.writes().is_empty(), "nothing was sent");
     for args in [&["rollback", "--yes"][..], &["rollback", "2"]] {
-        let output = holdfast(&fake.url, args);
-        assert_eq!(output.code, 0, "{args:?}: {}", output.err);
+        let output = fake.cli(args);
+        assert_eq!(output.code, 0, "{args:?}: {}", output.stderr);
     }
     assert_eq!(fake.writes().len(), 2);
 }
 
 #[test]
 fn no_op_apply_and_invalid_manifest_send_nothing() {
-    let fake = Fake::start(|_| Reaction::Answer(200, plan(json!([]))));
+    let fake = FakeServer::always(plan(json!([])));
     let (_dir, path) = manifest();
-    let output = holdfast(&fake.url, &["apply", "-f", &path]);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains("no changes"), "{}", output.out);
+    fake.cli(&["apply", "-f", &path]).success().stdout_has(&["no changes"]);
     assert!(fake.writes().is_empty());
 
-    let (dir, path) = manifest();
-    std::fs::write(dir.path().join("holdfast.toml"), "schema = 1\nap = \"shop\"\n").expect("written");
+    std::fs::write(&path, "schema = 1\nap = \"shop\"\n").expect("written");
     let before = fake.count();
-    let output = holdfast(&fake.url, &["apply", "-f", &path, "--yes"]);
-    assert_eq!(output.code, 2, "{}", output.err);
-    assert!(
-        output.err.contains("holdfast.toml:2:1: unknown key `ap`")
-            && output.err.contains("did you mean `app`?"),
-        "{}",
-        output.err
-    );
-    assert_eq!(fake.count(), before, "nothing was asked");
+    let output = fake.cli(&["apply", "-f", &path, "--yes"]).exits(2);
+    output.stderr_has(&["holdfast.toml:2:1: unknown key `ap`", "did you mean `app`?"]);
+    assert_eq!(fake.count(), before, "no request was sent");
 }
 
 #[test]
 fn a_request_that_was_not_seen_can_be_voided() {
-    let fake = Fake::start(|request| {
-        if request.line.starts_with("POST") {
-            Reaction::Answer(200, state("voided", true, Some(50), Some("by its owner"), None))
-        } else {
-            Reaction::Answer(200, state("not_seen", false, None, None, None))
-        }
+    let fake = FakeServer::start(|request| {
+        if request.is_post() { Reaction::Ok(voided(50)) } else { Reaction::Ok(not_seen()) }
     });
-    let output = holdfast(&fake.url, &["requests", "show", ID]);
-    assert_eq!(output.code, 7, "{}", output.err);
-    assert!(output.err.contains(&format!("holdfast requests void {ID}")), "{}", output.err);
-    let output = holdfast(&fake.url, &["requests", "void", ID]);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains("voided at event 50"), "{}", output.out);
+    fake.cli(&["requests", "show", ID]).fails(7, &[&format!("holdfast requests void {ID}")]);
+    fake.cli(&["requests", "void", ID]).success().stdout_has(&["voided at event 50"]);
 }
 
 #[test]
@@ -657,71 +603,54 @@ fn usage_error_exits_2() {
         &["wait", "forever"],
     ] {
         let output = holdfast("http://127.0.0.1:1", args);
-        assert_eq!(output.code, 2, "{args:?}: {}", output.err);
-        assert_eq!(output.out, "", "{args:?}");
+        assert_eq!(output.code, 2, "{args:?}: {}", output.stderr);
+        assert_eq!(output.stdout, "", "{args:?}");
     }
-    assert_eq!(holdfast("http://127.0.0.1:1", &["--version"]).code, 0);
-    assert_eq!(holdfast("ftp://127.0.0.1", &["status"]).code, 2);
+    holdfast("http://127.0.0.1:1", &["--version"]).success();
+    holdfast("ftp://127.0.0.1", &["status"]).exits(2);
 }
 
 /// A server where this is what an apply finds under way, with nothing to change.
-fn rolling_already(state: &'static str) -> Fake {
-    Fake::start(move |request| {
-        if request.line.contains("plan=true") {
+fn rolling_already(state: &'static str) -> FakeServer {
+    FakeServer::start(move |request| {
+        if request.is_plan() {
             let mut plan = plan(json!([]));
             plan["rolling"] = json!(DEPLOY);
-            return Reaction::Answer(200, plan);
+            return Reaction::Ok(plan);
         }
-        if request.line.starts_with("POST") {
-            Reaction::Answer(200, applied())
-        } else {
-            Reaction::Answer(200, deploy_row(state))
-        }
+        if request.is_post() { Reaction::Ok(applied()) } else { Reaction::Ok(deploy_row(state)) }
     })
 }
 
 #[test]
 fn apply_reports_outcome_of_rollout_in_progress() {
     let (_dir, path) = manifest();
-    let run = |state, more: &[&str]| {
+    let apply_during = |state, more: &[&str]| {
         let fake = rolling_already(state);
-        let output = holdfast(&fake.url, &[&["apply", "-f", &path, "--yes"], more].concat());
+        let output = fake.cli(&[&["apply", "-f", &path, "--yes"], more].concat());
         assert!(fake.writes().is_empty(), "nothing is sent");
         output
     };
-    let output = run("failed", &[]);
-    assert_eq!(output.code, 1, "{}", output.err);
-    assert!(output.err.contains("oom_killed"), "{}", output.err);
-    let output = run("succeeded", &[]);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains(&format!("deploy {DEPLOY}  succeeded")), "{}", output.out);
-    let output = run("rolling", &["--timeout", "600ms"]);
-    assert_eq!(output.code, 7, "{}", output.err);
-    let output = run("failed", &["--no-wait"]);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains("no changes"), "{}", output.out);
+    apply_during("failed", &[]).fails(1, &["oom_killed"]);
+    apply_during("succeeded", &[]).success().stdout_has(&[&format!("deploy {DEPLOY}  succeeded")]);
+    apply_during("rolling", &["--timeout", "600ms"]).exits(7);
+    apply_during("failed", &["--no-wait"]).success().stdout_has(&["no changes"]);
 }
 
 #[test]
 fn no_op_request_with_explicit_id_is_still_sent() {
     let fake = rolling_already("succeeded");
-    let output = apply(&fake, &[]);
-    assert_eq!(output.code, 0, "{}", output.err);
+    let output = apply(&fake, &[]).success();
     assert_eq!(fake.writes().len(), 1);
-    assert!(output.out.contains(&format!("executed  request {ID}")), "{}", output.out);
-    assert!(output.out.contains(&format!("deploy {DEPLOY}  succeeded after")), "{}", output.out);
+    output.stdout_has(&[&format!("executed  request {ID}"), &format!("deploy {DEPLOY}  succeeded after")]);
 }
 
 #[test]
 fn deploy_timeout_reports_what_is_pending() {
-    let fake = Fake::start(|_| {
-        let mut row = deploy_row("rolling");
-        row["reason"] = json!("web: 0 of 1 available: 0002 preparing on one, disk_full");
-        Reaction::Answer(200, row)
-    });
-    let output = holdfast(&fake.url, &["wait", DEPLOY, "--timeout", "600ms"]);
-    assert_eq!(output.code, 7, "{}", output.err);
-    assert!(output.err.contains("preparing on one, disk_full"), "{}", output.err);
+    let mut row = deploy_row("rolling");
+    row["reason"] = json!("web: 0 of 1 available: 0002 preparing on one, disk_full");
+    let fake = FakeServer::always(row);
+    fake.cli(&["wait", DEPLOY, "--timeout", "600ms"]).fails(7, &["preparing on one, disk_full"]);
 }
 
 #[test]
@@ -729,48 +658,39 @@ fn waits_for_future_event() {
     let ahead = || {
         let mut problem = problem("invalid_request", 400, "not_executed");
         problem["path"] = json!("after");
-        Reaction::Answer(400, problem)
+        Reaction::Error(400, problem)
     };
-    let fake = Fake::start(move |_| ahead());
-    let output = holdfast(&fake.url, &["wait", "42", "--timeout", "600ms"]);
-    assert_eq!(output.code, 7, "{}", output.err);
+    let fake = FakeServer::start(move |_| ahead());
+    fake.cli(&["wait", "42", "--timeout", "600ms"]).exits(7);
     let mut left = 2;
-    let fake = Fake::start(move |_| {
+    let fake = FakeServer::start(move |_| {
         if left > 0 {
             left -= 1;
             return ahead();
         }
-        Reaction::Answer(200, page("deploy.started", "deploy", DEPLOY))
+        Reaction::Ok(page("deploy.started", "deploy", DEPLOY))
     });
-    let output = holdfast(&fake.url, &["wait", "42", "--timeout", "20s"]);
-    assert_eq!(output.code, 0, "{}", output.err);
-    assert!(output.out.contains("deploy.started"), "{}", output.out);
+    fake.cli(&["wait", "42", "--timeout", "20s"]).success().stdout_has(&["deploy.started"]);
     // One that this token may not see is there all the same, and the next one is not it.
-    let fake = Fake::start(|_| Reaction::Answer(200, page("deploy.started", "deploy", DEPLOY)));
-    let output = holdfast(&fake.url, &["wait", "41"]);
-    assert_eq!((output.code, output.out.as_str()), (0, ""), "{}", output.err);
+    let fake = FakeServer::always(page("deploy.started", "deploy", DEPLOY));
+    let output = fake.cli(&["wait", "41"]);
+    assert_eq!((output.code, output.stdout.as_str()), (0, ""), "{}", output.stderr);
 }
 
 #[test]
 fn explain_reports_converged_process_or_not_found() {
-    let fake = Fake::start(|request| {
+    let fake = FakeServer::start(|request| {
         let path = request.line.split(['?', ' ']).nth(1).unwrap_or_default();
-        Reaction::Answer(
-            200,
-            match path.rsplit('/').next() {
-                Some("explain") => json!({ "summary": "shop/prod is as declared", "lines": [] }),
-                Some("instances") => json!({ "rows": [], "next": null }),
-                _ => json!({ "id": "env_01JD0000000000000000000003", "org": "main", "app": "shop",
-                    "env": "prod", "release": null, "deploy": null, "routes": [], "converged": true,
-                    "why": [], "event": 7, "processes": [{ "process": "web", "desired": 2, "placed": 2,
-                        "ready": 2, "current": 2, "starting": 0, "draining": 0, "failing": 0,
-                        "routed": 2, "why": null }] }),
-            },
-        )
+        Reaction::Ok(match path.rsplit('/').next() {
+            Some("explain") => json!({ "summary": "shop/prod is as declared", "lines": [] }),
+            Some("instances") => json!({ "rows": [], "next": null }),
+            _ => json!({ "id": "env_01JD0000000000000000000003", "org": "main", "app": "shop",
+                "env": "prod", "release": null, "deploy": null, "routes": [], "converged": true,
+                "why": [], "event": 7, "processes": [{ "process": "web", "desired": 2, "placed": 2,
+                    "ready": 2, "current": 2, "starting": 0, "draining": 0, "failing": 0,
+                    "routed": 2, "why": null }] }),
+        })
     });
-    let output = holdfast(&fake.url, &["explain", "web"]);
-    assert_eq!((output.code, output.out.as_str()), (0, "web: as declared, 2 of 2 ready\n"), "{}", output.err);
-    let output = holdfast(&fake.url, &["explain", "wbe"]);
-    assert_eq!(output.code, 4, "{}", output.err);
-    assert!(output.err.contains("no process, instance or route \"wbe\"; available: web"), "{}", output.err);
+    assert_eq!(fake.cli(&["explain", "web"]).success().stdout, "web: as declared, 2 of 2 ready\n");
+    fake.cli(&["explain", "wbe"]).fails(4, &["no process, instance or route \"wbe\"; available: web"]);
 }

@@ -1,19 +1,13 @@
 //! `cluster fence --data-dir`: on the disk of a member that does not run.
 
 use super::*;
+use crate::support::next_step;
 use holdfast_rt::{Disk, RealDisk};
 use holdfast_server::{Ended, Entry, Journal};
 use std::path::Path;
 
 /// No server is contacted: nothing listens there.
-const NOWHERE: &str = "http://127.0.0.1:9";
-
-fn member(dir: &Path) {
-    let place = dir.to_str().expect("text");
-    let made = ["cluster", "init", "--data-dir", place, "--name", "one", "--peer", "127.0.0.1:7071"];
-    let output = holdfast(NOWHERE, &made);
-    assert_eq!(output.code, 0, "{}", output.err);
-}
+const NO_SERVER: &str = "http://127.0.0.1:9";
 
 fn journal(dir: &Path) -> Vec<Entry> {
     let mut entries = Vec::new();
@@ -23,59 +17,41 @@ fn journal(dir: &Path) -> Vec<Entry> {
 
 #[test]
 fn offline_fence_is_written_after_confirmation() {
-    let dir = tempfile::tempdir().expect("a directory");
-    member(dir.path());
+    let dir = temp_dir();
+    let path = dir.path().to_str().expect("text");
+    let init = ["cluster", "init", "--data-dir", path, "--name", "one", "--peer", "127.0.0.1:7071"];
+    holdfast(NO_SERVER, &init).success();
     let before = journal(dir.path()).len();
-    let place = dir.path().to_str().expect("text");
-    let fence = ["cluster", "fence", "--data-dir", place, "--reason", "cut off"];
-    let only = holdfast(NOWHERE, &[&fence[..], &["--explain"]].concat());
-    assert_eq!(only.code, 0, "{}", only.err);
-    assert!(only.out.contains("from sequencing") && only.out.contains("durable here"), "{}", only.out);
+    let command = ["cluster", "fence", "--data-dir", path, "--reason", "cut off"];
+    let fence = |flags: &[&str]| holdfast(NO_SERVER, &[&command[..], flags].concat());
+    fence(&["--explain"]).success().stdout_has(&["from sequencing", "durable here"]);
 
-    let unconfirmed = holdfast(NOWHERE, &[&fence[..], &["--yes"]].concat());
-    assert_eq!(unconfirmed.code, 5, "{}", unconfirmed.err);
-    let next = unconfirmed
-        .err
-        .lines()
-        .find_map(|line| line.trim().strip_prefix("next: holdfast "))
-        .expect("a command");
-    let token = next.rsplit(' ').next().expect("a token");
-    assert!(token.starts_with("off_"), "{next}");
-    let other = holdfast(NOWHERE, &[&fence[..], &["--confirm", "off_other"]].concat());
-    assert_eq!(other.code, 5, "{}", other.err);
+    let unconfirmed = fence(&["--yes"]).exits(5).stderr;
+    let token = next_step(&unconfirmed).rsplit(' ').next().expect("a token");
+    assert!(token.starts_with("off_"), "{unconfirmed}");
+    fence(&["--confirm", "off_other"]).exits(5);
     assert_eq!(journal(dir.path()).len(), before, "nothing was done so far");
 
-    let held = Journal::open(&(Arc::new(RealDisk) as Arc<dyn Disk>), dir.path()).expect("opened");
-    let locked = holdfast(NOWHERE, &[&fence[..], &["--confirm", token]].concat());
-    assert_eq!(locked.code, 6, "{}", locked.err);
-    assert!(locked.err.contains("a server runs there"), "{}", locked.err);
-    drop(held);
+    let lock = Journal::open(&(Arc::new(RealDisk) as Arc<dyn Disk>), dir.path()).expect("opened");
+    fence(&["--confirm", token]).fails(6, &["a server runs there"]);
+    drop(lock);
 
-    let done = holdfast(NOWHERE, &[&fence[..], &["--confirm", token]].concat());
-    assert_eq!(done.code, 0, "{}", done.err);
-    assert!(
-        done.out.contains("is fenced in epoch") && done.out.contains("its log ends at entry"),
-        "{}",
-        done.out
-    );
+    fence(&["--confirm", token]).success().stdout_has(&["is fenced in epoch", "its log ends at entry"]);
     let written = journal(dir.path()).split_off(before);
     let outcomes: Vec<Ended> = written.iter().map(|entry| entry.ended).collect();
     assert_eq!(outcomes, [Ended::Confirmed, Ended::Executed]);
     assert_eq!(written[0].reason, "cut off");
     assert!(written.iter().all(|entry| entry.actor.starts_with("user ")), "{written:?}");
 
-    let again = holdfast(NOWHERE, &[&fence[..], &["--json"]].concat());
-    assert_eq!(again.code, 0, "{}", again.err);
-    let position: Value = serde_json::from_str(&again.out).expect("one value");
+    let position = fence(&["--json"]).expect_json();
     assert!(position["fenced"].is_u64() && position["tail"]["chain"].is_string(), "{position}");
     assert_eq!(journal(dir.path()).len(), before + 2, "doing it again does nothing");
 }
 
 #[test]
 fn a_directory_without_a_log_is_not_fenced_nor_written_to() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let place = dir.path().to_str().expect("text");
-    let output = holdfast(NOWHERE, &["cluster", "fence", "--data-dir", place]);
-    assert_eq!(output.code, 4, "{}", output.err);
+    let dir = temp_dir();
+    let path = dir.path().to_str().expect("text");
+    holdfast(NO_SERVER, &["cluster", "fence", "--data-dir", path]).exits(4);
     assert_eq!(std::fs::read_dir(dir.path()).expect("there").count(), 0);
 }

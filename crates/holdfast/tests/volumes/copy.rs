@@ -1,6 +1,6 @@
 //! Files go into and out of a volume through the server.
 
-use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, assert_says};
+use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused};
 use holdfast_testkit::{Database, Outcome};
 use std::{
     fs,
@@ -24,16 +24,16 @@ fn begin(cluster: &VolumeCluster, arguments: &[&str]) -> Child {
 
 /// Runs `tar` in the test's directory, and returns its output.
 fn tar(cluster: &VolumeCluster, arguments: &[&str]) -> Vec<u8> {
-    let ran = Command::new("tar").args(arguments).current_dir(cluster.hosts.dir()).output().expect("tar");
-    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
-    ran.stdout
+    let output = Command::new("tar").args(arguments).current_dir(cluster.hosts.dir()).output().expect("tar");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
 }
 
 #[test]
 fn copy_out_allows_writer_and_copy_in_requires_none() -> Outcome {
     let cluster = VolumeCluster::new(1)?;
     let (numbers, dir) = (cluster.deploy(Database::Sqlite)?, cluster.hosts.dir());
-    let noise: Vec<u8> = (0..5_000_000_u32).map(|at| (at % 251) as u8).collect();
+    let noise: Vec<u8> = (0..5_000_000_u32).map(|index| (index % 251) as u8).collect();
     fs::create_dir_all(dir.join("in/deep")).expect("a directory");
     fs::write(dir.join("in/deep/noise"), &noise).expect("a file");
     symlink("/etc", dir.join("in/door")).expect("a link");
@@ -60,7 +60,7 @@ fn copy_out_allows_writer_and_copy_in_requires_none() -> Outcome {
     no_instance_starts_during_a_copy(&cluster)?;
     numbers.wait_written(3)?;
     numbers.check()?;
-    assert_says(&cluster.run(&["audit", "--json"])?, &["copy-in?path=files", "copy-out?path=%2Ffiles"]);
+    assert_contains(&cluster.run(&["audit", "--json"])?, &["copy-in?path=files", "copy-out?path=%2Ffiles"]);
     Ok(())
 }
 
@@ -69,19 +69,19 @@ fn archives_pass_whole_or_fail(cluster: &VolumeCluster) -> Outcome {
     for (length, is_whole) in [(1024, false), (archive.len(), true)] {
         let mut copy = begin(cluster, &["copy-in", "-", "data:piped", "--keep-owners"]);
         copy.stdin.take().expect("a pipe").write_all(&archive[..length]).expect("it reads");
-        let ran = copy.wait_with_output().expect("it ends");
-        let stderr = String::from_utf8_lossy(&ran.stderr);
+        let output = copy.wait_with_output().expect("it ends");
+        let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(
-            (ran.status.success(), stderr.contains("unexpected end of archive")),
+            (output.status.success(), stderr.contains("unexpected end of archive")),
             (is_whole, !is_whole),
             "{stderr}"
         );
     }
-    let ran =
+    let output =
         begin(cluster, &["copy-out", "data:piped/deep/noise", "-"]).wait_with_output().expect("it ends");
-    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let dir = cluster.hosts.dir();
-    fs::write(dir.join("out.tar"), ran.stdout).expect("a file");
+    fs::write(dir.join("out.tar"), output.stdout).expect("a file");
     tar(cluster, &["--extract", "--numeric-owner", "--file=out.tar"]);
     assert_eq!(fs::metadata(dir.join("noise")).expect("the file").uid(), 1234);
     assert!(fs::read(dir.join("noise")).ok() == fs::read(dir.join("in/deep/noise")).ok());

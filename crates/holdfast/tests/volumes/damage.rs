@@ -1,7 +1,7 @@
 //! Damaged volumes, row J2 of the failure model; damaged backups; releases that fail.
 
 use crate::runbooks::page::Page;
-use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, assert_says, number, text};
+use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused, number, text};
 use holdfast_testkit::{Database, Outcome, Session, image::run};
 use serde_json::Value;
 use std::{fs, path::PathBuf, process::Command};
@@ -22,7 +22,7 @@ fn on_image(cluster: &VolumeCluster, volume: &Value, script: &str) -> Outcome<St
     run(command.args(["-ec", script]))
 }
 
-/// Waits until the damage is told and the app is stopped for it.
+/// Waits until the damage is reported and the app is stopped for it.
 fn wait_stopped(cluster: &VolumeCluster) -> Outcome {
     cluster.wait_state(APP, "data", "damaged")?;
     cluster.hosts.wait("the instance to be stopped with its reason", || {
@@ -38,7 +38,7 @@ fn fm_j2_corruption_stops_instance_until_verified_restore() {
 
 fn damage_in_use(page: &mut Page) -> Outcome {
     let cluster = VolumeCluster::new(1)?;
-    let words = [("VOLUME", "data"), ("APP", APP)];
+    let vars = [("VOLUME", "data"), ("APP", APP)];
     let numbers = cluster.deploy(Database::Sqlite)?;
     let proven = cluster.proven_backup(APP)?;
     numbers.wait_written(20)?;
@@ -56,9 +56,12 @@ fn damage_in_use(page: &mut Page) -> Outcome {
     Session::open(Database::Sqlite, cluster.hosts.host(0))?.query("select name from fsdir('/data')").ok();
     wait_stopped(&cluster)?;
 
-    assert_says(&page.output("look", &cluster, &words), &["damaged", "last proven copy", "volumes restore"]);
-    assert_says(&page.output("restore", &cluster, &words), &[&text(&proven, "id")[..8]]);
-    page.run("over", &cluster, &words);
+    assert_contains(
+        &page.output("look", &cluster.hosts, &vars),
+        &["damaged", "last proven copy", "volumes restore"],
+    );
+    assert_contains(&page.output("restore", &cluster.hosts, &vars), &[&text(&proven, "id")[..8]]);
+    page.run("over", &cluster.hosts, &vars);
     assert!(numbers.check_restored(number(&proven, "at"), u64::MAX)? >= 20);
     numbers.wait_written(20)?;
     assert_eq!(cluster.row(APP, text(&old, "id"))?["state"], "fenced");
@@ -98,7 +101,7 @@ fn fm_j2_corruption_is_detected_at_mount_and_copy_kept() -> Outcome {
 fn failed_release_keeps_previous_and_offers_snapshot() -> Outcome {
     let cluster = VolumeCluster::new(1)?;
     let numbers = cluster.deploy(Database::Sqlite)?;
-    cluster.hosts.apply(&cluster.manifest(Database::Sqlite, "2"), &[])?.executed()?;
+    cluster.hosts.deploy(&cluster.manifest(Database::Sqlite, "2"))?;
     cluster.gap_ms(APP)?;
 
     let failed = cluster.hosts.apply(&cluster.manifest(Database::Sqlite, "broken"), &[])?;
@@ -124,24 +127,24 @@ fn missing_store_and_corrupt_backup_are_reported() {
 
 fn lose_the_store(page: &mut Page) -> Outcome {
     let cluster = VolumeCluster::new(1)?;
-    let words = [("VOLUME", "data"), ("APP", APP)];
+    let vars = [("VOLUME", "data"), ("APP", APP)];
     let numbers = cluster.deploy(Database::Sqlite)?;
     let (store, away) = (cluster.store().display().to_string(), cluster.store().with_extension("away"));
     fs::rename(&store, &away).expect("moved");
     assert_refused(&cluster.volumes(APP, &["backup", "data"])?, &[&store]);
-    assert_says(&page.output("look", &cluster, &words), &["backup failed", &store]);
+    assert_contains(&page.output("look", &cluster.hosts, &vars), &["backup failed", &store]);
     fs::rename(&away, &store).expect("moved back");
 
     let backup = cluster.proven_backup(APP)?;
     let zero = "pack=$(ls -S data/*/* | head -n1); dd if=/dev/zero of=$pack bs=512 count=1 conv=notrunc";
     run(Command::new("sh").args(["-ec", zero]).current_dir(text(&backup, "repository")))?;
     assert_refused(&cluster.volumes(APP, &["verify", "data"])?, &["damaged"]);
-    assert_says(text(&cluster.row(APP, "data")?, "proven"), &["no proven copy"]);
+    assert_contains(text(&cluster.row(APP, "data")?, "proven"), &["no proven copy"]);
 
-    page.run("backup", &cluster, &words);
-    page.run("over", &cluster, &words);
+    page.run("backup", &cluster.hosts, &vars);
+    page.run("over", &cluster.hosts, &vars);
     let row = cluster.row(APP, "data")?;
     assert!(row["backup_failure"].is_null() && row["verify_failure"].is_null(), "{row}");
-    assert_says(text(&row, "proven"), &["restored in"]);
+    assert_contains(text(&row, "proven"), &["restored in"]);
     numbers.check().map(drop)
 }

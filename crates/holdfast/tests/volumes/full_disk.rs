@@ -1,7 +1,7 @@
 //! Full disks and full volumes: row J1 of the failure model.
 
 use crate::runbooks::page::Page;
-use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, assert_says};
+use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused};
 use holdfast_testkit::{Database, Outcome, Session};
 
 const APP: &str = "sqlite";
@@ -18,7 +18,7 @@ fn fm_j1_database_writes_on_full_host_and_rest_recovers() -> Outcome {
     let has_pressure = || Some(cluster.run(&["nodes", "list"]).ok()?.contains("disk_full"));
     numbers.take();
 
-    cluster.hosts.wait("the node to say that its disk is full", || {
+    cluster.hosts.wait("the node to report that its disk is full", || {
         cluster.hosts.disk(0).fill().ok()?;
         has_pressure()?.then_some(())
     })?;
@@ -46,21 +46,21 @@ fn fm_j1_full_volume_is_reported_and_grows() {
 
 fn fill_a_volume(page: &mut Page) -> Outcome {
     let cluster = VolumeCluster::new(1)?;
-    let words = [("VOLUME", "data"), ("APP", APP), ("SIZE", "96Mi")];
+    let vars = [("VOLUME", "data"), ("APP", APP), ("SIZE", "96Mi")];
     let numbers = cluster.deploy(Database::Sqlite)?;
     numbers.query("select writefile('/data/ballast', zeroblob(64 << 20))")?;
     assert_eq!(numbers.query("select length(readfile('/data/ballast')) < 32 << 20")?, ["1"], "a hard limit");
     let large = Session::open(Database::Sqlite, cluster.hosts.host(0))?.query(LARGE);
     large.expect_err("it is full");
     let problems = || cluster.row(APP, "data").ok()?["problems"].as_array().cloned();
-    cluster.hosts.wait("the volume to be told full", || problems()?.pop())?;
-    assert_says(&page.output("look", &cluster, &words), &["full", "volumes grow"]);
+    cluster.hosts.wait("the volume to be reported as full", || problems()?.pop())?;
+    assert_contains(&page.output("look", &cluster.hosts, &vars), &["full", "volumes grow"]);
     assert_refused(&cluster.volumes(APP, &["grow", "data", "--size", "16Mi"])?, &["shrink"]);
 
-    page.run("grow", &cluster, &words);
-    page.run("restart", &cluster, &words);
+    page.run("grow", &cluster.hosts, &vars);
+    page.run("restart", &cluster.hosts, &vars);
     cluster.hosts.wait("the volume to have room", || problems()?.is_empty().then_some(()))?;
-    assert_says(&page.output("over", &cluster, &words), &["96Mi"]);
+    assert_contains(&page.output("over", &cluster.hosts, &vars), &["96Mi"]);
     numbers.query(LARGE)?;
     numbers.wait_written(20)?;
     numbers.check().map(drop)

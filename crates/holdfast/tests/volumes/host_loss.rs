@@ -1,13 +1,13 @@
 //! Hosts with volumes that lose power: row F2 of the failure model.
 
 use crate::runbooks::page::Page;
-use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, assert_says, number, text};
+use crate::volumes::volume_cluster::{VolumeCluster, assert_contains, assert_refused, number, text};
 use holdfast_testkit::{Database, Outcome, Traffic, VolumeSite, net::Direction};
 
 const APP: &str = "postgres";
 
 fn hosts_of_app(cluster: &VolumeCluster) -> Vec<usize> {
-    cluster.running(APP).into_iter().map(|(at, _)| at).collect()
+    cluster.running(APP).into_iter().map(|(index, _)| index).collect()
 }
 
 #[test]
@@ -21,10 +21,10 @@ fn fm_f2_volume_workload_waits_for_its_host_to_return() -> Outcome {
     cluster.wait_state(APP, "data", "node_lost")?;
     // The planner has had its turn when it has placed something else.
     let other = cluster.manifest(Database::Postgres, "1").replace("app = \"postgres\"", "app = \"other\"");
-    cluster.hosts.apply(&other.replace("listen = 1", "listen = 2"), &[])?.executed()?;
+    cluster.hosts.deploy(&other.replace("listen = 1", "listen = 2"))?;
     assert_eq!(hosts_of_app(&cluster), [0; 0]);
     assert!(cluster.hosts.instances(APP)?.iter().all(|row| row["node"] == "h1"));
-    assert_says(&cluster.run(&["explain", "--app", APP])?, &["not started elsewhere", "when h1 returns"]);
+    assert_contains(&cluster.run(&["explain", "--app", APP])?, &["not started elsewhere", "when h1 returns"]);
 
     // It needs no server for that.
     cluster.hosts.cut(1, Traffic::Control, Direction::Both);
@@ -45,23 +45,23 @@ fn fm_f2_lost_volume_is_restored_and_old_copy_fenced() {
 
 fn restore_elsewhere(page: &mut Page) -> Outcome {
     let mut cluster = VolumeCluster::new(2)?;
-    let words = [("VOLUME", "data"), ("APP", APP), ("NODE", "h1"), ("OTHER", "h0")];
+    let vars = [("VOLUME", "data"), ("APP", APP), ("NODE", "h1"), ("OTHER", "h0")];
     let numbers = cluster.deploy(Database::Postgres)?;
     let backup = cluster.proven_backup(APP)?;
     numbers.wait_written(20)?;
 
     cluster.hosts.kill(1)?;
     let old = cluster.wait_state(APP, "data", "node_lost")?;
-    assert_says(&page.output("look", &cluster, &words), &["offline", "node lost", "restored in"]);
+    assert_contains(&page.output("look", &cluster.hosts, &vars), &["offline", "node lost", "restored in"]);
     assert_refused(&cluster.volumes(APP, &["restore", "data", "--to", "h0", "--yes"])?, &["confirm"]);
     let explained =
         cluster.volumes(APP, &["restore", "data", "--to", "h0", "--explain", "--json"])?.json()?;
     let (from, to) = VolumeSite::named_loss(&explained)?;
     assert_eq!(from, number(&backup, "at"));
     assert_eq!(hosts_of_app(&cluster), [0; 0], "nothing starts without the confirmation");
-    page.run("restore", &cluster, &words);
+    page.run("restore", &cluster.hosts, &vars);
     cluster.wait_state(APP, "data", "in_use")?;
-    assert_says(&page.output("over", &cluster, &words), &["in use", "h0"]);
+    assert_contains(&page.output("over", &cluster.hosts, &vars), &["in use", "h0"]);
     assert!(numbers.check_restored(from, to)? >= 20);
 
     // The worst return: it starts its stored plan, the edge reaches it, and no server corrects it.

@@ -1,8 +1,7 @@
 //! Bad input: each is refused with its reason, and nothing is lost.
 
 use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, text};
-use holdfast_testkit::{Database, Outcome};
-use std::fs;
+use holdfast_testkit::{Database, Outcome, VolumeSite};
 
 const APP: &str = "sqlite";
 
@@ -16,9 +15,8 @@ fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
     let with = |name: &str, process: &str, path: &str| {
         let volume =
             format!("name = \"{name}\"\nprocess = \"{process}\"\npath = \"{path}\"\nsize = \"16Mi\"");
-        cluster
-            .hosts
-            .apply(&format!("{manifest}[[volumes]]\n{volume}\n[processes.job]\nmemory = \"32Mi\"\n"), &[])
+        let manifest = format!("{manifest}[[volumes]]\n{volume}\n[processes.job]\nmemory = \"32Mi\"\n");
+        cluster.hosts.apply(&manifest, &[])
     };
 
     assert_refused(&with("inner", "db", "/data/inner")?, &["one volume cannot be in another"]);
@@ -42,10 +40,10 @@ fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
     // A release without the volume takes nothing from it.
     let (without, _) = manifest.split_once("[[volumes]]").expect("it has a volume");
     let command = r#"command = ["nc", "-ll", "-p", "5000", "-e", "true"]"#;
-    cluster.hosts.apply(&without.replace("env.RELEASE = \"1\"", command), &[])?.executed()?;
+    cluster.hosts.deploy(&without.replace("env.RELEASE = \"1\"", command))?;
     cluster.wait_state(APP, "data", "detached")?;
     assert_refused(&cluster.volumes(APP, &["delete", "data", "--explain"])?, &["no proven", "--force"]);
-    cluster.hosts.apply(&manifest, &[])?.executed()?;
+    cluster.hosts.deploy(&manifest)?;
     let after = cluster.wait_state(APP, "data", "in_use")?;
     assert_eq!((&after["id"], &after["size"]), (&before["id"], &before["size"]));
     numbers.wait_written(20)?;
@@ -67,20 +65,15 @@ fn foreign_backup_requires_key_and_explicit_opt_in() -> Outcome {
             cluster.confirm(APP, &[&["restore", "data"], &source[..], flags].concat()).expect_err(why);
         assert!(failure.0.contains(why), "{failure}");
     };
-    let set_password = |password: &str| {
-        fs::write(cluster.password(), password).expect("a file");
-        let (store, file) = (cluster.store().display().to_string(), cluster.password().display().to_string());
-        cluster.run(&["volumes", "store", "set", &store, "--password-file", &file])
-    };
 
     assert_fails(&[], "was made by cluster");
-    set_password("not the right one")?;
+    cluster.set_store("not the right one")?;
     assert_fails(&["--foreign"], "password");
     assert_eq!(cluster.row(APP, "data")?["id"], before["id"]);
     numbers.check()?;
     assert_eq!(numbers.take().failed, 0, "the app has noticed nothing");
 
-    set_password(holdfast_testkit::VolumeSite::PASSWORD)?;
+    cluster.set_store(VolumeSite::PASSWORD)?;
     cluster.restore(APP, &[&source[..], &["--foreign"]].concat())?;
     assert_eq!(numbers.query("select * from theirs")?, ["of the other cluster"]);
     Ok(())

@@ -144,7 +144,7 @@ fn proves_good_data_only(cluster: &VolumeCluster, recipe: &Recipe) -> Outcome {
     let [programs, data, config] =
         lists.each_ref().map(|list| list.iter().map(String::as_str).collect::<Vec<_>>());
     Programs { programs: &programs, data: &data, files: &files, config: &config }.build(&layout, &app)?;
-    let deploy = |script| cluster.hosts.apply(&manifest(recipe, &app, &layout, script), &[])?.executed();
+    let deploy = |script| cluster.hosts.deploy(&manifest(recipe, &app, &layout, script));
     deploy(recipe.start).inspect_err(|_| eprintln!("{}", cluster.report(&app)))?;
     let good = cluster.proven_backup(&app)?;
     assert_eq!(good["proof"]["with_command"], true, "{good}");

@@ -1,12 +1,10 @@
 //! What the tests of this binary share. [`holdfast_testkit::VolumeSite`] has the steps, and [`holdfast_testkit::Hosts`] the failures.
 
-use crate::runbooks::page::Machine;
-use holdfast_testkit::{Cli, Hosts, Outcome, VolumeSite};
+use holdfast_testkit::{Cli, Hosts, Outcome, VolumeSite, program};
 use serde_json::Value;
 use std::{
     ops::{Deref, DerefMut},
     path::Path,
-    process::Command,
 };
 
 /// A [`VolumeSite`] in a temporary directory.
@@ -28,7 +26,7 @@ impl VolumeCluster {
 
     fn with(start: impl FnOnce(&Path, &Path) -> Outcome<VolumeSite>) -> Outcome<Self> {
         let dir = tempfile::Builder::new().prefix("holdfast-volumes-").tempdir().expect("a directory");
-        let site = start(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir.path())?;
+        let site = start(&program(), dir.path())?;
         Ok(Self { site, _dir: dir })
     }
 }
@@ -47,13 +45,6 @@ impl DerefMut for VolumeCluster {
     }
 }
 
-/// Runbooks are typed on host 0.
-impl Machine for VolumeCluster {
-    fn program(&self, program: &str) -> Command {
-        self.hosts.program(0, program)
-    }
-}
-
 /// A field that is a text.
 #[track_caller]
 pub fn text<'a>(row: &'a Value, field: &str) -> &'a str {
@@ -66,16 +57,16 @@ pub fn number(row: &Value, field: &str) -> u64 {
     row[field].as_u64().unwrap_or_else(|| panic!("no number {field} in {row}"))
 }
 
-/// Asserts that a command has failed, and has said each of these.
+/// Asserts that a command has failed, and has printed each of these.
 #[track_caller]
-pub fn assert_refused(ran: &Cli, words: &[&str]) {
-    let output = format!("{}{}", ran.stdout, ran.stderr);
-    assert!(ran.code != 0, "it was not refused: {output}");
-    assert_says(&output, words);
+pub fn assert_refused(cli: &Cli, parts: &[&str]) {
+    let output = format!("{}{}", cli.stdout, cli.stderr);
+    assert!(cli.code != 0, "it was not refused: {output}");
+    assert_contains(&output, parts);
 }
 
 /// Asserts that a text has each of these.
 #[track_caller]
-pub fn assert_says(output: &str, words: &[&str]) {
-    assert!(words.iter().all(|word| output.contains(word)), "not all of {words:?} in:\n{output}");
+pub fn assert_contains(output: &str, parts: &[&str]) {
+    assert!(parts.iter().all(|part| output.contains(part)), "not all of {parts:?} in:\n{output}");
 }

@@ -2,13 +2,9 @@
 
 #![expect(clippy::disallowed_methods, reason = "a test that waits for a real thread, and for real time")]
 
-use super::{
-    log::{Borrowed, ClusterLog, Options},
-    transport::Alone,
-};
-use crate::wal::Wal;
-use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
-use holdfast_types::NodeId;
+use super::log::Borrowed;
+use crate::fixtures::{DIR, open_alone};
+use holdfast_rt::{Disk, SimDisk};
 use std::{
     path::Path,
     sync::{
@@ -18,29 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const DIR: &str = "/log";
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-fn open(disk: &SimDisk) -> ClusterLog {
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    let opened = ClusterLog::open(
-        shared,
-        Path::new(DIR),
-        Options::default(),
-        &ThreadSpawner,
-        Arc::new(Alone),
-        Box::new(|_| {}),
-    );
-    opened.expect("opens").0
-}
-
-fn alone() -> (SimDisk, ClusterLog) {
-    let disk = SimDisk::new(1);
-    let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-    Wal::create(&shared, Path::new(DIR), "faults", NodeId::from_u128(1)).expect("creates");
-    let log = open(&disk);
-    (disk, log)
-}
 
 #[allow(clippy::disallowed_methods, reason = "real threads: waited for in real time, bounded")]
 fn wait_until(what: &str, mut is: impl FnMut() -> bool) {
@@ -51,8 +25,7 @@ fn wait_until(what: &str, mut is: impl FnMut() -> bool) {
     }
 }
 
-/// Ends within bounds, or the test fails.
-fn ends<T: Send + 'static>(what: &str, act: impl FnOnce() -> T + Send + 'static) -> T {
+fn assert_finishes<T: Send + 'static>(what: &str, act: impl FnOnce() -> T + Send + 'static) -> T {
     let (sender, receiver) = mpsc::sync_channel(1);
     std::thread::spawn(move || {
         let _gone = sender.send(act());
@@ -66,23 +39,25 @@ fn ends<T: Send + 'static>(what: &str, act: impl FnOnce() -> T + Send + 'static)
 
 #[test]
 fn log_held_by_consensus_closes_on_last_handle_drop() {
-    let (disk, mut log) = alone();
+    let disk = SimDisk::new(1);
+    let mut log = open_alone(&disk);
     for _ in 0..5 {
         drop(Borrowed::of(Arc::clone(&log.0)));
-        ends("the drop", move || drop(log));
-        log = open(&disk);
+        assert_finishes("the drop", move || drop(log));
+        log = open_alone(&disk);
     }
 }
 
 /// As the consensus thread does when all other handles are gone.
 #[test]
 fn consensus_dropping_last_handle_does_not_deadlock() {
-    let (disk, log) = alone();
+    let disk = SimDisk::new(1);
+    let log = open_alone(&disk);
     let borrowed = Borrowed::of(Arc::clone(&log.0));
     let thread = Arc::clone(&log.0);
     drop(log);
     drop(thread);
-    ends("letting go", move || drop(borrowed));
+    assert_finishes("letting go", move || drop(borrowed));
     // Its thread ends by itself, and gives the directory back.
     wait_until("the directory to be free", || disk.lock(&Path::new(DIR).join("lock"), "a test").is_ok());
 }

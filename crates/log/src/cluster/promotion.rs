@@ -342,11 +342,8 @@ fn judge(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::id;
     use std::collections::BTreeSet;
-
-    fn id(number: u128) -> NodeId {
-        NodeId::from_u128(number)
-    }
 
     fn at(index: u64) -> Position {
         let last = crate::cluster::type_config::log_id(Index::new(index), Term::new(1), id(1));

@@ -305,14 +305,10 @@ impl Drop for PendingAnswers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        Log,
-        cluster::{Alone, ClusterLog, Options},
-        wal::Wal,
-    };
-    use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
+    use crate::{Log, fixtures::open_alone};
+    use holdfast_rt::SimDisk;
     use holdfast_types::{Epoch, Term};
-    use std::{path::Path, time::Duration};
+    use std::time::Duration;
 
     fn gate(head: u64) -> ProposalQueue {
         let leader = Leader { term: 3, node: NodeId::from_u128(1) };
@@ -396,19 +392,14 @@ mod tests {
         gate.answer_unknown().send();
         assert_eq!(first.wait(), Err(AppendError::Unknown));
         assert_eq!((gate.in_flight, gate.entries), (1, 1), "one waits, and an entry is not settled");
-        assert!(lock(&parts).is_empty(), "nobody is answered twice");
+        assert!(lock(&parts).is_empty(), "no append is answered twice");
         gate.set_authority(None).send();
         assert!(matches!(second.wait(), Err(AppendError::NoAuthority { .. })), "it was never written");
     }
 
     #[test]
     fn append_returns_after_consensus_dies() {
-        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
-        let dir = Path::new("/log");
-        Wal::create(&disk, dir, "test", NodeId::from_u128(1)).expect("creates");
-        let fatal = Box::new(|_: &holdfast_rt::DiskError| {});
-        let opened = ClusterLog::open(disk, dir, Options::default(), &ThreadSpawner, Arc::new(Alone), fatal);
-        let log = opened.expect("opens").0;
+        let log = open_alone(&SimDisk::new(1));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         runtime.block_on(async {
             log.authority().wait_for(Option::is_some).await.expect("it leads");

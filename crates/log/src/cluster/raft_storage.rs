@@ -438,31 +438,20 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wal::{Options, RawEntry, Wal};
+    use crate::{
+        fixtures::{append, create_member, id, open_member},
+        wal::Options,
+    };
     use bytes::Bytes;
-    use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
-    use std::path::Path;
-
-    fn open(disk: &SimDisk) -> Arc<MemberLog> {
-        let fatal = Box::new(|_: &holdfast_rt::DiskError| {});
-        let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), Path::new("/log"));
-        let opened = MemberLog::open(disk, dir, Options::default(), Bytes::new(), 0, &ThreadSpawner, fatal);
-        Arc::new(opened.expect("opens").0)
-    }
 
     #[test]
     fn interrupted_catch_up_resumes() {
-        let disk = SimDisk::new(1);
-        let node = NodeId::from_u128(1);
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        Wal::create_member(&shared, Path::new("/log"), "far behind", node).expect("creates");
-        let log = open(&disk);
-        let blank = RawEntry { kind: Kind::Blank, term: Term::new(1), leader: node, payload: Bytes::new() };
+        let disk = create_member(1, id(1));
+        let open = || open_member(&disk, Options::default()).expect("opens");
+        let log = Arc::new(open());
+        let blank = RawEntry { kind: Kind::Blank, term: Term::new(1), leader: id(1), payload: Bytes::new() };
         let count = NOTE_EVERY + 10;
-        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-        let done = Box::new(move |result| sender.send(result).expect("waited for"));
-        log.append(vec![blank; count as usize], done).expect("in their form");
-        assert_eq!(receiver.recv(), Ok(Ok(())));
+        append(&log, vec![blank; count as usize]);
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         runtime.block_on(async {
             let mut machine = StateMachine::new(Arc::clone(&log), Arc::new(|_, _| {})).expect("reads");
@@ -474,6 +463,6 @@ mod tests {
         assert_eq!(log.head().index.get(), count);
         disk.restart();
         drop(log);
-        assert!(open(&disk).head().index.get() >= NOTE_EVERY, "what was noted on the way");
+        assert!(open().head().index.get() >= NOTE_EVERY, "what was noted on the way");
     }
 }

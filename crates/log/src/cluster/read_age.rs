@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn read_age_is_measured_from_request_time() {
         let (mut contacts, begun) = (LeaderContacts::default(), Instant::now());
-        assert_eq!(contacts.current(event(100)), None, "nobody was asked");
+        assert_eq!(contacts.current(event(100)), None, "no contact yet");
         contacts.record(begun, event(7));
         assert_eq!(contacts.current(event(6)), None, "event 7 cannot be read yet");
         // More is committed before it has caught up: continuous writes.
@@ -163,7 +163,7 @@ mod tests {
         contacts.record(begun + ms(500), event(12));
         assert_eq!(contacts.current(event(8)), Some(begun));
         assert_eq!(contacts.current(event(12)), Some(begun + ms(500)));
-        assert_eq!(contacts.current(event(13)), Some(begun + ms(500)), "nothing newer was told");
+        assert_eq!(contacts.current(event(13)), Some(begun + ms(500)), "no newer contact");
         // An answer that waited in a buffer is not newer than its request.
         contacts.record(begun + ms(100), event(13));
         assert_eq!(
@@ -194,7 +194,7 @@ mod tests {
         contacts.compare(Timestamp::from_ms(4_600_000), begun + ms(300));
         assert_eq!(contacts.current(event(7)), None);
         contacts.record(begun + ms(250), event(7));
-        assert_eq!(contacts.current(event(7)), None, "asked before");
+        assert_eq!(contacts.current(event(7)), None, "requested before the suspend");
         contacts.record(begun + ms(310), event(7));
         assert_eq!(contacts.current(event(7)), Some(begun + ms(310)));
     }

@@ -8,14 +8,15 @@ use super::{
 };
 use crate::{
     Kind, entry,
+    fixtures::{DIR, append, create_member, durable, id, open_member, share, small},
     wal::{
-        self, DurableState, Export, ExportedEntry, Incarnation, MemberLog, OpenError, Options, RawEntry,
-        RepairError, Repaired, Vote, VoteError, Wal, epoch_payload,
+        self, DurableState, Export, ExportedEntry, Incarnation, MemberLog, OpenError, RawEntry, RepairError,
+        Repaired, Vote, VoteError, epoch_payload,
     },
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use holdfast_rt::{Disk, Fault, SimDisk, SimRandom, ThreadSpawner};
+use holdfast_rt::{Disk, Fault, SimDisk, SimRandom};
 use holdfast_types::{Index, NodeId, Term};
 use openraft::Membership;
 use std::{
@@ -23,46 +24,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, mpsc},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-const DIR: &str = "/log";
 const ROUNDS: u64 = 150;
 
-fn id(number: u128) -> NodeId {
-    NodeId::from_u128(number)
-}
-
-fn small() -> Options {
-    Options { segment_bytes: 1500, reserve_bytes: 200, recent_bytes: 300, ..Options::default() }
-}
-
-fn share(disk: &SimDisk) -> Arc<dyn Disk> {
-    Arc::new(disk.clone())
-}
-
-fn try_open(disk: &SimDisk) -> Result<MemberLog, OpenError> {
-    let (fatal, founding) = (Box::new(|_: &holdfast_rt::DiskError| {}), Bytes::new());
-    MemberLog::open(share(disk), Path::new(DIR), small(), founding, 7, &ThreadSpawner, fatal)
-        .map(|(log, _)| log)
-}
-
 fn open(disk: &SimDisk) -> MemberLog {
-    try_open(disk).expect("opens")
-}
-
-fn create(seed: u64, node: NodeId) -> SimDisk {
-    let disk = SimDisk::new(seed);
-    Wal::create_member(&share(&disk), Path::new(DIR), "repairs", node).expect("creates");
-    disk
-}
-
-fn append(log: &MemberLog, entries: Vec<RawEntry>) {
-    let (sender, receiver) = mpsc::sync_channel(1);
-    let done = Box::new(move |result| sender.send(result).expect("waited for"));
-    log.append(entries, done).expect("in their form");
-    assert_eq!(receiver.recv(), Ok(Ok(())));
+    open_member(disk, small()).expect("opens")
 }
 
 fn members() -> Bytes {
@@ -121,13 +90,6 @@ struct TwoPeers {
     piece: usize,
     /// Peers stop responding after this many requests.
     questions: Mutex<u64>,
-}
-
-impl TwoPeers {
-    fn new(logs: [&Arc<MemberLog>; 2], leader: Option<u128>) -> Self {
-        let logs = [id(2), id(3)].into_iter().zip(logs.into_iter().cloned()).collect();
-        Self { logs, leader: leader.map(id), piece: 700, questions: Mutex::new(u64::MAX) }
-    }
 }
 
 impl Others for TwoPeers {
@@ -200,9 +162,9 @@ const VOTES: [u64; 4] = [LOST, 3, LEADS, 7];
 impl Fixture {
     fn new(seed: u64) -> Self {
         let random = SimRandom::new(seed);
-        let disk = create(seed, id(1));
+        let disk = create_member(seed, id(1));
         let log = open(&disk);
-        let others = [2, 3].map(|node| Arc::new(open(&create(seed + 1000, id(node)))));
+        let others = [2, 3].map(|node| Arc::new(open(&create_member(seed + 1000, id(node)))));
         let first =
             RawEntry { kind: Kind::Membership, term: Term::new(1), leader: id(2), payload: members() };
         let all = |entries: Vec<RawEntry>| {
@@ -230,9 +192,7 @@ impl Fixture {
         others.iter().for_each(|other| append(other, beyond.clone()));
         let term = Term::new(VOTES[(seed % 4) as usize]);
         let vote = Vote { term, voted_for: Some(id(3)) };
-        let (sender, receiver) = mpsc::sync_channel(1);
-        log.save_vote(vote, Box::new(move |result| sender.send(result).expect("waited for")));
-        assert_eq!(receiver.recv(), Ok(Ok(())));
+        durable(|done| log.save_vote(vote, done));
         let had = everything(&log);
         if random.percent(50) {
             log.note_committed().expect("noted");
@@ -241,6 +201,15 @@ impl Fixture {
         let disk = if random.percent(50) { disk.copy() } else { disk };
         drop(log);
         Self { disk, others, had, committed, vote, incarnations: Cell::new(0) }
+    }
+
+    fn peers(&self, leader: Option<u128>) -> TwoPeers {
+        let logs = [id(2), id(3)].into_iter().zip(self.others.clone()).collect();
+        TwoPeers { logs, leader: leader.map(id), piece: 700, questions: Mutex::new(u64::MAX) }
+    }
+
+    fn segments(&self) -> Vec<PathBuf> {
+        files(&self.disk).into_iter().filter(|path| path.to_string_lossy().ends_with(".seg")).collect()
     }
 
     /// Flips one byte of a durable record; gives the file.
@@ -257,7 +226,7 @@ impl Fixture {
         self.disk.damage(&path, |bytes| bytes[at] ^= 1 << random.below(8));
         if path.to_string_lossy().ends_with(".zst") {
             // Only a read finds it.
-            if let Ok(log) = try_open(&self.disk) {
+            if let Ok(log) = open_member(&self.disk, small()) {
                 let found = log.export(&crate::Head::NOTHING, log.tail().index, usize::MAX);
                 found.as_ref().err().into_iter().for_each(|error| log.note_damage(error));
             }
@@ -266,7 +235,7 @@ impl Fixture {
     }
 
     /// The log as it is now is whole: nothing that was promised is missing.
-    fn is_whole(&self, disk: &SimDisk, what: &str) {
+    fn assert_complete(&self, disk: &SimDisk, what: &str) {
         let log = open(disk);
         let (has, leads) = (everything(&log), everything(&self.others[0]));
         assert_eq!(has[..self.committed.get() as usize], self.had[..self.committed.get() as usize], "{what}");
@@ -279,16 +248,14 @@ impl Fixture {
             self.had.len(),
             leads.len()
         );
-        self.is_bound(&log, is_leaders, what);
+        self.assert_vote_and_incarnation(&log, is_leaders, what);
         drop(log);
         let report = wal::verify(disk, Path::new(DIR)).expect("verifies");
         assert!(report.is_good(), "{what}: {:?}", report.problems);
     }
-}
 
-impl Fixture {
     /// It keeps its vote, and peers do not mistake it for an older copy.
-    fn is_bound(&self, log: &MemberLog, is_leaders: bool, what: &str) {
+    fn assert_vote_and_incarnation(&self, log: &MemberLog, is_leaders: bool, what: &str) {
         if is_leaders && self.vote.term < Term::new(LEADS) {
             let vote = log.vote();
             assert_eq!(vote.term, Term::new(LEADS), "{what}: it follows that leader");
@@ -307,7 +274,7 @@ impl Fixture {
 }
 
 fn is_damaged(disk: &SimDisk) -> bool {
-    match try_open(disk) {
+    match open_member(disk, small()) {
         Ok(_) => false,
         Err(error) => {
             assert!(error.is_damage(), "{error}");
@@ -330,7 +297,7 @@ fn fm_cfg6_repair_restores_acked_entries_after_byte_flip() {
         }
         let what = format!("seed {seed}, {}", path.display());
         let leader = if random.percent(70) { Some(2) } else { None };
-        let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], leader);
+        let peers = fixture.peers(leader);
         match repair(&fixture.disk, &peers, &NO_WAIT) {
             Ok(done) => {
                 assert_eq!(done.len(), 1, "{what}");
@@ -338,7 +305,7 @@ fn fm_cfg6_repair_restores_acked_entries_after_byte_flip() {
                     done[0].kept.iter().any(|kept| fixture.disk.read(kept).expect("kept") == damaged),
                     "{what}"
                 );
-                fixture.is_whole(&fixture.disk, &what);
+                fixture.assert_complete(&fixture.disk, &what);
                 repaired += 1;
                 archived += usize::from(path.to_string_lossy().ends_with(".zst"));
                 proven += usize::from(leader.is_none());
@@ -346,9 +313,9 @@ fn fm_cfg6_repair_restores_acked_entries_after_byte_flip() {
             // Without a leader the tail of the log is unknown.
             Err(NotRepaired::NoAnswer { .. }) if leader.is_none() => {
                 assert!(is_damaged(&fixture.disk), "{what}: damaged as it was");
-                let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(3));
+                let peers = fixture.peers(Some(3));
                 repair(&fixture.disk, &peers, &NO_WAIT).expect("a leader is there now");
-                fixture.is_whole(&fixture.disk, &what);
+                fixture.assert_complete(&fixture.disk, &what);
             }
             Err(error) => panic!("{what}: {error:?}"),
         }
@@ -368,16 +335,15 @@ fn fm_cfg6_member_shortened_by_repair_is_not_stale() {
         let fixture = Fixture::new(seed);
         let had = Index::new(fixture.had.len() as u64);
         let end = fixture.others[0].tail().index;
-        let last = files(&fixture.disk).into_iter().rfind(|path| path.to_string_lossy().ends_with(".seg"));
-        fixture.disk.damage(&last.expect("a segment"), |bytes| bytes[140] ^= 1);
+        fixture.disk.damage(fixture.segments().last().expect("a segment"), |bytes| bytes[140] ^= 1);
         if had <= end || !is_damaged(&fixture.disk.copy()) {
             continue;
         }
         let what = format!("seed {seed}");
         assert_eq!(fixture.vote.term, Term::new(LOST), "{what}: with this vote it would have forgotten");
-        let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(3));
+        let peers = fixture.peers(Some(3));
         repair(&fixture.disk, &peers, &NO_WAIT).expect("repaired");
-        fixture.is_whole(&fixture.disk, &what);
+        fixture.assert_complete(&fixture.disk, &what);
         assert_eq!(open(&fixture.disk).tail().index, end, "{what}");
         shorter += 1;
         if shorter == 3 {
@@ -398,7 +364,7 @@ fn fm_cfg6_interrupted_repair_is_marked_or_complete() {
         if !is_damaged(&fixture.disk.copy()) {
             continue;
         }
-        let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(2));
+        let peers = fixture.peers(Some(2));
         for operation in 1.. {
             let disk = fixture.disk.copy();
             disk.fail_in(operation, Fault::Crash);
@@ -411,7 +377,7 @@ fn fm_cfg6_interrupted_repair_is_marked_or_complete() {
                 assert!(cut, "{what}");
                 repair(&disk, &peers, &NO_WAIT).expect("goes on");
             }
-            fixture.is_whole(&disk, &what);
+            fixture.assert_complete(&disk, &what);
             if !cut {
                 break;
             }
@@ -425,14 +391,10 @@ fn fm_cfg6_interrupted_repair_is_marked_or_complete() {
 #[test]
 fn fm_cfg6_repair_resumes_with_fetched_entries() {
     let fixture = Fixture::new(3);
-    let last = files(&fixture.disk)
-        .into_iter()
-        .rfind(|path| path.to_string_lossy().ends_with(".seg"))
-        .expect("a segment");
-    fixture.disk.damage(&last, |bytes| bytes[140] ^= 1);
+    fixture.disk.damage(fixture.segments().last().expect("a segment"), |bytes| bytes[140] ^= 1);
     let mut request_count = 0;
     for allowed in 2.. {
-        let peers = TwoPeers { piece: 1, ..TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(2)) };
+        let peers = TwoPeers { piece: 1, ..fixture.peers(Some(2)) };
         *peers.questions.lock().expect("no panics") = allowed;
         let done = repair(&fixture.disk, &peers, &NO_WAIT);
         request_count += 1;
@@ -444,25 +406,20 @@ fn fm_cfg6_repair_resumes_with_fetched_entries() {
         assert!(request_count < 100, "it begins anew each time");
     }
     assert!(request_count > 3, "it took several runs: {request_count}");
-    fixture.is_whole(&fixture.disk, "after several runs");
+    fixture.assert_complete(&fixture.disk, "after several runs");
 }
 
 #[test]
 fn failed_repair_reports_reason_and_changes_nothing() {
-    let damaged = |seed| {
-        let fixture = Fixture::new(seed);
-        let path = files(&fixture.disk).pop().expect("a segment");
-        fixture.disk.damage(&path, |bytes| bytes[130] ^= 1);
-        fixture
-    };
-    let (fixture, other) = (damaged(4), Fixture::new(5));
+    let (fixture, other) = (Fixture::new(4), Fixture::new(5));
+    fixture.disk.damage(&files(&fixture.disk).pop().expect("a segment"), |bytes| bytes[130] ^= 1);
     // No peer is reachable.
-    let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(2));
+    let peers = fixture.peers(Some(2));
     *peers.questions.lock().expect("no panics") = 0;
-    let error = repair(&fixture.disk, &peers, &NO_WAIT).expect_err("nobody");
+    let error = repair(&fixture.disk, &peers, &NO_WAIT).expect_err("no peer responds");
     assert!(matches!(&error, NotRepaired::NoAnswer { .. }) && error.to_string().contains("cut"), "{error}");
     // Another history than the one that was committed here.
-    let peers = TwoPeers::new([&other.others[0], &other.others[1]], Some(2));
+    let peers = other.peers(Some(2));
     let error = repair(&fixture.disk, &peers, &NO_WAIT);
     assert!(matches!(error, Err(NotRepaired::Failed { .. } | NotRepaired::NoAnswer { .. })), "{error:?}");
     assert!(is_damaged(&fixture.disk));
@@ -474,7 +431,7 @@ fn failed_repair_reports_reason_and_changes_nothing() {
         bytes[at] ^= 1;
     };
     copy.damage(&vote, |bytes| (0..2).for_each(|copy| spoil(bytes, copy)));
-    let peers = TwoPeers::new([&fixture.others[0], &fixture.others[1]], Some(2));
+    let peers = fixture.peers(Some(2));
     let refused = |disk: &SimDisk| match repair(disk, &peers, &NO_WAIT).expect_err("must not vote") {
         NotRepaired::Unread(RepairError::Open(OpenError::Vote(error))) => error,
         other => panic!("{other:?}"),
@@ -490,7 +447,7 @@ fn failed_repair_reports_reason_and_changes_nothing() {
     fixture.disk.damage(&vote, |bytes| spoil(bytes, 0));
     // As it is, it can be.
     repair(&fixture.disk, &peers, &NO_WAIT).expect("repaired");
-    fixture.is_whole(&fixture.disk, "at last");
+    fixture.assert_complete(&fixture.disk, "at last");
 }
 
 /// The other members, over a slow line, of whom none answers some of the questions.
@@ -529,37 +486,32 @@ impl Others for Slow {
 #[test]
 fn slow_mid_log_repair_survives_unanswered_request() {
     let fixture = Fixture::new(3);
-    let first = files(&fixture.disk).into_iter().find(|path| path.to_string_lossy().ends_with(".seg"));
-    fixture.disk.damage(&first.expect("a segment"), |bytes| bytes[140] ^= 1);
+    fixture.disk.damage(&fixture.segments()[0], |bytes| bytes[140] ^= 1);
     assert!(is_damaged(&fixture.disk.copy()));
-    let peers = TwoPeers { piece: 1, ..TwoPeers::new([&fixture.others[0], &fixture.others[1]], None) };
+    let peers = TwoPeers { piece: 1, ..fixture.peers(None) };
     let slow = Slow { peers, requests: Mutex::new(0), silent: 6..8 };
     let waits = RepairTimeouts { leader: Duration::ZERO, alone: SLOW * 5 };
     repair(&fixture.disk, &slow, &waits).expect("repaired");
     assert!(*slow.requests.lock().expect("no panics") > 8, "it went on after the silence");
-    fixture.is_whole(&fixture.disk, "after the silence");
+    fixture.assert_complete(&fixture.disk, "after the silence");
 }
 
 /// A log without peers only reports the damage.
 #[test]
 fn log_without_peers_is_not_repaired() {
-    let disk = create(1, id(1));
+    let disk = create_member(1, id(1));
     let log = open(&disk);
     let alone = super::members::alone(id(1), Member::default());
-    let payload = encode_members(&alone);
-    append(&log, vec![RawEntry { kind: Kind::Membership, term: Term::new(1), leader: id(1), payload }]);
-    append(
-        &log,
-        vec![RawEntry { kind: Kind::Blank, term: Term::new(1), leader: id(1), payload: Bytes::new() }],
-    );
+    let entry = |kind, payload| RawEntry { kind, term: Term::new(1), leader: id(1), payload };
+    append(&log, vec![entry(Kind::Membership, encode_members(&alone))]);
+    append(&log, vec![entry(Kind::Blank, Bytes::new())]);
     log.close();
     drop(log);
     let path = files(&disk).pop().expect("a segment");
     let end = disk.read(&path).expect("reads").iter().rposition(|byte| *byte != 0).expect("has content");
     disk.damage(&path, |bytes| bytes[end] ^= 1);
     let before: Vec<_> = disk.files();
-    let peers =
-        TwoPeers { logs: BTreeMap::new(), ..TwoPeers::new([&Arc::new(open(&create(2, id(2)))); 2], None) };
+    let peers = TwoPeers { logs: BTreeMap::new(), leader: None, piece: 700, questions: Mutex::new(u64::MAX) };
     let error = repair(&disk, &peers, &NO_WAIT).expect_err("alone");
     assert!(
         matches!(&error, NotRepaired::Alone { what } if what.contains("is damaged at offset")),

@@ -78,30 +78,17 @@ impl StartNotice {
 mod tests {
     use super::*;
     use crate::cluster::transport::{self, Transport};
-    use crate::wal::{DurableState, Incarnation, MemberLog, Options, Wal};
+    use crate::fixtures::{create_member, id, open_member};
+    use crate::wal::{DurableState, Incarnation, MemberLog, Options};
     use bytes::Bytes;
     use futures_util::{FutureExt as _, future::BoxFuture};
-    use holdfast_rt::{Disk, SimDisk, ThreadSpawner};
     use holdfast_types::{ByteSize, Epoch, Index, Term};
-    use std::{
-        path::Path,
-        sync::{Arc, Mutex},
-    };
+    use std::sync::{Arc, Mutex};
 
-    const DIR: &str = "/log";
     const PAUSE: Duration = Duration::from_secs(5);
 
-    fn id(number: u128) -> NodeId {
-        NodeId::from_u128(number)
-    }
-
     fn open(number: u128) -> Arc<MemberLog> {
-        let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
-        Wal::create_member(&disk, Path::new(DIR), "greetings", id(number)).expect("creates");
-        let (options, fatal) = (Options::default(), Box::new(|_: &holdfast_rt::DiskError| {}));
-        let dir = Path::new(DIR);
-        let opened = MemberLog::open(disk, dir, options, Bytes::new(), number, &ThreadSpawner, fatal);
-        Arc::new(opened.expect("opens").0)
+        Arc::new(open_member(&create_member(1, id(number)), Options::default()).expect("opens"))
     }
 
     /// A connection to one member that first refuses with these reasons.
@@ -124,7 +111,7 @@ mod tests {
             _to: NodeId,
             _member: &Member,
             message: Bytes,
-            _patience: Duration,
+            _timeout: Duration,
         ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
             *self.calls.lock().expect("no panics") += 1;
             if let Some(why) = self.reasons.lock().expect("no panics").pop() {
@@ -154,19 +141,19 @@ mod tests {
         let transport: Arc<dyn Transport> = fake.clone();
         let network = Network { transport, log: Arc::clone(log), catch_up: ByteSize::from_mib(1) };
         let members = [(id(1), Member::default()), (id(2), Member::default())];
-        let mut greeted = StartNotice::default();
+        let mut notice = StartNotice::default();
         for _ in 0..count {
-            greeted.round(&network, members.iter().map(|(id, member)| (id, member)), PAUSE).await;
+            notice.round(&network, members.iter().map(|(id, member)| (id, member)), PAUSE).await;
         }
-        greeted
+        notice
     }
 
     #[tokio::test]
     async fn notice_is_retried_until_peer_accepts() {
         let reasons = ["3 requests are under way", "its log is being repaired", "it cannot be noted"];
         let (log, fake) = (open(1), FakeTransport::new(&reasons));
-        let greeted = rounds(&log, &fake, 6).await;
-        assert_eq!(greeted.done, BTreeSet::from([id(2)]));
+        let notice = rounds(&log, &fake, 6).await;
+        assert_eq!(notice.done, BTreeSet::from([id(2)]));
         assert_eq!(*fake.calls.lock().expect("no panics"), 4, "and no more once it has answered");
         let own = log.incarnations().own();
         assert_eq!(fake.other.incarnations().known(id(1), own), Some(Ok(())), "this life is known");
@@ -177,8 +164,8 @@ mod tests {
         let (log, fake) = (open(1), FakeTransport::new(&[]));
         let later = Incarnation { count: 9, nonce: 9 };
         assert_eq!(fake.other.incarnations().admit(id(1), later, DurableState::default()), Ok(()));
-        let greeted = rounds(&log, &fake, 3).await;
-        assert_eq!(greeted.done, BTreeSet::from([id(2)]));
+        let notice = rounds(&log, &fake, 3).await;
+        assert_eq!(notice.done, BTreeSet::from([id(2)]));
         assert_eq!(*fake.calls.lock().expect("no panics"), 1);
     }
 }

@@ -488,6 +488,7 @@ impl Inventory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{DIR, empty_disk};
 
     #[test]
     fn format_round_trips_and_newer_version_is_reported() {
@@ -510,9 +511,7 @@ mod tests {
 
     #[test]
     fn corrupt_vote_is_not_treated_as_missing() {
-        let disk = holdfast_rt::SimDisk::new(1);
-        let dir = Path::new("/log");
-        disk.create_dir(dir).expect("creates");
+        let (disk, dir) = (empty_disk(1), Path::new(DIR));
         assert_eq!(Vote::load(&disk, dir).expect("none yet"), Vote::default());
         let vote = Vote { term: Term::new(9), voted_for: Some(NodeId::from_u128(3)) };
         vote.save(&disk, dir).expect("saves");
@@ -526,9 +525,7 @@ mod tests {
 
     #[test]
     fn legacy_vote_is_read_and_migrated() {
-        let disk = holdfast_rt::SimDisk::new(1);
-        let dir = Path::new("/log");
-        disk.create_dir(dir).expect("creates");
+        let (disk, dir) = (empty_disk(1), Path::new(DIR));
         let vote = Vote { term: Term::new(9), voted_for: Some(NodeId::from_u128(3)) };
         let body = [&9_u64.to_le_bytes()[..], &[1], &3_u128.to_le_bytes()].concat();
         let old = checked(VOTE_MAGIC_1, &body);

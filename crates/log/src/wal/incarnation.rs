@@ -316,19 +316,11 @@ fn decode_1(bytes: &[u8]) -> Option<Known> {
 #[cfg(test)]
 mod tests {
     use super::{super::format::checked, *};
+    use crate::fixtures::{DIR, empty_disk, id, share};
     use holdfast_rt::SimDisk;
 
-    const DIR: &str = "/log";
-
-    fn disk() -> SimDisk {
-        let disk = SimDisk::new(1);
-        disk.create_dir(Path::new(DIR)).expect("creates");
-        disk
-    }
-
     fn begun(disk: &SimDisk, nonce: u128) -> Incarnations {
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let mut incarnations = Incarnations::load(shared, Path::new(DIR)).expect("loads");
+        let mut incarnations = Incarnations::load(share(disk), Path::new(DIR)).expect("loads");
         incarnations.begin(nonce, DurableState::default()).expect("begins");
         incarnations
     }
@@ -343,8 +335,7 @@ mod tests {
 
     #[test]
     fn stale_member_stays_rejected_across_restarts() {
-        let disk = disk();
-        let node = NodeId::from_u128(2);
+        let (disk, node) = (empty_disk(1), id(2));
         let incarnations = begun(&disk, 7);
         let admit =
             |incarnations: &Incarnations, incarnation| incarnations.admit(node, incarnation, has(1, 1));
@@ -359,15 +350,13 @@ mod tests {
         assert_eq!(admit(&incarnations, incarnation(4, 2)), Ok(()), "it was started again");
         assert_eq!(admit(&incarnations, incarnation(3, 1)), Err(Stale::Older { node, count: 3, seen: 4 }));
         disk.damage(&Path::new(DIR).join(FILE), |bytes| bytes.fill(1));
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let damaged = Incarnations::load(shared, Path::new(DIR));
+        let damaged = Incarnations::load(share(&disk), Path::new(DIR));
         assert!(matches!(damaged, Err(OpenError::FormatDamaged { .. })));
     }
 
     #[test]
     fn rejects_member_that_lost_state_at_any_incarnation() {
-        let disk = disk();
-        let node = NodeId::from_u128(2);
+        let (disk, node) = (empty_disk(1), id(2));
         let incarnations = begun(&disk, 7);
         assert_eq!(incarnations.admit(node, incarnation(5, 1), has(3, 10)), Ok(()));
         incarnations.promised(node, has(4, 20));
@@ -396,8 +385,7 @@ mod tests {
 
     #[test]
     fn peer_progress_is_persisted_on_shutdown() {
-        let disk = disk();
-        let node = NodeId::from_u128(2);
+        let (disk, node) = (empty_disk(1), id(2));
         let incarnations = begun(&disk, 7);
         incarnations.promised(node, has(4, 20));
         incarnations.note().expect("noted");
@@ -408,13 +396,12 @@ mod tests {
 
     #[test]
     fn new_incarnation_needs_no_free_space() {
-        let disk = disk();
-        let node = |number| NodeId::from_u128(number);
+        let disk = empty_disk(1);
         drop(begun(&disk, 7));
         disk.set_capacity(Some(disk.used()));
         let incarnations = begun(&disk, 8);
         for number in 1..=OTHERS as u128 {
-            assert_eq!(incarnations.admit(node(number), incarnation(1, 1), has(0, 0)), Ok(()));
+            assert_eq!(incarnations.admit(id(number), incarnation(1, 1), has(0, 0)), Ok(()));
         }
         disk.restart();
         assert_eq!(begun(&disk, 9).own(), incarnation(3, 9));
@@ -422,8 +409,7 @@ mod tests {
 
     #[test]
     fn reads_legacy_incarnations() {
-        let disk = disk();
-        let node = NodeId::from_u128(2);
+        let (disk, node) = (empty_disk(1), id(2));
         let put = |incarnation: Incarnation| {
             [&incarnation.count.to_le_bytes()[..], &incarnation.nonce.to_le_bytes()].concat()
         };

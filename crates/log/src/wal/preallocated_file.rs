@@ -174,16 +174,11 @@ pub(super) fn is_only_space(error: &DiskError) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::empty_disk;
     use holdfast_rt::{Fault, SimDisk};
 
     const FILE: &str = "/log/kept";
     const MAGIC: &[u8; 8] = b"HFTEST\0\x01";
-
-    fn disk(seed: u64) -> SimDisk {
-        let disk = SimDisk::new(seed);
-        disk.create_dir(Path::new("/log")).expect("creates");
-        disk
-    }
 
     fn kept() -> PreallocatedFile {
         PreallocatedFile::new(Path::new(FILE), MAGIC, 100)
@@ -198,7 +193,7 @@ mod tests {
 
     #[test]
     fn overwrite_needs_no_free_space() {
-        let disk = disk(1);
+        let disk = empty_disk(1);
         assert_eq!(kept().load(&disk).expect("reads"), Content::Missing);
         kept().store(&disk, b"first").expect("creates");
         disk.set_capacity(Some(disk.used()));
@@ -219,7 +214,7 @@ mod tests {
     fn crash_leaves_old_or_new_content() {
         let mut cuts = 0;
         for seed in 0..400 {
-            let disk = disk(seed);
+            let disk = empty_disk(seed);
             kept().store(&disk, &[1; 60]).expect("creates");
             kept().store(&disk, &[2; 60]).expect("stores");
             let mut expected = vec![vec![2; 60]];
@@ -249,7 +244,7 @@ mod tests {
     #[test]
     fn corrupt_copy_does_not_resurrect_old_content() {
         for offset in [30, PAGE + 30] {
-            let disk = disk(1);
+            let disk = empty_disk(1);
             for number in 1..4_u8 {
                 kept().store(&disk, &[number; 60]).expect("stores");
             }
@@ -259,7 +254,7 @@ mod tests {
             disk.damage(Path::new(FILE), |bytes| bytes[PAGE + 30 - offset + 30] ^= 1);
             assert_eq!(stored(&disk), [3; 60], "the other one was made good");
         }
-        let disk = disk(1);
+        let disk = empty_disk(1);
         kept().store(&disk, b"first").expect("stores");
         disk.damage(Path::new(FILE), |bytes| {
             bytes[22] ^= 1;
@@ -271,7 +266,7 @@ mod tests {
     #[test]
     fn file_is_replaced_after_failed_sync() {
         for seed in 0..50 {
-            let disk = disk(seed);
+            let disk = empty_disk(seed);
             let mut file = kept();
             file.store(&disk, &[1; 60]).expect("creates");
             disk.fail_next(Operation::Sync, Fault::Io);

@@ -1,22 +1,17 @@
 //! A member's log on a disk that loses power, against a model: whatever was done in whatever order,
 //! what was acknowledged is there, and what was committed is never anything else.
 
-use super::{
-    appender::{Options, Wal},
-    replica::RawEntry,
+use super::{appender::Wal, replica::RawEntry};
+use crate::{
+    Kind, entry,
+    fixtures::{DIR, create_member, id, share, small},
 };
-use crate::{Kind, entry};
 use bytes::Bytes;
-use holdfast_rt::{Disk, Fault, Random as _, SimDisk, SimRandom};
-use holdfast_types::{EventId, Index, NodeId, Term};
-use std::{path::Path, sync::Arc};
+use holdfast_rt::{Fault, Random as _, SimDisk, SimRandom};
+use holdfast_types::{EventId, Index, Term};
+use std::path::Path;
 
-const DIR: &str = "/log";
 const ROUNDS: u64 = 4000;
-
-fn small() -> Options {
-    Options { segment_bytes: 1500, reserve_bytes: 200, recent_bytes: 300, ..Options::default() }
-}
 
 /// What must be there.
 #[derive(Default)]
@@ -31,12 +26,12 @@ struct Model {
 }
 
 fn open(disk: &SimDisk) -> Wal {
-    Wal::open(Arc::new(disk.clone()), Path::new(DIR), small()).expect("opens").0
+    Wal::open(share(disk), Path::new(DIR), small()).expect("opens").0
 }
 
 fn random_entry(random: &SimRandom, wal: &Wal, term: Term) -> RawEntry {
     let number = random.u128();
-    let leader = NodeId::from_u128(u128::from(term.get() % 3));
+    let leader = id(u128::from(term.get() % 3));
     let events: Vec<Bytes> =
         (0..=number % 3).map(|nth| Bytes::from(format!("event {nth} of {number:x}"))).collect();
     let tail = wal.tail();
@@ -116,9 +111,7 @@ fn check(wal: &Wal, model: &mut Model) {
 fn acked_and_committed_entries_survive_power_cuts() {
     let (mut cuts, mut void) = (0, 0);
     for seed in 0..ROUNDS {
-        let (disk, random) = (SimDisk::new(seed), SimRandom::new(seed));
-        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        Wal::create_member(&shared, Path::new(DIR), "rounds", NodeId::from_u128(1)).expect("creates");
+        let (disk, random) = (create_member(seed, id(1)), SimRandom::new(seed));
         let (mut model, mut term) = (Model::default(), Term::new(1));
         for _life in 0..3 {
             let mut wal = open(&disk);
@@ -154,7 +147,7 @@ fn acked_and_committed_entries_survive_power_cuts() {
 /// Found by the fuzz target `log_reader`.
 #[test]
 fn rejects_empty_event_entry_before_write() {
-    let (term, leader) = (Term::new(1), NodeId::from_u128(1));
+    let (term, leader) = (Term::new(1), id(1));
     let checked = |kind, payload: Bytes| super::replica::check(&RawEntry { kind, term, leader, payload });
     for (kind, head) in [(Kind::Batch, 0), (Kind::Proposal, entry::PROPOSAL)] {
         assert_eq!(checked(kind, vec![0; head].into()), Err("it has no event".to_owned()), "{kind:?}");

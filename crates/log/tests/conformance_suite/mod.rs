@@ -22,7 +22,7 @@ pub fn all(new: New<'_>) {
     reads_from_every_cursor(&*new());
     reads_large_histories(&*new());
     bounds_what_one_read_gives(&*new());
-    tells_subscribers(&*new());
+    notifies_subscribers(&*new());
     keeps_order_under_many_writers(new());
     keeps_the_last_good_snapshots(&*new());
     refuses_a_snapshot_of_the_future(&*new());
@@ -55,8 +55,8 @@ fn everything(log: &dyn Log) -> Vec<Record> {
 
 /// `gapless_order`, on what a reader got from the beginning.
 pub fn assert_gapless(records: &[Record]) {
-    for (place, record) in records.iter().enumerate() {
-        assert_eq!(record.id.get(), place as u64 + 1, "ids are 1, 2, 3, …");
+    for (index, record) in records.iter().enumerate() {
+        assert_eq!(record.id.get(), index as u64 + 1, "ids are 1, 2, 3, …");
     }
 }
 
@@ -118,11 +118,11 @@ pub fn takes_a_batch_whole_or_not(log: &dyn Log) {
 /// An append may be queued on a head that is not durable yet.
 pub fn takes_pipelined_appends(log: &dyn Log) {
     let futures: Vec<_> =
-        (0..limits::BATCHES_IN_FLIGHT as u64).map(|place| log.append(id(place), batch(["e"]))).collect();
+        (0..limits::BATCHES_IN_FLIGHT as u64).map(|index| log.append(id(index), batch(["e"]))).collect();
     let mut last = None;
-    for (place, future) in futures.into_iter().enumerate() {
+    for (index, future) in futures.into_iter().enumerate() {
         let appended = future.wait().expect("it is appended");
-        assert_eq!(appended.first.get(), place as u64 + 1);
+        assert_eq!(appended.first.get(), index as u64 + 1);
         assert!(log.head().event >= appended.last, "who has the answer can read it");
         last = Some(appended);
     }
@@ -184,7 +184,7 @@ pub fn reads_large_histories(log: &dyn Log) {
         |number: u64| Bytes::from(format!("{number}:").repeat(number as usize % 400 + 1).into_bytes());
     let mut head = 0;
     for count in 1..=60 {
-        let events = (1..=count).map(|place| event(head + place)).collect();
+        let events = (1..=count).map(|index| event(head + index)).collect();
         head = append(log, head, Batch::new(events)).last.get();
     }
     for _ in 0..2 {
@@ -201,8 +201,8 @@ pub fn reads_large_histories(log: &dyn Log) {
 pub fn bounds_what_one_read_gives(log: &dyn Log) {
     let (small, large) = (holdfast_log::READ_BYTES / 4, holdfast_log::READ_BYTES + 1);
     let sizes = [small, small, small, small, small, large, small];
-    for (place, size) in sizes.iter().enumerate() {
-        append(log, place as u64, Batch::new(vec![Bytes::from(vec![place as u8; *size])]));
+    for (index, size) in sizes.iter().enumerate() {
+        append(log, index as u64, Batch::new(vec![Bytes::from(vec![index as u8; *size])]));
     }
     for (after, wanted) in [(0, 4), (2, 3), (5, 1), (6, 1)] {
         let records = log.read(id(after), usize::MAX).expect("it reads");
@@ -214,13 +214,13 @@ pub fn bounds_what_one_read_gives(log: &dyn Log) {
 }
 
 /// A subscriber sees the head move, never past what can be read.
-pub fn tells_subscribers(log: &dyn Log) {
+pub fn notifies_subscribers(log: &dyn Log) {
     let mut subscription = log.subscribe();
     let appended = append(log, 0, batch(["a", "b"]));
-    assert!(subscription.has_changed().expect("the log incarnations"));
+    assert!(subscription.has_changed().expect("the log is open"));
     assert_eq!(*subscription.borrow_and_update(), appended.last);
     assert!(log.append(id(0), batch(["x"])).wait().is_err());
-    assert!(!subscription.has_changed().expect("the log incarnations"), "nothing happened");
+    assert!(!subscription.has_changed().expect("the log is open"), "nothing happened");
 }
 
 /// Many threads append; each event is there once, in one order.
@@ -283,19 +283,19 @@ pub fn keeps_the_last_good_snapshots(log: &dyn Log) {
 /// A snapshot reflects durable events only.
 pub fn refuses_a_snapshot_of_the_future(log: &dyn Log) {
     append(log, 0, batch(["1"]));
-    let refused = log.save_snapshot(id(2), Box::new(|_| panic!("is not asked for its content")));
+    let refused = log.save_snapshot(id(2), Box::new(|_| panic!("the writer must not be called")));
     assert!(matches!(refused, Err(SnapshotError::Ahead { at, head }) if at == id(2) && head == id(1)));
 }
 
 /// A slow snapshot does not block appends.
 pub fn appends_while_a_snapshot_is_written(log: Arc<dyn Log>) {
     append(&*log, 0, batch(["1"]));
-    let (tell_begun, begun) = std::sync::mpsc::sync_channel(1);
-    let (tell_go_on, go_on) = std::sync::mpsc::sync_channel::<()>(1);
+    let (begun_sender, begun) = std::sync::mpsc::sync_channel(1);
+    let (resume_sender, resume) = std::sync::mpsc::sync_channel::<()>(1);
     let slow: holdfast_log::SnapshotWriter = Box::new(move |out| {
         out.write_all(b"begun, ")?;
-        tell_begun.send(()).map_err(std::io::Error::other)?;
-        go_on.recv().map_err(std::io::Error::other)?;
+        begun_sender.send(()).map_err(std::io::Error::other)?;
+        resume.recv().map_err(std::io::Error::other)?;
         out.write_all(b"ended")
     });
     std::thread::scope(|scope| {
@@ -303,7 +303,7 @@ pub fn appends_while_a_snapshot_is_written(log: Arc<dyn Log>) {
         begun.recv().expect("the snapshot begins");
         append(&*log, 1, batch(["2"]));
         assert_eq!(everything(&*log).len(), 2);
-        tell_go_on.send(()).expect("the snapshot waits");
+        resume_sender.send(()).expect("the snapshot waits");
         saved.join().expect("no panic").expect("it is saved");
     });
     assert_eq!(log.load_snapshot().expect("it loads"), Some((id(1), b"begun, ended".to_vec())));

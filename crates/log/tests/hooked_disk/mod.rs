@@ -3,7 +3,7 @@
 use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
 use std::{fmt, path::Path, sync::Arc};
 
-/// Is told before each write and sync of a file.
+/// Called before each write and sync of a file.
 pub type Hook = Arc<dyn Fn(Operation, &Path) + Send + Sync>;
 
 #[derive(Clone)]

@@ -39,10 +39,7 @@ fn synced_writes_reach_the_disk_through_all_layers() {
 
 #[test]
 fn a_power_cut_loses_only_what_was_not_synced() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    let data = pool.mount(A).unwrap();
+    let (host, _pool, data) = host_with_volume();
     write_synced(&data, "synced", "kept");
     fs::write(data.join("unsynced"), "lost").unwrap();
     holdfast_pool::cut_power(&host.dir()).unwrap();
@@ -55,10 +52,8 @@ fn a_power_cut_loses_only_what_was_not_synced() {
 
 #[test]
 fn opening_thaws_volumes_and_removes_temporary_images() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    let top = pool.mount(A).unwrap().parent().unwrap().to_owned();
+    let (host, pool, data) = host_with_volume();
+    let top = data.parent().unwrap().to_owned();
     pool.snapshot(A, Snapshot::Backup).unwrap();
     copy(&pool, &pool.snapshot_path(A, Snapshot::Backup), Image::Aside(A));
     pool.mount(Image::Aside(A)).unwrap();

@@ -16,10 +16,8 @@ fn block_of(host: &Host, image: &Path, dir: &str) -> u64 {
 
 #[test]
 fn fm_j2_corrupt_image_fails_mount_and_is_untouched() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    write_synced(&pool.mount(A).unwrap(), "file", "text");
+    let (host, pool, data) = host_with_volume();
+    write_synced(&data, "file", "text");
     pool.snapshot(A, Snapshot::Numbered(1)).unwrap();
     let directory = block_of(&host, &pool.snapshot_path(A, Snapshot::Numbered(1)), "/data");
     // The superblock, the group descriptors, the bitmaps and inodes, a directory.
@@ -37,10 +35,8 @@ fn fm_j2_corrupt_image_fails_mount_and_is_untouched() {
 
 #[test]
 fn fm_j2_mounted_volume_errors_are_detected_and_recorded() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    fs::create_dir(pool.mount(A).unwrap().join("dir")).unwrap();
+    let (host, pool, data) = host_with_volume();
+    fs::create_dir(data.join("dir")).unwrap();
     pool.unmount(A).unwrap();
     let block = block_of(&host, &pool.image_path(A), "/data/dir");
     let data = pool.mount(A).unwrap();

@@ -32,10 +32,7 @@ fn pool_is_created_and_removed_with_its_volumes() {
 
 #[test]
 fn data_and_usage_outlive_agents_and_reboots() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    let data = pool.mount(A).unwrap();
+    let (host, pool, data) = host_with_volume();
     write_synced(&data, "file", &"x".repeat(2 << 20));
     let usage = pool.usage(A).unwrap();
     assert!(usage.size == SMALL && (2 * MIB..3 * MIB).contains(&usage.used.bytes()), "{usage:?}");
@@ -55,10 +52,7 @@ fn data_and_usage_outlive_agents_and_reboots() {
 
 #[test]
 fn snapshot_contains_all_prior_writes() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    let data = pool.mount(A).unwrap();
+    let (_host, pool, data) = host_with_volume();
     fs::write(data.join("file"), "first, not synced").unwrap();
     pool.snapshot(A, Snapshot::Numbered(9)).unwrap();
     assert!(matches!(pool.snapshot(A, Snapshot::Numbered(9)), Err(Error::Exists(_))));
@@ -78,10 +72,7 @@ fn snapshot_contains_all_prior_writes() {
 
 #[test]
 fn backup_snapshot_is_consistent_and_omits_deleted_data() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    let data = pool.mount(A).unwrap();
+    let (_host, pool, data) = host_with_volume();
     write_synced(&data, "deleted", &"x".repeat(6 << 20));
     write_synced(&data, "open", "deleted while open");
     let _open = File::open(data.join("open")).unwrap();
@@ -101,10 +92,7 @@ fn backup_snapshot_is_consistent_and_omits_deleted_data() {
 
 #[test]
 fn copy_is_point_in_time_consistent() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    let data = pool.mount(A).unwrap();
+    let (host, pool, data) = host_with_volume();
     write_synced(&data, "file", "first");
     let copy = pool.mount_copy(A).unwrap();
     write_synced(&data, "file", "second");
@@ -120,10 +108,8 @@ fn copy_is_point_in_time_consistent() {
 
 #[test]
 fn a_volume_grows_and_never_shrinks() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    write_synced(&pool.mount(A).unwrap(), "file", "kept");
+    let (_host, pool, data) = host_with_volume();
+    write_synced(&data, "file", "kept");
     // The second ends in a block group that is too short to use.
     for size in [40, 257].map(ByteSize::from_mib) {
         if let Err(error) = pool.grow(A, size) {
@@ -168,10 +154,7 @@ fn restore_blocks_no_other_volume_and_cleans_up_on_failure() {
 
 #[test]
 fn image_held_by_other_mount_namespace_gets_no_new_device() {
-    let host = Host::new();
-    let pool = host.open();
-    pool.create(A, SMALL).unwrap();
-    let data = pool.mount(A).unwrap();
+    let (host, pool, data) = host_with_volume();
     let mut container = Command::new("unshare")
         .args(["-m", "sh", "-c", "mount --bind $0 /mnt && echo shared >/mnt/file && echo && read line"])
         .arg(&data)

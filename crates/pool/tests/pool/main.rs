@@ -78,6 +78,15 @@ impl Drop for Host {
     }
 }
 
+/// A host whose pool has the mounted volume `A`, and the directory of its data.
+fn host_with_volume() -> (Host, Pool, PathBuf) {
+    let host = Host::new();
+    let pool = host.open();
+    pool.create(A, SMALL).unwrap();
+    let data = pool.mount(A).unwrap();
+    (host, pool, data)
+}
+
 fn write_synced(dir: &Path, name: &str, text: &str) {
     let mut file = File::create(dir.join(name)).unwrap();
     file.write_all(text.as_bytes()).unwrap();

@@ -43,7 +43,7 @@ impl S3Access for Allowance {
     }
 }
 
-/// Makes a bucket the store of the world.
+/// Makes a bucket the store of the fixture.
 fn serve(fixture: &mut RepositoryFixture) -> Allowance {
     let (root, allowance) = (fixture.dir.path().join("s3"), Allowance(Arc::new(i64::MAX.into())));
     fs::create_dir_all(root.join("backups")).unwrap();
@@ -119,5 +119,5 @@ fn wrong_credentials_or_bucket_are_store_errors() {
     fixture.store.variables.remove("AWS_ACCESS_KEY_ID");
     fixture.store.variables.remove("AWS_SECRET_ACCESS_KEY");
     let error = fixture.init().unwrap_err().to_string();
-    assert!(error.contains("403"), "the bucket is asked, not the host's metadata service: {error}");
+    assert!(error.contains("403"), "the request goes to the bucket, not the metadata service: {error}");
 }

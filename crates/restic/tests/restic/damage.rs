@@ -3,14 +3,10 @@
 use crate::fixture::*;
 use holdfast_restic::Error;
 use holdfast_types::{Digest, volume::Backup};
-use std::{
-    fs::{self, File},
-    os::unix::fs::FileExt,
-    path::Path,
-};
+use std::{fs, os::unix::fs::FileExt, path::Path};
 
 fn zero_a_block(file: &Path, at: u64) {
-    File::options().write(true).open(file).unwrap().write_all_at(&[0; 64], at).unwrap();
+    open_for_writing(file).write_all_at(&[0; 64], at).unwrap();
 }
 
 #[test]
@@ -52,9 +48,7 @@ fn corruption_is_detected_and_spares_later_backups() {
     type Harm = fn(&RepositoryFixture);
     let harms: [(&str, Harm); 4] = [
         ("a zeroed block", |fixture| zero_a_block(&fixture.files("data")[0], 100_000)),
-        ("a cut pack", |fixture| {
-            File::options().write(true).open(&fixture.files("data")[0]).unwrap().set_len(MIB).unwrap()
-        }),
+        ("a cut pack", |fixture| open_for_writing(&fixture.files("data")[0]).set_len(MIB).unwrap()),
         ("a lost pack", |fixture| fs::remove_file(&fixture.files("data")[0]).unwrap()),
         ("a damaged index", |fixture| zero_a_block(&fixture.files("index")[0], 20)),
     ];
@@ -102,10 +96,8 @@ fn corrupt_latest_backup_does_not_fall_back_to_older() {
 
 #[test]
 fn an_image_that_cannot_be_read_leaves_no_snapshot() {
-    let fixture = RepositoryFixture::new(16 * MIB);
-    fixture.write(0, 16 * MIB, 1);
-    let (repository, image) =
-        (fixture.init().unwrap(), File::options().write(true).open(&fixture.image).unwrap());
+    let fixture = RepositoryFixture::filled(16 * MIB);
+    let (repository, image) = (fixture.init().unwrap(), open_for_writing(&fixture.image));
     let made = repository.back_up(&fixture.source(), &|_, _| image.set_len(0).unwrap());
     assert!(matches!(made, Err(Error::Image { .. })), "{made:?}");
     assert!(fixture.files("snapshots").is_empty());

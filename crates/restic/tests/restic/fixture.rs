@@ -43,18 +43,20 @@ impl RepositoryFixture {
         Self { dir, runtime, store, image, backups: Cell::new(0) }
     }
 
+    /// An image of this size that is full of data.
+    pub fn filled(size: u64) -> Self {
+        let fixture = Self::new(size);
+        fixture.write(0, size, 1);
+        fixture
+    }
+
     /// Writes bytes that do not compress into the image.
     pub fn write(&self, at: u64, length: u64, seed: u64) {
         let random = SimRandom::new(seed);
         let noise: Vec<u8> = (0..4099).flat_map(|_| random.u64().to_le_bytes()).collect();
         let noise = [noise.clone(), noise.iter().map(|byte| byte.wrapping_mul(29) ^ 0x5a).collect()].concat();
         let bytes = noise.repeat(length as usize / noise.len() + 1);
-        File::options()
-            .write(true)
-            .open(&self.image)
-            .unwrap()
-            .write_all_at(&bytes[..length as usize], at)
-            .unwrap();
+        open_for_writing(&self.image).write_all_at(&bytes[..length as usize], at).unwrap();
     }
 
     pub fn url(&self) -> String {
@@ -137,6 +139,10 @@ impl RepositoryFixture {
         self.restic(&["restore", "latest", "--target", target.path().to_str().unwrap()]);
         self.assert_is_image(&target.path().join("volume.img"));
     }
+}
+
+pub fn open_for_writing(path: &Path) -> File {
+    File::options().write(true).open(path).unwrap()
 }
 
 pub fn files_in(dir: &Path) -> Vec<PathBuf> {

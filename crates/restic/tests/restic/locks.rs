@@ -12,8 +12,7 @@ use std::{
 
 #[test]
 fn running_backup_blocks_prune() {
-    let fixture = RepositoryFixture::new(MIB);
-    fixture.write(0, MIB, 1);
+    let fixture = RepositoryFixture::filled(MIB);
     let (repository, once) = (fixture.init().unwrap(), Once::new());
     let restic = Mutex::new(fixture.restic_command(&["prune"]));
     let meanwhile = || {
@@ -59,8 +58,7 @@ fn unreadable_lock_is_honored_until_stale() {
 #[test]
 fn backup_writes_no_snapshot_after_losing_lock_or_data() {
     for folder in ["locks", "data"] {
-        let fixture = RepositoryFixture::new(MIB);
-        fixture.write(0, MIB, 1);
+        let fixture = RepositoryFixture::filled(MIB);
         let repository = fixture.init().unwrap();
         fixture.back_up(&repository);
         let dir = format!("{}/{folder}", fixture.url());
@@ -73,8 +71,7 @@ fn backup_writes_no_snapshot_after_losing_lock_or_data() {
 #[test]
 fn a_killed_backup_is_resumed() {
     const STORE: &str = "HOLDFAST_KILLED_BACKUP";
-    let mut fixture = RepositoryFixture::new(48 * MIB);
-    fixture.write(0, 48 * MIB, 1);
+    let mut fixture = RepositoryFixture::filled(48 * MIB);
     if let Ok(store) = env::var(STORE) {
         fixture.store.url = store;
         let kill = |done, _| {

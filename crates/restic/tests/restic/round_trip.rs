@@ -69,7 +69,7 @@ fn holes_are_neither_read_nor_written() {
 
     let hash = |path: &Path| content_hash(path, &CancellationToken::new()).unwrap();
     assert_eq!(hash(&restored), backup.content);
-    let file = File::options().write(true).open(&restored).unwrap();
+    let file = open_for_writing(&restored);
     file.write_all_at(&[0; 100_000], 12345).unwrap();
     assert_eq!(hash(&restored), backup.content, "zeros count as a hole");
     file.write_all_at(&[1], 12345).unwrap();
@@ -110,8 +110,7 @@ fn finds_backup_by_id_prefix_or_latest_within_cluster() {
 
 #[test]
 fn prune_frees_space_and_keeps_remaining_backups_intact() {
-    let fixture = RepositoryFixture::new(12 * MIB);
-    fixture.write(0, 12 * MIB, 1);
+    let fixture = RepositoryFixture::filled(12 * MIB);
     let repository = fixture.init().unwrap();
     let first = fixture.back_up(&repository);
     fixture.write(MIB, 10 * MIB, 2);
@@ -137,8 +136,7 @@ fn prune_frees_space_and_keeps_remaining_backups_intact() {
 
 #[test]
 fn uploads_are_rate_limited_and_cancellable() {
-    let fixture = RepositoryFixture::new(MIB);
-    fixture.write(0, MIB, 1);
+    let fixture = RepositoryFixture::filled(MIB);
     let cancel = CancellationToken::new();
     let repository = fixture.init_with(cancel.clone()).unwrap();
     let (rate, begun) = (Some(ByteSize::from_mib(4)), Instant::now());

@@ -197,7 +197,7 @@ mod tests {
         let made = BackupMade { id: "1".into(), place: "a".into(), event: EventId::new(7), at };
         backups.made = Some(made);
         assert_eq!(due(&backups, "a", hour, Some(day)), (at.plus(hour), Some(Timestamp::ZERO)));
-        assert_eq!(due(&backups, "b", hour, Some(day)), (Timestamp::ZERO, None), "the place is another");
+        assert_eq!(due(&backups, "b", hour, Some(day)), (Timestamp::ZERO, None), "another destination");
         assert_eq!(due(&backups, "a", hour, None), (at.plus(hour), None));
         let drilled =
             BackupDrilled { id: "1".into(), event: EventId::new(7), fingerprint: String::new(), at };

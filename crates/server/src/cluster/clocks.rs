@@ -52,12 +52,9 @@ fn how(ahead: i64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::id;
 
     const HOUR: i64 = 3_600_000;
-
-    fn id(nth: u128) -> NodeId {
-        NodeId::from_u128(nth)
-    }
 
     /// Member 1 of three, whose clocks are so far ahead, as it knows them.
     fn clocks(ahead: [i64; 3], off: &[u128]) -> Clocks {
@@ -80,7 +77,7 @@ mod tests {
         assert!(message.contains("of this member is 2h ahead of the others, so it cannot lead"), "{message}");
         let other = clocks([0, -HOUR / 2, 0], &[2]);
         assert_eq!(trouble(&other, id(2)).as_deref(), Some("its clock is 30m behind the others"));
-        assert_eq!(warning(&other), None, "that is said where it is wrong");
+        assert_eq!(warning(&other), None, "only the skewed member warns");
         assert_eq!(of(&other, id(2)).as_ms(), other.own.as_ms() - 1_800_000);
     }
 

@@ -101,7 +101,7 @@ fn log_change(cluster: &Cluster, status: &Status, changes: &HealthChange) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::membership::tests::{id, status};
+    use crate::{cluster::membership::tests::status, fixtures::id};
     use holdfast_types::Index;
 
     /// Member 1 of three, which leads and was answered so long ago.
@@ -120,7 +120,7 @@ mod tests {
             assert_eq!(monitor.check(&leads(long_ago)), [], "it may be for a moment");
         }
         assert_eq!(monitor.check(&leads(long_ago)), [HealthChange::Leads(None)]);
-        assert_eq!(monitor.check(&Status { leader: None, ..leads(now) }), [], "nobody leads, still");
+        assert_eq!(monitor.check(&Status { leader: None, ..leads(now) }), [], "still no leader");
         assert_eq!(
             monitor.check(&Status { leader: Some(id(2)), ..leads(now) }),
             [HealthChange::Leads(Some(id(2)))]

@@ -275,11 +275,8 @@ async fn announce_address(cluster: &Cluster) {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::fixtures::id;
     use holdfast_types::{EventId, Term};
-
-    pub(in super::super) fn id(number: u128) -> NodeId {
-        NodeId::from_u128(number)
-    }
 
     fn member(name: &str) -> Member {
         Member { name: name.into(), peer: format!("{name}:7071"), api: String::new() }
@@ -335,7 +332,7 @@ pub(super) mod tests {
         let far = status(&[1], &[2], &[(1, 5000), (2, 7)]);
         assert_eq!(change(&members, &far), None, "it is far behind");
         let silent = status(&[1], &[2], &[(1, 9)]);
-        assert_eq!(change(&members, &silent), None, "it has not said that it has anything");
+        assert_eq!(change(&members, &silent), None, "it has reported no progress");
         let near = status(&[1], &[2], &[(1, 5000), (2, 4800)]);
         assert_eq!(change(&members, &near), Some(Change::Vote(id(2))));
         assert_eq!(change(&members, &status(&[1, 2], &[], &[(1, 9), (2, 9)])), None);
@@ -362,7 +359,7 @@ pub(super) mod tests {
         let three = status(&[1, 2, 3], &[], &[(1, 9), (2, 8), (3, 9)]);
         assert_eq!(change(&log(&[(2, removed("m2"))]), &three), Some(Change::Remove(id(2))));
         assert_eq!(change(&log(&[(1, removed("m1"))]), &three), Some(Change::HandOver(id(3))));
-        assert_eq!(change(&log(&[(4, removed("m4"))]), &three), None, "it is nothing already");
+        assert_eq!(change(&log(&[(4, removed("m4"))]), &three), None, "it is not a member");
         assert_eq!(change(&log(&[(1, removed("m1"))]), &status(&[1], &[], &[(1, 9)])), None);
     }
 
@@ -371,9 +368,9 @@ pub(super) mod tests {
         let removed = |name| Declared { removed: Some(EventId::new(5)), ..one(name) };
         let both = log(&[(2, removed("m2")), (3, removed("m3"))]);
         let dead = status(&[1, 2, 3], &[], &[(1, 9), (2, 9), (3, 4)]);
-        assert_eq!(change(&both, &dead), Some(Change::Remove(id(3))), "without 2 nobody could remove it");
+        assert_eq!(change(&both, &dead), Some(Change::Remove(id(3))), "its removal needs the vote of 2");
         let own = log(&[(1, removed("m1")), (2, removed("m2"))]);
-        assert_eq!(change(&own, &dead), Some(Change::Remove(id(2))), "whoever leads goes last");
+        assert_eq!(change(&own, &dead), Some(Change::Remove(id(2))), "the leader goes last");
     }
 
     #[test]

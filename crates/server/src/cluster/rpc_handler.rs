@@ -204,13 +204,10 @@ mod tests {
         let router = Router::new().route("/", get(slow));
         cluster.start_services(Services { core, router, audit: Audit::default(), backups: None });
         let send = || {
-            let (cluster, by) = (cluster.clone(), NodeId::from_u128(7));
-            let (method, uri) = ("GET".to_owned(), "/".to_owned());
-            async move {
-                cluster
-                    .answer_http(HttpRequest { method, uri, headers: Vec::new(), body: Bytes::new(), by })
-                    .await
-            }
+            let (method, uri, by) = ("GET".to_owned(), "/".to_owned(), NodeId::from_u128(7));
+            let request = HttpRequest { method, uri, headers: Vec::new(), body: Bytes::new(), by };
+            let cluster = cluster.clone();
+            async move { cluster.answer_http(request).await }
         };
         let in_flight = tokio::spawn(send());
         started.notified().await;

@@ -70,14 +70,14 @@ pub(super) fn links_down(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{START, envelope};
     use holdfast_api::{Link, OverlayReport};
     use holdfast_domain::{
-        Actor, Command, Envelope, Event, SchedulerCommand,
+        Command, Event, SchedulerCommand,
         plan::{NodeStatus, RoleStatus},
     };
-    use holdfast_types::{ByteSize, DurationMs, Epoch, MilliCpu, TokenId, plan::Capacity};
+    use holdfast_types::{ByteSize, DurationMs, MilliCpu, TokenId, plan::Capacity};
 
-    const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
     const NODES: [(NodeId, &str); 2] = [(NodeId::from_u128(1), "a"), (NodeId::from_u128(2), "b")];
 
     fn enrolled() -> State {
@@ -91,17 +91,7 @@ mod tests {
                 prefix: std::net::Ipv6Addr::UNSPECIFIED,
                 join: TokenId::from_u128(1),
             };
-            let (id, epoch, actor) = (state.head.next(), Epoch::new(1), Actor::System);
-            state.apply(&Envelope {
-                id,
-                epoch,
-                at: START,
-                actor,
-                request: None,
-                cause: None,
-                sequence: 1,
-                event,
-            });
+            state.apply(&envelope(state.head.next(), event));
         }
         state
     }

@@ -101,7 +101,7 @@ mod tests {
         }
     }
 
-    /// Has an asker end, and says whether what it kept went before there was an answer, or none for ever.
+    /// Ends a responder, and returns whether its guard was dropped before the caller saw the outcome.
     fn goes_first(end: impl FnOnce(Responder)) -> bool {
         let is_first = Arc::new(AtomicBool::new(false));
         let probe = Arc::new(DropProbe { answered: Mutex::new(None), is_first: is_first.clone() });
@@ -116,6 +116,6 @@ mod tests {
     fn request_is_no_longer_in_flight_once_answered() {
         let full = Answer::Unavailable { storage_full: true, why: "no space".to_owned() };
         assert!(goes_first(|responder| responder.respond(full)));
-        assert!(goes_first(drop), "nobody will ever answer");
+        assert!(goes_first(drop), "dropped without a response");
     }
 }

@@ -349,12 +349,14 @@ async fn propose(core: &Core, steps: Vec<Step>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{clock, create_namespace, edit, execute, open_core};
     use holdfast_domain::{
         ClusterCommand, NewToken, RequestCommand,
-        config::{ChangeStep, ConfigCommand, Edit, Inherits, Put, Value},
+        config::{ChangeStep, ConfigCommand, Inherits},
     };
-    use holdfast_rt::{Clock, OsRandom, SimClock};
-    use holdfast_types::{DurationMs, Name, ValueKind};
+    use holdfast_log::MemoryLog;
+    use holdfast_rt::{Clock, SimClock};
+    use holdfast_types::{DurationMs, Name};
     use tokio::sync::Notify;
 
     fn name(text: &str) -> Name {
@@ -363,9 +365,7 @@ mod tests {
 
     #[tokio::test]
     async fn reconciler_stops_on_shutdown_while_awaiting_response() {
-        let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
-        let log = Arc::new(holdfast_log::MemoryLog::new());
-        let (core, _never_run) = Core::open(log, clock, Arc::new(OsRandom)).expect("a sound log");
+        let (core, _never_run) = open_core(Arc::new(MemoryLog::new()), clock());
         let (shutdown, submissions) = (CancellationToken::new(), Arc::new(Notify::new()));
         let notify = Arc::clone(&submissions);
         let plan = move |state: &State, now| {
@@ -380,55 +380,39 @@ mod tests {
         submissions.notified().await;
         shutdown.cancel();
         let ended = tokio::time::timeout(Duration::from_secs(10), running).await;
-        ended.expect("nobody ever answers it").expect("no panic");
+        ended.expect("it stops without a response").expect("no panic");
     }
 
     /// A core with a change of `shop` that is approved, and the task that writes for it.
-    async fn approved(clock: &Arc<SimClock>, log: &Arc<holdfast_log::MemoryLog>) -> (Core, ChangeId) {
-        let log: Arc<dyn holdfast_log::Log> = log.clone();
-        let (core, driver) = Core::open(log, clock.clone(), Arc::new(OsRandom)).expect("a sound log");
+    async fn approved(clock: &Arc<SimClock>, log: &Arc<MemoryLog>) -> (Core, ChangeId) {
+        let (core, driver) = open_core(log.clone(), clock.clone());
         tokio::spawn(driver.run(CancellationToken::new()));
         let owner = NewToken { name: name("first"), hash: [1; 32], expires: None };
-        decided(
-            &core,
-            Command::Cluster(ClusterCommand::Bootstrap { cluster: "test".into(), org: name("main"), owner }),
-        )
-        .await;
+        let bootstrap = ClusterCommand::Bootstrap { cluster: "test".into(), org: name("main"), owner };
+        execute(&core, Command::Cluster(bootstrap)).await;
         let org = *core.state().org_names.values().next().expect("an org");
-        let (path, inherits) = ("shop".parse().expect("a path"), Inherits::Front);
-        let (description, settings, writers) = (Arc::from(""), Arc::default(), None);
-        let made = ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers };
-        decided(&core, Command::Config(made)).await;
+        execute(&core, Command::Config(create_namespace(org, "shop", Inherits::Front))).await;
         let namespace = *core.state().config.namespaces.keys().next().expect("a namespace");
-        let value = Value::new(ValueKind::String, b"1", "", &[]).expect("a value");
-        let put = Put::Set(Arc::new(value));
-        let edits = vec![Edit { key: "a".parse().expect("a key"), put, expect: None }];
-        let drafted = ConfigCommand::Draft { namespace, title: "later".into(), edits };
-        decided(&core, Command::Config(drafted)).await;
+        let drafted = ConfigCommand::Draft { namespace, title: "later".into(), edits: vec![edit("a", "1")] };
+        execute(&core, Command::Config(drafted)).await;
         let change = *core.state().config.changes.keys().next().expect("a change");
         step(&core, change, ChangeStep::Submit).await;
         (core, change)
     }
 
-    async fn decided(core: &Core, command: Command) {
-        let answer = core.submit(command, Actor::System, None).await;
-        assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
-    }
-
     async fn step(core: &Core, change: ChangeId, step: ChangeStep) {
-        decided(core, Command::Config(ConfigCommand::Change { change, step })).await;
+        execute(core, Command::Config(ConfigCommand::Change { change, step })).await;
     }
 
     fn releases(core: &Core) -> usize {
-        let events = core.events(EventId::ZERO, holdfast_types::limits::PAGE_ROWS).expect("a sound log");
+        let events = core.events(EventId::ZERO, holdfast_types::limits::PAGE_ROWS).expect("a valid log");
         events.iter().filter(|envelope| envelope.event.kind() == "change.published").count()
     }
 
     /// Tokio's time advances automatically when idle; the wall clock only when the test advances it.
     #[tokio::test(start_paused = true)]
     async fn scheduled_change_is_published_once_and_not_early() {
-        let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
-        let log = Arc::new(holdfast_log::MemoryLog::new());
+        let (clock, log) = (clock(), Arc::new(MemoryLog::new()));
         let (core, change) = approved(&clock, &log).await;
         let (hour, shutdown) = (DurationMs::from_secs(3600), CancellationToken::new());
         let running = tokio::spawn(publish_scheduled(core.clone(), shutdown.clone()));
@@ -451,14 +435,13 @@ mod tests {
     /// No server was running when it became due.
     #[tokio::test(start_paused = true)]
     async fn change_due_during_downtime_is_published_after_restart() {
-        let clock = Arc::new(SimClock::new(Timestamp::from_ms(1_800_000_000_000)));
-        let log = Arc::new(holdfast_log::MemoryLog::new());
+        let (clock, log) = (clock(), Arc::new(MemoryLog::new()));
         let (core, change) = approved(&clock, &log).await;
         let at = Some(clock.now().plus(DurationMs::from_secs(60)));
         step(&core, change, ChangeStep::Schedule { at }).await;
         drop(core);
         clock.advance(DurationMs::from_secs(3600));
-        let (next, driver) = Core::open(log, clock, Arc::new(OsRandom)).expect("a sound log");
+        let (next, driver) = open_core(log, clock);
         tokio::spawn(driver.run(CancellationToken::new()));
         let running = tokio::spawn(publish_scheduled(next.clone(), CancellationToken::new()));
         let mut applied = next.applied();

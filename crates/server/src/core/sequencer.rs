@@ -187,6 +187,7 @@ fn repeated(verdict: Verdict, event: EventId) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::create_namespace;
     use holdfast_domain::{
         ClusterCommand, NewToken,
         config::{ConfigCommand, Edit, Inherits, Put, Value},
@@ -222,12 +223,7 @@ mod tests {
             sequencer.decide(proposals, Timestamp::from_ms(ms), || counter.replace(counter.get() + 1))
         };
         let org = *decide(&[begin("small".into())], 1).state.orgs.keys().next().expect("an org");
-        let create = |path: &str| {
-            let (path, description) = (path.parse().expect("a path"), "".into());
-            let (inherits, settings) = (Inherits::Front, Arc::default());
-            let writers = None;
-            proposal(ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers })
-        };
+        let create = |path: &str| proposal(create_namespace(org, path, Inherits::Front));
         let state = decide(&[create("a")], 2).state;
         let namespace = *state.config.namespaces.keys().next().expect("a namespace");
         // Two of the largest values are all that one write may have, and there is no room for so many long keys.

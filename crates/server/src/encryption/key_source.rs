@@ -126,7 +126,7 @@ mod tests {
         assert!(names(&source).await.is_err(), "the right one is elsewhere");
         state.secrets.own = None;
         source.create_if_first(&random, &state).expect("made");
-        let made = names(&source).await.expect("a key that nobody else can read");
+        let made = names(&source).await.expect("a private key file");
         source.create_if_first(&random, &state).expect("it is there");
         assert_eq!(names(&source).await, Ok(made));
     }

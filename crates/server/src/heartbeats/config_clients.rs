@@ -186,17 +186,9 @@ mod tests {
             assert_eq!(heartbeat(&clients, token_of(nth), 1, nth, Timestamp::ZERO), Ok(()), "{nth}");
         }
         let next = CONFIG_CLIENTS;
-        assert_eq!(
-            heartbeat(&clients, 3, 1, next, late),
-            Err(ReportError::TooMany),
-            "all of them are still young"
-        );
-        assert_eq!(heartbeat(&clients, 1, 1, 0, late), Ok(()), "whoever is known is listened to");
-        assert_eq!(
-            heartbeat(&clients, 3, 2, 0, late),
-            Ok(()),
-            "one namespace keeps no other from being heard"
-        );
+        assert_eq!(heartbeat(&clients, 3, 1, next, late), Err(ReportError::TooMany), "none expired");
+        assert_eq!(heartbeat(&clients, 1, 1, 0, late), Ok(()), "a known client is accepted");
+        assert_eq!(heartbeat(&clients, 3, 2, 0, late), Ok(()), "another namespace is not starved");
         assert_eq!(count(&clients, late), CONFIG_CLIENTS);
         let later = late.plus(holdfast_types::DurationMs::from_ms(1));
         assert_eq!(heartbeat(&clients, 3, 1, next, later), Ok(()));
@@ -211,7 +203,7 @@ mod tests {
         assert_eq!(heartbeat(&clients, 1, 1, 0, Timestamp::ZERO), Ok(()));
         assert_eq!(heartbeat(&clients, 2, 1, 0, late), Err(ReportError::OtherReporter));
         assert_eq!(heartbeat(&clients, 2, 2, 0, late), Ok(()), "in another namespace it is another client");
-        assert_eq!(heartbeat(&clients, 2, 1, 0, later), Ok(()), "whoever is silent for long has no say");
+        assert_eq!(heartbeat(&clients, 2, 1, 0, later), Ok(()), "an expired client can be taken over");
         assert_eq!(heartbeat(&clients, 1, 1, 0, later), Err(ReportError::OtherReporter));
         for nth in 2..CONFIG_CLIENTS_PER_CALLER_MAX {
             assert_eq!(heartbeat(&clients, 2, 1, nth, later), Ok(()), "{nth}");
@@ -219,6 +211,6 @@ mod tests {
         let more = CONFIG_CLIENTS_PER_CALLER_MAX;
         assert_eq!(heartbeat(&clients, 2, 1, more, later), Err(ReportError::TooManyForReporter));
         assert_eq!(heartbeat(&clients, 1, 1, more, later), Ok(()), "others are heard");
-        assert_eq!(heartbeat(&clients, 2, 1, 0, later), Ok(()), "what it has named already it speaks for");
+        assert_eq!(heartbeat(&clients, 2, 1, 0, later), Ok(()), "its existing clients are accepted");
     }
 }

@@ -1,22 +1,13 @@
 //! What was noted of a node under one leader, after another has adopted it.
 
 use super::*;
-use crate::core::Core;
-use holdfast_domain::{Actor, Confirmation, Confirmed, Envelope, Event, codec, state::Taken};
-use holdfast_log::{Batch, Log, MemoryLog};
-use holdfast_rt::{Clock, OsRandom, SimClock};
+use crate::fixtures::{START, clock, empty_lease, envelope, log_with, open_core};
+use holdfast_domain::{Actor, Confirmation, Confirmed, Event, state::Taken};
+use holdfast_rt::{Clock, SimClock};
 use holdfast_types::{Epoch, TokenId};
-use std::sync::Arc;
 
 const NODE: NodeId = NodeId::from_u128(7);
 const IDENTITY: &str = "new";
-const START: Timestamp = Timestamp::from_ms(1_763_673_600_000);
-
-fn envelope(id: u64, event: Event) -> Envelope {
-    let (id, epoch) = (EventId::new(id), Epoch::new(1));
-    let (actor, request, cause) = (Actor::System, None, None);
-    Envelope { id, epoch, at: START, actor, request, cause, sequence: 1, event }
-}
 
 fn adopted(upto: u64) -> Event {
     let (generation, epoch) = (Generation::new(upto), Epoch::new(1));
@@ -36,29 +27,25 @@ fn old(generation: u64) -> Held {
 }
 
 /// The newest plan of a log.
-fn derived(log_ref: LogRef<'_>) -> Held {
-    holdfast_domain::node_plans::name(
-        log_ref.state,
-        log_ref.identity,
-        log_ref.state.generation_of(log_ref.state.head),
-    )
+fn derived(LogRef { state, identity }: LogRef<'_>) -> Held {
+    holdfast_domain::node_plans::name(state, identity, state.generation_of(state.head))
 }
 
-fn created() -> Envelope {
-    envelope(1, Event::ClusterCreated { cluster: IDENTITY.into() })
+fn created() -> Event {
+    Event::ClusterCreated { cluster: IDENTITY.into() }
 }
 
 fn adopting(upto: u64) -> State {
     let mut state = State::default();
-    state.apply(&created());
-    state.apply(&envelope(2, adopted(upto)));
+    state.apply(&envelope(EventId::new(1), created()));
+    state.apply(&envelope(EventId::new(2), adopted(upto)));
     state
 }
 
 #[test]
 fn foreign_plan_is_cleared_once_adopted() {
     let mut state = State::default();
-    state.apply(&created());
+    state.apply(&envelope(EventId::new(1), created()));
     let before = LogRef { state: &state, identity: IDENTITY };
     let heartbeats = Heartbeats::new(START);
     heartbeats.record_plan(NODE, NodeRole::Agent, &old(9), before);
@@ -86,11 +73,8 @@ fn foreign_plan_is_cleared_once_adopted() {
 
 #[tokio::test]
 async fn only_leader_acts_on_recorded_foreign_plans() {
-    let log = Arc::new(MemoryLog::new());
-    let batch = Batch::new(vec![codec::encode(&created()).into()]);
-    log.append(EventId::ZERO, batch).await.expect("memory takes it");
-    let opened = Core::open(log.clone(), Arc::new(SimClock::new(START)), Arc::new(OsRandom));
-    let (core, _driver) = opened.expect("a sound log");
+    let log = log_with([created()]).await;
+    let (core, _driver) = open_core(log.clone(), clock());
     let state = core.state();
     let log_ref = LogRef { state: &state, identity: IDENTITY };
     core.heartbeats().record_plan(NODE, NodeRole::Agent, &old(9), log_ref);
@@ -108,19 +92,7 @@ fn heartbeat_age_ignores_wall_clock_changes() {
     let (clock, heartbeats) = (SimClock::new(START), Heartbeats::new(START));
     let tick = || heartbeats.keep_ages(clock.now(), clock.steady());
     tick();
-    let lease = Lease {
-        role: NodeRole::Edge,
-        generation: Generation::ZERO,
-        held: None,
-        pressure: None,
-        running: Vec::new(),
-        notes: std::collections::BTreeMap::new(),
-        draining: Vec::new(),
-        ports: Listening::default(),
-        images: None,
-        volumes: None,
-    };
-    heartbeats.record_lease(NODE, &lease, clock.now(), log_ref);
+    heartbeats.record_lease(NODE, &empty_lease(NodeRole::Edge), clock.now(), log_ref);
     let (second, day) = (DurationMs::from_secs(1), DurationMs::from_secs(24 * 3600));
     for to in [clock.now().plus(day), START.minus(day), Timestamp::ZERO.plus(day), START] {
         let age = || {

@@ -86,7 +86,7 @@ mod tests {
     async fn write_times_out_when_peer_stops_reading() {
         let (near, _far) = tokio::io::duplex(4);
         let mut writer = WriteTimeout::new(near, Duration::from_millis(20));
-        let error = writer.write_all(&[7; 20]).await.expect_err("nobody takes it");
+        let error = writer.write_all(&[7; 20]).await.expect_err("the peer does not read");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 

@@ -380,18 +380,16 @@ mod tests {
     use super::*;
     use tokio::io::duplex;
 
-    fn new_request(
+    /// Queues a request and returns the receiver of its response.
+    fn send(
+        pending: &PendingRequests,
+        outbox: &Outbox,
         message: &'static [u8],
-    ) -> (PeerRequest, oneshot::Receiver<Result<Bytes, TransportError>>) {
-        let (answer, result) = oneshot::channel();
-        (
-            PeerRequest {
-                message: Bytes::from_static(message),
-                send_state: Arc::default(),
-                response: answer,
-            },
-            result,
-        )
+    ) -> oneshot::Receiver<Result<Bytes, TransportError>> {
+        let (response, receiver) = oneshot::channel();
+        let message = Bytes::from_static(message);
+        pending.add(outbox, PeerRequest { message, send_state: Arc::default(), response });
+        receiver
     }
 
     #[tokio::test]
@@ -399,15 +397,13 @@ mod tests {
         let (near, mut far) = duplex(4096);
         let (outbox, queue) = outbox();
         let waiting = PendingRequests::default();
-        let (first, first_response) = new_request(b"sent");
-        waiting.add(&outbox, first);
+        let first_response = send(&waiting, &outbox, b"sent");
         let writing = tokio::spawn(write(queue, near));
         Reader::new(100).read(&mut far).await.expect("it was sent");
-        // The writer is gone, as when the connection broke a moment ago; the question comes too late.
+        // The writer is gone, as when the connection broke a moment ago; the request comes too late.
         writing.abort();
         let _aborted = writing.await;
-        let (second, second_response) = new_request(b"left");
-        waiting.add(&outbox, second);
+        let second_response = send(&waiting, &outbox, b"left");
         waiting.fail("broke");
         assert_eq!(first_response.await.expect("a response"), Err(TransportError::Lost("broke".into())));
         assert!(matches!(second_response.await.expect("a response"), Err(TransportError::Unreachable(_))));
@@ -430,8 +426,7 @@ mod tests {
     async fn queued_requests_count_as_unsent() {
         let (outbox, _queue) = outbox();
         let waiting = PendingRequests::default();
-        let (last_request, reply) = new_request(b"left");
-        waiting.add(&outbox, last_request);
+        let reply = send(&waiting, &outbox, b"left");
         waiting.fail("broke");
         assert_eq!(reply.await.expect("a response"), Err(TransportError::Unreachable("broke".into())));
     }
@@ -441,12 +436,9 @@ mod tests {
         let (outbox, _queue) = outbox();
         let waiting = PendingRequests::default();
         for _ in 0..PEER_REQUESTS {
-            let (request, left) = new_request(b"impatient");
-            waiting.add(&outbox, request);
-            drop(left);
+            drop(send(&waiting, &outbox, b"cancelled"));
         }
-        let (request, mut reply) = new_request(b"patient");
-        waiting.add(&outbox, request);
+        let mut reply = send(&waiting, &outbox, b"awaited");
         assert_eq!(waiting.0.lock().open.len(), 0, "the queue itself is full");
         assert!(matches!(reply.try_recv().expect("a response"), Err(TransportError::Unreachable(_))));
     }

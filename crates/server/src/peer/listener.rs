@@ -485,10 +485,7 @@ async fn close(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn id(number: u128) -> NodeId {
-        NodeId::from_u128(number)
-    }
+    use crate::fixtures::id;
 
     #[test]
     fn excludes_peer_only_with_current_membership() {
@@ -503,9 +500,9 @@ mod tests {
         assert!(leader.excludes(id(3), silent), "one that leads knows");
         assert!(follower.excludes(id(3), heard), "one that has just heard the leader knows");
         assert!(!follower.excludes(id(3), silent), "one that was away may be behind");
-        assert!(!lost.excludes(id(3), heard), "one that leads nobody may be behind");
+        assert!(!lost.excludes(id(3), heard), "a deposed leader may be behind");
         assert!(!unknown_leader.excludes(id(3), heard), "its leader is one it has not heard of yet");
-        assert!(!newcomer.excludes(id(3), heard), "one that waits to be added takes whoever adds it");
+        assert!(!newcomer.excludes(id(3), heard), "a joining member accepts any peer");
         for membership in [leader, follower, lost, unknown_leader, newcomer] {
             assert!(!membership.excludes(id(2), heard), "a member is one: {membership:?}");
         }

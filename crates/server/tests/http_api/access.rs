@@ -1,10 +1,10 @@
 //! Who may ask for what: every route of the contract, with every kind of wrong token.
 
 use crate::http_api::test_server::*;
-use holdfast_api::{Code, routes};
+use holdfast_api::{Code, RequestVerdict, routes};
 use std::collections::BTreeSet;
 
-/// Every operation, with the places filled with things that are there.
+/// Every operation, with its path parameters set to resources that exist.
 pub fn everything(org: &str) -> Vec<(String, &'static str, String)> {
     let mut all = Vec::new();
     for operation in routes::ALL {
@@ -64,23 +64,23 @@ async fn all_answer(
 
 #[tokio::test]
 async fn rejects_requests_without_valid_token() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    let head = api.core.head().event;
+    let api = TestServer::with_shop().await;
+    let head = api.head();
     for secret in [None, Some("hf_unknown"), Some(EXPIRED), Some(REVOKED), Some("")] {
         assert!(all_answer(&api, secret, 401, |_, _| true).await > 30);
     }
-    let (status, problem) =
+    let (status, basic) =
         problem(api.bare("GET", routes::WHOAMI.path()).header("authorization", "Basic abc")).await;
-    assert_eq!((status, problem.code), (401, Code::Unauthenticated));
-    assert_eq!(api.core.head().event, head, "nothing was written for any of them");
+    assert_eq!((status, basic.code), (401, Code::Unauthenticated));
+    let (_, expired) = problem(api.bare("GET", routes::WHOAMI.path()).bearer_auth(EXPIRED)).await;
+    assert!(expired.detail.contains("expired") && expired.hint.is_some(), "{expired:?}");
+    assert_eq!(api.head(), head, "nothing was written for any of them");
 }
 
 #[tokio::test]
 async fn rejects_malformed_tokens() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    let head = api.core.head().event;
+    let api = TestServer::with_shop().await;
+    let head = api.head();
     let long = format!("Bearer {}", "a".repeat(10_000));
     let owner_twice = format!("Bearer {OWNER} {OWNER}");
     for header in [
@@ -102,21 +102,13 @@ async fn rejects_malformed_tokens() {
             assert!(!problem.detail.contains("hf_owner"), "no secret comes back: {problem:?}");
         }
     }
-    assert_eq!(api.core.head().event, head, "nothing was written for any of them");
-}
-
-#[tokio::test]
-async fn expired_token_error_includes_next_step() {
-    let api = TestServer::start().await;
-    let (_, problem) = problem(api.bare("GET", routes::WHOAMI.path()).bearer_auth(EXPIRED)).await;
-    assert!(problem.detail.contains("expired") && problem.hint.is_some(), "{problem:?}");
+    assert_eq!(api.head(), head, "nothing was written for any of them");
 }
 
 #[tokio::test]
 async fn viewer_cannot_write_or_read_server_state() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    let head = api.core.head().event;
+    let api = TestServer::with_shop().await;
+    let head = api.head();
     // What everybody may do for itself is tried with people, who have something of their own.
     let is_own = |path: &str| path.starts_with("/v1/whoami/") || path == routes::LOGOUT.path();
     // Any reader of configuration may report its release, and each namespace names its reviewers: the domain checks
@@ -146,14 +138,13 @@ async fn viewer_cannot_write_or_read_server_state() {
     ];
     all_answer(&api, Some(VIEWER), 403, |method, path| method == "GET" && infrastructure.contains(&path))
         .await;
-    assert_eq!(api.core.head().event, head);
-    assert!(api.client(VIEWER).read(routes::ENV, &[&place().0, &place().1, &place().2]).await.is_ok());
+    assert_eq!(api.head(), head);
+    assert!(api.client(VIEWER).read(routes::ENV, SHOP_PROD).await.is_ok());
 }
 
 #[tokio::test]
 async fn node_credentials_and_user_tokens_have_disjoint_paths() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     all_answer(&api, Some(NODE_ONE), 403, |_, path| !path.starts_with("/v1/node/")).await;
     all_answer(&api, Some(OWNER), 403, |_, path| path.starts_with("/v1/node/")).await;
     all_answer(&api, Some(JOIN), 403, |_, _| true).await;
@@ -161,8 +152,7 @@ async fn node_credentials_and_user_tokens_have_disjoint_paths() {
 
 #[tokio::test]
 async fn other_orgs_resources_return_not_found() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let mut seen = BTreeSet::new();
     let (foreign, nowhere) = (everything("main"), everything("nowhere"));
     for ((method, path, theirs), (_, _, none)) in foreign.into_iter().zip(nowhere) {
@@ -170,12 +160,9 @@ async fn other_orgs_resources_return_not_found() {
         if !path.contains("{org}") || path.starts_with("/v1/node/") {
             continue;
         }
-        let ask = |url: &str| {
-            let request = api.bare(&method, url).bearer_auth(FOREIGN);
-            request.header(routes::IDEMPOTENCY_KEY, api.id().to_string())
-        };
-        let (status, foreign) = problem(ask(&theirs)).await;
-        let (other_status, missing) = problem(ask(&none)).await;
+        let request = |url: &str| api.bare(&method, url).bearer_auth(FOREIGN).request_id(api.id());
+        let (status, foreign) = problem(request(&theirs)).await;
+        let (other_status, missing) = problem(request(&none)).await;
         assert_eq!((status, other_status), (404, 404), "{method} {path}: {foreign:?}");
         assert_eq!(foreign.detail.replace("main", "nowhere"), missing.detail, "{method} {path}");
         assert_eq!((foreign.code, &foreign.hint), (missing.code, &missing.hint));
@@ -187,23 +174,17 @@ async fn other_orgs_resources_return_not_found() {
 #[tokio::test]
 async fn routes_without_org_in_path_are_isolated_too() {
     let api = TestServer::start().await;
-    let receipt = api.apply("registry.test/shop:1").await;
+    let receipt = api.apply(IMAGE).await;
     let foreign = api.client(FOREIGN);
     let seen = foreign.read(routes::REQUEST, &[&receipt.request_id]).await.expect("an answer");
-    assert_eq!(seen.state, holdfast_api::RequestVerdict::NotSeen);
-    assert_eq!(
-        foreign.start(routes::REQUEST_VOID, &[&receipt.request_id]).await.expect_err("not theirs").code(),
-        Some(Code::NotFound)
-    );
+    assert_eq!(seen.state, RequestVerdict::NotSeen);
+    assert_eq!(code(foreign.start(routes::REQUEST_VOID, &[&receipt.request_id]).await), Code::NotFound);
     let own = api.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
     assert_eq!(foreign.rows(routes::TOKENS, &[]).await.expect("tokens").len(), 1);
     let revoked = foreign.order(routes::TOKEN_REVOKE, &[&own[0].id], api.id()).await.expect_err("not theirs");
     assert_eq!(revoked.code(), Some(Code::NotFound));
-    let page =
-        foreign.read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default()).await.expect("events");
-    assert!(page.events.iter().all(|event| {
-        !["app", "environment", "release", "deploy", "route"].contains(&event.subject.kind.as_str())
-    }));
+    let of_apps = ["app", "environment", "release", "deploy", "route"];
+    assert!(all_events(&foreign).await.iter().all(|event| !of_apps.contains(&event.subject.kind.as_str())));
 }
 
 #[tokio::test]
@@ -211,7 +192,7 @@ async fn every_bad_request_returns_problem_details() {
     let api = TestServer::start().await;
     let (status, none) = problem(api.bare("GET", "/v2/nothing")).await;
     assert_eq!((status, none.code), (404, Code::NotFound));
-    let response = api.bare("PUT", routes::NODES.path()).bearer_auth(OWNER).send().await.expect("an answer");
+    let response = api.bare("PUT", routes::NODES.path()).bearer_auth(OWNER).fetch().await;
     assert_eq!(response.headers()["allow"], "GET");
     let (status, wrong) = problem(api.bare("PUT", routes::NODES.path()).bearer_auth(OWNER)).await;
     assert_eq!((status, wrong.code), (405, Code::InvalidRequest));
@@ -220,8 +201,7 @@ async fn every_bad_request_returns_problem_details() {
     let (status, path) = problem(api.bare("GET", "/v1/orgs/%FF/apps").bearer_auth(OWNER)).await;
     assert_eq!((status, path.code), (400, Code::InvalidRequest));
     let bad = api.bare("POST", "/v1/orgs/main/apply").bearer_auth(OWNER);
-    let (status, bad) =
-        problem(bad.header(routes::IDEMPOTENCY_KEY, api.id().to_string()).body("{\n  nonsense")).await;
+    let (status, bad) = problem(bad.request_id(api.id()).body("{\n  nonsense")).await;
     assert_eq!((status, bad.code), (400, Code::InvalidRequest));
     assert_eq!(bad.path.as_deref(), Some("line 2, column 3"), "{bad:?}");
     assert!(bad.request_id.is_some());

@@ -1,13 +1,12 @@
 //! Nodes that hold plans of another log: seen from their first message, left alone, shown, taken over.
 
-use crate::http_api::test_server::{NODE_ONE, NODE_TWO, ONE, TestServer, name, soon};
+use crate::http_api::test_server::*;
 use futures_util::StreamExt;
-use holdfast_api::{ClientError, ClusterActRequest, Code, Explained, NodeMessage, Problem, routes};
+use holdfast_api::{ClusterActRequest, Code, Explained, Problem, routes};
 use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed,
     state::{InstanceState, Taken},
 };
-use holdfast_server::Answer;
 use holdfast_types::{
     Epoch, EventId, Generation, InstanceId, Timestamp, TokenId,
     plan::{Change, Lease, NodeRole, Transition},
@@ -22,29 +21,13 @@ fn old(generation: u64) -> Held {
     Held { cluster: "old".into(), epoch, event: EventId::new(generation.get()), generation }
 }
 
-fn lease(role: NodeRole, held: &Held, running: &[InstanceId]) -> Lease {
-    let (generation, running) = (held.generation, running.to_vec());
-    Lease {
-        role,
-        generation,
-        held: Some(held.clone()),
-        pressure: None,
-        running,
-        notes: std::collections::BTreeMap::new(),
-        draining: Vec::new(),
-        ports: Default::default(),
-        images: None,
-        volumes: None,
-    }
+fn lease_holding(role: NodeRole, held: &Held, running: &[InstanceId]) -> Lease {
+    Lease { held: Some(held.clone()), running: running.to_vec(), ..lease(role, held.generation) }
 }
 
-async fn explain(api: &TestServer, reason: &str) -> Result<Explained, Box<Problem>> {
+async fn explain(api: &TestServer, reason: &str) -> Result<Explained, Problem> {
     let request = ClusterActRequest { reason: reason.into(), ..ClusterActRequest::default() };
-    match api.owner().explain_act(routes::CLUSTER_ADOPT.path(), api.id(), &request).await {
-        Ok(explained) => Ok(explained),
-        Err(ClientError::Problem(problem)) => Err(problem),
-        Err(error) => panic!("{error}"),
-    }
+    api.owner().explain_act(routes::CLUSTER_ADOPT.path(), api.id(), &request).await.map_err(into_problem)
 }
 
 /// What a confirmed adoption writes.
@@ -60,22 +43,20 @@ async fn adopt(api: &TestServer, upto: u64, absent: Vec<InstanceId>) {
     };
     let command =
         Command::Cluster(ClusterCommand::Adopt { cluster: "test-cluster".into(), taken, absent, confirmed });
-    let answer = api.core.submit(command, Actor::System, None).await;
-    assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+    api.submit(command).await;
 }
 
 #[tokio::test]
 async fn node_from_foreign_log_is_untouched_and_listed() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
     let one = api.node(NODE_ONE);
     // Its number alone would pass for one of this log.
     let held = old(3);
     let error = one.agent_stream(held.clone()).await.map(drop).expect_err("of another log");
     assert_eq!(error.code(), Some(Code::Conflict));
-    one.renew(&lease(NodeRole::Agent, &held, &[STRANGER])).await.expect("a lease is only noted");
-    one.renew(&lease(NodeRole::Edge, &held, &[])).await.expect("a lease is only noted");
+    one.renew(&lease_holding(NodeRole::Agent, &held, &[STRANGER])).await.expect("a lease is only noted");
+    one.renew(&lease_holding(NodeRole::Edge, &held, &[])).await.expect("a lease is only noted");
     let edge = api.core.heartbeats().snapshot().nodes[&ONE].edge.clone().expect("heard of");
     assert_eq!(edge.generation, Generation::ZERO, "it acknowledges nothing of this log");
     assert_eq!(one.report(Vec::new()).await.expect_err("refused").code(), Some(Code::Conflict));
@@ -85,9 +66,7 @@ async fn node_from_foreign_log_is_untouched_and_listed() {
         |called: &str| rows.iter().find(|row| row.name == name(called)).and_then(|row| row.apart.clone());
     assert!(why("one").is_some_and(|why| why.contains("cluster adopt")), "{rows:?}");
     assert_eq!(why("two"), None);
-    let (org, app, env) = (name("main"), name("shop"), name("prod"));
-    let status = api.owner().read(routes::ENV, &[&org, &app, &env]).await;
-    let status = status.expect("a status");
+    let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
     assert!(
         !status.converged && status.why.iter().any(|why| why.contains("another log")),
         "{:?}",
@@ -111,32 +90,30 @@ async fn node_from_foreign_log_is_untouched_and_listed() {
 #[tokio::test]
 async fn nothing_to_adopt_without_foreign_node() {
     let api = TestServer::start().await;
-    let problem = explain(&api, "restored").await.expect_err("nothing");
-    assert_eq!((problem.code, problem.code.exit_code()), (Code::Conflict, 5));
-    assert!(problem.detail.contains("nothing to adopt"), "{problem:?}");
+    let refused = explain(&api, "restored").await.expect_err("nothing");
+    assert_eq!((refused.code, refused.code.exit_code()), (Code::Conflict, 5));
+    assert!(refused.detail.contains("nothing to adopt"), "{refused:?}");
     api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     explain(&api, "restored").await.expect_err("still nothing");
     let one = api.node(NODE_ONE);
-    one.renew(&lease(NodeRole::Agent, &old(9), &[])).await.expect("noted");
+    one.renew(&lease_holding(NodeRole::Agent, &old(9), &[])).await.expect("noted");
     explain(&api, "restored").await.expect("something");
     // This server has no journal, so it confirms nothing; and nothing happens without a confirmation.
-    let head = api.core.head().event;
+    let head = api.head();
     let request = ClusterActRequest { reason: "restored".into(), ..ClusterActRequest::default() };
     let sent =
-        api.bare("POST", routes::CLUSTER_ADOPT.path()).bearer_auth(crate::http_api::test_server::OWNER);
-    let sent = sent.header(routes::IDEMPOTENCY_KEY, api.id().to_string()).json(&request);
-    let (status, problem) = crate::http_api::test_server::problem(sent).await;
+        api.bare("POST", routes::CLUSTER_ADOPT.path()).bearer_auth(OWNER).request_id(api.id()).json(&request);
+    let (status, problem) = problem(sent).await;
     assert_eq!((status, problem.code), (Code::ConfirmationRequired.status(), Code::ConfirmationRequired));
-    assert_eq!(api.core.head().event, head);
+    assert_eq!(api.head(), head);
 }
 
 #[tokio::test]
 async fn adopted_node_gets_newer_plans_and_agent_waits_for_edge() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
     let (one, held) = (api.node(NODE_ONE), old(100_000));
-    one.renew(&lease(NodeRole::Agent, &held, &[STRANGER])).await.expect("noted");
+    one.renew(&lease_holding(NodeRole::Agent, &held, &[STRANGER])).await.expect("noted");
     one.agent_stream(held.clone()).await.map(drop).expect_err("apart");
     adopt(&api, held.generation.get(), Vec::new()).await;
     assert_eq!(api.core.state().instances[&instance].state, InstanceState::Booting);
@@ -147,15 +124,12 @@ async fn adopted_node_gets_newer_plans_and_agent_waits_for_edge() {
     assert_eq!(early.code(), Some(Code::Unavailable));
     let routed = soon("a plan", one.edge_poll(held.clone())).await.expect("an answer").expect("a plan");
     assert_eq!(follows(&held, &routed.name(), routed.adoption.as_ref()), Ok(()));
-    one.renew(&lease(NodeRole::Edge, &routed.name(), &[])).await.expect("acknowledged");
-    let NodeMessage::Plan(plan) = soon("a plan", stream.next()).await.expect("goes on").expect("a plan")
-    else {
-        panic!("no plan");
-    };
+    one.renew(&lease_holding(NodeRole::Edge, &routed.name(), &[])).await.expect("acknowledged");
+    let plan = next_plan(&mut stream).await;
     assert!(plan.generation > held.generation && plan.instances.contains_key(&instance), "{plan:?}");
     assert_eq!(follows(&held, &plan.name(), plan.adoption.as_ref()), Ok(()));
-    assert_eq!((plan.cluster.as_str(), plan.name().event), ("test-cluster", api.core.head().event));
-    one.renew(&lease(NodeRole::Agent, &plan.name(), &[])).await.expect("renewed");
+    assert_eq!((plan.cluster.as_str(), plan.name().event), ("test-cluster", api.head()));
+    one.renew(&lease_holding(NodeRole::Agent, &plan.name(), &[])).await.expect("renewed");
     // What it reports counts from wherever it counts now.
     let ready = Transition { instance, sequence: 1, at: Timestamp::from_ms(1), change: Change::Ready };
     one.report(vec![ready]).await.expect("accepted");

@@ -1,20 +1,14 @@
 //! Certificates over HTTP: what is refused, who gets a key, and where none is shown.
 
-use crate::http_api::{
-    console::Visitor,
-    secrets::{KEYS, key_file},
-    test_server::*,
-};
+use crate::http_api::{console::Visitor, test_server::*};
 use holdfast_api::{
     ActDone, CertificateRequest, CertificateRow, CertificateState, Client, ClientError, Code, ConfirmedBy,
     SecretText, routes,
 };
 use holdfast_log::Log as _;
-use holdfast_rt::SimDisk;
 use holdfast_server::encryption::{Keyring, Source};
 use holdfast_types::{Digest, EventId, limits};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
-use std::path::Path;
 
 const SHOP: &str = "shop.example";
 
@@ -27,13 +21,17 @@ fn certificate(host: &str, until: i32) -> CertificateRequest {
     CertificateRequest { chain: SecretText::new(chain), key: SecretText::new(key.serialize_pem()) }
 }
 
-async fn routed(dir: &Path) -> TestServer {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
-    api.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
-    let mut request = shop("registry.test/shop:1");
-    let route = serde_json::json!({ "mode": "http", "host": SHOP, "process": "web", "port": "http" });
+/// Applies `shop` with one HTTP route for this host.
+async fn apply_route(api: &TestServer, host: &str) {
+    let mut request = shop(IMAGE);
+    let route = serde_json::json!({ "mode": "http", "host": host, "process": "web", "port": "http" });
     request.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
-    api.owner().write(routes::APPLY, &[&"main"], api.id(), &request).await.expect("applied");
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+}
+
+async fn routed() -> TestServer {
+    let api = TestServer::with_master_key().await;
+    apply_route(&api, SHOP).await;
     api
 }
 
@@ -43,7 +41,7 @@ async fn upload(api: &TestServer, org: &str, request: &CertificateRequest) -> Re
 }
 
 async fn row(client: &Client, name: &str) -> CertificateRow {
-    let rows = client.rows(routes::CERTIFICATES, &[&"main"]).await.expect("rows");
+    let rows = client.rows(routes::CERTIFICATES, MAIN_ORG).await.expect("rows");
     rows.into_iter().find(|row| row.name.as_str() == name).expect("listed")
 }
 
@@ -57,8 +55,7 @@ fn planned(api: &TestServer) -> Vec<Digest> {
 
 #[tokio::test]
 async fn only_edge_gets_keys_and_only_those_in_its_plan() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let api = routed(dir.path()).await;
+    let api = routed().await;
     assert_eq!(row(&api.owner(), SHOP).await.state, CertificateState::Missing);
     assert!(api.figures().await.contains("holdfast_certificate_hosts{state=\"missing\"} 1\n"));
     let own = certificate(SHOP, 2027);
@@ -71,9 +68,9 @@ async fn only_edge_gets_keys_and_only_those_in_its_plan() {
     assert_eq!(planned(&api), both[..1]);
 
     // The old master key is gone after a rotation.
-    key_file(dir.path(), &[KEYS[1], KEYS[0]]);
+    key_file(api.key_dir(), &[KEYS[1], KEYS[0]]);
     api.core.rewrap_keys().await.expect("rotated");
-    let new = Keyring::new(Source::File(key_file(dir.path(), &KEYS[1..]))).await;
+    let new = Keyring::new(Source::File(key_file(api.key_dir(), &KEYS[1..]))).await;
     new.open(None, api.core.state().secrets.own.as_ref().expect("made")).await.expect("wrapped anew");
 
     let fetched = api.node(NODE_ONE).certificates(&both).await.expect("an edge");
@@ -97,8 +94,7 @@ async fn only_edge_gets_keys_and_only_those_in_its_plan() {
 
 #[tokio::test]
 async fn rejects_invalid_certificate_and_keeps_current_one() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let api = routed(dir.path()).await;
+    let api = routed().await;
     let good = certificate(SHOP, 2027);
     upload(&api, "main", &good).await.expect("uploaded");
     let before = planned(&api);
@@ -113,7 +109,7 @@ async fn rejects_invalid_certificate_and_keeps_current_one() {
         let error = upload(&api, org, &request).await.expect_err("refused");
         assert!(error.code() == Some(code) && error.to_string().contains(words), "{error}");
     }
-    let off = api.owner().write(routes::CERTIFICATE_RENEW, &[&"main", &SHOP], api.id(), &()).await;
+    let off = api.write(routes::CERTIFICATE_RENEW, &[&"main", &SHOP], &()).await;
     assert!(off.expect_err("no CA").to_string().contains("--acme-directory off"));
     assert_eq!(planned(&api), before);
 
@@ -121,8 +117,7 @@ async fn rejects_invalid_certificate_and_keeps_current_one() {
     let stored = api.log.read(EventId::ZERO, 1000).expect("the log");
     let mut seen = vec![format!("{stored:?}").replace("\\n", "")];
     for path in [routes::EVENTS.path(), routes::AUDIT.path()] {
-        let answer = api.bare("GET", path).bearer_auth(OWNER).send().await.expect("an answer");
-        seen.push(answer.text().await.expect("text"));
+        seen.push(api.bare("GET", path).bearer_auth(OWNER).fetch_text().await);
     }
     assert!(seen[0].contains("BEGIN CERTIFICATE") && seen[1].contains("certificate.uploaded"), "{seen:?}");
     assert!(!seen[1].contains("sealed\":\"") && seen[2].contains("certificate"), "{seen:?}");
@@ -131,27 +126,19 @@ async fn rejects_invalid_certificate_and_keeps_current_one() {
 
 #[tokio::test]
 async fn a_certificate_of_another_org_is_never_served() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let api = routed(dir.path()).await;
+    let api = routed().await;
     upload(&api, "other", &certificate("*.blog.example", 2027)).await.expect("no route has it yet");
-    let mut request = shop("registry.test/shop:1");
-    let route =
-        serde_json::json!({ "mode": "http", "host": "a.blog.example", "process": "web", "port": "http" });
-    request.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
-    api.owner()
-        .write(routes::APPLY, &[&"main"], api.id(), &request)
-        .await
-        .expect("an upload reserves nothing");
+    // An upload reserves no host.
+    apply_route(&api, "a.blog.example").await;
     assert_eq!(planned(&api), []);
-    assert_eq!(api.owner().rows(routes::CERTIFICATES, &[&"main"]).await.expect("rows").len(), 2);
+    assert_eq!(api.owner().rows(routes::CERTIFICATES, MAIN_ORG).await.expect("rows").len(), 2);
     let again = upload(&api, "other", &certificate("*.blog.example", 2027)).await;
     assert_eq!(again.expect_err("it covers a host of main").code(), Some(Code::Conflict));
 }
 
 #[tokio::test]
 async fn delete_explains_impact_and_is_bound_to_shown_certificate() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let api = routed(dir.path()).await;
+    let api = routed().await;
     upload(&api, "main", &certificate(SHOP, 2027)).await.expect("uploaded");
     let visitor = Visitor::new(&api, OWNER).await;
     assert!(visitor.page("/certificates").await.contains("(uploaded)"));

@@ -2,13 +2,12 @@
 //! nothing that the API would not.
 
 use crate::http_api::{
-    logs::{ask, attend},
+    logs::{agent_messages, log_request},
     test_server::*,
 };
 use futures_util::StreamExt;
 use holdfast_api::{TokenRole, routes};
-use holdfast_rt::SimDisk;
-use holdfast_types::{EventId, limits};
+use holdfast_types::{DurationMs, EventId, TokenId, limits};
 use reqwest::{Response, StatusCode};
 use std::collections::BTreeSet;
 
@@ -52,9 +51,9 @@ impl<'a> Visitor<'a> {
     pub fn of(api: &'a TestServer, answer: &Response) -> Self {
         let cookie = set_cookie(answer);
         assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
-        assert!(!cookie.contains("Domain"), "for the host that was asked only: {cookie}");
+        assert!(!cookie.contains("Domain"), "for the requested host only: {cookie}");
         let cookie = cookie.split(';').next().expect("a pair").to_owned();
-        assert!(cookie.starts_with("holdfast="), "one cookie, whatever somebody logs in with: {cookie}");
+        assert!(cookie.starts_with("holdfast="), "one cookie for every login method: {cookie}");
         let csrf = answer.headers()["location"].to_str().expect("text").split('/').nth(2);
         Self { api, cookie, csrf: csrf.expect("a token").to_owned() }
     }
@@ -81,29 +80,20 @@ impl<'a> Visitor<'a> {
 
     /// What an open page reads by itself.
     async fn reads_by_itself(&self, path: &str) -> StatusCode {
-        self.request("GET", path)
-            .header("holdfast-unattended", "true")
-            .send()
-            .await
-            .expect("an answer")
-            .status()
+        self.request("GET", path).header("holdfast-unattended", "true").fetch().await.status()
     }
 
     async fn log_out(&self) -> Response {
-        self.request("POST", "/logout")
-            .header("sec-fetch-site", "same-origin")
-            .send()
-            .await
-            .expect("an answer")
+        self.request("POST", "/logout").header("sec-fetch-site", "same-origin").fetch().await
     }
 
     pub async fn get(&self, path: &str) -> Response {
-        self.request("GET", path).header("accept", "text/html").send().await.expect("an answer")
+        self.request("GET", path).header("accept", "text/html").fetch().await
     }
 
     /// Whether its session is none any more. A browser would be sent to log in.
     pub async fn is_out(&self) -> bool {
-        self.request("GET", "/live").send().await.expect("an answer").status() == StatusCode::UNAUTHORIZED
+        self.request("GET", "/live").fetch().await.status() == StatusCode::UNAUTHORIZED
     }
 
     pub async fn page(&self, path: &str) -> String {
@@ -119,9 +109,15 @@ impl<'a> Visitor<'a> {
         self.post(act, &[&[("request_id", id.as_str())], fields].concat()).await
     }
 
+    /// Sends a form that must succeed, and returns the next page.
+    pub async fn submit(&self, page: &str, act: &str, fields: &[(&str, &str)]) -> String {
+        let (status, text) = self.send(page, act, fields).await;
+        assert_eq!(status, StatusCode::OK, "{act}: {text}");
+        text
+    }
+
     pub async fn post(&self, act: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
-        let answer =
-            self.form(act, fields).header("sec-fetch-site", "same-origin").send().await.expect("an answer");
+        let answer = self.form(act, fields).header("sec-fetch-site", "same-origin").fetch().await;
         (answer.status(), self.text(answer).await)
     }
 
@@ -132,17 +128,10 @@ impl<'a> Visitor<'a> {
 }
 
 fn encoded(fields: &[(&str, &str)]) -> String {
-    let part = |text: &str| holdfast_api::routes::fill("/{x}", &[text])[1..].to_owned();
+    let part = |text: &str| routes::fill("/{x}", &[text])[1..].to_owned();
     let pairs: Vec<String> =
         fields.iter().map(|(name, value)| format!("{}={}", part(name), part(value))).collect();
     pairs.join("&")
-}
-
-/// A client that stays where it is sent away.
-pub fn unmoved() -> reqwest::Client {
-    let _installed_before = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-    client.no_proxy().tls_certs_only([]).build().expect("a client")
 }
 
 fn set_cookie(answer: &Response) -> String {
@@ -156,20 +145,10 @@ async fn log_in(api: &TestServer, secret: &str) -> Response {
 /// Sends the form of a login, from a page of a session if there is one.
 pub async fn enter(api: &TestServer, from: Option<&Visitor<'_>>, fields: &[(&str, &str)]) -> Response {
     let (path, cookie) = from.map_or(("/login".to_owned(), ""), |from| (from.path("/login"), &from.cookie));
-    let request = unmoved().post(format!("{}{path}", api.url())).header("sec-fetch-site", "same-origin");
+    let request = no_redirects().post(format!("{}{path}", api.url())).header("sec-fetch-site", "same-origin");
     let request =
         request.header("content-type", "application/x-www-form-urlencoded").header("cookie", cookie);
-    request.body(encoded(fields)).send().await.expect("an answer")
-}
-
-pub const PASSWORD: &str = "correct horse battery";
-
-/// Adds a member.
-pub async fn member(api: &TestServer, called: &str, role: &str) {
-    let member = serde_json::json!({ "name": called, "role": role, "password": PASSWORD }).to_string();
-    let request = api.bare("POST", holdfast_api::routes::MEMBERS.path()).bearer_auth(OWNER).body(member);
-    let added = request.header(holdfast_api::routes::IDEMPOTENCY_KEY, api.id().to_string()).send().await;
-    assert_eq!(added.expect("an answer").status(), StatusCode::OK);
+    request.body(encoded(fields)).fetch().await
 }
 
 /// The value of a hidden field of the form of an act.
@@ -193,14 +172,14 @@ async fn unauthenticated_visit_redirects_and_keeps_return_path() {
         assert!(!answer.headers().contains_key("set-cookie"), "{secret:?}");
     }
     for path in PAGES {
-        let request = unmoved().get(format!("{}{path}", api.url())).header("accept", "text/html");
-        let answer = request.send().await.expect("an answer");
+        let request = no_redirects().get(format!("{}{path}", api.url())).header("accept", "text/html");
+        let answer = request.fetch().await;
         assert_eq!(answer.status(), StatusCode::SEE_OTHER, "{path}");
         assert!(answer.headers()["location"].to_str().expect("text").starts_with("/login?to=%2F"), "{path}");
     }
-    let posted = api.bare("POST", "/do/scale").send().await.expect("an answer");
+    let posted = api.bare("POST", "/do/scale").fetch().await;
     assert!(posted.status().is_client_error(), "{}", posted.status());
-    let live = api.bare("GET", "/live").send().await.expect("an answer");
+    let live = api.bare("GET", "/live").fetch().await;
     assert_eq!(live.status(), StatusCode::UNAUTHORIZED);
     let answer = log_in(&api, OWNER).await;
     assert_eq!(answer.headers()["location"], Visitor::of(&api, &answer).path("/nodes"));
@@ -241,7 +220,7 @@ async fn every_page_is_small_timestamped_and_sets_csp() {
             text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
         assert_eq!(loads.len(), 3, "{path}");
         for name in loads {
-            let asset = api.bare("GET", &format!("/assets/{name}")).send().await.expect("a file");
+            let asset = api.bare("GET", &format!("/assets/{name}")).fetch().await;
             assert!(asset.headers()["cache-control"].to_str().expect("text").contains("immutable"), "{name}");
         }
     }
@@ -253,30 +232,21 @@ async fn every_page_is_small_timestamped_and_sets_csp() {
 
 #[tokio::test]
 async fn first_page_loads_under_100_kb() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     api.place(ONE).await;
     let visitor = Visitor::new(&api, OWNER).await;
     let text = visitor.page("/").await;
     let mut bytes = text.len();
     for name in text.split("\"/assets/").skip(1).filter_map(|rest| rest.split('"').next()) {
-        bytes += api
-            .bare("GET", &format!("/assets/{name}"))
-            .send()
-            .await
-            .expect("a file")
-            .bytes()
-            .await
-            .expect("whole")
-            .len();
+        bytes +=
+            api.bare("GET", &format!("/assets/{name}")).fetch().await.bytes().await.expect("whole").len();
     }
     assert!(bytes < 100_000, "{bytes} bytes");
 }
 
 #[tokio::test]
 async fn a_form_that_is_sent_twice_runs_once() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let visitor = Visitor::new(&api, OWNER).await;
     let page = visitor.page(PROD).await;
     let id = hidden(&page, "scale", "request_id");
@@ -290,9 +260,9 @@ async fn a_form_that_is_sent_twice_runs_once() {
         );
         assert!(text.contains(&format!("/requests?id={id}")), "{text}");
     }
-    let head = api.core.head().event;
+    let head = api.head();
     let (status, _) = visitor.post("scale", &fields).await;
-    assert_eq!((status, api.core.head().event), (StatusCode::OK, head), "a reload writes nothing");
+    assert_eq!((status, api.head()), (StatusCode::OK, head), "a reload writes nothing");
     assert_eq!(api.core.state().envs[&api.env()].scale[&name("web")], 5);
     let looked = visitor.page(&format!("/requests?id={id}")).await;
     assert!(looked.contains("executed") && looked.contains(&id), "{looked}");
@@ -300,10 +270,9 @@ async fn a_form_that_is_sent_twice_runs_once() {
 
 #[tokio::test]
 async fn rejection_is_shown_verbatim_with_request_outcome() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let visitor = Visitor::new(&api, OWNER).await;
-    let head = api.core.head().event;
+    let head = api.head();
     let fields = [&SHOP[..], &[("process", "<i>"), ("replicas", "many")]].concat();
     let (status, text) = visitor.send(PROD, "scale", &fields).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
@@ -317,13 +286,12 @@ async fn rejection_is_shown_verbatim_with_request_outcome() {
     assert!(text.contains("no_such_process"), "{text}");
     let (status, _) = visitor.send(PROD, "scale", &[("app", "other"), ("env", "x")]).await;
     assert!(status.is_client_error());
-    assert!(api.core.head().event.get() <= head.get() + 1, "but for a verdict nothing is written");
+    assert!(api.head().get() <= head.get() + 1, "but for a verdict nothing is written");
 }
 
 #[tokio::test]
 async fn form_with_unknown_outcome_retries_as_same_request() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let visitor = Visitor::new(&api, OWNER).await;
     let page = visitor.page(PROD).await;
     let id = hidden(&page, "scale", "request_id");
@@ -340,13 +308,12 @@ async fn form_with_unknown_outcome_retries_as_same_request() {
 
 #[tokio::test]
 async fn rejects_form_from_other_origin_or_session() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let (visitor, other) = (Visitor::new(&api, OWNER).await, Visitor::new(&api, OWNER).await);
     let page = visitor.page(PROD).await;
     let id = hidden(&page, "scale", "request_id");
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "7"), ("request_id", &id)]].concat();
-    let head = api.core.head().event;
+    let head = api.head();
     let mixed = Visitor { csrf: visitor.csrf.clone(), ..other };
     assert_eq!(mixed.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED, "another session's token");
     for headers in [
@@ -358,10 +325,10 @@ async fn rejects_form_from_other_origin_or_session() {
     ] {
         let request = visitor.form("scale", &fields);
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        let status = request.send().await.expect("an answer").status();
+        let status = request.fetch().await.status();
         assert_eq!(status, StatusCode::FORBIDDEN, "{headers:?}");
     }
-    assert_eq!(api.core.head().event, head, "nothing was done");
+    assert_eq!(api.head(), head, "nothing was done");
     let large = "x".repeat(holdfast_console::FORM_BODY + 1);
     let (status, text) = visitor.post("scale", &[("process", &large)]).await;
     assert_eq!(status, StatusCode::PAYLOAD_TOO_LARGE);
@@ -370,15 +337,14 @@ async fn rejects_form_from_other_origin_or_session() {
 
 #[tokio::test]
 async fn viewer_is_read_only() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let viewer = Visitor::new(&api, VIEWER).await;
     let text = viewer.page(PROD).await;
     assert!(text.contains("read access only") && !text.contains("/do/scale"), "{text}");
     for path in ["/nodes", "/tokens"] {
         assert_eq!(viewer.get(path).await.status(), StatusCode::FORBIDDEN, "{path}");
     }
-    let (head, id) = (api.core.head().event, api.id().to_string());
+    let (head, id) = (api.head(), api.id().to_string());
     for act in ["scale", "restart", "rollback", "deploy", "drain", "token", "revoke", "promote", "adopt"] {
         let fields =
             [&SHOP[..], &[("process", "web"), ("replicas", "1"), ("node", "one"), ("id", "x")]].concat();
@@ -388,7 +354,7 @@ async fn viewer_is_read_only() {
         let (status, text) = viewer.post(act, &fields).await;
         assert_eq!(status, StatusCode::FORBIDDEN, "{act}: {text}");
     }
-    assert_eq!(api.core.head().event, head);
+    assert_eq!(api.head(), head);
     // Another org's owner sees none of this one's.
     let foreign = Visitor::new(&api, FOREIGN).await;
     assert_eq!(foreign.get(PROD).await.status(), StatusCode::NOT_FOUND);
@@ -400,23 +366,22 @@ async fn session_ends_on_token_revocation_timeout_or_logout() {
     let api = TestServer::start().await;
     let visitor = Visitor::new(&api, OWNER).await.again(OWNER).await;
     let fields = [("name", "short"), ("role", "owner"), ("expires_in", "1h")];
-    let (status, text) = visitor.send("/tokens", "token", &fields).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    let text = visitor.submit("/tokens", "token", &fields).await;
     let secret =
         text.split("class=\"secret\">").nth(1).and_then(|rest| rest.split('<').next()).expect("a secret");
     let short = Visitor::new(&api, secret).await;
     short.page("/").await;
-    api.clock.advance(holdfast_types::DurationMs::from_secs(1799));
+    api.clock.advance(DurationMs::from_secs(1799));
     short.page("/").await;
     visitor.page("/").await;
-    api.clock.advance(holdfast_types::DurationMs::from_secs(1799));
+    api.clock.advance(DurationMs::from_secs(1799));
     short.page("/").await;
     visitor.page("/").await;
-    api.clock.advance(holdfast_types::DurationMs::from_secs(10));
+    api.clock.advance(DurationMs::from_secs(10));
     assert!(short.is_out().await, "the token is over, so its session is");
     visitor.page("/").await;
     api.clock.advance(limits::SESSION_IDLE);
-    assert!(visitor.is_out().await, "nobody came by");
+    assert!(visitor.is_out().await, "idle timeout");
     let again = Visitor::new(&api, OWNER).await;
     Visitor { cookie: again.cookie.clone(), ..visitor }.log_out().await;
     again.page("/").await;
@@ -428,24 +393,23 @@ async fn session_ends_on_token_revocation_timeout_or_logout() {
 async fn live_stream_signals_each_event_and_ends_with_session() {
     let api = TestServer::start().await;
     let visitor = Visitor::new(&api, VIEWER).await;
-    let head = api.core.head().event;
+    let head = api.head();
     let mut pulse = visitor.get(&format!("/live?after={head}")).await;
     assert_eq!(pulse.headers()["content-type"], "text/event-stream");
-    api.apply("registry.test/shop:1").await;
+    api.apply(IMAGE).await;
     let first = soon("a pulse", pulse.chunk()).await.expect("bytes").expect("a line");
     let text = String::from_utf8_lossy(&first).into_owned();
     assert!(text.starts_with(&format!("data: {}", EventId::new(head.get() + 1))), "{text}");
-    let token = holdfast_types::TokenId::from_u128(22);
-    api.owner().order(routes::TOKEN_REVOKE, &[&token], api.id()).await.expect("revoked");
+    let token = TokenId::from_u128(22);
+    api.revoke(token).await;
     soon("the end", async { while let Ok(Some(_)) = pulse.chunk().await {} }).await;
     assert!(visitor.is_out().await);
 }
 
 #[tokio::test]
 async fn user_logs_in_by_password_acts_by_role_and_logs_out() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    member(&api, "ann", "developer").await;
+    let api = TestServer::with_shop().await;
+    api.add_user("ann", TokenRole::Developer).await;
     let enter = async |password: &str| enter(&api, None, &[("name", "ann"), ("password", password)]).await;
     let wrong = enter("a guess at a password").await;
     assert_eq!(wrong.status(), StatusCode::UNAUTHORIZED);
@@ -455,8 +419,7 @@ async fn user_logs_in_by_password_acts_by_role_and_logs_out() {
     let ann = Visitor::of(&api, &entered);
     assert!(ann.page("/").await.contains("developer in main"));
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "4")]].concat();
-    let (status, text) = ann.send(PROD, "scale", &fields).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    ann.submit(PROD, "scale", &fields).await;
     assert_eq!(api.core.state().envs[&api.env()].scale[&name("web")], 4);
     let id = api.id().to_string();
     let (status, text) = ann.post("drain", &[("node", "one"), ("request_id", &id)]).await;
@@ -473,24 +436,12 @@ fn acts(page: &str) -> impl Iterator<Item = String> {
 
 #[tokio::test]
 async fn form_visibility_matches_api_permissions() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    let password = holdfast_api::Password::new("correct horse battery");
-    let ann =
-        holdfast_api::PersonRequest { name: name("ann"), role: TokenRole::Viewer, password: Some(password) };
-    api.owner().write(routes::MEMBER_ADD, &[], api.id(), &ann).await.expect("a member");
+    let api = TestServer::with_shop().await;
+    api.add_user("ann", TokenRole::Viewer).await;
     let unseen = format!("/requests?id={}", api.id());
     let mut shown = Vec::new();
     for role in TokenRole::ALL {
-        let request = holdfast_api::TokenRequest {
-            name: name(role.as_str()),
-            role,
-            org: None,
-            expires_in: holdfast_types::DurationMs::from_secs(3600),
-            scopes: None,
-        };
-        let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("a token");
-        let secret = made.result.secret.expect("a secret");
+        let secret = api.create_token(role).await.secret;
         let visitor = Visitor::new(&api, &secret).await.again(&secret).await;
         let (mut offered, first) = (BTreeSet::new(), visitor.page("/").await);
         for path in PAGES.into_iter().chain([PROD, unseen.as_str()]) {
@@ -509,8 +460,8 @@ async fn form_visibility_matches_api_permissions() {
     for (role, visitor, offered) in &shown {
         // The target does not exist, so nothing is executed for any caller.
         let id = api.id().to_string();
-        let places = ["app", "env", "node", "id", "name"].map(|place| (place, "none"));
-        let fields = [&places[..], &[("request_id", &id)]].concat();
+        let targets = ["app", "env", "node", "id", "name"].map(|field| (field, "none"));
+        let fields = [&targets[..], &[("request_id", &id)]].concat();
         for act in &all {
             let (status, text) = visitor.post(act, &fields).await;
             let refused = status == StatusCode::FORBIDDEN && text.contains("may not do this; it requires");
@@ -521,9 +472,9 @@ async fn form_visibility_matches_api_permissions() {
 
 #[tokio::test]
 async fn audit_page_lists_and_filters_attempts() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
-    let executed = api.apply("registry.test/shop:1").await.request_id;
-    let (status, _) = problem(api.bare("POST", holdfast_api::routes::TOKENS.path())).await;
+    let api = TestServer::audited().await;
+    let executed = api.apply(IMAGE).await.request_id;
+    let (status, _) = problem(api.bare("POST", routes::TOKENS.path())).await;
     assert_eq!(status, 401);
     let visitor = Visitor::new(&api, OWNER).await;
     let all = visitor.page("/audit").await;
@@ -560,8 +511,7 @@ async fn user_management_and_self_service_forms_work() {
     let owner = Visitor::new(&api, OWNER).await.again(OWNER).await;
     let (long, longer) = (" a long password ", "a much longer password");
     let ann = [("name", "ann"), ("role", "viewer"), ("password", long)];
-    let (status, text) = owner.send("/members", "add-member", &ann).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    let text = owner.submit("/members", "add-member", &ann).await;
     assert!(text.contains("holdfast users create ann --role viewer") && !text.contains(long), "{text}");
     let enter = async |password: &str| {
         let fields = [("name", "ann"), ("password", password)];
@@ -582,8 +532,7 @@ async fn user_management_and_self_service_forms_work() {
     assert!(visitor.is_out().await, "the old password opened it");
     assert!(enter(long).await.is_none());
     let visitor = enter(longer).await.expect("the new one");
-    let (status, text) = owner.send("/members", "set-role", &[("name", "ann"), ("role", "auditor")]).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    owner.submit("/members", "set-role", &[("name", "ann"), ("role", "auditor")]).await;
     assert!(visitor.page("/audit").await.contains("Requests, newest first"));
     let service = [
         ("name", "ci"),
@@ -591,42 +540,39 @@ async fn user_management_and_self_service_forms_work() {
         ("scopes", "confirm:cluster.promote  confirm:cluster.fence"),
         ("expires_in", "1h"),
     ];
-    let (status, text) = owner.send("/members", "service", &service).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    owner.submit("/members", "service", &service).await;
     let page = owner.page("/members").await;
     assert!(page.contains("confirm:cluster.fence") && page.contains("confirm:cluster.promote"), "{page}");
-    let (status, text) = owner.send("/members", "remove-member", &[("name", "ann")]).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    owner.submit("/members", "remove-member", &[("name", "ann")]).await;
     assert!(visitor.is_out().await);
 }
 
 #[tokio::test]
 async fn browser_has_one_session_across_credentials() {
     let api = TestServer::start().await;
-    member(&api, "ann", "developer").await;
+    api.add_user("ann", TokenRole::Developer).await;
     let bearer = Visitor::new(&api, VIEWER).await;
     let failed = enter(&api, Some(&bearer), &[("name", "ann"), ("password", "a guess at it")]).await;
     assert_eq!(failed.status(), StatusCode::UNAUTHORIZED);
     assert!(bearer.page("/").await.contains("viewer in main"), "a login that failed ends nothing");
     let ann = [("name", "ann"), ("password", PASSWORD)];
     let ann = Visitor::of(&api, &enter(&api, Some(&bearer), &ann).await);
-    assert!(bearer.is_out().await, "the login of another took its place");
+    assert!(bearer.is_out().await, "the new login replaced it");
     assert!(ann.page("/").await.contains("developer in main"));
     let owner = Visitor::of(&api, &enter(&api, Some(&ann), &[("token", OWNER)]).await);
     assert!(ann.is_out().await, "and so the other way round");
     assert!(owner.page("/").await.contains("owner in main"));
     let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
-    let login = owner.api("POST", routes::LOGIN.path()).json(&body).send().await.expect("an answer");
+    let login = owner.api("POST", routes::LOGIN.path()).json(&body).fetch().await;
     assert!(login.status().is_success() && owner.is_out().await, "a login of the API too");
     // The session of a token is one for the API as well.
     let owner = Visitor::new(&api, OWNER).await;
-    let apply =
-        owner.api("POST", "/v1/orgs/main/apply").header(routes::IDEMPOTENCY_KEY, api.id().to_string());
-    let applied = apply.json(&shop("registry.test/shop:1")).send().await.expect("an answer");
+    let apply = owner.api("POST", "/v1/orgs/main/apply").request_id(api.id());
+    let applied = apply.json(&shop(IMAGE)).fetch().await;
     assert_eq!(applied.status(), StatusCode::OK);
     // A cross-site request cannot log a user out.
     let foreign = api.bare("POST", "/logout").header("sec-fetch-site", "cross-site");
-    let foreign = foreign.send().await.expect("an answer");
+    let foreign = foreign.fetch().await;
     assert_eq!(foreign.status(), StatusCode::FORBIDDEN);
     assert!(!foreign.headers().contains_key("set-cookie"));
 }
@@ -634,10 +580,10 @@ async fn browser_has_one_session_across_credentials() {
 #[tokio::test]
 async fn open_page_does_not_prevent_idle_timeout() {
     let api = TestServer::start().await;
-    member(&api, "ann", "developer").await;
+    api.add_user("ann", TokenRole::Developer).await;
     let entered = enter(&api, None, &[("name", "ann"), ("password", PASSWORD)]).await;
     let (ann, bearer) = (Visitor::of(&api, &entered), Visitor::new(&api, VIEWER).await);
-    let step = holdfast_types::DurationMs::from_secs(300);
+    let step = DurationMs::from_secs(300);
     let open_for = async |half_hours: u64| {
         for _ in 0..half_hours * (limits::SESSION_IDLE.as_ms() / step.as_ms()) - 1 {
             api.clock.advance(step);
@@ -653,22 +599,23 @@ async fn open_page_does_not_prevent_idle_timeout() {
     open_for(1).await;
     api.clock.advance(step);
     assert!(ann.is_out().await && bearer.is_out().await, "pages that are open are no visit");
-    let why =
-        unmoved().get(api.url() + &ann.path("/")).header("cookie", &ann.cookie).header("accept", "text/html");
-    let why = why.send().await.expect("an answer").headers()["location"].to_str().expect("text").to_owned();
+    let why = no_redirects()
+        .get(api.url() + &ann.path("/"))
+        .header("cookie", &ann.cookie)
+        .header("accept", "text/html");
+    let why = why.fetch().await.headers()["location"].to_str().expect("text").to_owned();
     assert!(why.contains("Your%20session%20has%20ended"), "{why}");
 }
 
 #[tokio::test]
 async fn followed_log_ends_with_readers_session() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
-    let mut messages = attend(&api).await;
+    let mut messages = agent_messages(&api).await;
     let visitor = Visitor::new(&api, OWNER).await;
     let path = format!("/instances/{instance}/log?tail=1&follow=true");
-    let (log, wish) = tokio::join!(visitor.get(&path), async {
-        let wish = ask(&mut messages).await;
+    let (mut log, (line, upload)) = tokio::join!(visitor.get(&path), async {
+        let request = log_request(&mut messages).await;
         let (line, lines) = tokio::sync::mpsc::channel::<&'static str>(1);
         line.send("before\n").await.expect("room");
         let lines = futures_util::stream::unfold(lines, |mut lines| async move {
@@ -676,16 +623,14 @@ async fn followed_log_ends_with_readers_session() {
             Some((bytes::Bytes::from(line), lines))
         });
         let agent = api.node(NODE_ONE);
-        let upload = tokio::spawn(async move { agent.answer_logs(wish.ask, lines.boxed()).await });
+        let upload = tokio::spawn(async move { agent.answer_logs(request.ask, lines.boxed()).await });
         (line, upload)
     });
-    let (line, upload) = wish;
-    let mut log = log;
     assert_eq!(log.status(), StatusCode::OK);
     let first = soon("a line", log.chunk()).await.expect("bytes").expect("a line");
     assert_eq!(&first[..], b"before\n");
     visitor.log_out().await;
-    let _nobody_reads = line.send("after\n").await;
+    let _unread = line.send("after\n").await;
     let rest = soon("the end", async {
         let mut rest = Vec::new();
         while let Ok(Some(piece)) = log.chunk().await {
@@ -703,11 +648,10 @@ async fn followed_log_ends_with_readers_session() {
 async fn login_does_not_redirect_off_host() {
     let api = TestServer::start().await;
     let host = format!("holdfast.localhost:{}", api.address.port());
-    let request = unmoved().post(format!("{}/login", api.url())).header("host", &host);
+    let request = no_redirects().post(format!("{}/login", api.url())).header("host", &host);
     let request = request.header("content-type", "application/x-www-form-urlencoded");
     let request = request.header("origin", format!("http://{host}"));
-    let answer = request.body(encoded(&[("token", OWNER), ("to", "/\t/evil.example")])).send().await;
-    let answer = answer.expect("an answer");
+    let answer = request.body(encoded(&[("token", OWNER), ("to", "/\t/evil.example")])).fetch().await;
     assert_eq!(answer.status(), StatusCode::SEE_OTHER);
     assert_eq!(
         answer.headers()["location"],
@@ -715,16 +659,15 @@ async fn login_does_not_redirect_off_host() {
         "no way to another server"
     );
     Visitor::of(&api, &answer).page("/").await;
-    let form = api.bare("GET", "/login?to=/%09/evil.example").send().await.expect("a page");
-    let form = form.text().await.expect("text");
+    let form = api.bare("GET", "/login?to=/%09/evil.example").fetch_text().await;
     assert!(form.contains("name=\"to\" value=\"/\"") && !form.contains("evil"), "{form}");
 }
 
 #[tokio::test]
 async fn web_only_responses_are_audited_like_api_responses() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
-    api.apply("registry.test/shop:1").await;
-    member(&api, "ann", "viewer").await;
+    let api = TestServer::audited().await;
+    api.apply(IMAGE).await;
+    api.add_user("ann", TokenRole::Viewer).await;
     let owner = Visitor::new(&api, OWNER).await;
     for secret in ["hf_unknown", EXPIRED] {
         assert_eq!(log_in(&api, secret).await.status(), StatusCode::UNAUTHORIZED);
@@ -733,7 +676,7 @@ async fn web_only_responses_are_audited_like_api_responses() {
     assert_eq!(enter(&api, None, &password).await.status(), StatusCode::SEE_OTHER);
     let fields = [&SHOP[..], &[("process", "web"), ("replicas", "3")]].concat();
     let elsewhere = owner.form("scale", &fields);
-    let elsewhere = elsewhere.header("sec-fetch-site", "cross-site").send().await.expect("an answer");
+    let elsewhere = elsewhere.header("sec-fetch-site", "cross-site").fetch().await;
     assert_eq!(elsewhere.status(), StatusCode::FORBIDDEN);
     let stranger = Visitor { api: &api, cookie: "holdfast=hf_none".to_owned(), csrf: owner.csrf.clone() };
     assert_eq!(stranger.post("scale", &fields).await.0, StatusCode::UNAUTHORIZED);
@@ -743,18 +686,13 @@ async fn web_only_responses_are_audited_like_api_responses() {
     assert!(!page.contains("has the outcome"), "{page}");
     assert!(owner.log_out().await.status().is_success(), "the page after it");
 
-    let rows = api
-        .owner()
-        .read_with(routes::AUDIT, &[], &holdfast_api::AuditQuery::default())
-        .await
-        .expect("a page")
-        .rows;
+    let rows = api.audit_rows().await;
     let actual: Vec<(&str, &str, &str, Option<&str>)> = rows
         .iter()
         .filter(|row| row.act.is_none())
         .map(|row| (row.kind.as_str(), row.actor.as_str(), row.request.path.as_str(), row.code.as_deref()))
         .collect();
-    let token = |id| holdfast_types::TokenId::from_u128(id).to_string();
+    let token = |id| TokenId::from_u128(id).to_string();
     let (bearer, expired) = (token(21), token(24));
     let ann = api.core.state().person_names[&name("ann")].to_string();
     let stranger = (Some("unauthenticated"), Some("forbidden"));
@@ -764,7 +702,7 @@ async fn web_only_responses_are_audited_like_api_responses() {
             ("executed", bearer.as_str(), "/login", None),
             ("denied", "nobody", "/login", stranger.0),
             ("denied", expired.as_str(), "/login", stranger.0),
-            ("executed", ann.as_str(), holdfast_api::routes::LOGIN.path(), None),
+            ("executed", ann.as_str(), routes::LOGIN.path(), None),
             ("denied", "nobody", "/do/scale", stranger.1),
             ("denied", "nobody", "/do/scale", stranger.0),
             ("refused", bearer.as_str(), "/do/delete-env", Some("acknowledgement_required")),

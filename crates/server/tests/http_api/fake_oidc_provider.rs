@@ -9,7 +9,10 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
-use base64::{Engine as _, prelude::BASE64_STANDARD, prelude::BASE64_URL_SAFE_NO_PAD};
+use base64::{
+    Engine as _,
+    prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
+};
 use holdfast_server::{Secret, providers::Provider};
 use reqwest::Url;
 use ring::{
@@ -80,9 +83,8 @@ struct Inner {
     key: EcdsaKeyPair,
     kid: String,
     codes: BTreeMap<String, Granted>,
-    /// How often it was asked for its keys.
-    asked_for_keys: usize,
-    asked: usize,
+    key_requests: usize,
+    discovery_requests: usize,
 }
 
 #[derive(Clone)]
@@ -98,10 +100,9 @@ fn encoded(bytes: impl AsRef<[u8]>) -> String {
     BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// The value of a query or form.
-pub fn said(pairs: &str, name: &str) -> Option<String> {
-    let url = Url::parse(&format!("http://x/?{pairs}")).expect("a query");
-    url.query_pairs().find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+/// The value of a parameter in a query or form.
+pub fn parameter(pairs: &str, name: &str) -> Option<String> {
+    form_urlencoded::parse(pairs.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
 }
 
 impl Issuer {
@@ -116,8 +117,8 @@ impl Issuer {
             key: key(),
             kid: "first".into(),
             codes: BTreeMap::new(),
-            asked_for_keys: 0,
-            asked: 0,
+            key_requests: 0,
+            discovery_requests: 0,
         })));
         let router = Router::new()
             .route("/.well-known/openid-configuration", get(discovery))
@@ -146,15 +147,15 @@ impl Issuer {
         (inner.key, inner.kid) = (key(), "second".into());
     }
 
-    pub fn asked_for_keys(&self) -> usize {
-        self.lock().asked_for_keys
+    pub fn key_requests(&self) -> usize {
+        self.lock().key_requests
     }
 
-    pub fn asked(&self) -> usize {
-        self.lock().asked
+    pub fn discovery_requests(&self) -> usize {
+        self.lock().discovery_requests
     }
 
-    /// As a server is told of it.
+    /// Its settings for a server.
     pub fn provider(&self) -> Provider {
         Provider {
             name: "corp".parse().expect("a name"),
@@ -166,22 +167,22 @@ impl Issuer {
     }
 
     /// Logs in a user who was redirected to this URL. Returns the query of the redirect back.
-    pub fn logs_in(&self, place: &str, subject: &str) -> String {
-        let place = Url::parse(place).expect("a URL");
-        let asked = |name| said(place.query().expect("a query"), name).unwrap_or_default();
-        assert_eq!(place.origin(), Url::parse(&self.url()).expect("a URL").origin());
-        assert_eq!((asked("response_type"), asked("client_id")), ("code".into(), CLIENT.into()));
-        assert_eq!((asked("scope"), asked("code_challenge_method")), ("openid".into(), "S256".into()));
+    pub fn logs_in(&self, location: &str, subject: &str) -> String {
+        let location = Url::parse(location).expect("a URL");
+        let value = |name| parameter(location.query().expect("a query"), name).unwrap_or_default();
+        assert_eq!(location.origin(), Url::parse(&self.url()).expect("a URL").origin());
+        assert_eq!((value("response_type"), value("client_id")), ("code".into(), CLIENT.into()));
+        assert_eq!((value("scope"), value("code_challenge_method")), ("openid".into(), "S256".into()));
         let mut inner = self.lock();
         let code = format!("code-{}", inner.codes.len());
         let granted = Granted {
-            nonce: asked("nonce"),
-            challenge: asked("code_challenge"),
-            redirect: asked("redirect_uri"),
+            nonce: value("nonce"),
+            challenge: value("code_challenge"),
+            redirect: value("redirect_uri"),
             subject: subject.into(),
         };
         inner.codes.insert(code.clone(), granted);
-        format!("code={code}&state={}", asked("state"))
+        format!("code={code}&state={}", value("state"))
     }
 }
 
@@ -244,10 +245,11 @@ impl Inner {
         if shown != Some(&credentials) {
             return Err("invalid_client");
         }
-        let granted = said(form, "code").and_then(|code| self.codes.remove(&code)).ok_or("invalid_grant")?;
-        let verifier = said(form, "code_verifier").unwrap_or_default();
+        let granted =
+            parameter(form, "code").and_then(|code| self.codes.remove(&code)).ok_or("invalid_grant")?;
+        let verifier = parameter(form, "code_verifier").unwrap_or_default();
         let fits = encoded(Sha256::digest(verifier)) == granted.challenge
-            && said(form, "redirect_uri").as_ref() == Some(&granted.redirect);
+            && parameter(form, "redirect_uri").as_ref() == Some(&granted.redirect);
         if !fits || self.mistake == Mistake::InvalidGrant {
             return Err("invalid_grant");
         }
@@ -269,7 +271,7 @@ fn never() -> Response {
 
 async fn discovery(State(issuer): State<Issuer>) -> Response {
     let mut inner = issuer.lock();
-    inner.asked += 1;
+    inner.discovery_requests += 1;
     let url = inner.url.clone();
     let mut metadata = json!({
         "issuer": url,
@@ -299,7 +301,7 @@ async fn discovery(State(issuer): State<Issuer>) -> Response {
 
 async fn jwks(State(issuer): State<Issuer>) -> Response {
     let mut inner = issuer.lock();
-    inner.asked_for_keys += 1;
+    inner.key_requests += 1;
     match inner.mistake {
         Mistake::HugeKeys => endless(),
         _ => Json(json!({ "keys": [inner.key_as_json()] })).into_response(),

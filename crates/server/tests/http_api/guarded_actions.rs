@@ -1,10 +1,9 @@
 //! Deleting apps and environments, disabling and removing nodes: explained, confirmed, done once.
 
-use crate::http_api::test_server::{FOREIGN, NODE_ONE, NODE_TWO, ONE, TWO, TestServer, VIEWER, name};
-use holdfast_api::{ActDone, ActRequest, Client, ClientError, Code, ConfirmedBy, Explained, Problem, routes};
-use holdfast_domain::{Actor, Command, Event, NewToken, NodeCommand, Role, TokenCommand, state::NodeState};
-use holdfast_rt::SimDisk;
-use holdfast_server::{Answer, Options, Secret, router, serve};
+use crate::http_api::test_server::*;
+use holdfast_api::{ActDone, ActRequest, Client, Code, ConfirmedBy, Explained, Problem, TokenRole, routes};
+use holdfast_domain::{Actor, Event, NodeHealth, state::NodeState};
+use holdfast_server::{Options, router, serve};
 use holdfast_types::{
     DurationMs, EventId, Generation, RequestId, Timestamp, limits,
     plan::{Change, Lease, NodeRole, Transition},
@@ -14,33 +13,26 @@ use tokio::net::TcpListener;
 
 const ENV: &str = "/v1/orgs/main/apps/shop/envs/prod/delete";
 const APP: &str = "/v1/orgs/main/apps/shop/delete";
-const IMAGE: &str = "registry.test/shop:1";
-
-fn problem(error: ClientError) -> Problem {
-    match error {
-        ClientError::Problem(problem) => *problem,
-        other => panic!("{other}"),
-    }
-}
 
 async fn explain(api: &TestServer, path: &str) -> Result<Explained, Problem> {
-    api.owner().explain_act(path, api.id(), &ActRequest::default()).await.map_err(problem)
+    api.owner().explain_act(path, api.id(), &ActRequest::default()).await.map_err(into_problem)
 }
 
 async fn confirm_as(
     client: &Client,
-    (path, id): (&str, RequestId),
+    path: &str,
+    id: RequestId,
     token: &str,
     acknowledge: &[&str],
 ) -> Result<ActDone, Problem> {
     let reason = if acknowledge.is_empty() { "" } else { "it burnt" }.to_owned();
     let body =
         ActRequest { reason, acknowledge: acknowledge.iter().map(|text| (*text).to_owned()).collect() };
-    client.run_act::<ActDone>(path, id, Some((token, ConfirmedBy::Script)), &body).await.map_err(problem)
+    client.run_act::<ActDone>(path, id, Some((token, ConfirmedBy::Script)), &body).await.map_err(into_problem)
 }
 
 async fn confirm(api: &TestServer, path: &str, token: &str) -> Result<ActDone, Problem> {
-    confirm_as(&api.owner(), (path, api.id()), token, &[]).await
+    confirm_as(&api.owner(), path, api.id(), token, &[]).await
 }
 
 async fn done(api: &TestServer, path: &str) -> ActDone {
@@ -54,10 +46,10 @@ fn events_of(api: &TestServer, after: EventId) -> Vec<Event> {
 
 #[tokio::test]
 async fn environment_is_deleted_once_as_explained() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     api.apply(IMAGE).await;
     let instance = api.place(ONE).await;
-    let head = api.core.head().event;
+    let head = api.head();
     let explained = explain(&api, ENV).await.expect("explained");
     assert_eq!(explained.act, "envs delete shop/prod");
     let text = format!("{:?} {:?} {}", explained.will, explained.irreversible, explained.facts);
@@ -70,15 +62,13 @@ async fn environment_is_deleted_once_as_explained() {
     ] {
         assert!(text.contains(part), "{part} in {text}");
     }
-    let bare =
-        api.bare("POST", ENV).bearer_auth(crate::http_api::test_server::OWNER).json(&ActRequest::default());
-    let bare = bare.header(routes::IDEMPOTENCY_KEY, api.id().to_string());
-    let (status, refused) = crate::http_api::test_server::problem(bare).await;
+    let bare = api.bare("POST", ENV).bearer_auth(OWNER).json(&ActRequest::default()).request_id(api.id());
+    let (status, refused) = problem(bare).await;
     assert_eq!((status, refused.code), (428, Code::ConfirmationRequired));
-    assert_eq!(api.core.head().event, head, "explaining and asking in vain change nothing");
+    assert_eq!(api.head(), head, "explaining and asking in vain change nothing");
 
     let id = api.id();
-    let first = confirm_as(&api.owner(), (ENV, id), &explained.token, &[]).await.expect("done");
+    let first = confirm_as(&api.owner(), ENV, id, &explained.token, &[]).await.expect("done");
     let kinds: Vec<&str> = events_of(&api, head).iter().map(Event::kind).collect();
     assert_eq!(kinds, ["deploy.failed", "route.removed", "environment.deleted", "request.decided"]);
     let confirmed = events_of(&api, head).into_iter().find_map(|event| match event {
@@ -90,9 +80,9 @@ async fn environment_is_deleted_once_as_explained() {
         "who confirmed stands in the event"
     );
     // The same request again is told what came of it, and does nothing.
-    let again = confirm_as(&api.owner(), (ENV, id), &explained.token, &[]).await.expect("as before");
+    let again = confirm_as(&api.owner(), ENV, id, &explained.token, &[]).await.expect("as before");
     assert_eq!(again.event, first.event);
-    assert_eq!(Some(api.core.head().event), first.event);
+    assert_eq!(Some(api.head()), first.event);
     let gone = explain(&api, ENV).await.expect_err("it is gone");
     assert_eq!(gone.code, Code::NotFound);
     assert_eq!(api.core.state().routes.len(), 0);
@@ -109,19 +99,19 @@ async fn environment_is_deleted_once_as_explained() {
 
 #[tokio::test]
 async fn deploy_after_explanation_makes_it_stale() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     api.apply(IMAGE).await;
     for path in [ENV, APP] {
         let explained = explain(&api, path).await.expect("explained");
         api.apply(&format!("registry.test/shop:{}", path.len())).await;
-        let head = api.core.head().event;
+        let head = api.head();
         let stale = confirm(&api, path, &explained.token).await.expect_err("stale");
         assert_eq!((stale.code, stale.code.exit_code()), (Code::ConfirmationStale, 5));
         assert!(
             stale.detail.contains("newest deploy was dep_") && stale.detail.contains("of release"),
             "{stale:?}"
         );
-        assert_eq!(api.core.head().event, head, "nothing was done");
+        assert_eq!(api.head(), head, "nothing was done");
     }
     // Instances placed meanwhile by the planner do not invalidate the confirmation.
     let explained = explain(&api, ENV).await.expect("explained");
@@ -131,24 +121,16 @@ async fn deploy_after_explanation_makes_it_stale() {
 
 #[tokio::test]
 async fn confirmation_token_is_bound_to_actor_ttl_and_server() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     api.apply(IMAGE).await;
-    let (org, other) = (crate::http_api::test_server::ORG, Secret::from_text("hf_second"));
-    let token = NewToken { name: name("second"), hash: other.hash(), expires: None };
-    let made = api.core.submit(
-        Command::Token(TokenCommand::Create { org, role: Role::Owner, token }),
-        Actor::System,
-        None,
-    );
-    assert!(matches!(made.await, Answer::Executed { .. }));
-    let head = api.core.head().event;
+    let other = api.create_token(TokenRole::Owner).await.secret;
+    let head = api.head();
     let token = explain(&api, ENV).await.expect("explained").token;
-    let by = |secret| api.client(secret);
-    let second = confirm_as(&by("hf_second"), (ENV, api.id()), &token, &[]).await.expect_err("not theirs");
+    let second = confirm_as(&api.client(&other), ENV, api.id(), &token, &[]).await.expect_err("not theirs");
     assert_eq!(second.code, Code::ConfirmationInvalid);
-    let viewer = confirm_as(&by(VIEWER), (ENV, api.id()), &token, &[]).await.expect_err("may not");
+    let viewer = confirm_as(&api.client(VIEWER), ENV, api.id(), &token, &[]).await.expect_err("may not");
     assert_eq!(viewer.code, Code::Forbidden);
-    let foreign = confirm_as(&by(FOREIGN), (ENV, api.id()), &token, &[]).await.expect_err("not seen");
+    let foreign = confirm_as(&api.client(FOREIGN), ENV, api.id(), &token, &[]).await.expect_err("not seen");
     assert_eq!(foreign.code, Code::NotFound);
     let elsewhere = confirm(&api, APP, &token).await.expect_err("for another act");
     assert_eq!(elsewhere.code, Code::ConfirmationInvalid);
@@ -162,17 +144,16 @@ async fn confirmation_token_is_bound_to_actor_ttl_and_server() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     tokio::spawn(serve(listener, router(api.core.clone(), Options::default()), api.shutdown.clone()));
-    let restarted =
-        Client::new(&url, Some(crate::http_api::test_server::OWNER.to_owned())).expect("a client");
-    let unknown = confirm_as(&restarted, (ENV, api.id()), &token, &[]).await.expect_err("not known there");
+    let restarted = Client::new(&url, Some(OWNER.to_owned())).expect("a client");
+    let unknown = confirm_as(&restarted, ENV, api.id(), &token, &[]).await.expect_err("not known there");
     assert_eq!(unknown.code, Code::ConfirmationInvalid);
-    assert_eq!(api.core.head().event, head, "nothing was done by any of them");
+    assert_eq!(api.head(), head, "nothing was done by any of them");
     confirm(&api, ENV, &token).await.expect("where it was given it is good");
 }
 
 #[tokio::test]
 async fn empty_resource_is_deleted_without_confirmation() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     api.apply(IMAGE).await;
     api.place(ONE).await;
     let token = explain(&api, APP).await.expect("explained").token;
@@ -185,13 +166,9 @@ async fn empty_resource_is_deleted_without_confirmation() {
         api.owner().run_act::<ActDone>(APP, api.id(), None, &ActRequest::default()).await.expect("done");
     let last = events_of(&api, EventId::new(deleted.event.expect("an event").get() - 2));
     assert!(matches!(last[0], Event::AppDeleted { confirmed: None, .. }), "{last:?}");
-    assert!(api.owner().rows(routes::APPS, &[&name("main")]).await.expect("read").is_empty());
+    assert!(api.owner().rows(routes::APPS, MAIN_ORG).await.expect("read").is_empty());
     api.apply(IMAGE).await;
-    assert_eq!(
-        api.owner().rows(routes::APPS, &[&name("main")]).await.expect("read").len(),
-        1,
-        "the name is free"
-    );
+    assert_eq!(api.owner().rows(routes::APPS, MAIN_ORG).await.expect("read").len(), 1, "the name is free");
 }
 
 async fn stopped(api: &TestServer, secret: &str) {
@@ -211,7 +188,7 @@ async fn stopped(api: &TestServer, secret: &str) {
 
 #[tokio::test]
 async fn node_is_disabled_immediately_and_removed_when_empty() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     api.apply(IMAGE).await;
     api.place(ONE).await;
     let path = |verb: &str| format!("/v1/nodes/one/{verb}");
@@ -234,21 +211,9 @@ async fn node_is_disabled_immediately_and_removed_when_empty() {
     assert_eq!(denied.code, Code::Denied);
     assert!(denied.detail.contains("it is still stopping 2 instances"), "{denied:?}");
     stopped(&api, NODE_ONE).await;
-    let denied = explain(&api, &path("remove")).await.expect_err("its edge has said nothing");
+    let denied = explain(&api, &path("remove")).await.expect_err("its edge has not reported");
     assert!(denied.detail.contains("its edge has not confirmed"), "{denied:?}");
-    let held = Some(plan.name());
-    let lease = Lease {
-        role: NodeRole::Edge,
-        generation: plan.generation,
-        held,
-        pressure: None,
-        running: Vec::new(),
-        notes: std::collections::BTreeMap::new(),
-        draining: Vec::new(),
-        ports: Default::default(),
-        images: None,
-        volumes: None,
-    };
+    let lease = Lease { held: Some(plan.name()), ..lease(NodeRole::Edge, plan.generation) };
     api.node(NODE_ONE).renew(&lease).await.expect("renewed");
     done(&api, &path("remove")).await;
     assert!(!api.core.state().nodes.contains_key(&ONE));
@@ -259,54 +224,41 @@ async fn node_is_disabled_immediately_and_removed_when_empty() {
 
 #[tokio::test]
 async fn unreachable_node_is_removed_with_override() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     api.apply(IMAGE).await;
     api.place(TWO).await;
-    let offline =
-        Command::Node(NodeCommand::SetHealth { node: TWO, health: holdfast_domain::NodeHealth::Offline });
-    assert!(matches!(api.core.submit(offline, Actor::System, None).await, Answer::Executed { .. }));
+    api.set_health(TWO, NodeHealth::Offline).await;
     done(&api, "/v1/nodes/two/disable").await;
     let path = "/v1/nodes/two/remove";
     let explained = explain(&api, path).await.expect("explained");
     assert_eq!(explained.overrides[0].invariant, "partial_view_removes_nothing");
     let silent = confirm(&api, path, &explained.token).await.expect_err("nothing is acknowledged");
     assert_eq!(silent.code, Code::AcknowledgementRequired);
-    let by = (path, api.id());
     let token = explained.token.as_str();
-    let unexplained = confirm_as(&api.owner(), by, token, &["two is off"]).await;
+    let unexplained = confirm_as(&api.owner(), path, api.id(), token, &["two is off"]).await;
     assert_eq!(unexplained.expect_err("the reason is of another request").code, Code::ConfirmationInvalid);
     let body = ActRequest { reason: "it burnt".into(), acknowledge: Vec::new() };
     let explained = api.owner().explain_act(path, api.id(), &body).await.expect("explained");
-    confirm_as(&api.owner(), (path, api.id()), &explained.token, &["two is off"]).await.expect("removed");
+    confirm_as(&api.owner(), path, api.id(), &explained.token, &["two is off"]).await.expect("removed");
     let state = api.core.state();
     assert!(!state.nodes.contains_key(&TWO) && state.instances.is_empty());
 }
 
 #[tokio::test]
 async fn flapping_node_is_disabled_as_explained() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     let explained = explain(&api, "/v1/nodes/two/disable").await.expect("explained");
-    for health in [
-        holdfast_domain::NodeHealth::Offline,
-        holdfast_domain::NodeHealth::Reachable,
-        holdfast_domain::NodeHealth::Offline,
-    ] {
-        let changed = api
-            .core
-            .submit(Command::Node(NodeCommand::SetHealth { node: TWO, health }), Actor::System, None)
-            .await;
-        assert!(matches!(changed, Answer::Executed { .. }), "{changed:?}");
+    for health in [NodeHealth::Offline, NodeHealth::Reachable, NodeHealth::Offline] {
+        api.set_health(TWO, health).await;
     }
-    confirm(&api, "/v1/nodes/two/disable", &explained.token).await.expect("nobody decided anything since");
+    confirm(&api, "/v1/nodes/two/disable", &explained.token).await.expect("it is not stale");
     // What has to be said before it is removed depends on whether it is heard.
     let body = ActRequest { reason: "it burnt".into(), acknowledge: Vec::new() };
     let path = "/v1/nodes/two/remove";
     let explained = api.owner().explain_act(path, api.id(), &body).await.expect("explained");
-    let back =
-        Command::Node(NodeCommand::SetHealth { node: TWO, health: holdfast_domain::NodeHealth::Reachable });
-    assert!(matches!(api.core.submit(back, Actor::System, None).await, Answer::Executed { .. }));
+    api.set_health(TWO, NodeHealth::Reachable).await;
     let token = explained.token.as_str();
-    let stale = confirm_as(&api.owner(), (path, api.id()), token, &["two is off"]).await;
+    let stale = confirm_as(&api.owner(), path, api.id(), token, &["two is off"]).await;
     let stale = stale.expect_err("it is heard");
     assert_eq!(stale.code, Code::ConfirmationStale);
     assert!(stale.detail.contains("health was offline and is reachable"), "{stale:?}");
@@ -314,11 +266,11 @@ async fn flapping_node_is_disabled_as_explained() {
 
 #[tokio::test]
 async fn oversized_action_is_reported_before_confirmation() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     let routes = limits::ROUTES;
     let envs = limits::COMMAND_EVENTS / routes + 1;
     for env in 0..envs {
-        let mut request = crate::http_api::test_server::shop(IMAGE);
+        let mut request = shop(IMAGE);
         request.env = name(&format!("e{env}"));
         let route = request.manifest.routes[0].clone();
         request.manifest.routes = (0..routes)
@@ -328,7 +280,7 @@ async fn oversized_action_is_reported_before_confirmation() {
                 route
             })
             .collect();
-        api.owner().write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect("applied");
+        api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
     }
     let large = explain(&api, APP).await.expect_err("more than one act may be");
     assert_eq!(large.code, Code::TooMany);
@@ -340,5 +292,5 @@ async fn oversized_action_is_reported_before_confirmation() {
         done(&api, &format!("/v1/orgs/main/apps/shop/envs/{env}/delete")).await;
     }
     done(&api, APP).await;
-    assert!(api.owner().rows(routes::APPS, &[&name("main")]).await.expect("read").is_empty());
+    assert!(api.owner().rows(routes::APPS, MAIN_ORG).await.expect("read").is_empty());
 }

@@ -3,28 +3,27 @@
 use crate::http_api::test_server::*;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use holdfast_api::{ClientError, Code, LogsAsk, LogsQuery, NodeMessage, routes};
+use holdfast_api::{ClientError, Code, LogsAsk, LogsQuery, NodeMessage, TokenRole};
 use holdfast_types::{Generation, InstanceId};
 use std::{pin::Pin, time::Duration};
 
 pub type Messages = Pin<Box<dyn Stream<Item = Result<NodeMessage, ClientError>> + Send>>;
 
-pub async fn attend(api: &TestServer) -> Messages {
+pub async fn agent_messages(api: &TestServer) -> Messages {
     Box::pin(api.node(NODE_ONE).agent_stream(Generation::ZERO).await.expect("a stream"))
 }
 
-pub async fn ask(messages: &mut Messages) -> LogsAsk {
+pub async fn log_request(messages: &mut Messages) -> LogsAsk {
     loop {
-        match soon("an ask", messages.next()).await.expect("goes on").expect("a message") {
-            NodeMessage::Logs(ask) => return ask,
+        match soon("a log request", messages.next()).await.expect("an open stream").expect("a message") {
+            NodeMessage::Logs(request) => return request,
             NodeMessage::Plan(_) | NodeMessage::Copy(_) => {}
         }
     }
 }
 
 async fn placed() -> (TestServer, InstanceId) {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
     (api, instance)
 }
@@ -32,7 +31,7 @@ async fn placed() -> (TestServer, InstanceId) {
 #[tokio::test]
 async fn a_log_goes_from_the_agent_to_the_reader() {
     let (api, instance) = placed().await;
-    let mut messages = attend(&api).await;
+    let mut messages = agent_messages(&api).await;
     let reader = api.client(VIEWER);
     let reading = tokio::spawn(async move {
         let query = LogsQuery { tail: Some(7), ..LogsQuery::default() };
@@ -40,52 +39,52 @@ async fn a_log_goes_from_the_agent_to_the_reader() {
         let pieces: Vec<Bytes> = Box::pin(stream).map(|piece| piece.expect("bytes")).collect().await;
         pieces.concat()
     });
-    let wish = ask(&mut messages).await;
-    assert_eq!((wish.instance, wish.tail_lines, wish.follow), (instance, 7, false));
+    let request = log_request(&mut messages).await;
+    assert_eq!((request.instance, request.tail_lines, request.follow), (instance, 7, false));
     let large = Bytes::from(vec![b'x'; 3 << 20]);
     let pieces = futures_util::stream::iter([Bytes::from("first\n"), large.clone(), Bytes::from("last\n")]);
-    api.node(NODE_ONE).answer_logs(wish.ask, pieces).await.expect("read");
+    api.node(NODE_ONE).answer_logs(request.ask, pieces).await.expect("read");
     let read = soon("the log", reading).await.expect("no panic");
     assert_eq!(read, [b"first\n".as_slice(), &large, b"last\n"].concat());
-    let late = api.node(NODE_ONE).answer_logs(wish.ask, futures_util::stream::empty()).await;
+    let late = api.node(NODE_ONE).answer_logs(request.ask, futures_util::stream::empty()).await;
     assert_eq!(late.expect_err("answered").code(), Some(Code::NotFound));
 }
 
 #[tokio::test]
 async fn node_can_answer_only_its_own_log_requests() {
     let (api, instance) = placed().await;
-    let mut messages = attend(&api).await;
+    let mut messages = agent_messages(&api).await;
     let reader = api.owner();
     let reading = tokio::spawn(async move {
         let stream = reader.logs(&name("main"), instance, LogsQuery::default()).await.expect("a log");
         let pieces: Vec<_> = Box::pin(stream).map(|piece| piece.expect("bytes")).collect().await;
         pieces.concat()
     });
-    let wish = ask(&mut messages).await;
+    let request = log_request(&mut messages).await;
     let forged = futures_util::stream::iter([Bytes::from("forged")]);
-    let error = api.node(NODE_TWO).answer_logs(wish.ask, forged).await.expect_err("not its ask");
+    let error = api.node(NODE_TWO).answer_logs(request.ask, forged).await.expect_err("not its request");
     assert_eq!(error.code(), Some(Code::NotFound));
     let own = futures_util::stream::iter([Bytes::from("own")]);
-    api.node(NODE_ONE).answer_logs(wish.ask, own).await.expect("read");
+    api.node(NODE_ONE).answer_logs(request.ask, own).await.expect("read");
     assert_eq!(soon("the log", reading).await.expect("no panic"), b"own");
 }
 
 #[tokio::test]
 async fn reader_disconnect_ends_agent_upload() {
     let (api, instance) = placed().await;
-    let mut messages = attend(&api).await;
+    let mut messages = agent_messages(&api).await;
     let reader = api.owner();
     let opened = tokio::spawn(async move {
         let query = LogsQuery { follow: true, ..LogsQuery::default() };
         Box::pin(reader.logs(&name("main"), instance, query).await.expect("a log"))
     });
-    let wish = ask(&mut messages).await;
+    let request = log_request(&mut messages).await;
     let agent = api.node(NODE_ONE);
     // A log in which nothing happens any more: only the server can end this upload.
     let quiet = futures_util::stream::iter([Bytes::from("line\n")]).chain(futures_util::stream::pending());
-    let upload = tokio::spawn(async move { agent.answer_logs(wish.ask, quiet).await });
+    let upload = tokio::spawn(async move { agent.answer_logs(request.ask, quiet).await });
     let mut stream = soon("the log", opened).await.expect("no panic");
-    assert_eq!(soon("a line", stream.next()).await.expect("goes on").expect("bytes"), "line\n");
+    assert_eq!(soon("a line", stream.next()).await.expect("an open stream").expect("bytes"), "line\n");
     drop(stream);
     // How the agent hears of it (an answer or a closed connection) is the transport's affair.
     let _ended = soon("the upload", upload).await.expect("no panic");
@@ -94,30 +93,20 @@ async fn reader_disconnect_ends_agent_upload() {
 #[tokio::test]
 async fn a_followed_log_ends_with_its_readers_token() {
     let (api, instance) = placed().await;
-    let mut messages = attend(&api).await;
-    let request = holdfast_api::TokenRequest {
-        name: name("reader"),
-        role: holdfast_api::TokenRole::Viewer,
-        org: None,
-        expires_in: holdfast_types::DurationMs::from_secs(3600),
-        scopes: None,
-    };
-    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
-    let reader = api.client(&made.result.secret.expect("a secret"));
+    let mut messages = agent_messages(&api).await;
+    let token = api.create_token(TokenRole::Viewer).await;
+    let reader = api.client(&token.secret);
     let opened = tokio::spawn(async move {
         let query = LogsQuery { follow: true, ..LogsQuery::default() };
         Box::pin(reader.logs(&name("main"), instance, query).await.expect("a log"))
     });
-    let wish = ask(&mut messages).await;
+    let request = log_request(&mut messages).await;
     let agent = api.node(NODE_ONE);
     let quiet = futures_util::stream::iter([Bytes::from("line\n")]).chain(futures_util::stream::pending());
-    let upload = tokio::spawn(async move { agent.answer_logs(wish.ask, quiet).await });
+    let upload = tokio::spawn(async move { agent.answer_logs(request.ask, quiet).await });
     let mut stream = soon("the log", opened).await.expect("no panic");
-    assert_eq!(soon("a line", stream.next()).await.expect("goes on").expect("bytes"), "line\n");
-    api.owner()
-        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], api.id())
-        .await
-        .expect("revoked");
+    assert_eq!(soon("a line", stream.next()).await.expect("an open stream").expect("bytes"), "line\n");
+    api.revoke(token.id).await;
     assert!(soon("the end", stream.next()).await.is_none(), "a quiet log ends too");
     let _ended = soon("the upload", upload).await.expect("no panic");
 }
@@ -125,17 +114,15 @@ async fn a_followed_log_ends_with_its_readers_token() {
 #[tokio::test]
 async fn log_error_names_unresponsive_node() {
     let (api, instance) = placed().await;
-    let error =
-        api.owner().logs(&name("main"), instance, LogsQuery::default()).await.map(drop).expect_err("nobody");
-    let ClientError::Problem(problem) = error else { panic!("{error}") };
+    let problem = refusal(api.owner().logs(&name("main"), instance, LogsQuery::default()).await.map(drop));
     assert_eq!(problem.code, Code::Unavailable);
     assert!(problem.detail.contains("node one"), "{problem:?}");
     // One that has just gone is either known to be gone or does not answer: both are bounded.
-    drop(attend(&api).await);
+    drop(agent_messages(&api).await);
     let (reader, org) = (api.owner(), name("main"));
     let request = reader.logs(&org, instance, LogsQuery::default());
     let error = tokio::time::timeout(Duration::from_secs(15), request).await.expect("bounded").map(drop);
-    assert_eq!(error.expect_err("nobody").code(), Some(Code::Unavailable));
+    assert_eq!(error.expect_err("no agent").code(), Some(Code::Unavailable));
     let foreign = api.client(FOREIGN).logs(&name("other"), instance, LogsQuery::default()).await.map(drop);
     assert_eq!(foreign.expect_err("not theirs").code(), Some(Code::NotFound));
 }

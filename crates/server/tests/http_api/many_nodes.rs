@@ -1,9 +1,9 @@
 //! What keeps many nodes cheap for a server, and one node from filling the log.
 
 use crate::http_api::test_server::*;
-use holdfast_api::{OverlayReport, routes};
+use holdfast_api::OverlayReport;
 use holdfast_types::{
-    Generation,
+    Generation, TokenId,
     overlay::Announcement,
     plan::{Change, NodeRole, Transition},
 };
@@ -20,8 +20,7 @@ fn at_port(port: u16) -> OverlayReport {
 
 #[tokio::test]
 async fn event_wakes_only_affected_streams() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let mut signals = [
         api.core.plan_changes(ONE, NodeRole::Agent),
         api.core.plan_changes(TWO, NodeRole::Agent),
@@ -40,8 +39,8 @@ async fn event_wakes_only_affected_streams() {
     assert_eq!(woken()[1..], [false, true, false], "a backend concerns the edges");
     one.overlay_report(&at_port(1)).await.expect("taken");
     assert_eq!(woken()[2..], [false, true], "an endpoint concerns the overlay");
-    let viewer = holdfast_types::TokenId::from_u128(22);
-    api.owner().order(routes::TOKEN_REVOKE, &[&viewer], api.id()).await.expect("revoked");
+    let viewer = TokenId::from_u128(22);
+    api.revoke(viewer).await;
     assert_eq!(woken(), [true; 4], "each checks its credential");
 }
 

@@ -2,19 +2,18 @@
 //! by the tests of the whole binary.
 
 use crate::http_api::{
-    fake_oidc_provider::{Issuer, Mistake, said},
+    fake_oidc_provider::{Issuer, Mistake, parameter},
     test_server::*,
 };
 use holdfast_api::{
-    AuditQuery, AuditRow, AuditType, ClientError, Code, LoginRequest, Password, PersonIdentity,
-    PersonRequest, TokenRole, routes,
+    AuditRow, AuditType, ClientError, Code, LoginRequest, Outcome, Password, PersonIdentity, PersonRequest,
+    Receipt, TokenRole, Whoami, routes,
 };
 use holdfast_rt::Clock as _;
 use holdfast_server::{Options, providers::Settings};
 use holdfast_types::{DurationMs, limits};
 use reqwest::{Response, StatusCode, header::HeaderMap};
 
-const PASSWORD: &str = "tables of green rain";
 const SUBJECT: &str = "248289761001";
 
 struct OidcFixture {
@@ -23,32 +22,25 @@ struct OidcFixture {
 }
 
 /// A login on its way: what the browser was given, and where it was sent.
-struct Sent {
+struct PendingLogin {
     cookie: String,
-    place: String,
+    location: String,
 }
 
 /// What a browser was shown in the end.
-struct Seen {
+struct LoginPage {
     status: u16,
     page: String,
     /// The headers of the session, if one was opened.
     session: Option<HeaderMap>,
 }
 
-impl Seen {
+impl LoginPage {
     #[track_caller]
-    fn is_refused_as(&self, code: Code) {
+    fn assert_refused(&self, code: Code) {
         assert!(self.page.contains(&format!("<code>{code}</code>")), "{code}: {}", self.page);
         assert_eq!((self.status, &self.session), (code.status(), &None), "{}", self.page);
     }
-}
-
-/// A client that stays where it is sent away.
-fn unmoved() -> reqwest::Client {
-    let _installed_before = rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-    client.no_proxy().tls_certs_only([]).build().expect("a client")
 }
 
 fn cookies(answer: &Response) -> Vec<String> {
@@ -76,57 +68,62 @@ impl OidcFixture {
     async fn add(&self, called: &str, password: Option<&str>) {
         let password = password.map(Password::new);
         let request = PersonRequest { name: name(called), role: TokenRole::Developer, password };
-        self.api.owner().write(routes::MEMBER_ADD, &[], self.api.id(), &request).await.expect("added");
+        self.api.write(routes::MEMBER_ADD, &[], &request).await.expect("added");
     }
 
-    async fn link(&self, called: &str, subject: &str) -> Result<holdfast_api::Receipt, ClientError> {
+    async fn link(&self, called: &str, subject: &str) -> Result<Receipt, ClientError> {
         let identity = PersonIdentity { issuer: self.issuer.url(), subject: subject.into() };
-        self.api.owner().write(routes::MEMBER_LINK, &[&name(called)], self.api.id(), &identity).await
+        self.api.write(routes::MEMBER_LINK, &[&name(called)], &identity).await
     }
 
     fn get(&self, path: &str) -> reqwest::RequestBuilder {
-        unmoved().get(format!("{}{path}", self.api.url()))
+        no_redirects().get(format!("{}{path}", self.api.url()))
     }
 
-    async fn begin(&self) -> Sent {
+    async fn begin(&self) -> PendingLogin {
         self.begin_with(&HeaderMap::new()).await
     }
 
     /// The same in a browser that has this session.
-    async fn begin_with(&self, session: &HeaderMap) -> Sent {
+    async fn begin_with(&self, session: &HeaderMap) -> PendingLogin {
         let request = self.get("/login/corp?to=%2Fnodes").headers(session.clone());
-        let answer = request.send().await.expect("an answer");
+        let answer = request.fetch().await;
         assert_eq!(answer.status(), StatusCode::SEE_OTHER, "{:?}", answer.text().await);
-        let place = answer.headers()["location"].to_str().expect("text").to_owned();
+        let location = answer.headers()["location"].to_str().expect("text").to_owned();
         let set = cookies(&answer).remove(0);
         assert!(set.contains("HttpOnly") && set.contains("SameSite=Lax"), "{set}");
-        Sent { cookie: set.split(';').next().expect("a pair").to_owned(), place }
+        PendingLogin { cookie: set.split(';').next().expect("a pair").to_owned(), location }
     }
 
     /// A login that is refused before the redirect.
-    async fn begin_in_vain(&self) -> Seen {
-        seen(self.get("/login/corp").send().await.expect("an answer")).await
+    async fn begin_refused(&self) -> LoginPage {
+        seen(self.get("/login/corp").fetch().await).await
     }
 
-    async fn back(&self, cookie: &str, query: &str) -> Seen {
+    async fn back(&self, cookie: &str, query: &str) -> LoginPage {
         let request = self.get(&format!("/login/corp/callback?{query}"));
-        seen(request.header("cookie", cookie).send().await.expect("an answer")).await
+        seen(request.header("cookie", cookie).fetch().await).await
+    }
+
+    /// A login up to the provider's redirect. Returns the browser's cookie and the query of the callback.
+    async fn authorize(&self, subject: &str) -> (String, String) {
+        let sent = self.begin().await;
+        (sent.cookie, self.issuer.logs_in(&sent.location, subject))
     }
 
     /// A complete login of this subject.
-    async fn log_in(&self, subject: &str) -> Seen {
-        let sent = self.begin().await;
-        let query = self.issuer.logs_in(&sent.place, subject);
-        self.back(&sent.cookie, &query).await
+    async fn log_in(&self, subject: &str) -> LoginPage {
+        let (cookie, query) = self.authorize(subject).await;
+        self.back(&cookie, &query).await
     }
 
     async fn status_of(&self, session: &HeaderMap) -> u16 {
         let request = self.api.bare("GET", routes::WHOAMI.path()).headers(session.clone());
-        request.send().await.expect("an answer").status().as_u16()
+        request.fetch().await.status().as_u16()
     }
 }
 
-async fn seen(answer: Response) -> Seen {
+async fn seen(answer: Response) -> LoginPage {
     let status = answer.status().as_u16();
     let set = cookies(&answer);
     let session = set.iter().find(|line| line.starts_with("holdfast=hf_"));
@@ -136,29 +133,29 @@ async fn seen(answer: Response) -> Seen {
         let header = |(name, value): (&str, Option<&str>)| Some((name.parse().ok()?, value?.parse().ok()?));
         pairs.into_iter().filter_map(header).collect()
     });
-    Seen { status, page: answer.text().await.expect("text"), session }
+    LoginPage { status, page: answer.text().await.expect("text"), session }
 }
 
 #[tokio::test]
 async fn linked_user_logs_in_and_returns_to_target() {
     let fixture = OidcFixture::new().await;
-    let page = fixture.get("/login?to=%2Fnodes").send().await.expect("an answer").text().await.expect("text");
+    let page = fixture.get("/login?to=%2Fnodes").fetch_text().await;
     assert!(page.contains("href=\"/login/corp?to=%2Fnodes\">Log in with Test Issuer</a>"), "{page}");
-    let head = fixture.api.core.head().event;
+    let head = fixture.api.head();
     let sent = fixture.begin().await;
-    let query_string = sent.place.split_once('?').expect("a query").1;
+    let query_string = sent.location.split_once('?').expect("a query").1;
     assert_eq!(
-        said(query_string, "redirect_uri").as_deref(),
+        parameter(query_string, "redirect_uri").as_deref(),
         Some("http://127.0.0.1:7070/login/corp/callback")
     );
     assert_eq!(
-        said(query_string, "of").as_deref(),
+        parameter(query_string, "of").as_deref(),
         Some("test"),
-        "what the provider's own place says is kept"
+        "the query of the provider's endpoint is kept"
     );
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    let query = fixture.issuer.logs_in(&sent.location, SUBJECT);
     let request = fixture.get(&format!("/login/corp/callback?{query}")).header("cookie", &sent.cookie);
-    let answer = request.send().await.expect("an answer");
+    let answer = request.fetch().await;
     let refresh = answer.headers()["refresh"].to_str().expect("text");
     assert!(
         answer.status() == 200 && refresh.starts_with("0;url=/s/") && refresh.ends_with("/nodes"),
@@ -166,22 +163,21 @@ async fn linked_user_logs_in_and_returns_to_target() {
     );
     assert!(cookies(&answer).iter().any(|line| line.starts_with("holdfast-login=; ")), "taken back");
     let session = seen(answer).await.session.expect("a session");
-    let who = fixture.api.bare("GET", routes::WHOAMI.path()).headers(session.clone()).send().await;
-    let who: holdfast_api::Whoami = who.expect("an answer").json().await.expect("JSON");
+    let who: Whoami =
+        fixture.api.bare("GET", routes::WHOAMI.path()).headers(session.clone()).fetch_json().await;
     assert_eq!((who.role, who.member, who.token), (TokenRole::Developer, Some(name("ann")), None));
-    assert_eq!(fixture.api.core.head().event, head, "a login is nothing for the log");
-    let page = fixture.get("/").headers(session.clone()).send().await.expect("an answer");
+    assert_eq!(fixture.api.head(), head, "a login is nothing for the log");
+    let page = fixture.get("/").headers(session.clone()).fetch().await;
     assert_eq!(page.status(), StatusCode::OK);
-    let own = fixture.get("/members").headers(session.clone()).send().await.expect("an answer");
-    let own = own.text().await.expect("text");
+    let own = fixture.get("/members").headers(session.clone()).fetch_text().await;
     assert!(own.contains("as ann, with a password or a login provider"), "{own}");
     assert!(own.contains("own-token-login"), "a token for the command line: {own}");
-    let keys = fixture.issuer.asked_for_keys();
+    let keys = fixture.issuer.key_requests();
     assert!(fixture.log_in(SUBJECT).await.session.is_some());
-    assert_eq!(fixture.issuer.asked_for_keys(), keys, "what the provider said is kept for a while");
+    assert_eq!(fixture.issuer.key_requests(), keys, "the provider's keys are cached");
     fixture.api.clock.advance(holdfast_server::PROVIDER_CACHE_TTL);
     fixture.begin().await;
-    assert_eq!(fixture.issuer.asked_for_keys(), keys + 1, "and no longer");
+    assert_eq!(fixture.issuer.key_requests(), keys + 1, "and no longer");
 }
 
 #[tokio::test]
@@ -207,14 +203,13 @@ async fn rejects_invalid_provider_token_responses() {
         (NoToken, Code::ProviderUnavailable),
         (HugeToken, Code::ProviderUnavailable),
     ] {
-        let sent = fixture.begin().await;
-        let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+        let (cookie, query) = fixture.authorize(SUBJECT).await;
         fixture.issuer.makes(mistake);
-        let seen = fixture.back(&sent.cookie, &query).await;
+        let seen = fixture.back(&cookie, &query).await;
         fixture.issuer.makes(None);
         eprintln!("{mistake:?}: {}", seen.status);
-        seen.is_refused_as(code);
-        fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
+        seen.assert_refused(code);
+        fixture.back(&cookie, &query).await.assert_refused(Code::LoginExpired);
     }
     assert!(fixture.log_in(SUBJECT).await.session.is_some(), "and what does is taken");
 }
@@ -223,61 +218,54 @@ async fn rejects_invalid_provider_token_responses() {
 async fn rotated_provider_keys_are_fetched_once() {
     let fixture = OidcFixture::new().await;
     assert!(fixture.log_in(SUBJECT).await.session.is_some());
-    let keys = fixture.issuer.asked_for_keys();
+    let keys = fixture.issuer.key_requests();
     fixture.issuer.rotate();
     assert!(fixture.log_in(SUBJECT).await.session.is_some());
-    assert_eq!(fixture.issuer.asked_for_keys(), keys + 1);
-    let sent = fixture.begin().await;
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    assert_eq!(fixture.issuer.key_requests(), keys + 1);
+    let (cookie, query) = fixture.authorize(SUBJECT).await;
     fixture.issuer.makes(Mistake::UnknownKey);
-    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginRefused);
-    assert_eq!(fixture.issuer.asked_for_keys(), keys + 2);
+    fixture.back(&cookie, &query).await.assert_refused(Code::LoginRefused);
+    assert_eq!(fixture.issuer.key_requests(), keys + 2);
 }
 
 #[tokio::test]
 async fn callback_is_single_use_and_bound_to_browser() {
     let fixture = OidcFixture::new().await;
     let (one, other) = (fixture.begin().await, fixture.begin().await);
-    let query = fixture.issuer.logs_in(&one.place, SUBJECT);
-    fixture.back(&other.cookie, &query).await.is_refused_as(Code::LoginExpired);
-    assert!(fixture.back(&one.cookie, &query).await.session.is_some(), "whoever else tried to bring it");
-    fixture.back(&one.cookie, &query).await.is_refused_as(Code::LoginExpired);
+    let query = fixture.issuer.logs_in(&one.location, SUBJECT);
+    fixture.back(&other.cookie, &query).await.assert_refused(Code::LoginExpired);
+    assert!(
+        fixture.back(&one.cookie, &query).await.session.is_some(),
+        "another browser's attempt does not use it up"
+    );
+    fixture.back(&one.cookie, &query).await.assert_refused(Code::LoginExpired);
     let sent = other;
     for query in ["", "state=made-up&code=x", "state=a&state=b", "error=access_denied"] {
-        fixture.back(&sent.cookie, query).await.is_refused_as(Code::LoginExpired);
+        fixture.back(&sent.cookie, query).await.assert_refused(Code::LoginExpired);
     }
-    let sent = fixture.begin().await;
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
-    fixture.back("", &query).await.is_refused_as(Code::LoginExpired);
-    let sent = fixture.begin().await;
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    let (_, query) = fixture.authorize(SUBJECT).await;
+    fixture.back("", &query).await.assert_refused(Code::LoginExpired);
+    let (cookie, query) = fixture.authorize(SUBJECT).await;
     fixture.api.clock.advance(holdfast_server::OIDC_LOGIN_TIMEOUT);
-    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
+    fixture.back(&cookie, &query).await.assert_refused(Code::LoginExpired);
 }
 
 #[tokio::test]
 async fn rejects_provider_error_and_issuer_mismatch() {
     let fixture = OidcFixture::new().await;
     let sent = fixture.begin().await;
-    let state = said(sent.place.split_once('?').expect("a query").1, "state").expect("a state");
+    let state = parameter(sent.location.split_once('?').expect("a query").1, "state").expect("a state");
     let denied = format!("error=access_denied&error_description=%3Cb%3Eno%0Ano&state={state}");
     let seen = fixture.back(&sent.cookie, &denied).await;
-    seen.is_refused_as(Code::LoginRefused);
+    seen.assert_refused(Code::LoginRefused);
     assert!(seen.page.contains("access_denied &lt;b&gt;nono"), "{}", seen.page);
-    let sent = fixture.begin().await;
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    let (cookie, query) = fixture.authorize(SUBJECT).await;
     let of_another = format!("{query}&iss=https%3A%2F%2Fanother.example");
-    fixture.back(&sent.cookie, &of_another).await.is_refused_as(Code::LoginRefused);
-    let sent = fixture.begin().await;
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
-    let (_, iss) = fixture
-        .issuer
-        .url()
-        .split_once(':')
-        .map(|(a, b)| (a.to_owned(), b.replace('/', "%2F")))
-        .expect("a URL");
-    let own = format!("{query}&iss=http%3A{}", iss.replace(':', "%3A"));
-    assert!(fixture.back(&sent.cookie, &own).await.session.is_some());
+    fixture.back(&cookie, &of_another).await.assert_refused(Code::LoginRefused);
+    let (cookie, query) = fixture.authorize(SUBJECT).await;
+    let iss: String = form_urlencoded::byte_serialize(fixture.issuer.url().as_bytes()).collect();
+    let own = format!("{query}&iss={iss}");
+    assert!(fixture.back(&cookie, &own).await.session.is_some());
 }
 
 #[tokio::test]
@@ -285,7 +273,7 @@ async fn unlinked_subject_gets_hint_and_email_does_not_link() {
     let fixture = OidcFixture::new().await;
     // The provider says the same name and address of everybody; neither is looked at.
     let seen = fixture.log_in("o'stranger").await;
-    seen.is_refused_as(Code::LoginUnlinked);
+    seen.assert_refused(Code::LoginUnlinked);
     let hint = format!(
         "holdfast users link NAME --issuer {} --subject &#39;o&#39;\\&#39;&#39;stranger&#39;",
         fixture.issuer.url()
@@ -296,13 +284,8 @@ async fn unlinked_subject_gets_hint_and_email_does_not_link() {
     let taken = fixture.link("bea", SUBJECT).await.expect_err("ann's");
     assert_eq!(taken.code(), Some(Code::Conflict));
     let elsewhere = PersonIdentity { issuer: "https://another.example".into(), subject: "o'stranger".into() };
-    fixture
-        .api
-        .owner()
-        .write(routes::MEMBER_LINK, &[&name("bea")], fixture.api.id(), &elsewhere)
-        .await
-        .expect("linked");
-    fixture.log_in("o'stranger").await.is_refused_as(Code::LoginUnlinked);
+    fixture.api.write(routes::MEMBER_LINK, &[&name("bea")], &elsewhere).await.expect("linked");
+    fixture.log_in("o'stranger").await.assert_refused(Code::LoginUnlinked);
     fixture.link("bea", "o'stranger").await.expect("linked");
     assert!(fixture.log_in("o'stranger").await.session.is_some());
     let rows = fixture.api.owner().rows(routes::MEMBERS, &[]).await.expect("members");
@@ -314,7 +297,7 @@ async fn unlinked_subject_gets_hint_and_email_does_not_link() {
 #[tokio::test]
 async fn session_ends_on_unlink_or_removal_and_password_fails() {
     let fixture = OidcFixture::new().await;
-    let (owner, api) = (fixture.api.owner(), &fixture.api);
+    let api = &fixture.api;
     let session = fixture.log_in(SUBJECT).await.session.expect("a session");
     assert_eq!(fixture.status_of(&session).await, 200);
     for password in ["", "anything at all"] {
@@ -322,21 +305,20 @@ async fn session_ends_on_unlink_or_removal_and_password_fails() {
         let refused = api.client("").login(&request, None).await.expect_err("she has none");
         assert_eq!(refused.code(), Some(Code::Unauthenticated));
     }
-    owner.order(routes::MEMBER_UNLINK, &[&name("ann")], api.id()).await.expect("unlinked");
+    api.order(routes::MEMBER_UNLINK, &[&name("ann")]).await.expect("unlinked");
     assert_eq!(fixture.status_of(&session).await, 401);
-    fixture.log_in(SUBJECT).await.is_refused_as(Code::LoginUnlinked);
+    fixture.log_in(SUBJECT).await.assert_refused(Code::LoginUnlinked);
     fixture.link("ann", SUBJECT).await.expect("linked");
     assert_eq!(fixture.status_of(&session).await, 401, "another link opens no old session");
     let session = fixture.log_in(SUBJECT).await.session.expect("a session");
     // Removed while the provider is asked.
-    let sent = fixture.begin().await;
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
-    owner.order(routes::MEMBER_REMOVE, &[&name("ann")], api.id()).await.expect("removed");
-    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginUnlinked);
+    let (cookie, query) = fixture.authorize(SUBJECT).await;
+    api.order(routes::MEMBER_REMOVE, &[&name("ann")]).await.expect("removed");
+    fixture.back(&cookie, &query).await.assert_refused(Code::LoginUnlinked);
     assert_eq!(fixture.status_of(&session).await, 401);
     // Another user gets the name, but not the identity.
     fixture.add("ann", None).await;
-    fixture.log_in(SUBJECT).await.is_refused_as(Code::LoginUnlinked);
+    fixture.log_in(SUBJECT).await.assert_refused(Code::LoginUnlinked);
 }
 
 #[tokio::test]
@@ -346,15 +328,14 @@ async fn browser_has_one_session_across_login_methods() {
     let (first, elsewhere) = (first.session.expect("a session"), elsewhere.session.expect("a session"));
     // Coming back from another site, a browser shows the cookie of the login and not that of the session.
     let sent = fixture.begin_with(&first).await;
-    fixture.back(&sent.cookie, "error=access_denied").await.is_refused_as(Code::LoginExpired);
-    assert_eq!(fixture.status_of(&first).await, 200, "who does not come in again is not thrown out");
+    fixture.back(&sent.cookie, "error=access_denied").await.assert_refused(Code::LoginExpired);
+    assert_eq!(fixture.status_of(&first).await, 200, "a failed login keeps the session");
     let sent = fixture.begin_with(&first).await;
-    assert!(sent.place.ends_with("&prompt=login") && !fixture.begin().await.place.contains("prompt="));
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    assert!(sent.location.ends_with("&prompt=login") && !fixture.begin().await.location.contains("prompt="));
+    let query = fixture.issuer.logs_in(&sent.location, SUBJECT);
     let second = fixture.back(&sent.cookie, &query).await.session.expect("a session");
-    let all = [&first, &second, &elsewhere];
     let mut statuses = Vec::new();
-    for session in all {
+    for session in [&first, &second, &elsewhere] {
         statuses.push(fixture.status_of(session).await);
     }
     assert_eq!(statuses, [401, 200, 200], "the browser's last one, and another browser's");
@@ -371,13 +352,7 @@ async fn browser_has_one_session_across_login_methods() {
 async fn login_outcomes_are_audited_without_secrets() {
     let fixture = OidcFixture::new().await;
     let row_of = async |code: Option<Code>| {
-        let rows = fixture
-            .api
-            .owner()
-            .read_with(routes::AUDIT, &[], &AuditQuery::default())
-            .await
-            .expect("a page")
-            .rows;
+        let rows = fixture.api.audit_rows().await;
         let code = code.map(|code| code.to_string());
         let fits = |row: &AuditRow| row.request.path.starts_with("/login/") && row.code == code;
         let found: Vec<_> = rows.into_iter().filter(fits).collect();
@@ -393,21 +368,20 @@ async fn login_outcomes_are_audited_without_secrets() {
         }
     };
     let (callback, begun) = ("/login/corp/callback", "/login/corp");
-    fixture.log_in("stranger").await.is_refused_as(Code::LoginUnlinked);
+    fixture.log_in("stranger").await.assert_refused(Code::LoginUnlinked);
     let row = row_of(Some(Code::LoginUnlinked)).await;
     is(&row, AuditType::Denied, callback);
-    assert_eq!((row.actor.as_str(), row.outcome), ("nobody", holdfast_api::Outcome::NotExecuted));
+    assert_eq!((row.actor.as_str(), row.outcome), ("nobody", Outcome::NotExecuted));
     let identity = serde_json::json!({ "issuer": fixture.issuer.url(), "subject": "stranger" });
     assert_eq!(row.request.body, Some(identity), "whom the provider vouched for");
-    let sent = fixture.begin().await;
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
+    let (cookie, query) = fixture.authorize(SUBJECT).await;
     fixture.issuer.makes(Mistake::WrongNonce);
-    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginRefused);
+    fixture.back(&cookie, &query).await.assert_refused(Code::LoginRefused);
     let row = row_of(Some(Code::LoginRefused)).await;
     is(&row, AuditType::Denied, callback);
     assert!(row.reason.contains("is for another login") && row.request.body.is_none(), "{row:?}");
     fixture.issuer.makes(Mistake::None);
-    fixture.back(&sent.cookie, &query).await.is_refused_as(Code::LoginExpired);
+    fixture.back(&cookie, &query).await.assert_refused(Code::LoginExpired);
     is(&row_of(Some(Code::LoginExpired)).await, AuditType::Denied, callback);
     assert!(fixture.log_in(SUBJECT).await.session.is_some());
     let row = row_of(None).await;
@@ -415,58 +389,38 @@ async fn login_outcomes_are_audited_without_secrets() {
     let ann = fixture.api.owner().rows(routes::MEMBERS, &[]).await.expect("members").remove(0);
     assert_eq!(row.actor, ann.id.to_string());
     let crossed = fixture.get("/login/corp").header("sec-fetch-site", "cross-site");
-    seen(crossed.send().await.expect("an answer")).await.is_refused_as(Code::Forbidden);
+    seen(crossed.fetch().await).await.assert_refused(Code::Forbidden);
     is(&row_of(Some(Code::Forbidden)).await, AuditType::Denied, begun);
     fixture.issuer.makes(Mistake::Down);
     fixture.api.clock.advance(holdfast_server::PROVIDER_CACHE_TTL);
-    fixture.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
+    fixture.begin_refused().await.assert_refused(Code::ProviderUnavailable);
     is(&row_of(Some(Code::ProviderUnavailable)).await, AuditType::Failed, begun);
     let knock = fixture.get("/login/nowhere");
     for _ in 0..holdfast_server::FLOOD_LINES + 5 {
-        seen(knock.try_clone().expect("no body").send().await.expect("an answer")).await;
+        seen(knock.try_clone().expect("no body").fetch().await).await;
     }
-    let rows =
-        fixture.api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
+    let rows = fixture.api.audit_rows().await;
     let lines = rows.iter().filter(|row| row.request.path == "/login/nowhere").count() as u64;
-    assert!(lines <= holdfast_server::FLOOD_LINES, "who knocks again and again is counted: {lines}");
+    assert!(lines <= holdfast_server::FLOOD_LINES, "repeated denials are only counted: {lines}");
 }
 
 #[tokio::test]
 async fn linking_requires_permission_to_set_password() {
     let fixture = OidcFixture::new().await;
+    let api = &fixture.api;
     let identity = PersonIdentity { issuer: fixture.issuer.url(), subject: "mine".into() };
-    let refused = fixture
-        .api
-        .client(VIEWER)
-        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.api.id(), &identity)
-        .await;
+    let refused = api.client(VIEWER).write(routes::MEMBER_LINK, &[&name("ann")], api.id(), &identity).await;
     assert_eq!(refused.expect_err("a viewer").code(), Some(Code::Forbidden));
-    let foreign = fixture
-        .api
-        .client(FOREIGN)
-        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.api.id(), &identity)
-        .await;
+    let foreign = api.client(FOREIGN).write(routes::MEMBER_LINK, &[&name("ann")], api.id(), &identity).await;
     assert_eq!(foreign.expect_err("another org's").code(), Some(Code::NotFound));
-    let request = holdfast_api::TokenRequest {
-        name: name("admin"),
-        role: TokenRole::Admin,
-        org: None,
-        expires_in: DurationMs::from_secs(600),
-        scopes: None,
-    };
-    let made =
-        fixture.api.owner().write(routes::TOKEN_CREATE, &[], fixture.api.id(), &request).await.expect("made");
-    let admin = fixture.api.client(&made.result.secret.expect("a secret"));
+    let admin = api.client_with(TokenRole::Admin).await;
     let owner = PersonRequest { name: name("bea"), role: TokenRole::Owner, password: None };
-    fixture.api.owner().write(routes::MEMBER_ADD, &[], fixture.api.id(), &owner).await.expect("added");
-    let refused = admin.write(routes::MEMBER_LINK, &[&name("bea")], fixture.api.id(), &identity).await;
+    api.write(routes::MEMBER_ADD, &[], &owner).await.expect("added");
+    let refused = admin.write(routes::MEMBER_LINK, &[&name("bea")], api.id(), &identity).await;
     assert_eq!(refused.expect_err("an admin is no owner").code(), Some(Code::Forbidden));
-    let refused = admin.order(routes::MEMBER_UNLINK, &[&name("bea")], fixture.api.id()).await;
+    let refused = admin.order(routes::MEMBER_UNLINK, &[&name("bea")], api.id()).await;
     assert_eq!(refused.expect_err("an admin is no owner").code(), Some(Code::Forbidden));
-    admin
-        .write(routes::MEMBER_LINK, &[&name("ann")], fixture.api.id(), &identity)
-        .await
-        .expect("a developer");
+    admin.write(routes::MEMBER_LINK, &[&name("ann")], api.id(), &identity).await.expect("a developer");
 }
 
 #[tokio::test]
@@ -483,39 +437,36 @@ async fn provider_failure_does_not_block_other_logins() {
         fixture.api.clock.advance(DurationMs::from_secs(60));
         assert_eq!(fixture.status_of(&session).await, 200);
         fixture.issuer.makes(mistake);
-        fixture.begin_in_vain().await.is_refused_as(Code::ProviderUnavailable);
+        fixture.begin_refused().await.assert_refused(Code::ProviderUnavailable);
         eprintln!("{mistake:?}");
     }
     let request = LoginRequest { name: "bea".into(), password: Password::new(PASSWORD) };
     fixture.api.client("").login(&request, Default::default()).await.expect("a password needs no provider");
     assert_eq!(fixture.status_of(&session).await, 200);
     fixture.issuer.makes(ElsewhereToken);
-    let sent = fixture.begin().await;
-    let query = fixture.issuer.logs_in(&sent.place, SUBJECT);
-    let seen = fixture.back(&sent.cookie, &query).await;
-    seen.is_refused_as(Code::ProviderUnavailable);
+    let (cookie, query) = fixture.authorize(SUBJECT).await;
+    let seen = fixture.back(&cookie, &query).await;
+    seen.assert_refused(Code::ProviderUnavailable);
     assert!(seen.page.contains("all endpoints of a local provider must be local"), "{}", seen.page);
 }
 
 #[tokio::test]
 async fn hung_provider_times_out_and_pending_logins_are_capped() {
     let (fixture, other) = (OidcFixture::new().await, OidcFixture::new().await);
-    let sent = other.begin().await;
-    let query = other.issuer.logs_in(&sent.place, SUBJECT);
+    let (cookie, query) = other.authorize(SUBJECT).await;
     other.issuer.makes(Mistake::SlowToken);
     fixture.issuer.makes(Mistake::SlowDiscovery);
     let since = std::time::Instant::now();
-    let requests = (0..holdfast_server::PROVIDER_PENDING_LOGINS_MAX + 3).map(|_| fixture.begin_in_vain());
-    let (seen, back) =
-        tokio::join!(futures_util::future::join_all(requests), other.back(&sent.cookie, &query));
-    back.is_refused_as(Code::ProviderUnavailable);
+    let requests = (0..holdfast_server::PROVIDER_PENDING_LOGINS_MAX + 3).map(|_| fixture.begin_refused());
+    let (seen, back) = tokio::join!(futures_util::future::join_all(requests), other.back(&cookie, &query));
+    back.assert_refused(Code::ProviderUnavailable);
     let full = format!("{} other logins are waiting for it", holdfast_server::PROVIDER_PENDING_LOGINS_MAX);
     assert_eq!(seen.iter().filter(|seen| seen.page.contains(&full)).count(), 3);
-    seen.iter().for_each(|seen| seen.is_refused_as(Code::ProviderUnavailable));
+    seen.iter().for_each(|seen| seen.assert_refused(Code::ProviderUnavailable));
     let took = since.elapsed();
     let wait = std::time::Duration::from(holdfast_server::PROVIDER_WAIT);
     assert!(took >= wait && took < wait * 3, "{took:?}");
-    assert_eq!(fixture.issuer.asked(), holdfast_server::PROVIDER_PENDING_LOGINS_MAX);
+    assert_eq!(fixture.issuer.discovery_requests(), holdfast_server::PROVIDER_PENDING_LOGINS_MAX);
 }
 
 #[tokio::test]
@@ -523,14 +474,14 @@ async fn login_requires_same_origin_and_sets_host_cookie() {
     let fixture = OidcFixture::at("https://holdfast.example").await;
     for site in ["cross-site", "same-site"] {
         let request = fixture.get("/login/corp").header("sec-fetch-site", site);
-        seen(request.send().await.expect("an answer")).await.is_refused_as(Code::Forbidden);
+        seen(request.fetch().await).await.assert_refused(Code::Forbidden);
     }
     let sent = fixture.begin().await;
     assert!(sent.cookie.starts_with("__Host-holdfast-login="), "{}", sent.cookie);
-    let unknown = seen(fixture.get("/login/other").send().await.expect("an answer")).await;
-    unknown.is_refused_as(Code::NotFound);
+    let unknown = seen(fixture.get("/login/other").fetch().await).await;
+    unknown.assert_refused(Code::NotFound);
     let plain = TestServer::start().await;
-    let page = plain.bare("GET", "/login").send().await.expect("an answer").text().await.expect("text");
+    let page = plain.bare("GET", "/login").fetch_text().await;
     assert!(!page.contains("Log in with <") && !page.contains("/login/"), "no provider, no link");
     assert!(fixture.api.clock.now() >= START);
 }

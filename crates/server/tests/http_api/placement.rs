@@ -29,15 +29,14 @@ async fn labels_are_set_at_enrolment_and_editable() {
         .write(routes::NODE_SETTINGS, &[&"three"], api.id(), &change)
         .await
         .expect_err("a viewer");
-    api.owner().write(routes::NODE_SETTINGS, &[&"three"], api.id(), &change).await.expect("changed");
+    api.write(routes::NODE_SETTINGS, &[&"three"], &change).await.expect("changed");
     assert_eq!(row(&api, "three").await.labels, labels("zone=a gpu=yes"));
 }
 
 #[tokio::test]
 async fn plan_shows_rule_changes_and_warns_if_unsatisfiable() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    let mut request = shop("registry.test/shop:1");
+    let api = TestServer::with_shop().await;
+    let mut request = shop(IMAGE);
     let rules = &mut request.manifest.processes.get_mut("web").expect("declared").placement;
     (rules.require, rules.one_per_host) = (labels("disk=ssd"), true);
     let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
@@ -48,16 +47,14 @@ async fn plan_shows_rule_changes_and_warns_if_unsatisfiable() {
 
 #[tokio::test]
 async fn a_stuck_drain_is_listed_explained_and_counted() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let instance = api.place(TWO).await;
     assert!(api.figures().await.contains("\nholdfast_drains_stuck 0\n"));
-    api.owner().order(routes::NODE_DRAIN, &[&"two"], api.id()).await.expect("draining");
+    api.order(routes::NODE_DRAIN, &[&"two"]).await.expect("draining");
     let drain = row(&api, "two").await.drain.expect("it drains").to_string();
     assert!(drain.starts_with("drain stuck with 1 left: its agent is unreachable"), "{drain}");
     assert!(api.figures().await.contains("\nholdfast_drains_stuck 1\n"));
-    let (org, app, env) = place();
-    let explained = api.owner().read(routes::EXPLAIN, &[&org, &app, &env]).await.expect("explained");
+    let explained = api.owner().read(routes::EXPLAIN, SHOP_PROD).await.expect("explained");
     let first = &explained.placement[0];
     assert_eq!(
         (first.instances.as_slice(), first.why.as_str()),

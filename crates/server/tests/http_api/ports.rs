@@ -3,66 +3,42 @@
 use crate::http_api::test_server::*;
 use holdfast_api::{ApplyRequest, Client, Code, Problem, TokenRequest, TokenRole, routes};
 use holdfast_types::{
-    DurationMs, Generation,
+    Generation,
     plan::{Lease, Listening, NodeRole},
 };
-use std::{collections::BTreeSet, sync::atomic::Ordering};
+use std::collections::BTreeSet;
 
 /// `shop` with a route on a port of its own.
 fn on(port: u16) -> ApplyRequest {
-    let mut request = shop("registry.test/shop:1");
+    let mut request = shop(IMAGE);
     let route = serde_json::json!({ "mode": "tcp", "listen": port, "process": "web", "port": "http" });
     request.manifest.routes.push(serde_json::from_value(route).expect("a route"));
     request
 }
 
-async fn developer(api: &TestServer) -> Client {
-    let request = TokenRequest {
-        name: name("dev"),
-        role: TokenRole::Developer,
-        org: Some(name("main")),
-        expires_in: DurationMs::from_secs(3600),
-        scopes: None,
-    };
-    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
-    api.client(&made.result.secret.expect("a secret"))
-}
-
-/// The edge of node one says what its machine listens on; what it is told of ports.
+/// The edge of node one reports the ports in use on its host. Returns the reserved ports of the response.
 async fn listens(api: &TestServer, own: &[u16], others: &[u16]) -> Option<BTreeSet<u16>> {
     let set = |ports: &[u16]| ports.iter().copied().collect();
-    let lease = Lease {
-        role: NodeRole::Edge,
-        generation: Generation::ZERO,
-        held: None,
-        pressure: None,
-        running: Vec::new(),
-        notes: std::collections::BTreeMap::new(),
-        draining: Vec::new(),
-        ports: Listening {
-            own: set(own),
-            others: set(others),
-            http: Some(Default::default()),
-            ..Listening::default()
-        },
-        images: None,
-        volumes: None,
+    let ports = Listening {
+        own: set(own),
+        others: set(others),
+        http: Some(Default::default()),
+        ..Listening::default()
     };
+    let lease = Lease { ports, ..lease(NodeRole::Edge, Generation::ZERO) };
     api.node(NODE_ONE).renew(&lease).await.expect("renewed").reserved
 }
 
 async fn refused(api: &TestServer, client: &Client, request: &ApplyRequest) -> Problem {
-    let answer = client.write(routes::APPLY, &[&name("main")], api.id(), request).await;
-    match answer.expect_err("refused") {
-        holdfast_api::ClientError::Problem(problem) => *problem,
-        other => panic!("no problem: {other}"),
-    }
+    refusal(client.write(routes::APPLY, MAIN_ORG, api.id(), request).await)
 }
 
 #[tokio::test]
 async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
     let api = TestServer::start().await;
-    let (developer, owner) = (developer(&api).await, api.owner());
+    let request = TokenRequest { org: Some(name("main")), ..token_request(TokenRole::Developer) };
+    let made = api.write(routes::TOKEN_CREATE, &[], &request).await.expect("made");
+    let (developer, owner) = (api.client(&made.result.secret.expect("a secret")), api.owner());
     api.core.heartbeats().set_ports([17_070].into(), Default::default());
     assert_eq!(listens(&api, &[443], &[5432]).await, None, "the agent beside it may use others");
     api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
@@ -96,8 +72,8 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
         plan.ports_in_use.is_empty() && !plan.warnings.iter().any(|text| text.contains("5432")),
         "{plan:?}"
     );
-    owner.write(routes::APPLY, &[&name("main")], api.id(), &confirmed).await.expect("confirmed");
-    let routes = owner.rows(routes::ROUTES, &[&name("main")]).await.expect("routes");
+    api.write(routes::APPLY, MAIN_ORG, &confirmed).await.expect("confirmed");
+    let routes = owner.rows(routes::ROUTES, MAIN_ORG).await.expect("routes");
     let why = routes.iter().find(|route| route.listen == Some(5432)).and_then(|route| route.why.clone());
     assert!(why.expect("it waits for the port").contains("of node one"), "{routes:?}");
 }
@@ -106,13 +82,10 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
 #[tokio::test]
 async fn fresh_server_queries_edges_before_allocating_port() {
     let api = TestServer::start().await;
-    let owner = api.owner();
-    let (request, org): (_, holdfast_api::operation::PathParams<'_>) = (on(5432), &[&name("main")]);
-    let applied = owner.write(routes::APPLY, org, api.id(), &request);
+    let request = on(5432);
+    let applied = api.write(routes::APPLY, MAIN_ORG, &request);
     let concurrent_write = async {
-        while api.registry.asked.load(Ordering::SeqCst) == 0 {
-            tokio::task::yield_now().await;
-        }
+        api.until_registry_request(0).await;
         listens(&api, &[443], &[5432]).await
     };
     let (applied, _) = soon("the apply is answered", async { tokio::join!(applied, concurrent_write) }).await;

@@ -1,15 +1,14 @@
 //! Streams through an untuned reverse proxy: Debian's nginx, with `proxy_pass` and nothing else.
 
 use crate::http_api::{
+    config::{create_namespace, set, write},
     console::Visitor,
-    logs::{ask, attend},
+    logs::{agent_messages, log_request},
     test_server::*,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::BoxStream};
-use holdfast_api::{NamespaceRequest, ScaleRequest, WriteRequest, routes};
-use holdfast_types::{NamespacePath, RequestId};
 use std::{
     net::TcpListener,
     process::{Child, Command, Stdio},
@@ -64,9 +63,9 @@ struct Reader {
 }
 
 impl Reader {
-    async fn open(proxy: &Proxy, name: &'static str, path: &str, who: (&str, &str)) -> Self {
+    async fn open(proxy: &Proxy, name: &'static str, path: &str, header: (&str, &str)) -> Self {
         let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().expect("a client");
-        let request = client.get(format!("{}{path}", proxy.url)).header(who.0, who.1);
+        let request = client.get(format!("{}{path}", proxy.url)).header(header.0, header.1);
         let request = request.header("accept", "text/event-stream").header("accept-encoding", "gzip");
         let answer = soon(name, request.send()).await.expect("an answer");
         assert_eq!(answer.status(), 200, "{name}: {:?}", answer.text().await);
@@ -79,7 +78,7 @@ impl Reader {
         let mut read = Vec::new();
         let found = async {
             while !String::from_utf8_lossy(&read).contains(text) {
-                read.extend(self.bytes.next().await.expect("goes on").expect("bytes"));
+                read.extend(self.bytes.next().await.expect("an open stream").expect("bytes"));
             }
         };
         let found = tokio::time::timeout(Duration::from_secs(15), found).await;
@@ -87,32 +86,16 @@ impl Reader {
     }
 }
 
-async fn scale(api: &TestServer, replicas: u32) -> RequestId {
-    let ((org, app, env), request) = (place(), ScaleRequest { process: name("web"), replicas });
-    let id = api.id();
-    api.owner().write(routes::SCALE, &[&org, &app, &env], id, &request).await.expect("scaled");
-    id
-}
-
-async fn set(api: &TestServer, value: &str) {
-    let (org, shop): (_, NamespacePath) = (name("main"), "shop".parse().expect("a path"));
-    let request = serde_json::json!({ "edits": [{ "key": "a", "put": { "set": { "value": value } } }] });
-    let request: WriteRequest = serde_json::from_value(request).expect("a write");
-    api.owner().write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &request).await.expect("written");
-}
-
 #[tokio::test]
 async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    let (instance, org) = (api.place(ONE).await, name("main"));
-    let made: NamespaceRequest = serde_json::from_value(serde_json::json!({ "path": "shop" })).expect("one");
-    api.owner().write(routes::NAMESPACE_CREATE, &[&org], api.id(), &made).await.expect("made");
+    let api = TestServer::with_shop().await;
+    let instance = api.place(ONE).await;
+    create_namespace(&api, "shop").await;
     let (proxy, visitor) = (Proxy::start(&api).await, Visitor::new(&api, OWNER).await);
     let (bearer, cookie) = (|secret: &str| format!("Bearer {secret}"), ("cookie", visitor.cookie.as_str()));
     let (owner, node, foreign) = (bearer(OWNER), bearer(NODE_ONE), bearer(FOREIGN));
     let (owner, node) = (("authorization", owner.as_str()), ("authorization", node.as_str()));
-    let head = api.core.head().event;
+    let head = api.head();
     let mut events = Reader::open(&proxy, "events", &format!("/v1/events?after={head}"), owner).await;
     let mut audit = Reader::open(&proxy, "audit", "/v1/audit", owner).await;
     let mut page =
@@ -121,30 +104,30 @@ async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
     let mut plans = Reader::open(&proxy, "plans", "/v1/node/edge-stream?generation=0", node).await;
     plans.reads("event: plan").await;
     for nth in 3..6 {
-        let next = api.core.head().event.next();
-        let request = scale(&api, nth).await.to_string();
+        let next = api.head().next();
+        let request = scale(&api.owner(), api.id(), nth).await.expect("scaled").request_id.to_string();
         events.reads(&request).await;
         audit.reads(&request).await;
         page.reads(&format!("data: {next}\n")).await;
-        set(&api, &format!("value-{nth}")).await;
+        write(&api, "shop", vec![set("a", format!("value-{nth}"))]).await.expect("written");
         watch.reads(&format!("value-{nth}")).await;
     }
 
-    let mut messages = attend(&api).await;
+    let mut messages = agent_messages(&api).await;
     let path = format!("/v1/orgs/main/instances/{instance}/logs?follow=true");
-    let quiet = futures_util::stream::iter([Bytes::from("said\n")]).chain(futures_util::stream::pending());
+    let quiet = futures_util::stream::iter([Bytes::from("line\n")]).chain(futures_util::stream::pending());
     let answering = async {
-        let (wish, agent) = (ask(&mut messages).await, api.node(NODE_ONE));
-        tokio::spawn(async move { agent.answer_logs(wish.ask, quiet).await });
+        let (request, agent) = (log_request(&mut messages).await, api.node(NODE_ONE));
+        tokio::spawn(async move { agent.answer_logs(request.ask, quiet).await });
     };
     let (mut log, ()) = tokio::join!(Reader::open(&proxy, "a log", &path, owner), answering);
-    log.reads(&STANDARD.encode("said\n")).await;
+    log.reads(&STANDARD.encode("line\n")).await;
 
     // nginx ends what is silent for a minute. What happens elsewhere does not put the comments off.
     let mut other = Reader::open(&proxy, "another org", "/v1/events", ("authorization", &foreign)).await;
     let busy = async {
         for nth in 0.. {
-            scale(&api, 10 + nth % 2).await;
+            scale(&api.owner(), api.id(), 10 + nth % 2).await.expect("scaled");
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     };

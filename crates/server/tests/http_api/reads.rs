@@ -1,7 +1,7 @@
 //! Reads: what they show, which event they reflect, and waiting for one.
 
 use crate::http_api::test_server::*;
-use holdfast_api::{Code, DeployState, operation::PathParams, routes};
+use holdfast_api::{Code, DeployState, Page, ReleaseRow, routes};
 use holdfast_domain::{Actor, Command, InstanceCommand};
 use holdfast_types::{
     EventId, InstanceId, NodeId, Timestamp,
@@ -17,11 +17,10 @@ async fn report(api: &TestServer, node: NodeId, instance: InstanceId, sequence: 
 #[tokio::test]
 async fn read_after_write_is_consistent_and_reports_event_id() {
     let api = TestServer::start().await;
-    let (org, app, env) = place();
     for round in 1..20_u64 {
         let receipt = api.apply(&format!("registry.test/shop:{round}")).await;
         let reader = api.owner().at_least(receipt.event);
-        let status = reader.read(routes::ENV, &[&org, &app, &env]).await.expect("a status");
+        let status = reader.read(routes::ENV, SHOP_PROD).await.expect("a status");
         assert!(status.event >= receipt.event);
         assert_eq!(status.release.expect("a release").number, round);
         let views = api.owner().rows(routes::VIEWS, &[]).await.expect("views");
@@ -33,17 +32,14 @@ async fn read_after_write_is_consistent_and_reports_event_id() {
 async fn read_at_unwritten_event_fails_with_event_ahead() {
     let api = TestServer::start().await;
     let nowhere = api.owner().at_least(EventId::new(1_000_000));
-    let error = nowhere.rows(routes::APPS, &[&name("main")]).await.expect_err("not there");
+    let error = nowhere.rows(routes::APPS, MAIN_ORG).await.expect_err("not there");
     assert_eq!(error.code(), Some(Code::EventAhead));
 }
 
 #[tokio::test]
 async fn status_counts_desired_placed_and_ready() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    let (org, app, env) = place();
-    let at: PathParams<'_> = &[&org, &app, &env];
-    let status = api.owner().read(routes::ENV, at).await.expect("a status");
+    let api = TestServer::with_shop().await;
+    let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
     assert!(!status.converged && !status.why.is_empty());
     let instance = api.place(ONE).await;
     report(&api, ONE, instance, 1, Change::Booting).await;
@@ -51,27 +47,26 @@ async fn status_counts_desired_placed_and_ready() {
     let failing = api.place(TWO).await;
     let reason = holdfast_types::plan::Reason::ImageNotFound;
     report(&api, TWO, failing, 1, Change::Failed { reason, detail: "no such image".into() }).await;
-    let status = api.owner().read(routes::ENV, at).await.expect("a status");
+    let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
     let web = &status.processes[0];
     assert_eq!((web.desired, web.placed, web.ready, web.current, web.failing), (2, 2, 1, 1, 1), "{web:?}");
     assert_eq!(status.routes[0].backends.len(), 1);
-    let rows = api.owner().rows(routes::INSTANCES, at).await.expect("instances");
+    let rows = api.owner().rows(routes::INSTANCES, SHOP_PROD).await.expect("instances");
     let failed = rows.iter().find(|row| row.id == failing).expect("listed");
     assert_eq!((failed.state.as_str(), failed.reason, failed.node.as_str()), ("failed", Some(reason), "two"));
-    let explained = api.owner().read(routes::EXPLAIN, at).await.expect("an explanation");
+    let explained = api.owner().read(routes::EXPLAIN, SHOP_PROD).await.expect("an explanation");
     assert!(!explained.lines.is_empty() && explained.summary.contains("not as declared"), "{explained:?}");
-    let routes = api.owner().rows(routes::ROUTES, &[&org]).await.expect("routes");
+    let routes = api.owner().rows(routes::ROUTES, MAIN_ORG).await.expect("routes");
     assert_eq!(routes[0].backends[0].instance, instance);
 }
 
 #[tokio::test]
 async fn deploy_list_includes_outcomes() {
     let api = TestServer::start().await;
-    let (org, app, env) = place();
     for image in ["registry.test/shop:1", "registry.test/shop:2", "registry.test/shop:3"] {
         api.apply(image).await;
     }
-    let deploys = api.owner().rows(routes::DEPLOYS, &[&org, &app, &env]).await.expect("deploys");
+    let deploys = api.owner().rows(routes::DEPLOYS, SHOP_PROD).await.expect("deploys");
     let shown: Vec<_> =
         deploys.iter().map(|deploy| (deploy.release, deploy.state, deploy.ended.is_some())).collect();
     let expected =
@@ -79,7 +74,11 @@ async fn deploy_list_includes_outcomes() {
     assert_eq!(shown, expected);
     let oldest = &deploys[2];
     assert!(oldest.reason.as_ref().expect("a reason").contains("superseded by deploy"), "{oldest:?}");
-    let one = api.owner().read(routes::DEPLOY_ONE, &[&org, &app, &env, &oldest.id]).await.expect("the same");
+    let one = api
+        .owner()
+        .read(routes::DEPLOY_ONE, &[&"main", &"shop", &"prod", &oldest.id])
+        .await
+        .expect("the same");
     assert_eq!(one, *oldest);
 }
 
@@ -93,8 +92,7 @@ async fn lists_are_paginated() {
     let mut cursor = String::new();
     loop {
         let path = format!("/v1/orgs/main/apps/shop/envs/prod/releases?limit=3{cursor}");
-        let answer = api.bare("GET", &path).bearer_auth(VIEWER).send().await.expect("an answer");
-        let page: holdfast_api::Page<holdfast_api::ReleaseRow> = answer.json().await.expect("a page");
+        let page: Page<ReleaseRow> = api.bare("GET", &path).bearer_auth(VIEWER).fetch_json().await;
         assert!(page.rows.len() <= 3);
         numbers.extend(page.rows.iter().map(|row| row.number));
         match page.next {
@@ -103,7 +101,7 @@ async fn lists_are_paginated() {
         }
     }
     assert_eq!(numbers, [7, 6, 5, 4, 3, 2, 1]);
-    assert_eq!(api.owner().rows(routes::APPS, &[&name("main")]).await.expect("apps")[0].envs, [name("prod")]);
+    assert_eq!(api.owner().rows(routes::APPS, MAIN_ORG).await.expect("apps")[0].envs, [name("prod")]);
     assert_eq!(
         api.owner().rows(routes::ENVS, &[&name("main"), &name("shop")]).await.expect("envs")[0].release,
         Some(7)

@@ -2,20 +2,8 @@
 //! nothing comes of what was refused.
 
 use crate::http_api::{access::everything, test_server::*};
-use holdfast_api::{ClientError, Code, Receipt, TokenRequest, TokenRole, routes};
-use holdfast_types::DurationMs;
+use holdfast_api::{Client, Code, TokenRole, routes};
 use std::{collections::BTreeSet, fs, path::Path};
-
-/// A token of this role, made by another.
-async fn made(api: &TestServer, by: &str, role: TokenRole) -> Result<Receipt, ClientError> {
-    let expires_in = DurationMs::from_secs(3600);
-    let request = TokenRequest { name: name(role.as_str()), role, org: None, expires_in, scopes: None };
-    api.client(by).write(routes::TOKEN_CREATE, &[], api.id(), &request).await
-}
-
-async fn secret(api: &TestServer, role: TokenRole) -> String {
-    made(api, OWNER, role).await.expect("an owner may").result.secret.expect("a secret")
-}
 
 /// Method and path of each route that the page says this column may use.
 fn of_column(column: &str) -> BTreeSet<(String, String)> {
@@ -41,14 +29,13 @@ async fn docs_list_permissions_per_role() {
 
 #[tokio::test]
 async fn role_access_matches_documented_permissions() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let open = of_column("all");
     let mut secrets = Vec::new();
     for role in TokenRole::ALL {
-        secrets.push((role, secret(&api, role).await));
+        secrets.push((role, api.create_token(role).await.secret));
     }
-    let head = api.core.head().event;
+    let head = api.head();
     for (role, secret) in &secrets {
         let may = of_column(role.as_str());
         for (method, path, url) in everything("main") {
@@ -57,12 +44,11 @@ async fn role_access_matches_documented_permissions() {
                 continue;
             }
             let request = api.bare(&method, &url).bearer_auth(secret);
-            let (status, problem) =
-                problem(request.header(routes::IDEMPOTENCY_KEY, api.id().to_string())).await;
+            let (status, problem) = problem(request.request_id(api.id())).await;
             assert_eq!((status, problem.code), (403, Code::Forbidden), "{role} {method} {path}");
         }
     }
-    assert_eq!(api.core.head().event, head, "nothing came of what was refused");
+    assert_eq!(api.head(), head, "refused requests write nothing");
     for (role, secret) in &secrets {
         let may = of_column(role.as_str());
         for (method, path, url) in everything("main") {
@@ -73,7 +59,7 @@ async fn role_access_matches_documented_permissions() {
                 continue;
             }
             // Without a body and a request id nothing comes of a write; that it got in is what counts.
-            let answer = api.bare(&method, &url).bearer_auth(secret).send().await.expect("an answer");
+            let answer = api.bare(&method, &url).bearer_auth(secret).fetch().await;
             assert!(![401, 403].contains(&answer.status().as_u16()), "{role} {method} {path}");
         }
     }
@@ -82,43 +68,35 @@ async fn role_access_matches_documented_permissions() {
 #[tokio::test]
 async fn cannot_grant_or_revoke_beyond_own_permissions() {
     let api = TestServer::start().await;
-    let admin = secret(&api, TokenRole::Admin).await;
+    let admin = api.client_with(TokenRole::Admin).await;
     for role in TokenRole::ALL {
-        let given = made(&api, &admin, role).await;
+        let given = admin.write(routes::TOKEN_CREATE, &[], api.id(), &token_request(role)).await;
         assert_eq!(given.is_ok(), role != TokenRole::Owner, "{role}");
     }
     let tokens = api.owner().rows(routes::TOKENS, &[]).await.expect("tokens");
     let of = |role: TokenRole| tokens.iter().find(|row| row.role == role && !row.revoked).expect("one").id;
-    let client = api.client(&admin);
     let refused =
-        client.order(routes::TOKEN_REVOKE, &[&of(TokenRole::Owner)], api.id()).await.expect_err("an owner's");
+        admin.order(routes::TOKEN_REVOKE, &[&of(TokenRole::Owner)], api.id()).await.expect_err("an owner's");
     assert_eq!(refused.code(), Some(Code::Forbidden));
-    client.order(routes::TOKEN_REVOKE, &[&of(TokenRole::Auditor)], api.id()).await.expect("an auditor's");
+    admin.order(routes::TOKEN_REVOKE, &[&of(TokenRole::Auditor)], api.id()).await.expect("an auditor's");
 }
 
 #[tokio::test]
 async fn developer_deploys_and_auditor_reads_audit_log() {
     let api = TestServer::start().await;
-    let developer = api.client(&secret(&api, TokenRole::Developer).await);
-    let auditor = api.client(&secret(&api, TokenRole::Auditor).await);
-    let request = shop("registry.test/shop:1");
-    developer.write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect("applied");
-    let kinds =
-        |page: holdfast_api::EventPage| page.events.into_iter().map(|row| row.kind).collect::<BTreeSet<_>>();
-    let seen = kinds(
-        auditor.read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default()).await.expect("events"),
-    );
+    let developer = api.client_with(TokenRole::Developer).await;
+    let auditor = api.client_with(TokenRole::Auditor).await;
+    let request = shop(IMAGE);
+    developer.write(routes::APPLY, MAIN_ORG, api.id(), &request).await.expect("applied");
+    let kinds = async |client: &Client| {
+        all_events(client).await.into_iter().map(|row| row.kind).collect::<BTreeSet<_>>()
+    };
+    let seen = kinds(&auditor).await;
     assert!(["deploy.started", "token.created", "node.enrolled"].iter().all(|kind| seen.contains(*kind)));
-    let theirs = kinds(
-        developer
-            .read_with(routes::EVENTS, &[], &holdfast_api::EventsQuery::default())
-            .await
-            .expect("events"),
-    );
+    let theirs = kinds(&developer).await;
     assert!(theirs.contains("deploy.started"));
     assert!(!theirs.contains("token.created") && !theirs.contains("node.enrolled"), "{theirs:?}");
-    let refused =
-        auditor.write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect_err("reads only");
+    let refused = auditor.write(routes::APPLY, MAIN_ORG, api.id(), &request).await.expect_err("reads only");
     assert_eq!(refused.code(), Some(Code::Forbidden));
     let who = auditor.read(routes::WHOAMI, &[]).await.expect("an answer");
     assert_eq!(who.role, TokenRole::Auditor);

@@ -6,47 +6,32 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::{
-    ActRequest, AuditQuery, AuditRow, ChangeEdit, Client, ClientError, Code, ConfigRollbackRequest,
-    DraftRequest, EditBody, NamespaceSettings, PutBody, RevealRequest, SearchQuery, SecretText,
-    SecretsRequest, SecretsRollbackRequest, StagedWriteRequest, TokenRequest, TokenRole, ValueBody,
-    ValueQuery, ValuesQuery, WriteRequest, operation::PathParams, routes,
+    ActRequest, AuditQuery, ChangeEdit, Client, ClientError, Code, DraftRequest, EditBody, EventsQuery,
+    Problem, PutBody, Receipt, RevealRequest, SearchQuery, SecretText, SecretsRequest,
+    SecretsRollbackRequest, TokenRole, ValueQuery, ValuesQuery, routes,
 };
-use holdfast_domain::{Actor, Command, DeployCommand, UserCommand, secrets::SecretsCommand};
+use holdfast_domain::{Actor, Command, DeployCommand, Role, UserCommand, secrets::SecretsCommand};
 use holdfast_log::Log as _;
-use holdfast_rt::SimDisk;
 use holdfast_server::{
     Answer,
     encryption::{Keyring, Source},
 };
-use holdfast_types::{ChangeId, DurationMs, EventId, SecretKey, ValueKind, limits};
+use holdfast_types::{ChangeId, EventId, SecretKey, ValueKind, limits};
 use reqwest::StatusCode;
 use serde_json::{Value as Json, json};
-use std::path::{Path, PathBuf};
 
 const VALUE: &str = "postgres://shop:sw0rdf1sh@db/shop";
-pub(crate) const KEYS: [&str; 2] =
-    ["AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=", "//////////////////////////////////////////8="];
 
 fn key(text: &str) -> SecretKey {
     text.parse().expect("a name")
 }
 
-/// A file with master keys that only its owner may read.
-pub(crate) fn key_file(dir: &Path, lines: &[&str]) -> PathBuf {
-    use std::os::unix::fs::PermissionsExt as _;
-    let path = dir.join("master.key");
-    std::fs::write(&path, lines.join("\n")).expect("written");
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("set");
-    path
-}
-
 /// A server with a master key, and `shop` declared, which requires a secret.
-pub(crate) async fn sealing_world(dir: &Path) -> TestServer {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
-    api.core.set_keyring(Keyring::new(Source::File(key_file(dir, &KEYS[..1]))).await);
-    let mut request = shop("registry.test/shop:1");
+async fn start() -> TestServer {
+    let api = TestServer::with_master_key().await;
+    let mut request = shop(IMAGE);
     request.manifest.secrets.required = [key("DATABASE_URL")].into();
-    api.owner().write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect("it waits");
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("it waits");
     api
 }
 
@@ -55,129 +40,102 @@ fn setting(secrets: &[(&str, &str)]) -> SecretsRequest {
     SecretsRequest { secrets, ..SecretsRequest::default() }
 }
 
-async fn set(
-    api: &TestServer,
-    client: &Client,
-    secrets: &[(&str, &str)],
-) -> Result<holdfast_api::Receipt, ClientError> {
-    let (org, app, env) = place();
-    client.write(routes::SECRETS_SET, &[&org, &app, &env], api.id(), &setting(secrets)).await
-}
-
-fn code(result: Result<impl std::fmt::Debug, ClientError>) -> Option<Code> {
-    result.expect_err("refused").code()
+async fn set(api: &TestServer, secrets: &[(&str, &str)]) -> Result<Receipt, ClientError> {
+    api.write(routes::SECRETS_SET, SHOP_PROD, &setting(secrets)).await
 }
 
 /// A service principal with these scopes.
 async fn service(api: &TestServer, scopes: &[&str]) -> Client {
-    let request = TokenRequest {
-        name: name("reader"),
-        role: TokenRole::Developer,
-        org: None,
-        expires_in: DurationMs::from_secs(600),
-        scopes: Some(scopes.iter().map(|scope| (*scope).to_owned()).collect()),
-    };
-    let receipt = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
-    api.client(&receipt.result.secret.expect("shown once"))
+    let receipt = api.write(routes::TOKEN_CREATE, &[], &service_request(TokenRole::Developer, scopes)).await;
+    api.client(&receipt.expect("made").result.secret.expect("shown once"))
 }
 
 #[tokio::test]
 async fn set_secret_is_listed_without_value_and_unblocks_deploy() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    let (org, app, env) = place();
-    let of: PathParams<'_> = &[&org, &app, &env];
-    let before = api.owner().read(routes::SECRETS, of).await.expect("none yet");
+    let api = start().await;
+    let before = api.owner().read(routes::SECRETS, SHOP_PROD).await.expect("none yet");
     assert_eq!((before.version, before.missing), (0, vec![key("DATABASE_URL")]));
-    let status = api.owner().read(routes::ENV, of).await.expect("a status");
+    let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
     assert!(status.why.iter().any(|why| why.contains("holdfast secrets set DATABASE_URL")), "{status:?}");
 
-    let receipt = set(&api, &api.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
+    let receipt = set(&api, &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
     let kinds: Vec<&str> = receipt.events.iter().map(|event| event.kind.as_str()).collect();
     let wanted = ["secrets.key_made", "secrets.version_made", "secrets.rollout_scheduled", "request.decided"];
     assert_eq!(kinds, wanted);
     assert!(receipt.result.deploy.is_some(), "the deploy that waited can be followed");
-    let after = api.client(VIEWER).at_least(receipt.event).read(routes::SECRETS, of).await.expect("listed");
+    let after =
+        api.client(VIEWER).at_least(receipt.event).read(routes::SECRETS, SHOP_PROD).await.expect("listed");
     assert_eq!((after.version, after.missing.len(), after.secrets.len()), (1, 0, 2));
     assert!(after.secrets[0].required && !after.secrets[1].required, "{after:?}");
     assert!(!after.secrets[0].by.starts_with("tok_"), "a name and no id: {after:?}");
-    let versions = api.owner().rows(routes::SECRETS_VERSIONS, of).await.expect("listed");
+    let versions = api.owner().rows(routes::SECRETS_VERSIONS, SHOP_PROD).await.expect("listed");
     assert_eq!(versions[0].names, [key("DATABASE_URL"), key("OTHER")]);
 
     // Both at once: one is sealed after the other, and neither is refused.
-    let owner = api.owner();
-    let both = tokio::join!(set(&api, &owner, &[("A", "1")]), set(&api, &owner, &[("B", "2")]));
+    let both = tokio::join!(set(&api, &[("A", "1")]), set(&api, &[("B", "2")]));
     assert!(both.0.is_ok() && both.1.is_ok(), "{both:?}");
-    let listed = api.owner().read(routes::SECRETS, of).await.expect("listed");
+    let listed = api.owner().read(routes::SECRETS, SHOP_PROD).await.expect("listed");
     assert_eq!((listed.version, listed.secrets.len()), (3, 4));
     let back = SecretsRollbackRequest { version: Some(1) };
-    api.owner().write(routes::SECRETS_ROLLBACK, of, api.id(), &back).await.expect("back");
-    assert_eq!(api.owner().read(routes::SECRETS, of).await.expect("listed").secrets.len(), 2);
+    api.write(routes::SECRETS_ROLLBACK, SHOP_PROD, &back).await.expect("back");
+    assert_eq!(api.owner().read(routes::SECRETS, SHOP_PROD).await.expect("listed").secrets.len(), 2);
 }
 
 #[tokio::test]
 async fn setting_same_value_creates_no_version() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
+    let api = start().await;
     let owner = api.owner();
-    set(&api, &owner, &[("DATABASE_URL", VALUE), ("OTHER", "1")]).await.expect("set");
-    let again = set(&api, &owner, &[("OTHER", "1"), ("DATABASE_URL", VALUE)]).await.expect("as it is");
+    set(&api, &[("DATABASE_URL", VALUE), ("OTHER", "1")]).await.expect("set");
+    let again = set(&api, &[("OTHER", "1"), ("DATABASE_URL", VALUE)]).await.expect("as it is");
     assert!(again.result.unchanged.is_some() && again.result.deploy.is_none(), "{again:?}");
-    let (org, app, env) = place();
-    assert_eq!(owner.read(routes::SECRETS, &[&org, &app, &env]).await.expect("listed").version, 1);
-    set(&api, &owner, &[("OTHER", "2"), ("DATABASE_URL", VALUE)]).await.expect("set");
-    let versions = owner.rows(routes::SECRETS_VERSIONS, &[&org, &app, &env]).await.expect("listed");
+    assert_eq!(owner.read(routes::SECRETS, SHOP_PROD).await.expect("listed").version, 1);
+    set(&api, &[("OTHER", "2"), ("DATABASE_URL", VALUE)]).await.expect("set");
+    let versions = owner.rows(routes::SECRETS_VERSIONS, SHOP_PROD).await.expect("listed");
     assert_eq!((versions[0].version, &versions[0].set), (2, &vec![key("OTHER")]));
-    assert_eq!(code(set(&api, &owner, &[]).await), Some(Code::InvalidRequest), "that names none");
+    assert_eq!(code(set(&api, &[]).await), Code::InvalidRequest, "that names none");
     let anew = SecretsRequest { unset: [key("OTHER")].into(), ..setting(&[("OTHER", "2")]) };
-    owner
-        .write(routes::SECRETS_SET, &[&org, &app, &env], api.id(), &anew)
-        .await
-        .expect("taken away and set at once");
-    assert_eq!(owner.read(routes::SECRETS, &[&org, &app, &env]).await.expect("listed").secrets.len(), 2);
+    api.write(routes::SECRETS_SET, SHOP_PROD, &anew).await.expect("taken away and set at once");
+    assert_eq!(owner.read(routes::SECRETS, SHOP_PROD).await.expect("listed").secrets.len(), 2);
 }
 
 #[tokio::test]
 async fn revealing_secret_requires_scope_and_is_audited() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    let (org, app, env) = place();
-    let of: PathParams<'_> = &[&org, &app, &env];
+    let api = start().await;
+    set(&api, &[("DATABASE_URL", VALUE)]).await.expect("set");
     let request = RevealRequest { name: key("DATABASE_URL") };
     for client in [api.owner(), service(&api, &["confirm:cluster.promote"]).await] {
         assert_eq!(
-            code(client.write(routes::SECRETS_REVEAL, of, api.id(), &request).await),
-            Some(Code::Forbidden)
+            code(client.write(routes::SECRETS_REVEAL, SHOP_PROD, api.id(), &request).await),
+            Code::Forbidden
         );
     }
     let reader = service(&api, &["secrets:reveal"]).await;
     let id = api.id();
-    let receipt = reader.write(routes::SECRETS_REVEAL, of, id, &request).await.expect("shown");
+    let receipt = reader.write(routes::SECRETS_REVEAL, SHOP_PROD, id, &request).await.expect("shown");
     assert_eq!(receipt.result.secret.as_deref(), Some(VALUE));
     assert_eq!(receipt.events[0].kind, "secrets.revealed");
-    let again = reader.write(routes::SECRETS_REVEAL, of, id, &request).await.expect("the same request");
+    let again =
+        reader.write(routes::SECRETS_REVEAL, SHOP_PROD, id, &request).await.expect("the same request");
     assert_eq!(again.result.secret, None, "a copy of an answer is not another look");
     let unknown = RevealRequest { name: key("NOTHING") };
     assert_eq!(
-        code(reader.write(routes::SECRETS_REVEAL, of, api.id(), &unknown).await),
-        Some(Code::NotFound)
+        code(reader.write(routes::SECRETS_REVEAL, SHOP_PROD, api.id(), &unknown).await),
+        Code::NotFound
     );
 }
 
 #[tokio::test]
 async fn node_gets_only_secrets_of_its_instances() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    let api = start().await;
+    set(&api, &[("DATABASE_URL", VALUE)]).await.expect("set");
     let env = api.env();
-    assert_eq!(code(api.node(NODE_ONE).secrets(env, 1).await), Some(Code::NotFound), "nothing runs there");
+    assert_eq!(code(api.node(NODE_ONE).secrets(env, 1).await), Code::NotFound, "nothing runs there");
     api.place(ONE).await;
     let given = api.node(NODE_ONE).secrets(env, 1).await.expect("given");
     assert_eq!(given.secrets[&key("DATABASE_URL")].reveal(), VALUE);
-    assert_eq!(code(api.node(NODE_TWO).secrets(env, 1).await), Some(Code::NotFound), "not on that node");
-    set(&api, &api.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
-    assert_eq!(code(api.node(NODE_ONE).secrets(env, 2).await), Some(Code::NotFound), "not that version");
+    assert_eq!(code(api.node(NODE_TWO).secrets(env, 1).await), Code::NotFound, "not on that node");
+    set(&api, &[("DATABASE_URL", "another")]).await.expect("set");
+    assert_eq!(code(api.node(NODE_ONE).secrets(env, 2).await), Code::NotFound, "not that version");
     assert!(api.node(NODE_ONE).secrets(env, 1).await.is_ok(), "what it has it can fetch again");
     let path = format!("{}?env={env}&version=1", routes::NODE_SECRETS.path());
     let (status, _) = problem(api.bare("GET", &path).bearer_auth(OWNER)).await;
@@ -186,26 +144,21 @@ async fn node_gets_only_secrets_of_its_instances() {
 
 #[tokio::test]
 async fn secret_rollout_does_not_count_old_instances_as_new() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    let api = start().await;
+    set(&api, &[("DATABASE_URL", VALUE)]).await.expect("set");
     api.place(ONE).await;
-    set(&api, &api.owner(), &[("DATABASE_URL", "another")]).await.expect("set");
+    set(&api, &[("DATABASE_URL", "another")]).await.expect("set");
     let deploy = api.core.state().envs[&api.env()].target().expect("one that carries them");
-    let rolling =
-        api.core.submit(Command::Deploy(DeployCommand::StartRolling { deploy }), Actor::System, None).await;
-    assert!(matches!(rolling, Answer::Executed { .. }), "{rolling:?}");
-    let (org, app, env) = place();
-    let status = api.owner().read(routes::ENV, &[&org, &app, &env]).await.expect("a status");
+    api.submit(Command::Deploy(DeployCommand::StartRolling { deploy })).await;
+    let status = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
     let steps = status.deploy.expect("it is under way").steps;
     assert!(steps.iter().any(|step| step == "0 of 2 instances are ready, 0 placed"), "{steps:?}");
 }
 
 #[tokio::test]
 async fn deleting_environment_warns_of_secret_loss() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    set(&api, &api.owner(), &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
+    let api = start().await;
+    set(&api, &[("DATABASE_URL", VALUE), ("OTHER", "x")]).await.expect("set");
     let path = "/v1/orgs/main/apps/shop/envs/prod/delete";
     let explained = api.owner().explain_act(path, api.id(), &ActRequest::default()).await;
     let lost = explained.expect("explained").irreversible;
@@ -222,7 +175,7 @@ async fn everything(api: &TestServer) -> String {
         after = last.id;
         records.iter().for_each(|record| all.push_str(&String::from_utf8_lossy(&record.bytes)));
     }
-    let events = holdfast_api::EventsQuery::default();
+    let events = EventsQuery::default();
     all.push_str(
         &serde_json::to_string(&api.owner().read_with(routes::EVENTS, &[], &events).await.expect("events"))
             .expect("JSON"),
@@ -234,14 +187,15 @@ async fn everything(api: &TestServer) -> String {
 
 #[tokio::test]
 async fn log_and_audit_never_contain_secret_values() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
-    assert_eq!(code(set(&api, &api.client(VIEWER), &[("A", VALUE)]).await), Some(Code::Forbidden));
+    let api = start().await;
+    set(&api, &[("DATABASE_URL", VALUE)]).await.expect("set");
+    let by_viewer =
+        api.client(VIEWER).write(routes::SECRETS_SET, SHOP_PROD, api.id(), &setting(&[("A", VALUE)])).await;
+    assert_eq!(code(by_viewer), Code::Forbidden);
     let zero = format!("{VALUE}\0");
-    assert_eq!(code(set(&api, &api.owner(), &[("A", &zero)]).await), Some(Code::InvalidValue));
+    assert_eq!(code(set(&api, &[("A", &zero)]).await), Code::InvalidValue);
     let long = VALUE.repeat(limits::SECRET_VALUE_BYTES / VALUE.len() + 1);
-    assert_eq!(code(set(&api, &api.owner(), &[("A", &long)]).await), Some(Code::InvalidValue));
+    assert_eq!(code(set(&api, &[("A", &long)]).await), Code::InvalidValue);
     // Written by hand, and wrong in every way: a value as a number, a name that is none, no JSON at all.
     let path = "/v1/orgs/main/apps/shop/envs/prod/secrets";
     let bodies = [
@@ -252,18 +206,11 @@ async fn log_and_audit_never_contain_secret_values() {
     ];
     for body in bodies {
         let request = api.bare("POST", path).bearer_auth(OWNER).body(body);
-        let (status, _) = problem(request.header(routes::IDEMPOTENCY_KEY, api.id().to_string())).await;
+        let (status, _) = problem(request.request_id(api.id())).await;
         assert!(status < 500, "{status}");
     }
-    let mut rows: Vec<AuditRow> = Vec::new();
-    for _ in 0..1000 {
-        rows = api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows;
-        if rows.iter().filter(|row| row.request.path == path).count() >= 7 {
-            break;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
-    assert!(rows.iter().filter(|row| row.request.path == path).count() >= 7, "{rows:#?}");
+    let audited = async || api.audit_rows().await.iter().filter(|row| row.request.path == path).count();
+    eventually("seven audit rows", async || (audited().await >= 7).then_some(())).await;
     let all = everything(&api).await;
     assert!(all.contains("DATABASE_URL"), "names are no secret");
     for hidden in ["sw0rdf1sh", "31415926535"] {
@@ -273,37 +220,26 @@ async fn log_and_audit_never_contain_secret_values() {
 
 #[tokio::test]
 async fn secret_request_is_idempotent_and_leaks_no_values() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    let (org, app, env) = place();
-    let of: PathParams<'_> = &[&org, &app, &env];
+    let api = start().await;
     let (id, owner) = (api.id(), api.owner());
-    let first = owner.write(routes::SECRETS_SET, of, id, &setting(&[("A", "1")])).await.expect("set");
-    let again = owner.write(routes::SECRETS_SET, of, id, &setting(&[("A", "1")])).await.expect("the same");
+    let first = owner.write(routes::SECRETS_SET, SHOP_PROD, id, &setting(&[("A", "1")])).await.expect("set");
+    let again =
+        owner.write(routes::SECRETS_SET, SHOP_PROD, id, &setting(&[("A", "1")])).await.expect("the same");
     assert_eq!((first.event, api.core.state().secrets.bundles[&api.env()].newest()), (again.event, 1));
-    let other = owner.write(routes::SECRETS_SET, of, id, &setting(&[("B", "1")])).await;
-    assert_eq!(code(other), Some(Code::RequestIdReused), "other names are another request");
+    let other = owner.write(routes::SECRETS_SET, SHOP_PROD, id, &setting(&[("B", "1")])).await;
+    assert_eq!(code(other), Code::RequestIdReused, "other names are another request");
     // The fingerprint that stands in the log is the same for every value: no guess can be held against it.
-    let body = |value: &str| {
-        let (id, owner) = (api.id(), api.owner());
-        let request = setting(&[("A", value)]);
-        async move {
-            let (org, app, env) = place();
-            owner.write(routes::SECRETS_SET, &[&org, &app, &env], id, &request).await.expect("set");
-            id
-        }
+    let hash = async |value: &str| {
+        let id = set(&api, &[("A", value)]).await.expect("set").request_id;
+        api.core.state().requests.get(id).expect("decided").body
     };
-    let (one, two) = (body("guess").await, body("another").await);
-    let state = api.core.state();
-    let hash = |id| state.requests.get(id).expect("decided").body;
-    assert_eq!(hash(one), hash(two));
+    assert_eq!(hash("guess").await, hash("another").await);
 }
 
 #[tokio::test]
 async fn wrong_master_key_fails_and_error_names_both_keys() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    set(&api, &api.owner(), &[("DATABASE_URL", VALUE)]).await.expect("set");
+    let api = start().await;
+    set(&api, &[("DATABASE_URL", VALUE)]).await.expect("set");
     api.place(ONE).await;
     let was = api.core.rewrap_keys().await.expect("one key wraps all").by;
     let webhook = api.core.derive_key("webhook", "one").await.expect("derived");
@@ -316,7 +252,7 @@ async fn wrong_master_key_fails_and_error_names_both_keys() {
     let wrapped = &state.secrets.bundles[&env].key;
     let closed = other.open(Some(env), wrapped).await.expect_err("it is another key");
     assert!(closed.to_string().contains(&format!("master key {was}")), "{closed}");
-    let problem = holdfast_api::Problem::from(closed);
+    let problem = Problem::from(closed);
     assert_eq!(problem.code, Code::SecretsSealed);
     // The right key is put beside it, and no restart is needed.
     key_file(others.path(), &[KEYS[1], KEYS[0]]);
@@ -325,18 +261,18 @@ async fn wrong_master_key_fails_and_error_names_both_keys() {
     other.open(Some(env), wrapped).await.expect("what is known stays known");
 
     // Rotation: the new key in front, everything wrapped anew, the old one away.
-    key_file(dir.path(), &[KEYS[1], KEYS[0]]);
+    key_file(api.key_dir(), &[KEYS[1], KEYS[0]]);
     let done = api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
     assert_eq!((done.keys, done.anew), (2, 2), "that of the environment and that of the cluster");
     assert_ne!(done.master_key, was.to_string());
     let again = api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("nothing is left to do");
     assert_eq!((again.keys, again.anew), (2, 0));
-    let fresh = Keyring::new(Source::File(key_file(dir.path(), &KEYS[1..]))).await;
+    let fresh = Keyring::new(Source::File(key_file(api.key_dir(), &KEYS[1..]))).await;
     for (env, key) in api.core.state().secrets.keys() {
         fresh.open(env, key).await.expect("the old key is not needed, also after a restart");
     }
     // The key is replaced instead of prepended: the server still knows the previous one.
-    key_file(dir.path(), &KEYS[..1]);
+    key_file(api.key_dir(), &KEYS[..1]);
     assert_eq!(api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated").anew, 2);
     let given = api.node(NODE_ONE).secrets(env, 1).await.expect("opens");
     assert_eq!(given.secrets[&key("DATABASE_URL")].reveal(), VALUE);
@@ -345,13 +281,12 @@ async fn wrong_master_key_fails_and_error_names_both_keys() {
 
 #[tokio::test]
 async fn missing_master_key_is_reported_and_rest_is_served() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
-    let refused = set(&api, &api.owner(), &[("A", "1")]).await.expect_err("it has no key");
+    let api = TestServer::with_shop().await;
+    let refused = set(&api, &[("A", "1")]).await.expect_err("it has no key");
     assert_eq!(refused.code(), Some(Code::SecretsSealed));
     let empty = Keyring::new(Source::File("/no/such/file".into())).await;
     api.core.set_keyring(empty);
-    let refused = set(&api, &api.owner(), &[("A", "1")]).await.expect_err("it has none still");
+    let refused = set(&api, &[("A", "1")]).await.expect_err("it has none still");
     assert!(refused.to_string().contains("/no/such/file"), "{refused}");
     assert!(api.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").ready);
 }
@@ -359,14 +294,13 @@ async fn missing_master_key_is_reported_and_rest_is_served() {
 #[tokio::test]
 async fn adding_master_key_at_runtime_clears_warning() {
     let [own, others] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     api.core.set_keyring(Keyring::new(Source::File(own.path().join("master.key"))).await);
     // The cluster's own key was made by another member.
     let other = Keyring::new(Source::File(key_file(others.path(), &KEYS[..1]))).await;
     let (_, key) = other.new_data_key(&holdfast_rt::OsRandom, None).await.expect("made");
     let made = Command::Secrets(SecretsCommand::MakeKey { key });
-    let answer = api.core.submit(made, Actor::System, None).await;
-    assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+    api.submit(made).await;
     let complains = async || {
         let reason = api.owner().read(routes::HEALTH_READY, &[]).await.expect("an answer").reason;
         reason.is_some_and(|why| why.contains("no secret opens here"))
@@ -377,7 +311,7 @@ async fn adding_master_key_at_runtime_clears_warning() {
     let ann = Command::User(UserCommand::Add {
         org: ORG,
         name: name("ann"),
-        role: holdfast_domain::Role::Owner,
+        role: Role::Owner,
         hash: "h".to_owned(),
     });
     let (full, ()) = tokio::join!(api.core.submit(ann, Actor::System, None), async {
@@ -387,18 +321,12 @@ async fn adding_master_key_at_runtime_clears_warning() {
     assert!(matches!(full, Answer::Unavailable { storage_full: true, .. }), "{full:?}");
     assert!(complains().await);
     key_file(own.path(), &KEYS[..1]);
-    let mended = async {
-        while complains().await {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-    };
-    soon("the key to be found", mended).await;
+    eventually("the key to be found", async || (!complains().await).then_some(())).await;
 }
 
 /// An edit that makes a key of configuration a secret.
 fn secret(at: &str, value: Json) -> EditBody {
-    let body = ValueBody { kind: Some(ValueKind::Secret), value, description: None, tags: None };
-    EditBody { put: PutBody::Set(body), ..config::set(at, Json::Null) }
+    config::set_typed(at, ValueKind::Secret, value)
 }
 
 /// Reveals a secret with a token that has the scope.
@@ -414,12 +342,11 @@ async fn shown(api: &TestServer, at: &str, named: &str) -> Option<String> {
 
 #[tokio::test]
 async fn config_secret_is_encrypted_and_needs_scope_to_read() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    config::make(&api, "shop", NamespaceSettings::default()).await;
-    config::make(&api, "shop/eu", NamespaceSettings::default()).await;
+    let api = start().await;
+    config::create_namespace(&api, "shop").await;
+    config::create_namespace(&api, "shop/eu").await;
     let (org, shop, eu) = (main_org(), path("shop"), path("shop/eu"));
-    let edits = vec![secret("db/dsn", json!(VALUE)), config::set("db/pool", json!(8))];
+    let edits = vec![secret("db/dsn", json!(VALUE)), config::set("db/pool", 8)];
     config::write(&api, "shop", edits).await.expect("written");
 
     let owner = api.owner();
@@ -428,10 +355,10 @@ async fn config_secret_is_encrypted_and_needs_scope_to_read() {
     let row = row.expect("a row");
     assert_eq!((row.kind, &row.value), (ValueKind::Secret, &Json::Null));
     let search = ValuesQuery { search: Some("sw0rd".into()), ..ValuesQuery::default() };
-    assert_eq!(owner.values(&[&org, &shop], &search).await.expect("rows"), []);
+    assert_eq!(owner.values(config::SHOP, &search).await.expect("rows"), []);
     let everywhere = |text: &str| SearchQuery { search: Some(text.into()), ..SearchQuery::default() };
-    assert_eq!(owner.rows_with(routes::ALL_VALUES, &[&org], &everywhere("sw0rd")).await.expect("rows"), []);
-    let named = owner.rows_with(routes::ALL_VALUES, &[&org], &everywhere("dsn")).await.expect("rows");
+    assert_eq!(owner.rows_with(routes::ALL_VALUES, MAIN_ORG, &everywhere("sw0rd")).await.expect("rows"), []);
+    let named = owner.rows_with(routes::ALL_VALUES, MAIN_ORG, &everywhere("dsn")).await.expect("rows");
     assert_eq!(named.iter().map(|row| &row.value).collect::<Vec<_>>(), [&Json::Null], "found by its key");
     for format in ["json", "yaml", "toml", "dotenv"] {
         let text = config::text(call(&api, "GET", &format!("/shop/values?format={format}"))).await;
@@ -439,24 +366,19 @@ async fn config_secret_is_encrypted_and_needs_scope_to_read() {
     }
     let (status, refused) = problem(call(&api, "GET", "/shop/values/db%2Fdsn?format=raw")).await;
     assert_eq!((status, refused.code), (403, Code::Forbidden));
-    let refused = owner.order(routes::VALUE_REVEAL, &[&org, &shop, &config::key("db/dsn")], api.id()).await;
-    assert_eq!(code(refused), Some(Code::Forbidden), "not even an owner");
+    let refused = api.order(routes::VALUE_REVEAL, &[&org, &shop, &config::key("db/dsn")]).await;
+    assert_eq!(code(refused), Code::Forbidden, "not even an owner");
     assert_eq!(shown(&api, "shop/eu", "db/dsn").await.as_deref(), Some(VALUE), "inherited");
     let reader = service(&api, &["secrets:reveal"]).await;
     let plain = reader.order(routes::VALUE_REVEAL, &[&org, &eu, &config::key("db/pool")], api.id()).await;
-    assert_eq!(code(plain), Some(Code::NotFound), "that is no secret");
+    assert_eq!(code(plain), Code::NotFound, "that is no secret");
 
     // Sent as it is, whatever it looks like; and what came before can be gone back to.
     let put = call(&api, "PUT", "/shop/values/db%2Fdsn?kind=secret").header("content-type", "text/plain");
     good(put.body("31415926535")).await;
     assert_eq!(shown(&api, "shop", "db/dsn").await.as_deref(), Some("31415926535"));
-    let back = ConfigRollbackRequest {
-        release: 1,
-        note: String::new(),
-        in_steps: false,
-        stages: Default::default(),
-    };
-    owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back).await.expect("back");
+    let back = config::rollback_to(1);
+    api.write(routes::CONFIG_ROLLBACK, config::SHOP, &back).await.expect("back");
     assert_eq!(shown(&api, "shop", "db/dsn").await.as_deref(), Some(VALUE));
 
     // Who forgets to say that it is a secret is refused, and that is written down without it, too.
@@ -476,46 +398,41 @@ async fn config_secret_is_encrypted_and_needs_scope_to_read() {
 
 #[tokio::test]
 async fn making_secret_plaintext_requires_explicit_type() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
+    let api = start().await;
     for at in ["shop", "shop/eu"] {
-        config::make(&api, at, NamespaceSettings::default()).await;
+        config::create_namespace(&api, at).await;
     }
     config::write(&api, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let is_refused = async |at: &str| {
         let put = call(&api, "PUT", &format!("/{}/values/a", at.replace('/', "%2F")));
         assert_eq!(problem(put.json(&json!({ "value": "second" }))).await.0, 422, "{at}");
-        let several = config::write(&api, at, vec![config::set("a", json!("second"))]).await;
-        assert_eq!(code(several), Some(Code::InvalidValue), "{at}");
+        let several = config::write(&api, at, vec![config::set("a", "second")]).await;
+        assert_eq!(code(several), Code::InvalidValue, "{at}");
     };
     is_refused("shop/eu").await;
     let gone = EditBody { put: PutBody::Inherit, ..config::set("a", Json::Null) };
     config::write(&api, "shop", vec![gone]).await.expect("taken away");
     is_refused("shop").await;
     is_refused("shop/eu").await;
-    let body =
-        ValueBody { kind: Some(ValueKind::String), value: json!("second"), description: None, tags: None };
-    let plain = EditBody { put: PutBody::Set(body), ..config::set("a", Json::Null) };
-    config::write(&api, "shop", vec![plain]).await.expect("somebody means it");
-    config::write(&api, "shop/eu", vec![config::set("a", json!("third"))]).await.expect("it is none now");
+    let plain = config::set_typed("a", ValueKind::String, "second");
+    config::write(&api, "shop", vec![plain]).await.expect("the type is explicit");
+    config::write(&api, "shop/eu", vec![config::set("a", "third")]).await.expect("it is none now");
 }
 
 #[tokio::test]
 async fn form_write_without_type_keeps_existing_type() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    config::make(&api, "shop", NamespaceSettings::default()).await;
-    let before = vec![secret("a", json!("first")), config::set("b", json!(5))];
+    let api = start().await;
+    config::create_namespace(&api, "shop").await;
+    let before = vec![secret("a", json!("first")), config::set("b", 5)];
     config::write(&api, "shop", before).await.expect("written");
     let visitor = Visitor::new(&api, OWNER).await;
     for (key, value) in [("a", "hunter2"), ("b", "6"), ("c", "new")] {
         let fields = [("namespace", "shop"), ("key", key), ("kind", ""), ("value", value), ("note", "why")];
-        let (status, text) = visitor.send("/config/shop", "write-value", &fields).await;
-        assert_eq!(status, StatusCode::OK, "{text}");
+        let text = visitor.submit("/config/shop", "write-value", &fields).await;
         assert!(!text.contains("hunter2"), "{text}");
     }
     assert_eq!(shown(&api, "shop", "a").await.as_deref(), Some("hunter2"));
-    let rows = api.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
+    let rows = api.owner().values(config::SHOP, &ValuesQuery::default()).await;
     let rows: Vec<_> = rows.expect("rows").into_iter().map(|row| (row.kind, row.value)).collect();
     let [secret, number, text] = [ValueKind::Secret, ValueKind::Number, ValueKind::String];
     assert_eq!(rows, [(secret, Json::Null), (number, json!(6)), (text, json!("new"))]);
@@ -523,9 +440,8 @@ async fn form_write_without_type_keeps_existing_type() {
 
 #[tokio::test]
 async fn retyped_removed_secret_is_rejected_and_not_echoed() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    config::make(&api, "shop", NamespaceSettings::default()).await;
+    let api = start().await;
+    config::create_namespace(&api, "shop").await;
     config::write(&api, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let gone = EditBody { put: PutBody::Inherit, ..config::set("a", Json::Null) };
     config::write(&api, "shop", vec![gone]).await.expect("taken away");
@@ -538,12 +454,9 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
     let (status, text) = visitor.send(at, "write-value", &[&typed[..], &[("from_page", at)]].concat()).await;
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{text}");
     assert!(text.contains("except for secrets") && !text.contains("hunter2"), "{text}");
-    assert!(
-        text.contains("name=\"value\" rows=\"4\" required"),
-        "an empty value takes no other's place: {text}"
-    );
+    assert!(text.contains("name=\"value\" rows=\"4\" required"), "the value field is required: {text}");
     // Another value has the place, or no key has such a name: it is no secret.
-    config::write(&api, "shop", vec![config::set("c", json!("before"))]).await.expect("written");
+    config::write(&api, "shop", vec![config::set("c", "before")]).await.expect("written");
     for other in [("c", "no tag!"), ("no key!", "")] {
         let other = [("key", other.0), ("tags", other.1), ("value", "readable"), ("from_page", at)];
         let (status, text) = visitor.send(at, "write-value", &[&as_it_is[..], &other].concat()).await;
@@ -557,13 +470,8 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
     let (status, text) = visitor.send(at, "write-value", &[&as_it_is[..], &other].concat()).await;
     assert!(status == StatusCode::CONFLICT && text.contains("\nreadable</textarea>"), "{status}: {text}");
     // So is what comes while a release goes out in stages.
-    let (edits, stages) = (vec![config::set("c", json!("after"))], "50%;100%".parse().expect("stages"));
-    let staged = StagedWriteRequest { edits, note: String::new(), stages, only_if: Vec::new() };
-    let (org, shop) = (main_org(), path("shop"));
-    api.owner()
-        .write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &shop], api.id(), &staged)
-        .await
-        .expect("it goes out");
+    let staged = config::staged(vec![config::set("c", "after")], "50%;100%");
+    api.write(routes::CONFIG_ROLLOUT_WRITE, config::SHOP, &staged).await.expect("a rollout");
     let other = [("key", "d"), ("value", "readable"), ("from_page", at)];
     let (status, text) = visitor.send(at, "write-value", &[&as_it_is[..], &other].concat()).await;
     assert!(status == StatusCode::CONFLICT && text.contains("\nreadable</textarea>"), "{status}: {text}");
@@ -571,12 +479,11 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
 
 #[tokio::test]
 async fn writing_back_masked_secret_keeps_its_value() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    config::make(&api, "shop", NamespaceSettings::default()).await;
-    let (org, shop, owner) = (main_org(), path("shop"), api.owner());
+    let api = start().await;
+    config::create_namespace(&api, "shop").await;
+    let (org, owner) = (main_org(), api.owner());
     let nothing = config::write(&api, "shop", vec![secret("a", Json::Null)]).await;
-    assert_eq!(code(nothing), Some(Code::InvalidValue), "there is none that could stay");
+    assert_eq!(code(nothing), Code::InvalidValue, "there is none that could stay");
     config::write(&api, "shop", vec![secret("a", json!("first"))]).await.expect("written");
     let mut described = secret("a", Json::Null);
     if let PutBody::Set(body) = &mut described.put {
@@ -586,44 +493,38 @@ async fn writing_back_masked_secret_keeps_its_value() {
     assert_eq!(shown(&api, "shop", "a").await.as_deref(), Some("first"));
 
     let draft = DraftRequest { title: "another".into(), edits: vec![secret("a", json!("second"))] };
-    let drafted = owner.write(routes::DRAFT, &[&org, &shop], api.id(), &draft).await.expect("drafted");
+    let drafted = api.write(routes::DRAFT, config::SHOP, &draft).await.expect("drafted");
     let change: ChangeId = drafted.result.change.expect("a change");
     let view = owner.change(&org, change).await.expect("a difference");
     let PutBody::Set(proposed) = &view.edits[0].proposed else { panic!("{view:?}") };
     assert_eq!((proposed.kind, &proposed.value), (Some(ValueKind::Secret), &Json::Null));
     // The edit as it is shown, with the draft's secret in it and not the one that holds.
     let again = ChangeEdit { edits: vec![secret("a", Json::Null)], ..ChangeEdit::default() };
-    owner.write(routes::CHANGE_EDIT, &[&org, &change], api.id(), &again).await.expect("edited");
-    owner.order(routes::CHANGE_SUBMIT, &[&org, &change], api.id()).await.expect("submitted");
-    owner.order(routes::CHANGE_PUBLISH, &[&org, &change], api.id()).await.expect("published");
+    api.write(routes::CHANGE_EDIT, &[&org, &change], &again).await.expect("edited");
+    api.order(routes::CHANGE_SUBMIT, &[&org, &change]).await.expect("submitted");
+    api.order(routes::CHANGE_PUBLISH, &[&org, &change]).await.expect("published");
     assert_eq!(shown(&api, "shop", "a").await.as_deref(), Some("second"));
 }
 
 #[tokio::test]
 async fn config_secret_request_leaves_no_fingerprint() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let api = sealing_world(dir.path()).await;
-    config::make(&api, "shop", NamespaceSettings::default()).await;
-    let (org, shop) = (main_org(), path("shop"));
+    let api = start().await;
+    config::create_namespace(&api, "shop").await;
     let hash = async |edit: EditBody| {
-        let id = api.id();
-        let request = WriteRequest { edits: vec![edit], note: String::new(), only_if: Vec::new() };
-        api.owner().write(routes::VALUES_WRITE, &[&org, &shop], id, &request).await.expect("written");
+        let id = config::write(&api, "shop", vec![edit]).await.expect("written").request_id;
         api.core.state().requests.get(id).expect("decided").body
     };
     let [one, two] = [hash(secret("a", json!("guess"))).await, hash(secret("a", json!("another"))).await];
     assert_eq!(one, two);
-    assert_ne!(hash(config::set("b", json!("guess"))).await, hash(config::set("b", json!("another"))).await);
+    assert_ne!(hash(config::set("b", "guess")).await, hash(config::set("b", "another")).await);
 }
 
 #[tokio::test]
 async fn missing_master_key_rejects_only_secret_config_values() {
-    let api = TestServer::start().await;
-    config::make(&api, "shop", NamespaceSettings::default()).await;
-    let refused =
-        config::write(&api, "shop", vec![secret("a", json!("x")), config::set("b", json!(1))]).await;
-    assert_eq!(code(refused), Some(Code::SecretsSealed));
-    config::write(&api, "shop", vec![config::set("b", json!(1))]).await.expect("written");
-    let rows = api.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
+    let api = config::server_with(&["shop"]).await;
+    let refused = config::write(&api, "shop", vec![secret("a", json!("x")), config::set("b", 1)]).await;
+    assert_eq!(code(refused), Code::SecretsSealed);
+    config::write(&api, "shop", vec![config::set("b", 1)]).await.expect("written");
+    let rows = api.owner().values(config::SHOP, &ValuesQuery::default()).await;
     assert_eq!(rows.expect("rows").len(), 1, "all or nothing");
 }

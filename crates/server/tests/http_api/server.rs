@@ -1,18 +1,21 @@
 //! The whole server, with its real log, registry client and reconcilers.
 
-use crate::http_api::test_server::{name, place, shop};
-use holdfast_api::{Client, ClientError, Code, Outcome, routes};
+use crate::http_api::{
+    config::{namespace_command, path},
+    test_server::*,
+};
+use holdfast_api::{Client, Code, JoinTokenRequest, Outcome, routes};
 use holdfast_rt::{Clock, OsRandom, Random, SystemClock};
-use holdfast_server::{Config, Server, ServerError};
-use holdfast_types::RequestId;
+use holdfast_server::{Config, Core, Server, ServerError};
+use holdfast_types::{DurationMs, RequestId};
 use std::{path::Path, time::Duration};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-async fn start(dir: &Path) -> (Client, CancellationToken, tokio::task::JoinHandle<Result<(), ServerError>>) {
-    let listen = "127.0.0.1:0".parse().expect("an address");
-    let config = Config {
+pub fn server_config(dir: &Path) -> Config {
+    Config {
         data_dir: dir.to_owned(),
-        listen,
+        listen: "127.0.0.1:0".parse().expect("an address"),
         org: name("main"),
         backups: None,
         providers: None,
@@ -25,18 +28,45 @@ async fn start(dir: &Path) -> (Client, CancellationToken, tokio::task::JoinHandl
         webhooks: Default::default(),
         egress: Default::default(),
         registries: holdfast_egress::Policy::default().into(),
-    };
-    let server = unlocked(config).await;
-    let secret = server.first_owner().expect("kept until it is taken").reveal().to_owned();
-    let client = Client::new(&format!("http://{}", server.address()), Some(secret)).expect("a client");
-    let shutdown = CancellationToken::new();
-    let running = tokio::spawn(server.run(shutdown.clone()));
-    (client, shutdown, running)
+    }
+}
+
+/// A running server and a client of its first owner.
+pub struct RealServer {
+    pub client: Client,
+    pub core: Core,
+    pub shutdown: CancellationToken,
+    running: JoinHandle<Result<(), ServerError>>,
+}
+
+impl RealServer {
+    pub async fn start(config: Config) -> Self {
+        let server = unlocked(config).await;
+        let secret = server.first_owner().expect("kept until it is taken").reveal().to_owned();
+        let client = Client::new(&server.url(), Some(secret)).expect("a client");
+        let (core, shutdown) = (server.core().clone(), CancellationToken::new());
+        let running = tokio::spawn(server.run(shutdown.clone()));
+        Self { client, core, shutdown, running }
+    }
+
+    /// Creates a namespace, unless it exists from before a restart.
+    pub async fn ensure_namespace(&self, at: &str) {
+        let state = self.core.state();
+        let org = *state.org_names.get(&name("main")).expect("the first org");
+        if state.config.at(org, &path(at)).is_none() {
+            submit(&self.core, namespace_command(org, at, Default::default())).await;
+        }
+    }
+
+    pub async fn stop(self) {
+        self.shutdown.cancel();
+        self.running.await.expect("no panic").expect("a clean shutdown");
+    }
 }
 
 /// Starts once the log is free: within one process the last task of a server that ended may hold
 /// its lock for a moment longer.
-pub async fn unlocked(config: Config) -> Server {
+async fn unlocked(config: Config) -> Server {
     let mut last = None;
     for _ in 0..500 {
         match Server::start(config.clone()).await {
@@ -56,7 +86,8 @@ pub fn id() -> RequestId {
 #[tokio::test(flavor = "multi_thread")]
 async fn loopback_port_also_accepts_tls() {
     let dir = tempfile::tempdir().expect("a folder");
-    let (client, shutdown, running) = start(dir.path()).await;
+    let server = RealServer::start(server_config(dir.path())).await;
+    let client = &server.client;
     let status = client.read(routes::CLUSTER, &[]).await.expect("answered by its socket");
     let pinned = format!(
         "{}#{}",
@@ -65,14 +96,14 @@ async fn loopback_port_also_accepts_tls() {
     );
     let tunnel = Client::new(&pinned, None).expect("a client");
     tunnel.read(routes::HEALTH_READY, &[]).await.expect("answered over TLS");
-    shutdown.cancel();
-    running.await.expect("no panic").expect("ends well");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn local_clients_reconnect_after_socket_removal() {
     let dir = tempfile::tempdir().expect("a folder");
-    let (client, shutdown, running) = start(dir.path()).await;
+    let server = RealServer::start(server_config(dir.path())).await;
+    let client = &server.client;
     client.read(routes::HEALTH_READY, &[]).await.expect("answered");
     let address = client.server().trim_start_matches("http://").parse().expect("an address");
     std::fs::remove_file(holdfast_api::local_socket::path(address)).expect("it was there");
@@ -83,34 +114,27 @@ async fn local_clients_reconnect_after_socket_removal() {
         }
     };
     tokio::time::timeout(Duration::from_secs(20), found).await.expect("it is made again");
-    shutdown.cancel();
-    running.await.expect("no panic").expect("ends well");
+    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn responses_are_unchanged_after_restart() {
     let dir = tempfile::tempdir().expect("a folder");
-    let (client, shutdown, running) = start(dir.path()).await;
+    let server = RealServer::start(server_config(dir.path())).await;
+    let client = &server.client;
     let nowhere = shop(&format!("oci:{}", dir.path().join("nothing").display()));
-    let error =
-        client.write(routes::APPLY, &[&name("main")], id(), &nowhere).await.expect_err("no such layout");
-    let ClientError::Problem(problem) = error else { panic!("{error}") };
+    let problem = refusal(client.write(routes::APPLY, MAIN_ORG, id(), &nowhere).await);
     let image = [Code::ImageNotFound, Code::ImageUnavailable].contains(&problem.code);
     assert!(image && problem.outcome == Outcome::NotExecuted, "{problem:?}");
-    let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
+    let request = JoinTokenRequest { expires_in: DurationMs::from_secs(60) };
     let join = id();
     let made = client.write(routes::JOIN_TOKENS, &[], join, &request).await.expect("made");
-    shutdown.cancel();
-    running.await.expect("no panic").expect("ends well");
-    let (again, shutdown, running) = start(dir.path()).await;
+    server.stop().await;
+    let server = RealServer::start(server_config(dir.path())).await;
+    let again = &server.client;
     let replayed = again.write(routes::JOIN_TOKENS, &[], join, &request).await.expect("the same receipt");
     assert_eq!((replayed.event, replayed.result.token), (made.event, made.result.token));
     assert_eq!((replayed.result.secret, made.result.secret.is_some()), (None, true));
-    let (org, app, env) = place();
-    assert_eq!(
-        again.read(routes::ENV, &[&org, &app, &env]).await.expect_err("none").code(),
-        Some(Code::NotFound)
-    );
-    shutdown.cancel();
-    running.await.expect("no panic").expect("ends well");
+    assert_eq!(again.read(routes::ENV, SHOP_PROD).await.expect_err("none").code(), Some(Code::NotFound));
+    server.stop().await;
 }

@@ -1,23 +1,22 @@
 //! What a session's cookie is worth to an app that gets it, and when a browser has to log in again.
 
 use crate::http_api::{
-    console::{PAGES, PASSWORD, Visitor, enter, hidden, member, unmoved},
+    console::{PAGES, Visitor, enter, hidden},
     test_server::*,
 };
-use holdfast_api::{Code, Outcome, routes};
-use holdfast_types::{RequestId, limits};
+use holdfast_api::{Code, Outcome, TokenRole, routes};
+use holdfast_types::{DurationMs, RequestId, limits};
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::json;
 
 /// A request that has the cookie, and all else that a program can make up.
 fn with_cookie(api: &TestServer, method: &str, path: &str, cookie: &str) -> RequestBuilder {
-    let request = unmoved().request(method.parse().expect("a method"), format!("{}{path}", api.url()));
+    let request = no_redirects().request(method.parse().expect("a method"), format!("{}{path}", api.url()));
     request.header("cookie", cookie).header("sec-fetch-site", "same-origin").header("accept", "text/html")
 }
 
 fn create_token(visitor: &Visitor<'_>, id: RequestId) -> RequestBuilder {
-    let request =
-        visitor.api("POST", routes::TOKEN_CREATE.path()).header(routes::IDEMPOTENCY_KEY, id.to_string());
+    let request = visitor.api("POST", routes::TOKEN_CREATE.path()).request_id(id);
     request.json(&json!({ "name": "ci", "role": "owner", "expires_in": "1h" }))
 }
 
@@ -26,11 +25,11 @@ async fn cookies_open_nothing() {
     let api = TestServer::start().await;
     let (owner, viewer) =
         (Visitor::new(&api, OWNER).await.again(OWNER).await, Visitor::new(&api, VIEWER).await);
-    let head = api.core.head().event;
+    let head = api.head();
     let reads = PAGES.into_iter().chain(["/live", "/do/token"]).map(|path| ("GET", path));
     for (method, path) in reads.chain([("POST", "/do/token"), ("POST", "/logout")]) {
         for path in [path.to_owned(), viewer.path(path)] {
-            let response = with_cookie(&api, method, &path, &owner.cookie).send().await.expect("a response");
+            let response = with_cookie(&api, method, &path, &owner.cookie).fetch().await;
             let location = response.headers().get("location").map(|url| url.to_str().expect("text"));
             let is_refused =
                 location.is_some_and(|url| url.starts_with("/login?")) || response.status() == 401;
@@ -39,16 +38,16 @@ async fn cookies_open_nothing() {
             assert!(!whole.contains(&owner.csrf), "{method} {path}: {whole}");
         }
     }
-    let login = with_cookie(&api, "GET", "/login?resume", &owner.cookie).send().await.expect("a response");
-    assert!(!login.text().await.expect("a page").contains(&owner.csrf));
+    let login = with_cookie(&api, "GET", "/login?resume", &owner.cookie).fetch_text().await;
+    assert!(!login.contains(&owner.csrf));
     // A login with the cookie does not end its session.
     let login = with_cookie(&api, "POST", "/login", &owner.cookie).body(format!("token={VIEWER}"));
-    let login = login.header("content-type", "application/x-www-form-urlencoded").send().await;
-    assert_eq!(login.expect("a response").status(), StatusCode::SEE_OTHER);
+    let login = login.header("content-type", "application/x-www-form-urlencoded").fetch().await;
+    assert_eq!(login.status(), StatusCode::SEE_OTHER);
     assert!(owner.page("/").await.contains("owner in main"));
-    assert_eq!(api.core.head().event, head);
+    assert_eq!(api.head(), head);
 
-    let without_cookie = with_cookie(&api, "GET", &owner.path("/"), "").send().await.expect("a response");
+    let without_cookie = with_cookie(&api, "GET", &owner.path("/"), "").fetch().await;
     assert_eq!(without_cookie.status(), StatusCode::SEE_OTHER, "nor is the address of a page enough");
 }
 
@@ -57,8 +56,8 @@ async fn a_cookie_alone_keeps_no_session_alive() {
     let api = TestServer::start().await;
     let owner = Visitor::new(&api, OWNER).await;
     for _ in 0..2 {
-        api.clock.advance(holdfast_types::DurationMs::from_ms(limits::SESSION_IDLE.as_ms() / 2));
-        with_cookie(&api, "GET", "/", &owner.cookie).send().await.expect("a response");
+        api.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() / 2));
+        with_cookie(&api, "GET", "/", &owner.cookie).fetch().await;
     }
     assert!(owner.is_out().await);
 }
@@ -74,10 +73,10 @@ async fn sibling_domain_cookies_do_not_shadow_session() {
 #[tokio::test]
 async fn token_user_and_role_changes_require_reauthentication() {
     let api = TestServer::start().await;
-    member(&api, "ann", "owner").await;
+    api.add_user("ann", TokenRole::Owner).await;
     let password = [("name", "ann"), ("password", PASSWORD)];
     let ann = Visitor::of(&api, &enter(&api, None, &password).await);
-    let head = api.core.head().event;
+    let head = api.head();
     for operation in [
         routes::TOKEN_CREATE.path(),
         routes::OWN_TOKEN_CREATE.path(),
@@ -95,11 +94,11 @@ async fn token_user_and_role_changes_require_reauthentication() {
     let wrong = enter(&api, Some(&ann), &[("name", "ann"), ("password", "a guess at it")]).await;
     assert_eq!(wrong.status(), StatusCode::UNAUTHORIZED);
     assert_eq!(problem(create_token(&ann, api.id())).await.1.code, Code::LoginRequired);
-    assert_eq!(api.core.head().event, head);
+    assert_eq!(api.head(), head);
 
     let (again, id) = (Visitor::of(&api, &enter(&api, Some(&ann), &password).await), api.id());
     assert!(ann.is_out().await && again.csrf != ann.csrf, "a thief of the old secrets gains nothing");
-    assert_eq!(create_token(&again, id).send().await.expect("a response").status(), StatusCode::OK);
+    assert_eq!(create_token(&again, id).fetch().await.status(), StatusCode::OK);
     let form = hidden(&again.page("/tokens").await, "token", "request_id");
 
     api.clock.advance(limits::REAUTHENTICATION_TTL);

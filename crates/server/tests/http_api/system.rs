@@ -6,8 +6,7 @@ use std::{fs, path::Path};
 
 #[tokio::test]
 async fn rebuilt_view_equals_live_view() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
     let views = api.owner().rows(routes::VIEWS, &[]).await.expect("views");
     assert!(views.len() == 2 && views.iter().all(|view| view.quarantined.is_none()), "{views:?}");
@@ -28,7 +27,7 @@ async fn health_version_and_whoami_identify_server_and_caller() {
     assert!(ready.ready && ready.reason.is_none());
     assert_eq!((ready.role.as_str(), ready.epoch.get()), ("leader", 1));
     assert_eq!(api.owner().read(routes::VERSION, &[]).await.expect("a version").cluster, "test-cluster");
-    let live = api.bare("GET", routes::HEALTH_LIVE.path()).send().await.expect("an answer");
+    let live = api.bare("GET", routes::HEALTH_LIVE.path()).fetch().await;
     assert_eq!(live.status(), 200);
     let who = api.client(FOREIGN).read(routes::WHOAMI, &[]).await.expect("known");
     assert_eq!((who.org, who.expires), (Some(name("other")), None));
@@ -36,8 +35,7 @@ async fn health_version_and_whoami_identify_server_and_caller() {
 
 #[tokio::test]
 async fn metrics_use_prometheus_text_format() {
-    let api = TestServer::start().await;
-    api.apply("registry.test/shop:1").await;
+    let api = TestServer::with_shop().await;
     let text = api.figures().await;
     let mut kinds = std::collections::BTreeSet::new();
     for line in text.lines() {
@@ -53,12 +51,12 @@ async fn metrics_use_prometheus_text_format() {
         let of = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
         assert!(kinds.contains(name) || of.is_some_and(|of| kinds.contains(of)), "{line} has no type");
     }
-    let head = api.core.head().event;
+    let head = api.head();
     assert!(text.contains(&format!("\nholdfast_log_head_event {head}\n")), "{text}");
     let applied =
         "holdfast_http_requests_total{method=\"POST\",path=\"/v1/orgs/{org}/apply\",status=\"200\"} 1";
     assert!(text.contains(applied), "{text}");
-    assert!(!text.contains("shop"), "figures are open to all and name nobody's things");
+    assert!(!text.contains("shop"), "metrics are public and name no app");
     for line in [
         "holdfast_leads 1",
         "holdfast_leader_changes_total 1",
@@ -87,10 +85,10 @@ async fn requests_do_not_grow_metric_cardinality() {
     for nth in 0..200 {
         for method in ["GET", "POST", "DELETE", "PUT", "BREW"] {
             let request = api.bare(method, &format!("/v1/nothing-{nth}?x={nth}")).bearer_auth("hf_nobody");
-            request.send().await.expect("an answer");
+            request.fetch().await;
         }
         let path = format!("/v1/orgs/org-{nth}/apps/app-{nth}/envs/env-{nth}");
-        api.bare("GET", &path).bearer_auth(OWNER).send().await.expect("an answer");
+        api.bare("GET", &path).bearer_auth(OWNER).fetch().await;
     }
     let after = lines().await;
     assert!(after <= before + 12, "{before} lines before, {after} after a thousand requests");
@@ -100,9 +98,7 @@ async fn requests_do_not_grow_metric_cardinality() {
 #[tokio::test]
 async fn documented_api_spec_matches_served_spec() {
     let api = TestServer::start().await;
-    let served =
-        api.bare("GET", routes::OPENAPI.path()).send().await.expect("an answer").text().await.expect("text");
-    let served: serde_json::Value = serde_json::from_str(&served).expect("JSON");
+    let served: serde_json::Value = api.bare("GET", routes::OPENAPI.path()).fetch_json().await;
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
     if std::env::var_os("UPDATE_OPENAPI").is_some() {
         let text = serde_json::to_string_pretty(&served).expect("JSON");
@@ -117,13 +113,13 @@ async fn documented_api_spec_matches_served_spec() {
 async fn every_api_spec_path_has_a_handler() {
     let api = TestServer::start().await;
     for path in routes::ALL.iter().map(|operation| operation.path) {
-        let response = api.bare("OPTIONS", path).send().await.expect("an answer");
+        let response = api.bare("OPTIONS", path).fetch().await;
         // An unmounted path is not found; a mounted one names its allowed methods.
         assert_eq!(response.status(), 405, "{path}");
         let allow = response.headers()["allow"].to_str().expect("text").to_owned();
         for method in allow.split(", ") {
             let request = api.bare(method, path).bearer_auth("hf_nobody");
-            let status = request.send().await.expect("an answer").status();
+            let status = request.fetch().await.status();
             assert!(status != 404 && status != 405 && status != 500, "{method} {path}: {status}");
         }
     }

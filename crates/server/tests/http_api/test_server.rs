@@ -1,29 +1,43 @@
 //! A server to test: two orgs, every kind of token, two nodes, a registry that can be switched off.
 
-use holdfast_api::{ApplyRequest, Client, Code, NodeClient, Problem, Receipt, routes};
+use futures_util::{Stream, StreamExt};
+use holdfast_api::{
+    ApplyRequest, AuditQuery, AuditRow, Client, ClientError, Code, EventRow, EventsQuery, NodeClient,
+    NodeMessage, Password, PersonRequest, Problem, Receipt, ScaleRequest, TokenRequest, TokenRole,
+    operation::{Operation, Order, PathParams},
+    routes,
+};
 use holdfast_domain::{
-    Actor, Command, Envelope, Event, InstanceCommand, Role, codec,
+    Actor, Command, Envelope, Event, InstanceCommand, NodeCommand, NodeHealth, Role, codec,
     config::{ConfigEvent, Who},
 };
 use holdfast_log::{Batch, Log, MemoryLog};
 use holdfast_oci::Trust;
 use holdfast_rt::{Clock, Disk, OsRandom, Random, SimClock, SimDisk};
-use holdfast_server::{Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret, router, serve};
-use holdfast_types::{
-    ByteSize, Digest, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name, NamespaceId, NodeId,
-    OrgId, RequestId, Timestamp, TokenId,
-    plan::{Capacity, Lease, NodeRole, PinnedImage},
+use holdfast_server::{
+    Answer, Audit, Core, ImageQuery, Images, Journal, Options, Secret,
+    encryption::{Keyring, Source},
+    router, serve,
 };
+use holdfast_types::{
+    ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name, NamespaceId,
+    NodeId, OrgId, RequestId, Timestamp, TokenId,
+    plan::{Capacity, Lease, NodePlan, NodeRole, PinnedImage},
+};
+use serde::{Serialize, de::DeserializeOwned};
 use std::{
     collections::BTreeSet,
+    fmt::{Debug, Display},
     net::{Ipv6Addr, SocketAddr},
-    path::Path,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
+use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -35,6 +49,17 @@ pub const REVOKED: &str = "hf_revoked";
 pub const JOIN: &str = "hf_join";
 pub const NODE_ONE: &str = "hf_node-one";
 pub const NODE_TWO: &str = "hf_node-two";
+
+/// The password of the users of [`TestServer::add_user`].
+pub const PASSWORD: &str = "tables of green rain";
+pub const KEYS: [&str; 2] =
+    ["AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=", "//////////////////////////////////////////8="];
+pub const IMAGE: &str = "registry.test/shop:1";
+
+/// The path parameters of the org `main`.
+pub const MAIN_ORG: PathParams<'static> = &[&"main"];
+/// The path parameters of the environment of [`shop`].
+pub const SHOP_PROD: PathParams<'static> = &[&"main", &"shop", &"prod"];
 
 pub const ORG: OrgId = OrgId::from_u128(1);
 pub const OTHER_ORG: OrgId = OrgId::from_u128(2);
@@ -54,6 +79,7 @@ pub struct TestServer {
     pub shutdown: CancellationToken,
     pub served: Option<tokio::task::JoinHandle<()>>,
     stop_driver: CancellationToken,
+    key_dir: Option<TempDir>,
 }
 
 impl Drop for TestServer {
@@ -67,14 +93,14 @@ impl Drop for TestServer {
 #[derive(Default)]
 pub struct Registry {
     pub off: AtomicBool,
-    pub asked: AtomicUsize,
+    pub requests: AtomicUsize,
     /// While a test holds this lock, no request is answered.
     pub silent: Arc<tokio::sync::Mutex<()>>,
 }
 
 fn images(registry: Arc<Registry>) -> Images {
     Arc::new(move |ImageQuery { reference, pinned: shown, trust, .. }| {
-        registry.asked.fetch_add(1, Ordering::SeqCst);
+        registry.requests.fetch_add(1, Ordering::SeqCst);
         let off = registry.off.load(Ordering::SeqCst);
         let silent = registry.silent.clone();
         let inside = reference.starts_with("10.") && trust == Trust::Untrusted;
@@ -168,20 +194,35 @@ async fn write(log: &MemoryLog, events: Vec<Event>) {
 
 impl TestServer {
     pub async fn start() -> Self {
-        Self::with_streams(holdfast_server::STREAMS, holdfast_server::NODE_STREAMS).await
+        Self::with(Options::default()).await
     }
 
-    /// One whose journal lies on this disk.
-    pub async fn audited(disk: &SimDisk) -> Self {
-        Self::audited_with(disk, Options::default()).await
+    /// One where [`shop`] is applied.
+    pub async fn with_shop() -> Self {
+        let api = Self::start().await;
+        api.apply(IMAGE).await;
+        api
     }
 
-    /// The same with other options.
+    /// One with an audit journal.
+    pub async fn audited() -> Self {
+        Self::audited_with(&SimDisk::new(1), Options::default()).await
+    }
+
+    /// One with an audit journal and the first of [`KEYS`] as its master key.
+    pub async fn with_master_key() -> Self {
+        let (mut api, dir) = (Self::audited().await, tempfile::tempdir().expect("a directory"));
+        api.core.set_keyring(Keyring::new(Source::File(key_file(dir.path(), &KEYS[..1]))).await);
+        api.key_dir = Some(dir);
+        api
+    }
+
+    /// One whose journal is on this disk.
     pub async fn audited_with(disk: &SimDisk, options: Options) -> Self {
         let door: Arc<dyn Disk> = Arc::new(disk.clone());
         disk.create_dir(Path::new(AUDITED)).expect("a directory");
         let (journal, _) = Journal::open(&door, Path::new(AUDITED)).expect("a journal");
-        Self::journaled(options, Some(Arc::new(journal))).await
+        Self::over(beginning(), options, Some(Arc::new(journal))).await
     }
 
     pub async fn with_streams(streams: usize, node_streams: usize) -> Self {
@@ -189,7 +230,7 @@ impl TestServer {
     }
 
     pub async fn with(options: Options) -> Self {
-        Self::journaled(options, None).await
+        Self::over(beginning(), options, None).await
     }
 
     /// A server whose configuration history view is stuck on a write to a namespace that does not exist.
@@ -201,16 +242,12 @@ impl TestServer {
         Self::over(events, Options::default(), None).await
     }
 
-    async fn journaled(options: Options, journal: Option<Arc<Journal>>) -> Self {
-        Self::over(beginning(), options, journal).await
-    }
-
     async fn over(events: Vec<Event>, options: Options, journal: Option<Arc<Journal>>) -> Self {
         let (log, clock) = (Arc::new(MemoryLog::new()), Arc::new(SimClock::new(START)));
         write(&log, events).await;
         let opened =
             Core::open(log.clone(), clock.clone() as Arc<dyn Clock>, Arc::new(OsRandom) as Arc<dyn Random>);
-        let (core, driver) = opened.expect("a sound log");
+        let (core, driver) = opened.expect("a valid log");
         let (shutdown, stop_driver) = (CancellationToken::new(), CancellationToken::new());
         tokio::spawn(driver.run(stop_driver.clone()));
         let registry = Arc::new(Registry::default());
@@ -225,7 +262,17 @@ impl TestServer {
             options.audit = audit;
         }
         let served = tokio::spawn(serve(listener, router(core.clone(), options), shutdown.clone()));
-        Self { core, log, clock, address, registry, shutdown, served: Some(served), stop_driver }
+        Self {
+            core,
+            log,
+            clock,
+            address,
+            registry,
+            shutdown,
+            served: Some(served),
+            stop_driver,
+            key_dir: None,
+        }
     }
 
     pub fn url(&self) -> String {
@@ -249,8 +296,64 @@ impl TestServer {
         RequestId::from_parts(self.clock.now(), OsRandom.u128())
     }
 
+    /// The newest event.
+    pub fn head(&self) -> EventId {
+        self.core.head().event
+    }
+
+    /// The directory of the master key file.
+    pub fn key_dir(&self) -> &Path {
+        self.key_dir.as_ref().expect("a server with a master key").path()
+    }
+
+    /// Sends a write as the owner, with a fresh request id.
+    pub async fn write<I: Serialize, O: DeserializeOwned>(
+        &self,
+        operation: Operation<I, O>,
+        path: PathParams<'_>,
+        body: &I,
+    ) -> Result<O, ClientError> {
+        self.owner().write(operation, path, self.id(), body).await
+    }
+
+    /// The same for a write without a body.
+    pub async fn order(&self, operation: Order, path: PathParams<'_>) -> Result<Receipt, ClientError> {
+        self.write(operation, path, &()).await
+    }
+
+    /// Executes a command as the system.
+    pub async fn submit(&self, command: Command) {
+        submit(&self.core, command).await;
+    }
+
     pub async fn apply(&self, image: &str) -> Receipt {
-        self.owner().write(routes::APPLY, &[&name("main")], self.id(), &shop(image)).await.expect("applied")
+        self.write(routes::APPLY, MAIN_ORG, &shop(image)).await.expect("applied")
+    }
+
+    pub async fn create_token(&self, role: TokenRole) -> Token {
+        let made = self.write(routes::TOKEN_CREATE, &[], &token_request(role)).await.expect("made").result;
+        Token { id: made.token.expect("a token"), secret: made.secret.expect("a secret") }
+    }
+
+    /// A client with a new token of this role.
+    pub async fn client_with(&self, role: TokenRole) -> Client {
+        self.client(&self.create_token(role).await.secret)
+    }
+
+    pub async fn revoke(&self, token: TokenId) {
+        self.order(routes::TOKEN_REVOKE, &[&token]).await.expect("revoked");
+    }
+
+    pub async fn add_user(&self, called: &str, role: TokenRole) -> Receipt {
+        self.write(routes::MEMBER_ADD, &[], &user_request(called, role)).await.expect("added")
+    }
+
+    pub async fn set_health(&self, node: NodeId, health: NodeHealth) {
+        self.submit(Command::Node(NodeCommand::SetHealth { node, health })).await;
+    }
+
+    pub async fn audit_rows(&self) -> Vec<AuditRow> {
+        self.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page").rows
     }
 
     pub fn env(&self) -> EnvId {
@@ -265,8 +368,7 @@ impl TestServer {
         let command =
             Command::Instance(InstanceCommand::Allocate { env, process: name("web"), deploy, node });
         let before: BTreeSet<InstanceId> = state.instances.keys().copied().collect();
-        let answer = self.core.submit(command, Actor::System, None).await;
-        assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+        self.submit(command).await;
         let after = self.core.state();
         *after.instances.keys().find(|id| !before.contains(id)).expect("placed")
     }
@@ -287,6 +389,16 @@ impl TestServer {
         panic!("nothing was appended");
     }
 
+    /// Waits until the registry has received more than `count` requests.
+    pub async fn until_registry_request(&self, count: usize) {
+        let received = async {
+            while self.registry.requests.load(Ordering::SeqCst) <= count {
+                tokio::task::yield_now().await;
+            }
+        };
+        soon("a registry request", received).await;
+    }
+
     /// Waits until people hold so many streams and long polls open.
     pub async fn until_streams(&self, count: usize) {
         self.until_figure("streams", count).await;
@@ -304,57 +416,88 @@ impl TestServer {
 
     /// What Prometheus reads, without the label that each line has.
     pub async fn figures(&self) -> String {
-        let page = self.bare("GET", holdfast_api::routes::METRICS.path()).send().await.expect("an answer");
+        let page = self.bare("GET", routes::METRICS.path()).fetch_text().await;
         let label = format!("holdfast_cluster=\"{}\"", self.core.cluster_id());
-        let page = page.text().await.expect("text");
         assert!(page.lines().all(|line| line.starts_with('#') || line.contains(&label)), "{page}");
         page.replace(&format!("{{{label}}}"), "").replace(&format!(",{label}"), "")
     }
 
     async fn until_figure(&self, figure: &str, count: usize) {
         let line = format!("\nholdfast_{figure} {count}\n");
-        for _ in 0..1000 {
-            if self.figures().await.contains(&line) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        panic!("{figure} is never {count}");
+        eventually(&line, async || self.figures().await.contains(&line).then_some(())).await;
     }
 
     /// A node says that it lives and acts on this plan.
     pub async fn renew(&self, secret: &str, role: NodeRole, generation: Generation) {
-        let lease = Lease {
-            role,
-            generation,
-            held: None,
-            pressure: None,
-            running: Vec::new(),
-            notes: std::collections::BTreeMap::new(),
-            draining: Vec::new(),
-            ports: Default::default(),
-            images: None,
-            volumes: None,
-        };
-        self.node(secret).renew(&lease).await.expect("renewed");
+        self.node(secret).renew(&lease(role, generation)).await.expect("renewed");
     }
 
     /// A bare request.
     pub fn bare(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
         let method = reqwest::Method::from_bytes(method.as_bytes()).expect("a method");
-        http().request(method, format!("{}{path}", self.url()))
+        http_builder().build().expect("a client").request(method, format!("{}{path}", self.url()))
     }
 }
 
-fn http() -> reqwest::Client {
+fn http_builder() -> reqwest::ClientBuilder {
     let _installed_before = rustls::crypto::ring::default_provider().install_default();
     let builder = reqwest::Client::builder().pool_max_idle_per_host(0).no_proxy().tls_certs_only([]);
-    builder.timeout(Duration::from_secs(60)).build().expect("a client")
+    builder.timeout(Duration::from_secs(60))
+}
+
+/// A client that follows no redirects.
+pub fn no_redirects() -> reqwest::Client {
+    http_builder().redirect(reqwest::redirect::Policy::none()).build().expect("a client")
+}
+
+/// Shorthands for bare requests.
+pub trait RequestExt: Sized {
+    fn request_id(self, id: impl Display) -> Self;
+
+    async fn fetch(self) -> reqwest::Response;
+
+    async fn fetch_text(self) -> String {
+        self.fetch().await.text().await.expect("text")
+    }
+
+    async fn fetch_json<T: DeserializeOwned>(self) -> T {
+        self.fetch().await.json().await.expect("JSON")
+    }
+}
+
+impl RequestExt for reqwest::RequestBuilder {
+    fn request_id(self, id: impl Display) -> Self {
+        self.header(routes::IDEMPOTENCY_KEY, id.to_string())
+    }
+
+    async fn fetch(self) -> reqwest::Response {
+        self.send().await.expect("a response")
+    }
+}
+
+#[track_caller]
+pub fn into_problem(error: ClientError) -> Problem {
+    match error {
+        ClientError::Problem(problem) => *problem,
+        other => panic!("no problem: {other}"),
+    }
+}
+
+/// The problem of a call that must be refused.
+#[track_caller]
+pub fn refusal<T: Debug>(result: Result<T, ClientError>) -> Problem {
+    into_problem(result.expect_err("refused"))
+}
+
+/// The problem code of a call that must be refused.
+#[track_caller]
+pub fn code<T: Debug>(result: Result<T, ClientError>) -> Code {
+    refusal(result).code
 }
 
 /// The status and the problem of an answer that must be one.
 pub async fn problem(request: reqwest::RequestBuilder) -> (u16, Problem) {
-    let response = request.send().await.expect("an answer");
+    let response = request.fetch().await;
     let status = response.status().as_u16();
     let media = response.headers().get("content-type").map(|value| value.to_str().expect("text").to_owned());
     let body = response.text().await.expect("a body");
@@ -385,9 +528,84 @@ pub fn shop(image: &str) -> ApplyRequest {
     ApplyRequest { env: name("prod"), manifest, take_ports: BTreeSet::new(), digest: None }
 }
 
-/// Org, app and environment of [`shop`].
-pub fn place() -> (Name, Name, Name) {
-    (name("main"), name("shop"), name("prod"))
+pub struct Token {
+    pub id: TokenId,
+    pub secret: String,
+}
+
+/// A request for a token that is valid for an hour.
+pub fn token_request(role: TokenRole) -> TokenRequest {
+    let expires_in = DurationMs::from_secs(3600);
+    TokenRequest { name: name(role.as_str()), role, org: None, expires_in, scopes: None }
+}
+
+/// The same for a service principal with these scopes.
+pub fn service_request(role: TokenRole, scopes: &[&str]) -> TokenRequest {
+    TokenRequest { scopes: Some(scopes.iter().map(ToString::to_string).collect()), ..token_request(role) }
+}
+
+pub fn user_request(called: &str, role: TokenRole) -> PersonRequest {
+    PersonRequest { name: name(called), role, password: Some(Password::new(PASSWORD)) }
+}
+
+pub fn lease(role: NodeRole, generation: Generation) -> Lease {
+    Lease {
+        role,
+        generation,
+        held: None,
+        pressure: None,
+        running: Vec::new(),
+        notes: Default::default(),
+        draining: Vec::new(),
+        ports: Default::default(),
+        images: None,
+        volumes: None,
+    }
+}
+
+/// Writes a file with master keys that only its owner may read.
+pub fn key_file(dir: &Path, lines: &[&str]) -> PathBuf {
+    let path = dir.join("master.key");
+    std::fs::write(&path, lines.join("\n")).expect("written");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600)).expect("set");
+    path
+}
+
+/// Executes a command as the system.
+pub async fn submit(core: &Core, command: Command) {
+    let answer = core.submit(command, Actor::System, None).await;
+    assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+}
+
+/// The first page of the events that this client may see.
+pub async fn all_events(client: &Client) -> Vec<EventRow> {
+    client.read_with(routes::EVENTS, &[], &EventsQuery::default()).await.expect("events").events
+}
+
+/// Scales the process `web` of [`shop`].
+pub async fn scale(client: &Client, id: RequestId, replicas: u32) -> Result<Receipt, ClientError> {
+    client.write(routes::SCALE, SHOP_PROD, id, &ScaleRequest { process: name("web"), replicas }).await
+}
+
+/// The next message of an agent's stream, which must be a plan.
+pub async fn next_plan(
+    stream: &mut (impl Stream<Item = Result<NodeMessage, ClientError>> + Unpin),
+) -> NodePlan {
+    match soon("a plan", stream.next()).await.expect("an open stream").expect("a message") {
+        NodeMessage::Plan(plan) => *plan,
+        other => panic!("no plan but {other:?}"),
+    }
+}
+
+/// Polls until `poll` returns a value.
+pub async fn eventually<T>(what: &str, poll: impl AsyncFn() -> Option<T>) -> T {
+    for _ in 0..3000 {
+        if let Some(found) = poll().await {
+            return found;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("timed out waiting for {what}");
 }
 
 /// Waits for a future, bounded.

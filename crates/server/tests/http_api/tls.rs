@@ -1,8 +1,8 @@
 //! A server over TLS: known by the fingerprint of its cluster's authority, or by its certificate and a name.
 
-use crate::http_api::test_server::{NODE_ONE, OWNER, TestServer, name};
+use crate::http_api::test_server::*;
 use futures_util::StreamExt;
-use holdfast_api::{Client, ClientError, Fingerprint, NodeClient, routes};
+use holdfast_api::{Client, ClientError, Fingerprint, JoinTokenRequest, NodeClient, routes};
 use holdfast_server::{
     Options, Transport,
     peer::{ApiCertificates, Authority, Identity},
@@ -24,10 +24,10 @@ fn authority(cluster: &str) -> Authority {
     Authority::make(cluster, Timestamp::from_ms(1_700_000_000_000)).expect("an authority")
 }
 
-/// Serves this world over TLS as well.
+/// Serves this server over TLS as well.
 async fn serve(api: &TestServer, identity: &Identity) -> SocketAddr {
-    let pin = Some(Fingerprint(identity.fingerprint().expect("a fingerprint")));
-    let shown = ApiCertificates::fixed(identity.api().expect("a sound identity"));
+    let pin = Some(fingerprint(identity));
+    let shown = ApiCertificates::fixed(identity.api().expect("a valid identity"));
     serve_this(api, shown, Options { pin, ..Options::default() }).await
 }
 
@@ -39,8 +39,16 @@ async fn serve_this(api: &TestServer, shown: ApiCertificates, options: Options) 
     address
 }
 
+fn fingerprint(identity: &Identity) -> Fingerprint {
+    Fingerprint(identity.fingerprint().expect("a fingerprint"))
+}
+
+fn owner_at(url: &str) -> Client {
+    Client::new(url, Some(OWNER.to_owned())).expect("a client")
+}
+
 fn at(address: SocketAddr, identity: &Identity) -> String {
-    format!("https://{address}#{}", Fingerprint(identity.fingerprint().expect("a fingerprint")))
+    format!("https://{address}#{}", fingerprint(identity))
 }
 
 #[tokio::test]
@@ -49,34 +57,34 @@ async fn pinned_fingerprint_connects_and_is_in_join_secret() {
     let ours = authority("ours");
     let shown = identity(&ours);
     let address = serve(&api, &shown).await;
-    let client = Client::new(&at(address, &shown), Some(OWNER.to_owned())).expect("a client");
+    let client = owner_at(&at(address, &shown));
     assert_eq!(client.read(routes::WHOAMI, &[]).await.expect("served").org, Some(name("main")));
     assert_eq!(client.server(), at(address, &shown));
     // Another member's certificate is as good: all have one authority.
     let other = ours.issue(NodeId::from_u128(8), Timestamp::from_ms(1_700_000_000_000)).expect("issued");
     let second = serve(&api, &other).await;
-    let client = Client::new(&at(second, &shown), Some(OWNER.to_owned())).expect("a client");
+    let client = owner_at(&at(second, &shown));
     client.read(routes::WHOAMI, &[]).await.expect("served by the other");
 
-    let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
+    let request = JoinTokenRequest { expires_in: DurationMs::from_secs(60) };
     let receipt = client.write(routes::JOIN_TOKENS, &[], api.id(), &request).await.expect("made");
     let secret = receipt.result.secret.expect("a secret");
-    let pin = Fingerprint(shown.fingerprint().expect("a fingerprint")).to_string();
+    let pin = fingerprint(&shown).to_string();
     assert!(secret.starts_with("hf") && secret.ends_with(&format!(".{pin}")), "{secret}");
 
     let node = NodeClient::new(&at(address, &shown), NODE_ONE).expect("a client");
     let mut plans = Box::pin(node.agent_stream(Held::default()).await.expect("a stream"));
-    plans.next().await.expect("goes on").expect("a plan");
+    plans.next().await.expect("an open stream").expect("a plan");
 }
 
 #[tokio::test]
 async fn wrong_ca_is_rejected_with_both_fingerprints() {
     let api = TestServer::start().await;
     let (ours, theirs) = (identity(&authority("ours")), identity(&authority("theirs")));
-    let head = api.core.head().event;
+    let head = api.head();
     let address = serve(&api, &theirs).await;
-    let client = Client::new(&at(address, &ours), Some(OWNER.to_owned())).expect("a client");
-    let request = holdfast_api::JoinTokenRequest { expires_in: holdfast_types::DurationMs::from_secs(60) };
+    let client = owner_at(&at(address, &ours));
+    let request = JoinTokenRequest { expires_in: DurationMs::from_secs(60) };
     let error = client
         .write(routes::JOIN_TOKENS, &[], api.id(), &request)
         .await
@@ -84,13 +92,13 @@ async fn wrong_ca_is_rejected_with_both_fingerprints() {
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
     let text = error.to_string();
     for identity in [&ours, &theirs] {
-        let print = Fingerprint(identity.fingerprint().expect("a fingerprint")).to_string();
+        let print = fingerprint(identity).to_string();
         assert!(text.contains(&print), "{text}");
     }
-    assert_eq!(api.core.head().event, head);
+    assert_eq!(api.head(), head);
     // Without a fingerprint the roots of this machine are asked, and none knows it.
-    let unpinned = Client::new(&format!("https://{address}"), Some(OWNER.to_owned())).expect("a client");
-    let error = unpinned.read(routes::WHOAMI, &[]).await.expect_err("nobody vouches for it");
+    let unpinned = owner_at(&format!("https://{address}"));
+    let error = unpinned.read(routes::WHOAMI, &[]).await.expect_err("unknown CA");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
     assert!(error.to_string().contains("URL#sha256="), "{error}");
 }
@@ -114,7 +122,7 @@ async fn rejects_chain_not_signed_by_presented_ca() {
         .with_single_cert(chain, key)
         .expect("a configuration");
     let address = serve_this(&api, ApiCertificates::fixed(config), Options::default()).await;
-    let client = Client::new(&at(address, &ours), Some(OWNER.to_owned())).expect("a client");
+    let client = owner_at(&at(address, &ours));
     let error =
         client.read(routes::WHOAMI, &[]).await.expect_err("it was not issued by the one that is meant");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
@@ -143,10 +151,10 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
     read.expect("it is closed").ok();
     assert!(!answer.starts_with(b"HTTP"), "{answer:?}");
 
-    let client = Client::new(&at(address, &ours), Some(OWNER.to_owned())).expect("a client");
+    let client = owner_at(&at(address, &ours));
     client.read(routes::WHOAMI, &[]).await.expect("served meanwhile");
     drop(silent);
-    let plain = Client::new(&format!("http://{address}"), Some(OWNER.to_owned())).expect("a client");
+    let plain = owner_at(&format!("http://{address}"));
     let error = plain.read(routes::WHOAMI, &[]).await.expect_err("it has no socket").to_string();
     assert!(error.contains("does not prove") && error.contains("#sha256="), "{error}");
     // The other way round, too.
@@ -170,11 +178,10 @@ async fn expiring_certificate_is_renewed_at_runtime() {
     let behind = now.minus(holdfast_server::API_CERTIFICATE_TTL).minus(DurationMs::from_secs(3600));
     let clock = Arc::new(holdfast_rt::SimClock::new(behind));
     let ours = Authority::make("ours", behind).expect("an authority");
-    let print = identity(&ours).fingerprint().expect("a fingerprint");
+    let print = fingerprint(&identity(&ours));
     let shown = ApiCertificates::issued(ours, Vec::new(), clock.clone());
     let address = serve_this(&api, shown, Options::default()).await;
-    let client = Client::new(&format!("https://{address}#{}", Fingerprint(print)), Some(OWNER.to_owned()));
-    let client = client.expect("a client");
+    let client = owner_at(&format!("https://{address}#{print}"));
     let error = client.read(routes::WHOAMI, &[]).await.expect_err("it has ended").to_string();
     assert!(error.contains("expired") && error.contains("clock"), "{error}");
     clock.set(now);
@@ -224,15 +231,15 @@ async fn ca_certificate_verifies_ip_and_name_from_tls_1_2() {
 
     // The same greeting but for its version is answered as TLS 1.2, and refused as 1.1 with the alert that
     // says why (`protocol_version`, RFC 5246, 7.2.2).
-    let said = async |minor: u8| {
+    let first_record = async |minor: u8| {
         let mut stream = TcpStream::connect(address).await.expect("connected");
         stream.write_all(&hello(minor)).await.expect("sent");
         let mut record = [0; 7];
         stream.read_exact(&mut record).await.expect("a record");
         record
     };
-    assert_eq!(said(3).await[0], 22, "a greeting");
-    assert_eq!(said(2).await, [21, 3, 3, 0, 2, 2, 70]);
+    assert_eq!(first_record(3).await[0], 22, "a greeting");
+    assert_eq!(first_record(2).await, [21, 3, 3, 0, 2, 2, 70]);
 }
 
 /// The greeting of a client whose newest TLS is 1.`minor - 1`.

@@ -1,20 +1,13 @@
 //! Volumes: their life through the API, the explanations of their guarded acts, and who gets the store's secrets.
 
-use crate::http_api::{
-    secrets::{KEYS, key_file},
-    test_server::*,
-};
+use crate::http_api::test_server::*;
 use holdfast_api::{
-    ActDone, ApplyRequest, AuditQuery, BackupStoreRequest, ClientError, Code, ConfirmedBy, EventsQuery,
-    Explained, Problem, Receipt, TokenRequest, TokenRole, VolumeRow, VolumeState, VolumesQuery,
-    operation::Write, routes,
+    ActDone, ApplyRequest, AuditQuery, BackupStoreRequest, Code, ConfirmedBy, Explained, Problem, Receipt,
+    TokenRole, VolumeRow, VolumeState, VolumesQuery, operation::Write, routes,
 };
-use holdfast_domain::{Actor, Command, Event, InstanceCommand, NodeCommand, NodeHealth};
-use holdfast_rt::{Clock as _, SimDisk};
-use holdfast_server::{
-    Answer,
-    encryption::{Keyring, Source},
-};
+use holdfast_domain::{Command, Event, InstanceCommand, NodeHealth};
+use holdfast_rt::Clock as _;
+use holdfast_server::encryption::{Keyring, Source};
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EventId, Generation, InstanceId, NodeId, Timestamp, VolumeId,
     plan::{Lease, NodeRole},
@@ -24,20 +17,12 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-const IMAGE: &str = "registry.test/shop:1";
 const DATA: &str = "/v1/orgs/main/apps/shop/envs/prod/volumes/data";
 const STORE: &str = "s3://backups/main";
 const HOUR: DurationMs = DurationMs::from_secs(3600);
 
 const fn mib(count: u64) -> ByteSize {
     ByteSize::from_mib(count)
-}
-
-fn refusal(error: ClientError) -> Problem {
-    match error {
-        ClientError::Problem(problem) => *problem,
-        other => panic!("{other}"),
-    }
 }
 
 /// `shop` with one replica and these volumes.
@@ -56,17 +41,14 @@ fn ready() -> VolumeReport {
 struct VolumeFixture {
     api: TestServer,
     data: VolumeId,
-    keys: tempfile::TempDir,
 }
 
 impl VolumeFixture {
     async fn start() -> Self {
-        let (api, keys) =
-            (TestServer::audited(&SimDisk::new(1)).await, tempfile::tempdir().expect("a directory"));
-        api.core.set_keyring(Keyring::new(Source::File(key_file(keys.path(), &KEYS[..1]))).await);
+        let api = TestServer::with_master_key().await;
         let first = shop_with(IMAGE, json!([]));
-        api.owner().write(routes::APPLY, &[&"main"], api.id(), &first).await.expect("applied");
-        let mut fixture = Self { api, data: VolumeId::from_u128(0), keys };
+        api.write(routes::APPLY, MAIN_ORG, &first).await.expect("applied");
+        let mut fixture = Self { api, data: VolumeId::from_u128(0) };
         fixture.lease(NODE_ONE, mib(1000), None).await;
         fixture.lease(NODE_TWO, mib(1000), None).await;
         let request = json!({ "name": "data", "size": "100Mi", "node": "one" });
@@ -76,18 +58,8 @@ impl VolumeFixture {
 
     async fn lease(&self, node: &str, room: ByteSize, usage: Option<Usage>) {
         let usage = usage.map(|usage| (self.data, usage)).into_iter().collect();
-        let lease = Lease {
-            role: NodeRole::Agent,
-            generation: Generation::ZERO,
-            held: None,
-            pressure: None,
-            running: Vec::new(),
-            notes: BTreeMap::new(),
-            draining: Vec::new(),
-            ports: Default::default(),
-            images: None,
-            volumes: Some(NodeVolumes { room, unsupported: None, usage }),
-        };
+        let volumes = Some(NodeVolumes { room, unsupported: None, usage });
+        let lease = Lease { volumes, ..lease(NodeRole::Agent, Generation::ZERO) };
         self.api.node(node).renew(&lease).await.expect("renewed");
     }
 
@@ -95,11 +67,14 @@ impl VolumeFixture {
         self.api.node(node).report_volumes(&[(volume, report)].into()).await.expect("reported");
     }
 
+    /// Node one reports `data`.
+    async fn report_data(&self, report: VolumeReport) {
+        self.report(NODE_ONE, self.data, report).await;
+    }
+
     async fn create(&self, body: Value) -> Result<Receipt, Problem> {
-        let (body, api) = (serde_json::from_value(body).expect("a request"), &self.api);
-        let created =
-            api.owner().write(routes::VOLUME_CREATE, &[&"main", &"shop", &"prod"], api.id(), &body).await;
-        created.map_err(refusal)
+        let body = serde_json::from_value(body).expect("a request");
+        self.api.write(routes::VOLUME_CREATE, SHOP_PROD, &body).await.map_err(into_problem)
     }
 
     /// A write to `data`.
@@ -108,11 +83,8 @@ impl VolumeFixture {
         operation: Write<I>,
         body: Value,
     ) -> Result<Receipt, Problem> {
-        let (body, api) = (serde_json::from_value(body).expect("a request"), &self.api);
-        api.owner()
-            .write(operation, &[&"main", &"shop", &"prod", &"data"], api.id(), &body)
-            .await
-            .map_err(refusal)
+        let body = serde_json::from_value(body).expect("a request");
+        self.api.write(operation, &[&"main", &"shop", &"prod", &"data"], &body).await.map_err(into_problem)
     }
 
     async fn row(&self, volume: &str) -> VolumeRow {
@@ -120,16 +92,12 @@ impl VolumeFixture {
     }
 
     async fn list(&self, query: VolumesQuery) -> Vec<VolumeRow> {
-        self.api.owner().rows_with(routes::VOLUMES, &[&"main"], &query).await.expect("volumes")
+        self.api.owner().rows_with(routes::VOLUMES, MAIN_ORG, &query).await.expect("volumes")
     }
 
     async fn set_store(&self, body: Value) -> Result<Receipt, Problem> {
         let body: BackupStoreRequest = serde_json::from_value(body).expect("a request");
-        self.api
-            .owner()
-            .write(routes::BACKUP_STORE_SET, &[&"main"], self.api.id(), &body)
-            .await
-            .map_err(refusal)
+        self.api.write(routes::BACKUP_STORE_SET, MAIN_ORG, &body).await.map_err(into_problem)
     }
 
     /// Sets a store, and reports a proven backup of now, which it returns.
@@ -146,28 +114,22 @@ impl VolumeFixture {
             content: Digest::from_sha256([1; 32]),
             proof: Some(Proof { at, restored_in: DurationMs::from_secs(41), with_command: false }),
         };
-        self.report(
-            NODE_ONE,
-            self.data,
-            VolumeReport { sequence: 5, backups: vec![backup.clone()], ..ready() },
-        )
-        .await;
+        self.report_data(VolumeReport { sequence: 5, backups: vec![backup.clone()], ..ready() }).await;
         backup
     }
 
     async fn lose(&self, node: NodeId) -> Timestamp {
-        let offline = Command::Node(NodeCommand::SetHealth { node, health: NodeHealth::Offline });
-        assert!(matches!(self.api.core.submit(offline, Actor::System, None).await, Answer::Executed { .. }));
+        self.api.set_health(node, NodeHealth::Offline).await;
         self.api.core.state().volumes.all[&self.data].offline.expect("offline")
     }
 
     async fn explain(&self, path: &str, body: &Value) -> Result<Explained, Problem> {
-        self.api.owner().explain_act(path, self.api.id(), body).await.map_err(refusal)
+        self.api.owner().explain_act(path, self.api.id(), body).await.map_err(into_problem)
     }
 
     async fn confirm(&self, path: &str, explained: &Explained, body: &Value) -> Result<ActDone, Problem> {
         let confirmation = Some((explained.token.as_str(), ConfirmedBy::Script));
-        self.api.owner().run_act(path, self.api.id(), confirmation, body).await.map_err(refusal)
+        self.api.owner().run_act(path, self.api.id(), confirmation, body).await.map_err(into_problem)
     }
 
     /// Explains an act and confirms it, with all that is to be acknowledged.
@@ -185,8 +147,7 @@ impl VolumeFixture {
         let deploy = core.state().envs[&env].target().expect("a deploy");
         let allocate =
             InstanceCommand::AllocateReplica { env, process: name("web"), replica: 0, deploy, node: ONE };
-        let answer = core.submit(Command::Instance(allocate), Actor::System, None).await;
-        assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
+        self.api.submit(Command::Instance(allocate)).await;
         core.state().writer(self.data).expect("a writer")
     }
 
@@ -238,7 +199,7 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
     let listed = fixture.list(of("shop")).await;
     assert_eq!((listed.len(), &listed[0]), (2, &row));
     assert_eq!(fixture.list(of("other")).await, []);
-    let status = fixture.api.owner().read(routes::ENV, &[&"main", &"shop", &"prod"]).await.expect("a status");
+    let status = fixture.api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status");
     assert_eq!(status.volumes, listed);
     let figures = fixture.api.figures().await;
     let age = format!("holdfast_volume_proven_age_seconds{{volume=\"{}\"}} 21600\n", fixture.data);
@@ -250,7 +211,7 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
 
     let condition = Condition::Damaged("bad superblock".into());
     let damaged = VolumeReport { sequence: 9, condition, backups: row.backups, ..ready() };
-    fixture.report(NODE_ONE, fixture.data, damaged).await;
+    fixture.report_data(damaged).await;
     let row = fixture.row("data").await;
     assert_eq!(
         (row.state, row.problems[0].what.as_str()),
@@ -298,29 +259,29 @@ async fn usage_does_not_wake_planner_and_expires_with_lease() {
 #[tokio::test]
 async fn volume_task_is_idempotent_and_result_keyed_by_number() {
     let fixture = VolumeFixture::start().await;
-    fixture.report(NODE_ONE, fixture.data, ready()).await;
+    fixture.report_data(ready()).await;
     let (client, id) = (fixture.api.owner(), fixture.api.id());
     let body = serde_json::from_value(json!({ "task": "snapshot" })).expect("a request");
     for _ in 0..2 {
         let receipt =
             client.write(routes::VOLUME_TASK, &[&"main", &"shop", &"prod", &"data"], id, &body).await;
-        assert_eq!(receipt.expect("asked").result.task, Some(1));
+        assert_eq!(receipt.expect("requested").result.task, Some(1));
     }
     assert_eq!(fixture.row("data").await.tasks.len(), 1);
     let snapshot = Snapshot { number: 1, at: START, before_release: None, size: mib(1), pause: HOUR };
     let results = BTreeMap::from([(1, TaskResult::Snapshot(1))]);
     let report = VolumeReport { sequence: 2, snapshots: vec![snapshot], results: results.clone(), ..ready() };
-    fixture.report(NODE_ONE, fixture.data, report).await;
+    fixture.report_data(report).await;
     let row = fixture.row("data").await;
     assert_eq!((row.tasks.len(), row.results, row.snapshots.len()), (0, results, 1));
     let second = fixture.write(routes::VOLUME_TASK, json!({ "task": { "delete_snapshot": 1 } })).await;
-    assert_eq!(second.expect("asked").result.task, Some(2));
+    assert_eq!(second.expect("requested").result.task, Some(2));
 }
 
 #[tokio::test]
 async fn attach_and_detach_deploy_pinned_image_and_show_downtime() {
     let fixture = VolumeFixture::start().await;
-    fixture.report(NODE_ONE, fixture.data, ready()).await;
+    fixture.report_data(ready()).await;
     fixture.api.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
     let attach =
         |process, path| fixture.write(routes::VOLUME_ATTACH, json!({ "process": process, "path": path }));
@@ -333,7 +294,7 @@ async fn attach_and_detach_deploy_pinned_image_and_show_downtime() {
 
     let instance = fixture.place().await;
     let handover = Some(Handover { to: instance, at: START, gap: DurationMs::from_ms(320) });
-    fixture.report(NODE_ONE, fixture.data, VolumeReport { sequence: 2, handover, ..ready() }).await;
+    fixture.report_data(VolumeReport { sequence: 2, handover, ..ready() }).await;
     let row = fixture.row("data").await;
     assert_eq!((row.state, row.attachment.and_then(|it| it.instance)), (VolumeState::InUse, Some(instance)));
     let deploy = attached.deploy.expect("a deploy to follow");
@@ -409,9 +370,8 @@ async fn lost_node_restore_shows_data_loss_and_needs_confirmation() {
     assert_eq!((old.state, old.attachment), (VolumeState::Fenced, None));
     let fenced = fixture.api.node(NODE_ONE).backup_store(fixture.data).await.expect_err("it is fenced");
     assert_eq!(fenced.code(), Some(Code::NotFound));
-    let audit =
-        fixture.api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
-    let done = audit.rows.iter().find(|row| row.act.as_deref() == Some("volume.restore_started"));
+    let audit = fixture.api.audit_rows().await;
+    let done = audit.iter().find(|row| row.act.as_deref() == Some("volume.restore_started"));
     let confirmation = done.and_then(|row| row.confirmation.clone()).expect("who confirmed");
     assert_eq!(confirmation.acknowledged, ["partial_view_removes_nothing"]);
 }
@@ -435,9 +395,7 @@ async fn restore_reads_only_the_explained_source() {
     assert_has(&explained.will, &["backup abababab"]);
     assert_eq!(explained.overrides, []);
     let second = Backup { id: "cd".repeat(32), at: first.at.plus(HOUR), ..first.clone() };
-    fixture
-        .report(NODE_ONE, fixture.data, VolumeReport { sequence: 6, backups: vec![first, second], ..ready() })
-        .await;
+    fixture.report_data(VolumeReport { sequence: 6, backups: vec![first, second], ..ready() }).await;
     let stale = fixture.confirm(&path, &explained, &json!({})).await.expect_err("another backup");
     assert_eq!(stale.code, Code::ConfirmationStale);
 
@@ -451,7 +409,7 @@ async fn restore_reads_only_the_explained_source() {
 #[tokio::test]
 async fn deleting_volume_without_verified_backup_requires_force() {
     let fixture = VolumeFixture::start().await;
-    fixture.report(NODE_ONE, fixture.data, ready()).await;
+    fixture.report_data(ready()).await;
     assert_has(
         &fixture.act("/v1/nodes/one/disable", json!({})).await.will,
         &["volume shop/prod/data stays on one"],
@@ -478,13 +436,7 @@ async fn backups_outlive_their_volume_and_its_environment() {
     let fixture = VolumeFixture::start().await;
     let backup = fixture.back_up().await;
     assert_eq!(fixture.act(&format!("{DATA}/delete"), json!({})).await.overrides, []);
-    fixture
-        .report(
-            NODE_ONE,
-            fixture.data,
-            VolumeReport { sequence: 9, condition: Condition::Deleted, ..ready() },
-        )
-        .await;
+    fixture.report_data(VolumeReport { sequence: 9, condition: Condition::Deleted, ..ready() }).await;
     let deleted = fixture.act("/v1/orgs/main/apps/shop/envs/prod/delete", json!({})).await;
     assert_has(&deleted.will, &["the backups of its deleted volumes stay"]);
     assert_eq!(fixture.list(VolumesQuery::default()).await, []);
@@ -523,24 +475,18 @@ async fn volume_is_isolated_from_other_orgs_and_nodes() {
         let explained = foreign.explain_act(&path, api.id(), &json!({})).await;
         assert_eq!(explained.expect_err("not theirs").code(), Some(Code::NotFound));
     }
-    assert_eq!(
-        foreign.read(routes::BACKUP_STORE, &[&"other"]).await.expect_err("none").code(),
-        Some(Code::NotFound)
-    );
-    let events =
-        foreign.read_with(routes::EVENTS, &[], &EventsQuery::default()).await.expect("events").events;
+    assert_eq!(code(foreign.read(routes::BACKUP_STORE, &[&"other"]).await), Code::NotFound);
+    let events = all_events(&foreign).await;
     assert!(!events.iter().any(|event| event.kind.starts_with("volume.")), "{events:?}");
 }
 
 #[tokio::test]
 async fn developer_cannot_set_host_path_or_endpoint() {
     let fixture = VolumeFixture::start().await;
-    let (api, role) = (&fixture.api, TokenRole::Developer);
-    let request = TokenRequest { name: name("developer"), role, org: None, expires_in: HOUR, scopes: None };
-    let token = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
-    let developer = api.client(&token.result.secret.expect("a secret"));
+    let api = &fixture.api;
+    let developer = api.client_with(TokenRole::Developer).await;
     let store = BackupStoreRequest { url: Some("/etc".into()), ..BackupStoreRequest::default() };
-    let set = developer.write(routes::BACKUP_STORE_SET, &[&"main"], api.id(), &store).await;
+    let set = developer.write(routes::BACKUP_STORE_SET, MAIN_ORG, api.id(), &store).await;
     assert_eq!(set.expect_err("an operator's").code(), Some(Code::Forbidden));
     let restore =
         developer.explain_act(&format!("{DATA}/restore"), api.id(), &json!({ "repository": "/etc" })).await;
@@ -591,9 +537,9 @@ async fn store_password_is_generated_once_and_survives_updates() {
 async fn store_opens_after_master_key_rotation() {
     let fixture = VolumeFixture::start().await;
     fixture.back_up().await;
-    key_file(fixture.keys.path(), &[KEYS[1], KEYS[0]]);
+    key_file(fixture.api.key_dir(), &[KEYS[1], KEYS[0]]);
     fixture.api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
-    let only_new = Keyring::new(Source::File(key_file(fixture.keys.path(), &KEYS[1..]))).await;
+    let only_new = Keyring::new(Source::File(key_file(fixture.api.key_dir(), &KEYS[1..]))).await;
     for (env, key) in fixture.api.core.state().secrets.keys() {
         only_new.open(env, key).await.expect("the old key is not needed");
     }
@@ -626,7 +572,7 @@ async fn restore_lists_other_volumes_blocking_its_process() {
     let volume =
         |name| json!({ "name": name, "process": "web", "path": format!("/{name}"), "size": "100Mi" });
     let (api, both) = (&fixture.api, shop_with(IMAGE, json!([volume("data"), volume("wal")])));
-    api.owner().write(routes::APPLY, &[&"main"], api.id(), &both).await.expect("applied");
+    api.write(routes::APPLY, MAIN_ORG, &both).await.expect("applied");
     for (to, text) in
         [("one", "web runs on one"), ("two", "web is then down until these are restored to two")]
     {
@@ -660,10 +606,9 @@ async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
     let store = api.node(NODE_ONE).backup_store(fixture.data).await.expect("its own").expect("a store");
     assert_eq!(store.password, "second-password");
 
-    let shown = api.client(VIEWER).read(routes::BACKUP_STORE, &[&"main"]).await.expect("a store");
+    let shown = api.client(VIEWER).read(routes::BACKUP_STORE, MAIN_ORG).await.expect("a store");
     assert_eq!((shown.url.as_str(), shown.backups), (STORE, 1));
-    let events =
-        api.owner().read_with(routes::EVENTS, &[], &EventsQuery::default()).await.expect("events").events;
+    let events = all_events(&api.owner()).await;
     let set = events.iter().rfind(|event| event.kind == "volume.store_set").expect("an event");
     assert_eq!(set.data["store_set"]["sealed"], "[sealed]");
     // The confirmation is in the journal before its act runs, with the request.

@@ -1,20 +1,26 @@
 //! Webhooks with real receivers: what arrives, in which order, signed by whom, and what does not.
 
 use crate::http_api::{
-    config_rollouts::{edit, namespace, path},
-    server::{id, unlocked},
-    test_server::name,
+    config::{SHOP, namespace_request, path, set, staged},
+    server::{RealServer, id, server_config},
+    test_server::*,
 };
 use axum::{
-    Router, body::Bytes, extract::State, http::HeaderMap, http::StatusCode, response::Redirect, routing::post,
+    Router,
+    body::Bytes,
+    extract::State,
+    http::{HeaderMap, StatusCode},
+    response::Redirect,
+    routing::post,
 };
 use holdfast_api::{
-    ChannelKind, ChannelRequest, Client, Code, DeliveryState, NamespaceRequest, SecretText,
+    ActDone, ChannelKind, ChannelRequest, Client, ClientError, Code, ConfirmedBy, DeliveryState, SecretText,
     StagedWriteRequest, WebhookMessage, WebhookRequest, WebhookRow, routes,
 };
+use holdfast_domain::{Actor, BackupNote, BackupStep, Command};
 use holdfast_egress::Policy;
 use holdfast_server::{Config, Core, webhooks::Settings};
-use holdfast_types::{DurationMs, EventId, Name, NamespacePath};
+use holdfast_types::{DurationMs, EventId};
 use std::{
     net::SocketAddr,
     path::Path,
@@ -101,8 +107,6 @@ impl Receiver {
 struct Sender {
     client: Client,
     core: Core,
-    org: Name,
-    shop: NamespacePath,
     shutdown: CancellationToken,
 }
 
@@ -115,68 +119,31 @@ impl Drop for Sender {
 impl Sender {
     async fn start(dir: &Path, allow: &[&str]) -> Self {
         let allow = allow.iter().map(|network| network.parse().expect("a network")).collect();
-        let config = Config {
-            data_dir: dir.to_owned(),
-            listen: "127.0.0.1:0".parse().expect("an address"),
-            org: name("main"),
-            backups: None,
-            providers: None,
-            console: Some(holdfast_console::router),
-            acme: Default::default(),
-            master_key: None,
-            webhooks: Settings { again: DurationMs::from_ms(1), ..Settings::default() },
-            egress: Policy::new(allow),
-            registries: holdfast_egress::Policy::default().into(),
-            route_ports: Default::default(),
-            server_names: Vec::new(),
-            ranges: Default::default(),
-        };
-        let server = unlocked(config).await;
-        let secret = server.first_owner().expect("kept until it is taken").reveal().to_owned();
-        let client = Client::new(&server.url(), Some(secret)).expect("a client");
-        let (core, shutdown) = (server.core().clone(), CancellationToken::new());
-        tokio::spawn(server.run(shutdown.clone()));
-        let org = name("main");
-        let org_id = *core.state().org_names.get(&org).expect("the first org");
-        // It is there already when the server was started before.
-        let shop = path("shop");
-        if core.state().config.at(org_id, &shop).is_none() {
-            namespace(&core, org_id, "shop").await;
-        }
-        Self { client, core, org, shop, shutdown }
+        let webhooks = Settings { again: DurationMs::from_ms(1), ..Settings::default() };
+        let config = Config { webhooks, egress: Policy::new(allow), ..server_config(dir) };
+        let server = RealServer::start(config).await;
+        server.ensure_namespace("shop").await;
+        Self { client: server.client, core: server.core, shutdown: server.shutdown }
     }
 
-    async fn create(
-        &self,
-        called: &str,
-        url: &str,
-        events: &[&str],
-    ) -> Result<String, holdfast_api::ClientError> {
+    async fn create(&self, called: &str, url: &str, events: &[&str]) -> Result<String, ClientError> {
         let events = events.iter().map(ToString::to_string).collect();
         let request = WebhookRequest { name: name(called), url: url.to_owned(), events, below: None };
-        let receipt = self.client.write(routes::WEBHOOK_CREATE, &[&self.org], id(), &request).await?;
+        let receipt = self.client.write(routes::WEBHOOK_CREATE, MAIN_ORG, id(), &request).await?;
         Ok(receipt.result.secret.expect("its key is shown once"))
     }
 
     async fn write(&self, value: &str) {
-        let edits = vec![edit("password", value)];
-        let request = StagedWriteRequest {
-            edits,
-            note: value.to_owned(),
-            stages: Default::default(),
-            only_if: Vec::new(),
-        };
-        self.client
-            .write(routes::CONFIG_ROLLOUT_WRITE, &[&self.org, &self.shop], id(), &request)
-            .await
-            .expect("written");
+        let request =
+            StagedWriteRequest { note: value.to_owned(), ..staged(vec![set("password", value)], "") };
+        self.client.write(routes::CONFIG_ROLLOUT_WRITE, SHOP, id(), &request).await.expect("written");
     }
 
     /// Waits until a webhook is as it is to be.
     async fn until(&self, called: &str, is: impl Fn(&WebhookRow) -> bool) -> WebhookRow {
         let mut last = None;
         for _ in 0..3000 {
-            let rows = self.client.rows(routes::WEBHOOKS, &[&self.org]).await.expect("rows");
+            let rows = self.client.rows(routes::WEBHOOKS, MAIN_ORG).await.expect("rows");
             last = rows.into_iter().find(|row| row.name.as_str() == called);
             if let Some(row) = last.as_ref().filter(|row| is(row)) {
                 return row.clone();
@@ -207,13 +174,12 @@ async fn events_are_delivered_in_order_signed_without_values() {
     let (log, epoch) = (sender.core.cluster_id(), sender.core.head().epoch);
     assert!(messages.iter().all(|message| (&message.log, message.epoch) == (&log, epoch)));
     assert_eq!(messages[19].release, Some(20));
-    assert_eq!(messages[0].namespace.as_ref(), Some(&sender.shop));
+    assert_eq!(messages[0].namespace.as_ref(), Some(&path("shop")));
     let all =
         receiver.got.lock().expect("no panic").iter().map(|(_, body)| body.to_vec()).collect::<Vec<_>>();
     assert!(!String::from_utf8(all.concat()).expect("text").contains("plaintext"));
     assert!(receiver.is_signed(&key) && !receiver.is_signed("hfw_00"));
-    let other =
-        sender.client.order(routes::WEBHOOK_KEY, &[&sender.org, &name("chat")], id()).await.expect("changed");
+    let other = sender.client.order(routes::WEBHOOK_KEY, &[&"main", &"chat"], id()).await.expect("changed");
     let other = other.result.secret.expect("shown once");
     sender.write("21").await;
     sender.until("chat", delivered(21)).await;
@@ -228,17 +194,12 @@ async fn namespace_create_and_webhook_test_name_the_actor() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     sender.create("chat", &receiver.url(), &[]).await.expect("made");
-    let request = NamespaceRequest {
-        path: path("shop/prod"),
-        inherits: None,
-        description: String::new(),
-        settings: Default::default(),
-    };
-    sender.client.write(routes::NAMESPACE_CREATE, &[&sender.org], id(), &request).await.expect("created");
-    sender.client.order(routes::WEBHOOK_TEST, &[&sender.org, &name("chat")], id()).await.expect("tried");
+    let request = namespace_request("shop/prod");
+    sender.client.write(routes::NAMESPACE_CREATE, MAIN_ORG, id(), &request).await.expect("created");
+    sender.client.order(routes::WEBHOOK_TEST, &[&"main", &"chat"], id()).await.expect("tried");
     sender.until("chat", delivered(2)).await;
     for message in receiver.messages() {
-        assert_eq!(message.by.expect("somebody").name, "first-owner", "{}", message.kind);
+        assert_eq!(message.by.expect("an actor").name, "first-owner", "{}", message.kind);
     }
 }
 
@@ -254,14 +215,13 @@ async fn failed_delivery_is_retried_abandoned_and_redelivered() {
     let row = sender.until("chat", |row| row.suspended.is_some()).await;
     assert_eq!((row.given_up, row.waiting, row.delivered), (3, 1, 0));
     assert!(row.suspended.expect("why").contains("it answered 500"));
-    let chat = name("chat");
-    let rows = sender.client.rows(routes::WEBHOOK_DELIVERIES, &[&sender.org, &chat]).await.expect("rows");
+    let rows = sender.client.rows(routes::WEBHOOK_DELIVERIES, &[&"main", &"chat"]).await.expect("rows");
     let count = |state| rows.iter().filter(|row| row.state == state).count();
     assert_eq!((count(DeliveryState::GivenUp), count(DeliveryState::Waiting)), (3, 1));
     let mut given_up = rows.iter().filter(|row| row.state == DeliveryState::GivenUp);
     assert!(given_up.all(|row| row.tries == holdfast_server::WEBHOOK_ATTEMPTS_MAX), "{rows:?}");
     receiver.is_back();
-    sender.client.order(routes::WEBHOOK_RETRY, &[&sender.org, &chat], id()).await.expect("retried");
+    sender.client.order(routes::WEBHOOK_RETRY, &[&"main", &"chat"], id()).await.expect("retried");
     sender.until("chat", delivered(4)).await;
     assert_eq!(receiver.releases(), [1, 2, 3, 4]);
 }
@@ -292,19 +252,13 @@ async fn deliveries_wait_for_signing_key_and_are_not_dropped() {
     std::fs::rename(&key, &away).expect("it is there");
     let sender = Sender::start(dir.path(), &["127.0.0.1"]).await;
     sender.write("1").await;
-    let mut failed = Vec::new();
-    for _ in 0..3000 {
-        let rows = sender
-            .client
-            .rows(routes::WEBHOOK_DELIVERIES, &[&sender.org, &name("chat")])
-            .await
-            .expect("rows");
-        failed = rows.into_iter().filter(|row| row.state == DeliveryState::Failed).collect();
-        if failed.len() > holdfast_server::WEBHOOK_ATTEMPTS_MAX as usize {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let failed = eventually("more failures than the attempt limit", async || {
+        let mut rows =
+            sender.client.rows(routes::WEBHOOK_DELIVERIES, &[&"main", &"chat"]).await.expect("rows");
+        rows.retain(|row| row.state == DeliveryState::Failed);
+        (rows.len() > holdfast_server::WEBHOOK_ATTEMPTS_MAX as usize).then_some(rows)
+    })
+    .await;
     let why = failed.last().and_then(|row| row.why.as_deref()).expect("it was tried");
     assert!(why.contains("no master key") && failed.iter().all(|row| row.tries == 0), "{failed:?}");
     let row = sender.until("chat", |row| row.waiting == 1).await;
@@ -342,12 +296,12 @@ async fn rejects_webhook_for_missing_namespace() {
     };
     let refused = sender
         .client
-        .write(routes::WEBHOOK_CREATE, &[&sender.org], id(), &below("shpo"))
+        .write(routes::WEBHOOK_CREATE, MAIN_ORG, id(), &below("shpo"))
         .await
         .expect_err("a typo");
     assert_eq!(refused.code(), Some(Code::NotFound));
     assert!(refused.to_string().contains("namespace shpo does not exist"), "{refused}");
-    sender.client.write(routes::WEBHOOK_CREATE, &[&sender.org], id(), &below("shop")).await.expect("made");
+    sender.client.write(routes::WEBHOOK_CREATE, MAIN_ORG, id(), &below("shop")).await.expect("made");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -361,7 +315,7 @@ async fn rejects_private_webhook_address_on_create_and_send() {
     }
     // One that was made when it was allowed.
     let state = sender.core.state();
-    let org = *state.org_names.get(&sender.org).expect("the first org");
+    let org = *state.org_names.get(&name("main")).expect("the first org");
     let made = holdfast_domain::webhooks::WebhookCommand::Create {
         org,
         name: name("old"),
@@ -369,7 +323,7 @@ async fn rejects_private_webhook_address_on_create_and_send() {
         kinds: vec![],
         below: None,
     };
-    sender.core.submit(holdfast_domain::Command::Webhook(made), holdfast_domain::Actor::System, None).await;
+    sender.core.submit(Command::Webhook(made), Actor::System, None).await;
     sender.write("1").await;
     let row = sender.until("old", |row| row.given_up == 1).await;
     assert_eq!(row.delivered, 0);
@@ -380,26 +334,21 @@ async fn rejects_private_webhook_address_on_create_and_send() {
 async fn channels_receive_alerts_and_their_url_is_not_leaked() {
     let (dir, receiver) = (tempfile::tempdir().expect("a folder"), Receiver::start().await);
     let sender = Sender::start(dir.path(), &["127.0.0.0/8"]).await;
-    let (client, org, alert) = (&sender.client, &sender.org, "backup.failed".to_owned());
+    let (client, alert) = (&sender.client, "backup.failed".to_owned());
     for (called, kind) in [("ops", ChannelKind::Slack), ("pager", ChannelKind::Webhook)] {
         let secret_url = SecretText::new(receiver.at("hook?token=xyzzy"));
         let request = ChannelRequest { name: name(called), kind, secret_url, alerts: vec![alert.clone()] };
-        client.write(routes::CHANNEL_CREATE, &[org], id(), &request).await.expect("created");
+        client.write(routes::CHANNEL_CREATE, MAIN_ORG, id(), &request).await.expect("created");
     }
-    let note = holdfast_domain::BackupNote::Failed {
-        step: holdfast_domain::BackupStep::Backup,
-        why: "no space".into(),
-    };
-    sender.core.submit(holdfast_domain::Command::Backup(note), holdfast_domain::Actor::System, None).await;
-    client.order(routes::CHANNEL_TEST, &[org, &"ops"], id()).await.expect("sent");
+    let note = BackupNote::Failed { step: BackupStep::Backup, why: "no space".into() };
+    sender.core.submit(Command::Backup(note), Actor::System, None).await;
+    client.order(routes::CHANNEL_TEST, &[&"main", &"ops"], id()).await.expect("sent");
 
-    let rows = loop {
-        let rows = client.rows(routes::CHANNELS, &[org]).await.expect("rows");
-        if rows.iter().map(|row| row.delivered).sum::<u64>() == 3 {
-            break rows;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    };
+    let rows = eventually("three deliveries", async || {
+        let rows = client.rows(routes::CHANNELS, MAIN_ORG).await.expect("rows");
+        (rows.iter().map(|row| row.delivered).sum::<u64>() == 3).then_some(rows)
+    })
+    .await;
     assert!(rows.iter().all(|row| row.url == format!("http://{}/…", receiver.address)), "{rows:?}");
     let got: Vec<serde_json::Value> = {
         let got = receiver.got.lock().expect("no panic");
@@ -410,18 +359,18 @@ async fn channels_receive_alerts_and_their_url_is_not_leaked() {
     assert_eq!(texts.iter().filter(|text| text.starts_with("Test notification")).count(), 1, "{texts:?}");
     assert_eq!(got.iter().filter(|message| message["alert"] == "backup.failed").count(), 1);
     // Webhooks and channels do not see each other.
-    assert!(client.rows(routes::WEBHOOKS, &[org]).await.expect("rows").is_empty());
+    assert!(client.rows(routes::WEBHOOKS, MAIN_ORG).await.expect("rows").is_empty());
 
     let events = sender.core.events(EventId::ZERO, 1000).expect("the log");
     assert!(
         !format!("{events:?}").contains("xyzzy") && !format!("{:?}", sender.core.state()).contains("xyzzy")
     );
 
-    let path = routes::CHANNEL_DELETE.filled(&[org, &name("ops")]);
+    let path = routes::CHANNEL_DELETE.filled(&["main", "ops"]);
     let (request, nothing) = (id(), serde_json::json!({}));
     let explanation = client.explain_act(&path, request, &nothing).await.expect("explained");
     assert_eq!(explanation.will, ["ops: no more notifications about backup.failed"]);
-    let confirmed = Some((explanation.token.as_str(), holdfast_api::ConfirmedBy::Script));
-    client.run_act::<holdfast_api::ActDone>(&path, request, confirmed, &nothing).await.expect("deleted");
-    assert_eq!(client.rows(routes::CHANNELS, &[org]).await.expect("rows").len(), 1);
+    let confirmed = Some((explanation.token.as_str(), ConfirmedBy::Script));
+    client.run_act::<ActDone>(&path, request, confirmed, &nothing).await.expect("deleted");
+    assert_eq!(client.rows(routes::CHANNELS, MAIN_ORG).await.expect("rows").len(), 1);
 }

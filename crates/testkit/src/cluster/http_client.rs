@@ -6,7 +6,8 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::Value;
 use std::{
     io::{Read, Write},
-    net::{Ipv4Addr, SocketAddr, TcpStream},
+    net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream},
+    os::unix::net::UnixStream,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -46,7 +47,7 @@ pub enum TransportError {
     Unknown(String),
 }
 
-/// What is asked.
+/// A request.
 pub struct Call<'a> {
     /// The HTTP method.
     pub method: &'a str,
@@ -58,10 +59,50 @@ pub struct Call<'a> {
     pub body: Option<&'a Value>,
 }
 
+impl<'a> Call<'a> {
+    /// A GET request without headers.
+    pub fn get(path: &'a str) -> Self {
+        Self { method: "GET", path, headers: &[], body: None }
+    }
+
+    /// A POST request.
+    pub fn post(path: &'a str, headers: &'a [(&'a str, &'a str)], body: &'a Value) -> Self {
+        Self { method: "POST", path, headers, body: Some(body) }
+    }
+
+    /// Passes this request to `send`, with a bearer token.
+    pub(super) fn with_token<T>(&self, token: &str, send: impl FnOnce(&Call<'_>) -> T) -> T {
+        let bearer = format!("Bearer {token}");
+        let headers = [&[("authorization", bearer.as_str())], self.headers].concat();
+        send(&Call { method: self.method, path: self.path, headers: &headers, body: self.body })
+    }
+}
+
 /// Asks the member on this machine.
 pub fn call(host: &Host, call: &Call<'_>, timeout: Duration) -> Result<Answer, TransportError> {
     let deadline = Instant::now() + timeout;
     let stream = connect(host, API, timeout)?;
+    exchange(&stream, &stream, call, deadline)
+}
+
+/// The same, with a bearer token.
+pub fn call_as(
+    host: &Host,
+    token: &str,
+    request: &Call<'_>,
+    timeout: Duration,
+) -> Result<Answer, TransportError> {
+    request.with_token(token, |request| call(host, request, timeout))
+}
+
+/// Asks a member on a loopback port, outside of the namespaces.
+pub(super) fn call_on_loopback(
+    address: SocketAddr,
+    call: &Call<'_>,
+    timeout: Duration,
+) -> Result<Answer, TransportError> {
+    let deadline = Instant::now() + timeout;
+    let stream = TcpStream::connect_timeout(&address, timeout).map_err(not_sent)?;
     exchange(&stream, &stream, call, deadline)
 }
 
@@ -84,13 +125,28 @@ pub fn call_over_tls(
     let stream = connect(host, address, timeout)?;
     let name = rustls::pki_types::ServerName::from(address.ip());
     let session = ClientConnection::new(tls.clone(), name).expect("a session");
-    let clone = stream.try_clone().map_err(|error| TransportError::NotSent(error.to_string()))?;
+    let clone = stream.try_clone().map_err(not_sent)?;
     exchange(StreamOwned::new(session, clone), &stream, call, deadline)
 }
 
+/// Copies between two sockets in both directions, in the background.
+pub fn relay(one: &UnixStream, other: &UnixStream) {
+    for (from, to) in [(one, other), (other, one)] {
+        let [mut from, mut to] = [from, to].map(|side| side.try_clone().expect("a descriptor"));
+        std::thread::spawn(move || {
+            // When one side closes, so does the other.
+            let _copied = std::io::copy(&mut from, &mut to);
+            let _closed = to.shutdown(Shutdown::Write);
+        });
+    }
+}
+
 fn connect(host: &Host, address: SocketAddr, timeout: Duration) -> Result<TcpStream, TransportError> {
-    let connected = host.inside(|| TcpStream::connect_timeout(&address, timeout));
-    connected.map_err(|error| TransportError::NotSent(error.to_string()))
+    host.inside(|| TcpStream::connect_timeout(&address, timeout)).map_err(not_sent)
+}
+
+fn not_sent(error: std::io::Error) -> TransportError {
+    TransportError::NotSent(error.to_string())
 }
 
 fn request(call: &Call<'_>) -> String {

@@ -2,8 +2,9 @@
 //! Afterwards the log must agree on every request.
 
 use super::{
-    Cluster,
+    Cluster, NAMES,
     http_client::{self, Answer, Call, TransportError},
+    retry, wait_until,
 };
 use crate::net::Host;
 use holdfast_types::{RequestId, Timestamp};
@@ -33,6 +34,21 @@ pub enum Reported {
     NotExecuted,
     /// The outcome was unknown, or there was no response.
     Unknown,
+}
+
+impl Reported {
+    /// The event at which the request was executed, if it was.
+    pub fn event(self) -> Option<u64> {
+        match self {
+            Self::Executed(event) => Some(event),
+            Self::NotExecuted | Self::Unknown => None,
+        }
+    }
+
+    /// Whether the request was reported as executed.
+    pub fn is_executed(self) -> bool {
+        self.event().is_some()
+    }
 }
 
 /// One request of one client.
@@ -85,17 +101,38 @@ pub fn classify(answer: &Result<Answer, TransportError>) -> (Reported, String) {
 
 /// One write through one member.
 pub fn write(cluster: &Cluster, index: usize) -> Record {
-    write_from(cluster.host(index), cluster.token(), WRITE_TIMEOUT)
+    write_from(cluster.host(index), cluster.token())
 }
 
-fn write_from(host: &Host, owner_token: &str, timeout: Duration) -> Record {
+/// One write through a member, which must be executed.
+#[track_caller]
+pub fn assert_writable(cluster: &Cluster, index: usize) -> Record {
+    let record = write(cluster, index);
+    assert!(record.reported.is_executed(), "through {}: {record:?}", NAMES[index]);
+    record
+}
+
+/// Writes through each of these members until a write is executed. Returns the records of all attempts.
+#[track_caller]
+pub fn wait_writable(cluster: &Cluster, members: &[usize]) -> Ledger {
+    let mut records = Vec::new();
+    for index in members {
+        retry(&format!("a write through {}", NAMES[*index]), || {
+            let record = write(cluster, *index);
+            records.push(record.clone());
+            record.reported.event().ok_or(record.detail)
+        });
+    }
+    Ledger(records)
+}
+
+fn write_from(host: &Host, owner_token: &str) -> Record {
     let request = new_request_id();
-    let (bearer, id) = (format!("Bearer {owner_token}"), request.to_string());
-    let headers = [("authorization", bearer.as_str()), ("idempotency-key", id.as_str())];
-    let body = token();
+    let (id, body) = (request.to_string(), token());
+    let headers = [("idempotency-key", id.as_str())];
     let sent = Instant::now();
-    let call = Call { method: "POST", path: "/v1/tokens", headers: &headers, body: Some(&body) };
-    let answer = http_client::call(host, &call, timeout);
+    let answer =
+        http_client::call_as(host, owner_token, &Call::post("/v1/tokens", &headers, &body), WRITE_TIMEOUT);
     let (reported, detail) = classify(&answer);
     Record { request, reported, sent, answered: Instant::now(), detail }
 }
@@ -126,11 +163,8 @@ impl Writers {
             std::thread::spawn(move || {
                 let mut records = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
-                    let record = write_from(&host, &token, WRITE_TIMEOUT);
-                    executed.fetch_add(
-                        u64::from(matches!(record.reported, Reported::Executed(_))),
-                        Ordering::Relaxed,
-                    );
+                    let record = write_from(&host, &token);
+                    executed.fetch_add(u64::from(record.reported.is_executed()), Ordering::Relaxed);
                     records.push(record);
                     std::thread::sleep(pause);
                 }
@@ -144,10 +178,7 @@ impl Writers {
     /// Waits until so many more writes were executed.
     pub fn wait_executed(&self, count: u64) {
         let wanted = self.executed.load(Ordering::Relaxed) + count;
-        crate::wait_for("writes to go on", super::TIMEOUT, || {
-            (self.executed.load(Ordering::Relaxed) >= wanted).then_some(())
-        })
-        .expect("writes that are executed");
+        wait_until("writes to be executed", || self.executed.load(Ordering::Relaxed) >= wanted);
     }
 
     /// Stops all clients and returns their records.
@@ -185,10 +216,7 @@ impl Ledger {
 
     /// When the first write was answered as executed that was sent after `since`.
     pub fn first_after(&self, since: Instant) -> Option<Instant> {
-        let after = self
-            .0
-            .iter()
-            .filter(|record| record.sent >= since && matches!(record.reported, Reported::Executed(_)));
+        let after = self.0.iter().filter(|record| record.sent >= since && record.reported.is_executed());
         after.map(|record| record.answered).min()
     }
 
@@ -247,9 +275,9 @@ impl Ledger {
         members: &[usize],
         caused: &BTreeMap<String, Vec<(u64, String)>>,
     ) {
-        let plain = self.0.iter().filter(|record| matches!(record.reported, Reported::Executed(_)));
+        let plain = self.0.iter().filter(|record| record.reported.is_executed());
         let step = (self.0.len() / 50).max(1);
-        let others = self.0.iter().filter(|record| !matches!(record.reported, Reported::Executed(_)));
+        let others = self.0.iter().filter(|record| !record.reported.is_executed());
         for (number, record) in plain.step_by(step).chain(others.take(200)).enumerate() {
             let index = members[number % members.len()];
             let state = cluster.read(index, &format!("/v1/requests/{}", record.request));

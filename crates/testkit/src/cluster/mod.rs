@@ -1,10 +1,13 @@
-//! A cluster of real servers, each on a machine of its own, with requests and faults from outside.
+//! A cluster of real servers, each on a machine of its own or all on loopback, with requests and faults from outside.
 
 pub mod http_client;
 pub mod ledger;
+mod wait;
+
+pub use wait::{retry, wait_output, wait_some, wait_until};
 
 use crate::net::{Host, Net};
-use crate::{Cli, Outcome, Process, kill, wait_for};
+use crate::{Cli, Outcome, Process, free_ports, kill, wait_for};
 use holdfast_rt::Failpoint;
 use http_client::{Answer, Call, TransportError};
 use rustls::{
@@ -13,7 +16,7 @@ use rustls::{
 };
 use serde_json::Value;
 use std::{
-    net::Ipv4Addr,
+    net::{Ipv4Addr, SocketAddr},
     os::unix::process::ExitStatusExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -27,6 +30,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(40);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// Flags of `cluster init` for tests that rely on who leads: a short stall of a busy machine starts no election.
 pub const STABLE_LEADER: &[&str] = &["--election-ms", "1000-2000"];
+/// The port for other members, on a machine of its own.
+const PEER_PORT: u16 = 7071;
 /// The names of members, in their order.
 pub const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 
@@ -46,7 +51,8 @@ pub struct Cluster {
     /// They listen where others reach them, and are asked over TLS with the authority's certificate.
     tls: Option<Arc<ClientConfig>>,
     is_external: bool,
-    net: Net,
+    /// `None` if the members are on loopback ports of this machine.
+    net: Option<Net>,
     dir: tempfile::TempDir,
 }
 
@@ -54,6 +60,10 @@ pub struct Cluster {
 pub struct Member {
     /// Its data directory.
     pub data: PathBuf,
+    /// Where its API listens.
+    address: SocketAddr,
+    /// Where it listens for other members.
+    peer: SocketAddr,
     process: Option<Process>,
 }
 
@@ -72,21 +82,42 @@ impl Cluster {
     /// Machines, and nothing on them.
     pub fn machines(count: usize) -> Self {
         let net = Net::new(count).expect("namespaces: this needs root, ip and nft");
+        let peer = |index| SocketAddr::from((net.host(index).address(), PEER_PORT));
+        let addresses = (0..count).map(|index| [http_client::API, peer(index)]).collect();
+        Self::new(Some(net), addresses)
+    }
+
+    /// Loopback ports for members, and nothing on them. These members have no [`Cluster::host`].
+    pub fn on_loopback(count: usize) -> Self {
+        let address = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        Self::new(None, (0..count).map(|_| free_ports::<2>().expect("ports").map(address)).collect())
+    }
+
+    /// Takes the API address and the peer address of each member.
+    fn new(net: Option<Net>, addresses: Vec<[SocketAddr; 2]>) -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-cluster-").tempdir().expect("a directory");
-        let data = |name: &&str| Member { data: dir.path().join(name), process: None };
-        let members = NAMES[..count].iter().map(data).collect();
+        let members = addresses.into_iter().enumerate().map(|(index, [address, peer])| Member {
+            data: dir.path().join(NAMES[index]),
+            address,
+            peer,
+            process: None,
+        });
+        let members = members.collect();
         Self { members, token: String::new(), flags: Vec::new(), tls: None, is_external: false, net, dir }
     }
 
     /// Members that all vote.
     pub fn of(options: ClusterOptions<'_>) -> Self {
         let mut cluster = Self::machines(options.members + options.spare);
-        cluster.bootstrap(options.flags);
-        for index in 1..options.members {
-            cluster.join(index);
-        }
-        cluster.wait_voters(options.members);
+        cluster.form(options.members, options.flags);
         cluster
+    }
+
+    /// Makes the first `count` machines members, and waits until they all vote. `flags` are for `cluster init`.
+    pub fn form(&mut self, count: usize, flags: &[&str]) {
+        self.bootstrap(flags);
+        (1..count).for_each(|index| self.join(index));
+        self.wait_voters(count);
     }
 
     /// Three members that elect their leader.
@@ -106,11 +137,28 @@ impl Cluster {
     /// From here on, servers listen at the addresses of their machines.
     pub fn listen_externally(&mut self) {
         self.is_external = true;
+        for member in &mut self.members {
+            member.address.set_ip(member.peer.ip());
+        }
     }
 
     /// The URL of a member's API, as others would name it.
     pub fn api(&self, index: usize) -> String {
-        format!("https://{}:7070", self.host(index).address())
+        let Member { address, peer, .. } = &self.members[index];
+        match self.net {
+            Some(_) => format!("https://{}:{}", peer.ip(), address.port()),
+            None => format!("http://{address}"),
+        }
+    }
+
+    /// Where a member's API listens.
+    pub fn address(&self, index: usize) -> SocketAddr {
+        self.members[index].address
+    }
+
+    /// The indexes of the members that run.
+    pub fn running(&self) -> Vec<usize> {
+        (0..self.members.len()).filter(|index| self.runs(*index)).collect()
     }
 
     /// The certificate of the cluster's authority, in PEM.
@@ -130,7 +178,7 @@ impl Cluster {
 
     /// The network namespace of a member.
     pub fn host(&self, index: usize) -> &Host {
-        self.net.host(index)
+        self.net.as_ref().expect("members on loopback have no namespace").host(index)
     }
 
     /// The data directory of a member.
@@ -140,7 +188,7 @@ impl Cluster {
 
     /// Where a member is reached by others.
     pub fn peer(&self, index: usize) -> String {
-        format!("{}:7071", self.host(index).address())
+        self.members[index].peer.to_string()
     }
 
     /// Another directory for a member that is not started yet: a small disk, say.
@@ -160,7 +208,7 @@ impl Cluster {
         self.token = token.expect("the owner's token is printed").to_owned();
         self.tls = self.is_external.then(|| tls_config(&self.authority()));
         self.start(0);
-        wait_for("the founder to lead", TIMEOUT, || self.leads(0).then_some(())).expect("a leader");
+        wait_until("the founder to lead", || self.leads(0));
     }
 
     /// Runs `cluster init` on a machine.
@@ -174,8 +222,7 @@ impl Cluster {
 
     /// Creates a join token on a member.
     pub fn join_token(&self, index: usize) -> String {
-        let output = self.cli(index, &["cluster", "join-token"]).executed().expect("a secret");
-        output.stdout.trim().to_owned()
+        self.run(index, &["cluster", "join-token"]).stdout.trim().to_owned()
     }
 
     /// Runs `cluster join` on a machine, as the member of this name, at that member.
@@ -203,17 +250,13 @@ impl Cluster {
 
     /// Waits until `count` members vote and have a leader, according to all running members.
     pub fn wait_voters(&self, count: usize) {
-        let running: Vec<usize> = (0..self.members.len()).filter(|index| self.runs(*index)).collect();
-        self.wait_voters_on(&running, count);
+        self.wait_voters_on(&self.running(), count);
     }
 
     /// The same, according to these members.
     pub fn wait_voters_on(&self, members: &[usize], count: usize) {
-        wait_for("all members to vote", TIMEOUT, || {
-            members.iter().all(|index| self.voter_count(*index) == Some(count)).then_some(())
-        })
-        .unwrap_or_else(|error| {
-            panic!("{error}: {:?}", members.iter().map(|index| self.status(*index)).collect::<Vec<_>>())
+        wait_until("all members to vote", || {
+            members.iter().all(|index| self.voter_count(*index) == Some(count))
         });
     }
 
@@ -230,29 +273,33 @@ impl Cluster {
         self.wait_live(index);
     }
 
+    /// Starts several servers at once, and waits until they answer.
+    pub fn start_all(&mut self, members: &[usize]) {
+        members.iter().for_each(|index| self.launch(*index).expect("a server"));
+        members.iter().for_each(|index| self.wait_live(*index));
+    }
+
+    /// SIGKILL, and the same server again.
+    pub fn restart(&mut self, index: usize) {
+        self.kill(index);
+        self.start(index);
+    }
+
     /// Waits until a server that was started answers.
     pub fn wait_live(&mut self, index: usize) {
-        let Self { members, net, tls, .. } = self;
-        let process = members[index].process.as_mut().expect("it was started");
-        let live = Call { method: "GET", path: "/health/live", headers: &[], body: None };
-        let host = net.host(index);
+        let mut process = self.members[index].process.take().expect("it was started");
         let answered = process.wait_until("an answer", TIMEOUT, || {
-            let timeout = Duration::from_secs(1);
-            let answer = match tls {
-                Some(tls) => http_client::call_over_tls(host, tls, &live, timeout),
-                None => http_client::call(host, &live, timeout),
-            };
+            let answer = self.send(index, &Call::get("/health/live"), Duration::from_secs(1));
             answer.ok().filter(|answer| answer.status == 200)
         });
+        self.members[index].process = Some(process);
         answered.expect("a server that answers");
     }
 
     /// Starts a server and waits for nothing.
     pub fn launch(&mut self, index: usize) -> Outcome {
-        let mut command = self.command(index);
-        let address = if self.is_external { self.host(index).address() } else { Ipv4Addr::LOCALHOST };
-        command.args(["server", "--listen", &format!("{address}:7070"), "--data-dir"]).arg(self.data(index));
-        command.args(&self.flags);
+        let mut command = self.command(index, &["server", "--listen", &self.address(index).to_string()]);
+        command.arg("--data-dir").arg(self.data(index)).args(&self.flags);
         command.env("HOLDFAST_KILL_AT", self.failpoint_file(index)).env("HOLDFAST_NODE_LEASE", "30s");
         self.members[index].process = Some(Process::start(self.dir(), NAMES[index], &mut command)?);
         Ok(())
@@ -281,6 +328,11 @@ impl Cluster {
         self.members[index].process.take().expect("it runs").kill_hard();
     }
 
+    /// SIGKILL for each of these.
+    pub fn kill_all(&mut self, members: &[usize]) {
+        members.iter().for_each(|index| self.kill(*index));
+    }
+
     /// The file with the failpoint of a member.
     fn failpoint_file(&self, index: usize) -> PathBuf {
         self.dir().join(format!("{}.kill", NAMES[index]))
@@ -288,27 +340,27 @@ impl Cluster {
 
     /// A member kills itself when it reaches this failpoint for the `times`-th time from now.
     pub fn arm(&self, index: usize, failpoint: Failpoint, times: u32) {
-        self.write_failpoint(index, &format!("{} {times}", failpoint.name()));
+        write_atomically(&self.failpoint_file(index), &format!("{} {times}", failpoint.name()));
     }
 
-    fn write_failpoint(&self, index: usize, text: &str) {
-        // Whole or not at all: it may be read at any time.
-        let unfinished = self.failpoint_file(index).with_extension("unfinished");
-        std::fs::write(&unfinished, text).expect("written");
-        std::fs::rename(&unfinished, self.failpoint_file(index)).expect("renamed");
+    /// Only the thread that reaches this failpoint does `panic` or `hang`. Returns the file that wakes it.
+    pub fn arm_thread(&self, index: usize, failpoint: Failpoint, action: &str) -> PathBuf {
+        write_atomically(&self.failpoint_file(index), &format!("{} {action}", failpoint.name()));
+        self.failpoint_file(index).with_extension("wake")
     }
 
     /// A member stops itself when it reaches this failpoint.
     pub fn arm_to_stop(&self, index: usize, failpoint: Failpoint) {
-        self.write_failpoint(index, &format!("{} stop", failpoint.name()));
+        write_atomically(&self.failpoint_file(index), &format!("{} stop", failpoint.name()));
     }
 
     /// Waits until it has.
     pub fn wait_stopped(&self, index: usize) {
         // It removes its file before it stops, and a SIGCONT in between would be lost.
         let stat = format!("/proc/{}/stat", self.pid(index));
-        let stopped = || std::fs::read_to_string(&stat).ok()?.contains(") T ").then_some(());
-        wait_for("a member to stop itself", TIMEOUT, stopped).expect("it comes there");
+        wait_until("a member to stop itself", || {
+            std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") T "))
+        });
     }
 
     /// It does not, after all. False if it has reached its failpoint already.
@@ -362,37 +414,37 @@ impl Cluster {
         self.members[index].process.as_ref().expect("it runs").pid()
     }
 
-    fn command(&self, index: usize) -> Command {
-        self.program(index, crate::program())
+    /// The command line on a machine, with its output captured.
+    pub fn command(&self, index: usize, arguments: &[&str]) -> Command {
+        let mut command = self.program(index, crate::program());
+        command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
     }
 
-    /// A program on a machine, with what the command line there goes by.
+    /// A program on a machine, with the environment in which the command line uses that machine's member.
     pub fn program(&self, index: usize, program: impl AsRef<std::ffi::OsStr>) -> Command {
-        let mut command = Command::new(program);
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-            command.env_remove(name);
-        }
+        let mut command = crate::clean_command(program);
         let context = self.dir().join(format!("{}.toml", NAMES[index]));
-        command.current_dir(self.dir()).env("HOLDFAST_CONFIG", context);
+        command.current_dir(self.dir()).env("HOLDFAST_CONFIG", context).stdin(Stdio::null());
         if !self.token.is_empty() {
             command.env("HOLDFAST_TOKEN", &self.token);
         }
-        command.env("HOLDFAST_LOG", "info,openraft=error").stdin(Stdio::null());
         if self.clock(index).exists() {
             command.envs([("LD_PRELOAD", faketime()), ("FAKETIME_TIMESTAMP_FILE", self.clock(index))]);
             command.envs([("FAKETIME_CACHE_DURATION", "1"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")]);
         }
-        self.host(index).run_here(&mut command);
+        if let Some(net) = &self.net {
+            net.host(index).run_here(&mut command);
+        } else {
+            command.env("HOLDFAST_SERVER", self.api(index));
+        }
         command
     }
 
     /// Sets the clock of a machine, as in `+2h`, `-90d` and `+0`: for what is started there from the first time on, and
     /// within a second for what runs by then. Time goes on as it does: only what it is called changes.
     pub fn set_clock(&self, index: usize, offset: &str) {
-        // Whole or not at all: it is read all the time.
-        let unfinished = self.clock(index).with_extension("unfinished");
-        std::fs::write(&unfinished, offset).expect("written");
-        std::fs::rename(&unfinished, self.clock(index)).expect("renamed");
+        write_atomically(&self.clock(index), offset);
     }
 
     /// The file that says how far the clock of a machine is ahead; none if it was never set.
@@ -402,20 +454,26 @@ impl Cluster {
 
     /// Runs the command line on a machine, to its end.
     pub fn cli(&self, index: usize, arguments: &[&str]) -> Cli {
-        let output = self.command(index).args(arguments).output().expect("the program runs");
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        Cli {
-            code: output.status.code().unwrap_or(-1),
-            stdout: text(&output.stdout),
-            stderr: text(&output.stderr),
-        }
+        wait_output(self.spawn_cli(index, arguments))
+    }
+
+    /// Runs a command that must succeed.
+    #[track_caller]
+    pub fn run(&self, index: usize, arguments: &[&str]) -> Cli {
+        let output = self.cli(index, arguments);
+        assert_eq!(output.code, 0, "{arguments:?}: {output:?}");
+        output
+    }
+
+    /// Runs a command that must succeed, and parses its output.
+    #[track_caller]
+    pub fn run_json(&self, index: usize, arguments: &[&str]) -> Value {
+        self.run(index, arguments).json().expect("JSON")
     }
 
     /// Starts the command line on a machine.
     pub fn spawn_cli(&self, index: usize, arguments: &[&str]) -> Child {
-        let mut command = self.command(index);
-        command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command.spawn().expect("the program runs")
+        self.command(index, arguments).spawn().expect("the program runs")
     }
 
     /// Asks a member as the owner.
@@ -425,31 +483,53 @@ impl Cluster {
         request: &Call<'_>,
         timeout: Duration,
     ) -> Result<Answer, TransportError> {
-        let bearer = format!("Bearer {}", self.token);
-        let headers = [&[("authorization", bearer.as_str())], request.headers].concat();
-        let call = Call { method: request.method, path: request.path, headers: &headers, body: request.body };
-        match &self.tls {
-            Some(tls) => http_client::call_over_tls(self.host(index), tls, &call, timeout),
-            None => http_client::call(self.host(index), &call, timeout),
+        request.with_token(&self.token, |call| self.send(index, call, timeout))
+    }
+
+    fn send(&self, index: usize, call: &Call<'_>, timeout: Duration) -> Result<Answer, TransportError> {
+        match (&self.net, &self.tls) {
+            (Some(net), Some(tls)) => http_client::call_over_tls(net.host(index), tls, call, timeout),
+            (Some(net), None) => http_client::call(net.host(index), call, timeout),
+            (None, _) => http_client::call_on_loopback(self.address(index), call, timeout),
         }
     }
 
     /// Reads from a member.
     pub fn get(&self, index: usize, path: &str) -> Result<Answer, TransportError> {
-        self.call(index, &Call { method: "GET", path, headers: &[], body: None }, REQUEST_TIMEOUT)
+        self.call(index, &Call::get(path), REQUEST_TIMEOUT)
+    }
+
+    /// Reads from a member that must respond, with any status.
+    #[track_caller]
+    pub fn response(&self, index: usize, path: &str) -> Answer {
+        match self.get(index, path) {
+            Ok(answer) => answer,
+            Err(error) => panic!("{} {path}: {error:?}", NAMES[index]),
+        }
     }
 
     /// Reads what must be there.
+    #[track_caller]
     pub fn read(&self, index: usize, path: &str) -> Value {
-        let answer =
-            self.get(index, path).unwrap_or_else(|error| panic!("{} {path}: {error:?}", NAMES[index]));
+        let answer = self.response(index, path);
         assert_eq!(answer.status, 200, "{} {path}: {answer:?}", NAMES[index]);
         answer.body
+    }
+
+    /// Posts to a member that must respond, as the owner.
+    #[track_caller]
+    pub fn post(&self, index: usize, path: &str, headers: &[(&str, &str)], body: &Value) -> Answer {
+        self.call(index, &Call::post(path, headers, body), REQUEST_TIMEOUT).expect("a response")
     }
 
     /// The cluster as a member sees it.
     pub fn status(&self, index: usize) -> Option<Value> {
         self.get(index, "/v1/cluster").ok().filter(|answer| answer.status == 200).map(|answer| answer.body)
+    }
+
+    /// The row of a member in the status that `observer` reports.
+    pub fn member_status(&self, observer: usize, index: usize) -> Option<Value> {
+        self.status(observer)?["members"].as_array()?.iter().find(|row| row["name"] == NAMES[index]).cloned()
     }
 
     /// Whether a member says that it leads.
@@ -469,8 +549,7 @@ impl Cluster {
 
     /// Waits until one of these leads.
     pub fn wait_leader(&self, members: &[usize]) -> usize {
-        wait_for("a leader", TIMEOUT, || self.leader_of(members))
-            .unwrap_or_else(|error| panic!("{error}: {:?}", self.status(members[0])))
+        wait_some("a leader", || self.leader_of(members))
     }
 
     /// The last event that was acknowledged, or a later one. Needs a leader.
@@ -479,8 +558,7 @@ impl Cluster {
             let answer = self.get(index, "/v1/nodes?consistency=linearizable").ok()?;
             answer.header("holdfast-event").filter(|_| answer.status == 200)?.parse::<u64>().ok()
         };
-        wait_for("a leader that a majority confirms", TIMEOUT, newest)
-            .unwrap_or_else(|error| panic!("{error}: {:?}", self.status(index)))
+        wait_some("a leader that a majority confirms", newest)
     }
 
     /// Waits until all of these have every acknowledged event and the same head, and gives it.
@@ -494,6 +572,16 @@ impl Cluster {
         .unwrap_or_else(|error| {
             panic!("{error}: {:?}", members.iter().map(|index| self.head(*index)).collect::<Vec<_>>())
         })
+    }
+
+    /// Waits until all members have all entries, so that any of them may be promoted.
+    pub fn wait_replicated(&self) {
+        wait_some("all members to have every entry", || {
+            let status = self.status(0)?;
+            let rows = status["members"].as_array()?;
+            let first = rows.first()?["index"].as_u64()?;
+            rows.iter().all(|row| row["index"] == first).then_some(())
+        });
     }
 
     /// Waits until a member has this event.
@@ -525,7 +613,7 @@ impl Cluster {
     pub fn assert_consistent(&self, members: &[usize]) -> Vec<Value> {
         self.caught_up(members);
         // Servers also write by themselves, about backups for example, so the log may grow between two reads.
-        let events = wait_for("all members to have equally many events", TIMEOUT, || {
+        let events = wait_some("all members to have equally many events", || {
             let events = self.events(members[0]);
             for index in &members[1..] {
                 let other = self.events(*index);
@@ -534,8 +622,7 @@ impl Cluster {
                 (events.len() == other.len()).then_some(())?;
             }
             Some(events)
-        })
-        .expect("the same events everywhere");
+        });
         let ids: Vec<u64> = events.iter().filter_map(|event| event["id"].as_u64()).collect();
         assert_eq!(ids, (1..=events.len() as u64).collect::<Vec<_>>(), "gapless");
         let views = |index: usize| -> Value {
@@ -554,6 +641,13 @@ impl Cluster {
     }
 }
 
+/// Replaces a file that may be read at any time.
+fn write_atomically(path: &Path, text: &str) {
+    let unfinished = path.with_extension("unfinished");
+    std::fs::write(&unfinished, text).expect("written");
+    std::fs::rename(&unfinished, path).expect("renamed");
+}
+
 /// A TLS client configuration that trusts one authority and verifies names.
 pub fn tls_config(authority: &Path) -> Arc<ClientConfig> {
     let certificate = CertificateDer::from_pem_file(authority).expect("a certificate");
@@ -569,6 +663,9 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             for (index, name) in NAMES.iter().enumerate().take(self.members.len()) {
                 eprintln!("--- {name} log ends with:\n{}", self.log_tail(index));
+                if let Ok(status) = self.call(index, &Call::get("/v1/cluster"), Duration::from_secs(1)) {
+                    eprintln!("--- {name} reports: {}", status.body);
+                }
             }
             // Set HOLDFAST_TEST_KEEP=1 to keep the files for inspection.
             if std::env::var_os("HOLDFAST_TEST_KEEP").is_some() {

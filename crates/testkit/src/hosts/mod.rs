@@ -183,10 +183,7 @@ impl Hosts {
 
     /// A command for a host, without `HOLDFAST_` variables of the caller. Only host 0 has the owner's context.
     pub fn program(&self, index: usize, program: impl AsRef<OsStr>) -> Command {
-        let mut command = Command::new(program);
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("HOLDFAST_")) {
-            command.env_remove(name);
-        }
+        let mut command = crate::clean_command(program);
         self.host(index).run_here(command.current_dir(&self.dir).env("HOLDFAST_CONFIG", self.context(index)));
         command
     }
@@ -196,9 +193,14 @@ impl Hosts {
         Cli::run(self.program(0, &self.binary).args(arguments), "")
     }
 
+    /// Runs a command that must exit with 0.
+    pub fn run(&self, arguments: &[&str]) -> Outcome<Cli> {
+        self.cli(arguments)?.executed().map_err(|failure| Failure::new(arguments.join(" "), failure))
+    }
+
     /// Runs a command with `--json`, and parses its output.
     pub fn json(&self, arguments: &[&str]) -> Outcome<Value> {
-        self.cli(&[arguments, &["--json"]].concat())?.executed()?.json()
+        self.run(&[arguments, &["--json"]].concat())?.json()
     }
 
     /// Applies a manifest, and waits for its deploy.
@@ -206,6 +208,11 @@ impl Hosts {
         let written = fs::write(self.dir.join("holdfast.toml"), manifest);
         written.map_err(|error| Failure::new("write the manifest", error))?;
         self.cli(&[&["apply", "--yes"], flags].concat())
+    }
+
+    /// Applies a manifest whose deploy must succeed.
+    pub fn deploy(&self, manifest: &str) -> Outcome {
+        self.apply(manifest, &[])?.executed().map(drop)
     }
 
     /// Creates a join token.
@@ -230,6 +237,17 @@ impl Hosts {
     /// The instances that run on a host, found in `/proc`.
     pub fn running(&self, index: usize) -> Vec<Running> {
         Running::find(&self.data(index).join("agent"))
+    }
+
+    /// The instances of an app and their hosts, found in `/proc`.
+    pub fn running_app(&self, app: &str) -> Vec<(usize, Running)> {
+        let wanted = format!("HOLDFAST_APP={app}");
+        let is_of_app = |(_, running): &(usize, Running)| {
+            let variables = fs::read(format!("/proc/{}/environ", running.main().pid)).unwrap_or_default();
+            variables.split(|byte| *byte == 0).any(|pair| pair == wanted.as_bytes())
+        };
+        let on = |index| self.running(index).into_iter().map(move |running| (index, running));
+        (0..self.count()).flat_map(on).filter(is_of_app).collect()
     }
 
     /// Plain HTTP at a port of a host.

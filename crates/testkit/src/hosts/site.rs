@@ -2,9 +2,7 @@
 
 use super::Hosts;
 use crate::{
-    Authority, Failure, Load, Manifest, Outcome, Tally, Target,
-    http::PLAIN_HOST,
-    image::{Behaviour, Recipe, build},
+    Authority, Failure, Load, Manifest, Outcome, Tally, Target, http::PLAIN_HOST, image::build_healthy,
 };
 use std::{collections::BTreeSet, path::Path, time::Duration};
 
@@ -34,9 +32,7 @@ impl Site {
     pub fn new(binary: &Path, dir: &Path) -> Outcome<Self> {
         let mut hosts = Hosts::new(binary, dir, 3)?;
         hosts.add_flags(2, &["--roles", "agent"]);
-        let authority = Authority::new()?;
-        let recipes = ["v1", "v2"].map(|version| Recipe { version, behaviour: Behaviour::Healthy });
-        build(&hosts.dir().join("image"), &authority, &[HOST], &recipes)?;
+        let authority = build_healthy(&hosts.dir().join("image"), HOST)?;
         Ok(Self { loads: Vec::new(), authority, hosts })
     }
 
@@ -53,7 +49,7 @@ impl Site {
     /// Uploads a certificate for the HTTP route, without which the app does not count as converged.
     pub fn upload_certificate(&self) -> Outcome {
         self.authority.write_leaf(&[PLAIN_HOST], self.hosts.dir())?;
-        self.hosts.cli(&["certs", "upload", "--cert", "cert.pem", "--key", "key.pem"])?.executed().map(drop)
+        self.hosts.run(&["certs", "upload", "--cert", "cert.pem", "--key", "key.pem"]).map(drop)
     }
 
     /// The routes of the app at an edge.
@@ -150,7 +146,7 @@ impl Site {
 
     /// Replaces all instances, which spreads them, and waits until each host has one.
     pub fn spread(&self) -> Outcome {
-        self.hosts.cli(&["restart", "--app", "demo"])?.executed()?;
+        self.hosts.run(&["restart", "--app", "demo"])?;
         self.wait_spread()
     }
 

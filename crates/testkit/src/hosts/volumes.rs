@@ -35,11 +35,16 @@ impl VolumeSite {
         hosts.start_all()?;
         let site = Self { hosts };
         site.run(&["nodes", "label", &Hosts::name(count - 1), "db=yes"])?;
-        let made = fs::create_dir_all(site.store()).and_then(|()| fs::write(site.password(), Self::PASSWORD));
-        made.map_err(|error| Failure::new("make the backup store", error))?;
-        let (store, password) = (site.store().display().to_string(), site.password().display().to_string());
-        site.run(&["volumes", "store", "set", &store, "--password-file", &password])?;
+        site.set_store(Self::PASSWORD)?;
         Ok(site)
+    }
+
+    /// Sets the backup store with this password.
+    pub fn set_store(&self, password: &str) -> Outcome {
+        let made = fs::create_dir_all(self.store()).and_then(|()| fs::write(self.password(), password));
+        made.map_err(|error| Failure::new("make the backup store", error))?;
+        let (store, file) = (self.store().display().to_string(), self.password().display().to_string());
+        self.run(&["volumes", "store", "set", &store, "--password-file", &file]).map(drop)
     }
 
     /// The directory of the backups, on no host's disk.
@@ -72,8 +77,7 @@ impl VolumeSite {
 
     /// Runs a command that must succeed, and returns its output.
     pub fn run(&self, arguments: &[&str]) -> Outcome<String> {
-        let ran = self.hosts.cli(arguments)?.executed();
-        ran.map(|ran| ran.stdout).map_err(|failure| Failure::new(arguments.join(" "), failure))
+        Ok(self.hosts.run(arguments)?.stdout)
     }
 
     /// Runs `holdfast volumes` for an app. For its exit code see [`Cli::executed`].
@@ -94,9 +98,9 @@ impl VolumeSite {
         waited.map_err(|failure| Failure(format!("{failure}\n{}", self.report(app))))
     }
 
-    /// Waits until the gap of a hand-over of `data` is told, and returns it.
+    /// Waits until the gap of a hand-over of `data` is reported, and returns it.
     pub fn gap_ms(&self, app: &str) -> Outcome<u64> {
-        self.hosts.wait("the gap to be told", || {
+        self.hosts.wait("the gap to be reported", || {
             let row = self.row(app, "data").ok()?;
             let (gap, units) = (row["handover"]["gap"].as_str()?, [("ms", 1), ("s", 1000)]);
             units.iter().find_map(|(unit, ms)| Some(gap.strip_suffix(unit)?.parse::<u64>().ok()? * ms))
@@ -170,13 +174,7 @@ impl VolumeSite {
 
     /// The instances of an app and their hosts, according to `/proc`.
     pub fn running(&self, app: &str) -> Vec<(usize, Running)> {
-        let wanted = format!("HOLDFAST_APP={app}");
-        let is_of_app = |(_, running): &(usize, Running)| {
-            let variables = fs::read(format!("/proc/{}/environ", running.main().pid)).unwrap_or_default();
-            variables.split(|byte| *byte == 0).any(|pair| pair == wanted.as_bytes())
-        };
-        let on = |index| self.hosts.running(index).into_iter().map(move |running| (index, running));
-        (0..self.hosts.count()).flat_map(on).filter(is_of_app).collect()
+        self.hosts.running_app(app)
     }
 
     /// Sends SIGKILL to all processes of an app, and waits until they are gone.

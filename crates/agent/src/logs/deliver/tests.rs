@@ -1,7 +1,7 @@
 //! Delivery to a real rsyslog. Both rsyslog and the agent are restarted meanwhile.
 
 use super::{
-    super::tests::{ID, Monitor, store},
+    super::tests::{ID, started},
     *,
 };
 use crate::{
@@ -9,7 +9,6 @@ use crate::{
     instance::supervisor::Counts,
     metrics::{self, Gauges},
 };
-use holdfast_types::Timestamp;
 use opentelemetry_proto::tonic::{collector::logs::v1::ExportLogsServiceRequest, logs::v1::SeverityNumber};
 use prost::Message as _;
 use std::{
@@ -80,10 +79,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fm_m3_no_line_is_lost_while_rsyslog_and_the_agent_restart() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (store, own) = store(dir.path());
-    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
-    let mut monitor = Monitor::begin(own);
+    let (dir, store, mut monitor) = started();
     let mut rsyslog = Rsyslog::new(dir.path());
     let to: Receiver = format!("syslog+tcp://127.0.0.1:{}", rsyslog.port).parse().expect("a receiver");
     let run = || {
@@ -93,7 +89,7 @@ async fn fm_m3_no_line_is_lost_while_rsyslog_and_the_agent_restart() {
     };
     let (mut task, mut delivery) = run();
     monitor.print("stderr", "F", "not heard at first");
-    until("it is noticed that nobody listens", || delivery.stalled.load(Relaxed) > 0).await;
+    until("delivery stalls", || delivery.stalled.load(Relaxed) > 0).await;
     for line in 0..LINES {
         monitor.line(&format!("line {line}"));
         match line * 6 / LINES {
@@ -111,7 +107,7 @@ async fn fm_m3_no_line_is_lost_while_rsyslog_and_the_agent_restart() {
     until("all lines came", || rsyslog.has(LINES - 1)).await;
     store.append_access(ID, b"2026-11-20T22:00:00.000000000+00:00 access F GET /\n").expect("stored");
     until("the request came", || rsyslog.received().contains(" stream=\"access\"]|info|GET /\n")).await;
-    until("all is well", || delivery.stalled.load(Relaxed) == 0).await;
+    until("delivery recovers", || delivery.stalled.load(Relaxed) == 0).await;
     let (text, mut times) = (rsyslog.received(), BTreeMap::<&str, usize>::new());
     text.lines().for_each(|row| *times.entry(row).or_default() += 1);
     let spec = fixtures::spec(1);
@@ -130,10 +126,7 @@ async fn fm_m3_no_line_is_lost_while_rsyslog_and_the_agent_restart() {
 
 /// Sends some lines to a receiver that does this with the connection and never reads, and expects a failure.
 async fn is_not_delivered<T>(lines: usize, receiver: fn(tokio::net::TcpStream) -> T) {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (store, own) = store(dir.path());
-    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
-    let mut monitor = Monitor::begin(own);
+    let (_dir, store, mut monitor) = started();
     (0..lines).for_each(|_| monitor.line("a line"));
     let batch = Collector::new(store, Offsets::default()).batch();
     assert_eq!(batch.entries.len(), lines);
@@ -173,10 +166,8 @@ async fn request(stream: &mut tokio::net::TcpStream) -> (String, Vec<u8>) {
 
 #[tokio::test]
 async fn a_busy_collector_gets_the_same_request_again() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let (store, own) = store(dir.path());
-    store.begin(ID, &fixtures::spec(1), Timestamp::ZERO).expect("begun");
-    Monitor::begin(own).print("stderr", "F", "hello");
+    let (dir, store, mut monitor) = started();
+    monitor.print("stderr", "F", "hello");
     store.append_access(ID, b"2026-11-20T22:00:00.000000000+00:00 access F GET /\n").expect("stored");
     let headers = dir.path().join("headers");
     std::fs::write(&headers, "Authorization: Bearer secret\n").expect("written");
@@ -195,10 +186,10 @@ async fn a_busy_collector_gets_the_same_request_again() {
             "{head}"
         );
         bodies.push(body);
-        let answer = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-        stream.write_all(answer.as_bytes()).await.expect("answered");
+        let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+        stream.write_all(response.as_bytes()).await.expect("written");
     }
-    until("it was taken", || delivery.lines.load(Relaxed) == 2).await;
+    until("both lines are delivered", || delivery.lines.load(Relaxed) == 2).await;
     assert_eq!(bodies[0], bodies[1]);
     let sent = ExportLogsServiceRequest::decode(&*bodies[0]).expect("a message");
     let logs = &sent.resource_logs[0];

@@ -2,9 +2,9 @@
 
 use holdfast_domain::Event;
 
-/// The place of every variant. A new one does not compile until it has a line here, and then the
+/// The index of every variant. A new one does not compile until it has a line here, and then the
 /// tests of the codec fail until it is among `every_event`.
-pub const fn place(event: &Event) -> usize {
+pub const fn variant_index(event: &Event) -> usize {
     match event {
         Event::ClusterCreated { .. } => 0,
         Event::OrgCreated { .. } => 1,

@@ -1,13 +1,9 @@
 //! Configuration that manifests name: there before a deploy, and read by the nodes that run it only.
 
-use super::Desk;
+use super::Fixture;
 use crate::sim_cluster::manifest;
-use holdfast_domain::{
-    Content, Rejection,
-    config::{ConfigCommand, Settings},
-    node_plans,
-};
-use holdfast_types::{ByteSize, NamespacePath, manifest::Manifest, plan::NodeRole};
+use holdfast_domain::{Rejection, config::Settings, node_plans};
+use holdfast_types::{NamespacePath, manifest::Manifest};
 
 fn named(paths: &[&str]) -> Manifest {
     let mut manifest = manifest("shop", "1", &[("web", 1, 64)], None);
@@ -17,44 +13,35 @@ fn named(paths: &[&str]) -> Manifest {
 
 #[test]
 fn rejects_deploy_with_missing_namespace_and_names_path() {
-    let mut desk = Desk::new();
-    desk.namespace("shop", Settings::default());
-    let refused = desk.sim.apply(named(&["shop", "shop/prod"])).expect_err("one is missing");
+    let mut fixture = Fixture::new();
+    fixture.namespace("shop", Settings::default());
+    let refused = fixture.sim.apply(named(&["shop", "shop/prod"])).expect_err("one is missing");
     let text = refused.to_string();
     assert!(matches!(refused, Rejection::Manifest(_)), "{refused:?}");
     assert!(text.starts_with("config.namespaces[1]: there is no namespace shop/prod"), "{text}");
-    desk.namespace("shop/prod", Settings::default());
-    desk.sim.apply(named(&["shop", "shop/prod"])).expect("both are there");
-    let twice = desk.sim.apply(named(&["shop", "shop"])).expect_err("twice");
+    fixture.namespace("shop/prod", Settings::default());
+    fixture.sim.apply(named(&["shop", "shop/prod"])).expect("both are there");
+    let twice = fixture.sim.apply(named(&["shop", "shop"])).expect_err("twice");
     assert!(twice.to_string().contains("each once"), "{twice}");
 }
 
 #[test]
 fn namespace_in_use_by_app_cannot_be_deleted() {
-    let mut desk = Desk::new();
-    let [used, other] = ["used", "other"].map(|path| desk.namespace(path, Settings::default()));
-    desk.sim.apply(named(&["used"])).expect("applied");
-    let mut delete = |namespace| {
-        let shown = Content::of_namespace(&desk.sim.state, namespace);
-        desk.says(desk.ann, ConfigCommand::DeleteNamespace { namespace, shown, confirmed: None })
-    };
-    let refused = delete(used).expect_err("an app has it").to_string();
+    let (mut fixture, [used, other]) = Fixture::with_namespaces(["used", "other"]);
+    fixture.sim.apply(named(&["used"])).expect("applied");
+    let refused = fixture.delete_namespace(used, None).expect_err("an app has it").to_string();
     assert!(refused.starts_with("the manifest of shop/prod uses used"), "{refused}");
-    delete(other).expect("nobody has it");
+    fixture.delete_namespace(other, None).expect("unused");
 }
 
 #[test]
 fn node_reads_only_namespaces_in_its_plan() {
-    let mut desk = Desk::new();
-    for path in ["shop", "shop/prod", "other"] {
-        desk.namespace(path, Settings::default());
-    }
-    let [one, two] =
-        ["one", "two"].map(|node| desk.sim.node(node, &[NodeRole::Agent], ByteSize::from_mib(1024)));
-    desk.sim.lease_all();
-    desk.sim.apply(named(&["shop/prod"])).expect("applied");
-    while desk.sim.plan() > 0 {}
-    let (state, org) = (&desk.sim.state, desk.sim.org);
+    let (mut fixture, _) = Fixture::with_namespaces(["shop", "shop/prod", "other"]);
+    let [one, two] = ["one", "two"].map(|node| fixture.sim.add_agent(node, 1024));
+    fixture.sim.lease_all();
+    fixture.sim.apply(named(&["shop/prod"])).expect("applied");
+    while fixture.sim.plan() > 0 {}
+    let (state, org) = (&fixture.sim.state, fixture.sim.org);
     let plans = [one, two].map(|node| node_plans::node_plan(state, "test", node).expect("a plan"));
     let (with, without) = if plans[0].instances.is_empty() { (two, one) } else { (one, two) };
     let [there, above, other]: [NamespacePath; 3] =

@@ -8,17 +8,20 @@ mod schemas;
 mod values;
 mod write_permissions;
 
-use crate::sim_cluster::{SimCluster, name};
+use crate::sim_cluster::{SimCluster, confirmed, kinds};
 use holdfast_domain::{
-    Actor, Command, Confirmation, Confirmed, Event, Handled, Rejection, Role, UserCommand,
+    Actor, Command, Confirmed, Content, Event, Rejection, Role,
     config::{
         ChangeStep, ConfigCommand, ConfigEvent, ConfigRefusal, Edit, Inherits, NamespaceChange, Put,
-        Settings, Value,
+        Reviewers, Schema, Settings, Value,
     },
+    plan,
     state::{Change, Reader},
 };
 use holdfast_types::{ChangeId, ConfigKey, NamespaceId, PersonId, ValueKind};
 use std::sync::Arc;
+
+type Outcome = Result<Vec<Event>, Rejection>;
 
 pub fn key(text: &str) -> ConfigKey {
     text.parse().expect("a key")
@@ -29,50 +32,55 @@ pub fn value(kind: ValueKind, text: &str) -> Put {
 }
 
 pub fn set(at: &str, text: &str) -> Edit {
-    Edit { key: key(at), put: value(ValueKind::String, text), expect: None }
+    set_typed(at, ValueKind::String, text)
 }
 
-pub fn confirmed(reason: &str) -> Confirmed {
-    Confirmed {
-        actor: Actor::System,
-        kind: Confirmation::Person,
-        acknowledged: Vec::new(),
-        reason: reason.into(),
-        at: holdfast_types::Timestamp::from_ms(1),
-    }
+pub fn set_typed(at: &str, kind: ValueKind, text: &str) -> Edit {
+    Edit { key: key(at), put: value(kind, text), expect: None }
 }
 
-/// A world with people who write and review.
-pub struct Desk {
+/// The step that edits one key of a change.
+pub fn edit(at: &str, text: &str) -> ChangeStep {
+    ChangeStep::Edit { title: None, edits: vec![set(at, text)], drop: vec![], rebase: false }
+}
+
+pub fn people(people: &[PersonId]) -> Reviewers {
+    Reviewers { roles: [].into(), people: people.iter().copied().collect() }
+}
+
+/// A cluster with users who write and review.
+pub struct Fixture {
     pub sim: SimCluster,
     pub ann: PersonId,
     pub bob: PersonId,
     pub cid: PersonId,
 }
 
-impl Desk {
+impl Fixture {
     /// Ann and Bob are operators, Cid is a developer.
     pub fn new() -> Self {
         let mut sim = SimCluster::new();
-        let mut add = |called: &str, role| {
-            let command =
-                Command::User(UserCommand::Add { org: sim.org, name: name(called), role, hash: "h".into() });
-            match sim.ok(command)[0] {
-                Event::PersonAdded { person, .. } => person,
-                ref other => panic!("{other:?}"),
-            }
-        };
-        let [ann, bob, cid] = [("ann", Role::Operator), ("bob", Role::Operator), ("cid", Role::Developer)]
-            .map(|(n, r)| add(n, r));
+        let [ann, bob] = ["ann", "bob"].map(|user| sim.add_user(user, Role::Operator));
+        let cid = sim.add_user("cid", Role::Developer);
         Self { sim, ann, bob, cid }
     }
 
-    pub fn says(&mut self, by: PersonId, command: ConfigCommand) -> Result<Vec<Event>, Rejection> {
-        match self.sim.submit_as(Actor::Person(by), &Command::Config(command), None, None) {
-            Handled::Decided { events, outcome } => outcome.map(|_| events),
-            Handled::Rejected(rejection) => Err(rejection),
-            Handled::Repeated(_) => unreachable!("no request was given"),
-        }
+    /// With these namespaces, each with default settings.
+    pub fn with_namespaces<const N: usize>(paths: [&str; N]) -> (Self, [NamespaceId; N]) {
+        let mut fixture = Self::new();
+        let namespaces = paths.map(|path| fixture.namespace(path, Settings::default()));
+        (fixture, namespaces)
+    }
+
+    /// With the namespace `shop`.
+    pub fn with_shop(settings: Settings) -> (Self, NamespaceId) {
+        let mut fixture = Self::new();
+        let shop = fixture.namespace("shop", settings);
+        (fixture, shop)
+    }
+
+    pub fn send(&mut self, by: PersonId, command: ConfigCommand) -> Outcome {
+        self.sim.submit_by(Actor::Person(by), Command::Config(command))
     }
 
     pub fn namespace(&mut self, path: &str, settings: Settings) -> NamespaceId {
@@ -93,8 +101,7 @@ impl Desk {
             settings: Arc::new(settings),
             writers: None,
         };
-        let by = self.ann;
-        self.says(by, command).map(|events| match &events[0] {
+        self.send(self.ann, command).map(|events| match &events[0] {
             Event::Config(ConfigEvent::NamespaceCreated { namespace, .. }) => *namespace,
             other => panic!("{other:?}"),
         })
@@ -110,26 +117,54 @@ impl Desk {
         self.sim.ok(Command::Config(ConfigCommand::SetNamespace { namespace, change }));
     }
 
-    pub fn write(&mut self, namespace: NamespaceId, edits: &[Edit]) -> Result<Vec<Event>, Rejection> {
-        let by = self.cid;
-        self.says(by, ConfigCommand::Write { namespace, edits: edits.to_vec(), note: "".into() })
+    pub fn reparent(&mut self, namespace: NamespaceId, parent: NamespaceId) -> Outcome {
+        let change = NamespaceChange { inherits: Some(Inherits::From(parent)), ..NamespaceChange::default() };
+        self.send(self.ann, ConfigCommand::SetNamespace { namespace, change })
+    }
+
+    /// Deletes a namespace as it is now.
+    pub fn delete_namespace(&mut self, namespace: NamespaceId, confirmed: Option<Confirmed>) -> Outcome {
+        let shown = Content::of_namespace(&self.sim.state, namespace);
+        self.send(self.ann, ConfigCommand::DeleteNamespace { namespace, shown, confirmed })
+    }
+
+    /// Sets a schema that existing values may violate.
+    pub fn force_schema(&mut self, namespace: NamespaceId, text: &str) {
+        let text: Arc<str> = text.into();
+        let shown = Content::of_schema(&self.sim.state, namespace, &Schema::parse(&text).expect("a schema"));
+        let (schema, forced) = (Some(text), Some((shown, confirmed("soon"))));
+        self.send(self.ann, ConfigCommand::SetSchema { namespace, schema, expect: None, forced })
+            .expect("set");
+    }
+
+    /// Publishes scheduled changes as the platform does; returns the kinds of the events.
+    pub fn publish_due(&mut self) -> Vec<&'static str> {
+        let steps = plan::publishing(&self.sim.state, self.sim.now);
+        steps.into_iter().flat_map(|step| kinds(&self.sim.ok(step.command))).collect()
+    }
+
+    pub fn write(&mut self, namespace: NamespaceId, edits: &[Edit]) -> Outcome {
+        self.send(self.cid, ConfigCommand::Write { namespace, edits: edits.to_vec(), note: "".into() })
     }
 
     pub fn draft(&mut self, by: PersonId, namespace: NamespaceId, edits: &[Edit]) -> ChangeId {
         let drafted = ConfigCommand::Draft { namespace, title: "a change".into(), edits: edits.to_vec() };
-        match &self.says(by, drafted).expect("a draft")[0] {
+        match &self.send(by, drafted).expect("a draft")[0] {
             Event::Config(ConfigEvent::Drafted { change, .. }) => *change,
             other => panic!("{other:?}"),
         }
     }
 
-    pub fn step(
-        &mut self,
-        by: PersonId,
-        change: ChangeId,
-        step: ChangeStep,
-    ) -> Result<Vec<Event>, Rejection> {
-        self.says(by, ConfigCommand::Change { change, step })
+    /// Drafts a change and submits it.
+    #[track_caller]
+    pub fn propose(&mut self, by: PersonId, namespace: NamespaceId, edits: &[Edit]) -> ChangeId {
+        let change = self.draft(by, namespace, edits);
+        self.step(by, change, ChangeStep::Submit).expect("submitted");
+        change
+    }
+
+    pub fn step(&mut self, by: PersonId, change: ChangeId, step: ChangeStep) -> Outcome {
+        self.send(by, ConfigCommand::Change { change, step })
     }
 
     pub fn change(&self, id: ChangeId) -> &Change {
@@ -137,12 +172,12 @@ impl Desk {
     }
 
     /// Approves what is there.
-    pub fn approve(&mut self, by: PersonId, change: ChangeId) -> Result<Vec<Event>, Rejection> {
+    pub fn approve(&mut self, by: PersonId, change: ChangeId) -> Outcome {
         let (revision, hash) = (self.change(change).revision, self.change(change).hash);
         self.step(by, change, ChangeStep::Approve { revision, hash })
     }
 
-    /// The text of the value that holds for everybody.
+    /// The text of the value that an anonymous reader gets.
     pub fn read(&self, namespace: NamespaceId, at: &str) -> Option<String> {
         self.read_as(Reader::Anonymous, namespace, at)
     }
@@ -166,10 +201,10 @@ pub fn refusal<T: std::fmt::Debug>(answer: Result<T, Rejection>) -> ConfigRefusa
     }
 }
 
-pub fn schema(desk: &mut Desk, namespace: NamespaceId, text: &str) -> Result<(), Rejection> {
+pub fn schema(fixture: &mut Fixture, namespace: NamespaceId, text: &str) -> Result<(), Rejection> {
     let schema = Some(Arc::from(text));
-    let ann = desk.ann;
-    desk.says(ann, ConfigCommand::SetSchema { namespace, schema, expect: None, forced: None }).map(drop)
+    let command = ConfigCommand::SetSchema { namespace, schema, expect: None, forced: None };
+    fixture.send(fixture.ann, command).map(drop)
 }
 
 pub fn reviewed() -> Settings {

@@ -1,16 +1,15 @@
 //! `published_as_approved`: under any sequence of writes, reviews, schedules, rollbacks, rule changes and user changes,
 //! only content approved as it stands is published, except by a recorded break-glass.
 
-use super::{Desk, confirmed, key, set, value};
-use crate::sim_cluster::name;
+use super::{Fixture, key, set, value};
+use crate::sim_cluster::{confirmed, set_role};
 use holdfast_domain::{
-    Command, Content as Shown, Event, Role, State, UserCommand, codec,
+    Command, Content as Shown, Event, Role, State, UserCommand,
     config::{
         Based, ChangeStep, ConfigCommand, ConfigEvent, Edit, NamespaceChange, Put, Reviewers, Setting,
         Settings, Stage, Who,
     },
     plan,
-    view::Views,
 };
 use holdfast_types::{ChangeId, ConfigKey, DurationMs, NamespaceId, PersonId, ValueKind};
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
@@ -21,92 +20,30 @@ use std::{
 
 #[derive(Clone, Copy, Debug)]
 enum Act {
-    Draft {
-        who: u8,
-        key: u8,
-        text: u8,
-    },
-    Edit {
-        who: u8,
-        nth: u8,
-        key: u8,
-        text: u8,
-        rebase: bool,
-    },
-    Drop {
-        who: u8,
-        nth: u8,
-        key: u8,
-    },
-    Submit {
-        nth: u8,
-    },
-    Approve {
-        who: u8,
-        nth: u8,
-    },
-    /// Of what was there before the last edit.
-    ApproveSeen {
-        who: u8,
-        nth: u8,
-    },
-    Look {
-        nth: u8,
-    },
-    Reject {
-        who: u8,
-        nth: u8,
-    },
-    Withdraw {
-        who: u8,
-        nth: u8,
-    },
-    Schedule {
-        who: u8,
-        nth: u8,
-        seconds: u8,
-    },
-    Publish {
-        who: u8,
-        nth: u8,
-    },
-    /// All the way, as far as it may go from where it stands.
-    Through {
-        nth: u8,
-    },
-    Direct {
-        key: u8,
-        text: u8,
-    },
-    RollBack {
-        who: u8,
-        key: u8,
-    },
-    /// Other settings, said by the namespace itself or by the one that it inherits from.
-    Rules {
-        approvals: u8,
-        four_eyes: bool,
-        /// Who is named as a reviewer, a bit for each; none if roles say it.
-        named: Option<u8>,
-        above: bool,
-    },
-    Demote {
-        who: u8,
-        back: bool,
-    },
-    /// A user is removed and replaced by another.
-    Replace {
-        who: u8,
-    },
-    /// With what is there, or with what was looked at before.
-    BreakGlass {
-        who: u8,
-        nth: u8,
-        seen: bool,
-    },
-    Wait {
-        seconds: u8,
-    },
+    Draft { who: u8, key: u8, text: u8 },
+    Edit { who: u8, nth: u8, key: u8, text: u8, rebase: bool },
+    Drop { who: u8, nth: u8, key: u8 },
+    Submit { nth: u8 },
+    Approve { who: u8, nth: u8 },
+    // Of what was there before the last edit.
+    ApproveSeen { who: u8, nth: u8 },
+    Look { nth: u8 },
+    Reject { who: u8, nth: u8 },
+    Withdraw { who: u8, nth: u8 },
+    Schedule { who: u8, nth: u8, seconds: u8 },
+    Publish { who: u8, nth: u8 },
+    // All the way, as far as it may go from where it stands.
+    Through { nth: u8 },
+    Direct { key: u8, text: u8 },
+    RollBack { who: u8, key: u8 },
+    // Other settings, of the namespace or of its parent. `named` has a bit for each reviewer; none if by role.
+    Rules { approvals: u8, four_eyes: bool, named: Option<u8>, above: bool },
+    Demote { who: u8, back: bool },
+    // A user is removed and replaced by another.
+    Replace { who: u8 },
+    // With what is there, or with what was looked at before.
+    BreakGlass { who: u8, nth: u8, seen: bool },
+    Wait { seconds: u8 },
 }
 
 fn act() -> impl Strategy<Value = Act> {
@@ -141,10 +78,10 @@ fn act() -> impl Strategy<Value = Act> {
 
 type Content = BTreeMap<ConfigKey, Based>;
 
-/// What each change is, told from events alone, in another way than the state does it.
+/// What each change is, derived from events alone, in another way than the state does it.
 #[derive(Default)]
 struct Oracle {
-    changes: BTreeMap<ChangeId, Told>,
+    changes: BTreeMap<ChangeId, ChangeModel>,
     versions: BTreeMap<ConfigKey, u32>,
     rules: Rules,
     /// Published after a review.
@@ -180,14 +117,14 @@ impl Rules {
 }
 
 #[derive(Default)]
-struct Told {
+struct ChangeModel {
     content: Content,
     writers: BTreeSet<Who>,
     approvals: Vec<(Who, Content)>,
 }
 
 impl Oracle {
-    fn hear(&mut self, event: &Event, reviewers: &BTreeSet<PersonId>) {
+    fn observe(&mut self, event: &Event, reviewers: &BTreeSet<PersonId>) {
         let Event::Config(event) = event else { return };
         match event {
             ConfigEvent::Drafted { change, by, edits, .. } => {
@@ -260,13 +197,13 @@ enum Mistake {
 
 struct Run {
     mistake: Option<Mistake>,
-    desk: Desk,
+    fixture: Fixture,
     /// The one that `shop` inherits from.
     above: NamespaceId,
     shop: NamespaceId,
     people: [PersonId; 3],
     oracle: Oracle,
-    heard: usize,
+    observed: usize,
     seen: BTreeMap<ChangeId, ((u32, [u8; 32]), Shown)>,
 }
 
@@ -276,15 +213,13 @@ fn at(nth: u8) -> &'static str {
 
 impl Run {
     fn new() -> Self {
-        let mut desk = Desk::new();
-        let cid =
-            Command::User(UserCommand::Set { person: desk.cid, role: Some(Role::Operator), hash: None });
-        desk.sim.ok(cid);
-        let above = desk.namespace("all", Settings::default());
-        let shop = desk.namespace("all/shop", Settings::default());
-        let people = [desk.ann, desk.bob, desk.cid];
-        let (oracle, heard, seen) = (Oracle::default(), desk.sim.log.len(), BTreeMap::new());
-        let mut run = Self { mistake: None, heard, desk, above, shop, people, oracle, seen };
+        let mut fixture = Fixture::new();
+        fixture.sim.ok(set_role(fixture.cid, Role::Operator));
+        let above = fixture.namespace("all", Settings::default());
+        let shop = fixture.namespace("all/shop", Settings::default());
+        let people = [fixture.ann, fixture.bob, fixture.cid];
+        let (oracle, observed, seen) = (Oracle::default(), fixture.sim.log.len(), BTreeMap::new());
+        let mut run = Self { mistake: None, observed, fixture, above, shop, people, oracle, seen };
         run.rule(Rules { approvals: 1, four_eyes: true, ..Rules::default() });
         run
     }
@@ -294,15 +229,15 @@ impl Run {
     }
 
     fn step(&mut self, who: u8, nth: u8, step: ChangeStep) {
-        let found = self.desk.sim.state.config.changes.keys().nth(usize::from(nth)).copied();
+        let found = self.fixture.sim.state.config.changes.keys().nth(usize::from(nth)).copied();
         if let Some(change) = found {
             // It may be refused.
-            let _ = self.desk.step(self.who(who), change, step);
+            let _ = self.fixture.step(self.who(who), change, step);
         }
     }
 
     fn nth(&self, nth: u8) -> Option<(ChangeId, (u32, [u8; 32]))> {
-        let (id, change) = self.desk.sim.state.config.changes.iter().nth(usize::from(nth))?;
+        let (id, change) = self.fixture.sim.state.config.changes.iter().nth(usize::from(nth))?;
         Some((*id, (change.revision, change.hash)))
     }
 
@@ -310,21 +245,22 @@ impl Run {
     fn rule(&mut self, rules: Rules) {
         let settings = rules.settings(&self.people);
         if rules.above {
-            self.desk.set_namespace(self.above, settings);
+            self.fixture.set_namespace(self.above, settings);
             let inherit = [Setting::Direct, Setting::Approvals, Setting::FourEyes, Setting::Reviewers].into();
-            self.desk.change_namespace(self.shop, NamespaceChange { inherit, ..NamespaceChange::default() });
+            self.fixture
+                .change_namespace(self.shop, NamespaceChange { inherit, ..NamespaceChange::default() });
         } else {
             let (direct, approvals, four_eyes) = (Some(true), Some(0), Some(false));
             let lax = Settings { direct, approvals, four_eyes, ..Settings::default() };
-            self.desk.set_namespace(self.above, lax);
-            self.desk.set_namespace(self.shop, settings);
+            self.fixture.set_namespace(self.above, lax);
+            self.fixture.set_namespace(self.shop, settings);
         }
         self.oracle.rules = rules;
     }
 
     fn act(&mut self, act: Act) {
-        let before = self.mistake.map(|mistake| (mistake, self.desk.sim.state.clone()));
-        self.does(act);
+        let before = self.mistake.map(|mistake| (mistake, self.fixture.sim.state.clone()));
+        self.perform(act);
         if let Some((mistake, before)) = before {
             self.err(mistake, &before);
         }
@@ -332,7 +268,7 @@ impl Run {
 
     /// Makes of the state what it would be with this mistake.
     fn err(&mut self, mistake: Mistake, before: &State) {
-        let config = &mut self.desk.sim.state.config;
+        let config = &mut self.fixture.sim.state.config;
         let shop = config.namespaces[&self.shop].clone();
         for (id, old) in &before.config.changes {
             let Some(change) = config.changes.get_mut(id).map(Arc::make_mut) else { continue };
@@ -354,13 +290,13 @@ impl Run {
         }
     }
 
-    fn does(&mut self, act: Act) {
+    fn perform(&mut self, act: Act) {
         let draft =
             |edit: Edit| ConfigCommand::Draft { namespace: self.shop, title: "t".into(), edits: vec![edit] };
         match act {
             Act::Draft { who, key, text } => {
                 let command = draft(set(at(key), &text.to_string()));
-                let _ = self.desk.says(self.who(who), command);
+                let _ = self.fixture.send(self.who(who), command);
             }
             Act::Edit { who, nth, key, text, rebase } => {
                 let edits = vec![set(at(key), &text.to_string())];
@@ -377,7 +313,7 @@ impl Run {
                 self.act(Act::Publish { who: 0, nth });
             }
             Act::Look { nth } => {
-                let state = &self.desk.sim.state;
+                let state = &self.fixture.sim.state;
                 let found = self.nth(nth).map(|(id, seen)| (id, (seen, Shown::of_change(state, id))));
                 self.seen.extend(found);
             }
@@ -399,7 +335,7 @@ impl Run {
             }
             Act::Withdraw { who, nth } => self.step(who, nth, ChangeStep::Withdraw { reason: "".into() }),
             Act::Schedule { who, nth, seconds } => {
-                let at = Some(self.desk.sim.now.plus(DurationMs::from_secs(seconds.into())));
+                let at = Some(self.fixture.sim.now.plus(DurationMs::from_secs(seconds.into())));
                 self.step(who, nth, ChangeStep::Schedule { at });
             }
             Act::Publish { who, nth } => self.step(who, nth, ChangeStep::Publish),
@@ -407,78 +343,74 @@ impl Run {
             Act::RollBack { who, key: back } => {
                 let put = if back == 0 { Put::Delete } else { value(ValueKind::String, "0") };
                 let command = draft(Edit { put, ..set(at(back), "") });
-                let _ = self.desk.says(self.who(who), command);
+                let _ = self.fixture.send(self.who(who), command);
             }
             Act::Rules { approvals, four_eyes, named, above } => {
                 self.rule(Rules { approvals, four_eyes, named, above });
             }
             Act::Demote { who, back } => {
-                let role = Some(if back { Role::Operator } else { Role::Viewer });
-                let command = UserCommand::Set { person: self.who(who), role, hash: None };
-                self.desk.sim.ok(Command::User(command));
+                let role = if back { Role::Operator } else { Role::Viewer };
+                self.fixture.sim.ok(set_role(self.who(who), role));
             }
             Act::Replace { who } => self.replace(who),
             Act::BreakGlass { who, nth, seen } => self.break_glass(who, nth, seen),
             Act::Wait { seconds } => self.wait(seconds),
         }
-        self.hear();
+        self.observe();
     }
 
     /// Where that is allowed for a moment.
     fn write_directly(&mut self, key: u8, text: u8) {
         let rules = self.oracle.rules.clone();
         let open = Settings { direct: Some(true), ..rules.settings(&self.people) };
-        self.desk.set_namespace(self.shop, open);
-        let _ = self.desk.write(self.shop, &[set(at(key), &text.to_string())]);
+        self.fixture.set_namespace(self.shop, open);
+        let _ = self.fixture.write(self.shop, &[set(at(key), &text.to_string())]);
         self.rule(rules);
     }
 
     fn break_glass(&mut self, who: u8, nth: u8, seen: bool) {
         let Some((id, _)) = self.nth(nth) else { return };
         let before = self.seen.get(&id).filter(|_| seen).map(|(_, shown)| shown.clone());
-        let shown = before.unwrap_or_else(|| Shown::of_change(&self.desk.sim.state, id));
+        let shown = before.unwrap_or_else(|| Shown::of_change(&self.fixture.sim.state, id));
         self.step(who, nth, ChangeStep::BreakGlass { shown, confirmed: confirmed("fire") });
     }
 
     fn replace(&mut self, who: u8) {
-        self.desk.sim.ok(Command::User(UserCommand::Remove { person: self.who(who) }));
-        let called = name(&format!("p{}", self.desk.sim.log.len()));
-        let (org, role, hash) = (self.desk.sim.org, Role::Operator, "h".to_owned());
-        let events = self.desk.sim.ok(Command::User(UserCommand::Add { org, name: called, role, hash }));
-        let Event::PersonAdded { person, .. } = events[0] else { panic!("{events:?}") };
-        self.people[usize::from(who)] = person;
+        self.fixture.sim.ok(Command::User(UserCommand::Remove { person: self.who(who) }));
+        let user = format!("p{}", self.fixture.sim.log.len());
+        self.people[usize::from(who)] = self.fixture.sim.add_user(&user, Role::Operator);
         // Names in the rules resolve to the current users.
         self.rule(self.oracle.rules.clone());
     }
 
     /// Time passes, and what has come due is published as the platform does it.
     fn wait(&mut self, seconds: u8) {
-        self.desk.sim.wait(DurationMs::from_secs(seconds.into()));
-        for step in plan::publishing(&self.desk.sim.state, self.desk.sim.now) {
-            self.desk.sim.ok(step.command);
-            self.hear();
+        self.fixture.sim.wait(DurationMs::from_secs(seconds.into()));
+        for step in plan::publishing(&self.fixture.sim.state, self.fixture.sim.now) {
+            self.fixture.sim.ok(step.command);
+            self.observe();
         }
-        let left = plan::publishing(&self.desk.sim.state, self.desk.sim.now);
-        assert!(left.is_empty(), "published or suspended, and nothing is asked for twice: {left:?}");
+        let left = plan::publishing(&self.fixture.sim.state, self.fixture.sim.now);
+        assert!(left.is_empty(), "published or suspended, and nothing is due twice: {left:?}");
     }
 
-    fn hear(&mut self) {
-        let (state, rules) = (&self.desk.sim.state, &self.oracle.rules);
+    fn observe(&mut self) {
+        let (state, rules) = (&self.fixture.sim.state, &self.oracle.rules);
         let is_reviewer = |id: &PersonId| match (rules.named, self.people.iter().position(|own| own == id)) {
             (_, None) => false,
             (Some(mask), Some(nth)) => mask & (1 << nth) != 0,
             (None, Some(_)) => state.people[id].role == Role::Operator,
         };
         let reviewers: BTreeSet<PersonId> = self.people.iter().copied().filter(is_reviewer).collect();
-        for envelope in &self.desk.sim.log[self.heard..] {
-            self.oracle.hear(&envelope.event, &reviewers);
+        for envelope in &self.fixture.sim.log[self.observed..] {
+            self.oracle.observe(&envelope.event, &reviewers);
         }
-        self.heard = self.desk.sim.log.len();
+        self.observed = self.fixture.sim.log.len();
     }
 
     /// What the state and the oracle and the views must agree on.
     fn check(&self) {
-        let (state, config) = (&self.desk.sim.state, &self.desk.sim.state.config);
+        let config = &self.fixture.sim.state.config;
         let shop = &config.namespaces[&self.shop];
         let versions: BTreeMap<ConfigKey, u32> =
             shop.entries.iter().map(|(key, entry)| (key.clone(), entry.version)).collect();
@@ -487,11 +419,11 @@ impl Run {
             shop.entries.values().filter_map(|entry| entry.value()).map(|value| value.size()).sum();
         let proposed: u64 = config.changes.values().map(|change| change.bytes).sum();
         assert_eq!(shop.bytes, bytes);
-        assert_eq!(config.usage[&self.desk.sim.org].bytes, bytes + proposed);
+        assert_eq!(config.usage[&self.fixture.sim.org].bytes, bytes + proposed);
         let touched: usize = config.changes.values().map(|change| change.edits.len()).sum();
         assert_eq!((config.touched.len(), config.open.len()), (touched, config.changes.len()));
         for (id, change) in &config.changes {
-            let row = &self.desk.sim.views.config().changes[id];
+            let row = &self.fixture.sim.views.config().changes[id];
             assert_eq!(
                 (row.stage, row.revision, row.edits.len()),
                 (change.stage, change.revision, change.edits.len())
@@ -499,20 +431,9 @@ impl Run {
             assert!(change.stage != Stage::Draft || change.approvals.is_empty());
             assert_eq!((row.hash, row.approvals as usize), (change.hash, change.approvals.len()));
         }
-        let unreviewed = self.desk.sim.views.config().unreviewed;
+        let unreviewed = self.fixture.sim.views.config().unreviewed;
         assert_eq!(unreviewed.count as usize, self.oracle.unreviewed);
-        let mut again = State::default();
-        let mut views = Views::new();
-        for envelope in &self.desk.sim.log {
-            let stored = codec::encode(envelope);
-            let read = codec::decode(envelope.id, envelope.epoch, &stored).expect("it was written");
-            again.apply(&read);
-            views.apply(&read);
-        }
-        assert_eq!(again, *state);
-        assert_eq!(views.fingerprint("config"), self.desk.sim.views.fingerprint("config"));
-        let snapshot = postcard::to_allocvec(state).expect("a snapshot");
-        assert_eq!(postcard::from_bytes::<State>(&snapshot).expect("the same"), *state);
+        self.fixture.sim.assert_replays();
     }
 }
 

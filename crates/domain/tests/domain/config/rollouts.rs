@@ -1,17 +1,16 @@
 //! Staged rollouts: a reader gets all of a release or none of it.
 
-use super::{Desk, confirmed, key, refusal, reviewed, set};
-use crate::sim_cluster::{crashed, manifest};
+use super::{Fixture, Outcome, key, people, refusal, reviewed, set};
+use crate::sim_cluster::{confirmed, crashed, kinds, manifest};
 use holdfast_domain::{
-    Actor, Command, Content, Event, Rejection, State,
-    config::{ChangeStep, ConfigCommand, ConfigRefusal, Edit, Put, Reviewers, RolloutStep, Settings, Value},
-    plan::{ClientReport, ClientReports, publishing, staging},
+    Actor, Command, Content,
+    config::{ChangeStep, ConfigCommand, ConfigRefusal, Edit, Put, RolloutStep, Settings, Value},
+    plan::{ClientReport, ClientReports, staging},
     state::{Reader, bucket},
-    view::Views,
 };
 use holdfast_types::{
-    ByteSize, ClientId, DurationMs, EventId, InstanceId, NamespaceId, NodeId, PersonId, Stages, ValueKind,
-    plan::{Change, NodeRole, Reason},
+    ClientId, DurationMs, EventId, InstanceId, NamespaceId, NodeId, PersonId, Stages, ValueKind,
+    plan::{Change, Reason},
 };
 use proptest::prelude::*;
 use std::{
@@ -23,26 +22,16 @@ fn stages(text: &str) -> Stages {
     text.parse().expect("stages")
 }
 
-impl Desk {
-    fn write_in(
-        &mut self,
-        namespace: NamespaceId,
-        edits: &[Edit],
-        plan: &str,
-    ) -> Result<Vec<Event>, Rejection> {
+impl Fixture {
+    fn write_in(&mut self, namespace: NamespaceId, edits: &[Edit], plan: &str) -> Outcome {
         let (by, edits, stages) = (self.cid, edits.to_vec(), stages(plan));
-        self.says(by, ConfigCommand::WriteInStages { namespace, edits, note: "".into(), stages })
+        self.send(by, ConfigCommand::WriteInStages { namespace, edits, note: "".into(), stages })
     }
 
     /// Of the release that goes out now.
-    fn rollout(
-        &mut self,
-        by: PersonId,
-        namespace: NamespaceId,
-        step: RolloutStep,
-    ) -> Result<Vec<Event>, Rejection> {
+    fn rollout(&mut self, by: PersonId, namespace: NamespaceId, step: RolloutStep) -> Outcome {
         let release = self.sim.state.config.namespaces[&namespace].release;
-        self.says(by, ConfigCommand::Rollout { namespace, release, step })
+        self.send(by, ConfigCommand::Rollout { namespace, release, step })
     }
 
     fn stage(&self, namespace: NamespaceId) -> Option<u8> {
@@ -58,66 +47,62 @@ impl Desk {
 fn percentage_buckets_match_documentation() {
     let namespace = NamespaceId::from_u128(1);
     assert_eq!(namespace.to_string(), "ns_00000000000000000000000001");
-    let places = ["web-1", "web-2", "web-3"].map(|client| bucket(namespace, 7, client));
-    assert_eq!(places, [37, 19, 29]);
+    let buckets = ["web-1", "web-2", "web-3"].map(|client| bucket(namespace, 7, client));
+    assert_eq!(buckets, [37, 19, 29]);
 }
 
 #[test]
 fn rolls_out_to_named_clients_then_percentage_then_all() {
-    let mut desk = Desk::new();
-    let shop = desk.namespace("shop", Settings::default());
-    let child = desk.namespace("shop/eu", Settings::default());
-    desk.write(shop, &[set("a", "old"), set("b", "old")]).expect("written");
-    desk.write_in(shop, &[set("a", "new"), set("c", "new")], "canary;100%").expect("begun");
-    let all = |desk: &Desk, reader: Reader<'_>, at| ["a", "b", "c"].map(|key| desk.read_as(reader, at, key));
+    let (mut fixture, [shop, child]) = Fixture::with_namespaces(["shop", "shop/eu"]);
+    fixture.write(shop, &[set("a", "old"), set("b", "old")]).expect("written");
+    fixture.write_in(shop, &[set("a", "new"), set("c", "new")], "canary;100%").expect("begun");
+    let all = |fixture: &Fixture, reader: Reader<'_>, at| {
+        ["a", "b", "c"].map(|key| fixture.read_as(reader, at, key))
+    };
     let [old, new] = ["old", "new"].map(|text| Some(text.to_owned()));
     for at in [shop, child] {
-        assert_eq!(all(&desk, Reader::Anonymous, at), [old.clone(), old.clone(), None]);
-        assert_eq!(all(&desk, Reader::Client("web"), at), [old.clone(), old.clone(), None]);
-        assert_eq!(all(&desk, Reader::Client("canary"), at), [new.clone(), old.clone(), new.clone()]);
+        assert_eq!(all(&fixture, Reader::Anonymous, at), [old.clone(), old.clone(), None]);
+        assert_eq!(all(&fixture, Reader::Client("web"), at), [old.clone(), old.clone(), None]);
+        assert_eq!(all(&fixture, Reader::Client("canary"), at), [new.clone(), old.clone(), new.clone()]);
     }
-    let (ann, seen) = (desk.ann, RolloutStep::Promote { stage: 0 });
-    desk.rollout(ann, shop, seen.clone()).expect("promoted");
-    assert_eq!(desk.client("web", child, "a"), new);
-    assert_eq!(desk.read(child, "a"), old, "who does not say who it is waits for the end");
+    let (ann, seen) = (fixture.ann, RolloutStep::Promote { stage: 0 });
+    fixture.rollout(ann, shop, seen.clone()).expect("promoted");
+    assert_eq!(fixture.client("web", child, "a"), new);
+    assert_eq!(fixture.read(child, "a"), old, "an anonymous reader gets it last");
     assert!(
-        matches!(refusal(desk.rollout(ann, shop, seen)), ConfigRefusal::OtherStage { .. }),
+        matches!(refusal(fixture.rollout(ann, shop, seen)), ConfigRefusal::OtherStage { .. }),
         "looked at before"
     );
-    let busy = refusal(desk.write(shop, &[set("b", "newer")]));
+    let busy = refusal(fixture.write(shop, &[set("b", "newer")]));
     assert!(matches!(busy, ConfigRefusal::GoesOut { release: 2, .. }), "{busy}");
-    desk.rollout(ann, shop, RolloutStep::Promote { stage: 1 }).expect("finished");
-    assert_eq!(desk.read(child, "a"), new);
-    desk.write(shop, &[set("b", "newer")]).expect("free again");
+    fixture.rollout(ann, shop, RolloutStep::Promote { stage: 1 }).expect("finished");
+    assert_eq!(fixture.read(child, "a"), new);
+    fixture.write(shop, &[set("b", "newer")]).expect("free again");
 }
 
 #[test]
 fn abort_restores_values_and_moves_review_base() {
-    let mut desk = Desk::new();
-    let shop = desk.namespace("shop", reviewed());
-    let (ann, bob, cid) = (desk.ann, desk.bob, desk.cid);
-    let publish = |desk: &mut Desk, edits: &[Edit], plan: &str| {
-        let change = desk.draft(cid, shop, edits);
-        desk.step(cid, change, ChangeStep::Submit).expect("submitted");
-        desk.approve(bob, change).expect("approved");
+    let (mut fixture, shop) = Fixture::with_shop(reviewed());
+    let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
+    let publish = |fixture: &mut Fixture, edits: &[Edit], plan: &str| {
+        let change = fixture.propose(cid, shop, edits);
+        fixture.approve(bob, change).expect("approved");
         let stages = stages(plan);
-        desk.step(ann, change, ChangeStep::PublishInStages { stages }).expect("published")
+        fixture.step(ann, change, ChangeStep::PublishInStages { stages }).expect("published")
     };
-    publish(&mut desk, &[set("a", "old")], "");
-    publish(&mut desk, &[set("a", "new"), set("b", "new")], "canary");
-    let other = desk.draft(cid, shop, &[set("a", "other")]);
-    desk.step(cid, other, ChangeStep::Submit).expect("submitted");
-    let no = desk.rollout(cid, shop, RolloutStep::Abort { why: "".into() });
+    publish(&mut fixture, &[set("a", "old")], "");
+    publish(&mut fixture, &[set("a", "new"), set("b", "new")], "canary");
+    fixture.propose(cid, shop, &[set("a", "other")]);
+    let no = fixture.rollout(cid, shop, RolloutStep::Abort { why: "".into() });
     assert!(matches!(refusal(no), ConfigRefusal::NotAReviewer { .. }), "a developer publishes nothing here");
-    let aborted = desk.rollout(bob, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
-    let kinds: Vec<&str> = aborted.iter().map(Event::kind).collect();
-    assert_eq!(kinds, ["rollout.aborted", "change.reopened"]);
+    let aborted = fixture.rollout(bob, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
+    assert_eq!(kinds(&aborted), ["rollout.aborted", "change.reopened"]);
     for reader in [Reader::Anonymous, Reader::Client("canary"), Reader::Newest] {
-        assert_eq!(desk.read_as(reader, shop, "a").as_deref(), Some("old"));
-        assert_eq!(desk.read_as(reader, shop, "b"), None);
+        assert_eq!(fixture.read_as(reader, shop, "a").as_deref(), Some("old"));
+        assert_eq!(fixture.read_as(reader, shop, "b"), None);
     }
-    assert_eq!((desk.version(shop, "a"), desk.version(shop, "b")), (3, 2));
-    let row = &desk.sim.views.config().namespaces[&shop];
+    assert_eq!((fixture.version(shop, "a"), fixture.version(shop, "b")), (3, 2));
+    let row = &fixture.sim.views.config().namespaces[&shop];
     let [first, last] = [1, 3].map(|release| row.version_at(&key("a"), release).expect("a version"));
     assert_eq!((first.became, first.held), (last.became, last.held), "the log holds the value once");
     assert_eq!(row.releases.len(), 3);
@@ -125,103 +110,96 @@ fn abort_restores_values_and_moves_review_base() {
 
 #[test]
 fn secret_restored_by_abort_stays_secret_after_removal() {
-    let mut desk = Desk::new();
-    let (shop, ann) = (desk.namespace("shop", Settings::default()), desk.ann);
+    let (mut fixture, shop) = Fixture::with_shop(Settings::default());
+    let ann = fixture.ann;
     let open = Value::new(ValueKind::Secret, b"hunter2", "", &[]).expect("a secret");
     let sealed = Put::Set(Arc::new(open.sealed(&vec![7; 40].into())));
-    desk.write(shop, &[Edit { put: sealed, ..set("a", "") }]).expect("written");
-    desk.write_in(shop, &[set("a", "for all to read")], "canary").expect("begun");
-    desk.rollout(ann, shop, RolloutStep::Abort { why: "".into() }).expect("aborted");
-    desk.write(shop, &[Edit { put: Put::Delete, ..set("a", "") }]).expect("taken away");
-    assert!(desk.sim.state.config.is_secret(shop, &key("a")));
+    fixture.write(shop, &[Edit { put: sealed, ..set("a", "") }]).expect("written");
+    fixture.write_in(shop, &[set("a", "for all to read")], "canary").expect("begun");
+    fixture.rollout(ann, shop, RolloutStep::Abort { why: "".into() }).expect("aborted");
+    fixture.write(shop, &[Edit { put: Put::Delete, ..set("a", "") }]).expect("taken away");
+    assert!(fixture.sim.state.config.is_secret(shop, &key("a")));
 }
 
 #[test]
 fn operator_reverts_release_with_break_glass() {
-    let mut desk = Desk::new();
-    let (ann, bob, cid) = (desk.ann, desk.bob, desk.cid);
-    let reviewers = Some(Reviewers { roles: [].into(), people: [bob].into() });
-    let shop = desk.namespace("shop", Settings { reviewers, ..reviewed() });
-    let change = desk.draft(cid, shop, &[set("a", "bad")]);
-    desk.step(cid, change, ChangeStep::Submit).expect("submitted");
-    desk.approve(bob, change).expect("approved");
-    desk.step(bob, change, ChangeStep::PublishInStages { stages: stages("canary") }).expect("begun");
-    let glass = |desk: &Desk, change| ChangeStep::BreakGlass {
-        shown: Content::of_change(&desk.sim.state, change),
+    let mut fixture = Fixture::new();
+    let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
+    let reviewers = Some(people(&[bob]));
+    let shop = fixture.namespace("shop", Settings { reviewers, ..reviewed() });
+    let change = fixture.propose(cid, shop, &[set("a", "bad")]);
+    fixture.approve(bob, change).expect("approved");
+    fixture.step(bob, change, ChangeStep::PublishInStages { stages: stages("canary") }).expect("begun");
+    let glass = |fixture: &Fixture, change| ChangeStep::BreakGlass {
+        shown: Content::of_change(&fixture.sim.state, change),
         confirmed: confirmed("orders fail"),
     };
-    let cure = desk.draft(cid, shop, &[set("b", "good")]);
-    let step = glass(&desk, cure);
-    assert!(matches!(refusal(desk.step(ann, cure, step)), ConfigRefusal::GoesOut { release: 1, .. }));
+    let cure = fixture.draft(cid, shop, &[set("b", "good")]);
+    let step = glass(&fixture, cure);
+    assert!(matches!(refusal(fixture.step(ann, cure, step)), ConfigRefusal::GoesOut { release: 1, .. }));
     for (who, step) in [
         (ann, RolloutStep::Promote { stage: 0 }),
         (ann, RolloutStep::Finish),
         (cid, RolloutStep::Abort { why: "".into() }),
     ] {
-        let no = refusal(desk.rollout(who, shop, step));
+        let no = refusal(fixture.rollout(who, shop, step));
         assert!(matches!(no, ConfigRefusal::NotAReviewer { .. }), "{no}");
     }
-    desk.rollout(ann, shop, RolloutStep::Pause { why: "errors".into() }).expect("paused");
-    desk.rollout(ann, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
-    let step = glass(&desk, cure);
-    desk.step(ann, cure, step).expect("nothing is in its way");
-    assert_eq!((desk.read(shop, "a"), desk.read(shop, "b").as_deref()), (None, Some("good")));
+    fixture.rollout(ann, shop, RolloutStep::Pause { why: "errors".into() }).expect("paused");
+    fixture.rollout(ann, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
+    let step = glass(&fixture, cure);
+    fixture.step(ann, cure, step).expect("nothing is in its way");
+    assert_eq!((fixture.read(shop, "a"), fixture.read(shop, "b").as_deref()), (None, Some("good")));
 }
 
 #[test]
 fn scheduled_change_waits_for_rollout_and_holds_on_abort() {
-    let mut desk = Desk::new();
-    let shop = desk.namespace("shop", Settings::default());
-    let (ann, cid, minute) = (desk.ann, desk.cid, DurationMs::from_secs(60));
-    let later = |desk: &mut Desk, at: &str| {
-        let soon = Some(desk.sim.now.plus(minute));
-        let change = desk.draft(cid, shop, &[set(at, "later")]);
-        desk.step(cid, change, ChangeStep::Submit).expect("submitted");
-        desk.step(cid, change, ChangeStep::Schedule { at: soon }).expect("scheduled");
+    let (mut fixture, shop) = Fixture::with_shop(Settings::default());
+    let (ann, cid, minute) = (fixture.ann, fixture.cid, DurationMs::from_secs(60));
+    let later = |fixture: &mut Fixture, at: &str| {
+        let soon = Some(fixture.sim.now.plus(minute));
+        let change = fixture.propose(cid, shop, &[set(at, "later")]);
+        fixture.step(cid, change, ChangeStep::Schedule { at: soon }).expect("scheduled");
         change
     };
-    let publish = |desk: &mut Desk| -> Vec<&'static str> {
-        let steps = publishing(&desk.sim.state, desk.sim.now);
-        steps.into_iter().flat_map(|step| desk.sim.ok(step.command)).map(|event| event.kind()).collect()
-    };
-    desk.write(shop, &[set("a", "old")]).expect("written");
-    let one = later(&mut desk, "b");
-    desk.write_in(shop, &[set("a", "new")], "canary").expect("begun");
-    desk.sim.wait(minute);
-    assert!(publish(&mut desk).is_empty(), "nobody asks in vain");
+    fixture.write(shop, &[set("a", "old")]).expect("written");
+    let one = later(&mut fixture, "b");
+    fixture.write_in(shop, &[set("a", "new")], "canary").expect("begun");
+    fixture.sim.wait(minute);
+    assert!(fixture.publish_due().is_empty(), "it waits for the rollout");
     // It was asked for before the other began to go out.
     let due = Command::Config(ConfigCommand::Change { change: one, step: ChangeStep::PublishDue });
-    assert!(desk.sim.ok(due).is_empty(), "it is late, and not suspended");
-    desk.rollout(ann, shop, RolloutStep::Finish).expect("finished");
-    assert_eq!(publish(&mut desk), ["change.published"]);
-    let two = later(&mut desk, "c");
-    desk.write_in(shop, &[set("a", "newer")], "canary").expect("begun");
-    desk.sim.wait(minute);
-    let aborted = desk.rollout(ann, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
-    assert_eq!(aborted.iter().map(Event::kind).collect::<Vec<_>>(), ["rollout.aborted", "change.suspended"]);
-    assert!(publish(&mut desk).is_empty());
-    let why = desk.change(two).suspended.clone().expect("a reason");
+    assert!(fixture.sim.ok(due).is_empty(), "it is late, and not suspended");
+    fixture.rollout(ann, shop, RolloutStep::Finish).expect("finished");
+    assert_eq!(fixture.publish_due(), ["change.published"]);
+    let two = later(&mut fixture, "c");
+    fixture.write_in(shop, &[set("a", "newer")], "canary").expect("begun");
+    fixture.sim.wait(minute);
+    let aborted = fixture.rollout(ann, shop, RolloutStep::Abort { why: "errors".into() }).expect("aborted");
+    assert_eq!(kinds(&aborted), ["rollout.aborted", "change.suspended"]);
+    assert!(fixture.publish_due().is_empty());
+    let why = fixture.change(two).suspended.clone().expect("a reason");
     assert!(why.contains("publish the change or schedule it again"), "{why}");
-    desk.step(cid, two, ChangeStep::Publish).expect("nothing else is missing");
+    fixture.step(cid, two, ChangeStep::Publish).expect("nothing else is missing");
 }
 
 #[test]
 fn finds_next_stage_after_any_event_among_many_releases() {
-    let mut desk = Desk::new();
-    let (shop, ann) = (desk.namespace("shop", Settings::default()), desk.ann);
+    let (mut fixture, shop) = Fixture::with_shop(Settings::default());
+    let ann = fixture.ann;
     for nth in 0..40 {
-        desk.write_in(shop, &[set("a", &nth.to_string())], "canary;50%").expect("begun");
+        fixture.write_in(shop, &[set("a", &nth.to_string())], "canary;50%").expect("begun");
         if nth % 3 > 0 {
-            desk.rollout(ann, shop, RolloutStep::Promote { stage: 0 }).expect("promoted");
+            fixture.rollout(ann, shop, RolloutStep::Promote { stage: 0 }).expect("promoted");
         }
         let end = if nth % 4 > 0 { RolloutStep::Finish } else { RolloutStep::Abort { why: "".into() } };
-        desk.rollout(ann, shop, end).expect("ended");
+        fixture.rollout(ann, shop, end).expect("ended");
     }
-    let row = &desk.sim.views.config().namespaces[&shop];
+    let row = &fixture.sim.views.config().namespaces[&shop];
     let moves =
         row.outgoing.iter().flat_map(|out| out.moves.iter().map(|(event, _)| *event).chain(out.ended));
     let moves: BTreeSet<EventId> = moves.collect();
-    for at in 0..=desk.sim.state.head.get() {
+    for at in 0..=fixture.sim.state.head.get() {
         let next = moves.range(EventId::new(at + 1)..).next().copied();
         assert_eq!(row.goes_further_after(EventId::new(at)), next, "after {at}");
     }
@@ -229,65 +207,57 @@ fn finds_next_stage_after_any_event_among_many_releases() {
 
 #[test]
 fn default_stages_apply_and_are_inherited() {
-    let mut desk = Desk::new();
-    let shop = desk.namespace("shop", Settings::default());
-    let child = desk.namespace("shop/eu", Settings::default());
+    let (mut fixture, [shop, child]) = Fixture::with_namespaces(["shop", "shop/eu"]);
     let set_stages = |stages| ConfigCommand::SetStages { namespace: shop, stages, expect: None };
-    desk.says(desk.ann, set_stages(Some(stages("canary:1m")))).expect("set");
-    desk.write(child, &[set("a", "1")]).expect("written");
-    assert_eq!((desk.stage(child), desk.read(child, "a")), (Some(0), None));
-    desk.write_in(shop, &[set("a", "1")], "").expect("at once, as it says itself");
-    assert_eq!((desk.stage(shop), desk.read(shop, "a").as_deref()), (None, Some("1")));
-    desk.says(desk.ann, set_stages(None)).expect("set");
-    let command = ConfigCommand::DeleteNamespace {
-        namespace: child,
-        shown: Content::of_namespace(&desk.sim.state, child),
-        confirmed: Some(confirmed("not needed")),
-    };
-    desk.says(desk.ann, command).expect("deleted while its release goes out");
-    assert!(desk.sim.state.config.staged.is_empty());
+    fixture.send(fixture.ann, set_stages(Some(stages("canary:1m")))).expect("set");
+    fixture.write(child, &[set("a", "1")]).expect("written");
+    assert_eq!((fixture.stage(child), fixture.read(child, "a")), (Some(0), None));
+    fixture.write_in(shop, &[set("a", "1")], "").expect("at once, as it says itself");
+    assert_eq!((fixture.stage(shop), fixture.read(shop, "a").as_deref()), (None, Some("1")));
+    fixture.send(fixture.ann, set_stages(None)).expect("set");
+    fixture.delete_namespace(child, Some(confirmed("not needed"))).expect("deleted mid-rollout");
+    assert!(fixture.sim.state.config.staged.is_empty());
 }
 
 struct Watcher {
-    desk: Desk,
+    fixture: Fixture,
     shop: NamespaceId,
     fleet: ClientReports,
 }
 
 impl Watcher {
     fn new(plan: &str) -> Self {
-        let mut desk = Desk::new();
-        let shop = desk.namespace("shop", Settings::default());
-        let fleet = ClientReports { since: desk.sim.now, ..ClientReports::default() };
-        desk.write_in(shop, &[set("a", "new")], plan).expect("begun");
-        Self { desk, shop, fleet }
+        let (mut fixture, shop) = Fixture::with_shop(Settings::default());
+        let fleet = ClientReports { since: fixture.sim.now, ..ClientReports::default() };
+        fixture.write_in(shop, &[set("a", "new")], plan).expect("begun");
+        Self { fixture, shop, fleet }
     }
 
-    fn says(&mut self, client: &str, trouble: Option<&str>) {
-        self.says_by(Actor::Person(self.desk.ann), client, trouble);
+    fn report(&mut self, client: &str, trouble: Option<&str>) {
+        self.report_by(Actor::Person(self.fixture.ann), client, trouble);
     }
 
-    fn says_by(&mut self, by: Actor, client: &str, trouble: Option<&str>) {
-        let (at, event) = (self.desk.sim.now, self.desk.sim.state.head);
+    fn report_by(&mut self, by: Actor, client: &str, trouble: Option<&str>) {
+        let (at, event) = (self.fixture.sim.now, self.fixture.sim.state.head);
         let trouble = trouble.map(str::to_owned);
         let report = ClientReport { by, since: at, at, event, release: 1, trouble, stays: true };
         let client: ClientId = client.parse().expect("an id");
         self.fleet.reports.entry(self.shop).or_default().insert(client, report);
     }
 
-    /// Time passes, and the planner has its way.
+    /// Time passes, and the planner runs.
     fn wait(&mut self, seconds: u64) -> Option<u8> {
-        self.desk.sim.wait(DurationMs::from_secs(seconds));
-        for step in staging(&self.desk.sim.state, &self.fleet, self.desk.sim.now) {
-            self.desk.sim.ok(step.command);
+        self.fixture.sim.wait(DurationMs::from_secs(seconds));
+        for step in staging(&self.fixture.sim.state, &self.fleet, self.fixture.sim.now) {
+            self.fixture.sim.ok(step.command);
         }
-        self.desk.stage(self.shop)
+        self.fixture.stage(self.shop)
     }
 
     /// A node with an instance that reads the namespace, and is ready.
-    fn node(&mut self, called: &str) -> (NodeId, InstanceId) {
-        let sim = &mut self.desk.sim;
-        let node = sim.node(called, &[NodeRole::Agent], ByteSize::from_mib(1024));
+    fn node(&mut self, node_name: &str) -> (NodeId, InstanceId) {
+        let sim = &mut self.fixture.sim;
+        let node = sim.add_agent(node_name, 1024);
         sim.lease_all();
         let mut manifest = manifest("shop", "1", &[("web", 1, 64)], None);
         manifest.config.namespaces = vec!["shop".parse().expect("a path")];
@@ -301,8 +271,13 @@ impl Watcher {
         (node, instance)
     }
 
+    #[track_caller]
+    fn step(&mut self, step: RolloutStep) {
+        self.fixture.rollout(self.fixture.ann, self.shop, step).expect("accepted");
+    }
+
     fn paused(&self) -> Option<String> {
-        self.desk.sim.state.config.rollout(self.shop)?.paused.as_ref().map(ToString::to_string)
+        self.fixture.sim.state.config.rollout(self.shop)?.paused.as_ref().map(ToString::to_string)
     }
 }
 
@@ -310,74 +285,72 @@ impl Watcher {
 fn rollout_advances_when_due_and_healthy() {
     let mut watcher = Watcher::new("canary:10s;50%:20s;100%");
     assert_eq!(watcher.wait(9), Some(0));
-    watcher.says("canary", None);
+    watcher.report("canary", None);
     assert_eq!(watcher.wait(1), Some(1));
     assert_eq!(watcher.wait(19), Some(1));
     // Another server leads since: it has to listen first.
-    watcher.fleet = ClientReports { since: watcher.desk.sim.now, ..ClientReports::default() };
+    watcher.fleet = ClientReports { since: watcher.fixture.sim.now, ..ClientReports::default() };
     assert_eq!(watcher.wait(19), Some(1));
     assert_eq!(watcher.wait(1), Some(2));
-    assert_eq!(watcher.wait(100_000), Some(2), "without a time somebody has to say so");
+    assert_eq!(watcher.wait(100_000), Some(2), "a stage without a time is promoted by hand");
 }
 
 #[test]
 fn rollout_pauses_when_unhealthy_and_resumes_on_request() {
     let mut watcher = Watcher::new("c1,c2,c3,c4,c5,c6,c7,c8,c9,c10,c11:10s;50%:10s");
-    watcher.says("other", Some("has not got it"));
-    (1..=11).for_each(|nth| watcher.says(&format!("c{nth}"), None));
-    watcher.says("c1", Some("slow"));
+    watcher.report("other", Some("has not got it"));
+    (1..=11).for_each(|nth| watcher.report(&format!("c{nth}"), None));
+    watcher.report("c1", Some("slow"));
     assert_eq!((watcher.wait(1), watcher.paused()), (Some(0), None), "one of eleven is not too many");
-    watcher.says("c2", Some("slow"));
+    watcher.report("c2", Some("slow"));
     assert_eq!(watcher.wait(1), Some(0));
     let why = watcher.paused().expect("it is paused");
     assert_eq!(why, "2 of 11 clients that have it are unhealthy, for example c1: slow");
     assert_eq!(watcher.wait(100), Some(0));
-    let (ann, shop) = (watcher.desk.ann, watcher.shop);
-    watcher.desk.rollout(ann, shop, RolloutStep::Resume).expect("goes on");
-    assert_eq!((watcher.wait(11), watcher.paused()), (Some(0), None), "it waits for what is said anew");
-    (1..=11).for_each(|nth| watcher.says(&format!("c{nth}"), None));
+    watcher.step(RolloutStep::Resume);
+    assert_eq!((watcher.wait(11), watcher.paused()), (Some(0), None), "it waits for new reports");
+    (1..=11).for_each(|nth| watcher.report(&format!("c{nth}"), None));
     assert_eq!(watcher.wait(1), Some(1));
 }
 
 #[test]
 fn child_namespace_report_does_not_override_client_health() {
     let mut watcher = Watcher::new("canary:10s;100%");
-    let child = watcher.desk.namespace("shop/eu", Settings::default());
-    watcher.says("canary", None);
+    let child = watcher.fixture.namespace("shop/eu", Settings::default());
+    watcher.report("canary", None);
     assert_eq!(watcher.wait(1), Some(0));
-    let (at, event) = (watcher.desk.sim.now, watcher.desk.sim.state.head);
-    let (by, trouble) = (Actor::Person(watcher.desk.cid), Some("nothing is well".to_owned()));
+    let (at, event) = (watcher.fixture.sim.now, watcher.fixture.sim.state.head);
+    let (by, trouble) = (Actor::Person(watcher.fixture.cid), Some("nothing is well".to_owned()));
     let bad = ClientReport { by, since: at, at, event, release: 0, trouble, stays: true };
     watcher.fleet.reports.entry(child).or_default().insert("canary".parse().expect("an id"), bad.clone());
     assert_eq!((watcher.wait(9), watcher.paused()), (Some(1), None));
     watcher.fleet.reports.remove(&watcher.shop);
-    let lately = ClientReport { at: watcher.desk.sim.now, ..bad };
+    let lately = ClientReport { at: watcher.fixture.sim.now, ..bad };
     watcher.fleet.reports.entry(child).or_default().insert("canary".parse().expect("an id"), lately);
     watcher.wait(1);
-    assert!(watcher.paused().is_some(), "nobody else speaks for it any more");
+    assert!(watcher.paused().is_some(), "it is the only report of that client");
 }
 
 #[test]
 fn node_is_unhealthy_when_consuming_instance_fails() {
     let mut watcher = Watcher::new("one:10s;100%:10s");
     let (node, instance) = watcher.node("one");
-    watcher.says_by(Actor::Node(node), "one", None);
+    watcher.report_by(Actor::Node(node), "one", None);
     assert_eq!((watcher.wait(1), watcher.paused()), (Some(0), None));
-    watcher.desk.sim.report(instance, crashed(Reason::Exited));
+    watcher.fixture.sim.report(instance, crashed(Reason::Exited));
     watcher.wait(1);
     let why = watcher.paused().expect("it is paused");
     let down = "one: web of shop/prod was ready and is down: exited";
     assert_eq!(why, format!("1 of 1 clients that have it are unhealthy, for example {down}"));
     // After a manual step, earlier failures do not count against the rollout.
     watcher.wait(1);
-    let (ann, shop) = (watcher.desk.ann, watcher.shop);
-    watcher.desk.rollout(ann, shop, RolloutStep::Resume).expect("goes on");
-    watcher.says_by(Actor::Node(node), "one", None);
+    watcher.step(RolloutStep::Resume);
+    watcher.report_by(Actor::Node(node), "one", None);
     assert_eq!((watcher.wait(10), watcher.paused()), (Some(1), None));
-    watcher.desk.sim.report(instance, Change::Ready);
-    watcher.says_by(Actor::Node(node), "one", None);
+    watcher.fixture.sim.report(instance, Change::Ready);
+    watcher.report_by(Actor::Node(node), "one", None);
     watcher.wait(1);
-    watcher.desk.sim.report(instance, Change::Unready { detail: String::new() });
+    watcher.fixture.sim.report(instance, Change::Unready { detail: String::new() });
     watcher.wait(1);
     assert!(watcher.paused().is_some_and(|why| why.ends_with("is down: health_lost")));
 }
@@ -386,33 +359,33 @@ fn node_is_unhealthy_when_consuming_instance_fails() {
 fn silent_client_is_unhealthy_unless_it_exited() {
     let mut watcher = Watcher::new("canary:1h;100%");
     let shop = watcher.shop;
-    let said = |watcher: &mut Watcher, change: fn(&mut ClientReport)| {
-        watcher.fleet.reports.get_mut(&shop).into_iter().flatten().for_each(|(_, said)| change(said));
+    let edit_reports = |watcher: &mut Watcher, change: fn(&mut ClientReport)| {
+        watcher.fleet.reports.get_mut(&shop).into_iter().flatten().for_each(|(_, report)| change(report));
     };
-    watcher.says("canary", None);
+    watcher.report("canary", None);
     // It died before it could say that it has the release.
-    said(&mut watcher, |said| said.event = EventId::ZERO);
-    assert_eq!((watcher.wait(89), watcher.paused()), (Some(0), None), "a word may be lost");
+    edit_reports(&mut watcher, |report| report.event = EventId::ZERO);
+    assert_eq!((watcher.wait(89), watcher.paused()), (Some(0), None), "a report may be lost");
     watcher.wait(1);
     let why = watcher.paused().expect("it is paused");
     assert_eq!(why, "1 of 1 clients that have it are unhealthy, for example canary: it stopped reporting");
     watcher.wait(1);
-    watcher.desk.rollout(watcher.desk.ann, shop, RolloutStep::Resume).expect("goes on");
+    watcher.step(RolloutStep::Resume);
     assert_eq!((watcher.wait(1), watcher.paused()), (Some(0), None), "it goes on without that client");
-    watcher.says("canary", None);
-    said(&mut watcher, |said| said.stays = false);
+    watcher.report("canary", None);
+    edit_reports(&mut watcher, |report| report.stays = false);
     assert_eq!((watcher.wait(300), watcher.paused()), (Some(0), None), "it has ended");
 }
 
 #[test]
 fn client_silent_before_release_is_not_counted_as_failed() {
     let mut watcher = Watcher::new("one:1m;two:1h;100%");
-    watcher.says("two", None);
+    watcher.report("two", None);
     assert_eq!(watcher.wait(60), Some(1));
     assert_eq!((watcher.wait(60), watcher.paused()), (Some(1), None), "the release may be the cure");
     // One that had it in the stage before is missed in this one.
     let mut watcher = Watcher::new("one:1m;two:1h;100%");
-    watcher.says("one", None);
+    watcher.report("one", None);
     assert_eq!(watcher.wait(60), Some(1));
     watcher.wait(30);
     assert!(watcher.paused().is_some_and(|why| why.ends_with("one: it stopped reporting")));
@@ -422,14 +395,13 @@ fn client_silent_before_release_is_not_counted_as_failed() {
 fn instance_down_before_release_is_not_counted_as_failed() {
     let mut watcher = Watcher::new("one:10s;other:1h;100%");
     let (node, instance) = watcher.node("one");
-    watcher.desk.sim.report(instance, crashed(Reason::Exited));
-    let (ann, shop) = (watcher.desk.ann, watcher.shop);
-    watcher.desk.sim.wait(DurationMs::from_secs(1));
-    watcher.desk.rollout(ann, shop, RolloutStep::Promote { stage: 0 }).expect("promoted");
-    watcher.desk.sim.wait(DurationMs::from_secs(1));
+    watcher.fixture.sim.report(instance, crashed(Reason::Exited));
+    watcher.fixture.sim.wait(DurationMs::from_secs(1));
+    watcher.step(RolloutStep::Promote { stage: 0 });
+    watcher.fixture.sim.wait(DurationMs::from_secs(1));
     let given_up = Change::Failed { reason: Reason::CommandInvalid, detail: String::new() };
-    watcher.desk.sim.report(instance, given_up);
-    watcher.says_by(Actor::Node(node), "one", None);
+    watcher.fixture.sim.report(instance, given_up);
+    watcher.report_by(Actor::Node(node), "one", None);
     assert_eq!((watcher.wait(1), watcher.paused()), (Some(1), None));
 }
 
@@ -454,29 +426,28 @@ type Values = BTreeMap<String, Option<String>>;
 
 /// What each release of one namespace was, and who has the newest.
 #[derive(Default)]
-struct Told {
+struct Model {
     releases: Vec<Values>,
     reached: BTreeSet<usize>,
 }
 
 struct Run {
-    desk: Desk,
-    places: [NamespaceId; 2],
-    told: [Told; 2],
+    fixture: Fixture,
+    namespaces: [NamespaceId; 2],
+    models: [Model; 2],
     clients: Vec<String>,
 }
 
 impl Run {
     fn new() -> Self {
-        let mut desk = Desk::new();
-        let places = ["shop", "other"].map(|path| desk.namespace(path, Settings::default()));
-        let told = places.map(|_| Told { releases: vec![Values::default()], ..Told::default() });
-        Self { desk, places, told, clients: (0..40).map(|nth| format!("c{nth}")).collect() }
+        let (fixture, namespaces) = Fixture::with_namespaces(["shop", "other"]);
+        let models = namespaces.map(|_| Model { releases: vec![Values::default()], ..Model::default() });
+        Self { fixture, namespaces, models, clients: (0..40).map(|nth| format!("c{nth}")).collect() }
     }
 
     /// What a namespace itself has, for a reader.
     fn values(&self, nth: usize, reader: Reader<'_>) -> Values {
-        let seen = self.desk.sim.state.config.seen(self.places[nth], reader);
+        let seen = self.fixture.sim.state.config.seen(self.namespaces[nth], reader);
         let mut values = Values::new();
         seen.effective_after("", None, |key, _, entry| {
             let text =
@@ -491,7 +462,7 @@ impl Run {
         let nth = match &act {
             Act::Write { other, .. } | Act::Step { other, .. } => usize::from(*other),
         };
-        let (ann, before) = (self.desk.ann, self.release(nth));
+        let (ann, before) = (self.fixture.ann, self.release(nth));
         match act {
             Act::Write { keys, plan, .. } => {
                 let keys: BTreeMap<u8, Option<u8>> = keys.into_iter().collect();
@@ -501,10 +472,10 @@ impl Run {
                 };
                 let edits: Vec<Edit> = keys.iter().map(edit).collect();
                 // It may be refused: something goes out, or a key was never there.
-                let _ = self.desk.write_in(self.places[nth], &edits, PLANS[usize::from(plan)]);
+                let _ = self.fixture.write_in(self.namespaces[nth], &edits, PLANS[usize::from(plan)]);
             }
             Act::Step { step, .. } => {
-                let stage = self.desk.stage(self.places[nth]).unwrap_or(0);
+                let stage = self.fixture.stage(self.namespaces[nth]).unwrap_or(0);
                 let step = match step {
                     0 => RolloutStep::Finish,
                     1 => RolloutStep::Pause { why: "look".into() },
@@ -513,8 +484,8 @@ impl Run {
                     _ => RolloutStep::Promote { stage },
                 };
                 let aborts = matches!(step, RolloutStep::Abort { .. });
-                let older = self.told[nth].releases.iter().rev().nth(1).cloned();
-                if self.desk.rollout(ann, self.places[nth], step).is_ok() && aborts {
+                let older = self.models[nth].releases.iter().rev().nth(1).cloned();
+                if self.fixture.rollout(ann, self.namespaces[nth], step).is_ok() && aborts {
                     assert_eq!(
                         Some(self.values(nth, Reader::Newest)),
                         older,
@@ -525,51 +496,43 @@ impl Run {
         }
         if self.release(nth) > before {
             let values = self.values(nth, Reader::Newest);
-            self.told[nth].releases.push(values);
-            self.told[nth].reached.clear();
+            self.models[nth].releases.push(values);
+            self.models[nth].reached.clear();
         }
         (0..2).for_each(|nth| self.check(nth));
     }
 
     fn release(&self, nth: usize) -> u32 {
-        self.desk.sim.state.config.namespaces[&self.places[nth]].release
+        self.fixture.sim.state.config.namespaces[&self.namespaces[nth]].release
     }
 
     /// Every client reads one whole release and never goes back.
     fn check(&mut self, nth: usize) {
-        let goes_out = self.desk.sim.state.config.rollout(self.places[nth]).is_some();
-        let [.., newest] = &self.told[nth].releases[..] else { unreachable!("there is one") };
-        let older = self.told[nth].releases.iter().rev().nth(1).filter(|_| goes_out).unwrap_or(newest);
+        let goes_out = self.fixture.sim.state.config.rollout(self.namespaces[nth]).is_some();
+        let [.., newest] = &self.models[nth].releases[..] else { unreachable!("there is one") };
+        let older = self.models[nth].releases.iter().rev().nth(1).filter(|_| goes_out).unwrap_or(newest);
         assert_eq!(self.values(nth, Reader::Anonymous), *older);
         let number = self.release(nth);
         let mut reached = BTreeSet::new();
         for (at, client) in self.clients.iter().enumerate() {
             let reader = Reader::Client(client);
-            let (release, _) = self.desk.sim.state.config.seen(self.places[nth], reader).release();
+            let (release, _) = self.fixture.sim.state.config.seen(self.namespaces[nth], reader).release();
             let has_it = release == number;
             assert!(has_it || goes_out && release + 1 == number);
             assert_eq!(self.values(nth, reader), if has_it { newest.clone() } else { older.clone() });
             reached.extend(has_it.then_some(at));
         }
-        assert!(self.told[nth].reached.is_subset(&reached), "who has it keeps it");
-        self.told[nth].reached = reached;
+        assert!(self.models[nth].reached.is_subset(&reached), "who has it keeps it");
+        self.models[nth].reached = reached;
     }
 
-    /// The books are right, and the log and a snapshot give the same state.
+    /// Usage is accounted for, and the log and a snapshot give the same state.
     fn end(&self) {
-        let state = &self.desk.sim.state;
+        let state = &self.fixture.sim.state;
         let kept = |id| state.config.rollout(id).map_or(0, |rollout| rollout.bytes);
-        let bytes: u64 = self.places.iter().map(|id| state.config.namespaces[id].bytes + kept(*id)).sum();
-        assert_eq!(state.config.usage[&self.desk.sim.org].bytes, bytes);
-        let (mut again, mut views) = (State::default(), Views::new());
-        for envelope in &self.desk.sim.log {
-            again.apply(envelope);
-            views.apply(envelope);
-        }
-        assert_eq!(again, *state);
-        assert_eq!(views.fingerprint("config"), self.desk.sim.views.fingerprint("config"));
-        let snapshot = postcard::to_allocvec(state).expect("a snapshot");
-        assert_eq!(postcard::from_bytes::<State>(&snapshot).expect("the same"), *state);
+        let bytes: u64 = self.namespaces.iter().map(|id| state.config.namespaces[id].bytes + kept(*id)).sum();
+        assert_eq!(state.config.usage[&self.fixture.sim.org].bytes, bytes);
+        self.fixture.sim.assert_replays();
     }
 }
 

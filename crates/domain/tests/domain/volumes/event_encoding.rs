@@ -2,11 +2,11 @@
 
 use super::{backup, proven, snapshot};
 use crate::{
-    codec::{envelopes, is_still_read},
+    codec::decode_golden,
     sim_cluster::{SimCluster, name},
 };
 use holdfast_domain::{
-    Alert, Envelope, Event,
+    Alert, Event,
     state::Predecessors,
     volumes::{Restored, VolumeChange as Change, VolumeEvent},
 };
@@ -84,7 +84,5 @@ pub fn events() -> Vec<Event> {
 /// Written when format 5 began.
 #[test]
 fn decodes_initial_format_5() {
-    let is_one = |envelope: &Envelope| matches!(envelope.event, Event::Volume(_));
-    let began: Vec<Envelope> = envelopes().into_iter().filter(is_one).collect();
-    assert_eq!(is_still_read("events-v5-volumes", &began), [62].into());
+    assert_eq!(decode_golden("events-v5-volumes", &events()), [62].into());
 }

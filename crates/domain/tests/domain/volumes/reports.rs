@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn report_emits_events_for_changes() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (data, now) = (fixture.data, fixture.sim.now);
     assert_eq!(
         fixture.report(data, |it| it.backups = (1..=3).map(|nth| backup(nth, now)).collect()),
@@ -33,7 +33,7 @@ fn report_emits_events_for_changes() {
 
 #[test]
 fn ignores_stale_reports_and_reports_from_other_nodes() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (volume, late) = (fixture.data, Box::new(fixture.reports[&fixture.data].clone()));
     fixture.prove(1);
     let damaged = VolumeReport { sequence: 99, condition: Condition::Damaged("x".into()), ..*late.clone() };
@@ -49,7 +49,7 @@ fn ignores_stale_reports_and_reports_from_other_nodes() {
 #[test]
 fn agent_state_loss_keeps_backups_and_creates_no_volume() {
     for sequence in [1, 1 << 40] {
-        let mut fixture = VolumeFixture::new();
+        let mut fixture = Fixture::new();
         let (data, made) = (fixture.data, fixture.prove(1));
         assert!(
             fixture.report(data, |it| *it = VolumeReport { sequence, ..VolumeReport::default() }).is_empty()
@@ -65,15 +65,15 @@ fn agent_state_loss_keeps_backups_and_creates_no_volume() {
 
 #[test]
 fn restored_log_does_not_reuse_task_numbers() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     fixture.report(fixture.data, |it| it.results = [(7, TaskResult::Snapshot(1))].into());
-    fixture.request(Task::Backup).expect("asked");
+    fixture.request(Task::Backup).expect("requested");
     assert_eq!(fixture.plan(fixture.home).volumes[&fixture.data].tasks, [(8, Task::Backup)].into());
 }
 
 #[test]
 fn long_report_is_truncated_but_keeps_verified_backup() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (data, now) = (fixture.data, fixture.sim.now);
     fixture.report(data, |report| {
         let many = (0..5000).map(|nth| Backup { id: format!("{nth:064x}"), ..backup(2, now) });

@@ -7,8 +7,8 @@ use holdfast_domain::{
 };
 use holdfast_types::{plan::Desired, volume::Origin};
 
-impl VolumeFixture {
-    fn asked(&self, from: Source, to: Option<NodeId>) -> Restore {
+impl Fixture {
+    fn restore_request(&self, from: Source, to: Option<NodeId>) -> Restore {
         Restore { env: self.env, name: name("data"), replica: 0, of: None, from, to, size: None }
     }
 
@@ -24,6 +24,10 @@ impl VolumeFixture {
     fn try_restore(&mut self, restore: Restore) -> Outcome {
         let shown = restore.plan(&self.sim.state, &self.rooms())?.content;
         self.confirm(restore, shown, &[PARTIAL_VIEW_REMOVES_NOTHING])
+    }
+
+    fn try_restore_from(&mut self, from: Source, to: Option<NodeId>) -> Outcome {
+        self.try_restore(self.restore_request(from, to))
     }
 
     fn restore(&mut self, restore: Restore) -> VolumeId {
@@ -43,17 +47,17 @@ impl VolumeFixture {
 #[test]
 fn restore_from_lost_node_fences_old_volume_permanently() {
     for is_unique in [false, true] {
-        let mut fixture = VolumeFixture::new();
+        let mut fixture = Fixture::new();
         let (old, home, other, mut app) = (fixture.data, fixture.home, fixture.other, database());
         app.processes.values_mut().for_each(|process| process.unique = is_unique);
         fixture.deploy(app);
         let (made, instance) = (fixture.prove(1), fixture.sim.state.writer(old).expect("runs"));
         fixture.power(home, false);
-        refused(fixture.try_restore(fixture.asked(Source::LastProven, None)), "name another node with --to");
-        let request = fixture.asked(Source::LastProven, Some(other));
+        assert_refused(fixture.try_restore_from(Source::LastProven, None), "name another node with --to");
+        let request = fixture.restore_request(Source::LastProven, Some(other));
         let shown = fixture.explain(&request);
         assert!(matches!(shown.loss, Some(Loss { from, to }) if from == Some(made.at) && to > from));
-        refused(fixture.confirm(request.clone(), shown.content, &[]), "confirm that the node is off");
+        assert_refused(fixture.confirm(request.clone(), shown.content, &[]), "confirm that the node is off");
         let new = fixture.restore(request);
         assert_eq!(fixture.ready(new)[..2], ["volume.ready", "volume.fenced"]);
         fixture.seconds(10);
@@ -69,17 +73,17 @@ fn restore_from_lost_node_fences_old_volume_permanently() {
         assert!(removed.state.volumes.all[&old].is_gone());
         fixture.power(home, true);
         assert_eq!((fixture.serves(old), fixture.serves(new)), (None, Some(other)));
-        refused(fixture.request(Task::Backup), "fenced");
+        assert_refused(fixture.request(Task::Backup), "fenced");
     }
 }
 
 #[test]
 fn a_restore_that_fails_leaves_the_old_volume_in_service() {
-    let mut fixture = VolumeFixture::new();
-    let (old, request) = (fixture.data, fixture.asked(Source::LastProven, None));
+    let mut fixture = Fixture::new();
+    let (old, request) = (fixture.data, fixture.restore_request(Source::LastProven, None));
     fixture.prove(1);
     let first = fixture.restore(request.clone());
-    refused(fixture.try_restore(request.clone()), &format!("holdfast volumes delete {first}"));
+    assert_refused(fixture.try_restore(request.clone()), &format!("holdfast volumes delete {first}"));
     fixture.report(first, |report| report.condition = Condition::Failed("wrong key".into()));
     let second = fixture.restore(request);
     assert_eq!(fixture.volume(first).desired, DesiredVolume::Deleted);
@@ -91,15 +95,15 @@ fn a_restore_that_fails_leaves_the_old_volume_in_service() {
 
 #[test]
 fn unverified_backup_is_restored_only_by_id() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let now = fixture.sim.now;
     fixture.report(fixture.data, |report| report.backups = vec![backup(1, now), backup(2, now)]);
-    refused(fixture.try_restore(fixture.asked(Source::LastProven, None)), "--backup: ab020000 of");
-    refused(fixture.try_restore(fixture.asked(Source::Backup("ab".into()), None)), "matches several");
-    refused(fixture.try_restore(fixture.asked(Source::Backup("cd".into()), None)), "does not exist");
-    let latest = fixture.explain(&fixture.asked(Source::Backup("latest".into()), None));
+    assert_refused(fixture.try_restore_from(Source::LastProven, None), "--backup: ab020000 of");
+    assert_refused(fixture.try_restore_from(Source::Backup("ab".into()), None), "matches several");
+    assert_refused(fixture.try_restore_from(Source::Backup("cd".into()), None), "does not exist");
+    let latest = fixture.explain(&fixture.restore_request(Source::Backup("latest".into()), None));
     assert_eq!(latest.new.source, Some(backup(2, now)));
-    let new = fixture.restore(fixture.asked(Source::Backup("ab01".into()), None));
+    let new = fixture.restore(fixture.restore_request(Source::Backup("ab01".into()), None));
     assert_eq!(
         (&fixture.volume(new).source, fixture.volume(new).last_proven()),
         (&Some(backup(1, now)), None)
@@ -108,56 +112,54 @@ fn unverified_backup_is_restored_only_by_id() {
 
 #[test]
 fn a_clock_that_is_ahead_does_not_hide_lost_writes() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let ahead = fixture.sim.now.plus(holdfast_types::DurationMs::from_secs(3600));
     fixture.report(fixture.data, |report| report.backups = vec![backup(1, ahead)]);
     fixture.power(fixture.home, false);
-    let shown = fixture.explain(&fixture.asked(Source::Backup("ab01".into()), Some(fixture.other)));
+    let shown = fixture.explain(&fixture.restore_request(Source::Backup("ab01".into()), Some(fixture.other)));
     assert_eq!((shown.loss, shown.must_declare_off), (Some(Loss { from: Some(ahead), to: None }), true));
 }
 
 #[test]
 fn confirmation_survives_new_backup_not_lost_verification() {
-    let mut fixture = VolumeFixture::new();
-    let (data, request) = (fixture.data, fixture.asked(Source::LastProven, None));
+    let mut fixture = Fixture::new();
+    let (data, request) = (fixture.data, fixture.restore_request(Source::LastProven, None));
     fixture.prove(1);
     let shown = fixture.explain(&request).content;
     fixture.prove(2);
     assert_eq!(fixture.explain(&request).content, shown);
     fixture.report(data, |report| report.backups[1].proof = None);
-    refused(fixture.confirm(request, shown, &[]), "and is an older backup");
+    assert_refused(fixture.confirm(request, shown, &[]), "and is an older backup");
 }
 
 #[test]
 fn a_snapshot_is_restored_on_its_node_and_kept_until_then() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (old, before) = (fixture.data, fixture.prove(1));
     fixture.report(old, |report| report.snapshots.push(snapshot(1, before.at)));
     fixture.prove(2);
-    refused(fixture.try_restore(fixture.asked(Source::Snapshot(1), Some(fixture.other))), "snapshot's own");
-    let new = fixture.restore(fixture.asked(Source::Snapshot(1), None));
+    assert_refused(fixture.try_restore_from(Source::Snapshot(1), Some(fixture.other)), "snapshot's own");
+    let new = fixture.restore(fixture.restore_request(Source::Snapshot(1), None));
     assert_eq!(
         fixture.plan(fixture.home).volumes[&new].origin,
         Some(Origin::Snapshot { volume: old, number: 1 })
     );
-    refused(fixture.request(Task::DeleteSnapshot(1)), "is being restored");
+    assert_refused(fixture.request(Task::DeleteSnapshot(1)), "is being restored");
     fixture.ready(new);
     fixture.seconds(10);
     assert_eq!((fixture.serves(new), fixture.volume(new).last_proven()), (Some(fixture.home), Some(&before)));
     // The restore itself can be undone.
-    let back = fixture.explain(&Restore { of: Some(old), ..fixture.asked(Source::LastProven, None) });
+    let back =
+        fixture.explain(&Restore { of: Some(old), ..fixture.restore_request(Source::LastProven, None) });
     assert_eq!((back.new.replaces, back.new.as_of > Some(before.at)), (Some(new), true));
 }
 
 #[test]
 fn a_copy_does_not_claim_a_backup_that_was_pruned() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     let (data, first) = (fixture.data, fixture.prove(1));
-    let copy = fixture.restore(Restore {
-        name: name("copy"),
-        of: Some(data),
-        ..fixture.asked(Source::LastProven, None)
-    });
+    let request = fixture.restore_request(Source::LastProven, None);
+    let copy = fixture.restore(Restore { name: name("copy"), of: Some(data), ..request });
     assert_eq!(fixture.volume(copy).last_proven(), Some(&first));
     fixture.prove(2);
     fixture.report(data, |report| drop(report.backups.remove(0)));
@@ -166,17 +168,17 @@ fn a_copy_does_not_claim_a_backup_that_was_pruned() {
 
 #[test]
 fn deleted_volume_and_repository_restore_under_unused_name() {
-    let mut fixture = VolumeFixture::new();
+    let mut fixture = Fixture::new();
     fixture.prove(1);
     fixture.deploy(bare());
     fixture.delete(fixture.data, false).expect("deleted");
-    let again = fixture.restore(fixture.asked(Source::LastProven, None));
+    let again = fixture.restore(fixture.restore_request(Source::LastProven, None));
     assert!(fixture.volume(again).is_current());
     let from = |url: &str| Source::Repository { url: url.into(), id: None, cluster: None };
-    let found = |url| Restore { name: name("found"), ..fixture.asked(from(url), None) };
-    let (sound, unsound) = (found("s3://bucket/a"), found("/store/../etc"));
-    refused(fixture.try_restore(unsound), "must be an absolute directory");
-    refused(fixture.try_restore(sound.clone()), "needs a size");
-    let found = fixture.restore(Restore { size: Some(mib(32)), ..sound });
+    let found = |url| Restore { name: name("found"), ..fixture.restore_request(from(url), None) };
+    let (valid, invalid) = (found("s3://bucket/a"), found("/store/../etc"));
+    assert_refused(fixture.try_restore(invalid), "must be an absolute directory");
+    assert_refused(fixture.try_restore(valid.clone()), "needs a size");
+    let found = fixture.restore(Restore { size: Some(mib(32)), ..valid });
     assert!(fixture.volume(found).is_current());
 }

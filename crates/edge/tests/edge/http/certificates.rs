@@ -4,16 +4,17 @@ use super::*;
 use holdfast_types::plan::Challenge;
 
 /// The certificate of a handshake, in DER.
-async fn shown(edge: &Running, name: &str, protocol: Option<&'static str>) -> Option<Vec<u8>> {
-    let stream = tls_connect(edge.tls(), name, Speech { protocol, ..Speech::default() }).await.ok()?;
+async fn peer_certificate(edge: &TestEdge, name: &str, protocol: Option<&'static str>) -> Option<Vec<u8>> {
+    let stream =
+        tls_connect(edge.tls(), name, TlsOptions { protocol, ..TlsOptions::default() }).await.ok()?;
     Some(stream.get_ref().1.peer_certificates()?[0].to_vec())
 }
 
-async fn served(edge: &Running, name: &str) -> Option<Digest> {
-    shown(edge, name, None).await.map(|der| fingerprint(&der))
+async fn served(edge: &TestEdge, name: &str) -> Option<Digest> {
+    peer_certificate(edge, name, None).await.map(|der| fingerprint(&der))
 }
 
-pub async fn until_served(edge: &Running, name: &str, wanted: &CertifiedKey) {
+pub async fn until_served(edge: &TestEdge, name: &str, wanted: &CertifiedKey) {
     soon(async { while served(edge, name).await.expect("no gap") != wanted.fingerprint {} }).await;
 }
 
@@ -25,7 +26,7 @@ async fn keeps_old_certificate_until_replaced_across_restarts() {
     plan.certificates.insert(HOST.parse().expect("a host"), new.fingerprint.clone());
     site.publish(plan).await;
     let error = || site.control.lease().and_then(|lease| lease.ports.http?.certificate_error);
-    until("the lease says what is missing", || error().is_some_and(|text| text.contains(HOST))).await;
+    until("the lease has the error", || error().is_some_and(|text| text.contains(HOST))).await;
     let Site { edge, control, certificate: old, dir } = site;
     edge.stop().await;
 
@@ -84,11 +85,11 @@ async fn serves_both_acme_challenge_types_and_proxies_others() {
     let get = |host: &str| format!("GET {path}/token HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     for host in [HOST, "old.shop.test"] {
         assert!(site.plain(&get(host)).await.ends_with("\r\n\r\ntoken.print"));
-        let der = shown(&site.edge, host, Some("acme-tls/1")).await.expect("a certificate");
+        let der = peer_certificate(&site.edge, host, Some("acme-tls/1")).await.expect("a certificate");
         assert!(der.windows(32).any(|bytes| bytes == digest.as_ref()));
     }
     assert!(site.plain(&get("b.shop.test")).await.starts_with("HTTP/1.1 404"));
-    assert_eq!(visit(site.edge.tls(), "old.shop.test").await.expect("passed through"), who(&old.backend));
+    assert_eq!(visit(site.edge.tls(), "old.shop.test").await.expect("relayed"), greeting(&old.backend));
     let [mut client, _] = site.clients().await;
     assert!(client.get(&format!("{HOST}{path}/other")).await.text.starts_with("app 1"));
 }

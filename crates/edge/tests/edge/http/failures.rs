@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 const SHORT: DurationMs = DurationMs::from_ms(200);
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
 
-fn beside(first: &Backend, other: Backend) -> Backend {
+fn in_env_of(first: &Backend, other: Backend) -> Backend {
     Backend { env: first.env, ..other }
 }
 
@@ -36,14 +36,14 @@ async fn retries_unaccepted_request_on_another_instance() {
     let good = mirror(1).await;
     let gone = Backend::new(instance(2), good.env, loopback(free_port()));
     // Closes with the request unread, which resets the connection.
-    let deaf = beside(&good, listen(3, |stream| async move { stream.peek(&mut [0]).await }).await);
+    let deaf = in_env_of(&good, listen(3, |stream| async move { stream.peek(&mut [0]).await }).await);
     let site = Site::new(vec![route(HOST, &[&good, &gone]), route("b.shop.test", &[&good, &deaf])]).await;
     for mut client in site.clients().await {
         let mut of_posts = Vec::new();
         for _ in 0..2 {
-            let posted = client.ask(Request::post("https://a.shop.test/"), full("data")).await;
+            let posted = client.fetch(Request::post("https://a.shop.test/"), full("data")).await;
             assert!(posted.text.contains("body Ok(\"data\")"), "{posted:?}");
-            of_posts.push(client.ask(Request::post("https://b.shop.test/"), full("")).await.status);
+            of_posts.push(client.fetch(Request::post("https://b.shop.test/"), full("")).await.status);
         }
         of_posts.sort_unstable();
         assert_eq!(of_posts, [200, 502], "a POST that was written is not repeated");
@@ -58,16 +58,16 @@ async fn retries_unaccepted_request_on_another_instance() {
 #[tokio::test]
 async fn does_not_retry_request_read_by_instance() {
     let reader = listen(1, |mut stream| async move { read_head(&mut stream).await }).await;
-    let other = beside(&reader, mirror(2).await);
+    let other = in_env_of(&reader, mirror(2).await);
     let site = Site::new(vec![route(HOST, &[&reader, &other])]).await;
     let [mut client, _] = site.clients().await;
-    let answer =
-        client.ask(Request::get("https://a.shop.test/").header("accept", "text/html"), full("")).await;
-    let id = answer.headers["x-request-id"].to_str().expect("text");
-    assert!(answer.status == 502 && answer.text.contains(&format!("<code>{id}</code>")), "{answer:?}");
+    let response =
+        client.fetch(Request::get("https://a.shop.test/").header("accept", "text/html"), full("")).await;
+    let id = response.headers["x-request-id"].to_str().expect("text");
+    assert!(response.status == 502 && response.text.contains(&format!("<code>{id}</code>")), "{response:?}");
     assert!(
-        !answer.text.contains("::1") && !answer.text.contains(&reader.instance.to_string()),
-        "{answer:?}"
+        !response.text.contains("::1") && !response.text.contains(&reader.instance.to_string()),
+        "{response:?}"
     );
     assert_eq!(site.edge.of("backend_opened_total", other.instance), 0);
 }
@@ -115,8 +115,7 @@ async fn a_response_that_is_cut_off_never_looks_complete() {
     });
     let site = Site::new(vec![route(HOST, &[&app.await])]).await;
     for mut client in site.clients().await {
-        let request = Request::get("https://a.shop.test/").body(full("")).expect("a request");
-        if let Ok(response) = client.send(request).await {
+        if let Ok(response) = client.send(Request::get("https://a.shop.test/"), full("")).await {
             soon(response.into_body().collect()).await.expect_err("incomplete");
         }
     }
@@ -135,12 +134,12 @@ async fn each_limit_of_a_route_has_its_status() {
     for version in 0..2 {
         let client = async || site.clients().await.into_iter().nth(version).expect("two clients");
         assert_eq!(client().await.get("a.shop.test/").await.status, 504);
-        assert_eq!(client().await.ask(post(HOST), full("1234")).await.status, 504);
-        assert_eq!(client().await.ask(post(HOST), full("12345")).await.status, 413);
+        assert_eq!(client().await.fetch(post(HOST), full("1234")).await.status, 504);
+        assert_eq!(client().await.fetch(post(HOST), full("12345")).await.status, 413);
         for (host, status) in [(HOST, 413), ("c.shop.test", 408)] {
             let (sender, body) = streams::channel();
             sender.send(hyper::body::Frame::data("12345".into())).await.expect("open");
-            assert_eq!(client().await.ask(post(host), body).await.status, status);
+            assert_eq!(client().await.fetch(post(host), body).await.status, status);
         }
         let unavailable = client().await.get("d.shop.test/").await;
         assert_eq!((unavailable.status, unavailable.headers["retry-after"].as_bytes()), (503, &b"1"[..]));
@@ -160,7 +159,8 @@ async fn slow_and_idle_clients_are_disconnected() {
     let site = Site::with(routes.clone(), |config| config.head_wait = Duration::from_secs(1)).await;
     let request = "GET / HTTP/1.1\r\nHost: a.shop.test\r\n\r\n";
     let trickle = async {
-        let mut stream = tls_connect(site.edge.tls(), HOST, Speech::default()).await.expect("a handshake");
+        let mut stream =
+            tls_connect(site.edge.tls(), HOST, TlsOptions::default()).await.expect("a handshake");
         stream.write_all(request.as_bytes()).await.expect("written");
         read_head(&mut stream).await.expect("a response");
         stream.write_all(b"GET /").await.expect("written");
@@ -190,8 +190,7 @@ async fn a_client_that_stops_reading_frees_its_instance() {
     let site =
         Site::with(vec![route(HOST, &[&endless])], |config| config.send_wait = Duration::from_secs(1)).await;
     for (nth, mut client) in (1..).zip(site.clients().await) {
-        let request = Request::get("https://a.shop.test/").body(full("")).expect("a request");
-        let _unread = client.send(request).await.expect("a response");
+        let _unread = client.send(Request::get("https://a.shop.test/"), full("")).await.expect("a response");
         until("the request has ended", || site.edge.of("backend_closed_total", endless.instance) == nth)
             .await;
     }
@@ -200,7 +199,7 @@ async fn a_client_that_stops_reading_frees_its_instance() {
 #[tokio::test]
 async fn drain_waits_for_requests_and_keeps_client_connections() {
     let (old, gate, count) = gated(1).await;
-    let new = beside(&old, mirror(2).await);
+    let new = in_env_of(&old, mirror(2).await);
     let site = Site::new(vec![route(HOST, &[&old])]).await;
     let [mut first, mut second] = site.clients().await;
     let waiting = tokio::spawn(async move { (first.get("a.shop.test/").await, first) });
@@ -209,8 +208,8 @@ async fn drain_waits_for_requests_and_keeps_client_connections() {
     assert_eq!(site.control.lease().expect("a lease").draining, [old.instance]);
     assert!(second.get("a.shop.test/").await.text.starts_with("app 2"));
     gate.add_permits(1);
-    let (answer, mut first) = waiting.await.expect("no panic");
-    assert_eq!(answer.text, "late");
+    let (response, mut first) = waiting.await.expect("no panic");
+    assert_eq!(response.text, "late");
     until("it has drained", || site.control.lease().is_some_and(|lease| lease.draining.is_empty())).await;
     assert!(first.get("a.shop.test/").await.text.starts_with("app 2"));
 }
@@ -218,7 +217,7 @@ async fn drain_waits_for_requests_and_keeps_client_connections() {
 #[tokio::test]
 async fn shutdown_finishes_requests_and_disconnects_clients() {
     let (slow, gate, count) = gated(1).await;
-    let site = Site::with(vec![route(HOST, &[&slow])], |config| config.drain_wait = 2 * PATIENCE).await;
+    let site = Site::with(vec![route(HOST, &[&slow])], |config| config.drain_wait = 2 * TIMEOUT).await;
     let [mut idle, Client::Http2(watcher)] = site.clients().await else { panic!("the second is HTTP/2") };
     gate.add_permits(1);
     idle.get("a.shop.test/").await;
@@ -229,8 +228,8 @@ async fn shutdown_finishes_requests_and_disconnects_clients() {
     site.edge.shutdown.cancel();
     // Only the two busy connections stay. The second of grace for HTTP/1 was time enough for the GOAWAY.
     until("idle connections are closed", || site.edge.handle.open_connections() == 2).await;
-    let request = Request::get("https://a.shop.test/").body(full("")).expect("a request");
-    Client::Http2(watcher).send(request).await.expect_err("the client was told to go away");
+    let request = Request::get("https://a.shop.test/");
+    Client::Http2(watcher).send(request, full("")).await.expect_err("the client got a GOAWAY");
     gate.add_permits(2);
     let [first, second] = busy;
     let (first, second) = (first.await.expect("no panic"), second.await.expect("no panic"));
@@ -247,10 +246,10 @@ async fn client_reading_after_upload_receives_rejection() {
     // More than the kernel buffers.
     let length = 32 << 20;
     let head = format!("POST / HTTP/1.1\r\nHost: {HOST}\r\nContent-Length: {length}\r\n");
-    let answer = site.raw(&format!("{head}Connection: close\r\n\r\n{}", "x".repeat(length))).await;
-    assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
-    let answer = site.raw(&format!("{head}Expect: 100-continue\r\n\r\n")).await;
-    assert!(answer.starts_with("HTTP/1.1 413"), "{answer}");
+    let response = site.raw(&format!("{head}Connection: close\r\n\r\n{}", "x".repeat(length))).await;
+    assert!(response.starts_with("HTTP/1.1 413"), "{response}");
+    let response = site.raw(&format!("{head}Expect: 100-continue\r\n\r\n")).await;
+    assert!(response.starts_with("HTTP/1.1 413"), "{response}");
 }
 
 #[tokio::test]
@@ -269,7 +268,7 @@ async fn an_upload_ends_with_its_response() {
     let site = Site::new(vec![route(HOST, &[&early.await])]).await;
     for (nth, mut client) in (1..).zip(site.clients().await) {
         let (_stalled, body) = streams::channel();
-        assert_eq!(client.ask(Request::post("https://a.shop.test/"), body).await.text, "ok");
+        assert_eq!(client.fetch(Request::post("https://a.shop.test/"), body).await.text, "ok");
         until("the connection to the app is closed", || closed.load(SeqCst) == nth).await;
     }
 }

@@ -154,11 +154,11 @@ async fn unresponsive_host_is_ejected_then_restored() {
         tcp_route(env(1), only.port(), vec![doomed.clone()]),
     ];
     // Nothing is rescued by a timeout.
-    let site = Site::with(routes, |config| config.connect_wait = 10 * PATIENCE).await;
+    let site = Site::with(routes, |config| config.connect_wait = 10 * TIMEOUT).await;
     until("both hosts answer", || [1, 2].map(|host| is_silent(&site, host)) == [Some(false); 2]).await;
     let mut client = Client::new(&site.edge, "only.shop.test", "h2").await;
-    let request = Request::get("https://only.shop.test/stream").body(full("")).expect("a request");
-    let download = client.send(request).await.expect("a response").into_body();
+    let request = Request::get("https://only.shop.test/stream");
+    let download = client.send(request, full("")).await.expect("a response").into_body();
     let mut relay = relayed(only, "/stream").await;
     for name in [HOST, "b.shop.test"] {
         assert_eq!([get(&site, name).await, get(&site, name).await], ["host 1", "host 2"]);
@@ -201,7 +201,7 @@ async fn does_not_retry_request_sent_to_unresponsive_host() {
         network.count_to(1).await;
         network.filter("ip6 daddr fd00:1::/64 drop");
     };
-    let (posted, ()) = tokio::join!(client.ask(Request::post("https://a.shop.test/"), full("data")), dies);
+    let (posted, ()) = tokio::join!(client.fetch(Request::post("https://a.shop.test/"), full("data")), dies);
     assert_eq!(posted.status, 502, "{posted:?}");
     assert_eq!(site.edge.of("backend_opened_total", other.instance), 0);
 }

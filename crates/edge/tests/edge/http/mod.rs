@@ -10,7 +10,7 @@ use crate::fixture::*;
 use bytes::Bytes;
 use holdfast_edge::Config;
 use holdfast_types::{
-    Digest, hex,
+    Digest,
     plan::{Backend, CertifiedKey, EdgePlan, EdgeRoute, RouteMatch},
 };
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
@@ -18,6 +18,7 @@ use hyper::{
     HeaderMap, Request, Response,
     body::Incoming,
     client::conn::{http1, http2},
+    http::request::Builder,
     service::service_fn,
 };
 use hyper_util::{
@@ -49,9 +50,8 @@ fn certificate() -> CertifiedKey {
 }
 
 fn fingerprint(der: &[u8]) -> Digest {
-    format!("sha256:{}", hex::encode(ring::digest::digest(&ring::digest::SHA256, der)))
-        .parse()
-        .expect("a digest")
+    let hash = ring::digest::digest(&ring::digest::SHA256, der);
+    Digest::from_sha256(hash.as_ref().try_into().expect("32 bytes"))
 }
 
 /// A route of the first backend's environment. `shop.test/api` is a host and a path.
@@ -65,7 +65,7 @@ fn route(name: &str, backends: &[&Backend]) -> EdgeRoute {
 
 /// An edge whose HTTP routes all have one certificate.
 struct Site {
-    edge: Running,
+    edge: TestEdge,
     control: Arc<Control>,
     certificate: CertifiedKey,
     dir: tempfile::TempDir,
@@ -110,7 +110,8 @@ impl Site {
 
     /// Sends bytes over TLS, and returns all that comes until the edge closes the connection.
     async fn raw(&self, request: &str) -> String {
-        let mut stream = tls_connect(self.edge.tls(), HOST, Speech::default()).await.expect("a handshake");
+        let mut stream =
+            tls_connect(self.edge.tls(), HOST, TlsOptions::default()).await.expect("a handshake");
         stream.write_all(request.as_bytes()).await.expect("written");
         read_all(&mut stream).await
     }
@@ -119,12 +120,12 @@ impl Site {
     async fn plain(&self, request: &str) -> String {
         until("port 80 is bound", || self.edge.handle.http_address().is_some()).await;
         let address = self.edge.handle.http_address().expect("bound");
-        String::from_utf8_lossy(&say_and_wait(address, request.as_bytes()).await).into_owned()
+        String::from_utf8_lossy(&send_raw(address, request.as_bytes()).await).into_owned()
     }
 }
 
 async fn soon<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("it ends in time")
+    tokio::time::timeout(TIMEOUT, future).await.expect("it ends in time")
 }
 
 async fn read_all(stream: &mut (impl AsyncRead + Unpin)) -> String {
@@ -150,16 +151,16 @@ enum Client {
 
 /// A complete response.
 #[derive(Debug)]
-struct Answer {
+struct Reply {
     status: u16,
     headers: HeaderMap,
     text: String,
 }
 
 impl Client {
-    async fn new(edge: &Running, name: &str, protocol: &'static str) -> Self {
-        let speech = Speech { protocol: Some(protocol), ..Speech::default() };
-        let io = TokioIo::new(tls_connect(edge.tls(), name, speech).await.expect("a handshake"));
+    async fn new(edge: &TestEdge, name: &str, protocol: &'static str) -> Self {
+        let options = TlsOptions { protocol: Some(protocol), ..TlsOptions::default() };
+        let io = TokioIo::new(tls_connect(edge.tls(), name, options).await.expect("a handshake"));
         if protocol == "h2" {
             let (sender, connection) = http2::handshake(TokioExecutor::new(), io).await.expect("HTTP/2");
             tokio::spawn(connection);
@@ -171,14 +172,14 @@ impl Client {
     }
 
     /// Sends a request with an absolute URI.
-    async fn send(&mut self, mut request: Request<Body>) -> hyper::Result<Response<Incoming>> {
+    async fn send(&mut self, request: Builder, body: Body) -> hyper::Result<Response<Incoming>> {
+        let mut request = request.body(body).expect("a request");
         match self {
             Self::Http2(sender) => soon(sender.send_request(request)).await,
             Self::Http1(sender) => {
                 let uri = request.uri().clone();
-                request
-                    .headers_mut()
-                    .append("host", uri.authority().expect("absolute").as_str().parse().expect("valid"));
+                let host = uri.authority().expect("absolute").as_str().parse().expect("valid");
+                request.headers_mut().append("host", host);
                 *request.uri_mut() = uri.path_and_query().cloned().expect("a path").into();
                 sender.ready().await?;
                 soon(sender.send_request(request)).await
@@ -186,16 +187,16 @@ impl Client {
         }
     }
 
-    async fn ask(&mut self, request: hyper::http::request::Builder, body: Body) -> Answer {
-        let response = self.send(request.body(body).expect("a request")).await.expect("a response");
+    async fn fetch(&mut self, request: Builder, body: Body) -> Reply {
+        let response = self.send(request, body).await.expect("a response");
         let (head, body) = response.into_parts();
         let text =
             String::from_utf8_lossy(&soon(body.collect()).await.expect("a body").to_bytes()).into_owned();
-        Answer { status: head.status.as_u16(), headers: head.headers, text }
+        Reply { status: head.status.as_u16(), headers: head.headers, text }
     }
 
-    async fn get(&mut self, url: &str) -> Answer {
-        self.ask(Request::get(format!("https://{url}")), full("")).await
+    async fn get(&mut self, url: &str) -> Reply {
+        self.fetch(Request::get(format!("https://{url}")), full("")).await
     }
 }
 

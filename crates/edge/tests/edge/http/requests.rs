@@ -28,12 +28,12 @@ async fn routes_each_request_on_connection_by_host_and_path() {
             ("x.c.shop.test/", "421"),
             ("other.test/", "421"),
         ] {
-            let answer = client.get(url).await;
-            assert!(answer.text.starts_with(app), "{url}: {answer:?}");
+            let response = client.get(url).await;
+            assert!(response.text.starts_with(app), "{url}: {response:?}");
             let target = &url[url.find('/').expect("a path")..];
             assert!(
-                answer.status != 200 || answer.text.contains(&format!("GET {target} HTTP/1.1")),
-                "{answer:?}"
+                response.status != 200 || response.text.contains(&format!("GET {target} HTTP/1.1")),
+                "{response:?}"
             );
         }
     }
@@ -74,7 +74,7 @@ async fn replaces_client_supplied_forwarding_headers() {
             {
                 request = request.header(name, "claimed").header(name.replace('-', "_"), "claimed");
             }
-            let text = client.ask(request, full("data")).await.text;
+            let text = client.fetch(request, full("data")).await.text;
             for expected in [
                 line,
                 &format!("forwarded: for=\\\"[::1]\\\";host=\\\"{host}\\\";proto=https"),
@@ -97,7 +97,7 @@ async fn normalizes_requests_for_http1_upstreams() {
     let site = Site::new(vec![route(HOST, &[&mirror(1).await])]).await;
     let [_, mut client] = site.clients().await;
     let request = Request::post("https://a.shop.test/").header("cookie", "a=1").header("cookie", "b=2");
-    let text = client.ask(request, full("")).await.text;
+    let text = client.fetch(request, full("")).await.text;
     assert!(text.contains("\ncookie: a=1; b=2\n") && text.contains("\ncontent-length: 0\n"), "{text}");
 
     let head = "GET / HTTP/1.1\r\nHost: a.shop.test\r\nConnection: close, x-hop\r\nX-Hop: 1\r\nKeep-Alive: timeout=5\r\n";
@@ -134,7 +134,7 @@ async fn apps_neither_get_nor_set_the_cookies_of_the_console() {
         ] {
             let request = Request::get("https://a.shop.test/");
             let request = sent.iter().fold(request, |request, cookie| request.header("cookie", *cookie));
-            let text = client.ask(request, full("")).await.text;
+            let text = client.fetch(request, full("")).await.text;
             let received: Vec<_> = text.lines().filter(|line| line.starts_with("cookie:")).collect();
             assert_eq!(received, Vec::from_iter(expected), "{text}");
         }
@@ -160,7 +160,7 @@ async fn server_hostnames_are_not_routed_to_apps() {
     *site.control.server_names.lock().expect("not poisoned") = Some(names.into());
     until("the route is left out", || site.edge.metric("holdfast_edge_plan_left_out") == 1).await;
     assert_eq!(statuses().await, [421, 421, 200], "the wildcard keeps its other names");
-    assert!(tls_connect(site.edge.tls(), "two.shop.test", Speech::default()).await.is_err());
+    assert!(tls_connect(site.edge.tls(), "two.shop.test", TlsOptions::default()).await.is_err());
 }
 
 /// Each case is the plain form of a sentence of the RFC.
@@ -205,8 +205,7 @@ async fn rejects_ambiguous_http1_and_http2_requests() {
     ] {
         let [_, mut client] = site.clients().await;
         // HTTP/2 refuses some of them itself, by resetting the stream (RFC 9113, 8.1.1).
-        let status =
-            client.send(request.body(full("")).expect("a request")).await.map(|response| response.status());
+        let status = client.send(request, full("")).await.map(|response| response.status());
         assert!(status.as_ref().map_or(true, |status| *status == 400), "{source}: {status:?}");
     }
     assert_eq!(

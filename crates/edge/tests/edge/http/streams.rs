@@ -26,8 +26,8 @@ async fn streams_chunks_unbuffered_in_both_directions() {
     for host in [HOST, "b.shop.test"] {
         for mut client in site.clients().await {
             let (sender, body) = channel();
-            let request = Request::post(format!("https://{host}/")).body(body).expect("a request");
-            let mut response = client.send(request).await.expect("a response").into_body();
+            let request = Request::post(format!("https://{host}/"));
+            let mut response = client.send(request, body).await.expect("a response").into_body();
             for piece in ["one", "two", "three"] {
                 sender.send(Frame::data(piece.into())).await.expect("open");
                 let frame = soon(response.frame()).await.expect("more").expect("no error");
@@ -50,8 +50,8 @@ async fn large_bodies_arrive_whole() {
     let site = Site::new(vec![route(HOST, &[&echo(1).await])]).await;
     let text: String = (0..1_000_000).map(|number| format!("{number} ")).collect();
     for mut client in site.clients().await {
-        let answer = client.ask(Request::put("https://a.shop.test/"), full(text.clone())).await;
-        assert!(answer.text == text, "{} of {} bytes", answer.text.len(), text.len());
+        let response = client.fetch(Request::put("https://a.shop.test/"), full(text.clone())).await;
+        assert!(response.text == text, "{} of {} bytes", response.text.len(), text.len());
     }
 }
 
@@ -62,8 +62,7 @@ async fn a_silent_response_is_cut_off_after_the_idle_timeout() {
     let site = Site::new(vec![silent]).await;
     for mut client in site.clients().await {
         let (_sender, body) = channel();
-        let response =
-            client.send(Request::post("https://a.shop.test/").body(body).expect("a request")).await;
+        let response = client.send(Request::post("https://a.shop.test/"), body).await;
         soon(response.expect("a head").into_body().collect()).await.expect_err("cut off");
     }
 }
@@ -73,8 +72,8 @@ async fn a_connection_switches_protocols_if_client_and_app_agree() {
     let app = listen(1, |mut stream| async move {
         let head = read_head(&mut stream).await?;
         let switch = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
-        let was_asked = head.contains("Upgrade: websocket\r\n") && head.contains("Connection: Upgrade\r\n");
-        stream.write_all(format!("{switch}{was_asked}\n").as_bytes()).await?;
+        let is_upgrade = head.contains("Upgrade: websocket\r\n") && head.contains("Connection: Upgrade\r\n");
+        stream.write_all(format!("{switch}{is_upgrade}\n").as_bytes()).await?;
         let (mut reading, mut writing) = stream.split();
         tokio::io::copy(&mut reading, &mut writing).await
     });
@@ -82,23 +81,23 @@ async fn a_connection_switches_protocols_if_client_and_app_agree() {
     let mut brief = route("b.shop.test", &[&app]);
     brief.http.idle_timeout = DurationMs::from_ms(200);
     let site = Site::new(vec![route(HOST, &[&app]), brief]).await;
-    let ask = |host: &str, protocol: &str| {
+    let upgrade = |host: &str, protocol: &str| {
         format!("GET / HTTP/1.1\r\nHost: {host}\r\nConnection: close, Upgrade\r\nUpgrade: {protocol}\r\n\r\n")
     };
-    let mut stream = tls_connect(site.edge.tls(), HOST, Speech::default()).await.expect("a handshake");
+    let mut stream = tls_connect(site.edge.tls(), HOST, TlsOptions::default()).await.expect("a handshake");
     stream
-        .write_all(ask(HOST, "websocket").replace("close", "keep-alive").as_bytes())
+        .write_all(upgrade(HOST, "websocket").replace("close", "keep-alive").as_bytes())
         .await
         .expect("written");
     let head = soon(read_head(&mut stream)).await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 101") && head.contains("Upgrade: websocket\r\n"), "{head}");
-    assert_eq!(soon(read_who(&mut stream)).await.expect("what came with the head"), "true\n");
+    assert_eq!(soon(read_greeting(&mut stream)).await.expect("what came with the head"), "true\n");
     soon(check_echo(&mut stream, b"a message")).await.expect("an echo");
     assert_eq!(site.edge.of("backend_open", app.instance), 1, "it keeps its instance from being stopped");
     drop(stream);
     until("the tunnel has ended", || site.edge.of("backend_open", app.instance) == 0).await;
 
-    let idle = ask("b.shop.test", "websocket").replace("close", "keep-alive");
+    let idle = upgrade("b.shop.test", "websocket").replace("close", "keep-alive");
     assert!(site.raw(&idle).await.ends_with("true\n"), "closed when idle");
-    assert!(site.raw(&ask(HOST, "h2c")).await.starts_with("HTTP/1.1 502"), "the app was not asked to switch");
+    assert!(site.raw(&upgrade(HOST, "h2c")).await.starts_with("HTTP/1.1 502"), "h2c is not forwarded");
 }

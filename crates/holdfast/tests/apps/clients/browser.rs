@@ -2,12 +2,11 @@
 
 use super::Shop;
 use crate::apps::TIMEOUT;
-use crate::browser::driver::{Browser, Launcher};
-use holdfast_testkit::{Outcome, image::run, wait_for};
+use crate::browser::driver::{Browser, Launcher, trust_flag};
+use holdfast_testkit::{Outcome, wait_for};
 use std::{
     io::{self, Read as _, Write as _},
     net::{Shutdown, TcpListener, TcpStream},
-    process::Command,
     thread,
 };
 
@@ -40,10 +39,7 @@ fn only_to_alpha(edge: u16) -> u16 {
 }
 
 pub fn each_app_answers_for_itself(shop: &Shop) -> Outcome {
-    let script = "openssl x509 -in cert.pem -noout -pubkey | openssl pkey -pubin -outform der | \
-                  openssl dgst -sha256 -binary | openssl base64";
-    let key = run(Command::new("sh").args(["-c", script]).current_dir(shop.platform.dir()))?;
-    let trusted = format!("--ignore-certificate-errors-spki-list={}", key.trim());
+    let trusted = trust_flag(&shop.platform.dir().join("cert.pem"));
     let flags = [&trusted, "--host-resolver-rules=MAP *.shop.test 127.0.0.1", "--no-proxy-server"];
     let browser = Browser::start_with(&Launcher::local(), &flags);
     let (edge, apps) = (shop.platform.tls_port(), ["alpha", "beta", "alpha"]);

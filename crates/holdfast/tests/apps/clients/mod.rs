@@ -4,9 +4,10 @@
 
 mod browser;
 
-use crate::apps::{TIMEOUT, roomy};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
-use holdfast_testkit::{Authority, Debian, Failure, Outcome, Platform, Process, Role, image::run, wait_for};
+use crate::apps::{TIMEOUT, large_tempdir};
+use holdfast_testkit::{
+    Authority, Debian, Failure, Outcome, Platform, Process, Role, image::run, program, wait_for,
+};
 use serde_json::Value;
 use std::{fs, net::TcpListener, path::Path, process::Command, thread, time::Instant};
 
@@ -29,7 +30,7 @@ struct Shop {
 
 #[test]
 fn apps_sharing_certificate_are_routed_separately() {
-    let dir = roomy().expect("a directory");
+    let dir = large_tempdir();
     let mut shop = Shop::start(dir.path()).expect("it starts");
     let steps: [(&str, Step); 8] = [
         ("doctor", the_doctor_names_a_shared_certificate_and_a_taken_port),
@@ -52,14 +53,10 @@ fn apps_sharing_certificate_are_routed_separately() {
 
 impl Shop {
     fn start(dir: &Path) -> Outcome<Self> {
-        let mut platform = Platform::new(Path::new(env!("CARGO_BIN_EXE_holdfast")), dir)?;
+        let mut platform = Platform::new(&program(), dir)?;
         let authority = Authority::new()?;
         authority.write_leaf(&["*.shop.test"], dir)?;
-        let pem = format!(
-            "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
-            STANDARD.encode(authority.der())
-        );
-        fs::write(dir.join("ca.pem"), pem).expect("written");
+        fs::write(dir.join("ca.pem"), authority.pem()).expect("written");
         let [cert, key] =
             ["cert.pem", "key.pem"].map(|name| fs::read_to_string(dir.join(name)).expect("just written"));
         let image = Debian {
@@ -117,7 +114,7 @@ impl Shop {
     }
 
     /// Waits until the output of a command is as wanted, and returns it.
-    fn says(&self, command: &[&str], is_wanted: impl Fn(&str) -> bool) -> Outcome<String> {
+    fn wait_output(&self, command: &[&str], is_wanted: impl Fn(&str) -> bool) -> Outcome<String> {
         let mut last = String::new();
         let waited = wait_for(&command.join(" "), TIMEOUT, || {
             last = self.platform.cli(command).ok()?.stdout;
@@ -131,37 +128,37 @@ fn the_doctor_names_a_shared_certificate_and_a_taken_port(shop: &Shop) -> Outcom
     let port = shop.platform.http_port();
     let other_program = TcpListener::bind(("127.0.0.1", port)).expect("free without an HTTP route");
     shop.deploy("alpha", "passthrough", PASSTHROUGH)?;
-    shop.says(&["doctor"], |output| output.contains("ok         routes    1 in this org"))?;
+    shop.wait_output(&["doctor"], |output| output.contains("ok         routes    1 in this org"))?;
     shop.deploy("beta", "beta", HTTP)?;
-    shop.platform.cli(&["certs", "upload", "--cert", "cert.pem", "--key", "key.pem"])?.executed()?;
+    shop.platform.run(&["certs", "upload", "--cert", "cert.pem", "--key", "key.pem"]);
     let covers =
         "tls alpha.shop.test of alpha/prod: its certificate also covers beta.shop.test of beta/prod:";
-    let output =
-        shop.says(&["doctor"], |output| output.contains(covers) && output.contains(&format!(":{port}")))?;
+    let output = shop
+        .wait_output(&["doctor"], |output| output.contains(covers) && output.contains(&format!(":{port}")))?;
     assert!(
         output.contains("mode = \"http\"") && output.matches("attention  routes").count() == 2,
         "{output}"
     );
     wait_for("HTTPS without the port", TIMEOUT, || shop.curl(&["--fail", &shop.url("beta", "/")]).ok())?;
     drop(other_program);
-    shop.says(&["doctor"], |output| !output.contains(&format!(":{port}"))).map(drop)
+    shop.wait_output(&["doctor"], |output| !output.contains(&format!(":{port}"))).map(drop)
 }
 
 fn a_host_goes_from_passthrough_to_http(shop: &Shop) -> Outcome {
-    let ask =
+    let get =
         || shop.curl(&["-w", " by %{http_version}", &shop.url("alpha", "/")]).unwrap_or_else(|why| why.0);
-    let mut answers = vec![ask()];
+    let mut responses = vec![get()];
     thread::scope(|scope| {
         let deploy = scope.spawn(|| shop.deploy("alpha", "alpha", HTTP));
         while !deploy.is_finished() {
-            answers.push(ask());
+            responses.push(get());
         }
         deploy.join().expect("no panic")
     })?;
-    answers.push(ask());
-    answers.dedup();
-    assert_eq!(answers, ["passthrough at alpha.shop.test by 1.1", "alpha at alpha.shop.test by 2"]);
-    shop.says(&["doctor"], |output| output.contains("ok         routes    6 in this org")).map(drop)
+    responses.push(get());
+    responses.dedup();
+    assert_eq!(responses, ["passthrough at alpha.shop.test by 1.1", "alpha at alpha.shop.test by 2"]);
+    shop.wait_output(&["doctor"], |output| output.contains("ok         routes    6 in this org")).map(drop)
 }
 
 fn curl_is_answered_in_both_versions_and_redirected(shop: &Shop) -> Outcome {
@@ -228,8 +225,8 @@ fn ports_that_speak_something_else_are_noted(shop: &Shop) -> Outcome {
         "needs plain HTTP/1.1 at port 8443, and the app speaks TLS",
         "needs TLS at port 50051, and the app speaks plain HTTP/2: its clients get no answer; set mode = \"http\"",
     ];
-    shop.says(&["status", "--app", "wrong"], |output| notes.iter().all(|note| output.contains(note)))?;
-    shop.says(&["status", "--app", "alpha"], |output| {
+    shop.wait_output(&["status", "--app", "wrong"], |output| notes.iter().all(|note| output.contains(note)))?;
+    shop.wait_output(&["status", "--app", "alpha"], |output| {
         output.contains("alpha") && !output.contains("the route")
     })
     .map(drop)
@@ -244,14 +241,14 @@ fn requests_are_in_the_log_of_their_app(shop: &Shop) -> Outcome {
     follow.wait_until("earlier requests", TIMEOUT, || has("[access] "))?;
     shop.curl(&[&shop.url("alpha", "/socket/unlogged"), &shop.url("alpha", "/logged")])?;
     follow.wait_until("the request", TIMEOUT, || has("/logged"))?;
-    let log = shop.platform.cli(&["logs", "--app", "alpha", "--access", "--json"])?.executed()?.stdout;
+    let log = shop.platform.run(&["logs", "--app", "alpha", "--access", "--json"]).stdout;
     assert!(!log.contains("/unlogged") && !log.contains("/load"), "{log}");
     let row: Value = serde_json::from_str(log.lines().last().expect("a line")).expect("JSON");
     assert!(
         row["stream"] == "access" && row["line"].as_str().is_some_and(|line| line.contains("/logged")),
         "{row}"
     );
-    shop.says(&["logs", "--app", "beta", "--previous"], |output| output.contains("/load")).map(drop)
+    shop.wait_output(&["logs", "--app", "beta", "--previous"], |output| output.contains("/load")).map(drop)
 }
 
 fn requests_are_logged_without_server_and_across_a_restart_of_the_agent(shop: &mut Shop) -> Outcome {

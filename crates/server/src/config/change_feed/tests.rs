@@ -1,18 +1,13 @@
 //! What wakes a watch, and how often updates are serialized, over an in-memory log.
 
 use super::*;
-use crate::core::Answer;
+use crate::fixtures::{ORG, clock, create_namespace, edit, execute, log_with, open_core};
 use holdfast_domain::{
-    Actor, Command, Envelope, Event, codec,
-    config::{ConfigCommand, Edit, Inherits, Put, Value},
+    Command, Event,
+    config::{ConfigCommand, Inherits},
 };
-use holdfast_log::{Batch, Log as _, MemoryLog};
-use holdfast_rt::{OsRandom, SimClock};
-use holdfast_types::{Epoch, NamespacePath, OrgId, Timestamp, ValueKind};
+use holdfast_types::NamespacePath;
 use tokio_util::sync::{CancellationToken, DropGuard};
-
-const ORG: OrgId = OrgId::from_u128(1);
-const AT: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 
 /// A log that accepts commands, and its watchers.
 struct FeedFixture {
@@ -23,43 +18,16 @@ struct FeedFixture {
 
 impl FeedFixture {
     async fn new() -> Self {
-        let log = Arc::new(MemoryLog::new());
-        let founded = Envelope {
-            id: EventId::new(1),
-            epoch: Epoch::new(1),
-            at: AT,
-            actor: Actor::System,
-            request: None,
-            cause: None,
-            sequence: 1,
-            event: Event::OrgCreated { org: ORG, name: "main".parse().expect("a name") },
-        };
-        let batch = Batch::new(vec![codec::encode(&founded).into()]);
-        log.append(EventId::ZERO, batch).await.expect("memory takes it");
-        let opened = Core::open(log, Arc::new(SimClock::new(AT)), Arc::new(OsRandom));
-        let (core, driver) = opened.expect("a sound log");
+        let log = log_with([Event::OrgCreated { org: ORG, name: "main".parse().expect("a name") }]).await;
+        let (core, driver) = open_core(log, clock());
         let stop = CancellationToken::new();
         drop(holdfast_rt::spawn(driver.run(stop.clone())));
         Self { feed: ChangeFeed::new(core.clone()), core, _stop: stop.drop_guard() }
     }
 
-    async fn submit(&self, command: ConfigCommand) {
-        let answer = self.core.submit(Command::Config(command), Actor::System, None).await;
-        assert!(matches!(answer, Answer::Executed { .. }), "{answer:?}");
-    }
-
     async fn namespace(&self, path: &str, inherits: Inherits) -> NamespaceId {
+        execute(&self.core, Command::Config(create_namespace(ORG, path, inherits))).await;
         let path: NamespacePath = path.parse().expect("a path");
-        let (at, description, settings) = (path.clone(), "".into(), Arc::default());
-        let made = ConfigCommand::CreateNamespace {
-            org: ORG,
-            path: at,
-            inherits,
-            description,
-            settings,
-            writers: None,
-        };
-        self.submit(made).await;
         self.core.state().config.at(ORG, &path).expect("made").0
     }
 
@@ -67,11 +35,9 @@ impl FeedFixture {
     async fn write(&self, namespace: NamespaceId, key: &str, times: usize) {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         for _ in 0..times {
-            let text = COUNT.fetch_add(1, Ordering::Relaxed).to_string();
-            let value = Value::new(ValueKind::String, text.as_bytes(), "", &[]).expect("a value");
-            let (key, put) = (key.parse().expect("a key"), Put::Set(Arc::new(value)));
-            let edits = vec![Edit { key, put, expect: None }];
-            self.submit(ConfigCommand::Write { namespace, edits, note: "".into() }).await;
+            let edits = vec![edit(key, &COUNT.fetch_add(1, Ordering::Relaxed).to_string())];
+            let write = ConfigCommand::Write { namespace, edits, note: "".into() };
+            execute(&self.core, Command::Config(write)).await;
         }
         self.wait_for_feed(self.core.state().head).await;
         // Earlier updates are published before later ones are examined.
@@ -87,13 +53,13 @@ impl FeedFixture {
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        panic!("nobody looks at event {event}");
+        panic!("the feed did not reach event {event}");
     }
 
     async fn watch(&self, namespace: NamespaceId, prefix: &str) -> Watch {
         self.core.wait_for(self.core.state().head).await.expect("seen");
         let mut watch = self.feed.watch(namespace, prefix.to_owned(), None, Position::Start);
-        assert_eq!(all(&mut watch).await.len(), 1, "everything that holds");
+        assert_eq!(all(&mut watch).await.len(), 1, "the initial snapshot");
         watch
     }
 }
@@ -101,7 +67,7 @@ impl FeedFixture {
 /// Everything that there is for a watch.
 async fn all(watch: &mut Watch) -> Vec<Message> {
     let mut messages = Vec::new();
-    while let Some(message) = watch.next().await.expect("it goes on") {
+    while let Some(message) = watch.next().await.expect("the feed is open") {
         messages.push(message);
     }
     messages
@@ -137,7 +103,7 @@ async fn watch_wakes_only_on_relevant_changes() {
     fixture.write(other, "a", 20).await;
     let mut back = fixture.feed.watch(shop, String::new(), None, position);
     assert_eq!(all(&mut back).await.len(), 0);
-    assert_eq!(fixture.feed.log_reads(), 0, "nobody had to read the log");
+    assert_eq!(fixture.feed.log_reads(), 0, "no watch read the log");
 }
 
 #[tokio::test]
@@ -154,10 +120,10 @@ async fn changes_are_serialized_once_for_all_watchers() {
         let messages = all(watch).await;
         addresses.insert(messages.iter().map(|message| message.bytes.as_ptr().addr()).collect::<Vec<_>>());
     }
-    assert_eq!(addresses.len(), 1, "the same bytes for everybody");
+    assert_eq!(addresses.len(), 1, "the same bytes for all watches");
     assert_eq!(addresses.first().map(Vec::len), Some(2));
     drop(watches);
-    assert!(fixture.feed.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
+    assert!(fixture.feed.0.topics.lock().subscribers.is_empty(), "unused topics are dropped");
 }
 
 #[tokio::test]
@@ -172,7 +138,7 @@ async fn new_watcher_gets_changes_despite_watchers_of_ended_feed() {
     assert_eq!(all(&mut later).await.len(), 1);
     drop(before);
     fixture.write(shop, "a", 1).await;
-    assert_eq!(all(&mut later).await.len(), 1, "its seat is its own");
+    assert_eq!(all(&mut later).await.len(), 1, "the new watch stays subscribed");
     drop(later);
-    assert!(fixture.feed.0.topics.lock().subscribers.is_empty(), "nothing is kept for nobody");
+    assert!(fixture.feed.0.topics.lock().subscribers.is_empty(), "unused topics are dropped");
 }

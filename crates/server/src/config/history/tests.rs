@@ -1,25 +1,15 @@
 //! The past over a log in memory that was written event by event.
 
 use super::*;
-use holdfast_domain::{
-    Actor, Envelope, codec,
-    config::{Based, Stage, Who},
-};
-use holdfast_log::{Batch, Log as _, MemoryLog};
-use holdfast_rt::{OsRandom, SimClock};
-use holdfast_types::{ChangeId, Epoch, OrgId, Timestamp, ValueKind};
+use crate::fixtures::{ORG, clock, log_with, open_core, put};
+use holdfast_domain::config::{Based, Stage, Who};
+use holdfast_types::ChangeId;
 
 const BASE: NamespaceId = NamespaceId::from_u128(1);
 const SHOP: NamespaceId = NamespaceId::from_u128(2);
-const AT: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 
 fn key(text: &str) -> ConfigKey {
     text.parse().expect("a key")
-}
-
-fn put(text: &str) -> Put {
-    let value = Value::new(ValueKind::String, text.as_bytes(), "", &[]).expect("a value");
-    Put::Set(Arc::new(value))
 }
 
 fn based(name: &str, base: u32, put: Put) -> Based {
@@ -28,7 +18,7 @@ fn based(name: &str, base: u32, put: Put) -> Based {
 
 fn created(namespace: NamespaceId, path: &str, parent: Option<NamespaceId>) -> ConfigEvent {
     let path = path.parse().expect("a path");
-    let (org, settings) = (OrgId::from_u128(1), Arc::default());
+    let (org, settings) = (ORG, Arc::default());
     ConfigEvent::NamespaceCreated { namespace, org, path, parent, description: "".into(), settings }
 }
 
@@ -41,22 +31,7 @@ fn written(namespace: NamespaceId, release: u32, edits: Vec<Based>) -> ConfigEve
 }
 
 async fn core(events: Vec<ConfigEvent>) -> Core {
-    let log = Arc::new(MemoryLog::new());
-    let encoded = events.into_iter().enumerate().map(|(nth, event)| {
-        let envelope = Envelope {
-            id: EventId::new(nth as u64 + 1),
-            epoch: Epoch::new(1),
-            at: AT,
-            actor: Actor::System,
-            request: None,
-            cause: None,
-            sequence: 1,
-            event: Event::Config(event),
-        };
-        codec::encode(&envelope).into()
-    });
-    log.append(EventId::ZERO, Batch::new(encoded.collect())).await.expect("memory takes it");
-    Core::open(log, Arc::new(SimClock::new(AT)), Arc::new(OsRandom)).expect("a sound log").0
+    open_core(log_with(events.into_iter().map(Event::Config)).await, clock()).0
 }
 
 /// What a key had at each event from the first on; a dash for nothing.
@@ -137,7 +112,7 @@ async fn pages_have_every_key_once_and_in_order() {
     let name = |nth: u32| format!("k/{nth:03}");
     // Each in an event of its own, far more than one page reads.
     for nth in 0..150 {
-        let (to, release) = if nth % 2 == 0 { (SHOP, nth / 2 + 1) } else { (BASE, nth / 2 + 1) };
+        let (to, release) = (if nth % 2 == 0 { SHOP } else { BASE }, nth / 2 + 1);
         events.push(written(to, release, vec![based(&name(nth), 0, put(&format!("old {nth}")))]));
     }
     events.push(written(SHOP, 76, vec![based("j", 0, put("of another prefix"))]));

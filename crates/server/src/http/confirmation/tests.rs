@@ -1,9 +1,9 @@
 //! Confirmations behind a real listener: one act, the production layers, the real client.
 
 use super::*;
-use crate::{audit::CONFIRMATIONS, audit::FLOOD_LINES};
 use crate::{
-    audit::Journal,
+    audit::{CONFIRMATIONS, FLOOD_LINES, Journal},
+    fixtures::{ORG, START, clock, execute, log_with, open_core},
     http::{
         Finished, Http, Options, Result, Versioned, guarded_action, layers::authorization, layers::error,
         serve, shared,
@@ -18,10 +18,9 @@ use axum::{
     routing::post,
 };
 use holdfast_api::{ActDone, Client, ClientError, routes};
-use holdfast_domain::{Command, Envelope, Event, NewToken, Role, TokenCommand, codec};
-use holdfast_log::{Batch, Log, MemoryLog};
+use holdfast_domain::{Command, Event, NewToken, Role, TokenCommand};
 use holdfast_rt::{Clock as _, Disk, Fault, OsRandom, Random as _, SimClock, SimDisk};
-use holdfast_types::{DurationMs, Epoch, EventId, OrgId, RequestId, TokenId};
+use holdfast_types::{DurationMs, EventId, RequestId, TokenId};
 use serde_json::json;
 use std::{net::SocketAddr, path::Path, sync::Arc};
 use tokio::{
@@ -34,7 +33,6 @@ const ACT: &str = "/v1/test/acts/one";
 const OTHER: &str = "/v1/test/acts/two";
 /// An act that goes the way of all guarded acts.
 const RUN: &str = "/v1/test/run";
-const START: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 const DIR: &str = "/data";
 
 /// What the act of these tests is about.
@@ -145,37 +143,29 @@ async fn leave(State(http): State<Http>, request: Request, next: Next) -> Respon
 
 fn owner(id: u128, secret: &str, role: Role) -> Event {
     let hash = Secret::from_text(secret).hash();
-    let (token, org) = (TokenId::from_u128(id), Some(OrgId::from_u128(1)));
+    let (token, org) = (TokenId::from_u128(id), Some(ORG));
     let name = secret.trim_start_matches("hf_").parse().expect("a name");
     Event::TokenCreated { token, org, name, role, node: None, hash, expires: None }
 }
 
 fn service(id: u128, secret: &str, scopes: &[&str]) -> Event {
     let hash = Secret::from_text(secret).hash();
-    let (token, org) = (TokenId::from_u128(id), OrgId::from_u128(1));
+    let (token, org) = (TokenId::from_u128(id), ORG);
     let name = secret.trim_start_matches("hf_").parse().expect("a name");
     let holder = Holder::Service(scopes.iter().map(|scope| scope.parse().expect("a scope")).collect());
     Event::TokenIssued { token, org, name, role: Role::Operator, holder, hash, expires: None }
 }
 
-async fn begin(log: &MemoryLog) {
-    let events = [
+fn initial_events() -> Vec<Event> {
+    vec![
         Event::ClusterCreated { cluster: "test".into() },
-        Event::OrgCreated { org: OrgId::from_u128(1), name: "main".parse().expect("a name") },
+        Event::OrgCreated { org: ORG, name: "main".parse().expect("a name") },
         owner(21, "hf_ann", Role::Owner),
         owner(22, "hf_bob", Role::Owner),
         owner(23, "hf_vic", Role::Viewer),
         service(24, "hf_robot", &[]),
         service(25, "hf_scoped", &["confirm:test.one"]),
-    ];
-    let encode = |(event, nth): (Event, u64)| {
-        let id = EventId::new(nth);
-        let (epoch, at, actor) = (Epoch::new(1), START, Actor::System);
-        let envelope = Envelope { id, epoch, at, actor, request: None, cause: None, sequence: 1, event };
-        codec::encode(&envelope).into()
-    };
-    let batch = events.into_iter().zip(1..).map(encode).collect();
-    log.append(EventId::ZERO, Batch::new(batch)).await.expect("memory takes it");
+    ]
 }
 
 impl ConfirmationServer {
@@ -188,9 +178,8 @@ impl ConfirmationServer {
     }
 
     async fn with(disk: SimDisk, journal: Option<Arc<Journal>>) -> Self {
-        let (log, clock) = (Arc::new(MemoryLog::new()), Arc::new(SimClock::new(START)));
-        begin(&log).await;
-        let (core, driver) = Core::open(log, clock.clone(), Arc::new(OsRandom)).expect("a sound log");
+        let clock = clock();
+        let (core, driver) = open_core(log_with(initial_events()).await, clock.clone());
         let (shutdown, stop_driver) = (CancellationToken::new(), CancellationToken::new());
         tokio::spawn(driver.run(stop_driver.clone()));
         let audit = journal.map(|journal| {
@@ -216,6 +205,10 @@ impl ConfirmationServer {
         Client::new(&format!("http://{}", self.address), Some(format!("hf_{user}"))).expect("a client")
     }
 
+    fn target(&self) -> MutexGuard<'_, Target> {
+        self.target.lock().expect("not poisoned")
+    }
+
     fn id(&self) -> RequestId {
         RequestId::from_parts(self.clock.now(), OsRandom.u128())
     }
@@ -224,16 +217,16 @@ impl ConfirmationServer {
         self.client(user).explain_act(ACT, self.id(), body).await.expect("explained")
     }
 
-    async fn confirm(
-        &self,
-        user: &str,
-        token: &str,
-        body: &Value,
-    ) -> std::result::Result<Confirmed, Problem> {
-        self.confirm_at(ACT, user, token, body).await
+    /// A confirmation token for [`ACT`] with [`body`].
+    async fn token(&self, user: &str) -> String {
+        self.explain(user, &body()).await.token
     }
 
-    async fn confirm_at(
+    async fn confirm(&self, user: &str, token: &str) -> std::result::Result<Confirmed, Problem> {
+        self.confirm_with(ACT, user, token, &body()).await
+    }
+
+    async fn confirm_with(
         &self,
         path: &str,
         user: &str,
@@ -254,7 +247,7 @@ impl ConfirmationServer {
             assert!(entry.request.path.starts_with("/v1/test/"), "{:?}", entry.request);
             entries.push((entry.ended, entry.reason));
         });
-        read.expect("a sound journal");
+        read.expect("a valid journal");
         entries
     }
 }
@@ -272,11 +265,11 @@ async fn action_is_explained_confirmed_and_runs_once() {
     assert_eq!(explained.facts[0]["position"], 7);
     // The same body in other words: order and spaces mean nothing.
     let other = json!({ "reason": "the rack is moved", "node": "one" });
-    let confirmed = server.confirm("ann", &explained.token, &other).await.expect("confirmed");
+    let confirmed = server.confirm_with(ACT, "ann", &explained.token, &other).await.expect("confirmed");
     assert_eq!(confirmed.kind, Confirmation::Person);
     assert_eq!((confirmed.actor, confirmed.at), (Actor::Token(TokenId::from_u128(21)), START));
     assert_eq!((confirmed.reason.as_str(), confirmed.acknowledged.len()), ("the rack is moved", 0));
-    let again = server.confirm("ann", &explained.token, &body()).await.expect_err("used");
+    let again = server.confirm("ann", &explained.token).await.expect_err("used");
     assert_eq!((again.code, again.status, again.exit_code()), (Code::ConfirmationInvalid, 409, 5));
     let journal = server.journal();
     assert_eq!(journal[0], (Ended::Confirmed, "the rack is moved".to_owned()));
@@ -286,13 +279,13 @@ async fn action_is_explained_confirmed_and_runs_once() {
 #[tokio::test]
 async fn service_principal_confirms_only_within_its_scopes() {
     let server = ConfirmationServer::start().await;
-    let token = server.explain("robot", &body()).await.token;
-    let refused = server.confirm("robot", &token, &body()).await.expect_err("no scope");
+    let token = server.token("robot").await;
+    let refused = server.confirm("robot", &token).await.expect_err("no scope");
     assert_eq!(refused.code, Code::Forbidden);
     assert!(refused.detail.contains("lacks confirm:test.one"), "{}", refused.detail);
     assert_eq!(server.journal().last().map(|(ended, _)| *ended), Some(Ended::Refused));
-    let token = server.explain("scoped", &body()).await.token;
-    let confirmed = server.confirm("scoped", &token, &body()).await.expect("confirmed");
+    let token = server.token("scoped").await;
+    let confirmed = server.confirm("scoped", &token).await.expect("confirmed");
     assert_eq!(confirmed.kind, Confirmation::Service);
     let label = server.http.confirmations.label(Actor::Token(TokenId::from_u128(25)));
     assert!(label.ends_with("(service scoped: confirm:test.one)"), "{label}");
@@ -302,20 +295,19 @@ async fn service_principal_confirms_only_within_its_scopes() {
 async fn repeated_denials_do_not_flood_journal() {
     let server = ConfirmationServer::start().await;
     for _ in 0..FLOOD_LINES + 10 {
-        server.confirm("robot", "no such token", &body()).await.expect_err("no scope");
+        server.confirm("robot", "no such token").await.expect_err("no scope");
     }
     assert_eq!(server.journal().len() as u64, FLOOD_LINES);
     // An attempt by another user is still recorded.
-    server.confirm("ann", "no such token", &body()).await.expect_err("no token");
+    server.confirm("ann", "no such token").await.expect_err("no token");
     assert_eq!(server.journal().len() as u64, FLOOD_LINES + 1);
 }
 
 #[tokio::test]
 async fn concurrent_duplicates_are_confirmed_once() {
     let server = ConfirmationServer::start().await;
-    let token = server.explain("ann", &body()).await.token;
-    let body = body();
-    let copies = (0..8).map(|_| server.confirm("ann", &token, &body));
+    let token = server.token("ann").await;
+    let copies = (0..8).map(|_| server.confirm("ann", &token));
     let confirmed = futures_util::future::join_all(copies).await;
     assert_eq!(confirmed.iter().filter(|one| one.is_ok()).count(), 1);
 }
@@ -324,7 +316,7 @@ async fn concurrent_duplicates_are_confirmed_once() {
 async fn missing_token_error_explains_how_to_get_one() {
     let server = ConfirmationServer::start().await;
     let url = format!("http://{}{ACT}", server.address);
-    // The client makes the house's own TLS choice for this process.
+    // The client installs the TLS provider for this process.
     let _ = server.client("ann");
     let http = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().expect("a client");
     let call = http.post(url).bearer_auth("hf_ann").body(body().to_string());
@@ -340,55 +332,55 @@ async fn missing_token_error_explains_how_to_get_one() {
 async fn token_is_bound_to_actor_request_and_expiry() {
     let server = ConfirmationServer::start().await;
     let invalid = |problem: Problem| assert_eq!(problem.code, Code::ConfirmationInvalid, "{problem:?}");
-    let token = server.explain("ann", &body()).await.token;
-    invalid(server.confirm("bob", &token, &body()).await.expect_err("another owner's"));
-    invalid(server.confirm("ann", "act_0", &body()).await.expect_err("never given"));
-    server.confirm("ann", &token, &body()).await.expect("those used nothing up");
+    let token = server.token("ann").await;
+    invalid(server.confirm("bob", &token).await.expect_err("another owner's"));
+    invalid(server.confirm("ann", "act_0").await.expect_err("never given"));
+    server.confirm("ann", &token).await.expect("those used nothing up");
 
-    let token = server.explain("ann", &body()).await.token;
+    let token = server.token("ann").await;
     let other = json!({ "node": "two", "reason": "the rack is moved" });
-    invalid(server.confirm("ann", &token, &other).await.expect_err("another body"));
-    let token = server.explain("ann", &body()).await.token;
-    invalid(server.confirm_at(OTHER, "ann", &token, &body()).await.expect_err("another path"));
-    invalid(server.confirm("ann", &token, &body()).await.expect_err("used up by that"));
+    invalid(server.confirm_with(ACT, "ann", &token, &other).await.expect_err("another body"));
+    let token = server.token("ann").await;
+    invalid(server.confirm_with(OTHER, "ann", &token, &body()).await.expect_err("another path"));
+    invalid(server.confirm("ann", &token).await.expect_err("used up by that"));
 
-    let token = server.explain("ann", &body()).await.token;
+    let token = server.token("ann").await;
     server.clock.advance(DurationMs::from_ms(119_999));
-    server.confirm("ann", &token, &body()).await.expect("just in time");
-    let token = server.explain("ann", &body()).await.token;
+    server.confirm("ann", &token).await.expect("just in time");
+    let token = server.token("ann").await;
     server.clock.advance(DurationMs::from_ms(120_000));
-    invalid(server.confirm("ann", &token, &body()).await.expect_err("too late"));
-    let token = server.explain("ann", &body()).await.token;
+    invalid(server.confirm("ann", &token).await.expect_err("too late"));
+    let token = server.token("ann").await;
     server.clock.set(START);
-    invalid(server.confirm("ann", &token, &body()).await.expect_err("the clock went back"));
+    invalid(server.confirm("ann", &token).await.expect_err("the clock went back"));
 
     // All of the query counts, but the flag.
-    let token = server.explain("ann", &body()).await.token;
+    let token = server.token("ann").await;
     let other = format!("{ACT}?explainer=1");
-    invalid(server.confirm_at(&other, "ann", &token, &body()).await.expect_err("another query"));
+    invalid(server.confirm_with(&other, "ann", &token, &body()).await.expect_err("another query"));
 
     let restarted = ConfirmationServer::start().await;
-    let token = server.explain("ann", &body()).await.token;
-    invalid(restarted.confirm("ann", &token, &body()).await.expect_err("another process"));
+    let token = server.token("ann").await;
+    invalid(restarted.confirm("ann", &token).await.expect_err("another process"));
 }
 
 #[tokio::test]
 async fn state_change_is_reported_and_invalidates_token() {
     let server = ConfirmationServer::start().await;
-    let token = server.explain("ann", &body()).await.token;
-    server.target.lock().expect("not poisoned").position = 9;
-    let stale = server.confirm("ann", &token, &body()).await.expect_err("it moved");
+    let token = server.token("ann").await;
+    server.target().position = 9;
+    let stale = server.confirm("ann", &token).await.expect_err("it moved");
     assert_eq!((stale.code, stale.status), (Code::ConfirmationStale, 409));
     assert!(stale.detail.contains("position was 7 and is 9"), "{}", stale.detail);
     assert!(!stale.detail.contains("members"), "{}", stale.detail);
-    server.target.lock().expect("not poisoned").position = 7;
-    let used = server.confirm("ann", &token, &body()).await.expect_err("it does not come back");
+    server.target().position = 7;
+    let used = server.confirm("ann", &token).await.expect_err("it does not come back");
     assert_eq!(used.code, Code::ConfirmationInvalid);
 
-    let token = server.explain("ann", &body()).await.token;
+    let token = server.token("ann").await;
     let risk = Override { invariant: "acked_is_durable".into(), type_this: "lose events".into() };
-    server.target.lock().expect("not poisoned").overrides = vec![risk];
-    let stale = server.confirm("ann", &token, &body()).await.expect_err("a risk came up");
+    server.target().overrides = vec![risk];
+    let stale = server.confirm("ann", &token).await.expect_err("a risk came up");
     assert!(stale.detail.contains("what has to be acknowledged has changed"), "{}", stale.detail);
 }
 
@@ -396,21 +388,22 @@ async fn state_change_is_reported_and_invalidates_token() {
 async fn override_requires_exact_text_and_reason() {
     let server = ConfirmationServer::start().await;
     let risk = Override { invariant: "acked_is_durable".into(), type_this: "lose 3 events".into() };
-    server.target.lock().expect("not poisoned").overrides = vec![risk.clone()];
+    server.target().overrides = vec![risk.clone()];
     let explained = server.explain("ann", &body()).await;
     assert_eq!(explained.overrides, [risk]);
     let with = |acknowledge: &[&str], reason: &str| json!({ "node": "one", "reason": reason, "acknowledge": acknowledge });
     let why = "the rack is moved";
     for typed in [&[][..], &["Lose 3 events"], &["lose 3 events "], &["lose 3 events", "and more"]] {
-        let refused =
-            server.confirm("ann", &explained.token, &with(typed, why)).await.expect_err("not as asked");
+        let result = server.confirm_with(ACT, "ann", &explained.token, &with(typed, why)).await;
+        let refused = result.expect_err("not the exact text");
         assert_eq!((refused.code, refused.exit_code()), (Code::AcknowledgementRequired, 5), "{typed:?}");
     }
-    let confirmed = server.confirm("ann", &explained.token, &with(&["lose 3 events"], why)).await;
-    assert_eq!(confirmed.expect("as asked").acknowledged, ["acked_is_durable"]);
+    let confirmed = server.confirm_with(ACT, "ann", &explained.token, &with(&["lose 3 events"], why)).await;
+    assert_eq!(confirmed.expect("the exact text").acknowledged, ["acked_is_durable"]);
 
     let token = server.explain("ann", &with(&[], " ")).await.token;
-    let refused = server.confirm("ann", &token, &with(&["lose 3 events"], " ")).await.expect_err("no reason");
+    let refused =
+        server.confirm_with(ACT, "ann", &token, &with(&["lose 3 events"], " ")).await.expect_err("no reason");
     assert_eq!((refused.code, refused.path.as_deref()), (Code::InvalidRequest, Some("reason")));
 }
 
@@ -419,10 +412,10 @@ async fn action_may_require_bounded_single_line_reason() {
     let server = ConfirmationServer::start().await;
     let empty = json!({ "node": "one" });
     let token = server.explain("ann", &empty).await.token;
-    server.confirm("ann", &token, &empty).await.expect("none is wanted");
-    server.target.lock().expect("not poisoned").reason = Reason::Required;
+    server.confirm_with(ACT, "ann", &token, &empty).await.expect("none is wanted");
+    server.target().reason = Reason::Required;
     let token = server.explain("ann", &empty).await.token;
-    let refused = server.confirm("ann", &token, &empty).await.expect_err("one is wanted");
+    let refused = server.confirm_with(ACT, "ann", &token, &empty).await.expect_err("one is wanted");
     assert_eq!((refused.code, refused.path.as_deref()), (Code::InvalidRequest, Some("reason")));
     for reason in ["x".repeat(501), "two\nlines".to_owned()] {
         let body = json!({ "node": "one", "reason": reason });
@@ -436,24 +429,24 @@ async fn only_owners_are_authorized() {
     let server = ConfirmationServer::start().await;
     let refused = server.client("vic").explain_act(ACT, server.id(), &body()).await.expect_err("a viewer");
     assert_eq!(refused.code(), Some(Code::Forbidden));
-    let token = server.explain("ann", &body()).await.token;
-    let refused = server.confirm("vic", &token, &body()).await.expect_err("a viewer");
+    let token = server.token("ann").await;
+    let refused = server.confirm("vic", &token).await.expect_err("a viewer");
     assert_eq!(refused.code, Code::Forbidden);
 }
 
 #[tokio::test]
 async fn tokens_are_bounded_per_actor_and_globally() {
     let server = ConfirmationServer::start().await;
-    let first = server.explain("ann", &body()).await.token;
-    let second = server.explain("ann", &body()).await.token;
+    let first = server.token("ann").await;
+    let second = server.token("ann").await;
     for _ in 0..CONFIRMATIONS_PER_ACTOR - 1 {
         server.explain("ann", &body()).await;
     }
-    let gone = server.confirm("ann", &first, &body()).await.expect_err("the oldest made place");
+    let gone = server.confirm("ann", &first).await.expect_err("the oldest is evicted");
     assert_eq!(gone.code, Code::ConfirmationInvalid);
-    server.confirm("ann", &second, &body()).await.expect("still there");
+    server.confirm("ann", &second).await.expect("still there");
 
-    let bob = server.explain("bob", &body()).await.token;
+    let bob = server.token("bob").await;
     // A user with many tokens may have the full number explained with each.
     let issued = |nth: usize| Token {
         actor: Actor::Token(TokenId::from_u128((1000 + nth / CONFIRMATIONS_PER_ACTOR) as u128)),
@@ -467,38 +460,31 @@ async fn tokens_are_bounded_per_actor_and_globally() {
         server.http.confirmations.issue(&format!("act_{nth}"), issued(nth));
     }
     assert_eq!(server.http.confirmations.lock().tokens.len(), CONFIRMATIONS);
-    let command = Command::Token(TokenCommand::Create {
-        org: OrgId::from_u128(1),
-        role: Role::Owner,
-        token: NewToken {
-            name: "cat".parse().expect("a name"),
-            hash: Secret::from_text("hf_cat").hash(),
-            expires: None,
-        },
-    });
-    let made = server.http.core.submit(command, Actor::System, None).await;
-    assert!(matches!(made, crate::core::Answer::Executed { .. }), "{made:?}");
-    let cat = server.explain("cat", &body()).await.token;
-    server.confirm("bob", &bob, &body()).await.expect("who has few keeps them");
-    server.confirm("cat", &cat, &body()).await.expect("there is room for others");
+    let (name, hash) = ("cat".parse().expect("a name"), Secret::from_text("hf_cat").hash());
+    let token = NewToken { name, hash, expires: None };
+    let create = TokenCommand::Create { org: ORG, role: Role::Owner, token };
+    execute(&server.http.core, Command::Token(create)).await;
+    let cat = server.token("cat").await;
+    server.confirm("bob", &bob).await.expect("a user with few tokens keeps them");
+    server.confirm("cat", &cat).await.expect("there is room for others");
 }
 
 #[tokio::test]
 async fn unwritable_journal_rejects_all_guarded_actions() {
     let server = ConfirmationServer::start().await;
-    let token = server.explain("ann", &body()).await.token;
+    let token = server.token("ann").await;
     server.disk.fail_next(holdfast_rt::Operation::Sync, Fault::Io);
-    let refused = server.confirm("ann", &token, &body()).await.expect_err("not written down");
+    let refused = server.confirm("ann", &token).await.expect_err("not written down");
     assert_eq!((refused.code, refused.outcome), (Code::Unavailable, holdfast_api::Outcome::NotExecuted));
     assert!(refused.detail.contains("cannot record"), "{}", refused.detail);
     // It was not executed and its token is gone; the next one is recorded in place of the lost line.
-    server.confirm("ann", &token, &body()).await.expect_err("used up");
-    let token = server.explain("ann", &body()).await.token;
-    server.confirm("ann", &token, &body()).await.expect("the disk does what it is asked again");
+    server.confirm("ann", &token).await.expect_err("used up");
+    let token = server.token("ann").await;
+    server.confirm("ann", &token).await.expect("the disk works again");
 
     let without = ConfirmationServer::with(SimDisk::new(1), None).await;
-    let token = without.explain("ann", &body()).await.token;
-    let refused = without.confirm("ann", &token, &body()).await.expect_err("no journal");
+    let token = without.token("ann").await;
+    let refused = without.confirm("ann", &token).await.expect_err("no journal");
     assert_eq!(refused.code, Code::Unavailable);
 }
 
@@ -523,17 +509,17 @@ async fn outcome_is_journaled_after_action() {
 #[tokio::test]
 async fn denial_is_journaled_if_caller_had_token() {
     let server = ConfirmationServer::start().await;
-    let token = server.explain("ann", &body()).await.token;
-    server.target.lock().expect("not poisoned").denied = Some("the primary lives");
+    let token = server.token("ann").await;
+    server.target().denied = Some("the primary lives");
     let result = server.client("ann").explain_act(ACT, server.id(), &body()).await;
     assert!(result.is_err());
     assert_eq!(server.journal(), [], "an explanation that is denied was only a question");
-    let denied = server.confirm("ann", &token, &body()).await.expect_err("denied");
+    let denied = server.confirm("ann", &token).await.expect_err("denied");
     assert_eq!(denied.code, Code::Denied);
     assert_eq!(server.journal(), [(Ended::Denied, "the primary lives".to_owned())]);
     // It was not used up: the state that it was given for may come again.
-    server.target.lock().expect("not poisoned").denied = None;
-    server.confirm("ann", &token, &body()).await.expect("confirmed");
+    server.target().denied = None;
+    server.confirm("ann", &token).await.expect("confirmed");
 }
 
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
@@ -557,7 +543,7 @@ async fn disconnect_during_confirmation_sync_does_not_cancel() {
     let (blocked_sender, blocked) = tokio::sync::oneshot::channel();
     let holder = std::thread::spawn(move || {
         disk.damage(&Path::new(DIR).join("audit/journal"), |_| {
-            blocked_sender.send(()).expect("somebody waits");
+            blocked_sender.send(()).expect("the test waits");
             released.recv().expect("let go");
         });
     });
@@ -574,13 +560,13 @@ async fn disconnect_during_confirmation_sync_does_not_cancel() {
     let mut stream = TcpStream::connect(server.address).await.expect("connected");
     stream.write_all(head.as_bytes()).await.expect("sent");
     until("the token is used up", || server.http.confirmations.lock().tokens.is_empty()).await;
-    let left = || server.target.lock().expect("not poisoned").left;
+    let left = || server.target().left;
     let before = left();
     drop(stream);
-    until("nobody waits", || left() > before).await;
+    until("the handler is dropped", || left() > before).await;
     release.send(()).expect("the disk stands still");
     holder.join().expect("no panic");
-    until("it ran", || server.target.lock().expect("not poisoned").ran == 1).await;
+    until("it ran", || server.target().ran == 1).await;
     until("its end is written down", || server.journal().len() == 2).await;
     let journal = server.journal();
     assert_eq!(journal[0], (Ended::Confirmed, "the rack is moved".to_owned()));

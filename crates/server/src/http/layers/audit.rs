@@ -368,7 +368,7 @@ mod tests {
     #[tokio::test]
     async fn rejected_unauthenticated_requests_are_counted() {
         let server = ConfirmationServer::start().await;
-        assert_eq!(of_failure(&server.http, Some("hf_ann")), None, "of a member each is told");
+        assert_eq!(of_failure(&server.http, Some("hf_ann")), None, "not limited for a user");
         let anonymous = Some("unknown sources".to_owned());
         assert_eq!(of_failure(&server.http, None), anonymous);
         assert_eq!(of_failure(&server.http, Some("hf_guessed")), anonymous);

@@ -282,7 +282,7 @@ mod tests {
         }
         let refused = limiter.take(caller).expect_err("too fast").problem;
         assert_eq!((refused.code, refused.retry_after_s), (Code::RateLimited, Some(1)));
-        assert!(limiter.take(Actor::Token(TokenId::from_u128(2))).is_ok(), "another asker is not slowed");
+        assert!(limiter.take(Actor::Token(TokenId::from_u128(2))).is_ok(), "another caller is not limited");
         tokio::time::advance(Duration::from_millis(100)).await;
         let taken = (0..200).filter(|_| limiter.take(caller).is_ok()).count();
         assert_eq!((taken, limiter.rejected()), (5, 1 + 195));
@@ -347,7 +347,7 @@ mod tests {
             let _failed = logins.begin("ann", None, own).expect("it may fail as often as others");
         }
         assert!(logins.begin("ann", None, own).is_err() && logins.begin("ann", None, other).is_ok());
-        assert!(logins.begin_again(member).is_ok(), "who is logged in changes the password");
+        assert!(logins.begin_again(member).is_ok(), "a logged-in user can change the password");
     }
 
     #[tokio::test(start_paused = true)]

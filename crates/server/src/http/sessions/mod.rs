@@ -537,7 +537,7 @@ mod tests {
             assert_eq!(sessions.count(), SESSIONS_PER_PRINCIPAL_MAX + 2);
             let lives = |nth| sessions.lives(&key(nth), at(max));
             assert!(!lives(0) && lives(1), "the oldest of the same");
-            assert!(lives(1000) && lives(1001), "nobody else's goes");
+            assert!(lives(1000) && lives(1001), "other principals keep theirs");
         }
     }
 

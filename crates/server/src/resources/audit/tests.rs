@@ -64,8 +64,8 @@ fn at(cursor: &Cursor, source: Source) -> u64 {
     source.map_or(cursor.event, |node| cursor.lines.get(&node).copied().unwrap_or_default())
 }
 
-fn sort_key((_, row): &Sourced) -> (u64, Option<NodeId>, u64) {
-    (row.last_event.get(), row.node, row.seq)
+fn sort_keys(rows: &[Sourced]) -> Vec<(u64, Option<NodeId>, u64)> {
+    rows.iter().map(|(_, row)| (row.last_event.get(), row.node, row.seq)).collect()
 }
 
 /// All pages of so many rows, each read from where the one before ended.
@@ -91,30 +91,22 @@ fn pages(
 #[test]
 fn pages_of_any_size_return_every_row_once_in_order() {
     let server = server();
-    let mut wanted: Vec<_> = server
-        .iter()
-        .flat_map(|(_, rows)| rows)
-        .map(|row| (row.last_event.get(), row.node, row.seq))
-        .collect();
+    let rows = server.iter().flat_map(|(_, rows)| rows);
+    let mut wanted: Vec<_> = rows.map(|row| (row.last_event.get(), row.node, row.seq)).collect();
     wanted.sort();
     for limit in 1..12 {
         let all = pages(&server, limit, |rows, after| journal_page(rows, after, limit));
-        assert_eq!(all.iter().map(sort_key).collect::<Vec<_>>(), wanted, "{limit} at once");
+        assert_eq!(sort_keys(&all), wanted, "{limit} at once");
         // The same where each look ends behind two lines, whether they fit or not.
         let all = pages(&server, limit, |rows, after| journal_page(rows, after, 2));
-        assert_eq!(
-            all.iter().map(sort_key).collect::<Vec<_>>(),
-            wanted,
-            "{limit} at once, looked at two by two"
-        );
+        assert_eq!(sort_keys(&all), wanted, "{limit} at once, looked at two by two");
     }
 }
 
 #[test]
 fn journal_with_regressing_event_ids_is_read_in_full_order() {
     let server = regressing_journals();
-    let whole: Vec<_> =
-        pages(&server, 100, |rows, after| journal_page(rows, after, 100)).iter().map(sort_key).collect();
+    let whole = sort_keys(&pages(&server, 100, |rows, after| journal_page(rows, after, 100)));
     for (source, rows) in &server {
         let own = |(_, node, _): &&(u64, Option<NodeId>, u64)| *node == source.flatten();
         let seqs: Vec<u64> = whole.iter().filter(own).map(|(_, _, seq)| *seq).collect();
@@ -122,13 +114,13 @@ fn journal_with_regressing_event_ids_is_read_in_full_order() {
     }
     for limit in 1..20 {
         let all = pages(&server, limit, |rows, after| journal_page(rows, after, limit));
-        assert_eq!(all.iter().map(sort_key).collect::<Vec<_>>(), whole, "{limit} at once");
+        assert_eq!(sort_keys(&all), whole, "{limit} at once");
     }
     // They stand behind the line that they were written behind, also among the last.
     let (mut cursor, last) = (Cursor::default(), 9);
     let sources = server.iter().map(|(source, rows)| (*source, journal_page(rows, 0, 100))).collect();
     let merged = merge(sources, last, true, &mut cursor);
-    assert_eq!(merged.rows.iter().map(sort_key).collect::<Vec<_>>(), whole[whole.len() - last..]);
+    assert_eq!(sort_keys(&merged.rows), whole[whole.len() - last..]);
     let recovery = |row: &&Sourced| row.1.last_event == EventId::ZERO;
     assert_eq!(merged.rows.iter().filter(recovery).count(), 2, "{:?}", merged.rows);
 }

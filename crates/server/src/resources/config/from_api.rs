@@ -200,11 +200,7 @@ mod tests {
         let held = Held::Value(sealed.clone());
         let entry = Entry { version: 7, release: 1, event: EventId::new(1), held };
         assert_eq!(expect_unchanged(Some(&entry), &Put::Set(sealed)), Some(Expect::Version(7)));
-        assert_eq!(
-            expect_unchanged(Some(&entry), &Put::Set(secret.into())),
-            None,
-            "another one is meant to take its place"
-        );
+        assert_eq!(expect_unchanged(Some(&entry), &Put::Set(secret.into())), None, "a new value");
     }
 
     #[test]

@@ -1,13 +1,17 @@
 //! Configuration on the web page, without a browser: what each page shows, what its forms do, and that it says why a
 //! user cannot take a step.
 
-use super::review_fixture::{Desk, org, path, reviewed, set};
+use super::{
+    SHOP, main_org, path,
+    review_fixture::{ReviewFixture, reviewed},
+    set, staged,
+};
 use crate::http_api::{
     console::{Visitor, hidden},
-    test_server::TestServer,
+    test_server::*,
 };
 use holdfast_api::{
-    ClientWord, EditBody, OpenStepRow, PutBody, StagedWriteRequest, ValuesQuery, WriteRequest,
+    ChangesQuery, ClientWord, EditBody, OpenStepRow, PutBody, ValuesQuery, WriteRequest,
     operation::PathParams, routes,
 };
 use holdfast_domain::config::Settings;
@@ -15,8 +19,8 @@ use holdfast_types::ChangeId;
 use reqwest::StatusCode;
 
 /// Why a user cannot take each step of a change.
-async fn steps(desk: &Desk, called: &str, change: ChangeId) -> Vec<(String, Option<String>)> {
-    let view = desk.as_(called).change(&org(), change).await.expect("a change");
+async fn steps(fixture: &ReviewFixture, called: &str, change: ChangeId) -> Vec<(String, Option<String>)> {
+    let view = fixture.client(called).change(&main_org(), change).await.expect("a change");
     view.open_steps.into_iter().map(|OpenStepRow { step, why_not }| (step, why_not)).collect()
 }
 
@@ -35,55 +39,54 @@ async fn written(api: &TestServer, at: &str, value: &str) {
 
 async fn edited(api: &TestServer, namespace: &str, edit: EditBody) {
     let request = WriteRequest { edits: vec![edit], note: "a <b>test</b>".into(), only_if: Vec::new() };
-    let of: PathParams<'_> = &[&org(), &path(namespace)];
-    api.owner().write(routes::VALUES_WRITE, of, api.id(), &request).await.expect("written");
+    let of: PathParams<'_> = &[&main_org(), &path(namespace)];
+    api.write(routes::VALUES_WRITE, of, &request).await.expect("written");
 }
 
 #[tokio::test]
 async fn change_lists_available_actions_and_callers_blockers() {
-    let desk = Desk::new().await;
-    let change = desk.draft("ann", vec![set("a", "1")]).await;
-    let own = steps(&desk, "ann", change).await;
+    let fixture = ReviewFixture::new().await;
+    let change = fixture.draft("ann", vec![set("a", "1")]).await;
+    let own = steps(&fixture, "ann", change).await;
     assert_eq!(own, [("submit".to_owned(), None), ("withdraw".to_owned(), None)]);
-    let looks = steps(&desk, "vic", change).await;
+    let looks = steps(&fixture, "vic", change).await;
     assert!(why(&looks, "submit").expect("it only reads").contains("viewer"), "{looks:?}");
     assert!(why(&looks, "withdraw").is_some(), "{looks:?}");
 
-    desk.as_("ann").order(routes::CHANGE_SUBMIT, &[&org(), &change], desk.api.id()).await.expect("submitted");
-    let own = steps(&desk, "ann", change).await;
+    fixture.submit("ann", change).await.expect("submitted");
+    let own = steps(&fixture, "ann", change).await;
     assert_eq!(names(&own), ["approve", "reject", "publish", "schedule", "withdraw"]);
     assert!(why(&own, "approve").expect("four eyes").contains("authors cannot approve their own changes"));
     assert!(why(&own, "publish").expect("too early").contains("it has 0 of 1 approvals"));
-    let other = steps(&desk, "bob", change).await;
+    let other = steps(&fixture, "bob", change).await;
     assert_eq!((why(&other, "approve"), why(&other, "reject")), (None, None));
-    let writes = steps(&desk, "cid", change).await;
+    let writes = steps(&fixture, "cid", change).await;
     assert!(why(&writes, "approve").expect("no reviewer").contains("only reviewers"), "{writes:?}");
 
-    desk.approve("bob", change).await.expect("approved");
-    let ready = steps(&desk, "ann", change).await;
+    fixture.approve("bob", change).await.expect("approved");
+    let ready = steps(&fixture, "ann", change).await;
     assert_eq!(names(&ready), ["reject", "publish", "schedule", "withdraw"], "it waits for no approval");
     assert_eq!(why(&ready, "publish"), None);
-    desk.settings("shop/prod", Settings { approvals: Some(2), ..reviewed() }).await;
-    let again = steps(&desk, "bob", change).await;
+    fixture.settings("shop/prod", Settings { approvals: Some(2), ..reviewed() }).await;
+    let again = steps(&fixture, "bob", change).await;
     assert_eq!(why(&again, "approve"), Some("you have already done this"));
-    desk.settings("shop/prod", reviewed()).await;
-    desk.publish("bob", change).await.expect("published");
-    assert_eq!(steps(&desk, "ann", change).await, []);
+    fixture.settings("shop/prod", reviewed()).await;
+    fixture.publish("bob", change).await.expect("published");
+    assert_eq!(steps(&fixture, "ann", change).await, []);
 }
 
 #[tokio::test]
 async fn listed_value_names_namespace_it_shadows() {
-    let desk = Desk::new().await;
-    written(&desk.api, "pool", "5").await;
-    written(&desk.api, "level", "info").await;
-    let change = desk.submitted("ann", vec![set("pool", "20")]).await;
-    desk.approve("bob", change).await.expect("approved");
-    desk.publish("bob", change).await.expect("published");
-    let of: PathParams<'_> = &[&org(), &path("shop/prod")];
-    let rows = desk.as_("vic").values(of, &ValuesQuery::default()).await.expect("values");
+    let fixture = ReviewFixture::new().await;
+    written(&fixture.api, "pool", "5").await;
+    written(&fixture.api, "level", "info").await;
+    let change = fixture.submitted("ann", vec![set("pool", "20")]).await;
+    fixture.release(change).await;
+    let of: PathParams<'_> = &[&main_org(), &path("shop/prod")];
+    let rows = fixture.client("vic").values(of, &ValuesQuery::default()).await.expect("values");
     let actual: Vec<_> = rows.iter().map(|row| (row.key.as_str(), row.from.as_str(), &row.shadows)).collect();
     assert_eq!(actual, [("level", "shop", &None), ("pool", "shop/prod", &Some(path("shop")))]);
-    let visitor = Visitor::new(&desk.api, "hf_vic").await;
+    let visitor = Visitor::new(&fixture.api, "hf_vic").await;
     let page = visitor.page("/config/shop%2Fprod").await;
     assert!(page.contains("this namespace, overrides <a href=\"/config/shop\">shop</a>"), "{page}");
     assert!(!page.contains("/do/"), "a viewer changes nothing");
@@ -95,33 +98,31 @@ async fn listed_value_names_namespace_it_shadows() {
 
 #[tokio::test]
 async fn value_deleted_by_ancestor_is_not_reported_as_shadowed() {
-    let desk = Desk::new().await;
+    let fixture = ReviewFixture::new().await;
     for at in ["shop/dev", "shop/dev/one"] {
-        desk.namespace(at, Settings::default()).await;
+        fixture.namespace(at, Settings::default()).await;
     }
-    written(&desk.api, "level", "info").await;
-    edited(&desk.api, "shop/dev", EditBody { put: PutBody::Delete, ..set("level", "") }).await;
-    edited(&desk.api, "shop/dev/one", set("level", "debug")).await;
-    let of: PathParams<'_> = &[&org(), &path("shop/dev/one")];
-    let rows = desk.as_("vic").values(of, &ValuesQuery::default()).await.expect("values");
+    written(&fixture.api, "level", "info").await;
+    edited(&fixture.api, "shop/dev", EditBody { put: PutBody::Delete, ..set("level", "") }).await;
+    edited(&fixture.api, "shop/dev/one", set("level", "debug")).await;
+    let of: PathParams<'_> = &[&main_org(), &path("shop/dev/one")];
+    let rows = fixture.client("vic").values(of, &ValuesQuery::default()).await.expect("values");
     assert_eq!(rows.len(), 1);
     assert_eq!(rows[0].shadows, None, "without it there would be no value: {rows:?}");
 }
 
 #[tokio::test]
 async fn change_is_drafted_reviewed_and_published_via_forms() {
-    let desk = Desk::new().await;
-    let (ann, bob) = (Visitor::new(&desk.api, "hf_ann").await, Visitor::new(&desk.api, "hf_bob").await);
+    let fixture = ReviewFixture::new().await;
+    let (ann, bob) = (Visitor::new(&fixture.api, "hf_ann").await, Visitor::new(&fixture.api, "hf_bob").await);
     let at = "/config/shop%2Fprod";
     assert!(!ann.page(at).await.contains("/do/write-value"), "values are reviewed here");
     let fields = [("namespace", "shop/prod"), ("key", "pool"), ("kind", "number"), ("value", "20")];
-    let (status, text) = ann
-        .send(at, "draft-change", &[&fields[..], &[("title", "<i>more"), ("tags", "db size")]].concat())
+    ann.submit(at, "draft-change", &[&fields[..], &[("title", "<i>more"), ("tags", "db size")]].concat())
         .await;
-    assert_eq!(status, StatusCode::OK, "{text}");
-    let rows = desk
-        .as_("ann")
-        .rows_with(routes::CHANGES, &[&org()], &holdfast_api::ChangesQuery::default())
+    let rows = fixture
+        .client("ann")
+        .rows_with(routes::CHANGES, MAIN_ORG, &ChangesQuery::default())
         .await
         .expect("changes");
     let (change, id) = (format!("/changes/{}", rows[0].id), rows[0].id.to_string());
@@ -133,12 +134,9 @@ async fn change_is_drafted_reviewed_and_published_via_forms() {
         .await;
     assert_eq!(status, StatusCode::NOT_FOUND, "what is nowhere cannot be deleted: {text}");
     let more = [&one[..], &[("key", "level"), ("kind", "string"), ("value", "debug")]].concat();
-    assert_eq!(ann.send(&change, "edit-change", &more).await.0, StatusCode::OK);
-    assert_eq!(
-        ann.send(&change, "leave-out", &[&one[..], &[("drop", "level")]].concat()).await.0,
-        StatusCode::OK
-    );
-    assert_eq!(ann.send(&change, "submit-change", &one).await.0, StatusCode::OK);
+    ann.submit(&change, "edit-change", &more).await;
+    ann.submit(&change, "leave-out", &[&one[..], &[("drop", "level")]].concat()).await;
+    ann.submit(&change, "submit-change", &one).await;
 
     let own = ann.page(&change).await;
     assert!(own.contains("authors cannot approve their own changes"), "{own}");
@@ -159,11 +157,10 @@ async fn change_is_drafted_reviewed_and_published_via_forms() {
     let stale = [&one[..], &[("revision", "1"), ("hash", other.as_str())]].concat();
     assert_eq!(bob.send(&change, "approve-change", &stale).await.0, StatusCode::CONFLICT);
     let seen = [&one[..], &[("revision", revision.as_str()), ("hash", hash.as_str())]].concat();
-    let (status, text) = bob.send(&change, "approve-change", &seen).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    bob.submit(&change, "approve-change", &seen).await;
     assert!(bob.page(&change).await.contains("<dt>Approved by</dt><dd>bob</dd>"));
-    assert_eq!(bob.send(&change, "publish-change", &one).await.0, StatusCode::OK);
-    assert_eq!(desk.holds("pool").as_deref(), Some("20"));
+    bob.submit(&change, "publish-change", &one).await;
+    assert_eq!(fixture.effective("pool").as_deref(), Some("20"));
     let tagged = bob.page(&format!("{at}?tag=size")).await;
     assert!(tagged.contains("/values/pool") && tagged.contains("Show all"), "{tagged}");
     let over = bob.page(&change).await;
@@ -172,14 +169,16 @@ async fn change_is_drafted_reviewed_and_published_via_forms() {
 
 #[tokio::test]
 async fn shows_approvals_voided_by_another_release() {
-    let desk = Desk::new().await;
-    let [first, second] =
-        [desk.submitted("ann", vec![set("a", "1")]).await, desk.submitted("ann", vec![set("a", "2")]).await];
+    let fixture = ReviewFixture::new().await;
+    let [first, second] = [
+        fixture.submitted("ann", vec![set("a", "1")]).await,
+        fixture.submitted("ann", vec![set("a", "2")]).await,
+    ];
     for change in [first, second] {
-        desk.approve("bob", change).await.expect("approved");
+        fixture.approve("bob", change).await.expect("approved");
     }
-    desk.publish("bob", first).await.expect("published");
-    let page = Visitor::new(&desk.api, "hf_ann").await.page(&format!("/changes/{second}")).await;
+    fixture.publish("bob", first).await.expect("published");
+    let page = Visitor::new(&fixture.api, "hf_ann").await.page(&format!("/changes/{second}")).await;
     for expected in [
         "release 1 changed a: approvals were reset",
         "<dt>Approved by</dt><dd>none</dd>",
@@ -193,12 +192,12 @@ async fn shows_approvals_voided_by_another_release() {
 
 #[tokio::test]
 async fn form_does_not_overwrite_concurrent_write() {
-    let desk = Desk::new().await;
-    written(&desk.api, "motd", "first").await;
-    let ann = Visitor::new(&desk.api, "hf_ann").await;
+    let fixture = ReviewFixture::new().await;
+    written(&fixture.api, "motd", "first").await;
+    let ann = Visitor::new(&fixture.api, "hf_ann").await;
     let at = "/config/shop/values/motd";
     let version = hidden(&ann.page(at).await, "write-value", "version");
-    written(&desk.api, "motd", "second").await;
+    written(&fixture.api, "motd", "second").await;
     let fields =
         [("namespace", "shop"), ("key", "motd"), ("kind", "string"), ("value", "third"), ("note", "why")];
     let stale = [&fields[..], &[("version", version.as_str())]].concat();
@@ -207,15 +206,15 @@ async fn form_does_not_overwrite_concurrent_write() {
     assert!(text.contains("version_conflict") && text.contains("--if-version 1"), "{text}");
     let version = hidden(&ann.page(at).await, "write-value", "version");
     let fresh = [&fields[..], &[("version", version.as_str())]].concat();
-    assert_eq!(ann.send(at, "write-value", &fresh).await.0, StatusCode::OK);
-    assert_eq!(desk.holds("motd").as_deref(), Some("third"));
+    ann.submit(at, "write-value", &fresh).await;
+    assert_eq!(fixture.effective("motd").as_deref(), Some("third"));
 }
 
 #[tokio::test]
 async fn form_never_clears_value_too_long_to_edit() {
-    let desk = Desk::new().await;
-    written(&desk.api, "rules", &"x".repeat(20 << 10)).await;
-    let ann = Visitor::new(&desk.api, "hf_ann").await;
+    let fixture = ReviewFixture::new().await;
+    written(&fixture.api, "rules", &"x".repeat(20 << 10)).await;
+    let ann = Visitor::new(&fixture.api, "hf_ann").await;
     let at = "/config/shop/values/rules";
     let page = ann.page(at).await;
     assert!(page.contains("holdfast config set shop --from-file rules=FILE"), "{page}");
@@ -224,36 +223,35 @@ async fn form_never_clears_value_too_long_to_edit() {
         "{page}"
     );
     let taken = [("namespace", "shop"), ("key", "rules"), ("becomes", "inherit"), ("note", "old")];
-    assert_eq!(ann.send(at, "write-value", &taken).await.0, StatusCode::OK);
-    assert_eq!(desk.holds("rules"), None);
+    ann.submit(at, "write-value", &taken).await;
+    assert_eq!(fixture.effective("rules"), None);
 }
 
 #[tokio::test]
 async fn form_accepts_large_value() {
-    let desk = Desk::new().await;
-    let ann = Visitor::new(&desk.api, "hf_ann").await;
+    let fixture = ReviewFixture::new().await;
+    let ann = Visitor::new(&fixture.api, "hf_ann").await;
     let (at, typed) = ("/config/shop", "é\r\n".repeat(300 << 10));
     let fields = [("namespace", "shop"), ("key", "rules"), ("kind", "text"), ("value", typed.as_str())];
-    let (status, text) = ann.send(at, "write-value", &[&fields[..], &[("note", "why")]].concat()).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
+    let text = ann.submit(at, "write-value", &[&fields[..], &[("note", "why")]].concat()).await;
     assert!(text.contains("--from-file rules=FILE") && !text.contains('é'), "{text}");
-    assert_eq!(desk.holds("rules"), Some("é\n".repeat(300 << 10)));
+    assert_eq!(fixture.effective("rules"), Some("é\n".repeat(300 << 10)));
 }
 
 #[tokio::test]
 async fn rejected_form_is_redisplayed_with_input() {
-    let desk = Desk::new().await;
-    written(&desk.api, "motd", "first").await;
-    let ann = Visitor::new(&desk.api, "hf_ann").await;
+    let fixture = ReviewFixture::new().await;
+    written(&fixture.api, "motd", "first").await;
+    let ann = Visitor::new(&fixture.api, "hf_ann").await;
     let at = "/config/shop/values/motd";
     let page = ann.page(at).await;
     let [from, version] = ["from_page", "version"].map(|name| hidden(&page, "write-value", name));
     assert_eq!(from, at);
-    written(&desk.api, "motd", "second").await;
-    let place =
+    written(&fixture.api, "motd", "second").await;
+    let target =
         [("namespace", "shop"), ("key", "motd"), ("from_page", at), ("becomes", "set"), ("note", "why")];
     let typed = [("kind", "text"), ("value", "third\r\n<b>"), ("version", version.as_str())];
-    let (status, text) = ann.send(at, "write-value", &[&place[..], &typed].concat()).await;
+    let (status, text) = ann.send(at, "write-value", &[&target[..], &typed].concat()).await;
     assert_eq!(status, StatusCode::CONFLICT, "{text}");
     for expected in [
         "motd is version 2, not version 1",
@@ -264,9 +262,9 @@ async fn rejected_form_is_redisplayed_with_input() {
     ] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
-    assert_eq!(hidden(&text, "write-value", "version"), "2", "whoever sends it now has seen the second");
+    assert_eq!(hidden(&text, "write-value", "version"), "2", "the form has the current version");
     let hush = [("kind", "secret"), ("value", "hush hush"), ("version", "1")];
-    let (status, text) = ann.send(at, "write-value", &[&place[..], &hush].concat()).await;
+    let (status, text) = ann.send(at, "write-value", &[&target[..], &hush].concat()).await;
     assert!(!status.is_success() && !text.contains("hush"), "{status}: {text}");
     let unfit =
         [("namespace", "shop"), ("key", "bad key!"), ("kind", "text"), ("value", "a"), ("note", "why")];
@@ -278,22 +276,18 @@ async fn rejected_form_is_redisplayed_with_input() {
 
 #[tokio::test]
 async fn release_is_advanced_and_rolled_back_from_its_page() {
-    let desk = Desk::new().await;
-    let (api, shop) = (&desk.api, path("shop"));
+    let fixture = ReviewFixture::new().await;
+    let api = &fixture.api;
     written(api, "pool", "5").await;
     let ann = Visitor::new(api, "hf_ann").await;
     let at = "/config/shop/rollout";
     assert!(ann.page(at).await.contains("No rollout in progress"));
-    let stages = "canary;50%;100%".parse().expect("stages");
-    let request = StagedWriteRequest {
-        edits: vec![set("pool", "9")],
-        note: String::new(),
-        stages,
-        only_if: Vec::new(),
-    };
-    let of: PathParams<'_> = &[&org(), &shop];
-    let receipt =
-        desk.as_("ann").write(routes::CONFIG_ROLLOUT_WRITE, of, api.id(), &request).await.expect("begun");
+    let request = staged(vec![set("pool", "9")], "canary;50%;100%");
+    let receipt = fixture
+        .client("ann")
+        .write(routes::CONFIG_ROLLOUT_WRITE, SHOP, api.id(), &request)
+        .await
+        .expect("begun");
     let word = ClientWord {
         client: "canary".parse().expect("an id"),
         event: receipt.event,
@@ -301,7 +295,7 @@ async fn release_is_advanced_and_rolled_back_from_its_page() {
         trouble: Some("<slow>".into()),
         stays: true,
     };
-    desk.as_("vic").post(routes::CONFIG_CLIENT_HEARD, of, &word).await.expect("heard");
+    fixture.client("vic").post(routes::CONFIG_CLIENT_HEARD, SHOP, &word).await.expect("heard");
     let page = ann.page(at).await;
     for expected in
         ["<strong>release 2</strong>", "1 of 3", "canary", "&lt;slow&gt;", "holdfast config rollout promote"]
@@ -310,23 +304,25 @@ async fn release_is_advanced_and_rolled_back_from_its_page() {
     }
     assert!(ann.page("/config/shop").await.contains("release 2 is in stage 1 of 3"));
     let seen = [("namespace", "shop"), ("release", "2"), ("stage", "1")];
-    assert_eq!(ann.send(at, "promote-release", &seen).await.0, StatusCode::OK);
+    ann.submit(at, "promote-release", &seen).await;
     assert_eq!(ann.send(at, "promote-release", &seen).await.0, StatusCode::CONFLICT, "one stage, once");
     let why = [&seen[..], &[("why", "orders fail")]].concat();
-    let (status, text) = ann.send(at, "abort-release", &why).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
-    assert_eq!(desk.as_("vic").read(routes::CONFIG_ROLLOUT, of).await.expect("an answer").rollout, None);
-    assert_eq!(desk.holds("pool").as_deref(), Some("5"));
+    ann.submit(at, "abort-release", &why).await;
+    assert_eq!(
+        fixture.client("vic").read(routes::CONFIG_ROLLOUT, SHOP).await.expect("an answer").rollout,
+        None
+    );
+    assert_eq!(fixture.effective("pool").as_deref(), Some("5"));
 }
 
 #[tokio::test]
 async fn config_pages_are_small_and_escape_markup() {
-    let desk = Desk::new().await;
+    let fixture = ReviewFixture::new().await;
     for nth in 0..120 {
-        written(&desk.api, &format!("key/{nth}"), "<script>alert(1)</script>").await;
+        written(&fixture.api, &format!("key/{nth}"), "<script>alert(1)</script>").await;
     }
-    let change = desk.submitted("ann", vec![set("a", "<script>")]).await;
-    let ann = Visitor::new(&desk.api, "hf_ann").await;
+    let change = fixture.submitted("ann", vec![set("a", "<script>")]).await;
+    let ann = Visitor::new(&fixture.api, "hf_ann").await;
     let pages = [
         "/config",
         "/config?search=script",

@@ -1,36 +1,35 @@
 //! The rules of a namespace on the web page: whose they are, changed by a form, and a schema that is explained first.
 
-use super::review_fixture::{Desk, org, path, set};
+use super::{main_org, path, review_fixture::ReviewFixture, set, write};
 use crate::http_api::console::{Visitor, hidden};
-use holdfast_api::{WriteRequest, operation::PathParams, routes};
+use holdfast_api::{operation::PathParams, routes};
 use holdfast_domain::config::Settings;
 use reqwest::StatusCode;
 
 #[tokio::test]
 async fn rules_form_saves_without_overwriting_concurrent_update() {
-    let desk = Desk::new().await;
-    let (ann, at) = (Visitor::new(&desk.api, "hf_ann").await, "/config/shop%2Fprod/rules");
+    let fixture = ReviewFixture::new().await;
+    let (ann, at) = (Visitor::new(&fixture.api, "hf_ann").await, "/config/shop%2Fprod/rules");
     let page = ann.page(at).await;
     assert!(page.contains("Approvals of a change</th><td>1</td><td>this namespace"), "{page}");
-    let place = [("namespace", "shop/prod"), ("from_page", at), ("direct", "no"), ("people", "bob")];
-    let (status, text) = ann.send(at, "set-rules", &[&place[..], &[("approvals", "many")]].concat()).await;
+    let target = [("namespace", "shop/prod"), ("from_page", at), ("direct", "no"), ("people", "bob")];
+    let (status, text) = ann.send(at, "set-rules", &[&target[..], &[("approvals", "many")]].concat()).await;
     assert_eq!(status, StatusCode::BAD_REQUEST, "{text}");
     assert!(
         text.contains("is not a valid number for this field") && text.contains("value=\"many\""),
         "{text}"
     );
     let seen = hidden(&page, "set-rules", "seen");
-    let fields = [&place[..], &[("approvals", "2"), ("seen", seen.as_str())]].concat();
-    let (status, text) = ann.send(at, "set-rules", &fields).await;
-    assert_eq!(status, StatusCode::OK, "{text}");
-    let of: PathParams<'_> = &[&org(), &path("shop/prod")];
-    let own = desk.as_("vic").read(routes::NAMESPACE, of).await.expect("a namespace").settings;
+    let fields = [&target[..], &[("approvals", "2"), ("seen", seen.as_str())]].concat();
+    ann.submit(at, "set-rules", &fields).await;
+    let of: PathParams<'_> = &[&main_org(), &path("shop/prod")];
+    let own = fixture.client("vic").read(routes::NAMESPACE, of).await.expect("a namespace").settings;
     assert_eq!((own.approvals, own.direct, own.four_eyes), (Some(2), Some(false), None));
     assert_eq!(own.reviewers.expect("bob").people, ["bob".parse().expect("a name")]);
     let (status, text) = ann.send(at, "set-rules", &fields).await;
     assert_eq!(status, StatusCode::PRECONDITION_FAILED, "{text}");
     assert!(text.contains("shop/prod has changed"), "{text}");
-    let looks = Visitor::new(&desk.api, "hf_vic").await.page(at).await;
+    let looks = Visitor::new(&fixture.api, "hf_vic").await.page(at).await;
     assert!(looks.contains("Approvals of a change</th><td>2</td>") && !looks.contains("/do/"), "{looks}");
 }
 
@@ -59,54 +58,53 @@ fn fields(page: &str, approvals: &str, four_eyes: &str) -> Vec<(String, String)>
 
 #[tokio::test]
 async fn resubmitted_form_does_not_revert_concurrent_update() {
-    let desk = Desk::new().await;
-    let (ann, at) = (Visitor::new(&desk.api, "hf_ann").await, "/config/shop%2Fprod/rules");
+    let fixture = ReviewFixture::new().await;
+    let (ann, at) = (Visitor::new(&fixture.api, "hf_ann").await, "/config/shop%2Fprod/rules");
     let send = async |fields: Vec<(String, String)>| {
         let pairs: Vec<_> = fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         ann.send(at, "set-rules", &pairs).await
     };
     let typed = fields(&ann.page(at).await, "2", "yes");
     let meanwhile = Settings { entries: Some(9), four_eyes: Some(false), ..Settings::default() };
-    desk.settings("shop/prod", meanwhile).await;
+    fixture.settings("shop/prod", meanwhile).await;
     let (status, text) = send(typed).await;
     assert_eq!(status, StatusCode::PRECONDITION_FAILED, "{text}");
     let [approvals, entries] = ["approvals", "entries"].map(|name| hidden(&text, "set-rules", name));
-    assert_eq!((approvals.as_str(), entries.as_str()), ("2", "9"), "what was typed, and what is so now");
+    assert_eq!((approvals.as_str(), entries.as_str()), ("2", "9"), "the input, and the current value");
     assert!(text.contains("value=\"yes\">yes</option><option value=\"no\" selected>"), "{text}");
     let (status, text) = send(fields(&text, &approvals, "no")).await;
     assert_eq!(status, StatusCode::OK, "{text}");
-    let row =
-        desk.as_("vic").read(routes::NAMESPACE, &[&org(), &path("shop/prod")]).await.expect("a namespace");
+    let row = fixture
+        .client("vic")
+        .read(routes::NAMESPACE, &[&main_org(), &path("shop/prod")])
+        .await
+        .expect("a namespace");
     let own = row.settings;
     assert_eq!((own.approvals, own.entries, own.four_eyes), (Some(2), Some(9), Some(false)));
 }
 
 #[tokio::test]
 async fn schema_form_previews_violations_and_redisplays_invalid() {
-    let desk = Desk::new().await;
-    let request = WriteRequest { edits: vec![set("port", "http")], note: String::new(), only_if: Vec::new() };
-    let api = &desk.api;
-    api.owner()
-        .write(routes::VALUES_WRITE, &[&org(), &path("shop")], api.id(), &request)
-        .await
-        .expect("written");
+    let fixture = ReviewFixture::new().await;
+    let api = &fixture.api;
+    write(api, "shop", vec![set("port", "http")]).await.expect("written");
     let (ann, at) = (Visitor::new(api, "hf_ann").await, "/config/shop/rules");
-    let place = [("namespace", "shop"), ("from_page", at)];
+    let target = [("namespace", "shop"), ("from_page", at)];
     for (schema, why) in [("{ \"type\": }", "is not JSON"), ("{ \"type\": 7 }", "the schema is not valid")] {
-        let (status, text) = ann.send(at, "set-schema", &[&place[..], &[("schema", schema)]].concat()).await;
+        let (status, text) = ann.send(at, "set-schema", &[&target[..], &[("schema", schema)]].concat()).await;
         assert!(status.is_client_error() && text.contains(why), "{status}: {text}");
         let typed = format!("\n{}</textarea>", schema.replace('"', "&quot;"));
         assert!(text.contains(&typed), "it is there to be mended: {text}");
     }
     let ports =
-        [&place[..], &[("schema", "{ \"properties\": { \"port\": { \"type\": \"integer\" } } }")]].concat();
+        [&target[..], &[("schema", "{ \"properties\": { \"port\": { \"type\": \"integer\" } } }")]].concat();
     let (status, text) = ann.send(at, "set-schema", &ports).await;
     assert!(status == StatusCode::OK && text.contains("Nothing has been done yet."), "{status}: {text}");
     assert!(text.contains("shop port violates it"), "{text}");
-    assert!(!ann.page(at).await.contains("integer"), "nobody has confirmed it");
+    assert!(!ann.page(at).await.contains("integer"), "it is not confirmed yet");
     let token = hidden(&text, "set-schema", "confirm");
     let confirmed = [&ports[..], &[("explained", "yes"), ("confirm", token.as_str())]].concat();
     let (status, text) = ann.send(at, "set-schema", &confirmed).await;
     assert!(status == StatusCode::OK && text.contains("Back to the namespace"), "{status}: {text}");
-    assert!(ann.page(at).await.contains("integer"), "it holds");
+    assert!(ann.page(at).await.contains("integer"), "it is in effect");
 }

@@ -1,12 +1,15 @@
 //! Namespaces and schemas: made, set by several at once, deleted with what they have.
 
-use super::{call, key, main_org, make, path, refusal, review_fixture::Desk, set, text, token, write};
-use crate::http_api::test_server::{FOREIGN, TestServer, VIEWER, problem};
-use holdfast_api::{
-    ActDone, ActRequest, Code, ConfirmedBy, NamespaceChange, NamespaceRequest, NamespaceSettings,
-    ReviewersBody, SchemaRequest, SettingName, TokenRole, operation::PathParams, routes,
+use super::{
+    SHOP, call, create_namespace, create_namespace_with, good, key, main_org, namespace_request, path,
+    review_fixture::ReviewFixture, server_with, set, text, write, write_request,
 };
-use holdfast_rt::SimDisk;
+use crate::http_api::test_server::*;
+use holdfast_api::{
+    ActDone, ActRequest, Client, Code, ConfirmedBy, NamespaceChange, NamespaceRequest, NamespaceRow,
+    NamespaceSettings, Page, ReviewersBody, SchemaRequest, SettingName, TokenRole, ValueQuery, routes,
+};
+use holdfast_types::Name;
 use serde_json::json;
 
 fn settings() -> NamespaceSettings {
@@ -18,11 +21,16 @@ async fn namespace_reports_contents_and_effective_settings() {
     let api = TestServer::start().await;
     let reviewers = ReviewersBody { roles: vec![TokenRole::Owner], people: Vec::new() };
     let own = NamespaceSettings { approvals: Some(1), reviewers: Some(reviewers.clone()), ..settings() };
-    let made = make(&api, "shop", own.clone()).await;
-    make(&api, "shop/prod", NamespaceSettings { entries: Some(5), direct: Some(true), ..settings() }).await;
-    write(&api, "shop/prod", vec![set("a", json!("1")), set("b", json!(2))]).await.expect("written");
+    let made = create_namespace_with(&api, "shop", own.clone()).await;
+    create_namespace_with(
+        &api,
+        "shop/prod",
+        NamespaceSettings { entries: Some(5), direct: Some(true), ..settings() },
+    )
+    .await;
+    write(&api, "shop/prod", vec![set("a", "1"), set("b", 2)]).await.expect("written");
     let owner = api.owner();
-    let shop = owner.read(routes::NAMESPACE, &[&main_org(), &path("shop")]).await.expect("a namespace");
+    let shop = owner.read(routes::NAMESPACE, SHOP).await.expect("a namespace");
     assert_eq!(
         (Some(shop.id), &shop.settings, shop.effective.direct),
         (made.result.namespace, &own, Some(false))
@@ -31,32 +39,28 @@ async fn namespace_reports_contents_and_effective_settings() {
     assert_eq!((prod.inherits, prod.values, prod.release), (Some(path("shop")), 2, 1));
     assert_eq!((prod.effective.approvals, prod.effective.entries), (Some(1), Some(5)));
     assert_eq!((prod.effective.reviewers, prod.settings.reviewers), (Some(reviewers), None));
-    let all = owner.rows(routes::NAMESPACES, &[&main_org()]).await.expect("namespaces");
+    let all = owner.rows(routes::NAMESPACES, MAIN_ORG).await.expect("namespaces");
     assert_eq!(all.iter().map(|row| row.path.to_string()).collect::<Vec<_>>(), ["shop", "shop/prod"]);
-    let first: holdfast_api::Page<holdfast_api::NamespaceRow> =
+    let first: Page<NamespaceRow> =
         serde_json::from_str(&text(call(&api, "GET", "?limit=1")).await).expect("a page");
     assert_eq!((first.rows.len(), first.next.as_deref()), (1, Some("shop")));
 }
 
 #[tokio::test]
 async fn rejects_invalid_namespace_requests_with_reason() {
-    let api = TestServer::start().await;
-    make(&api, "shop", settings()).await;
-    make(&api, "shop/prod", settings()).await;
-    let owner = api.owner();
+    let api = server_with(&["shop", "shop/prod"]).await;
     let create = |at: &str, inherits: Option<&str>, settings| NamespaceRequest {
-        path: path(at),
         inherits: inherits.map(path),
-        description: String::new(),
         settings,
+        ..namespace_request(at)
     };
-    let nobody = ReviewersBody { roles: Vec::new(), people: vec!["nobody".parse().expect("a name")] };
+    let unknown = ReviewersBody { roles: Vec::new(), people: vec!["nobody".parse().expect("a name")] };
     for (request, code, expected) in [
         (create("shop", None, settings()), Code::NameTaken, "shop already exists"),
         (create("other/prod", None, settings()), Code::NotFound, "create other first"),
         (create("other", Some("nowhere"), settings()), Code::NotFound, "namespace nowhere does not exist"),
         (
-            create("other", None, NamespaceSettings { reviewers: Some(nobody), ..settings() }),
+            create("other", None, NamespaceSettings { reviewers: Some(unknown), ..settings() }),
             Code::NotFound,
             "user nobody does not exist",
         ),
@@ -66,29 +70,24 @@ async fn rejects_invalid_namespace_requests_with_reason() {
             "approvals of one change: at most 16",
         ),
     ] {
-        let refused =
-            refusal(owner.write(routes::NAMESPACE_CREATE, &[&main_org()], api.id(), &request).await);
+        let refused = refusal(api.write(routes::NAMESPACE_CREATE, MAIN_ORG, &request).await);
         assert_eq!(refused.code, code, "{refused:?}");
         assert!(refused.detail.contains(expected), "{refused:?}");
     }
     let circle = NamespaceChange { inherits: Some(path("shop/prod")), ..NamespaceChange::default() };
-    let refused =
-        refusal(owner.write(routes::NAMESPACE_SET, &[&main_org(), &path("shop")], api.id(), &circle).await);
+    let refused = refusal(api.write(routes::NAMESPACE_SET, SHOP, &circle).await);
     assert_eq!(refused.code, Code::InheritanceCycle);
     assert!(refused.detail.contains("shop → shop/prod → shop"), "{refused:?}");
 }
 
 #[tokio::test]
 async fn inheritance_can_be_reset_to_path_parent_or_none() {
-    let api = TestServer::start().await;
-    for at in ["base", "shop", "shop/prod"] {
-        make(&api, at, settings()).await;
-    }
+    let api = server_with(&["base", "shop", "shop/prod"]).await;
     let (owner, org) = (api.owner(), main_org());
     for (at, front) in [(path("shop"), None), (path("shop/prod"), Some(path("shop")))] {
         let from = async |inherits, inherit| {
             let change = NamespaceChange { inherits, inherit, ..NamespaceChange::default() };
-            owner.write(routes::NAMESPACE_SET, &[&org, &at], api.id(), &change).await.expect("set");
+            api.write(routes::NAMESPACE_SET, &[&org, &at], &change).await.expect("set");
             owner.read(routes::NAMESPACE, &[&org, &at]).await.expect("a namespace").inherits
         };
         assert_eq!(from(Some(path("base")), Vec::new()).await, Some(path("base")));
@@ -99,45 +98,41 @@ async fn inheritance_can_be_reset_to_path_parent_or_none() {
 #[tokio::test]
 async fn disjoint_updates_both_apply_and_stale_update_conflicts() {
     let api = TestServer::start().await;
-    make(&api, "shop", NamespaceSettings { entries: Some(9), ..settings() }).await;
-    let seen = super::good(call(&api, "GET", "/shop")).await.headers()["etag"].clone();
-    let (owner, shop) = (api.owner(), path("shop"));
+    create_namespace_with(&api, "shop", NamespaceSettings { entries: Some(9), ..settings() }).await;
+    let seen = good(call(&api, "GET", "/shop")).await.headers()["etag"].clone();
+    let owner = api.owner();
     let change = |settings| NamespaceChange { settings, ..NamespaceChange::default() };
-    let (org, one, two) = (
-        main_org(),
-        change(NamespaceSettings { approvals: Some(2), ..settings() }),
-        change(NamespaceSettings { four_eyes: Some(true), ..settings() }),
-    );
-    let of: PathParams<'_> = &[&org, &shop];
+    let one = change(NamespaceSettings { approvals: Some(2), ..settings() });
+    let two = change(NamespaceSettings { four_eyes: Some(true), ..settings() });
     let both = futures_util::future::join(
-        owner.write(routes::NAMESPACE_SET, of, api.id(), &one),
-        owner.write(routes::NAMESPACE_SET, of, api.id(), &two),
+        api.write(routes::NAMESPACE_SET, SHOP, &one),
+        api.write(routes::NAMESPACE_SET, SHOP, &two),
     );
     assert!(matches!(both.await, (Ok(_), Ok(_))));
-    let row = owner.read(routes::NAMESPACE, &[&org, &shop]).await.expect("a namespace");
+    let row = owner.read(routes::NAMESPACE, SHOP).await.expect("a namespace");
     let all = NamespaceSettings { approvals: Some(2), four_eyes: Some(true), entries: Some(9), ..settings() };
     assert_eq!(row.settings, all);
     let late = call(&api, "POST", "/shop").header("if-match", seen).json(&json!({ "description": "x" }));
     let (status, late) = problem(late).await;
     assert_eq!((status, late.code), (412, Code::PreconditionFailed), "{late:?}");
     let back = NamespaceChange { inherit: vec![SettingName::Approvals], ..NamespaceChange::default() };
-    let receipt = owner.write(routes::NAMESPACE_SET, &[&org, &shop], api.id(), &back).await.expect("set");
+    let receipt = api.write(routes::NAMESPACE_SET, SHOP, &back).await.expect("set");
     assert_eq!(receipt.events[0].kind, "namespace.set");
-    let row = owner.read(routes::NAMESPACE, &[&org, &shop]).await.expect("a namespace");
+    let row = owner.read(routes::NAMESPACE, SHOP).await.expect("a namespace");
     assert_eq!((row.settings.approvals, row.effective.approvals), (None, Some(0)));
 }
 
 #[tokio::test]
 async fn concurrent_rule_updates_have_one_winner() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
-    make(&api, "shop", settings()).await;
+    let api = TestServer::audited().await;
+    create_namespace(&api, "shop").await;
     let mut bodies: Vec<_> =
         (1..=8).map(|nth| ("/shop/stages", json!({ "stages": format!("{nth}%:10m") }))).collect();
     bodies.extend((1..=8).map(|nth| ("/shop/schema", json!({ "schema": { "title": nth.to_string() } }))));
-    let seen = super::good(call(&api, "GET", "/shop")).await.headers()["etag"].clone();
+    let seen = good(call(&api, "GET", "/shop")).await.headers()["etag"].clone();
     let sent = bodies.into_iter().map(|(at, body)| {
         let request = call(&api, "POST", at).header("if-match", seen.clone()).json(&body);
-        async move { request.send().await.expect("an answer").status().as_u16() }
+        async move { request.fetch().await.status().as_u16() }
     });
     let mut statuses = futures_util::future::join_all(sent).await;
     statuses.sort_unstable();
@@ -146,11 +141,11 @@ async fn concurrent_rule_updates_have_one_winner() {
 
 #[tokio::test]
 async fn deleting_namespace_needs_confirmation_unless_empty() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
+    let api = TestServer::audited().await;
     for at in ["shop", "shop/prod"] {
-        make(&api, at, settings()).await;
+        create_namespace(&api, at).await;
     }
-    write(&api, "shop/prod", vec![set("a", json!("1"))]).await.expect("written");
+    write(&api, "shop/prod", vec![set("a", "1")]).await.expect("written");
     let owner = api.owner();
     let [shop, prod] = ["shop", "shop%2Fprod"].map(|at| format!("/v1/orgs/main/config/{at}/delete"));
     let body = ActRequest::default();
@@ -161,10 +156,10 @@ async fn deleting_namespace_needs_confirmation_unless_empty() {
     assert_eq!(bare.code, Code::ConfirmationRequired);
     let explained = owner.explain_act(&prod, api.id(), &body).await.expect("explained");
     assert_eq!(explained.act, "namespaces delete shop/prod");
-    write(&api, "shop/prod", vec![set("a", json!("2"))]).await.expect("written");
+    write(&api, "shop/prod", vec![set("a", "2")]).await.expect("written");
     let by = ConfirmedBy::Script;
     let stale = owner.run_act::<ActDone>(&prod, api.id(), Some((&explained.token, by)), &body).await;
-    assert_eq!(refusal(stale).code, Code::ConfirmationStale);
+    assert_eq!(code(stale), Code::ConfirmationStale);
     let explained = owner.explain_act(&prod, api.id(), &body).await.expect("explained");
     let done = owner.run_act::<ActDone>(&prod, api.id(), Some((&explained.token, by)), &body).await;
     assert!(done.expect("deleted").event.is_some());
@@ -172,19 +167,19 @@ async fn deleting_namespace_needs_confirmation_unless_empty() {
         .run_act::<ActDone>(&shop, api.id(), None, &body)
         .await
         .expect("it is empty and nothing rests on it");
-    assert!(owner.rows(routes::NAMESPACES, &[&main_org()]).await.expect("namespaces").is_empty());
+    assert!(owner.rows(routes::NAMESPACES, MAIN_ORG).await.expect("namespaces").is_empty());
 }
 
 #[tokio::test]
 async fn breaking_schema_lists_violations_and_needs_confirmation() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
-    make(&api, "shop", settings()).await;
-    write(&api, "shop", vec![set("port", json!("http"))]).await.expect("written");
+    let api = TestServer::audited().await;
+    create_namespace(&api, "shop").await;
+    write(&api, "shop", vec![set("port", "http")]).await.expect("written");
     let (owner, at) = (api.owner(), "/v1/orgs/main/config/shop/schema");
-    let ask = |schema| SchemaRequest { schema, reason: String::new(), acknowledge: Vec::new() };
-    let none = refusal(owner.run_act::<ActDone>(at, api.id(), None, &ask(json!({ "type": 7 }))).await);
+    let request = |schema| SchemaRequest { schema, reason: String::new(), acknowledge: Vec::new() };
+    let none = refusal(owner.run_act::<ActDone>(at, api.id(), None, &request(json!({ "type": 7 }))).await);
     assert_eq!((none.code, none.path.as_deref()), (Code::InvalidSchema, Some("#/type")), "{none:?}");
-    let ports = ask(json!({ "properties": { "port": { "type": "integer" } } }));
+    let ports = request(json!({ "properties": { "port": { "type": "integer" } } }));
     let breaks = refusal(owner.run_act::<ActDone>(at, api.id(), None, &ports).await);
     assert_eq!(breaks.code, Code::SchemaViolated);
     assert!(breaks.detail.contains("shop port: "), "{breaks:?}");
@@ -192,115 +187,84 @@ async fn breaking_schema_lists_violations_and_needs_confirmation() {
     assert!(explained.will.iter().any(|line| line.contains("shop port violates it")), "{explained:?}");
     let by = ConfirmedBy::Script;
     owner.run_act::<ActDone>(at, api.id(), Some((&explained.token, by)), &ports).await.expect("set");
-    let held = owner.read(routes::NAMESPACE_SCHEMA, &[&main_org(), &path("shop")]).await.expect("a schema");
+    let held = owner.read(routes::NAMESPACE_SCHEMA, SHOP).await.expect("a schema");
     assert_eq!((held.of, held.schema), (Some(path("shop")), ports.schema));
-    let forbidden = refusal(write(&api, "shop", vec![set("port", json!("https"))]).await);
+    let forbidden = refusal(write(&api, "shop", vec![set("port", "https")]).await);
     assert_eq!(forbidden.code, Code::SchemaViolated);
-    write(&api, "shop", vec![set("port", json!(80))]).await.expect("a port");
-    owner.run_act::<ActDone>(at, api.id(), None, &ask(json!(null))).await.expect("taken away");
-    assert_eq!(
-        owner.read(routes::NAMESPACE_SCHEMA, &[&main_org(), &path("shop")]).await.expect("none").of,
-        None
-    );
+    write(&api, "shop", vec![set("port", 80)]).await.expect("a port");
+    owner.run_act::<ActDone>(at, api.id(), None, &request(json!(null))).await.expect("taken away");
+    assert_eq!(owner.read(routes::NAMESPACE_SCHEMA, SHOP).await.expect("none").of, None);
 }
 
 #[tokio::test]
 async fn write_waits_for_descendant_schemas_to_load() {
-    let api = TestServer::audited(&SimDisk::new(1)).await;
-    make(&api, "shop", settings()).await;
+    let api = TestServer::audited().await;
+    create_namespace(&api, "shop").await;
     let schema = json!({ "description": "x".repeat(holdfast_domain::CONFIG_SCHEMA_BYTES - 100) });
     let long = SchemaRequest { schema, reason: String::new(), acknowledge: Vec::new() };
     // One more than are read for one command.
     for nth in 0..=holdfast_domain::CONFIG_SCHEMA_COMPILE_BYTES / holdfast_domain::CONFIG_SCHEMA_BYTES as u64
     {
-        make(&api, &format!("shop/{nth}"), settings()).await;
+        create_namespace(&api, &format!("shop/{nth}")).await;
         let at = format!("/v1/orgs/main/config/shop%2F{nth}/schema");
         api.owner().run_act::<ActDone>(&at, api.id(), None, &long).await.expect("set");
     }
-    write(&api, "shop", vec![set("a", json!("1"))]).await.expect("it is not for whoever writes to ask again");
+    write(&api, "shop", vec![set("a", "1")]).await.expect("the client need not retry");
 }
 
 #[tokio::test]
 async fn enforces_permissions_and_org_isolation() {
-    let api = TestServer::start().await;
-    make(&api, "shop", settings()).await;
-    write(&api, "shop", vec![set("a", json!("1"))]).await.expect("written");
-    let developer = api.client(&token(&api, TokenRole::Developer).await);
-    let edits = holdfast_api::WriteRequest {
-        edits: vec![set("a", json!("2"))],
-        note: String::new(),
-        only_if: Vec::new(),
-    };
+    let api = server_with(&["shop"]).await;
+    write(&api, "shop", vec![set("a", "1")]).await.expect("written");
+    let developer = api.client_with(TokenRole::Developer).await;
+    let edits = write_request(vec![set("a", "2")]);
     let (org, shop) = (main_org(), path("shop"));
-    developer
-        .write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &edits)
-        .await
-        .expect("a developer writes values");
+    developer.write(routes::VALUES_WRITE, SHOP, api.id(), &edits).await.expect("a developer writes values");
     let change = NamespaceChange { description: Some("x".into()), ..NamespaceChange::default() };
-    let refused = refusal(developer.write(routes::NAMESPACE_SET, &[&org, &shop], api.id(), &change).await);
+    let refused = refusal(developer.write(routes::NAMESPACE_SET, SHOP, api.id(), &change).await);
     assert_eq!(refused.code, Code::Forbidden);
     let viewer = api.client(VIEWER);
-    assert_eq!(
-        refusal(viewer.write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &edits).await).code,
-        Code::Forbidden
-    );
-    let seen = viewer
-        .read_with(routes::VALUE, &[&org, &shop, &key("a")], &holdfast_api::ValueQuery::default())
-        .await
-        .expect("a value");
-    assert_eq!(seen.value, json!("2"));
+    assert_eq!(code(viewer.write(routes::VALUES_WRITE, SHOP, api.id(), &edits).await), Code::Forbidden);
+    let read = async |client: &Client| {
+        client.read_with(routes::VALUE, &[&org, &shop, &key("a")], &ValueQuery::default()).await
+    };
+    assert_eq!(read(&viewer).await.expect("a value").value, json!("2"));
     let foreign = api.client(FOREIGN);
-    let none = refusal(
-        foreign
-            .read_with(routes::VALUE, &[&org, &shop, &key("a")], &holdfast_api::ValueQuery::default())
-            .await,
-    );
+    let none = refusal(read(&foreign).await);
     assert_eq!((none.code, none.detail.as_str()), (Code::NotFound, "org main does not exist"));
-    let other: holdfast_types::Name = "other".parse().expect("a name");
+    let other: Name = "other".parse().expect("a name");
     assert!(foreign.rows(routes::NAMESPACES, &[&other]).await.expect("its own").is_empty());
-    assert_eq!(refusal(foreign.read(routes::NAMESPACE, &[&other, &shop]).await).code, Code::NotFound);
+    assert_eq!(code(foreign.read(routes::NAMESPACE, &[&other, &shop]).await), Code::NotFound);
 }
 
 #[tokio::test]
 async fn only_listed_writers_can_write_namespace_and_descendants() {
-    let desk = Desk::new().await;
-    let (api, org, shop, prod) = (&desk.api, main_org(), path("shop"), path("shop/prod"));
+    let fixture = ReviewFixture::new().await;
+    let (api, org, prod) = (&fixture.api, main_org(), path("shop/prod"));
     let people = vec!["ann".parse().expect("a name")];
     let writers = Some(ReviewersBody { roles: vec![TokenRole::Owner], people });
-    let say = async |settings, inherit| {
+    let update = async |settings, inherit| {
         let change = NamespaceChange { settings, inherit, ..NamespaceChange::default() };
-        api.owner().write(routes::NAMESPACE_SET, &[&org, &shop], api.id(), &change).await.expect("set")
+        api.write(routes::NAMESPACE_SET, SHOP, &change).await.expect("set")
     };
     let own = NamespaceSettings { entries: Some(7), writers: writers.clone(), ..settings() };
-    let receipt = say(own, Vec::new()).await;
+    let receipt = update(own, Vec::new()).await;
     let kinds: Vec<&str> = receipt.events.iter().map(|event| event.kind.as_str()).collect();
     assert_eq!(kinds, ["namespace.set", "namespace.writers_set", "request.decided"]);
-    let row = desk.as_("vic").read(routes::NAMESPACE, &[&org, &prod]).await.expect("a namespace");
+    let row = fixture.client("vic").read(routes::NAMESPACE, &[&org, &prod]).await.expect("a namespace");
     assert_eq!((row.effective.writers, row.settings.writers), (writers, None));
 
-    let edits = holdfast_api::WriteRequest {
-        edits: vec![set("a", json!("1"))],
-        note: String::new(),
-        only_if: Vec::new(),
-    };
-    let refused =
-        refusal(desk.as_("cid").write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &edits).await);
+    let edits = write_request(vec![set("a", "1")]);
+    let refused = refusal(fixture.client("cid").write(routes::VALUES_WRITE, SHOP, api.id(), &edits).await);
     assert_eq!(refused.code, Code::NotAWriter);
     assert!(
         refused.detail.ends_with("only writers of shop may write values: the role owner, ann"),
         "{refused:?}"
     );
     assert!(refused.hint.is_some(), "{refused:?}");
-    desk.as_("ann")
-        .write(routes::VALUES_WRITE, &[&org, &shop], api.id(), &edits)
-        .await
-        .expect("ann is named");
-    let draft = holdfast_api::DraftRequest { title: "mine".into(), edits: vec![set("a", json!("2"))] };
-    let refused = refusal(desk.as_("cid").write(routes::DRAFT, &[&org, &prod], api.id(), &draft).await);
+    fixture.client("ann").write(routes::VALUES_WRITE, SHOP, api.id(), &edits).await.expect("ann is named");
+    let refused = refusal(fixture.try_draft("cid", "shop/prod", vec![set("a", "2")]).await);
     assert_eq!(refused.code, Code::NotAWriter, "{refused:?}");
-    say(settings(), vec![SettingName::Writers]).await;
-    desk.as_("cid")
-        .write(routes::DRAFT, &[&org, &prod], api.id(), &draft)
-        .await
-        .expect("a developer, as before");
+    update(settings(), vec![SettingName::Writers]).await;
+    fixture.try_draft("cid", "shop/prod", vec![set("a", "2")]).await.expect("a developer, as before");
 }

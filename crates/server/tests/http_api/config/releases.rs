@@ -1,21 +1,24 @@
 //! What a namespace was, and the way back.
 
-use super::{call, key, main_org, make, path, refusal, set, text, write};
-use crate::http_api::test_server::{TestServer, problem};
+use super::{
+    SHOP, call, create_namespace, key, main_org, path, rollback_to, server_with, set, staged, text, write,
+};
+use crate::http_api::test_server::*;
 use holdfast_api::{
-    Code, CompareQuery, ConfigRollbackRequest, EditBody, NamespaceChange, NamespaceSettings, PutBody,
-    RolloutAct, RolloutRequest, StagedWriteRequest, StagesRequest, ValueQuery, ValuesQuery, routes,
+    ClientError, Code, CompareQuery, ConfigRollbackRequest, EditBody, NamespaceChange, NamespaceSettings,
+    PutBody, Receipt, RolloutAct, RolloutRequest, StagesRequest, ValueQuery, ValueRow, ValuesQuery, routes,
 };
 use holdfast_types::Stages;
 use serde_json::json;
 
 /// Three releases: `a` and `b`; another `a`; no `b`, and `c`.
-async fn three(api: &TestServer) {
-    make(api, "shop", NamespaceSettings::default()).await;
-    write(api, "shop", vec![set("a", json!("1")), set("b", json!([1]))]).await.expect("written");
-    write(api, "shop", vec![set("a", json!("2"))]).await.expect("written");
+async fn three_releases() -> TestServer {
+    let api = server_with(&["shop"]).await;
+    write(&api, "shop", vec![set("a", "1"), set("b", json!([1]))]).await.expect("written");
+    write(&api, "shop", vec![set("a", "2")]).await.expect("written");
     let delete = EditBody { key: key("b"), put: PutBody::Delete, expect: Some(1) };
-    write(api, "shop", vec![delete, set("c", json!(true))]).await.expect("written");
+    write(&api, "shop", vec![delete, set("c", true)]).await.expect("written");
+    api
 }
 
 async fn now(api: &TestServer) -> Vec<(String, serde_json::Value)> {
@@ -23,7 +26,7 @@ async fn now(api: &TestServer) -> Vec<(String, serde_json::Value)> {
 }
 
 async fn at(api: &TestServer, query: ValuesQuery) -> Vec<(String, serde_json::Value)> {
-    let rows = api.owner().values(&[&main_org(), &path("shop")], &query).await.expect("values");
+    let rows = api.owner().values(SHOP, &query).await.expect("values");
     rows.into_iter().map(|row| (row.key.to_string(), row.value)).collect()
 }
 
@@ -33,8 +36,7 @@ fn rows(rows: &[(&str, serde_json::Value)]) -> Vec<(String, serde_json::Value)> 
 
 #[tokio::test]
 async fn rejects_unsupported_or_failed_preconditions() {
-    let api = TestServer::start().await;
-    three(&api).await;
+    let api = three_releases().await;
     let before = api.core.state();
     let edits = json!([{ "key": "a", "put": "delete" }]);
     for (at, body, wanted) in [
@@ -54,10 +56,9 @@ async fn rejects_unsupported_or_failed_preconditions() {
 
 #[tokio::test]
 async fn every_release_and_version_can_be_read_and_compared() {
-    let api = TestServer::start().await;
-    three(&api).await;
+    let api = three_releases().await;
     let (owner, org, shop) = (api.owner(), main_org(), path("shop"));
-    let releases = owner.rows(routes::PUBLICATIONS, &[&org, &shop]).await.expect("releases");
+    let releases = owner.rows(routes::PUBLICATIONS, SHOP).await.expect("releases");
     assert_eq!(
         releases.iter().map(|row| (row.release, row.keys)).collect::<Vec<_>>(),
         [(3, 2), (2, 1), (1, 2)]
@@ -83,12 +84,12 @@ async fn every_release_and_version_can_be_read_and_compared() {
     let old = owner.read_with(routes::VALUE, &[&org, &shop, &key("b")], &version(1)).await;
     assert_eq!(old.expect("the first").value, json!([1]));
     let gone = owner.read_with(routes::VALUE, &[&org, &shop, &key("b")], &version(2)).await;
-    assert_eq!(refusal(gone).code, Code::NotFound, "a deletion has no value");
+    assert_eq!(code(gone), Code::NotFound, "a deletion has no value");
     let (status, none) = problem(call(&api, "GET", "/shop/values?release=9")).await;
     assert_eq!((status, none.detail.as_str()), (404, "release 9 of shop does not exist"));
     let query = CompareQuery { from: Some(1), ..CompareQuery::default() };
-    let compared = owner.rows_with(routes::COMPARE, &[&org, &shop], &query).await.expect("a difference");
-    let value = |row: &Option<holdfast_api::ValueRow>| row.as_ref().map(|row| row.value.clone());
+    let compared = owner.rows_with(routes::COMPARE, SHOP, &query).await.expect("a difference");
+    let value = |row: &Option<ValueRow>| row.as_ref().map(|row| row.value.clone());
     let compared: Vec<_> =
         compared.iter().map(|row| (row.key.to_string(), value(&row.before), value(&row.after))).collect();
     assert_eq!(
@@ -103,73 +104,67 @@ async fn every_release_and_version_can_be_read_and_compared() {
     assert!(page.contains("\"next\":\"2\""), "{page}");
 }
 
-fn back(release: u32) -> ConfigRollbackRequest {
-    let stages = Stages::default();
-    ConfigRollbackRequest { release, note: String::new(), in_steps: false, stages }
+async fn roll_back(api: &TestServer, request: &ConfigRollbackRequest) -> Result<Receipt, ClientError> {
+    api.write(routes::CONFIG_ROLLBACK, SHOP, request).await
+}
+
+async fn require_review(api: &TestServer) {
+    let settings = NamespaceSettings { approvals: Some(1), ..NamespaceSettings::default() };
+    let change = NamespaceChange { settings, ..NamespaceChange::default() };
+    api.write(routes::NAMESPACE_SET, SHOP, &change).await.expect("set");
 }
 
 #[tokio::test]
 async fn rollback_creates_release_or_draft_if_review_is_required() {
-    let api = TestServer::start().await;
-    three(&api).await;
-    let (owner, org, shop) = (api.owner(), main_org(), path("shop"));
-    let receipt =
-        owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back(1)).await.expect("back");
+    let api = three_releases().await;
+    let receipt = roll_back(&api, &rollback_to(1)).await.expect("back");
     assert_eq!(receipt.result.config_release, Some(4));
     assert_eq!(now(&api).await, rows(&[("a", json!("1")), ("b", json!([1]))]));
-    let again =
-        owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back(1)).await.expect("it is there");
+    let again = roll_back(&api, &rollback_to(1)).await.expect("it is there");
     assert!(again.result.unchanged.is_some(), "{again:?}");
-    let none = refusal(owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back(9)).await);
+    let none = refusal(roll_back(&api, &rollback_to(9)).await);
     assert_eq!(none.code, Code::NotFound);
-    let settings = NamespaceSettings { approvals: Some(1), ..NamespaceSettings::default() };
-    let reviewed = NamespaceChange { settings, ..NamespaceChange::default() };
-    owner.write(routes::NAMESPACE_SET, &[&org, &shop], api.id(), &reviewed).await.expect("set");
-    let receipt =
-        owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back(3)).await.expect("a draft");
+    require_review(&api).await;
+    let receipt = roll_back(&api, &rollback_to(3)).await.expect("a draft");
     assert!(receipt.result.change.is_some() && receipt.result.config_release.is_none(), "{receipt:?}");
     assert_eq!(now(&api).await.len(), 2, "nothing is published yet");
     let change = &api.core.state().config.changes[&receipt.result.change.expect("a change")];
     assert_eq!(change.edits.len(), 3);
-    let none = refusal(owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back(4)).await);
+    let none = refusal(roll_back(&api, &rollback_to(4)).await);
     assert_eq!(none.code, Code::Conflict, "there is nothing to review");
 }
 
 #[tokio::test]
 async fn rollback_reaches_all_clients_unless_staged() {
-    let api = TestServer::start().await;
-    three(&api).await;
-    let (owner, org, shop) = (api.owner(), main_org(), path("shop"));
+    let api = three_releases().await;
+    let owner = api.owner();
     let stages: Stages = "10%:10m;50%:30m".parse().expect("stages");
     let slowly = StagesRequest { stages: Some(stages.clone()) };
-    owner.write(routes::CONFIG_STAGES, &[&org, &shop], api.id(), &slowly).await.expect("set");
-    owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back(1)).await.expect("back");
-    assert_eq!(now(&api).await, rows(&[("a", json!("1")), ("b", json!([1]))]), "everybody reads it");
-    let both = ConfigRollbackRequest { in_steps: true, stages: stages.clone(), ..back(3) };
-    let both = refusal(owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &both).await);
+    api.write(routes::CONFIG_STAGES, SHOP, &slowly).await.expect("set");
+    roll_back(&api, &rollback_to(1)).await.expect("back");
+    assert_eq!(now(&api).await, rows(&[("a", json!("1")), ("b", json!([1]))]), "all clients read it");
+    let both = ConfigRollbackRequest { in_steps: true, stages: stages.clone(), ..rollback_to(3) };
+    let both = refusal(roll_back(&api, &both).await);
     assert_eq!((both.code, both.path.as_deref()), (Code::InvalidRequest, Some("stages")), "{both:?}");
-    let staged = ConfigRollbackRequest { stages, ..back(3) };
-    owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &staged).await.expect("begun");
-    let goes_out = owner.read(routes::CONFIG_ROLLOUT, &[&org, &shop]).await.expect("an answer").rollout;
-    assert_eq!(goes_out.map(|row| (row.release, row.stages.len())), Some((5, 2)));
-    let settings = NamespaceSettings { approvals: Some(1), ..NamespaceSettings::default() };
-    let reviewed = NamespaceChange { settings, ..NamespaceChange::default() };
-    owner.write(routes::NAMESPACE_SET, &[&org, &shop], api.id(), &reviewed).await.expect("set");
-    let drafted = refusal(owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &staged).await);
-    assert_eq!(drafted.code, Code::InvalidRequest, "a draft goes out as it is published: {drafted:?}");
+    let staged = ConfigRollbackRequest { stages, ..rollback_to(3) };
+    roll_back(&api, &staged).await.expect("begun");
+    let rollout = owner.read(routes::CONFIG_ROLLOUT, SHOP).await.expect("an answer").rollout;
+    assert_eq!(rollout.map(|row| (row.release, row.stages.len())), Some((5, 2)));
+    require_review(&api).await;
+    let drafted = refusal(roll_back(&api, &staged).await);
+    assert_eq!(drafted.code, Code::InvalidRequest, "a draft is rolled out when it is published: {drafted:?}");
 }
 
 #[tokio::test]
 async fn historical_read_includes_values_inherited_at_the_time() {
-    let api = TestServer::start().await;
-    make(&api, "shop", NamespaceSettings::default()).await;
-    write(&api, "shop", vec![set("a", json!("old")), set("b", json!(1))]).await.expect("written");
-    let before = api.core.head().event;
-    make(&api, "shop/prod", NamespaceSettings::default()).await;
-    write(&api, "shop/prod", vec![set("c", json!("first"))]).await.expect("written");
-    let then = api.core.head().event;
-    write(&api, "shop", vec![set("a", json!("new"))]).await.expect("written");
-    write(&api, "shop/prod", vec![set("b", json!(2)), set("c", json!("second"))]).await.expect("written");
+    let api = server_with(&["shop"]).await;
+    write(&api, "shop", vec![set("a", "old"), set("b", 1)]).await.expect("written");
+    let before = api.head();
+    create_namespace(&api, "shop/prod").await;
+    write(&api, "shop/prod", vec![set("c", "first")]).await.expect("written");
+    let then = api.head();
+    write(&api, "shop", vec![set("a", "new")]).await.expect("written");
+    write(&api, "shop/prod", vec![set("b", 2), set("c", "second")]).await.expect("written");
     let (owner, org, prod) = (api.owner(), main_org(), path("shop/prod"));
     let old = rows(&[("a", json!("old")), ("b", json!(1)), ("c", json!("first"))]);
     for query in [
@@ -194,19 +189,12 @@ async fn historical_read_includes_values_inherited_at_the_time() {
 
 #[tokio::test]
 async fn each_client_reads_its_own_release_in_history_too() {
-    let api = TestServer::start().await;
-    make(&api, "shop", NamespaceSettings::default()).await;
-    write(&api, "shop", vec![set("a", json!("old"))]).await.expect("written");
+    let api = server_with(&["shop"]).await;
+    write(&api, "shop", vec![set("a", "old")]).await.expect("written");
     let (owner, org, shop) = (api.owner(), main_org(), path("shop"));
-    let stages = "canary".parse().expect("stages");
-    let staged = StagedWriteRequest {
-        edits: vec![set("a", json!("new"))],
-        note: String::new(),
-        stages,
-        only_if: Vec::new(),
-    };
-    owner.write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &shop], api.id(), &staged).await.expect("it goes out");
-    let then = api.core.head().event;
+    let request = staged(vec![set("a", "new")], "canary");
+    api.write(routes::CONFIG_ROLLOUT_WRITE, SHOP, &request).await.expect("a rollout");
+    let then = api.head();
     let read = async |client: Option<&str>, event| {
         let query = ValueQuery {
             client: client.map(|client| client.parse().expect("an id")),
@@ -221,47 +209,42 @@ async fn each_client_reads_its_own_release_in_history_too() {
         assert_eq!(read(None, event).await, json!("old"), "{event:?}");
     }
     let named = ValuesQuery { release: Some(2), ..ValuesQuery::default() };
-    assert_eq!(at(&api, named).await, rows(&[("a", json!("new"))]), "whoever names a release means it");
-    let (status, nobody) = problem(call(&api, "GET", "/shop/values?client=a%20canary")).await;
-    assert_eq!((status, nobody.code), (400, Code::InvalidRequest), "an id that nobody has is no reader");
+    assert_eq!(at(&api, named).await, rows(&[("a", json!("new"))]), "an explicit release wins");
+    let (status, invalid) = problem(call(&api, "GET", "/shop/values?client=a%20canary")).await;
+    assert_eq!((status, invalid.code), (400, Code::InvalidRequest), "the client id is invalid");
     let finish = RolloutRequest { act: RolloutAct::Finish, release: 2, stage: None, why: String::new() };
-    owner
-        .write(routes::CONFIG_ROLLOUT_STEP, &[&org, &shop], api.id(), &finish)
-        .await
-        .expect("everybody has it");
+    api.write(routes::CONFIG_ROLLOUT_STEP, SHOP, &finish).await.expect("finished");
     assert_eq!(read(Some("web"), None).await, json!("new"));
     assert_eq!(read(Some("web"), Some(then)).await, json!("old"));
 }
 
 #[tokio::test]
 async fn oversized_rollback_is_rejected_but_works_in_steps() {
-    let api = TestServer::start().await;
-    make(&api, "shop", NamespaceSettings::default()).await;
+    let api = server_with(&["shop"]).await;
     let few = |from: usize, text: &str| {
         (from..from + 200).map(|nth| set(&format!("k{nth:03}"), json!(text))).collect::<Vec<_>>()
     };
     write(&api, "shop", few(0, "old")).await.expect("written");
     write(&api, "shop", few(0, "new")).await.expect("written");
     write(&api, "shop", few(200, "new")).await.expect("written");
-    let (owner, org, shop, head) = (api.owner(), main_org(), path("shop"), api.core.head().event);
-    let far = refusal(owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back(1)).await);
+    let head = api.head();
+    let far = refusal(roll_back(&api, &rollback_to(1)).await);
     assert_eq!(far.code, Code::TooMany, "{far:?}");
     assert!(far.hint.as_ref().is_some_and(|hint| hint.contains("--in-steps")), "{far:?}");
-    assert_eq!(api.core.head().event, head, "nothing of it was written");
+    assert_eq!(api.head(), head, "nothing of it was written");
     // Nothing that goes out slowly would be in the way of the next step.
     let slowly = StagesRequest { stages: Some("10%:10m".parse().expect("stages")) };
-    owner.write(routes::CONFIG_STAGES, &[&org, &shop], api.id(), &slowly).await.expect("set");
-    let steps = ConfigRollbackRequest { in_steps: true, ..back(1) };
+    api.write(routes::CONFIG_STAGES, SHOP, &slowly).await.expect("set");
+    let steps = ConfigRollbackRequest { in_steps: true, ..rollback_to(1) };
     let mut releases = Vec::new();
     for _ in 0..3 {
-        let receipt =
-            owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &steps).await.expect("a step");
+        let receipt = roll_back(&api, &steps).await.expect("a step");
         releases.push((receipt.result.config_release, receipt.result.unchanged.is_some()));
     }
     assert_eq!(releases, [(Some(4), false), (Some(5), false), (None, true)]);
     let wanted: Vec<_> = (0..200).map(|nth| (format!("k{nth:03}"), json!("old"))).collect();
     assert_eq!(now(&api).await, wanted);
     // Each step can be taken back as a whole.
-    owner.write(routes::CONFIG_ROLLBACK, &[&org, &shop], api.id(), &back(4)).await.expect("one step");
+    roll_back(&api, &rollback_to(4)).await.expect("one step");
     assert_eq!(now(&api).await.len(), 344);
 }

@@ -1,10 +1,13 @@
 //! Values: written together or one by one, compared when it is decided, read in every form.
 
-use super::{call, good, key, main_org, make, path, refusal, set, text, write};
-use crate::http_api::test_server::{OWNER, TestServer, problem};
+use super::{
+    SHOP, call, create_namespace, create_namespace_with, good, key, main_org, path, server_with, set,
+    set_typed, staged, text, write,
+};
+use crate::http_api::test_server::*;
 use holdfast_api::{
-    Client, Code, EditBody, ExplainQuery, LayerSays, NamespaceSettings, Outcome, PutBody, SearchQuery,
-    StagedWriteRequest, ValueBody, ValueQuery, ValuesQuery, local_socket, operation::PathParams, routes,
+    Client, Code, EditBody, ExplainQuery, LayerSays, NamespaceSettings, Outcome, Page, PutBody, SearchQuery,
+    ValueBody, ValueQuery, ValueRow, ValuesQuery, local_socket, operation::PathParams, routes,
 };
 use holdfast_types::{ValueKind, limits};
 use serde_json::json;
@@ -14,17 +17,11 @@ use tokio::{
     net::{TcpListener, TcpStream, UnixListener},
 };
 
-async fn shop(api: &TestServer) {
-    make(api, "shop", NamespaceSettings::default()).await;
-}
-
 #[tokio::test]
 async fn multi_key_compare_and_set_is_atomic() {
-    let api = TestServer::start().await;
-    shop(&api).await;
-    let receipt = write(&api, "shop", vec![set("a", json!("1")), set("b", json!(1))]).await.expect("written");
-    let namespace =
-        api.owner().read(routes::NAMESPACE, &[&main_org(), &path("shop")]).await.expect("a namespace");
+    let api = server_with(&["shop"]).await;
+    let receipt = write(&api, "shop", vec![set("a", "1"), set("b", 1)]).await.expect("written");
+    let namespace = api.owner().read(routes::NAMESPACE, SHOP).await.expect("a namespace");
     assert_eq!(receipt.result.namespace, Some(namespace.id));
     assert_eq!((receipt.result.config_release, receipt.result.change), (Some(1), None));
     let expecting = |at, expect| EditBody { expect: Some(expect), ..set(at, json!("2")) };
@@ -32,27 +29,17 @@ async fn multi_key_compare_and_set_is_atomic() {
     assert_eq!((conflict.code, conflict.outcome), (Code::VersionConflict, Outcome::NotExecuted));
     assert_eq!(conflict.detail, "b is version 1, not version 3");
     let query = ValuesQuery::default();
-    let rows = api.owner().values(&[&main_org(), &path("shop")], &query).await.expect("values");
+    let rows = api.owner().values(SHOP, &query).await.expect("values");
     assert_eq!(rows.iter().map(|row| row.version).collect::<Vec<_>>(), [1, 1], "nothing of it was written");
     write(&api, "shop", vec![expecting("a", 1), expecting("b", 1)]).await.expect("both");
-    let wrong = EditBody {
-        key: key("a"),
-        put: PutBody::Set(ValueBody {
-            kind: Some(ValueKind::Number),
-            value: json!("twelve"),
-            description: None,
-            tags: None,
-        }),
-        expect: None,
-    };
-    let wrong = refusal(write(&api, "shop", vec![set("b", json!("9")), wrong]).await);
+    let wrong = set_typed("a", ValueKind::Number, "twelve");
+    let wrong = refusal(write(&api, "shop", vec![set("b", "9"), wrong]).await);
     assert_eq!((wrong.code, wrong.path.as_deref()), (Code::InvalidValue, Some("edits.a")), "{wrong:?}");
 }
 
 #[tokio::test]
 async fn single_value_round_trips_unchanged() {
-    let api = TestServer::start().await;
-    shop(&api).await;
+    let api = server_with(&["shop"]).await;
     let at = "/shop/values/db%2Furl";
     let put = call(&api, "PUT", at).header("content-type", "text/plain").body("postgres://db");
     let first = good(put).await.headers()["etag"].clone();
@@ -67,7 +54,7 @@ async fn single_value_round_trips_unchanged() {
     assert_eq!(raw.headers()["etag"], first);
     assert_eq!(raw.headers()["content-type"], "text/plain; charset=utf-8");
     assert_eq!(raw.text().await.expect("text"), "postgres://db");
-    let same = call(&api, "GET", at).header("if-none-match", &first).send().await.expect("an answer");
+    let same = call(&api, "GET", at).header("if-none-match", &first).fetch().await;
     assert_eq!((same.status().as_u16(), &same.headers()["etag"]), (304, &first));
     assert!(same.bytes().await.expect("a body").is_empty());
     let head = good(call(&api, "HEAD", at)).await;
@@ -99,8 +86,7 @@ async fn single_value_round_trips_unchanged() {
 
 #[tokio::test]
 async fn rejects_integer_that_loses_precision_and_names_key() {
-    let api = TestServer::start().await;
-    shop(&api).await;
+    let api = server_with(&["shop"]).await;
     let long = "123456789012345678901";
     let edits = |value: &str| {
         format!(
@@ -123,17 +109,16 @@ async fn rejects_integer_that_loses_precision_and_names_key() {
     }
     good(send("PUT", "/shop/values/c", format!(r#"{{"value": "{long}"}}"#))).await;
     good(send("PUT", "/shop/values/d", r#"{"value": 18446744073709551615}"#.to_owned())).await;
-    let raw = async |at: &str| good(call(&api, "GET", at)).await.text().await.expect("text");
+    let raw = async |at: &str| text(call(&api, "GET", at)).await;
     assert_eq!(raw("/shop/values/c?format=raw").await, long);
     assert_eq!(raw("/shop/values/d?format=raw").await, u64::MAX.to_string());
 }
 
 #[tokio::test]
 async fn rejects_oversized_write_without_data_loss() {
-    let api = TestServer::start().await;
-    shop(&api).await;
-    write(&api, "shop", vec![set("a", json!("kept"))]).await.expect("written");
-    let head = api.core.head().event;
+    let api = server_with(&["shop"]).await;
+    write(&api, "shop", vec![set("a", "kept")]).await.expect("written");
+    let head = api.head();
     let put = |size: usize| {
         call(&api, "PUT", "/shop/values/a").header("content-type", "text/plain").body("x".repeat(size))
     };
@@ -146,9 +131,9 @@ async fn rejects_oversized_write_without_data_loss() {
     assert!(large.detail.contains("at most 1 MiB: it has 2097152 bytes"), "{large:?}");
     let (status, larger) = problem(put((2 << 20) + 1)).await;
     assert_eq!((status, larger.code), (413, Code::BodyTooLarge));
-    let two = vec![set("b", json!("small")), set("a", json!("x".repeat(limits::CONFIG_VALUE_BYTES + 1)))];
-    assert_eq!(refusal(write(&api, "shop", two).await).code, Code::InvalidValue);
-    assert_eq!(api.core.head().event, head, "nothing was written for any of them");
+    let two = vec![set("b", "small"), set("a", json!("x".repeat(limits::CONFIG_VALUE_BYTES + 1)))];
+    assert_eq!(code(write(&api, "shop", two).await), Code::InvalidValue);
+    assert_eq!(api.head(), head, "nothing was written for any of them");
     good(put(limits::CONFIG_VALUE_BYTES)).await;
     let read = good(call(&api, "GET", "/shop/values/a?format=raw")).await.bytes().await.expect("bytes");
     assert_eq!(read.len(), limits::CONFIG_VALUE_BYTES);
@@ -156,11 +141,9 @@ async fn rejects_oversized_write_without_data_loss() {
 
 #[tokio::test]
 async fn a_namespace_is_read_as_one_document() {
-    let api = TestServer::start().await;
-    shop(&api).await;
-    make(&api, "shop/prod", NamespaceSettings::default()).await;
-    write(&api, "shop", vec![set("db/pool", json!(5)), set("debug", json!(true))]).await.expect("written");
-    write(&api, "shop/prod", vec![set("debug", json!(false))]).await.expect("written");
+    let api = server_with(&["shop", "shop/prod"]).await;
+    write(&api, "shop", vec![set("db/pool", 5), set("debug", true)]).await.expect("written");
+    write(&api, "shop/prod", vec![set("debug", false)]).await.expect("written");
     let at = "/shop%2Fprod/values";
     let json = text(call(&api, "GET", &format!("{at}?format=json"))).await;
     let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
@@ -180,14 +163,14 @@ async fn a_namespace_is_read_as_one_document() {
         let tag = answer.headers()["etag"].clone();
         assert_eq!(answer.text().await.expect("text"), wanted);
         let again = call(&api, "GET", at).header("accept", accept).header("if-none-match", tag);
-        assert_eq!(again.send().await.expect("an answer").status().as_u16(), 304);
+        assert_eq!(again.fetch().await.status().as_u16(), 304);
     }
     let (status, none) = problem(call(&api, "GET", at).header("accept", "text/csv")).await;
     assert_eq!((status, none.code), (406, Code::NotAcceptable));
     assert!(none.hint.is_some_and(|hint| hint.contains("dotenv")));
     // A write to a parent is visible in inheriting namespaces, even to a request with the old ETag.
     let tag = good(call(&api, "GET", at)).await.headers()["etag"].clone();
-    write(&api, "shop", vec![set("db.pool", json!(6))]).await.expect("written");
+    write(&api, "shop", vec![set("db.pool", 6)]).await.expect("written");
     good(call(&api, "GET", at).header("if-none-match", tag)).await;
     let (status, twice) = problem(call(&api, "GET", &format!("{at}?format=dotenv"))).await;
     assert_eq!((status, twice.code), (406, Code::NotAcceptable));
@@ -196,9 +179,7 @@ async fn a_namespace_is_read_as_one_document() {
 
 #[tokio::test]
 async fn values_are_found_by_prefix_tag_and_text_page_by_page() {
-    let api = TestServer::start().await;
-    shop(&api).await;
-    make(&api, "shop/prod", NamespaceSettings::default()).await;
+    let api = server_with(&["shop", "shop/prod"]).await;
     let all: Vec<EditBody> =
         (0..40).map(|nth| set(&format!("k{nth:02}"), json!(format!("Text {nth}")))).collect();
     write(&api, "shop", all).await.expect("written");
@@ -228,47 +209,41 @@ async fn values_are_found_by_prefix_tag_and_text_page_by_page() {
     assert_eq!(of(ValuesQuery { search: some("for tests"), ..ValuesQuery::default() }).await, ["k05"]);
     let (status, wrong) = problem(call(&api, "GET", "/shop/values?cursor=a%2F%2Fb")).await;
     assert_eq!((status, wrong.code), (400, Code::InvalidRequest));
-    let layers = owner
-        .rows_with(routes::VALUE_EXPLAIN, &[&org, &prod, &key("k05")], &ExplainQuery::default())
-        .await
-        .expect("layers");
+    let explain = async |at: &str| {
+        owner
+            .rows_with(routes::VALUE_EXPLAIN, &[&org, &prod, &key(at)], &ExplainQuery::default())
+            .await
+            .expect("layers")
+    };
+    let layers = explain("k05").await;
     let layer_states: Vec<_> = layers.iter().map(|row| (row.namespace.to_string(), row.says)).collect();
     assert_eq!(
         layer_states,
         [("shop/prod".to_owned(), LayerSays::Holds), ("shop".to_owned(), LayerSays::Shadowed)]
     );
-    let hidden = owner
-        .rows_with(routes::VALUE_EXPLAIN, &[&org, &prod, &key("k07")], &ExplainQuery::default())
-        .await
-        .expect("layers");
-    assert_eq!(hidden[0].says, LayerSays::Deletes);
+    assert_eq!(explain("k07").await[0].says, LayerSays::Deletes);
 }
 
 #[tokio::test]
 async fn large_search_paginates_to_last_match() {
-    let api = TestServer::start().await;
-    shop(&api).await;
+    let api = server_with(&["shop"]).await;
     for nth in 0..10 {
         let put = call(&api, "PUT", &format!("/shop/values/k{nth}"));
         good(put.header("content-type", "text/plain").body("x".repeat(limits::CONFIG_VALUE_BYTES))).await;
     }
-    write(&api, "shop", vec![set("last", json!("needle"))]).await.expect("written");
+    write(&api, "shop", vec![set("last", "needle")]).await.expect("written");
     let page = text(call(&api, "GET", "/shop/values?search=needle")).await;
-    let page: holdfast_api::Page<holdfast_api::ValueRow> = serde_json::from_str(&page).expect("a page");
+    let page: Page<ValueRow> = serde_json::from_str(&page).expect("a page");
     assert!(page.rows.is_empty() && page.next.is_some(), "{page:?}");
     let query = ValuesQuery { search: Some("needle".into()), ..ValuesQuery::default() };
-    let found = api.owner().values(&[&main_org(), &path("shop")], &query).await.expect("values");
+    let found = api.owner().values(SHOP, &query).await.expect("values");
     assert_eq!(found.len(), 1);
     let everywhere = api.bare("GET", "/v1/orgs/main/values?search=needle").bearer_auth(OWNER);
-    let page: holdfast_api::Page<holdfast_api::ValueRow> =
-        serde_json::from_str(&text(everywhere).await).expect("a page");
+    let page: Page<ValueRow> = serde_json::from_str(&text(everywhere).await).expect("a page");
     assert!(page.rows.is_empty() && page.next.is_some(), "{page:?}");
     let query = SearchQuery { search: Some("needle".into()), ..SearchQuery::default() };
-    assert_eq!(
-        api.owner().rows_with(routes::ALL_VALUES, &[&main_org()], &query).await.expect("values"),
-        found
-    );
-    let whole = api.owner().values(&[&main_org(), &path("shop")], &ValuesQuery::default()).await;
+    assert_eq!(api.owner().rows_with(routes::ALL_VALUES, MAIN_ORG, &query).await.expect("values"), found);
+    let whole = api.owner().values(SHOP, &ValuesQuery::default()).await;
     assert_eq!(whole.expect("values").len(), 11);
     let (status, large) = problem(call(&api, "GET", "/shop/values?format=yaml")).await;
     assert_eq!((status, large.code), (429, Code::TooMany), "{large:?}");
@@ -276,20 +251,17 @@ async fn large_search_paginates_to_last_match() {
 
 #[tokio::test]
 async fn cross_namespace_search_finds_values_where_defined() {
-    let api = TestServer::start().await;
-    shop(&api).await;
-    make(&api, "shop-two", NamespaceSettings::default()).await;
-    make(&api, "shop/prod", NamespaceSettings::default()).await;
+    let api = server_with(&["shop", "shop-two", "shop/prod"]).await;
     let tags = Some(vec!["hot".parse().expect("a name")]);
     let tagged = ValueBody { kind: None, value: json!("info"), description: Some("How much".into()), tags };
     let tagged = EditBody { key: key("log/level"), put: PutBody::Set(tagged), expect: None };
-    let first = vec![set("db/pool", json!(10)), set("motd", json!("The pool is open")), tagged];
+    let first = vec![set("db/pool", 10), set("motd", "The pool is open"), tagged];
     write(&api, "shop", first).await.expect("written");
-    write(&api, "shop/prod", vec![set("db/pool", json!(20))]).await.expect("written");
-    write(&api, "shop-two", vec![set("level", json!("debug"))]).await.expect("written");
+    write(&api, "shop/prod", vec![set("db/pool", 20)]).await.expect("written");
+    write(&api, "shop-two", vec![set("level", "debug")]).await.expect("written");
     let (owner, org) = (api.owner(), main_org());
     let of = async |query: SearchQuery| {
-        let rows = owner.rows_with(routes::ALL_VALUES, &[&org], &query).await.expect("values");
+        let rows = owner.rows_with(routes::ALL_VALUES, MAIN_ORG, &query).await.expect("values");
         rows.into_iter().map(|row| format!("{} {}", row.from, row.key)).collect::<Vec<_>>()
     };
     let some = |text: &str| Some(text.to_owned());
@@ -303,13 +275,8 @@ async fn cross_namespace_search_finds_values_where_defined() {
     assert_eq!(of(SearchQuery { tag: some("hot"), ..SearchQuery::default() }).await, ["shop log/level"]);
 
     // What goes out in stages is found when everybody has it.
-    let stages = "canary".parse().expect("stages");
-    let edits = vec![set("level", json!("trace"))];
-    let staged = StagedWriteRequest { edits, note: String::new(), stages, only_if: Vec::new() };
-    owner
-        .write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &path("shop-two")], api.id(), &staged)
-        .await
-        .expect("it goes out");
+    let request = staged(vec![set("level", "trace")], "canary");
+    api.write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &path("shop-two")], &request).await.expect("a rollout");
     assert_eq!((of_text("trace").await.len(), of_text("debug").await.len()), (0, 1));
     let wrong = api.bare("GET", "/v1/orgs/main/values?cursor=shop").bearer_auth(OWNER);
     let (status, wrong) = problem(wrong).await;
@@ -318,30 +285,22 @@ async fn cross_namespace_search_finds_values_where_defined() {
 
 #[tokio::test]
 async fn retried_write_returns_receipt_and_runs_once() {
-    let api = TestServer::start().await;
-    shop(&api).await;
-    let id = api.id().to_string();
-    let put = || {
-        let request = api
-            .bare("PUT", "/v1/orgs/main/config/shop/values/a")
-            .bearer_auth(crate::http_api::test_server::OWNER);
-        request.header(holdfast_api::routes::IDEMPOTENCY_KEY, &id).header("content-type", "text/plain")
-    };
+    let api = server_with(&["shop"]).await;
+    let (id, url) = (api.id(), "/v1/orgs/main/config/shop/values/a");
+    let put = || api.bare("PUT", url).bearer_auth(OWNER).request_id(id).header("content-type", "text/plain");
     let first = text(put().body("{1")).await;
     assert_eq!(text(put().body("{1")).await, first);
     let (_, other) = problem(put().body("{2")).await;
     assert_eq!(other.code, Code::RequestIdReused);
     let reviewed = NamespaceSettings { approvals: Some(1), ..NamespaceSettings::default() };
-    make(&api, "safe", reviewed).await;
-    let refused = refusal(write(&api, "safe", vec![set("a", json!("1"))]).await);
-    assert_eq!(refused.code, Code::ReviewRequired, "who asks for reviews gets them");
+    create_namespace_with(&api, "safe", reviewed).await;
+    let refused = refusal(write(&api, "safe", vec![set("a", "1")]).await);
+    assert_eq!(refused.code, Code::ReviewRequired, "the namespace requires review");
 }
 
 #[tokio::test]
 async fn pagination_is_consistent_under_concurrent_writes() {
-    let api = TestServer::start().await;
-    shop(&api).await;
-    make(&api, "shop/prod", NamespaceSettings::default()).await;
+    let api = server_with(&["shop", "shop/prod"]).await;
     let both = |value: u32| vec![set("a", json!(value)), set("b", json!(value))];
     for at in ["shop", "shop/prod"] {
         write(&api, at, both(0)).await.expect("written");
@@ -374,11 +333,11 @@ async fn pagination_is_consistent_under_concurrent_writes() {
 #[tokio::test]
 async fn pagination_completes_while_history_is_stalled() {
     let api = TestServer::without_history().await;
-    shop(&api).await;
+    create_namespace(&api, "shop").await;
     let all = (0..3).map(|nth| set(&format!("key/{nth}"), json!(nth))).collect();
     write(&api, "shop", all).await.expect("written");
     let query = ValuesQuery { limit: Some(1), prefix: Some("key/".into()), ..ValuesQuery::default() };
-    let rows = api.owner().values(&[&main_org(), &path("shop")], &query).await.expect("three pages");
+    let rows = api.owner().values(SHOP, &query).await.expect("three pages");
     assert_eq!(rows.into_iter().map(|row| row.value).collect::<Vec<_>>(), [json!(0), json!(1), json!(2)]);
     // What was is not told of an older event than was asked for.
     for at in ["/shop/values?event=", "/shop/values/key%2F0?event="] {

@@ -3,11 +3,11 @@
 use crate::http_api::test_server::*;
 use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_api::{
-    Code, ConfigNews, ConfigNewsPage, RolloutAct, RolloutRequest, SseMessage, SseParser, StagedWriteRequest,
+    Code, ConfigNews, ConfigNewsPage, RolloutAct, RolloutRequest, SseMessage, SseParser, TokenRole, ValueRow,
     WatchQuery, operation::PathParams, routes,
 };
 use holdfast_domain::{
-    Actor, Command,
+    Actor, Command, Content,
     config::{ConfigCommand, Edit, Inherits, NamespaceChange, Put, Value},
 };
 use holdfast_server::{Answer, Options};
@@ -17,7 +17,7 @@ use holdfast_types::{
 };
 use std::{sync::Arc, time::Duration};
 
-const SHOP: &str = "/v1/orgs/main/config/shop/watch";
+const WATCH: &str = "/v1/orgs/main/config/shop/watch";
 
 async fn submit(api: &TestServer, command: ConfigCommand) {
     let by = Actor::Token(TokenId::from_u128(21));
@@ -64,7 +64,7 @@ impl Reader {
         if let Some(last) = last {
             request = request.header("last-event-id", last);
         }
-        let response = request.send().await.expect("an answer");
+        let response = request.fetch().await;
         assert_eq!(response.status(), 200, "{:?}", response.text().await);
         let bytes = response.bytes_stream().boxed();
         Self { bytes, parser: SseParser::default(), ready: Vec::new() }
@@ -80,19 +80,19 @@ impl Reader {
     }
 
     async fn news(&mut self) -> (Option<String>, ConfigNews) {
-        let message = self.message().await.expect("goes on");
+        let message = self.message().await.expect("an open stream");
         (message.id, serde_json::from_str(&message.data).expect("news"))
     }
 
     /// The next news in short: `key=value from`, and `-key` for what is gone.
-    async fn told(&mut self) -> Vec<String> {
+    async fn summary(&mut self) -> Vec<String> {
         short(&self.news().await.1)
     }
 }
 
 fn short(news: &ConfigNews) -> Vec<String> {
     let whole = news.whole.then(|| "whole".to_owned());
-    let value = |row: &holdfast_api::ValueRow| {
+    let value = |row: &ValueRow| {
         let value = row.value.as_str().map_or_else(|| row.value.to_string(), str::to_owned);
         format!("{}={value} of {}", row.key, row.from)
     };
@@ -108,8 +108,8 @@ async fn watch_sends_snapshot_then_own_and_inherited_changes() {
     let other = namespace(&api, "other", Inherits::From(base)).await;
     write(&api, base, &[("a", text("1")), ("b", text("1"))]).await;
     write(&api, shop, &[("b", text("2"))]).await;
-    let mut reader = Reader::open(&api, SHOP, None).await;
-    assert_eq!(reader.told().await, ["whole", "a=1 of base", "b=2 of shop"]);
+    let mut reader = Reader::open(&api, WATCH, None).await;
+    assert_eq!(reader.summary().await, ["whole", "a=1 of base", "b=2 of shop"]);
 
     write(&api, other, &[("a", text("not here"))]).await;
     // Hidden by the nearer one.
@@ -119,7 +119,7 @@ async fn watch_sends_snapshot_then_own_and_inherited_changes() {
     assert_eq!(short(&news), ["a=4 of base"]);
     assert_eq!((news.event, id), (event, Some(format!("{event}.1@test-cluster"))));
     write(&api, shop, &[("a", Put::Delete), ("b", Put::Inherit), ("c", text("5"))]).await;
-    assert_eq!(reader.told().await, ["b=4 of base", "c=5 of shop", "-a"]);
+    assert_eq!(reader.summary().await, ["b=4 of base", "c=5 of shop", "-a"]);
 }
 
 #[tokio::test]
@@ -130,23 +130,23 @@ async fn changing_parent_resends_snapshot() {
     let shop = namespace(&api, "shop", Inherits::From(base)).await;
     write(&api, base, &[("a", text("1"))]).await;
     write(&api, other, &[("b", text("1"))]).await;
-    let mut reader = Reader::open(&api, SHOP, None).await;
-    assert_eq!(reader.told().await, ["whole", "a=1 of base"]);
+    let mut reader = Reader::open(&api, WATCH, None).await;
+    assert_eq!(reader.summary().await, ["whole", "a=1 of base"]);
     let change = NamespaceChange { inherits: Some(Inherits::From(other)), ..NamespaceChange::default() };
     let moved = ConfigCommand::SetNamespace { namespace: shop, change };
     submit(&api, moved).await;
-    assert_eq!(reader.told().await, ["whole", "b=1 of other"]);
+    assert_eq!(reader.summary().await, ["whole", "b=1 of other"]);
     // From here on the other one counts, and the first does not.
     write(&api, base, &[("a", text("2"))]).await;
     write(&api, other, &[("b", text("2"))]).await;
-    assert_eq!(reader.told().await, ["b=2 of other"]);
+    assert_eq!(reader.summary().await, ["b=2 of other"]);
 }
 
 /// Opens again and again after a few messages, until everything was seen.
 async fn hop(api: &TestServer, last: &str, until: EventId) -> Vec<String> {
     let (mut last, mut seen) = (last.to_owned(), Vec::new());
     for round in 0.. {
-        let mut reader = Reader::open(api, SHOP, Some(&last)).await;
+        let mut reader = Reader::open(api, WATCH, Some(&last)).await;
         for _ in 0..=(round * 7 % 40) {
             let (id, news) = reader.news().await;
             last = id.expect("an id");
@@ -163,7 +163,7 @@ async fn hop(api: &TestServer, last: &str, until: EventId) -> Vec<String> {
 async fn reconnecting_watcher_gets_each_change_once() {
     let api = TestServer::start().await;
     let shop = namespace(&api, "shop", Inherits::Front).await;
-    let mut steady = Reader::open(&api, SHOP, None).await;
+    let mut steady = Reader::open(&api, WATCH, None).await;
     let (first, _) = steady.news().await;
     let first = first.expect("an id");
     let mut wanted = Vec::new();
@@ -176,7 +176,7 @@ async fn reconnecting_watcher_gets_each_change_once() {
     assert_eq!(hop(&api, &first, event).await, wanted);
     let mut seen = Vec::new();
     while seen.len() < wanted.len() {
-        seen.extend(steady.told().await);
+        seen.extend(steady.summary().await);
     }
     assert_eq!(seen, wanted);
     let figures = api.figures().await;
@@ -192,7 +192,7 @@ async fn large_update_is_chunked_and_applied_atomically() {
         write(&api, shop, &[(key, text(&key.repeat(1 << 20)))]).await;
     }
     let keys = |news: &ConfigNews| news.values.iter().map(|row| row.key.to_string()).collect::<Vec<_>>();
-    let mut reader = Reader::open(&api, SHOP, None).await;
+    let mut reader = Reader::open(&api, WATCH, None).await;
     let (id, news) = reader.news().await;
     assert_eq!((id, news.whole, news.more, keys(&news)), (None, true, true, vec!["a".to_owned()]));
     let (mut all, mut last) = (keys(&news), None);
@@ -208,7 +208,7 @@ async fn large_update_is_chunked_and_applied_atomically() {
     // What is inherited again shows at once, and is just as large.
     let small = namespace(&api, "small", Inherits::From(shop)).await;
     write(&api, small, &["a", "b", "c"].map(|key| (key, text("x")))).await;
-    let mut reader = Reader::open(&api, &SHOP.replace("shop", "small"), None).await;
+    let mut reader = Reader::open(&api, &WATCH.replace("shop", "small"), None).await;
     assert_eq!(keys(&reader.news().await.1), ["a", "b", "c"]);
     write(&api, small, &["a", "b", "c"].map(|key| (key, Put::Inherit))).await;
     let mut all = Vec::new();
@@ -223,8 +223,7 @@ async fn large_update_is_chunked_and_applied_atomically() {
 }
 
 async fn page(api: &TestServer, query: &str) -> ConfigNewsPage {
-    let response = api.bare("GET", &format!("{SHOP}{query}")).bearer_auth(OWNER).send().await;
-    let response = response.expect("an answer");
+    let response = api.bare("GET", &format!("{WATCH}{query}")).bearer_auth(OWNER).fetch().await;
     assert_eq!(response.status(), 200);
     response.json().await.expect("a page")
 }
@@ -265,13 +264,13 @@ async fn watch_resyncs_after_foreign_or_truncated_log() {
     for last in
         [format!("{event}.1@another"), format!("{event}.7@test-cluster"), "99999.1@test-cluster".to_owned()]
     {
-        assert_eq!(Reader::open(&api, SHOP, Some(&last)).await.told().await, all, "{last}");
+        assert_eq!(Reader::open(&api, WATCH, Some(&last)).await.summary().await, all, "{last}");
     }
-    let ahead = api.bare("GET", &format!("{SHOP}?after=99999")).bearer_auth(OWNER);
+    let ahead = api.bare("GET", &format!("{WATCH}?after=99999")).bearer_auth(OWNER);
     assert_eq!(problem(ahead).await.1.code, Code::EventAhead);
-    let nonsense = api.bare("GET", SHOP).bearer_auth(OWNER).header("last-event-id", "x");
+    let nonsense = api.bare("GET", WATCH).bearer_auth(OWNER).header("last-event-id", "x");
     assert_eq!(problem(nonsense).await.1.code, Code::InvalidRequest);
-    let foreign = api.bare("GET", SHOP).bearer_auth(FOREIGN);
+    let foreign = api.bare("GET", WATCH).bearer_auth(FOREIGN);
     assert_eq!(problem(foreign).await.0, 404);
 }
 
@@ -280,45 +279,34 @@ async fn namespace_delete_ends_watches_and_recreate_is_distinct() {
     let api = TestServer::start().await;
     let shop = namespace(&api, "shop", Inherits::Front).await;
     write(&api, shop, &[("a", text("1"))]).await;
-    let mut reader = Reader::open(&api, SHOP, None).await;
+    let mut reader = Reader::open(&api, WATCH, None).await;
     let (id, _) = reader.news().await;
     write(&api, shop, &[("a", Put::Delete)]).await;
-    assert_eq!(reader.told().await, ["-a"]);
-    let shown = holdfast_domain::Content::of_namespace(&api.core.state(), shop);
+    assert_eq!(reader.summary().await, ["-a"]);
+    let shown = Content::of_namespace(&api.core.state(), shop);
     submit(&api, ConfigCommand::DeleteNamespace { namespace: shop, shown, confirmed: None }).await;
     let last = reader.message().await.expect("a last message");
     assert_eq!(last.event, "deleted");
     assert!(serde_json::from_str::<ConfigNews>(&last.data).expect("news").deleted);
     assert_eq!(reader.message().await, None);
-    assert_eq!(problem(api.bare("GET", SHOP).bearer_auth(OWNER)).await.0, 404);
+    assert_eq!(problem(api.bare("GET", WATCH).bearer_auth(OWNER)).await.0, 404);
 
     let shop = namespace(&api, "shop", Inherits::Front).await;
     write(&api, shop, &[("b", text("2"))]).await;
-    let mut reader = Reader::open(&api, SHOP, id.as_deref()).await;
-    assert_eq!(reader.told().await, ["whole", "b=2 of shop"]);
+    let mut reader = Reader::open(&api, WATCH, id.as_deref()).await;
+    assert_eq!(reader.summary().await, ["whole", "b=2 of shop"]);
 }
 
 #[tokio::test]
 async fn revoked_token_receives_no_updates() {
     let api = TestServer::start().await;
     let shop = namespace(&api, "shop", Inherits::Front).await;
-    let request = holdfast_api::TokenRequest {
-        name: name("reader"),
-        role: holdfast_api::TokenRole::Viewer,
-        org: None,
-        expires_in: holdfast_types::DurationMs::from_secs(3600),
-        scopes: None,
-    };
-    let made = api.owner().write(routes::TOKEN_CREATE, &[], api.id(), &request).await.expect("made");
-    let secret = made.result.secret.expect("a secret");
-    let mut reader = Reader::open_as(&api, &secret, SHOP, None).await;
-    assert_eq!(reader.told().await, ["whole"]);
+    let token = api.create_token(TokenRole::Viewer).await;
+    let mut reader = Reader::open_as(&api, &token.secret, WATCH, None).await;
+    assert_eq!(reader.summary().await, ["whole"]);
     write(&api, shop, &[("a", text("1"))]).await;
-    assert_eq!(reader.told().await, ["a=1 of shop"]);
-    api.owner()
-        .order(routes::TOKEN_REVOKE, &[&made.result.token.expect("a token")], api.id())
-        .await
-        .expect("revoked");
+    assert_eq!(reader.summary().await, ["a=1 of shop"]);
+    api.revoke(token.id).await;
     write(&api, shop, &[("a", text("2"))]).await;
     assert_eq!(reader.message().await, None);
 }
@@ -327,17 +315,17 @@ async fn revoked_token_receives_no_updates() {
 async fn stalled_watcher_blocks_no_others_and_misses_nothing() {
     let api = TestServer::start().await;
     let shop = namespace(&api, "shop", Inherits::Front).await;
-    let mut slow = Reader::open(&api, SHOP, None).await;
-    let mut quick = Reader::open(&api, SHOP, None).await;
-    assert_eq!((slow.told().await, quick.told().await), (vec!["whole".into()], vec!["whole".into()]));
+    let mut slow = Reader::open(&api, WATCH, None).await;
+    let mut quick = Reader::open(&api, WATCH, None).await;
+    assert_eq!((slow.summary().await, quick.summary().await), (vec!["whole".into()], vec!["whole".into()]));
     // Far more than the connection takes, and than is kept.
     let value = |nth: usize| format!("{nth:03}{}", "x".repeat(200 << 10));
     for nth in 0..150 {
         write(&api, shop, &[("a", text(&value(nth)))]).await;
-        assert_eq!(quick.told().await, [format!("a={} of shop", value(nth))]);
+        assert_eq!(quick.summary().await, [format!("a={} of shop", value(nth))]);
     }
     for nth in 0..150 {
-        assert_eq!(slow.told().await, [format!("a={} of shop", value(nth))]);
+        assert_eq!(slow.summary().await, [format!("a={} of shop", value(nth))]);
     }
 }
 
@@ -347,7 +335,7 @@ async fn concurrent_watches_agree_during_writes() {
     let shop = namespace(&api, "shop", Inherits::Front).await;
     let mut readers = Vec::new();
     for _ in 0..200 {
-        readers.push(Reader::open(&api, SHOP, None).await);
+        readers.push(Reader::open(&api, WATCH, None).await);
         // Some begin while others are told.
         write(&api, shop, &[("a", text(&readers.len().to_string()))]).await;
     }
@@ -373,9 +361,9 @@ async fn concurrent_watches_agree_during_writes() {
 async fn watches_have_own_limit_and_end_on_shutdown() {
     let mut api = TestServer::with(Options { streams: 0, watches: 1, ..Options::default() }).await;
     namespace(&api, "shop", Inherits::Front).await;
-    let mut reader = Reader::open(&api, SHOP, None).await;
-    assert_eq!(reader.told().await, ["whole"]);
-    let second = api.bare("GET", SHOP).bearer_auth(OWNER);
+    let mut reader = Reader::open(&api, WATCH, None).await;
+    assert_eq!(reader.summary().await, ["whole"]);
+    let second = api.bare("GET", WATCH).bearer_auth(OWNER);
     assert_eq!(problem(second).await.1.code, Code::StreamLimit);
     let started = std::time::Instant::now();
     api.shutdown.cancel();
@@ -384,51 +372,49 @@ async fn watches_have_own_limit_and_end_on_shutdown() {
     assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
 }
 
-/// All of them are told this next, so that anything that one of them was told too much shows.
-async fn told(readers: [&mut Reader; 3], what: &[&str]) {
+/// Each reader receives this next, which shows that none received anything else before.
+async fn assert_next(readers: [&mut Reader; 3], what: &[&str]) {
     for reader in readers {
-        assert_eq!(reader.told().await, what);
+        assert_eq!(reader.summary().await, what);
     }
 }
 
 #[tokio::test]
 async fn stream_follows_its_clients_release() {
     let api = TestServer::start().await;
-    let (owner, main, path) = (api.owner(), name("main"), super::path("shop"));
     let shop = namespace(&api, "shop", Inherits::Front).await;
     let heir = namespace(&api, "shop/eu", Inherits::Front).await;
     write(&api, shop, &[("a", text("old"))]).await;
-    let below = SHOP.replace("shop", "shop%2Feu");
+    let below = WATCH.replace("shop", "shop%2Feu");
     let mut canary = Reader::open(&api, &format!("{below}?client=canary"), None).await;
     let mut web = Reader::open(&api, &format!("{below}?client=web"), None).await;
-    let mut nobody = Reader::open(&api, &below, None).await;
-    told([&mut canary, &mut web, &mut nobody], &["whole", "a=old of shop"]).await;
+    let mut anonymous = Reader::open(&api, &below, None).await;
+    assert_next([&mut canary, &mut web, &mut anonymous], &["whole", "a=old of shop"]).await;
     let staged = async |value: &str| {
-        let (edits, stages) = (vec![super::set("a", value.into())], "canary;100%".parse().expect("stages"));
-        let request = StagedWriteRequest { edits, note: String::new(), stages, only_if: Vec::new() };
-        owner.write(routes::CONFIG_ROLLOUT_WRITE, &[&main, &path], api.id(), &request).await.expect("begun");
+        let request = super::staged(vec![super::set("a", value)], "canary;100%");
+        api.write(routes::CONFIG_ROLLOUT_WRITE, super::SHOP, &request).await.expect("begun");
     };
     let step = async |act, release, stage| {
         let request = RolloutRequest { act, release, stage, why: String::new() };
-        owner.write(routes::CONFIG_ROLLOUT_STEP, &[&main, &path], api.id(), &request).await.expect("done");
+        api.write(routes::CONFIG_ROLLOUT_STEP, super::SHOP, &request).await.expect("done");
     };
     staged("new").await;
-    assert_eq!(canary.told().await, ["a=new of shop"]);
+    assert_eq!(canary.summary().await, ["a=new of shop"]);
     // What does not go out in stages comes to everybody at once.
     write(&api, heir, &[("b", text("1"))]).await;
-    told([&mut canary, &mut web, &mut nobody], &["b=1 of shop/eu"]).await;
+    assert_next([&mut canary, &mut web, &mut anonymous], &["b=1 of shop/eu"]).await;
     step(RolloutAct::Promote, 2, Some(1)).await;
-    assert_eq!(web.told().await, ["a=new of shop"]);
+    assert_eq!(web.summary().await, ["a=new of shop"]);
     step(RolloutAct::Finish, 2, None).await;
-    assert_eq!(nobody.told().await, ["a=new of shop"]);
+    assert_eq!(anonymous.summary().await, ["a=new of shop"]);
     write(&api, shop, &[("c", text("2"))]).await;
-    told([&mut canary, &mut web, &mut nobody], &["c=2 of shop"]).await;
+    assert_next([&mut canary, &mut web, &mut anonymous], &["c=2 of shop"]).await;
     staged("bad").await;
-    assert_eq!(canary.told().await, ["a=bad of shop"]);
+    assert_eq!(canary.summary().await, ["a=bad of shop"]);
     step(RolloutAct::Abort, 4, None).await;
-    told([&mut canary, &mut web, &mut nobody], &["a=new of shop"]).await;
+    assert_next([&mut canary, &mut web, &mut anonymous], &["a=new of shop"]).await;
     write(&api, shop, &[("c", text("3"))]).await;
-    told([&mut canary, &mut web, &mut nobody], &["c=3 of shop"]).await;
+    assert_next([&mut canary, &mut web, &mut anonymous], &["c=3 of shop"]).await;
 }
 
 #[tokio::test]
@@ -455,25 +441,25 @@ async fn node_watches_namespaces_while_instances_use_them() {
     let shop = namespace(&api, "shop", Inherits::Front).await;
     namespace(&api, "other", Inherits::Front).await;
     write(&api, shop, &[("a", text("1"))]).await;
-    let mut request = crate::http_api::test_server::shop("registry.test/shop:1");
+    let mut request = crate::http_api::test_server::shop(IMAGE);
     request.manifest.config.namespaces = vec!["shop".parse().expect("a path")];
-    api.owner().write(routes::APPLY, &[&name("main")], api.id(), &request).await.expect("applied");
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
     let page = async |secret: &str, path: &str| {
         api.node(secret).config_news(&[&name("main"), &path], &WatchQuery::default()).await
     };
     let refused = async |secret, path| page(secret, path).await.expect_err("refused").code();
     assert_eq!(refused(NODE_ONE, "shop").await, Some(Code::NotFound), "nothing runs there");
     let instance = api.place(ONE).await;
-    let response = page(NODE_ONE, "shop").await.expect("told");
+    let response = page(NODE_ONE, "shop").await.expect("a page");
     assert_eq!(short(&response.news[0]), ["whole", "a=1 of shop"]);
-    assert_eq!(refused(NODE_ONE, "other").await, Some(Code::NotFound), "nobody names it");
+    assert_eq!(refused(NODE_ONE, "other").await, Some(Code::NotFound), "no manifest names it");
     assert_eq!(refused(NODE_TWO, "shop").await, Some(Code::NotFound), "not on that node");
     assert_eq!(refused(OWNER, "shop").await, Some(Code::Forbidden), "a person has another way");
 
     let mut reader = Reader::open_as(&api, NODE_ONE, "/v1/node/config/main/shop", None).await;
-    assert_eq!(reader.told().await, ["whole", "a=1 of shop"]);
+    assert_eq!(reader.summary().await, ["whole", "a=1 of shop"]);
     write(&api, shop, &[("a", text("2"))]).await;
-    assert_eq!(reader.told().await, ["a=2 of shop"]);
+    assert_eq!(reader.summary().await, ["a=2 of shop"]);
     let poll = format!("/v1/node/config/main/shop?wait=true&after={}", api.core.state().head);
     let waiting = tokio::spawn(problem(api.bare("GET", &poll).bearer_auth(NODE_ONE)));
     api.until_watches(2).await;
@@ -482,6 +468,6 @@ async fn node_watches_namespaces_while_instances_use_them() {
     let gone = vec![at(1, Change::Stopped), at(2, Change::Collected)];
     api.node(NODE_ONE).report(gone).await.expect("taken");
     write(&api, shop, &[("a", text("3"))]).await;
-    assert_eq!(reader.message().await, None, "it is told nothing more");
-    assert_eq!(soon("an answer", waiting).await.expect("no panic").0, 404, "nor is whoever waits for a page");
+    assert_eq!(reader.message().await, None, "the stream ends");
+    assert_eq!(soon("an answer", waiting).await.expect("no panic").0, 404, "the long poll ends too");
 }

@@ -285,22 +285,24 @@ pub(super) mod samples {
 mod tests {
     use super::*;
 
+    fn read_file(name: &str, text: &str) -> Source {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join(name);
+        std::fs::write(&path, text).expect("written");
+        read(&path, None, Keys::Whole).expect(name)
+    }
+
     #[test]
     fn ignores_byte_order_mark() {
-        let dir = tempfile::tempdir().expect("a directory");
         for (name, text) in [("a.json", "{\"pool\": 8}"), ("a.yaml", "pool: 8\r\n"), ("a.env", "pool=8\r\n")]
         {
-            let path = dir.path().join(name);
-            std::fs::write(&path, format!("\u{feff}{text}")).expect("written");
-            let source =
-                read(&path, None, Keys::Whole).unwrap_or_else(|failure| panic!("{name}: {}", failure.text()));
+            let source = read_file(name, &format!("\u{feff}{text}"));
             assert_eq!(source.values.get("pool").map(kind), Some(ValueKind::Number), "{name}");
         }
     }
 
     #[test]
     fn undeclared_types_are_marked_as_guessed() {
-        let dir = tempfile::tempdir().expect("a directory");
         let annotated = r#"{"a": "x\ty", "b": 1, "c": {"kind": "string", "value": ""}, "d": {"value": ""}}"#;
         let all = [
             ("a.json", annotated, "a b d"),
@@ -308,10 +310,7 @@ mod tests {
             ("a.env", "a='x\ty'\nb=1\nc=\nd=", "a b c d"),
         ];
         for (name, text, guessed) in all {
-            let path = dir.path().join(name);
-            std::fs::write(&path, text).expect("written");
-            let source =
-                read(&path, None, Keys::Whole).unwrap_or_else(|failure| panic!("{name}: {}", failure.text()));
+            let source = read_file(name, text);
             let found: Vec<&str> = source.guessed.iter().map(ConfigKey::as_str).collect();
             assert_eq!(found.join(" "), guessed, "{name}");
             let kinds: Vec<_> = source.values.values().map(|body| body.kind).collect();

@@ -1,26 +1,24 @@
 //! What an adoption of many nodes is shown and confirmed by.
 
 use super::*;
-use crate::{core::Core, heartbeats::LogRef, http::confirmation, resources::ADOPT_LISTED_NAMES_MAX};
-use holdfast_domain::{Actor, Envelope, Event, codec};
-use holdfast_log::{Batch, Log, MemoryLog};
-use holdfast_rt::{OsRandom, SimClock};
+use crate::{
+    core::Core,
+    fixtures::{START, clock, empty_lease, envelope, log_with, open_core},
+    heartbeats::LogRef,
+    http::confirmation,
+    resources::ADOPT_LISTED_NAMES_MAX,
+};
+use holdfast_domain::Event;
 use holdfast_types::{
-    ByteSize, Epoch, EventId, MilliCpu, NodeId, OrgId, Timestamp, TokenId, VolumeId,
+    ByteSize, Epoch, EventId, MilliCpu, NodeId, OrgId, TokenId, VolumeId,
     plan::{Capacity, Lease},
     plan_lineage::Held,
     volume::{NodeVolumes, Usage},
 };
-use std::{collections::BTreeSet, net::Ipv6Addr, sync::Arc};
+use std::{collections::BTreeSet, net::Ipv6Addr};
 
 const NODES: u64 = 1_000;
 const IDENTITY: &str = "new";
-const START: Timestamp = Timestamp::from_ms(1_763_673_600_000);
-
-fn envelope(id: EventId, event: Event) -> Envelope {
-    let (epoch, actor, request, cause) = (Epoch::new(1), Actor::System, None, None);
-    Envelope { id, epoch, at: START, actor, request, cause, sequence: 1, event }
-}
 
 fn enrolled(index: u64) -> Event {
     Event::NodeEnrolled {
@@ -47,34 +45,14 @@ fn lease(index: u64, role: NodeRole, running: u128) -> Lease {
         generation,
     };
     let running = (0..running).map(|each| InstanceId::from_u128(u128::from(index) << 32 | each)).collect();
-    Lease {
-        role,
-        generation,
-        held: Some(held),
-        pressure: None,
-        running,
-        notes: std::collections::BTreeMap::new(),
-        draining: Vec::new(),
-        ports: Default::default(),
-        images: None,
-        volumes: None,
-    }
+    Lease { generation, held: Some(held), running, ..empty_lease(role) }
 }
 
 /// A log that knows the nodes, each of which runs twenty instances of another log.
 async fn fleet() -> Core {
-    let log = Arc::new(MemoryLog::new());
     let created = Event::ClusterCreated { cluster: IDENTITY.into() };
     let events = std::iter::once(created).chain((1..=NODES).map(enrolled));
-    let encoded = events.zip(1..).map(|(event, id)| codec::encode(&envelope(EventId::new(id), event)).into());
-    let encoded: Vec<_> = encoded.collect();
-    let mut head = EventId::ZERO;
-    for part in encoded.chunks(100) {
-        log.append(head, Batch::new(part.to_vec())).await.expect("memory takes it");
-        head = log.head().event;
-    }
-    let opened = Core::open(log, Arc::new(SimClock::new(START)), Arc::new(OsRandom));
-    let (core, _driver) = opened.expect("a sound log");
+    let (core, _driver) = open_core(log_with(events).await, clock());
     for index in 1..=NODES {
         renew(&core, &lease(index, NodeRole::Agent, 20), index);
         renew(&core, &lease(index, NodeRole::Edge, 0), index);

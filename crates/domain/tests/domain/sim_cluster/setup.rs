@@ -1,0 +1,220 @@
+//! Set-up that many tests share: nodes, tokens, users, manifests and commands.
+
+use super::{Machine, START, SimCluster};
+use holdfast_domain::{
+    Actor, Command, Confirmation, Confirmed, Context, Decision, DeployCommand, Done, Envelope, Event,
+    Handled, NewToken, Ports, Rejection, Role, State, TokenCommand, UserCommand, codec,
+    plan::{self, Difference, RoleStatus, Step},
+    state::Holder,
+    view::Views,
+};
+use holdfast_types::{
+    ByteSize, DeployId, Digest, DurationMs, EnvId, Epoch, InstanceId, Name, NodeId, OrgId, PersonId,
+    Timestamp, TokenId,
+    manifest::{self, DeployPolicy, Image, Manifest, Port, Process, ProxyProtocol, RouteMode, SCHEMA},
+    plan::{Change, NodeRole, PinnedImage, Reason},
+};
+use std::fmt::Debug;
+
+impl SimCluster {
+    pub fn add_agent(&mut self, name: &str, mib: u64) -> NodeId {
+        self.node(name, &[NodeRole::Agent], ByteSize::from_mib(mib))
+    }
+
+    pub fn add_edge(&mut self, name: &str) -> NodeId {
+        self.node(name, &[NodeRole::Edge], ByteSize::from_mib(0))
+    }
+
+    /// Adds a node that is both an agent and an edge.
+    pub fn add_host(&mut self, name: &str, mib: u64) -> NodeId {
+        self.node(name, &[NodeRole::Agent, NodeRole::Edge], ByteSize::from_mib(mib))
+    }
+
+    pub fn machine(&mut self, node: NodeId) -> &mut Machine {
+        self.machines.get_mut(&node).expect("a simulated node")
+    }
+
+    pub fn agent_status(&mut self, node: NodeId) -> &mut RoleStatus {
+        self.observed.nodes.get_mut(&node).and_then(|status| status.agent.as_mut()).expect("a lease")
+    }
+
+    pub fn edge_status(&mut self, node: NodeId) -> &mut RoleStatus {
+        self.observed.nodes.get_mut(&node).and_then(|status| status.edge.as_mut()).expect("a lease")
+    }
+
+    /// One second of leases, agents and planners; returns how many steps the planners took.
+    pub fn tick(&mut self, mut fate: impl FnMut(&State, InstanceId) -> Change) -> usize {
+        self.wait(DurationMs::from_secs(1));
+        self.lease_all();
+        self.agents(&mut fate);
+        self.plan()
+    }
+
+    /// Lets time pass; every instance that boots becomes ready.
+    pub fn run(&mut self, seconds: u32) {
+        self.run_with(seconds, |_, _| Change::Ready);
+    }
+
+    pub fn run_with(&mut self, seconds: u32, mut fate: impl FnMut(&State, InstanceId) -> Change) {
+        for _ in 0..seconds {
+            self.tick(&mut fate);
+        }
+    }
+
+    pub fn explain(&self, env: EnvId) -> Vec<Difference> {
+        plan::explain(&self.state, env, &self.observed, self.now)
+    }
+
+    pub fn rollout(&self, env: EnvId) -> Vec<Step> {
+        plan::rollout(&self.state, env, &self.observed, self.now)
+    }
+
+    #[track_caller]
+    pub fn latest_deploy(&self, env: EnvId) -> DeployId {
+        self.state.envs[&env].latest.expect("a deploy")
+    }
+
+    /// The outcome of a command that must reach a decision.
+    #[track_caller]
+    pub fn decide_as(&mut self, actor: Actor, command: &Command) -> Result<Done, Rejection> {
+        match self.submit_as(actor, command, None, None) {
+            Handled::Decided { outcome, .. } => outcome,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn create_token(&mut self, hash: u8, role: Role, expires: Option<Timestamp>) -> TokenId {
+        let token = NewToken { expires, ..new_token(hash) };
+        let events = self.ok(Command::Token(TokenCommand::Create { org: self.org, role, token }));
+        let Event::TokenCreated { token, .. } = events[0] else { panic!("{events:?}") };
+        token
+    }
+
+    pub fn issue_token(&mut self, hash: u8, role: Role, holder: Holder) -> TokenId {
+        let token = new_token(hash);
+        let events = self.ok(Command::Token(TokenCommand::Issue { org: self.org, role, holder, token }));
+        let Event::TokenIssued { token, .. } = events[0] else { panic!("{events:?}") };
+        token
+    }
+
+    pub fn add_user(&mut self, user: &str, role: Role) -> PersonId {
+        let add = UserCommand::Add { org: self.org, name: name(user), role, hash: "hash".into() };
+        let events = self.ok(Command::User(add));
+        let Event::PersonAdded { person, .. } = events[0] else { panic!("{events:?}") };
+        person
+    }
+
+    /// The next envelope of the log, for tests that apply an event without a command.
+    pub fn envelope(&self, event: Event) -> Envelope {
+        let (id, epoch, actor) = (self.state.head.next(), Epoch::new(1), Actor::System);
+        Envelope { id, epoch, at: self.now, actor, request: None, cause: None, sequence: 1, event }
+    }
+
+    /// The stored log and a snapshot both give the present state, and the log the present `config` view.
+    pub fn assert_replays(&self) {
+        let (mut state, mut views) = (State::default(), Views::new());
+        for envelope in &self.log {
+            let decoded =
+                codec::decode(envelope.id, envelope.epoch, &codec::encode(envelope)).expect("decoded");
+            state.apply(&decoded);
+            views.apply(&decoded);
+        }
+        assert_eq!(state, self.state);
+        assert_eq!(views.fingerprint("config"), self.views.fingerprint("config"));
+        let snapshot = postcard::to_allocvec(&self.state).expect("a snapshot");
+        assert_eq!(postcard::from_bytes::<State>(&snapshot).expect("decoded"), self.state);
+    }
+}
+
+pub fn name(text: &str) -> Name {
+    text.parse().expect("a name")
+}
+
+pub fn new_token(hash: u8) -> NewToken {
+    NewToken { name: name("test"), hash: [hash; 32], expires: None }
+}
+
+pub fn confirmed(reason: &str) -> Confirmed {
+    let (actor, kind, at) = (Actor::System, Confirmation::Person, Timestamp::from_ms(START));
+    Confirmed { actor, kind, acknowledged: Vec::new(), reason: reason.into(), at }
+}
+
+pub fn apply_command(org: OrgId, manifest: Manifest, ports: Ports) -> Command {
+    let (env, image) = (name("prod"), image(&manifest.image.reference));
+    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), image, ports })
+}
+
+pub fn scale(env: EnvId, process: &str, replicas: u32) -> Command {
+    Command::Deploy(DeployCommand::Scale { env, process: name(process), replicas })
+}
+
+pub fn set_role(person: PersonId, role: Role) -> Command {
+    Command::User(UserCommand::Set { person, role: Some(role), hash: None })
+}
+
+pub fn kinds(events: &[Event]) -> Vec<&'static str> {
+    events.iter().map(Event::kind).collect()
+}
+
+#[track_caller]
+pub fn assert_refused<T: Debug>(result: Result<T, Rejection>, expected: &str) {
+    let message = result.expect_err("refused").to_string();
+    assert!(message.contains(expected), "{message}");
+}
+
+pub fn image(reference: &str) -> PinnedImage {
+    let mut bytes = [0; 32];
+    bytes[..reference.len().min(32)].copy_from_slice(&reference.as_bytes()[..reference.len().min(32)]);
+    PinnedImage { reference: reference.to_owned(), digest: Digest::from_sha256(bytes) }
+}
+
+/// A manifest: image `tag`, processes with replicas and memory, a host that leads to the first.
+pub fn manifest(app: &str, tag: &str, processes: &[(&str, u32, u64)], host: Option<&str>) -> Manifest {
+    let process = |replicas, mib| Process {
+        replicas,
+        ports: vec![Port { name: name("http"), port: 8080, protocol: None }],
+        ..Process::new(ByteSize::from_mib(mib))
+    };
+    let route = |host: &str| manifest::Route {
+        host: Some(host.parse().expect("a host name")),
+        ..manifest::Route::new(RouteMode::Tls, name(processes[0].0), name("http"))
+    };
+    Manifest {
+        schema: SCHEMA,
+        app: name(app),
+        image: Image { reference: format!("registry.test/{app}:{tag}") },
+        processes: processes.iter().map(|(text, count, mib)| (name(text), process(*count, *mib))).collect(),
+        routes: host.map(route).into_iter().collect(),
+        volumes: Vec::new(),
+        secrets: Default::default(),
+        config: Default::default(),
+        deploy: DeployPolicy {
+            deadline: DurationMs::from_secs(60),
+            stable: DurationMs::from_ms(0),
+            ..DeployPolicy::default()
+        },
+        network: Default::default(),
+    }
+}
+
+/// The same with the port of every process renamed and moved, and this PROXY protocol.
+pub fn with_port(mut manifest: Manifest, port: &str, number: u16, proxy_protocol: ProxyProtocol) -> Manifest {
+    for process in manifest.processes.values_mut() {
+        process.ports = vec![Port { name: name(port), port: number, protocol: None }];
+    }
+    for route in &mut manifest.routes {
+        (route.port, route.proxy_protocol) = (name(port), proxy_protocol);
+    }
+    manifest
+}
+
+pub fn crashed(reason: Reason) -> Change {
+    Change::Crashed { reason, detail: String::new(), restarts: 1 }
+}
+
+/// Nothing but the decision, for commands that are not to be applied.
+pub fn decision(sim: &SimCluster, command: &Command) -> Result<Decision, Rejection> {
+    let context =
+        Context { now: sim.now, actor: Actor::System, judged: None, request: None, cause: None, random: 1 };
+    holdfast_domain::decide(&sim.state, command, &context)
+}
