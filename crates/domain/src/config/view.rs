@@ -538,11 +538,11 @@ impl Configs {
             }
             ConfigEvent::Reopened { change, release, keys, .. } => {
                 let keys: Vec<&str> = keys.iter().map(ConfigKey::as_str).collect();
-                let text = format!("release {release} changed {}: approvals were reset", keys.join(", "));
+                let text = format!("release {release} moved {}: approvals are void", keys.join(", "));
                 self.step(*change, envelope, None, &text)?.returns_to(Stage::Draft);
             }
             ConfigEvent::Scheduled { change, by, at, .. } => {
-                let text = at.map_or("cancelled".to_owned(), |at: Timestamp| at.to_string());
+                let text = at.map_or("not any more".to_owned(), |at: Timestamp| at.to_string());
                 self.step(*change, envelope, Some(*by), &text)?;
             }
             ConfigEvent::Suspended { change, why, .. } => drop(self.step(*change, envelope, None, why)?),

@@ -467,7 +467,7 @@ fn node_lines(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
                 ("under pressure".to_owned(), format!("{reason}: nothing new is placed there"))
             }
             _ if !fresh(inventory.observed.agent(id), inventory.now) => {
-                (Difference::SILENT.to_owned(), "its agent has not reported yet".to_owned())
+                (Difference::SILENT.to_owned(), "its agent has not reported recently".to_owned())
             }
             _ => continue,
         };

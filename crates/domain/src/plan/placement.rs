@@ -220,7 +220,7 @@ impl Fleet {
                 _ if !node.takes_instances() => {
                     format!("takes no instances ({:?})", node.state).to_lowercase()
                 }
-                _ if !fresh(agent, now) => "has not reported yet".to_owned(),
+                _ if !fresh(agent, now) => "has not reported recently".to_owned(),
                 Some(pressure) => format!("is short of resources ({pressure})"),
                 None => {
                     fleet.add(*id, node).set(node.free().bytes(), u64::from(node.cpu_used.get()));

@@ -141,7 +141,7 @@ impl VolumePlacer {
 fn check_agent(inventory: &Inventory<'_>, node: NodeId, blockers: &[InstanceId]) -> Result<(), String> {
     let (agent, name) = (inventory.observed.agent(node), inventory.state.node_name(node));
     match agent.and_then(|seen| seen.pressure) {
-        _ if !fresh(agent, inventory.now) => Err(format!("{name} has not reported yet")),
+        _ if !fresh(agent, inventory.now) => Err(format!("{name} has not reported recently")),
         Some(pressure) if blockers.iter().any(|id| inventory.state.instances[id].is_live()) => {
             Err(format!("{name} is short of resources ({pressure})"))
         }

@@ -299,7 +299,9 @@ fn placement_refuses_with_a_reason_per_node() {
     sim.add_agent("tiny", 8);
     sim.node("edge", &[NodeRole::Edge], ByteSize::from_mib(512));
     let text = place(&sim, &[ask]).remove(0).unplaced.expect("no room").to_string();
-    for part in ["silent has not reported yet", "short is short of resources (disk_full)", "tiny has 8Mi"] {
+    for part in
+        ["silent has not reported recently", "short is short of resources (disk_full)", "tiny has 8Mi"]
+    {
         assert!(text.contains(part), "{text}");
     }
     assert!(!text.contains("edge"), "an edge takes no instances: {text}");

@@ -257,7 +257,7 @@ impl ChainReader {
         // A restored copy may end anywhere, since the next segment says what was lost before it.
         if until == Some(u64::MAX) && !rest.is_empty() {
             let seq = self.verified.entries + 1;
-            let why = "torn line in the middle of the file".to_owned();
+            let why = "the last line of this sealed segment is incomplete".to_owned();
             return Err(JournalError::Damaged { path: path.to_owned(), seq, why });
         }
         Ok(())

@@ -290,7 +290,7 @@ async fn write_chunk(
     bytes: &[u8],
     more: u8,
 ) -> io::Result<()> {
-    let length = u32::try_from(bytes.len()).expect("truncated fragment");
+    let length = u32::try_from(bytes.len()).expect("the length of a chunk fits");
     scratch.clear();
     scratch.extend_from_slice(&length.to_le_bytes());
     scratch.extend_from_slice(&frame.id.to_le_bytes());

@@ -536,7 +536,7 @@ impl Change {
             ConfigEvent::Rejected { .. } => self.go(Stage::Rejected),
             ConfigEvent::Reopened { release, .. } => {
                 if self.schedule.is_some() {
-                    self.suspended = Some(format!("release {release} changed values it was based on").into());
+                    self.suspended = Some(format!("release {release} moved what it was based on").into());
                 }
                 self.go(Stage::Draft);
                 self.moved = Some(*release);

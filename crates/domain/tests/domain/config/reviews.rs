@@ -115,7 +115,7 @@ fn base_change_voids_approvals_in_same_batch() {
     assert_eq!(kinds(&events), ["change.published", "change.reopened"]);
     let found = fixture.change(second);
     assert_eq!((found.stage, found.moved, found.approvals.len()), (Stage::Draft, Some(1), 0));
-    assert_eq!(found.suspended.as_deref(), Some("release 1 changed values it was based on"));
+    assert_eq!(found.suspended.as_deref(), Some("release 1 moved what it was based on"));
     assert!(fixture.sim.state.config.due.is_empty());
     assert_eq!(fixture.change(apart).stage, Stage::Approved, "it rests on other keys");
     let stale = refusal(fixture.approve(bob, second));

@@ -161,8 +161,8 @@ async fn base_change_voids_approvals_and_shows_its_values() {
 
     let view = fixture.client("bob").change(&main, late).await.expect("a change");
     assert_eq!((view.change.stage, view.change.approvals), (ChangeStage::Draft, 0));
-    assert_eq!(view.change.suspended.as_deref(), Some("release 2 changed values it was based on"));
-    assert!(view.steps.last().expect("a step").text.ends_with("changed a: approvals were reset"));
+    assert_eq!(view.change.suspended.as_deref(), Some("release 2 moved what it was based on"));
+    assert!(view.steps.last().expect("a step").text.ends_with("moved a: approvals are void"));
     let [a, c] = &view.edits[..] else { panic!("{:?}", view.edits) };
     assert_eq!((&a.key, a.base_version, a.now_version), (&key("a"), 1, 2));
     let text = |row: &Option<ValueRow>| row.as_ref().map(|row| row.value.clone());

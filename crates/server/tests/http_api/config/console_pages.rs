@@ -180,7 +180,7 @@ async fn shows_approvals_voided_by_another_release() {
     fixture.publish("bob", first).await.expect("published");
     let page = Visitor::new(&fixture.api, "hf_ann").await.page(&format!("/changes/{second}")).await;
     for expected in [
-        "release 1 changed a: approvals were reset",
+        "release 1 moved a: approvals are void",
         "<dt>Approved by</dt><dd>none</dd>",
         "Changed since: </strong>now version 1",
         "values it is based on have changed",
