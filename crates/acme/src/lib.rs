@@ -4,30 +4,31 @@
 //! wants. It keeps nothing that matters in memory: it may be dropped at any await, and another goes on from what the
 //! host has stored. Only one may run at a time.
 //!
-//! `schedule`, `backoff` and `rate` decide and are pure. `issuer` starts what they decide, and `order` is one try.
+//! `schedule`, `backoff` and `rate_limit` decide and are pure. `issuer` starts what they decide, and `order` is one try.
 
 mod config;
 mod host;
 mod parse_certificate;
 
 mod backoff;
+mod eligible_names;
 mod rate_limit;
 mod schedule;
 
 mod account;
 mod ca;
 mod dns_command;
+mod dns_lookup;
 mod error;
 mod issuer;
-mod name_check;
 mod order;
-mod resolve;
+mod reachability_check;
 
 pub use config::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT};
+pub use dns_lookup::addresses as resolve;
 pub use host::{Edges, Host, HostError, Secret, Wanted};
 pub use issuer::Issuer;
 pub use parse_certificate::{Certificate, ReadError, check_upload};
-pub use resolve::addresses as resolve;
 
 // Limits that tests and benchmarks go by.
 pub use ca::ACME_REQUEST_ATTEMPTS_MAX;

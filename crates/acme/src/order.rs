@@ -13,8 +13,9 @@ use crate::{
     dns_command::{self, Action},
     error::Error,
     issuer::Shared,
-    name_check, parse_certificate,
+    parse_certificate,
     rate_limit::{self, Limit},
+    reachability_check,
 };
 use crate::{ca::ACME_REQUEST_ATTEMPTS_MAX, ca::ACME_REQUEST_TIMEOUT};
 use holdfast_types::{
@@ -101,7 +102,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         self.give_up().await?;
 
         let (ways, doubt) = match wanted.name.exact() {
-            Some(host) => name_check::check(shared, &host, wanted.renewal.validation).await?,
+            Some(host) => reachability_check::check(shared, &host, wanted.renewal.validation).await?,
             None => (vec![Validation::Dns], None),
         };
         let transport = shared.transport().await?;

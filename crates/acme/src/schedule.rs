@@ -5,6 +5,7 @@
 
 use crate::{
     Config, Edges, Wanted, backoff,
+    eligible_names::lacks_setup,
     rate_limit::{Limit, retry_after_entry},
 };
 use crate::{backoff::ACME_RECHECK_MAX, issuer::ACME_RETRY_MAX};
@@ -16,8 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Names that are worked on at once.
 pub const ACME_JOBS: usize = 8;
-/// Top-level domains for which no public CA issues (RFC 2606, RFC 6762, RFC 8375, and ICANN's `.internal`).
-const RESERVED: [&str; 7] = ["test", "example", "localhost", "invalid", "internal", "local", "arpa"];
 /// A name without a certificate ranks like one whose certificate ends so soon.
 const NEW_NAME_RANK: DurationMs = DurationMs::from_secs(24 * 3600);
 const NEVER: Timestamp = Timestamp::from_ms(u64::MAX);
@@ -172,7 +171,7 @@ impl<'a> View<'a> {
     /// Why a name that is due is not tried now, and until when.
     fn blocker(&self, wanted: &Wanted, outage_end: Timestamp) -> Option<(Failure, Timestamp)> {
         let name = &wanted.name;
-        if let Some(message) = self.lacks_setup(name) {
+        if let Some(message) = lacks_setup(self.config, self.edges, name) {
             return Some((Failure { cause: Cause::Setup, message }, NEVER));
         }
         let retry_after = self.retry_after(None).max(self.retry_after(Some(name)));
@@ -192,27 +191,6 @@ impl<'a> View<'a> {
             counted.filter(|_| self.config.counts_limits).map(|limit| (limit, limit.room_at(self.ledger, 1)));
         let (limit, until) = counted.max_by_key(|(_, at)| *at).filter(|(_, at)| *at > self.now)?;
         Some((Failure { cause: Cause::RateLimit, message: limit.message() }, until))
-    }
-
-    fn lacks_setup(&self, name: &HostPattern) -> Option<String> {
-        let top = name.as_str().rsplit_once('.').map(|(_, top)| top);
-        let is_public_ca = self.config.directory.contains(".api.letsencrypt.org/");
-        let is_wildcard = name.wildcard_parent().is_some();
-        if is_public_ca && top.is_none_or(|top| RESERVED.contains(&top)) {
-            Some(format!(
-                "{name} is not a public name, so Let's Encrypt is not asked; upload a certificate for it, or start \
-                 the server with --acme-directory of a private CA"
-            ))
-        } else if is_wildcard && self.config.dns_command.is_none() {
-            Some(format!(
-                "{name} is a wildcard, which a CA validates only by DNS; start the server with --acme-dns-command, \
-                 or upload a certificate for it"
-            ))
-        } else if !is_wildcard && self.edges.http_port.or(self.edges.tls_port).is_none() {
-            Some("no edge is listening, so the CA could not validate the name; start an edge".to_owned())
-        } else {
-            None
-        }
     }
 }
 

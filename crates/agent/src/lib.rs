@@ -42,8 +42,8 @@ pub use host::{
 pub use logs::{Receiver, UnknownReceiver};
 pub use network::{
     firewall::is_firewalled,
+    host_firewall_check::{OutboundStatus, check_outbound},
     ipam::{RangeError, address_overlap, host_networks},
-    outbound_check::{OutboundStatus, check_outbound},
     relay::relay,
 };
 pub use overlay::{Overlay, OverlayConfig, SilentHosts};

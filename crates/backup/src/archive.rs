@@ -9,9 +9,8 @@ use crate::{
     key::{Key, sha256},
     manifest::{Digest, Manifest, list},
     part::Part,
-    repair::BACKUP_OBJECT_BYTES,
     source::{Source, reach},
-    store::{ObjectError, Store},
+    store::{BACKUP_OBJECT_BYTES, ObjectError, Store},
     verify::VerifyError,
     write::{Sum, blocking},
 };

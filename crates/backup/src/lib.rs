@@ -13,20 +13,20 @@
 //! - Making one never waits for the writer of the log, nor the writer for it.
 //! - Nothing in the store can be read or changed unseen without the key: objects are bound to their
 //!   cluster, their name and their order.
-//! - A place belongs to one cluster. Any other cluster is refused and changes nothing there.is told it is refused, and
-//!   changes nothing there.
+//! - A place belongs to one cluster. Any other cluster is refused and changes nothing there.
 //! - A restored log ends at a batch's border, has the chain that the old one had there, and an identity
 //!   of its own. A directory that is half restored is no log.
 
 mod archive;
+mod drill;
 mod encryption;
 pub mod key;
 mod manifest;
 mod owner;
 mod part;
 mod prune;
-mod repair;
 mod restore;
+mod separate_clusters;
 mod source;
 mod store;
 mod verify;
@@ -36,15 +36,14 @@ mod write;
 mod claims_tests;
 
 pub use archive::{ArchiveError, Archiver, Step};
+pub use drill::{Drilled, clear_drill, drill};
 pub use key::{Key, KeyError, KeyId};
 pub use manifest::{Digest, Id, IdError, Listed, Origin, Surveyed, list, survey};
 pub use object_store::aws::AmazonS3Builder;
 pub use owner::Owner;
 pub use prune::{Pruned, prune};
-pub use repair::{RepairError, RepairPlan, Share, plan_repair, repair};
-pub use restore::{
-    Drilled, Fingerprinter, NewIdentity, RestoreError, Restored, To, clear_drill, drill, restore,
-};
+pub use restore::{Fingerprinter, NewIdentity, RestoreError, Restored, To, restore};
+pub use separate_clusters::{RepairError, RepairPlan, Share, plan_repair, repair};
 pub use source::{Directory, Live, Source};
 pub use store::{ObjectError, OpenStoreError, Store};
 pub use verify::{Verified, VerifyError, newest, verify};

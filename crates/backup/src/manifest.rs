@@ -3,8 +3,7 @@
 use crate::{
     encryption::{self, Binding},
     key::{Key, KeyId, sha256},
-    repair::BACKUP_OBJECT_BYTES,
-    store::{ObjectError, ObjectInfo, Store},
+    store::{BACKUP_OBJECT_BYTES, ObjectError, ObjectInfo, Store},
 };
 use bytes::Bytes;
 use holdfast_log::Head;

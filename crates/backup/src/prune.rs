@@ -4,7 +4,7 @@ use crate::{
     archive::{LOG, span},
     key::Key,
     manifest::{Id, MANIFESTS, Manifest, OBJECTS, survey},
-    repair::shares,
+    separate_clusters::shares,
     store::{ObjectError, Store},
     write::Sum,
 };

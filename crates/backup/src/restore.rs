@@ -1,5 +1,4 @@
-//! Making a log from a backup and what was archived since, up to an event or a time; and the drill that
-//! proves that it can be done.
+//! Making a log from a backup and what was archived since, up to an event or a time.
 //!
 //! Invariants:
 //!
@@ -12,6 +11,7 @@
 
 use crate::{
     archive::ArchiveCursor,
+    drill::DRILL_MIN_FREE_BYTES,
     key::Key,
     manifest::{Digest, Id, Manifest},
     part::{Part, Walk},
@@ -23,13 +23,10 @@ use holdfast_log::{
     Head, ReadError, Record,
     wal::{NewLog, NewLogError, OpenError, Options, Wal},
 };
-use holdfast_rt::{Clock, Disk, DiskError};
-use holdfast_types::{ByteSize, DurationMs, EventId, NodeId, Timestamp};
+use holdfast_rt::{Disk, DiskError};
+use holdfast_types::{ByteSize, EventId, NodeId, Timestamp};
 use ring::digest;
 use std::{fmt, io, path::Path, path::PathBuf, sync::Arc};
-
-/// A drill aborts rather than leave less free space than this.
-const DRILL_MIN_FREE_BYTES: ByteSize = ByteSize::from_mib(256);
 
 /// How far a restore goes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,11 +202,11 @@ pub async fn restore(
 }
 
 /// Where a log is restored to.
-struct Destination<'a> {
-    disk: Arc<dyn Disk>,
-    dir: &'a Path,
+pub(crate) struct Destination<'a> {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) dir: &'a Path,
     /// How much free space must remain.
-    leaves: ByteSize,
+    pub(crate) leaves: ByteSize,
 }
 
 impl Destination<'_> {
@@ -225,7 +222,7 @@ impl Destination<'_> {
     }
 }
 
-async fn restore_into(
+pub(crate) async fn restore_into(
     store: &Store,
     key: &Key,
     id: Option<Id>,
@@ -405,119 +402,5 @@ impl<F: Fn(&Record) -> Option<Timestamp>> Filling<'_, F> {
         self.log.finish(|record| read_back.add(record))?;
         let (written, found) = (self.fingerprint.clone().finish(), read_back.finish());
         if written == found { Ok(found) } else { Err(RestoreError::Differs) }
-    }
-}
-
-/// What a drill proved.
-#[derive(Clone, Debug)]
-pub struct Drilled {
-    /// The backup it began with.
-    pub from: Id,
-    /// The last restored entry, with the same hash chain as in the old log.
-    pub head: Head,
-    /// The last restored event.
-    pub event: EventId,
-    /// Over all events.
-    pub fingerprint: Digest,
-    /// How long all of it took.
-    pub took: DurationMs,
-    /// What was read from the store.
-    pub read: Sum,
-}
-
-/// The directory of the drill within the given one.
-const DRILL: &str = "holdfast-drill";
-/// The name of the lock beside it.
-const LOCK: &str = "holdfast-drill.lock";
-/// How many events are read at once.
-const PAGE: usize = 4096;
-
-/// Tests the newest backup: restores it and the archive into a temporary directory within `scratch`, opens
-/// the log, passes every event to `fold`, and removes the directory. Leftovers of an interrupted drill are
-/// removed first. [`DRILL_MIN_FREE_BYTES`] of the disk stay free.
-///
-/// # Errors
-/// It cannot be restored; so this backup is worth nothing.
-pub async fn drill(
-    store: &Store,
-    key: &Key,
-    disk: Arc<dyn Disk>,
-    scratch: &Path,
-    clock: &dyn Clock,
-    mut fold: impl FnMut(&Record),
-) -> Result<Drilled, RestoreError> {
-    let started = clock.now();
-    disk.create_dir(scratch)?;
-    let _one_at_a_time = disk.lock(&scratch.join(LOCK), "a drill")?;
-    let dir = Scratch::make(scratch.join(DRILL))?;
-    let node = NodeId::from_u128(1);
-    let cluster = format!("a drill at {started}");
-    let identity = NewIdentity { cluster, node };
-    let destination = Destination { disk: Arc::clone(&disk), dir: &dir.0, leaves: DRILL_MIN_FREE_BYTES };
-    let restored = restore_into(store, key, None, destination, To::Last, &identity, |_| None).await?;
-    let (wal, _) = Wal::open(disk, &dir.0, Options::default())?;
-    let mut read_back = Fingerprinter::default();
-    let mut cursor = EventId::ZERO;
-    loop {
-        let page = wal.read(cursor, PAGE)?;
-        let Some(last) = page.last() else { break };
-        cursor = last.id;
-        for record in &page {
-            read_back.add(record);
-            fold(record);
-        }
-        holdfast_rt::yield_now().await;
-    }
-    drop(wal);
-    let fingerprint = read_back.finish();
-    if fingerprint != restored.fingerprint || cursor != restored.head.event {
-        return Err(RestoreError::Differs);
-    }
-    dir.clear()?;
-    let took = clock.now().since(started);
-    let Restored { from, head, read, .. } = restored;
-    Ok(Drilled { from, head, event: cursor, fingerprint, took, read })
-}
-
-/// Removes the leftovers of an interrupted drill, unless another one is running.
-///
-/// # Errors
-/// It cannot be removed.
-pub fn clear_drill(disk: &dyn Disk, scratch: &Path) -> Result<(), RestoreError> {
-    if !scratch.join(DRILL).exists() {
-        return Ok(());
-    }
-    let _one_at_a_time = match disk.lock(&scratch.join(LOCK), "clearing up after a drill") {
-        Err(error) if error.is_locked() => return Ok(()),
-        lock => lock?,
-    };
-    Scratch(scratch.join(DRILL)).clear()
-}
-
-/// A directory that is removed again.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    fn make(dir: PathBuf) -> Result<Self, RestoreError> {
-        let scratch = Self(dir);
-        scratch.clear()?;
-        Ok(scratch)
-    }
-
-    fn clear(&self) -> Result<(), RestoreError> {
-        match std::fs::remove_dir_all(&self.0) {
-            Err(source) if source.kind() != io::ErrorKind::NotFound => {
-                Err(RestoreError::Scratch { dir: self.0.clone(), source })
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        if let Err(error) = self.clear() {
-            tracing::warn!(%error, "a drill has left its directory behind");
-        }
     }
 }

@@ -20,6 +20,9 @@ use object_store::{
 };
 use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
+/// The largest object of a backup besides its manifest, sealed or not.
+pub(crate) const BACKUP_OBJECT_BYTES: usize = 2 * (crate::BACKUP_PART + limits::BATCH_BYTES);
+
 /// Why an object cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ObjectError {

@@ -16,7 +16,7 @@
 //!   what it missed as one change.
 //! - a damaged copy on disk, or one of another namespace, is renamed and never used.
 //!
-//! Read in this order: `document`, `snapshot`, `read`; then `cache` and `bootstrap`; then `server`,
+//! Read in this order: `document`, `snapshot`, `typed_reads`; then `cache` and `bootstrap`; then `server`,
 //! `server_selector`, `follow` and `heartbeat`.
 
 mod bootstrap;
@@ -25,18 +25,18 @@ mod client;
 mod document;
 mod follow;
 mod heartbeat;
-mod read;
 pub mod render;
 mod server;
 mod server_selector;
 mod snapshot;
+mod typed_reads;
 
 pub use crate::snapshot::{Changes, Config, Freshness, Snapshot, Source, Trouble};
 pub use bootstrap::BootstrapError;
 pub use client::{Client, OpenError, Platform, Settings};
 pub use document::{Change, Document, KeyChange};
-pub use read::{Answer, ReadError};
 pub use server::{News, Remote, Server};
+pub use typed_reads::{Answer, ReadError};
 /// The types of requests, responses and settings.
 pub use {holdfast_api as api, holdfast_types as types};
 

@@ -7,7 +7,6 @@ use super::{
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use holdfast_api::Problem;
-use holdfast_types::limits;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -289,7 +288,7 @@ fn log_in_again(page: &PageContext, action: &Action) -> Markup {
         p {
             a id={ (action.key) "-login" } href={ "/login?" (query(&[("to", &to), ("why", &why)])) }
                 target=[page.entered(action).map(|_| "_blank")] { "Log in again" }
-            " to do this. It is then allowed for " (components::span(limits::REAUTHENTICATION_TTL.as_ms())) "."
+            " to do this. It is then allowed for " (components::span(holdfast_server::REAUTHENTICATION_TTL.as_ms())) "."
         }
     }
 }

@@ -3,7 +3,7 @@
 use crate::{
     apps::AppCommand, backups::BackupNote, certificates::CertificateCommand, cluster::ClusterCommand,
     config::ConfigCommand, deploys::DeployCommand, event::Actor, instances::InstanceCommand,
-    nodes::NodeCommand, registries::RegistryCommand, requests::RequestCommand, scheduler::SchedulerCommand,
+    node_loss::SchedulerCommand, nodes::NodeCommand, registries::RegistryCommand, requests::RequestCommand,
     secrets::SecretsCommand, tokens::TokenCommand, users::UserCommand, webhooks::WebhookCommand,
 };
 use holdfast_types::{EventId, RequestId, Timestamp};

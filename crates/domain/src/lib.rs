@@ -12,8 +12,8 @@
 //!
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
-//! `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `nodes`, `registries`, `requests`,
-//! `routes`, `scheduler`, `secrets`, `tokens`, `users`, `volumes`, `webhooks`.
+//! `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `node_loss`, `nodes`, `registries`,
+//! `requests`, `routes`, `secrets`, `tokens`, `users`, `volumes`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
@@ -26,6 +26,7 @@
 //! Servers that are not upgraded yet cannot read new events: raise [`holdfast_types::limits::EVENT_FORMAT`], and reject the
 //! commands with [`Rejection::NotUpgraded`] while [`State::format`] is lower.
 
+mod alert_kinds;
 mod apps;
 mod backups;
 mod bytes;
@@ -40,6 +41,7 @@ mod deploys;
 mod event;
 mod instances;
 mod network;
+mod node_loss;
 pub mod node_plans;
 mod nodes;
 mod observed;
@@ -49,7 +51,6 @@ pub mod registries;
 mod rejection;
 mod requests;
 pub mod routes;
-mod scheduler;
 pub mod secrets;
 pub mod state;
 mod tokens;
@@ -58,6 +59,7 @@ pub mod view;
 pub mod volumes;
 pub mod webhooks;
 
+pub use alert_kinds::Alert;
 pub use apps::{AppCommand, decide::deletion_events};
 pub use backups::{BackupNote, BackupStep};
 pub use cluster::{ClusterCommand, NewMember, Spent};
@@ -69,11 +71,11 @@ pub use deploys::{DeployCommand, DeployFailure, DeployKind};
 pub use event::{Actor, Envelope, Event, Role, Subject};
 pub use instances::InstanceCommand;
 pub use network::prefixes::{Addressing, RangeRefusal};
+pub use node_loss::{SchedulerCommand, SchedulerEvent};
 pub use nodes::{NodeCommand, NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING};
 pub use rejection::Rejection;
 pub use requests::{Done, RequestCommand, Verdict};
 pub use routes::ports::Ports;
-pub use scheduler::{Alert, SchedulerCommand, SchedulerEvent};
 pub use state::State;
 pub use tokens::{NewToken, TokenCommand};
 pub use users::UserCommand;
@@ -88,10 +90,10 @@ pub use config::SECRET_SEAL_OVERHEAD_BYTES;
 pub use config::decide::CONFIG_REQUIRED_CHECKS_MAX;
 pub use config::decide::CONFIG_SCHEMA_COMPILE_BYTES;
 pub use config::decide::CONFIG_SCHEMA_TOTAL_STEPS;
+pub use node_loss::MOVE_WINDOW;
 pub use plan::PLACEMENT_RETRY;
 pub use plan::PLAN_STEPS;
 pub use plan::VERDICTS;
-pub use scheduler::MOVE_WINDOW;
 pub use secrets::state::SECRET_VERSIONS;
 pub use users::decide::PASSWORD_HASH_BYTES;
 pub use webhooks::WEBHOOK_SUSPEND_AFTER;

@@ -29,12 +29,12 @@ pub use crate::nodes::state::{Node, NodeState};
 pub use crate::registries::{RegistryLogin, RegistryLogins};
 pub use crate::requests::state::{Decided, Requests};
 pub use crate::routes::state::{Route, RouteState};
-pub use crate::scheduler::{Raised, Scheduler};
 pub use crate::secrets::state::{Bundle, BundleVersion, SecretValue, Secrets};
 pub use crate::tokens::Token;
 pub use crate::users::state::{Holder, Identity, Link, Person, Scope};
 pub use crate::volumes::{Volume, Volumes};
 pub use crate::webhooks::{Webhook, Webhooks};
+pub use crate::{alert_kinds::Raised, node_loss::Scheduler};
 
 use crate::{
     config::ConfigEvent,

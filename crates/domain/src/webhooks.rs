@@ -9,6 +9,7 @@
 //! event is sent until the log says that it was delivered, so a receiver may get it twice, with its number.
 
 use crate::{
+    alert_kinds::Alert,
     backups::BackupNote,
     certificates::{Age, CertificateEvent},
     cluster::decide::confirm,
@@ -18,9 +19,9 @@ use crate::{
     decide::{Decision, at_most, done, missing},
     deploys::DeployFailure,
     event::{Actor, Envelope, Event},
+    node_loss::SchedulerEvent,
     nodes::NodeHealth,
     rejection::Rejection,
-    scheduler::{Alert, SchedulerEvent},
     secrets::Sealed,
     state::State,
     volumes::VolumeEvent,

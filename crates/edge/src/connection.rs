@@ -14,10 +14,11 @@ use crate::{
     backend::OpenConnection,
     certificates::ACME_PROTOCOL,
     client_hello,
-    connect::{self, Candidates},
     edge::Shared,
     host_health::Lost,
-    http, postgres,
+    http,
+    load_balancer::{self, Candidates},
+    postgres,
     relay::{Side, relay, reset},
     routing_table::{Named, Route, RouteCounters},
 };
@@ -288,7 +289,7 @@ async fn connect_any(shared: &Shared, route: &Route, has_hello: bool) -> Result<
     for backend in Candidates::new(shared, route) {
         let (proxy_protocol, counters) = (backend.proxy_protocol, &route.counters);
         let sends = has_hello || proxy_protocol != ProxyProtocol::Off || counters.first_speakers.is_client();
-        if let Some(stream) = connect::to(shared, deadline, route, &backend.target, sends).await {
+        if let Some(stream) = load_balancer::to(shared, deadline, route, &backend.target, sends).await {
             let open = OpenConnection::new(Arc::clone(&backend.target.counters));
             let lost = backend.target.host.lost(Instant::now());
             return Ok(Connected { stream, open, lost, proxy_protocol, route: Arc::clone(counters) });

@@ -11,7 +11,7 @@
 //! The backends of a silent host are tried last. Probes are counted, not time: an edge that was stalled has sent none,
 //! and so ejects no host. The reasons are in docs/decisions/0069-silent-hosts.md.
 
-use crate::{backend::BACKEND_CONNECT, backend::Target, connect, edge::Shared};
+use crate::{backend::BACKEND_CONNECT, backend::Target, edge::Shared, load_balancer};
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_types::DurationMs;
 use parking_lot::Mutex;
@@ -272,9 +272,11 @@ enum Answer {
 }
 
 async fn probe_address(address: IpAddr) -> Answer {
-    match timeout(BACKEND_CONNECT.into(), connect::dial(SocketAddr::new(address, PROBE_PORT), false)).await {
+    match timeout(BACKEND_CONNECT.into(), load_balancer::dial(SocketAddr::new(address, PROBE_PORT), false))
+        .await
+    {
         Ok(Ok(_)) => Answer::Alive,
-        Ok(Err(error)) if connect::is_local(&error) => Answer::NotSent,
+        Ok(Err(error)) if load_balancer::is_local(&error) => Answer::NotSent,
         // A firewall that rejects is alive too.
         Ok(Err(error))
             if matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::PermissionDenied) =>

@@ -23,27 +23,27 @@
 
 mod access_log;
 mod active_table;
-mod addresses;
 mod backend;
 mod certificates;
 mod client_hello;
-mod connect;
 mod connection;
 mod control_link;
 mod edge;
 mod host_health;
 mod http;
 mod listener;
+mod load_balancer;
 mod metrics;
 mod plan_follower;
 mod plan_store;
 mod ports;
 mod postgres;
+mod public_addresses;
 mod relay;
 mod routing_table;
 mod signal;
 
-pub use addresses::own_addresses;
 pub use control_link::{ControlLink, Plans};
 pub use edge::{Config, Edge, Handle, StartError};
 pub use plan_store::OpenError;
+pub use public_addresses::own_addresses;

@@ -332,7 +332,7 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         plain: bound.or(shared.config.listen_http),
         plain_error: plain.and_then(Result::err),
         certificate_error: shared.certificates.error(),
-        public: crate::addresses::public(&shared.config),
+        public: crate::public_addresses::public(&shared.config),
     };
     let own = shared.ports.own.iter().copied().chain(bound.map(|address| address.port())).collect();
     Lease {

@@ -10,7 +10,7 @@
 
 use crate::{
     backend::{Backends, Target},
-    connect::FirstSpeakers,
+    load_balancer::FirstSpeakers,
     ports::Reserved,
 };
 use holdfast_rt::metrics::Histogram;

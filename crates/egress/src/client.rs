@@ -1,6 +1,6 @@
 //! The HTTP client for URLs from users.
 
-use crate::{Policy, certificates::Verifier, network::is_private};
+use crate::{Policy, certificates::Verifier, private_ranges::is_private};
 use holdfast_types::with_dates;
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;

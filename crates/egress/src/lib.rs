@@ -9,10 +9,10 @@
 
 mod certificates;
 mod client;
-mod network;
 mod policy;
+mod private_ranges;
 
 pub use certificates::{UNTRUSTED, certificates};
 pub use client::{Client, Refused, address, error_chain};
-pub use network::{Network, is_inside};
 pub use policy::Policy;
+pub use private_ranges::{Network, is_inside};

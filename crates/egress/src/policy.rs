@@ -1,6 +1,6 @@
 //! The addresses that are allowed in addition to the internet.
 
-use crate::network::{Network, is_inside};
+use crate::private_ranges::{Network, is_inside};
 use reqwest::{
     Url,
     dns::{Addrs, Name, Resolve, Resolving},

@@ -14,8 +14,8 @@
 //!   written after another.
 //! - Readers see only what is durable.
 
-mod clocks;
 pub mod cluster;
+mod cluster_time;
 mod entry;
 #[cfg(test)]
 mod fixtures;
@@ -27,7 +27,7 @@ pub use crate::traits::{
     AppendError, AppendFuture, Appended, Authority, Batch, Head, Log, Pending, ReadError, Record,
     SnapshotError, SnapshotWriter,
 };
-pub use clocks::Clocks;
+pub use cluster_time::Clocks;
 pub use entry::{Chain, EntryHeader, Kind};
 pub use memory::MemoryLog;
 

@@ -12,24 +12,25 @@
 mod authorization;
 mod digest_check;
 mod docker_config;
-mod endpoint;
 mod error;
+mod http_client;
 mod layout;
 mod manifest;
+mod mirror_failover;
 mod reference;
-mod registries;
 mod registry;
 mod resolve;
 mod settings;
+mod shared_state;
 mod source;
 
 pub use crate::docker_config::{DockerConfig, DockerConfigError};
 pub use crate::manifest::{Descriptor, ImageConfig, ImageManifest, Platform};
 pub use error::{FetchError, ResolveError};
 pub use reference::{LayoutName, Reference, RegistryName};
-pub use registries::{Login, Registries};
 pub use resolve::{RegistryAccess, resolve};
 pub use settings::{Settings, SettingsError};
+pub use shared_state::{Login, Registries};
 pub use source::{Source, Trust};
 
 // Limits that tests and benchmarks go by.

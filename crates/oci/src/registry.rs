@@ -5,15 +5,14 @@
 
 use crate::{
     FetchError, Login, Registries, RegistryName, Trust,
-    endpoint::{Endpoint, Wanted},
+    http_client::{Endpoint, Wanted},
     manifest::DOCUMENTS,
+    mirror_failover::{MIRROR_RESPONSE_TIMEOUT, is_harmless},
 };
 use holdfast_types::{Digest, DurationMs, limits};
 use reqwest::{Response, StatusCode, header};
 use std::time::Duration;
 
-/// How long a mirror may take to begin its answer, before its registry is asked.
-const MIRROR_RESPONSE_TIMEOUT: DurationMs = DurationMs::from_secs(3);
 /// The pause after the first of them; it doubles with each.
 const IMAGE_DOWNLOAD_BACKOFF_MIN: DurationMs = DurationMs::from_ms(250);
 
@@ -106,11 +105,6 @@ impl Registry {
         self.mirrors.iter().for_each(Endpoint::pause);
         !self.mirrors.is_empty()
     }
-}
-
-/// Whether the error does not mean that a mirror is broken.
-const fn is_harmless(error: &FetchError) -> bool {
-    matches!(error, FetchError::NotFound { .. } | FetchError::Limited { .. })
 }
 
 /// The number of bytes at the start of a response that are known already; `None` if the response starts too late.

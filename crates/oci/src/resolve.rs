@@ -6,7 +6,7 @@ use crate::{
     Descriptor, FetchError, Login, Platform, Registries, ResolveError, Source, Trust,
     digest_check::digest_of,
     manifest::{Document, choose},
-    registries::now,
+    shared_state::now,
     source::Backend,
 };
 use holdfast_types::{Digest, limits, plan::PinnedImage};

@@ -3,11 +3,11 @@
 use crate::{
     Descriptor, FetchError, ImageManifest, Reference,
     digest_check::{Check, digest_of},
-    endpoint::REGISTRY_BACKOFF,
+    http_client::REGISTRY_BACKOFF,
     layout::Layout,
     manifest::Document,
-    registries::{Login, Registries, now},
     registry::{Registry, pause_after},
+    shared_state::{Login, Registries, now},
 };
 use holdfast_types::{Digest, limits};
 use std::{fs::File, io::Read};

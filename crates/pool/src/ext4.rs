@@ -3,9 +3,9 @@
 use crate::{
     btrfs,
     error::{Context, Error},
+    fs_tools::{self, STDIN_IMAGE_PATH},
     layout::DATA,
     limits,
-    program::{self, STDIN_IMAGE_PATH},
     sys::{self, field, put},
 };
 use holdfast_types::ByteSize;
@@ -110,7 +110,7 @@ pub(crate) fn make(image: &File, scratch: &Path) -> Result<(), Error> {
     let mut arguments: Vec<&OsStr> = options.split(' ').map(OsStr::new).collect();
     arguments.push(skeleton.as_os_str());
     arguments.extend(["-O", FEATURES, STDIN_IMAGE_PATH].map(OsStr::new));
-    program::run("mkfs.ext4", &arguments, Some(image))?.success()?;
+    fs_tools::run("mkfs.ext4", &arguments, Some(image))?.success()?;
     fs::remove_dir_all(&skeleton).context("remove", &skeleton)
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn grown_copy(path: &Path, size: u64) -> Result<File, Error> {
     check(path, Depth::Full)?;
     let copy = recovered_copy(path)?;
     let length = copy.metadata().context("inspect a copy of", path)?.len();
-    program::run("resize2fs", &["-f", STDIN_IMAGE_PATH, &(size / BLOCK).to_string()], Some(&copy))?
+    fs_tools::run("resize2fs", &["-f", STDIN_IMAGE_PATH, &(size / BLOCK).to_string()], Some(&copy))?
         .success()?;
     // resize2fs cuts the file to the size of the file system.
     copy.set_len(length).and_then(|()| copy.sync_all()).context("sync a copy of", path)?;
@@ -163,7 +163,7 @@ fn recovered_copy(path: &Path) -> Result<File, Error> {
 }
 
 fn e2fsck(arguments: &[&str], image: &File) -> Result<(), Error> {
-    let ended = program::run("e2fsck", arguments, Some(image))?;
+    let ended = fs_tools::run("e2fsck", arguments, Some(image))?;
     // 8 is an operational error, which is also the answer to a superblock or journal that cannot be read.
     let names_damage = ["superblock", "orrupt", "hecksum"].iter().any(|word| ended.output.contains(word));
     match ended.code {

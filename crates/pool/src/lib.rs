@@ -18,11 +18,11 @@
 mod btrfs;
 mod error;
 mod ext4;
+mod fs_tools;
 mod layout;
 mod limits;
 mod loop_device;
 mod pool;
-mod program;
 mod reservations;
 mod snapshots;
 mod sys;

@@ -3,10 +3,9 @@
 use crate::{
     btrfs,
     error::{Context, Error, if_exists},
-    ext4,
+    ext4, fs_tools,
     layout::{Entry, GROWN_IMAGE, Image, Layout},
     loop_device::{self, LoopDevice, Role},
-    program,
     reservations::Ledger,
     sys,
 };
@@ -80,7 +79,7 @@ impl Pool {
             return Some("the agent does not run as root".to_owned());
         }
         if let Some(Error::Unsupported(why)) =
-            program::NEEDED.iter().find_map(|(name, _)| program::find(name).err())
+            fs_tools::NEEDED.iter().find_map(|(name, _)| fs_tools::find(name).err())
         {
             return Some(why);
         }
@@ -201,8 +200,8 @@ impl Pool {
         let _ = rustix::fs::ioctl_setflags(&file, IFlags::NOCOW);
         let options = ["-q", "--nodiscard", "--mixed", "-d", "single", "-m", "single"].map(OsStr::new);
         let made = allocate(&file, 0..bytes, &path)
-            .and_then(|()| program::run("mkfs.btrfs", &[&options[..], &[path.as_os_str()]].concat(), None))
-            .and_then(program::Ended::success)
+            .and_then(|()| fs_tools::run("mkfs.btrfs", &[&options[..], &[path.as_os_str()]].concat(), None))
+            .and_then(fs_tools::Ended::success)
             .and_then(|()| file.sync_all().context("sync", &path));
         if made.is_err() {
             let _ = fs::remove_file(&path);

@@ -3,11 +3,10 @@
 use crate::{
     btrfs::{self, Access},
     error::{Context, Error},
-    ext4,
+    ext4, fs_tools,
     layout::{Entry, Image, Snapshot},
     loop_device::{LoopDevice, Role},
     pool::Pool,
-    program,
     reservations::Reservation,
     sys,
 };
@@ -151,7 +150,7 @@ impl ThawGuard {
     fn start(mount_point: &Path) -> Result<Self, Error> {
         let child = Command::new("/bin/sh")
             .args(["-c", r#"read -r line || exec "$0" --unfreeze "$1""#])
-            .arg(program::find("fsfreeze")?)
+            .arg(fs_tools::find("fsfreeze")?)
             .arg(mount_point)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())

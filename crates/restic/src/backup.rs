@@ -2,9 +2,9 @@
 
 use crate::{
     Progress, Repository,
+    chunker::{self, Content, LARGE_CHUNK},
     error::Result,
     format::hash,
-    image::{self, Content, LARGE_CHUNK},
     index::Index,
     lock::{Lock, Mode},
     objects::Kind,
@@ -47,7 +47,7 @@ impl Repository {
         let lock = Lock::take(&self.objects, &self.key, Mode::Shared)?;
         let index = self.exact_index(&lock)?;
         let packer = Packer::new(self, &lock, source.rate);
-        let content = image::read(source.image, progress, |chunks| {
+        let content = chunker::read(source.image, progress, |chunks| {
             let new = chunks.iter().filter(|(id, _)| index.get(BlobType::Data, id).is_none());
             packer.add(BlobType::Data, new.copied())
         })?;
@@ -84,7 +84,7 @@ fn add_tree(source: &Source<'_>, content: &Content, index: &Index, packer: &Pack
         packer.add(kind, iter::once((id, bytes)).filter(|_| index.get(kind, &id).is_none())).map(|()| id)
     };
     let (mut ids, mut zeros, mut end) = (Vec::new(), BTreeMap::new(), 0);
-    let chunk = image::chunk_size(content.size);
+    let chunk = chunker::chunk_size(content.size);
     for (offset, id) in content.chunks.iter().map(|(at, id)| (*at, Some(*id))).chain([(content.size, None)]) {
         while end < offset {
             // Large chunks for long runs of zeros keep the list short.

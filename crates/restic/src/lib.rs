@@ -20,7 +20,7 @@ mod maintenance;
 mod restore;
 mod snapshot;
 
-mod image;
+mod chunker;
 mod index;
 mod lock;
 mod packer;
@@ -30,8 +30,8 @@ mod objects;
 mod rustic;
 
 pub use backup::Source;
+pub use chunker::content_hash;
 pub use error::Error;
-pub use image::content_hash;
 
 use error::Result;
 use objects::Kind;

@@ -5,9 +5,9 @@
 
 use crate::{
     Repository,
+    chunker::CHUNK,
     error::{Error, Result},
     format::Key,
-    image::CHUNK,
     objects::{Kind, Objects},
     packer::VOLUME_BACKUP_PACK,
     rustic,

@@ -4,8 +4,8 @@
 
 use crate::{
     Progress, Repository,
+    chunker::{Content, is_zero, next_data},
     error::{Error, Result},
-    image::{Content, is_zero, next_data},
     index::{Blob, Index},
     lock::{self, Mode},
     objects::Kind,

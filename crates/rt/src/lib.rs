@@ -6,6 +6,7 @@
 //! Two shared utilities build on the disk: [`replace_file`], which survives a crash at any instruction, and [`Slot`], a
 //! checksummed file that keeps its previous content. [`Failpoint`] lets a test kill the process.
 
+mod atomic_replace;
 mod backoff;
 mod clock;
 mod disk;
@@ -14,28 +15,27 @@ pub mod metrics;
 mod precise_timer;
 mod random;
 mod real_disk;
-mod replace;
 mod sealing_key;
 mod sim_disk;
 mod sim_tasks;
 mod slot;
-mod spawn;
 mod tasks;
+mod threads;
 
 pub use crate::failpoint::Failpoint;
 pub use crate::precise_timer::PreciseTimer;
+pub use atomic_replace::replace_file;
 pub use backoff::{Backoff, jittered};
 pub use clock::{Clock, SimClock, SystemClock};
 pub use disk::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
 pub use random::{OsRandom, Random, SimRandom};
 pub use real_disk::{RealDisk, open_files};
-pub use replace::replace_file;
 pub use sealing_key::SealingKey;
 pub use sim_disk::{Fault, SimDisk};
 pub use sim_tasks::{Process, SimTaskSpawner, SimTasks};
 pub use slot::{Fallback, Loaded, Slot, SlotError};
-pub use spawn::{Spawner, Task, TaskHandle, ThreadSpawner, lower_priority};
 pub use tasks::{JoinHandle, TaskGone, block_on, blocking, spawn, yield_now};
+pub use threads::{Spawner, Task, TaskHandle, ThreadSpawner, lower_priority};
 
 // Limits that tests and benchmarks go by.
 pub use backoff::LINK_RETRY_MIN;

@@ -9,8 +9,9 @@
 //! - A store that failed or crashed leaves the content before it or its own, whole.
 
 use crate::{
-    Disk, DiskError, if_exists,
-    replace::{parent, write_unfinished},
+    Disk, DiskError,
+    atomic_replace::{parent, write_unfinished},
+    if_exists,
 };
 use std::{
     path::{Path, PathBuf},

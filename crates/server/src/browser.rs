@@ -16,12 +16,12 @@ pub use crate::{
 
 use crate::{
     audit::{self, AuditedAttempt, Ended, Note},
+    bearer_secret::Secret,
     http::sessions,
     http::{
         Http,
         layers::audit::{kind, source},
     },
-    secret::Secret,
 };
 use axum::{
     extract::{Request, State},

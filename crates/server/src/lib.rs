@@ -7,6 +7,7 @@
 pub mod acme;
 mod audit;
 pub mod backups;
+mod bearer_secret;
 pub mod browser;
 pub mod cluster;
 mod config;
@@ -20,7 +21,6 @@ pub mod peer;
 mod resources;
 mod roles;
 mod router;
-mod secret;
 mod server;
 pub mod webhooks;
 
@@ -29,6 +29,7 @@ pub use crate::core::{
     sequencer::{Decided, Proposal, Sequencer},
 };
 pub use audit::{Audit, Ended, Entry, Journal, JournalError, LogPosition, Note, Recorder, Verified};
+pub use bearer_secret::Secret;
 pub use heartbeats::Heartbeats;
 pub use http::{
     Http, Listener, Options, Pages,
@@ -36,10 +37,9 @@ pub use http::{
     openapi::openapi,
     permissions::access,
     serve::{Transport, serve, serve_with},
-    sessions::providers,
+    sessions::{REAUTHENTICATION_TTL, SESSION_IDLE, SESSION_TTL, providers},
 };
 pub use router::router;
-pub use secret::Secret;
 pub use server::{Config, Initialised, Server, ServerError, address_of, init};
 
 // Limits that tests and benchmarks go by.

@@ -4,12 +4,12 @@ use crate::{
     acme::Acme,
     audit::Audit,
     backups::{self, Backups},
+    bearer_secret::Secret,
     cluster::{Cluster, OpenError, RepairProgress, Services, Settings},
     core::{Answer, Core, StartError, reconciler},
     encryption::{Keyring, Source},
     http::{self, Listener, serve::Transport, sessions::providers},
     peer::{ApiCertificates, CaError, Identity, host_of},
-    secret::Secret,
     webhooks::{self, Webhooks},
 };
 use holdfast_api::{Fingerprint, ServerAddress};

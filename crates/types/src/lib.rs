@@ -21,11 +21,11 @@ pub mod plan_lineage;
 mod port;
 pub mod proxy_header;
 pub mod registry;
+mod rollout_stages;
 mod route;
 pub mod secret_file;
 mod signal;
 mod size;
-mod stages;
 mod time;
 pub mod volume;
 
@@ -38,8 +38,8 @@ pub use id::{
 pub use label::{LabelValue, Labels, ZONE_LABEL, labels_text, parse_label};
 pub use name::{Digest, HostName, Name, ParseError, SecretKey};
 pub use port::PortRange;
+pub use rollout_stages::{RolloutStage, Stages};
 pub use route::{HostPattern, PathPrefix};
 pub use signal::StopSignal;
 pub use size::{ByteSize, MilliCpu};
-pub use stages::{RolloutStage, Stages};
 pub use time::{DurationMs, Timestamp, with_dates};

@@ -108,12 +108,6 @@ pub const BACKUP_INTERVAL: DurationMs = DurationMs::from_secs(24 * 3600);
 pub const IDENTITY_BYTES: usize = 200;
 /// The longest password in bytes.
 pub const PASSWORD_MAX_BYTES: usize = 1024;
-/// A session expires after this long without a request.
-pub const SESSION_IDLE: DurationMs = DurationMs::from_secs(30 * 60);
-/// A session expires at this age.
-pub const SESSION_TTL: DurationMs = DurationMs::from_secs(12 * 3600);
-/// How long a session may create tokens, users and roles after its user has logged in again.
-pub const REAUTHENTICATION_TTL: DurationMs = DurationMs::from_secs(5 * 60);
 /// The longest URL of an OpenID provider, in bytes.
 pub const OIDC_ISSUER_BYTES: usize = 512;
 /// The longest subject of a provider, in bytes: what OpenID Connect Core 1.0, section 2, lets it be.

@@ -10,7 +10,7 @@ use crate::{
     agent::AGENT_RECONCILE,
     instance::supervisor::add_one,
     process::helper::{Helper, is_same_program},
-    runtime::monitor::Process,
+    runtime::conmon::Process,
 };
 use holdfast_rt::Backoff;
 use holdfast_types::StopSignal;

@@ -55,7 +55,7 @@ pub(crate) struct Marker {
 }
 
 impl Marker {
-    pub(crate) fn new(chain: Digest, budget: &super::stream::Budget, is_opaque: bool) -> Self {
+    pub(crate) fn new(chain: Digest, budget: &super::decompress::Budget, is_opaque: bool) -> Self {
         let (unpacked, entries, disk) = (budget.unpacked(), budget.files(), budget.disk());
         Self { version: VERSION, chain, unpacked, entries, disk, is_opaque, boot: Some(boot_id()) }
     }

@@ -16,14 +16,14 @@
 //! - A cached image is used without asking a registry.
 
 mod blobs;
+mod decompress;
 mod download;
 mod error;
 mod layer;
-pub(crate) mod overlay;
+pub(crate) mod overlayfs;
 mod pull;
 mod record;
 mod store;
-mod stream;
 mod tar_entry;
 mod tree;
 mod unpack;

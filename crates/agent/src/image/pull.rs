@@ -5,13 +5,13 @@
 
 use super::{
     blobs::blocking,
+    decompress::Budget,
     download::{Download, PullProgress},
     error::PullError,
     layer::{self, Layer, Marker},
-    overlay,
+    overlayfs,
     record::Record,
     store::Inner,
-    stream::Budget,
     tree::Tree,
     unpack,
 };
@@ -184,7 +184,7 @@ fn unpack(
         None
     } else {
         fs::create_dir(&mount_point)?;
-        let view = overlay::view(&visible, &mount_point)?;
+        let view = overlayfs::view(&visible, &mount_point)?;
         fs::remove_dir(&mount_point)?;
         Some(view)
     };

@@ -3,7 +3,7 @@
 //! Unlike the reader of the `tar` crate it limits the length of extended headers. It supports ustar, GNU long names and
 //! pax. Sparse files are refused: image builders do not write them, and they could exceed the size limit.
 
-use super::{error::PullError, stream::Stream, tree::Attributes};
+use super::{decompress::Stream, error::PullError, tree::Attributes};
 use crate::image::tree::IMAGE_PATH;
 use bytes::Bytes;
 use rustix::fs::Timespec;
@@ -82,7 +82,7 @@ impl<'a> Members<'a> {
         Self { stream, left: 0, padding: 0 }
     }
 
-    pub(crate) fn budget(&mut self) -> &mut super::stream::Budget {
+    pub(crate) fn budget(&mut self) -> &mut super::decompress::Budget {
         self.stream.budget
     }
 

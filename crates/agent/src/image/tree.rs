@@ -7,7 +7,7 @@
 //!   links. Symbolic links are resolved here, relative to the image's root.
 //! - The layers below are never changed: other images share them. Files that this layer changes are copied first.
 
-use super::{error::PullError, stream::Budget};
+use super::{decompress::Budget, error::PullError};
 use rustix::{
     fd::{AsFd, BorrowedFd, OwnedFd},
     fs::{self, AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags},

@@ -8,8 +8,8 @@
 //! have no effect with no_new_privs, and attributes of overlay mounts would change the tree.
 
 use super::{
+    decompress::{Budget, Stream},
     error::PullError,
-    stream::{Budget, Stream},
     tar_entry::{Kind, Member, Members},
     tree::{self, Entry, Tree},
     whiteout::{self, Whiteout},

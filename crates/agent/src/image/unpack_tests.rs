@@ -1,9 +1,9 @@
 //! Malicious archives, and valid but unusual ones.
 
 use super::{
+    decompress::{Budget, IMAGE_FILES},
     error::PullError,
-    overlay,
-    stream::{Budget, IMAGE_FILES},
+    overlayfs,
     tree::{IMAGE_DEPTH, Tree},
     unpack,
 };
@@ -61,7 +61,7 @@ impl Fixture {
                 below.clear();
             }
             below.push(own);
-            self.seen.replace(Some(overlay::view(&below, &spare).expect("mounted")));
+            self.seen.replace(Some(overlayfs::view(&below, &spare).expect("mounted")));
             done = alone.map(drop);
             if done.is_err() {
                 break;

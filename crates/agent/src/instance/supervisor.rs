@@ -26,9 +26,9 @@ use crate::{
     probe::Prober,
     runtime::{
         bind_mounts::Access,
+        conmon::Process,
         container::{Containers, Created, Parts, StartError, Stop},
         exit_reason::{self, Exit},
-        monitor::Process,
     },
     secrets::{Secrets, SecretsFile},
     state::journal::Journal,

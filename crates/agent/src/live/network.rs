@@ -185,7 +185,7 @@ async fn forwarding_is_instance_only_unless_enabled_externally() {
     must("ip", &format!("route add default via {MACHINE_FOUR}"));
     let check_outbound = async || {
         let data = host.data();
-        let check = move || crate::network::outbound_check::check_outbound(&data);
+        let check = move || crate::network::host_firewall_check::check_outbound(&data);
         tokio::task::spawn_blocking(check).await.expect("no panic")
     };
     assert_eq!(check_outbound().await, Some(OutboundStatus::Open));

@@ -3,8 +3,8 @@
 mod cross_host_rules;
 pub(crate) mod firewall;
 mod forwarding;
+pub(crate) mod host_firewall_check;
 pub(crate) mod ipam;
-pub(crate) mod outbound_check;
 pub(crate) mod relay;
 pub(crate) mod veth;
 

@@ -9,13 +9,13 @@
 //! - the tunnel outlives this process, and the next one changes only what differs from its plan.
 //! - without a peer on another machine nothing on the host is changed.
 
-mod endpoint;
 mod keys;
 mod link_health;
 mod ping;
 mod routes;
 mod tun;
 mod tunnel;
+mod underlay_address;
 mod wireguard;
 
 use holdfast_api::{ClientError, NodeClient, OverlayReport};

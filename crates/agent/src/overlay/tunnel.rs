@@ -1,11 +1,12 @@
 //! The tunnel of this node: compares interface, peers and routes with a plan, repairs them, and probes the links.
 
 use super::{
-    OverlayConfig, endpoint,
+    OverlayConfig,
     keys::Keys,
     link_health::LinkState,
     ping::{Pinger, SMALL},
     routes::{self, Routes},
+    underlay_address,
     wireguard::{self, Device},
 };
 use crate::{
@@ -66,7 +67,7 @@ impl Tunnel {
         Self {
             name: format!("hfw{}", holdfast_types::hex::encode(&digest[..5])),
             config,
-            machine: endpoint::machine(),
+            machine: underlay_address::machine(),
             keys: None,
             endpoint: None,
             applied: BTreeMap::new(),
@@ -91,7 +92,9 @@ impl Tunnel {
     pub(super) async fn reconcile(&mut self, plan: &OverlayPlan, servers: &[String]) {
         let detected = match self.config.advertise {
             Some(endpoint) => Some(endpoint),
-            None => endpoint::detect(plan, servers).await.map(|ip| SocketAddr::new(ip, self.config.port)),
+            None => {
+                underlay_address::detect(plan, servers).await.map(|ip| SocketAddr::new(ip, self.config.port))
+            }
         };
         let has_moved = self.endpoint.is_some() && detected.is_some() && detected != self.endpoint;
         self.endpoint = detected.or(self.endpoint);
@@ -109,8 +112,9 @@ impl Tunnel {
     async fn repair(&mut self, plan: &OverlayPlan, has_moved: bool) -> Result<(), ToolError> {
         // Nodes in this network namespace need no tunnel.
         let is_here = |peer: &Peer| {
-            let is_here =
-                |at: &Announcement| at.machine == self.machine && endpoint::is_local(at.endpoint.ip());
+            let is_here = |at: &Announcement| {
+                at.machine == self.machine && underlay_address::is_local(at.endpoint.ip())
+            };
             peer.announced.as_ref().is_some_and(is_here)
         };
         let mut peers: Vec<_> = plan.peers.iter().filter(|(_, peer)| !is_here(peer)).collect();
@@ -233,7 +237,7 @@ impl Tunnel {
             let peer = &plan.peers[id];
             let (Some(pinger), Some(at)) = (&pinger, &peer.announced) else { continue };
             let timeout = (time * 4 + round / 5).min(round);
-            let mtu = pinger.path_mtu(peer.address, endpoint::mtu_limit(at.endpoint), timeout).await;
+            let mtu = pinger.path_mtu(peer.address, underlay_address::mtu_limit(at.endpoint), timeout).await;
             if mtu.is_some_and(|mtu| self.links.get_mut(id).expect("it was just listed").record_mtu(mtu)) {
                 return true;
             }

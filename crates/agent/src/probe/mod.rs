@@ -14,14 +14,14 @@
 
 pub(crate) mod exec;
 mod http;
+mod listening_ports;
 mod namespace;
-mod ports;
 mod prober;
 mod protocol;
 mod tls;
 
+pub(crate) use listening_ports::InstanceAddresses;
 pub(crate) use namespace::Namespace;
-pub(crate) use ports::InstanceAddresses;
 pub(crate) use prober::Prober;
 
 use crate::runtime::exit_reason::Exit;

@@ -3,8 +3,8 @@
 use super::{
     HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict, exec,
     http::{self, Request},
+    listening_ports::{InstanceAddresses, Ports},
     namespace::Namespace,
-    ports::{InstanceAddresses, Ports},
     protocol::{self, Protocol},
     tls,
 };

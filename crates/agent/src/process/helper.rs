@@ -4,7 +4,7 @@
 //! replaces it if it runs another release.
 
 use super::detached;
-use crate::{agent::AGENT_RECONCILE, runtime::monitor::Process};
+use crate::{agent::AGENT_RECONCILE, runtime::conmon::Process};
 use holdfast_types::StopSignal;
 use std::{
     fs::{File, Permissions},

@@ -6,9 +6,10 @@
 use super::{
     bind_mounts::{self, Access, Bind},
     cgroup::Cgroups,
+    conmon::{self, CreateError, Process},
+    daemon_hints,
     exit_reason::{self, Exit, Run},
-    monitor::{self, CreateError, Process},
-    orphans, program_check, rootfs, server_hints,
+    orphans, program_check, rootfs,
     spec::{self, SpecInput},
     user,
 };
@@ -307,7 +308,7 @@ impl Containers {
         let prepared = tokio::task::spawn_blocking(move || own.prepare(id, parts, endpoint)).await;
         let is_complete =
             prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
-        let pid = monitor::create(&self.tools, &self.paths, id).await.map_err(|error| {
+        let pid = conmon::create(&self.tools, &self.paths, id).await.map_err(|error| {
             let reason = match &error {
                 CreateError::Refused(text) if text.contains("exec: ") || text.contains("executable file") => {
                     Reason::CommandInvalid
@@ -416,7 +417,7 @@ impl Containers {
         if !self.cgroups.holds(id, pid) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        if let Some(monitor) = monitor::of(pid) {
+        if let Some(monitor) = conmon::of(pid) {
             detached::release(monitor);
         }
         if !self.paths(id).endpoint.exists()
@@ -440,7 +441,7 @@ impl Containers {
     /// How an instance ended, once its process has. Call it before [`Containers::remove`].
     /// `survived`: the number of out-of-memory kills that were counted while it ran.
     pub(crate) async fn exit(&self, id: InstanceId, process: Option<&Process>, survived: u64) -> Exit {
-        let status = monitor::exit_status(&self.paths(id)).await;
+        let status = conmon::exit_status(&self.paths(id)).await;
         let oom_kills = self.cgroups.oom_kills(id);
         let started = self.started_with(id).filter(|_| process.is_some_and(Process::is_young));
         let replaced = started.as_ref().map(|run| run.replaced.as_slice()).unwrap_or_default();
@@ -484,7 +485,7 @@ impl Containers {
         let signal = spec
             .stop_signal
             .or_else(|| stop_signal?.parse().ok())
-            .or_else(|| server_hints::stop_signal(known?))
+            .or_else(|| daemon_hints::stop_signal(known?))
             .unwrap_or(StopSignal::TERM);
         Stop { signal, grace: spec.stop_grace, programs }
     }

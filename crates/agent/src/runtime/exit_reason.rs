@@ -1,6 +1,6 @@
 //! Why an instance ended, with advice for users.
 
-use super::server_hints;
+use super::daemon_hints;
 use holdfast_types::{
     DurationMs, StopSignal, limits,
     plan::{InstanceSpec, Reason},
@@ -61,7 +61,7 @@ fn in_background(survivors: &[String]) -> String {
     let mut names: Vec<&str> = survivors.iter().map(String::as_str).collect();
     names.sort_unstable();
     names.dedup();
-    let how = match server_hints::foreground(names.iter().copied()) {
+    let how = match daemon_hints::foreground(names.iter().copied()) {
         Some(how) => format!(": {how}"),
         None => String::new(),
     };
@@ -84,7 +84,7 @@ pub(crate) fn replaces(entrypoint: &[String]) -> Option<String> {
 
 /// The message about an instance that did not stop in time.
 pub(crate) fn killed_after_grace(programs: &[String], signal: StopSignal, grace: DurationMs) -> String {
-    let hint = server_hints::slow_stop(programs)
+    let hint = daemon_hints::slow_stop(programs)
         .unwrap_or("set stop_signal to a signal that stops it, or increase stop_grace");
     format!("was still running {grace} after {signal} and was killed: {hint}")
 }

@@ -8,15 +8,15 @@
 
 pub(crate) mod bind_mounts;
 pub(crate) mod cgroup;
+pub(crate) mod conmon;
 pub(crate) mod container;
+mod daemon_hints;
 pub(crate) mod exit_reason;
-pub(crate) mod monitor;
 pub(crate) mod one_off;
 mod orphans;
 mod program_check;
 pub(crate) mod rootfs;
 pub(crate) mod scratch;
 mod seccomp;
-mod server_hints;
 mod spec;
 pub(crate) mod user;

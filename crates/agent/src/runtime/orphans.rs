@@ -5,7 +5,7 @@
 //! process 1 is stopped for a moment when it exits (`PTRACE_O_TRACEEXIT` of `ptrace(2)`), but only shortly after its start.
 //! If tracing is not permitted, this information is missing. If the agent ends, the kernel detaches the process.
 
-use crate::runtime::monitor::DAEMONIZE_DETECTION_WINDOW;
+use crate::runtime::conmon::DAEMONIZE_DETECTION_WINDOW;
 use std::{
     io,
     sync::{Arc, OnceLock},

@@ -4,7 +4,7 @@
 
 use crate::{
     config::InstancePaths,
-    image::overlay::{self, Upper},
+    image::overlayfs::{self, Upper},
 };
 use rustix::mount::UnmountFlags;
 use std::{
@@ -26,7 +26,7 @@ pub(crate) fn mount(paths: &InstancePaths, layers: &[PathBuf]) -> io::Result<()>
     let of = fs::metadata(uppermost)?;
     fs::set_permissions(scratch, fs::Permissions::from_mode(of.permissions().mode() & 0o7777))?;
     std::os::unix::fs::chown(scratch, Some(of.uid()), Some(of.gid()))?;
-    overlay::attach(layers, Upper { dir: scratch, work }, &paths.root)?;
+    overlayfs::attach(layers, Upper { dir: scratch, work }, &paths.root)?;
     let tmp = paths.root.join("tmp");
     match fs::create_dir(&tmp) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),

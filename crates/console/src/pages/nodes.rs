@@ -1,6 +1,6 @@
 //! Nodes: their state, what is free on them and which plan they have.
 
-use super::{hosts, next_page};
+use super::{next_page, node_diagram};
 use crate::{
     actions::Action,
     components::{maybe_time, or_dash, size, table},
@@ -58,7 +58,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
         html! {
             h1 { "Nodes" }
             @if let Some(why) = nodes.rows.iter().find_map(|node| node.unknown.as_ref()) { p { "Note: " (why) } }
-            (hosts::drawing(&nodes.rows))
+            (node_diagram::drawing(&nodes.rows))
             (table("nodes", "Nodes", "none", &nodes.rows, &[
                 ("Node", &|node| html! { (node.name) br; span .id { (node.id) } }),
                 ("State", &|node| html! {
@@ -112,7 +112,7 @@ fn links(nodes: &[NodeRow]) -> Markup {
         links.iter().take(LINKS),
         &[
             ("Link", &|(from, link)| html! { (from) " to " (link.peer) }),
-            ("Round trip", &|(_, link)| or_dash(hosts::round_trip(link))),
+            ("Round trip", &|(_, link)| or_dash(node_diagram::round_trip(link))),
             ("Loss", &|(_, link)| html! { (link.loss_percent) " %" }),
             ("MTU", &|(_, link)| or_dash(link.mtu)),
             ("Problem", &|(_, link)| html! { (link.error.as_deref().unwrap_or("none")) }),

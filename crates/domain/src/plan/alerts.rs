@@ -3,9 +3,10 @@
 use super::{ALERT_LISTED_NODES_MAX, PLAN_STEPS};
 use super::{Observed, Step, liveness};
 use crate::{
+    alert_kinds::Alert,
     command::Command,
+    node_loss::SchedulerCommand,
     nodes::NodeHealth,
-    scheduler::{Alert, SchedulerCommand},
     state::{NodeState, State},
     volumes,
 };

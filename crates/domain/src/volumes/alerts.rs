@@ -1,7 +1,7 @@
 //! Alerts about volumes. Each volume has its own, so that one failure hides no other and each goes to its own org.
 
 use super::{FORMAT, Volume, VolumeCommand};
-use crate::{command::Command, observed::Observed, plan::Step, scheduler::Alert, state::State};
+use crate::{alert_kinds::Alert, command::Command, observed::Observed, plan::Step, state::State};
 use holdfast_types::{
     DurationMs, Timestamp, VolumeId, limits,
     volume::{Condition, Usage},

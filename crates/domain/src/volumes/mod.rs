@@ -24,9 +24,9 @@ pub use restore::{Loss, Restoration, Restore, Source};
 pub use state::{Store, Volume, Volumes};
 
 use crate::{
+    alert_kinds::Alert,
     confirmation::{Confirmed, Content},
     event::Subject,
-    scheduler::Alert,
     secrets::Sealed,
 };
 use holdfast_types::{

@@ -2,9 +2,9 @@
 
 use super::{Restored, VolumeEvent, replica_name};
 use crate::{
+    alert_kinds::{Alert, Raised},
     event::{Actor, Envelope, Event, Subject},
     nodes::{NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING},
-    scheduler::{Alert, Raised},
     secrets::Sealed,
     state::{InstanceState, State},
 };

@@ -1,6 +1,8 @@
 //! Bodies on their way through the edge: passed on frame by frame, with the limits of their route.
 
-use super::{client::Client, error_pages::Refusal, exchange::Exchange, pool::Borrowed, send_timeout};
+use super::{
+    client_connection::Client, error_pages::Refusal, exchange::Exchange, pool::Borrowed, send_timeout,
+};
 use crate::host_health::Lost;
 use bytes::Bytes;
 use holdfast_types::{DurationMs, manifest::HttpVersion};

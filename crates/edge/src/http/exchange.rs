@@ -1,6 +1,6 @@
 //! One request of a route from its head to the end of its response: what it holds, and what is recorded of it.
 
-use super::{body::UploadHandle, client::InProgress, headers::Origin};
+use super::{body::UploadHandle, client_connection::InProgress, headers::Origin};
 use crate::{
     backend::{OpenConnection, Target},
     routing_table::{Route, RouteCounters},

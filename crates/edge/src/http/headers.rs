@@ -1,7 +1,7 @@
 //! What the edge changes in the heads that it forwards.
 
 use super::{
-    client::Client,
+    client_connection::Client,
     request_validation::{self, Ambiguous},
 };
 use holdfast_types::{HostName, cookie, manifest::HttpVersion};

@@ -9,7 +9,7 @@
 //! hyper reads and writes both versions of HTTP. Nothing is buffered beyond its windows: a slow reader slows its writer.
 
 mod body;
-mod client;
+mod client_connection;
 mod error_pages;
 mod exchange;
 mod headers;
@@ -18,10 +18,10 @@ mod proxy;
 mod request_validation;
 mod send_timeout;
 mod socket;
-mod tunnel;
+mod upgrade;
 
 use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::HTTP_HEAD_WAIT, edge::Shared};
-use client::{Client, ClientIo};
+use client_connection::{Client, ClientIo};
 use holdfast_types::{HostName, manifest::HttpVersion};
 use hyper::{
     body::Incoming,

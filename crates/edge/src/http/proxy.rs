@@ -11,19 +11,19 @@
 
 use super::{
     body::{Download, Progress, Upload},
-    client::{Client, InProgress},
+    client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
     exchange::Exchange,
     headers::{self, Origin, REQUEST_ID},
     pool::Borrowed,
     request_validation,
-    tunnel::Tunnel,
+    upgrade::Tunnel,
 };
 use crate::{
     backend::Target,
-    connect::{self, Candidates},
     connection::EDGE_CONNECT_TOTAL,
     edge::Shared,
+    load_balancer::{self, Candidates},
     routing_table::{Named, Route, Table},
 };
 use futures_util::future::BoxFuture;
@@ -426,7 +426,7 @@ async fn connection_of(
         }
         let new = Box::pin(async {
             let deadline = now + Duration::from(EDGE_CONNECT_TOTAL);
-            let stream = connect::to(shared, deadline, route, target, true).await?;
+            let stream = load_balancer::to(shared, deadline, route, target, true).await?;
             crate::listener::set_keepalive(&stream);
             Borrowed::new(target, version, stream).await.ok()
         });

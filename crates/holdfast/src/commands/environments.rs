@@ -38,7 +38,7 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
     if context.form.is_text()
         && let Ok(nodes) = context.rows(routes::NODES, &[]).await
     {
-        super::links::print_errors(context, &nodes);
+        super::node_links::print_errors(context, &nodes);
     }
     Ok(())
 }

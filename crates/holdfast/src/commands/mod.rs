@@ -22,12 +22,12 @@ mod explain;
 pub mod help;
 mod images;
 mod instances;
-mod links;
-mod log;
 mod logs;
 mod next_step;
+mod node_label_drain;
+mod node_links;
 mod nodes;
-mod placement;
+mod raft_log;
 mod registries;
 mod requests;
 mod secrets;
@@ -178,7 +178,7 @@ pub enum Daily {
     Config(Box<config::ConfigVerb>),
     /// Read and verify a log on disk, offline
     #[command(subcommand)]
-    Log(self::log::LogVerb),
+    Log(self::raft_log::LogVerb),
     /// List or rebuild read views
     Views(OptionalVerb<views::ViewsVerb>),
     /// Check this machine and the server for problems
@@ -215,7 +215,7 @@ pub enum Daily {
 pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
     // Reads files of this machine only: it needs no server and no context.
     let command = match command {
-        Daily::Log(verb) => return log::run(verb, global.form()),
+        Daily::Log(verb) => return raft_log::run(verb, global.form()),
         Daily::Contexts(OptionalVerb { verb }) => return contexts::run(verb, &global),
         Daily::Help { topic } => return help::run(&topic),
         Daily::Completion { shell } => {

@@ -3,7 +3,7 @@
 use super::{
     confirm::OptionalReasonArgs,
     delete::{self, NodeArgs},
-    placement,
+    node_label_drain,
     write::Executed,
     write_progress,
 };
@@ -29,8 +29,8 @@ pub enum NodesVerb {
     Label {
         node: String,
         /// NAME=VALUE sets a label, NAME- removes it
-        #[arg(required = true, value_name = "LABEL", value_parser = placement::label_change)]
-        changes: Vec<placement::LabelChange>,
+        #[arg(required = true, value_name = "LABEL", value_parser = node_label_drain::label_change)]
+        changes: Vec<node_label_drain::LabelChange>,
     },
     /// Change a setting of a node
     Set {
@@ -74,14 +74,14 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
         }
         NodesVerb::ConfirmLost { nodes, why } => return confirm_lost(context, nodes, why).await,
         NodesVerb::Remove(args) => return delete::node(context, "remove", routes::NODE_REMOVE, args).await,
-        NodesVerb::Links => return super::links::list(context).await,
+        NodesVerb::Links => return super::node_links::list(context).await,
         NodesVerb::RotateKey { node } => context.write(routes::NODE_ROTATE_KEY, &[&node], &()).await?,
         NodesVerb::Drain { node } if context.is_wait_explicit => {
-            return placement::drain_and_wait(context, &node).await;
+            return node_label_drain::drain_and_wait(context, &node).await;
         }
         NodesVerb::Drain { node } => context.write(routes::NODE_DRAIN, &[&node], &()).await?,
         NodesVerb::Label { node, changes } => {
-            context.write(routes::NODE_SETTINGS, &[&node], &placement::settings(changes)).await?
+            context.write(routes::NODE_SETTINGS, &[&node], &node_label_drain::settings(changes)).await?
         }
         NodesVerb::Set { node, drain_parallel } => {
             let settings =
@@ -145,7 +145,7 @@ async fn confirm_lost(context: &Context, nodes: Vec<String>, why: OptionalReason
 async fn list(context: &Context) -> Result<(), Failure> {
     let rows = context.rows(routes::NODES, &[]).await?;
     output::rows(context.form, &rows, context.client.time());
-    super::links::print_errors(context, &rows);
+    super::node_links::print_errors(context, &rows);
     let held = rows.iter().find_map(|row| row.held.as_ref());
     for why in rows.iter().find_map(|row| row.unknown.as_ref()).into_iter().chain(held) {
         context.form.note(&format!("note: {why}"));

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     Clocks,
-    clocks::{Known, Reading},
+    cluster_time::{Known, Reading},
     wal::Mistake,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};

@@ -9,13 +9,13 @@
 //! - The log has no members, whatever its entries say: the first member that opens it founds a new cluster.
 
 use super::{
-    entries::{Entries, EntriesError, Identity},
     exported_entries::ExportedEntry,
     format::{
         ARCHIVE, COMMITTED, FORMAT, Format, LOCK, MARK, NOTHING, PLAIN, SEGMENT_HEADER, SNAPSHOTS,
         SegmentHeader, UNFINISHED, save_mark, segment_path, snapshot_path,
     },
     frame,
+    live_reader::{Entries, EntriesError, Identity},
     replica::epoch_payload,
     snapshot,
 };

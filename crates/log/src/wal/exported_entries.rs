@@ -14,7 +14,7 @@
 use super::{
     format::{HEAD, get_head, put_head},
     frame::{Check, Frame},
-    store::Store,
+    shared_state::Store,
 };
 use crate::{EntryHeader, Head, ReadError, Record, entry::FIELDS};
 use bytes::{Buf, Bytes};

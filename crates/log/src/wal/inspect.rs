@@ -10,10 +10,10 @@ use super::{
         snapshot_path,
     },
     frame::Check,
-    read::{self, Source, Stop},
     recover::{self, Dropped, OpenError},
+    segment_reader::{self, Source, Stop},
+    shared_state::Segment,
     snapshot,
-    store::Segment,
 };
 use crate::{EntryHeader, Head, Kind, ReadError};
 use bytes::Bytes;
@@ -209,7 +209,7 @@ impl CheckedFile {
     /// Reads all records. Returns where they end, and why.
     fn read(&mut self, source: Source) -> Result<(u64, Stop), DiskError> {
         let mut used = SEGMENT_HEADER as u64;
-        let stop = read::walk(source, self.end, Check::Full, |_, frame, next| {
+        let stop = segment_reader::walk(source, self.end, Check::Full, |_, frame, next| {
             (self.end, used) = (frame.head(), next);
             self.entries += 1;
             self.events += u64::from(frame.header.count);
@@ -413,7 +413,7 @@ fn scan_records(
     after: EventId,
     each: &mut impl FnMut(&EntryHeader, &[Bytes]),
 ) -> Result<Stop, ScanError> {
-    let stop = read::walk(source, *head, Check::Full, |_, frame, _| {
+    let stop = segment_reader::walk(source, *head, Check::Full, |_, frame, _| {
         *head = frame.head();
         let (is_wanted, parts) = match frame.header.kind {
             Kind::Batch | Kind::Proposal => {

@@ -22,8 +22,8 @@ use super::{
     quarantine,
     recover::{OpenError, Recovered},
     replica::{self, RawEntry},
+    shared_state::Store,
     stale_copy_marker,
-    store::Store,
     truncated::{self, TruncatedEntries},
     writer::{Fatal, Job, Shared, Synced, Writer},
 };

@@ -15,8 +15,8 @@ use super::{
     format::{FORMAT, Format, PLAIN, Recovering, VERSION, Vote},
     recover::{self, Inspected, OpenError, read_format},
     replica::{RawEntry, Replica, epoch_payload, founding_error},
+    shared_state::{Recent, Store, View},
     stale_copy_marker,
-    store::{Recent, Store, View},
 };
 use crate::{Head, Kind, cluster::EPOCH_REASON_BYTES};
 use bytes::Bytes;

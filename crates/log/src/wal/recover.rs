@@ -21,12 +21,11 @@ use super::{
         snapshot_path,
     },
     frame::{self, Check, Decoded},
-    quarantine,
-    read::{self, Source, Stop},
-    repair,
+    quarantine, repair,
     replica::Replica,
+    segment_reader::{self, Source, Stop},
+    shared_state::{Recent, Segment, Store, View},
     snapshot,
-    store::{Recent, Segment, Store, View},
 };
 use crate::{Head, ReadError};
 use bytes::Bytes;
@@ -507,7 +506,7 @@ pub(super) struct Walked {
 pub(super) fn scan_segment(segment: &mut Segment, check: Check) -> Result<Walked, OpenError> {
     let source = Source::File(Arc::clone(&segment.file));
     let (mut synced, mut last_group) = (None, SEGMENT_HEADER as u64);
-    let stop = read::walk(source, segment.before, check, |offset, frame, next| {
+    let stop = segment_reader::walk(source, segment.before, check, |offset, frame, next| {
         segment.note(offset, next, frame.head());
         if synced.replace(frame.synced) != Some(frame.synced) {
             last_group = offset;

@@ -30,8 +30,8 @@ use super::{
     incarnation::Incarnations,
     inspect::{LogFile, Problem},
     quarantine,
-    read::{self, Source},
     recover::{self, OpenError},
+    segment_reader::{self, Source},
 };
 use crate::{Head, wal::quarantine::QUARANTINE_FILES};
 use bytes::Bytes;
@@ -339,9 +339,14 @@ impl Repair {
             let path = segment_path(&repair_dir, *first);
             let file: Arc<dyn DiskFile> = self.disk.open(&path)?.into();
             let (mut end, mut used) = (self.head, SEGMENT_HEADER as u64);
-            read::walk(Source::File(Arc::clone(&file)), self.head, Check::Full, |_, frame, next| {
-                (end, used) = (frame.head(), next);
-            })?;
+            segment_reader::walk(
+                Source::File(Arc::clone(&file)),
+                self.head,
+                Check::Full,
+                |_, frame, next| {
+                    (end, used) = (frame.head(), next);
+                },
+            )?;
             let is_last = at + 1 == found.len();
             if file.size()? != used && !is_last {
                 return self.start_over();

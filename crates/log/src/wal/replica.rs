@@ -16,10 +16,10 @@ use super::{
     appender::{GroupError, Wal},
     format::{COMMITTED, CommittedNote, FORMAT, Format, MEMBER, MembersNote, NOTHING, PLAIN, Vote},
     frame::Frame,
-    read::{Reader, Source, Step},
     recover::{OpenError, read_format},
+    segment_reader::{Reader, Source, Step},
+    shared_state::{Store, View},
     snapshot,
-    store::{Store, View},
 };
 use crate::{EntryHeader, Head, Kind, ReadError, Record, entry};
 use bytes::Bytes;

@@ -11,7 +11,7 @@ use super::{
     archive,
     format::{Inventory, SNAPSHOTS, UNFINISHED, snapshot_path},
     quarantine,
-    store::Store,
+    shared_state::Store,
 };
 use crate::{SnapshotError, SnapshotWriter};
 use holdfast_rt::{DiskError, DiskFile, if_exists};

@@ -7,7 +7,7 @@ use super::{
     incarnation::Incarnations,
     member::{LogStopped, OnDurable},
     replica::RawEntry,
-    store::Store,
+    shared_state::Store,
 };
 use futures_util::FutureExt;
 use holdfast_rt::DiskError;

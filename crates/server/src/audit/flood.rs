@@ -1,10 +1,13 @@
 //! Flood protection: only a limited number of attempts per source and time window is written; the rest is counted.
 
-use super::{FLOOD_LINES, FLOOD_WINDOW};
 use holdfast_api::AuditMore;
-use holdfast_types::Timestamp;
+use holdfast_types::{DurationMs, Timestamp};
 use std::collections::BTreeMap;
 
+/// The window in which a source's denials are counted.
+pub const FLOOD_WINDOW: DurationMs = DurationMs::from_secs(60);
+/// Denials of one source that are written one by one in a window; the rest is counted.
+pub const FLOOD_LINES: u64 = 20;
 /// Sources counted separately in a window; all others are counted together.
 const FLOOD_SOURCES: usize = 1024;
 

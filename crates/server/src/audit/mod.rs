@@ -16,7 +16,6 @@
 //! [`entry`] defines the lines, [`journal`] the files, [`segments`] reads them, [`recovery`] restores missing files
 //! with the help of [`head`], [`recorder`] writes entries, [`flood`] limits them, and [`reading`] answers queries.
 
-use holdfast_types::DurationMs;
 mod entry;
 mod flood;
 mod head;
@@ -30,6 +29,7 @@ mod segments;
 
 pub use self::{
     entry::{Entry, LogPosition, Note},
+    flood::{FLOOD_LINES, FLOOD_WINDOW},
     journal::{Journal, JournalError, Verified},
     recorder::{Audit, Recorder},
 };
@@ -44,9 +44,5 @@ pub use holdfast_api::AuditType as Ended;
 
 /// Attempts queued for the journal; further ones are counted as lost, and the count is recorded.
 pub(crate) const AUDIT_QUEUE: usize = 1024;
-/// The window in which a source's denials are counted.
-pub const FLOOD_WINDOW: DurationMs = DurationMs::from_secs(60);
-/// Denials of one source that are written one by one in a window; the rest is counted.
-pub const FLOOD_LINES: u64 = 20;
 /// Tokens on one server; past that the oldest of the user with the most makes room.
 pub(crate) const CONFIRMATIONS: usize = 256;

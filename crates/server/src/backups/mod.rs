@@ -16,7 +16,7 @@
 //! - Failures are visible in the status at once, and in the log the first time and then at intervals.
 //! - If a store had a backup and is empty now, no new backup is started: its disk may not be mounted.
 
-mod drill;
+mod drill_verification;
 mod scheduler;
 mod worker;
 

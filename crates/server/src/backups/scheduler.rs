@@ -1,7 +1,7 @@
 //! Schedules full backups and restore drills, one at a time.
 
 use super::{
-    drill::Verification,
+    drill_verification::Verification,
     worker::{StepError, Worker, backoff},
 };
 use holdfast_backup::{BackupError, Reuse};

@@ -14,9 +14,9 @@
 
 use super::{Cluster, Settings, SettingsError};
 use crate::{
+    bearer_secret::Secret,
     core::Answer,
     peer::{AdmissionError, Authority, CaError, Identity, ask_to_join},
-    secret::Secret,
 };
 use holdfast_api::Failover;
 use holdfast_domain::{Actor, ClusterCommand, Command, NewMember, Role};

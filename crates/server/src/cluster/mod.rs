@@ -11,10 +11,10 @@
 //! One code path for one member and for many: a server without [`Settings`] is a cluster of one that listens for no
 //! others.
 
-pub(crate) mod clocks;
-mod fitness;
+pub(crate) mod clock_warnings;
 mod health_monitor;
 mod join;
+mod leader_fitness;
 pub(crate) mod log_sizes;
 mod membership;
 mod open;

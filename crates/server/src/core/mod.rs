@@ -12,12 +12,12 @@
 
 mod alerts;
 mod command_result;
+mod data_keys;
 mod event_format;
 mod group_commit;
 pub(crate) mod metrics;
 mod plan_changes;
 pub(crate) mod reconciler;
-mod secrets;
 pub(crate) mod sequencer;
 mod snapshot;
 mod time;
@@ -25,7 +25,7 @@ mod views;
 mod watchdog;
 
 pub use command_result::{Answer, Guard};
-pub use time::Clocks;
+pub use time::{CLOCK_STABLE_PERIOD, Clocks};
 
 use crate::{encryption::Keyring, heartbeats::Heartbeats};
 use command_result::Responder;
@@ -61,8 +61,6 @@ const WRITER_DRAIN: DurationMs = DurationMs::from_secs(5);
 pub const COMMAND_QUEUE: usize = 4096;
 /// Commands decided into one batch of the log.
 const BATCH_COMMANDS: usize = 512;
-/// How long clocks must run without a jump before the log's time is set back to them.
-pub const CLOCK_STABLE_PERIOD: DurationMs = DurationMs::from_secs(10);
 /// How long a read waits for an event it asked for.
 const READ_WAIT: DurationMs = DurationMs::from_secs(10);
 /// Minimum number of events between two snapshots. The interval also grows with the number of remembered requests, so

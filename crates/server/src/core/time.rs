@@ -8,13 +8,15 @@
 //! little ahead, until the clocks catch up. If it is far ahead, a clock was wrong when the newest event was written:
 //! the leader corrects the log's time once the clocks agree and run steadily.
 
-use super::{CLOCK_STABLE_PERIOD, Core, StartError, replay};
+use super::{Core, StartError, replay};
 use crate::http::layers::forwarding::LEADER_WAIT;
 use holdfast_domain::{Actor, ClusterCommand, Command, Event, Spent};
 use holdfast_types::{DurationMs, EventId, RequestId, Timestamp, limits};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::Instant;
 
+/// How long clocks must run without a jump before the log's time is set back to them.
+pub const CLOCK_STABLE_PERIOD: DurationMs = DurationMs::from_secs(10);
 /// Request ids with evicted verdicts that a time correction lists; the request horizon rejects any others.
 const EVICTED_REQUEST_IDS_MAX: usize = 50_000;
 /// Interval between checks of the clocks.

@@ -11,7 +11,6 @@
 
 pub(crate) mod confirmation;
 pub(crate) mod extract;
-mod fingerprint;
 pub(crate) mod guarded_action;
 pub(crate) mod image_resolver;
 mod inflight_requests;
@@ -27,6 +26,7 @@ pub(crate) mod permissions;
 pub(crate) mod read;
 pub(crate) mod receipt;
 pub(crate) mod repair_mode;
+mod request_fingerprint;
 pub(crate) mod request_visibility;
 pub(crate) mod response;
 pub(crate) mod router;

@@ -5,11 +5,11 @@
 //! including requests in flight.
 
 use super::{
-    ApiError, Caller, Http, RawRequest, Result, Versioned, fingerprint::fingerprint,
-    inflight_requests::InFlight, layers::authorization, receipt, refused,
+    ApiError, Caller, Http, RawRequest, Result, Versioned, inflight_requests::InFlight,
+    layers::authorization, receipt, refused, request_fingerprint::fingerprint,
 };
 use crate::{
-    cluster::clocks,
+    cluster::clock_warnings,
     core::{Answer, sequencer::Proposal},
 };
 use axum::http::{HeaderMap, header};
@@ -264,7 +264,7 @@ fn refusal(code: Code, text: String, event: Option<EventId>) -> ApiError {
 /// Says so if a request id is refused for its time because the log's time is wrong.
 fn add_clock_hint(http: &Http, problem: &mut Problem) {
     let is_of_time = [Code::RequestAhead, Code::RequestExpired].contains(&problem.code);
-    if let Some(why) = clocks::of_log(http.core.clocks().log_ahead()).filter(|_| is_of_time) {
+    if let Some(why) = clock_warnings::of_log(http.core.clocks().log_ahead()).filter(|_| is_of_time) {
         problem.detail.push_str(&format!("; {why}"));
         problem.hint = Some("try again later with a new request id".to_owned());
     }

@@ -8,16 +8,15 @@
 //! A read-only member has no CA and presents its member certificate, which names no address. That is enough for
 //! clients that know the fingerprint.
 
-use super::{
-    API_CERTIFICATE_TTL,
-    ca::{Authority, CaError, Identity},
-};
+use super::ca::{Authority, CaError, Identity};
 use holdfast_rt::Clock;
 use holdfast_types::{DurationMs, Timestamp};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::Path, sync::Arc};
 
+/// The lifetime of the API's certificates.
+pub const API_CERTIFICATE_TTL: DurationMs = DurationMs::from_secs(90 * 24 * 3600);
 /// How far behind a member's clock may be when a certificate is made for it.
 pub(super) const PEER_CERT_CLOCK_SKEW_MAX: DurationMs = DurationMs::from_secs(24 * 3600);
 /// A certificate is renewed when this much of its lifetime remains.

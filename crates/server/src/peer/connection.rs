@@ -14,7 +14,7 @@ use super::{
     handshake::Handshake,
     transport::HealthRecorder,
 };
-use crate::{cluster::PEER_MESSAGE, peer::admission::PEER_CONNECT};
+use crate::{cluster::PEER_MESSAGE, peer::join_request::PEER_CONNECT};
 use bytes::Bytes;
 use holdfast_log::cluster::TransportError;
 use holdfast_types::{DurationMs, NodeId, limits};

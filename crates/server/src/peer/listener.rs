@@ -14,8 +14,8 @@ use super::{
     handshake::Handshake,
 };
 use crate::{
-    cluster::MEMBER_LIST_TTL, cluster::PEER_MESSAGE, peer::admission::PEER_HANDSHAKE_TIMEOUT,
-    peer::connection::PEER_PING,
+    cluster::MEMBER_LIST_TTL, cluster::PEER_MESSAGE, peer::connection::PEER_PING,
+    peer::join_request::PEER_HANDSHAKE_TIMEOUT,
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};

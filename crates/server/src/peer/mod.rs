@@ -18,19 +18,19 @@
 //!   (*lost*).
 
 use holdfast_types::DurationMs;
-mod admission;
 mod api_certificates;
 pub mod ca;
 mod connection;
 mod frame;
 mod handshake;
+mod join_request;
 mod listener;
 mod transport;
 
-pub use admission::ask_to_join;
 pub(crate) use api_certificates::host_of;
-pub use api_certificates::{ApiCertificates, hosts};
+pub use api_certificates::{API_CERTIFICATE_TTL, ApiCertificates, hosts};
 pub use ca::{Authority, CaError, Identity, Tls};
+pub use join_request::ask_to_join;
 pub use listener::{AdmissionError, Contact, Contacts, Membership, Refusal, RequestHandler, serve};
 pub use transport::{Health, PeerTransport};
 
@@ -42,5 +42,3 @@ pub const PEER_CHUNK_BYTES: usize = 64 << 10;
 pub const PEER_HELLO_BYTES: usize = 4 << 10;
 /// Messages to one member that wait for an answer; one more is not sent.
 pub const PEER_REQUESTS: usize = 128;
-/// The lifetime of the API's certificates.
-pub const API_CERTIFICATE_TTL: DurationMs = DurationMs::from_secs(90 * 24 * 3600);

@@ -4,7 +4,7 @@ use crate::http::{
     Credential, Http, Path, Principal, Read, Result, Versioned, missing, permissions, refused,
 };
 use crate::{
-    cluster::{Cluster, clocks},
+    cluster::{Cluster, clock_warnings},
     core::COMMAND_QUEUE,
 };
 use axum::{Json, extract::State};
@@ -117,7 +117,9 @@ pub(crate) async fn ready(State(http): State<Http>) -> Result<Versioned<Ready>> 
     let reason = disk(&http).or(quarantined).or_else(|| http.core.snapshot_trouble());
     let reason = reason.or_else(|| http.cluster.as_ref().and_then(Cluster::damage_warning));
     let times = http.core.clocks();
-    let reason = reason.or_else(|| clocks::warning(&times.all)).or_else(|| clocks::of_log(times.log_ahead()));
+    let reason = reason
+        .or_else(|| clock_warnings::warning(&times.all))
+        .or_else(|| clock_warnings::of_log(times.log_ahead()));
     let closed = http.core.key_error().await;
     let reason = match (reason, closed.map(|closed| format!("{SEALED}: {closed}"))) {
         (Some(reason), Some(closed)) => Some(format!("{reason}; {closed}")),

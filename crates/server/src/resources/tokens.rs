@@ -1,9 +1,9 @@
 //! Tokens of users and programs.
 
+use crate::bearer_secret::Secret;
 use crate::http::{
     ApiError, Caller, FromPath, PathParams, Read, Result, Write, missing, permissions, refused,
 };
-use crate::secret::Secret;
 use holdfast_api::{Code, Page, TokenRequest, TokenRow};
 use holdfast_domain::{
     Command, NewToken, State, TokenCommand,

@@ -1,11 +1,11 @@
 //! Users: members of an org with a name, a password and a role, and what each user does for itself.
 
 use super::tokens;
+use crate::bearer_secret::Secret;
 use crate::http::{
     Caller, Credential, FromPath, PathParams, Read, Result, Write, missing, password, permissions, refused,
     sessions,
 };
-use crate::secret::Secret;
 use holdfast_api::{
     Code, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRequest, PersonRow,
     TokenRow,

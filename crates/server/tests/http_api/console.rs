@@ -7,7 +7,7 @@ use crate::http_api::{
 };
 use futures_util::StreamExt;
 use holdfast_api::{TokenRole, routes};
-use holdfast_types::{DurationMs, EventId, TokenId, limits};
+use holdfast_types::{DurationMs, EventId, TokenId};
 use reqwest::{Response, StatusCode};
 use std::collections::BTreeSet;
 
@@ -380,7 +380,7 @@ async fn session_ends_on_token_revocation_timeout_or_logout() {
     api.clock.advance(DurationMs::from_secs(10));
     assert!(short.is_out().await, "the token is over, so its session is");
     visitor.page("/").await;
-    api.clock.advance(limits::SESSION_IDLE);
+    api.clock.advance(holdfast_server::SESSION_IDLE);
     assert!(visitor.is_out().await, "idle timeout");
     let again = Visitor::new(&api, OWNER).await;
     Visitor { cookie: again.cookie.clone(), ..visitor }.log_out().await;
@@ -585,7 +585,7 @@ async fn open_page_does_not_prevent_idle_timeout() {
     let (ann, bearer) = (Visitor::of(&api, &entered), Visitor::new(&api, VIEWER).await);
     let step = DurationMs::from_secs(300);
     let open_for = async |half_hours: u64| {
-        for _ in 0..half_hours * (limits::SESSION_IDLE.as_ms() / step.as_ms()) - 1 {
+        for _ in 0..half_hours * (holdfast_server::SESSION_IDLE.as_ms() / step.as_ms()) - 1 {
             api.clock.advance(step);
             for visitor in [&ann, &bearer] {
                 assert_eq!(visitor.reads_by_itself("/").await, StatusCode::OK);

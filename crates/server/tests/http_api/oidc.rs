@@ -11,7 +11,7 @@ use holdfast_api::{
 };
 use holdfast_rt::Clock as _;
 use holdfast_server::{Options, providers::Settings};
-use holdfast_types::{DurationMs, limits};
+use holdfast_types::DurationMs;
 use reqwest::{Response, StatusCode, header::HeaderMap};
 
 const SUBJECT: &str = "248289761001";
@@ -430,9 +430,9 @@ async fn provider_failure_does_not_block_other_logins() {
     fixture.add("bea", Some(PASSWORD)).await;
     let session = fixture.log_in(SUBJECT).await.session.expect("a session");
     for mistake in [Down, HugeDiscovery, HugeKeys, RedirectedDiscovery, DiscoveryOfAnother, ElsewhereLogin] {
-        fixture.api.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
+        fixture.api.clock.advance(DurationMs::from_ms(holdfast_server::SESSION_IDLE.as_ms() - 1000));
         assert_eq!(fixture.status_of(&session).await, 200);
-        fixture.api.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000));
+        fixture.api.clock.advance(DurationMs::from_ms(holdfast_server::SESSION_IDLE.as_ms() - 1000));
         assert_eq!(fixture.status_of(&session).await, 200);
         fixture.api.clock.advance(DurationMs::from_secs(60));
         assert_eq!(fixture.status_of(&session).await, 200);

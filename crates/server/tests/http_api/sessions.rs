@@ -5,7 +5,7 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::{Code, Outcome, TokenRole, routes};
-use holdfast_types::{DurationMs, RequestId, limits};
+use holdfast_types::{DurationMs, RequestId};
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::json;
 
@@ -56,7 +56,7 @@ async fn a_cookie_alone_keeps_no_session_alive() {
     let api = TestServer::start().await;
     let owner = Visitor::new(&api, OWNER).await;
     for _ in 0..2 {
-        api.clock.advance(DurationMs::from_ms(limits::SESSION_IDLE.as_ms() / 2));
+        api.clock.advance(DurationMs::from_ms(holdfast_server::SESSION_IDLE.as_ms() / 2));
         with_cookie(&api, "GET", "/", &owner.cookie).fetch().await;
     }
     assert!(owner.is_out().await);
@@ -101,7 +101,7 @@ async fn token_user_and_role_changes_require_reauthentication() {
     assert_eq!(create_token(&again, id).fetch().await.status(), StatusCode::OK);
     let form = hidden(&again.page("/tokens").await, "token", "request_id");
 
-    api.clock.advance(limits::REAUTHENTICATION_TTL);
+    api.clock.advance(holdfast_server::REAUTHENTICATION_TTL);
     let (_, late) = problem(create_token(&again, api.id())).await;
     assert_eq!((late.code, late.outcome), (Code::LoginRequired, Outcome::NotExecuted));
     let (_, repeated) = problem(create_token(&again, id)).await;

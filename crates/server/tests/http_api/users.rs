@@ -9,7 +9,7 @@ use holdfast_api::{
     Problem, Session, TokenRole, Whoami, routes,
 };
 use holdfast_rt::Clock as _;
-use holdfast_types::{DurationMs, PersonId, limits};
+use holdfast_types::{DurationMs, PersonId};
 use reqwest::StatusCode;
 
 const OTHER: &str = "seven rivers in winter";
@@ -54,7 +54,7 @@ impl Browser {
 }
 
 const fn almost_idle() -> DurationMs {
-    DurationMs::from_ms(limits::SESSION_IDLE.as_ms() - 1000)
+    DurationMs::from_ms(holdfast_server::SESSION_IDLE.as_ms() - 1000)
 }
 
 #[tokio::test]
@@ -178,7 +178,7 @@ async fn session_ends_on_timeout_or_password_role_user_change() {
     assert_eq!(cid.status(&api).await, 401, "idle");
     assert_eq!(dan.status(&api).await, 200);
     let begun = api.clock.now();
-    while api.clock.now().since(begun) < limits::SESSION_TTL {
+    while api.clock.now().since(begun) < holdfast_server::SESSION_TTL {
         api.clock.advance(almost_idle());
         dan.status(&api).await;
     }

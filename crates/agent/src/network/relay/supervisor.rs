@@ -7,7 +7,7 @@ use crate::{
     instance::supervisor::add_one,
     probe::{InstanceAddresses, Namespace},
     process::helper::{Helper, is_same_program},
-    runtime::monitor::Process,
+    runtime::conmon::Process,
 };
 use holdfast_types::InstanceId;
 use parking_lot::Mutex;

@@ -6,7 +6,7 @@
 use super::{offline::hex, setup::warn_without_master_key};
 use crate::{
     args::time_spec::time_of as parse_time,
-    commands::log::each_event,
+    commands::raft_log::each_event,
     failure::Failure,
     output::{self, Form},
     roles::process,

@@ -12,12 +12,12 @@
 
 use super::{
     extract::RawRequest,
-    fingerprint::canonicalise,
     layers::{
         audit::{self, Attempt},
         authorization::Caller,
     },
     permissions::Permission,
+    request_fingerprint::canonicalise,
     response::{ApiError, Result, refused},
 };
 use crate::{

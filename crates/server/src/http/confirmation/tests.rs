@@ -3,12 +3,12 @@
 use super::*;
 use crate::{
     audit::{CONFIRMATIONS, FLOOD_LINES, Journal},
+    bearer_secret::Secret,
     fixtures::{ORG, START, clock, execute, log_with, open_core},
     http::{
         Finished, Http, Options, Result, Versioned, guarded_action, layers::authorization, layers::error,
         serve, shared,
     },
-    secret::Secret,
 };
 use axum::{
     Json, Router,

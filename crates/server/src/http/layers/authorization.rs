@@ -3,7 +3,7 @@
 //! Tokens are 256 random bits and are looked up by their SHA-256, so the duration of a lookup reveals nothing about them.
 
 use super::{audit, error, forwarding};
-use crate::secret::Secret;
+use crate::bearer_secret::Secret;
 use crate::{
     http::sessions,
     http::{

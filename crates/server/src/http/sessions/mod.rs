@@ -35,7 +35,7 @@ use crate::http::{
     },
     permissions,
 };
-use crate::{cluster::Forwarded, secret::Secret};
+use crate::{bearer_secret::Secret, cluster::Forwarded};
 use axum::{
     extract::Request,
     http::{Extensions, HeaderMap, HeaderName, HeaderValue, header, request::Parts},
@@ -50,11 +50,17 @@ use holdfast_domain::{
     Actor, State as Decided,
     state::{Identity, Person},
 };
-use holdfast_types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, cookie, limits};
+use holdfast_types::{DurationMs, EventId, Name, PersonId, Timestamp, TokenId, cookie};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, net::IpAddr};
 
+/// A session expires after this long without a request.
+pub const SESSION_IDLE: DurationMs = DurationMs::from_secs(30 * 60);
+/// A session expires at this age.
+pub const SESSION_TTL: DurationMs = DurationMs::from_secs(12 * 3600);
+/// How long a session may create tokens, users and roles after its user has logged in again.
+pub const REAUTHENTICATION_TTL: DurationMs = DurationMs::from_secs(5 * 60);
 /// Sessions of one person, or with one token, on one server; one more ends the one that was idle for longest.
 pub const SESSIONS_PER_PRINCIPAL_MAX: usize = 20;
 /// Sessions on one server; past it the one that was idle for longest ends.
@@ -132,7 +138,7 @@ impl Session {
     }
 
     fn lives(&self, now: Timestamp) -> bool {
-        now.since(self.used) < limits::SESSION_IDLE && now.since(self.opened) < limits::SESSION_TTL
+        now.since(self.used) < SESSION_IDLE && now.since(self.opened) < SESSION_TTL
     }
 }
 
@@ -203,7 +209,7 @@ impl Sessions {
         if is_use {
             session.used = now;
         }
-        let is_recent = now.since(session.opened) < limits::REAUTHENTICATION_TTL;
+        let is_recent = now.since(session.opened) < REAUTHENTICATION_TTL;
         Some(ActiveSession {
             key,
             by: session.by,
@@ -250,7 +256,7 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
         Attempt::is_of(request.extensions(), session.owner());
         caller(&http.core.state(), session.by, http.core.now())?.must(permission)?;
         let problem = Problem::new(Code::LoginRequired, "creating a token, user or role needs a new login");
-        let hint = format!("log in again, and repeat this within {}", limits::REAUTHENTICATION_TTL);
+        let hint = format!("log in again, and repeat this within {REAUTHENTICATION_TTL}");
         return Err(problem.with_hint(hint).into());
     }
     let authenticated = Authenticated { by: session.by, key: Some(session.key) };
@@ -439,8 +445,8 @@ pub(crate) async fn open(http: &Http, body: &LoginRequest, parts: &Parts) -> Res
         name: person.name.clone(),
         role,
         csrf,
-        idle: limits::SESSION_IDLE,
-        ends: http.core.now().plus(limits::SESSION_TTL),
+        idle: SESSION_IDLE,
+        ends: http.core.now().plus(SESSION_TTL),
     };
     Ok(NewSession { cookies, answer })
 }
@@ -472,7 +478,7 @@ pub(crate) fn is_encrypted(connection: &Extensions) -> bool {
 }
 
 fn cookie(secret: &str, encrypted: bool) -> HeaderValue {
-    let ttl = if secret.is_empty() { DurationMs::from_ms(0) } else { limits::SESSION_TTL };
+    let ttl = if secret.is_empty() { DurationMs::from_ms(0) } else { SESSION_TTL };
     COOKIE.set(secret, ttl, encrypted)
 }
 
@@ -498,7 +504,7 @@ mod tests {
     #[test]
     fn session_expires_on_idle_timeout_and_max_age() {
         let sessions = Sessions::default();
-        let (idle, ttl) = (limits::SESSION_IDLE, limits::SESSION_TTL);
+        let (idle, ttl) = (SESSION_IDLE, SESSION_TTL);
         sessions.add(key(1), session(1, NOW), NOW);
         let mut at = NOW;
         while at.plus(idle).since(NOW) < ttl {
@@ -517,7 +523,7 @@ mod tests {
         let sessions = Sessions::default();
         sessions.add(key(1), session(1, NOW), NOW);
         let at = |ms: u64| Timestamp::from_ms(NOW.as_ms() + ms);
-        let idle = limits::SESSION_IDLE.as_ms();
+        let idle = SESSION_IDLE.as_ms();
         for ms in (0..idle).step_by(60_000) {
             assert!(sessions.get(key(1), at(ms), false).is_some());
         }

@@ -15,15 +15,15 @@ pub(crate) use remove::remove;
 
 use super::{backups, nodes::foreign_nodes, system::SEALED, tokens};
 use crate::{
+    bearer_secret::Secret,
+    cluster::{Cluster, HttpRequest, Invitation, MemberReport, clock_warnings},
+};
+use crate::{
     cluster::PEER_HEALTH_REPORT_TIMEOUT,
     http::{
         ApiError, Caller, Http, RawRequest, Read, Result, Versioned, layers::forwarding, missing, refused,
         write,
     },
-};
-use crate::{
-    cluster::{Cluster, HttpRequest, Invitation, MemberReport, clocks},
-    secret::Secret,
 };
 use axum::{extract::State, response::Response};
 use bytes::Bytes;
@@ -164,9 +164,9 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
     let answering = status.voters.iter().filter(answers).count();
     let backup = backups::status(&http.core, reports.values().flatten());
     let members = status.members.iter().map(|(node, member)| {
-        let local_time = clocks::of(&clocks, *node);
+        let local_time = clock_warnings::of(&clocks, *node);
         let row = row(*node, member, reports.remove(node), newest.get(), local_time);
-        let troubles = [row.trouble, clocks::trouble(&clocks, *node)].into_iter().flatten();
+        let troubles = [row.trouble, clock_warnings::trouble(&clocks, *node)].into_iter().flatten();
         MemberRow {
             votes: status.stable_voters.contains(node),
             clock_ahead_ms: clocks.members.get(node).copied(),

@@ -8,11 +8,11 @@ pub(crate) mod remove;
 pub(crate) mod reports;
 
 use super::tokens;
+use crate::bearer_secret::Secret;
 use crate::http::{
     ApiError, Caller, Executed, FromPath, Http, PathParams, RawRequest, Read, Result, Submission, Versioned,
     Write, missing, refused,
 };
-use crate::secret::Secret;
 use axum::extract::State;
 use holdfast_api::{
     Code, EnrolRequest, Enrolled, JoinTokenRequest, NodeRow, NodeSettings, Outcome, Page, Problem,

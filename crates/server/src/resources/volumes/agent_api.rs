@@ -1,6 +1,6 @@
 //! What agents send and ask about their volumes. A node reaches only its own.
 
-use super::store;
+use super::backup_store;
 use crate::{
     http::{Caller, Http, RawRequest, Read, Result, missing, refused, submission},
     resources::nodes::reports,
@@ -39,5 +39,5 @@ pub(crate) async fn backup_store(read: Read, (): ()) -> Result<NodeBackupStore> 
     let volume = text.parse().ok().and_then(|id| read.state.volumes.get(id));
     let volume = volume.filter(|volume| volume.node == node && volume.desired == DesiredVolume::Active);
     let org = volume.ok_or_else(|| missing(format_args!("active volume {text}, on this node,")))?.org;
-    Ok(NodeBackupStore { store: store::open(&read.http, &read.state, org).await? })
+    Ok(NodeBackupStore { store: backup_store::open(&read.http, &read.state, org).await? })
 }

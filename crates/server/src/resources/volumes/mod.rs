@@ -3,9 +3,9 @@
 //! Usage and room come from leases, which only the leader has. So it answers these reads too.
 
 pub(crate) mod agent_api;
+pub(crate) mod backup_store;
 pub(crate) mod copy;
 pub(crate) mod restore_delete;
-pub(crate) mod store;
 pub(crate) mod to_api;
 pub(crate) mod warnings;
 

@@ -3,7 +3,7 @@
 //! A confirmation is bound to the texts of its explanation. So they have times, never ages.
 
 use super::{
-    VolumeName, VolumeRef, rooms, store,
+    VolumeName, VolumeRef, backup_store, rooms,
     to_api::{handle, node_name},
 };
 use crate::{
@@ -44,7 +44,7 @@ fn source(request: &VolumeRestoreRequest, cluster: String) -> Result<Source> {
         (Some(number), None, None, false) => Ok(Source::Snapshot(number)),
         (None, Some(id), None, false) => Ok(Source::Backup(id)),
         (None, id, Some(url), is_foreign) => {
-            store::check_url("repository", &url)?;
+            backup_store::check_url("repository", &url)?;
             Ok(Source::Repository { url, id, cluster: (!is_foreign).then_some(cluster) })
         }
         (.., None, true) => {

@@ -1,8 +1,7 @@
 //! One OpenID provider: its metadata (OpenID Connect Discovery 1.0) and its token endpoint.
 
-use super::{PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX, PROVIDER_WAIT};
 use super::{
-    fetch::{Fetch, Response},
+    fetch::{Fetch, PROVIDER_WAIT, Response},
     id_token::{Expected, InvalidToken, Keys},
     pending::PendingLogin,
     sanitized,
@@ -16,13 +15,18 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use form_urlencoded::{Serializer, byte_serialize};
 use holdfast_api::{Code, Problem};
 use holdfast_egress::Policy;
-use holdfast_types::Timestamp;
+use holdfast_types::{DurationMs, Timestamp};
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
+
+/// Concurrent logins that wait for one provider; further ones are rejected.
+pub const PROVIDER_PENDING_LOGINS_MAX: usize = 8;
+/// How long a provider's metadata and keys are cached.
+pub const PROVIDER_CACHE_TTL: DurationMs = DurationMs::from_secs(3600);
 
 /// One provider and its cached metadata.
 pub(crate) struct Client {

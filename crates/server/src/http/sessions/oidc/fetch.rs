@@ -3,14 +3,16 @@
 //! A provider names the URLs of its endpoints. The configured host is allowed; others must pass the egress policy, so
 //! that a compromised provider cannot reach the internal network. Redirects, retries and proxies are not used.
 
-use super::PROVIDER_WAIT;
 use crate::http::sessions::providers::is_loopback;
 use holdfast_egress::{Client, Policy, Refused, error_chain};
+use holdfast_types::DurationMs;
 use reqwest::{
     Method, RequestBuilder, StatusCode, Url,
     header::{ACCEPT, CONTENT_TYPE},
 };
 
+/// How long one answer of a provider may take, to its last byte.
+pub const PROVIDER_WAIT: DurationMs = DurationMs::from_secs(5);
 /// The largest answer that is taken from a provider.
 const PROVIDER_RESPONSE_BYTES: usize = 256 << 10;
 

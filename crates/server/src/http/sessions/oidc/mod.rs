@@ -16,12 +16,15 @@ mod fetch;
 mod id_token;
 mod pending;
 
+pub use client::{PROVIDER_CACHE_TTL, PROVIDER_PENDING_LOGINS_MAX};
+pub use fetch::PROVIDER_WAIT;
+
 use super::{CookieName, Secrets, devices::Device, providers::Settings};
 use crate::{
     audit::{self, AuditedAttempt, Ended, Note},
+    bearer_secret::Secret,
     http::sessions,
     http::{ApiError, Http, Result, layers::audit::kind, missing},
-    secret::Secret,
 };
 use axum::http::{Extensions, HeaderMap, HeaderValue};
 use client::Client;
@@ -34,12 +37,6 @@ use std::net::IpAddr;
 
 /// How long a login may take at its provider.
 pub const OIDC_LOGIN_TIMEOUT: DurationMs = DurationMs::from_secs(600);
-/// How long one answer of a provider may take, to its last byte.
-pub const PROVIDER_WAIT: DurationMs = DurationMs::from_secs(5);
-/// Concurrent logins that wait for one provider; further ones are rejected.
-pub const PROVIDER_PENDING_LOGINS_MAX: usize = 8;
-/// How long a provider's metadata and keys are cached.
-pub const PROVIDER_CACHE_TTL: DurationMs = DurationMs::from_secs(3600);
 /// Binds a login to its browser. `Lax`: the provider redirects the browser back to this site.
 const COOKIE: CookieName = CookieName { name: cookie::LOGIN, same_site: "Lax" };
 /// Maximum characters of a provider's text in a message.

@@ -15,10 +15,10 @@ use super::{
     },
     frame::Check,
     inspect::Problem,
-    read::{Reader, Source, Step},
     recover::{self, OpenError},
+    segment_reader::{Reader, Source, Step},
+    shared_state::Segment,
     snapshot,
-    store::Segment,
 };
 use crate::{Head, ReadError};
 use holdfast_rt::{Disk, DiskError, DiskFile, if_exists};

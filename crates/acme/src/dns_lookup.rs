@@ -1,6 +1,6 @@
 //! The addresses of a name, from the system's resolver or from one DNS server.
 
-use crate::name_check::NAME_CHECK_TIMEOUT;
+use crate::reachability_check::NAME_CHECK_TIMEOUT;
 use holdfast_types::HostName;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE, rdata::RData};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,6 +1,6 @@
 //! One client's connection: what its requests share, and what is seen of its bytes.
 
-use super::{HTTP_HEAD_BYTES, headers::Origin, tunnel::Tunnel};
+use super::{HTTP_HEAD_BYTES, headers::Origin, upgrade::Tunnel};
 use crate::edge::Shared;
 use holdfast_types::HostName;
 use parking_lot::Mutex;

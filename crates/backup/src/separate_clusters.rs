@@ -17,7 +17,7 @@ use crate::{
     manifest::BACKUP_MANIFEST,
     manifest::{Id, MANIFESTS, Manifest, OBJECTS, Origin, Surveyed, survey},
     owner::Owner,
-    store::{ObjectError, ObjectInfo, Store},
+    store::{BACKUP_OBJECT_BYTES, ObjectError, ObjectInfo, Store},
     verify::{self, VerifyError},
     write::Sum,
 };
@@ -25,8 +25,6 @@ use bytes::Bytes;
 use holdfast_types::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The largest object of a backup besides its manifest, sealed or not.
-pub(crate) const BACKUP_OBJECT_BYTES: usize = 2 * (crate::BACKUP_PART + holdfast_types::limits::BATCH_BYTES);
 /// Where the backups of others go.
 const OTHERS: &str = "others";
 

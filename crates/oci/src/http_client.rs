@@ -6,7 +6,8 @@
 use crate::{
     FetchError, Login, Registries, RegistryName, Trust,
     authorization::{self, Challenge, Service},
-    registries::{Account, Authorization, now},
+    mirror_failover::MIRROR_BACKOFF,
+    shared_state::{Account, Authorization, now},
 };
 use holdfast_egress::{Client, Refused, UNTRUSTED, error_chain};
 use holdfast_types::{
@@ -17,8 +18,6 @@ use reqwest::{Method, Response, StatusCode, Url, header};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::OnceCell;
 
-/// How long a mirror that failed is not asked.
-const MIRROR_BACKOFF: DurationMs = DurationMs::from_secs(60);
 /// How long to back off from a rate-limiting registry that sends no `Retry-After`.
 pub(crate) const REGISTRY_BACKOFF: DurationMs = DurationMs::from_secs(60);
 /// The longest pause, even if the registry asks for more.

@@ -1,7 +1,8 @@
 //! The state of a process for all registries: egress policy, settings, logins and rate limits.
 
 use crate::{
-    DockerConfig, FetchError, Reference, RegistryName, Settings, Trust, endpoint::Endpoint, settings::Setting,
+    DockerConfig, FetchError, Reference, RegistryName, Settings, Trust, http_client::Endpoint,
+    settings::Setting,
 };
 use holdfast_egress::Policy;
 use holdfast_types::{

@@ -5,9 +5,9 @@
 //! guarded act.
 
 use crate::{
+    bearer_secret::Secret,
     http::{ActionPreview, ApiError, GuardedAction, Http, Prepared, Read, Result, Write, missing, refused},
     resources::secrets::name_of,
-    secret::Secret,
 };
 use axum::http::Uri;
 use holdfast_api::{

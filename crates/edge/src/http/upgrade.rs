@@ -1,6 +1,6 @@
 //! Connections that have switched to another protocol, such as WebSocket.
 
-use super::{client::Client, exchange::Exchange};
+use super::{client_connection::Client, exchange::Exchange};
 use crate::host_health::Lost;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;

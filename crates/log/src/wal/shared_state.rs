@@ -8,8 +8,8 @@ use super::{
     archive::{self, Archived},
     format::SEGMENT_HEADER,
     frame::Check,
-    read::{Reader, Source, Step},
     replica::Replica,
+    segment_reader::{Reader, Source, Step},
     truncated::TruncatedEntries,
 };
 use crate::{Head, ReadError, Record, traits::one_read};

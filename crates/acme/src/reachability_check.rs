@@ -4,7 +4,7 @@
 //! challenge of our own, as the CA would ask. Silence is no evidence, since many routers do not lead a network to its own
 //! public address. A tenant chooses the name, and so the address: nothing of an answer is ever shown.
 
-use crate::{Edges, Host, error::Error, issuer::Shared, resolve};
+use crate::{Edges, Host, dns_lookup, error::Error, issuer::Shared};
 use futures_util::future::join_all;
 use holdfast_types::{
     DurationMs, HostName,
@@ -48,7 +48,7 @@ pub(crate) async fn check<H: Host>(
 ) -> Result<(Vec<Validation>, Option<String>), Error> {
     let edges = shared.host.edges();
     let mut found = Vec::new();
-    let warning = match resolve::addresses(host, shared.config.resolver).await {
+    let warning = match dns_lookup::addresses(host, shared.config.resolver).await {
         None => Some(format!("this server could not look up {host}")),
         Some(addresses) => {
             let is_known = |address: &IpAddr| !address.is_unspecified() && edges.addresses.contains(address);

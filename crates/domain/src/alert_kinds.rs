@@ -1,0 +1,63 @@
+//! The kinds of alerts, and the names that channels subscribe to.
+
+use holdfast_types::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// A condition of the cluster that notification channels report. Stored: a new one is added at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Alert {
+    /// Most nodes are silent at once, so nothing is moved.
+    Suspicion,
+    /// The limit of moves per hour is reached.
+    MoveLimit,
+    /// A reconciler hung or panicked.
+    Restarted,
+    /// An edge is silent, and its node is not.
+    EdgeDown,
+    /// Nodes that renew their leases cannot reach each other.
+    Partition,
+    /// A drain cannot go on.
+    DrainStuck,
+    /// A node's disk is nearly full. Since format 5, as are those below.
+    DiskPressure,
+    /// The last backup of a volume failed. This and those below are raised for each volume.
+    VolumeBackupFailed,
+    /// The last verification of a volume failed, or its last proven copy is too old.
+    VolumeUnproven,
+    /// A volume is nearly full.
+    VolumeFull,
+    /// The file system of a volume is damaged or gone.
+    VolumeDamaged,
+    /// The node of a volume is offline.
+    VolumeNodeLost,
+}
+
+impl Alert {
+    /// The name that channels subscribe to.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Suspicion => "scheduler.suspicion",
+            Self::MoveLimit => "scheduler.move_limit",
+            Self::Restarted => "scheduler.restarted",
+            Self::EdgeDown => "edge.down",
+            Self::Partition => "overlay.partition",
+            Self::DrainStuck => "drain.stuck",
+            Self::DiskPressure => "disk.pressure",
+            Self::VolumeBackupFailed => "volume.backup_failed",
+            Self::VolumeUnproven => "volume.unproven",
+            Self::VolumeFull => "volume.nearly_full",
+            Self::VolumeDamaged => "volume.damaged",
+            Self::VolumeNodeLost => "volume.node_lost",
+        }
+    }
+}
+
+/// A raised alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Raised {
+    /// Since when.
+    pub at: Timestamp,
+    /// What was wrong then.
+    pub text: String,
+}
