@@ -5,14 +5,16 @@
 use libfuzzer_sys::fuzz_target;
 
 /// The reader itself, which is part of the program and of no library.
-#[path = "../../crates/holdfast/src"]
-mod holdfast {
-    #[allow(dead_code, reason = "files are not read here")]
-    pub mod manifest;
+#[path = "../../crates/holdfast/src/manifest"]
+#[allow(dead_code, reason = "files are not read here")]
+mod manifest {
+    mod error;
+    pub mod parse;
+    mod spans;
 }
 
 fuzz_target!(|text: &str| {
-    match holdfast::manifest::parse("holdfast.toml", text) {
+    match manifest::parse::parse("holdfast.toml", text) {
         Ok(manifest) => {
             let json = serde_json::to_string(&manifest).expect("a manifest can be sent");
             let arrived = serde_json::from_str(&json).expect("and is understood");

@@ -4,16 +4,14 @@
 //! Errors of the second step are shown at their position in the first. Nothing is sent if there is an error.
 
 mod error;
+mod parse;
 mod spans;
 
 pub use error::ManifestError;
+pub use parse::{absolute_reference, parse};
 
 use crate::files::{self, directory};
-use holdfast_types::{
-    limits,
-    manifest::{Manifest, ValidationError},
-};
-use spans::Spans;
+use holdfast_types::{limits, manifest::Manifest};
 use std::{
     io::{self, ErrorKind},
     path::Path,
@@ -66,28 +64,6 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 /// The content of the manifest in the current directory, which can be a repository of other users.
 pub fn here() -> io::Result<Vec<u8>> {
     files::read_to_limit(directory::open_here(HERE)?, MAX_BYTES)
-}
-
-/// Parses and checks a manifest; `name` is the file name in errors.
-pub fn parse(name: &str, text: &str) -> Result<Manifest, ManifestError> {
-    let spans = Spans::of(text).map_err(|error| ManifestError::syntax(name, text, &error))?;
-    let manifest: Manifest =
-        toml::from_str(text).map_err(|error| ManifestError::shape(name, text, &spans, &error))?;
-    let refused = |error: ValidationError| ManifestError::invalid(name, text, &spans, &error);
-    manifest.check().map_err(refused)?;
-    // The path of an OCI layout is made absolute only later.
-    if let Err(error) =
-        absolute_reference(&manifest.image.reference, Path::new("/")).parse::<holdfast_oci::Reference>()
-    {
-        return Err(refused(ValidationError { path: "image.ref".to_owned(), problem: error.why.to_owned() }));
-    }
-    Ok(manifest)
-}
-
-/// Makes the path of `oci:PATH[:tag]` absolute, so that it is valid on the server.
-pub fn absolute_reference(reference: &str, home: &Path) -> String {
-    let path = reference.strip_prefix("oci:").and_then(|path| std::path::absolute(home.join(path)).ok());
-    path.map_or_else(|| reference.to_owned(), |path| format!("oci:{}", path.display()))
 }
 
 #[cfg(test)]
