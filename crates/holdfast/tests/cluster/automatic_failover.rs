@@ -243,7 +243,7 @@ fn resident(pid: u32) -> u64 {
 
 #[test]
 fn fm_cfg5_paused_follower_costs_bounded_memory_and_recovers() {
-    let mut cluster = Cluster::of(ClusterOptions { members: 3, spare: 1, ..ClusterOptions::default() });
+    let mut cluster = Cluster::of(ClusterOptions { members: 3, spare: 1, flags: STABLE_LEADER });
     let leader = cluster.wait_leader(&ALL);
     let [slow, other] = others(leader)[..] else { panic!("two followers") };
     let review = Review::begin(&cluster, leader, "shop");

@@ -3,7 +3,7 @@
 use crate::cluster::{ALL, assert_contains, confirmation_token, run_confirmed};
 use holdfast_testkit::Cli;
 use holdfast_testkit::cluster::ledger::{Ledger, Reported, Writers, wait_writable, write};
-use holdfast_testkit::cluster::{Cluster, NAMES, retry, wait_until};
+use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, STABLE_LEADER, retry, wait_until};
 use holdfast_testkit::net::Direction;
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -345,7 +345,8 @@ fn fm_p2_a_handover_cut_short_leaves_one_authority() {
 
 #[test]
 fn handover_and_back_loses_no_writes() {
-    let cluster = Cluster::with_manual_failover();
+    let flags = [&["--failover", "operator"], STABLE_LEADER].concat();
+    let cluster = Cluster::of(ClusterOptions { members: 3, spare: 0, flags: &flags });
     let writers = Writers::start(&cluster, &ALL);
     writers.wait_executed(20);
     for to in [1, 0] {

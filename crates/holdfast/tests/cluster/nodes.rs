@@ -2,7 +2,7 @@
 
 use crate::cluster::{ALL, confirmation_token};
 use holdfast_testkit::Process;
-use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_some};
+use holdfast_testkit::cluster::{Cluster, STABLE_LEADER, TIMEOUT, wait_some};
 
 /// The machine of the node; members are on the others.
 const OUTPOST: usize = 3;
@@ -26,7 +26,7 @@ fn edge(cluster: &Cluster, first: &[&str]) -> Process {
 fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     let mut cluster = Cluster::machines(OUTPOST + 1);
     cluster.listen_externally();
-    cluster.form(OUTPOST, &[]);
+    cluster.form(OUTPOST, STABLE_LEADER);
 
     // It is given one address, and the secret says what the cluster is known by.
     let created = cluster.run_json(0, &["nodes", "join-token", "--json"]);
