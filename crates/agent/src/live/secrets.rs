@@ -35,7 +35,7 @@ pub(super) fn files_containing(dir: &Path, text: &str) -> Vec<PathBuf> {
                 folders.push(path);
             } else if about.is_file() {
                 let bytes = std::fs::read(&path).unwrap_or_default();
-                if bytes.windows(text.len()).any(|part| part == text.as_bytes()) {
+                if memchr::memmem::find(&bytes, text.as_bytes()).is_some() {
                     found.push(path);
                 }
             }

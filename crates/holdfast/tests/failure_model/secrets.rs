@@ -171,11 +171,7 @@ fn forms(value: &str) -> Vec<Vec<u8>> {
 }
 
 fn contains_any(bytes: &[u8], forms: &[Vec<u8>]) -> bool {
-    // One pass that looks at the rest only where a first letter fits: these are many megabytes.
-    bytes
-        .iter()
-        .enumerate()
-        .any(|(at, first)| forms.iter().any(|form| form[0] == *first && bytes[at..].starts_with(form)))
+    forms.iter().any(|form| memchr::memmem::find(bytes, form).is_some())
 }
 
 /// Every file below a directory that holds one of these. Instances' memory is mounted and on no disk.
