@@ -8,9 +8,9 @@ purpose=${1:-tests}
 packages=(runc conmon tini docker-registry skopeo umoci busybox-static nftables iproute2 e2fsprogs btrfs-progs postgresql
     redis-server pebble wireguard-go wireguard-tools)
 if [ "$purpose" != demo ]; then
-    packages+=(wrk prometheus etcd-server chromium chromium-driver python3-venv python3-yaml python3-dotenv curl openssl
-        faketime logrotate mosquitto postfix rsyslog podman dnsmasq-base haproxy nghttp2-client python3-grpcio
-        python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3 sockperf)
+    packages+=(wrk prometheus etcd-server chromium chromium-headless-shell chromium-driver python3-venv python3-yaml
+        python3-dotenv curl openssl faketime logrotate mosquitto postfix rsyslog podman dnsmasq-base haproxy
+        nghttp2-client python3-grpcio python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3 sockperf)
     # Fetches what the browser tests judge pages with and log in at; any npm will do.
     command -v npm >/dev/null || packages+=(npm)
     # Streams are read through it; any build will do, and two of them do not go together.

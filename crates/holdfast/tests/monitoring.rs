@@ -114,12 +114,32 @@ fn expressions() -> Vec<(String, String)> {
     panels.iter().flat_map(of).collect()
 }
 
+/// Runs promtool's tests against one rule. With the whole file, each test would evaluate all rules at every step.
+fn test_alert(alert: &str, interval: &str, tests: &str) {
+    let (all, start) = (read("ops/prometheus/holdfast.rules.yml"), format!("      - alert: {alert}\n"));
+    let (_, rest) = all.split_once(&start).unwrap_or_else(|| panic!("no alert {alert}"));
+    let rule: String = rest.split_inclusive('\n').take_while(|line| line.starts_with("        ")).collect();
+    let dir = tempfile::tempdir().expect("a directory");
+    let rules = format!("groups:\n  - name: one\n    rules:\n{start}{rule}");
+    fs::write(dir.path().join("rules.yml"), rules).expect("written");
+    let file = dir.path().join("tests.yml");
+    let tests = format!("rule_files: [rules.yml]\nevaluation_interval: {interval}\ntests:\n{tests}");
+    fs::write(&file, tests).expect("written");
+    passes(&["test", "rules", &file.display().to_string()], "");
+}
+
 #[test]
 fn alerts_fire_only_when_expected() {
     passes(&["check", "config", "prometheus.yml"], "");
     passes(&["check", "rules", "holdfast.rules.yml"], "");
-    for tests in TESTS {
-        passes(&["test", "rules", tests], "");
+    for file in TESTS {
+        let text = read(&format!("ops/prometheus/{file}"));
+        let mut by_alert: BTreeMap<&str, String> = BTreeMap::new();
+        for test in text.split("  - name: ").skip(1) {
+            *by_alert.entry(values(test, "alertname")[0]).or_default() += &format!("  - name: {test}");
+        }
+        let interval = values(&text, "evaluation_interval")[0];
+        by_alert.iter().for_each(|(alert, tests)| test_alert(alert, interval, tests));
     }
     let (rules, tests) = (read("ops/prometheus/holdfast.rules.yml"), tests_of_rules());
     let tried: BTreeSet<&str> = values(&tests, "name").into_iter().collect();
@@ -141,21 +161,15 @@ fn alerts_fire_only_when_expected() {
 /// it fires and is silent, so that no alert can be without this. The clusters' servers have the same addresses.
 #[test]
 fn fm_m1_alerts_distinguish_clusters_in_one_prometheus() {
-    let (rules, file) =
-        (read("ops/prometheus/holdfast.rules.yml"), root().join("ops/prometheus/holdfast.rules.yml"));
-    // As few looks as the alerts of each file need.
-    for (tests, every) in TESTS.iter().zip(["1m", "10m"]) {
-        let tests = read(&format!("ops/prometheus/{tests}"));
-        let mut made =
-            format!("rule_files: [{}]\nevaluation_interval: {every}\ntests:\n", serde_json::json!(file));
+    let rules = read("ops/prometheus/holdfast.rules.yml");
+    for file in TESTS {
+        let tests = read(&format!("ops/prometheus/{file}"));
+        let interval = values(&tests, "evaluation_interval")[0];
         for alert in values(&rules, "alert") {
             if tests.contains(&format!("  - name: {alert} fires\n")) {
-                made.push_str(&beside_another_cluster(alert, &tests));
+                test_alert(alert, interval, &beside_another_cluster(alert, &tests));
             }
         }
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        fs::write(file.path(), made).expect("written");
-        passes(&["test", "rules", &file.path().display().to_string()], "");
     }
 }
 

@@ -62,12 +62,17 @@ pub struct Browser {
 }
 
 impl Browser {
+    /// Chromium's headless shell: the same engine without windows and profiles, for a third of the CPU time.
     pub fn start(launcher: &Launcher) -> Self {
-        Self::start_with(launcher, &[])
+        Self::launch(launcher, "chrome-headless-shell", "/usr/lib/chromium/chromium-headless-shell", &[])
     }
 
-    /// With more flags of Chromium's.
+    /// The full browser with more flags, for tests of its cookies, certificates and connections.
     pub fn start_with(launcher: &Launcher, flags: &[&str]) -> Self {
+        Self::launch(launcher, "chrome", "/usr/bin/chromium", flags)
+    }
+
+    fn launch(launcher: &Launcher, name: &str, binary: &str, flags: &[&str]) -> Self {
         let profile = tempfile::Builder::new().prefix("holdfast-browser-").tempdir().expect("a directory");
         let mut command = Command::new("chromedriver");
         // It chooses a port itself: one that was free a moment ago may be another browser's.
@@ -94,8 +99,8 @@ impl Browser {
         let args: Vec<&str> =
             FLAGS.iter().copied().chain(flags.iter().copied()).chain([data.as_str()]).collect();
         let wanted = json!({ "capabilities": { "alwaysMatch": {
-            "browserName": "chrome",
-            "goog:chromeOptions": { "args": args },
+            "browserName": name,
+            "goog:chromeOptions": { "binary": binary, "args": args },
         } } });
         let response = browser.request("POST", "/session", Some(&wanted)).expect("a browser");
         browser.session = response["sessionId"].as_str().expect("a session").to_owned();
