@@ -9,7 +9,7 @@ CARGO ?= cargo
 SEEDS ?= 2000
 ROOT := $(if $(filter 0,$(shell id -u)),,sudo -E)
 
-.PHONY: help setup build demo check test verify fix package package-test bench upgrade-test sim fuzz contract
+.PHONY: help setup build demo check test test-long verify fix package package-test bench upgrade-test sim fuzz contract
 
 help: ## what there is
 	@grep -hE '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9-]+):.*## (.*)/  make \1\t\2/' | expand -t 21
@@ -26,12 +26,15 @@ demo: ## deploy, break and repair everything on this machine; HOSTS=3: on three 
 	@$(MAKE) --no-print-directory build
 	$(ROOT) target/debug/demo-run $(if $(HOSTS),--hosts=$(HOSTS))
 
-check: ## before each commit: format, lints, and the tests that need no root (ONLY=text: those with it in their name)
+check: ## before each commit: format, lints, and the tests of changed crates that need no root (ONLY=text: those with it in their name)
 	@scripts/setup.sh check
 	scripts/test.sh no-root $(ONLY)
 
 test: setup ## format, lints and every test, on real processes, containers and network namespaces (ONLY=text)
 	scripts/test.sh all $(ONLY)
+
+test-long: setup ## the long runs of docs/long-runs.md: hours (ONLY=text: the rows that contain it)
+	scripts/test-long.sh '$(ONLY)'
 
 verify: test ## that, and licences and advisories of dependencies, and the documentation
 	scripts/deny.sh
@@ -54,7 +57,7 @@ upgrade-test: setup build ## upgrade running clusters from the program of commit
 	$(ROOT) scripts/upgrade-test.sh $(BASE)
 
 sim: ## SEEDS=n rounds of each kind in the simulator (FROM=n: from that seed; KIND=disk, cluster or hosts; ONLY=n,n: these troubles of one)
-	SEEDS=$(SEEDS) $(CARGO) run --quiet --profile test --bin holdfast-sim
+	SEEDS=$(SEEDS) $(CARGO) run --quiet --profile sim -p holdfast-sim --bin holdfast-sim
 
 fuzz: ## SECONDS=n of each fuzz target (manifest, HTTP heads and bodies, ClientHello, certificates, log reader, events)
 	scripts/fuzz.sh $(or $(SECONDS),60)

@@ -2,12 +2,13 @@
 # Checks the format, builds and lints everything, runs the tests, and prints the slowest ones.
 #
 #   scripts/test.sh all [FILTER…]       every test, each in namespaces of its own; uses sudo unless you are root
+#   scripts/test.sh long [FILTER…]      the same without a time limit, and with the tests' output
 #   scripts/test.sh no-root [FILTER…]   the tests that need no root
 #
 # Further arguments go to `cargo nextest run`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-profile=${1:?usage: scripts/test.sh all|no-root [FILTER…]}
+profile=${1:?usage: scripts/test.sh all|long|no-root [FILTER…]}
 shift
 export PATH=$PATH:$PWD/target/tools/bin RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/clippy-and-compile.sh
 
@@ -15,13 +16,24 @@ cargo fmt --all --check
 cargo build --workspace --all-targets --profile test
 
 root=
-if [ "$profile" = all ]; then
+if [ "$profile" != no-root ]; then
     [ "$(id -u)" -eq 0 ] || root="sudo -E"
     host=$(rustc -vV | sed -n 's/^host: //p' | tr a-z- A-Z_)
     export "CARGO_TARGET_${host}_RUNNER=$root $PWD/scripts/isolate.sh"
     HOLDFAST_TEST_IMAGES=$(mktemp -d)
     export HOLDFAST_TEST_IMAGES
     trap '$root rm -rf "$HOLDFAST_TEST_IMAGES"' EXIT
+fi
+
+# With uncommitted changes to crates only, `make check` tests those crates and the ones that use them.
+if [ "$profile" = no-root ] && [ $# -eq 0 ]; then
+    changed=$(git status --porcelain --no-renames 2>/dev/null | cut -c4-) || changed=
+    if [ -n "$changed" ] && ! grep -qvE '^crates/[^/]+/' <<<"$changed"; then
+        for crate in $(cut -d/ -f2 <<<"$changed" | sort -u); do
+            set -- "$@" -E "rdeps(=$(sed -n '0,/^name = "\(.*\)"/s//\1/p' "crates/$crate/Cargo.toml"))"
+        done
+        set -- "$@" -E 'package(holdfast-tidy)'
+    fi
 fi
 
 report=target/nextest/$profile/junit.xml

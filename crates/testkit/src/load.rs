@@ -127,19 +127,24 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts all clients on a separate thread.
+    /// Starts all clients on a separate thread, with about 300 requests per second.
     ///
     /// # Errors
     /// The thread cannot be started.
     pub fn start(routes: &Routes) -> Outcome<Self> {
-        Self::start_with(routes, None, None)
+        let slower = |group: ClientGroup| ClientGroup { every: group.every * 3, ..group };
+        Self::of(Self::groups(routes, None, None).into_iter().map(slower).collect())
     }
 
-    /// [`Load::start`] with additional clients for another page, and for an HTTP route.
+    /// The demo's load: three times that rate, and additional clients for another page and for an HTTP route.
     ///
     /// # Errors
     /// The thread cannot be started.
     pub fn start_with(routes: &Routes, page: Option<&'static str>, https: Option<&Target>) -> Outcome<Self> {
+        Self::of(Self::groups(routes, page, https))
+    }
+
+    fn groups(routes: &Routes, page: Option<&'static str>, https: Option<&Target>) -> Vec<ClientGroup> {
         let group = |name, target: &Target, style, clients, every_ms| ClientGroup {
             name,
             path: "/",
@@ -163,7 +168,7 @@ impl Load {
             groups.push(group("new https", https, Style::New, 2, 40));
             groups.push(group("lasting https", https, Style::Lasting, 4, 20));
         }
-        Self::of(groups)
+        groups
     }
 
     /// A light load on one page: for each named target, a client with new connections and one with a pooled connection.

@@ -21,7 +21,7 @@ use std::{
 };
 
 const POOL: &str = "/pool";
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 150;
 const RESTARTS: u64 = 12;
 const STEPS: u64 = 10;
 

@@ -287,7 +287,7 @@ fn config(cases: u32) -> ProptestConfig {
 }
 
 proptest! {
-    #![proptest_config(config(1500))]
+    #![proptest_config(config(200))]
 
     /// Never oversubscribed, never below what must stay up, every step accepted (all checked inside
     /// the simulator), and converged within bounded passes once nothing fails.

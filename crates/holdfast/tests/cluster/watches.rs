@@ -20,7 +20,7 @@ use std::{
     net::TcpListener,
     os::unix::net::UnixStream,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, LazyLock, Mutex, MutexGuard,
         atomic::{AtomicU32, Ordering},
     },
     thread::JoinHandle,
@@ -29,7 +29,8 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 /// Releases that are written while everything happens.
-const CHANGES: u32 = 10_000;
+static CHANGES: LazyLock<u32> =
+    LazyLock::new(|| std::env::var("HOLDFAST_CHANGES").map_or(3_000, |text| text.parse().expect("a number")));
 const WRITERS: usize = 12;
 /// Values written early to an unwatched namespace: together more than a segment of the log.
 const LARGE: usize = 66;
@@ -53,7 +54,7 @@ fn write_all(cluster: &Cluster, newest: &Arc<AtomicU32>) -> Vec<JoinHandle<()>> 
         let newest = Arc::clone(newest);
         std::thread::spawn(move || {
             for count in 0_u64.. {
-                if newest.load(Ordering::Relaxed) >= CHANGES {
+                if newest.load(Ordering::Relaxed) >= *CHANGES {
                     return;
                 }
                 let value = json!({ "value": format!("{nth} {count}") });
@@ -159,7 +160,7 @@ impl Watch {
         let own = Arc::clone(&seen);
         let thread = std::thread::spawn(move || {
             for nth in 0.. {
-                if lock(&own).newest() >= CHANGES {
+                if lock(&own).newest() >= *CHANGES {
                     return;
                 }
                 lock(&own).opened += 1;
@@ -170,7 +171,7 @@ impl Watch {
                     Course::Stays => {
                         stream(host, &token, &own, usize::MAX, limits::STREAM_READ_TIMEOUT.into())
                     }
-                    Course::Roams => stream(host, &token, &own, 150 + nth * 37 % 400, FAILOVER_TIMEOUT),
+                    Course::Roams => stream(host, &token, &own, 50 + nth * 37 % 100, FAILOVER_TIMEOUT),
                 }
             }
         });
@@ -185,7 +186,7 @@ impl Watch {
         wait_for("a watch to see everything", PHASE_TIMEOUT, || self.thread.is_finished().then_some(()))
             .unwrap_or_else(|error| panic!("{error}: {:?} is at {}", self.course, lock(&self.seen).newest()));
         let (course, mut seen) = (self.course, lock(&self.seen));
-        let wanted: Vec<u32> = (0..=CHANGES).collect();
+        let wanted: Vec<u32> = (0..=*CHANGES).collect();
         let differs = seen.releases.iter().zip(&wanted).position(|(one, other)| one != other);
         let around = differs.map(|at| seen.releases.iter().skip(at.saturating_sub(2)).take(5));
         assert_eq!(differs, None, "{course:?}: {:?}", around.map(Vec::from_iter));
@@ -214,7 +215,7 @@ fn stream(host: &Host, token: &str, seen: &Mutex<Seen>, most: usize, silence: Du
             seen.take(&news);
             seen.reached(id.expect("an id"));
         }
-        if seen.newest() >= CHANGES {
+        if seen.newest() >= *CHANGES {
             return;
         }
     }
@@ -266,9 +267,9 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
         wait_for("writes to go on", PHASE_TIMEOUT, || {
             let release = cluster.get(steady, NAMESPACE).ok()?.body["release"].as_u64()?;
             newest.store(release as u32, Ordering::Relaxed);
-            (release >= u64::from(CHANGES * share / 100)).then_some(())
+            (release >= u64::from(*CHANGES * share / 100)).then_some(())
         })
-        .unwrap_or_else(|error| panic!("{error}: {} of {CHANGES}", newest.load(Ordering::Relaxed)));
+        .unwrap_or_else(|error| panic!("{error}: {} of {}", newest.load(Ordering::Relaxed), *CHANGES));
     };
 
     // What is old is sealed, and late watches read it there: behind the older one of two snapshots.
@@ -306,7 +307,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     let [first, _] = lock(&watches[0].seen).cursors.clone().expect("it began");
     let seen = watches.map(Watch::ends);
     let late = watch_after(&cluster, steady, &first);
-    assert!(late.iter().map(|(release, _)| *release).eq(1..=CHANGES), "from sealed segments");
+    assert!(late.iter().map(|(release, _)| *release).eq(1..=*CHANGES), "from sealed segments");
     let late: Vec<String> = late.into_iter().map(|(_, values)| values).collect();
     let [steady_one, rest @ ..] = &seen;
     for other in rest.iter().map(|other| &other[1..]).chain([&late[..]]) {
@@ -318,7 +319,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
 
 /// All that was seen comes to the values that held with the last release.
 fn assert_final_values(cluster: &Cluster, at: usize, seen: &[String]) {
-    let held = cluster.read(at, &format!("{VALUES}?release={CHANGES}"));
+    let held = cluster.read(at, &format!("{VALUES}?release={}", *CHANGES));
     let rows = held["rows"].as_array().expect("rows");
     assert_eq!(rows.len(), WRITERS + 1, "{held}");
     for row in rows {
@@ -437,10 +438,10 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
 fn watch_after(cluster: &Cluster, at: usize, id: &str) -> Vec<(u32, String)> {
     let mut stream = open_stream(cluster, at, WATCH, Some(id));
     let mut seen = Vec::<(u32, String)>::new();
-    while seen.last().is_none_or(|(last, _)| *last < CHANGES) {
+    while seen.last().is_none_or(|(last, _)| *last < *CHANGES) {
         let news = stream.read().expect("goes on");
         let news = news.iter().map(|(_, news)| (news.release, values(news)));
-        seen.extend(news.filter(|(release, _)| *release <= CHANGES));
+        seen.extend(news.filter(|(release, _)| *release <= *CHANGES));
     }
     seen
 }

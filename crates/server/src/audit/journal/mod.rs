@@ -32,8 +32,8 @@ use std::{
     sync::Arc,
 };
 
-/// One segment of the journal; past that it is sealed and a new one begins.
-const JOURNAL_SEGMENT: u64 = 4 << 20;
+/// One segment of the journal; past that it is sealed and a new one begins. Unit tests fill dozens of them.
+const JOURNAL_SEGMENT: u64 = if cfg!(test) { 256 << 10 } else { 4 << 20 };
 /// Lines of the journal that are kept in memory for readers.
 pub(super) const JOURNAL_CACHED_LINES_MAX: usize = 512;
 /// See `JOURNAL_PAGE`.

@@ -163,7 +163,7 @@ fn read_includes_concurrently_sealed_segments() {
     let (_, disk) = disk(1);
     let (journal, _) = open(&disk);
     // More than one segment takes.
-    const MANY: u64 = 25_000;
+    const MANY: u64 = 1_600;
     fill(&journal, MANY);
     let sealed = |disk: &Arc<dyn Disk>| {
         let names = disk.list(&dir_in(Path::new(DIR))).expect("listed");
@@ -236,7 +236,7 @@ fn fill(journal: &Journal, upto: u64) {
 fn chain_continues_across_sealed_segments() {
     let (sim, disk) = disk(1);
     let (journal, _) = open(&disk);
-    fill(&journal, 40_000);
+    fill(&journal, 2_600);
     let (last, head) = journal.last();
     let names = disk.list(&dir_in(Path::new(DIR))).expect("listed");
     let sealed: Vec<&String> = names.iter().filter(|name| name.starts_with("journal.0")).collect();
