@@ -438,7 +438,9 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
 fn watch_after(cluster: &Cluster, at: usize, id: &str) -> Vec<(u32, String)> {
     let mut stream = open_stream(cluster, at, WATCH, Some(id));
     let mut seen = Vec::<(u32, String)>::new();
+    let start = Instant::now();
     while seen.last().is_none_or(|(last, _)| *last < *CHANGES) {
+        assert!(start.elapsed() < PHASE_TIMEOUT, "the late watch is stuck at {:?}", seen.last());
         let news = stream.read().expect("goes on");
         let news = news.iter().map(|(_, news)| (news.release, values(news)));
         seen.extend(news.filter(|(release, _)| *release <= *CHANGES));
