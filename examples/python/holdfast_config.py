@@ -1,16 +1,15 @@
 #!/usr/bin/env python3
-"""Configuration from Holdfast for Python programs: one file, and nothing but the standard library.
+"""Configuration from Holdfast for Python programs: one file, standard library only.
 
     config = Config(["https://10.0.0.1:7070", "https://10.0.0.2:7070"], token, "main", "shop/prod",
                     cache_dir="/var/cache/shop")
     config.start()
-    config.wait()                        # until there are values, wherever they come from
+    config.wait()                        # until values are available from any source
     config.get("db/pool", 8)             # never waits for a server
     config.source, config.age            # "live" | "cached" | "bootstrap", and seconds
 
-It asks one server after the other, resumes at any of them after the last event that it has, and keeps the
-last good copy on disk, in the form that other clients of Holdfast keep it in (docs/configuration.md). What
-is read goes on to be answered when no server does.
+It fails over between servers, resumes after its last event, and caches the last good values on disk in the
+same format as other Holdfast clients (docs/configuration.md). Reads keep working when no server responds.
 
 As a program it prints the current values and then each change, a line of JSON each:
 
@@ -36,45 +35,45 @@ import urllib.parse
 import urllib.request
 
 MAGIC = "holdfast-config 1 "
-ANSWER = 10  # Seconds that a first answer may take.
-FAREWELL = 2  # Seconds that servers have to hear of the end.
-POLL = 35  # Seconds that a long poll may take; a server holds one for 25.
-RETRY_MIN, RETRY_MAX = 0.1, 15.0  # Seconds between two tries of a server that fails.
-SAY = 20  # Seconds between two words about a release that is still the same.
-CONFIRM = 60  # Seconds between two notes on disk that the copy still holds.
-LARGEST = 64 << 20  # Bytes of an answer.
+REQUEST_TIMEOUT = 10  # Timeout in seconds for requests other than long polls.
+STOP_TIMEOUT = 2  # Timeout in seconds, per server, for the final heartbeat.
+POLL_TIMEOUT = 35  # Timeout in seconds for a long poll; a server holds one for 25.
+RETRY_MIN, RETRY_MAX = 0.1, 15.0  # Backoff in seconds for a failing server.
+HEARTBEAT_INTERVAL = 20  # Seconds between heartbeats while the release is unchanged.
+CACHE_TOUCH_INTERVAL = 60  # Seconds between updates of the cache's timestamp while nothing changes.
+MAX_RESPONSE_BYTES = 64 << 20  # Maximum response size in bytes.
 
 
-SOCKETS = "/run/holdfast/api"  # Of the servers of this machine; only root can make one there.
+SOCKETS = "/run/holdfast/api"  # Unix sockets of local servers; only root can create one there.
 
 
 def local_socket(host, port):
-    """Where the server that listens on this loopback address has its socket, in this network namespace."""
+    """The socket path of the server on this loopback address, in this network namespace."""
     host = {"localhost": "127.0.0.1", "::1": "[::1]"}.get(host, host)
     return f"{SOCKETS}/{os.stat('/proc/thread-self/ns/net').st_ino}-{host}:{port}"
 
 
 class Local(http.client.HTTPConnection):
-    """Goes to a server of this machine by its socket: another program can take a port while a server restarts,
-    and would be sent the token."""
+    """Connects to a local server over its Unix socket: another program could take the TCP port while the
+    server restarts, and would receive the token."""
 
     def connect(self):
-        """Connects if root made the socket."""
-        path = place = local_socket(self.host, self.port)
+        """Connects only if root owns the socket and controls its parent directories."""
+        path = checked = local_socket(self.host, self.port)
         while True:
-            found = os.lstat(place)
-            if found.st_uid != 0 or (place != path and found.st_mode & 0o022):
-                raise OSError(f"{place} can be changed by other users than root")
-            if place == "/":
+            found = os.lstat(checked)
+            if found.st_uid != 0 or (checked != path and found.st_mode & 0o022):
+                raise OSError(f"{checked} can be changed by other users than root")
+            if checked == "/":
                 break
-            place = os.path.dirname(place)
+            checked = os.path.dirname(checked)
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(self.timeout)
         self.sock.connect(path)
 
 
 class LocalHandler(urllib.request.HTTPHandler):
-    """Has http:// mean a server of this machine."""
+    """Sends http:// requests to a local server's Unix socket."""
 
     def http_open(self, req):
         """Opens it without a proxy."""
@@ -82,15 +81,15 @@ class LocalHandler(urllib.request.HTTPHandler):
 
 
 def plain(value):
-    """A value of a bootstrap file. An export says more of some: {"kind": "text", "value": "one line"}."""
-    says_more = isinstance(value, dict) and {"value"} <= value.keys() <= {"kind", "value", "description", "tags"}
-    if not says_more:
+    """Unwraps a bootstrap value. Exports wrap some values: {"kind": "text", "value": "one line"}."""
+    is_wrapped = isinstance(value, dict) and {"value"} <= value.keys() <= {"kind", "value", "description", "tags"}
+    if not is_wrapped:
         return value
     return None if value.get("kind") == "secret" else value["value"]
 
 
 class Refused(Exception):
-    """A server was reached and said no."""
+    """A server responded with an error."""
 
     def __init__(self, problem):
         super().__init__(problem.get("detail") or problem.get("title") or "refused")
@@ -98,13 +97,13 @@ class Refused(Exception):
 
 
 class Config:
-    """The values of one namespace. Threads may share it."""
+    """The values of one namespace. Thread-safe."""
 
     def __init__(self, servers, token, org, namespace, *, cache_dir=None, bootstrap=None, prefix=None,
                  client=None, on_change=None, on_trouble=None, context=None):
-        """`bootstrap`: a JSON file with first values. `on_change(event, changed, gone)` is called with each
-        change, `on_trouble(text)` with each new reason why a server tells none. `context`: an ssl.SSLContext,
-        for servers that the machine's roots do not know; a fingerprint in a URL is not looked at."""
+        """`bootstrap`: a JSON file with initial values. `on_change(event, changed, gone)` is called with each
+        change, `on_trouble(text)` with each new server error. `context`: an ssl.SSLContext, for servers
+        whose CA is not in the system roots; a fingerprint in a URL is ignored."""
         self._servers = [server.partition("#")[0].rstrip("/") for server in servers]
         self._token, self._org, self._namespace = token, org, namespace
         self._prefix, self._client = prefix, client
@@ -112,16 +111,16 @@ class Config:
         https = urllib.request.HTTPSHandler(context=context or ssl.create_default_context())
         proxies = {kind: proxy for kind, proxy in urllib.request.getproxies().items() if kind != "http"}
         self._opener = urllib.request.build_opener(urllib.request.ProxyHandler(proxies), LocalHandler, https)
-        # What is known is replaced as one and never changed, so readers need no lock.
+        # This snapshot is replaced atomically and never mutated, so readers need no lock.
         self._known = {"log": "", "epoch": 0, "event": 0, "release": 0, "values": {}}
         self._confirmed, self._source, self.trouble = None, None, None
-        self._troubles = set()  # Those that were told since a server answered well.
-        self._said = None, 0.0
-        # What the program says is wrong since the newest release: one that goes out in stages is paused if
-        # too many clients are unwell. Only a client with a name, `client`, is heard.
+        self._troubles = set()  # Errors reported since the last good response.
+        self._last_heartbeat = None, 0.0
+        # The program sets this to report a problem with the newest release. A staged rollout is paused if
+        # too many clients report one. Only sent if `client` is set.
         self.unwell = None
-        self._there, self._end, self._thread = threading.Event(), threading.Event(), None
-        self._cache, self._lock, self._noted = None, None, 0.0
+        self._ready, self._end, self._thread = threading.Event(), threading.Event(), None
+        self._cache, self._lock, self._stored_at = None, None, 0.0
         if cache_dir:
             os.makedirs(cache_dir, exist_ok=True)
             part = "@" + hashlib.sha256(prefix.encode()).hexdigest()[:16] if prefix else ""
@@ -132,12 +131,12 @@ class Config:
                 values = {key: {"key": key, "value": plain(value)} for key, value in json.load(file).items()}
             self._known = {**self._known, "values": values}
             self._source = "bootstrap"
-            self._there.set()
+            self._ready.set()
 
     # Reading.
 
     def get(self, key, default=None):
-        """The value of a key, at once."""
+        """The value of a key. Never blocks."""
         row = self._known["values"].get(key)
         return default if row is None else row["value"]
 
@@ -152,7 +151,7 @@ class Config:
 
     @property
     def source(self):
-        """`live`, `cached`, `bootstrap`, or None while there is nothing."""
+        """`live`, `cached`, `bootstrap`, or None while there are no values."""
         return self._source
 
     @property
@@ -163,40 +162,40 @@ class Config:
         return max(0.0, time.time() - self._confirmed) if self._confirmed else None
 
     def wait(self, timeout=None):
-        """Waits until there are values, wherever they come from. False: there are still none."""
-        return self._there.wait(timeout)
+        """Waits until values are available from any source. Returns False on timeout."""
+        return self._ready.wait(timeout)
 
     # Keeping up to date.
 
     def start(self):
-        """Follows the servers on a thread of its own."""
+        """Watches the servers on a background thread."""
         self._thread = threading.Thread(target=self.run, name="holdfast-config", daemon=True)
         self._thread.start()
         return self
 
     def stop(self):
-        """Asks no server any more; what is known can still be read. Servers are told: while a release goes out in
-        stages, a client that falls silent without a word is taken to be unwell."""
+        """Stops watching; the values stay readable. Sends a final heartbeat, because a staged rollout counts
+        a client that just goes silent as unhealthy."""
         self._end.set()
-        self._grows_old()
-        if self._said[0] is None:
+        self._mark_cached()
+        if self._last_heartbeat[0] is None:
             return
         for server in self._servers:
             try:
-                self._ask(server, "clients", FAREWELL, self._word(self._known, stays=False))
+                self._request(server, "clients", STOP_TIMEOUT, self._report(self._known, stays=False))
                 return
             except (OSError, ValueError, http.client.HTTPException, Refused):
                 continue
 
     def run(self):
-        """Follows the servers until `stop`."""
+        """Watches the servers until `stop`."""
         try:
             self._follow()
         finally:
-            self._grows_old()
+            self._mark_cached()
 
-    def _grows_old(self):
-        """No server tells of changes any more."""
+    def _mark_cached(self):
+        """Marks live values as cached, because no server is sending updates."""
         self._source = "cached" if self._source == "live" else self._source
 
     def _follow(self):
@@ -204,102 +203,103 @@ class Config:
         failures = [0] * len(self._servers)
         not_before = [0.0] * len(self._servers)
         while not self._end.is_set():
-            # The first in turn whose breaker is closed; if all are open, the one that closes first.
+            # The next server that is not backing off, or else the one whose backoff ends first.
             turn = [(at + step) % len(self._servers) for step in range(len(self._servers))]
             now = time.monotonic()
-            place = min(turn, key=lambda one: max(not_before[one], now))
-            if self._end.wait(max(0.0, not_before[place] - now)):
+            index = min(turn, key=lambda one: max(not_before[one], now))
+            if self._end.wait(max(0.0, not_before[index] - now)):
                 return
             try:
-                self._take(self._page(self._servers[place], wait=False))
-                failures[place] = 0
-                at = place
+                self._apply(self._page(self._servers[index], wait=False))
+                failures[index] = 0
+                at = index
                 while not self._end.is_set():
-                    self._say(self._servers[place])
+                    self._heartbeat(self._servers[index])
                     began = time.monotonic()
-                    if not self._take(self._page(self._servers[place], wait=True)):
-                        # A server that does not wait is not asked without a pause.
+                    if not self._apply(self._page(self._servers[index], wait=True)):
+                        # Avoid a busy loop if the server does not hold the long poll.
                         self._end.wait(max(0.0, 1 - (time.monotonic() - began)))
-            except Exception as error:  # Whatever is wrong with one server, another may answer.
-                self._grows_old()
-                self.trouble = f"{self._servers[place]}: {error}"
+            except Exception as error:  # On any error, fail over to the next server.
+                self._mark_cached()
+                self.trouble = f"{self._servers[index]}: {error}"
                 if self.trouble not in self._troubles:
                     self._troubles.add(self.trouble)
                     self._call(self._on_trouble, self.trouble)
-                failures[place] += 1
-                wait = min(RETRY_MIN * 2 ** min(failures[place], 16), RETRY_MAX)
-                not_before[place] = time.monotonic() + wait * random.uniform(0.5, 1)
-                at = (place + 1) % len(self._servers)
+                failures[index] += 1
+                wait = min(RETRY_MIN * 2 ** min(failures[index], 16), RETRY_MAX)
+                not_before[index] = time.monotonic() + wait * random.uniform(0.5, 1)
+                at = (index + 1) % len(self._servers)
 
     @staticmethod
-    def _call(callback, *told):
-        """Calls the program back. What goes wrong there is printed, and ends nothing."""
+    def _call(callback, *args):
+        """Runs a callback. Its exceptions are printed and otherwise ignored."""
         try:
             if callback:
-                callback(*told)
+                callback(*args)
         except Exception:
             traceback.print_exc()
 
     def _page(self, server, wait):
         query = {"prefix": self._prefix, "client": self._client, "wait": "true" if wait else None}
         if self._known["event"]:
-            # A server of another log, or of one that has lost its end, begins with everything again.
+            # A server with a different or truncated log responds with a full snapshot.
             query.update(after=self._known["event"], epoch=self._known["epoch"], log=self._known["log"])
         query = urllib.parse.urlencode({name: value for name, value in query.items() if value is not None})
-        page = self._ask(server, f"watch?{query}", POLL if wait else ANSWER)
+        page = self._request(server, f"watch?{query}", POLL_TIMEOUT if wait else REQUEST_TIMEOUT)
         if not isinstance(page, dict) or "news" not in page:
-            raise ValueError("what answers is no server of Holdfast")
+            raise ValueError("the response is not from a Holdfast server")
         return page
 
-    def _say(self, server):
-        """Says which release this client has: at once when that changes, and now and then."""
+    def _heartbeat(self, server):
+        """Sends a heartbeat with this client's release: on every change, and periodically."""
         known, now = self._known, time.monotonic()
-        if not self._client or (known["release"] == self._said[0] and now - self._said[1] < SAY):
+        release, sent = self._last_heartbeat
+        if not self._client or (known["release"] == release and now - sent < HEARTBEAT_INTERVAL):
             return
-        self._said = known["release"], now
+        self._last_heartbeat = known["release"], now
         try:
-            self._ask(server, "clients", ANSWER, self._word(known, stays=True))
+            self._request(server, "clients", REQUEST_TIMEOUT, self._report(known, stays=True))
         except Refused as error:
-            print(f"{server} does not hear how this client is: {error}", file=sys.stderr)
+            print(f"{server} refused the heartbeat: {error}", file=sys.stderr)
 
-    def _word(self, known, stays):
-        word = {"client": self._client, "event": known["event"], "release": known["release"], "stays": stays}
-        return {**word, "trouble": self.unwell} if self.unwell else word
+    def _report(self, known, stays):
+        report = {"client": self._client, "event": known["event"], "release": known["release"], "stays": stays}
+        return {**report, "trouble": self.unwell} if self.unwell else report
 
-    def _ask(self, server, what, timeout, word=None):
-        place = urllib.parse.quote(self._namespace, safe="")
-        url = f"{server}/v1/orgs/{self._org}/config/{place}/{what}"
+    def _request(self, server, what, timeout, report=None):
+        namespace = urllib.parse.quote(self._namespace, safe="")
+        url = f"{server}/v1/orgs/{self._org}/config/{namespace}/{what}"
         headers = {"Accept": "application/json", "Authorization": f"Bearer {self._token}",
                    "Content-Type": "application/json"}
-        body = None if word is None else json.dumps(word).encode()
+        body = None if report is None else json.dumps(report).encode()
         request = urllib.request.Request(url, data=body, headers=headers)
         try:
             with self._opener.open(request, timeout=timeout) as answer:
-                return json.loads(answer.read(LARGEST))
+                return json.loads(answer.read(MAX_RESPONSE_BYTES))
         except urllib.error.HTTPError as error:
             with error:
-                body = error.read(LARGEST)
+                body = error.read(MAX_RESPONSE_BYTES)
             try:
                 problem = json.loads(body)
             except ValueError:
                 problem = {"detail": f"status {error.code}"}
             raise Refused(problem) from None
 
-    def _take(self, page):
-        """Takes a page in. True if it brought news."""
+    def _apply(self, page):
+        """Applies a page of updates. Returns True if it had any."""
         known = self._known
         if "age_ms" in page and known["event"] and page.get("log") != known["log"]:
-            raise ValueError("it is cut off, and its log may have been given up for the one that is known here")
-        told, gone, whole = {}, set(), False
+            raise ValueError("the server is cut off from the others and has a different log than this client")
+        rows, gone, whole = {}, set(), False
         for news in page["news"]:
             if news.get("deleted"):
                 raise ValueError("the namespace was deleted; keeping its last values")
-            told.update((row["key"], row) for row in news["values"])
+            rows.update((row["key"], row) for row in news["values"])
             gone |= set(news.get("gone", []))
             whole = whole or news.get("whole", False)
             if news.get("more"):
-                continue  # The next news belong to these.
-            parts, (told, gone, whole) = (told, gone, whole), ({}, set(), False)
+                continue  # The update continues in the next item.
+            parts, (rows, gone, whole) = (rows, gone, whole), ({}, set(), False)
             known = self._merged(known, news, *parts)
         self._known = known
         age, now = page.get("age_ms"), time.time()
@@ -308,15 +308,15 @@ class Config:
             self._troubles.clear()
         else:
             self._source, self._confirmed = "cached", max(self._confirmed or 0, now - age / 1000)
-        if page["news"] or self._confirmed - self._noted > CONFIRM:
+        if page["news"] or self._confirmed - self._stored_at > CACHE_TOUCH_INTERVAL:
             self._store()
-        self._there.set()
+        self._ready.set()
         if age is not None:
             raise ValueError("the server is cut off from the other servers and may be out of date")
         return bool(page["news"])
 
-    def _merged(self, known, news, told, gone, whole):
-        """What is known with whole news taken in."""
+    def _merged(self, known, news, rows, gone, whole):
+        """Applies one complete update and returns the new snapshot."""
         log, epoch = news.get("log", known["log"]), news.get("epoch", 0)
         is_other = log != known["log"]
         is_older = not is_other and (epoch, news["event"]) < (known["epoch"], known["event"])
@@ -324,19 +324,19 @@ class Config:
             raise ValueError("the server is behind this client's cached version")
         if not is_older:
             if whole:
-                gone |= known["values"].keys() - told.keys()
+                gone |= known["values"].keys() - rows.keys()
             before = known["values"]
-            values = {key: row for key, row in {**before, **told}.items() if key not in gone}
+            values = {key: row for key, row in {**before, **rows}.items() if key not in gone}
             known = {"log": log, "epoch": epoch, "event": news["event"], "release": news["release"],
                      "values": values}
-            changed = {key: row["value"] for key, row in told.items() if before.get(key) != row}
+            changed = {key: row["value"] for key, row in rows.items() if before.get(key) != row}
             gone = sorted(gone & before.keys())
             self._known = known
             if changed or gone:
                 self._call(self._on_change, known["event"], changed, gone)
         return known
 
-    # The copy on disk.
+    # The disk cache.
 
     def _load(self):
         if not self._cache:
@@ -349,14 +349,14 @@ class Config:
             stored = json.loads(body)
             of = (stored["org"], stored["namespace"], stored.get("prefix"))
             if of != (self._org, self._namespace, self._prefix):
-                raise ValueError("it is of another namespace")
+                raise ValueError("it belongs to another namespace")
         except FileNotFoundError:
             return False
         except OSError as error:
             print(f"{self._cache} cannot be read: {error}", file=sys.stderr)
             return False
         except (ValueError, KeyError) as error:
-            print(f"{self._cache} is put aside: {error}", file=sys.stderr)
+            print(f"{self._cache} is ignored: {error}", file=sys.stderr)
             if self._is_writer():
                 os.replace(self._cache, self._cache + ".bad")
             return False
@@ -364,11 +364,11 @@ class Config:
         self._known = {"log": stored["log"], "epoch": stored.get("epoch", 0), "event": stored["event"],
                        "release": stored["release"], "values": values}
         self._confirmed, self._source = stored["confirmed"] / 1000, "cached"
-        self._there.set()
+        self._ready.set()
         return True
 
     def _is_writer(self):
-        """Of several programs on one copy one writes it."""
+        """Whether this process holds the lock: only one of the processes sharing a cache writes it."""
         if self._lock is None:
             lock = open(os.path.splitext(self._cache)[0] + ".lock", "a", encoding="utf-8")
             try:
@@ -402,7 +402,7 @@ class Config:
                 os.fsync(directory)
             finally:
                 os.close(directory)
-            self._noted = self._confirmed
+            self._stored_at = self._confirmed
         except OSError as error:
             print(f"cannot update the configuration cache: {error}", file=sys.stderr)
 
@@ -414,25 +414,25 @@ def main():
     parser.add_argument("--org", default=os.environ.get("HOLDFAST_ORG", "main"))
     parser.add_argument("--cache-dir")
     parser.add_argument("--bootstrap")
-    parser.add_argument("--client-id", help="what this client is called while releases go out in stages")
-    parser.add_argument("--cafile", help="certificates of servers that the machine's roots do not know")
+    parser.add_argument("--client-id", help="the name of this client in staged rollouts")
+    parser.add_argument("--cafile", help="the servers' CA certificate, if it is not in the system roots")
     parser.add_argument("namespace")
     args = parser.parse_args()
 
-    def say(**line):
+    def emit(**line):
         print(json.dumps(line), flush=True)
 
     if "#" in args.server and not args.cafile:
-        parser.error("a fingerprint in a URL is not looked at here: give the certificate of the servers' "
-                     "authority with --cafile; it is peer/ca.pem in the data directory of each of them")
+        parser.error("fingerprints in URLs are not supported: pass the CA certificate with --cafile; "
+                     "it is peer/ca.pem in each server's data directory")
     context = ssl.create_default_context(cafile=args.cafile)
     config = Config(args.server.split(","), os.environ.get("HOLDFAST_TOKEN", ""), args.org, args.namespace,
                     cache_dir=args.cache_dir, bootstrap=args.bootstrap, client=args.client_id,
                     context=context,
-                    on_trouble=lambda text: print(f"no news from {text}", file=sys.stderr, flush=True),
-                    on_change=lambda event, changed, gone: say(event=event, set=changed, gone=gone))
+                    on_trouble=lambda text: print(f"no updates from {text}", file=sys.stderr, flush=True),
+                    on_change=lambda event, changed, gone: emit(event=event, set=changed, gone=gone))
     if config.source:
-        say(event=config.event, source=config.source, age=config.age, set=config.all(), gone=[])
+        emit(event=config.event, source=config.source, age=config.age, set=config.all(), gone=[])
     # A signal also stops it cleanly and notifies the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     try:

@@ -1,4 +1,4 @@
-"""The client against servers that keep one number each: python3 -m unittest"""
+"""Tests of the client against fake servers: python3 -m unittest"""
 
 import contextlib
 import http.server
@@ -21,7 +21,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 
 
 class Fake(http.server.ThreadingHTTPServer):
-    """Tells `n`, which is its last event. It listens as a server of this machine does: at a port and its socket."""
+    """Serves the key `n`, its last event number. Like a local server, it has a port and a Unix socket."""
 
     daemon_threads = True
     address_family = socket.AF_UNIX
@@ -33,7 +33,7 @@ class Fake(http.server.ThreadingHTTPServer):
         os.makedirs(SOCKETS, mode=0o755, exist_ok=True)
         path = local_socket("127.0.0.1", self.server_port)
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)  # Of a server that was killed.
+            os.unlink(path)  # Left by a killed server.
         super().__init__(path, Answer)
         self.event, self.age_ms, self.problem = event, age_ms, problem
         self.moved, self.words = threading.Condition(), queue.Queue()
@@ -41,34 +41,34 @@ class Fake(http.server.ThreadingHTTPServer):
         threading.Thread(target=self.serve_forever, args=(0.01,), daemon=True).start()
 
     def server_close(self):
-        """Is gone, with its port and its socket."""
+        """Releases the port and removes the socket."""
         super().server_close()
         self.held.close()
         os.unlink(self.server_address)
 
     def write(self):
-        """One more event."""
+        """Appends an event."""
         with self.moved:
             self.event += 1
             self.moved.notify_all()
 
     def page(self, after, wait):
-        """What has changed since; waits for it if that is wanted."""
+        """The changes since event `after`; long-polls if `wait` is set."""
         with self.moved:
             if wait:
                 self.moved.wait_for(lambda: self.event != after, 5)
             row = {"key": "n", "value": self.event}
             news = {"event": self.event, "epoch": 1, "log": "one", "release": self.event, "values": [row]}
-            told = [] if self.event == after else [news]
-            page = {"news": told, "after": self.event, "epoch": 1, "log": "one"}
+            updates = [] if self.event == after else [news]
+            page = {"news": updates, "after": self.event, "epoch": 1, "log": "one"}
             return page if self.age_ms is None else {**page, "age_ms": self.age_ms}
 
 
 class Answer(http.server.BaseHTTPRequestHandler):
-    """Answers one question."""
+    """Handles one request."""
 
     def do_GET(self):
-        """A page of news, or a problem."""
+        """Responds with a page of updates, or an error."""
         query = dict(urllib.parse.parse_qsl(urllib.parse.urlsplit(self.path).query))
         status, body = 401, self.server.problem
         if not body:
@@ -78,26 +78,26 @@ class Answer(http.server.BaseHTTPRequestHandler):
         self.wfile.write(json.dumps(body).encode())
 
     def do_POST(self):
-        """What a client says of itself."""
+        """Records a client heartbeat."""
         self.server.words.put(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
         self.send_response(200)
         self.end_headers()
         self.wfile.write(b"{}")
 
     def log_message(self, *_):
-        """Says nothing."""
+        """Disables request logging."""
 
 
 class Following(unittest.TestCase):
-    """What a program reads while servers come and go."""
+    """What a program reads while servers fail and recover."""
 
     def follow(self, *servers):
-        """A client, and the events that it was told of as they come."""
-        told, moved = [], threading.Condition()
+        """Starts a client. Returns it and a function that waits for an event."""
+        updates, moved = [], threading.Condition()
 
         def on_change(event, _changed, _gone):
             with moved:
-                told.append(event)
+                updates.append(event)
                 moved.notify_all()
             if event == 1:
                 raise KeyError("a fault of the program")
@@ -108,13 +108,13 @@ class Following(unittest.TestCase):
 
         def reaches(event):
             with moved:
-                self.assertTrue(moved.wait_for(lambda: event in told, 20), f"{event}: {told} {config.trouble}")
+                self.assertTrue(moved.wait_for(lambda: event in updates, 20), f"{event}: {updates} {config.trouble}")
 
         config.start()
         return config, reaches
 
-    def test_a_callback_that_fails_is_told_and_ends_nothing(self):
-        """Neither the thread, nor what it says of itself."""
+    def test_failing_callback_does_not_stop_updates(self):
+        """The exception is printed, and updates continue."""
         server, said = Fake(1), io.StringIO()
         with contextlib.redirect_stderr(said):
             config, reaches = self.follow(server)
@@ -124,16 +124,16 @@ class Following(unittest.TestCase):
         self.assertIn("a fault of the program", said.getvalue())
         self.assertEqual(config.get("n"), 2)
 
-    def test_what_is_known_grows_old_after_the_end(self):
-        """It is live only while it has a listener."""
+    def test_values_are_cached_after_stop(self):
+        """Values are live only while the client is watching."""
         config, _ = self.follow(Fake(2))
         self.assertTrue(config.wait(20))
         config.stop()
         self.assertEqual(config.source, "cached")
         self.assertGreater(config.age, 0)
 
-    def test_a_server_that_is_cut_off_is_better_than_none_and_is_left_for_any_other(self):
-        """Its values come with their age."""
+    def test_uses_partitioned_server_only_as_last_resort(self):
+        """A partitioned server's values are reported as cached, with their age."""
         alone, good = Fake(2, age_ms=60_000), Fake(3)
         config, _ = self.follow(alone)
         self.assertTrue(config.wait(20))
@@ -145,7 +145,7 @@ class Following(unittest.TestCase):
             self.assertEqual(config.get("n"), 3)
 
     def test_an_export_is_a_bootstrap_file(self):
-        """What it says of values is none of them."""
+        """The metadata in an export is stripped from the values."""
         said = {"motd": {"kind": "text", "value": "hello"}, "key": {"kind": "secret", "value": "x"},
                 "own": {"value": 1, "x": 2}}
         with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
@@ -154,7 +154,7 @@ class Following(unittest.TestCase):
             config = Config(["http://127.0.0.1:1"], "token", "main", "shop", bootstrap=file.name)
         self.assertEqual(config.all(), {"motd": "hello", "key": None, "own": {"value": 1, "x": 2}})
 
-    def test_as_a_program_it_says_why_there_is_nothing(self):
+    def test_program_prints_server_errors(self):
         """A wrong token, and an unchecked fingerprint."""
         def run(server):
             program = os.path.join(HERE, "holdfast_config.py")
@@ -165,13 +165,13 @@ class Following(unittest.TestCase):
         with run(server.url) as program:
             line = program.stderr.readline()
             program.kill()
-            self.assertEqual(line, f"no news from {server.url}: there is no such token\n")
+            self.assertEqual(line, f"no updates from {server.url}: there is no such token\n")
         with run("https://10.0.0.1:7070#sha256=" + "ab" * 32) as program:
-            self.assertIn("a fingerprint in a URL is not looked at", program.stderr.read())
+            self.assertIn("fingerprints in URLs are not supported", program.stderr.read())
         self.assertEqual(program.returncode, 2)
 
-    def test_a_program_that_is_stopped_says_so_to_whichever_server_there_is(self):
-        """The first one is gone by then."""
+    def test_stopped_program_sends_final_heartbeat(self):
+        """The first server is already down."""
         gone, server = Fake(1), Fake(1)
         gone.shutdown()
         gone.server_close()
