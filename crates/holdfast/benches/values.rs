@@ -1,14 +1,14 @@
-//! Durable writes and reads of one configuration value through the HTTP API, beside puts and ranges of etcd
-//! through its JSON gateway: the same machine, disk and `wrk`, one after the other in turns. Writes
+//! Durable writes and reads of one configuration value through the HTTP API, compared with puts and ranges
+//! through etcd's JSON gateway. Runs alternate on the same machine and disk, using `wrk`. Writes
 //! `values.json`.
 //!
-//! Each write is a new value of one of 1,000 keys, under a request id of its own, by one of many tokens,
-//! each within its pace. etcd answers ranges from what it has (`serializable`), its cheapest read.
+//! Each write sets one of 1,000 keys to a new value with a unique request id. Requests rotate over many
+//! tokens to stay within the rate limit. etcd uses `serializable` reads, its cheapest kind.
 //!
-//! The same writes go to three members of each, on three machines made of network namespaces, where the leader
-//! is. The disk is one: each of its syncs is waited for by all three.
+//! The writes are repeated against a three-member cluster of each system in network namespaces, with the
+//! client on the leader's machine. The three members share one disk, so their syncs contend.
 //!
-//! With `HOLDFAST_BEFORE=PROGRAM`, the peer is one server of that earlier Holdfast instead of etcd.
+//! With `HOLDFAST_BEFORE=PROGRAM`, the baseline is one server of that older Holdfast build instead of etcd.
 
 use holdfast_api::{Client, NamespaceRequest, NamespaceSettings, TokenRequest, TokenRole, routes};
 use holdfast_rt::{Clock, OsRandom, Random, SystemClock};
@@ -18,25 +18,25 @@ use holdfast_testkit::{Process, free_ports, get_plain, wait_for};
 use holdfast_types::{DurationMs, Name, RequestId};
 use std::{fmt::Write as _, fs, path::Path, process::Command, time::Duration};
 
-/// Runs of each kind; the median counts.
+/// Runs per measurement; the median is reported.
 const RUNS: usize = 5;
 /// How long one run takes.
 const SECONDS: u64 = 3;
 const CONNECTIONS: [usize; 4] = [1, 8, 64, 256];
-/// Of those who write to three members.
+/// Client connections in the three-member benchmark.
 const CLUSTER_CONNECTIONS: usize = 64;
 const MEMBERS: [usize; 3] = [0, 1, 2];
 const TOKENS: usize = 120;
 /// How long a start may take before it counts as failed.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A server, and the machine from which it is asked, if it is another one.
+/// A server's URL, and the network namespace to run the client in, if any.
 struct Served {
     url: String,
     on: Option<Host>,
 }
 
-/// What one run of `wrk` found.
+/// The result of one `wrk` run.
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
     per_second: f64,
@@ -44,11 +44,11 @@ struct Measurement {
 }
 
 fn main() {
-    // `cargo test --benches` only wants to know that it starts.
+    // Do nothing under `cargo test --benches`.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
-    // Not in memory: both write to the disk that holds the build.
+    // Avoid tmpfs: both servers write to the disk that holds the build.
     let below = std::env::current_dir().expect("a directory");
     let dir = tempfile::Builder::new().prefix("bench-values-").tempdir_in(below).expect("a directory");
     let (holdfast, own) = start_holdfast(&holdfast_testkit::program().to_string_lossy(), dir.path());
@@ -71,7 +71,7 @@ fn main() {
         rows.insert(format!("read_{connections}_connections"), compared(pair, name));
     }
     holdfast.terminate(Duration::from_secs(20)).expect("the server ends");
-    peer.terminate(Duration::from_secs(20)).expect("its peer ends");
+    peer.terminate(Duration::from_secs(20)).expect("the baseline exits");
     if before.is_none() {
         let row = format!("write_{CLUSTER_CONNECTIONS}_connections_three_members");
         rows.insert(row, compared(three_members(dir.path()), name));
@@ -95,7 +95,7 @@ fn compared([own, theirs]: [Measurement; 2], peer: &str) -> serde_json::Value {
     })
 }
 
-/// Runs both in turns, so that whatever else the machine does meets both, and takes the medians.
+/// Alternates between the two servers, so that background noise affects both. Returns the medians.
 fn in_turns(scripts: [(&Served, &str); 2], dir: &Path, connections: usize) -> [Measurement; 2] {
     let mut found = [Vec::new(), Vec::new()];
     for run in 0..RUNS {
@@ -127,7 +127,8 @@ fn wrk(server: &Served, script: &Path, connections: usize, run: usize) -> Measur
         .output()
         .expect("wrk runs; make setup installs it");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success() && !text.contains("Non-2xx"), "{script:?}, run {run}:\n{text}");
+    let failed = ["Non-2xx", "Socket errors"].iter().any(|word| text.contains(word));
+    assert!(output.status.success() && !failed, "{script:?}, run {run}:\n{text}");
     let after = |word: &str| {
         let line = text.lines().find_map(|line| line.trim().strip_prefix(word));
         line.unwrap_or_else(|| panic!("no {word} in\n{text}")).trim().to_owned()
@@ -152,7 +153,7 @@ fn start_holdfast(program: &str, dir: &Path) -> (Process, Served) {
     let mut server = Process::start(dir, "server", &mut command).expect("the server starts");
     let second = Duration::from_secs(1);
     let ready = || get_plain(&address, "/health/ready", second).ok().filter(|answer| answer.status == 200);
-    server.wait_until("the server to be ready", TIMEOUT, ready).expect("it goes on");
+    server.wait_until("the server to be ready", TIMEOUT, ready).expect("it becomes ready");
     let saved = fs::read_to_string(&context).expect("the owner's token is saved");
     let saved: toml::Table = saved.parse().expect("TOML");
     let token = saved["token"].as_str().expect("a token").to_owned();
@@ -161,19 +162,19 @@ fn start_holdfast(program: &str, dir: &Path) -> (Process, Served) {
     (server, Served { url, on: None })
 }
 
-/// Fills a server, and writes down how it is asked.
+/// Creates the namespace and the tokens, and writes the `wrk` scripts.
 fn prepare(dir: &Path, url: &str, token: String) {
-    // On this thread, which may be on another machine.
+    // Stay on this thread, which may be in another network namespace.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let tokens = runtime.block_on(fill(&Client::new(url, Some(token)).expect("a client")));
     scripts(dir, &tokens);
 }
 
-/// Both with three members, each asked where its leader is.
+/// Measures writes to three-member clusters of Holdfast and etcd, each from its leader's machine.
 fn three_members(dir: &Path) -> [Measurement; 2] {
     let dir = dir.join("three");
     fs::create_dir(&dir).expect("a directory");
-    let cluster = Cluster::of_three();
+    let cluster = Cluster::with_default_timeouts();
     let machine = cluster.host(cluster.wait_leader(&MEMBERS)).clone();
     let own = Served {
         url: format!("http://{}", holdfast_testkit::cluster::http_client::API),
@@ -213,7 +214,7 @@ fn three_members(dir: &Path) -> [Measurement; 2] {
         String::from_utf8_lossy(&output).contains("etcd_server_is_leader 1").then_some(*at)
     };
     let leader = wait_for("etcd to have a leader", TIMEOUT, || MEMBERS.iter().find_map(leads));
-    let on = Some(cluster.host(leader.expect("one leads")).clone());
+    let on = Some(cluster.host(leader.expect("a leader")).clone());
     let theirs = Served { url: "http://127.0.0.1:2379".to_owned(), on };
     let found = in_turns([(&own, "put.lua"), (&theirs, "etcd-put.lua")], &dir, CLUSTER_CONNECTIONS);
     for process in etcd {
@@ -222,7 +223,7 @@ fn three_members(dir: &Path) -> [Measurement; 2] {
     found
 }
 
-/// Makes the namespace, and tokens to write with.
+/// Creates the namespace, and the tokens for the writers.
 async fn fill(owner: &Client) -> Vec<String> {
     let id = || RequestId::from_parts(SystemClock.now(), OsRandom.u128());
     let org: Name = "main".parse().expect("a name");
@@ -255,11 +256,11 @@ fn start_etcd(dir: &Path) -> (Process, Served) {
     let mut etcd = Process::start(dir, "etcd", &mut command).expect("etcd starts; make setup installs it");
     let (host, second) = (address.trim_start_matches("http://").to_owned(), Duration::from_secs(1));
     let ready = || get_plain(&host, "/health", second).ok().filter(|answer| answer.status == 200);
-    etcd.wait_until("etcd to be ready", TIMEOUT, ready).expect("it goes on");
+    etcd.wait_until("etcd to be ready", TIMEOUT, ready).expect("it becomes ready");
     (etcd, Served { url: address, on: None })
 }
 
-/// Threads tell themselves apart, and runs by a salt.
+/// Shared Lua setup: each thread gets an index, and each run a salt.
 const COMMON: &str = r#"
 local threads = 0
 function setup(thread) thread:set("own", threads); threads = threads + 1 end
@@ -283,7 +284,7 @@ end
 local keys = {}
 for nth = 0, 999 do keys[nth] = base64(string.format("bench/key%03d", nth)) end
 "#;
-/// A value that differs from the one before it, whichever thread wrote that.
+/// Writes a value that is unique across threads and runs.
 const PUT: &str = r#"
 function request()
   count = count + 1
@@ -295,7 +296,7 @@ function request()
   return wrk.format("PUT", "/v1/orgs/main/config/bench/values/key" .. string.format("%03d", count % 1000), nil, value)
 end
 "#;
-/// One of the values.
+/// Reads one of the keys.
 const GET: &str = r#"
 function request()
   count = count + 1
@@ -303,7 +304,7 @@ function request()
   return wrk.format("GET", "/v1/orgs/main/config/bench/values/key" .. string.format("%03d", count % 1000))
 end
 "#;
-/// The same value.
+/// The etcd equivalent of `PUT`.
 const ETCD_PUT: &str = r#"
 function request()
   count = count + 1
@@ -312,7 +313,7 @@ function request()
   return wrk.format("POST", "/v3/kv/put", nil, '{"key":"' .. keys[count % 1000] .. '","value":"' .. value .. '"}')
 end
 "#;
-/// The same key.
+/// The etcd equivalent of `GET`.
 const ETCD_GET: &str = r#"
 function request()
   count = count + 1
@@ -321,7 +322,7 @@ function request()
 end
 "#;
 
-/// What `wrk` asks for.
+/// Writes the Lua scripts for `wrk`.
 fn scripts(dir: &Path, tokens: &[String]) {
     let mut list = String::new();
     tokens.iter().for_each(|token| writeln!(list, "  \"Bearer {token}\",").expect("text"));

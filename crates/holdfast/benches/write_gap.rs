@@ -1,9 +1,9 @@
-//! The write outage when the leader is killed: three servers with default settings, each in a network namespace of its
-//! own, clients that write all the time through the members that are left, and SIGKILL for the leader, fifty times.
+//! The write outage when the leader is killed. Three servers with default settings run in separate network
+//! namespaces, clients write continuously through the followers, and the leader gets SIGKILL, fifty times.
 //!
-//! The gap is the time from the signal to the first answer *executed* to a write that was sent after it.
-//! Nothing that was acknowledged may be lost and no request may have run twice: afterwards every
-//! request is looked for in the log of every member.
+//! The gap is the time from the signal until the first write sent after it is acknowledged. Afterwards every
+//! request is checked against every member's log: no acknowledged write may be lost, and no request may have
+//! run twice.
 
 use holdfast_testkit::cluster::Cluster;
 use holdfast_testkit::cluster::ledger::{Ledger, Writers};
@@ -13,18 +13,18 @@ const KILLS: usize = 50;
 const ALL: [usize; 3] = [0, 1, 2];
 
 fn main() {
-    // `cargo test --benches` only wants to know that it starts.
+    // Do nothing under `cargo test --benches`.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
     let kills = std::env::var("HOLDFAST_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(KILLS);
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_default_timeouts();
     let (mut gaps, mut all) = (Vec::new(), Ledger::default());
     while gaps.len() < kills {
         let leader = cluster.wait_leader(&ALL);
         let (gap, ledger) = kill(&mut cluster, leader);
         all.0.extend(ledger.0);
-        // None where another led by then: that was no kill of a leader.
+        // Skip the round if leadership moved before the kill.
         let Some(gap) = gap else { continue };
         gaps.push(gap);
         eprintln!("kill {}: {} ms", gaps.len(), gap.as_millis());
@@ -50,7 +50,7 @@ fn main() {
     holdfast_testkit::bench::report("write-gap", &report);
 }
 
-/// Kills the leader under load, and brings it back. The gap, and what clients were told.
+/// Kills the leader under load, and restarts it. Returns the gap and the clients' records.
 fn kill(cluster: &mut Cluster, leader: usize) -> (Option<Duration>, Ledger) {
     let rest: Vec<usize> = ALL.into_iter().filter(|at| *at != leader).collect();
     let writers = Writers::start(cluster, &rest);
@@ -66,7 +66,7 @@ fn kill(cluster: &mut Cluster, leader: usize) -> (Option<Duration>, Ledger) {
     cluster.wait_voters(3);
     writers.wait_executed(20);
     let ledger = writers.stop();
-    let first = ledger.first_after(killed).expect("writes went on");
+    let first = ledger.first_after(killed).expect("writes resume after the kill");
     cluster.caught_up(&ALL);
     (Some(first - killed), ledger)
 }

@@ -216,7 +216,7 @@ impl Platform {
     }
 
     fn set_failpoint(&self, action: &str) -> Outcome {
-        // Renamed, because the server may read it at any time.
+        // Write and rename, because the server may read the file at any time.
         let unfinished = self.dir.join("stops-at.unfinished");
         let written = fs::write(&unfinished, action);
         let written = written.and_then(|()| fs::rename(&unfinished, self.failpoint_file()));
@@ -229,7 +229,7 @@ impl Platform {
     /// It does not get there in time.
     pub fn wait_server_stopped(&self) -> Outcome {
         crate::wait_for("the server to stop at the failpoint", START_TIMEOUT, || {
-            (!self.failpoint_file().exists()).then_some(())
+            self.processes.get(&Role::Server)?.is_stopped().then_some(())
         })
     }
 
@@ -254,7 +254,7 @@ impl Platform {
             .args(["server", "--listen", &format!("127.0.0.1:{}", self.api), "--data-dir"])
             .arg(self.data(Role::Server))
             .args(&self.server_flags)
-            // Its one host is stopped for a while on purpose, often on a busy machine.
+            // A long lease: tests stop the only host on purpose, often on a busy machine.
             .env("HOLDFAST_NODE_LEASE", "30s")
             .env("HOLDFAST_KILL_AT", self.failpoint_file());
         if !self.server_flags.iter().any(|flag| flag.starts_with("--acme-directory")) {
@@ -451,7 +451,7 @@ impl Platform {
     /// # Errors
     /// A process still runs after SIGKILL.
     pub fn cut_power(&mut self) -> Outcome {
-        // The roles first and at the same time, so that none notices the end of another.
+        // Kill all roles first and together, so that none reacts to another's exit.
         for process in self.processes.values() {
             crate::kill(process.pid(), libc::SIGKILL);
         }

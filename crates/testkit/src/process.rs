@@ -66,8 +66,8 @@ pub fn alive(pid: u32) -> bool {
 /// Sends a signal to a process, if it still exists.
 pub fn kill(pid: u32, signal: i32) {
     let pid = i32::try_from(pid).expect("the kernel's process ids fit");
-    assert!(pid > 1, "never a group, never init");
-    // SAFETY: plain system call without memory; the id is of one process.
+    assert!(pid > 1, "refusing to signal a process group or init");
+    // SAFETY: the system call takes no pointers, and the pid names a single process.
     unsafe { libc::kill(pid, signal) };
 }
 
@@ -91,7 +91,7 @@ impl Stamp {
         started(self.pid) == Some(self.started)
     }
 
-    /// Its CPU time so far, in the kernel too. `/proc` counts in hundredths of a second.
+    /// Its CPU time so far, user plus system, with a resolution of 10 ms.
     ///
     /// # Panics
     /// It has ended.
@@ -148,7 +148,7 @@ impl Process {
         self.child.id()
     }
 
-    /// Where its output goes.
+    /// The path of its log file.
     pub fn log(&self) -> &Path {
         &self.log
     }
@@ -164,6 +164,11 @@ impl Process {
         let text = String::from_utf8_lossy(&text).into_owned();
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(12)..].join("\n")
+    }
+
+    /// Whether SIGSTOP has taken effect. A SIGCONT that is sent earlier is lost.
+    pub fn is_stopped(&self) -> bool {
+        std::fs::read_to_string(format!("/proc/{}/stat", self.pid())).is_ok_and(|stat| stat.contains(") T "))
     }
 
     /// Kills and reaps it.
@@ -189,7 +194,7 @@ impl Process {
     /// Waits until `condition` returns a value.
     ///
     /// # Errors
-    /// The process has ended, or the time is over. The message has the end of its log.
+    /// The process exits, or the timeout expires. The message includes the end of its log.
     pub fn wait_until<T>(
         &mut self,
         what: &str,

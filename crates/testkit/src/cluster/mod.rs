@@ -1,4 +1,4 @@
-//! A cluster of real servers, each on a machine of its own or all on loopback, with requests and faults from outside.
+//! A cluster of real servers, in separate network namespaces or all on loopback, with fault injection.
 
 pub mod http_client;
 pub mod ledger;
@@ -28,27 +28,32 @@ use std::{
 pub const TIMEOUT: Duration = Duration::from_secs(40);
 /// The timeout of one request.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// Flags of `cluster init` for tests that rely on who leads: a short stall of a busy machine starts no election.
+/// `cluster init` flags for tests that need a stable leader: a short stall does not trigger an election.
 pub const STABLE_LEADER: &[&str] = &["--election-ms", "1000-2000"];
-/// The port for other members, on a machine of its own.
+/// `cluster init` flags for all other tests. With the default timeout, a vote must be synced and answered within 60 ms,
+/// which unoptimized servers on a busy machine often miss.
+const TEST_ELECTION: &[&str] = &["--election-ms", "500-1000"];
+/// The peer port of a member in a network namespace.
 const PEER_PORT: u16 = 7071;
 /// The names of members, in their order.
 pub const NAMES: [&str; 5] = ["one", "two", "three", "four", "five"];
 
-/// The library of Debian's `faketime` for programs with threads.
+/// The path of the multithreaded library of Debian's `faketime`.
 fn faketime() -> PathBuf {
     let candidates = std::fs::read_dir("/usr/lib").expect("a folder").flatten();
     let mut candidates = candidates.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
     candidates.find(|path| path.exists()).expect("the package faketime: make setup")
 }
 
-/// The machines, and the members on them. Everything ends and is removed when it is dropped.
+/// The machines and their members. Dropping it kills the servers and removes the namespaces and files.
 pub struct Cluster {
     members: Vec<Member>,
     token: String,
-    /// More flags of `server`, for all of them.
+    /// Additional `server` flags for all members.
     flags: Vec<String>,
-    /// They listen where others reach them, and are asked over TLS with the authority's certificate.
+    /// The flags of `cluster init` that set the election timeout, unless a test passes its own.
+    election: &'static [&'static str],
+    /// The TLS client configuration, if members listen on their external addresses.
     tls: Option<Arc<ClientConfig>>,
     is_external: bool,
     /// `None` if the members are on loopback ports of this machine.
@@ -79,7 +84,7 @@ pub struct ClusterOptions<'a> {
 }
 
 impl Cluster {
-    /// Machines, and nothing on them.
+    /// Creates `count` machines (network namespaces). Starts no server.
     pub fn machines(count: usize) -> Self {
         let net = Net::new(count).expect("namespaces: this needs root, ip and nft");
         let peer = |index| SocketAddr::from((net.host(index).address(), PEER_PORT));
@@ -87,7 +92,8 @@ impl Cluster {
         Self::new(Some(net), addresses)
     }
 
-    /// Loopback ports for members, and nothing on them. These members have no [`Cluster::host`].
+    /// Reserves loopback ports for `count` members. Starts no server. These members have no
+    /// [`Cluster::host`].
     pub fn on_loopback(count: usize) -> Self {
         let address = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         Self::new(None, (0..count).map(|_| free_ports::<2>().expect("ports").map(address)).collect())
@@ -103,17 +109,27 @@ impl Cluster {
             process: None,
         });
         let members = members.collect();
-        Self { members, token: String::new(), flags: Vec::new(), tls: None, is_external: false, net, dir }
+        Self {
+            members,
+            token: String::new(),
+            flags: Vec::new(),
+            election: TEST_ELECTION,
+            tls: None,
+            is_external: false,
+            net,
+            dir,
+        }
     }
 
-    /// Members that all vote.
+    /// Starts a cluster in which all members are voters.
     pub fn of(options: ClusterOptions<'_>) -> Self {
         let mut cluster = Self::machines(options.members + options.spare);
         cluster.form(options.members, options.flags);
         cluster
     }
 
-    /// Makes the first `count` machines members, and waits until they all vote. `flags` are for `cluster init`.
+    /// Makes the first `count` machines members, and waits until they all vote. `flags` are for
+    /// `cluster init`.
     pub fn form(&mut self, count: usize, flags: &[&str]) {
         self.bootstrap(flags);
         (1..count).for_each(|index| self.join(index));
@@ -125,6 +141,14 @@ impl Cluster {
         Self::of(ClusterOptions { members: 3, ..ClusterOptions::default() })
     }
 
+    /// Like [`Self::of_three`], with the election timeout that users get.
+    pub fn with_default_timeouts() -> Self {
+        let mut cluster = Self::machines(3);
+        cluster.election = &[];
+        cluster.form(3, &[]);
+        cluster
+    }
+
     /// Three members with manual failover.
     pub fn with_manual_failover() -> Self {
         Self::of(ClusterOptions {
@@ -134,7 +158,7 @@ impl Cluster {
         })
     }
 
-    /// From here on, servers listen at the addresses of their machines.
+    /// Makes servers listen on their machine's external address from their next start.
     pub fn listen_externally(&mut self) {
         self.is_external = true;
         for member in &mut self.members {
@@ -142,7 +166,7 @@ impl Cluster {
         }
     }
 
-    /// The URL of a member's API, as others would name it.
+    /// The advertised URL of a member's API.
     pub fn api(&self, index: usize) -> String {
         let Member { address, peer, .. } = &self.members[index];
         match self.net {
@@ -161,7 +185,7 @@ impl Cluster {
         (0..self.members.len()).filter(|index| self.runs(*index)).collect()
     }
 
-    /// The certificate of the cluster's authority, in PEM.
+    /// The path of the cluster's CA certificate, in PEM.
     pub fn authority(&self) -> PathBuf {
         self.data(0).join("peer/ca.pem")
     }
@@ -186,29 +210,29 @@ impl Cluster {
         &self.members[index].data
     }
 
-    /// Where a member is reached by others.
+    /// The peer address of a member.
     pub fn peer(&self, index: usize) -> String {
         self.members[index].peer.to_string()
     }
 
-    /// Another directory for a member that is not started yet: a small disk, say.
+    /// Overrides the data directory of a member before it starts, for example with a small disk.
     pub fn set_data_dir(&mut self, index: usize, data: PathBuf) {
         self.members[index].data = data;
     }
 
-    /// From here on, every server is started with these as well.
+    /// Sets additional flags for all later server starts.
     pub fn serve_with(&mut self, flags: &[&str]) {
         self.flags = flags.iter().map(ToString::to_string).collect();
     }
 
     /// Makes machine 0 the first member, and starts it.
     pub fn bootstrap(&mut self, flags: &[&str]) {
-        let output = self.init(0, flags).executed().expect("a founder");
+        let output = self.init(0, flags).executed().expect("cluster init succeeds");
         let token = output.stdout.split_whitespace().find(|word| word.starts_with("hf_"));
         self.token = token.expect("the owner's token is printed").to_owned();
         self.tls = self.is_external.then(|| tls_config(&self.authority()));
         self.start(0);
-        wait_until("the founder to lead", || self.leads(0));
+        wait_until("the first member to be the leader", || self.leads(0));
     }
 
     /// Runs `cluster init` on a machine.
@@ -217,7 +241,8 @@ impl Cluster {
         let api = self.api(index);
         let own =
             ["cluster", "init", "--data-dir", &data, "--name", NAMES[index], "--peer", &peer, "--api", &api];
-        self.cli(index, &[&own, flags].concat())
+        let election = if flags.contains(&"--election-ms") { &[] } else { self.election };
+        self.cli(index, &[&own, election, flags].concat())
     }
 
     /// Creates a join token on a member.
@@ -225,7 +250,7 @@ impl Cluster {
         self.run(index, &["cluster", "join-token"]).stdout.trim().to_owned()
     }
 
-    /// Runs `cluster join` on a machine, as the member of this name, at that member.
+    /// Runs `cluster join` on machine `index` under `name`, through the member `via`.
     pub fn try_join(&self, index: usize, name: &str, via: usize, secret: &str) -> Cli {
         self.try_join_with(index, name, via, secret, &[])
     }
@@ -238,10 +263,10 @@ impl Cluster {
         self.cli(index, &[&own, ["--peer", &peer, "--api", &api].as_slice(), flags].concat())
     }
 
-    /// Makes a machine a member through the first one, and starts it.
+    /// Joins a machine to the cluster through member 0, and starts its server.
     pub fn join(&mut self, index: usize) {
         let secret = self.join_token(0);
-        self.try_join(index, NAMES[index], 0, &secret).executed().expect("let in");
+        self.try_join(index, NAMES[index], 0, &secret).executed().expect("cluster join succeeds");
         // Any leader must sign webhooks and decrypt secrets, so each member has the master key.
         let [from, to] = [0, index].map(|index| self.data(index).join("master.key"));
         std::fs::copy(from, to).expect("a master key");
@@ -260,14 +285,14 @@ impl Cluster {
         });
     }
 
-    /// How many vote, as a member that hears a leader knows it.
+    /// The number of voters according to a member; `None` unless it responds and knows a leader.
     fn voter_count(&self, index: usize) -> Option<usize> {
         let status = self.status(index)?;
         status["leader"].as_str()?;
         Some(status["members"].as_array()?.iter().filter(|row| row["votes"] == true).count())
     }
 
-    /// Starts a server and waits until it answers at all.
+    /// Starts a server and waits until its liveness check passes.
     pub fn start(&mut self, index: usize) {
         self.launch(index).expect("a server");
         self.wait_live(index);
@@ -279,13 +304,13 @@ impl Cluster {
         members.iter().for_each(|index| self.wait_live(*index));
     }
 
-    /// SIGKILL, and the same server again.
+    /// Kills a server with SIGKILL and starts it again.
     pub fn restart(&mut self, index: usize) {
         self.kill(index);
         self.start(index);
     }
 
-    /// Waits until a server that was started answers.
+    /// Waits until the liveness check of a launched server passes.
     pub fn wait_live(&mut self, index: usize) {
         let mut process = self.members[index].process.take().expect("it was started");
         let answered = process.wait_until("an answer", TIMEOUT, || {
@@ -296,7 +321,7 @@ impl Cluster {
         answered.expect("a server that answers");
     }
 
-    /// Starts a server and waits for nothing.
+    /// Starts a server without waiting for it.
     pub fn launch(&mut self, index: usize) -> Outcome {
         let mut command = self.command(index, &["server", "--listen", &self.address(index).to_string()]);
         command.arg("--data-dir").arg(self.data(index)).args(&self.flags);
@@ -316,19 +341,19 @@ impl Cluster {
         String::from_utf8_lossy(&text.unwrap_or_default()).into_owned()
     }
 
-    /// The end of that log.
+    /// The last lines of a server's log.
     pub fn log_tail(&self, index: usize) -> String {
         let text = self.log(index);
         let lines: Vec<&str> = text.lines().collect();
         lines[lines.len().saturating_sub(25)..].join("\n")
     }
 
-    /// SIGKILL.
+    /// Kills a server with SIGKILL.
     pub fn kill(&mut self, index: usize) {
         self.members[index].process.take().expect("it runs").kill_hard();
     }
 
-    /// SIGKILL for each of these.
+    /// Kills these servers with SIGKILL.
     pub fn kill_all(&mut self, members: &[usize]) {
         members.iter().for_each(|index| self.kill(*index));
     }
@@ -338,32 +363,29 @@ impl Cluster {
         self.dir().join(format!("{}.kill", NAMES[index]))
     }
 
-    /// A member kills itself when it reaches this failpoint for the `times`-th time from now.
+    /// Makes a member kill itself when it reaches this failpoint for the `times`-th time from now.
     pub fn arm(&self, index: usize, failpoint: Failpoint, times: u32) {
         write_atomically(&self.failpoint_file(index), &format!("{} {times}", failpoint.name()));
     }
 
-    /// Only the thread that reaches this failpoint does `panic` or `hang`. Returns the file that wakes it.
+    /// Makes the thread that reaches this failpoint `panic` or `hang`. Returns the file to create to wake it.
     pub fn arm_thread(&self, index: usize, failpoint: Failpoint, action: &str) -> PathBuf {
         write_atomically(&self.failpoint_file(index), &format!("{} {action}", failpoint.name()));
         self.failpoint_file(index).with_extension("wake")
     }
 
-    /// A member stops itself when it reaches this failpoint.
+    /// Makes a member stop itself with SIGSTOP at this failpoint.
     pub fn arm_to_stop(&self, index: usize, failpoint: Failpoint) {
         write_atomically(&self.failpoint_file(index), &format!("{} stop", failpoint.name()));
     }
 
-    /// Waits until it has.
+    /// Waits until a member has stopped itself at its failpoint.
     pub fn wait_stopped(&self, index: usize) {
-        // It removes its file before it stops, and a SIGCONT in between would be lost.
-        let stat = format!("/proc/{}/stat", self.pid(index));
-        wait_until("a member to stop itself", || {
-            std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") T "))
-        });
+        let process = self.members[index].process.as_ref().expect("the member runs");
+        wait_until("a member to stop itself", || process.is_stopped());
     }
 
-    /// It does not, after all. False if it has reached its failpoint already.
+    /// Clears a member's failpoint. Returns false if the member has already reached it.
     pub fn disarm(&self, index: usize) -> bool {
         match std::fs::remove_file(self.failpoint_file(index)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => panic!("not disarmed: {error}"),
@@ -376,7 +398,7 @@ impl Cluster {
         self.wait_any_killed(&[index], failpoint);
     }
 
-    /// Waits until one of these has killed itself at the failpoint for which all were armed; which one.
+    /// Waits until one of these members has killed itself at the armed failpoint. Returns its index.
     pub fn wait_any_killed(&mut self, members: &[usize], failpoint: Failpoint) -> usize {
         let killed = wait_for("a member to reach a failpoint", TIMEOUT, || {
             members.iter().find_map(|index| {
@@ -397,11 +419,11 @@ impl Cluster {
         index
     }
 
-    /// SIGTERM.
+    /// Stops a server with SIGTERM. It must exit with 0.
     pub fn stop(&mut self, index: usize) {
         let process = self.members[index].process.take().expect("it runs");
-        let ended = process.terminate(TIMEOUT).expect("an end");
-        assert_eq!(ended.code(), Some(0), "an orderly end: {}", self.log_tail(index));
+        let ended = process.terminate(TIMEOUT).expect("the server exits");
+        assert_eq!(ended.code(), Some(0), "unclean exit: {}", self.log_tail(index));
     }
 
     /// Sends a signal.
@@ -414,14 +436,14 @@ impl Cluster {
         self.members[index].process.as_ref().expect("it runs").pid()
     }
 
-    /// The command line on a machine, with its output captured.
+    /// A `holdfast` command for a machine, with its output captured.
     pub fn command(&self, index: usize, arguments: &[&str]) -> Command {
         let mut command = self.program(index, crate::program());
         command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }
 
-    /// A program on a machine, with the environment in which the command line uses that machine's member.
+    /// A command for any program on a machine, with the environment that points the CLI at the local member.
     pub fn program(&self, index: usize, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = crate::clean_command(program);
         let context = self.dir().join(format!("{}.toml", NAMES[index]));
@@ -441,18 +463,18 @@ impl Cluster {
         command
     }
 
-    /// Sets the clock of a machine, as in `+2h`, `-90d` and `+0`: for what is started there from the first time on, and
-    /// within a second for what runs by then. Time goes on as it does: only what it is called changes.
+    /// Offsets a machine's wall clock, as in `+2h`, `-90d` or `+0`. Only processes started after the first
+    /// call are affected; they see later changes within a second. The monotonic clock is unchanged.
     pub fn set_clock(&self, index: usize, offset: &str) {
         write_atomically(&self.clock(index), offset);
     }
 
-    /// The file that says how far the clock of a machine is ahead; none if it was never set.
+    /// The file with a machine's clock offset. It exists only after [`Cluster::set_clock`].
     fn clock(&self, index: usize) -> PathBuf {
         self.dir().join(format!("{}.clock", NAMES[index]))
     }
 
-    /// Runs the command line on a machine, to its end.
+    /// Runs the CLI on a machine and waits for it to exit.
     pub fn cli(&self, index: usize, arguments: &[&str]) -> Cli {
         wait_output(self.spawn_cli(index, arguments))
     }
@@ -471,12 +493,12 @@ impl Cluster {
         self.run(index, arguments).json().expect("JSON")
     }
 
-    /// Starts the command line on a machine.
+    /// Starts the CLI on a machine without waiting.
     pub fn spawn_cli(&self, index: usize, arguments: &[&str]) -> Child {
         self.command(index, arguments).spawn().expect("the program runs")
     }
 
-    /// Asks a member as the owner.
+    /// Sends a request to a member with the owner's token.
     pub fn call(
         &self,
         index: usize,
@@ -494,12 +516,12 @@ impl Cluster {
         }
     }
 
-    /// Reads from a member.
+    /// Sends a GET request to a member.
     pub fn get(&self, index: usize, path: &str) -> Result<Answer, TransportError> {
         self.call(index, &Call::get(path), REQUEST_TIMEOUT)
     }
 
-    /// Reads from a member that must respond, with any status.
+    /// Sends a GET request to a member. Panics if there is no response; any status is accepted.
     #[track_caller]
     pub fn response(&self, index: usize, path: &str) -> Answer {
         match self.get(index, path) {
@@ -508,7 +530,7 @@ impl Cluster {
         }
     }
 
-    /// Reads what must be there.
+    /// Returns the body of a GET request. Panics unless the status is 200.
     #[track_caller]
     pub fn read(&self, index: usize, path: &str) -> Value {
         let answer = self.response(index, path);
@@ -532,7 +554,7 @@ impl Cluster {
         self.status(observer)?["members"].as_array()?.iter().find(|row| row["name"] == NAMES[index]).cloned()
     }
 
-    /// Whether a member says that it leads.
+    /// Whether a member reports itself as the leader.
     pub fn leads(&self, index: usize) -> bool {
         let Some(status) = self.status(index) else { return false };
         let own = |row: &&Value| row["node"] == status["own"];
@@ -542,29 +564,29 @@ impl Cluster {
             .is_some_and(|row| row["leads"] == true)
     }
 
-    /// The member that leads, of these.
+    /// The leader among these members, if any.
     pub fn leader_of(&self, members: &[usize]) -> Option<usize> {
         members.iter().copied().find(|index| self.leads(*index))
     }
 
-    /// Waits until one of these leads.
+    /// Waits until one of these members is the leader, and returns its index.
     pub fn wait_leader(&self, members: &[usize]) -> usize {
         wait_some("a leader", || self.leader_of(members))
     }
 
-    /// The last event that was acknowledged, or a later one. Needs a leader.
+    /// The id of the last acknowledged event or a later one, from a linearizable read. Needs a leader.
     fn committed(&self, index: usize) -> u64 {
         let newest = || {
             let answer = self.get(index, "/v1/nodes?consistency=linearizable").ok()?;
             answer.header("holdfast-event").filter(|_| answer.status == 200)?.parse::<u64>().ok()
         };
-        wait_some("a leader that a majority confirms", newest)
+        wait_some("a linearizable read to succeed", newest)
     }
 
-    /// Waits until all of these have every acknowledged event and the same head, and gives it.
+    /// Waits until these members have every acknowledged event and the same head. Returns the head.
     pub fn caught_up(&self, members: &[usize]) -> u64 {
         let committed = self.committed(members[0]);
-        wait_for("all members to be equally far", TIMEOUT, || {
+        wait_for("all members to have the same head", TIMEOUT, || {
             let heads: Vec<u64> = members.iter().filter_map(|index| self.head(*index)).collect();
             let are_equal = heads.len() == members.len() && heads.iter().all(|head| *head == heads[0]);
             (are_equal && heads[0] >= committed).then(|| heads[0])
@@ -609,16 +631,17 @@ impl Cluster {
         }
     }
 
-    /// Every event, which must be the same on all of these, gapless from 1; and so must be the views.
+    /// Asserts that these members have the same events, gapless from 1, and the same views. Returns the
+    /// events.
     pub fn assert_consistent(&self, members: &[usize]) -> Vec<Value> {
         self.caught_up(members);
-        // Servers also write by themselves, about backups for example, so the log may grow between two reads.
+        // Servers append events of their own, such as for backups, so the log may grow between two reads.
         let events = wait_some("all members to have equally many events", || {
             let events = self.events(members[0]);
             for index in &members[1..] {
                 let other = self.events(*index);
                 let differ = events.iter().zip(&other).find(|(one, other)| one != other);
-                assert_eq!(differ, None, "{} and {} have other events", NAMES[members[0]], NAMES[*index]);
+                assert_eq!(differ, None, "{} and {} have different events", NAMES[members[0]], NAMES[*index]);
                 (events.len() == other.len()).then_some(())?;
             }
             Some(events)
@@ -652,7 +675,7 @@ fn write_atomically(path: &Path, text: &str) {
 pub fn tls_config(authority: &Path) -> Arc<ClientConfig> {
     let certificate = CertificateDer::from_pem_file(authority).expect("a certificate");
     let mut roots = RootCertStore::empty();
-    roots.add(certificate).expect("of an authority");
+    roots.add(certificate).expect("a valid CA certificate");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     Arc::new(config.expect("versions").with_root_certificates(roots).with_no_client_auth())
@@ -673,7 +696,7 @@ impl Drop for Cluster {
                 self.dir.disable_cleanup(true);
             }
         }
-        // Before the namespaces and the directories go.
+        // Kill the servers before the namespaces and directories are removed.
         for member in &mut self.members {
             member.process.take();
         }
