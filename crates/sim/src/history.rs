@@ -5,10 +5,10 @@ use holdfast_server::{Answer, Proposal};
 use holdfast_types::EventId;
 use std::fmt;
 
-/// An invariant does not hold.
+/// An invariant violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Its name.
+    /// The invariant's name.
     pub invariant: &'static str,
     /// What was seen.
     pub what: String,
@@ -34,9 +34,9 @@ impl fmt::Display for Violation {
 /// A request that was answered with an outcome that is recorded in the log.
 #[derive(Clone, Debug)]
 pub struct Answered {
-    /// What was asked.
+    /// The request.
     pub proposal: Proposal,
-    /// What was answered.
+    /// The response.
     pub outcome: Answer,
 }
 
@@ -49,12 +49,12 @@ pub struct History {
     pub acked: EventId,
     /// Requests that were answered.
     pub answered: Vec<Answered>,
-    /// The last snapshot that was said to be saved.
+    /// The newest snapshot whose save was acknowledged.
     pub snapshot: EventId,
 }
 
 impl History {
-    /// Takes note of what a reader has seen of the whole log.
+    /// Records the result of a read of the whole log.
     pub fn saw(&mut self, records: &[Record]) {
         let known = self.read.len();
         self.read.extend_from_slice(&records[known.min(records.len())..]);

@@ -1,11 +1,11 @@
 //! Deterministic simulator: production code on simulated disks, clocks and networks, one file per invariant.
 //!
-//! A round is one seed. It runs the production sequencer over the production write-ahead log on a disk that loses,
-//! tears and reorders what was not synced, fills up, and fails; it kills the process and cuts the power, again and
-//! again, also during recovery; and after each recovery it checks the log against its earlier responses. The same seed
-//! gives the same round.
+//! A round is one seed. It runs the production sequencer over the production write-ahead log on a disk that
+//! loses, tears and reorders what was not synced, fills up, and fails; it kills the process and cuts the
+//! power, again and again, also during recovery; and after each recovery it checks the log against its
+//! earlier responses. The same seed gives the same round.
 //!
-//! Rounds of clusters are in [`cluster`], rounds of agents and edges under the planners in [`hosts`].
+//! [`cluster`] simulates consensus; [`hosts`] simulates agents and edges under the planners.
 //!
 //! `make sim SEEDS=n` runs n rounds and names the seed of each that breaks an invariant.
 

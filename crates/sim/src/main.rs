@@ -1,10 +1,9 @@
-//! Runs many rounds: `SEEDS=2000 holdfast-sim`, or from another first seed with `FROM=n`; of one kind only with
-//! `KIND=disk`, `KIND=cluster` or `KIND=hosts`.
-//! `ONLY=3,8` runs the first seed's round of a cluster with only these faults, and
-//! prints its narrative.
+//! Runs many rounds: `SEEDS=2000 holdfast-sim`. `FROM=n` sets the first seed. `KIND=disk`, `KIND=cluster` or
+//! `KIND=hosts` selects one kind. `ONLY=3,8` runs the first seed's cluster round with only these faults and
+//! prints its timeline.
 //!
-//! A run goes on after a failure. It explains the first of each kind, and ends with one line per kind that names all
-//! failing seeds.
+//! A run continues after a failure. It explains the first of each kind, and ends with one line per kind that
+//! lists all failing seeds.
 
 #![allow(
     clippy::disallowed_methods,
@@ -31,11 +30,11 @@ use std::{
     time::Instant,
 };
 
-/// Lines of a failed round's narrative that are shown.
+/// How many lines of a failed round's timeline are shown.
 const LINES: usize = 80;
 /// Every counter must be nonzero after this many rounds.
 const COVERAGE_MIN_ROUNDS: u64 = 200;
-/// The name of the violation for a round that panicked. Such a round has no narrative.
+/// The name of the violation for a round that panicked. Such a round has no timeline.
 const PANICKED: &str = "round_panicked";
 
 /// The result of all rounds of one kind.
@@ -46,7 +45,7 @@ struct Outcome {
 }
 
 impl Outcome {
-    /// The lowest failing seed that has a narrative.
+    /// The lowest failing seed that has a timeline.
     fn first(&self) -> Option<(u64, &'static str)> {
         let mut failures = self.failures.iter().map(|(seed, violation)| (*seed, violation.invariant));
         failures.find(|(_, invariant)| *invariant != PANICKED)
@@ -63,14 +62,14 @@ fn number(variable: &str, default: u64) -> Result<u64, String> {
 /// Rounds on one bad disk.
 fn disks(seeds: &Range<u64>) -> Outcome {
     let (sum, failures) =
-        share("disk", seeds, holdfast_sim::Tally::plus, |seed| holdfast_sim::round(seed, None));
+        run_all("disk", seeds, holdfast_sim::Tally::plus, |seed| holdfast_sim::round(seed, None));
     println!("disk: {sum}");
     Outcome { failures, never: Vec::new() }
 }
 
 /// Rounds of clusters. Only the first failure is shrunk, because that is slow.
 fn clusters(seeds: &Range<u64>) -> Outcome {
-    let (sum, failures) = share("cluster", seeds, cluster::Tally::plus, |seed| {
+    let (sum, failures) = run_all("cluster", seeds, cluster::Tally::plus, |seed| {
         let round = cluster_round(seed, None, &None);
         round.violation.map_or(Ok(round.tally), Err)
     });
@@ -87,7 +86,7 @@ fn clusters(seeds: &Range<u64>) -> Outcome {
 
 /// Rounds of hosts.
 fn of_hosts(seeds: &Range<u64>) -> Outcome {
-    let (sum, failures) = share("hosts", seeds, hosts::Tally::plus, |seed| {
+    let (sum, failures) = run_all("hosts", seeds, hosts::Tally::plus, |seed| {
         let round = hosts_round(seed, None);
         round.violation.map_or(Ok(round.tally), Err)
     });
@@ -113,7 +112,7 @@ fn print_timeline(timeline: &[String], lines: usize) {
     }
 }
 
-/// Runs one cluster round with only these faults and prints its narrative. Returns whether it broke an invariant.
+/// Runs one cluster round with only these faults and prints its timeline. Returns whether it failed.
 fn only(seed: u64, text: &str) -> Result<bool, String> {
     let numbers = text.split(',').filter(|number| !number.is_empty()).map(str::parse);
     let troubles = numbers.collect::<Result<BTreeSet<u64>, _>>();
@@ -127,7 +126,7 @@ fn only(seed: u64, text: &str) -> Result<bool, String> {
     Ok(round.violation.is_some())
 }
 
-/// Prints the last line of a kind. Returns whether it failed.
+/// Prints the summary line of a kind. Returns whether it failed.
 fn sum_up(kind: &str, seeds: &Range<u64>, Outcome { failures, never }: &Outcome) -> bool {
     if !failures.is_empty() {
         println!("{kind}, seeds {seeds:?}: {} failed: {}", failures.len(), join(failures.keys(), ", "));
@@ -142,7 +141,7 @@ fn sum_up(kind: &str, seeds: &Range<u64>, Outcome { failures, never }: &Outcome)
 }
 
 /// Runs every seed, on all cores. Returns the totals of the rounds that passed, and the violations by seed.
-fn share<T: Copy + Default + Send>(
+fn run_all<T: Copy + Default + Send>(
     kind: &str,
     seeds: &Range<u64>,
     plus: fn(T, &T) -> T,

@@ -20,11 +20,11 @@ const DIR: &str = "/log";
 const NODE: NodeId = NodeId::from_u128(1);
 
 tally! {
-    /// Times the process was killed or the power went.
+    /// Process kills and power losses.
     crashes,
     /// Of these, during recovery.
     crashes_in_recovery,
-    /// Recoveries that cut a torn tail.
+    /// Recoveries that truncated a torn tail.
     tails_cut,
     /// Events acknowledged.
     acked,
@@ -32,7 +32,7 @@ tally! {
     no_space,
     /// Appends with an unknown outcome.
     unknown,
-    /// Of these, found to be there afterwards.
+    /// Of these, found in the log after recovery.
     unknown_kept,
     /// Segments sealed.
     sealed,
@@ -75,7 +75,7 @@ pub fn round(seed: u64, mistake: Option<Mistake>) -> Result<Tally, Violation> {
         let Some((wal, state)) = machine.start()? else { continue };
         machine.live(wal, state)?;
     }
-    // The last start is undisturbed: whatever was promised must be there now.
+    // The last start has no faults: every acknowledged write must be present.
     machine.disk.clear_faults();
     machine.disk.set_capacity(None);
     machine.start_quietly()?;
@@ -97,7 +97,7 @@ struct Machine {
 
 /// Why a process ended.
 enum End {
-    /// The disk failed: the process ends itself.
+    /// It exited because the disk failed.
     Died,
     /// It was killed.
     Killed,
@@ -112,7 +112,7 @@ impl Machine {
             self.disk.fail_in(1 + self.random.below(25), Fault::Crash);
         }
         while Wal::create(&disk, Path::new(DIR), "sim", NODE).is_err() {
-            // Creating can be repeated until it has happened.
+            // Creation can be retried until it succeeds.
             self.disk.restart();
             if Wal::exists(&*disk, Path::new(DIR)).is_ok_and(|exists| exists) {
                 break;
@@ -123,7 +123,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Starts the process; none if it crashes during startup.
+    /// Starts the process, sometimes after a crash during recovery.
     fn start(&mut self) -> Result<Option<(Wal, State)>, Violation> {
         if self.random.percent(25) {
             self.disk.fail_in(1 + self.random.below(30), Fault::Crash);
@@ -241,8 +241,7 @@ impl Machine {
         }
     }
 
-    /// Lets the sequencer decide one or more batches, one on top of the other, and appends them as
-    /// one group.
+    /// Has the sequencer decide consecutive batches, and appends them as one group.
     fn append(
         &mut self,
         wal: &mut Wal,
@@ -309,10 +308,10 @@ impl Machine {
         Ok((!self.disk.is_powered()).then_some(End::Killed))
     }
 
-    /// The process ends, and the power with it, or not.
+    /// Ends the process, with or without a power loss.
     fn end(&mut self, wal: Wal, end: &End) {
         if matches!(end, End::Stopped) {
-            // May fail like everything else; then it is as after a crash.
+            // A failed close is equivalent to a crash.
             let _best_effort = wal.close();
         } else {
             drop(wal);
@@ -333,7 +332,7 @@ fn opening(wal: &Wal) -> RawEntry {
     RawEntry { kind: Kind::Epoch, term: wal.tail().term, leader: NODE, payload }
 }
 
-/// Whether the answer was drawn from the log, so that it must be the same for ever.
+/// Whether the response is recorded in the log, so that every retry must return it.
 fn in_log(outcome: &Answer) -> bool {
     matches!(outcome, Answer::Executed { .. } | Answer::Refused { event: Some(_), .. })
 }

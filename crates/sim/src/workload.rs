@@ -9,18 +9,18 @@ use holdfast_server::Proposal;
 use holdfast_types::{DurationMs, EnvId, Name, OrgId, RequestId, Timestamp, TokenId};
 
 fn name(text: &str) -> Name {
-    text.parse().expect("a plain word is a name")
+    text.parse().expect("the name is valid")
 }
 
 pub(crate) fn token(random: &SimRandom) -> NewToken {
     let mut hash = [0; 32];
     hash[..16].copy_from_slice(&random.u128().to_le_bytes());
-    // Some names have one length: records of equal size are where a tail that was not cut shows.
+    // Half of the names have the same length: records of equal size expose an untruncated tail.
     let length = if random.percent(50) { 8 } else { 1 + random.below(30) as usize };
     NewToken { name: name(&"n".repeat(length)), hash, expires: None }
 }
 
-/// What a log begins with.
+/// The bootstrap command.
 pub(crate) fn begin(random: &SimRandom) -> Command {
     Command::Cluster(ClusterCommand::Bootstrap {
         cluster: "sim".into(),

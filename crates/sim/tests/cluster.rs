@@ -1,5 +1,4 @@
-//! The share of rounds of clusters that every test run takes, and the proof that they would notice
-//! mistakes.
+//! The cluster rounds of every test run, and checks that they detect deliberate bugs.
 
 use holdfast_sim::cluster::{Mistake, Round, Tally, cluster_round};
 
@@ -12,8 +11,7 @@ fn every_invariant_of_a_cluster_holds() {
         assert!(violation.is_none(), "seed {seed}: {violation:?}\n{}", timeline.join("\n"));
         sum = sum.plus(&tally);
     }
-    // The rounds must have been what they claim to be.
-    // These are rarer than that; `make sim` asks for them as well.
+    // Check fault coverage. These counters are too rare for so few rounds; `make sim` checks them.
     let rare = [
         "corrections",
         "fences",
@@ -41,8 +39,8 @@ fn cluster_round_is_deterministic() {
     assert_ne!(cluster_round(1, None, &None).trace, cluster_round(2, None, &None).trace);
 }
 
-/// The mistake is noticed within 200 rounds, by this invariant if one is named. `first` is a seed that noticed it when
-/// the test was written: other changes move the seeds, and the test then only takes longer.
+/// Asserts that the bug is detected within 200 rounds, by the invariant `by` if given. `first` is a seed that
+/// detected it when the test was written; if it no longer does, the test only takes longer.
 fn noticed(first: u64, mistake: Mistake, by: Option<&str>) {
     let found = (first..first + 200).find_map(|seed| {
         let violation = cluster_round(seed, Some(mistake), &None).violation?;
@@ -102,8 +100,8 @@ fn holds(seed: u64) {
     assert!(round.violation.is_none(), "{:?}\n{}", round.violation, round.timeline.join("\n"));
 }
 
-/// Found by the simulator: commands that came while the lead was lost for a moment kept the writer from
-/// ever taking another.
+/// Found by the simulator: commands that arrived during a brief loss of leadership blocked the writer
+/// forever.
 #[test]
 fn leader_writes_again_after_brief_partition() {
     holds(594);

@@ -1,4 +1,4 @@
-//! The share of rounds of hosts that every test run takes, and the proof that they would notice mistakes.
+//! The host rounds of every test run, and checks that they detect deliberate bugs.
 
 use holdfast_sim::{
     hosts::{Mistake, Round, Tally, hosts_round},
@@ -29,7 +29,7 @@ fn hosts_round_is_deterministic() {
     assert_ne!(hosts_round(1, None).timeline, hosts_round(2, None).timeline);
 }
 
-/// This invariant notices the mistake within 200 rounds.
+/// Asserts that the invariant `by` detects the bug within 200 rounds.
 fn noticed(mistake: Mistake, by: &str) {
     let mut violations = (0..200).filter_map(|seed| hosts_round(seed, Some(mistake)).violation);
     assert!(violations.any(|violation| violation.invariant == by), "{by} does not notice {mistake:?}");

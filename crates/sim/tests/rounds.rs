@@ -1,4 +1,4 @@
-//! The share of rounds that every test run takes, and the proof that they would notice mistakes.
+//! The disk rounds of every test run, and checks that they detect deliberate bugs.
 
 use holdfast_log::wal::Mistake;
 use holdfast_sim::{round, rounds};
@@ -8,7 +8,7 @@ fn append_only_gapless_order_and_acked_is_durable_hold() {
     let rounds_run = 500;
     let (tally, failures) = rounds(0..rounds_run, None);
     assert!(failures.is_empty(), "{failures:#?}");
-    // The rounds must have been what they claim to be.
+    // Check fault coverage.
     assert!(tally.crashes > rounds_run && tally.crashes_in_recovery > rounds_run / 10, "{tally:?}");
     assert!(tally.tails_cut > rounds_run / 10 && tally.no_space > rounds_run / 10, "{tally:?}");
     assert!(tally.unknown > tally.unknown_kept && tally.unknown_kept > rounds_run / 50, "{tally:?}");
@@ -43,8 +43,8 @@ fn detects_untruncated_tail() {
     assert_noticed(Mistake::TailNotCut, 3);
 }
 
-/// Found by the 20,000: a failed sync of the archive's directory, a kill, and a start that removed
-/// the plain segment before the archived one had its name for good.
+/// Found in a run of 20,000 seeds: after a failed sync of the archive directory and a kill, startup removed a
+/// segment before the rename of its archived copy was durable.
 #[test]
 fn sealed_segment_is_removed_only_after_durable_archive() {
     assert_eq!(round(18457, None).map(|_| ()), Ok(()));

@@ -1,4 +1,5 @@
-//! The wall clocks of machines: each runs with the simulated time, a little too fast or too slow, and can be set.
+//! The wall clocks of machines: each runs with the simulated time, a little too fast or too slow, and can be
+//! set.
 
 use super::world::START;
 use holdfast_rt::Clock;
@@ -20,7 +21,7 @@ struct Set {
     ahead: i64,
     /// Its drift, in milliseconds per second.
     gains: i64,
-    /// Its largest lead so far.
+    /// Its largest offset ahead of the true time so far, in milliseconds.
     furthest: i64,
 }
 
@@ -47,7 +48,7 @@ impl MachineClock {
         self.lock().ahead()
     }
 
-    /// Its largest lead so far.
+    /// Its largest offset ahead of the true time so far, in milliseconds.
     pub(crate) fn furthest(&self) -> i64 {
         let set = self.lock();
         set.furthest.max(set.ahead())

@@ -10,7 +10,7 @@ macro_rules! tally {
         }
 
         impl Tally {
-            /// Both together.
+            /// The sum of both tallies.
             #[must_use]
             pub fn plus(self, other: &Self) -> Self {
                 Self { $($name: self.$name + other.$name,)* }
@@ -40,12 +40,12 @@ tally! {
     troubles,
     kills,
     power_losses,
-    /// Of these, in the middle of an operation of the disk.
+    /// Power losses in the middle of a disk operation.
     power_losses_in_write,
-    /// Of these, of all machines at once.
+    /// Power losses of all machines at once.
     power_losses_of_all,
     starts,
-    /// Recoveries that cut a torn tail.
+    /// Recoveries that truncated a torn tail.
     tails_cut,
     cuts_one_way,
     cuts_off,
@@ -58,7 +58,7 @@ tally! {
     /// Times that the log's time was set back.
     corrections,
     slow_disks,
-    /// Disks that did not answer for a while.
+    /// Disks that hung for a while.
     stalled_disks,
     full_disks,
     bad_disks,
@@ -74,16 +74,16 @@ tally! {
     voters_added,
     learners_added,
     removed,
-    /// Of these, the one that led.
+    /// Of these, leaders.
     leaders_removed,
     disks_lost,
-    /// Members that were started again from an older copy, or from nothing, under their old id.
+    /// Members restarted under their old id, from an older copy or an empty disk.
     old_identities,
     /// Of their messages, those that were refused.
     old_identities_refused,
     majorities_lost,
     recovered,
-    /// Recoveries that were cut short by a power loss and begun again.
+    /// Recoveries that were interrupted by a power loss and retried.
     recoveries_cut_short,
     messages,
     lost,
@@ -98,7 +98,7 @@ tally! {
     /// Calls without an answer.
     unheard,
     read,
-    /// Reads that said how old they were.
+    /// Stale reads that reported their age.
     aged,
     of_unknown_age,
     events,
@@ -108,7 +108,7 @@ tally! {
 }
 
 impl Tally {
-    /// What has never happened: over many rounds, a defect of the harness.
+    /// The counters that are zero. Over many rounds, that indicates a gap in the harness.
     pub fn never(&self) -> Vec<&'static str> {
         self.each().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
     }

@@ -1,5 +1,5 @@
-//! The disk as one incarnation of a process sees it: no write reaches the disk after the process ends. It can be slow,
-//! and it can fake syncs to prove that the invariants detect that.
+//! The disk as one incarnation of a process sees it: no write reaches the disk after the process ends. It can
+//! be slow, and it can fake syncs to prove that the invariants detect that.
 
 use super::Mistake;
 use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
@@ -14,7 +14,7 @@ use std::{
 };
 use tokio::time::Instant;
 
-/// A [`SimDisk`] as one incarnation of a process sees it. Clones are the same.
+/// A [`SimDisk`] as one incarnation of a process sees it. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct LifeDisk {
     disk: SimDisk,
@@ -36,7 +36,7 @@ impl LifeDisk {
         Self { disk, life: Arc::new(life) }
     }
 
-    /// From now on everything fails.
+    /// Makes all further operations fail.
     pub(crate) fn end(&self) {
         self.life.ended.store(true, Ordering::SeqCst);
     }

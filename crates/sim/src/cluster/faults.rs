@@ -28,11 +28,11 @@ pub(crate) enum FaultKind {
     NetworkConditions,
     /// A process is paused for a while.
     Pause,
-    /// A clock is set wrong, or those of a majority, and runs too fast or too slow.
+    /// One clock, or those of all other nodes, jumps and drifts.
     ClockJump,
     /// A disk is slow.
     SlowDisk,
-    /// A disk does not answer for seconds.
+    /// A disk hangs for seconds.
     StalledDisk,
     /// A disk is full for a while.
     FullDisk,
@@ -147,7 +147,7 @@ fn inject(world: &Arc<World>, kind: FaultKind) {
         FaultKind::PowerLossInWrite => power_loss_in_write(world, node),
         FaultKind::Promote => promote_at_the_worst_moment(world, node, wait),
         FaultKind::HandOver => {
-            // Often by the one that can.
+            // Usually ask the leader, the only node that can hand over.
             let leads = world.leader_of(world.era_of(node)).filter(|_| world.random.percent(70));
             in_world(hand_over(Arc::clone(world), leads.unwrap_or(node), world.any_node()));
         }
@@ -155,7 +155,7 @@ fn inject(world: &Arc<World>, kind: FaultKind) {
         FaultKind::Fence => in_world(fence(Arc::clone(world), node)),
         FaultKind::Stop => {
             let Some(running) = world.life(node).and_then(|life| life.running) else { return };
-            world.log(|| format!("{} is observed to stop", number(node)));
+            world.log(|| format!("{} is told to stop", number(node)));
             world.count(|tally| tally.stops += 1);
             running.stop.cancel();
             start_later(world, node, wait);
@@ -357,8 +357,8 @@ async fn snapshot(world: Arc<World>, node: NodeId) {
     world.count(|tally| tally.snapshots += u64::from(matches!(saved, Some(Ok(_)))));
 }
 
-/// At most one node per round, and none in a recovered cluster, which starts with one voter: if all were fenced, the
-/// fence could never be lifted.
+/// At most one node per round, and none in a recovered cluster, which starts with one voter: if all were
+/// fenced, the fence could never be lifted.
 async fn fence(world: Arc<World>, node: NodeId) {
     let Some((process, log)) = world.running(node) else { return };
     let era = world.era_of(node);

@@ -14,7 +14,7 @@ use holdfast_types::NodeId;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Writes are executed elsewhere within this.
+/// Another member must execute a write within this time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The interval at which an operator requests a handover from a hanging leader.
 const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
@@ -75,7 +75,7 @@ async fn wait_for_failover(world: &Arc<World>, tasks: &SimTasks, old: NodeId) ->
                 (Some(old), Some(to)) => {
                     tasks.spawn(faults::hand_over(Arc::clone(world), old, to));
                 }
-                // Its process was killed, and others have more than was durable there.
+                // The old leader was killed, and other members have entries that it had not persisted.
                 (None, Some(other)) => {
                     tasks.spawn(faults::promote(Arc::clone(world), other));
                 }

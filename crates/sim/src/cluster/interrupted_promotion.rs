@@ -1,11 +1,12 @@
 //! A leader change that is interrupted by a power loss at one chosen disk operation.
 //!
 //! ```text
-//!   formed, written ─► the primary is cut off with a write that no other member has
-//!       ─► another is promoted ─► the n-th operation of a disk: no power ─► all is well again ─► one authority?
+//!   form, write ─► partition the primary with an unreplicated write
+//!       ─► promote another member ─► cut power at the n-th disk operation ─► heal ─► check invariants
 //! ```
 //!
-//! Unsynced data is lost, kept or torn at random. Run it for each operation number until there is no such operation.
+//! Unsynced data is lost, kept or torn at random. Run it for each operation number until there is no such
+//! operation.
 
 use super::{
     Plan, Round, client, faults, members, plan, play,
@@ -31,7 +32,7 @@ use tokio::time::Instant;
 pub enum Victim {
     /// The node that is to lead.
     Candidate,
-    /// The one whose vote it needs.
+    /// The node whose vote it needs.
     Voter,
 }
 
@@ -40,7 +41,8 @@ pub enum Victim {
 pub enum When {
     /// At this operation, counted from the start of the leader change.
     During(u64),
-    /// At this operation after a promotion was reported as done; immediately for 0. Then all machines lose power.
+    /// At this operation after a promotion was reported as done; immediately for 0. Then all machines lose
+    /// power.
     After(u64),
 }
 
@@ -60,7 +62,7 @@ pub struct Cut {
 pub struct CutShort {
     /// The round, with the result of the invariant checks.
     pub round: Round,
-    /// Whether there was such an operation at all.
+    /// Whether the chosen disk operation was reached.
     pub happened: bool,
     /// The result of the promotion; none if there was no response.
     pub promotion_result: Option<Promotion>,
@@ -75,9 +77,9 @@ struct PowerCutOutcome {
     moved: bool,
 }
 
-/// A promotion, and whatever is written after it, is over within this.
+/// The time limit for a promotion and the write that follows it.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(7);
-/// How long a candidate may have to wait until no member vouches for the old primary.
+/// The maximum wait for the old primary's lease to expire.
 const PROMOTABLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the scenario with one seed.
@@ -130,13 +132,13 @@ async fn run(world: Arc<World>, cut: Cut, outcome: Arc<Mutex<PowerCutOutcome>>) 
     record(&|outcome| (outcome.promotion_result, outcome.moved) = (promotion_result.clone(), moved));
 }
 
-/// The two that are not this one, of a cluster of three.
+/// The other two members of a three-member cluster.
 pub(super) fn others(world: &World, node: NodeId) -> [NodeId; 2] {
     let others: Vec<_> = world.nodes_of(world.era()).into_iter().filter(|other| *other != node).collect();
     others.try_into().expect("a cluster of three was formed")
 }
 
-/// Drops all messages from a node, which has started a write that no other member has.
+/// Partitions a node, then starts a write on it that cannot replicate.
 pub(super) fn cut_off(world: &Arc<World>, tasks: &SimTasks, node: NodeId) {
     let others = world.nodes().into_iter().filter(|other| *other != node);
     world.network().cut.extend(others.flat_map(|other| [(node, other), (other, node)]));
@@ -144,7 +146,7 @@ pub(super) fn cut_off(world: &Arc<World>, tasks: &SimTasks, node: NodeId) {
     tasks.spawn(async move { round::write(&world, node, &mut Vec::new()).await });
 }
 
-/// Waits until no member vouches for the old primary.
+/// Waits until the old primary's lease has expired, so that the candidate can be promoted.
 pub(super) async fn may_be_promoted(world: &Arc<World>, candidate: NodeId) -> bool {
     let deadline = Instant::now() + PROMOTABLE_TIMEOUT;
     while Instant::now() < deadline {

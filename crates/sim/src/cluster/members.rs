@@ -4,8 +4,8 @@
 //!   operator ─► the log records admissions and removals ─► the leader updates consensus
 //! ```
 //!
-//! This is what servers do, without the peer protocol. An operator who gets no response repeats the same request until
-//! the outcome is known.
+//! This is what servers do, without the peer protocol. An operator who gets no response repeats the same
+//! request until the outcome is known.
 
 use super::{
     client,
@@ -158,7 +158,7 @@ pub(crate) fn voters(world: &World, era: Era) -> Option<BTreeSet<NodeId>> {
         member.is_present() && member.votes && recovered.is_none_or(|event| member.admitted.get() > event)
     });
     let declared: BTreeSet<NodeId> = declared.map(|(node, _)| *node).collect();
-    // While some vote in one list only, a majority of each list is needed.
+    // During joint consensus, a majority of each configuration is needed.
     (declared == voters && stable_voters == voters).then_some(voters)
 }
 
@@ -190,7 +190,7 @@ pub(crate) fn remove_running(world: &Arc<World>, node: NodeId) {
     });
 }
 
-/// One at a time: with three members, two removals and one failure would leave no quorum to decide them.
+/// One at a time: with three members, two removals and one failure would leave no quorum.
 fn begin_removal(world: &World) -> bool {
     let mut operators = lock(&world.operators);
     let free = !operators.removing;
@@ -198,8 +198,8 @@ fn begin_removal(world: &World) -> bool {
     free
 }
 
-/// A machine loses its disk. It may be restarted under its old id, from an older copy or empty. Then an operator
-/// removes the old member and admits the machine as a new one.
+/// A machine loses its disk. It may be restarted under its old id, from an older copy or empty. Then an
+/// operator removes the old member and admits the machine as a new one.
 pub(crate) fn lose_disk(world: &Arc<World>, node: NodeId, wait: u64) {
     let era = world.era_of(node);
     let spared = voters(world, era).is_none_or(|voters| voters.len() < 3 || !voters.contains(&node));
@@ -297,6 +297,8 @@ pub(crate) async fn form(world: &Arc<World>, timeout: Duration) -> bool {
     let begun = Instant::now();
     while world.leader_of(Era::First).is_none() {
         if begun.elapsed() > timeout {
+            let what = format!("the first member did not lead within {timeout:?}");
+            world.violated(Violation::new(super::round::LIVENESS, what));
             return false;
         }
         tokio::time::sleep(TICK).await;

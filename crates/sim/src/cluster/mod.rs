@@ -1,19 +1,19 @@
 //! Clusters of one, three and five members on simulated time, network and disks.
 //!
 //! ```text
-//!   formed ──► trouble: crashes, cuts, pauses, … ──────────────────────► all is well again ──► converged?
-//!                 └─► in some, the majority is lost and recovered ──► trouble ─┘
-//!      clients ask and read all along; every answer and every event read is remembered ──► held to it
+//!   form ──► faults: crashes, partitions, pauses, … ──► heal ──► converge ──► check invariants
+//!             └─► in some rounds: lose quorum, recover, inject more faults
+//!   clients write and read throughout; every response and event is recorded for the checks
 //! ```
 //!
 //! In some rounds the leader's disk then hangs for minutes, and writes must continue on another member.
 //!
-//! Membership changes meanwhile: operators record the changes in the log, and the leader applies them to consensus, as
-//! in production.
+//! Membership changes meanwhile: operators record the changes in the log, and the leader applies them to
+//! consensus, as in production.
 //!
-//! A round is one seed. Everything runs on one thread: the production log, consensus, sequencer and state of each
-//! member as the tasks of a simulated process, which can be killed, stopped and started again; the time is tokio's,
-//! paused, and advances when all tasks are idle.
+//! A round is one seed. Everything runs on one thread: the production log, consensus, sequencer and state of
+//! each member as the tasks of a simulated process, which can be killed, stopped and started again; the time
+//! is tokio's, paused, and advances when all tasks are idle.
 
 mod client;
 mod clock;
@@ -45,28 +45,28 @@ use world::World;
 /// A deliberate bug, to prove that the invariants detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
-    /// A sync of the log does nothing, so that what is answered is not durable.
+    /// Syncs of the log do nothing, so acknowledged writes are not durable.
     AckBeforeSync,
-    /// A vote is given and not stored.
+    /// A vote is granted but not persisted.
     VoteNotStored,
-    /// The head, epoch and term of a proposal are not checked when it is written.
+    /// A leader decides commands before its epoch is committed.
     EpochNotChecked,
-    /// Entries that another leader has replaced stay.
+    /// Entries that another leader has replaced are not truncated.
     TailKept,
     /// A leader serves linearizable reads without confirming that it still leads.
     LeaseTrusted,
-    /// A restarted leader goes on in its old term.
+    /// A restarted leader resumes its old term.
     LeaderResumes,
     /// The leader's clock alone determines the cluster's time.
     TimeOfOne,
     /// A leader with a hanging disk keeps leading.
     LiveWithoutDisk,
-    /// A leader's response is dated when it is read.
+    /// A leader's health check response is timestamped when it is read.
     AgedWhenRead,
 }
 
 impl Mistake {
-    /// Which mistake of the log itself it is, if it is one.
+    /// The corresponding bug in the log crate, if there is one.
     fn of_log(self) -> Option<wal::Mistake> {
         match self {
             Self::EpochNotChecked => Some(wal::Mistake::EpochNotAwaited),
@@ -114,11 +114,11 @@ pub(crate) struct Plan {
 /// The result of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Round {
-    /// What happened.
+    /// The coverage counters.
     pub tally: Tally,
-    /// A number that depends on every step: the same for the same seed.
+    /// A hash of every step: the same for the same seed.
     pub trace: u64,
-    /// The invariant that does not hold, if one does not.
+    /// The first invariant violation, if any.
     pub violation: Option<Violation>,
     /// What happened, line by line.
     pub timeline: Vec<String>,
@@ -200,8 +200,8 @@ fn plan(random: &SimRandom) -> Plan {
     }
 }
 
-/// Shrinks the faults of this seed to those needed to break the invariant: first to the shortest prefix, then by
-/// dropping single faults. Returns the remaining ones.
+/// Shrinks the faults of this seed to those needed to break the invariant: first to the shortest prefix, then
+/// by dropping single faults. Returns the remaining ones.
 pub fn shrink(seed: u64, mistake: Option<Mistake>, invariant: &str) -> (Vec<u64>, Round) {
     let run = |only: &BTreeSet<u64>| {
         let round = cluster_round(seed, mistake, &Some(only.clone()));

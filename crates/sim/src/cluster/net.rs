@@ -1,5 +1,5 @@
-//! The network between members: messages are delayed, lost, duplicated and reordered; a link can be cut in one
-//! direction.
+//! The network between members: messages are delayed, lost, duplicated and reordered; a link can be cut in
+//! one direction.
 
 use super::{faults::in_world, world::World};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 type Answer = Result<Bytes, TransportError>;
 
-/// How the network is at the moment.
+/// The current network faults.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NetworkConditions {
     /// Cut links: from, to.
@@ -51,7 +51,7 @@ impl Transport for MemberTransport {
             let mut reply = Some(reply);
             let doubled = delays.len() > 1;
             for (index, delay) in delays.into_iter().enumerate() {
-                // The first copy's answer is the one that counts.
+                // Only the response to the first copy is delivered.
                 let reply = if index == 0 { reply.take() } else { None };
                 let (world, message) = (Arc::clone(&world), message.clone());
                 in_world(async move {

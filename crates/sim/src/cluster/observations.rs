@@ -1,5 +1,5 @@
-//! The externally visible history of a cluster: leadership claims, events returned to readers, and calls with their
-//! responses.
+//! The externally visible history of a cluster: leadership claims, events returned to readers, and calls with
+//! their responses.
 
 use crate::{
     Violation,
@@ -12,10 +12,10 @@ use holdfast_types::{Epoch, EventId, NodeId, Term};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
-/// One call of a client, of the many that may carry the same request.
+/// One client call. Retries are separate calls with the same request.
 #[derive(Clone, Debug)]
 pub struct Call {
-    /// What was asked.
+    /// The request.
     pub proposal: Proposal,
     /// The last event known to any client when the call began.
     pub floor: EventId,
@@ -36,10 +36,10 @@ pub struct Claim {
     pub term: Term,
 }
 
-/// A promotion that was asked for.
+/// A requested promotion.
 #[derive(Clone, Debug)]
 pub struct PromotionRequest {
-    /// Which node was to sequence.
+    /// The node to promote.
     pub node: NodeId,
     /// The reason for the entry that opens its epoch.
     pub why: String,
@@ -60,11 +60,11 @@ pub struct Observations {
     pub promoted: Epoch,
     /// All calls.
     pub calls: Vec<Call>,
-    /// Who claimed which epoch.
+    /// The leadership claim for each epoch.
     pub claims: BTreeMap<Epoch, Claim>,
     /// The leader and its incarnation, for each term that had a working leader.
     pub terms: BTreeMap<Term, (NodeId, Process)>,
-    /// A node that an operator had fenced, and in which epoch, once that is durable.
+    /// The node that an operator fenced and, once the fence is durable, its epoch.
     pub fence: Option<(NodeId, Option<Epoch>)>,
     /// Promotions, in the order in which they were asked for.
     pub promotions: Vec<PromotionRequest>,
@@ -83,8 +83,8 @@ impl Observations {
         (index, why)
     }
 
-    /// The observations that remain valid when this node recovers from another member's log: everything up to `kept`.
-    /// Later events and leadership claims are uncertain.
+    /// The observations that remain valid when this node recovers from another member's log: everything up to
+    /// `kept`. Later events and leadership claims are uncertain.
     #[must_use]
     pub fn recovered(&self, node: NodeId, kept: Head) -> Self {
         let forget = |request: &PromotionRequest| match request.result {
@@ -122,7 +122,7 @@ impl Observations {
         self.calls.len() - 1
     }
 
-    /// A call is answered.
+    /// Records the response to a call.
     pub fn answered(&mut self, call: usize, answer: Answer) {
         let event = match &answer {
             Answer::Executed { event, .. } => Some(*event),
@@ -168,10 +168,10 @@ impl Observations {
         Ok(())
     }
 
-    /// A member gave these to a reader, who had read everything before them.
+    /// Records events that a member returned to a reader that had read all earlier ones.
     ///
     /// # Errors
-    /// Another reader has seen something else there.
+    /// An event differs from an earlier read, or there is a gap.
     pub fn saw(&mut self, node: NodeId, records: &[Record]) -> Result<(), Violation> {
         for record in records {
             let index = record.id.get() as usize;

@@ -1,7 +1,7 @@
-//! The majority is lost for good, and an operator begins a new cluster from what is left.
+//! Quorum is lost permanently, and an operator recovers a new cluster from a surviving member.
 //!
-//! The new cluster must have, byte for byte, everything that any surviving member knew to be committed. The old members
-//! may all return, but they belong to another cluster and stay separate.
+//! The new cluster must have, byte for byte, everything that any surviving member knew to be committed. The
+//! old members may all return, but they belong to another cluster and stay separate.
 
 use super::{
     members::{admit, voters, work},
@@ -36,7 +36,7 @@ pub(crate) async fn lose_majority(world: &Arc<World>) -> bool {
     let numbers = |nodes: &[NodeId]| nodes.iter().map(|node| number(*node)).collect::<Vec<_>>();
     world.log(|| format!("{:?} are lost, {:?} are left", numbers(&lost), numbers(&left)));
     if left.is_empty() {
-        // Of two, one is the majority together with the other: either is enough to recover from.
+        // With two voters the majority is both, so keep one to recover from.
         left.extend(lost.pop());
     }
     world.count(|tally| tally.majorities_lost += 1);
@@ -60,7 +60,7 @@ pub(crate) async fn lose_majority(world: &Arc<World>) -> bool {
     true
 }
 
-/// Chooses the member that has the most, and makes its log that of a new cluster.
+/// Recovers a new cluster from the member with the most up-to-date log.
 async fn recover_from(world: &Arc<World>, left: &[NodeId]) {
     let mut found = Vec::new();
     for node in left {

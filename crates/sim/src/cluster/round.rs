@@ -92,7 +92,7 @@ pub(crate) async fn converge(world: &Arc<World>, tasks: &SimTasks) -> bool {
         let nodes = world.nodes_of(era);
         world.nodes().into_iter().for_each(|node| world.start(node));
         let Some(leader) = leader(world) else {
-            // The node that may start an election by itself goes first.
+            // First allow time for a node that may start an election by itself.
             if world.plan.failover == Failover::Operator
                 && healed.elapsed() > CONVERGENCE_TIMEOUT / 6
                 && promoting.as_mut().is_none_or(is_over)
@@ -137,7 +137,8 @@ pub(crate) async fn converge(world: &Arc<World>, tasks: &SimTasks) -> bool {
     false
 }
 
-/// Clients resend requests with unknown outcomes, although the log's time has changed since the first attempt.
+/// Clients resend requests with unknown outcomes, although the log's time has changed since the first
+/// attempt.
 async fn resend_requests(world: &Arc<World>, leader: NodeId) {
     let calls: Vec<_> = world.observed(world.era()).calls.iter().map(|call| call.proposal.clone()).collect();
     for proposal in calls.iter().rev().step_by(3).take(RESENT_REQUESTS) {
@@ -149,7 +150,7 @@ fn one_of(world: &World, nodes: &[NodeId]) -> NodeId {
     nodes[world.random.below(nodes.len() as u64) as usize]
 }
 
-/// A node that sequences.
+/// The current leader, if there is one.
 pub(crate) fn leader(world: &World) -> Option<NodeId> {
     world.leader_of(world.era())
 }

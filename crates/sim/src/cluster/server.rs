@@ -36,7 +36,7 @@ pub(crate) struct Running {
     pub stop: CancellationToken,
 }
 
-/// From the start of a process to its end, unless it is killed before.
+/// Runs a server process until it exits or is killed.
 pub(crate) async fn live(
     world: Arc<World>,
     node: NodeId,
@@ -65,7 +65,7 @@ pub(crate) async fn live(
     let Running { log, core, stop } = running;
     let recovered_at = world.with_machine(node, |machine| machine.cluster.recovered_at).flatten();
     holdfast_rt::spawn(members::sync_membership(node, log.clone(), core.clone(), recovered_at));
-    holdfast_rt::spawn(forget(core));
+    holdfast_rt::spawn(advance_horizon(core));
     holdfast_rt::spawn(watch_authority(Arc::clone(&world), node, process, log.clone()));
     holdfast_rt::spawn(follow_log(Arc::clone(&world), node, disk.clone(), log.clone()));
     driver.run(stop.clone()).await;
@@ -84,12 +84,12 @@ fn begin(
     disk: &LifeDisk,
     clock: Arc<MachineClock>,
 ) -> Result<(Running, holdfast_server::Driver), String> {
-    let door: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
+    let shared: Arc<dyn holdfast_rt::Disk> = Arc::new(disk.clone());
     let dir = dir();
     if !has_log(disk).map_err(|error| error.to_string())? {
         let made = match world.with_machine(node, |machine| machine.founds) {
-            Some(true) => Wal::create(&door, &dir, CLUSTER, node),
-            _ => Wal::create_member(&door, &dir, name(world.era_of(node)), node),
+            Some(true) => Wal::create(&shared, &dir, CLUSTER, node),
+            _ => Wal::create_member(&shared, &dir, name(world.era_of(node)), node),
         };
         made.map_err(|error| error.to_string())?;
     }
@@ -103,12 +103,13 @@ fn begin(
         clock: Arc::clone(&clock) as _,
         ..Options::default()
     };
-    let line = Arc::new(MemberTransport { world: Arc::clone(world), from: node, process });
-    // The writer may report it from any task; the process ends with the next one.
+    let transport = Arc::new(MemberTransport { world: Arc::clone(world), from: node, process });
+    // The writer may report a fatal error from any task; a separate task then kills the process.
     let world_ = Arc::clone(world);
     let fatal = Box::new(move |error: &holdfast_rt::DiskError| world_.die(node, process, &error.to_string()));
-    let (log, recovered) = ClusterLog::open(door, Path::new(&dir), options, &SimTaskSpawner, line, fatal)
-        .map_err(|error| chain(&error))?;
+    let (log, recovered) =
+        ClusterLog::open(shared, Path::new(&dir), options, &SimTaskSpawner, transport, fatal)
+            .map_err(|error| chain(&error))?;
     world.count(|tally| tally.tails_cut += u64::from(recovered.dropped.is_some()));
     let random = Arc::new(SimRandom::new(world.random.u64()));
     let (core, driver) = Core::open(Arc::new(log.clone()), clock, random).map_err(|error| chain(&error))?;
@@ -154,7 +155,7 @@ async fn watch_authority(world: Arc<World>, node: NodeId, process: Process, log:
 }
 
 /// Advances the request horizon, as a leader does.
-async fn forget(core: Core) {
+async fn advance_horizon(core: Core) {
     while core.is_open() {
         tokio::time::sleep(HORIZON_CHECK_INTERVAL).await;
         let (state, now) = (core.state(), core.now());
@@ -168,14 +169,14 @@ async fn forget(core: Core) {
 
 /// Reads everything that is committed, from the first event on, as it becomes visible.
 async fn follow_log(world: Arc<World>, node: NodeId, disk: LifeDisk, log: ClusterLog) {
-    let mut news = log.subscribe();
+    let mut updates = log.subscribe();
     let mut at = EventId::ZERO;
     loop {
-        news.borrow_and_update();
+        updates.borrow_and_update();
         let page = 1 + world.random.below(60) as usize;
         match log.read(at, page) {
             Ok(records) if records.is_empty() => {
-                if news.changed().await.is_err() {
+                if updates.changed().await.is_err() {
                     return;
                 }
             }

@@ -1,4 +1,4 @@
-//! A leader whose first entry takes longer to be committed than it waits for it, or is never committed.
+//! A new leader whose first entry commits only after its timeout, or never.
 
 use super::{
     Plan, Round, client, faults,
@@ -30,7 +30,8 @@ pub struct SlowEpoch {
     pub leads_again: bool,
 }
 
-/// Runs the scenario with one seed. With `lost`, the entry reaches no other member, and another one leads meanwhile.
+/// Runs the scenario with one seed. With `lost`, the entry reaches no other member, and another one leads
+/// meanwhile.
 pub fn slow_epoch(seed: u64, lost: bool) -> SlowEpoch {
     let outcome = Arc::new(Mutex::new((false, 0, false)));
     let shared = Arc::clone(&outcome);
@@ -65,11 +66,11 @@ async fn run(world: Arc<World>, lost: bool, outcome: Arc<Mutex<(bool, usize, boo
     if lost {
         world.network().cut.insert((candidate, voter));
     }
-    // Longer than it waits for its entry.
+    // Longer than the leader's timeout for that entry.
     tokio::time::sleep(world.plan.election.1 * 4).await;
     let happened = leads() && !sequences();
     if lost {
-        // Meanwhile the one before leads again.
+        // Meanwhile the previous leader takes over again.
         world.network().cut.retain(|way| *way == (voter, candidate) || *way == (candidate, voter));
         let back = Instant::now() + Duration::from_secs(10);
         while Instant::now() < back && round::leader(&world) != Some(FOUNDER) {
@@ -98,7 +99,7 @@ async fn run(world: Arc<World>, lost: bool, outcome: Arc<Mutex<(bool, usize, boo
     *outcome.lock().expect("no code panics while it holds this") = (happened, opened, again);
 }
 
-/// How many epochs a node has opened, as its own log has it.
+/// How many epochs a node has opened, according to its own log.
 fn epochs(world: &World, node: NodeId) -> usize {
     let mut opened = 0;
     let scanned = world.with_machine(node, |machine| {

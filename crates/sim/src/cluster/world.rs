@@ -1,4 +1,5 @@
-//! Everything outside the simulated processes: machines, their disks, the network, and the recorded observations.
+//! Everything outside the simulated processes: machines, their disks, the network, and the recorded
+//! observations.
 
 use super::{
     Mistake, Plan, Tally,
@@ -33,7 +34,7 @@ use tokio::sync::oneshot;
 
 /// The time at which every clock begins.
 pub(crate) const START: Timestamp = Timestamp::from_ms(1_800_000_000_000);
-/// The maximum lines in the narrative of a round.
+/// The maximum number of lines in a round's timeline.
 const MAX_TIMELINE_LINES: usize = 400;
 
 /// A machine: what survives the processes that run on it.
@@ -50,15 +51,15 @@ pub(crate) struct Machine {
     pub copy: Option<(SimDisk, Process)>,
 }
 
-/// To which cluster a machine belongs.
+/// The cluster that a machine belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Membership {
     pub era: Era,
-    /// The last event of the cluster that this one was recovered from, on the machine that did it.
+    /// The last event of the old cluster. Set only on the machine that ran the recovery.
     pub recovered_at: Option<u64>,
 }
 
-/// The cluster of the beginning, or the one that was recovered from it.
+/// The original cluster, or the one recovered from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Era {
     #[default]
@@ -71,11 +72,11 @@ pub(crate) enum Era {
 pub(crate) struct Life {
     pub process: Process,
     pub disk: LifeDisk,
-    /// There once it has started.
+    /// Set once startup has finished.
     pub running: Option<Running>,
 }
 
-/// See the top of this file.
+/// The shared state of a simulated cluster.
 pub(crate) struct World {
     pub plan: Plan,
     pub random: SimRandom,
@@ -96,7 +97,7 @@ pub(crate) struct World {
 /// Shared state of the operators who change membership.
 #[derive(Debug, Default)]
 pub(crate) struct Operators {
-    /// How many are at work.
+    /// The number of operator tasks in progress.
     pub working: u64,
     /// A member is being removed.
     pub removing: bool,
@@ -112,7 +113,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no code panics while it holds this lock")
 }
 
-/// Where the log of a member lies on its disk.
+/// The directory of a member's log.
 pub(crate) fn dir() -> PathBuf {
     "/log".into()
 }
@@ -138,7 +139,7 @@ impl World {
         world
     }
 
-    /// A machine on which this node is to run, with this disk or an empty one.
+    /// Adds a machine for this node, with this disk or an empty one.
     pub(crate) fn add_machine(&self, node: NodeId, cluster: Membership, disk: Option<SimDisk>) {
         let disk = disk.unwrap_or_else(|| SimDisk::new(self.random.u64()));
         let clock = Arc::new(MachineClock::new(self.plan.begun));
@@ -147,7 +148,7 @@ impl World {
         lock(&self.machines).insert(node, machine);
     }
 
-    /// Takes a machine away, on which nothing runs.
+    /// Removes a machine that runs no process.
     pub(crate) fn take_machine(&self, node: NodeId) -> Option<Machine> {
         lock(&self.machines).remove(&node)
     }
@@ -157,8 +158,8 @@ impl World {
         START.plus(DurationMs::from_ms(self.plan.begun.elapsed().as_millis() as u64))
     }
 
-    /// Records how far the voters' clocks are ahead, for each member's view of the voters. Returns the largest lead so
-    /// far.
+    /// Records the median clock offset of the voters, for each member's view of the voters. Returns the
+    /// largest so far.
     pub(crate) fn record_clock_skew(&self) -> i64 {
         let furthest = |node: &NodeId| self.with_machine(*node, |machine| machine.clock.furthest());
         for (_, log) in self.nodes().into_iter().filter_map(|node| self.running(node)) {
@@ -174,7 +175,7 @@ impl World {
     pub(crate) fn check_time(&self) {
         let ahead = self.record_clock_skew();
         for (node, core) in self.nodes().into_iter().filter_map(|node| Some((node, self.core(node)?.1))) {
-            // Nothing is decided before.
+            // A leader decides nothing until it knows the cluster's time.
             let knows_time = core.clocks().all.time.is_some();
             if core.leads() && knows_time {
                 let result = time_is_of_a_majority::check("the time there", core.now(), self.now(), ahead);
@@ -183,7 +184,7 @@ impl World {
         }
     }
 
-    /// A member gave these to a reader: see [`Observations::saw`].
+    /// Records events that a member returned to a reader: see [`Observations::saw`].
     pub(crate) fn saw(&self, node: NodeId, records: &[Record]) -> Result<(), Violation> {
         let mut observed = self.observed_by(node);
         let known = observed.read.len();
@@ -215,7 +216,7 @@ impl World {
         lock(&self.machines).values().map(|machine| machine.disk.faulted()).sum()
     }
 
-    /// The cluster that counts in the end.
+    /// The recovered cluster if there is one, otherwise the original.
     pub(crate) fn era(&self) -> Era {
         let recovered = |machine: &Machine| machine.cluster.era == Era::Recovered;
         if lock(&self.machines).values().any(recovered) { Era::Recovered } else { Era::First }
@@ -230,7 +231,7 @@ impl World {
         self.nodes().into_iter().filter(|node| self.era_of(*node) == era).collect()
     }
 
-    /// The node of this cluster that decides, and its process.
+    /// The leader of this cluster.
     pub(crate) fn leader_of(&self, era: Era) -> Option<NodeId> {
         let is_leader = |node: &NodeId| {
             self.running(*node).is_some_and(|(_, log)| holdfast_log::Log::authority(&log).borrow().is_some())
@@ -299,17 +300,17 @@ impl World {
         *lock(&self.tally)
     }
 
-    /// Makes it a part of the trace.
+    /// Mixes a value into the trace hash.
     pub(crate) fn note(&self, what: u64) {
         if let Some(tasks) = SimTasks::here() {
             tasks.note(what);
         }
     }
 
-    /// A line of the story.
+    /// Adds a line to the timeline.
     pub(crate) fn log(&self, what: impl FnOnce() -> String) {
         let (mut timeline, what) = (lock(&self.timeline), what());
-        // Operators ask again and again.
+        // Skip duplicates, such as those of operator retries.
         if timeline.iter().rev().take(8).any(|line| line.ends_with(&what)) {
             return;
         }
@@ -324,7 +325,7 @@ impl World {
         lock(&self.timeline).clone()
     }
 
-    /// The first violation counts.
+    /// Records a violation. Only the first is kept.
     pub(crate) fn violated(&self, violation: Violation) {
         self.log(|| format!("BROKEN {violation}"));
         lock(&self.violation).get_or_insert(violation);
@@ -413,7 +414,7 @@ impl World {
         });
     }
 
-    /// The process stops by itself, because it cannot go on.
+    /// Exits the process after a fatal error or a shutdown, then restarts it.
     pub(crate) fn die(self: &Arc<Self>, node: NodeId, process: Process, why: &str) {
         self.log(|| format!("{} cannot go on: {why}", number(node)));
         let Some(tasks) = SimTasks::here() else { return };
@@ -457,7 +458,7 @@ impl World {
         lock(&self.silent).push(sender);
     }
 
-    /// Forgets whatever would keep processes alive.
+    /// Fails all further disk operations and drops the unanswered calls.
     pub(crate) fn end(&self) {
         for machine in lock(&self.machines).values_mut() {
             if let Some(life) = &machine.life {
@@ -467,7 +468,7 @@ impl World {
         lock(&self.silent).clear();
     }
 
-    /// After the tasks are gone.
+    /// Drops the state of all processes. Call it after their tasks are dropped.
     pub(crate) fn forget(&self) {
         let lives: Vec<Option<Life>> =
             lock(&self.machines).values_mut().map(|machine| machine.life.take()).collect();
@@ -475,12 +476,12 @@ impl World {
     }
 }
 
-/// What a crash leaves.
+/// Whether the machine keeps power in a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Power {
     /// Only the process ends.
     On,
-    /// The machine went too.
+    /// The machine loses power too.
     Lost,
 }
 

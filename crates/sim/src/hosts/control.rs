@@ -1,4 +1,5 @@
-//! The control plane of a round: production decisions and planners over a log in memory, and the deliberate mistakes.
+//! The control plane of a round: production decisions and planners over a log in memory, and the deliberate
+//! mistakes.
 
 use super::{Mistake, Tally, machine::Machine};
 use crate::invariants::partial_view_removes_nothing::Heard;
@@ -21,15 +22,15 @@ pub(super) struct Control {
     pub state: State,
     pub observed: Observed,
     pub now: Timestamp,
-    /// The truth about leases, kept apart from what the planners are told.
+    /// The actual lease renewals, tracked separately from the planners' input.
     pub heard: Heard,
     /// All instances that were ever placed for a unique process.
     pub unique: BTreeSet<InstanceId>,
-    /// Nodes that an operator rightly confirmed as off, until they return.
+    /// Nodes that an operator correctly confirmed as off, until they return.
     pub confirmed: BTreeSet<NodeId>,
-    /// Volumes that an operator restored with the true word that their node is off, until it returns.
+    /// Volumes restored after an operator correctly declared their node off, until it returns.
     pub declared_off: BTreeSet<VolumeId>,
-    /// Instances that were given up on such nodes.
+    /// Instances marked lost on such nodes.
     pub written_off: BTreeSet<InstanceId>,
     /// Nodes that were ever offline.
     pub were_offline: BTreeSet<NodeId>,
@@ -69,7 +70,7 @@ impl Control {
         self.now >= self.heard.since
     }
 
-    /// The leader goes. The next one begins at `at`, and knows no lease.
+    /// Replaces the leader. The new one starts at `at`, with no lease state.
     pub fn change_leader(&mut self, at: Timestamp) {
         self.epoch = self.epoch.next();
         self.heard = Heard::new(at, self.heard.lease);
@@ -186,7 +187,7 @@ impl Control {
         (2..).map(|low| Ipv6Addr::from_bits(prefix | low)).find(is_free).expect("a /64 is large")
     }
 
-    /// The mistakes that conclude too much from an event.
+    /// Injects the deliberate bugs that are triggered by an event.
     fn inject_mistake(&mut self, event: &Event) {
         let command = match (self.mistake, event) {
             (
@@ -214,6 +215,6 @@ impl Control {
             }
             _ => return,
         };
-        self.submit(&command).expect("nothing refuses it");
+        self.submit(&command).expect("the command is accepted");
     }
 }

@@ -1,4 +1,4 @@
-//! What goes wrong with hosts and leaders, and the repair of it all.
+//! Injects and repairs faults of hosts and leaders.
 
 use super::{machine::random_time_within, world::World};
 use holdfast_domain::{Command, NodeCommand};
@@ -71,14 +71,14 @@ impl World {
         self.control.tally.leader_changes += 1;
         self.control.change_leader(at);
         self.pending.clear();
-        // Each role finds the new leader in its own time.
+        // Each role reconnects to the new leader after a random delay.
         for link in self.machines.iter_mut().flat_map(|machine| machine.links.values_mut()) {
             link.cut_until = link.cut_until.max(random_time_within(at, 6, &self.random));
         }
     }
 
-    /// Ends all faults, and adds enough room for everything that is declared. Returns the place of a machine that is
-    /// switched off for ever instead.
+    /// Ends all faults and adds capacity for everything that is declared. In half of the rounds, one machine
+    /// fails permanently instead; returns its index.
     pub(super) fn repair(&mut self) -> Option<usize> {
         self.control.log("everything is repaired");
         for machine in &mut self.machines {
@@ -98,8 +98,9 @@ impl World {
         dead
     }
 
-    /// Confirms the loss of a dead machine if the cluster may wait for that: it has an edge, an instance with volumes,
-    /// or a process that is or may become unique. All else has to be replaced without an operator.
+    /// Confirms the loss of a dead machine if the cluster may be waiting for that: it has an edge, an
+    /// instance with volumes, or a process that is or may become unique. Everything else must be replaced
+    /// automatically.
     pub(super) fn confirm_if_needed(&mut self, index: usize) {
         let (machine, control) = (&self.machines[index], &mut self.control);
         let is_needed = machine.roles.contains(&NodeRole::Edge)

@@ -1,4 +1,4 @@
-//! A simulated host: an agent and an edge that do what their stored plans say, with or without a control plane.
+//! A simulated host: an agent and an edge that follow their stored plans, with or without a control plane.
 
 use super::volumes::Disk;
 use holdfast_rt::SimRandom;
@@ -18,7 +18,7 @@ pub(crate) struct Machine {
     pub name: Name,
     pub roles: BTreeSet<NodeRole>,
     pub memory: ByteSize,
-    /// It has no power until then.
+    /// It is powered off until this time.
     pub off_until: Timestamp,
     /// The connection of each role to the control plane.
     pub links: BTreeMap<NodeRole, Link>,
@@ -26,15 +26,15 @@ pub(crate) struct Machine {
     pub clock_ahead: i64,
     /// The stored plan of its agent.
     pub plan: Option<NodePlan>,
-    /// The plan before that one, which may arrive once more.
+    /// The previous plan, which may be delivered again.
     pub earlier_plan: Option<NodePlan>,
     /// The stored plan of its edge.
     pub routes: EdgePlan,
-    /// What really runs.
+    /// The running processes.
     pub processes: BTreeMap<InstanceId, Process>,
     /// Its volumes.
     pub disks: BTreeMap<VolumeId, Disk>,
-    /// What it has reported that instances wait for.
+    /// The last reported wait reason of each instance.
     waits: BTreeMap<InstanceId, Reason>,
     /// Reports that are not acknowledged. Like the two fields below, they survive a loss of power.
     pub outbox: Vec<Transition>,
@@ -45,9 +45,9 @@ pub(crate) struct Machine {
 /// The connection of one role to the control plane.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Link {
-    /// Nothing passes until then.
+    /// All messages are dropped until this time.
     pub cut_until: Timestamp,
-    /// Leases and reports arrive, but no answers or plans, until then.
+    /// Until this time, lease renewals and reports are delivered, but responses and plans are dropped.
     pub deaf_until: Timestamp,
     /// When the lease is renewed next.
     pub renews: Timestamp,
@@ -104,7 +104,7 @@ impl Machine {
         self.waits.clear();
     }
 
-    /// Ends a ready process by itself. Returns whether there was one.
+    /// Crashes a ready process. Returns whether there was one.
     pub(super) fn crash(&mut self, now: Timestamp, random: &SimRandom) -> bool {
         let ready = self.processes.iter_mut().find(|(_, process)| process.stage == Stage::Ready);
         let Some((&id, process)) = ready else { return false };
@@ -180,7 +180,7 @@ impl Machine {
     }
 }
 
-/// A time within the next so many seconds.
+/// A random time within the next `seconds`.
 pub(super) fn random_time_within(now: Timestamp, seconds: u64, random: &SimRandom) -> Timestamp {
     now.plus(DurationMs::from_ms(random.below(seconds * 1000)))
 }

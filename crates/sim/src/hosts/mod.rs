@@ -5,12 +5,12 @@
 //!                              ▲                         │
 //!                              └──── leases, reports ────┘
 //! ```
-//! A round has [`FAULTS`] of faults and changes. Then everything is repaired, except in some rounds one host, and the
-//! cluster has to converge within [`CONVERGENCE`].
-//! Invariants are checked on the machines, which the control plane sees only through messages.
+//! A round has [`FAULTS`] of faults and changes. Then everything is repaired, except in some rounds one host,
+//! and the cluster has to converge within [`CONVERGENCE`]. Invariants are checked on the machines, which the
+//! control plane sees only through messages.
 //!
-//! The log is assumed to be sound; [`crate::cluster`] tests it. Every planner runs at every tick, so the server's choice
-//! of environments to look at is not tested here.
+//! The log is assumed to be sound; [`crate::cluster`] tests it. Every planner runs at every tick, so the
+//! server's choice of environments to look at is not tested here.
 
 mod control;
 mod faults;
@@ -36,17 +36,17 @@ const CONVERGENCE: DurationMs = DurationMs::from_secs(300);
 pub enum Mistake {
     /// An instance gets the lowest free address of its node.
     AddressesReused,
-    /// An instance gives its memory back when it is told to stop.
+    /// An instance's memory is freed as soon as it is told to stop.
     FreedWhenReleased,
-    /// A new leader takes what it has not heard for silence.
+    /// A new leader treats nodes that it has not heard from yet as timed out.
     SilenceInherited,
-    /// A node whose lease is over counts as switched off.
+    /// A node whose lease expired is treated as switched off.
     OfflineIsLost,
     /// A node that returns gets no new plan.
     ReturnIgnored,
-    /// The volumes of a node whose lease is over are restored elsewhere, as if it were switched off.
+    /// The volumes of a node whose lease expired are restored elsewhere, as if it were switched off.
     RestoredWhenOffline,
-    /// A volume that no instance has is forgotten when its node goes offline, and so created again.
+    /// An unused volume is deleted when its node goes offline, and later recreated empty.
     RecreatedWhenOffline,
 }
 
@@ -91,7 +91,7 @@ tally! {
 }
 
 impl Tally {
-    /// What has never happened: over many rounds, a defect of the harness.
+    /// The counters that are zero. Over many rounds, that indicates a gap in the harness.
     pub fn never(&self) -> Vec<&'static str> {
         self.each().into_iter().filter(|(_, count)| *count == 0).map(|(name, _)| name).collect()
     }
@@ -102,9 +102,9 @@ impl Tally {
 pub struct Round {
     /// The first invariant that was broken.
     pub violation: Option<Violation>,
-    /// What happened, for people.
+    /// A human-readable log of the round.
     pub timeline: Vec<String>,
-    /// What it covered.
+    /// The coverage counters.
     pub tally: Tally,
 }
 

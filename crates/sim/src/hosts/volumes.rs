@@ -18,7 +18,7 @@ use holdfast_types::{
 };
 use std::collections::BTreeMap;
 
-/// The most memory of an instance, and the most that the volumes of one replica take.
+/// The maximum memory of an instance, and the maximum total volume size of a replica.
 const LARGEST: ByteSize = ByteSize::from_mib(256);
 
 /// A volume on a machine. It survives a loss of power.
@@ -26,14 +26,14 @@ const LARGEST: ByteSize = ByteSize::from_mib(256);
 pub(crate) struct Disk {
     pub label: String,
     pub origin: Origin,
-    /// Some plan said so.
+    /// Whether any plan has fenced it.
     pub is_fenced: bool,
     report: VolumeReport,
     is_reported: bool,
 }
 
 impl Machine {
-    /// Creates, grows and fences volumes as the stored plan says, each sooner or later.
+    /// Creates, grows and fences volumes according to the stored plan. Creation is randomly delayed.
     pub(super) fn reconcile_volumes(&mut self, random: &SimRandom) {
         for (id, wanted) in self.plan.iter().flat_map(|plan| &plan.volumes) {
             if let Some(origin) =
@@ -52,7 +52,7 @@ impl Machine {
         }
     }
 
-    /// Why an instance does not start yet. It trusts the plan's `writer`, also of a volume that was fenced.
+    /// Why an instance cannot start yet. Trusts the plan's `writer`, even for a fenced volume.
     pub(super) fn volume_wait(&self, id: InstanceId, spec: &InstanceSpec) -> Option<Reason> {
         let planned = &self.plan.as_ref()?.volumes;
         let is_held =
@@ -66,7 +66,7 @@ impl Machine {
             .then_some(Reason::VolumeInUse)
     }
 
-    /// What its lease says of volumes. Its pool is twice as large as its memory.
+    /// The volume status sent with lease renewals. The pool is twice the size of the memory.
     pub(super) fn room(&self) -> NodeVolumes {
         let taken: u64 = self.disks.values().map(|disk| disk.report.size.bytes()).sum();
         NodeVolumes {
@@ -88,7 +88,7 @@ impl Machine {
     }
 }
 
-/// Gives a manifest up to two volumes. From release to release they come, go, grow, and change their process.
+/// Adds up to two volumes to a manifest. Their presence, size and process vary between releases.
 pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {
     for (text, percent) in [("data", 80), ("wal", 25)] {
         let is_db = manifest.processes.contains_key("db") && random.percent(70);
@@ -137,7 +137,7 @@ impl super::control::Control {
 }
 
 impl World {
-    /// An operator restores some volume somewhere, and declares a node off only if it is.
+    /// Restores a random volume to a random node. Declares the old node off only if it really is.
     pub(super) fn restore_any(&mut self) {
         let state = self.control.state.clone();
         let is_off = |node| self.machines.iter().any(|it| it.id == node && !it.is_on(self.control.now));
@@ -151,8 +151,8 @@ impl World {
         }
     }
 
-    /// After the repair, an operator moves to the last host, which is large, the volumes of each replica that cannot
-    /// run where they are: their host is dead or full, or they are on different hosts.
+    /// After the repair, restores the volumes of each stuck replica to the last host, which is large. A
+    /// replica is stuck if its host is dead or full, or its volumes are on different hosts.
     pub(super) fn restore_if_needed(&mut self, dead: Option<NodeId>) {
         let (state, to) = (self.control.state.clone(), self.machines[self.machines.len() - 1].id);
         if !self.control.has_leader() {

@@ -24,11 +24,11 @@ use std::collections::{BTreeMap, BTreeSet};
 const APPS: [&str; 3] = ["shop", "blog", "mail"];
 
 pub(super) fn name(text: &str) -> Name {
-    text.parse().expect("a plain word is a name")
+    text.parse().expect("the name is valid")
 }
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {
-    pairs.iter().map(|(key, value)| (name(key), value.parse().expect("a plain word is a value"))).collect()
+    pairs.iter().map(|(key, value)| (name(key), value.parse().expect("the label value is valid"))).collect()
 }
 
 pub(super) fn pick<T>(items: impl IntoIterator<Item = T>, random: &SimRandom) -> Option<T> {
@@ -37,7 +37,7 @@ pub(super) fn pick<T>(items: impl IntoIterator<Item = T>, random: &SimRandom) ->
 }
 
 impl World {
-    /// Begins the log, enrols two to six agents and some edges, and deploys every app.
+    /// Bootstraps the cluster, enrols two to six agents and some edges, and deploys every app.
     pub(super) fn install(&mut self) {
         self.control.submit(&begin(&self.random)).expect("the log is empty");
         let (org, sealed) =
@@ -103,7 +103,7 @@ impl World {
         result.is_ok()
     }
 
-    /// The operator tells the truth: the machine is off, although it may return later.
+    /// Confirms the loss of a machine that really is off, although it may return later.
     fn confirm_loss(&mut self) {
         let off = self.machines.iter().filter(|machine| !machine.is_on(self.control.now));
         let Some((node, name)) = pick(off.map(|machine| (machine.id, machine.name.clone())), &self.random)
@@ -140,7 +140,7 @@ impl World {
         let ports = Ports::known(state, &self.control.observed);
         let (verb, command) = match random.below(7) {
             0..3 => {
-                // A broken release is deployed with success while it has no instance. It would never get a ready one.
+                // A broken release deploys successfully with zero replicas, but would never get a ready one.
                 let mut releases = [state.envs[&env].serving, state.envs[&env].rolling]
                     .into_iter()
                     .filter_map(|it| state.release_of(it));
@@ -195,7 +195,7 @@ impl World {
     }
 }
 
-/// An app with a routed process `web`, and mostly a process `db` that is mostly unique.
+/// An app with a routed process `web` and, usually, a process `db` that is usually unique.
 fn manifest(app: &str, random: &SimRandom) -> Manifest {
     let memory = || ByteSize::from_mib(128 * (1 + random.below(2)));
     let placement = Placement {

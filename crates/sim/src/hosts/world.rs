@@ -51,7 +51,7 @@ impl World {
 
     pub fn run(&mut self) -> Result<(), Violation> {
         self.install();
-        // Some rounds are calm enough for deploys to succeed, others never come to rest.
+        // Some rounds are quiet enough for deploys to succeed; others never settle.
         let (faults, changes) = (1 + self.random.below(8), 2 + self.random.below(8));
         for _ in 0..FAULTS.as_ms() / TICK.as_ms() {
             if self.random.percent(faults) {
@@ -108,7 +108,7 @@ impl World {
                 machines: &self.machines,
                 now: *now,
             };
-            // That mistake breaks this invariant first, and is meant to show that `unique_runs_once` notices it too.
+            // `OfflineIsLost` would break this invariant first, but is meant to test `unique_runs_once`.
             if self.control.mistake != Some(Mistake::OfflineIsLost) {
                 self.pending.iter().try_for_each(|step| view.check(&step.command))?;
             }
@@ -129,7 +129,7 @@ impl World {
         Ok(true)
     }
 
-    /// What a step does, for the story.
+    /// Describes a step for the timeline.
     fn subject(&self, command: &Command) -> String {
         let state = &self.control.state;
         let (verb, id) = match command {
@@ -153,7 +153,7 @@ impl World {
         format!("{verb} {id} ({})", placement.unwrap_or_default())
     }
 
-    /// Adds to the story what the control plane believes.
+    /// Adds the control plane's state to the timeline.
     fn explain(&mut self) {
         let state = self.control.state.clone();
         for (id, it) in &state.instances {
@@ -185,15 +185,15 @@ impl World {
         Ok(())
     }
 
-    /// One role of a machine renews its lease, reports, and takes a new plan, each sooner or later.
+    /// Renews a role's lease, sends its reports and fetches its plan, with random delays.
     fn sync_role(&mut self, index: usize, role: NodeRole, link: Link) -> Result<(), Violation> {
         let Self { control, machines, random, .. } = self;
         let (machine, now) = (&mut machines[index], control.now);
         let hears = now >= link.deaf_until;
         let is_ignored =
             control.mistake == Some(Mistake::ReturnIgnored) && control.were_offline.contains(&machine.id);
-        let is_news = hears && !is_ignored && random.percent(70) && fetch(control, machine, role, random)?;
-        if is_news || now >= link.renews {
+        let is_new = hears && !is_ignored && random.percent(70) && fetch(control, machine, role, random)?;
+        if is_new || now >= link.renews {
             let generation = match role {
                 NodeRole::Agent => machine.plan.as_ref().map_or(Generation::ZERO, |plan| plan.generation),
                 NodeRole::Edge => machine.routes.generation,
@@ -219,7 +219,7 @@ impl World {
     }
 }
 
-/// Gives a role its plan if the generation has changed, as the server does. Returns whether it has.
+/// Sends a role its plan if the generation changed, as the server does. Returns whether it was accepted.
 fn fetch(
     control: &mut Control,
     machine: &mut Machine,
@@ -227,13 +227,13 @@ fn fetch(
     random: &SimRandom,
 ) -> Result<bool, Violation> {
     let state = &control.state;
-    let is_news = match role {
+    let is_new = match role {
         NodeRole::Edge => state.edge_generation != machine.routes.generation,
         NodeRole::Agent => {
             state.plan_generation(machine.id) != machine.plan.as_ref().map(|plan| plan.generation)
         }
     };
-    if !is_news {
+    if !is_new {
         if random.percent(10) {
             converges::check_plan(state, machine, role, LOG)?;
         }
@@ -249,7 +249,7 @@ fn fetch(
     }
     let (plan, late) = (node_plans::node_plan(state, LOG, machine.id), machine.earlier_plan.take());
     let is_taken = plan.is_some_and(|plan| offer(machine, plan));
-    // A former leader's message may arrive after all.
+    // A former leader's message may arrive late.
     if let Some(late) = late.filter(|_| random.percent(5)) {
         control.tally.old_plans_refused += u64::from(!offer(machine, late));
     }

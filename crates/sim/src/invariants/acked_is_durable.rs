@@ -8,8 +8,8 @@ use holdfast_types::{Epoch, EventId};
 /// The invariant's name.
 pub const NAME: &str = "acked_is_durable";
 
-/// Checks the recovered head, the newest snapshot, and the state folded from the log against every answer that was
-/// given.
+/// Checks the recovered head, the newest snapshot, and the state folded from the log against every answer
+/// that was given.
 pub fn check(history: &History, state: &State, snapshot: EventId) -> Result<(), Violation> {
     if state.head < history.acked {
         let what = format!("event {} was acknowledged, and the log ends at {}", history.acked, state.head);
@@ -53,7 +53,7 @@ pub fn check_cluster(observed: &Observations) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Whether the second answer is the first one, repeated.
+/// Whether the second response is a replay of the first.
 fn is_same(first: &Answer, second: &Answer) -> bool {
     match (first, second) {
         (

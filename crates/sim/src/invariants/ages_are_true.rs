@@ -1,4 +1,4 @@
-//! `ages_are_true`: a read that states an age includes everything known to be acknowledged that long ago.
+//! `ages_are_true`: a stale read includes every write acknowledged longer ago than its reported age.
 
 use crate::Violation;
 use holdfast_types::EventId;
@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// The invariant's name.
 pub const NAME: &str = "ages_are_true";
 
-/// Since when an event is known to be acknowledged; in the order of time.
+/// When each event was first known to be acknowledged, in chronological order.
 pub type Known = Vec<(Instant, EventId)>;
 
 /// Checks a read that reflects `event` against what was known before `since`.

@@ -1,4 +1,4 @@
-//! `append_only`: an event once read is the same for ever, byte for byte.
+//! `append_only`: an event never changes once it has been read.
 
 use crate::{History, Violation};
 use holdfast_log::Record;

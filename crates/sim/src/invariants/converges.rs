@@ -1,6 +1,7 @@
 //! `converges`: when faults have ended, exactly what is declared runs, and every node has its newest plan.
 //!
-//! Plans are sent only when their generation changes. So a plan that changes without its generation would never arrive.
+//! Plans are sent only when their generation changes. So a plan that changes without its generation would
+//! never arrive.
 
 use crate::{
     Violation,
@@ -22,8 +23,8 @@ fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation::new(NAME, what())) }
 }
 
-/// Checks that the cluster has converged. `dead` never returns, so the log keeps what was given up there. `log` is the
-/// identity of the log.
+/// Checks that the cluster has converged. `dead` never returns, so its lost instances stay in the state.
+/// `log` is the log's id.
 pub(crate) fn check(
     state: &State,
     machines: &[Machine],
@@ -42,7 +43,8 @@ pub(crate) fn check(
         }
     }
     for (id, instance) in &state.instances {
-        // Nothing replaces what a failed first deploy has left, so it stays until its node is confirmed as lost.
+        // Nothing replaces what a failed first deploy has left, so it stays until its node is confirmed as
+        // lost.
         let is_left_over =
             state.envs[&instance.env].serving.is_none() && !state.scheduler.is_lost(instance.node);
         let is_settled = if counts(instance) {
@@ -64,7 +66,7 @@ pub(crate) fn check(
     ensure(alerts.is_empty(), || format!("alerts are raised: {alerts:?}"))
 }
 
-/// Checks that a role of a machine has the plan that the state gives now.
+/// Checks that a machine's role has the plan derived from the current state.
 pub(crate) fn check_plan(
     state: &State,
     machine: &Machine,
@@ -79,7 +81,7 @@ pub(crate) fn check_plan(
     let (Some(has), Some(due)) = (&machine.plan, node_plans::node_plan(state, log, machine.id)) else {
         return ensure(false, || format!("{name} has no plan"));
     };
-    // No plan is made for these alone.
+    // A change of `kept_images` alone does not produce a new plan.
     let due = NodePlan { kept_images: has.kept_images.clone(), ..due };
     ensure(*has == due, || format!("the agent of {name} has {has:?} and not {due:?}"))
 }

@@ -1,6 +1,6 @@
-//! `linearizable`: every executed request has one position in the order, after all events known when it was sent and no
-//! later than its response. A request answered as not executed has none. A linearizable read returns nothing older than
-//! what was known.
+//! `linearizable`: every executed request has one position in the order, after all events known when it was
+//! sent and no later than its response. A request answered as not executed has none. A linearizable read
+//! returns nothing older than what was known.
 //!
 //! The log is one register whose value is its head, and an append is a compare-and-set on it. So it is
 //! enough that each call's event is later than the [`Call::floor`](crate::cluster::Call) it began with.

@@ -1,6 +1,6 @@
-//! `memory_is_never_oversubscribed`: the limits of the processes that really run on a host, also of those that are
-//! stopping or were given up, never exceed its memory. And the log's account of each node is the sum of its instances,
-//! with the two of a hand-over counted once.
+//! `memory_is_never_oversubscribed`: the memory limits of the processes running on a host, including stopping
+//! and lost ones, never exceed its memory. Each node's recorded usage is the sum over its instances; the two
+//! instances of a handover count once.
 
 use crate::{Violation, hosts::machine::Machine};
 use holdfast_domain::State;
@@ -8,7 +8,7 @@ use holdfast_domain::State;
 /// The invariant's name.
 pub const NAME: &str = "memory_is_never_oversubscribed";
 
-/// Checks every machine, and its account in the state.
+/// Checks every machine and its recorded memory usage.
 pub(crate) fn check(state: &State, machines: &[Machine]) -> Result<(), Violation> {
     for Machine { id, name, memory, processes, .. } in machines {
         let running: u64 = processes.values().map(|process| process.spec.memory.bytes()).sum();

@@ -1,10 +1,10 @@
 //! The named invariants that hold in every round, one file each.
 //!
-//! Two invariants are checked here only as far as the log is concerned. `no_confirmation_no_act`: tokens are issued and
-//! consumed by the server's HTTP layer and its journal thread, which the simulation does not run; rounds start where a
-//! confirmed act reaches the log. `generation_never_falls`: no real agent or edge runs here. `one_authority` and
-//! `append_only` show that a plan's epoch and event never decrease within one log; the agents' part is tested with the
-//! agents.
+//! Two invariants are checked here only for the log. `no_confirmation_no_act`: the server's HTTP layer and
+//! journal thread issue and consume tokens, and are not simulated; rounds start where a confirmed operation
+//! reaches the log. `generation_never_falls`: no real agent or edge runs here. `one_authority` and
+//! `append_only` show that a plan's epoch and event never decrease within one log; the agents' part is tested
+//! with the agents.
 
 pub mod acked_is_durable;
 pub mod ages_are_true;

@@ -1,7 +1,8 @@
-//! `no_confirmation_no_act`: a guarded act is in the log only with its own, fresh, single-use confirmation.
+//! `no_confirmation_no_act`: each guarded operation in the log has its own fresh, single-use confirmation.
 //!
-//! Tokens are tested in the server. This checks that consensus follows the confirmations under any fault: a promotion
-//! moves authority only to the named node, at most once, and no member is removed without a confirmation.
+//! Tokens are tested in the server. This checks that consensus follows the confirmations under any fault: a
+//! promotion moves authority only to the named node, at most once, and no member is removed without a
+//! confirmation.
 
 use super::one_authority::Entry;
 use crate::{
@@ -41,14 +42,15 @@ pub fn check(observed: &Observations, failover: Failover, entries: &[Entry]) -> 
             return broken(format!("{} was named in {:?}, and {entry:?}", request.node, request.why));
         }
         let Some(before) = before else { continue };
-        // A promoted node that died before its epoch was written campaigns again by itself, without the reason.
+        // A promoted node that died before its epoch was written campaigns again by itself, without the
+        // reason.
         let by_operator = request.or_else(|| {
             let is_unused =
                 |index: &usize, request: &PromotionRequest| is_open(request, node) && !used.contains(index);
             all.clone()
                 .find(|(index, request)| entry.why == PROMOTION_INTERRUPTED && is_unused(index, request))
         });
-        // So does one that was handed the lead by a leader that was to be removed.
+        // So does a node that took over from a leader that was being removed.
         let after_removal =
             [REMOVED, ELECTED, PROMOTION_INTERRUPTED].contains(&&*entry.why) && removed.contains(&before);
         let recovered = entry.why == RECOVERED && observed.recovered == Some(node);
@@ -112,9 +114,9 @@ mod tests {
         assert_eq!(
             operator(&[begin.clone(), opened(2, 2, PROMOTION_INTERRUPTED)]),
             Ok(()),
-            "it forgot the word"
+            "the reason was lost"
         );
-        assert!(operator(&[begin.clone(), opened(2, 2, AUTOMATIC)]).is_err(), "and says so");
+        assert!(operator(&[begin.clone(), opened(2, 2, AUTOMATIC)]).is_err(), "automatic election");
         assert!(operator(&[begin.clone(), opened(2, 3, PROMOTION_INTERRUPTED)]).is_err());
         assert!(operator(&[begin.clone(), opened(2, 3, &why)]).is_err());
         assert!(operator(&[begin.clone(), opened(2, 3, REMOVED)]).is_err());

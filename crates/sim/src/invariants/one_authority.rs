@@ -9,27 +9,27 @@ use holdfast_types::{Epoch, EventId, NodeId, Term};
 /// The invariant's name.
 pub const NAME: &str = "one_authority";
 
-/// What an entry of the log says about authority.
+/// The leadership fields of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The term it was made in.
     pub term: Term,
-    /// Who led that term.
+    /// The leader of that term.
     pub leader: NodeId,
-    /// The epoch in force.
+    /// Its epoch.
     pub epoch: Epoch,
     /// Its last event, or the last before it.
     pub last: EventId,
     /// How many events it has.
     pub events: u32,
-    /// Who sequences, if it opens an epoch.
+    /// The new leader, if the entry opens an epoch.
     pub opens: Option<NodeId>,
-    /// What else it says, if it opens an epoch.
+    /// The reason, if the entry opens an epoch.
     pub why: String,
 }
 
 impl Entry {
-    /// From an entry as it is stored.
+    /// Parses a stored entry.
     pub fn of(header: &EntryHeader, parts: &[Bytes]) -> Self {
         let payload = parts.first().filter(|_| header.kind == Kind::Epoch);
         let (opens, why) = payload.and_then(read_epoch).unzip();

@@ -1,10 +1,10 @@
 //! `one_writer`: of all volumes that ever had one name, at most one is written to, by one process.
 //!
-//! - A host whose plan says that a volume is fenced starts no writer of it, ever.
-//! - A name gets an empty volume once: after that, only restores make volumes for it.
+//! - A host never starts a writer of a volume that its plan has fenced.
+//! - A volume is created empty once per name; later volumes of that name come only from restores.
 //!
-//! One exception is the operator's: a host that was declared off and is switched on again starts what its stored plan
-//! says, until it gets a new one. It writes to a fenced volume then, which no other instance has.
+//! Exception: a host that was declared off and is switched on again runs its stored plan until it gets a new
+//! one. It then writes to a fenced volume, which no other instance uses.
 
 use crate::{
     Violation,
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The invariant's name.
 pub const NAME: &str = "one_writer";
 
-/// Checks what really runs and what is on the disks, whatever the control plane believes.
+/// Checks the running processes and the disks, regardless of the control plane's state.
 pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) -> Result<(), Violation> {
     let broken = |what: String| Err(Violation::new(NAME, what));
     let (mut by_name, mut by_id, mut empty) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());

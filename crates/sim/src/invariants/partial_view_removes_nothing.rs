@@ -1,9 +1,9 @@
-//! `partial_view_removes_nothing`: what a leader has not heard is not absent.
+//! `partial_view_removes_nothing`: a leader removes nothing just because it lacks information.
 //!
-//! - A node is offline only if this leader has listened for a whole lease and heard nothing.
-//! - An instance is given up only on a node that is not heard, and only if enough others are ready or an operator has
-//!   confirmed the loss.
-//! - An instance is stopped before the drain limit only if it is in the real plan of no edge that may be alive.
+//! - A node is marked offline only if this leader has had no heartbeat from it for a whole lease.
+//! - An instance is marked lost only if its node sends no heartbeats, and enough other replicas are ready or
+//!   an operator has confirmed the loss.
+//! - An instance is stopped before the drain timeout only if no edge that may be alive routes to it.
 
 use crate::{Violation, hosts::machine::Machine};
 use holdfast_domain::{Command, InstanceCommand, NodeCommand, NodeHealth, State, state::InstanceState};
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The invariant's name.
 pub const NAME: &str = "partial_view_removes_nothing";
 
-/// What the present leader has really received.
+/// The heartbeats that the current leader has received.
 pub(crate) struct Heard {
     /// When it began to lead.
     pub since: Timestamp,
@@ -27,7 +27,7 @@ impl Heard {
     }
 }
 
-/// The truth at the moment when a step is planned.
+/// The actual state of the cluster when a step is planned.
 pub(crate) struct View<'a> {
     pub state: &'a State,
     pub heard: &'a Heard,
@@ -77,7 +77,7 @@ impl View<'_> {
         })
     }
 
-    /// Whether this leader has not yet listened to a role in vain for a whole lease.
+    /// Whether a role may be alive: this leader has not yet gone a whole lease without its heartbeat.
     fn may_live(&self, node: NodeId, role: NodeRole) -> bool {
         self.now < self.heard.last.get(&(node, role)).unwrap_or(&self.heard.since).plus(self.heard.lease)
     }

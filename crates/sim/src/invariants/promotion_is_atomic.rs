@@ -1,6 +1,6 @@
-//! `promotion_is_atomic`: after any crash the authority is wholly old or wholly new: a promotion reported as succeeded
-//! is in the log, and one reported as denied or lost is not. [`super::no_confirmation_no_act`] checks that nothing else
-//! moves authority.
+//! `promotion_is_atomic`: after any crash, a promotion has taken effect fully or not at all: one reported as
+//! succeeded is in the log, and one reported as denied or lost is not. [`super::no_confirmation_no_act`]
+//! checks that nothing else moves authority.
 
 use super::one_authority::Entry;
 use crate::{Violation, cluster::Observations};

@@ -13,10 +13,10 @@ pub const NAME: &str = "request_runs_once";
 /// The position of each request: its first and last event.
 pub type EventRanges = BTreeMap<RequestId, (EventId, EventId)>;
 
-/// The place of each request.
+/// The event range of each request.
 ///
 /// # Errors
-/// A request has events in two places, or an event cannot be read.
+/// A request's events are not contiguous, or an event cannot be decoded.
 pub fn event_ranges(read: &[Record]) -> Result<EventRanges, Violation> {
     let mut ranges = EventRanges::new();
     for record in read {

@@ -1,5 +1,5 @@
-//! `route_is_never_crossed`: whatever listens at an address of a stored plan belongs to the environment that the plan
-//! means, however old that plan is. This holds for the routes of edges, and for the IPv6 addresses of internal names.
+//! `route_is_never_crossed`: an address in a stored plan, however old, never leads to a process of another
+//! environment. This covers edge routes and the IPv6 addresses of internal names.
 
 use crate::{Violation, hosts::machine::Machine};
 use holdfast_types::{EnvId, plan::InstanceSpec};

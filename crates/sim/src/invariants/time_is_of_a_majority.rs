@@ -1,8 +1,8 @@
-//! `time_is_of_a_majority`: the time of the log, and that by which the node that sequences judges what is due, is never
-//! ahead of what the clocks of a majority have reached.
+//! `time_is_of_a_majority`: neither event timestamps nor the time that the leader uses for deadlines are ever
+//! ahead of a majority of the clocks.
 //!
-//! The lead of a majority is that of its median clock. The largest lead so far counts, because the log's time continues
-//! from it.
+//! A majority's offset is that of the median clock. The check uses the largest offset so far, because the
+//! log's time continues from it.
 
 use crate::Violation;
 use holdfast_types::{DurationMs, Timestamp, limits};
@@ -10,13 +10,13 @@ use holdfast_types::{DurationMs, Timestamp, limits};
 /// The invariant's name.
 pub const NAME: &str = "time_is_of_a_majority";
 
-/// The lead of a majority of clocks with these leads, in milliseconds.
+/// The median of these clock offsets, in milliseconds.
 pub fn of_majority(mut clocks: Vec<i64>) -> Option<i64> {
     clocks.sort_unstable_by_key(|ahead| std::cmp::Reverse(*ahead));
     clocks.get(clocks.len() / 2).copied()
 }
 
-/// Checks a time observed at `now`, the true time, against how far a majority was ever ahead.
+/// Checks a time observed at `now`, the true time, against the majority's largest offset so far.
 ///
 /// # Errors
 /// It is further ahead than that by more than [`limits::CLOCK_SKEW_MAX`].

@@ -1,7 +1,8 @@
-//! `unique_runs_once`: while an instance of a `unique` process runs, no other instance of that process runs anywhere.
+//! `unique_runs_once`: while an instance of a `unique` process runs, no other instance of that process runs
+//! anywhere.
 //!
-//! One exception is the operator's: a host that was confirmed as lost and is switched on again starts what its stored
-//! plan says, until it gets a new one. Instances that were given up under that confirmation do not count.
+//! Exception: a host that was confirmed as lost and is switched on again runs its stored plan until it gets a
+//! new one. Instances marked lost under that confirmation do not count.
 
 use crate::{Violation, hosts::machine::Machine};
 use holdfast_types::InstanceId;
@@ -10,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The invariant's name.
 pub const NAME: &str = "unique_runs_once";
 
-/// Checks what really runs, whatever the control plane believes.
+/// Checks the running processes, regardless of the control plane's state.
 pub(crate) fn check(
     machines: &[Machine],
     unique: &BTreeSet<InstanceId>,

@@ -1,4 +1,4 @@
-//! `views_are_folds`: the state and every view, rebuilt from event 1, are what a member holds.
+//! `views_are_folds`: replaying the log from event 1 reproduces a member's state and views.
 
 use crate::Violation;
 use holdfast_domain::{State, codec, view::Views};
@@ -10,7 +10,7 @@ pub const NAME: &str = "views_are_folds";
 /// Checks a member's state and views, which reflect all of these events, against a new fold.
 ///
 /// # Errors
-/// What differs.
+/// The state or a view differs.
 pub fn check(read: &[Record], state: &State, views: &Views) -> Result<(), Violation> {
     let (mut fresh_state, mut fresh) = (State::default(), Views::new());
     for record in read {
