@@ -1,6 +1,6 @@
-//! How long PostgreSQL with a volume takes no connections in a redeploy: from the last one that the old instance took
-//! through the edge to the first that the new one took. Podman does the same beside it with `podman stop && podman run`, a
-//! directory, and the host's own network. Needs what the agent needs, and `podman`. Writes `handover.json`.
+//! The downtime of PostgreSQL with a volume during a redeploy: from the last login to the old instance to the
+//! first login to the new one, through the edge. The baseline is `podman stop && podman run` with a bind
+//! mount and host networking. Needs the agent's prerequisites and `podman`. Writes `handover.json`.
 
 use holdfast_testkit::{Database, Platform, image::run, wait_for};
 use std::{
@@ -17,13 +17,14 @@ use std::{
 
 const ROUNDS: usize = 9;
 const DATABASE: Database = Database::Postgres;
-/// The user of the image.
+/// The uid and gid of the image's user.
 const OWNER: Option<u32> = Some(70);
 /// The pause between two connections.
 const PAUSE: Duration = Duration::from_millis(2);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether PostgreSQL lets its user in. One that starts or stops takes the connection, and answers with an error.
+/// Whether a login succeeds. While starting or stopping, PostgreSQL accepts the connection but returns an
+/// error.
 fn logs_in(port: u16) -> Option<()> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.set_read_timeout(Some(TIMEOUT)).ok()?;
@@ -69,7 +70,7 @@ fn median(mut figures: Vec<f64>) -> f64 {
     figures[figures.len() / 2].round()
 }
 
-/// The gaps of Holdfast and of Podman, in turns.
+/// The downtimes of Holdfast and of Podman, measured alternately.
 fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
     let (layout, data) = (dir.join("images"), dir.join("data"));
     DATABASE.build(&layout).expect("an image");
@@ -77,7 +78,7 @@ fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
     platform.start().expect("it starts");
     let apply = |release: usize| {
         let manifest = DATABASE.manifest(&layout, platform.tcp_port(), &release.to_string());
-        platform.apply(&manifest).expect("asked").executed().expect("applied");
+        platform.apply(&manifest).expect("runs").executed().expect("applied");
     };
     assert!(TcpStream::connect(("127.0.0.1", DATABASE.port())).is_err(), "PostgreSQL's port is in use");
     fs::create_dir(&data).and_then(|()| chown(&data, OWNER, OWNER)).expect("a directory");
@@ -85,7 +86,7 @@ fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
     let start = |release: usize| {
         let (name, volume) =
             (format!("--name=r{release}"), format!("{}:{}", data.display(), DATABASE.path()));
-        // More than these is refused where the limits of root are low.
+        // Higher limits are rejected on machines where root's hard limits are low.
         let limits = ["--ulimit", "nofile=10000:10000", "--ulimit", "nproc=10000:10000"];
         let run = ["run", "--detach", "--network", "host", &name, "--volume", &volume];
         podman(dir, &[&run[..], &limits, &[image.trim()]].concat());
@@ -107,7 +108,7 @@ fn measure(dir: &Path) -> (Vec<f64>, Vec<f64>) {
 }
 
 fn main() {
-    // `cargo test --benches` only wants to know that it starts.
+    // Do nothing under `cargo test --benches`.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }

@@ -1,9 +1,10 @@
 //! Several hosts in network namespaces, with real containers and default settings. Arguments select parts:
 //!
-//! - `loss`: the time from a power cut of one host until every route of every edge answers from three instances again.
-//! - `throughput` (`iperf3`) and `latency` (`sockperf`): between instances on two hosts, and over the same WireGuard
-//!   implementation between two machines without Holdfast. The two take turns in short rounds; a ratio is the median of
-//!   the ratios of all rounds.
+//! - `loss`: the time from a power cut of one host until every route of every edge answers from three
+//!   instances again.
+//! - `throughput` (`iperf3`) and `latency` (`sockperf`): between instances on two hosts, and over the same
+//!   WireGuard implementation between two machines without Holdfast. The two alternate in short rounds; the
+//!   reported ratio is the median of the per-round ratios.
 
 use holdfast_testkit::{
     Failure, Hosts, Outcome, Process, Site, Tally, image,
@@ -29,7 +30,7 @@ const THROUGHPUT_ROUNDS: usize = 21;
 const LATENCY_ROUNDS: usize = 17;
 
 fn main() -> Outcome {
-    // `cargo test --benches` only wants to know that it starts.
+    // Do nothing under `cargo test --benches`.
     if !std::env::args().any(|argument| argument == "--bench") {
         return Ok(());
     }
@@ -59,14 +60,14 @@ fn with_site<T>(measure: impl FnOnce(&mut Site) -> Outcome<T>) -> Outcome<T> {
     measure(&mut site)
 }
 
-/// The value below which this share of the values lies, with two decimals.
+/// The quantile at `share` (0 to 1), rounded to two decimals.
 fn quantile(values: impl Iterator<Item = f64>, share: f64) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     (values[((values.len() - 1) as f64 * share).round() as usize] * 100.0).round() / 100.0
 }
 
-/// Each kill has a cluster of its own: repeated losses of one environment are replaced with a backoff.
+/// Uses a new cluster for each kill, because repeated losses in one environment trigger a backoff.
 fn loss() -> Outcome<Value> {
     let (mut seconds, mut failures, mut requests) = (Vec::new(), Vec::new(), 0);
     for round in 0..KILLS {
@@ -88,7 +89,8 @@ fn loss() -> Outcome<Value> {
     }))
 }
 
-/// Cuts the power of host 2 under load. Returns when that was, the time to full strength, and the clients' results.
+/// Cuts the power of host 2 under load. Returns the time of the cut, the time until all replicas answer
+/// again, and the clients' results.
 fn lose_host(site: &mut Site, delay: Duration) -> Outcome<(Instant, Duration, Tally)> {
     site.upload_certificate()?;
     site.wait_answering("/")?;
@@ -226,7 +228,7 @@ fn with_links(measure: fn(&Path, [&Link; 2]) -> Outcome<Value>) -> Outcome<Value
     })
 }
 
-/// Measures both links in each round. They take turns at being first.
+/// Measures both links in each round, alternating which goes first.
 fn compare(links: [&Link; 2], rounds: usize, measure: impl Fn(&Link) -> Outcome<f64>) -> Outcome<Value> {
     let mut pairs = vec![[0.0; 2]; rounds];
     for (round, pair) in pairs.iter_mut().enumerate() {
@@ -248,7 +250,7 @@ fn compare(links: [&Link; 2], rounds: usize, measure: impl Fn(&Link) -> Outcome<
 /// One TCP stream for a second.
 fn throughput(dir: &Path, links: [&Link; 2]) -> Outcome<Value> {
     let megabits = |link: &Link, address: &str| -> Outcome<f64> {
-        // A server for each round: between two clients `iperf3` closes its listener.
+        // Start a new server for each round: `iperf3` closes its listener between clients.
         let _server = link.serve(dir, "iperf3 --server", 5201)?;
         let output = link.run(&format!("iperf3 --client {address} --time 1 --json"))?;
         let result: Value = serde_json::from_str(&output).unwrap_or_default();
@@ -262,14 +264,15 @@ fn throughput(dir: &Path, links: [&Link; 2]) -> Outcome<Value> {
     }))
 }
 
-/// The mean round trip of small TCP messages for a second. Debian's `sockperf` has only IPv4, which is the longer path.
+/// The mean round trip of small TCP messages for a second. Debian's `sockperf` has only IPv4, which is the
+/// longer path.
 fn latency(dir: &Path, links: [&Link; 2]) -> Outcome<Value> {
     let servers = links.iter().map(|link| link.serve(dir, "sockperf server --tcp --port 11111", 11111));
     let _servers = servers.collect::<Outcome<Vec<_>>>()?;
     let round_trip = compare(links, LATENCY_ROUNDS, |link| {
         let output =
             link.run(&format!("sockperf ping-pong --tcp --ip {} --port 11111 --time 1", link.ipv4))?;
-        // From the totals: so short a run has no percentiles.
+        // Use the totals: a run this short reports no percentiles.
         let number = |label| word_after(&output, label)?.parse::<f64>().ok().filter(|number| *number > 0.0);
         let totals = number("RunTime=").zip(number("ReceivedMessages="));
         totals.map(|(seconds, count)| seconds * 1e6 / count).ok_or_else(|| Failure::new("sockperf", &output))

@@ -1,7 +1,7 @@
-//! How long a new release takes from `apply` to its first answer through the edge, and what it adds to the disk:
-//! first with an image that the host has nothing of, then with one small layer changed. Podman does the same beside
-//! it, from `podman pull` to the first answer of `podman run`, with the host's own network. Both pull from a registry
-//! on loopback. Needs what the agent needs, and `podman`. Writes `images.json`.
+//! The time from `apply` to a new release's first response through the edge, and the disk space it adds:
+//! first with an uncached image, then with one small layer changed. The baseline is `podman pull` plus
+//! `podman run` with host networking. Both pull from a registry on loopback. Needs the agent's prerequisites
+//! and `podman`. Writes `images.json`.
 
 use holdfast_testkit::{Debian, Platform, Registry, Role, free_ports, get_plain};
 use std::{
@@ -18,17 +18,17 @@ const ROUNDS: usize = 3;
 const RELEASES: usize = 5;
 /// How long an answer may take before it counts as failed.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// With all that they need, an image of the usual size.
+/// With their dependencies, these make an image of typical size.
 const PACKAGES: [&str; 2] = ["nginx-light", "postgresql-15"];
 
-/// Milliseconds to the first answer, and bytes on the disk for it, by release.
+/// Per release: milliseconds to the first response, and bytes added on disk.
 type Figures = Vec<(f64, f64)>;
 
 fn text(release: usize) -> String {
     format!("release {release}\n")
 }
 
-/// Runs a program and shows what it said if it failed.
+/// Runs a program that must succeed, and returns its stdout. Its stderr is passed through.
 fn run(program: &str, arguments: &[&str]) -> String {
     let done = Command::new(program).args(arguments).stderr(Stdio::inherit()).output();
     let done = done.unwrap_or_else(|error| panic!("{program} is installed by scripts/setup.sh: {error}"));
@@ -36,7 +36,7 @@ fn run(program: &str, arguments: &[&str]) -> String {
     String::from_utf8_lossy(&done.stdout).into_owned()
 }
 
-/// The images in a registry: one base, and a small layer over it for each release. Returns the size of the base.
+/// Pushes one image per release: a shared base plus a small layer. Returns the size of the base.
 fn images(dir: &Path, registry: &Registry, port: u16) -> u64 {
     let layout = dir.join("oci");
     let settings = format!(
@@ -69,11 +69,11 @@ fn images(dir: &Path, registry: &Registry, port: u16) -> u64 {
     size
 }
 
-/// What a directory takes of the disk, files with several names once.
+/// The disk usage of a directory, counting hard links once.
 fn disk(dir: &Path) -> u64 {
     let (mut todo, mut seen, mut size) = (vec![dir.to_owned()], std::collections::BTreeSet::new(), 0);
     while let Some(dir) = todo.pop() {
-        // What goes away meanwhile takes no space.
+        // Skip files that are deleted during the walk.
         for path in fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
             let Ok(meta) = fs::symlink_metadata(&path) else { continue };
             if seen.insert(meta.ino()) {
@@ -114,7 +114,7 @@ fn holdfast(dir: &Path, registry: &str, port: u16) -> Figures {
         let (before, begun) = (disk(&images), Instant::now());
         std::thread::scope(|scope| {
             let applied =
-                scope.spawn(|| platform.apply(&manifest).expect("asked").executed().expect("applied"));
+                scope.spawn(|| platform.apply(&manifest).expect("runs").executed().expect("applied"));
             let took = wait_for(route, release, begun);
             applied.join().expect("no panic");
             (took, disk(&images) as f64 - before as f64)
@@ -139,7 +139,7 @@ fn podman(dir: &Path, registry: &str, port: u16) -> Figures {
         let (image, name) = (format!("{registry}/shop:r{release}"), format!("holdfast-bench-{release}"));
         let begun = Instant::now();
         podman(&["pull", "--quiet", "--tls-verify=false", &image]);
-        // More than these is refused where the limits of root are low.
+        // Higher limits are rejected on machines where root's hard limits are low.
         let limits = ["--ulimit", "nofile=10000:10000", "--ulimit", "nproc=10000:10000"];
         let run =
             [&["run", "--detach", "--network", "host", "--name", &name][..], &limits, &[&image]].concat();
@@ -160,7 +160,7 @@ fn median(mut figures: Vec<f64>) -> f64 {
 }
 
 fn main() {
-    // `cargo test --benches` only wants to know that it starts.
+    // Do nothing under `cargo test --benches`.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }

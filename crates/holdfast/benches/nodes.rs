@@ -1,7 +1,7 @@
-//! What 10 and 1,000 simulated nodes cost one server at rest, and what a deploy of three instances costs them and the
-//! server. Each node has an agent and an edge, each with a client of its own over TLS. They stream plans, renew leases,
-//! poll for the overlay's plan and report links at the pace of real ones; they run nothing. Needs `umoci`. Writes
-//! `nodes.json`.
+//! The load that 10 and 1,000 simulated nodes put on one server when idle, and the cost of deploying three
+//! instances. Each node has an agent and an edge, each with its own TLS client. They stream plans, renew
+//! leases, poll for the overlay plan and report links at real intervals, but run no containers. Needs
+//! `umoci`. Writes `nodes.json`.
 
 use futures_util::StreamExt as _;
 use holdfast_api::{EnrolRequest, Link, NodeClient, NodeMessage, OverlayReport};
@@ -26,12 +26,12 @@ use std::{
 };
 use tokio::{runtime::Runtime, sync::watch};
 
-/// How long the server rests: every node reports its links at least once in this time.
+/// The length of the idle measurement. Every node reports its links at least once in this time.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The timeout for plans to reach all nodes.
 const PLANS: Duration = Duration::from_secs(300);
 
-/// What one node has got and sent.
+/// Message counters of one node.
 #[derive(Default)]
 struct Counts {
     agent_plans: AtomicUsize,
@@ -49,7 +49,7 @@ type Counter = fn(&Counts) -> &AtomicUsize;
 struct Simulated {
     client: NodeClient,
     counts: Arc<Counts>,
-    /// Whether all nodes have joined. Streams wait for that: each join is a new plan for every agent.
+    /// Whether all nodes have joined. Streams wait for this, because each join changes every agent's plan.
     all_joined: watch::Receiver<bool>,
 }
 
@@ -58,7 +58,7 @@ impl Simulated {
         counter(&self.counts).fetch_add(1, Relaxed);
     }
 
-    /// Renews the lease when the server says so, and at once after a new plan.
+    /// Renews the lease at the interval that the server returns, and immediately after a new plan.
     async fn renew(self, role: NodeRole, mut held: watch::Receiver<Held>) {
         let http = json!({ "tls": "0.0.0.0:443", "plain": "0.0.0.0:80", "public": ["192.0.2.1"] });
         let (ports, volumes) = match role {
@@ -108,7 +108,7 @@ impl Simulated {
         }
     }
 
-    /// Polls for plans of the overlay, and reports links that are all up.
+    /// Polls for overlay plans, and reports all links as up.
     async fn overlay(self, report: OverlayReport, peers: usize) {
         let follow = async {
             let mut held = None;
@@ -117,7 +117,7 @@ impl Simulated {
                     Ok(None) => {}
                     Ok(Some(mut plan)) => {
                         self.count(|all| &all.overlay_plans);
-                        // All nodes share the memory of this process.
+                        // Save memory: all nodes live in this process.
                         plan.peers.clear();
                         held = Some(plan);
                     }
@@ -130,7 +130,7 @@ impl Simulated {
         };
         let send = async {
             let interval = OverlayReport::interval(peers);
-            // Real nodes have started at different times.
+            // Add jitter: real nodes start at different times.
             tokio::time::sleep(interval * (OsRandom.u128() % 1000) as u32 / 1000).await;
             loop {
                 if self.client.overlay_report(&report).await.is_err() {
@@ -143,7 +143,7 @@ impl Simulated {
     }
 }
 
-/// What a node of a cluster of this size reports about its tunnel.
+/// The overlay report of node `number` in a cluster of `nodes`.
 fn tunnel(number: usize, nodes: usize) -> OverlayReport {
     let link = |step| Link {
         peer: format!("n{}", (number + step) % nodes).parse().expect("a name"),
@@ -213,7 +213,7 @@ impl Cluster {
         agent
     }
 
-    /// Waits until no node is behind: all are ready, and have acknowledged the newest plan of their agents.
+    /// Waits until all nodes are active and their agents have acknowledged the latest plan.
     fn settle(&self) {
         let is_current = |row: &Value| row["state"] == "active" && row["acknowledged"] == row["generation"];
         let settled = || {
@@ -223,7 +223,7 @@ impl Cluster {
         wait_for("all nodes to have their plans", PLANS, settled).expect("they get them");
     }
 
-    /// What the server has spent and the nodes have got during `work`.
+    /// Measures the server's CPU time and the nodes' plans and renewals during `work`.
     fn cost(&self, work: impl FnOnce()) -> Value {
         let counters: [Counter; 4] =
             [|all| &all.agent_plans, |all| &all.edge_plans, |all| &all.overlay_plans, |all| &all.renewals];
@@ -272,7 +272,7 @@ fn measure(nodes: usize) -> Value {
     cluster.all_joined.send_replace(true);
     cluster.settle();
 
-    // The same happens when a host joins, or changes its address or key.
+    // All nodes get an overlay plan, as they do when a host joins or changes its address or key.
     let overlay = cluster.cost(|| {
         for (number, agent) in agents.into_iter().enumerate() {
             cluster.runtime.spawn(agent.overlay(tunnel(number, nodes), nodes - 1));

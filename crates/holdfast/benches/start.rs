@@ -1,6 +1,6 @@
-//! How long `holdfast up` takes on an empty directory: from the start of the process to the server's first
-//! *ready*, and until its agent and its edge run as well. Eleven starts, each in a directory of its own; needs
-//! what the agent needs (root, the container runtime). Writes `start.json`.
+//! The startup time of `holdfast up` on an empty directory: until the server is ready, and until the agent
+//! and the edge run too. Eleven starts, each in a new directory. Needs root and the container runtime. Writes
+//! `start.json`.
 
 use holdfast_testkit::{Process, free_ports, get_plain};
 use std::time::{Duration, Instant};
@@ -26,19 +26,19 @@ fn start() -> (f64, f64) {
         let answer = get_plain(&address, "/health/ready", second).ok()?;
         (answer.status == 200).then(|| begun.elapsed())
     };
-    let ready = up.wait_until("the server to be ready", TIMEOUT, ready).expect("up goes on");
+    let ready = up.wait_until("the server to be ready", TIMEOUT, ready).expect("up starts");
     let roles = || {
         let runs =
             |port: u16| get_plain(&at(port), "/metrics", second).is_ok_and(|answer| answer.status == 200);
         (runs(agent) && runs(edge)).then(|| begun.elapsed())
     };
-    let all = up.wait_until("all roles to run", TIMEOUT, roles).expect("up goes on");
+    let all = up.wait_until("all roles to run", TIMEOUT, roles).expect("up starts");
     up.terminate(Duration::from_secs(20)).expect("up ends");
     (ready.as_secs_f64() * 1000.0, all.as_secs_f64() * 1000.0)
 }
 
 fn main() {
-    // `cargo test --benches` only wants to know that it starts.
+    // Do nothing under `cargo test --benches`.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }

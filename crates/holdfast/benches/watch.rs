@@ -1,12 +1,11 @@
-//! From publishing a value until every watcher has seen it, for 1,000 and 10,000 watchers on one server, each
-//! with a connection of its own, beside etcd in the same run: its watch as its own clients speak it (gRPC), and
-//! through its JSON gateway. And what a watcher costs each server in memory.
+//! The latency from publishing a value until watchers see it, and server memory per watcher, for 1,000 and
+//! 10,000 watchers with one connection each. Compared with etcd's watch over gRPC and over its JSON gateway.
 //!
-//! Each run publishes a value, waits until all have seen it, and publishes the next. Clients and server share the
-//! machine, so each figure has the work of its readers in it: they only look for the value in the bytes that come.
+//! Each run publishes a value, waits until all watchers have seen it, and publishes the next. Clients and
+//! server share the machine, so results include client work; clients only scan the bytes for the value.
 //!
-//! Needs `etcd` (`make setup`), and to be allowed a file for each watcher. Writes `watch.json`.
-//! With `HOLDFAST_BEFORE=PROGRAM`, the peer is that earlier Holdfast instead of etcd.
+//! Needs `etcd` (`make setup`) and one file descriptor per watcher. Writes `watch.json`. With
+//! `HOLDFAST_BEFORE=PROGRAM`, the baseline is that older Holdfast build instead of etcd.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_rt::{Clock as _, OsRandom, Random as _, SystemClock};
@@ -32,18 +31,18 @@ use tokio::{
 
 const KEY: &str = "watched";
 const SIZES: [usize; 2] = [1_000, 10_000];
-/// Runs of each, of which the median counts.
+/// Runs per measurement; the median is reported.
 const RUNS: usize = 5;
-/// Values that are published in one run, each once all have seen the one before.
+/// Values published per run, each after all watchers have seen the previous one.
 const ROUNDS: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Between two values: what is still written for the last one must not count for the next.
+/// The pause between values, so that leftover work for one does not delay the next.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Connections that are opened in one go, and how long that may take at least: no server is to refuse some.
+/// Connections are opened in batches at a minimum interval, so that no server refuses any.
 const CONNECT_BATCH: usize = 500;
 const CONNECT_BATCH_INTERVAL: Duration = Duration::from_millis(700);
 
-/// Files beside those of watchers.
+/// File descriptors needed in addition to one per watcher.
 const RESERVED_FDS: usize = holdfast_server::SERVER_RESERVED_FDS;
 const ORG: &str = "/v1/orgs/main/config";
 
@@ -53,7 +52,7 @@ enum Protocol {
     Events(String),
     /// etcd: gRPC, as its own clients do.
     Grpc,
-    /// etcd: its gateway for JSON.
+    /// etcd: its JSON gateway.
     Json,
 }
 
@@ -65,7 +64,7 @@ struct Side {
     _dir: tempfile::TempDir,
 }
 
-/// Not in memory: both write to the disk that holds the build.
+/// A temporary directory on the build's disk, not on tmpfs.
 fn dir() -> tempfile::TempDir {
     let below = std::env::current_dir().expect("a directory");
     tempfile::Builder::new().prefix("bench-watch-").tempdir_in(below).expect("a directory")
@@ -75,7 +74,7 @@ fn local(port: u16) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], port))
 }
 
-/// A text that is the same three letters at a time in base64.
+/// The value to publish. Its length is a multiple of three, so its base64 form has no padding.
 fn value(number: usize) -> String {
     format!("published{number:09}")
 }
@@ -99,8 +98,8 @@ impl Side {
         let process = Process::start(dir.path(), "server", &mut server).expect("a server");
         let side = Self { address: local(api), process, protocol: Protocol::Events(token), _dir: dir };
         let made = || side.post(ORG, &json!({ "path": "bench" })).filter(|status| *status == 200);
-        wait_for("a namespace", TIMEOUT, made).expect("a server that takes it");
-        assert!(side.publish(0), "the first value was not taken");
+        wait_for("a namespace", TIMEOUT, made).expect("the namespace is created");
+        assert!(side.publish(0), "the first value was rejected");
         side
     }
 
@@ -118,7 +117,7 @@ impl Side {
         side
     }
 
-    /// Posts JSON on a connection of its own, and gives the status.
+    /// Posts JSON on a new connection, and returns the status.
     fn post(&self, path: &str, body: &Value) -> Option<u16> {
         let mut stream = Blocking::connect(self.address).ok()?;
         stream.set_read_timeout(Some(TIMEOUT)).ok()?;
@@ -158,7 +157,7 @@ impl Side {
         status == Some(200)
     }
 
-    /// What a watcher sends to see the first value and all that come after it.
+    /// The request that starts a watch at the first value.
     fn watch(&self) -> Vec<u8> {
         match self.protocol {
             Protocol::Events(_) => self.request("GET", &format!("{ORG}/bench/watch"), "").into(),
@@ -177,7 +176,7 @@ impl Side {
         }
     }
 
-    /// Bytes of memory that it has.
+    /// Its resident memory in bytes.
     fn memory(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.pid()));
         let status = status.expect("it runs");
@@ -187,15 +186,15 @@ impl Side {
     }
 }
 
-/// `etcdserverpb.Watch/Watch` for one key from revision 1 on, as the first frames of a connection of HTTP/2. What
-/// the server sends fits into the windows that a connection begins with, so nothing else has to be said.
+/// The initial HTTP/2 frames that call `etcdserverpb.Watch/Watch` for one key from revision 1. The responses
+/// fit in the initial flow-control windows, so the client never has to send more.
 fn grpc_watch() -> Vec<u8> {
     let frame = |kind: u8, flags: u8, stream: u32, content: &[u8]| {
         let length = u32::try_from(content.len()).expect("short").to_be_bytes();
         [&length[1..], &[kind, flags], &stream.to_be_bytes(), content].concat()
     };
     let text = |text: &str| [&[u8::try_from(text.len()).expect("short")], text.as_bytes()].concat();
-    // Method POST and scheme http stand in the static table; so do the names of the next three.
+    // HPACK's static table has `:method POST`, `:scheme http`, and the names of the next three headers.
     let head = [
         vec![0x83, 0x86, 0x04],
         text("/etcdserverpb.Watch/Watch"),
@@ -215,7 +214,7 @@ fn grpc_watch() -> Vec<u8> {
     [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &settings[..], &head, &frame(0, 0, 1, &message)].concat()
 }
 
-/// Reads until this stands in what came.
+/// Reads until `wanted` appears in the stream.
 async fn until(stream: &mut TcpStream, wanted: &[u8], buffer: &mut Vec<u8>) {
     loop {
         if let Some(at) = buffer.windows(wanted.len()).position(|part| part == wanted) {
@@ -225,16 +224,16 @@ async fn until(stream: &mut TcpStream, wanted: &[u8], buffer: &mut Vec<u8>) {
         let keep = buffer.len().min(wanted.len());
         buffer.drain(..buffer.len() - keep);
         let mut piece = [0; 4096];
-        let count = stream.read(&mut piece).await.expect("a stream that goes on");
+        let count = stream.read(&mut piece).await.expect("the stream is readable");
         assert!(count > 0, "a watch was ended");
         buffer.extend_from_slice(&piece[..count]);
     }
 }
 
-/// Opens one watch, which then notes when it saw each value.
+/// Opens one watch, and returns the time at which it saw each value.
 async fn watcher(side: Arc<Side>, ready: Arc<AtomicUsize>, seen: Arc<AtomicUsize>) -> Vec<Instant> {
     let mut stream = TcpStream::connect(side.address).await.expect("a connection");
-    stream.write_all(&side.watch()).await.expect("it is taken");
+    stream.write_all(&side.watch()).await.expect("the request is sent");
     let mut buffer = Vec::new();
     until(&mut stream, &side.wanted(0), &mut buffer).await;
     ready.fetch_add(1, Ordering::Relaxed);
@@ -247,7 +246,7 @@ async fn watcher(side: Arc<Side>, ready: Arc<AtomicUsize>, seen: Arc<AtomicUsize
     times
 }
 
-/// Milliseconds of the median run: half have seen it, and 99 in 100. And bytes for each watcher.
+/// The p50 and p99 latency in milliseconds (medians over the runs), and bytes of memory per watcher.
 struct Figures {
     median: f64,
     p99: f64,
@@ -274,7 +273,7 @@ fn measure(runtime: &Runtime, side: Side, watchers: usize) -> Figures {
         let one = || runtime.spawn(watcher(side.clone(), ready.clone(), seen.clone()));
         all.extend(std::iter::repeat_with(one).take(CONNECT_BATCH.min(watchers - all.len())));
         let open = || (ready.load(Ordering::Relaxed) == all.len()).then_some(());
-        wait_for("watches to be open", TIMEOUT, open).expect("all are taken");
+        wait_for("watches to be open", TIMEOUT, open).expect("all watches open");
         std::thread::sleep(CONNECT_BATCH_INTERVAL.saturating_sub(begun.elapsed()));
     }
     let memory = side.memory().saturating_sub(before) / watchers as u64;
@@ -282,7 +281,7 @@ fn measure(runtime: &Runtime, side: Side, watchers: usize) -> Figures {
     for number in 1..=RUNS * ROUNDS {
         std::thread::sleep(PAUSE);
         published.push(Instant::now());
-        assert!(side.publish(number), "value {number} was not taken");
+        assert!(side.publish(number), "value {number} was rejected");
         let begun = Instant::now();
         while seen.load(Ordering::Relaxed) < number * watchers {
             assert!(begun.elapsed() < TIMEOUT, "{} of {watchers} saw it", seen.load(Ordering::Relaxed));
@@ -318,7 +317,7 @@ fn report(rows: &[Value]) {
 }
 
 fn main() {
-    // `cargo test --benches` only wants to know that it starts.
+    // Do nothing under `cargo test --benches`.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }

@@ -1,7 +1,7 @@
-//! What operators watch: the figures of every role, the alerts over them, and the dashboard.
+//! Monitoring: the metrics of every role, the alert rules, and the dashboard.
 //!
-//! `promtool` (Debian's package `prometheus`) reads them as Prometheus does. A real `up`, with backups,
-//! says which figures there are; rules and dashboard may read no others. Needs root, as agents do.
+//! `promtool` (Debian's package `prometheus`) validates them. Rules and dashboard may use only metrics that a
+//! real `up` with backups exports. Needs root for the agent.
 
 use crate::support::{CliExt, get_page, run, write_key};
 use crate::up::{Roles, UpFixture};
@@ -15,8 +15,8 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-/// Series of one role of a small installation, at most: a label without a bound shows here.
-const SERIES: usize = 500;
+/// The maximum number of series per role in a small installation. Catches unbounded labels.
+const MAX_SERIES: usize = 500;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().expect("the repository")
@@ -46,35 +46,35 @@ fn passes(arguments: &[&str], input: &str) {
     assert!(output.status.success(), "promtool {arguments:?}: {text}");
 }
 
-/// What stands behind `key:` in each line that has it, without quotes.
+/// The unquoted value of each `key:` line in a YAML text.
 fn values<'a>(text: &'a str, key: &str) -> Vec<&'a str> {
     let of = |line: &'a str| line.trim_start().trim_start_matches("- ").strip_prefix(key)?.strip_prefix(": ");
     text.lines().filter_map(of).map(|value| value.trim_matches(['"', '\''])).collect()
 }
 
-/// The names of our figures in any text.
+/// All `holdfast_` metric names in a text.
 fn names(text: &str) -> BTreeSet<String> {
     let is_part = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '_';
     let words = text.split(|letter| !is_part(letter));
     words.filter(|word| word.starts_with("holdfast_")).map(str::to_owned).collect()
 }
 
-/// What tries the rules: once what fires within an hour, once what takes a day.
+/// The rule test files: for alerts that fire within an hour, and for those that take a day.
 const TESTS: [&str; 2] = ["holdfast.rules.test.yml", "holdfast.rules.days.test.yml"];
 
 fn tests_of_rules() -> String {
     TESTS.map(|name| read(&format!("ops/prometheus/{name}"))).concat()
 }
 
-/// One test of the rules in the form that all of them have: its series, and what is expected when.
-struct Tried<'a> {
+/// The parts of one promtool rule test: its input series, evaluation time and expected alerts.
+struct RuleTest<'a> {
     interval: &'a str,
     series: &'a str,
     when: &'a str,
     alerts: &'a str,
 }
 
-impl<'a> Tried<'a> {
+impl<'a> RuleTest<'a> {
     fn find(tests: &'a str, name: &str) -> Self {
         let (_, test) =
             tests.split_once(&format!("  - name: {name}\n")).unwrap_or_else(|| panic!("no {name}"));
@@ -86,12 +86,12 @@ impl<'a> Tried<'a> {
         Self { interval, series, when, alerts: alerts.trim_start_matches('\n') }
     }
 
-    /// Its series with one label more.
+    /// The input series with an extra label.
     fn series_of(&self, label: &str, value: &str) -> String {
         self.series.replace('{', &format!("{{{label}=\"{value}\", "))
     }
 
-    /// Its alerts with one label more.
+    /// The expected alerts with an extra label.
     fn alerts_of(&self, label: &str, value: &str) -> String {
         let labels = "exp_labels:\n";
         self.alerts.replace(labels, &format!("{labels}              {label}: {value}\n"))
@@ -157,8 +157,8 @@ fn alerts_fire_only_when_expected() {
     assert_eq!(severities, BTreeSet::from(["critical", "warning"]));
 }
 
-/// Each alert with one cluster that is ill beside one that is well, and with two that are ill: from the tests in which
-/// it fires and is silent, so that no alert can be without this. The clusters' servers have the same addresses.
+/// Tests each alert with two clusters that have the same server addresses. The cases are derived from the
+/// alert's "fires" and "is silent" tests, so every alert is covered.
 #[test]
 fn fm_m1_alerts_distinguish_clusters_in_one_prometheus() {
     let rules = read("ops/prometheus/holdfast.rules.yml");
@@ -173,10 +173,10 @@ fn fm_m1_alerts_distinguish_clusters_in_one_prometheus() {
     }
 }
 
-/// Tests of one alert: a cluster that is ill beside one that is well, by either label, and two that are ill.
+/// The tests of one alert: a failing cluster beside a healthy one (by either label), and two failing ones.
 fn beside_another_cluster(alert: &str, tests: &str) -> String {
-    let ill = Tried::find(tests, &format!("{alert} fires"));
-    let well = Tried::find(tests, &format!("{alert} is silent"));
+    let ill = RuleTest::find(tests, &format!("{alert} fires"));
+    let well = RuleTest::find(tests, &format!("{alert} is silent"));
     assert_eq!(ill.interval, well.interval, "{alert}: both tests have one interval");
     let test = |name: &str, series: [String; 2], alerts: &str| {
         let (interval, when, series) = (ill.interval, ill.when, series.concat());
@@ -227,7 +227,7 @@ fn single_dashboard_has_valid_expressions() {
         }
     }
     assert_eq!(rows, ["Overview", "Cluster", "Edges", "Agents", "Volumes"]);
-    // As rules, so that the parser of Prometheus reads them.
+    // Wrap the expressions in recording rules, so that promtool parses them.
     let mut rules = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
     for (nth, (_, expr)) in expressions().iter().enumerate() {
         let expr = serde_json::to_string(expr).expect("text");
@@ -256,7 +256,7 @@ fn metrics_pages(fixture: &UpFixture) -> Option<[String; 3]> {
     Some([page(api)?, page(agent)?, page(edge)?])
 }
 
-/// The kind of each figure of a page. Every line must belong to one that has its help and its kind before it.
+/// The type of each metric on a page. Asserts that `HELP` and `TYPE` precede every sample.
 fn kinds(page: &str) -> BTreeMap<String, String> {
     let (mut kinds, mut helped) = (BTreeMap::new(), BTreeSet::new());
     for line in page.lines() {
@@ -264,20 +264,20 @@ fn kinds(page: &str) -> BTreeMap<String, String> {
             assert!(!help.trim().is_empty() && helped.insert(name.to_owned()), "{line}");
         } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' '))
         {
-            assert!(helped.contains(name), "no help before: {line}");
+            assert!(helped.contains(name), "no HELP before: {line}");
             assert!(kinds.insert(name.to_owned(), kind.to_owned()).is_none(), "twice: {line}");
         } else {
             let name = line.split(['{', ' ']).next().expect("a name");
             let ends = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
             let histogram = ends.and_then(|name| kinds.get(name)).is_some_and(|kind| kind == "histogram");
-            assert!(kinds.contains_key(name) || histogram, "no kind before: {line}");
+            assert!(kinds.contains_key(name) || histogram, "no TYPE before: {line}");
         }
     }
     kinds
 }
 
-/// What the doctor says of a server that is well, and of one that is not there.
-fn the_doctor_looks(fixture: &UpFixture, server: &str) {
+/// Checks `holdfast doctor` against a healthy server and an unreachable one.
+fn check_doctor(fixture: &UpFixture, server: &str) {
     let look = |server: &str| {
         let output =
             run(fixture.command().args(["doctor", "--json", "--data-dir", "data", "--server", server]));
@@ -312,15 +312,15 @@ fn rules_and_dashboard_use_exported_metrics() {
         "holdfast_backup_drill_age_seconds{",
         "holdfast_archive_age_seconds{",
     ];
-    let pages = wait_for("the figures of all roles, a backup and a drill", TIMEOUT, || {
-        // The owner's token is handed over by way of the saved context.
+    let pages = wait_for("the metrics of all roles, a backup and a drill", TIMEOUT, || {
+        // Also wait for the saved context, which has the owner's token.
         let pages = metrics_pages(&fixture).filter(|_| fixture.context().exists())?;
         let leases = pages[0].matches("\nholdfast_lease_age_seconds{").count() == 2;
         (leases && wanted.iter().all(|name| pages[0].contains(name))).then_some(pages)
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", metrics_pages(&fixture)));
     fixture.cli(&["cluster", "snapshot"]).success();
-    the_doctor_looks(&fixture, &fixture.url());
+    check_doctor(&fixture, &fixture.url());
     let mut exported = BTreeSet::new();
     for page in metrics_pages(&fixture).into_iter().chain([pages]).flatten() {
         passes(&["check", "metrics"], &page);
@@ -331,9 +331,9 @@ fn rules_and_dashboard_use_exported_metrics() {
             exported.insert(name);
         }
         let series = page.lines().filter(|line| !line.starts_with('#')).count();
-        assert!(series <= SERIES, "{series} series");
+        assert!(series <= MAX_SERIES, "{series} series");
     }
-    // A label, which each line of a server has.
+    // `holdfast_cluster` is a label, not a metric. Every sample of a server has it.
     let [page, ..] = metrics_pages(&fixture).expect("it runs");
     let named = |line: &str| line.starts_with('#') || line.contains("holdfast_cluster=\"");
     assert!(page.lines().all(named), "{page}");
@@ -345,7 +345,7 @@ fn rules_and_dashboard_use_exported_metrics() {
     read_by.push(("tests of rules".into(), tests_of_rules()));
     for (where_from, text) in read_by {
         for name in names(&text) {
-            assert!(exported.contains(&name), "{name} of {where_from} is exported by nobody: {exported:?}");
+            assert!(exported.contains(&name), "{name} of {where_from} is not exported: {exported:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Roles as processes: their errors at startup, and how they end.
+//! Roles as processes: startup errors, shutdown, login and TLS.
 
 use crate::support::{
     CliExt, PROGRAM, flip_bit, free_addresses, isolated, log_segments, run, temp_dir, wait_until,
@@ -38,7 +38,7 @@ struct Server {
 }
 
 impl Server {
-    /// Starts one, and waits for the token that it prints at its first start.
+    /// Starts a server, and waits for the token that it prints at its first start.
     fn start(dir: &Path, listen: &str) -> Self {
         let mut command = command(dir, &format!("server --data-dir data --listen {listen}"));
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("a server");
@@ -72,7 +72,7 @@ fn server_provides_token_and_keeps_data_dir_private() {
     cli(dir, "wait ready --timeout 10s").success();
     assert_eq!(mode(&context), 0o600);
     assert!(fs::read_to_string(&context).expect("saved").contains(&server.token));
-    assert!(!dir.join("data/owner-token").exists(), "only the owner has it now");
+    assert!(!dir.join("data/owner-token").exists(), "the token file is deleted once saved");
     cli(dir, "whoami").success();
     cli(dir, "nodes join-token").stderr_has(&["loopback only", "--listen 0.0.0.0:7070"]);
 
@@ -153,6 +153,8 @@ fn user_logs_in_via_cli_and_loses_access_on_removal() {
     // A token with a higher role than its user's stops working.
     cli(owner, "users set ann --role viewer").success();
     cli(ann, "whoami").exits(3);
+    cli_with_input(ann, &format!("{login} --replace"), NEW_PASSWORD).success();
+    cli(ann, "whoami").stdout_has(&["(ann) is viewer of main"]);
     // `members` is a hidden alias of `users`.
     cli(owner, "members delete ann").success();
     cli(ann, "whoami").exits(3);

@@ -1,8 +1,8 @@
-//! `holdfast up` as people run it: its first start, the start after a power cut, and what it makes of
-//! children that die. Real processes, killed with SIGKILL.
+//! `holdfast up`: first start, restart after a power cut, and supervision of its children. The processes are
+//! real, and are killed with SIGKILL.
 //!
-//! One test deploys containers and needs what `failure_model.rs` needs; the others run the server and
-//! the edge only.
+//! Tests with `Roles::All` run an agent and need what `failure_model` needs; the others run only the server
+//! and the edge.
 
 use crate::support::{
     CliExt, PROGRAM, eventually, flip_bit, get_page, isolated, log_segments, run, temp_dir, wait_until,
@@ -101,7 +101,7 @@ impl UpFixture {
 
     /// Waits for a condition while `up` runs.
     fn until<T>(&mut self, what: &str, condition: impl FnMut() -> Option<T>) -> T {
-        self.running_up().wait_until(what, TIMEOUT, condition).expect("up goes on")
+        self.running_up().wait_until(what, TIMEOUT, condition).expect("up is running")
     }
 
     fn until_logged(&mut self, text: &str) {
@@ -170,7 +170,7 @@ impl UpFixture {
         assert_eq!(status.code(), Some(0), "{}", self.log());
     }
 
-    /// What a power cut leaves of processes: nothing.
+    /// Simulates a power cut: kills `up`, its children and all instances.
     fn cut_power(&mut self) {
         let children = self.children();
         if let Some(up) = self.up.take() {
@@ -237,7 +237,7 @@ fn fm_a2_up_restores_workloads_despite_corrupt_log() {
         (log_text[before..].contains(".seg") && log_text[before..].contains("damaged")).then_some(())
     });
     assert_eq!(fixture.cli(&["status", "--app", "demo"]).code, 6, "there is no server");
-    assert!(fixture.running_up().ended().is_none(), "and `up` goes on: {}", fixture.log());
+    assert!(fixture.running_up().ended().is_none(), "`up` must keep running: {}", fixture.log());
     assert!(fixture.child("agent").is_some() && fixture.child("edge").is_some());
     fixture.stop();
 }
@@ -293,7 +293,7 @@ fn a_first_start_needs_no_home() {
     assert!(fixture.data.join("node.toml").exists());
     let output = fixture.log();
     let token = output.lines().find_map(|line| line.strip_prefix("owner token (shown this once): "));
-    let token = token.expect("the token, for nothing else has it").to_owned();
+    let token = token.expect("the token is printed").to_owned();
     fixture.cli(&["whoami", "--token", &token]).success().stdout_has(&["owner"]);
     fixture.stop();
     fixture.start_with(&mut command);
@@ -315,7 +315,7 @@ fn a_first_start_uses_its_own_servers_token_and_no_other() {
     fixture.cli(&["whoami"]).success().stdout_has(&["owner"]);
     fixture.cli(&["contexts", "use", "default"]).success();
     fixture.cli(&["whoami", "--context", "local"]).success().stdout_has(&["owner"]);
-    // A service manager tells every process of a service, and `up` tells its children again.
+    // A service manager signals all processes, so the children get a second SIGTERM from `up`.
     let children = fixture.children();
     children.iter().for_each(|(_, child)| child.kill(libc::SIGTERM));
     fixture.stop();
@@ -347,7 +347,7 @@ fn first_start_with_port_conflict_creates_nothing() {
         let output = fixture.until_exit(1);
         assert!(output.contains("the port is taken") && output.contains(flag), "{output}");
         assert!(!output.contains("owner token") && !output.contains("holdfast is up"), "{output}");
-        assert!(!fixture.data.join("log").exists() && !fixture.context().exists(), "nothing was begun");
+        assert!(!fixture.data.join("log").exists() && !fixture.context().exists(), "no files created");
     }
 }
 
@@ -365,7 +365,7 @@ fn rejects_listen_port_zero() {
     fixture.ports[0] = 0;
     fixture.start();
     assert!(fixture.until_exit(2).contains("--listen 127.0.0.1:7070"), "{}", fixture.log());
-    assert!(!fixture.data.exists(), "nothing was begun");
+    assert!(!fixture.data.exists(), "no files created");
 }
 
 #[test]
@@ -380,7 +380,7 @@ fn accepts_non_utf8_directory() {
     fixture.stop();
 }
 
-/// Agent and edge find the server by its fingerprint, at the first start and at every other.
+/// Agent and edge pin the server's fingerprint, at the first start and after a restart.
 #[test]
 fn all_roles_of_exposed_up_use_tls() {
     let mut fixture = UpFixture::new(Roles::All);
@@ -388,9 +388,9 @@ fn all_roles_of_exposed_up_use_tls() {
     for _ in 0..2 {
         fixture.start();
         fixture.until_logged("holdfast is up: https://127.0.0.1:");
-        // The saved context knows the server; both roles of the node are heard over TLS.
+        // The saved context has the server's address. Both roles must acknowledge their plans over TLS.
         let nodes = || run(fixture.command().args(["nodes", "list", "--json"])).json().unwrap_or_default();
-        let node_list = wait_for("both roles to be heard", TIMEOUT, || {
+        let node_list = wait_for("both roles to acknowledge", TIMEOUT, || {
             let node_list = nodes();
             let is_heard = |plan: &str| node_list[0][plan].is_u64();
             (is_heard("acknowledged") && is_heard("edge_acknowledged")).then_some(())
@@ -405,8 +405,8 @@ fn all_roles_of_exposed_up_use_tls() {
     fixture.cli(&["whoami"]).exits(6);
 }
 
-/// A route had the port before the server was told to listen there. If the edge took it while the server is away, clients
-/// would send their tokens to the app.
+/// The server moves to a port that a route already has. If the edge bound it while the server is down,
+/// clients would send their tokens to the app.
 #[test]
 fn edge_never_binds_server_port_for_route() {
     let mut fixture = UpFixture::started(Roles::WithoutAgent);
@@ -429,7 +429,7 @@ fn edge_never_binds_server_port_for_route() {
     edge.arg("--credential-file").arg(fixture.data.join("node.toml"));
     fixture.start_with(&mut edge);
     fixture.until_edge_metrics("\nholdfast_edge_plan_left_out 1\n");
-    assert!(!is_open(), "without a server the plan on disk is all that it has");
+    assert!(!is_open(), "the edge must not bind the port from its stored plan");
     for _ in 0..2 {
         let mut command = fixture.command();
         command.args(["server", "--listen", &at(route), "--data-dir"]).arg(&fixture.data);
@@ -440,12 +440,12 @@ fn edge_never_binds_server_port_for_route() {
         assert!(output.contains(&format!("port {route} is used by Holdfast itself")), "{output}");
         server.kill_hard();
         fixture.until_edge_metrics("\nholdfast_edge_control_linked 0\n");
-        assert!(!is_open(), "it waits for its server");
+        assert!(!is_open(), "the port stays free for the server");
     }
     fixture.stop();
 }
 
-/// The token that was saved for the server where it listened first.
+/// The owner token, which was saved for the server's original address.
 fn owner_token(fixture: &UpFixture) -> String {
     let saved: toml::Table = fs::read_to_string(fixture.context()).expect("saved").parse().expect("TOML");
     saved["token"].as_str().expect("a token").to_owned()

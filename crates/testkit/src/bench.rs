@@ -1,8 +1,8 @@
-//! What the benchmarks of the `holdfast` program share.
+//! Shared helpers for the benchmarks of the `holdfast` program.
 
 use std::{env, fs, path::PathBuf};
 
-/// Prints figures, and writes them to `NAME.json` in `HOLDFAST_BENCH_DIR`, or else in `target/bench`.
+/// Prints results, and writes them to `NAME.json` in `HOLDFAST_BENCH_DIR` (default: `target/bench`).
 ///
 /// # Panics
 /// The file cannot be written.

@@ -16,7 +16,7 @@ use std::{
 /// The content of an image.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Debian<'a> {
-    /// Installed packages, by name. A shell and the usual tools are their dependencies.
+    /// Names of installed packages. A shell and the usual tools are always added.
     pub packages: &'a [&'a str],
     /// Additional files: path, content, mode.
     pub files: &'a [(&'a str, &'a str, u32)],
@@ -29,7 +29,8 @@ const MERGED: [&str; 4] = ["bin", "sbin", "lib", "lib64"];
 /// Directories that no program needs.
 const EXCLUDED: [&str; 5] =
     ["/usr/share/doc/", "/usr/share/man/", "/usr/share/locale/", "/usr/share/info/", "/usr/share/lintian/"];
-/// Parts of the paths of large files that no program needs: PostgreSQL's optional JIT compiler, and sources of locales.
+/// Parts of the paths of large files that no program needs: PostgreSQL's optional JIT compiler, and sources
+/// of locales.
 const OPTIONAL: [&str; 5] = ["/libLLVM", "/libz3", "/llvmjit", "/lib/bitcode/", "/usr/share/i18n/"];
 /// Files made by the installation that belong to no package: users, alternatives, certificates.
 const GENERATED: [&str; 5] = [
@@ -111,7 +112,7 @@ impl Debian<'_> {
                         "the Debian package {wanted} is not installed; run: make setup"
                     )));
                 }
-                // One of several alternatives.
+                // An alternative dependency that is not installed.
                 None => {}
             }
         }
@@ -119,7 +120,8 @@ impl Debian<'_> {
     }
 }
 
-/// The content of a small image: single programs of this machine with their libraries, and BusyBox as shell and tools.
+/// The content of a small image: single programs of this machine with their libraries, and BusyBox as shell
+/// and tools.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Programs<'a> {
     /// The paths of the programs.
@@ -153,7 +155,7 @@ impl Programs<'_> {
     }
 }
 
-/// Makes an image of what `copy` puts into a directory, and of `files`.
+/// Builds an image from `files` and the files that `copy` puts into the root directory.
 fn assemble(
     folder: &Path,
     tag: &str,

@@ -1,4 +1,4 @@
-//! A host's own disk, which can be filled, and which loses what was not synced when its power is cut.
+//! A virtual disk for one host. It can be filled up, and loses unsynced data on a simulated power cut.
 
 use crate::{Failure, Outcome, image::run, wait_for};
 use std::{
@@ -41,19 +41,19 @@ impl Disk {
         Ok(disk)
     }
 
-    /// From now on nothing reaches the disk, and what is only in memory is lost.
+    /// Shuts the file system down without flushing: unsynced data is lost.
     pub fn cut_power(&self) -> Outcome {
         control(&self.mount_point, SHUT_DOWN, WITHOUT_FLUSH)
             .map_err(|error| Failure::new("shut a disk down", error))
     }
 
-    /// Mounts it again, as a boot does. Nothing may use it any more.
+    /// Remounts it, as after a reboot. It must not be in use.
     pub fn boot(&self) -> Outcome {
         self.unmount()?;
         self.mount()
     }
 
-    /// Takes all free space.
+    /// Fills all free space.
     pub fn fill(&self) -> Outcome {
         let failed = |error| Failure::new("fill a disk", error);
         let mut file =
@@ -112,7 +112,7 @@ pub(crate) fn thaw_below(dir: &Path) {
 
 /// Unmounts the mount points that match, and waits until the loop devices of the files that match are gone.
 pub(crate) fn release(is_ours: impl Fn(&Path) -> bool) -> Outcome {
-    // Before the unmounts, after which the paths of the files change, and others may get the same devices.
+    // Find the devices first: unmounting changes the backing files' paths, and others may reuse the devices.
     let devices = loop_devices(&is_ours);
     for device in &devices {
         if let Ok(file) = File::open(format!("/dev/{}", device.name))
@@ -164,7 +164,7 @@ fn loop_devices(is_ours: impl Fn(&Path) -> bool) -> Vec<LoopDevice> {
     fs::read_dir("/sys/block").into_iter().flatten().flatten().filter_map(device).collect()
 }
 
-/// Sends a request to the file system at a mount point.
+/// Calls an ioctl on the file system at a mount point.
 fn control(mount_point: &Path, request: libc::Ioctl, mut argument: u32) -> std::io::Result<()> {
     let directory = File::open(mount_point)?;
     // SAFETY: the requests of this file take a pointer to 32 bits, which outlive the call.

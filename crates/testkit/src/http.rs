@@ -1,4 +1,5 @@
-//! A small HTTP client for the load: GET requests with or without keep-alive, and TLS with the demo's certificate authority.
+//! A small HTTP client for the load: GET requests with or without keep-alive, and TLS with the demo's
+//! certificate authority.
 
 use crate::{Failure, Outcome};
 use std::{

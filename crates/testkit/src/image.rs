@@ -74,7 +74,8 @@ pub fn build(folder: &Path, authority: &Authority, hosts: &[&str], recipes: &[Re
     fs::remove_dir_all(&staging).map_err(|error| Failure::new("remove the image's folder", error))
 }
 
-/// Builds an OCI layout with healthy images `v1` and `v2`. Returns the authority of their certificate for `host`.
+/// Builds an OCI layout with healthy images `v1` and `v2`. Returns the authority of their certificate for
+/// `host`.
 ///
 /// # Errors
 /// As [`build`].
@@ -107,8 +108,8 @@ pub(crate) fn libraries(programs: &[&str]) -> Outcome<BTreeSet<String>> {
     Ok(linked.split_whitespace().filter(is_library).map(str::to_owned).collect())
 }
 
-/// Adds the image that `build` makes to the layout in `folder`. With `HOLDFAST_TEST_IMAGES`, a directory that all tests of
-/// a run share, only the first test with this `description` builds it.
+/// Adds the image that `build` creates to the layout in `folder`. If `HOLDFAST_TEST_IMAGES` names a shared
+/// cache directory, each `description` is built only once.
 pub(crate) fn cached(
     folder: &Path,
     tag: &str,

@@ -15,7 +15,7 @@ use std::{
 pub struct Running {
     /// Its id, `ins_…`.
     pub instance: String,
-    /// Its monitor.
+    /// Its monitor process, `conmon`.
     pub shim: Stamp,
     /// Its processes, starting with the first one.
     pub processes: Vec<Stamp>,
@@ -92,14 +92,14 @@ pub(crate) fn family(parents: &BTreeMap<u32, u32>, root: u32) -> Vec<Stamp> {
     family.into_iter().skip(1).filter_map(Stamp::of).collect()
 }
 
-/// Whether this process belongs to the container runtime, which starts several short-lived ones before the program of the
-/// instance.
+/// Whether this process belongs to the container runtime, which starts several short-lived ones before the
+/// program of the instance.
 fn of_the_runtime(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.starts_with("runc"))
 }
 
-/// Removes everything that the agents below `dir` have left on the host: processes, mounts, loop devices, control groups,
-/// firewall rules and the runtime's state.
+/// Removes everything that the agents below `dir` have left on the host: processes, mounts, loop devices,
+/// control groups, firewall rules and the runtime's state.
 ///
 /// # Errors
 /// A process still runs after SIGKILL.
@@ -124,7 +124,7 @@ pub fn clear_host(dir: &Path) -> Outcome {
     wait_for("instances to be gone", Duration::from_secs(10), || {
         victims.iter().all(|victim| !victim.runs()).then_some(())
     })?;
-    // First, because the agent's helpers have files open.
+    // Before unmounting, because the agent's helpers have files open.
     agents.iter().for_each(|id| remove_state(id));
     disk::release(|path| path.starts_with(dir) && path != dir)
 }
@@ -193,7 +193,7 @@ fn remove_state(id: &str) {
     }
 }
 
-/// Kills the resolver and the relay of an agent, which keep running when it ends and would block the ports of the next one.
+/// Kills an agent's resolver and relay, which outlive it and would block the next agent's ports.
 fn end_helpers(runtime: &Path) {
     for helper in fs::read_dir(runtime).into_iter().flatten().flatten().map(|entry| entry.path()) {
         let pid =

@@ -1,9 +1,9 @@
 //! Starts real processes for tests, benchmarks and the demo.
 //!
-//! It contains processes with log and pid files ([`Process`]), a server, an agent and an edge on free loopback ports
-//! ([`Platform`]), images ([`image`]), a registry ([`Registry`]), and clients with continuous load ([`Load`]). [`Hosts`] are
-//! several machines in network namespaces ([`net`]). [`cluster`] has servers on such machines.
-//! It drives the `holdfast` program from outside, as users do.
+//! It contains processes with log and pid files ([`Process`]), a server, an agent and an edge on free
+//! loopback ports ([`Platform`]), images ([`image`]), a registry ([`Registry`]), and clients with continuous
+//! load ([`Load`]). [`Hosts`] are several machines in network namespaces ([`net`]). [`cluster`] has servers
+//! on such machines. It drives the `holdfast` program from outside, as users do.
 //!
 //! Processes are signalled by their id, after a check of their start time, so that no other process is hit.
 
@@ -76,7 +76,7 @@ pub use instances::{Running, clear_host, table_of};
 #[error("{0}")]
 pub struct Failure(pub String);
 
-/// As it is displayed, because tests print it this way and it can have many lines.
+/// Same as `Display`, because tests print errors with `Debug` and messages can span many lines.
 impl std::fmt::Debug for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)

@@ -1,11 +1,12 @@
 //! Clients that send requests continuously, and count the results.
 //!
-//! Each route has clients with a new connection for each request, with pooled connections, and with connections that last
-//! until the server closes them. Each request is counted in the phase in which it ends. It fails if the connection cannot be
-//! opened, ends early, or there is no answer with status 200 within [`REQUEST_TIMEOUT`]. Requests are not repeated.
+//! Each route has clients with a new connection for each request, with pooled connections, and with
+//! connections that last until the server closes them. Each request is counted in the phase in which it ends.
+//! It fails if the connection cannot be opened, ends early, or there is no answer with status 200 within
+//! [`REQUEST_TIMEOUT`]. Requests are not repeated.
 //!
-//! If an answer has `Connection: close`, the client opens a new connection, which is not a failure. If a connection ends
-//! without this, the next request on it fails.
+//! If an answer has `Connection: close`, the client opens a new connection, which is not a failure. If a
+//! connection ends without this, the next request on it fails.
 
 use crate::{Answer, Connection, Failure, Outcome, Target};
 use parking_lot::Mutex;
@@ -24,8 +25,8 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 /// The timeout of a request.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a pooled connection is used, as in common HTTP clients. An instance that stops waits for its open connections for
-/// a while, and then closes them.
+/// How long a pooled connection is used, as in common HTTP clients. An instance that stops waits for its open
+/// connections for a while, and then closes them.
 pub const POOL_LIFETIME: Duration = Duration::from_secs(6);
 
 /// The routes to the app.
@@ -59,13 +60,14 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// The time from the first failed request to the end of the outage, or the slowest request if that took longer.
+    /// The time from the first failed request to the end of the outage, or the slowest request if that took
+    /// longer.
     pub fn outage(&self) -> Duration {
         let span = self.failed_at.iter().min().zip(self.outage_end);
         span.map_or(Duration::ZERO, |(start, end)| end.saturating_duration_since(*start)).max(self.slowest)
     }
 
-    /// The number of answers from an instance, whose host name ends as its id does.
+    /// The number of answers from an instance, matched by the id suffix in its host name.
     pub fn answers_from(&self, instance: &str) -> u64 {
         let id = instance.to_ascii_lowercase();
         let is_it = |host: &str| host.rsplit('-').next().is_some_and(|end| id.ends_with(end));
@@ -171,7 +173,8 @@ impl Load {
         groups
     }
 
-    /// A light load on one page: for each named target, a client with new connections and one with a pooled connection.
+    /// A light load on one page: for each named target, a client with new connections and one with a pooled
+    /// connection.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -211,12 +214,13 @@ impl Load {
         self.shared.tally.lock().clone()
     }
 
-    /// Waits until all current requests have ended, so that failures are counted in the right phase. The load continues.
+    /// Waits until all current requests have ended, so that failures are counted in the right phase. The load
+    /// continues.
     ///
     /// # Errors
     /// A client does not complete its requests.
     pub fn settle(&self) -> Outcome {
-        // Two more for each client, because the first one may have started before.
+        // Wait for two requests per client, because the first may have started before this call.
         let read = || self.shared.done.iter().map(|done| done.load(SeqCst)).collect::<Vec<_>>();
         let before = read();
         crate::wait_for("every client to end two more requests", 3 * REQUEST_TIMEOUT, || {

@@ -1,7 +1,7 @@
-//! A network of its own for each test: one namespace for each machine, joined by a bridge in another.
+//! An isolated network for each test: one namespace per machine, joined by a bridge in its own namespace.
 //!
-//! Nothing of the machine's own network is touched. Names hold the id of the process that made them,
-//! so that two tests never meet, and what a killed test left behind can be told and removed.
+//! The host's network is not touched. Names include the creator's pid, so that tests do not collide and
+//! leftovers of killed tests can be identified and removed.
 
 use crate::{Failure, Outcome, Stamp, image::run, instances};
 use std::{
@@ -15,21 +15,21 @@ use std::{
     },
 };
 
-/// Every namespace of these tests begins with this.
+/// The name prefix of all test namespaces.
 const PREFIX: &str = "hfc";
-/// The table that cuts are rules of.
+/// The nftables table for partition rules.
 const TABLE: &str = "add table inet cut
     add chain inet cut in { type filter hook input priority 0; }
     add chain inet cut out { type filter hook output priority 0; }";
 
-/// Which way packets do not go any more, seen from the machine that the rule is on.
+/// The direction in which packets are dropped, seen from the machine with the rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Direction {
-    /// Nothing comes in.
+    /// Inbound.
     In,
-    /// Nothing goes out.
+    /// Outbound.
     Out,
-    /// Neither.
+    /// Inbound and outbound.
     Both,
 }
 
@@ -53,7 +53,7 @@ fn ip(arguments: &str) -> Outcome {
 }
 
 impl Net {
-    /// So many machines, with the addresses 10.77.0.1, 10.77.0.2, …
+    /// Creates `count` machines with the addresses 10.77.0.1, 10.77.0.2, …
     pub fn new(count: usize) -> Outcome<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         sweep();
@@ -87,7 +87,8 @@ impl Net {
         run(Command::new("ip").args(["netns", "exec", &name, "nft", TABLE])).map(drop)
     }
 
-    /// Gives a machine a new namespace: interfaces, routes, rules and connections are gone, as after a reboot.
+    /// Gives a machine a new namespace: interfaces, routes, rules and connections are gone, as after a
+    /// reboot.
     pub fn reboot(&mut self, index: usize) -> Outcome {
         ip(&format!("-n {} link del m{}", self.bridge, index + 1))?;
         ip(&format!("netns del {}", self.hosts.remove(index).name))?;
@@ -108,7 +109,7 @@ impl Drop for Net {
     }
 }
 
-/// Removes what tests left that were killed themselves.
+/// Removes the namespaces and processes left behind by killed tests.
 fn sweep() {
     for entry in std::fs::read_dir("/run/netns").into_iter().flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -156,7 +157,7 @@ impl Host {
         run(Command::new("ip").args(["netns", "exec", &self.name, "nft", rule])).expect("a valid rule");
     }
 
-    /// Drops what comes from or goes to one other machine.
+    /// Drops packets from or to one other machine.
     pub fn cut_from(&self, other: &Self, direction: Direction) {
         let address = other.address;
         if direction != Direction::Out {
@@ -167,7 +168,7 @@ impl Host {
         }
     }
 
-    /// Drops what comes from or goes to every other machine. Its own clients still reach it.
+    /// Drops packets from or to all other machines. Loopback traffic is unaffected.
     pub fn cut(&self, direction: Direction) {
         if direction != Direction::Out {
             self.nft("add rule inet cut in iifname eth0 drop");
@@ -177,21 +178,21 @@ impl Host {
         }
     }
 
-    /// Nothing is dropped here any more.
+    /// Removes this machine's drop rules.
     pub fn heal(&self) {
         self.nft("flush table inet cut");
     }
 
-    /// Does something on this machine: sockets made there stay there.
-    pub fn inside<T>(&self, act: impl FnOnce() -> T) -> T {
+    /// Runs a closure in this machine's network namespace. Sockets created by it stay in that namespace.
+    pub fn inside<T>(&self, action: impl FnOnce() -> T) -> T {
         let home = File::open("/proc/thread-self/ns/net").expect("the namespace of this thread");
-        enter(&self.entry).expect("into the namespace");
-        let done = act();
-        enter(&home).expect("back into the namespace before");
+        enter(&self.entry).expect("enter the namespace");
+        let done = action();
+        enter(&home).expect("restore the previous namespace");
         done
     }
 
-    /// Has a program run on this machine, and end with the thread that started it.
+    /// Makes a command run in this machine's network namespace, and die when the spawning thread exits.
     pub fn run_here(&self, command: &mut Command) {
         use std::os::unix::process::CommandExt;
         let entry = self.entry.as_raw_fd();

@@ -187,7 +187,7 @@ impl Registry {
     }
 
     fn start_as(dir: &Path, more: &str) -> Self {
-        // Another process may take the port before the registry starts. Then this is repeated.
+        // Retry, because another process may take the port before the registry binds it.
         for _ in 0..5 {
             let port = TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port").port();
             let config = dir.join("registry.yml");
@@ -234,7 +234,7 @@ impl Registry {
         reference
     }
 
-    /// The same with another name.
+    /// As [`Registry::push`], to an explicit reference.
     pub fn push_as(&self, layout: &Layout, tag: &str, reference: &str) {
         let output = Command::new("skopeo")
             .args([
@@ -283,7 +283,7 @@ pub enum Answer {
     Redirect(String),
     /// These bytes, for clients with a token from this URL.
     TokenAt(String, Vec<u8>),
-    /// These bytes, with a limit for each connection.
+    /// These bytes, cut off after the given number of bytes per connection.
     Pieces(Vec<u8>, usize, Ranges),
     /// Too many requests, with this `Retry-After`.
     RetryAfter(String),
@@ -296,7 +296,7 @@ pub enum Ranges {
     Honoured,
     /// With 200 and the whole blob.
     Ignored,
-    /// With 416: either for ranges without an end, or for all.
+    /// With 416 Range Not Satisfiable.
     Refused,
 }
 
@@ -344,7 +344,7 @@ impl Fake {
                     let _closed = match tls {
                         None => serve(stream, port, &*answer, &recorded),
                         Some(tls) => {
-                            let session = rustls::ServerConnection::new(tls).expect("a sound configuration");
+                            let session = rustls::ServerConnection::new(tls).expect("a valid configuration");
                             serve(rustls::StreamOwned::new(session, stream), port, &*answer, &recorded)
                         }
                     };

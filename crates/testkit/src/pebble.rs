@@ -25,7 +25,7 @@ pub struct PebbleOptions {
     pub tls_port: u16,
     /// The lifetime of its certificates, in whole seconds.
     pub lifetime: Duration,
-    /// The percentage of good nonces that it refuses.
+    /// The percentage of valid nonces that it rejects.
     pub refused_nonces: u8,
     /// The percentage of orders that reuse a valid authorization.
     pub reused_authorizations: u8,
@@ -34,7 +34,7 @@ pub struct PebbleOptions {
 }
 
 impl PebbleOptions {
-    /// Validates at these ports for each order, issues for 90 days, and refuses nothing.
+    /// Validates every order at these ports, issues 90-day certificates, and rejects no nonces.
     pub fn new(http_port: u16, tls_port: u16) -> Self {
         let lifetime = Duration::from_secs(90 * 86_400);
         Self {
@@ -48,13 +48,13 @@ impl PebbleOptions {
     }
 }
 
-/// A running ACME server. Every name has the address 127.0.0.1, unless it is given others. Dropping it ends it.
+/// A running ACME server, killed when dropped. Every name resolves to 127.0.0.1 by default.
 pub struct Pebble {
     /// The URL of its directory, for `--acme-directory`.
     pub directory: String,
     /// The address in that URL.
     pub address: SocketAddr,
-    /// The authority of its API's own certificate in PEM, for `--acme-ca-file`.
+    /// The PEM file of the CA that signed its API's certificate, for `--acme-ca-file`.
     pub ca_file: PathBuf,
     /// Its DNS server, for `--acme-resolver`.
     pub resolver: SocketAddr,
@@ -116,7 +116,7 @@ impl Pebble {
         })
     }
 
-    /// The flags with which a server uses it, without `--acme-dns-command`.
+    /// The server flags for using this CA, except `--acme-dns-command`.
     pub fn flags(&self) -> Vec<String> {
         let (ca_file, resolver) = (self.ca_file.display().to_string(), self.resolver.to_string());
         ["--acme-directory", &self.directory, "--acme-ca-file", &ca_file, "--acme-resolver", &resolver]
@@ -124,15 +124,15 @@ impl Pebble {
             .into()
     }
 
-    /// Ends the ACME server, which forgets everything. The DNS server goes on.
+    /// Stops the ACME server, which loses all its state. The DNS server keeps running.
     pub fn stop(&mut self) {
         self.server = None;
     }
 
-    /// Gives a name these IPv4 and IPv6 addresses. Without one of IPv4 it has 127.0.0.1.
+    /// Sets the A and AAAA records of a name. Without an IPv4 address it resolves to 127.0.0.1.
     ///
     /// # Errors
-    /// The DNS server does not take them.
+    /// The DNS server rejects the request.
     pub fn set_addresses(&self, name: &str, addresses: &[&str]) -> Outcome {
         let (six, four): (Vec<&str>, Vec<&str>) = addresses.iter().partition(|address| address.contains(':'));
         for (kind, addresses) in [("a", four), ("aaaa", six)] {
@@ -144,7 +144,8 @@ impl Pebble {
         Ok(())
     }
 
-    /// Calls the management API of `pebble-challtestsrv`, as in `manage_dns("set-default-ipv4", &json!({ "ip": "" }))`.
+    /// Calls the management API of `pebble-challtestsrv`, as in
+    /// `manage_dns("set-default-ipv4", &json!({ "ip": "" }))`.
     ///
     /// # Errors
     /// It does not answer with 200.

@@ -11,7 +11,7 @@ use std::{
     sync::atomic::{AtomicU16, Ordering},
 };
 
-/// Below the kernel's range for outgoing connections, so that no client uses one.
+/// Below the kernel's ephemeral port range, so that no outgoing connection takes one.
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 12_000;
 

@@ -2,7 +2,8 @@
 
 use std::{env, ffi::OsStr, path::PathBuf, process::Command};
 
-/// The `holdfast` program that was built with the running one. Benchmarks get `HOLDFAST_PROGRAM` instead, if it is set.
+/// The `holdfast` program that was built with the running one. Benchmarks get `HOLDFAST_PROGRAM` instead, if
+/// it is set.
 pub fn program() -> PathBuf {
     let is_bench = env::args().any(|argument| argument == "--bench");
     env::var_os("HOLDFAST_PROGRAM").filter(|_| is_bench).map_or_else(|| built("holdfast"), PathBuf::from)

@@ -1,4 +1,4 @@
-//! The programs that send requests, and how they take turns.
+//! Load generators, run interleaved in short time slices (turns).
 
 use crate::proxies::{HOST, pinned};
 use futures_util::future::join_all;
@@ -10,15 +10,15 @@ use std::{
 };
 
 const CONNECTIONS: u64 = 32;
-/// The argument that makes this program a load.
+/// The argument that runs this program as the handshake load generator.
 pub const HANDSHAKES: &str = "--handshakes";
-/// How long a load lasts, including the turns of others.
+/// The wall-clock duration of a load, including the time it is paused for other loads.
 const SECONDS: &str = "5";
-/// The speed of a virtual machine varies by a third from one second to the next. With turns this short, all proxies get
-/// the same share of that.
+/// The time slice. A VM's speed varies by a third from second to second; short slices spread that noise
+/// evenly over all proxies.
 const TURN: Duration = Duration::from_millis(40);
 
-/// A program that sends requests for [`SECONDS`].
+/// A load generator that runs for [`SECONDS`].
 pub struct Load(Command);
 
 impl Load {
@@ -49,7 +49,7 @@ impl Load {
     }
 }
 
-/// Runs one load at a time, and stops the others meanwhile. Returns for each its requests and the sum of its turns.
+/// Runs the loads round-robin, pausing all but one. Returns each load's request count and run time.
 pub fn in_turns(loads: impl Iterator<Item = Load>) -> Vec<(f64, Duration)> {
     let stop = |child: &Child| holdfast_testkit::kill(child.id(), libc::SIGSTOP);
     let mut all: Vec<_> = loads.map(Load::start).inspect(stop).map(|child| (child, Duration::ZERO)).collect();
@@ -79,7 +79,7 @@ fn requests_of(load: Child) -> f64 {
     before(" requests in").or_else(|| before(" succeeded")).filter(|count| *count > 0.0).expect(&text)
 }
 
-/// The program of [`Load::handshakes`].
+/// The entry point of the process that [`Load::handshakes`] starts.
 pub fn handshakes(port: &str, authority: &str) {
     let authority = std::fs::read(authority).expect("a certificate");
     let target = Target::tls(port.parse().expect("a port"), HOST, &authority).expect("a client");
@@ -98,18 +98,19 @@ pub fn handshakes(port: &str, authority: &str) {
     println!("{requests} requests in {SECONDS} s");
 }
 
-/// The 99th percentile of each target's latency in microseconds. HTTP/1.1 requests come at this rate, in the timer's steps
-/// of 1 ms, and go to one target for a turn. With `h2load --rps` all connections would send at the same moment.
+/// The p99 latency of each target in microseconds. Sends HTTP/1.1 requests at `rate` (timer resolution: 1
+/// ms), to one target per turn. `h2load --rps` would send on all connections at the same moment.
 pub fn p99_in_turns(targets: &[Target], rate: f64) -> Vec<f64> {
     let seconds = targets.len() as f64 * SECONDS.parse::<f64>().expect("a number");
     let of_target = async |(nth, target): (usize, &Target), start: Instant| {
-        // The last quarter of a turn is left for its answers.
+        // Send nothing in the last quarter of a turn, so that responses can finish.
         let turn = nth as f64..nth as f64 + 0.75;
         let is_turn = |at: &Duration| turn.contains(&(at.div_duration_f64(TURN) % targets.len() as f64));
         let client = async |number: u64| {
             let (mut connection, mut times) = (target.connect().await.expect("a connection"), Vec::new());
             let all = (number..(seconds * rate) as u64).step_by(CONNECTIONS as usize);
-            // When the last answer would have come with an exact timer. The wait for it counts, that for the timer does not.
+            // When the last response would have arrived with an exact timer. Queueing behind it counts as
+            // latency; timer delay does not.
             let mut answered = Duration::ZERO;
             for at in all.map(|request| Duration::from_secs_f64(request as f64 / rate)).filter(is_turn) {
                 if Instant::now() < start + at {
@@ -131,7 +132,7 @@ pub fn p99_in_turns(targets: &[Target], rate: f64) -> Vec<f64> {
         first.set(0);
         rustix::thread::sched_setaffinity(None, &first).expect("the first core");
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        // After all handshakes.
+        // Leave time for all handshakes.
         let start = Instant::now() + Duration::from_secs(1);
         runtime.block_on(join_all(targets.iter().enumerate().map(|target| of_target(target, start))))
     };

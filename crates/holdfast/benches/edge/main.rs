@@ -1,7 +1,7 @@
-//! The edge beside HAProxy and nginx from Debian. Each proxy has the last core for itself; the load (`wrk`, `h2load`, rustls) and
-//! the backend (nginx) share the first. Measures the proxy's CPU time for each request, the rate, latency at half load,
-//! and memory. Medians of [`ROUNDS`] rounds, in which the proxies take turns. Writes `edge.json`. An argument selects the
-//! rows whose names contain it.
+//! Compares the edge with Debian's HAProxy and nginx. The proxies are pinned to the last core; the load
+//! (`wrk`, `h2load`, rustls) and the backend (nginx) share the first. Measures CPU time per request,
+//! throughput, latency at half load, and memory. Reports medians of [`ROUNDS`] interleaved rounds. Writes
+//! `edge.json`. An argument selects the rows whose names contain it.
 
 mod loads;
 mod proxies;
@@ -112,7 +112,7 @@ fn rounded(value: f64) -> f64 {
     (value * 100.0).round() / 100.0
 }
 
-/// The median of each proxy. A round has one figure for each.
+/// The median per proxy. Each round has one value per proxy.
 fn medians(proxies: &[Proxy], unit: &str, rounds: &[Vec<f64>]) -> Map<String, Value> {
     let of = |nth: usize| json!(rounded(median(rounds.iter().map(|round| round[nth]).collect())));
     proxies
@@ -122,7 +122,7 @@ fn medians(proxies: &[Proxy], unit: &str, rounds: &[Vec<f64>]) -> Map<String, Va
         .collect()
 }
 
-/// The medians, and the edge's figure divided by the lowest of its peers in the same round.
+/// The medians, and the ratio of the edge's value to the lowest other proxy's in the same round.
 fn compared(proxies: &[Proxy], unit: &str, rounds: &[Vec<f64>]) -> Map<String, Value> {
     let ratio = |round: &Vec<f64>| rounded(round[0] / round[1..].iter().copied().fold(f64::MAX, f64::min));
     let ratios: Vec<f64> = rounds.iter().map(ratio).collect();
@@ -132,7 +132,7 @@ fn compared(proxies: &[Proxy], unit: &str, rounds: &[Vec<f64>]) -> Map<String, V
     row
 }
 
-/// The edge and HAProxy at half of HAProxy's rate.
+/// The p99 latency of the edge and HAProxy at half of HAProxy's maximum rate.
 fn latency(proxies: &[Proxy], backend: &Backend, authority: &Authority) -> Map<String, Value> {
     let rate = HTTP1.measure(proxies)[1][1] / 2.0;
     let target = |proxy: &Proxy| Target::tls(proxy.https, proxies::SITE, authority.der()).expect("a client");
@@ -144,7 +144,8 @@ fn latency(proxies: &[Proxy], backend: &Backend, authority: &Authority) -> Map<S
     row
 }
 
-/// The memory of a new proxy in MB: at rest, and with [`IDLE`] TLS connections that have each had one request.
+/// The memory of a new proxy in MB: at rest, and with [`IDLE`] TLS connections that have each had one
+/// request.
 fn memory(kind: Kind, dir: &Path, backend: &Backend, authority: &Authority) -> [f64; 2] {
     let proxy = Proxy::start(kind, &dir.join("idle"), backend, authority);
     let (at_rest, target) =
@@ -172,7 +173,7 @@ fn main() {
     {
         return loads::handshakes(port, authority);
     }
-    // `cargo test --benches` only wants to know that it starts.
+    // Do nothing under `cargo test --benches`.
     if !arguments.iter().any(|argument| argument == "--bench") {
         return;
     }

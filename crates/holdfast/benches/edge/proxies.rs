@@ -1,4 +1,4 @@
-//! The backend and the three proxies, set up to do the same: the same routes, certificate and added headers, no logs.
+//! The backend and the three proxies, configured alike: same routes, certificate and headers, no logs.
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use holdfast_api::{ClientError, LeaseAnswer};
@@ -24,7 +24,7 @@ pub const HOST: &str = "localhost";
 pub const SITE: &str = "site.test";
 const START: Duration = Duration::from_secs(30);
 
-/// A command on the proxies' core, or on the other.
+/// A command pinned to the last core for a proxy, otherwise to the first.
 pub fn pinned(program: &str, is_proxy: bool) -> Command {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut command = Command::new("taskset");
@@ -53,7 +53,7 @@ fn folder(dir: &Path, name: &str, authority: &Authority) -> PathBuf {
     dir
 }
 
-/// nginx, which answers `/` with two bytes and `/megabyte` with a million.
+/// nginx, which serves 2 bytes at `/` and 1 MB at `/megabyte`.
 pub struct Backend {
     pub plain: u16,
     tls: u16,
@@ -131,12 +131,12 @@ impl Proxy {
         fs::read_to_string(format!("/proc/{}/{file}", self.process.pid())).expect("it runs")
     }
 
-    /// Its CPU time so far, in the kernel too.
+    /// Its CPU time so far, user plus system.
     pub fn cpu_micros(&self) -> f64 {
         Stamp::of(self.process.pid()).expect("it runs").cpu_time().as_micros() as f64
     }
 
-    /// The memory that it has written to: without the pages of its program, which all roles share.
+    /// Its anonymous memory in MB. Excludes the pages of the binary, which all roles share.
     pub fn megabytes(&self) -> f64 {
         let sums = self.proc("smaps_rollup");
         let line = sums.lines().find_map(|line| line.strip_prefix("Anonymous:")).expect("a line");
@@ -198,7 +198,7 @@ listen https
     command
 }
 
-/// `holdfast edge`, enrolled at a server that is gone, with a plan on its disk that leads to the backend.
+/// An enrolled `holdfast edge` without a running server, with a stored plan that routes to the backend.
 fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
     let program = holdfast_testkit::program();
     let mut platform = Platform::new(&program, dir).expect("a platform");
@@ -236,7 +236,7 @@ fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
     store(&data, Fixed(plan, CertifiedKey { fingerprint, chain, key }));
     let mut command = pinned(&program.to_string_lossy(), true);
     command
-        // With less room it would close idle connections early.
+        // With a lower limit the edge would close idle connections early.
         .args(["edge", "--max-connections", "12000", "--tcp-address", "127.0.0.1", "--data-dir"])
         .arg(data);
     command.args(["--http-listen", "127.0.0.1:0", "--edge-metrics", "127.0.0.1:0", "--tls-listen"]);

@@ -1,8 +1,8 @@
-//! The manifests of `docs/apps.md`, as they stand there, with the servers that they are for: from Debian's packages,
-//! as they are installed on this machine.
+//! Tests the manifests of `docs/apps.md` with real servers, built from this machine's Debian packages.
 //!
-//! Each is deployed, asked something in its own protocol, restarted, deployed anew with another variable, and stopped.
-//! A database, a broker and a mail server are run wherever tests run, the others with `--run-ignored all`.
+//! Each server is deployed, queried in its own protocol, restarted, redeployed with a new environment
+//! variable, and stopped. A database, a broker and a mail server run by default, the others with
+//! `--run-ignored all`.
 
 mod clients;
 mod postgres_by_name;
@@ -18,15 +18,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// How long a server may take until it answers.
+/// How long a server may take to respond.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How long one may take to stop.
+/// How long a server may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The TOML blocks of `docs/apps.md`, by the app that they declare.
+/// The TOML block of `docs/apps.md` that declares this app.
 fn manifest_of(app: &str) -> String {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/apps.md");
-    let guide = fs::read_to_string(guide).expect("the guide is there");
+    let guide = fs::read_to_string(guide).expect("docs/apps.md is readable");
     let blocks = guide.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
     let mut wanted = blocks.filter(|block| block.contains(&format!("\napp = \"{app}\"\n")));
     wanted.next().unwrap_or_else(|| panic!("docs/apps.md has no manifest of {app}")).to_owned()
@@ -39,7 +39,7 @@ fn local_manifest(app: &str, layout: &Path, port: u16) -> String {
         Some(("listen", _)) => format!("listen = {port}"),
         _ => line.to_owned(),
     };
-    // Ten seconds for each deploy would prove nothing more.
+    // Shorten the stability period: ten seconds per deploy would add no coverage.
     manifest_of(app).lines().map(replaced).collect::<Vec<_>>().join("\n") + "\n[deploy]\nstable = \"1s\"\n"
 }
 
@@ -58,7 +58,7 @@ fn wait_response(recipe: &Recipe, port: u16) -> Outcome {
 fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
     let app = recipe.app;
     recipe.image.build(layout, app)?;
-    // Free since before the edge began to look which ports others listen on.
+    // This port has been free since before the edge began checking for ports in use.
     let port = platform.tcp_port();
     let manifest = local_manifest(app, layout, port);
     platform.apply(&manifest)?.executed()?;
@@ -74,8 +74,8 @@ fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome
     let stopped = Instant::now();
     platform.cli(&["scale", &format!("{process}=0"), "--app", app])?.executed()?;
     wait_for(&format!("{app} to stop"), TIMEOUT, || platform.running().is_empty().then_some(()))?;
-    // The agent reports the end after the process is gone.
-    let events = wait_for("the end of the instance to be in the log", TIMEOUT, || {
+    // The agent reports the stop only after the process has exited.
+    let events = wait_for("the instance.stopped event", TIMEOUT, || {
         let events = platform.cli(&["events", "--app", app, "--limit", "500", "--json"]).ok()?.stdout;
         let is_there =
             events.lines().any(|line| line.contains("instance.stopped") && line.contains(&instance));
@@ -96,15 +96,14 @@ fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome
     }
 }
 
-/// A directory in memory, if there is room: an image of Debian has thousands of files, which some disks take minutes to
-/// remove.
+/// A directory on tmpfs, if there is room: some disks take minutes to delete a Debian image.
 pub fn large_tempdir() -> tempfile::TempDir {
     const ROOM: u64 = 4 << 30;
     let has_room = rustix::fs::statvfs("/dev/shm").is_ok_and(|stats| stats.f_bavail * stats.f_frsize > ROOM);
     if has_room { tempfile::tempdir_in("/dev/shm") } else { tempfile::tempdir() }.expect("a directory")
 }
 
-/// `then` gets the platform and the layout with the image, for more tests without building it again.
+/// `then` gets the platform and the image layout, to run more tests without rebuilding the image.
 fn test_recipe(app: &str, then: fn(&Platform, &Path) -> Outcome) {
     let recipe = RECIPES.iter().find(|recipe| recipe.app == app).expect("a recipe of this app");
     let dir = large_tempdir();

@@ -36,10 +36,10 @@ pub fn two_databases_share_the_port(platform: &Platform, layout: &Path) -> Outco
         let log = platform.run(&["logs", "--app", app]).stdout;
         assert!(
             log.contains("ready to accept") && !log.contains("startup packet"),
-            "the agent disturbs it: {log}"
+            "not ready, or probes cause errors: {log}"
         );
     }
     connect("other", "require").expect_err("no route has this name");
-    connect("orders", "disable").expect_err("only TLS has a name");
+    connect("orders", "disable").expect_err("routing by name needs SNI");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Images of real servers, made the way that their own container guides describe, and how to tell that they answer.
+//! Images of real servers, built as their container guides describe, with a probe for each.
 
 use holdfast_testkit::Debian;
 
@@ -6,15 +6,15 @@ use holdfast_testkit::Debian;
 pub struct Recipe {
     /// Its app in `docs/apps.md`.
     pub app: &'static str,
-    /// What it is made of.
+    /// The packages, files and configuration of its image.
     pub image: Debian<'static>,
-    /// What it is sent.
+    /// The probe request.
     pub request: &'static [u8],
-    /// A part of its response.
+    /// Bytes that the response must contain.
     pub response: &'static [u8],
 }
 
-/// Makes the cluster at the first start, then runs the server as its own user: what the usual images do.
+/// Like the official image: runs `initdb` on first start, then runs the server as `postgres`.
 const POSTGRES: &str = r#"#!/bin/sh
 set -e
 export PGDATA=/var/lib/postgresql/data PATH="$PATH:$(echo /usr/lib/postgresql/*/bin)"
@@ -42,7 +42,7 @@ chown mysql:mysql /run/mysqld /var/lib/mysql
 exec mariadbd --user=mysql --bind-address='*' "$@"
 "#;
 
-/// It does not stop where it cannot save.
+/// Redis needs a writable directory: it refuses to shut down if it cannot save.
 const REDIS: &str = r#"#!/bin/sh
 set -e
 install -d -o redis -g redis /var/lib/redis
@@ -50,7 +50,7 @@ cd /var/lib/redis
 exec setpriv --reuid redis --regid redis --clear-groups "$@" --protected-mode no
 "#;
 
-/// Postfix logs to its standard output and stays in the foreground with this (`postfix start-fg`, `MAILLOG_README`).
+/// Runs Postfix in the foreground, logging to stdout (see `MAILLOG_README`).
 const POSTFIX: &str = r#"#!/bin/sh
 set -e
 cd /etc/postfix
@@ -91,7 +91,7 @@ const fn recipe(
     Recipe { app, image: Debian { packages, files, config }, request, response }
 }
 
-/// All of `docs/apps.md`.
+/// One recipe for each app in `docs/apps.md`.
 pub const RECIPES: &[Recipe] = &[
     recipe(
         "postgres",

@@ -1,12 +1,12 @@
-//! The steps of a change that are taken from its page, one after the other, and the way back to an older release.
-//! The page says what came of each, and so does the log.
+//! The change workflow and release rollback in the console. Each result is checked on the page and in the
+//! event log.
 
 use crate::browser::{driver::Browser, fixture::Console};
 use holdfast_types::Timestamp;
 use serde_json::Value;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A namespace with one value, and a member who looks at a change of it that waits for an approval.
+/// Creates a change that awaits approval, and opens it in a reviewer's browser.
 fn open_pending_change() -> (Console, Browser) {
     let console = Console::start();
     let ann = console.admin("ann");
@@ -26,12 +26,12 @@ fn events(console: &Console, kind: &str) -> Vec<Value> {
     rows.filter(|row| row["kind"] == kind).map(|row| row["data"].clone()).collect()
 }
 
-/// What a client reads.
+/// The value of `db/pool` that this client gets.
 fn read(console: &Console, client: &str) -> String {
     console.run(&format!("config get shop db/pool --client {client}")).stdout
 }
 
-/// From the receipt of a step back to its change.
+/// Waits for the receipt of a step, then returns to the change's page.
 fn back_to_change(ann: &Browser, done: &str) {
     ann.wait_text(done);
     ann.click("main a[href^=\"/changes/\"]");
@@ -43,7 +43,7 @@ fn change_is_rejected_with_reason_then_abandoned() {
     let (console, ann) = open_pending_change();
     ann.unfold("reject-change");
     ann.type_in("#reject-change-reason", "ask the keepers of the database first");
-    ann.assert_accessible("a form that says no");
+    ann.assert_accessible("the rejection form");
     ann.send("reject-change");
     back_to_change(&ann, "Reject: executed");
     ann.wait_text("ask the keepers of the database first");
@@ -57,7 +57,7 @@ fn change_is_rejected_with_reason_then_abandoned() {
     back_to_change(&ann, "Withdraw: executed");
     ann.wait_text("None: the change is withdrawn.");
     ann.wait_text("ten are enough");
-    ann.assert_accessible("a change that was given up");
+    ann.assert_accessible("a withdrawn change");
     let withdrawn = events(&console, "change.withdrawn");
     assert_eq!(withdrawn.len(), 1);
     assert_eq!(withdrawn[0]["reason"], "ten are enough");
@@ -74,7 +74,7 @@ fn change_is_scheduled_postponed_and_released_in_stages() {
 
     ann.submit("publish-in-stages", &[("stages", "web-1;150%")]);
     ann.wait_text("Publish in stages: not executed");
-    ann.assert_accessible("a form that came back");
+    ann.assert_accessible("a form with an error");
     let typed = "return document.getElementById('publish-in-stages-stages').value";
     assert_eq!(ann.script(typed), "web-1;150%", "what was typed is still there");
     ann.type_in("#publish-in-stages-stages", "web-1;50%:10m");
@@ -87,13 +87,13 @@ fn change_is_scheduled_postponed_and_released_in_stages() {
     assert_eq!(read(&console, "web-2"), "10");
 }
 
-/// For tomorrow, and then for no time; a time that is over is refused.
+/// Checks that a past time is rejected, schedules the change for tomorrow, then clears the schedule.
 fn schedule(console: &Console, ann: &Browser) {
     let tomorrow = SystemTime::now() + Duration::from_secs(24 * 3600);
     let minutes = tomorrow.duration_since(UNIX_EPOCH).expect("after 1970").as_secs() / 60;
     let at = Timestamp::from_ms(minutes * 60_000);
     let text = at.to_string()[..16].to_owned();
-    // How a person types a time depends on the language of the browser; what the field holds does not.
+    // Set the value by script: the typed format depends on the browser's locale.
     let choose = |text: &str| {
         ann.script(&format!("document.getElementById('schedule-change-at').value = '{text}'"));
         ann.send("schedule-change");
@@ -131,7 +131,7 @@ fn namespace_rolls_back_directly_or_by_reviewed_draft() {
     ann.unfold("roll-config-back");
     ann.choose("#roll-config-back-release", "1");
     ann.type_in("#roll-config-back-note", "twenty are too many");
-    ann.assert_accessible("a form that goes back");
+    ann.assert_accessible("the rollback form");
     ann.send("roll-config-back");
     ann.wait_text("Roll back to an earlier release: executed");
     ann.click("main a[href=\"/config/shop\"]");
@@ -151,5 +151,5 @@ fn namespace_rolls_back_directly_or_by_reviewed_draft() {
     back_to_change(&ann, "Roll back to an earlier release: executed");
     assert!(ann.text("#state").contains("draft"), "{}", ann.page_text());
     assert_eq!((events(&console, "change.drafted").len(), events(&console, "config.written").len()), (1, 3));
-    assert_eq!(read(&console, "web-1"), "10", "nothing holds before it was reviewed");
+    assert_eq!(read(&console, "web-1"), "10", "a draft has no effect before review");
 }

@@ -6,7 +6,7 @@ use crate::browser::{
     fixture::Console,
 };
 
-/// Two namespaces with values of several kinds; what is changed in `shop/prod` is reviewed by ann or bob.
+/// Creates two namespaces with values of several types. Changes to `shop/prod` need review by ann or bob.
 fn create_namespaces(console: &Console) {
     console.run("config namespaces create shop --direct yes --description Everywhere");
     let values = ["db/pool=10", "log/level=info", "limits={\"upload\":\"10Mi\",\"burst\":20}"];
@@ -54,7 +54,7 @@ fn drafts(ann: &Browser, url: &str) {
     ann.click("form[role=\"search\"] button");
     ann.wait_text("Search results");
     assert!(ann.has("#found a[href=\"/config/shop%2Fprod/values/motd\"]"), "{}", ann.page_text());
-    ann.assert_accessible("what was found in all namespaces");
+    ann.assert_accessible("search results");
     ann.go(&format!("{url}/config/shop%2Fprod"));
     ann.wait_text("after 1 approval");
     ann.wait_text("log/level");
@@ -66,7 +66,7 @@ fn drafts(ann: &Browser, url: &str) {
     ann.set_color_scheme("light");
     ann.go(&format!("{url}/config/shop%2Fprod?search=sundays"));
     ann.wait_text("motd");
-    assert!(!ann.has("#values a[href$=\"db%2Fpool\"]"), "only what was looked for");
+    assert!(!ann.has("#values a[href$=\"db%2Fpool\"]"), "only matches are listed");
     ann.go(&format!("{url}/config/shop%2Fprod/values/motd"));
     ann.unfold("draft-change");
     ann.type_in("#draft-change-value", "Open from nine to six.\nClosed on Sundays.\nOrders by mail.\n");
@@ -94,7 +94,7 @@ fn drafts(ann: &Browser, url: &str) {
     ann.wait_text("Submit for review: executed");
     ann.click("main a[href^=\"/changes/\"]");
     ann.wait_text("authors cannot approve their own changes");
-    assert!(!ann.has("form[action$=\"/do/approve-change\"]"), "it is her own");
+    assert!(!ann.has("form[action$=\"/do/approve-change\"]"), "authors cannot approve");
     ann.assert_accessible("a change of one's own");
 }
 
@@ -119,14 +119,14 @@ fn approves(bob: &Browser, url: &str) {
     bob.wait_text("Approve: executed");
 }
 
-/// Ann's page has stood open meanwhile, and lets her publish by now.
+/// Ann's page stayed open, and now offers to publish.
 fn publishes(ann: &Browser) {
     ann.wait_text("Good.");
     ann.submit("publish-change", &[]);
     ann.wait_text("Publish: executed");
 }
 
-/// Without scripts, and without a form: a viewer.
+/// Reads the history as a viewer, who gets no forms. The first page is read with JavaScript disabled.
 fn reads(reader: &Browser, url: &str) {
     let prefix = reader.script("return localStorage.prefix");
     reader.without_script(true);
@@ -169,7 +169,7 @@ fn staged_release_rolls_out_and_is_reverted_from_page() {
         assert_eq!(status, true, "{client}");
     }
     ann.wait_text("orders fail");
-    ann.assert_accessible("who has which release");
+    ann.assert_accessible("the clients of a rollout");
     ann.screenshot("stages-light.png");
     ann.submit("promote-release", &[]);
     ann.wait_text("Continue to the next stage: executed");

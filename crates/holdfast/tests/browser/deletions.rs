@@ -1,5 +1,5 @@
-//! Deletions from the page: confirmed with the name, gone stale, and abandoned at each step. The log says
-//! that each was executed once, or never.
+//! Deletions in the console: confirmed by name, stale, or abandoned at each step. The event log shows that
+//! each ran at most once.
 
 use crate::browser::{
     driver::{Browser, TIMEOUT},
@@ -29,12 +29,12 @@ impl Console {
         output.code == 0
     }
 
-    /// How many deletions of environments the log has.
+    /// The number of `environment.deleted` events.
     fn deletions(&self) -> usize {
         self.run("events --limit 500 --json").stdout.matches("environment.deleted").count()
     }
 
-    /// Has the deletion of an environment explained. The id of its request.
+    /// Opens the preview for deleting an environment. Returns the request ID.
     fn explain(&self, browser: &Browser, env: &str) -> String {
         browser.go(&format!("{}/apps/demo/{env}", self.platform.url()));
         browser.submit("delete-env", &[("reason", "it is over")]);
@@ -43,7 +43,7 @@ impl Console {
         id.as_str().expect("an id").to_owned()
     }
 
-    /// What the log says of a request.
+    /// The state of a request according to the log.
     fn verdict(&self, id: &str) -> String {
         let state = self.cli(&["requests", "show", id, "--json"]).json().expect("JSON");
         state["state"].as_str().expect("a verdict").to_owned()
@@ -54,7 +54,7 @@ impl Console {
 fn deletion_confirms_by_name_goes_stale_and_can_be_cancelled() {
     let mut console = Console::start();
     build_healthy(&console.dir.path().join("image"), "shop.example").expect("the demo's images");
-    // No agent runs them: what is declared and routed is enough to lose.
+    // No agent is needed: declared instances and routes already require confirmation.
     for env in ["prod", "beta", "left", "one", "two", "three"] {
         console.declare(env);
     }
@@ -69,7 +69,7 @@ fn deletion_confirms_by_name_goes_stale_and_can_be_cancelled() {
     console.platform.stop().expect("a clean shutdown");
 }
 
-/// Explained, with the command that does the same; not done with another name; done with its own.
+/// The preview shows the equivalent command. A wrong name is rejected; the right one confirms.
 fn confirmed(console: &Console, browser: &Browser) {
     let first = console.explain(browser, "prod");
     for text in ["prod.example", "2 of web", "demo/prod", "holdfast envs delete prod"] {
@@ -107,7 +107,7 @@ fn stale(console: &Console, browser: &Browser) {
     assert_eq!(console.deletions(), 1);
 }
 
-/// Closed with the explanation on the page: never seen, and it never will be.
+/// The browser is closed at the preview: the server never sees the request, so it can be voided.
 fn left(console: &Console, browser: Browser) {
     let request = console.explain(&browser, "left");
     browser.type_in("#typed", "demo/left");
@@ -118,18 +118,18 @@ fn left(console: &Console, browser: Browser) {
     assert_eq!(console.deletions(), 1);
 }
 
-/// How a browser ends after its person has confirmed.
+/// How the browser exits after the user has confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Closes {
-    /// With the form at the server, and no answer yet.
+    /// Closed after the server received the form, before the response.
     Sent,
-    /// With the answer on the page.
+    /// Closed after the response is shown.
     Answered,
-    /// By SIGKILL of everything that it is, with the form at the server.
+    /// Killed with SIGKILL after the server received the form.
     Killed,
 }
 
-/// The tab is closed after the confirmation reached the server: the act is still executed once.
+/// The browser exits after the confirmation reached the server: the deletion still runs exactly once.
 fn closed(console: &Console, env: &str, closes: Closes) {
     let (before, browser) = (console.deletions(), console.owner());
     let request = console.explain(&browser, env);
@@ -139,28 +139,28 @@ fn closed(console: &Console, env: &str, closes: Closes) {
         browser.wait_text("Delete an environment: executed");
         drop(browser);
     } else {
-        // The server stands still with the confirmation in its hands until the browser is gone.
+        // Pause the server at a failpoint, with the confirmation received, until the browser has exited.
         console.platform.stop_server_at("act.judged").expect("a failpoint");
         // Deferred: the driver waits for requests that a script starts directly, and this one gets no response now.
         browser.script(
             "const form = document.querySelector('form[action$=\"/do/delete-env\"]'); \
              setTimeout(() => form.requestSubmit(), 200)",
         );
-        console.platform.wait_server_stopped().expect("the form has left");
+        console.platform.wait_server_stopped().expect("the server received the form");
         match closes {
             Closes::Killed => browser.kill(),
             _ => drop(browser),
         }
         console.platform.resume_server().expect("it runs");
     }
-    // What was confirmed runs to its end.
+    // A confirmed action runs to completion.
     wait_for("the deletion", TIMEOUT, || (console.verdict(&request) == "executed").then_some(()))
         .unwrap_or_else(|error| panic!("{error}: {env}, {closes:?}: {}", console.verdict(&request)));
     assert!(!console.env_exists(env) && console.deletions() == before + 1, "{env}");
     assert_eq!(console.cli(&["requests", "void", &request, "--json"]).code, 5, "too late: {env}");
 }
 
-/// An app is deleted with what is left of it; one that is empty needs no name.
+/// Deletes an app together with its remaining environments.
 fn delete_app(console: &Console, browser: &Browser) {
     browser.go(&format!("{}/apps", console.platform.url()));
     browser.unfold("delete-app");

@@ -1,4 +1,4 @@
-//! A deploy of real instances, watched while it goes on, and what can be done about it.
+//! Follows a deploy of real instances live in the console, reads logs, and rolls back.
 
 use crate::browser::{driver::Browser, fixture::Console};
 use holdfast_testkit::{Manifest, image::build_healthy, wait_for};
@@ -29,22 +29,22 @@ fn a_deploy_is_watched_live_and_rolled_back_from_the_page() {
     browser.go(&environment);
     browser.wait_text("runs and is routed");
     browser.assert_accessible("an environment");
-    pictures(&browser, &url, &environment);
+    take_screenshots(&browser, &url, &environment);
     logs(&browser, &environment);
     rolled_back(&browser, &environment);
     drop(browser);
     console.platform.stop().expect("a clean shutdown");
 }
 
-/// Waits for a sentence on a page that is not loaded again.
+/// Waits for text to appear without a page reload.
 fn watched(browser: &Browser, sentence: &str) {
     browser.script("window.sameDocument = true");
     wait_for(sentence, Duration::from_secs(60), || browser.page_text().contains(sentence).then_some(()))
         .unwrap_or_else(|error| panic!("{error}: {}", browser.page_text()));
-    assert_eq!(browser.script("return window.sameDocument === true"), true, "it was watched, not reloaded");
+    assert_eq!(browser.script("return window.sameDocument === true"), true, "the page must not reload");
 }
 
-fn pictures(browser: &Browser, url: &str, environment: &str) {
+fn take_screenshots(browser: &Browser, url: &str, environment: &str) {
     for scheme in ["light", "dark"] {
         browser.set_color_scheme(scheme);
         let all = [
@@ -62,7 +62,7 @@ fn pictures(browser: &Browser, url: &str, environment: &str) {
     browser.set_color_scheme("light");
 }
 
-/// What an instance prints is there, and what it prints from then on is added.
+/// Views, follows and downloads the log of an instance.
 fn logs(browser: &Browser, environment: &str) {
     browser.go(environment);
     browser.click("#instances tbody th a");
@@ -80,7 +80,7 @@ fn rolled_back(browser: &Browser, environment: &str) {
     browser.go(environment);
     browser.submit("rollback", &[]);
     browser.wait_text("Roll back: executed");
-    // A reload is the same request.
+    // Keep the request ID, to look it up below.
     let request = browser.text("main a.id[href^=\"/requests\"]");
     browser.click("main p a");
     watched(browser, "Succeeded");

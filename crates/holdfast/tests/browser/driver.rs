@@ -1,6 +1,6 @@
-//! A real Chromium, driven over WebDriver: as much of that protocol as the tests need, spoken plainly.
+//! A minimal WebDriver client that drives a real Chromium.
 //!
-//! A client crate would bring an HTTP stack of its own; this is a dozen calls with one JSON body each.
+//! A client crate would add another HTTP stack, for a dozen calls with one JSON body each.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_testkit::{Process, alive, image::run, wait_for};
@@ -37,7 +37,7 @@ const FLAGS: [&str; 12] = [
     "--hide-scrollbars",
 ];
 
-/// Where a browser runs: what is done to its command, and how its driver is reached.
+/// Where a browser runs: how to adjust its command, and how to connect to its driver.
 pub struct Launcher {
     pub configure: Box<dyn Fn(&mut Command)>,
     pub connect: Arc<dyn Fn(u16) -> io::Result<TcpStream>>,
@@ -51,12 +51,12 @@ impl Launcher {
     }
 }
 
-/// A browser with an empty profile. It ends when it is dropped.
+/// A browser with an empty profile. It exits when dropped.
 pub struct Browser {
     port: u16,
     connect: Arc<dyn Fn(u16) -> io::Result<TcpStream>>,
     session: String,
-    /// Ended after the session, and before its profile is removed.
+    /// Stopped after the session ends, and before the profile is removed.
     driver: Option<Process>,
     _profile: tempfile::TempDir,
 }
@@ -75,7 +75,7 @@ impl Browser {
     fn launch(launcher: &Launcher, name: &str, binary: &str, flags: &[&str]) -> Self {
         let profile = tempfile::Builder::new().prefix("holdfast-browser-").tempdir().expect("a directory");
         let mut command = Command::new("chromedriver");
-        // It chooses a port itself: one that was free a moment ago may be another browser's.
+        // Let the driver pick its port: another browser may take one that was free a moment ago.
         command.arg("--port=0").env("HOME", profile.path()).current_dir(profile.path());
         (launcher.configure)(&mut command);
         let mut driver = Process::start(profile.path(), "chromedriver", &mut command)
@@ -83,7 +83,7 @@ impl Browser {
         let log = driver.log().to_owned();
         let port = driver
             .wait_until("its port", TIMEOUT, || listen_port(&std::fs::read_to_string(&log).ok()?))
-            .expect("a driver that says its port");
+            .expect("the driver logs its port");
         let mut browser = Self {
             port,
             connect: launcher.connect.clone(),
@@ -107,7 +107,7 @@ impl Browser {
         browser
     }
 
-    /// One call, and the value of its answer.
+    /// Sends one WebDriver request. Returns the `value` of the response.
     fn request(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, String> {
         let failed = |error: io::Error| error.to_string();
         let mut stream = (self.connect)(self.port).map_err(failed)?;
@@ -150,7 +150,7 @@ impl Browser {
         self.try_go(url).unwrap_or_else(|error| panic!("{url}: {error}"));
     }
 
-    /// The same for a page that may not load.
+    /// Like [`Self::go`], for a page that may fail to load.
     pub fn try_go(&self, url: &str) -> Result<(), String> {
         self.try_command("POST", "/url", Some(&json!({ "url": url }))).map(drop)
     }
@@ -159,7 +159,7 @@ impl Browser {
         self.command("GET", "/url", &Value::Null).as_str().expect("text").to_owned()
     }
 
-    /// What the browser keeps for the page's host.
+    /// The cookies for the current page's host.
     pub fn cookies(&self) -> Value {
         self.command("GET", "/cookie", &Value::Null)
     }
@@ -178,7 +178,7 @@ impl Browser {
     fn element(&self, css: &str) -> String {
         let find = || {
             let element = self.find(css);
-            // What is not there may come when the page is asked for again.
+            // `page_text` reloads the page after a network change, so the element may still appear.
             if element.is_none() {
                 self.page_text();
             }
@@ -187,7 +187,7 @@ impl Browser {
         wait_for(css, TIMEOUT, find).unwrap_or_else(|error| panic!("{error}: {}", self.page_text()))
     }
 
-    /// Does something with an element. A page that renews itself may have put another in its place by then.
+    /// Runs a command on an element. Retries if a live update has replaced the element.
     fn with(&self, css: &str, method: &str, what: &str, body: &Value) -> Value {
         let done = || {
             let path = format!("/element/{}/{what}", self.element(css));
@@ -209,18 +209,18 @@ impl Browser {
         self.with(css, "POST", "value", &json!({ "text": text }));
     }
 
-    /// Chooses of a list the entry with this value.
+    /// Selects the option with this value.
     pub fn choose(&self, css: &str, value: &str) {
         self.click(&format!("{css} option[value=\"{value}\"]"));
     }
 
-    /// What a person reads there.
+    /// The visible text of an element.
     pub fn text(&self, css: &str) -> String {
         self.with(css, "GET", "text", &Value::Null).as_str().expect("text").to_owned()
     }
 
-    /// Everything that a person reads. A browser gives a page up when the machine's network changes, as it does
-    /// by tests of containers that run beside this one: the page is then asked for again, as a person would.
+    /// The visible text of the page. Reloads on `ERR_NETWORK_CHANGED`, which concurrent container tests
+    /// cause.
     pub fn page_text(&self) -> String {
         let body = self.find("body").and_then(|body| {
             self.try_command("GET", &format!("/element/{body}/text"), None).ok()?.as_str().map(str::to_owned)
@@ -248,7 +248,7 @@ impl Browser {
         self.wait_until(text, || self.text("#lost").contains(text));
     }
 
-    /// Asserts that axe-core finds nothing against WCAG 2.2 AA and good practice.
+    /// Asserts that axe-core finds no violations of WCAG 2.2 AA or its best practices.
     #[track_caller]
     pub fn assert_accessible(&self, what: &str) {
         let axe = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tools/axe.min.js");
@@ -262,17 +262,17 @@ impl Browser {
         assert_eq!(violations, json!([]), "axe-core on {what}: {violations:#}");
     }
 
-    /// Runs a script in the page. What it returns.
+    /// Runs a script in the page, and returns its result.
     pub fn script(&self, script: &str) -> Value {
         self.command("POST", "/execute/sync", &json!({ "script": script, "args": [] }))
     }
 
-    /// The same with a callback as its last argument.
+    /// Runs an asynchronous script, which passes its result to the callback in its last argument.
     pub fn script_async(&self, script: &str) -> Value {
         self.command("POST", "/execute/async", &json!({ "script": script, "args": [] }))
     }
 
-    /// Presses keys where the focus is.
+    /// Presses a key on the focused element.
     pub fn press(&self, key: &str) {
         let keys = json!({ "actions": [{ "type": "key", "id": "keys", "actions": [
             { "type": "keyDown", "value": key }, { "type": "keyUp", "value": key }] }] });
@@ -283,7 +283,7 @@ impl Browser {
         self.command("POST", "/goog/cdp/execute", &json!({ "cmd": name, "params": params }));
     }
 
-    /// Clicks what downloads a file. Its name.
+    /// Clicks a download link or button. Returns the file name.
     pub fn download(&self, css: &str) -> String {
         let dir = tempfile::tempdir().expect("a directory");
         self.devtools(
@@ -296,7 +296,7 @@ impl Browser {
         wait_for("a download", TIMEOUT, || name().filter(is_whole)).expect("a file")
     }
 
-    /// From now on pages run no script, or do again.
+    /// Disables or re-enables JavaScript.
     pub fn without_script(&self, without: bool) {
         self.devtools("Emulation.setScriptExecutionDisabled", &json!({ "value": without }));
     }
@@ -307,7 +307,7 @@ impl Browser {
         self.devtools("Emulation.setEmulatedMedia", &features);
     }
 
-    /// Saves up to 1,800 pixels of the page: in the documentation with `UPDATE_IMAGES`, or else beside the build.
+    /// Saves up to 1,800 pixels of the page to `target/browser`, or to `docs/images` with `UPDATE_IMAGES`.
     pub fn screenshot(&self, name: &str) {
         let window = self.command("GET", "/window/rect", &Value::Null);
         let total = self.script("return document.documentElement.scrollHeight").as_u64().expect("a number");
@@ -325,13 +325,13 @@ impl Browser {
         std::fs::write(folder.join(name), bytes).expect("written");
     }
 
-    /// Opens another window and goes on in it. The one before.
+    /// Opens a new tab and switches to it. Returns the handle of the previous one.
     pub fn open_window(&self) -> String {
         let response = self.command("POST", "/window/new", &json!({ "type": "tab" }));
         self.window(response["handle"].as_str().expect("a window"))
     }
 
-    /// Goes on in another window.
+    /// Switches to another tab. Returns the handle of the previous one.
     pub fn window(&self, handle: &str) -> String {
         let before = self.command("GET", "/window", &Value::Null).as_str().expect("a window").to_owned();
         self.command("POST", "/window", &json!({ "handle": handle }));
@@ -358,19 +358,19 @@ impl Browser {
         self.wait_text("Log out");
     }
 
-    /// Opens an act that is folded away.
+    /// Expands the collapsed form of an action.
     pub fn unfold(&self, act: &str) {
         self.click(&format!("#{act}-summary"));
     }
 
-    /// Opens an act that asks for the login again, and gives this token.
+    /// Expands the form of an action that needs re-authentication, and logs in with this token.
     pub fn unfold_with(&self, act: &str, token: &str) {
         self.unfold(act);
         self.click(&format!("#{act}-login"));
         self.enter_token(token);
     }
 
-    /// Ends the browser and its driver by SIGKILL, with whatever was on its way.
+    /// Kills the browser and its driver with SIGKILL, dropping requests in flight.
     pub fn kill(mut self) {
         let driver = self.driver.take().expect("a driver");
         let mut all = vec![driver.pid()];
@@ -380,12 +380,12 @@ impl Browser {
         }
         let name = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         let is_browser = |pid: &u32| alive(*pid) && name(*pid).starts_with("chromium");
-        assert!(all.iter().any(is_browser), "the browser itself is among them");
+        assert!(all.iter().any(is_browser), "Chromium is a child of the driver");
         all.iter().for_each(|pid| holdfast_testkit::kill(*pid, 9));
         wait_for("its end", TIMEOUT, || (!all.iter().any(is_browser)).then_some(())).expect("it is gone");
     }
 
-    /// Opens the form of an act, types into these fields, and sends it.
+    /// Expands the form of an action, fills in these fields, and submits it.
     pub fn submit(&self, act: &str, fields: &[(&str, &str)]) {
         self.unfold(act);
         for (field, text) in fields {
@@ -394,7 +394,7 @@ impl Browser {
         self.send(act);
     }
 
-    /// Sends the form of an act.
+    /// Submits the form of an action.
     pub fn send(&self, act: &str) {
         self.click(&format!("form[action$=\"/do/{act}\"] button"));
     }
@@ -402,7 +402,7 @@ impl Browser {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        // Asked to end its browser; what it leaves ends with it.
+        // Ask the driver to quit the browser. Dropping the driver stops any remaining processes.
         let _gone_already = self.try_command("DELETE", "", None);
         self.driver.take();
     }
@@ -416,13 +416,13 @@ pub fn trust_flag(certificate: &Path) -> String {
     format!("--ignore-certificate-errors-spki-list={}", key.trim())
 }
 
-/// The port on which a driver listens, by what it has printed.
+/// Parses the driver's port from its log.
 fn listen_port(log: &str) -> Option<u16> {
     let (port, _) = log.split_once("started successfully on port ")?.1.split_once('.')?;
     port.parse().ok()
 }
 
-/// The processes that a process has started, by any of its threads.
+/// The child processes of all threads of a process.
 fn children(of: u32) -> Vec<u32> {
     let threads = std::fs::read_dir(format!("/proc/{of}/task")).into_iter().flatten().flatten();
     let texts = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
@@ -431,7 +431,7 @@ fn children(of: u32) -> Vec<u32> {
         .collect()
 }
 
-/// A whole answer, if it is there.
+/// Parses the JSON body of a response; `None` while it is incomplete.
 fn parse_response(bytes: &[u8]) -> Option<Value> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?.to_ascii_lowercase();

@@ -13,14 +13,14 @@ pub struct Console {
 }
 
 impl Console {
-    /// Nothing runs yet.
+    /// Starts no process.
     pub fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-web-").tempdir().expect("a directory");
         let platform = Platform::new(&program(), &dir.path().join("run")).expect("a platform");
         Self { platform, dir }
     }
 
-    /// A server runs, and nothing else.
+    /// Starts only the server.
     pub fn start() -> Self {
         let mut console = Self::new();
         console.platform.start_server().expect("a server");

@@ -1,8 +1,8 @@
 //! The web console in a real Chromium, against real servers: what a user sees, and that nothing runs without
 //! confirmation.
 //!
-//! Needs root, `chromium`, `chromium-driver`, `target/tools/axe.min.js` and `target/tools/provider`, all of
-//! which `make setup` brings; without them it fails and says so. `UPDATE_IMAGES=1` keeps pictures in `docs/images`.
+//! Needs root, `chromium`, `chromium-driver`, `target/tools/axe.min.js` and `target/tools/provider`; `make
+//! setup` installs the tools. `UPDATE_IMAGES=1` saves screenshots to `docs/images`.
 
 pub mod driver;
 mod fixture;

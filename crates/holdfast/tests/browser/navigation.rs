@@ -1,4 +1,4 @@
-//! Reading: logging in, every page, without a script, with keys alone, and when the server is gone.
+//! Navigation: login, every page, use without JavaScript or mouse, and server outages.
 
 use crate::browser::{
     driver::{Browser, Launcher, TIMEOUT},
@@ -38,7 +38,7 @@ fn a_person_logs_in_and_reads_every_page() {
     browser.go(&format!("{url}/nodes"));
     browser.enter_token(&console.owner_token());
     browser.wait_text("Log out");
-    assert_eq!(browser.url(), format!("{url}/nodes"), "back to where one wanted to go");
+    assert_eq!(browser.url(), format!("{url}/nodes"), "redirects to the requested page");
     for scheme in ["light", "dark"] {
         browser.set_color_scheme(scheme);
         for path in PAGES {
@@ -51,7 +51,7 @@ fn a_person_logs_in_and_reads_every_page() {
             assert!(sent.as_f64().is_some_and(|sent| sent > 1000.0 && sent < 100e3), "{path}: {sent} bytes");
         }
     }
-    only_keys(&browser, &url);
+    keyboard_only(&browser, &url);
     browser.click("form.who button");
     browser.wait_text("You are logged out.");
     browser.go(&format!("{url}/events"));
@@ -59,8 +59,8 @@ fn a_person_logs_in_and_reads_every_page() {
     without_script(&browser, &url, &console.owner_token());
 }
 
-/// The first stop of the tabulator jumps over the menu; what has the focus can be seen.
-fn only_keys(browser: &Browser, url: &str) {
+/// The first tab stop is a link that skips the menu, and the focus is visible.
+fn keyboard_only(browser: &Browser, url: &str) {
     browser.go(&format!("{url}/events"));
     browser.press("\u{E004}");
     let focus = "const at = document.activeElement; const style = getComputedStyle(at);
@@ -73,7 +73,7 @@ fn only_keys(browser: &Browser, url: &str) {
     assert_eq!(inside, true);
 }
 
-/// Everything is there without a script: rows, ages, forms.
+/// Pages and forms work without JavaScript.
 fn without_script(browser: &Browser, url: &str, token: &str) {
     browser.without_script(true);
     browser.log_in(url, token);
@@ -110,7 +110,7 @@ fn home_page_loads_quickly() {
         .collect();
     times.sort_by(f64::total_cmp);
     eprintln!("the first page, from request to last byte, in ms: {times:?}");
-    // The best of ten: what others do on the machine is not the page's.
+    // Use the best of ten, to exclude other load on the machine.
     assert!(times[0] < 50.0, "{times:?}");
 }
 
@@ -119,15 +119,15 @@ fn shows_server_outage_and_session_expiry() {
     let mut console = Console::start();
     let (url, browser) = (console.platform.url(), console.owner());
     browser.go(&format!("{url}/events"));
-    browser.script(WATCHED);
+    browser.script(RECORD_FETCHES);
     console.token("seen-live", "viewer", "1h");
     browser.wait_until("the event to appear", || browser.text("#events").contains("token.created"));
-    let reads = wait_for("the page to read by itself", TIMEOUT, || {
+    let reads = wait_for("a background request", TIMEOUT, || {
         browser.script("return window.read").as_array().filter(|reads| !reads.is_empty()).cloned()
     })
-    .expect("a page that reads");
-    assert!(reads.iter().all(|result| result == "true"), "not in a visitor's name: {reads:?}");
-    // Stopped, not dead: the connection stays and nothing comes.
+    .expect("the page polls");
+    assert!(reads.iter().all(|result| result == "true"), "not marked as unattended: {reads:?}");
+    // A paused server: the connection stays open, but no response comes.
     let pid = console.platform.process(Role::Server).expect("it runs").pid();
     holdfast_testkit::kill(pid, libc::SIGSTOP);
     let since = Instant::now();
@@ -139,13 +139,13 @@ fn shows_server_outage_and_session_expiry() {
     holdfast_testkit::kill(pid, libc::SIGCONT);
     browser.wait_until("the banner to go", || browser.text("#lost").is_empty());
     browser.wait_text("The server is reachable again.");
-    // Dead: reported at once, and what was there stays readable.
+    // A killed server: the page reports it and stays readable.
     console.platform.kill_hard(Role::Server);
     browser.wait_banner("The data on this page is old");
     browser.assert_accessible("a page whose server is gone");
     assert!(browser.text("#events").contains("token.created"));
     console.platform.start_server().expect("it starts again");
-    // Sessions end with the process that keeps them.
+    // Sessions do not survive a server restart.
     browser.wait_banner("Your session has ended");
     browser.click("#lost a");
     browser.enter_token(&console.owner_token());
@@ -177,8 +177,8 @@ fn form_input_survives_server_outage_and_session_expiry() {
     browser.wait_text("typed-before");
 }
 
-/// Keeps what the page says of each of its own reads.
-const WATCHED: &str = "const sent = window.fetch; window.read = []; window.fetch = (url, how) => { \
+/// Records the `holdfast-unattended` header of each background request of the page.
+const RECORD_FETCHES: &str = "const sent = window.fetch; window.read = []; window.fetch = (url, how) => { \
                        window.read.push(how.headers['holdfast-unattended']); return sent(url, how); };";
 
 #[test]
@@ -193,8 +193,7 @@ fn session_ends_with_token_and_viewer_is_read_only() {
     browser.go(&format!("{url}/views"));
     browser.wait_text("read access only");
     assert!(!browser.has("form[action*=\"/do/\"]"));
-    // A page is open while its token is revoked.
-    // The browser starts first, which may take longer than the token lives.
+    // The token expires while a page is open. Start the browser first: that can outlast the token.
     let other = Browser::start(&Launcher::local());
     other.go(&format!("{url}/login"));
     other.log_in(&url, &console.token("short", "owner", "10s"));

@@ -1,5 +1,5 @@
-//! Logging in by way of a real OpenID provider, `oidc-provider`, which `make setup` brings. It is reached as
-//! `localhost` and the server as `127.0.0.1`: to a browser these are two sites, as they are for people.
+//! Login through a real OpenID provider (`oidc-provider`, installed by `make setup`). The provider is at
+//! `localhost` and the server at `127.0.0.1`, so the browser treats them as two sites, as in production.
 
 use crate::browser::{
     driver::{Browser, Launcher, TIMEOUT},
@@ -28,7 +28,7 @@ fn start_server(console: &mut Console, issuer: &str) {
 fn start_provider(dir: &Path, port: u16, issuer: &str, server: &str) -> Process {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let modules = root.join("../../target/tools/provider/node_modules");
-    assert!(modules.is_dir(), "{}: make setup brings it", modules.display());
+    assert!(modules.is_dir(), "{}: run make setup", modules.display());
     let mut command = Command::new("node");
     command.arg(root.join("tests/provider/provider.mjs")).arg(modules).arg(port.to_string());
     command.args([issuer, &format!("{server}/login/corp/callback"), SECRET]);
@@ -75,17 +75,17 @@ fn user_logs_in_through_linked_real_provider() {
     console.run(&command.replace("NAME", "ann"));
     let listed = console.run("users list").stdout;
     assert!(listed.contains(&format!("ann-248289 at {issuer}")), "{listed}");
-    // The provider knows the browser by now and asks nothing.
+    // The provider has a session now, and does not prompt.
     browser.go(&format!("{url}/login?to=%2Fapps"));
     browser.click("#providers a");
     browser.wait_text("developer in main");
-    assert_eq!(browser.url(), format!("{url}/apps"), "on to where one wanted to go");
+    assert_eq!(browser.url(), format!("{url}/apps"), "redirects to the requested page");
     browser.go(&format!("{url}/members"));
     browser.wait_text("Your tokens");
     browser.unfold("own-token");
     browser.click("#own-token-login");
     browser.click("#providers a");
-    // It asks again, although it knows the browser.
+    // Re-authentication prompts despite that session.
     log_in_at_provider(&browser);
     browser.type_in("#own-token-name", "laptop");
     browser.choose("#own-token-role", "developer");

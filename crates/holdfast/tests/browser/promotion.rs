@@ -1,5 +1,5 @@
-//! Guarded acts in a cluster of three real servers that wait for an operator: explained, confirmed,
-//! gone stale, and abandoned at each step.
+//! Guarded actions in a three-server cluster with manual failover: previewed, confirmed, stale, and abandoned
+//! at each step.
 
 use crate::browser::driver::{Browser, Launcher};
 use holdfast_testkit::cluster::{Cluster, NAMES};
@@ -23,7 +23,7 @@ fn epoch(cluster: &Cluster) -> u64 {
     cluster.status(1).expect("a status")["epoch"].as_u64().expect("a number")
 }
 
-/// Has an act explained: the page that could be confirmed.
+/// Submits the form of an action, which opens its preview.
 fn explain(browser: &Browser, act: &str, member: &str, reason: &str) {
     browser.go(&format!("{URL}/cluster"));
     browser.unfold(act);
@@ -64,8 +64,8 @@ fn promotion_explain_cancel_confirm_and_stale_rejection() {
     browser.wait_text("The preview is out of date");
     browser.wait_text(&format!("epoch was {before} and is {}", before + 1));
     browser.wait_text("not executed");
-    browser.assert_accessible("an act that went stale");
-    browser.wait_until("the new authority on the page", || {
+    browser.assert_accessible("a stale preview");
+    browser.wait_until("the new leader on the page", || {
         browser.go(&format!("{URL}/cluster"));
         browser.page_text().contains("Leader\ntwo")
     });
@@ -78,7 +78,7 @@ fn promotion_explain_cancel_confirm_and_stale_rejection() {
     }
 }
 
-/// Asks until the promotion is not denied any more: the primary was heard a moment ago.
+/// Retries the preview until it succeeds: promotion is denied shortly after the leader's last contact.
 fn explain_promotion(browser: &Browser) {
     browser.wait_until("a promotion that is not denied", || {
         explain(browser, "promote", NAMES[1], "the primary is gone");
@@ -86,7 +86,7 @@ fn explain_promotion(browser: &Browser) {
     });
 }
 
-/// The browser is closed with the form filled in, and with the explanation on the page: nothing happens.
+/// Closes the browser at the filled-in form, then at the preview. Neither changes anything.
 fn abandon(cluster: &Cluster, browser: Browser, before: u64) {
     browser.go(&format!("{URL}/cluster"));
     browser.unfold("promote");

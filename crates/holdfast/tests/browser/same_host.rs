@@ -47,7 +47,7 @@ impl Fixture {
         Self { developer: console.token("dev", "developer", "1h"), console, url }
     }
 
-    /// Applies the app with an `http`, a `tls` and a `tcp` route. The owner does, since the port can be any.
+    /// Applies the app with an `http`, a `tls` and a `tcp` route, as the owner, who may use any port.
     fn apply(&self, http: &str, tls: &str) -> Cli {
         let (image, tcp) = (self.console.dir.path().join("image"), self.console.platform.tcp_port());
         let manifest = format!(
@@ -69,7 +69,7 @@ impl Fixture {
         self.console.platform.apply(&manifest).expect("it runs")
     }
 
-    /// Sends a request to the server as the app could. The head and the body of the response.
+    /// Replays headers to the server, as the app could. Returns the response's head and body.
     fn replay(&self, headers: &str, method: &str, path: &str) -> String {
         let mut curl = Command::new("curl");
         curl.args(["-sik", "--noproxy", "*", "-X", method, "-H", "sec-fetch-site: same-origin"]);
@@ -81,7 +81,8 @@ impl Fixture {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Goes from the console to the app, and tries all that the app has received. Whether that has the cookie.
+    /// Navigates from the console to the app, and checks that the headers it received grant no access.
+    /// Returns whether they contain the session cookie.
     fn visit(&self, browser: &Browser, host: &str, port: u16) -> bool {
         browser.go(&format!("{}/tokens", self.url));
         browser.wait_text("owner in main");
@@ -115,7 +116,8 @@ impl Fixture {
         has_cookie
     }
 
-    /// Lets the app on a port set the cookie of a session of its own. The address of a page in that session.
+    /// Session fixation: the app on `port` sets the cookie of the developer's session. Returns a URL in that
+    /// session.
     fn plant(&self, browser: &Browser, port: u16) -> String {
         let login = self.console.platform.url().replace("http:", "https:") + "/login";
         let mut curl = Command::new("curl");
@@ -149,9 +151,9 @@ fn app_on_console_host_gains_no_access() {
     assert!(!fixture.visit(&browser, SIBLING, edge) && !fixture.visit(&browser, SIBLING, tcp));
     assert!(!fixture.visit(&browser, CONSOLE, edge), "the edge removes the cookie");
     fixture.plant(&browser, edge);
-    assert!(fixture.visit(&browser, CONSOLE, tcp), "the session has outlived that");
+    assert!(fixture.visit(&browser, CONSOLE, tcp), "the session must survive");
 
-    // The first page of a session need not be one of the console's.
+    // The first page of a session may be an error page.
     browser.go(&format!("{}/login?to=/none", fixture.url));
     browser.enter_token(&fixture.console.owner_token());
     browser.wait_text("there is no such page");
@@ -169,7 +171,7 @@ fn app_on_console_host_gains_no_access() {
     fixture.console.platform.stop().expect("a clean shutdown");
 }
 
-/// Once the server knows its name, the edge closes the route that has it, and no new one gets it.
+/// With `--server-name`, the edge closes the existing route for that name, and new ones are rejected.
 fn reserve_name(fixture: &mut Fixture) {
     fixture.console.platform.serve_with(&["--server-name", CONSOLE]);
     fixture.console.platform.restart_server().expect("a server");

@@ -1,4 +1,4 @@
-//! The page of a server that others reach.
+//! The console of a server that listens on a public address, and so uses TLS.
 
 use crate::browser::{
     driver::{Browser, Launcher, TIMEOUT, trust_flag},
@@ -7,7 +7,7 @@ use crate::browser::{
 use holdfast_testkit::{Process, clean_command, free_ports, image::run, program, wait_for};
 use std::{path::Path, process::Command};
 
-/// The program on this machine, with nothing of the caller's own Holdfast.
+/// A `holdfast` command, isolated from the caller's configuration.
 fn holdfast(dir: &Path, arguments: &[&str]) -> Command {
     let mut command = clean_command(program());
     command.current_dir(dir).env("HOLDFAST_CONFIG", dir.join("context.toml")).args(arguments);
@@ -36,7 +36,7 @@ fn cookie_is_secure_over_tls() {
     assert_eq!((&cookie["secure"], &cookie["httpOnly"]), (&true.into(), &true.into()), "{cookie}");
     assert_eq!((&cookie["sameSite"], &cookie["path"]), (&"Strict".into(), &"/".into()), "{cookie}");
 
-    // The page goes on reading by itself, and its forms are taken.
+    // Pages load and forms are accepted over TLS.
     browser.go(&format!("{url}/tokens"));
     assert!(!browser.page_text().contains("made-elsewhere"));
     let mut create = holdfast(dir.path(), &["tokens", "create", "made-elsewhere", "--role", "viewer"]);
@@ -45,7 +45,7 @@ fn cookie_is_secure_over_tls() {
     browser.wait_text("token.created");
     browser.click("form.who button");
     browser.wait_text("You are logged out.");
-    assert_eq!(browser.cookies(), serde_json::json!([]), "the browser has forgotten it");
+    assert_eq!(browser.cookies(), serde_json::json!([]), "logout deletes the cookie");
     browser.go(&format!("http://127.0.0.1:{port}/"));
     browser.wait_text("plain HTTP request sent to a TLS port");
 }

@@ -1,5 +1,5 @@
-//! The audit log of three members: each attempt is recorded once, whichever member is killed, and tampering is
-//! detected.
+//! The audit log of three members: each attempt is recorded once, whichever member is killed, and tampering
+//! is detected.
 
 use crate::cluster::{ALL, faulty_disk::Disk};
 use holdfast_testkit::cluster::http_client::{self, Answer, Call};
@@ -15,12 +15,12 @@ fn send(cluster: &Cluster, at: usize, path: &str, id: &str, body: &Value) -> Ans
     cluster.post(at, path, &[("idempotency-key", id)], body)
 }
 
-/// Everything that a member knows of the audit.
+/// The audit log as a member serves it.
 fn audit(cluster: &Cluster, at: usize) -> Value {
     cluster.read(at, "/v1/audit?limit=500")
 }
 
-/// The types of the rows about a request, in their order.
+/// The types of a request's audit rows, in order.
 fn row_types(audit: &Value, id: &str) -> Vec<String> {
     let rows = audit["rows"].as_array().expect("rows").iter();
     let rows = rows.filter(|row| row["request"]["id"] == id);
@@ -47,8 +47,7 @@ fn reads_all(cluster: &Cluster, at: usize) {
     });
 }
 
-/// One attempt of every kind, each with its id and how the audit calls it. Members 1 and 2 are gone for a
-/// while.
+/// Makes one attempt of every kind, and returns the id and audit type of each. Restarts members 1 and 2.
 fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     let (executed, refused, denied, failed, abandoned) = (id(), id(), id(), id(), id());
     assert_eq!(send(cluster, 1, "/v1/tokens", &executed, &ledger::token()).status, 200);
@@ -68,8 +67,8 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     assert_eq!(answer.status, 200, "{answer:?}");
     cluster.stop(2);
     cluster.kill(1);
-    // What is written before it knows that it is alone may be executed once the others are back.
-    wait_some("member 0 to know that it is alone", || {
+    // A write accepted before it notices the lost quorum could still commit when the others return.
+    wait_some("member 0 to notice the lost quorum", || {
         cluster.get(0, "/health/ready").ok().filter(|answer| answer.status == 503)
     });
     let answer = send(cluster, 0, "/v1/tokens", &failed, &ledger::token());
@@ -111,7 +110,7 @@ fn audit_lists_each_attempt_once_after_any_member_is_killed() {
             let dead = journal(shown, NAMES[at]);
             dead["unread"].is_string() && dead["as_of"].is_u64()
         });
-        // What was read of it before is still shown.
+        // Rows already fetched from the dead member are still shown.
         once(&cluster, other);
         cluster.start(at);
         cluster.wait_voters(3);
@@ -144,13 +143,13 @@ fn assert_tampering_is_detected(cluster: &mut Cluster) {
     for name in NAMES.iter().take(3) {
         assert!(sound.stdout.lines().any(|line| line.starts_with(name)), "{sound:?}");
     }
-    // By hand, as the page says.
+    // The manual check in `docs/audit.md` gives the same head.
     let by_hand = by_hand(cluster.data(0));
     assert!(sound.stdout.contains(&by_hand), "{by_hand} is not in {sound:?}");
-    // The member that sequenced saw the most.
+    // The leader's journal has the most entries.
     let (data, path) = (cluster.data(0).display().to_string(), cluster.data(0).join("audit/journal"));
     let offline = |cluster: &Cluster| cluster.cli(0, &["audit", "verify", "--data-dir", &data]);
-    offline(cluster).executed().expect("it is sound");
+    offline(cluster).executed().expect("an intact journal");
     cluster.kill(0);
     let mut bytes = std::fs::read(&path).expect("a journal");
     let last = bytes[..bytes.len() - 1].iter().rposition(|byte| *byte == b'\n').expect("a line");
@@ -197,7 +196,7 @@ fn full_disk_rejects_guarded_actions_and_shows_in_readiness() {
     assert_eq!(ready.status, 200, "{ready:?}");
     let reason = ready.body["reason"].as_str().unwrap_or_default();
     assert!(reason.contains("the audit log cannot be written"), "{ready:?}");
-    assert_eq!(cluster.response(0, "/v1/nodes").status, 200, "reads go on");
+    assert_eq!(cluster.response(0, "/v1/nodes").status, 200, "reads still work");
     disk.clear();
     wait_audit(&cluster, 0, "the gap to be written", |shown| {
         shown["rows"].as_array().is_some_and(|rows| rows.iter().any(|row| row["type"] == "lost"))

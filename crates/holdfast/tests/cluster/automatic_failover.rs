@@ -19,7 +19,7 @@ fn a_cluster_of_three_forms_serves_and_forwards() {
     reads_are_labelled(&cluster, leader, follower);
     cluster.assert_consistent(&ALL);
 
-    // All at once, and twice.
+    // Restart all members at once, twice.
     for _ in 0..2 {
         cluster.kill_all(&ALL);
         cluster.start_all(&ALL);
@@ -64,7 +64,7 @@ fn reads_are_labelled(cluster: &Cluster, leader: usize, follower: usize) {
 
 #[test]
 fn fm_cfg2_leader_failover_keeps_acknowledged_writes() {
-    let mut cluster = Cluster::of_three();
+    let mut cluster = Cluster::with_default_timeouts();
     let leader = cluster.wait_leader(&ALL);
     let rest = others(leader);
     let reviewed = Review::begin(&cluster, leader, "shop");
@@ -79,26 +79,26 @@ fn fm_cfg2_leader_failover_keeps_acknowledged_writes() {
     let next = cluster.wait_leader(&rest);
     assert_ne!(next, leader);
     writers.wait_executed(30);
-    // Reads went on all the while and go on.
+    // Reads still work.
     assert_eq!(cluster.response(rest[0], "/v1/nodes").status, 200);
-    followed.goes_on(&cluster, &rest);
+    followed.write_and_read(&cluster, &rest);
     cluster.start(leader);
     cluster.wait_voters(3);
-    followed.ends(&cluster, &ALL);
+    followed.finish(&cluster, &ALL);
     writers.wait_executed(10);
     let ledger = writers.stop();
     let count = ledger.verify(&cluster, &ALL);
     assert!(count.executed >= 70, "{count:?}");
-    reviewed.ends(&cluster, &ALL);
+    reviewed.finish(&cluster, &ALL);
     scheduled.was_published(&cluster, &ALL);
-    // How short it is where nothing else runs is for `make bench`; here the machine is full of tests.
-    let gap = ledger.first_after(killed).expect("writes went on") - killed;
+    // A loose bound, since other tests load the machine; `make bench` measures the real gap.
+    let gap = ledger.first_after(killed).expect("a later write") - killed;
     assert!(gap < Duration::from_secs(5), "{gap:?} without a write");
 }
 
-/// So many followers of so many members are killed under load.
+/// Kills `victims` followers in a cluster of `members`, under load.
 fn minority(members: usize, victims: usize) {
-    // The leader lives, and is not to lose an election only because five servers and all else share a few cores.
+    // `STABLE_LEADER` prevents spurious elections when five servers share a few busy cores.
     let mut cluster =
         Cluster::of(ClusterOptions { members, flags: STABLE_LEADER, ..ClusterOptions::default() });
     let all: Vec<usize> = (0..members).collect();
@@ -113,20 +113,20 @@ fn minority(members: usize, victims: usize) {
     cluster.kill_all(gone);
     writers.wait_executed(30);
     for at in &alive {
-        assert_eq!(cluster.response(*at, "/v1/nodes").status, 200, "reads go on");
+        assert_eq!(cluster.response(*at, "/v1/nodes").status, 200, "reads still work");
         assert_eq!(cluster.response(*at, "/health/ready").status, 200);
-        assert!(review.approve(&cluster, *at).is_executed(), "reviews go on");
+        assert!(review.approve(&cluster, *at).is_executed(), "reviews still work");
     }
-    followed.goes_on(&cluster, &alive);
+    followed.write_and_read(&cluster, &alive);
     gone.iter().for_each(|at| cluster.start(*at));
     cluster.wait_voters(members);
-    followed.ends(&cluster, &all);
+    followed.finish(&cluster, &all);
     writers.wait_executed(10);
     let ledger = writers.stop();
     let count = ledger.verify(&cluster, &all);
     let first = ledger.0.iter().find(|record| !record.reported.is_executed());
     assert_eq!((count.not_executed, count.unknown), (0, 0), "{first:?}");
-    review.ends(&cluster, &all);
+    review.finish(&cluster, &all);
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn fm_cfg3_quorum_loss_blocks_writes_stale_reads_are_opt_in() {
         (record.reported == Reported::NotExecuted).then_some(record)
     });
     assert!(refused.detail.starts_with("503") && refused.detail.contains("majority"), "{refused:?}");
-    assert_eq!(review.approve(&cluster, leader), Reported::NotExecuted, "nor is anything approved");
+    assert_eq!(review.approve(&cluster, leader), Reported::NotExecuted, "approvals fail too");
     let wait_unavailable = |path: &str| {
         wait_some(&format!("503 for {path}"), || {
             cluster.get(leader, path).ok().filter(|answer| answer.status == 503)
@@ -168,18 +168,18 @@ fn fm_cfg3_quorum_loss_blocks_writes_stale_reads_are_opt_in() {
     assert_eq!(wait_unavailable("/v1/tokens").code(), "no_quorum", "plain reads become too old");
     let stale = cluster.response(leader, "/v1/tokens?consistency=stale");
     assert!(stale.status == 200 && stale.header("holdfast-age").is_some(), "{stale:?}");
-    followed.is_read(&cluster, &[leader]);
+    followed.assert_stale_reads(&cluster, &[leader]);
 
     cluster.start_all(&rest);
     cluster.wait_voters(3);
-    followed.ends(&cluster, &ALL);
+    followed.finish(&cluster, &ALL);
     writers.wait_executed(10);
     writers.stop().verify(&cluster, &ALL);
-    review.ends(&cluster, &ALL);
+    review.finish(&cluster, &ALL);
     assert_eq!(cluster.response(leader, "/health/ready").status, 200);
 }
 
-/// The leader is cut off with its own clients; everybody else goes on.
+/// Partitions the leader and its clients from the majority, which keeps serving.
 fn cut_off(direction: Direction) {
     let cluster = Cluster::of_three();
     let leader = cluster.wait_leader(&ALL);
@@ -192,26 +192,26 @@ fn cut_off(direction: Direction) {
     cluster.host(leader).cut(direction);
     let next = cluster.wait_leader(&rest);
     outside.wait_executed(20);
-    followed.goes_on(&cluster, &rest);
+    followed.write_and_read(&cluster, &rest);
     let started = Instant::now();
     let read = cluster.response(leader, "/v1/tokens?consistency=linearizable");
     assert_eq!(read.status, 503, "{} leads, was {}: {read:?}", NAMES[next], NAMES[leader]);
-    assert!(started.elapsed() < Duration::from_secs(6), "fast, and not after {:?}", started.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(6), "the read took {:?} to fail", started.elapsed());
     let stale = cluster.response(leader, "/v1/tokens?consistency=stale");
     assert!(stale.status == 200 && stale.header("holdfast-age").is_some(), "{stale:?}");
     let known = cluster.cli(leader, &["tokens", "list", "--stale"]);
     assert!(known.code == 0 && known.stderr.contains("may have newer data"), "{known:?}");
     let lost = review.approve(&cluster, leader);
     assert!(!lost.is_executed(), "nothing is approved without a quorum: {lost:?}");
-    followed.is_read(&cluster, &[leader]);
+    followed.assert_stale_reads(&cluster, &[leader]);
     let cut = Instant::now();
     cluster.host(leader).heal();
     cluster.wait_voters(3);
     wait_writable(&cluster, &[leader]);
-    followed.ends(&cluster, &ALL);
+    followed.finish(&cluster, &ALL);
     let (inside, outside) = (inside.stop(), outside.stop());
-    review.ends(&cluster, &ALL);
-    assert!(outside.count(|record| record.sent > cut) > 0, "writes went on");
+    review.finish(&cluster, &ALL);
+    assert!(outside.count(|record| record.sent > cut) > 0, "writes continued");
     let count = inside.verify(&cluster, &ALL);
     eprintln!(
         "{direction:?}: {next} took over; inside {count:?}, outside {:?}",
@@ -234,7 +234,7 @@ fn fm_cfg4_leader_that_cannot_receive_is_replaced() {
     cut_off(Direction::In);
 }
 
-/// Kibibytes of memory that a process has.
+/// A process's resident memory in KiB.
 fn resident(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a figure");
@@ -259,22 +259,20 @@ fn fm_cfg5_paused_follower_costs_bounded_memory_and_recovers() {
         cluster.member_status(leader, slow).filter(|row| row["trouble"].is_string())
     });
     assert!(review.approve(&cluster, other).is_executed(), "without the slow one");
-    followed.goes_on(&cluster, &[leader, other]);
+    followed.write_and_read(&cluster, &[leader, other]);
     cluster.signal(slow, libc::SIGCONT);
     cluster.caught_up_to(slow, cluster.head(leader).expect("a head"));
 
-    // One that joins late gets everything from the first event on, though there are snapshots.
+    // A member that joins late gets the whole log, even though there are snapshots.
     cluster.run(leader, &["cluster", "snapshot"]);
     let secret = cluster.join_token(leader);
-    cluster.try_join(3, NAMES[3], leader, &secret).executed().expect("let in");
+    cluster.try_join(3, NAMES[3], leader, &secret).executed().expect("joined");
     cluster.start(3);
     cluster.wait_voters(4);
-    followed.ends(&cluster, &[0, 1, 2, 3]);
+    followed.finish(&cluster, &[0, 1, 2, 3]);
     writers.wait_executed(10);
     let count = writers.stop().verify(&cluster, &[0, 1, 2, 3]);
     assert!(count.executed >= 650, "{count:?}");
-    review.ends(&cluster, &[0, 1, 2, 3]);
-    if let Ok(output) = cluster.cli(3, &["views", "rebuild", "--json"]).executed() {
-        assert!(!output.stdout.contains("\"equal\":false"), "{output:?}");
-    }
+    review.finish(&cluster, &[0, 1, 2, 3]);
+    cluster.assert_consistent(&[0, 1, 2, 3]);
 }

@@ -1,4 +1,4 @@
-//! Backups that servers make by themselves, when the one that makes them is gone.
+//! Scheduled backups when the leader, or every member, is lost.
 
 use crate::cluster::{ALL, others};
 use holdfast_testkit::cluster::ledger::{Writers, assert_writable};
@@ -39,7 +39,7 @@ fn fm_b_new_leader_continues_backups() {
     let rest = others(leader);
     let writers = Writers::start(&cluster, &rest);
     writers.wait_executed(10);
-    // Every member says the same of it.
+    // Every member reports the backup status.
     for at in ALL {
         wait_backup(&cluster, at, "a backup and a drill", |status| {
             status["last"]["event"].is_u64()
@@ -62,7 +62,7 @@ fn fm_b_new_leader_continues_backups() {
     let goes_on = |failure: &&Value| failure["goes_on"] == true;
     let failures = done["failures"].as_array().cloned().unwrap_or_default();
     assert_eq!(failures.iter().find(goes_on), None, "{done}");
-    // No two members wrote to the store at once: all of it verifies.
+    // The whole store verifies, so no two members wrote to it at once.
     cluster.kill_all(&ALL);
     let verify = ["cluster", "backup", "--to", "backups", "--key-file", "key", "--verify", "--json"];
     let verified = cluster.run_json(0, &verify);

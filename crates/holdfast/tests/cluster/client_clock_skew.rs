@@ -1,5 +1,4 @@
-//! A machine whose clock is wrong, at servers whose clocks are right: what is refused for that says so, and names the
-//! clock that differs.
+//! A client with a skewed clock and a server with a correct one: errors name the clock as the cause.
 
 use crate::cluster::{assert_contains, saved_fingerprint};
 use holdfast_testkit::cluster::{Cluster, NAMES};
@@ -22,7 +21,7 @@ fn clock_skew_errors_mention_clock() {
     );
     let doctor = cli(&["doctor"]).stdout;
     assert!(doctor.contains("this machine's clock is 3h ahead of the server's"), "{doctor}");
-    // Relative times are counted by the server's clock.
+    // Relative times use the server's clock.
     cluster.run(0, &["tokens", "create", "ci", "--role", "viewer"]);
     let since = cli(&["audit", "--since", "1h"]).executed().expect("answered").stdout;
     assert!(since.contains("executed"), "{since}");
@@ -35,12 +34,12 @@ fn clock_skew_errors_mention_clock() {
         &["the certificate is not valid before", "this machine's clock says", "timedatectl"],
     );
 
-    // A machine that is to join has the same trouble, and none is left of it once its clock is right.
+    // A join fails too, and succeeds once the clock is corrected.
     let secret = cluster.join_token(0);
     let join = || cluster.try_join(1, NAMES[1], 0, &secret);
     let refused = join();
     assert_eq!(refused.code, 5, "{refused:?}");
     assert_contains(&refused.stderr, &["a clock is wrong", "timedatectl"]);
     cluster.set_clock(1, "+0");
-    join().executed().expect("let in");
+    join().executed().expect("joined");
 }

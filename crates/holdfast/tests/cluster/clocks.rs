@@ -1,5 +1,4 @@
-//! Clocks of servers that jump: the time of a cluster is that of a majority, and a log that was written under a wrong
-//! clock goes on.
+//! Server clock jumps: cluster time follows the majority, and a log written under a wrong clock stays usable.
 
 use crate::cluster::{ALL, others};
 use holdfast_rt::{Clock, SystemClock};
@@ -9,12 +8,12 @@ use holdfast_types::{DurationMs, Timestamp, limits};
 use serde_json::Value;
 use std::time::Duration;
 
-/// When an event was written, by the log.
+/// An event's timestamp.
 fn at(event: &Value) -> Timestamp {
     serde_json::from_value(event["at"].clone()).expect("a time")
 }
 
-/// Nothing is dated ahead of the clock that is right.
+/// Asserts that no event is dated further ahead of the real clock than the allowed skew.
 fn none_is_ahead(events: &[Value]) {
     let now = SystemClock.now();
     let ahead: Vec<_> = events.iter().filter(|event| at(event) > now.plus(limits::CLOCK_SKEW_MAX)).collect();
@@ -43,7 +42,7 @@ fn fm_t1_leader_clock_jump_only_moves_leadership() {
     cluster.caught_up(&ALL);
     cluster.set_clock(wrong, "+2d");
     let next = cluster.wait_leader(&rest);
-    // A client there has the wrong clock too, and reads need no clock.
+    // The client on that machine has the wrong clock too, which does not affect reads.
     ALL.iter()
         .for_each(|at| assert_eq!(price(*at).trim(), "1", "published early, or a token that ended early"));
     cluster.run(next, &["config", "set", "shop", "a=1"]);
@@ -74,7 +73,7 @@ fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     let ready = cluster.read(0, "/health/ready");
     let reason = ready["reason"].as_str().unwrap_or_default();
     assert!(reason.starts_with("the log's time is 2h ahead of the clocks"), "{ready}");
-    // Not within some minutes of the machine's boot, which may have been just now.
+    // The correction waits out a grace period after boot, and the machine may have just booted.
     let timeout = TIMEOUT + Duration::from(holdfast_rt::CLOCK_BOOT_GRACE_PERIOD);
     let corrected = wait_for("the correction", timeout, || {
         cluster.events(0).into_iter().find(|event| event["kind"] == "clock.corrected")
@@ -89,7 +88,7 @@ fn fm_t2_log_time_ahead_of_clock_is_tolerated_and_corrected() {
     let now = SystemClock.now();
     let hours = |count: u64| DurationMs::from_secs(count * 3600);
     assert!(ends > now.plus(hours(7)) && ends <= now.plus(hours(8)), "{now}: {ci}");
-    // And it is over for good.
+    // The correction survives a restart.
     cluster.stop(0);
     cluster.start(0);
     cluster.run(0, &["config", "set", "shop", "a=3"]);

@@ -1,5 +1,5 @@
-//! A namespace that is written, read and watched while members fail: a watch at each of them goes on where it was and
-//! sees every release once and in order, and what was written through a member can be read there.
+//! A namespace that is written, read and watched while members fail: each member's watch resumes and sees
+//! every release once and in order, and each member serves the writes made through it.
 
 use crate::cluster::execute;
 use holdfast_api::{ConfigNews, SseParser};
@@ -20,13 +20,13 @@ use std::{
     time::Duration,
 };
 
-/// Where news of the namespace are.
+/// The namespace's watch endpoint.
 pub const WATCH: &str = "/v1/orgs/main/config/followed/watch";
 const VALUE: &str = "/v1/orgs/main/config/followed/values/count";
-/// Between two attempts to open a stream.
+/// Delay before reopening a stream.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Requests news on a machine, after the id `last`. Uses HTTP/1.0, so that the body is not chunked.
+/// Sends a watch request on a host, resuming after `last`. Uses HTTP/1.0, so the body is not chunked.
 pub fn request_news(
     host: &Host,
     token: &str,
@@ -42,7 +42,7 @@ pub fn request_news(
     Ok(socket)
 }
 
-/// The body of a successful response, as far as it came; none before its head is complete.
+/// The body received so far, or the status line if it is not 200; `None` until the headers are complete.
 pub fn body(answer: &[u8]) -> Option<Result<&[u8], String>> {
     let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
     let line = String::from_utf8_lossy(&answer[..end]).lines().next().unwrap_or_default().to_owned();
@@ -50,7 +50,7 @@ pub fn body(answer: &[u8]) -> Option<Result<&[u8], String>> {
     Some(if is_good { Ok(&answer[end + 4..]) } else { Err(line) })
 }
 
-/// A stream of news at one member.
+/// A watch stream from one member.
 pub struct Stream {
     socket: TcpStream,
     parser: SseParser,
@@ -58,7 +58,7 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Goes on after what was seen last. It is lost when nothing at all comes for as long as `silence`.
+    /// Opens a stream that resumes after `last`. `silence` is the read timeout.
     pub fn open(
         host: &Host,
         token: &str,
@@ -70,7 +70,7 @@ impl Stream {
         Ok(Self { socket, parser: SseParser::default(), head: Some(Vec::new()) })
     }
 
-    /// The next news with their ids; none when the stream is lost or refused.
+    /// The next updates with their ids; `None` if the stream is disconnected or rejected.
     pub fn read(&mut self) -> Option<Vec<(Option<String>, ConfigNews)>> {
         let mut piece = vec![0; 256 << 10];
         let count = self.socket.read(&mut piece).ok().filter(|count| *count > 0)?;
@@ -102,23 +102,23 @@ pub struct Followed {
 }
 
 impl Followed {
-    /// Makes it, and has it written once through each of these members, which are watched from now on.
+    /// Creates the namespace, starts a watch at each of these members, and writes once through each.
     pub fn begin(cluster: &Cluster, members: &[usize]) -> Self {
         execute(cluster, members[0], "POST", "/v1/orgs/main/config", &json!({ "path": "followed" }));
         let stop = Arc::new(AtomicBool::new(false));
         let watch = |at: &usize| (*at, follow(cluster, *at, &stop));
         let mut followed = Self { written: 0, seen: members.iter().map(watch).collect(), stop };
         followed.is_seen();
-        followed.goes_on(cluster, members);
+        followed.write_and_read(cluster, members);
         followed
     }
 
-    /// It is written through each of these members, and read there.
-    pub fn goes_on(&mut self, cluster: &Cluster, members: &[usize]) {
+    /// Writes through each of these members and reads the value back there.
+    pub fn write_and_read(&mut self, cluster: &Cluster, members: &[usize]) {
         for at in members {
             self.written += 1;
             let (event, _) = execute(cluster, *at, "PUT", VALUE, &json!({ "value": self.written }));
-            // One that was just started says for a moment that it is not that far.
+            // A member that has just started may briefly report that it is behind.
             let path = format!("{VALUE}?at_least={event}");
             let answer =
                 retry(&format!("a value to be read on {}", NAMES[*at]), || match cluster.get(*at, &path) {
@@ -129,8 +129,8 @@ impl Followed {
         }
     }
 
-    /// Each of these members gives what it knows of it, however old that is.
-    pub fn is_read(&self, cluster: &Cluster, members: &[usize]) {
+    /// Asserts that each of these members serves a stale read.
+    pub fn assert_stale_reads(&self, cluster: &Cluster, members: &[usize]) {
         for at in members {
             let row = cluster.read(*at, &format!("{VALUE}?consistency=stale"));
             let value = row["value"].as_u64().expect("a number");
@@ -138,9 +138,9 @@ impl Followed {
         }
     }
 
-    /// Every watch has seen each release once and in order, up to the last.
-    pub fn ends(mut self, cluster: &Cluster, members: &[usize]) {
-        self.goes_on(cluster, members);
+    /// Writes through each member again, then asserts that every watch saw each release once and in order.
+    pub fn finish(mut self, cluster: &Cluster, members: &[usize]) {
+        self.write_and_read(cluster, members);
         self.is_seen();
     }
 
@@ -162,7 +162,7 @@ impl Drop for Followed {
     }
 }
 
-/// Writes much, whatever becomes of it, so that a small disk is full soon.
+/// Writes a large value to fill a small disk, ignoring the outcome.
 pub fn write_much(cluster: &Cluster, at: usize) {
     let value = json!({ "value": format!("{} {}", new_request_id(), "x".repeat(256 << 10)) });
     let namespace = json!({ "path": "much" });
@@ -170,12 +170,12 @@ pub fn write_much(cluster: &Cluster, at: usize) {
     for (method, path, body) in [("POST", "/v1/orgs/main/config", &namespace), ("PUT", path, &value)] {
         let id = new_request_id().to_string();
         let headers = [("idempotency-key", id.as_str())];
-        let _refused_in_the_end =
+        let _may_fail =
             cluster.call(at, &Call { method, path, headers: &headers, body: Some(body) }, REQUEST_TIMEOUT);
     }
 }
 
-/// Watches at one member until told to stop; whenever the stream is lost, it goes on there after what it has.
+/// Watches at one member until `stop` is set, resuming from the last id after each disconnect.
 fn follow(cluster: &Cluster, at: usize, stop: &Arc<AtomicBool>) -> Seen {
     let (host, token) = (cluster.host(at).clone(), cluster.token().to_owned());
     let (seen, stop) = (Seen::default(), Arc::clone(stop));

@@ -1,5 +1,5 @@
-//! A staged rollout while members fail: clients keep their release, and the rollout advances or holds across leader
-//! changes.
+//! A staged rollout while members fail: clients keep their release, and the rollout advances or holds across
+//! leader changes.
 
 use crate::cluster::{ALL, others};
 use holdfast_testkit::cluster::http_client::Call;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 const SHOP: &str = "/v1/orgs/main/config/shop";
 
-/// Sends one request to whichever member takes it, until one says that it was executed.
+/// Retries one request on all running members until it is executed.
 pub fn post(cluster: &Cluster, path: &str, body: &Value) -> Value {
     let id = new_request_id().to_string();
     let headers = [("idempotency-key", id.as_str())];
@@ -29,7 +29,7 @@ fn write(cluster: &Cluster, value: &str, stages: &str) {
     post(cluster, &format!("{SHOP}/rollout/write"), &json!({ "edits": edits, "stages": stages }));
 }
 
-/// Waits until these members give a client this value.
+/// Waits until these members serve this value to the client.
 fn reads(cluster: &Cluster, members: &[usize], client: &str, value: &str) {
     for at in members {
         let path = format!("{SHOP}/values/a?client={client}");
@@ -63,23 +63,23 @@ fn staged_release_survives_failover_and_full_restart() {
     cluster.wait_leader(&rest);
     reads(&cluster, &rest, "canary", "new");
     reads(&cluster, &rest, "web", "old");
-    wait_rollout(&cluster, "the next leader to move it on", |rollout| rollout["stage"] == 2);
+    wait_rollout(&cluster, "the next leader to advance it", |rollout| rollout["stage"] == 2);
     reads(&cluster, &rest, "canary-2", "new");
     cluster.start(first);
     cluster.wait_voters(3);
 
-    let release = wait_rollout(&cluster, "it to be there", |rollout| rollout["begun"].is_u64());
+    let release = wait_rollout(&cluster, "the rollout", |rollout| rollout["begun"].is_u64());
     let report =
         json!({ "client": "canary", "event": release["begun"], "release": 2, "trouble": "orders fail" });
     let paused = wait_rollout(&cluster, "it to be paused", |rollout| {
-        // Clients say it again and again: the next leader has not heard it.
+        // Repeat the report, as clients do: a new leader has not received it.
         post(&cluster, &format!("{SHOP}/clients"), &report);
         rollout["paused"].is_string()
     });
     cluster.kill_all(&ALL);
     ALL.into_iter().for_each(|at| cluster.start(at));
     cluster.wait_voters(3);
-    let after = wait_rollout(&cluster, "it to be as it was", |rollout| rollout["stage"] == 2);
+    let after = wait_rollout(&cluster, "the rollout to be restored", |rollout| rollout["stage"] == 2);
     assert_eq!(after, paused);
     for (client, value) in [("canary", "new"), ("canary-2", "new"), ("web", "old")] {
         reads(&cluster, &ALL, client, value);

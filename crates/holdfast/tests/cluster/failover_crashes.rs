@@ -1,6 +1,6 @@
-//! Members killed at each boundary of a change of authority, by themselves and on the very instruction:
-//! see `holdfast_rt::Failpoint`. The failure model says what each may leave; every act has words of its own, which
-//! stand in the epoch that it opened, so that afterwards the logs themselves say what came of it.
+//! Members killed at each failpoint of a leader change (see `holdfast_rt::Failpoint`). The failure model
+//! lists the allowed results. Each action has a unique reason, which is stored in the epoch that it opens, so
+//! the logs show afterwards whether it took effect.
 
 use crate::cluster::{ALL, log_corruption::REPAIR, others};
 use holdfast_log::{Kind, wal};
@@ -15,113 +15,115 @@ use holdfast_types::EventId;
 use serde_json::{Value, json};
 use std::thread::JoinHandle;
 
-/// Who is killed.
+/// The member that is killed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Who {
-    /// The one that is to lead.
+enum Victim {
+    /// The intended new leader.
     Target,
-    /// The one that leads.
+    /// The current leader.
     Primary,
-    /// The one that votes.
+    /// The remaining voter.
     Third,
     /// The first eligible member to reach the failpoint.
     Any,
 }
 
-/// What it leaves.
+/// The expected leader after the crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Gives {
-    /// The authority before, as if never asked: not even another term.
-    Nothing,
-    /// The authority before.
+enum Expected {
+    /// The old leader, with the same epoch and term.
+    Unchanged,
+    /// The old leader.
     Old,
-    /// One or the other, wholly.
+    /// Either the old or the new leader.
     Either,
-    /// The new one.
+    /// The new leader.
     New,
 }
 
-/// Who dies where, when it comes there for the how manieth time, and what that leaves.
-type Row = (Who, Failpoint, u32, Gives);
+/// The victim, the failpoint, the hit of that failpoint that kills it, and the expected result.
+type Row = (Victim, Failpoint, u32, Expected);
 
-/// Before anything is durable. The voters are asked twice: what is confirmed must still be as it was
-/// explained, and what is begun must still be so.
+/// Before anything is durable. The voters are polled twice: at the confirmation and when the promotion
+/// starts.
 const BEFORE: &[Row] = &[
-    (Who::Target, PromotionAsked, 1, Gives::Nothing),
-    (Who::Target, PromotionAnswered, 1, Gives::Nothing),
-    (Who::Target, PromotionValidated, 1, Gives::Nothing),
-    (Who::Target, ActConfirmed, 1, Gives::Nothing),
-    (Who::Target, PromotionAsked, 2, Gives::Nothing),
-    (Who::Target, PromotionAnswered, 3, Gives::Nothing),
-    (Who::Target, PromotionValidated, 2, Gives::Nothing),
-    (Who::Target, VoteOwn, 1, Gives::Nothing),
+    (Victim::Target, PromotionAsked, 1, Expected::Unchanged),
+    (Victim::Target, PromotionAnswered, 1, Expected::Unchanged),
+    (Victim::Target, PromotionValidated, 1, Expected::Unchanged),
+    (Victim::Target, ActConfirmed, 1, Expected::Unchanged),
+    (Victim::Target, PromotionAsked, 2, Expected::Unchanged),
+    (Victim::Target, PromotionAnswered, 3, Expected::Unchanged),
+    (Victim::Target, PromotionValidated, 2, Expected::Unchanged),
+    (Victim::Target, VoteOwn, 1, Expected::Unchanged),
 ];
 
-/// A voter whose promise is asked for.
-const PROMISES: &[Row] =
-    &[(Who::Third, PromiseAsked, 1, Gives::Nothing), (Who::Third, PromiseAsked, 2, Gives::Nothing)];
+/// A voter is killed when asked whether it would vote.
+const PROMISES: &[Row] = &[
+    (Victim::Third, PromiseAsked, 1, Expected::Unchanged),
+    (Victim::Third, PromiseAsked, 2, Expected::Unchanged),
+];
 
 /// From the first vote on, until the epoch is committed.
 const DURING: &[Row] = &[
-    (Who::Target, VoteOwnDurable, 1, Gives::Old),
-    (Who::Third, VoteGiven, 1, Gives::Either),
-    (Who::Third, VoteGivenDurable, 1, Gives::Either),
-    (Who::Target, EpochOpening, 1, Gives::Either),
-    (Who::Target, EpochAppended, 1, Gives::Either),
-    (Who::Target, EpochDurable, 1, Gives::Either),
-    (Who::Third, EpochCopied, 1, Gives::Either),
+    (Victim::Target, VoteOwnDurable, 1, Expected::Old),
+    (Victim::Third, VoteGiven, 1, Expected::Either),
+    (Victim::Third, VoteGivenDurable, 1, Expected::Either),
+    (Victim::Target, EpochOpening, 1, Expected::Either),
+    (Victim::Target, EpochAppended, 1, Expected::Either),
+    (Victim::Target, EpochDurable, 1, Expected::Either),
+    (Victim::Third, EpochCopied, 1, Expected::Either),
 ];
 
-/// From then on.
+/// After the epoch is committed.
 const AFTER: &[Row] = &[
-    (Who::Target, EpochCommitted, 1, Gives::New),
-    (Who::Third, EpochLearned, 1, Gives::New),
-    (Who::Target, PromotionSucceeded, 1, Gives::New),
-    (Who::Target, ActEnded, 1, Gives::New),
+    (Victim::Target, EpochCommitted, 1, Expected::New),
+    (Victim::Third, EpochLearned, 1, Expected::New),
+    (Victim::Target, PromotionSucceeded, 1, Expected::New),
+    (Victim::Target, ActEnded, 1, Expected::New),
 ];
 
-/// Of a handover.
+/// During a handover.
 const HANDING: &[Row] = &[
-    (Who::Target, HandoverExpected, 1, Gives::Nothing),
-    (Who::Primary, HandoverAnnounced, 1, Gives::Old),
-    (Who::Primary, HandoverDrained, 1, Gives::Old),
-    (Who::Primary, HandoverCaughtUp, 1, Gives::Old),
-    (Who::Target, HandoverTaking, 1, Gives::Nothing),
-    (Who::Primary, HandoverAsked, 1, Gives::Either),
-    (Who::Target, VoteOwn, 1, Gives::Nothing),
-    (Who::Third, VoteGivenDurable, 1, Gives::Either),
-    (Who::Primary, VoteGivenDurable, 1, Gives::Either),
-    (Who::Target, EpochDurable, 1, Gives::Either),
-    (Who::Primary, HandoverTaken, 1, Gives::New),
+    (Victim::Target, HandoverExpected, 1, Expected::Unchanged),
+    (Victim::Primary, HandoverAnnounced, 1, Expected::Old),
+    (Victim::Primary, HandoverDrained, 1, Expected::Old),
+    (Victim::Primary, HandoverCaughtUp, 1, Expected::Old),
+    (Victim::Target, HandoverTaking, 1, Expected::Unchanged),
+    (Victim::Primary, HandoverAsked, 1, Expected::Either),
+    (Victim::Target, VoteOwn, 1, Expected::Unchanged),
+    (Victim::Third, VoteGivenDurable, 1, Expected::Either),
+    (Victim::Primary, VoteGivenDurable, 1, Expected::Either),
+    (Victim::Target, EpochDurable, 1, Expected::Either),
+    (Victim::Primary, HandoverTaken, 1, Expected::New),
 ];
 
-/// Those of them after which members that elect may come to another end than those that wait.
+/// Handover failpoints whose result may differ under automatic failover.
 const HANDING_ELECTED: &[Row] = &[
-    (Who::Primary, HandoverAnnounced, 1, Gives::Either),
-    (Who::Primary, HandoverCaughtUp, 1, Gives::Either),
-    (Who::Primary, HandoverAsked, 1, Gives::Either),
-    (Who::Target, VoteOwnDurable, 1, Gives::Either),
-    (Who::Target, EpochDurable, 1, Gives::Either),
+    (Victim::Primary, HandoverAnnounced, 1, Expected::Either),
+    (Victim::Primary, HandoverCaughtUp, 1, Expected::Either),
+    (Victim::Primary, HandoverAsked, 1, Expected::Either),
+    (Victim::Target, VoteOwnDurable, 1, Expected::Either),
+    (Victim::Target, EpochDurable, 1, Expected::Either),
 ];
 
 /// An automatic election: the leader is killed, and so is the first member to reach the failpoint.
 const ELECTING: &[Row] = &[
-    (Who::Any, VoteOwn, 1, Gives::Either),
-    (Who::Any, VoteOwnDurable, 1, Gives::Either),
-    (Who::Any, VoteGivenDurable, 1, Gives::Either),
-    (Who::Any, EpochOpening, 1, Gives::Either),
-    (Who::Any, EpochAppended, 1, Gives::Either),
-    (Who::Any, EpochDurable, 1, Gives::Either),
-    (Who::Any, EpochCopied, 1, Gives::Either),
-    (Who::Any, EpochCommitted, 1, Gives::Either),
+    (Victim::Any, VoteOwn, 1, Expected::Either),
+    (Victim::Any, VoteOwnDurable, 1, Expected::Either),
+    (Victim::Any, VoteGivenDurable, 1, Expected::Either),
+    (Victim::Any, EpochOpening, 1, Expected::Either),
+    (Victim::Any, EpochAppended, 1, Expected::Either),
+    (Victim::Any, EpochDurable, 1, Expected::Either),
+    (Victim::Any, EpochCopied, 1, Expected::Either),
+    (Victim::Any, EpochCommitted, 1, Expected::Either),
 ];
 
 #[test]
 fn fm_p2_every_boundary_is_covered() {
     let rows = [BEFORE, PROMISES, DURING, AFTER, HANDING, ELECTING].concat();
-    // That of a join is in `joining`, that of webhooks in `webhooks`, that of master keys in the failure model's
-    // `secrets`, those of a repair are in `damage`; those of writes, of acts that are requests and of the command
-    // line are in the tests of operators' control, and those of certificates are with the runbooks.
+    // Covered elsewhere: joins in `joining`, webhooks in `webhooks`, repairs in `log_corruption`, master keys
+    // in `failure_model::secrets`, certificates in `runbooks`, and writes, guarded requests, the CLI and
+    // placement in `operators`.
     let operators = ["write.", "act.explained", "act.judged", "act.done", "call.", "placement."];
     let elsewhere = |at: &Failpoint| {
         [MemberAdmitted, WebhookArrived, KeyWrapped, ChallengeOffered, CertificateReceived].contains(at)
@@ -133,15 +135,15 @@ fn fm_p2_every_boundary_is_covered() {
     }
 }
 
-/// What was asked for, under which words, and what came of it.
+/// A promotion or handover: its reason, expected result and actual result.
 struct Act {
     why: String,
-    gives: Gives,
+    expected: Expected,
     response: Result<Answer, TransportError>,
     moved: bool,
 }
 
-/// A cluster in which authority changes, and the outcomes that clients got.
+/// A cluster under leader changes, and the outcomes that clients got.
 struct Trial {
     cluster: Cluster,
     primary: usize,
@@ -155,20 +157,19 @@ impl Trial {
         Self { cluster, primary, ledger: Ledger::default(), acts: Vec::new() }
     }
 
-    /// The epoch and the term that a member knows.
+    /// A member's current epoch and term.
     fn authority(&self, at: usize) -> (u64, u64) {
         let status = self.cluster.status(at).expect("a status");
         let number = |name: &str| status[name].as_u64().expect("a number");
         (number("epoch"), number("term"))
     }
 
-    /// A write through each member is executed.
+    /// Waits until a write through each member is executed.
     fn writable(&mut self) {
         self.ledger.0.extend(wait_writable(&self.cluster, &ALL).0);
     }
 
-    /// Explains an act and gives what confirms it; asks until it is not denied, for a primary that has
-    /// just gone was heard a moment ago.
+    /// Explains an action and returns its confirmation. Retries while a lost primary still counts as alive.
     fn explained(&self, at: usize, act: &str, about: usize, why: &str) -> Confirmation {
         let path = format!("/v1/cluster/{act}");
         let body = json!({ "node": NAMES[about], "reason": why });
@@ -184,20 +185,22 @@ impl Trial {
         Confirmation { at, path, body, token }
     }
 
-    /// Confirms an act, and does not wait for what comes of it.
+    /// Confirms an action in a background thread.
     fn confirm(&self, request: Confirmation) -> JoinHandle<Result<Answer, TransportError>> {
         let (host, token) = (self.cluster.host(request.at).clone(), self.cluster.token().to_owned());
         std::thread::spawn(move || {
             let headers = [("holdfast-confirm", request.token.as_str())];
             let call = Call::post(&request.path, &headers, &request.body);
-            http_client::call_as(&host, &token, &call, REQUEST_TIMEOUT)
+            let response = http_client::call_as(&host, &token, &call, REQUEST_TIMEOUT);
+            eprintln!("response: {:?}", response.as_ref().map(|answer| answer.body.to_string()));
+            response
         })
     }
 
-    /// One promotion of the next member, in which a member dies. The primary is cut off meanwhile.
-    fn promotion(&mut self, (who, boundary, times, gives): Row) {
+    /// Promotes the next member while the primary is partitioned, and kills a member at the failpoint.
+    fn promotion(&mut self, (who, boundary, times, expected): Row) {
         let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
-        let victim = if who == Who::Target { target } else { third };
+        let victim = if who == Victim::Target { target } else { third };
         let why = format!("{} of {}, {}", boundary.name(), NAMES[victim], self.acts.len());
         eprintln!("{} is promoted: {why}", NAMES[target]);
         self.cluster.wait_replicated();
@@ -207,41 +210,41 @@ impl Trial {
         self.cluster.arm(victim, boundary, times);
         let response = self.confirm(request);
         self.cluster.wait_killed(victim, boundary);
-        if gives == Gives::New {
-            // All of them at once, and twice: what is decided is decided.
+        if expected == Expected::New {
+            // Restart all members at once, twice: a committed promotion must survive.
             self.cluster.kill_all(&others(victim));
             self.cluster.host(old).heal();
             self.cluster.start_all(&ALL);
             self.cluster.kill_all(&ALL);
             self.cluster.start_all(&ALL);
         } else {
-            // A voter is back while the candidate still asks; the candidate when the old one is heard.
+            // Restart a voter while the candidate still polls; restart the candidate only after healing.
             if victim == target {
                 self.cluster.host(old).heal();
             }
             self.cluster.start(victim);
-            if gives == Gives::Nothing {
+            if expected == Expected::Unchanged {
                 self.cluster.host(old).heal();
             }
         }
         let response = response.join().expect("it does not panic");
         self.cluster.host(old).heal();
-        self.check_outcome(Act { why, gives, response, moved: false }, old, target, before);
+        self.check_outcome(Act { why, expected, response, moved: false }, old, target, before);
     }
 
-    /// One handover to the next member, under load, in which a member dies.
-    fn handover(&mut self, (who, boundary, times, gives): Row) {
+    /// Hands over to the next member under load, and kills a member at the failpoint.
+    fn handover(&mut self, (who, boundary, times, expected): Row) {
         let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
         let victim = match who {
-            Who::Target => target,
-            Who::Primary => old,
-            Who::Third | Who::Any => third,
+            Victim::Target => target,
+            Victim::Primary => old,
+            Victim::Third | Victim::Any => third,
         };
         let why = format!("{} of {}, {}", boundary.name(), NAMES[victim], self.acts.len());
         eprintln!("{} hands over to {}: {why}", NAMES[old], NAMES[target]);
         self.cluster.wait_replicated();
         let before = self.authority(old);
-        // Through one that does not die.
+        // Send requests through a member that survives.
         let at = if victim == third { old } else { third };
         let writers = Writers::start(&self.cluster, &[at]);
         writers.wait_executed(3);
@@ -252,11 +255,11 @@ impl Trial {
         self.cluster.start(victim);
         let response = response.join().expect("it does not panic");
         self.ledger.0.extend(writers.stop().0);
-        self.check_outcome(Act { why, gives, response, moved: false }, old, target, before);
+        self.check_outcome(Act { why, expected, response, moved: false }, old, target, before);
     }
 
-    /// The primary stands still in the middle of a handover, another is elected, and it goes on.
-    fn handover_that_stands_still(&mut self) {
+    /// Pauses the primary during a handover, and resumes it after another member is elected.
+    fn handover_with_paused_primary(&mut self) {
         let (old, target, third) = (self.primary, (self.primary + 1) % 3, (self.primary + 2) % 3);
         let why = format!("{} stands still, {}", NAMES[old], self.acts.len());
         self.cluster.wait_replicated();
@@ -272,7 +275,12 @@ impl Trial {
         self.cluster.signal(old, libc::SIGCONT);
         let response = response.join().expect("it does not panic");
         self.ledger.0.extend(writers.stop().0);
-        self.check_outcome(Act { why, gives: Gives::Either, response, moved: false }, old, target, before);
+        self.check_outcome(
+            Act { why, expected: Expected::Either, response, moved: false },
+            old,
+            target,
+            before,
+        );
     }
 
     /// Kills the leader, then the first member that reaches a failpoint of the election.
@@ -295,36 +303,36 @@ impl Trial {
         for at in dead {
             self.cluster.start(at);
         }
-        self.primary = self.one_leads();
+        self.primary = self.sole_leader();
         self.writable();
     }
 
-    /// The only leader.
-    fn one_leads(&self) -> usize {
+    /// Waits for a leader and asserts that there is no second one.
+    fn sole_leader(&self) -> usize {
         let next = self.cluster.wait_leader(&ALL);
         let leaders = ALL.iter().filter(|at| self.cluster.leads(**at)).count();
         assert!(leaders <= 1, "one authority");
         next
     }
 
-    /// Afterwards one authority stands, and all can write.
+    /// Asserts that there is one leader, that it is an allowed one, and that every member accepts writes.
     fn check_outcome(&mut self, act: Act, old: usize, target: usize, before: (u64, u64)) {
-        let next = self.one_leads();
+        let next = self.sole_leader();
         self.writable();
-        let allowed = match act.gives {
-            Gives::Nothing | Gives::Old => next == old,
-            Gives::Either => next == old || next == target,
-            Gives::New => next == target,
+        let allowed = match act.expected {
+            Expected::Unchanged | Expected::Old => next == old,
+            Expected::Either => next == old || next == target,
+            Expected::New => next == target,
         };
-        let Act { why, gives, response, .. } = &act;
+        let Act { why, expected, response, .. } = &act;
         assert!(
             allowed || self.elects(),
-            "{why}: {} leads after {}, and must be {gives:?}",
+            "{why}: {} leads after {}, and must be {expected:?}",
             NAMES[next],
             NAMES[old]
         );
-        if *gives == Gives::Nothing && next == old && !self.elects() {
-            assert_eq!(self.authority(old), before, "{why}: as if never asked");
+        if *expected == Expected::Unchanged && next == old && !self.elects() {
+            assert_eq!(self.authority(old), before, "{why}: epoch and term are unchanged");
         }
         let succeeded = response.as_ref().is_ok_and(|answer| answer.status == 200);
         assert!(!succeeded || next == target || self.elects(), "{why}: it reported success: {response:?}");
@@ -332,7 +340,7 @@ impl Trial {
         self.acts.push(Act { moved: next == target, ..act });
     }
 
-    /// Whether members elect a leader by themselves.
+    /// Whether failover is automatic.
     fn elects(&self) -> bool {
         self.cluster.status(0).expect("a status")["failover"] == "automatic"
     }
@@ -347,34 +355,37 @@ impl Trial {
         self.cluster.kill_all(&ALL);
         let opened: Vec<Vec<(u64, String)>> = ALL.iter().map(|at| epochs(&self.cluster, *at)).collect();
         for (at, epochs) in opened.iter().enumerate() {
-            assert_eq!(epochs, &opened[0], "{} has other epochs than one", NAMES[at]);
+            assert_eq!(epochs, &opened[0], "{} differs from the first member", NAMES[at]);
         }
         let numbers: Vec<u64> = opened[0].iter().map(|(epoch, _)| *epoch).collect();
         assert_eq!(numbers, (1..=numbers.len() as u64).collect::<Vec<_>>(), "one entry opens each epoch");
-        for Act { why, gives, response, moved } in &self.acts {
-            let opened = opened[0].iter().filter(|(_, words)| words.contains(why)).count();
+        for Act { why, expected, response, moved } in &self.acts {
+            let opened = opened[0].iter().filter(|(_, reason)| reason.contains(why)).count();
             let outcome = match response {
                 Ok(answer) if answer.status == 200 => "executed",
                 Ok(answer) => answer.body["outcome"].as_str().unwrap_or("unknown"),
                 Err(_) => "unknown",
             };
-            eprintln!("{why}: {gives:?}, {outcome}, {opened} epochs");
+            eprintln!("{why}: {expected:?}, {outcome}, {opened} epochs");
             assert!(opened <= 1, "{why}: {opened} epochs of one act");
             let truth = if opened == 1 { "executed" } else { "not_executed" };
-            // A node that dies with its own vote may be elected when it is back: then it leads, as was asked
-            // for, and has forgotten the words.
+            // A candidate killed after voting for itself may win after its restart. It then leads as
+            // requested, but its epoch lacks the reason.
             let led_after_all = elects && *moved && outcome == "executed";
             assert!(
                 outcome == truth || outcome == "unknown" || led_after_all,
                 "{why}: reported as {outcome}: {response:?}"
             );
             if !elects {
-                // One that was elected and died before its epoch stands again by itself, without those words.
-                assert!(if *moved { opened == 1 || *gives == Gives::Either } else { opened == 0 }, "{why}");
-                let sure = match gives {
-                    Gives::Nothing | Gives::Old => Some(0),
-                    Gives::Either => None,
-                    Gives::New => Some(1),
+                // A winner killed before opening its epoch campaigns again by itself, without the reason.
+                assert!(
+                    if *moved { opened == 1 || *expected == Expected::Either } else { opened == 0 },
+                    "{why}"
+                );
+                let sure = match expected {
+                    Expected::Unchanged | Expected::Old => Some(0),
+                    Expected::Either => None,
+                    Expected::New => Some(1),
                 };
                 assert!(sure.is_none_or(|sure| sure == opened), "{why}: {opened} epochs");
             }
@@ -382,7 +393,7 @@ impl Trial {
     }
 }
 
-/// What confirms an act.
+/// The request that confirms an action.
 struct Confirmation {
     at: usize,
     path: String,
@@ -390,7 +401,7 @@ struct Confirmation {
     token: String,
 }
 
-/// The epochs in a member's log, and what each says of why it was opened.
+/// The epochs in a member's log, each with the reason it was opened for.
 fn epochs(cluster: &Cluster, at: usize) -> Vec<(u64, String)> {
     let mut epochs = Vec::new();
     wal::scan(&RealDisk, &cluster.data(at).join("log"), EventId::ZERO, |header, parts| {
@@ -429,7 +440,7 @@ fn fm_p2_crash_in_automatic_mode_leaves_one_authority() {
     let mut trial = Trial::of(Cluster::of_three());
     ELECTING.iter().for_each(|row| trial.election(*row));
     HANDING_ELECTED.iter().for_each(|row| trial.handover(*row));
-    trial.handover_that_stands_still();
+    trial.handover_with_paused_primary();
     trial.verify();
 }
 
@@ -452,7 +463,7 @@ fn fm_p5_voter_crash_at_promise_leaves_authority_unchanged() {
     trial.verify();
 }
 
-/// How an act ended, each time it was tried, in a member's journal.
+/// The result of each attempt with this reason, from a member's audit journal.
 fn journal(cluster: &Cluster, at: usize, why: &str) -> Vec<String> {
     let mut ended = Vec::new();
     holdfast_server::Journal::read(&RealDisk, cluster.data(at), |entry| {
@@ -460,7 +471,7 @@ fn journal(cluster: &Cluster, at: usize, why: &str) -> Vec<String> {
             ended.push(entry.ended.as_str().to_owned());
         }
     })
-    .expect("a sound journal");
+    .expect("an intact journal");
     ended
 }
 
@@ -471,7 +482,7 @@ fn fm_o3_promotion_survives_disconnect_and_uses_reason_once() {
     trial.cluster.host(0).cut(Direction::Both);
     let why = "the client does not wait";
     let request = trial.explained(1, "promote", 1, why);
-    // It is paused after it starts; the client disconnects before it resumes.
+    // Pause the server mid-promotion; the client disconnects before it resumes.
     trial.cluster.arm_to_stop(1, VoteOwn);
     let bearer = format!("Bearer {}", trial.cluster.token());
     let headers = [("authorization", bearer.as_str()), ("holdfast-confirm", request.token.as_str())];
@@ -482,19 +493,19 @@ fn fm_o3_promotion_survives_disconnect_and_uses_reason_once() {
     client.peek(&mut [0]).expect_err("no answer yet");
     drop(client);
     trial.cluster.signal(1, libc::SIGCONT);
-    wait_for("the act to be written down as executed", TIMEOUT, || {
+    wait_for("the action to be recorded as executed", TIMEOUT, || {
         journal(&trial.cluster, 1, why).contains(&"executed".to_owned()).then_some(())
     })
     .unwrap_or_else(|error| panic!("{error}: {:?}", journal(&trial.cluster, 1, why)));
     assert_eq!(trial.cluster.wait_leader(&[1, 2]), 1);
     trial.cluster.host(0).heal();
     trial.writable();
-    // The next epoch of the same process is an automatic one.
+    // The next epoch that this process opens is automatic and must not reuse the reason.
     trial.cluster.kill_all(&[0, 2]);
     trial.cluster.start(2);
     trial.cluster.start(0);
     trial.writable();
     let response = Err(TransportError::Unknown("the client hung up".into()));
-    trial.acts.push(Act { why: why.to_owned(), gives: Gives::New, response, moved: true });
+    trial.acts.push(Act { why: why.to_owned(), expected: Expected::New, response, moved: true });
     trial.verify();
 }

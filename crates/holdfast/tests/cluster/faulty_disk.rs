@@ -7,10 +7,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// A small disk; nothing of it is left when it is dropped.
+/// A small file system, removed on drop.
 pub struct Disk {
     dir: tempfile::TempDir,
-    /// What it lies on, if it is a device of its own.
+    /// The backing file, if it is a loop device.
     image: Option<tempfile::NamedTempFile>,
 }
 
@@ -22,7 +22,7 @@ impl Disk {
         Self { dir, image: None }
     }
 
-    /// A file system on a device of its own: only such a one can be frozen.
+    /// A file system on a loop device; unlike tmpfs, it can be frozen.
     pub fn device() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-disk-").tempdir().expect("a directory");
         let image = tempfile::NamedTempFile::new().expect("a file");
@@ -32,12 +32,12 @@ impl Disk {
         Self { dir, image: Some(image) }
     }
 
-    /// From now on nothing that writes to it returns.
+    /// Blocks all writes.
     pub fn freeze(&self) {
         run("fsfreeze", &["--freeze"], self.dir.path());
     }
 
-    /// It answers again.
+    /// Unblocks writes.
     pub fn thaw(&self) {
         run("fsfreeze", &["--unfreeze"], self.dir.path());
     }
@@ -46,7 +46,7 @@ impl Disk {
         self.dir.path().join("data")
     }
 
-    /// Leaves not one byte.
+    /// Uses up all free space.
     pub fn fill(&self) {
         let mut file = File::create(self.dir.path().join("fill")).expect("a file");
         for size in [1 << 20, 4096, 1] {
@@ -69,7 +69,7 @@ impl Drop for Disk {
                 .stderr(Stdio::null())
                 .status();
         }
-        // Processes with open files on it are being killed.
+        // Unmount lazily: processes that are being killed may still have files open.
         let _ = Command::new("umount").arg("-l").arg(self.dir.path()).status();
     }
 }

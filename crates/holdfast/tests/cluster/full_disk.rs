@@ -11,7 +11,7 @@ use holdfast_testkit::cluster::{Cluster, TIMEOUT, wait_some};
 use holdfast_testkit::wait_for;
 use std::path::PathBuf;
 
-/// Three members; the first one, which leads, has the small disk.
+/// Three members; the first is the leader and has the small disk.
 fn on(disk: &Disk, flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::machines(3);
     cluster.set_data_dir(0, disk.data());
@@ -19,7 +19,7 @@ fn on(disk: &Disk, flags: &[&str]) -> Cluster {
     cluster
 }
 
-/// Whether a member says of another that its disk is short of space.
+/// Whether `observer` reports member `of` as short of disk space.
 fn short(cluster: &Cluster, observer: usize, of: usize) -> Option<bool> {
     cluster.member_status(observer, of)?["short_of_space"].as_bool()
 }
@@ -37,7 +37,7 @@ fn use_up(cluster: &Cluster) -> Ledger {
 }
 
 fn recovers(cluster: &Cluster, disk: &Disk) {
-    assert_eq!(cluster.response(0, "/v1/nodes").status, 200, "reads go on");
+    assert_eq!(cluster.response(0, "/v1/nodes").status, 200, "reads still work");
     disk.clear();
     wait_some("space to be noticed", || short(cluster, 1, 0).filter(|short| !short));
     wait_writable(cluster, &ALL);
@@ -55,12 +55,12 @@ fn fm_cfg6_leader_with_full_disk_hands_over_and_recovers() {
     let next = cluster.wait_leader(&[1, 2]);
     assert_ne!(next, 0);
     assert_writable(&cluster, next);
-    followed.goes_on(&cluster, &[1, 2]);
-    followed.is_read(&cluster, &ALL);
+    followed.write_and_read(&cluster, &[1, 2]);
+    followed.assert_stale_reads(&cluster, &ALL);
     recovers(&cluster, &disk);
-    followed.ends(&cluster, &ALL);
+    followed.finish(&cluster, &ALL);
     ledger.verify(&cluster, &ALL);
-    review.ends(&cluster, &ALL);
+    review.finish(&cluster, &ALL);
 }
 
 #[test]
@@ -71,21 +71,21 @@ fn fm_cfg6_full_primary_rejects_writes_and_requests_handover() {
     let followed = Followed::begin(&cluster, &ALL);
     disk.fill();
     let ledger = use_up(&cluster);
-    followed.is_read(&cluster, &ALL);
+    followed.assert_stale_reads(&cluster, &ALL);
     for at in ALL {
         let record = write(&cluster, at);
         assert_eq!(record.reported, Reported::NotExecuted, "{record:?}");
         assert!(record.detail.starts_with("507 storage_full"), "{record:?}");
     }
-    assert_eq!(review.approve(&cluster, 1), Reported::NotExecuted, "nor is anything approved");
+    assert_eq!(review.approve(&cluster, 1), Reported::NotExecuted, "approvals fail too");
     assert_eq!(cluster.leader_of(&ALL), Some(0), "no member takes over by itself");
     let ready = cluster.response(0, "/health/ready");
     let body = ready.body.to_string();
     assert!(body.contains("disk") && body.contains("handover"), "it asks for a handover: {ready:?}");
     recovers(&cluster, &disk);
-    followed.ends(&cluster, &ALL);
+    followed.finish(&cluster, &ALL);
     ledger.verify(&cluster, &ALL);
-    review.ends(&cluster, &ALL);
+    review.finish(&cluster, &ALL);
 }
 
 #[test]
@@ -100,13 +100,13 @@ fn fm_cfg7_snapshot_write_or_read_failure_loses_nothing() {
     for _ in 0..2 {
         snapshot(&cluster).executed().expect("a snapshot");
     }
-    // One that cannot be made says why, and writes go on.
+    // A failed snapshot reports why, and writes continue.
     disk.fill();
     let refused = snapshot(&cluster);
     assert!([1, 6].contains(&refused.code) && refused.stderr.contains("space"), "{refused:?}");
     assert_writable(&cluster, 0);
     disk.clear();
-    // The newest is damaged: the one before is used, and nothing is missing.
+    // If the newest snapshot is corrupt, the previous one is used and nothing is lost.
     cluster.stop(0);
     let snapshots = std::fs::read_dir(disk.data().join("log/snapshots")).expect("snapshots");
     let mut paths: Vec<PathBuf> = snapshots.flatten().map(|entry| entry.path()).collect();
@@ -118,6 +118,6 @@ fn fm_cfg7_snapshot_write_or_read_failure_loses_nothing() {
     std::fs::write(&paths[1], bytes).expect("written");
     cluster.start(0);
     cluster.wait_voters(3);
-    review.ends(&cluster, &ALL);
+    review.finish(&cluster, &ALL);
     snapshot(&cluster).executed().expect("a snapshot");
 }

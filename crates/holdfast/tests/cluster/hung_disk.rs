@@ -1,4 +1,4 @@
-//! A leader whose disk hangs: a real file system that is frozen under it, while clients write.
+//! A leader whose disk hangs: its file system is frozen while clients write.
 
 use crate::cluster::{ALL, faulty_disk::Disk, others};
 use holdfast_testkit::cluster::ledger::{Writers, assert_writable};
@@ -6,12 +6,12 @@ use holdfast_testkit::cluster::{Cluster, wait_some};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// So many rounds are a test run's share; `HOLDFAST_HANGS` makes that many.
-const SHARE: usize = 3;
+/// The default number of rounds; `HOLDFAST_HANGS` overrides it.
+const ROUNDS: usize = 3;
 
 #[test]
 fn fm_cfg10_leader_with_hung_disk_steps_down_without_loss() {
-    let rounds = std::env::var("HOLDFAST_HANGS").ok().and_then(|count| count.parse().ok()).unwrap_or(SHARE);
+    let rounds = std::env::var("HOLDFAST_HANGS").ok().and_then(|count| count.parse().ok()).unwrap_or(ROUNDS);
     let disks = ALL.map(|_| Disk::device());
     let mut cluster = Cluster::machines(3);
     ALL.iter().for_each(|at| cluster.set_data_dir(*at, disks[*at].data()));
@@ -30,30 +30,30 @@ fn fm_cfg10_leader_with_hung_disk_steps_down_without_loss() {
         }
         disks[leader].thaw();
         wait_some("the disk to answer", || trouble(&cluster, next, leader)?.is_null().then_some(()));
-        // It takes part again: the next round may need its vote.
+        // Let it catch up: the next round may need its vote.
         cluster.caught_up_to(leader, cluster.head(next).expect("a head"));
     }
     writers.wait_executed(10);
     let ledger = writers.stop();
     let mut gaps: Vec<Duration> =
-        frozen.iter().map(|frozen| ledger.first_after(*frozen).expect("writes went on") - *frozen).collect();
+        frozen.iter().map(|frozen| ledger.first_after(*frozen).expect("a later write") - *frozen).collect();
     gaps.sort();
     let count = ledger.verify(&cluster, &ALL);
     let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     println!(
         "{rounds} rounds: writes went on after {median:?} in the median, {longest:?} at most; {count:?}"
     );
-    // How short it is where nothing else runs, only a long run tells: here the machine is full of tests.
-    let bound = if rounds > SHARE { 2 } else { 5 };
+    // The tight bound is for long runs only; a default run shares the machine with other tests.
+    let bound = if rounds > ROUNDS { 2 } else { 5 };
     assert!(median <= Duration::from_secs(bound), "{gaps:?}");
 }
 
-/// What a member says is wrong with another one.
+/// The problem that `observer` reports for member `of`.
 fn trouble(cluster: &Cluster, observer: usize, of: usize) -> Option<Value> {
     Some(cluster.member_status(observer, of)?["trouble"].clone())
 }
 
-/// The one that hangs says so itself, others say so of it, and through each of them writes are done.
+/// Asserts that the hung member and the leader report the hang, and that every member accepts writes.
 fn assert_hang_is_reported(cluster: &Cluster, hangs: usize, leads: usize) {
     let silent = "has not answered for";
     let ready = cluster.response(hangs, "/health/ready");

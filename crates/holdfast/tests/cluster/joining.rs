@@ -1,11 +1,12 @@
-//! Becoming a member, and not becoming one: each refusal says what differs, and the same command may
-//! be run again.
+//! Joining a cluster: each rejection names the mismatch, and the command is safe to repeat.
 
 use crate::cluster::{ALL, assert_contains, others, reviews::Review, run_confirmed};
 use holdfast_rt::Failpoint;
 use holdfast_testkit::Cli;
 use holdfast_testkit::cluster::ledger::{assert_writable, wait_writable};
-use holdfast_testkit::cluster::{Cluster, ClusterOptions, NAMES, retry, wait_some, wait_until};
+use holdfast_testkit::cluster::{
+    Cluster, ClusterOptions, NAMES, STABLE_LEADER, retry, wait_some, wait_until,
+};
 
 #[track_caller]
 fn assert_refused(output: &Cli, reason: &str) {
@@ -19,8 +20,8 @@ fn fm_cfg8_rejected_join_reports_mismatch() {
     let review = Review::begin(&cluster, 0, "shop");
     let secret = cluster.join_token(0);
 
-    // The same command again, before and after the start: the same member.
-    let first = cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("let in");
+    // Repeating the command, before or after the start, yields the same member.
+    let first = cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("joined");
     let again = cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("idempotent");
     assert_eq!(first.stdout, again.stdout);
     cluster.start(2);
@@ -32,18 +33,18 @@ fn fm_cfg8_rejected_join_reports_mismatch() {
     assert_refused(&cluster.try_join(3, NAMES[3], 0, &secret), "used");
     // A name that is taken.
     let secret = cluster.join_token(1);
-    assert_refused(&cluster.try_join(3, NAMES[0], 0, &secret), "one");
-    // That was no use of it: the same secret lets one in under another name, through a follower.
+    assert_refused(&cluster.try_join(3, NAMES[0], 0, &secret), "the name one is taken");
+    // The rejection did not consume the secret: it works with another name, through a follower.
     let follower = others(cluster.wait_leader(&ALL))[0];
-    cluster.try_join(3, NAMES[3], follower, &secret).executed().expect("let in");
+    cluster.try_join(3, NAMES[3], follower, &secret).executed().expect("joined");
     cluster.start(3);
     cluster.wait_voters(4);
-    // A secret made of words is not sent anywhere.
+    // A malformed secret is rejected locally.
     let nonsense = cluster.try_join(3, NAMES[3], 0, "words");
     assert_eq!(nonsense.code, 2, "{nonsense:?}");
     assert_writable(&cluster, 3);
-    // Those who came later know what was in review before.
-    review.ends(&cluster, &[0, 1, 2, 3]);
+    // Members that joined later have the change that was already in review.
+    review.finish(&cluster, &[0, 1, 2, 3]);
 }
 
 #[test]
@@ -51,7 +52,7 @@ fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
     let mut cluster = Cluster::machines(3);
     cluster.bootstrap(&[]);
     let own = cluster.join_token(0);
-    // The second machine begins a cluster of its own.
+    // The second machine creates its own cluster.
     let other = cluster.init(1, &["--failover", "operator"]).executed().expect("another founder");
     let token =
         other.stdout.split_whitespace().find(|word| word.starts_with("hf_")).expect("a token").to_owned();
@@ -60,22 +61,22 @@ fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
         cluster.cli(1, &["cluster", "join-token", "--token", &token]).executed().ok()
     });
     let foreign = foreign.stdout.trim().to_owned();
-    // A secret of one cluster at the address of the other is not even shown to it.
+    // A secret is never sent to a server of another cluster.
     let reason = "does not belong to the cluster of the join token";
     assert_refused(&cluster.try_join(2, NAMES[2], 0, &foreign), reason);
     assert_refused(&cluster.try_join(2, NAMES[2], 1, &own), reason);
-    // A directory that has a log of its own is not given another.
+    // A data directory that already has a log cannot join.
     assert_refused(&cluster.try_join(1, NAMES[1], 0, &own), "holds the log of node");
     // Nothing listens at that address.
     let secret = cluster.join_token(0);
     let unreachable = cluster.try_join(2, NAMES[2], 2, &secret);
     assert!(unreachable.code == 6 && unreachable.stderr.contains("10.77.0.3:7071"), "{unreachable:?}");
-    // Failover and elections are the cluster's, whatever was there before.
-    cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("let in");
+    // A joining member takes the cluster's failover and election settings.
+    cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("joined");
     cluster.start(2);
     cluster.wait_voters_on(&[0, 2], 2);
 
-    // Another failover mode, in an edited file: refused by name, and nothing is lost.
+    // A member whose file names another failover mode is rejected for that reason; nothing is lost.
     cluster.stop(2);
     let file = cluster.data(2).join("member.toml");
     let text = std::fs::read_to_string(&file).expect("settings");
@@ -83,8 +84,7 @@ fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
     std::fs::write(&file, text.replace("automatic", "operator")).expect("written");
     cluster.start(2);
     wait_some("the refusal to be reported", || {
-        let status = cluster.status(0)?.to_string();
-        (status.contains("failover") || cluster.log_tail(2).contains("failover")).then_some(())
+        cluster.status(0)?.to_string().contains("set the same value in member.toml").then_some(())
     });
     cluster.stop(2);
     std::fs::write(&file, text).expect("written");
@@ -96,7 +96,7 @@ fn fm_cfg8_rejects_member_of_another_cluster_with_reason() {
 #[test]
 fn rejects_removed_member_and_member_with_stale_disk() {
     let mut cluster = Cluster::of_three();
-    // What a member has now, to be put back later: a disk from before.
+    // Copy a member's data directory, to restore it later as a stale disk.
     assert_writable(&cluster, 2);
     cluster.caught_up(&ALL);
     cluster.stop(2);
@@ -114,16 +114,16 @@ fn rejects_removed_member_and_member_with_stale_disk() {
     std::fs::rename(cluster.data(2), &original).expect("put aside");
     std::fs::rename(&copy, cluster.data(2)).expect("put back");
     cluster.launch(2).expect("a process");
-    wait_until("the member that forgot to be refused by name", || {
+    wait_until("the member with the stale disk to be rejected", || {
         cluster.log_tail(2).contains("copy of its directory")
     });
-    // It ends of that, and does not count on.
-    wait_until("it to end", || !cluster.runs(2));
+    // The member exits and refuses to start from that directory again.
+    wait_until("it to exit", || !cluster.runs(2));
     cluster.launch(2).expect("a process");
     wait_until("it to refuse its directory", || cluster.log_tail(2).contains("must not be started again"));
-    wait_until("it to end", || !cluster.runs(2));
+    wait_until("it to exit", || !cluster.runs(2));
 
-    // Then the member is removed, for ever, while it does not run; the original too.
+    // Remove the member while it is down; its original directory is then rejected too.
     std::fs::remove_dir_all(cluster.data(2)).expect("wiped");
     std::fs::rename(&original, cluster.data(2)).expect("put back");
     let leader = cluster.wait_leader(&[0, 1]);
@@ -132,16 +132,16 @@ fn rejects_removed_member_and_member_with_stale_disk() {
     assert!(done.stdout.contains("no longer a member"), "{done:?}");
     cluster.wait_voters_on(&[0, 1], 2);
     cluster.launch(2).expect("a process");
-    wait_until("the removed member to be refused by name", || {
+    wait_until("the removed member to be rejected", || {
         let diagnostics = format!("{:?} {:?} {}", cluster.status(0), cluster.status(1), cluster.log_tail(2));
         diagnostics.contains("not a member")
     });
     cluster.kill(2);
-    // Wiped, it joins as a new member under the old name, and gets everything from the first event on.
+    // After a wipe it joins as a new member under the old name, and gets the whole log.
     std::fs::remove_dir_all(cluster.data(2)).expect("wiped");
     let before = cluster.status(leader).expect("a status").to_string();
     let secret = cluster.join_token(leader);
-    let joined = cluster.try_join(2, NAMES[2], leader, &secret).executed().expect("let in");
+    let joined = cluster.try_join(2, NAMES[2], leader, &secret).executed().expect("joined");
     assert!(!before.contains(joined.stdout.trim()), "an id is never used twice: {joined:?}");
     cluster.start(2);
     cluster.wait_voters(3);
@@ -156,7 +156,7 @@ fn join_with_lost_response_is_unknown_and_retry_completes() {
     let mut cluster =
         Cluster::of(ClusterOptions { members: 2, spare: 1, flags: &["--failover", "operator"] });
     let secret = cluster.join_token(0);
-    // The leader dies after recording the join and before responding; the request went through another member.
+    // The leader dies after recording the join but before responding to the member that forwarded it.
     cluster.arm(0, Failpoint::MemberAdmitted, 1);
     let lost = cluster.try_join(2, NAMES[2], 1, &secret);
     cluster.wait_killed(0, Failpoint::MemberAdmitted);
@@ -207,23 +207,23 @@ fn follower_name_is_reserved_until_renamed() {
 fn moved_member_is_found_and_read_only_member_has_no_ca_key() {
     let mut cluster =
         Cluster::of(ClusterOptions { members: 3, spare: 1, flags: &["--failover", "operator"] });
-    // Settings of a running member are not changed under it.
+    // `cluster init` does not change the settings of a running member.
     let file = cluster.data(0).join("member.toml");
     let before = std::fs::read_to_string(&file).expect("settings");
-    let refused = cluster.init(0, &["--election-ms", "500-1000"]);
+    let refused = cluster.init(0, STABLE_LEADER);
     assert_ne!(refused.code, 0, "{refused:?}");
     assert_eq!(std::fs::read_to_string(&file).expect("settings"), before, "its log is locked");
 
     let secret = cluster.join_token(0);
     let reader = cluster.try_join_with(3, NAMES[3], 0, &secret, &["--read-only"]);
-    reader.executed().expect("let in");
+    reader.executed().expect("joined");
     cluster.start(3);
-    assert!(cluster.data(1).join("peer/ca.key").exists(), "one that votes may come to let others in");
-    assert!(!cluster.data(3).join("peer/ca.key").exists(), "one that reads never does");
+    assert!(cluster.data(1).join("peer/ca.key").exists(), "a voter may have to admit members");
+    assert!(!cluster.data(3).join("peer/ca.key").exists(), "a read-only member admits none");
     let head = cluster.head(0).expect("a head");
     cluster.caught_up_to(3, head);
 
-    // Two of them move at once. The leader reaches neither, and so neither hears that it leads.
+    // Two members change address at once, so the leader can reach neither.
     for at in [1, 2] {
         cluster.stop(at);
         let file = cluster.data(at).join("member.toml");

@@ -1,5 +1,5 @@
-//! A member whose log has a damaged record: it asks the others for what is lost, and takes no part until
-//! it is back.
+//! A member with a corrupt log record fetches the lost data from its peers, and does not vote until it is
+//! repaired.
 
 use crate::cluster::{ALL, assert_contains, config_consistency::Followed, others, reviews::Review};
 use holdfast_rt::Failpoint::{self, *};
@@ -8,11 +8,11 @@ use holdfast_testkit::cluster::{Cluster, ClusterOptions, wait_some, wait_until};
 use holdfast_testkit::net::Direction;
 use std::path::PathBuf;
 
-/// What a repair comes to, one after the other.
+/// The failpoints of a repair, in order.
 pub const REPAIR: [Failpoint; 6] =
     [RepairBegun, RepairTaken, RepairKept, RepairMarked, RepairReplaced, RepairDone];
 
-/// The last segment of a member's log, and where its records end.
+/// The path and content of a member's last log segment, and the offset where its records end.
 fn segment(cluster: &Cluster, at: usize) -> (PathBuf, Vec<u8>, usize) {
     let found = std::fs::read_dir(cluster.data(at).join("log")).expect("a log");
     let segments = found
@@ -25,7 +25,7 @@ fn segment(cluster: &Cluster, at: usize) -> (PathBuf, Vec<u8>, usize) {
     (path, bytes, end)
 }
 
-/// Flips a byte of a stopped member's log at this part of its records.
+/// Flips a bit in a stopped member's log, at fraction `part` of its records.
 fn flip(cluster: &Cluster, at: usize, part: f64) {
     let (path, mut bytes, end) = segment(cluster, at);
     let offset = 128 + ((end - 128) as f64 * part) as usize;
@@ -33,7 +33,7 @@ fn flip(cluster: &Cluster, at: usize, part: f64) {
     std::fs::write(path, bytes).expect("written");
 }
 
-/// Three members with some history; a follower; and a change that is in review.
+/// Returns a cluster of three with some history, one of its followers, and a change in review.
 fn fixture() -> (Cluster, usize, Review) {
     let cluster = Cluster::of_three();
     let follower = others(cluster.wait_leader(&ALL))[0];
@@ -45,7 +45,7 @@ fn fixture() -> (Cluster, usize, Review) {
     (cluster, follower, review)
 }
 
-/// What the others say of a member.
+/// The problem that `observer` reports for member `of`.
 fn trouble(cluster: &Cluster, observer: usize, of: usize) -> Option<String> {
     cluster.member_status(observer, of)?["trouble"].as_str().map(str::to_owned)
 }
@@ -79,19 +79,19 @@ fn fm_cfg6_any_corrupt_record_is_repaired_from_peers() {
     for part in [0.5, 0.0, 1.0, 0.97] {
         cluster.stop(damaged);
         flip(&cluster, damaged, part);
-        // The others go on meanwhile.
+        // The other members keep accepting writes.
         let leader = cluster.wait_leader(&others(damaged));
         for _ in 0..5 {
             assert_writable(&cluster, leader);
         }
-        followed.goes_on(&cluster, &[leader]);
+        followed.write_and_read(&cluster, &[leader]);
         cluster.start(damaged);
         wait_until("the repair", || why_not_ready(&cluster, damaged).is_none());
         assert_repaired(&cluster, damaged);
         assert!(cluster.log(damaged).contains("log repaired"), "{}", cluster.log_tail(damaged));
     }
-    review.ends(&cluster, &ALL);
-    followed.ends(&cluster, &ALL);
+    review.finish(&cluster, &ALL);
+    followed.finish(&cluster, &ALL);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn fm_cfg6_killed_repair_resumes_and_does_not_vote_until_done() {
     let (mut cluster, damaged, review) = fixture();
     cluster.stop(damaged);
     flip(&cluster, damaged, 1.0);
-    // Each goes on where the one before was killed, to the end.
+    // Each start resumes the repair that the previous kill interrupted.
     for boundary in REPAIR {
         cluster.arm(damaged, boundary, 1);
         cluster.launch(damaged).expect("a process");
@@ -120,7 +120,7 @@ fn fm_cfg6_killed_repair_resumes_and_does_not_vote_until_done() {
     cluster.host(damaged).heal();
     cluster.start(damaged);
     assert_repaired(&cluster, damaged);
-    review.ends(&cluster, &ALL);
+    review.finish(&cluster, &ALL);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn fm_cfg6_corrupt_member_waits_for_leader_without_voting() {
     cluster.stop(damaged);
     let before = cluster.events(rest[0]);
     cluster.stop(rest[0]);
-    // What is damaged reaches the end, so nothing here proves that all of it is back.
+    // The last record is corrupt, so the member cannot tell without a leader how much it lost.
     flip(&cluster, damaged, 1.0);
     cluster.start(damaged);
     let is_reported = |cluster: &Cluster| {
@@ -141,7 +141,7 @@ fn fm_cfg6_corrupt_member_waits_for_leader_without_voting() {
     assert_eq!(cluster.leader_of(&[damaged, rest[1]]), None, "it does not vote");
     let status = cluster.status(rest[1]).expect("a status");
     assert_eq!(status["quorum"], false, "it does not count: {status}");
-    // An orderly end, and the next start goes on.
+    // The repair resumes after a clean shutdown.
     cluster.stop(damaged);
     cluster.start(damaged);
     wait_until("both to report it again", || is_reported(&cluster));
@@ -149,7 +149,7 @@ fn fm_cfg6_corrupt_member_waits_for_leader_without_voting() {
     assert_repaired(&cluster, damaged);
     let after = cluster.events(damaged);
     assert_eq!(after[..before.len()], before[..], "no acknowledged event is lost");
-    review.ends(&cluster, &ALL);
+    review.finish(&cluster, &ALL);
 }
 
 #[test]

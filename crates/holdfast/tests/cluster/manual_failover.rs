@@ -8,7 +8,7 @@ use holdfast_testkit::net::Direction;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// Confirms an act at a member.
+/// Confirms a guarded action at a member.
 fn confirm(cluster: &Cluster, at: usize, act: &[&str], token: &str) -> Cli {
     cluster.cli(at, &[act, &["--confirm", token, "--json"]].concat())
 }
@@ -23,14 +23,14 @@ fn try_promote(cluster: &Cluster, node: usize, flags: &[&str]) -> Cli {
     cluster.cli(node, &[promote(node).as_slice(), flags].concat())
 }
 
-/// Explains and confirms a promotion, asked of that member. The epoch it opened.
+/// Promotes a member, sending both the explanation and the confirmation to it. Returns the new epoch.
 fn promoted(cluster: &Cluster, node: usize) -> u64 {
     let (_, token) = explained_in_time(cluster, node);
     let done = confirm(cluster, node, &promote(node), &token).executed().expect("a promotion");
     done.json().expect("JSON")["epoch"].as_u64().expect("an epoch")
 }
 
-/// Promotes whichever of these has the most: only that one may be.
+/// Promotes the first eligible member: one whose log is behind is denied. Returns it and the new epoch.
 fn promoted_of(cluster: &Cluster, members: &[usize]) -> (usize, u64) {
     let node = retry("a member that may be promoted", || {
         let mut denials = Vec::new();
@@ -45,7 +45,8 @@ fn promoted_of(cluster: &Cluster, members: &[usize]) -> (usize, u64) {
     (node, promoted(cluster, node))
 }
 
-/// A promotion is denied while the dead primary still counts as recently heard. Retries until it does not.
+/// Explains a promotion and returns the explanation and token. Retries while the dead primary still counts as
+/// alive.
 fn explained_in_time(cluster: &Cluster, node: usize) -> (Value, String) {
     let explain = || try_promote(cluster, node, &["--explain", "--json"]).executed();
     let shown = retry("a promotion that is not denied", explain).json().expect("JSON");
@@ -53,7 +54,7 @@ fn explained_in_time(cluster: &Cluster, node: usize) -> (Value, String) {
     (shown, token)
 }
 
-/// The epoch that a member knows of.
+/// A member's current epoch.
 fn epoch(cluster: &Cluster, at: usize) -> u64 {
     cluster.status(at).expect("a status")["epoch"].as_u64().expect("a number")
 }
@@ -87,12 +88,12 @@ fn fm_p4_dead_primary_blocks_writes_until_manual_promotion() {
         assert_eq!(cluster.response(at, "/health/live").status, 200);
         assert_eq!(cluster.response(at, "/health/ready").status, 503, "no writable node");
     }
-    // Also not after restarts of those that are left.
+    // Restarting the remaining members elects no leader either.
     for at in [1, 2] {
         cluster.restart(at);
     }
     assert_no_leader(&cluster, &[1, 2]);
-    // The member that the last epoch names needs no promotion.
+    // The primary of the last epoch needs no promotion.
     cluster.start(0);
     assert_eq!(cluster.wait_leader(&ALL), 0);
     wait_writable(&cluster, &ALL);
@@ -117,20 +118,20 @@ fn fm_p1_a_promotion_changes_nothing_before_it_is_confirmed() {
         assert_eq!(output.code, 5, "{output:?}");
         assert_contains(&(output.stdout + &output.stderr), &["confirmation_invalid"]);
     }
-    // The token is for this act, with these words, and for no other.
+    // The token is bound to this node and this reason.
     let other = ["cluster", "promote", "two", "--reason", "another one"];
     assert_eq!(confirm(&cluster, 1, &other, &token).code, 5, "another reason");
     assert_eq!(confirm(&cluster, 2, &promote(2), &token).code, 5, "another node");
-    // It dies with the node that gave it.
+    // A restart of the issuing node invalidates the token.
     let (_, token) = explained_in_time(&cluster, 1);
     cluster.restart(1);
     assert_eq!(confirm(&cluster, 1, &promote(1), &token).code, 5, "a restart forgets it");
-    // Nor does a script answer with --yes.
+    // `--yes` does not confirm a promotion.
     let yes = try_promote(&cluster, 1, &["--yes"]);
     assert_eq!(yes.code, 5, "{yes:?}");
     assert_no_leader(&cluster, &[1, 2]);
-    assert_eq!(epoch(&cluster, 1), before, "as if never asked");
-    // What was shown has changed: another one was promoted meanwhile.
+    assert_eq!(epoch(&cluster, 1), before, "the epoch is unchanged");
+    // The explanation becomes stale when another member is promoted.
     let (_, stale) = explained_in_time(&cluster, 2);
     promoted(&cluster, 1);
     let late = confirm(&cluster, 2, &promote(2), &stale);
@@ -148,7 +149,7 @@ fn fm_p2_crash_in_transition_leaves_old_or_new_authority() {
     let mut cluster = Cluster::with_manual_failover();
     wait_writable(&cluster, &[0]);
     let mut primary = 0;
-    // The target, then the third, each killed a little later every time.
+    // Kill the target and the third member in turn, a little later in each round.
     for (round, delay) in [0, 5, 15, 30, 60].into_iter().enumerate() {
         let target = (primary + 1) % 3;
         let third = (primary + 2) % 3;
@@ -159,7 +160,7 @@ fn fm_p2_crash_in_transition_leaves_old_or_new_authority() {
         let before = epoch(&cluster, target);
         let arguments = [promote(target).as_slice(), &["--confirm", &token]].concat();
         let child = cluster.spawn_cli(target, &arguments);
-        // When in the transition it dies is what differs, not whether.
+        // The delay varies the point of the crash; every timing must pass.
         std::thread::sleep(Duration::from_millis(delay));
         cluster.kill(victim);
         let output = child.wait_with_output().expect("it ends");
@@ -189,15 +190,15 @@ fn fm_p3_promotion_survives_restarts_and_old_primary_follows() {
     cluster.start(0);
     wait_writable(&cluster, &ALL);
     assert_eq!(cluster.leader_of(&ALL), Some(next));
-    // Every node is restarted, all at once, and twice.
+    // Restart all members at once, twice.
     for _ in 0..2 {
         cluster.kill_all(&ALL);
         cluster.start_all(&ALL);
     }
-    assert_eq!(cluster.wait_leader(&ALL), next, "the one that the last epoch names");
-    wait_until("an epoch of its own", || epoch(&cluster, next) > first);
+    assert_eq!(cluster.wait_leader(&ALL), next, "the primary of the last epoch");
+    wait_until("a new epoch", || epoch(&cluster, next) > first);
     writers.wait_executed(10);
-    // And back: A, B, A.
+    // Fail back to the original primary.
     let ledger = writers.stop();
     cluster.wait_replicated();
     cluster.kill(next);
@@ -224,7 +225,7 @@ fn fm_p5_promotion_without_replicas_fails_without_effect() {
     assert_eq!(output.code, 5, "{output:?}");
     assert!(output.stderr.contains("no quorum: ") || output.stdout.contains("no quorum: "), "{output:?}");
     assert_eq!((cluster.leader_of(&[1]), epoch(&cluster, 1)), (None, before));
-    // The old authority stands: when it is back, it leads.
+    // The old primary is still the primary when it returns.
     cluster.start(2);
     cluster.start(0);
     assert_eq!(cluster.wait_leader(&ALL), 0);
@@ -247,8 +248,8 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
     let unknown = cluster.cli(1, &["cluster", "promote", "unknown", "--reason", "x", "--explain"]);
     assert_eq!(unknown.code, 4, "{unknown:?}");
 
-    // The target does not hear the primary, and another member does: one positive sign is enough.
-    // An entry that is written meanwhile has it denied for lacking that one.
+    // The target cannot reach the primary but another member can, which is enough to deny the promotion.
+    // Retry, because an entry written meanwhile causes a different denial: the target is behind.
     retry("a denial because the leader is alive", || {
         cluster.host(1).heal();
         cluster.wait_replicated();
@@ -262,12 +263,12 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
     wait_writable(&cluster, &[0, 2]);
     cluster.host(1).heal();
 
-    // Alone: silence proves nothing.
+    // No quorum: unreachable voters do not prove that the primary is dead.
     cluster.kill_all(&[0, 2]);
     denied(&cluster, 1, &["one_authority", "no quorum", "unreachable voters do not count"]);
     cluster.start(2);
 
-    // The target lacks what the other has.
+    // The target's log is behind the other member's.
     cluster.kill(1);
     cluster.start(0);
     cluster.wait_leader(&[0, 2]);
@@ -275,7 +276,7 @@ fn fm_p6_unsafe_promotion_is_denied_with_invariant_name() {
     cluster.caught_up(&[0, 2]);
     cluster.kill(0);
     cluster.start(1);
-    wait_until("a denial for what it lacks", || {
+    wait_until("a denial because its log is behind", || {
         try_promote(&cluster, 1, &["--explain"]).stderr.contains("acked_is_durable")
     });
     assert_no_leader(&cluster, &[1, 2]);
@@ -296,7 +297,7 @@ fn fm_p7_an_old_primary_that_is_cut_off_cannot_commit() {
     let (next, _) = promoted_of(&cluster, &[1, 2]);
     let new = Writers::start(&cluster, &[1, 2]);
     new.wait_executed(20);
-    // It believes what it likes: nothing that it says is confirmed.
+    // The isolated primary can serve neither linearizable reads nor writes.
     let read = cluster.response(0, "/v1/tokens?consistency=linearizable");
     assert_eq!(read.status, 503, "{read:?}");
     let alone = old.stop();
@@ -325,7 +326,7 @@ fn fm_p2_a_handover_cut_short_leaves_one_authority() {
         let token = confirmation_token(&cluster, third, &act);
         let before = epoch(&cluster, third);
         let child = cluster.spawn_cli(third, &[act.as_slice(), &["--confirm", &token]].concat());
-        // When in the transition it dies is what differs, not whether.
+        // The delay varies the point of the crash; every timing must pass.
         std::thread::sleep(Duration::from_millis(delay));
         cluster.kill(victim);
         let output = child.wait_with_output().expect("it ends");
@@ -352,7 +353,7 @@ fn handover_and_back_loses_no_writes() {
     for to in [1, 0] {
         let before = epoch(&cluster, to);
         let act = ["cluster", "handover", NAMES[to], "--reason", "a new kernel"];
-        // Asked of any member; the one that leads does it.
+        // Any member accepts the request; the leader executes it.
         let token = confirmation_token(&cluster, 2, &act);
         let done = confirm(&cluster, 2, &act, &token).executed().expect("a handover").json().expect("JSON");
         assert!(done["gap_ms"].as_u64().is_some_and(|gap| gap < 5_000), "{done}");
@@ -361,7 +362,7 @@ fn handover_and_back_loses_no_writes() {
         writers.wait_executed(20);
     }
     let count = writers.stop().verify(&cluster, &ALL);
-    assert_eq!(count.unknown, 0, "planned change leaves no doubt: {count:?}");
+    assert_eq!(count.unknown, 0, "a handover leaves no unknown outcomes: {count:?}");
     assert!(count.executed >= 60, "{count:?}");
 }
 
@@ -377,7 +378,7 @@ fn fm_b_standby_is_promoted_after_permanent_primary_loss() {
     assert_eq!(epoch(&cluster, next), epoch_now);
     wait_writable(&cluster, &[1, 2]);
     writers.wait_executed(30);
-    // Nothing that was acknowledged before or after is missing, and it is the same on both.
+    // Both members have every write acknowledged before or after the failover.
     let count = writers.stop().verify(&cluster, &[1, 2]);
     assert!(count.executed >= 30, "{count:?}");
     for at in [1, 2] {
@@ -388,7 +389,7 @@ fn fm_b_standby_is_promoted_after_permanent_primary_loss() {
     // A member that lost its disk is removed; a new directory replaces it.
     run_confirmed(&cluster, next, &["cluster", "remove", NAMES[0], "--reason", "its disk is lost"]);
     let secret = cluster.join_token(next);
-    cluster.try_join(0, "fresh", next, &secret).executed().expect("let in");
+    cluster.try_join(0, "fresh", next, &secret).executed().expect("joined");
     cluster.start(0);
     cluster.wait_voters(3);
     cluster.assert_consistent(&ALL);

@@ -1,4 +1,4 @@
-//! Another master key for three members: each has it in a file of its own, and the leader rewraps the data keys.
+//! Master key rotation on three members: each has its own key file, and the leader rewraps the data keys.
 
 use crate::cluster::{ALL, others, run_confirmed};
 use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
@@ -11,10 +11,10 @@ use std::fs;
 const NEW: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n";
 const SECRET: &str = "hunter2";
 
-/// Waits until each of these members reports, or does not report, that it cannot open secrets.
+/// Waits until each member reports (if `is_closed`) or does not report that it cannot decrypt secrets.
 fn wait_reported(cluster: &Cluster, members: &[usize], is_closed: bool) {
     let answers = || members.iter().map(|at| cluster.get(*at, "/health/ready"));
-    // One that has just been started may know no leader yet, and says nothing else then.
+    // A member that has just started may know no leader yet, and then reports only that.
     let matches = |answer: Result<Answer, TransportError>| {
         let body = answer.ok().filter(|answer| answer.status == 200).map(|answer| answer.body.to_string());
         body.is_some_and(|body| body.contains("no secret opens here") == is_closed)
@@ -39,7 +39,7 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
         assert_eq!(cluster.run(at, &reveal).stdout.trim_end(), SECRET);
     };
 
-    // The new one in front everywhere, then the rotation is requested at a follower.
+    // Prepend the new key on every member, then request the rotation at a follower.
     let files = ALL.map(|at| cluster.data(at).join("master.key"));
     let old = fs::read_to_string(&files[0]).expect("made by the founder");
     files.iter().for_each(|file| fs::write(file, format!("{NEW}{old}")).expect("written"));
@@ -48,12 +48,12 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
     let done = cluster.run_json(follower, &["secrets", "rotate-key", "--json"]);
     assert_eq!((&done["keys"], &done["anew"]), (&json!(1), &json!(1)), "{done}");
     assert!(done["lacking"].is_null(), "{done}");
-    // The others have opened nothing since, and know the key all the same.
+    // The other members pick up the new key without having decrypted anything.
     cluster.caught_up(&ALL);
     wait_reported(&cluster, &ALL, false);
     opens(&cluster, follower);
 
-    // Without the old one, and each started anew.
+    // Remove the old key and restart each member.
     for at in ALL {
         fs::write(&files[at], NEW).expect("written");
         cluster.restart(at);
@@ -70,7 +70,7 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
         cluster.wait_voters(ALL.len());
     }
 
-    // One that was forgotten says so, until it is given the key. If it comes to lead, it gives the lead away.
+    // A member without the new key reports that until it gets it, and hands over if it becomes leader.
     fs::write(&files[2], &old).expect("written");
     cluster.restart(2);
     cluster.wait_voters(ALL.len());
@@ -103,7 +103,7 @@ fn image(cluster: &Cluster) -> String {
     format!("oci:{}", layout.display())
 }
 
-/// A node whose server lacks the master key: the member that leads opens the secrets for it.
+/// If a node's server lacks the master key, the leader decrypts the secrets for it.
 fn an_instance_is_given_its_secrets(cluster: &Cluster, at: usize) {
     let call = |method: &str, path: &str, headers: &[(&str, &str)], body: Option<&Value>| {
         let answer =

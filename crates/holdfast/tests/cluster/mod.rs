@@ -1,8 +1,8 @@
-//! Clusters of real servers, each in a network namespace of its own, killed and cut for real: the rows
-//! of `docs/failure-model.md` about several members.
+//! Clusters of real servers, each in its own network namespace, with real kills and partitions: the
+//! multi-member rows of `docs/failure-model.md`.
 //!
-//! Clients write all the time and record each reported outcome; afterwards the log must agree on
-//! every request, on every member. Needs root, `ip` and `nft` (`make setup`).
+//! Clients write continuously and record each reported outcome; afterwards every member's log must match
+//! those outcomes. Needs root, `ip` and `nft` (`make setup`).
 
 mod audit;
 mod automatic_failover;
@@ -52,14 +52,14 @@ fn execute_as(cluster: &Cluster, at: usize, token: &str, call: &Call<'_>) -> (u6
     })
 }
 
-/// The same as the owner, with a fresh request id.
+/// Like [`execute_as`], with the owner's token and a fresh request id.
 fn execute(cluster: &Cluster, at: usize, method: &str, path: &str, body: &Value) -> (u64, Value) {
     let id = new_request_id().to_string();
     let headers = [("idempotency-key", id.as_str())];
     execute_as(cluster, at, cluster.token(), &Call { method, path, headers: &headers, body: Some(body) })
 }
 
-/// Has a guarded command explained, and returns the token that confirms it.
+/// Runs a guarded command with `--explain` and returns its confirmation token.
 #[track_caller]
 fn confirmation_token(cluster: &Cluster, at: usize, command: &[&str]) -> String {
     let explanation = cluster.run_json(at, &[command, &["--explain", "--json"]].concat());
@@ -73,7 +73,7 @@ fn run_confirmed(cluster: &Cluster, at: usize, command: &[&str]) -> Cli {
     cluster.run(at, &[command, &["--confirm", &token]].concat())
 }
 
-/// The TLS fingerprint that `cluster init` saved for its user, behind the URL of the first member.
+/// The TLS fingerprint that `cluster init` saved in the CLI context, after the first member's URL.
 fn saved_fingerprint(cluster: &Cluster) -> String {
     let saved = std::fs::read_to_string(cluster.dir().join(format!("{}.toml", NAMES[0]))).expect("a context");
     let rest = saved.split(&format!("{}#", cluster.api(0))).nth(1);

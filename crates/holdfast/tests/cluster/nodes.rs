@@ -1,20 +1,20 @@
-//! A node whose own server is gone for good: another member of the cluster tells it what is new.
+//! A node whose server is permanently lost gets updates from another member.
 
 use crate::cluster::{ALL, confirmation_token};
 use holdfast_testkit::Process;
 use holdfast_testkit::cluster::{Cluster, STABLE_LEADER, TIMEOUT, wait_some};
 
-/// The machine of the node; members are on the others.
+/// The node's machine; the members run on the others.
 const OUTPOST: usize = 3;
 
-/// The newest plan that the node's edge has acknowledged, as this member answers.
+/// The newest plan that the node's edge has acknowledged, according to this member.
 fn acknowledged_plan(cluster: &Cluster, at: usize) -> Option<u64> {
     let page = cluster.get(at, "/v1/nodes").ok()?.body;
     let row = page["rows"].as_array()?.iter().find(|row| row["name"] == "outpost")?.clone();
     row["edge_acknowledged"].as_u64()
 }
 
-/// Starts the edge, with what only its first start needs.
+/// Starts the edge. `first` holds the flags that only its first start needs.
 fn edge(cluster: &Cluster, first: &[&str]) -> Process {
     let mut command = cluster.program(OUTPOST, env!("CARGO_BIN_EXE_holdfast"));
     command.args(["edge", "--data-dir", "outpost", "--name", "outpost"]);
@@ -28,7 +28,7 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     cluster.listen_externally();
     cluster.form(OUTPOST, STABLE_LEADER);
 
-    // It is given one address, and the secret says what the cluster is known by.
+    // The edge gets one address; the join token carries the cluster's fingerprint.
     let created = cluster.run_json(0, &["nodes", "join-token", "--json"]);
     let secret = created["result"]["secret"].as_str().expect("a secret").to_owned();
     let pin = secret.rsplit_once('.').expect("a fingerprint").1.to_owned();
@@ -39,7 +39,7 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
         let leader = cluster.leader_of(&ALL)?;
         acknowledged_plan(&cluster, leader).filter(|_| known.exists())
     };
-    let before = process.wait_until("its lease to be renewed", TIMEOUT, heard).expect("it is heard");
+    let before = process.wait_until("its lease to be renewed", TIMEOUT, heard).expect("a lease");
 
     cluster.kill(0);
     let leader = cluster.wait_leader(&[1, 2]);
@@ -48,15 +48,15 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     let token = confirmation_token(&cluster, leader, &disable);
     cluster.run_json(leader, &[&disable[..], &["--confirm", &token, "--json"]].concat());
     let newer = |than: u64| acknowledged_plan(&cluster, leader).filter(|plan| *plan > than);
-    let disabled = process.wait_until("the next plan", TIMEOUT, || newer(before)).expect("it went over");
+    let disabled = process.wait_until("the next plan", TIMEOUT, || newer(before)).expect("a failover");
 
-    // One that starts while its server is gone finds the others on its disk.
+    // An edge that restarts while its server is down reads the other addresses from disk.
     process.kill_hard();
     cluster.run_json(leader, &["nodes", "activate", "outpost", "--server", &server, "--json"]);
     let _process = edge(&cluster, &[]);
     wait_some("a plan after a restart", || newer(disabled));
 
-    // A follower gets no leases. It asks the leader, and says what it does not know when there is none.
+    // Only the leader tracks leases. A follower asks it, and shows "unknown" when there is no leader.
     let follower = if leader == 1 { 2 } else { 1 };
     wait_some("the lease at a follower", || acknowledged_plan(&cluster, follower));
     cluster.kill(leader);
@@ -66,7 +66,7 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
         output.stdout.contains("unknown") && output.stderr.contains("only the leader knows"),
         "{output:?}"
     );
-    // A plain read is answered until the data is too old for any read.
+    // Default reads succeed until the data is too stale.
     let plain = cluster.response(follower, "/v1/nodes");
     assert!(plain.body["rows"][0]["unknown"].is_string() || plain.code() == "no_quorum", "{plain:?}");
 }

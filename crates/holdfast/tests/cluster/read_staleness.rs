@@ -1,5 +1,5 @@
-//! How old a read is, at members that stood still or were killed while others wrote: everything that was acknowledged
-//! before that must be in it.
+//! The age that reads report at members that were paused or killed under load: a read must include every
+//! write acknowledged earlier than that age.
 
 use crate::cluster::{ALL, others};
 use holdfast_testkit::cluster::http_client::{self, Answer, Call, TransportError};
@@ -11,21 +11,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// So many ask a member that stands still, and are answered first when it goes on.
+/// Reads queued at a paused member, which it serves first when it resumes.
 const WAITING: usize = 12;
-/// How long reads are compared after that.
+/// How long to keep reading after a member resumes or restarts.
 const AFTERWARDS: Duration = Duration::from_millis(700);
-/// A member stands still for so long: less than after which plain reads go to the leader.
-const STILL: Duration = Duration::from_secs(2);
+/// How long a member is paused; below the staleness at which default reads go to the leader.
+const PAUSE: Duration = Duration::from_secs(2);
 
-/// A plain read that was answered.
+/// A successful read with default consistency.
 #[derive(Debug)]
 struct Read {
-    /// The answer was made after this.
+    /// The response was generated after this time.
     after: Instant,
-    /// What it reflects.
+    /// The last event that it includes.
     event: u64,
-    /// What it says of its age; none if it is the newest.
+    /// The `holdfast-age` header; absent if the data is current.
     age: Option<String>,
 }
 
@@ -48,22 +48,22 @@ fn afterwards(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
     }
 }
 
-/// A member stands still while the others are written to.
-fn stands_still(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
+/// Pauses a member while the others take writes, and records its reads when it resumes.
+fn pause_and_read(cluster: &Cluster, at: usize, reads: &mut Vec<Read>) {
     cluster.signal(at, libc::SIGSTOP);
-    std::thread::sleep(STILL);
+    std::thread::sleep(PAUSE);
     let spawn_read = |_| {
         let (host, token) = (cluster.host(at).clone(), cluster.token().to_owned());
         std::thread::spawn(move || read(&host, &token))
     };
     let waiting: Vec<JoinHandle<_>> = (0..WAITING).map(spawn_read).collect();
-    // Until their questions are in its buffers.
+    // Let the requests reach its socket buffers.
     std::thread::sleep(Duration::from_millis(100));
-    let goes_on = Instant::now();
+    let resumed = Instant::now();
     cluster.signal(at, libc::SIGCONT);
     afterwards(cluster, at, reads);
-    let answers = waiting.into_iter().map(|handle| handle.join().expect("a client that ends"));
-    reads.extend(answers.filter_map(|answer| answered(goes_on, answer)));
+    let answers = waiting.into_iter().map(|handle| handle.join().expect("no panic"));
+    reads.extend(answers.filter_map(|answer| answered(resumed, answer)));
 }
 
 #[test]
@@ -74,20 +74,20 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
     let writers = Writers::eager(&cluster, &others(follower));
     writers.wait_executed(50);
     let mut reads = Vec::new();
-    stands_still(&cluster, follower, &mut reads);
+    pause_and_read(&cluster, follower, &mut reads);
     cluster.kill(follower);
     writers.wait_executed(200);
     cluster.start(follower);
     afterwards(&cluster, follower, &mut reads);
-    // Until it has caught up the leader answers for it, which may take all that time.
+    // The follower forwards reads until it has caught up, which may outlast `AFTERWARDS`.
     wait_until("reads that the follower answers itself", || {
         let sent = Instant::now();
         reads.extend(answered(sent, read(cluster.host(follower), cluster.token())));
         reads.iter().filter(|read| read.age.is_some()).count() > 20
     });
     let of_follower = reads.len();
-    // One that led goes on to believe it for a moment.
-    stands_still(&cluster, leader, &mut reads);
+    // A resumed leader briefly believes that it is still the leader.
+    pause_and_read(&cluster, leader, &mut reads);
     let ledger = writers.stop();
 
     for read in &reads {
@@ -96,7 +96,7 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
             Some("unknown") => continue,
             Some(age) => Duration::from_millis(age.parse().expect("milliseconds")),
         };
-        // An age is reported in whole milliseconds, cut off.
+        // Ages are truncated to whole milliseconds.
         let since = read.after - age - Duration::from_millis(1);
         let earlier = ledger.0.iter().filter(|record| record.answered < since);
         let newest = earlier.filter_map(|record| record.reported.event()).max().unwrap_or_default();
@@ -105,7 +105,7 @@ fn fm_cfg5_paused_or_killed_member_reports_staleness() {
     let own = reads[..of_follower].iter().filter(|read| read.age.is_some()).count();
     assert!(own > 20 && reads.len() > of_follower, "{own} of {of_follower}, and {}", reads.len());
     wait_some("its data to be fresh", || {
-        // It may have been elected while the leader stood still, and says no age then.
+        // It may have been elected while the leader was paused, and then reports no age.
         let age = answered(Instant::now(), read(cluster.host(follower), cluster.token()))?.age;
         age.map_or(Some(0), |age| age.parse::<u64>().ok()).filter(|age| *age < 1000)
     });

@@ -1,5 +1,5 @@
-//! A change of configuration that waits for its reviewer while members fail: afterwards it is what it was, is
-//! approved and published, and both happen once.
+//! A configuration change in review while members fail: it survives unchanged, and is approved once and
+//! published once.
 
 use crate::cluster::{execute, execute_as};
 use holdfast_testkit::cluster::http_client::{self, Call};
@@ -8,7 +8,8 @@ use holdfast_testkit::cluster::{Cluster, NAMES, REQUEST_TIMEOUT, retry};
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A change in review. Its approval and its publishing are one request each, however often they are sent.
+/// A change in review. Its approval and its publication each have a fixed request id, so retries are
+/// idempotent.
 pub struct Review {
     /// Its id.
     pub change: String,
@@ -19,7 +20,7 @@ pub struct Review {
 }
 
 impl Review {
-    /// A change of a new namespace, which asks for one approval.
+    /// Creates a namespace that requires one approval, and submits a change to it.
     pub fn begin(cluster: &Cluster, at: usize, namespace: &str) -> Self {
         let post = |path: &str, body: &Value| execute(cluster, at, "POST", path, body).1;
         let settings = json!({ "direct": false, "approvals": 1 });
@@ -54,14 +55,14 @@ impl Review {
         execute_as(cluster, at, &self.reviewer, &Call::post(&path, &headers, body)).0
     }
 
-    /// Sends the approval of what was seen once, through one member.
+    /// Sends the approval of the reviewed revision through one member, without retrying.
     pub fn approve(&self, cluster: &Cluster, at: usize) -> Reported {
         let (path, headers) = (self.path("approve"), [("idempotency-key", self.approval.as_str())]);
         let call = Call::post(&path, &headers, &self.seen);
         classify(&http_client::call_as(cluster.host(at), &self.reviewer, &call, REQUEST_TIMEOUT)).0
     }
 
-    /// What a member knows of it, once that fits.
+    /// Waits until a member's view of the change meets the condition, and returns it.
     fn until(&self, cluster: &Cluster, at: usize, fits: impl Fn(&Value) -> bool) -> Value {
         let path = format!("/v1/orgs/main/changes/{}", self.change);
         retry(&format!("a change to advance on {}", NAMES[at]), || {
@@ -72,9 +73,9 @@ impl Review {
         })
     }
 
-    /// It is on all of these what was looked at, and is approved and published, each once, though both are sent
-    /// several times and through several members.
-    pub fn ends(&self, cluster: &Cluster, members: &[usize]) {
+    /// Asserts that the change is intact on these members, then approves and publishes it through each of
+    /// them. Both must take effect only once.
+    pub fn finish(&self, cluster: &Cluster, members: &[usize]) {
         for at in members {
             let row = self.until(cluster, *at, |row| row["hash"] == self.seen["hash"]);
             let stage = row["stage"].as_str().unwrap_or_default();
@@ -89,7 +90,7 @@ impl Review {
         self.was_published(cluster, members);
     }
 
-    /// Has it published by itself after a while, approved. When that is.
+    /// Approves the change and schedules its publication. Returns when it is due.
     pub fn schedule(&self, cluster: &Cluster, at: usize, after: Duration) -> SystemTime {
         assert!(self.approve(cluster, at).is_executed());
         let time = SystemTime::now() + after;
@@ -99,7 +100,7 @@ impl Review {
         time
     }
 
-    /// It is a release on all of these, which were approved and published once.
+    /// Asserts that the change is published on these members, with one approval and one publication event.
     pub fn was_published(&self, cluster: &Cluster, members: &[usize]) {
         for at in members {
             let row = self.until(cluster, *at, |row| row["stage"] == "published");

@@ -1,5 +1,5 @@
-//! Servers that others reach: everything between people and members is TLS, and one fingerprint, or the
-//! authority's certificate, is good for all of them.
+//! Servers on external addresses: all client traffic uses TLS, and one fingerprint or the CA certificate is
+//! valid for every member.
 
 use crate::cluster::{ALL, saved_fingerprint};
 use holdfast_testkit::cluster::ledger;
@@ -14,12 +14,12 @@ fn requests_forwarding_and_redirects_use_tls() {
     let leader = cluster.wait_leader(&ALL);
     let [one, two] = [1, 2].map(|step| (leader + step) % ALL.len());
 
-    // What `cluster init` saved for its user names the address and the fingerprint.
+    // The context that `cluster init` saved has the address and the fingerprint.
     let pin = saved_fingerprint(&cluster);
     let named = |at: usize| format!("{}#{pin}", cluster.api(at));
     let run = |from: usize, to: &str, words: &[&str]| cluster.run(from, &[words, &["--server", to]].concat());
 
-    // One fingerprint for all, from any machine; a write on a follower is handed on, and every member knows.
+    // One fingerprint works for all members. A follower forwards a write, and all report its outcome.
     for at in ALL {
         let output = run(one, &named(at), &["cluster", "status", "--json"]);
         assert!(output.stdout.contains(&pin), "{}", output.stdout);
@@ -33,7 +33,7 @@ fn requests_forwarding_and_redirects_use_tls() {
         assert!(output.stdout.contains("executed"), "{}", output.stdout);
     }
 
-    // Sent on to where the leader says it is, by a client that has the certificate of the authority.
+    // A client with the CA certificate follows a redirect to the leader's advertised URL.
     let id = ledger::new_request_id().to_string();
     let headers = [("idempotency-key", id.as_str()), ("holdfast-forward", "redirect")];
     let body = ledger::token();
@@ -55,7 +55,7 @@ fn requests_forwarding_and_redirects_use_tls() {
     assert!(done.status.success() && text.contains("\"executed\""), "{text} {done:?}");
     assert!(text.ends_with(&format!(" 200 {there}")), "{text}");
 
-    // And when the one that ran it is gone.
+    // The outcome is still available after the leader that executed the request is killed.
     let other = named(one);
     cluster.kill(leader);
     cluster.wait_leader(&[one, two]);

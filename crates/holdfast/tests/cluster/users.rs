@@ -57,7 +57,7 @@ fn session_writes_via_leader_and_ends_with_its_member() {
     ];
     let token = json!({ "name": "made", "role": "viewer", "expires_in": "1h" });
     let made = post(&cluster, at, "/v1/tokens", &session, &token);
-    assert_eq!(made.status, 200, "handed on to the leader: {made:?}");
+    assert_eq!(made.status, 200, "forwarded to the leader: {made:?}");
     let without = post(&cluster, at, "/v1/tokens", &session[..2], &token);
     assert_eq!(without.status, 401, "no CSRF token: {without:?}");
     let elsewhere = get(&cluster, other, "/v1/whoami", &session[..3]);
@@ -80,10 +80,10 @@ fn session_writes_via_leader_and_ends_with_its_member() {
     cluster.stop(at);
     cluster.start(at);
     let after = get(&cluster, at, "/v1/whoami", &session[..3]);
-    assert_eq!(after.status, 401, "and it ends with its server: {after:?}");
+    assert_eq!(after.status, 401, "the session ends when its server restarts: {after:?}");
 }
 
-/// The same for a console session opened with a token.
+/// Runs the same checks for a console session opened with a token.
 fn by_token(cluster: &Cluster, at: usize, leader: usize) {
     let own = ("origin", "http://holdfast");
     let form = Value::String(format!("token={}&to=%2Ftokens", cluster.token()));
@@ -96,12 +96,12 @@ fn by_token(cluster: &Cluster, at: usize, leader: usize) {
     let ([cookie, csrf], id) = (log_in(&[own]), new_request_id().to_string());
     let first = [("cookie", &*cookie), own, ("holdfast-csrf", &*csrf)];
     let early = post(cluster, at, "/v1/tokens", &first, &Value::Null);
-    assert_eq!(early.body["code"], "login_required", "it is not handed on: {early:?}");
+    assert_eq!(early.body["code"], "login_required", "it is not forwarded: {early:?}");
     let [cookie, csrf] = log_in(&first);
     let session = [("cookie", &*cookie), own, ("holdfast-csrf", &*csrf), ("idempotency-key", &*id)];
     let token = json!({ "name": "by-token", "role": "viewer", "expires_in": "1h" });
     let made = post(cluster, at, "/v1/tokens", &session, &token);
-    assert_eq!(made.status, 200, "handed on to the leader: {made:?}");
+    assert_eq!(made.status, 200, "forwarded to the leader: {made:?}");
     let me = get(cluster, at, "/v1/whoami", &session[..3]);
     let token = me.body["token"].as_str().expect("a token");
     for path in ["/v1/whoami", "/v1/tokens"] {
@@ -111,5 +111,5 @@ fn by_token(cluster: &Cluster, at: usize, leader: usize) {
     let out = post(cluster, at, "/logout", &session[..3], &Value::Null);
     assert_eq!(out.status, 303, "{out:?}");
     let after = get(cluster, at, "/v1/whoami", &session[..3]);
-    assert_eq!(after.status, 401, "it is out: {after:?}");
+    assert_eq!(after.status, 401, "logged out: {after:?}");
 }

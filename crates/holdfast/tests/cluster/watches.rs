@@ -1,5 +1,5 @@
-//! Configuration watches while members are killed, paused and partitioned: a resumed watch sees every change once and
-//! in order, on any member.
+//! Configuration watches while members are killed, paused and partitioned: a resumed watch sees every change
+//! once and in order, on any member.
 
 use crate::cluster::{
     ALL,
@@ -28,26 +28,26 @@ use std::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// Releases that are written while everything happens.
+/// How many releases the test writes.
 static CHANGES: LazyLock<u32> =
     LazyLock::new(|| std::env::var("HOLDFAST_CHANGES").map_or(3_000, |text| text.parse().expect("a number")));
 const WRITERS: usize = 12;
 /// Values written early to an unwatched namespace: together more than a segment of the log.
 const LARGE: usize = 66;
 const LARGE_BYTES: usize = 1_000 << 10;
-/// Releases after each of them.
+/// Releases in the watched namespace after each large value.
 const BETWEEN: usize = 5;
 const NAMESPACE: &str = "/v1/orgs/main/config/load";
 const WATCH: &str = "/v1/orgs/main/config/load/watch";
 const VALUES: &str = "/v1/orgs/main/config/load/values";
-/// How long a part of the writes may take where the machine is busy with other things as well.
+/// Timeout for one phase of the writes, allowing for a loaded machine.
 const PHASE_TIMEOUT: Duration = Duration::from_secs(100);
-/// A watch that could go elsewhere does so after so long without a byte.
+/// Idle timeout after which a watch switches to another member.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two pages, and before a client tries again.
+/// Delay between polls and before a retry.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Clients that write until the namespace has had enough releases.
+/// Starts writers that run until the namespace has enough releases.
 fn write_all(cluster: &Cluster, newest: &Arc<AtomicU32>) -> Vec<JoinHandle<()>> {
     let writer = |nth: usize| {
         let (host, token) = (cluster.host(nth % ALL.len()).clone(), cluster.token().to_owned());
@@ -63,7 +63,7 @@ fn write_all(cluster: &Cluster, newest: &Arc<AtomicU32>) -> Vec<JoinHandle<()>> 
                 let id = new_request_id().to_string();
                 let headers = [("idempotency-key", id.as_str())];
                 let call = Call::post(VALUES, &headers, &body);
-                // Whatever became of it: the log numbers what was done, and that is what is compared.
+                // The outcome does not matter: watches are compared by the releases that were committed.
                 if http_client::call_as(&host, &token, &call, FAILOVER_TIMEOUT).is_err() {
                     std::thread::sleep(PAUSE);
                 }
@@ -86,29 +86,29 @@ fn fill(cluster: &Cluster, at: usize) {
     }
 }
 
-/// Where a watch goes.
+/// How a watch connects to members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Course {
-    /// It stays as long as its stream does.
+    /// Streams from one member.
     Stays,
-    /// It moves on after a while, and rests now and then.
+    /// Streams, switches members regularly and sometimes stalls.
     Roams,
-    /// It asks for pages, each at another member, and waits for news where there are none.
+    /// Long-polls, each time at the next member.
     Polls,
 }
 
 /// What a watch saw.
 #[derive(Default)]
 struct Seen {
-    /// The release that each piece of news belongs to.
+    /// The release of each update.
     releases: Vec<u32>,
-    /// The values in each of them.
+    /// The values in each update.
     values: Vec<String>,
-    /// From where it can go on: the first such cursor, and the last.
+    /// The first and the last resume cursor.
     cursors: Option<[String; 2]>,
-    /// How often it began to read somewhere.
+    /// How many connections it opened.
     opened: usize,
-    /// How long it was without news at the most, and when it had some last.
+    /// The longest gap between two updates.
     gap: Duration,
     heard: Option<Instant>,
 }
@@ -135,13 +135,13 @@ impl Seen {
     }
 }
 
-/// The keys of one piece of news with what they are now.
+/// Formats an update as `key=value` pairs.
 fn values(news: &ConfigNews) -> String {
     let each = news.values.iter().map(|row| format!("{}={}", row.key, row.value));
     each.collect::<Vec<_>>().join(" ")
 }
 
-/// One watch in a thread of its own.
+/// A watch running in its own thread.
 struct Watch {
     course: Course,
     seen: Arc<Mutex<Seen>>,
@@ -181,8 +181,8 @@ impl Watch {
         watch
     }
 
-    /// It has seen every release, each once and in order. The values of each.
-    fn ends(self) -> Vec<String> {
+    /// Asserts that the watch saw every release once and in order. Returns the values of each.
+    fn finish(self) -> Vec<String> {
         wait_for("a watch to see everything", PHASE_TIMEOUT, || self.thread.is_finished().then_some(()))
             .unwrap_or_else(|error| panic!("{error}: {:?} is at {}", self.course, lock(&self.seen).newest()));
         let (course, mut seen) = (self.course, lock(&self.seen));
@@ -193,14 +193,14 @@ impl Watch {
         assert!(seen.releases.len() >= wanted.len(), "{course:?} saw {}", seen.releases.len());
         eprintln!("{course:?}: opened {} times, at most {:?} without news", seen.opened, seen.gap);
         match course {
-            Course::Stays => assert_eq!(seen.opened, 1, "the death of a leader ends no watch elsewhere"),
-            Course::Roams | Course::Polls => assert!(seen.opened > 10, "it was moved"),
+            Course::Stays => assert_eq!(seen.opened, 1, "a failover must not end a watch on another member"),
+            Course::Roams | Course::Polls => assert!(seen.opened > 10, "it reconnected"),
         }
         seen.values.drain(..wanted.len()).collect()
     }
 }
 
-/// Reads a stream until it is lost, or so many news were taken.
+/// Reads a stream until it disconnects or at least `most` updates have arrived.
 fn stream(host: &Host, token: &str, seen: &Mutex<Seen>, most: usize, silence: Duration) {
     let last = lock(seen).last();
     let Ok(mut stream) = Stream::open(host, token, WATCH, last.as_deref(), silence) else {
@@ -220,12 +220,12 @@ fn stream(host: &Host, token: &str, seen: &Mutex<Seen>, most: usize, silence: Du
         }
     }
     if most.is_multiple_of(5) {
-        // It reads nothing for a while, and what it has open goes on being sent to it.
+        // Act as a slow consumer: keep the stream open without reading.
         std::thread::sleep(Duration::from_millis(1500));
     }
 }
 
-/// One page of news, if it comes whole.
+/// Reads one page of updates; `None` if the request fails or the page is incomplete.
 fn read_page(
     host: &Host,
     token: &str,
@@ -239,7 +239,7 @@ fn read_page(
     serde_json::from_slice(body(&answer)?.ok()?).ok()
 }
 
-/// Asks for one page. One that does not come whole was not seen.
+/// Polls once. An incomplete page is discarded.
 fn page(host: &Host, token: &str, seen: &Mutex<Seen>) {
     let last = lock(seen).last();
     if let Some(page) =
@@ -264,7 +264,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     let watches = courses.map(|(first, course)| Watch::begin(&cluster, first, course));
     let newest = Arc::new(AtomicU32::new(0));
     let until = |cluster: &Cluster, share: u32| {
-        wait_for("writes to go on", PHASE_TIMEOUT, || {
+        wait_for("more writes", PHASE_TIMEOUT, || {
             let release = cluster.get(steady, NAMESPACE).ok()?.body["release"].as_u64()?;
             newest.store(release as u32, Ordering::Relaxed);
             (release >= u64::from(*CHANGES * share / 100)).then_some(())
@@ -272,7 +272,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
         .unwrap_or_else(|error| panic!("{error}: {} of {}", newest.load(Ordering::Relaxed), *CHANGES));
     };
 
-    // What is old is sealed, and late watches read it there: behind the older one of two snapshots.
+    // Segments before the older of two snapshots are archived; the late watch must read from them.
     fill(&cluster, leader);
     for at in ALL.into_iter().chain(ALL) {
         cluster.run(at, &["cluster", "snapshot"]);
@@ -281,7 +281,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     assert!(sealed > 0, "nothing was sealed");
     let writers = write_all(&cluster, &newest);
     until(&cluster, 15);
-    // The member of the steady watch is never killed; those who lead are.
+    // Kill leaders, but never the member of the steady watch.
     cluster.kill(leader);
     until(&cluster, 30);
     cluster.start(leader);
@@ -291,7 +291,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     until(&cluster, 45);
     cluster.signal(other, libc::SIGCONT);
     cluster.wait_voters(3);
-    // One is cut off from the others, and answers watches that are further than itself.
+    // Partition one member, so that it gets watches whose cursors are ahead of its log.
     cluster.host(leader).cut(Direction::Both);
     until(&cluster, 60);
     cluster.host(leader).heal();
@@ -303,9 +303,9 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
         cluster.start(leads);
     }
     until(&cluster, 100);
-    writers.into_iter().for_each(|writer| writer.join().expect("a writer that ends"));
+    writers.into_iter().for_each(|writer| writer.join().expect("no panic"));
     let [first, _] = lock(&watches[0].seen).cursors.clone().expect("it began");
-    let seen = watches.map(Watch::ends);
+    let seen = watches.map(Watch::finish);
     let late = watch_after(&cluster, steady, &first);
     assert!(late.iter().map(|(release, _)| *release).eq(1..=*CHANGES), "from sealed segments");
     let late: Vec<String> = late.into_iter().map(|(_, values)| values).collect();
@@ -317,7 +317,7 @@ fn fm_cfg2_interrupted_watch_sees_each_change_exactly_once() {
     assert_final_values(&cluster, steady, steady_one);
 }
 
-/// All that was seen comes to the values that held with the last release.
+/// Asserts that the last value seen for each key equals its value in the final release.
 fn assert_final_values(cluster: &Cluster, at: usize, seen: &[String]) {
     let held = cluster.read(at, &format!("{VALUES}?release={}", *CHANGES));
     let rows = held["rows"].as_array().expect("rows");
@@ -334,10 +334,10 @@ fn open_stream(cluster: &Cluster, at: usize, path: &str, last: Option<&str>) -> 
     Stream::open(cluster.host(at), cluster.token(), path, last, silence).expect("a stream")
 }
 
-/// The next news of a stream.
+/// The next update from a stream.
 fn next(stream: &mut Stream) -> (Option<String>, ConfigNews) {
     loop {
-        let news = stream.read().expect("it goes on");
+        let news = stream.read().expect("an open stream");
         if let Some(first) = news.into_iter().next() {
             return first;
         }
@@ -352,20 +352,20 @@ fn fm_cfg2_paused_leader_does_not_treat_newer_cursor_as_lost() {
     let rest = others(leader);
     cluster.signal(leader, libc::SIGSTOP);
     let other = cluster.wait_leader(&rest);
-    followed.goes_on(&cluster, &rest);
+    followed.write_and_read(&cluster, &rest);
     let open = |at: usize, last: Option<&str>| open_stream(&cluster, at, config_consistency::WATCH, last);
     let (id, all) = next(&mut open(other, None));
-    // The stream is opened before it goes on, so that it looks at this while it still takes itself for the leader.
+    // Open the stream before the resume, so that the old leader handles it before it steps down.
     let mut stream = open(leader, id.as_deref());
     cluster.signal(leader, libc::SIGCONT);
     cluster.wait_voters(3);
-    followed.goes_on(&cluster, &[other]);
+    followed.write_and_read(&cluster, &[other]);
     let (_, one) = next(&mut stream);
     assert_eq!((all.whole, one.whole, one.release), (true, false, all.release + 1), "{one:?}");
-    followed.ends(&cluster, &ALL);
+    followed.finish(&cluster, &ALL);
 }
 
-/// A proxy to a member for outside clients, unaffected by partitions. It counts them.
+/// A proxy to a member for outside clients, unaffected by partitions. Counts connections.
 struct Proxy {
     url: String,
     callers: Arc<AtomicU32>,
@@ -412,14 +412,14 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
     reads(3);
 
     let apart = ALL.into_iter().max_by_key(|at| proxies[*at].callers.load(Ordering::Relaxed));
-    let apart = apart.expect("the one that it follows");
+    let apart = apart.expect("the member that the client watches");
     let rest = others(apart);
     cluster.host(apart).cut(Direction::Both);
     cluster.wait_leader(&rest);
-    followed.goes_on(&cluster, &rest);
+    followed.write_and_read(&cluster, &rest);
     reads(5);
 
-    // A client without another server still gets this member's data, its age, and notice that no updates will come.
+    // A client with no other server still gets this member's stale data and its age; polls do not block.
     let page = |path: &str| read_page(cluster.host(apart), cluster.token(), path, None, FAILOVER_TIMEOUT);
     let old = wait_some("its age", || page(config_consistency::WATCH).filter(|page| page.age_ms.is_some()));
     assert_eq!(old.news.last().map(values).as_deref(), Some("count=3"));
@@ -430,18 +430,18 @@ fn fm_cfg4_client_of_isolated_member_receives_new_releases() {
 
     cluster.host(apart).heal();
     cluster.wait_voters(3);
-    followed.ends(&cluster, &ALL);
+    followed.finish(&cluster, &ALL);
     reads(8);
 }
 
-/// What a watch sees that was away all the while: releases with their values.
+/// Resumes a watch from an old cursor and returns the releases it sees, with their values.
 fn watch_after(cluster: &Cluster, at: usize, id: &str) -> Vec<(u32, String)> {
     let mut stream = open_stream(cluster, at, WATCH, Some(id));
     let mut seen = Vec::<(u32, String)>::new();
     let start = Instant::now();
     while seen.last().is_none_or(|(last, _)| *last < *CHANGES) {
         assert!(start.elapsed() < PHASE_TIMEOUT, "the late watch is stuck at {:?}", seen.last());
-        let news = stream.read().expect("goes on");
+        let news = stream.read().expect("an open stream");
         let news = news.iter().map(|(_, news)| (news.release, values(news)));
         seen.extend(news.filter(|(release, _)| *release <= *CHANGES));
     }

@@ -1,4 +1,4 @@
-//! Webhooks across the end of the member that sends them.
+//! Webhook delivery when the sending member is killed.
 
 use crate::cluster::{ALL, config_rollouts::post};
 use holdfast_rt::Failpoint;
@@ -38,7 +38,7 @@ fn events_arrive_in_order_when_sender_dies_before_ack() {
     }
     wait_some("the webhook to get everything", || {
         let row = &cluster.get(0, "/v1/orgs/main/webhooks").ok()?.body["rows"][0];
-        // A member that has just started may not know all of them yet.
+        // A member that has just started may not have all events yet.
         (row["waiting"] == 0 && row["delivered"].as_u64() >= Some(39)).then_some(())
     });
     // The member that was started last may still be applying events.
@@ -52,7 +52,7 @@ fn events_arrive_in_order_when_sender_dies_before_ack() {
     let received: Vec<[u64; 2]> = received.iter().map(position).collect();
     assert!(
         received.len() >= written.len() + 3,
-        "what a killed leader did not write down came again: {received:?}"
+        "deliveries that a killed leader did not record are repeated: {received:?}"
     );
     // Deduplicate, as receivers must.
     let mut taken: Vec<[u64; 2]> = Vec::new();

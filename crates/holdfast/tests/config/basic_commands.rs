@@ -1,4 +1,4 @@
-//! What people type every day: writing, reading, looking where something comes from, going back.
+//! Everyday commands: set, get, explain and rollback.
 
 use crate::config::config_server::{ConfigServer, OWNER};
 use crate::support::{CliExt, next_step};
@@ -28,7 +28,7 @@ fn value_round_trips_and_keeps_its_type() {
     let row = server.json("config get shop/prod release --json");
     assert_eq!((row["kind"].as_str(), row["version"].as_u64()), (Some("string"), Some(1)));
 
-    // What was a string stays one, whatever it looks like now.
+    // A string key keeps its type even if the new value looks like a number.
     server.owner("config set shop/prod release 2").success();
     assert_eq!(server.json("config get shop/prod release --json")["kind"], "string");
     server.owner("config set shop/prod db/pool=many").fails(2, &["db/pool: it is not a number", "--type"]);
@@ -86,7 +86,7 @@ fn finds_value_across_namespaces() {
     );
     assert!(server.stdout("config list").contains("WRITTEN"), "without a search: the namespaces");
     let nowhere = server.owner("config list --release 1").exits(2).stderr;
-    assert!(nowhere.contains("NAMESPACE"), "a release is one of a namespace: {nowhere}");
+    assert!(nowhere.contains("NAMESPACE"), "--release needs a namespace: {nowhere}");
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn checks_expected_version_and_rolls_back_from_history() {
     server.owner("config set shop/prod a=1 b=1 --if-version a=0").success();
     server.owner("config set shop/prod a=2 --if-version 1 --note more").success();
     server.owner("config set shop/prod a=3 b=3 --if-version a=1").fails(5, &["version"]);
-    assert_eq!(server.stdout("config get shop/prod b"), "1", "all of a write, or none");
+    assert_eq!(server.stdout("config get shop/prod b"), "1", "writes are atomic");
 
     let history = server.stdout("config history shop/prod");
     assert!(
@@ -155,7 +155,7 @@ fn schema_bind_and_confirmed_namespace_delete() {
     server.owner(&format!("config schema shop/prod --set {file}")).success();
     server.owner("config schema shop/prod").success().stdout_has(&["\"maximum\": 100"]);
     server.owner("config set shop/prod db/pool=200").fails(5, &["db/pool"]);
-    // Values that would break it are shown first.
+    // Existing values that violate the new schema are shown first.
     let strict = server.file("strict.json", schema.replace("100", "5"));
     let explained = server.owner(&format!("config schema shop/prod --set {strict}"));
     assert!(explained.code == 5 && explained.stdout.contains("db/pool"), "{explained:?}");
@@ -165,7 +165,7 @@ fn schema_bind_and_confirmed_namespace_delete() {
     server.owner("config list shop/prod").exits(4);
 }
 
-/// Deletes a namespace, as its explanation says.
+/// Deletes a namespace with the confirmation command that the first attempt suggests.
 fn delete(server: &ConfigServer, namespace: &str) {
     let explained = server.owner(&format!("config namespaces delete {namespace} --reason over"));
     let stderr = explained.fails(5, &["--confirm act_"]).stderr;
@@ -201,7 +201,7 @@ fn watcher_immediately_reports_why_stream_ended() {
     wait_for_log(&mut hers, "note: no server has confirmed shop since ");
     let log = std::fs::read_to_string(hers.log()).expect("a log");
     let stale = log.lines().find(|line| line.contains("has confirmed shop")).expect("a note");
-    assert!(stale.contains(" (http://"), "and why: {stale}");
+    assert!(stale.contains(" (http://"), "the note has no cause: {stale}");
     delete(&server, "shop");
     wait_for_log(&mut own, "note: shop was deleted; continuing with the present values");
 }

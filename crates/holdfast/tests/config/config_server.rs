@@ -70,7 +70,7 @@ impl ConfigServer {
         self.owner(line).expect_json()
     }
 
-    /// The same for output that is not UTF-8.
+    /// Like [`Self::stdout`], for output that is not UTF-8.
     #[track_caller]
     pub fn bytes(&self, line: &str) -> Vec<u8> {
         let output = self.command(OWNER, line).output().expect("the program runs");

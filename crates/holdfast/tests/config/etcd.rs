@@ -1,4 +1,4 @@
-//! From a running etcd.
+//! Imports from a running etcd.
 
 use crate::config::config_server::ConfigServer;
 use crate::support::{CliExt, run};
@@ -38,12 +38,12 @@ impl Etcd {
         Self { url, curl_flags, _process: process }
     }
 
-    /// Writes a value through the same gateway, as `etcdctl put` does.
+    /// Writes a value through etcd's HTTP gateway.
     fn put(&self, key: &[u8], value: &[u8]) {
         self.put_all([(key.to_vec(), value)]);
     }
 
-    /// Writes values, as many at once as etcd takes.
+    /// Writes values in batches of 128, etcd's limit per transaction.
     fn put_all<'v>(&self, values: impl IntoIterator<Item = (Vec<u8>, &'v [u8])>) {
         let put = |(key, value): (Vec<u8>, &[u8])| {
             let (key, value) = (STANDARD.encode(key), STANDARD.encode(value));
@@ -79,7 +79,7 @@ fn imports_keys_under_prefix_and_lists_skipped() {
     ] {
         etcd.put(key, value);
     }
-    // More than a page, and more than one answer of etcd can be.
+    // More keys than one page, and more bytes than one etcd response can hold.
     etcd.put_all((0..1200).map(|nth| (format!("/shop/many/{nth:04}").into_bytes(), &b"x"[..])));
     for nth in 0..6 {
         etcd.put(format!("/shop/large/{nth}").as_bytes(), &vec![b'x'; 1 << 20]);

@@ -1,4 +1,4 @@
-//! Into files and back: nothing is lost, a dry run changes nothing, and what was stopped goes on.
+//! Export and import: round trips, dry runs, and resuming an interrupted import.
 
 use crate::config::config_server::{ConfigServer, OWNER};
 use crate::support::{CliExt, run};
@@ -99,7 +99,7 @@ fn shell_export_is_valid_shell_and_reports_losses() {
     let read = run(std::process::Command::new("sh").args(["-c", &script]));
     assert_eq!(read.stdout, "1|x|'\"$x #|ä\n  b\n\n|");
     let back = server.owner(&format!("config import one {path} --yes")).success();
-    assert!(back.stdout.contains("nothing to write"), "each name is the key that it was: {back:?}");
+    assert!(back.stdout.contains("nothing to write"), "names map back to their keys: {back:?}");
     server.owner("config set one a_b=other").success();
     server.owner("config export one - --format dotenv").fails(2, &["would both be A_B"]);
     let file = server.file("which.env", "A_B=y\nNEW=1\n");
@@ -148,7 +148,7 @@ fn dry_run_reports_schema_violations() {
     server.owner(&format!("config schema one --set {schema}")).success();
     let file = server.file("values.yaml", "pool: 200\nhost: db-1\n");
     let dry = server.owner(&format!("config import one {file} --dry-run"));
-    assert_eq!(dry.code, 2, "as the import itself: {dry:?}");
+    assert_eq!(dry.code, 2, "same exit code as the import: {dry:?}");
     dry.stderr_has(&["! pool is invalid: it violates the schema of one"]);
     server.owner(&format!("config import one {file} --yes")).fails(2, &["nothing was sent"]);
     server.owner(&format!("config import one {file} --yes --skip")).success();
@@ -206,7 +206,7 @@ fn import_under_review_creates_draft_only_once() {
     };
     assert_eq!(stages(), ["draft"]);
 
-    // As after one that could not submit what it had drafted.
+    // Same state as after an import that created a draft but failed to submit it.
     let submit = format!("config import three {file} --yes --submit");
     server.owner(&submit).success().stdout_has(&["three: submitted; 0 keys differ"]);
     assert_eq!(stages(), ["in_review"]);
@@ -261,7 +261,7 @@ fn file_errors_include_location() {
     output.stderr_has(&["2 keys or values are invalid", "--skip"]);
     server.owner(&format!("config import one {file} --yes --skip --delete")).success();
     assert_eq!(server.stdout("config get one short"), "1");
-    assert_eq!(server.stdout("config get one long"), "1", "the source has one, if not a good one");
+    assert_eq!(server.stdout("config get one long"), "1", "--delete keeps a skipped key");
     let folder = server.path("folder");
     std::fs::create_dir(&folder).expect("made");
     server.file("folder/a b", "1");

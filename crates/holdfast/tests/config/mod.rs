@@ -1,7 +1,6 @@
-//! Configuration as people and scripts meet it: the real command line against a real server, with what is
-//! printed where, and what it exits with.
+//! The `config` commands against a real server: output streams and exit codes.
 //!
-//! Needs `etcd` (Debian's `etcd-server`) for the import from one: `make setup` brings it.
+//! The etcd import tests need Debian's `etcd-server`, which `make setup` installs.
 
 mod basic_commands;
 mod config_server;

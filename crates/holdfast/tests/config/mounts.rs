@@ -1,4 +1,4 @@
-//! Files that are mounted one by one, as `docker run -v FILE:FILE` and `subPath` of Kubernetes do it. Needs root.
+//! Single-file bind mounts, as with `docker run -v FILE:FILE` or Kubernetes' `subPath`. Needs root.
 
 use crate::config::config_server::ConfigServer;
 use crate::support::{CliExt, run};
@@ -27,11 +27,11 @@ fn fm_cfg13_unreplaceable_file_is_written_in_place_safely() {
         server.owner(&format!("config {line}")).success();
     }
     mounted(&server);
-    in_a_closed_directory(&server);
+    in_read_only_directory(&server);
     on_a_full_disk(&server);
 }
 
-/// The file of a host, mounted onto one of a container.
+/// A host file that is bind-mounted over a container's file.
 fn mounted(server: &ConfigServer) {
     let (host, app, marker) = (server.path("host.json"), server.path("app.json"), server.path("notified"));
     fs::write(&host, "what was there before, and is longer than all values").expect("written");
@@ -55,7 +55,7 @@ fn mounted(server: &ConfigServer) {
         let left = left.expect("listed").file_name();
         assert!(!left.to_string_lossy().starts_with('.'), "{left:?} is left over");
     }
-    // One that is mounted to be read only.
+    // A read-only mount.
     server.owner("config set shop/prod a=2").success();
     let only = format!("{mount} && mount -o remount,bind,ro {}", app.display());
     let (code, output) = unshare(&format!("{only} && {}", render(server, &app, "")));
@@ -63,8 +63,8 @@ fn mounted(server: &ConfigServer) {
     assert_eq!(fs::read_to_string(&host).expect("read"), text);
 }
 
-/// A container that is started with `--read-only`, and one file in it that is not.
-fn in_a_closed_directory(server: &ConfigServer) {
+/// A `--read-only` container with one writable file.
+fn in_read_only_directory(server: &ConfigServer) {
     let (dir, file) = (server.path("etc"), server.path("etc/app.json"));
     fs::create_dir(&dir).expect("made");
     fs::write(&file, "old").expect("written");

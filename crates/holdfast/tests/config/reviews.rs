@@ -1,9 +1,9 @@
-//! Changes that others review, from the first word to the last.
+//! The review workflow, from draft to release.
 
 use crate::config::config_server::{ConfigServer, OWNER};
 use crate::support::{CliExt, find_word, next_step, run};
 
-/// A namespace that wants another's approval, and two who may give it.
+/// A namespace that requires four-eyes approval, with two reviewers.
 fn server() -> ConfigServer {
     let server = ConfigServer::new();
     server.add_user("ann", "admin");

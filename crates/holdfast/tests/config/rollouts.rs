@@ -1,11 +1,11 @@
-//! A release that goes out in stages, as the clients on machines get it and as operators see them.
+//! Staged rollouts, as clients and operators see them.
 
 use crate::config::config_server::{ConfigServer, OWNER};
 use crate::support::CliExt;
 use holdfast_testkit::{cluster::TIMEOUT, wait_for};
 use serde_json::Value;
 
-/// Waits until each of these clients reports this release, and is meant to have it.
+/// Waits until both the reported and the target release of each client match.
 fn wait_for_releases(server: &ConfigServer, wanted: &[(&str, u64)]) {
     let mut last = Value::Null;
     let there = wait_for("clients to report their release", TIMEOUT, || {
@@ -47,7 +47,7 @@ fn staged_release_halts_on_unhealthy_canary() {
     server.owner("config rollout promote shop").success();
     assert_eq!(server.stdout("config get shop port"), "81");
 
-    // The template wants a host.
+    // Removing `host` breaks the canary's template.
     server.owner("config draft shop port=83 --unset host").success();
     server.owner("config submit --yes").success();
     server.owner("config publish --yes --stages canary:10m;100%:10m").success();
@@ -58,7 +58,7 @@ fn staged_release_halts_on_unhealthy_canary() {
             .then_some(())
     });
     paused.unwrap_or_else(|error| panic!("{error}: {:?}", server.owner("config clients shop")));
-    assert_eq!(std::fs::read_to_string(&file).expect("a file"), "listen one:81\n", "it stays as it was");
+    assert_eq!(std::fs::read_to_string(&file).expect("a file"), "listen one:81\n", "the file is unchanged");
     server.owner("config rollout abort shop --reason host").success();
     wait_for_releases(&server, &[("canary", 4), ("web", 4)]);
     assert_eq!(server.stdout("config get shop host"), "one");

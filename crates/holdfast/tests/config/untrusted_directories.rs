@@ -1,5 +1,5 @@
-//! Folders that came from others, as a repository does: no link in them makes a pipeline give away what it has, or
-//! write over what is not theirs.
+//! Untrusted directories, such as a repository checkout in CI: symlinks must not leak secrets or overwrite
+//! outside files.
 
 use crate::config::config_server::{ConfigServer, OWNER};
 use crate::support::{CliExt, run};
@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// What a pipeline has in its variables.
+/// A secret in the CI job's environment.
 const STOLEN: &str = "hunter2-of-the-pipeline";
 
 /// A folder with these files.
@@ -18,7 +18,7 @@ fn folder(server: &ConfigServer, name: &str, files: &[(&str, &str)]) -> PathBuf 
     let dir = server.path(name);
     for (path, text) in files {
         let path = dir.join(path);
-        fs::create_dir_all(path.parent().expect("it is below")).expect("made");
+        fs::create_dir_all(path.parent().expect("a parent")).expect("made");
         fs::write(path, text).expect("written");
     }
     dir
@@ -71,7 +71,7 @@ fn import_rejects_symlink_outside_folder() {
         assert!(!refused.contains(STOLEN), "{name}: {refused}");
         assert_eq!(keys(&server), Vec::<String>::new(), "{name}");
     }
-    // A folder says itself what it has, and cannot say that of what git keeps.
+    // `@about.json` lists the files of a directory, but may not list any under `.git`.
     let dir = folder(&server, "described", &[("@about.json", about), (".git/config", config)]);
     let refused = import(&server, &dir, &[]).exits(2).stderr;
     assert!(refused.contains("credentials") && !refused.contains(STOLEN), "{refused}");
@@ -79,7 +79,7 @@ fn import_rejects_symlink_outside_folder() {
     symlink("/proc/self/environ", dir.join("@about.json")).expect("a link");
     let refused = import(&server, &dir, &[]).exits(2).stderr;
     assert!(refused.contains("leads out") && !refused.contains(STOLEN), "{refused}");
-    // Who goes on without it loses nothing that may be behind it.
+    // With `--skip --delete`, keys under the skipped link are kept.
     server.owner("config set shop x/kept=1 gone=1").success();
     import(&server, &server.path("above"), &["--skip", "--delete"]).success();
     assert_eq!(keys(&server), ["db/pool", "x/kept"]);
@@ -100,11 +100,11 @@ fn import_follows_symlinks_within_folder() {
         symlink(to, dir.join(name)).expect("a link");
     }
     symlink(dir.join("prod/size"), dir.join("size")).expect("a link");
-    // The folder itself is the user's word.
+    // The directory that the user names may itself be a symlink.
     symlink(&dir, server.path("named")).expect("a link");
     import(&server, &server.path("named"), &[]).success();
     assert_eq!(keys(&server), ["pool", "prod/size", "size", "staging/size", "tls/name"]);
-    // So is a file; but not if it leads to the variables of this process.
+    // So may a named file, unless it points into `/proc`.
     let file = server.file("real.json", r#"{"pool": 21}"#);
     symlink(&file, server.path("link.json")).expect("a link");
     import(&server, &server.path("link.json"), &[]).success();
@@ -139,7 +139,7 @@ fn export_never_writes_through_symlink() {
         assert_eq!(fs::read_to_string(&victim).expect("there"), "mine");
         assert_eq!(fs::read_to_string(server.path("home/pool")).expect("there"), "mine");
     };
-    // A file, then a directory, as the next version of a repository may have them.
+    // Replace a file, then a directory, with a symlink, as a later commit could.
     fs::remove_file(dir.join("motd")).expect("removed");
     symlink(&victim, dir.join("motd")).expect("a link");
     server.owner(&replace).fails(1, &["motd", "symlinks are not followed"]);
@@ -149,11 +149,11 @@ fn export_never_writes_through_symlink() {
     symlink("../home", dir.join("db")).expect("a link");
     server.owner(&replace).exits(1);
     mine();
-    // What the earlier export had is not taken away there either.
+    // Stale files of the previous export are not deleted through the symlink either.
     server.owner("config unset shop db/pool").success();
     server.owner(&replace).exits(1);
     mine();
-    // One file, and what is made beside it.
+    // Single-file output, with symlinks at both the target and its temporary file.
     let file = server.path("export/values.json");
     symlink(&victim, &file).expect("a link");
     symlink(&victim, server.path("export/values.json.new")).expect("a link");

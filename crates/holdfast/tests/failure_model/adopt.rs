@@ -1,4 +1,4 @@
-//! A control plane that was taken back: what runs goes on untouched until an operator adopts it.
+//! After a restore or recovery of the control plane, workloads run untouched until an operator adopts them.
 
 use super::{DeployedApp, assert_no_failures, ids, processes, sleep_secs, wait, wait_until, write_key};
 use holdfast_testkit::Role;
@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fs};
 const ACKNOWLEDGED: [&str; 2] = ["what only other members have is lost", "no other member runs or will run"];
 
 impl DeployedApp {
-    /// The nodes that nothing is pushed to, once both have reported their plans.
+    /// Waits until agent and edge await adoption and have reported their plans. Returns their status rows.
     fn wait_apart(&self) -> Vec<Value> {
         wait("both nodes to report their plans", || {
             let status = self.cli(&["cluster", "status", "--json"]).json().ok()?;
@@ -39,7 +39,7 @@ impl DeployedApp {
         data
     }
 
-    /// The server dies with its disk, and goes on with what the backup has.
+    /// Kills the server, deletes its data, and restarts it from the backup.
     fn restore_server(&mut self, data: &str) {
         self.platform.kill_hard(Role::Server);
         fs::remove_dir_all(data).expect("the disk is lost");
@@ -53,7 +53,7 @@ fn fm_b_workloads_unknown_after_restore_run_until_adopted() {
     let mut app = DeployedApp::serving();
     let first = ids(&app.two_instances());
     let data = app.back_up();
-    // What comes after the backup is lost with the server's disk.
+    // This deploy is not in the backup, so it is lost with the server's disk.
     app.deploy("v2");
     app.wait_converged();
     let before = app.two_instances();
@@ -75,13 +75,13 @@ fn fm_b_workloads_unknown_after_restore_run_until_adopted() {
     assert!(status["why"].to_string().contains("cluster adopt"), "{status}");
     let nodes = app.cli(&["nodes", "list"]);
     assert!(nodes.stderr.contains("which is from another log"), "{nodes:?}");
-    // A plain write is written, and waits.
+    // A normal write is accepted, but takes effect only after adoption.
     app.platform.run(&["scale", "web=3", "--app", "demo", "--no-wait"]);
     let explained = app.explain_adoption().to_string();
     for id in &ids(&before) {
         assert!(explained.contains(&format!("{id} (not known to this log)")), "{explained}");
     }
-    // Explained and not confirmed, or confirmed with an invalid token: nothing changes.
+    // Nothing changes without a valid confirmation token.
     assert_eq!(app.cli(&["cluster", "adopt", "--reason", "x"]).code, 5);
     assert_eq!(app.cli(&["cluster", "adopt", "--reason", "x", "--confirm", "act_1"]).code, 5);
     sleep_secs(3);
@@ -96,7 +96,7 @@ fn fm_b_workloads_unknown_after_restore_run_until_adopted() {
     wait_until("version 1 to be served again", || app.version().as_deref() == Some("v1"));
     app.wait_converged();
     let after = app.platform.running();
-    assert_eq!(after.len(), 3, "what was written meanwhile is done too");
+    assert_eq!(after.len(), 3, "the pending scale is applied too");
     assert!(ids(&after).is_superset(&first) && ids(&after).is_disjoint(&ids(&before)));
     let again = app.cli(&["cluster", "adopt", "--reason", "x", "--explain"]);
     assert_eq!(again.code, 5, "{again:?}");
@@ -121,8 +121,8 @@ fn fm_b_instances_get_restored_logs_secret_versions() {
     app.restore_server(&data);
     app.wait_apart();
     app.set_secret("right", &["--no-wait"]).success();
-    // What an adoption would do is shown, and must be the same when it is confirmed.
-    wait("an instance with it to be placed", || {
+    // Let placement settle, or the preview would be stale when it is confirmed.
+    wait("an instance with the new secret", || {
         let listed = app.platform.json(&["secrets", "list", "--app", "demo"]);
         listed["instances"].as_array()?.iter().any(|one| one["version"] == 1).then_some(())
     });

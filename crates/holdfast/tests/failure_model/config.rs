@@ -1,16 +1,16 @@
-//! CFG9 from inside of instances: the configuration that a manifest names, in files that change in place and
-//! are there when nothing else is.
+//! CFG9: the configuration files of an instance update without a restart, and survive without server or
+//! agent.
 
 use super::{DeployedApp, are_two, processes, wait};
 use holdfast_testkit::{Cli, Role, Running};
 
-/// What one instance finds below `/run/config`.
+/// Reads a file below `/run/config` inside an instance.
 fn config_file(running: &Running, path: &str) -> Option<String> {
     std::fs::read_to_string(format!("/proc/{}/root/run/config/{path}", running.main().pid)).ok()
 }
 
 impl DeployedApp {
-    /// The demo's app, which names a namespace of configuration.
+    /// Applies the demo app with a configuration namespace.
     fn apply_with_config(&self) -> Cli {
         let manifest = self.manifest(&self.image("v1"), 2);
         self.apply(&format!("{manifest}\n[config]\nnamespaces = [\"shop/prod\"]\n"), &[])

@@ -1,12 +1,12 @@
-//! Guarded acts beyond the cluster, on real processes: what is deleted stops and is routed no more, what
-//! is not goes on, and a node that is disabled is empty.
+//! Guarded actions on real processes: a deleted app stops and loses its routes, other apps keep running, and
+//! a disabled node is emptied.
 
 use super::{DeployedApp, HOST, TIMEOUT, assert_no_failures, ids, processes, responds, wait, wait_until};
 use holdfast_testkit::{Load, Manifest, Routes, Running, Target, free_ports, wait_for};
 use serde_json::Value;
 
 impl DeployedApp {
-    /// Has an action explained, and returns the token that confirms it.
+    /// Runs an action with `--explain`, and returns its confirmation token.
     fn explain(&self, action: &[&str]) -> String {
         let explained = self.platform.json(&[action, &["--explain"]].concat());
         explained["token"].as_str().expect("a token").to_owned()
@@ -48,7 +48,7 @@ fn deletion_stops_app_and_leaves_others_running() {
     let done = app.confirm(&["apps", "delete", "demo", "--reason", "over"]);
     assert!(done["event"].as_u64().is_some(), "{done}");
     for target in [&app.routes.tls, &app.routes.tcp] {
-        wait_until("a route that is gone", || !responds(target));
+        wait_until("the route to be removed", || !responds(target));
     }
     let left = app.wait_running(1);
     assert_eq!(processes(&left), untouched, "the other app runs as before");
@@ -80,7 +80,7 @@ fn disabled_node_stops_instances_until_activated() {
     let runs = |row: &&Value| row["roles"].as_array().is_some_and(|roles| roles.contains(&"agent".into()));
     let node = nodes.as_array().and_then(|rows| rows.iter().find(runs)).expect("an agent");
     let name = node["name"].as_str().expect("a name").to_owned();
-    // A server that is killed after it explained knows the token no more.
+    // A confirmation token does not survive a server restart.
     let disable = ["nodes", "disable", &name];
     let token = app.explain(&disable);
     app.platform.restart_server().expect("the server again");

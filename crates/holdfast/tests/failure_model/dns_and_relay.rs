@@ -1,4 +1,4 @@
-//! Names, and apps that listen on IPv4 alone, while the agent is gone: both have a process of their own.
+//! DNS and the relay for IPv4-only apps are separate processes, so they keep working while the agent is down.
 
 use super::wait;
 use holdfast_testkit::{Debian, Platform, Role, free_ports, program};
@@ -33,7 +33,7 @@ fn is_served(mut stream: TcpStream) -> bool {
     sent.and_then(|()| stream.read_to_string(&mut response)).is_ok() && response.ends_with("hello\n")
 }
 
-/// The app looks a name up first of all, as programs do that connect to a database, and ends if it gets no answer.
+/// The app resolves a name at startup, as database clients do, and exits if the resolver does not answer.
 const START: &str = r#"#!/bin/busybox sh
 found=$(busybox nslookup web.internal 2>&1)
 case "$found" in *REFUSED* | *"no servers"*) echo "$found"; exit 7;; esac

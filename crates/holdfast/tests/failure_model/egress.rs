@@ -1,4 +1,4 @@
-//! Registries inside a network: an operator names them, and what served keeps working.
+//! Registries on private addresses: an operator must allow them, and the permission survives restarts.
 
 use super::DeployedApp;
 use holdfast_testkit::{Cli, Registry};
@@ -41,7 +41,7 @@ fn operator_deploy_allows_private_registry_persistently() {
 
     let by_name = images[0].replace("127.0.0.1", "localhost");
     assert_refused(&app.apply_as(&developer, &by_name));
-    // What is allowed for webhooks alone is not allowed for images.
+    // `--webhook-allow` does not apply to registries.
     app.platform.serve_with(&["--webhook-allow", "127.0.0.0/8"]);
     app.platform.restart_server().expect("the server again");
     assert_refused(&app.apply_as(&developer, &by_name));

@@ -1,9 +1,8 @@
 //! The failure model, row by row, on real processes: `docs/failure-model.md` links these by name.
 //!
-//! Each test runs a server, an agent and an edge of the built program on free loopback ports, with
-//! real containers of the demo's image, kills what its row says with SIGKILL, and counts what
-//! clients saw. Needs root and the packages of `make setup`;
-//! without them it fails and says so.
+//! Each test runs a server, an agent and an edge on free loopback ports, with real containers of the demo
+//! image. It kills the component of its row with SIGKILL, and counts failed client requests. Needs root and
+//! the packages of `make setup`.
 
 mod adopt;
 mod config;
@@ -38,7 +37,7 @@ struct DeployedApp {
 }
 
 impl DeployedApp {
-    /// Everything runs; nothing is deployed.
+    /// Starts server, agent and edge, and deploys nothing.
     fn empty() -> Self {
         let dir = tempfile::Builder::new().prefix("holdfast-fm-").tempdir().expect("a directory");
         let layout = dir.path().join("image");
@@ -121,8 +120,8 @@ impl DeployedApp {
         self.platform.start_edge().expect("the edge, without a server");
     }
 
-    /// Kills an instance under load and returns how many connections ended with it, by the edge's
-    /// count, once it runs and is routed to again.
+    /// Kills an instance under load, and waits until it is restarted and gets traffic again. Returns the
+    /// number of connections that the kill closed, according to the edge.
     fn kill_one(&self) -> u64 {
         let before = self.platform.metrics().expect("the edge's counters");
         let victim = self.two_instances().remove(0);
@@ -163,7 +162,7 @@ fn ids(running: &[Running]) -> BTreeSet<String> {
     running.iter().map(|one| one.instance.clone()).collect()
 }
 
-/// Whether these are two instances, each with its init and its program: the program starts a moment later.
+/// Whether two instances run with both processes: the init, and the app, which starts a moment later.
 fn are_two(running: &[Running]) -> bool {
     running.len() == 2 && running.iter().all(|one| one.processes.len() == 2)
 }
@@ -252,10 +251,10 @@ fn fm_c_view_rebuilt_from_log_is_identical() {
         for row in rows(&app.platform.json(&["views", "rebuild", name])) {
             assert_eq!(row["equal"], true, "{row}");
             assert_eq!(row["before"], row["after"], "{row}");
-            assert!(row["events"].as_u64().is_some_and(|events| events > 0), "folded from events: {row}");
+            assert!(row["events"].as_u64().is_some_and(|events| events > 0), "rebuilt from no events: {row}");
         }
     }
-    // Appends go on, and what they change is seen.
+    // The rebuilt views still apply new events.
     app.platform.run(&["scale", "web=3", "--app", "demo"]);
     app.wait_converged();
     assert_eq!(app.platform.running().len(), 3);
@@ -287,7 +286,7 @@ fn fm_e2_a_killed_edge_serves_from_disk_without_a_server() {
     let load = app.load();
     sleep_secs(2);
     assert_no_failures(&load);
-    assert_eq!(processes(&app.two_instances()), before, "instances never noticed");
+    assert_eq!(processes(&app.two_instances()), before, "no instance was restarted");
     app.platform.start_server().expect("the server, later");
     app.deploy("v2");
     let tally = assert_no_failures(&load);
@@ -307,7 +306,7 @@ fn fm_g_restarted_agent_adopts_running_instances() {
     app.wait_converged();
     assert_no_failures(&load);
     assert_eq!(processes(&app.two_instances()), processes(&before), "adopted, not restarted");
-    // Adopted means watched: an instance that dies now is started again.
+    // Adopted instances are supervised: one that dies is restarted.
     let cut = app.kill_one();
     let tally = take_tally(&load);
     assert!(tally.failed <= cut, "{cut} connections were open on the instance: {tally:?}");
@@ -322,13 +321,13 @@ fn fm_k_only_cached_images_deploy_without_registry() {
     let [first, second] = images.map(|image| app.manifest(&image, 2));
     app.apply(&first, &[]).success();
 
-    // What runs goes on, and what is cached can be started again.
+    // Cached images can be restarted without the registry.
     registry.kill_hard();
     app.platform.run(&["restart", "--app", "demo"]);
     let refused = app.apply(&second, &[]);
     assert_ne!(refused.code, 0, "a tag cannot be pinned without its registry: {refused:?}");
 
-    // A deploy that was pinned before and needs a pull now waits, and says why.
+    // A deploy with a resolved digest waits for the pull, and reports the reason.
     registry.resume().expect("the registry for a moment");
     app.platform.kill_hard(Role::Agent);
     app.apply(&second, &["--no-wait"]).success();

@@ -1,5 +1,5 @@
-//! Secrets on real processes: a rotation that stops half way, a node that cannot have them, and a whole run
-//! after which every byte that is left is searched.
+//! Secrets on real processes: an interrupted rotation, a node that cannot get them, and a search for leaks
+//! after a full lifecycle.
 
 use super::{DeployedApp, are_two, assert_no_failures, sleep_secs, wait, wait_until, write_key};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -29,7 +29,7 @@ impl DeployedApp {
         self.platform.json(&[arguments, &["--app", "demo"]].concat())
     }
 
-    /// Writes a value to a file outside of everything that is searched. Returns its path.
+    /// Writes a value to a file that the leak search does not cover. Returns its path.
     fn value_file(&self, value: &str) -> String {
         let path = self.dir.path().join("value");
         fs::write(&path, value).expect("written");
@@ -75,7 +75,7 @@ impl DeployedApp {
         self.platform.create_token("rescue", "developer", &flags)
     }
 
-    /// Gives the secret another value; server and agent are killed when one instance has it and one has not.
+    /// Rotates the secret, and kills server and agent when only one instance has the new value.
     fn rotate_half_way(&mut self, old: &str, new: &str) {
         self.set_secret(new, &["--no-wait"]).success();
         wait_until("the first instance with the new version", || self.one_has(new));
@@ -126,7 +126,7 @@ fn fm_i2_unavailable_secret_blocks_only_its_instance() {
     app.wait_secret("first");
     app.wait_converged();
 
-    // The server comes back with another master key, and the agent's copy is not what it was.
+    // The server restarts with the wrong master key, and the agent's copies are corrupted.
     app.platform.kill_hard(Role::Server);
     let own = app.platform.data(Role::Server).join("master.key");
     let right = fs::read(&own).expect("made at the first start");
@@ -144,7 +144,7 @@ fn fm_i2_unavailable_secret_blocks_only_its_instance() {
         own.any(|row| row["reason"] == "secrets_injection_failed").then_some(())
     });
     let running = app.platform.running();
-    assert!(running.iter().any(|one| one.main() == other.main()), "the other runs on");
+    assert!(running.iter().any(|one| one.main() == other.main()), "the other keeps running");
     app.wait_serving();
 
     // With the right key everything recovers without a restart.
@@ -157,8 +157,7 @@ fn fm_i2_unavailable_secret_blocks_only_its_instance() {
     app.platform.stop().expect("a clean shutdown");
 }
 
-/// Every form in which a value could have been left: as it is, as hexadecimal digits, and as base64 wherever it
-/// begins in what was encoded.
+/// The encodings to search for: plain, hex, and base64 at each of the three alignments.
 fn forms(value: &str) -> Vec<Vec<u8>> {
     let bytes = value.as_bytes();
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -174,7 +173,8 @@ fn contains_any(bytes: &[u8], forms: &[Vec<u8>]) -> bool {
     forms.iter().any(|form| memchr::memmem::find(bytes, form).is_some())
 }
 
-/// Every file below a directory that holds one of these. Instances' memory is mounted and on no disk.
+/// Searches the files below `dir`, skipping mounts such as the instances' tmpfs. Returns the number of files
+/// searched, and those that match.
 fn leaks(dir: &Path, forms: &[Vec<u8>]) -> (usize, Vec<PathBuf>) {
     let own = fs::metadata(dir).expect("a directory").dev();
     let (mut folders, mut count, mut found) = (vec![dir.to_path_buf()], 0, Vec::new());
@@ -195,7 +195,7 @@ fn leaks(dir: &Path, forms: &[Vec<u8>]) -> (usize, Vec<PathBuf>) {
     (count, found)
 }
 
-/// No command output and no metric has a value in it.
+/// Asserts that no command output and no metric contains a secret.
 fn assert_outputs_are_clean(app: &DeployedApp, forms: &[Vec<u8>]) {
     for command in [
         &["events", "--json", "--limit", "500"][..],
@@ -225,7 +225,7 @@ fn assert_outputs_are_clean(app: &DeployedApp, forms: &[Vec<u8>]) {
     }
 }
 
-/// Every event that a log on disk holds, as JSON: its files may be compressed.
+/// Exports all events of a log as JSON, because its files may be compressed.
 fn export_log(app: &DeployedApp, data: &Path) -> Vec<u8> {
     let to = app.dir.path().join("events.jsonl");
     let (data, text) = (data.display().to_string(), to.display().to_string());
@@ -237,7 +237,7 @@ fn export_log(app: &DeployedApp, data: &Path) -> Vec<u8> {
 }
 
 impl DeployedApp {
-    /// Nothing is deployed; whatever could hold a secret is there: backups, configuration, and a webhook.
+    /// An empty platform with more places for a secret to leak to: backups, configuration and a webhook.
     fn with_backups_and_webhook() -> (Self, Receiver) {
         let mut app = Self::empty();
         let key = app.dir.path().join("backup.key");
@@ -258,7 +258,7 @@ impl DeployedApp {
         self.platform.dir().join("backups")
     }
 
-    /// Makes a value of configuration this secret, at once or in a draft.
+    /// Writes a secret configuration value with `config set` or `config draft`.
     fn configure(&self, verb: &str, value: &str) {
         let file = format!("db/password={}", self.value_file(value));
         let line = ["config", verb, "shop", "--from-file", &file, "--type", "secret"];
@@ -266,7 +266,7 @@ impl DeployedApp {
         self.platform.run(&[&line[..], title].concat());
     }
 
-    /// What comes of a backup: the log of a server that is restored from it, whose files are searched, too.
+    /// Restores the backup into a directory that the leak search covers, and returns its events.
     fn restore_log(&self) -> Vec<u8> {
         let into = self.platform.dir().join("restored");
         let (from, to) = (self.backups().display().to_string(), into.display().to_string());
@@ -280,8 +280,8 @@ impl DeployedApp {
 const SECRETS: [&str; 3] = ["kz7Q-first-VALUE-x81", "kz7Q-second-VALUE-x82", "kz7Q-third-VALUE-x83"];
 const CONFIGURED: [&str; 3] = ["kz7Q-config-one-x84", "kz7Q-config-two-x85", "kz7Q-config-draft-x86"];
 
-/// Sets, deploys, rotates, goes back, reveals, backs up, and is refused; then the power is cut, and everything
-/// returns.
+/// Sets, deploys, rotates, rolls back, reveals and backs up secrets, including rejected requests. Then cuts
+/// the power and restarts everything.
 fn run_lifecycle(app: &mut DeployedApp) {
     CONFIGURED[..2].iter().for_each(|value| app.configure("set", value));
     app.configure("draft", CONFIGURED[2]);
@@ -296,7 +296,7 @@ fn run_lifecycle(app: &mut DeployedApp) {
     app.wait_secret(SECRETS[1]);
     app.platform.run(&["secrets", "rollback", "--app", "demo"]);
     app.wait_secret(SECRETS[0]);
-    // Requests that come to nothing are written down as well.
+    // Rejected requests are audited too.
     let unknown = app.cli(&["secrets", "set", &format!("API_KEY={}", SECRETS[2]), "--app", "nothing"]);
     assert_ne!(unknown.code, 0, "{unknown:?}");
     for hidden in
@@ -317,8 +317,8 @@ fn run_lifecycle(app: &mut DeployedApp) {
     app.wait_converged();
 }
 
-/// `secrets_stay_home`: after a whole run no byte on disk, no event, no line, no figure, no difference, no message
-/// and no backup has a value in it.
+/// `secrets_stay_home`: after a full lifecycle, no file, event, log line, metric, diff, webhook message or
+/// backup contains a secret.
 #[test]
 fn secrets_never_leak_during_full_run() {
     let (mut app, receiver) = DeployedApp::with_backups_and_webhook();
@@ -330,12 +330,11 @@ fn secrets_never_leak_during_full_run() {
     assert!(!contains_any(&messages, &forms));
     app.platform.kill_hard(Role::Server);
     for events in [export_log(&app, &app.platform.data(Role::Server)), app.restore_log()] {
-        assert!(!contains_any(&events, &forms));
-        assert!(contains_any(&[&events[..], &forms[0]].concat(), &forms), "a leak would be found");
+        assert!(!events.is_empty() && !contains_any(&events, &forms));
     }
     let (searched, found) = leaks(app.platform.dir(), &forms);
     assert!(searched > 20 && found.is_empty(), "{searched} files, and in these is a secret: {found:?}");
-    // What searches does find what there is, in every form.
+    // Check that the search detects a planted leak.
     let leak = app.platform.data(Role::Server).join("leak");
     for form in &forms {
         fs::write(&leak, [&b"xx"[..], form, b"yy"].concat()).expect("written");
@@ -354,7 +353,7 @@ fn reveal(app: &DeployedApp, token: &str) -> [String; 2] {
     .map(|line| app.platform.run(&[line, &["--token", token]].concat()).stdout)
 }
 
-/// Another master key than the one of the log: nothing opens, nothing is written, and nothing is lost.
+/// With the wrong master key, secrets can be neither read nor written, and none is lost.
 #[test]
 fn secrets_decrypt_only_with_correct_master_key() {
     let mut app = DeployedApp::empty();
@@ -370,7 +369,7 @@ fn secrets_decrypt_only_with_correct_master_key() {
     for wrong in [OTHER_KEY, "no key\n"] {
         app.platform.kill_hard(Role::Server);
         fs::write(&file, wrong).expect("another key");
-        app.platform.start_server().expect("what needs no key works");
+        app.platform.start_server().expect("the server starts without the key");
         let value = app.dir.path().join("value").display().to_string();
         for line in [
             &["secrets", "show", "API_KEY", "--app", "demo", "--token", &token][..],
@@ -400,22 +399,22 @@ fn master_key_rotation_survives_server_kill() {
     let token = app.reveal_token();
     let load = app.load();
 
-    // Two data keys, that of the environment and that of the cluster. One is wrapped anew when the server dies.
+    // There are two data keys: the environment's and the cluster's. The server dies after rewrapping one.
     let file = app.platform.data(Role::Server).join("master.key");
     let old = fs::read_to_string(&file).expect("made at the first start");
-    fs::write(&file, format!("{OTHER_KEY}{old}")).expect("the new one in front");
+    fs::write(&file, format!("{OTHER_KEY}{old}")).expect("both keys, new first");
     app.platform.kill_server_at("key.wrapped").expect("armed");
     let cut = app.cli(&["secrets", "rotate-key"]);
     assert_ne!(cut.code, 0, "{cut:?}");
     app.platform.restart_server().expect("the server again");
     assert_eq!(reveal(&app, &token), ["first", "second"], "with both master keys");
     let done = app.json(&["secrets", "rotate-key"]);
-    assert_eq!((&done["keys"], &done["anew"]), (&Value::from(2), &Value::from(1)), "it went on: {done}");
+    assert_eq!((&done["keys"], &done["anew"]), (&Value::from(2), &Value::from(1)), "resumed: {done}");
 
-    fs::write(&file, OTHER_KEY).expect("the old one is away");
+    fs::write(&file, OTHER_KEY).expect("only the new key");
     app.platform.restart_server().expect("the server, with the new one alone");
     assert_eq!(reveal(&app, &token), ["first", "second"]);
-    // Instances get theirs from the server, not from a copy.
+    // Remove the agent's copies, so that the secrets must come from the server.
     app.sealed_copies().into_iter().for_each(|path| fs::remove_file(path).expect("removed"));
     app.platform.run(&["restart", "--app", "demo"]);
     app.wait_secret("first");

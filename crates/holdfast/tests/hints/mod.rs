@@ -1,7 +1,7 @@
-//! The next step of each problem solves it: `steps.txt` has a state for every code, the command that meets the problem
-//! there, and what the step that is printed with it does. All of them share one server.
+//! Checks that the `next:` hint of each error resolves it. For every error code, `steps.txt` has the setup,
+//! the failing command, and the expected effect of the hint. All scenarios share one server.
 //!
-//! Needs `umoci`, for an image: `make setup` brings it.
+//! Needs `umoci` to build an image; `make setup` installs it.
 
 use crate::support::{CliExt, PROGRAM, new_platform, temp_dir};
 use holdfast_testkit::{Cli, Platform, Role};
@@ -14,16 +14,16 @@ use std::{
 /// The minimum number of codes with a scenario.
 const MIN_CODES: usize = 30;
 
-/// What is in front of the codes of `steps.txt`, for all of them.
+/// The section of `steps.txt` with the shared setup.
 const FIRST: &str = "first";
 
-/// Prints a request id as it would be made so many seconds from now: a UUIDv7.
+/// A script that prints a request ID (UUIDv7) with a timestamp `$1` seconds from now.
 const UUID: &str = r"#!/bin/sh
 ms=$(($(date +%s%3N) + ${1:-0} * 1000))
 printf '%08x-%04x-7000-8000-%012x\n' $((ms >> 16)) $((ms & 65535)) $$
 ";
 
-/// A code of `steps.txt` with its lines, each with its first word apart.
+/// A section of `steps.txt`: its error code, and its lines as (keyword, rest).
 type Case<'a> = (&'a str, Vec<(&'a str, &'a str)>);
 
 fn cases(text: &str) -> Vec<Case<'_>> {
@@ -40,9 +40,9 @@ fn cases(text: &str) -> Vec<Case<'_>> {
 /// The command of a next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    /// One that clears the way for the command that failed.
+    /// A command to run before retrying the failed one.
     Before(String),
-    /// That command itself, perhaps in another way.
+    /// The failed command, possibly with other flags.
     Again(String),
 }
 
@@ -52,15 +52,15 @@ impl Step {
         command
     }
 
-    /// The same, with the command to which its own one has led.
+    /// Keeps the kind of this step, with the command of the follow-up hint.
     fn then(&self, next: Self) -> Self {
         let command = next.command().to_owned();
         if matches!(self, Self::Before(_)) { Self::Before(command) } else { Self::Again(command) }
     }
 }
 
-/// Takes the command out of a next step: it begins at `holdfast`, or is *the same command* as the one that failed with or without
-/// some words. It ends with the text, or in front of a bracket, a semicolon or "or".
+/// Extracts the command from a hint. It starts at `holdfast`, or is "the same command" with or without some
+/// flags. It ends at a parenthesis, a semicolon, ", or" or the end of the hint.
 fn command_of(next: &str, failed: &str) -> Option<Step> {
     const SAME: &str = "the same command";
     let ends = |text: &str| [" (", ";", ", or "].iter().filter_map(|end| text.find(end)).min();
@@ -120,17 +120,17 @@ impl HintFixture {
         if output.code == 0 { Ok(output.combined()) } else { Err(format!("$ {line}\n{}", output.combined())) }
     }
 
-    /// Meets a problem, and gives the command of its next step.
+    /// Runs a line that must fail with `code`, and returns the command of its hint.
     fn fails(&self, user: &str, line: &str, code: &str) -> Result<Step, String> {
         let result = self.run(user, line, "");
         let output = result.map_or_else(|output| output, |output| format!("it succeeded:\n{output}"));
         let next = output.lines().find_map(|line| line.strip_prefix("  next: "));
         let is_it = output.contains(&format!("\n  see: holdfast help {code}\n"));
         let command = next.filter(|_| is_it).and_then(|next| command_of(next, line));
-        command.ok_or_else(|| format!("it is no {code} whose next step has a command:\n{output}"))
+        command.ok_or_else(|| format!("expected {code} with a command in its hint:\n{output}"))
     }
 
-    /// Runs the lines of a code, or says what is wrong.
+    /// Runs the scenario of one error code.
     fn try_out(&self, code: &str, lines: &[(&str, &str)]) -> Result<(), String> {
         let (mut user, mut typed, mut fill) = ("owner", String::new(), BTreeMap::new());
         let (mut failed, mut step) = (("", ""), Step::Again(String::new()));
@@ -150,7 +150,7 @@ impl HintFixture {
                     let output = self.run(user, &command, &typed)?;
                     if !output.contains(rest) {
                         return Err(format!(
-                            "{rest:?} is not what its next step says:\n$ {command}\n{output}"
+                            "{rest:?} is not in the output of the hint:\n$ {command}\n{output}"
                         ));
                     }
                     if word == "works" && matches!(step, Step::Before(_)) {
@@ -158,7 +158,7 @@ impl HintFixture {
                             .map_err(|output| format!("after {command}:\n{output}"))?;
                     }
                 }
-                other => return Err(format!("{other:?} is no word of steps.txt")),
+                other => return Err(format!("unknown keyword {other:?} in steps.txt")),
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 const PORT: u16 = 10080;
 
-/// A web server that adds a row for each request, through a connection to the database of its own.
+/// A web server that inserts a row per request, each over a new database connection.
 const SHOP: &str = r#"#!/usr/bin/perl
 use IO::Socket::INET;
 $SIG{CHLD} = 'IGNORE';

@@ -26,7 +26,7 @@ fn lose_an_edge(page: &mut Page) -> Outcome {
     let records = page.output("dns", &fixture.hosts, &vars);
     assert!(records.contains("A 10.77.0.1") && !records.contains("A 10.77.0.2"), "{records}");
 
-    // It has its routes and its tunnel from its disk.
+    // Cut off from the server, the edge restores its routes and tunnel from disk.
     fixture.hosts.cut(1, Traffic::Control, Direction::Both);
     page.run("start", &fixture.hosts, &vars);
     fixture.hosts.start(1)?;

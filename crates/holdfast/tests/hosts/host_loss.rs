@@ -32,7 +32,7 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     page.run("confirm", &fixture.hosts, &vars);
     fixture.hosts.wait("the unique process to run elsewhere", || fixture.hosts_of("cron").pop())?;
 
-    // The worst return: it starts its stored plan, the edges reach it, and no server corrects it.
+    // Worst case: the host restarts its stored plan, and is reachable from the edges but not the server.
     fixture.hosts.cut(2, Traffic::Control, Direction::Both);
     fixture.hosts.start(2)?;
     let address = before.iter().find(|row| row["id"] == old).and_then(|row| row["address"].as_str());
@@ -42,7 +42,7 @@ fn lose_a_host(page: &mut Page) -> Outcome {
     })?;
     Site::EDGES.into_iter().try_for_each(|edge| fixture.wait_steady(edge, 60))?;
 
-    // The usual return, still with its old plan: the server answers, though not at the first attempt.
+    // Usual case: the host returns with its old plan, and reaches the server after a few attempts.
     fixture.hosts.kill(2)?;
     fixture.hosts.heal();
     let source = fixture.hosts.host(2).address();
@@ -101,7 +101,7 @@ fn fm_f1_host_with_one_way_partition_is_replaced() -> Outcome {
         fixture.hosts.cut(2, Traffic::All, direction);
         fixture.wait_full_strength(&[0, 1])?;
         fixture.take()?;
-        assert_eq!(fixture.hosts.running(2).len(), 1, "its instance runs on behind the cut");
+        assert_eq!(fixture.hosts.running(2).len(), 1, "the partitioned instance keeps running");
         fixture.hosts.heal();
         fixture.wait_empty(2)?;
         fixture.wait_state(2, "active")?;

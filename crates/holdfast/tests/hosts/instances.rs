@@ -41,7 +41,7 @@ impl Instance {
     fn inside<T: Send>(self, act: impl FnOnce() -> T + Send) -> T {
         let there = move || {
             let namespace = fs::File::open(format!("/proc/{}/ns/net", self.pid)).expect("it runs");
-            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("root may");
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).expect("as root");
             act()
         };
         std::thread::scope(|scope| scope.spawn(there).join().expect("it does not panic"))
@@ -52,7 +52,7 @@ impl Instance {
         self.inside(|| TcpStream::connect_timeout(&to, timeout)).map(drop).map_err(|error| error.kind())
     }
 
-    /// The addresses that its resolver answers with.
+    /// Resolves a name with the instance's resolver.
     pub fn resolve(self, name: &str, kind: u8) -> BTreeSet<IpAddr> {
         let settings =
             fs::read_to_string(format!("/proc/{}/root/etc/resolv.conf", self.pid)).expect("a file");
@@ -99,7 +99,7 @@ health = {{ type = "http", port = "http", path = "/ready", interval = "500ms", t
     hosts.deploy(&manifest)
 }
 
-/// Freezes the server, the agents and the edges. Resolvers, relays and tunnels go on.
+/// Pauses the server, the agents and the edges. Resolvers, relays and tunnels keep running.
 fn freeze_roles(hosts: &Hosts) {
     let mut agents = 0;
     for process in (0..2).flat_map(|index| hosts.host(index).processes()) {
@@ -123,7 +123,8 @@ fn assert_overlap_is_refused(hosts: &Hosts) -> Outcome {
     Ok(())
 }
 
-/// Deletes the tunnel of host 0. Packets of an instance, or of the host as from its edge, take no default route.
+/// Deletes the tunnel of host 0, and asserts that no overlay traffic, from an instance or from the host,
+/// leaks through the default route.
 fn assert_nothing_leaves_without_the_tunnel(hosts: &Hosts, from: Instance, to: [SocketAddr; 2]) -> Outcome {
     let (host, timeout) = (hosts.host(0), Duration::from_millis(500));
     host.shell("ip link del $(ip -brief link | grep -o '^hfw[0-9a-f]*'); ip -6 route add default dev eth0")?;

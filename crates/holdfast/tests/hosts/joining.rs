@@ -1,4 +1,4 @@
-//! `holdfast join`, and the way in from outside: `holdfast dns` and `holdfast doctor`.
+//! `holdfast join`, and the checks of external access: `holdfast dns` and `holdfast doctor`.
 
 use crate::{apps::large_tempdir, hosts::multi_host_cluster::MultiHostCluster};
 use holdfast_testkit::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Direction};
@@ -24,7 +24,7 @@ fn assert_refused(hosts: &Hosts, prefix: &[&str], arguments: &[&str], why: &str)
     assert!(![0, 124].contains(&output.code) && output.stderr.contains(why), "{why}: {output:?}");
 }
 
-/// Starts a join, and waits until it says that the node is ready.
+/// Starts a join, and waits until it logs that the node is ready.
 fn start_join(hosts: &Hosts, log: &str, arguments: &[&str]) -> Outcome<Process> {
     let mut process = Process::start(hosts.dir(), log, &mut join(hosts, &[], arguments))?;
     let log = process.log().to_owned();
@@ -86,7 +86,7 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
     first.terminate(Hosts::TIMEOUT)?;
     assert_refused(&hosts, &[], &[url, "--token", token, "--name", "h2"], "the join token was used already");
 
-    // As if it was killed after the server had enrolled it, and before it had stored the answer.
+    // Simulate a crash after the server enrolled the node, but before the node stored the response.
     fs::remove_file(&identity).and_then(|()| fs::write(&pending, begun)).expect("restored");
     let _second = start_join(&hosts, "second", &flags)?;
     assert_eq!(hosts.node(1)?["id"], node["id"]);
@@ -99,7 +99,7 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
     wait_doctor(&hosts, &["attention  overlay   h0 to h1: "]).map(drop)
 }
 
-/// Waits until the doctor, on the client's machine, prints all of this. Returns its output.
+/// Waits until `holdfast doctor`, run on the client's machine, prints all `parts`. Returns its output.
 fn wait_doctor(hosts: &Hosts, parts: &[&str]) -> Outcome<String> {
     let saved = fs::read_to_string(hosts.dir().join("context-h0.toml")).expect("the owner's context");
     let saved: toml::Table = saved.parse().expect("TOML");
@@ -134,7 +134,7 @@ fn name_server(hosts: &Hosts, zone: &str) -> Outcome<Process> {
     Ok(process)
 }
 
-/// Host 0 with both families, and the app on it.
+/// Starts host 0 with IPv4 and IPv6, and applies the app.
 fn dual_stack() -> Outcome<MultiHostCluster> {
     let mut fixture = MultiHostCluster::new("10s")?;
     let hosts = &mut fixture.hosts;
@@ -215,7 +215,7 @@ fn fm_l1_doctor_reports_unreachable_address_family() -> Outcome {
         &[&by_six, &format!("{HOST} resolves to {own}\n"), "IPv4-only clients cannot connect"],
     )?;
 
-    // The recovery: the environment asks for IPv4 again, and the record is missing until it is set.
+    // Recovery: IPv4 is enabled again, and the doctor reports the missing A record.
     apply(hosts, "[network]\nipv4 = true")?;
     wait_zone(hosts, &format!("{four}{six}"))?;
     wait_doctor(hosts, &["has no A record for 10.77.0.1: IPv4-only clients cannot connect"]).map(drop)

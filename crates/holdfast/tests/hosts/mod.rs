@@ -1,4 +1,4 @@
-//! Several hosts in network namespaces, with real containers, WireGuard between them, and cuts by nftables.
+//! Several hosts in network namespaces, with real containers, WireGuard, and partitions made with nftables.
 //!
 //! Needs root and the packages of `make setup`.
 

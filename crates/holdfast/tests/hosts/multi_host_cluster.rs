@@ -1,4 +1,5 @@
-//! What the tests of this binary share. [`MultiHostCluster::serving`] is the usual start; [`Hosts`] has the failures.
+//! The fixture of the multi-host tests. Most start with [`MultiHostCluster::serving`]; [`Hosts`] injects
+//! faults.
 
 use crate::{apps::large_tempdir, runbooks::page::Machine};
 use holdfast_testkit::{Hosts, Outcome, Site, Tally, program};
@@ -14,7 +15,7 @@ pub struct MultiHostCluster {
 }
 
 impl MultiHostCluster {
-    /// Nothing runs yet. `lease` should be at least 5s: with less, a busy machine loses healthy hosts.
+    /// Starts nothing. `lease` should be at least 5s, or healthy hosts expire on a busy machine.
     pub fn new(lease: &str) -> Outcome<Self> {
         let dir = large_tempdir();
         let mut site = Site::new(&program(), dir.path())?;
@@ -78,7 +79,7 @@ impl DerefMut for MultiHostCluster {
     }
 }
 
-/// Runbooks are typed on host 0.
+/// Runbook commands run on host 0.
 impl Machine for Hosts {
     fn program(&self, program: &str) -> Command {
         Self::program(self, 0, program)

@@ -1,5 +1,5 @@
-//! The tunnel between hosts, without instances. Host 2 has only an edge, and announces an address at which nothing
-//! reaches it, as behind NAT.
+//! The tunnel between hosts. In the tests that use `start`, host 2 has only an edge, and advertises an
+//! unreachable address, as behind NAT.
 
 use crate::apps::large_tempdir;
 use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed};
@@ -76,7 +76,8 @@ impl Connection {
     }
 }
 
-/// The kernel's WireGuard and a new `wireguard-go` merge segments themselves. An old one gets a device that does.
+/// Kernel WireGuard and recent `wireguard-go` coalesce segments themselves. An old `wireguard-go` needs a TUN
+/// device with GRO.
 fn assert_receive_offload(hosts: &Hosts, index: usize) -> Outcome {
     if hosts.host(index).shell(&format!("ip -details link show {INTERFACE}"))?.contains(" pi on ") {
         let read = "mount -t sysfs sysfs /sys; cat /sys/class/net/hfw*/tun_flags /sys/class/net/hfw*/gro_flush_timeout";
@@ -165,7 +166,7 @@ fn links_report_blocked_port_mtu_and_drop_removed_peer() -> Outcome {
 #[test]
 fn host_behind_nat_serves_without_agent() -> Outcome {
     let mut fixture = MultiHostCluster::new("1h")?;
-    // The client's machine is its router, and lets only answers in.
+    // The client's machine acts as NAT router for host 2, and drops new inbound connections.
     fixture.hosts.client().shell(
         "ip address add 192.168.9.1/24 dev eth0; echo 1 >/proc/sys/net/ipv4/ip_forward
         nft 'add table ip nat

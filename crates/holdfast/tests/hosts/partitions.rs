@@ -1,4 +1,4 @@
-//! Links that are cut, in one direction and in both: rows D, H1 and H2 of the failure model.
+//! One-way and two-way partitions: rows D, H1 and H2 of the failure model.
 
 use crate::hosts::{
     instances::{AAAA, Instance},
@@ -32,7 +32,7 @@ fn fm_h1_host_serves_during_control_plane_partition() -> Outcome {
     let fixture = MultiHostCluster::serving("6s")?;
     fixture.deploy_unique(1)?;
 
-    // With room elsewhere its instance is replaced. Its own edge does not learn that until the link is back.
+    // With capacity elsewhere, the instance is replaced. Its host's edge learns that only after healing.
     let old = fixture.ready_on(&[1])?;
     fixture.hosts.cut(1, Traffic::Control, Direction::Both);
     let replaced = fixture.hosts.wait("a replacement", || {
@@ -45,7 +45,7 @@ fn fm_h1_host_serves_during_control_plane_partition() -> Outcome {
     fixture.hosts.wait("the old instance to stop", || (fixture.hosts_of("demo") == [0, 2]).then_some(()))?;
     assert_none_failed(&fixture.take()?, "cut both ways");
 
-    // Without room it stays in the routes of all edges.
+    // Without capacity elsewhere, the instance stays in the routes of all edges.
     fixture.hosts.deploy(&fixture.manifest("v2", "placement.one_per_host = true\n"))?;
     fixture.wait_spread()?;
     let (own, running) = (fixture.ready_on(&[1])?, fixture.hosts.running(1));
@@ -68,7 +68,7 @@ fn fm_h2_edges_avoid_unreachable_hosts() {
 }
 
 fn cut_the_overlay(page: &mut Page) -> Outcome {
-    // The lease never ends, so whatever helps here is done by the edges alone.
+    // The lease never expires, so the edges must avoid the host on their own.
     let fixture = MultiHostCluster::serving("1h")?;
     let vars = [("NODE", "h2")];
     let (all, reachable) = (fixture.ready_on(&[0, 1, 2])?, fixture.ready_on(&[0, 1])?);

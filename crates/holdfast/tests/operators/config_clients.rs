@@ -1,7 +1,7 @@
-//! CFG9: clients of configuration while servers are killed, all of them in the end, and when they are back.
+//! CFG9: configuration clients while servers are killed one by one, then all at once, and restarted.
 //!
-//! The client of Rust, the one of Python, and the command line follow one namespace at three servers. Every write is a
-//! number: every client must get each of them once and in order.
+//! The Rust client, the Python client and the CLI watch one namespace on three servers. Each write is a
+//! number that every client must receive once and in order.
 
 use crate::operators::loopback_cluster::LoopbackCluster;
 use holdfast_api::{
@@ -34,7 +34,7 @@ fn namespace() -> (Name, NamespacePath) {
     ("main".parse().expect("an org"), "shop/prod".parse().expect("a namespace"))
 }
 
-/// Where the client for Python is.
+/// The directory of the Python client.
 fn examples() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../examples/python")
 }
@@ -77,17 +77,17 @@ fn config_command(cluster: &LoopbackCluster, verb: &str, more: &[&str]) -> Comma
     command
 }
 
-/// Runs that command to its end.
+/// Runs [`config_command`] to completion.
 fn run(cluster: &LoopbackCluster, verb: &str, more: &[&str]) -> Cli {
     wait_output(config_command(cluster, verb, more).spawn().expect("a program"))
 }
 
-/// Starts that command, with a log of this name.
+/// Starts [`config_command`] in the background, with a log of this name.
 fn start(cluster: &LoopbackCluster, name: &str, verb: &str, more: &[&str]) -> Process {
     Process::start(cluster.dir(), name, &mut config_command(cluster, verb, more)).expect("a program")
 }
 
-/// Writes a value at whichever server takes it, once.
+/// Writes a value exactly once, through any server that accepts it.
 fn write(cluster: &LoopbackCluster, key: &str, value: Value) {
     let (org, namespace) = namespace();
     let body = ValueBody { kind: None, value, description: None, tags: None };
@@ -147,7 +147,7 @@ impl Printer {
         Self(Process::start(cluster.dir(), name, &mut command).expect("a program"))
     }
 
-    /// Every line that is whole.
+    /// Every complete JSON line printed so far.
     fn lines(&self) -> Vec<Value> {
         let text = std::fs::read_to_string(self.0.log()).unwrap_or_default();
         text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
@@ -157,7 +157,7 @@ impl Printer {
         self.lines().iter().filter_map(|line| line["set"]["n"].as_u64()).collect()
     }
 
-    /// SIGKILL: what it has on disk is all that the next one has.
+    /// Sends SIGKILL, so the next client starts only from what is already on disk.
     fn kill(self) {
         self.0.kill_hard();
     }
@@ -168,14 +168,14 @@ impl Printer {
 fn wait_logged(process: &mut Process, text: &str) {
     let log = process.log().to_owned();
     let logged = || std::fs::read_to_string(&log).is_ok_and(|output| output.contains(text)).then_some(());
-    // It may print it and end between the two checks of the wait.
+    // The process may print the text and exit between the wait's two checks.
     process
         .wait_until(text, TIMEOUT, logged)
         .or_else(|error| logged().ok_or(error))
         .expect("the text is logged");
 }
 
-/// What the servers know of a client.
+/// A client's row in the server's client list.
 fn known(cluster: &LoopbackCluster, client: &str) -> Option<ClientRow> {
     let (org, namespace) = namespace();
     let rows = cluster.block(cluster.client(0).rows(routes::CONFIG_CLIENTS, &[&org, &namespace])).ok()?;
@@ -216,7 +216,7 @@ fn fm_cfg9_clients_get_each_change_once_despite_server_loss() {
     all(12);
     assert_eq!(reader.config.snapshot().source, Source::Live);
 
-    // Everything is gone, the clients too: the copy on disk is all there is.
+    // Kill all servers and clients: only the disk cache remains.
     wait_until("the copies to be written", || {
         let has = |dir: &PathBuf| std::fs::read_to_string(dir.join("main.shop.prod.config")).ok();
         [&own, &line, &python].iter().all(|dir| has(dir).is_some_and(|text| text.contains("\"value\":12")))
@@ -238,7 +238,7 @@ fn fm_cfg9_clients_get_each_change_once_despite_server_loss() {
         assert_eq!(first["set"]["n"], 12);
     }
 
-    // They are back, and only what is new is delivered.
+    // After the servers restart, only new changes are delivered.
     cluster.start_all(&[0, 1, 2]);
     write(&cluster, "n", json!(13));
     for received in
@@ -258,7 +258,7 @@ fn clients_report_their_release() {
         Printer::python(&cluster, "python", &cluster.dir().join("snakes")),
     ];
     for release in [1, 2] {
-        wait_some("both clients to say what they have", || {
+        wait_some("both clients to report their release", || {
             let (org, namespace) = namespace();
             let rows =
                 cluster.block(cluster.client(0).rows(routes::CONFIG_CLIENTS, &[&org, &namespace])).ok()?;
@@ -269,7 +269,7 @@ fn clients_report_their_release() {
     }
 }
 
-/// A file and a program get their values from the copy.
+/// Asserts that `render` and `exec` work from the cache.
 fn without_servers(cluster: &LoopbackCluster) {
     let (urls, file) = (cluster.urls(0), path(cluster, "values.env"));
     let output = run(cluster, "render", &["--server", &urls, "--format", "env", "--to", &file, "--once"]);
@@ -283,7 +283,7 @@ fn without_servers(cluster: &LoopbackCluster) {
 #[test]
 fn exec_restarts_or_notifies_child_and_forwards_signals() {
     let cluster = fixture();
-    // Where programs are is not for values to say.
+    // A configuration value must not override `PATH`.
     write(&cluster, "path", json!("/nowhere"));
     let script = "trap 'echo ended $N; exit 3' TERM; echo runs with $N; while :; do sleep 0.05; done";
     let mut restarted = start(&cluster, "restarted", "exec", &["--", "sh", "-c", script]);
@@ -301,11 +301,11 @@ fn exec_restarts_or_notifies_child_and_forwards_signals() {
     wait_logged(&mut notified, "n=2\n");
     let code = wait_some("the program to end", || notified.ended()).code();
     assert_eq!(code, Some(4), "its exit code is passed on");
-    let ended = restarted.terminate(TIMEOUT).expect("an end");
-    assert_eq!(ended.code(), Some(3), "its signal too");
+    let ended = restarted.terminate(TIMEOUT).expect("an exit");
+    assert_eq!(ended.code(), Some(3), "SIGTERM is forwarded");
 }
 
-/// A server that takes a moment to end, and has its port until then.
+/// A server that is slow to exit and holds its port until then.
 const SERVER: &str = "
 import os, signal, socket, sys, time
 
@@ -329,15 +329,15 @@ fn exec_stops_grandchildren_on_restart_and_exit() {
     let [port] = free_ports().expect("a port");
     let number = port.to_string();
     std::fs::write(cluster.dir().join("server.py"), SERVER).expect("written");
-    // The shell waits for it, and passes no signal on.
+    // The shell waits for the server and does not forward signals.
     let script = "python3 server.py \"$1\"\necho the server has ended\n";
     std::fs::write(cluster.dir().join("wrap.sh"), script).expect("written");
     let mut program = start(&cluster, "wrapped", "exec", &["--", "/bin/sh", "wrap.sh", &number]);
     wait_logged(&mut program, "serves 1\n");
     write(&cluster, "n", json!(2));
     wait_logged(&mut program, "serves 2\n");
-    let ended = program.terminate(TIMEOUT).expect("an end");
-    assert_eq!(ended.code(), Some(128 + libc::SIGTERM), "that of the script");
+    let ended = program.terminate(TIMEOUT).expect("an exit");
+    assert_eq!(ended.code(), Some(128 + libc::SIGTERM), "the script's exit status");
     TcpListener::bind(("127.0.0.1", port)).expect("the port is free");
 }
 
@@ -364,7 +364,7 @@ fn failed_command_is_retried_and_reported() {
     let flags = [["--format", "env", "--client-id", "reader"], command].concat();
     let _renderer = start(&cluster, "render", "render", &flags);
     let wait_reported = |trouble: bool| {
-        wait_some("the servers to hear how it is", || {
+        wait_some("the client's status to be reported", || {
             let row = known(&cluster, "reader")?;
             (row.release == 2 && row.trouble.is_some() == trouble).then_some(())
         });
@@ -386,7 +386,7 @@ fn pid_file_process_is_signalled_on_change_with_splay() {
     let [out, pid, late] = ["out", "pid", "late"].map(|name| path(&cluster, name));
     let flags = ["--format", "env", "--to", &out, "--signal", "HUP", "--pid-file", &pid];
     let mut signaller = start(&cluster, "signaller", "render", &flags);
-    // Its part of so long a span is not over before the test is.
+    // With so large a `--spread`, the delay outlasts the test.
     let flags = ["--format", "env", "--to", &late, "--spread", "10000d", "--client-id", "late"];
     let mut waiter = start(&cluster, "waiter", "render", &flags);
     wait_logged(&mut waiter, "late is up to date with event");
@@ -394,8 +394,8 @@ fn pid_file_process_is_signalled_on_change_with_splay() {
     write(&cluster, "n", json!(2));
     wait_logged(&mut reader, "N=2\n");
     let has = || known(&cluster, "late").filter(|row| row.release == 2).map(drop);
-    wait_some("the new values to be there", has);
-    assert_eq!(std::fs::read_to_string(&late).expect("a file"), "N=1\n", "they are not taken yet");
+    wait_some("the new release to be received", has);
+    assert_eq!(std::fs::read_to_string(&late).expect("a file"), "N=1\n", "not applied yet");
     std::fs::write(&pid, "0").expect("written");
     write(&cluster, "n", json!(3));
     wait_logged(&mut signaller, "it has no process id");
@@ -412,9 +412,9 @@ fn oversized_value_does_not_stop_exec_child() {
     write(&cluster, "n", json!(2));
     wait_logged(&mut program, "runs with 2 0\n");
     let output = run(&cluster, "exec", &["--allow", "PATH", "--", "sh", "-c", "echo $N"]);
-    assert_eq!((output.code, output.stdout.as_str()), (0, "2\n"), "a new start has what there is room for");
+    assert_eq!((output.code, output.stdout.as_str()), (0, "2\n"), "a new child gets the values that fit");
 
-    // There is no `sh` by this.
+    // `sh` is not on this `PATH`.
     write(&cluster, "path", json!("/nowhere"));
     wait_logged(&mut program, "sh cannot be run");
     let log = program.log().to_owned();
@@ -422,7 +422,7 @@ fn oversized_value_does_not_stop_exec_child() {
         let output = std::fs::read_to_string(&log).ok()?;
         (output.matches("runs with 2 0\n").count() == 2).then_some(())
     };
-    program.wait_until("it to go on as it was", TIMEOUT, again).expect("it does");
+    program.wait_until("a restart with the old values", TIMEOUT, again).expect("restarted");
     write(&cluster, "path", json!("/usr/bin:/bin"));
     write(&cluster, "n", json!(3));
     wait_logged(&mut program, "runs with 3 0\n");
@@ -436,14 +436,14 @@ fn failed_file_write_is_retried() {
     let flags = ["--allow", "PATH", "--to", &out, "--format", "env", "--", "sh", "-c", script];
     let mut program = start(&cluster, "again", "exec", &flags);
     wait_logged(&mut program, "runs by ");
-    // There is no `sh` by this.
+    // `sh` is not on this `PATH`.
     write(&cluster, "path", json!("/nowhere"));
     wait_logged(&mut program, "sh cannot be run");
     std::fs::remove_file(&out).expect("it was there");
-    std::fs::create_dir(&out).expect("in its way");
+    std::fs::create_dir(&out).expect("created");
     write(&cluster, "path", json!("/usr/bin:/bin:/third"));
     wait_logged(&mut program, "out cannot be written");
-    std::fs::remove_dir(&out).expect("out of its way");
+    std::fs::remove_dir(&out).expect("removed");
     wait_logged(&mut program, "runs by /usr/bin:/bin:/third\n");
 }
 
@@ -457,7 +457,7 @@ fn child_failure_is_reported_and_outlasts_next_start() {
     let script = "echo runs; exec sleep 120";
     let mut next = start(&cluster, "next", "exec", &["--client-id", "web", "--", "/bin/sh", "-c", script]);
     wait_logged(&mut next, "runs\n");
-    assert!(trouble().is_some(), "it may end as the one before it");
+    assert!(trouble().is_some(), "the failure is still reported after a new start");
 }
 
 #[test]
@@ -484,8 +484,8 @@ fn code_loading_variables_require_explicit_allow() {
     assert_eq!((output.code, output.stdout.as_str()), (0, "-Mstrange,\n"), "{output:?}");
 }
 
-/// The URL of a member that lags behind: the first client gets "no such namespace", and all others are
-/// passed on to a server that has it.
+/// The URL of a fake lagging member: the first connection gets a 404 for the namespace, and later ones are
+/// proxied to a real server.
 fn lagging(cluster: &LoopbackCluster) -> String {
     let port = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = port.local_addr().expect("bound");
@@ -523,12 +523,12 @@ fn uncached_exec_starts_despite_lagging_member_refusal() {
     assert!(output.code == 4 && output.stdout.is_empty(), "a lasting refusal is final: {output:?}");
 }
 
-/// A file from the values, once.
+/// Runs `config render --once` in env format.
 fn render(cluster: &LoopbackCluster, more: &[&str]) -> Cli {
     run(cluster, "render", &[&["--timeout", "5s", "--format", "env", "--once"][..], more].concat())
 }
 
-/// What a program in Python reads.
+/// Reads values with the Python client.
 fn read_in_python(cluster: &LoopbackCluster, cache: &Path) -> Cli {
     let script = "import sys; sys.path.insert(0, sys.argv[1]); from holdfast_config import Config; \
                   config = Config([sys.argv[2]], sys.argv[3], 'main', 'shop/prod', cache_dir=sys.argv[4]); \

@@ -1,10 +1,9 @@
-//! Every connection of every command that changes something, cut at every position that is different, in
-//! every way: what the command line says is held against the log. No verdict may be wrong.
+//! Cuts the connection of every mutating command at every distinct position and in every way, then checks the
+//! reported outcome against the log. No reported outcome may be wrong.
 //!
-//! Most cuts are tried on the command line's own code in this process: [`holdfast_api::WriteAttempt`], which sends, asks
-//! and judges, with [`holdfast_api::Client`] below it; the command line adds the words and nothing to the verdict.
-//! The others are tried on the program. `HOLDFAST_CUTS` is how many there are in all; a test run has a
-//! share of them.
+//! Most trials run the CLI's own code in this process: [`holdfast_api::WriteAttempt`] over
+//! [`holdfast_api::Client`] decides the outcome, and the CLI only formats it. The rest run the binary.
+//! `HOLDFAST_CUTS` sets the number of trials; the default is a sample.
 
 use crate::operators::{
     fake_agent::enrol,
@@ -25,24 +24,25 @@ use holdfast_testkit::free_ports;
 use holdfast_types::{ByteSize, DurationMs, MilliCpu, RequestId, TokenId, plan::Capacity};
 use std::{collections::BTreeMap, net::SocketAddr, process::Command, sync::Arc, time::Duration};
 
-/// Cuts of a test run; one of so many is tried on the program.
-const SHARE: usize = 330;
+/// The default number of trials.
+const TRIALS: usize = 330;
+/// One trial in this many runs the binary.
 const ON_THE_PROGRAM: usize = 11;
-/// So many are under way at once.
+/// The maximum number of concurrent in-process trials.
 const AT_ONCE: usize = 48;
-/// How long a client in this process waits for an answer, and then asks: less than a person would.
+/// How long an in-process client waits for a response, and then looks up the outcome. Short, for speed.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The node that is drained and activated. Nothing runs there.
 const NODE: &str = "somewhere";
-/// What a service principal may confirm.
+/// The service principal's scope.
 const SCOPE: &str = "confirm:apps.delete";
 
-/// What members that are added would log in with.
+/// The password of the users that trials add.
 const PASSWORD: &str = "a password for tests";
 
-/// The positions, in the order of time.
+/// The cut positions, in chronological order.
 const POSITIONS: [Position; 14] = [
     Position::Taken,
     Position::Head(0),
@@ -62,7 +62,7 @@ const POSITIONS: [Position; 14] = [
 const HOWS: [How; 3] = [How::Reset, How::Finish, How::Silence];
 const WHICH: [Which; 3] = [Which::Writes, Which::WritesAndAfter, Which::All];
 
-/// Everything that changes something and is a request.
+/// Every mutating command that is a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verb {
     Scale,
@@ -80,12 +80,12 @@ enum Verb {
     RemoveMember,
     Apply,
     Service,
-    /// Guarded, as all that follow: it was explained and is confirmed, and the confirmation is what is cut.
+    /// Guarded, like the next three: the connection that carries the confirmation is cut.
     DeleteApp,
     DeleteEnv,
     DisableNode,
     RemoveNode,
-    /// Its request is the one that is voided.
+    /// Voids the trial's request id.
     Void,
 }
 
@@ -113,7 +113,7 @@ const VERBS: [Verb; 20] = [
 ];
 
 impl Verb {
-    /// What the log says of its request when it was done.
+    /// The verdict in the log if the command took effect.
     const fn verdict(self) -> RequestVerdict {
         match self {
             Self::Void => RequestVerdict::Voided,
@@ -123,7 +123,7 @@ impl Verb {
 }
 
 impl Trial {
-    /// Where a guarded act is sent.
+    /// The API path of the trial's action, if it is guarded.
     fn guarded(self) -> Option<String> {
         let doomed = doomed(self);
         match self.verb {
@@ -142,7 +142,7 @@ struct Trial {
     verb: Verb,
     cut: Cut,
     id: RequestId,
-    /// Otherwise on its code in this process.
+    /// Whether it runs the binary rather than in this process.
     on_the_program: bool,
 }
 
@@ -157,11 +157,11 @@ struct Report {
     message: String,
 }
 
-/// Trial number so and so: every verb meets every cut in the end, and in a share every position.
+/// The trial with this number. A full run pairs every verb with every cut; a sample covers every position.
 fn trial(number: usize) -> Trial {
     let cuts = POSITIONS.len() * HOWS.len() * WHICH.len();
     let (round, verb) = (number / VERBS.len(), number % VERBS.len());
-    // Steps that have no divisor with the counts.
+    // Both strides are coprime to the number of cuts.
     let at = (round * 41 + verb * 13) % cuts;
     let cut = Cut {
         position: POSITIONS[at % POSITIONS.len()],
@@ -176,8 +176,8 @@ fn trial(number: usize) -> Trial {
     }
 }
 
-/// A server with an app that has two releases. Nothing of it is wanted to run, so that without any node one of them
-/// serves: what serves nothing is not restarted.
+/// A server with an app that has two releases. It is scaled to zero so that a release becomes active without
+/// a node: `restart` needs an active release.
 fn cluster() -> (LoopbackCluster, String) {
     let cluster = LoopbackCluster::of(1);
     let image = shop::apply(&cluster);
@@ -188,18 +188,18 @@ fn cluster() -> (LoopbackCluster, String) {
     (cluster, image)
 }
 
-/// The app or the node that a trial takes away.
+/// The name of the app or node that a trial deletes or disables.
 fn doomed(trial: Trial) -> String {
     format!("cut-{}", &trial.id.to_string().to_lowercase()[10..])
 }
 
-/// The member that a trial adds, or removes.
+/// The name of the user that a trial adds or removes.
 fn newcomer(trial: Trial) -> String {
     format!("m{}", &trial.id.to_string().to_lowercase()[10..])
 }
 
-/// What a trial wants first, over a connection that is whole: a token to revoke, a member to remove, an app or a
-/// node to take away and the token that does. The id or the token.
+/// Creates what a trial needs, bypassing the proxy: a token, user, app or node. Returns the id of the token
+/// to revoke, the confirmation token of a guarded action, or an empty string.
 async fn prepared(direct: &Client, trial: Trial, image: &str) -> String {
     match trial.verb {
         Verb::RevokeToken => {
@@ -243,13 +243,13 @@ async fn add_node(direct: &Client, node: &str) {
     enrol(direct, node, Capacity { memory: ByteSize::from_mib(1), cpu: MilliCpu::new(100) }).await;
 }
 
-/// The command line's way to send a write.
+/// A write attempt as the CLI makes it.
 fn attempt(client: &Client, id: RequestId) -> WriteAttempt<'_> {
     let next = "holdfast requests …";
     WriteAttempt { id, to: client, others: &[], lookup_timeout: LOOKUP_TIMEOUT, next }
 }
 
-/// What is applied.
+/// The apply request for an app.
 fn declared(app: &str, image: &str, memory: &str) -> ApplyRequest {
     let manifest = serde_json::json!({
         "schema": 1, "app": app, "image": { "ref": image }, "processes": { "web": { "memory": memory } },
@@ -258,14 +258,14 @@ fn declared(app: &str, image: &str, memory: &str) -> ApplyRequest {
     ApplyRequest { env: name("prod"), manifest, take_ports: Default::default(), digest: None }
 }
 
-/// A person's token, or a service principal's.
+/// The request for a user's token or, with scopes, a service principal's.
 fn token(scopes: Option<Vec<String>>) -> TokenRequest {
     let expires_in = DurationMs::from_secs(3600);
     let role = if scopes.is_some() { TokenRole::Operator } else { TokenRole::Viewer };
     TokenRequest { name: name("ci"), role, org: None, expires_in, scopes }
 }
 
-/// `prepared`: what [`prepared`] made.
+/// Sends the trial's request. `prepared` is the result of [`prepared`].
 async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Result<(), ClientError> {
     let (org, app, env) = (name("main"), name("shop"), name("prod"));
     let (params, id): (PathParams<'_>, _) = (&[&org, &app, &env], trial.id);
@@ -318,16 +318,16 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
             client.order(routes::MEMBER_REMOVE, &[&name(&newcomer(trial))], id).await.map(gone)
         }
         Verb::DeleteApp | Verb::DeleteEnv | Verb::DisableNode | Verb::RemoveNode => {
-            let (path, confirm) = (trial.guarded().expect("it is"), (prepared, ConfirmedBy::Script));
+            let (path, confirm) = (trial.guarded().expect("a path"), (prepared, ConfirmedBy::Script));
             let done =
                 client.run_act::<ActDone>(&path, id, Some(confirm), &ClusterActRequest::default()).await;
             done.map(|done| assert_eq!(done.outcome, Outcome::Executed))
         }
-        Verb::Void => unreachable!("it is no request of its own"),
+        Verb::Void => unreachable!("a void is not a write request"),
     }
 }
 
-/// The command line of the program for the same.
+/// The CLI arguments equivalent to [`call`].
 fn line(trial: Trial, image: &str, prepared: &str) -> Vec<String> {
     let (id, app) = (trial.id.to_string(), doomed(trial));
     let words: &[&str] = match trial.verb {
@@ -357,7 +357,7 @@ fn line(trial: Trial, image: &str, prepared: &str) -> Vec<String> {
     words.iter().chain(&more).chain(named).map(ToString::to_string).collect()
 }
 
-/// What came of a void: whether the request may never run is what it is about.
+/// Maps the result of a void to exit code, outcome and message. "Executed" means the request was voided.
 fn voided(came: Result<RequestState, ClientError>) -> (i32, Outcome, String) {
     match came {
         Ok(state) => {
@@ -374,7 +374,7 @@ fn voided(came: Result<RequestState, ClientError>) -> (i32, Outcome, String) {
     }
 }
 
-/// A trial in this process.
+/// Runs a trial in this process.
 async fn in_process(
     to: SocketAddr,
     secret: String,
@@ -398,7 +398,7 @@ async fn in_process(
     Report { trial, exit, outcome: outcome.to_string(), writes: proxy.writes().len(), message }
 }
 
-/// A trial of the program.
+/// Runs a trial with the binary.
 async fn with_the_program(to: SocketAddr, mut command: Command, trial: Trial) -> Report {
     let proxy = Proxy::start(to, trial.cut).await;
     command.args(["--server", &proxy.url]);
@@ -431,9 +431,9 @@ async fn all_of(cluster: &LoopbackCluster, image: &str, count: usize) -> Vec<Rep
     let to = cluster.address(0);
     let image = Arc::new(image.to_owned());
     let slots = Arc::new(tokio::sync::Semaphore::new(AT_ONCE));
-    // Each of them is a process.
+    // Each of these trials spawns a process.
     let programs = Arc::new(tokio::sync::Semaphore::new(8));
-    // A user has only so many confirmations at a time, and the oldest gives way.
+    // Pending confirmations per user are limited, and the oldest is evicted.
     let confirmations = Arc::new(tokio::sync::Semaphore::new(4));
     let password = cluster.dir().join("password");
     std::fs::write(&password, format!("{PASSWORD}\n")).expect("written");
@@ -470,7 +470,7 @@ async fn all_of(cluster: &LoopbackCluster, image: &str, count: usize) -> Vec<Rep
     reports
 }
 
-/// What is wrong with what was reported, if anything is.
+/// Why the report is wrong, if it is.
 fn wrong(report: &Report, verdict: RequestVerdict) -> Option<&'static str> {
     let ran = verdict == report.trial.verb.verdict();
     let known = match report.exit {
@@ -493,12 +493,12 @@ fn wrong(report: &Report, verdict: RequestVerdict) -> Option<&'static str> {
 
 #[test]
 fn fm_o5_dropped_connection_never_yields_wrong_verdict() {
-    let count = std::env::var("HOLDFAST_CUTS").ok().and_then(|count| count.parse().ok()).unwrap_or(SHARE);
+    let count = std::env::var("HOLDFAST_CUTS").ok().and_then(|count| count.parse().ok()).unwrap_or(TRIALS);
     let (mut cluster, image) = cluster();
     let started = std::time::Instant::now();
     let reports = cluster.block(all_of(&cluster, &image, count));
     let took = started.elapsed();
-    // What was under way when its client went is decided by now, or never was begun.
+    // After the restart, every interrupted request is either decided or was never started.
     let head = cluster.events(0).len();
     cluster.restart_and_wait(0);
     assert!(cluster.events(0).len() >= head);
@@ -508,7 +508,7 @@ fn fm_o5_dropped_connection_never_yields_wrong_verdict() {
         let (id, mut state) = (report.trial.id, cluster.state(0, report.trial.id));
         let before = state.state;
         if report.outcome == "unknown" && !state.is_final {
-            // The second of the two commands that were named: from here on it is certain.
+            // Void it, as the hint suggests, to make the outcome final.
             state = cluster.block(cluster.client(0).start(routes::REQUEST_VOID, &[&id])).expect("voided");
             assert!(state.is_final, "{report:?}: {state:?}");
         }
@@ -517,7 +517,7 @@ fn fm_o5_dropped_connection_never_yields_wrong_verdict() {
             mistakes.push(format!("{why}: {report:?}: {state:?}"));
         }
     }
-    // By the events themselves: whole, once, and nothing of what did not run.
+    // Check the reports against the events too.
     let caused = cluster.events_by_request(0);
     for report in &reports {
         let Trial { verb, id, .. } = report.trial;
@@ -532,7 +532,7 @@ fn fm_o5_dropped_connection_never_yields_wrong_verdict() {
     assert_eq!(mistakes, Vec::<String>::new());
     let distinct = |outcome: &str| reports.iter().filter(|report| report.outcome == outcome).count();
     for outcome in ["executed", "not_executed", "unknown"] {
-        assert!(distinct(outcome) > 0, "the cuts make all three: {counts:?}");
+        assert!(distinct(outcome) > 0, "all three outcomes occur: {counts:?}");
     }
     let ran = |verb: &Verb| {
         reports
@@ -541,14 +541,14 @@ fn fm_o5_dropped_connection_never_yields_wrong_verdict() {
     };
     let never: Vec<Verb> = VERBS.into_iter().filter(|verb| !ran(verb)).collect();
     let of_them: Vec<_> = reports.iter().filter(|report| never.contains(&report.trial.verb)).collect();
-    assert_eq!(never, [], "each of them can be executed, or nothing is proven of it: {of_them:#?}");
+    assert_eq!(never, [], "every verb must succeed at least once: {of_them:#?}");
 }
 
 /// A server that cannot be reached at all: the connection is never made.
 #[test]
 fn fm_o5_failed_connect_reports_not_executed() {
     let (cluster, image) = cluster();
-    // Refused at once: nothing listens. Never answered: the listener's backlog is full.
+    // Connection refused: nothing listens. Connect timeout: the listener's backlog is full.
     let [port] = free_ports().expect("a port").map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
     let silent = Full::new();
     let (secret, nothing) = (cluster.token().to_owned(), TokenId::from_u128(5).to_string());
@@ -564,7 +564,7 @@ fn fm_o5_failed_connect_reports_not_executed() {
     let to = format!("http://{}", silent.address);
     let output = cluster.cli(0, &["tokens", "create", "ci", "--role", "viewer", "--server", &to]);
     assert_eq!(output.code, 6, "{output:?}");
-    // One that is named may have been sent before, and of that nothing is known here.
+    // An explicit request id may have been sent before, so the error points to `requests show`.
     let (id, to) = (new_request_id().to_string(), format!("http://{port}"));
     let output =
         cluster.cli(0, &["tokens", "revoke", "tok_0", "--server", &to, "--request-id", &id, "--json"]);
@@ -587,7 +587,7 @@ struct Full {
 impl Full {
     fn new() -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        // SAFETY: plain system call on a descriptor that is open; it makes the queue shorter.
+        // SAFETY: the descriptor is open; the call only shrinks the backlog.
         let shorter = unsafe { libc::listen(std::os::fd::AsRawFd::as_raw_fd(&listener), 0) };
         assert_eq!(shorter, 0);
         let address = listener.local_addr().expect("bound");

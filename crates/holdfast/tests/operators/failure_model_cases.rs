@@ -1,4 +1,4 @@
-//! The rows, one by one: an ordinary write and a guarded act, with one server and with three.
+//! The failure model's rows for an ordinary write and a guarded action, with one server and with three.
 
 use crate::operators::{create_token, loopback_cluster::LoopbackCluster, shop, words};
 use holdfast_api::RequestVerdict;
@@ -8,14 +8,14 @@ use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{wait_output, wait_until};
 use holdfast_types::RequestId;
 
-/// What the log must say of a request afterwards.
+/// The outcome that the log must show for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Truth {
     Executed,
     NotExecuted,
 }
 
-/// An ordinary write: where a server dies in it, and what that leaves.
+/// The failpoints of an ordinary write, and the outcome of a server crash at each.
 const WRITE: [(Failpoint, Truth); 4] = [
     (WriteReceived, Truth::NotExecuted),
     (WriteDecided, Truth::NotExecuted),
@@ -23,7 +23,7 @@ const WRITE: [(Failpoint, Truth); 4] = [
     (WriteAnswered, Truth::Executed),
 ];
 
-/// The same for a guarded act, from its confirmation on.
+/// The same for a guarded action, from its confirmation on.
 const ACT: [(Failpoint, Truth); 6] = [
     (ActJudged, Truth::NotExecuted),
     (ActConfirmed, Truth::NotExecuted),
@@ -33,17 +33,17 @@ const ACT: [(Failpoint, Truth); 6] = [
     (ActDone, Truth::Executed),
 ];
 
-/// The command line that removes a member, as this request.
+/// The command line that removes a member with this request id.
 fn remove(member: &str, id: RequestId, servers: &str) -> String {
     format!("cluster remove {member} --reason sold --json --request-id {id} --server {servers}")
 }
 
-/// The same, with the token that confirms it.
+/// Like [`remove`], with the confirmation token.
 fn confirm_removal(member: &str, id: RequestId, servers: &str, token: &str) -> String {
     format!("{} --confirm {token}", remove(member, id, servers))
 }
 
-/// Has an act explained and gives its token.
+/// Runs a command with `--explain` and returns its confirmation token.
 fn explained(cluster: &LoopbackCluster, line: &str) -> String {
     let explanation = cluster.run_json(0, &words(&format!("{line} --explain")));
     explanation["token"].as_str().expect("a token").to_owned()
@@ -72,7 +72,7 @@ fn run_with_failover(
     (wait_output(child), next)
 }
 
-/// The outcome that the command line reported with `--json`, of its receipt or of its problem.
+/// The outcome in the CLI's `--json` output, from the receipt or the error.
 fn outcome(output: &Cli) -> String {
     let text = if output.code == 0 { &output.stdout } else { &output.stderr };
     let value: serde_json::Value =
@@ -80,7 +80,7 @@ fn outcome(output: &Cli) -> String {
     value["outcome"].as_str().unwrap_or_else(|| panic!("no outcome: {output:?}")).to_owned()
 }
 
-/// The reported outcome is true, and the commands in its hint make it certain at this server.
+/// Asserts that the reported outcome is correct or unknown, and that the hinted commands settle it.
 fn assert_outcome(cluster: &LoopbackCluster, at: usize, output: &Cli, id: RequestId, truth: Truth) {
     match (output.code, truth) {
         (0, Truth::Executed) => assert_eq!(outcome(output), "executed"),
@@ -98,17 +98,17 @@ fn assert_outcome(cluster: &LoopbackCluster, at: usize, output: &Cli, id: Reques
             assert_eq!(shown.code, 0, "{shown:?}");
             assert_eq!(cluster.verdict(at, id), RequestVerdict::Executed);
             assert!(!cluster.void(at, id), "what ran is not voided");
-            assert_eq!(cluster.effects(at, id).len(), 1, "once, and wholly");
+            assert_eq!(cluster.effects(at, id).len(), 1, "exactly one effect");
         }
         Truth::NotExecuted => {
             assert_eq!((shown.code, cluster.state(at, id).is_final), (7, false), "{shown:?}");
-            assert!(cluster.void(at, id), "it may never run any more");
+            assert!(cluster.void(at, id), "an unseen request can be voided");
             assert_eq!(cluster.effects(at, id), Vec::<String>::new());
         }
     }
 }
 
-/// The members are as the truth has it: one that is removed goes as soon as a leader sees to it.
+/// Asserts that membership matches the outcome. The leader completes a removal asynchronously.
 fn assert_membership(cluster: &LoopbackCluster, at: usize, member: &str, truth: Truth) {
     match truth {
         Truth::NotExecuted => assert!(cluster.has_member(at, member)),
@@ -116,7 +116,7 @@ fn assert_membership(cluster: &LoopbackCluster, at: usize, member: &str, truth: 
     }
 }
 
-/// Lines of a server's journal that hold this.
+/// The lines of a server's audit journal that contain `part`.
 fn journal(cluster: &LoopbackCluster, at: usize, part: &str) -> Vec<String> {
     let dir = std::fs::read_dir(cluster.data(at).join("audit")).expect("a journal");
     let files = dir.filter_map(|entry| std::fs::read(entry.ok()?.path()).ok());
@@ -169,30 +169,30 @@ fn fm_o2_unconfirmed_action_is_discarded_on_crash() {
     let mut cluster = cluster_with_ghost();
     let before = cluster.events_by_request(0);
     let proxy = cluster.proxy();
-    // The client dies with the explanation in its hands.
+    // The client dies after receiving the explanation.
     let id = new_request_id();
     cluster.run_until_killed(&words(&remove("ghost", id, &proxy.url)), CallExplained);
     assert_eq!(proxy.requests(), ["POST /v1/cluster/remove?explain HTTP/1.1"]);
-    // The server dies as it hands the token out.
+    // The server dies just before it returns the token.
     cluster.arm(0, ActExplained, 1);
     let lost = cluster.cli(0, &words(&remove("ghost", id, &proxy.url)));
     cluster.wait_killed(0, ActExplained);
     assert_eq!((lost.code, outcome(&lost).as_str()), (6, "not_executed"), "{lost:?}");
     cluster.start_and_wait(0);
-    // The confirmation dies with the server.
+    // A server restart invalidates the token.
     let token = explained(&cluster, &remove("ghost", id, &proxy.url));
     cluster.restart_and_wait(0);
     let confirm = confirm_removal("ghost", id, &proxy.url, &token);
     let refused = cluster.cli(0, &words(&confirm));
     assert_eq!((refused.code, outcome(&refused).as_str()), (5, "not_executed"), "{refused:?}");
     assert!(refused.stderr.contains("confirmation_invalid"), "{refused:?}");
-    // It dies when the token is used up and nothing was written down: used up it stays.
+    // The server dies after consuming the token but before recording that; the token stays invalid.
     let token = explained(&cluster, &remove("ghost", id, &proxy.url));
     let confirm = confirm_removal("ghost", id, &proxy.url, &token);
     let output = run_with_crash(&mut cluster, &confirm, ActJudged);
     assert_eq!((output.code, outcome(&output).as_str()), (7, "unknown"), "{output:?}");
     assert_eq!(cluster.cli(0, &words(&confirm)).code, 5, "the token died with the server");
-    assert!(!confirmed(&cluster, 0, id), "nothing says that it was confirmed");
+    assert!(!confirmed(&cluster, 0, id), "no confirmation is recorded");
     assert_eq!(cluster.events_by_request(0), before, "nothing was done");
     assert!(cluster.has_member(0, "ghost") && cluster.void(0, id));
 }
@@ -211,7 +211,7 @@ fn fm_o3_log_records_outcome_of_confirmed_action() {
         assert_eq!(proxy.writes().len(), 1, "sent once: {:?}", proxy.requests());
         assert_outcome(&cluster, 0, &output, id, truth);
         assert_membership(&cluster, 0, &name, truth);
-        assert_eq!(confirmed(&cluster, 0, id), boundary != ActJudged, "written down before it is done");
+        assert_eq!(confirmed(&cluster, 0, id), boundary != ActJudged, "recorded before it runs");
     }
 }
 
@@ -239,11 +239,11 @@ fn fm_o3_request_completes_when_waiting_client_dies() {
     }
     assert_eq!(proxy.writes().len(), 2);
     assert_membership(&cluster, 0, "ghost", Truth::Executed);
-    // The server dies before it responds, and the write is durable.
+    // The client dies after receiving the response but before printing it.
     let id = new_request_id();
     cluster.run_until_killed(&words(&create_token("ci", id, &proxy.url)), CallAnswered);
     assert_eq!(cluster.verdict(0, id), RequestVerdict::Executed);
-    // The same command again does nothing and gives the first one's outcome.
+    // Repeating the command has no effect and returns the original outcome.
     let again = cluster.run(0, &words(&create_token("ci", id, &proxy.url)));
     assert!(again.stdout.contains("executed before"), "{again:?}");
     assert_eq!(cluster.effects(0, id).len(), 1);
@@ -266,7 +266,7 @@ fn fm_o3_other_server_reports_outcome_after_leader_death() {
         assert_eq!(output.code, code, "leader killed at {}: {output:?}", boundary.name());
         assert_outcome(&cluster, next, &output, id, truth);
         cluster.start_and_wait(leader);
-        wait_until("the verdict where it is back", || cluster.state(leader, id).is_final);
+        wait_until("the verdict on the restarted server", || cluster.state(leader, id).is_final);
         assert_membership(&cluster, next, name, truth);
     }
 }
@@ -283,7 +283,7 @@ fn fm_o4_server_crash_around_dispatch_is_atomic() {
         assert_outcome(&cluster, 0, &output, id, truth);
         done.push((id, truth));
     }
-    // Never replayed: neither by a restart, nor by another.
+    // Restarts never replay a request.
     let before = cluster.events_by_request(0);
     cluster.restart_and_wait(0);
     cluster.restart_and_wait(0);
@@ -315,7 +315,7 @@ fn fm_o4_peer_reports_outcome_of_leader_crash_at_dispatch() {
 fn fm_o6_refusal_is_verbatim_and_unlogged_outcome_unknown() {
     let mut cluster = LoopbackCluster::of(3);
     let leader = cluster.leader();
-    // A rule says no: the words are those of the server, also of the log afterwards.
+    // A refusal: the CLI prints the server's reason verbatim, and the log has the same text.
     let id = new_request_id();
     shop::apply(&cluster);
     let url = cluster.api(leader);
@@ -330,7 +330,7 @@ fn fm_o6_refusal_is_verbatim_and_unlogged_outcome_unknown() {
     let shown = cluster.cli(0, &["requests", "show", &id.to_string(), "--server", &url]);
     assert!(shown.code == 0 && shown.stdout.contains(&reason), "{shown:?}");
 
-    // The log fails: without a majority nothing is certain, and nothing is said.
+    // Without a quorum the write cannot commit, and must not be reported as executed.
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
     cluster.kill_all(&others);
     let id = new_request_id();
@@ -341,7 +341,7 @@ fn fm_o6_refusal_is_verbatim_and_unlogged_outcome_unknown() {
     others.iter().for_each(|at| cluster.start_and_wait(*at));
     let next = cluster.leader();
     if lost {
-        // It answers again: now it is certain, whichever way.
+        // With the quorum back, voiding settles the outcome either way.
         let _was_open = cluster.void(next, id);
     }
     let ran = cluster.state(next, id).state == RequestVerdict::Executed;
@@ -354,7 +354,7 @@ fn fm_o7_invalid_and_abandoned_requests_have_no_effect() {
     let cluster = cluster_with_ghost();
     let before = cluster.events_by_request(0);
     let proxy = cluster.proxy();
-    // What makes no sense is not sent, and nothing is made of it.
+    // Invalid input is rejected locally and never sent.
     let manifest = cluster.dir().join("holdfast.toml");
     std::fs::write(&manifest, "schema = 1\napp = \"shop\"\n[procesess.web]\nmemory = \"64Mi\"\n")
         .expect("written");
@@ -382,7 +382,7 @@ fn fm_o7_invalid_and_abandoned_requests_have_no_effect() {
         "nothing but verdicts: {:?}",
         new.collect::<Vec<_>>()
     );
-    // An act that was explained and left: nothing happens, and nothing is cleaned up.
+    // An action that is explained but never confirmed has no effect.
     let id = new_request_id();
     let left = cluster.cli(0, &words(&remove("ghost", id, &proxy.url)));
     assert_eq!(left.code, 5, "{left:?}");

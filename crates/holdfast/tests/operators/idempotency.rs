@@ -1,4 +1,4 @@
-//! Requests that come twice, and requests that are lost.
+//! Duplicate and lost requests.
 
 use crate::operators::{create_token, loopback_cluster::LoopbackCluster, shop, words};
 use holdfast_api::RequestVerdict;
@@ -8,7 +8,7 @@ use holdfast_testkit::cluster::{wait_output, wait_until};
 use holdfast_types::RequestId;
 use std::process::Child;
 
-/// Creates a token at a server, as this request.
+/// Starts a command that creates a token at a server with this request id.
 fn create(cluster: &LoopbackCluster, at: usize, name: &str, id: RequestId) -> Child {
     cluster.spawn_cli(0, &words(&create_token(name, id, &cluster.api(at))))
 }
@@ -52,7 +52,7 @@ fn fm_o3_every_server_reports_request_outcome_from_log() {
     };
     let everywhere = |cluster: &LoopbackCluster, servers: &[usize]| {
         for at in servers {
-            // One that was not there may have to catch up; it never says anything else for certain.
+            // A server that was down may have to catch up first.
             wait_until(&format!("five outcomes at {at}"), || reports_all(cluster, *at));
         }
     };
@@ -92,7 +92,7 @@ fn fm_o5_duplicate_request_runs_once_with_same_outcome() {
     for at in 0..3 {
         assert_eq!(event(&wait_output(create(&cluster, at, "ci", id))), events[0], "at {at}");
     }
-    // Another body is another intent, and is refused at each of them.
+    // The same id with a different body is refused by every member.
     for at in 0..3 {
         let other = wait_output(create(&cluster, at, "other", id));
         assert_eq!(other.code, 5, "{other:?}");
@@ -100,13 +100,13 @@ fn fm_o5_duplicate_request_runs_once_with_same_outcome() {
     }
     assert_eq!(cluster.effects(leader, id), ["token.created"]);
     assert_eq!(cluster.verdict(leader, id), RequestVerdict::Executed);
-    // A member that finds no leader has no less: the copy is not done, and the request was.
+    // Even without a quorum, a duplicate returns the original outcome.
     (0..3).filter(|at| *at != leader).for_each(|at| cluster.kill(at));
     let output = wait_output(create(&cluster, leader, "ci", id));
-    assert_eq!(event(&output), events[0], "the one that led answers, or looks it up: {output:?}");
+    assert_eq!(event(&output), events[0], "the original outcome is returned: {output:?}");
     (0..3).filter(|at| *at != leader).for_each(|at| cluster.start_and_wait(at));
     let leader = cluster.leader();
-    // Two intents at once under one id, at two members: one runs, the other is refused.
+    // Two different requests with one id, at two members at once: one runs, the other is refused.
     let id = new_request_id();
     let outputs = [create(&cluster, 0, "red", id), create(&cluster, 1, "blue", id)].map(wait_output);
     let mut codes: Vec<i32> = outputs.iter().map(|output| output.code).collect();

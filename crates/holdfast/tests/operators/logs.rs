@@ -1,4 +1,4 @@
-//! Logs where there are several servers: an agent is connected to one of them, and people ask any.
+//! Logs with several servers: the agent is connected to one, and clients may call any.
 
 use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, name, shop};
 use futures_util::StreamExt;
@@ -29,8 +29,8 @@ fn logs_are_readable_through_any_server() {
         let text = retry("the agent to answer", || read(at, false));
         assert_eq!(text, LINE, "server {at}");
     }
-    // What has no end is served by the server that has the agent, and the other one names it.
-    match read(1, true).expect_err("it cannot go on for ever") {
+    // Only the agent's server can follow a log; the other server names it in its hint.
+    match read(1, true).expect_err("follow is rejected") {
         ClientError::Problem(problem) => {
             assert!(problem.hint.as_ref().is_some_and(|hint| hint.contains(&cluster.api(0))), "{problem:?}");
         }

@@ -37,7 +37,7 @@ impl DerefMut for LoopbackCluster {
 }
 
 impl LoopbackCluster {
-    /// So many servers that elect their leader. The first one leads at first.
+    /// Starts `size` servers with automatic failover. The first is the initial leader.
     pub fn of(size: usize) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let mut cluster =
@@ -47,13 +47,13 @@ impl LoopbackCluster {
         cluster
     }
 
-    /// Starts a server and waits until it knows who leads.
+    /// Starts a server and waits until it knows the leader.
     pub fn start_and_wait(&mut self, index: usize) {
         self.start(index);
         self.wait_ready(index);
     }
 
-    /// SIGKILL, and the same.
+    /// Kills a server with SIGKILL, restarts it and waits until it knows the leader.
     pub fn restart_and_wait(&mut self, index: usize) {
         self.restart(index);
         self.wait_ready(index);
@@ -63,7 +63,7 @@ impl LoopbackCluster {
         let client = self.client(index);
         wait_some("a server that knows a leader", || {
             self.block(client.read(routes::CLUSTER, &[])).ok()?.leader?;
-            // Unlike the status and the events, this is answered by a leader only once it has applied its log.
+            // Unlike status and events, a leader serves this only after it has applied its log.
             self.block(client.rows(routes::NODES, &[])).ok()
         });
     }
@@ -88,7 +88,7 @@ impl LoopbackCluster {
         status.members.iter().any(|row| row.name.as_str() == name)
     }
 
-    /// The URLs of all servers, this one first, as the command line takes them.
+    /// The URLs of all servers for `--server`, starting with `first`.
     pub fn urls(&self, first: usize) -> String {
         let others = (0..self.size).filter(|index| *index != first);
         std::iter::once(first).chain(others).map(|index| self.api(index)).collect::<Vec<_>>().join(",")
@@ -104,7 +104,7 @@ impl LoopbackCluster {
         self.block(Proxy::start(self.address(0), Cut::NONE))
     }
 
-    /// Runs a future to its end.
+    /// Runs a future to completion.
     pub fn block<F: Future>(&self, future: F) -> F::Output {
         self.runtime.block_on(future)
     }
@@ -129,14 +129,14 @@ impl LoopbackCluster {
         })
     }
 
-    /// The same, of a request whose verdict must be there.
+    /// The verdict of a request, which must be final.
     pub fn verdict(&self, index: usize, id: RequestId) -> RequestVerdict {
         let state = self.state(index, id);
         assert!(state.is_final, "{state:?}");
         state.state
     }
 
-    /// The kinds of the events of each request, which must stand together and end with its verdict.
+    /// The event kinds of each request. Asserts that its events are contiguous and end with its verdict.
     pub fn events_by_request(&self, index: usize) -> BTreeMap<RequestId, Vec<String>> {
         let mut caused: BTreeMap<RequestId, Vec<(u64, String)>> = BTreeMap::new();
         for event in self.events(index) {
@@ -156,14 +156,14 @@ impl LoopbackCluster {
         whole.collect()
     }
 
-    /// The effects of one request: its events but the verdict.
+    /// The event kinds of one request, without the verdict.
     pub fn effects(&self, index: usize, id: RequestId) -> Vec<String> {
         let mut kinds = self.events_by_request(index).remove(&id).unwrap_or_default();
         kinds.retain(|kind| kind != DECIDED);
         kinds
     }
 
-    /// Voids an unseen request, which settles its outcome. Returns whether it was unseen.
+    /// Tries to void a request, which makes its outcome final. Returns whether it was voided.
     pub fn void(&self, index: usize, id: RequestId) -> bool {
         let output = self.cli(index, &["requests", "void", &id.to_string()]);
         let state = self.state(index, id);
@@ -173,5 +173,5 @@ impl LoopbackCluster {
     }
 }
 
-/// The event that every request leaves.
+/// The event that records a request's verdict.
 const DECIDED: &str = "request.decided";

@@ -1,9 +1,9 @@
-//! Operators' control: the rows of `docs/failure-model.md` about who asks, who is asked, and what is
-//! between them.
+//! Operator requests: the rows of `docs/failure-model.md` about failures of the client, the server and the
+//! connection between them.
 //!
-//! The real command line against real servers, one and three of them, on loopback. The process that a row names is
-//! killed with SIGKILL at a failpoint (see `holdfast_rt::Failpoint`), or the connection is cut by a proxy of these tests, which
-//! counts what was sent. Afterwards the log must show that each request ran completely and once, or not at all.
+//! The real CLI runs against one or three real servers on loopback. A process is killed with SIGKILL at a
+//! failpoint (see `holdfast_rt::Failpoint`), or a proxy that records requests cuts the connection. Afterwards
+//! the log must show that each request ran completely and once, or not at all.
 
 mod config_clients;
 mod dropped_connections;
@@ -26,12 +26,12 @@ fn name(text: &str) -> Name {
     text.parse().expect("a name")
 }
 
-/// The command line that creates a token, as this request.
+/// The command line that creates a token with this request id.
 fn create_token(name: &str, id: RequestId, servers: &str) -> String {
     format!("tokens create {name} --role viewer --json --request-id {id} --server {servers}")
 }
 
-/// The arguments of a command line.
+/// Splits a command line into arguments.
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }

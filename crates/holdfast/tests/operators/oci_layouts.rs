@@ -1,4 +1,4 @@
-//! `oci:PATH` is a path on the server's machine, where the server may be root: what it gives away to those who name one.
+//! `oci:PATH` is read by the server, which may run as root: it must not leak files to the caller.
 
 use crate::operators::{loopback_cluster::LoopbackCluster, shop};
 use holdfast_testkit::Cli;
@@ -8,7 +8,7 @@ use std::{
     path::Path,
 };
 
-/// Asks what an image would change.
+/// Runs `apply --plan` for a manifest with this image.
 fn plan(cluster: &LoopbackCluster, token: &str, image: &str) -> Cli {
     shop::write_manifest(cluster, image, "64Mi");
     cluster.cli(0, &["apply", "--plan", "--token", token])
@@ -26,14 +26,14 @@ fn developer_can_use_only_world_accessible_layouts() {
     let created = cluster.run_json(0, &["tokens", "create", "dev", "--role", "developer", "--json"]);
     let developer = created["result"]["secret"].as_str().expect("its secret").to_owned();
     fs::set_permissions(cluster.dir(), Permissions::from_mode(0o700)).expect("set");
-    plan(&cluster, cluster.token(), &image).executed().expect("an operator names any");
+    plan(&cluster, cluster.token(), &image).executed().expect("the owner may use any path");
     let none = image.replace("image:v1", "none");
     for image in [&image, &none] {
         let output = refused(plan(&cluster, &developer, image), "not accessible to all users on the server");
         assert!(!output.contains("sha256"), "{output}");
     }
     fs::set_permissions(cluster.dir(), Permissions::from_mode(0o755)).expect("set");
-    // As common tools leave it.
+    // Common tools create the index with this mode.
     let index = cluster.dir().join("image/index.json");
     fs::set_permissions(&index, Permissions::from_mode(0o600)).expect("set");
     plan(&cluster, &developer, &image).executed().expect("open to all");
@@ -44,8 +44,8 @@ fn reads_only_files_belonging_to_layout() {
     let cluster = LoopbackCluster::of(1);
     let image = shop::image(&cluster);
     let try_it = |image: &str, why: &str| refused(plan(&cluster, cluster.token(), image), why);
-    plan(&cluster, cluster.token(), &image).executed().expect("sound");
-    // By a process that has another root, or a file open.
+    plan(&cluster, cluster.token(), &image).executed().expect("a valid layout");
+    // Paths through `/proc` could reach another process's root or open files.
     let elsewhere = format!("oci:/proc/{}/root{}", std::process::id(), image.trim_start_matches("oci:"));
     try_it(&elsewhere, "cannot be reached");
     let blobs = cluster.dir().join("image/blobs/sha256");
@@ -63,7 +63,7 @@ fn reads_only_files_belonging_to_layout() {
         fs::remove_file(&blob).expect("removed");
         symlink(to, &blob).expect("a link");
         let output = try_it(&image, "is a link to outside the layout");
-        // SHA-256 of what it leads to, which tells a short secret.
+        // The link target's SHA-256 must not leak: it would reveal a short secret.
         assert!(!output.contains("f52fbd32b2b3b86f"), "{output}");
     }
     fs::remove_file(&blob).expect("removed");

@@ -1,4 +1,4 @@
-//! A person at a terminal who is interrupted: at a question, and while waiting.
+//! The CLI interrupted at a prompt, or while it waits for a response.
 
 use crate::operators::{loopback_cluster::LoopbackCluster, proxy::Proxy};
 use holdfast_api::RequestVerdict;
@@ -19,7 +19,7 @@ use std::{
     thread::JoinHandle,
 };
 
-/// The command line at a terminal of its own.
+/// The CLI running on its own pseudo-terminal.
 pub struct Terminal {
     child: Child,
     keys: File,
@@ -27,11 +27,11 @@ pub struct Terminal {
     screen: JoinHandle<()>,
 }
 
-/// Both ends of a terminal.
+/// Opens a pseudo-terminal and returns its master and slave.
 fn open_pty() -> (OwnedFd, OwnedFd) {
     let (mut near, mut far) = (0, 0);
     let none = std::ptr::null_mut();
-    // SAFETY: both pointers are to integers of this function, and nothing else is asked for.
+    // SAFETY: both pointers refer to local integers, and the other arguments may be null.
     let opened = unsafe { libc::openpty(&mut near, &mut far, none, none.cast(), none.cast()) };
     assert_eq!(opened, 0, "a terminal");
     // SAFETY: both were just opened and have no other owner.
@@ -43,7 +43,7 @@ impl Terminal {
         let (near, far) = open_pty();
         let copy = || far.try_clone().expect("a descriptor");
         command.stdin(copy()).stdout(copy()).stderr(copy());
-        // SAFETY: only system calls that may be made between fork and exec.
+        // SAFETY: the closure only makes system calls that are safe between fork and exec.
         unsafe {
             command.pre_exec(|| {
                 if libc::setsid() < 0 || libc::ioctl(0, libc::TIOCSCTTY, 0) < 0 {
@@ -60,7 +60,7 @@ impl Terminal {
         let to = Arc::clone(&shown);
         let screen = std::thread::spawn(move || {
             let mut piece = [0; 1024];
-            // The last writer has closed the terminal.
+            // Reading ends when the last writer closes the terminal.
             while let Ok(count @ 1..) = screen.read(&mut piece) {
                 to.lock().expect("no panic").push_str(&String::from_utf8_lossy(&piece[..count]));
             }
@@ -81,14 +81,14 @@ impl Terminal {
         self.keys.write_all(keys.as_bytes()).expect("a terminal takes keys");
     }
 
-    /// How it ended, once its last words are shown.
+    /// Waits for the exit and for `words` in the output. Returns the exit code.
     fn ends(mut self, words: &str) -> i32 {
         let status = self.child.wait().expect("it ends");
         self.shows(words);
         status.code().unwrap_or(-1)
     }
 
-    /// How it ended, and all that it has shown.
+    /// Waits for the exit. Returns the exit code and all output.
     pub fn ended(mut self) -> (i32, String) {
         let status = self.child.wait().expect("it ends");
         self.screen.join().expect("no panic");
@@ -114,22 +114,22 @@ fn fm_o7_interrupt_at_prompt_changes_nothing() {
     let proxy = cluster.proxy();
     let before = cluster.events_by_request(0);
     let id = new_request_id();
-    // Ctrl-C, Ctrl-D, and what is no yes.
+    // Ctrl-C, Ctrl-D, and an answer other than "yes".
     for keys in ["\x03", "\x04", "y\n"] {
         let mut terminal = remove(&cluster, &proxy, id);
         terminal.types(keys);
         assert_eq!(terminal.ends("nothing was done"), 5, "{keys:?}");
     }
-    // A signal from elsewhere.
+    // SIGTERM from another process.
     let terminal = remove(&cluster, &proxy, id);
     kill(terminal.child.id(), libc::SIGTERM);
     assert_eq!(terminal.ends("interrupted; nothing was done"), 5);
-    // A terminal that is closed.
+    // The terminal hangs up.
     let mut terminal = remove(&cluster, &proxy, id);
     kill(terminal.child.id(), libc::SIGHUP);
     terminal.child.wait().expect("it ends");
     drop(terminal);
-    // Of a plain question the same is true.
+    // The same applies to a y/N prompt.
     for (keys, words) in
         [("\x03", "interrupted; nothing was sent"), ("\x04", "not confirmed; nothing was sent")]
     {

@@ -1,8 +1,7 @@
-//! A proxy between the command line and a server, that cuts a connection where a test says, and records
-//! the requests.
+//! A proxy between the CLI and a server that records requests and cuts connections at a chosen position.
 //!
-//! A request is read whole before any of it is passed on, and so is an answer: so a cut at a byte is a cut
-//! at that byte, whatever pieces the network made of it. Clients come over TLS and know the proxy's certificate.
+//! Requests and responses are buffered completely, so a cut is at an exact byte however TCP splits the data.
+//! Clients connect over TLS and pin the proxy's certificate.
 
 use holdfast_api::Fingerprint;
 use std::{
@@ -18,10 +17,10 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
 type Client = TlsStream<TcpStream>;
 
-/// Where a connection is cut. Of a head or a body, so many thousandths are passed on.
+/// Where a connection is cut. The number is how much of the head or body is forwarded, in thousandths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
-    /// It is taken, and nothing is read.
+    /// Right after accept; nothing is forwarded.
     Taken,
     /// In the head of the request.
     Head(u32),
@@ -29,13 +28,13 @@ pub enum Position {
     Body(u32),
     /// The request is sent completely, and the response is not awaited.
     Sent,
-    /// The server has answered, and nothing of that is passed on.
+    /// The server has responded, but none of the response is forwarded.
     Done,
-    /// In the head of the answer.
+    /// In the head of the response.
     AnswerHead(u32),
     /// In its body.
     AnswerBody(u32),
-    /// The answer is whole.
+    /// After the complete response.
     Answered,
 }
 
@@ -52,9 +51,9 @@ pub enum How {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Which {
     None,
-    /// Those that change something.
+    /// Write requests.
     Writes,
-    /// Those, and all that come after the first of them.
+    /// The first write request and every later connection.
     WritesAndAfter,
     /// All.
     All,
@@ -72,7 +71,7 @@ impl Cut {
     pub const NONE: Self = Self { which: Which::None, position: Position::Taken, how: How::Reset };
 }
 
-/// What one proxy has seen.
+/// The requests that a proxy has seen.
 #[derive(Debug, Default)]
 struct Recorded {
     /// The first line of each request.
@@ -87,11 +86,11 @@ pub struct Proxy {
     accepting: tokio::task::JoinHandle<()>,
 }
 
-/// How long a connection that is silent is kept.
+/// How long a silent connection is kept open at most.
 const SILENCE: Duration = Duration::from_secs(20);
 
 impl Proxy {
-    /// Passes connections on to this address, and cuts some of them.
+    /// Starts a proxy that forwards to `to` and applies `cut`.
     pub async fn start(to: SocketAddr, cut: Cut) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let (tls, pin) = certificate();
@@ -101,7 +100,7 @@ impl Proxy {
         let accepting = tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let (tls, kept) = (tls.clone(), Arc::clone(&kept));
-                // What the peers do is theirs: a connection that fails has ended.
+                // Ignore I/O errors: either peer may disconnect at any time.
                 tokio::spawn(async move { pass(&tls, client, to, cut, &kept).await.ok() });
             }
         });
@@ -113,7 +112,7 @@ impl Proxy {
         lock(&self.recorded).lines.clone()
     }
 
-    /// Those of them that change something.
+    /// The first line of each write request.
     pub fn writes(&self) -> Vec<String> {
         self.requests().into_iter().filter(|line| is_write(line)).collect()
     }
@@ -125,7 +124,7 @@ impl Drop for Proxy {
     }
 }
 
-/// A certificate of its own, and what clients know it by.
+/// A TLS acceptor with a self-signed certificate, and the certificate's fingerprint.
 fn certificate() -> (TlsAcceptor, Fingerprint) {
     let made = rcgen::generate_simple_self_signed(vec!["127.0.0.1".into()]).expect("a certificate");
     let (certificate, key) = (made.cert.der().clone(), made.signing_key.serialize_der());
@@ -148,7 +147,7 @@ fn is_write(line: &str) -> bool {
     !line.starts_with("GET ") && !line.contains("plan=true") && !line.contains("?explain")
 }
 
-/// A message of HTTP: where its head ends, and all of it.
+/// An HTTP message and the length of its head.
 struct Message {
     head: usize,
     bytes: Vec<u8>,
@@ -172,12 +171,12 @@ async fn message(from: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Message
 }
 
 impl Message {
-    /// So many thousandths of the head, and never all of it.
+    /// A prefix of the head, always incomplete.
     fn in_head(&self, thousandths: u32) -> &[u8] {
         &self.bytes[..part(self.head, thousandths)]
     }
 
-    /// The head, so many thousandths of the body, and never all of it.
+    /// The head and a prefix of the body, always incomplete unless the body is empty.
     fn in_body(&self, thousandths: u32) -> &[u8] {
         &self.bytes[..self.head + part(self.bytes.len() - self.head, thousandths)]
     }
@@ -249,7 +248,7 @@ async fn pass(
 async fn through(mut client: Client, to: SocketAddr, request: &Message) -> std::io::Result<()> {
     let mut server = TcpStream::connect(to).await?;
     server.write_all(&request.bytes).await?;
-    // Also streams, which have no end of their own.
+    // Copy until close, so that streaming responses work too.
     tokio::io::copy_bidirectional(&mut client, &mut server).await?;
     Ok(())
 }
@@ -265,11 +264,11 @@ async fn end(mut streams: Vec<&mut TcpStream>, how: How) {
     for stream in streams {
         match how {
             How::Reset => {
-                // Dropped with this, a connection is reset.
+                // With zero linger, closing the socket sends RST.
                 set_linger(stream, libc::linger { l_onoff: 1, l_linger: 0 });
             }
             How::Finish => {
-                // One that is gone has ended already.
+                // Fails if the peer has already disconnected.
                 stream.shutdown().await.ok();
             }
             How::Silence => unreachable!("waited for above"),

@@ -1,4 +1,4 @@
-//! The scheduler of a real server, with agents of this process that run nothing: its watchdog, and its suspicion.
+//! The scheduler of a real server with fake agents: its watchdog, and its guard against mass node loss.
 
 use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, shop};
 use crate::runbooks::page::{Machine, Page};
@@ -8,7 +8,7 @@ use holdfast_testkit::cluster::Cluster;
 use holdfast_testkit::wait_for;
 use std::{process::Command, time::Duration};
 
-/// Several times a lease, or the time after which a planner hangs.
+/// Several times the node lease and the planner's hang timeout.
 const LONG_TIMEOUT: Duration = Duration::from_secs(90);
 
 impl Machine for LoopbackCluster {
@@ -51,7 +51,7 @@ fn fm_d_panicked_or_hung_reconciler_restarts_and_acts_once() {
     assert_eq!(metric(&cluster, "holdfast_reconciler_restarts_total"), 1);
     assert_eq!(metric(&cluster, "scheduler.restarted"), 1);
 
-    // The run that hangs has placed two instances. So does the next one.
+    // The hung run and its replacement each plan the same two instances; only one plan may take effect.
     let wake = cluster.arm_thread(0, Failpoint::PlacementPlanned, "hang");
     scale(&cluster, "web=3");
     wait_events(&cluster, "instance.allocated", 3);
@@ -65,7 +65,7 @@ fn fm_d_panicked_or_hung_reconciler_restarts_and_acts_once() {
     assert!(output.contains("alert.raised"), "{output}");
     assert_eq!((count(&cluster, "instance.allocated"), count(&cluster, "alert.raised")), (4, 1));
 
-    // A planner that hangs does not keep the server from stopping. It removes this file when it begins to hang.
+    // A hung planner does not block shutdown. It removes this file when it starts to hang.
     let armed = cluster.arm_thread(0, Failpoint::PlacementPlanned, "hang").with_extension("kill");
     scale(&cluster, "web=5");
     wait_for("the planner to hang", LONG_TIMEOUT, || (!armed.exists()).then_some(())).expect("it plans");

@@ -1,4 +1,4 @@
-//! The app of these tests. Its image is empty, and nothing of it ever runs.
+//! The test app. Its image is empty and never runs.
 
 use crate::operators::{loopback_cluster::LoopbackCluster, name};
 use holdfast_api::routes;

@@ -1,12 +1,12 @@
-//! What others say acts on no terminal: apps in their logs, agents, and developers in what they write.
+//! Untrusted text from app logs, agents and developers cannot inject terminal escape sequences.
 
 use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, prompt::Terminal, shop};
 use holdfast_rt::Clock as _;
 use holdfast_testkit::cluster::wait_some;
 use holdfast_types::plan::{Change, Reason, Transition};
 
-/// A log in the pieces in which it comes: colours, then a clipboard that is filled, a line that is written over, a
-/// command of one byte, and text that runs the other way.
+/// Log chunks, split mid-sequence: colours, an OSC 52 clipboard write, a carriage return, a single-byte CSI,
+/// and a right-to-left override.
 const LOG: &[&[u8]] = &[
     b"\x1b[3",
     b"2mgreen\x1b[0m\n\x1b]52;c;aG",
@@ -16,10 +16,10 @@ const LOG: &[&[u8]] = &[
     "\u{ae}".as_bytes(),
     b"\xaelive\n\x1b[31mred",
 ];
-/// What a developer writes.
+/// Text with escape sequences, as a malicious user might submit it.
 const UNTRUSTED: &str = "ok\u{1b}]0;title\u{7}\u{1b}[1A\u{9b}2K\r\u{202e}\u{7f}done";
 
-/// Whether a letter is nothing but a letter, a tab or the end of a line as a terminal shows it.
+/// Whether the text has no right-to-left override and no control characters except tabs and line ends.
 fn is_inert(text: &str) -> bool {
     let text = text.replace("\r\n", "\n");
     !text.contains(|letter: char| letter.is_control() && !"\n\t".contains(letter) || letter == '\u{202e}')
@@ -55,7 +55,7 @@ fn logs_are_raw_when_piped_and_coloured_on_terminal() {
     assert!(is_inert(&shown), "{shown:?}");
     let lines = shown.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
     let lines: Vec<String> = lines.map(|line| line["line"].as_str().expect("a line").to_owned()).collect();
-    assert_eq!(lines[1], "\u{1b}]52;c;aGk=\u{7}evil\rgood", "it is the same text by its numbers");
+    assert_eq!(lines[1], "\u{1b}]52;c;aGk=\u{7}evil\rgood", "the JSON escapes decode to the same text");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn untrusted_text_is_escaped_on_terminal() {
     let value = format!("motd={UNTRUSTED}");
     cluster.run(0, &["config", "namespaces", "create", "shop", "--direct", "yes"]);
     cluster.run(0, &["config", "set", "shop", &value, "--description", UNTRUSTED, "--note", "a\u{9b}note"]);
-    // To a program it is what it was.
+    // Piped output is not escaped.
     let get = ["config", "get", "shop", "motd"];
     assert_eq!(cluster.command(0, &get).output().expect("it runs").stdout, UNTRUSTED.as_bytes());
     let at_terminal = |line: &[&str]| {

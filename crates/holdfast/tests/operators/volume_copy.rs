@@ -1,4 +1,4 @@
-//! Copies of volumes where there are several servers: the agent comes to the one that the client has asked.
+//! Volume copies with several servers: the agent connects to the server that the client called.
 
 use crate::operators::{fake_agent::FakeAgent, loopback_cluster::LoopbackCluster, shop};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use holdfast_types::{ByteSize, plan_lineage::Held, volume::NodeVolumes};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A volume whose files are their paths, and that takes only such files. For `broken` its answer has no last frame.
+/// Serves a fake volume in which a file's content must equal its path. For `broken`, omits the final frame.
 async fn copies(agent: NodeClient) {
     loop {
         let mut messages = Box::pin(stream::iter(agent.agent_stream(Held::default()).await).flatten());
@@ -23,7 +23,7 @@ async fn copies(agent: NodeClient) {
                 _ if path == "broken" => stream::once(async { Bytes::from_static(&[0, 0, 0, 0, 0]) }).boxed(),
                 Direction::Out => copy::produce(move |to| to.write_all(path.as_bytes())).boxed(),
                 Direction::In => {
-                    // The server passes the input on once the answer has begun.
+                    // The server forwards the input once the response has started.
                     let ((outcome, frames), agent, request) =
                         (mpsc::channel(1), agent.clone(), request.clone());
                     tokio::spawn(async move {

@@ -1,5 +1,5 @@
-//! A log that is lost and made anew: from a backup, and from the one member that is left. Real servers,
-//! killed with SIGKILL; everything goes through the command line.
+//! Disaster recovery through the command line: from a backup, and from the last surviving member. The servers
+//! are real, and are killed with SIGKILL.
 
 mod scheduled_backups;
 mod shared_bucket;
@@ -19,17 +19,17 @@ use std::{
 };
 
 /// How much later a recovery is killed in each round, in milliseconds.
-const STEP: u64 = 12;
+const KILL_STEP_MS: u64 = 12;
 const ACKNOWLEDGED: [&str; 2] = ["what only other members have is lost", "no other member runs or will run"];
 const DRILL: &str = "cluster drill --from backups --key-file key --scratch scratch";
 const BACKUP: &str = "cluster backup --to backups --key-file key";
 
-/// A directory for everything, and one server at a time.
+/// A temporary directory, with at most one running server.
 struct RestoreFixture {
     dir: tempfile::TempDir,
     listen: String,
     server: Option<Process>,
-    /// Variables of every command.
+    /// Environment variables for every command.
     environment: BTreeMap<String, String>,
 }
 
@@ -61,7 +61,7 @@ impl RestoreFixture {
         self.start_with(data, "");
     }
 
-    /// The same, with more flags.
+    /// Like [`Self::start`], with extra flags.
     fn start_with(&mut self, data: &str, flags: &str) {
         let line = format!("server --data-dir {data} --listen {} --node-lease 30s {flags}", self.listen);
         let mut server = Process::start(self.dir.path(), data, &mut self.command(&line)).expect("a server");
@@ -99,7 +99,7 @@ impl RestoreFixture {
         rows.as_array().cloned().expect("backups")
     }
 
-    /// The fingerprints that the server that runs gives of its views, by name.
+    /// The name, checkpoint and fingerprint of each view of the running server.
     fn views(&self) -> Vec<(String, u64, String)> {
         let rows = self.run("views list --json").expect_json();
         let rows = rows.as_array().cloned().unwrap_or_default();
@@ -120,7 +120,7 @@ fn number(response: &Value, name: &str) -> u64 {
     response[name].as_u64().unwrap_or_else(|| panic!("{name} in {response}"))
 }
 
-/// Seals a secret; the token that may be shown it.
+/// Stores a secret. Returns a token that may reveal it.
 fn seal(fixture: &RestoreFixture) -> String {
     fixture.run("config namespaces create shop --direct yes").success();
     fixture.run("config set shop db/password=hunter2 --type secret").success();
@@ -158,7 +158,7 @@ fn fm_b_restores_lost_data_to_latest_or_point_in_time() {
 
     let drilled = fixture.run(&format!("{DRILL} --json")).expect_json();
     assert_eq!(drilled["from"], last["id"]);
-    assert_eq!(views_of(&drilled), views, "folded in the drill as by the server");
+    assert_eq!(views_of(&drilled), views, "the drill's views match the server's");
     assert!(!fixture.path("scratch/holdfast-drill").exists(), "a drill leaves nothing");
     fs::copy(fixture.path("data/master.key"), fixture.path("kept")).expect("made at the first start");
     fs::remove_dir_all(fixture.path("data")).expect("the disk is lost");
@@ -187,7 +187,7 @@ fn fm_b_restores_lost_data_to_latest_or_point_in_time() {
         "no event of that time is missing"
     );
 
-    // It serves what was there, to the same token, and goes on.
+    // The restored server has the old data, accepts the old tokens, and takes new writes.
     fs::copy(fixture.path("kept"), fixture.path("whole/master.key")).expect("the copy that was kept");
     fixture.start("whole");
     let reveal = format!("config get shop db/password --reveal --token {token}");
@@ -218,7 +218,7 @@ fn fm_b_restore_rejects_wrong_key_and_corrupt_backup() {
     fs::create_dir(fixture.path("empty")).expect("made");
     restore("empty", "key").fails(4, &["holds no backup"]);
     fixture.restore("new", "--to-event 4711").fails(4, &["4711", "--to-event"]);
-    assert!(!fixture.path("new").exists(), "what was made for a restore that failed is gone");
+    assert!(!fixture.path("new").exists(), "a failed restore removes its directory");
 
     for object in fs::read_dir(fixture.path("backups/objects")).expect("objects").flatten() {
         let size = usize::try_from(object.metadata().expect("a file").len()).expect("small");
@@ -230,18 +230,18 @@ fn fm_b_restore_rejects_wrong_key_and_corrupt_backup() {
     fixture.run(&verify).fails(1, &["is damaged at offset"]);
     fixture.run(DRILL).fails(1, &["is damaged at offset"]);
     assert_eq!(fixture.list_backups().len(), 1, "listing needs no key");
-    // All of it is sent again, and then it is right.
+    // A full backup repairs the damage.
     fixture.run(&format!("{BACKUP} --data-dir data --whole --keep 1")).success();
     fixture.run(&verify).success();
 }
 
-/// A time of the log as the command line reads it.
+/// Formats an event's timestamp for the command line.
 fn rfc3339(ms: u64) -> String {
     let time = std::time::UNIX_EPOCH + Duration::from_millis(ms);
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-/// A member that can be joined, with something in its log, and killed.
+/// A single-member cluster with some events and a change in review, whose server was killed.
 fn killed_member() -> RestoreFixture {
     let (mut fixture, [peer]) = (RestoreFixture::new(), free_addresses());
     let output = fixture.run(&format!("cluster init --data-dir data --name one --peer {peer}")).success();
@@ -256,8 +256,8 @@ fn killed_member() -> RestoreFixture {
     fixture
 }
 
-/// The change that was in review before is approved and published now.
-fn review_goes_on(fixture: &RestoreFixture) {
+/// Approves and publishes the change that was in review before the recovery.
+fn finish_review(fixture: &RestoreFixture) {
     fixture.run("config publish").fails(4, &["no change is approved"]);
     fixture.run("config approve --yes").success();
     fixture.run("config publish --yes").success();
@@ -301,7 +301,7 @@ fn fm_cfg3_recover_begins_a_new_cluster_from_one_member() {
     assert_ne!(authority("left"), authority("data"));
     let journal = fs::read_to_string(fixture.path("left/audit/journal")).expect("a journal");
     assert!(journal.contains("cluster recover") && journal.contains("burnt"), "{journal}");
-    // Its lines stand where the log ends, and not before everything else.
+    // The audit entries of the recovery refer to the log's last event, so they sort after it.
     let lines = journal.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
     let seen: Vec<_> = lines.map(|line| line["last_event"].clone()).collect();
     assert_eq!(seen[seen.len() - 2..], [done["tail"]["event"].clone(), done["tail"]["event"].clone()]);
@@ -311,7 +311,7 @@ fn fm_cfg3_recover_begins_a_new_cluster_from_one_member() {
     fixture.start("left");
     assert_eq!(fixture.events("left")[..before.len()], before);
     fixture.write("later");
-    review_goes_on(&fixture);
+    finish_review(&fixture);
     let status = fixture.run("cluster status --json").expect_json();
     assert!(status.to_string().contains(done["node"].as_str().expect("text")), "{status}");
 
@@ -325,7 +325,7 @@ fn fm_cfg3_killed_recover_resumes_on_rerun_or_restart() {
     let mut fixture = killed_member();
     let before = fixture.events("data");
     let token = confirmation_token(&fixture, "data");
-    // Killed after ever longer times: before anything, between any two steps, at last not at all.
+    // Kill the recovery later in each round, until it finishes in time.
     let (mut round, mut finished) = (0_u64, false);
     while !finished {
         let data = format!("left{round}");
@@ -333,12 +333,12 @@ fn fm_cfg3_killed_recover_resumes_on_rerun_or_restart() {
         let mut command = recover_command(&fixture, &data, &token, &ACKNOWLEDGED);
         let mut child =
             command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("the program runs");
-        std::thread::sleep(Duration::from_millis(STEP * round));
+        std::thread::sleep(Duration::from_millis(KILL_STEP_MS * round));
         let _has_ended = child.kill();
         finished = child.wait().expect("it ends").success();
         let format = |data: &str| fs::read(fixture.path(data).join("log/format")).expect("a format");
         let is_new = format(&data) != format("data");
-        // If the log is the new cluster's, the next start goes on as well.
+        // Once the log belongs to the new cluster, a server start also completes the recovery.
         if !is_new || round % 2 == 0 {
             recover(&fixture, &data, &token, &ACKNOWLEDGED).expect_json();
         }
@@ -372,7 +372,7 @@ fn fm_cfg3_recover_excludes_old_cluster_members() {
         (members.iter().filter(|row| row["votes"] == true).count() == 2).then_some(())
     });
     fixture.kill();
-    // The other goes on running, and knows this one's address.
+    // The second member keeps running, and knows the first one's address.
     let old = fixture.events("two");
     let token = confirmation_token(&fixture, "data");
     recover(&fixture, "data", &token, &ACKNOWLEDGED).expect_json();
@@ -386,10 +386,10 @@ fn fm_cfg3_recover_excludes_old_cluster_members() {
     assert_eq!(
         (removed(&old), removed(&new)),
         (0, 2),
-        "both members of the lost cluster are members no more"
+        "both members of the lost cluster are removed from the new one"
     );
     assert!(holdfast_testkit::alive(two.pid()), "{}", two.log_tail());
-    assert_eq!(fixture.events("two"), old, "nothing of the new cluster comes to a member of the old one");
+    assert_eq!(fixture.events("two"), old, "the old member gets no events from the new cluster");
     two.kill_hard();
     fixture.kill();
 }

@@ -1,4 +1,4 @@
-//! Backups that a server makes by itself: on time, through SIGKILL, and with a store that goes away.
+//! Scheduled backups: timing, recovery from SIGKILL, and outages of the backup store.
 
 use crate::restore::{BACKUP, DRILL, RestoreFixture, number, views_of};
 use crate::support::{CliExt, Tmpfs, eventually, get_page, wait_until};
@@ -26,7 +26,7 @@ impl RestoreFixture {
         self.start_with(data, &format!("{store} {flags}"));
     }
 
-    /// What `cluster status` says of backups; null if nothing.
+    /// The `backup` field of `cluster status`; null if the command fails.
     fn backups(&self) -> Value {
         let output = self.run("cluster status --json");
         if output.code == 0 { output.expect_json()["backup"].clone() } else { Value::Null }
@@ -88,12 +88,12 @@ fn fm_b_server_runs_backups_and_drills_automatically() {
     });
     assert_ne!(first["last"]["id"], second["last"]["id"]);
     assert!(second["place"].as_str().is_some_and(|path| path.ends_with("backups")), "{second}");
-    fixture.until("old ones to be taken away", |_| fixture.list_backups().len() <= 3);
+    fixture.until("old backups to be pruned", |_| fixture.list_backups().len() <= 3);
     // The next drill may be under way.
     let drilled = fixture.path("data/drill/holdfast-drill");
     wait_until("a drill to leave nothing", || !drilled.exists());
 
-    // Out of turn, and shown to people.
+    // An on-demand backup, then the status output and the metrics.
     let head = fixture.events("data").len() as u64;
     let made = fixture.run("cluster backup --json").expect_json();
     assert!(number(&made, "event") >= head, "{made}");
@@ -130,11 +130,11 @@ fn fm_b_acknowledged_writes_are_archived_within_interval() {
     for round in 0..5 {
         fixture.write(&format!("w{round}"));
     }
-    // So many are acknowledged now; what the status promises is waited for, and then everything is lost.
+    // Wait until the status reports all acknowledged events as archived, then delete the data.
     let (acknowledged, since) = (fixture.events("data").len() as u64, Instant::now());
-    let status = fixture.until("them to be archived", |status| event(status, "archive") >= acknowledged);
+    let status = fixture.until("archived writes", |status| event(status, "archive") >= acknowledged);
     assert!(since.elapsed() < Duration::from_secs(10), "the interval is a second: {:?}", since.elapsed());
-    assert!(event(&status, "last") < acknowledged, "it is the archive that has them: {status}");
+    assert!(event(&status, "last") < acknowledged, "only the archive has the writes: {status}");
     let (views, before) = (fixture.views(), fixture.events("data"));
     fixture.kill();
     fs::remove_dir_all(fixture.path("data")).expect("the disk is lost");
@@ -147,7 +147,7 @@ fn fm_b_acknowledged_writes_are_archived_within_interval() {
     let kept = usize::try_from(number(&part, "event")).expect("few");
     assert_eq!(fixture.events("part"), before[..kept], "also to a moment that only the archive has");
 
-    // The restored log is another: it does not write into the place of the old one, and says so.
+    // The restored log is a new cluster: it refuses to write to the old destination, and reports that.
     fixture.start_with_backups("whole", "--backup-every 1h");
     fixture.until_fails("archive", "another cluster's backups are here");
     fixture.write("goes-on");
@@ -158,13 +158,13 @@ fn fm_b_acknowledged_writes_are_archived_within_interval() {
 #[test]
 fn fm_b_killed_backup_or_drill_is_rerun() {
     let mut fixture = RestoreFixture::with_store();
-    // So slow that it is certainly killed on the way.
+    // Throttled, so that the kill lands during the backup.
     let slow = "--backup-every 1s --backup-drill 1s --backup-rate 1Ki";
     fixture.start_with_backups("data", slow);
     fixture.write("early");
     fixture.until("a backup under way", |status| status["busy"] == "backup");
     fixture.kill();
-    assert!(fixture.list_backups().is_empty(), "what is half made does not count");
+    assert!(fixture.list_backups().is_empty(), "a partial backup is not listed");
     fixture.start_with_backups("data", "--backup-every 1s --backup-drill 1h");
     fixture.until("a backup and a drill", |status| event(status, "last") > 0 && event(status, "drill") > 0);
     fixture.kill();
@@ -176,7 +176,7 @@ fn fm_b_killed_backup_or_drill_is_rerun() {
     wait_until("its directory", || left.exists());
     fixture.kill();
     fixture.start_with_backups("data", HOURLY);
-    wait_until("what it left to be removed", || !left.exists());
+    wait_until("the drill's directory to be removed", || !left.exists());
     fixture.write("later");
     fixture.until_healthy();
     fixture.kill();
@@ -193,7 +193,7 @@ fn fm_b_store_outage_is_reported_and_backups_resume() {
     fs::rename(fixture.path("backups"), fixture.path("away")).expect("taken away");
     fixture.write("while-away");
     fixture.until_fails("archive", "backups");
-    assert!(!fixture.path("backups").exists(), "nothing is made in its place");
+    assert!(!fixture.path("backups").exists(), "the store is not recreated");
     let output = fixture.run("cluster backup");
     assert!(output.code != 0 && output.stderr.contains("retried"), "{}{}", output.stdout, output.stderr);
     let status = fixture.run("cluster status").success();
@@ -202,7 +202,7 @@ fn fm_b_store_outage_is_reported_and_backups_resume() {
     // An empty directory, as where a disk is not mounted.
     fs::create_dir(fixture.path("backups")).expect("made");
     fixture.until_fails("backup", "is it mounted?");
-    assert_eq!(fs::read_dir(fixture.path("backups")).expect("there").count(), 0, "nothing is begun there");
+    assert_eq!(fs::read_dir(fixture.path("backups")).expect("there").count(), 0, "nothing is written");
     fs::remove_dir(fixture.path("backups")).expect("empty");
     fs::rename(fixture.path("away"), fixture.path("backups")).expect("back");
     fixture.until("backups again", |status| failing(status, "archive").is_none());
@@ -212,10 +212,10 @@ fn fm_b_store_outage_is_reported_and_backups_resume() {
     for kind in ["backup.failed", "backup.recovered"] {
         assert!(events.iter().any(|event| event == kind), "{kind}: {events:?}");
     }
-    assert!(events.len() < 12, "a failure that goes on fills no log: {events:?}");
+    assert!(events.len() < 12, "a lasting failure must not flood the log: {events:?}");
     fixture.kill();
 
-    // Another key than the backups are sealed with.
+    // Restart with the wrong backup key.
     let other = format!("--backup-to backups --backup-key-file other --backup-archive 1s {HOURLY}");
     fixture.start_with("data", &other);
     fixture.write("another-key");
@@ -259,7 +259,7 @@ fn fm_b_drill_without_space_is_reported_and_fills_no_disk() {
     fixture.until_fails("drill", "a drill must leave 256Mi");
     fixture.write("goes-on");
     assert!(!scratch.join("holdfast-drill").exists(), "nothing is left there");
-    assert!(event(&fixture.backups(), "last") > 0, "the backup is as good as before");
+    assert!(event(&fixture.backups(), "last") > 0, "the backup is unaffected");
     fixture.kill();
 }
 
@@ -276,5 +276,5 @@ fn invalid_backup_settings_are_reported_at_startup() {
     start("--backup-key-file key").fails(2, &["--backup-to"]);
     fs::write(fixture.path("server.toml"), "backup-to = \"backups\"\nbackup-kep = 3\n").expect("written");
     start("--config server.toml").fails(2, &["server.toml: `backup-kep` is not a flag of `server`"]);
-    assert!(!fixture.path("data/log").exists(), "no log was begun");
+    assert!(!fixture.path("data/log").exists(), "no log was created");
 }

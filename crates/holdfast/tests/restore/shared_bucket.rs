@@ -1,4 +1,4 @@
-//! Two clusters configured with the same bucket, on a real S3 server that ignores conditions on writes.
+//! Two clusters configured with the same bucket, on a real S3 server that ignores conditional writes.
 
 use crate::restore::RestoreFixture;
 use crate::support::{CliExt, run};
@@ -9,11 +9,11 @@ const DESTINATION: &str = "s3://backups/log";
 const FLAGS: &str = "--backup-to s3://backups/log --backup-key-file key --backup-archive 1s \
                      --backup-every 1h --backup-drill off";
 
-/// A server with one bucket in `s3/`, which `make setup` brings.
+/// Starts an S3 server (installed by `make setup`) with one bucket, stored in `s3/`.
 fn bucket(fixture: &mut RestoreFixture) -> Process {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let modules = root.join("../../target/tools/bucket/node_modules");
-    assert!(modules.is_dir(), "{}: make setup brings it", modules.display());
+    assert!(modules.is_dir(), "{}: run make setup", modules.display());
     let [port] = free_ports().expect("a port");
     let mut command = Command::new("node");
     command.arg(root.join("tests/bucket/bucket.mjs")).arg(modules);
@@ -34,7 +34,7 @@ fn bucket(fixture: &mut RestoreFixture) -> Process {
     process
 }
 
-/// What the server of the bucket has on disk.
+/// All files of the S3 server, by path.
 fn objects(fixture: &RestoreFixture) -> BTreeMap<String, Vec<u8>> {
     let (root, mut all) = (fixture.path("s3"), BTreeMap::new());
     let mut dirs = vec![root.clone()];
@@ -55,7 +55,7 @@ fn inspect(fixture: &RestoreFixture, flag: &str) -> Cli {
     fixture.run(&format!("cluster backup --to {DESTINATION} --key-file key {flag}"))
 }
 
-/// As the second cluster marked the destination under releases that trusted the condition.
+/// Overwrites the destination's owner marker, as old releases did that relied on conditional writes.
 fn mark(fixture: &RestoreFixture, cluster: &str) {
     let url = format!("{}/backups/log/cluster", fixture.environment["AWS_ENDPOINT"]);
     let text = format!("holdfast backup\nversion 1\ncluster {cluster}\n");

@@ -1,4 +1,4 @@
-//! The page about files of the audit that were taken away: by the real `logrotate`, and from a killed server.
+//! The runbook for missing audit files: `logrotate` moves them, while the server runs and while it is down.
 
 use crate::runbooks::{At, page::Page, send_denied};
 use crate::support::{CliExt, eventually, run, wait_until};
@@ -19,7 +19,7 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     let rotation = Rotation { dir: cluster.dir().to_owned(), file: data.join("audit/journal") };
     send_denied(&cluster, 2);
 
-    // Under the server: it says so by itself, and nothing is missing.
+    // While the server runs, it reports the rotation and loses nothing.
     rotation.run("compress");
     wait_until("a line about the file", || {
         let lost = cluster.cli(0, &["audit", "--type", "lost"]).stdout;
@@ -36,15 +36,15 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
         let taken = metrics.lines().find(|line| line.starts_with("holdfast_audit_files_taken_total{"))?;
         taken.ends_with(" 2").then_some(())
     });
-    assert!(cluster.log(0).contains("the file audit/journal was moved"), "the server's own log says it");
+    assert!(cluster.log(0).contains("the file audit/journal was moved"), "the server logs the rotation");
 
-    // Killed before it could notice.
+    // The server is down during the rotation.
     cluster.kill(0);
     rotation.run("compress");
     cluster.start(0);
     send_denied(&cluster, 1);
     let output = page.output("missing", &At(&cluster, 0), &[]);
-    let name = output.split("audit/").find(|rest| rest.starts_with("journal.0")).expect("a name to put back");
+    let name = output.split("audit/").find(|rest| rest.starts_with("journal.0")).expect("a file name");
     let name = name.split(|letter: char| letter != '.' && !letter.is_ascii_alphanumeric()).next();
     let (data, aside) = (data.display().to_string(), cluster.dir().join("aside").display().to_string());
     let words = [("DATA", &*data), ("NAME", name.expect("a name")), ("ASIDE", &*aside)];
@@ -64,7 +64,7 @@ fn fm_m2_rotated_audit_log_is_rewritten_or_gap_reported() {
     assert!(over.contains("intact"), "{over}");
 }
 
-/// `logrotate` as people set it up for a folder of logs.
+/// A typical `logrotate` configuration.
 struct Rotation {
     dir: PathBuf,
     file: PathBuf,
@@ -78,7 +78,7 @@ impl Rotation {
             self.file.display()
         );
         fs::write(&settings, text).expect("written");
-        // It trusts no settings that others may write.
+        // logrotate ignores a configuration file that others can write.
         fs::set_permissions(&settings, fs::Permissions::from_mode(0o644)).expect("set");
         run(Command::new("logrotate").arg("--force").arg("--state").arg(&state).arg(&settings)).success();
     }

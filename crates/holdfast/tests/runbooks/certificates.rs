@@ -41,7 +41,7 @@ impl Site {
         Self { platform, pebble, dir }
     }
 
-    /// Starts the server anew, with these flags.
+    /// Restarts the server with these flags.
     fn serve(&mut self, flags: &[String]) {
         self.platform.kill_hard(Role::Server);
         self.platform.serve_with(&flags.iter().map(String::as_str).collect::<Vec<_>>());
@@ -87,7 +87,8 @@ impl Site {
         Process::start(self.platform.dir(), name, &mut command).expect("it starts")
     }
 
-    /// Makes the platform's server the third of a cluster. Returns the other two, and the flags for the first, which leads.
+    /// Makes the platform's server the third member of a cluster. Returns the other two processes, and the
+    /// client flags for the first, which leads.
     fn serve_in_a_cluster(&mut self) -> ([Process; 2], String) {
         let [api_one, api_two, peer_one, peer_two, peer_three] = free_addresses();
         let (dir, flags) = (self.platform.dir(), self.pebble.flags().join(" "));
@@ -140,7 +141,7 @@ impl Site {
 #[test]
 fn runbook_failing_certificate() {
     let (mut site, mut page) = (Site::new(), Page::read("certificate-failing"));
-    // The default CA, which is not asked for a name under `.example`.
+    // The default CA, which is never contacted for `.example` names.
     site.serve(&["--acme-directory".into(), holdfast_server::acme::LETS_ENCRYPT.into()]);
     site.platform.start_edge().expect("an edge");
     site.declare();
@@ -174,20 +175,20 @@ fn runbook_failing_certificate() {
     assert_eq!(site.fingerprint(), issued);
     page.run("upload", &site, &[("CHAIN", "cert.pem"), ("KEY", "key.pem")]);
     site.serves(own.der());
-    one_that_expires_tomorrow(&site);
+    upload_expiring_certificate(&site);
     site.confirmed("certs delete shop.example");
     site.serves(&site.pebble.root);
     assert_eq!(site.fingerprint(), issued, "it was kept");
 }
 
-fn one_that_expires_tomorrow(site: &Site) {
+fn upload_expiring_certificate(site: &Site) {
     let mut params = rcgen::CertificateParams::new([HOST.to_owned()]).expect("a name");
     let tomorrow = Duration::from_millis(SystemClock.now().as_ms() / 1000 * 1000 + 86_400_000);
     params.not_after = rcgen::date_time_ymd(1970, 1, 1) + tomorrow;
     let key = rcgen::KeyPair::generate().expect("a key");
     let both = key.serialize_pem() + &params.self_signed(&key).expect("signed").pem();
     fs::write(site.platform.dir().join("both.pem"), both).expect("written");
-    // One file may have both.
+    // One file may hold both certificate and key.
     site.cli("certs upload --cert both.pem --key both.pem").success();
     site.wait_for_output("doctor", "shop.example has a certificate that expires in");
     site.wait_for_output("events", "certificate.expiring");
@@ -238,7 +239,7 @@ fn new_leader_completes_acme_order_with_one_edge_down() {
     }
     site.declare();
     let killed =
-        eventually("the leader's end", || others.iter_mut().position(|server| server.ended().is_some()));
+        eventually("the leader to exit", || others.iter_mut().position(|server| server.ended().is_some()));
     let survivor = ["two.kill", "one.kill"][killed];
     fs::remove_file(site.platform.dir().join(survivor)).expect("the next leader waits for the dead edge");
     site.serves(&site.pebble.root);
@@ -255,7 +256,7 @@ fn a_server_does_not_start_with_acme_flags_that_cannot_work() {
         "--acme-eab-key-file missing --acme-eab-kid one",
     ] {
         let mut command = isolated(PROGRAM, dir.path());
-        // It could not listen there, so it ends even if it accepts the flags.
+        // The address cannot be bound, so the server exits even if it accepts the flags.
         command.args(["server", "--listen", "192.0.2.1:7070"]).args(flags.split(' '));
         run(&mut command).stderr_has(&[flags.split(' ').next().expect("a flag")]);
     }

@@ -1,4 +1,4 @@
-//! Pages about configuration.
+//! Runbooks about configuration.
 
 use crate::runbooks::{At, page::Page};
 use crate::support::{CliExt, eventually, find_word, wait_until};
@@ -44,7 +44,7 @@ fn runbook_unreviewed_publish() {
     let shown = page.output("change", &At(&cluster, 0), &words);
     assert!(shown.contains("limit = 10 → 9999") && shown.contains("outage"), "{shown}");
     assert!(page.output("tokens", &At(&cluster, 0), &words).contains("owner"));
-    // What goes back is reviewed.
+    // The rollback needs review too.
     page.run("back", &At(&cluster, 0), &words);
     assert_eq!(cli(&cluster, "config get shop limit").trim(), "9999");
     cli(&cluster, "config submit --yes");
@@ -77,7 +77,7 @@ fn runbooks_release_rejected_by_clients() {
     cli(&cluster, "config namespaces create shop");
     cli(&cluster, "config set shop limit=10");
     cli(&cluster, "config set shop limit=9999 --stages canary;100%");
-    // What two clients say of themselves: the one that has the release fails with it.
+    // Two clients report their status. The one with the new release is unhealthy.
     let rollout = cluster.read(0, "/v1/orgs/main/config/shop/rollout");
     for (client, release, trouble) in [("canary", 2, json!("orders fail")), ("web", 1, Value::Null)] {
         let event = &rollout["rollout"]["begun"];

@@ -1,4 +1,4 @@
-//! Pages about disks of members: full, damaged, rolled back.
+//! Runbooks about the disks of members: full, hung, corrupted, rolled back.
 
 use crate::cluster::faulty_disk::Disk;
 use crate::runbooks::{ALL, At, page::Page, send_denied, write_through};
@@ -37,7 +37,7 @@ fn runbook_full_disk() {
     assert!(refused.detail.starts_with("507 storage_full"), "{refused:?}");
     // On a completely full disk the confirmation cannot be recorded.
     page.run("full", &At(&cluster, 1), &words);
-    ease(&disk, 512 << 10);
+    free_space(&disk, 512 << 10);
     page.run("handover", &At(&cluster, 1), &words);
     assert_eq!(cluster.wait_leader(&ALL), 1);
     write_through(&cluster, 1);
@@ -57,13 +57,13 @@ fn runbook_hung_disk() {
     let words = [("NODE", NAMES[1])];
     disk.freeze();
     let writers = Writers::start(&cluster, &[0]);
-    wait_until("the disk to be missed", || {
+    wait_until("the hang to be reported", || {
         page.output("look", &At(&cluster, 2), &words).contains("has not answered for")
     });
     assert_eq!(cluster.leader_of(&ALL), Some(0), "no automatic failover");
     let ready = cluster.get(0, "/health/ready").expect("a response").body.to_string();
     assert!(ready.contains("has not answered for") && ready.contains("handover"), "{ready}");
-    eventually("the others to know", || {
+    eventually("a follower to be unready", || {
         cluster.get(2, "/health/ready").ok().filter(|answer| answer.status == 503)
     });
     let refused = write(&cluster, 2);
@@ -72,17 +72,17 @@ fn runbook_hung_disk() {
     page.run("handover", &At(&cluster, 2), &words);
     assert_eq!(cluster.wait_leader(&[1, 2]), 1);
     write_through(&cluster, 2);
-    // It follows, and still cannot be written to.
+    // The old leader is now a follower: writes through it succeed although its disk still hangs.
     write_through(&cluster, 0);
     disk.thaw();
-    wait_until("the disk to be found", || {
+    wait_until("the disk to recover", || {
         !page.output("over", &At(&cluster, 0), &words).contains("has not answered for")
     });
     writers.stop().verify(&cluster, &ALL);
 }
 
-/// Gives so many bytes of a disk that was filled back.
-fn ease(disk: &Disk, bytes: u64) {
+/// Frees `bytes` on a disk that was filled.
+fn free_space(disk: &Disk, bytes: u64) {
     let fill = disk.data().with_file_name("fill");
     let file = std::fs::File::options().write(true).open(fill).expect("it was filled");
     let size = file.metadata().expect("known").len();
@@ -105,35 +105,35 @@ fn runbooks_corrupt_record_and_stale_data_dir() {
         write_through(&cluster, at);
     }
     let leader = cluster.wait_leader(&ALL);
-    let (hurt, old) = ((leader + 1) % 3, (leader + 2) % 3);
-    damaged(&mut cluster, hurt);
-    rolled_back(&mut cluster, old, hurt);
+    let (victim, old) = ((leader + 1) % 3, (leader + 2) % 3);
+    damaged(&mut cluster, victim);
+    rolled_back(&mut cluster, old, victim);
     cluster.assert_consistent(&ALL);
 }
 
-fn damaged(cluster: &mut Cluster, hurt: usize) {
+fn damaged(cluster: &mut Cluster, victim: usize) {
     let mut page = Page::read("damaged-record");
     cluster.caught_up(&ALL);
-    cluster.stop(hurt);
+    cluster.stop(victim);
     let alone = cluster.dir().join("alone");
-    copy_dir(cluster.data(hurt), &alone);
+    copy_dir(cluster.data(victim), &alone);
     flip(&alone);
     let alone = alone.display().to_string();
-    let output = page.output("alone", &At(cluster, hurt), &[("DATA", &alone)]);
+    let output = page.output("alone", &At(cluster, victim), &[("DATA", &alone)]);
     assert!(output.contains("DAMAGED"), "{output}");
-    flip(cluster.data(hurt));
-    cluster.start(hurt);
+    flip(cluster.data(victim));
+    cluster.start(victim);
     cluster.wait_voters(3);
-    let (data, aside) = (cluster.data(hurt).display().to_string(), cluster.dir().join("kept"));
+    let (data, aside) = (cluster.data(victim).display().to_string(), cluster.dir().join("kept"));
     let aside = aside.display().to_string();
     let words = [("DATA", data.as_str()), ("ASIDE", &aside)];
-    let looked = page.output("look", &At(cluster, hurt), &words);
+    let looked = page.output("look", &At(cluster, victim), &words);
     assert!(looked.contains("its log was damaged"), "{looked}");
-    let cleared = page.output("clear", &At(cluster, hurt), &words);
+    let cleared = page.output("clear", &At(cluster, victim), &words);
     assert!(!cleared.contains("damaged"), "{cleared}");
 }
 
-/// A member's machine goes back to an older state of its disk.
+/// A member's disk is rolled back to an older state.
 fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
     let mut page = Page::read("older-copy");
     cluster.stop(old);
@@ -151,12 +151,12 @@ fn rolled_back(cluster: &mut Cluster, old: usize, works: usize) {
     cluster.launch(old).expect("a process");
     wait_for("the copy to be refused", TIMEOUT, || data.join("log/refused").exists().then_some(()))
         .unwrap_or_else(|error| panic!("{error}: {}", cluster.log_tail(old)));
-    wait_until("it to end", || !cluster.runs(old));
+    wait_until("the member to exit", || !cluster.runs(old));
     let (text, peer, member) = (data.display().to_string(), cluster.peer(old), cluster.peer(works));
     let node = [("NODE", NAMES[old])];
     page.run("remove", &At(cluster, works), &node);
     page.run("aside", &At(cluster, old), &[("DATA", &text)]);
-    // The secret is of a member that works; the rest is typed on the machine of the new one.
+    // The join secret comes from a healthy member; the join runs on the new member's machine.
     let secret = cluster.join_token(works);
     let words = [
         ("MEMBER", member.as_str()),
@@ -183,8 +183,8 @@ fn runbook_unwritable_audit_log() {
     let words = [("DATA", data.as_str()), ("ASIDE", &aside)];
     send_denied(&cluster, 1);
     disk.fill();
-    // What is left of the journal's last block takes a few lines more.
-    eventually("the audit not to be written", || {
+    // A few more lines still fit into the journal's last block.
+    eventually("audit writes to fail", || {
         send_denied(&cluster, 1);
         let ready = cluster.get(0, "/health/ready").ok()?;
         ready.body["reason"].is_string().then_some(())

@@ -1,4 +1,4 @@
-//! Pages about hosts, agents, edges and what runs: a whole Holdfast with real containers.
+//! Runbooks about hosts, agents, edges and workloads, on a full platform with real containers.
 
 use crate::runbooks::page::{Machine, Page};
 use crate::support::{Tmpfs, eventually, free_addresses, get_page, new_platform, run, temp_dir, wait_until};
@@ -68,13 +68,13 @@ impl Site {
         Manifest { image, host: HOST, tcp: self.platform.tcp_port(), replicas: 1 }.text()
     }
 
-    /// Declares an image, and waits for nothing.
+    /// Applies a manifest with this image, without waiting for the deploy.
     fn declare(&self, image: &str) {
         fs::write(self.platform.dir().join("holdfast.toml"), self.manifest(image)).expect("a manifest");
         self.cli(&["apply", "--yes", "--no-wait"]).success();
     }
 
-    /// Waits until this version answers by way of the edge.
+    /// Waits until this version responds through the edge.
     pub fn wait_for_version(&self, version: &str) {
         let target = Target::plain(self.platform.tcp_port());
         eventually(&format!("version {version} to answer"), || {
@@ -97,17 +97,17 @@ fn runbooks_roles_down() {
     let mut site = Site::new();
     site.serve();
     let before = site.one().main();
-    the_server(&mut site);
-    the_agent(&mut site);
-    a_receiver_of_logs(&mut site);
-    the_firewall(&mut site);
+    server_down(&mut site);
+    agent_down(&mut site);
+    log_receiver_down(&mut site);
+    firewall_down(&mut site);
     cut_off(&mut site);
     assert_eq!(site.one().main(), before, "no runbook has restarted the instance");
-    an_instance(&site);
-    site.platform.stop().expect("an orderly end");
+    instance_killed(&site);
+    site.platform.stop().expect("a clean shutdown");
 }
 
-fn the_server(site: &mut Site) {
+fn server_down(site: &mut Site) {
     let mut page = Page::read("control-plane-down");
     site.platform.kill_hard(Role::Server);
     let data = site.data(Role::Server);
@@ -121,7 +121,7 @@ fn the_server(site: &mut Site) {
     assert!(over.contains("is as declared"), "{over}");
 }
 
-fn the_agent(site: &mut Site) {
+fn agent_down(site: &mut Site) {
     let mut page = Page::read("agent-down");
     site.platform.kill_hard(Role::Agent);
     let data = site.data(Role::Agent);
@@ -133,7 +133,7 @@ fn the_agent(site: &mut Site) {
 }
 
 /// The agent's log receiver is down.
-fn a_receiver_of_logs(site: &mut Site) {
+fn log_receiver_down(site: &mut Site) {
     let mut page = Page::read("logs-not-delivered");
     let [receiver] = free_addresses();
     let metrics = site.platform.metrics_address(Role::Agent);
@@ -156,8 +156,8 @@ fn a_receiver_of_logs(site: &mut Site) {
     eventually("the agent to have no receiver", || (!stalled()?).then_some(()));
 }
 
-/// The agent's table belongs to another program when it starts, so that it cannot load its rules.
-fn the_firewall(site: &mut Site) {
+/// Another process owns the agent's nftables table, so the agent cannot load its rules.
+fn firewall_down(site: &mut Site) {
     let mut page = Page::read("firewall-down");
     site.platform.kill_hard(Role::Agent);
     let tables = run(site.program("nft").args(["list", "tables", "inet"])).stdout;
@@ -178,15 +178,16 @@ fn the_firewall(site: &mut Site) {
     wait_until("the rules to be back", || page.output("over", site, &words).starts_with("ok"));
 }
 
-/// The agent says nothing for a while.
+/// The agent is paused, and misses its heartbeats.
 fn cut_off(site: &mut Site) {
     let mut page = Page::read("node-cut-off");
     let agent = site.platform.process(Role::Agent).expect("it runs").pid();
     holdfast_testkit::kill(agent, libc::SIGSTOP);
-    eventually("its silence to be seen", || {
+    eventually("missed heartbeats to show", || {
         let output = page.output("look", site, &[]);
         let row = output.lines().find(|line| line.starts_with("agent "))?;
-        ["4s ago", "5s ago", "6s ago", "7s ago"].iter().any(|age| row.contains(age)).then_some(())
+        let seconds: u64 = row.split_once("s ago")?.0.rsplit(' ').next()?.parse().ok()?;
+        (seconds >= 4).then_some(())
     });
     page.run("node", site, &[]);
     holdfast_testkit::kill(agent, libc::SIGCONT);
@@ -194,7 +195,7 @@ fn cut_off(site: &mut Site) {
 }
 
 /// The one instance is killed.
-fn an_instance(site: &Site) {
+fn instance_killed(site: &Site) {
     let mut page = Page::read("backends-lost");
     let victim = site.one().main();
     victim.kill(libc::SIGKILL);
@@ -214,7 +215,7 @@ fn runbooks_stalled_deploys() {
     a_deploy_that_cannot_succeed(&site);
     a_registry_that_is_gone(&mut site);
     a_full_host(&site, &disk);
-    site.platform.stop().expect("an orderly end");
+    site.platform.stop().expect("a clean shutdown");
 }
 
 fn a_deploy_that_cannot_succeed(site: &Site) {
@@ -233,7 +234,7 @@ fn a_registry_that_is_gone(site: &mut Site) {
     let mut page = Page::read("registry-gone");
     let mut registry = Registry::start(site.dir.path()).expect("a registry");
     let image = registry.push(&site.layout, "v2", "shop").expect("a push");
-    // Pinned while the registry is there, and not fetched before it is gone.
+    // The tag is resolved while the registry is up, but the image is not pulled before it goes down.
     site.platform.kill_hard(Role::Agent);
     site.declare(&image);
     registry.kill_hard();
@@ -247,7 +248,7 @@ fn a_registry_that_is_gone(site: &mut Site) {
     site.wait_for_version("v1");
 }
 
-/// Leaves a few mebibytes: less than an agent needs for new instances, also if it was filled before.
+/// Fills the disk up to 3 MiB, less than an agent needs for new instances. Can be called repeatedly.
 fn fill(disk: &Tmpfs) {
     let mut file = File::options().create(true).append(true).open(disk.0.join("fill")).expect("a file");
     while file.write_all(&vec![1; 1 << 20]).is_ok() {}
@@ -271,5 +272,5 @@ fn a_full_host(site: &Site, disk: &Tmpfs) {
     page.run("activate", site, &words);
     fs::remove_file(disk.0.join("fill")).expect("removed");
     page.run("over", site, &words);
-    assert_eq!(site.platform.running().len(), 2, "what waited runs");
+    assert_eq!(site.platform.running().len(), 2, "the pending instance runs");
 }

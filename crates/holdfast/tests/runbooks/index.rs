@@ -1,4 +1,4 @@
-//! Checks of the pages as a whole.
+//! Checks across all runbooks.
 
 use crate::runbooks::page::{Placeholders, folder, steps, substitute};
 use std::{fs, path::Path};
@@ -13,7 +13,7 @@ fn placeholders_are_replaced_as_whole_words() {
     );
 }
 
-/// Every page is walked by a test here, and every step of it: [`Page`] sees to the steps.
+/// Every runbook has a test. `Page` itself checks that each step is run.
 #[test]
 fn every_runbook_has_a_test() {
     let walks = [
@@ -35,14 +35,14 @@ fn every_runbook_has_a_test() {
         "../volumes/host_loss.rs",
     ];
     let folder_here = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/runbooks");
-    let code: String = walks.map(|name| fs::read_to_string(folder_here.join(name)).expect("a walk")).concat();
+    let code: String = walks.map(|name| fs::read_to_string(folder_here.join(name)).expect("a test")).concat();
     for entry in fs::read_dir(folder()).expect("pages").flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let Some(name) = name.strip_suffix(".md").filter(|name| *name != "README") else { continue };
-        assert!(code.contains(&format!("Page::read(\"{name}\")")), "{name} is walked by no test");
+        assert!(code.contains(&format!("Page::read(\"{name}\")")), "{name} has no test");
         let text = fs::read_to_string(entry.path()).expect("text");
         assert!(!steps(&text).is_empty(), "{name} has no command");
         let index = fs::read_to_string(folder().join("README.md")).expect("an index");
-        assert!(index.contains(&format!("]({name}.md)")), "the index does not lead to {name}");
+        assert!(index.contains(&format!("]({name}.md)")), "the index has no link to {name}");
     }
 }

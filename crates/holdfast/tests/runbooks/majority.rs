@@ -1,4 +1,4 @@
-//! The page about a majority that is lost: for a while, and for good.
+//! The runbook for lost quorum, both temporary and permanent.
 
 use crate::runbooks::{ALL, At, page::Page};
 use crate::support::wait_until;
@@ -21,7 +21,7 @@ fn runbook_lost_quorum() {
     });
     let output = page.output("fence", &At(&cluster, left), &[]);
     assert!(output.contains("fence"), "{output}");
-    // The others come back, and the one that is fenced follows.
+    // The other members return, and the fenced one becomes a follower.
     cluster.start(leader);
     cluster.start(other);
     let next = cluster.wait_leader(&[leader, other]);
@@ -29,7 +29,7 @@ fn runbook_lost_quorum() {
     let line = write(&cluster, left);
     assert!(matches!(line.reported, Reported::Executed(_)), "{line:?}");
 
-    // For good: one goes on alone, as another cluster.
+    // Permanent loss: one member is recovered as a new cluster.
     cluster.caught_up(&ALL);
     ALL.iter().for_each(|at| cluster.kill(*at));
     let data = cluster.data(next).display().to_string();
@@ -40,7 +40,7 @@ fn runbook_lost_quorum() {
     page.run("start", &At(&cluster, next), &words);
     cluster.start(next);
     assert_eq!(cluster.wait_leader(&[next]), next);
-    wait_until("the lost members to be none any more", || {
+    wait_until("the lost members to be removed", || {
         let events = cluster.cli(next, &["events", "--json"]).stdout;
         events.matches("member.removed").count() >= 2
     });

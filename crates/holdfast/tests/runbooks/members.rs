@@ -1,4 +1,4 @@
-//! Pages about members: who leads, who is down, who lags, who joins.
+//! Runbooks about members: leadership, outages, replication lag and joining.
 
 use crate::runbooks::{ALL, At, page::Page, write_through};
 use crate::support::{eventually, wait_until};
@@ -16,15 +16,15 @@ fn runbooks_members_and_leader() {
     the_leader_is_lost(&mut cluster);
     a_member_is_down(&mut cluster);
     a_member_lags(&cluster);
-    one_lacks_the_master_key(&mut cluster);
+    master_key_is_missing(&mut cluster);
     a_clock_is_wrong(&mut cluster);
     snapshots_and_views(&cluster);
     outcomes(&cluster);
-    one_joins(&mut cluster);
+    a_member_joins(&mut cluster);
     cluster.assert_consistent(&[0, 1, 2, 3]);
 }
 
-/// From the first to the second.
+/// Hands leadership over from the first member to the second.
 fn the_lead_is_moved(cluster: &Cluster) {
     let mut page = Page::read("leader-lost");
     assert!(page.output("look", &At(cluster, 1), &[]).contains("one leads"));
@@ -36,14 +36,14 @@ fn the_lead_is_moved(cluster: &Cluster) {
     page.run("over", &At(cluster, 2), &[]);
 }
 
-/// The second is killed; the third is promoted.
+/// The second member is killed; the third is promoted.
 fn the_leader_is_lost(cluster: &mut Cluster) {
     let mut page = Page::read("promotion");
     let request = write_through(cluster, 1);
     cluster.caught_up(&ALL);
     cluster.kill(1);
     let node = [("NODE", NAMES[2]), ("REQUEST", request.as_str())];
-    // While the primary was heard a moment ago, that is a sign that it lives.
+    // Promotion is denied shortly after the leader's last contact.
     wait_until("the promotion to be explained", || {
         let act = ["cluster", "promote", NAMES[2], "--reason", "trying", "--explain"];
         cluster.cli(2, &act).code == 0
@@ -70,7 +70,7 @@ fn a_member_is_down(cluster: &mut Cluster) {
     assert!(over.contains("three leads, quorum"), "{over}");
 }
 
-/// The second stands still for a while.
+/// The second member is paused for a while.
 fn a_member_lags(cluster: &Cluster) {
     let mut page = Page::read("replication-lag");
     cluster.signal(1, libc::SIGSTOP);
@@ -84,8 +84,8 @@ fn a_member_lags(cluster: &Cluster) {
     page.run("over", &At(cluster, 2), &[]);
 }
 
-/// The second comes back without its file, after something was sealed.
-fn one_lacks_the_master_key(cluster: &mut Cluster) {
+/// The second member restarts without its master key, after a secret was stored.
+fn master_key_is_missing(cluster: &mut Cluster) {
     let mut page = Page::read("secrets-closed");
     for line in [
         &["config", "namespaces", "create", "shop", "--direct", "yes"][..],
@@ -109,7 +109,7 @@ fn one_lacks_the_master_key(cluster: &mut Cluster) {
     wait_until("the key to be read", || page.output("over", &At(cluster, 1), &[]).contains("accepts writes"));
 }
 
-/// The second starts on a machine whose clock is ahead.
+/// The second member starts with its clock three hours ahead.
 fn a_clock_is_wrong(cluster: &mut Cluster) {
     let mut page = Page::read("clock-wrong");
     cluster.kill(1);
@@ -120,7 +120,7 @@ fn a_clock_is_wrong(cluster: &mut Cluster) {
         output.contains("two: its clock is 3h ahead of the others").then_some(output)
     });
     assert!(looked.contains("timedatectl"), "{looked}");
-    // It learns of that by its own health checks.
+    // The member detects the skew through its own health checks.
     wait_for("the member to report it", TIMEOUT, || {
         let ready = cluster.get(1, "/health/ready").ok().filter(|answer| answer.status == 200)?;
         ready.body["reason"].as_str()?.contains("so it cannot lead").then_some(())
@@ -128,7 +128,7 @@ fn a_clock_is_wrong(cluster: &mut Cluster) {
     .unwrap_or_else(|error| panic!("{error}: {:?}", cluster.get(1, "/health/ready")));
     page.run("machine", &At(cluster, 1), &[]);
     cluster.set_clock(1, "+0");
-    wait_until("it to be right", || !page.output("over", &At(cluster, 1), &[]).contains("the others"));
+    wait_until("the skew to clear", || !page.output("over", &At(cluster, 1), &[]).contains("the others"));
     cluster.wait_voters(3);
 }
 
@@ -154,8 +154,8 @@ fn outcomes(cluster: &Cluster) {
     assert!(page.output("void", &At(cluster, 2), &words).contains("void"));
 }
 
-/// The fourth machine.
-fn one_joins(cluster: &mut Cluster) {
+/// A fourth member joins.
+fn a_member_joins(cluster: &mut Cluster) {
     let mut page = Page::read("cannot-join");
     page.run("look", &At(cluster, 0), &[]);
     let secret = page.run("secret", &At(cluster, 2), &[]).remove(0).stdout;

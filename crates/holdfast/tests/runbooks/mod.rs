@@ -1,5 +1,5 @@
-//! The runbooks, walked: every command of every page in `docs/runbooks`, typed in its order on real servers
-//! in the state that the page is about. What a page promises at its end must then be so.
+//! Runs every command of every runbook in `docs/runbooks` on real servers, in the failure state that the
+//! runbook describes, and checks the promised result.
 //!
 //! Needs root and the packages of `make setup`.
 

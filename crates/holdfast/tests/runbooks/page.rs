@@ -1,10 +1,10 @@
-//! A page of `docs/runbooks`, and the machine on which its commands are typed.
+//! Parses a runbook in `docs/runbooks`, and runs its commands on a machine.
 //!
 //! ```text
 //!   ```console STEP
-//!   $ command                  # exits 5        typed into a shell; without a word it must exit with 0
-//!   > answer                                    typed when the command before it asks, on a terminal
-//!   $ holdfast server …        # runs on        a process that stays: the test starts it, its flags are tried
+//!   $ command                  # exits 5        run in a shell; the default exit code is 0
+//!   > answer                                    terminal input for the previous command
+//!   $ holdfast server …        # runs on        a daemon: the test starts it; only flags are checked
 //!   ```
 //! ```
 
@@ -17,16 +17,16 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Where an operator sits.
+/// The machine on which an operator runs the commands.
 pub trait Machine {
-    /// A program with what the command line there goes by.
+    /// A command for `program`, with this machine's `holdfast` environment.
     fn program(&self, program: &str) -> Command;
 }
 
 /// The values of the placeholders in capitals.
 pub type Placeholders<'a> = &'a [(&'a str, &'a str)];
 
-/// A page, and which of its steps were run. All of them must be, before it is dropped.
+/// A runbook and the steps run so far. Panics on drop unless all steps were run.
 pub struct Page {
     name: &'static str,
     steps: Vec<Step>,
@@ -61,7 +61,7 @@ impl Page {
         Self { name, steps: steps(&text), executed: BTreeSet::new() }
     }
 
-    /// Types a step on a machine. Each command must end as the page says. Returns their outputs.
+    /// Runs a step on a machine, and asserts each command's documented exit code. Returns the outputs.
     pub fn run(&mut self, step: &str, machine: &dyn Machine, placeholders: Placeholders<'_>) -> Vec<Cli> {
         let block = self.steps.iter().find(|block| block.name == step);
         let block = block.unwrap_or_else(|| panic!("{} has no step {step}", self.name));
@@ -71,7 +71,7 @@ impl Page {
             let typed: Vec<String> = line.typed.iter().map(|typed| substitute(typed, placeholders)).collect();
             let (script, code) = match line.ending {
                 Ending::Exits(code) => (command.clone(), code),
-                // The test starts it, and it would not end: only its flags are checked here.
+                // The test starts long-running processes itself; only check the flags here.
                 Ending::RunsOn => (format!("{} --help", without_redirects(&command)), 0),
             };
             let output = run_in_shell(machine, &script, &typed);
@@ -82,7 +82,7 @@ impl Page {
         outputs
     }
 
-    /// The same, with all output as one string.
+    /// Like [`Self::run`], with all output as one string.
     pub fn output(&mut self, step: &str, machine: &dyn Machine, placeholders: Placeholders<'_>) -> String {
         self.run(step, machine, placeholders).iter().map(Cli::combined).collect()
     }
@@ -104,9 +104,8 @@ pub fn steps(text: &str) -> Vec<Step> {
     for line in text.lines().map(str::trim) {
         match (&mut open, line.strip_prefix("```")) {
             (None, Some(kind)) => {
-                let name = kind
-                    .strip_prefix("console")
-                    .unwrap_or_else(|| panic!("a block that is not tried: {line}"));
+                let name =
+                    kind.strip_prefix("console").unwrap_or_else(|| panic!("not a console block: {line}"));
                 open = Some(Step { name: name.trim().to_owned(), lines: Vec::new() });
             }
             (Some(_), Some(_)) => steps.extend(open.take()),
@@ -116,7 +115,7 @@ pub fn steps(text: &str) -> Vec<Step> {
                 } else if let Some(typed) = line.strip_prefix("> ") {
                     step.lines.last_mut().expect("a command before").typed.push(typed.to_owned());
                 } else {
-                    panic!("neither typed nor answered: {line}");
+                    panic!("expected `$ ` or `> `: {line}");
                 }
             }
             (None, None) => {}
@@ -138,7 +137,7 @@ fn read_line(text: &str) -> Line {
     Line { command: command.trim().to_owned(), typed: Vec::new(), ending }
 }
 
-/// A command without what sends its input or output elsewhere.
+/// Cuts a command off at its first redirection, pipe or `&`.
 fn without_redirects(command: &str) -> &str {
     command.split(['<', '>', '|', '&']).next().unwrap_or(command).trim()
 }

@@ -1,4 +1,4 @@
-//! Pages about backups, restores, and nodes that hold plans of the log before.
+//! Runbooks about backups, restores, and nodes with plans from before a restore.
 
 use crate::runbooks::{hosts::Site, page::Page};
 use crate::support::{eventually, wait_until};
@@ -10,9 +10,9 @@ fn status(site: &Site) -> Option<Value> {
     site.cli(&["cluster", "status", "--json"]).json().ok()
 }
 
-/// Waits until both nodes hold a plan that the log never made, and have said what they have.
+/// Waits until agent and edge await adoption, and the agent has reported its instances.
 fn wait_until_apart(site: &Site) {
-    wait_for("two nodes apart", TIMEOUT, || {
+    wait_for("two nodes to await adoption", TIMEOUT, || {
         let rows = status(site)?["apart"].as_array()?.clone();
         let has_reported =
             |row: &Value| row["role"] == "edge" || !row["keeps"].as_array().is_none_or(Vec::is_empty);
@@ -22,7 +22,7 @@ fn wait_until_apart(site: &Site) {
 }
 
 fn wait_until_adopted(site: &Site) {
-    eventually("the nodes to come over", || {
+    eventually("the nodes to be adopted", || {
         let apart = status(site)?["apart"].as_array().map_or(0, Vec::len);
         (apart == 0).then_some(())
     });
@@ -45,12 +45,12 @@ fn runbooks_backups_and_restores() {
     the_store_goes_away(&site, &mut failing, &words);
     another_cluster_takes_the_store(&site, &mut failing, &words);
 
-    // What a mistake looks like: version 2, and the time before it.
+    // Version 2 plays the mistake. Record the event and the time before it.
     let before = status(&site).and_then(|status| status["head"].as_u64()).expect("an event").to_string();
     let time = humantime::format_rfc3339_seconds(std::time::SystemTime::now()).to_string();
     std::thread::sleep(std::time::Duration::from_millis(1100));
     site.deploy("v2");
-    eventually("all of it to be archived", || {
+    eventually("all events to be archived", || {
         (status(&site)?["backup"]["archive"]["behind_events"] == 0).then_some(())
     });
 
@@ -63,7 +63,7 @@ fn runbooks_backups_and_restores() {
     };
     walk(&site, "time", "by-time");
     walk(&site, "before", "by-event");
-    // The whole of it, instead of the one that is lost.
+    // A full restore replaces the lost data directory.
     fs::rename(&data, site.platform.dir().join("lost")).expect("the disk is lost");
     walk(&site, "restore", &data);
     walk(&site, "key", &data);
@@ -77,7 +77,7 @@ fn runbooks_backups_and_restores() {
     site.wait_for_version("v2");
     another_log(&mut site, &data);
     site.wait_for_version("v1");
-    site.platform.stop().expect("an orderly end");
+    site.platform.stop().expect("a clean shutdown");
 }
 
 fn the_store_goes_away(site: &Site, page: &mut Page, words: &[(&str, &str)]) {
@@ -97,7 +97,7 @@ fn the_store_goes_away(site: &Site, page: &mut Page, words: &[(&str, &str)]) {
     });
 }
 
-/// As one did under releases that trusted conditions on writes.
+/// Another cluster overwrites the owner marker, as old releases did that relied on conditional writes.
 fn another_cluster_takes_the_store(site: &Site, page: &mut Page, words: &[(&str, &str)]) {
     let mark = site.platform.dir().join("backups/cluster");
     let own = fs::read_to_string(&mark).expect("marked");
@@ -106,25 +106,25 @@ fn another_cluster_takes_the_store(site: &Site, page: &mut Page, words: &[(&str,
         let failures = status(site)?["backup"]["failures"].as_array()?.clone();
         failures.into_iter().find(|failure| failure["goes_on"] == true)
     };
-    eventually("it to be reported", || {
+    eventually("the takeover to be reported", || {
         failing(site)?["why"].as_str()?.contains("another cluster has taken").then_some(())
     });
     assert!(page.output("shared", site, words).contains("now it belongs to cluster another"));
     page.run("repair", site, words);
     assert_eq!(fs::read_to_string(&mark).expect("marked"), own);
-    wait_until("backups to go on", || failing(site).is_none());
+    wait_until("backups to resume", || failing(site).is_none());
 }
 
-/// The server goes on from before the mistake: another log for its nodes, once more.
+/// Restarts the server from before the mistake, so its nodes need adoption again.
 fn another_log(site: &mut Site, data: &str) {
     let mut page = Page::read("nodes-apart");
     site.platform.kill_hard(Role::Server);
     fs::rename(data, site.platform.dir().join("lost-too")).expect("taken away");
     fs::rename(site.platform.dir().join("by-event"), data).expect("the one before the mistake");
     site.platform.start_server().expect("the restored server");
-    eventually("both nodes apart", || (status(site)?["apart"].as_array()?.len() == 2).then_some(()));
-    // The agent has said what runs there.
-    eventually("what an adoption stops", || {
+    eventually("unadopted nodes", || (status(site)?["apart"].as_array()?.len() == 2).then_some(()));
+    // Wait until the agent has reported its instances.
+    eventually("the list of instances to stop", || {
         let rows = status(site)?["apart"].as_array()?.clone();
         rows.iter().any(|row| row["stops"].as_array().is_some_and(|stops| !stops.is_empty())).then_some(())
     });

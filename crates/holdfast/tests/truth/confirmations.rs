@@ -1,5 +1,5 @@
-//! Guarded acts from the command line: nothing runs without a token that was shown, and what is not
-//! known is said.
+//! Guarded actions on the command line: nothing runs without a confirmation token, and unknown outcomes are
+//! reported.
 
 use super::*;
 
@@ -118,7 +118,7 @@ fn lost_action_response_is_unknown_and_not_retried() {
         fake.cli(&[args, &["--confirm", "act_1", "--request-id", ID]].concat()).fails(7, &[&next]);
         assert_eq!(fake.writes().len(), 1);
     }
-    // What is a request in the log is looked up there.
+    // An action that the log records as a request is looked up there.
     let fake = losing_responses(executed());
     let remove = ["cluster", "remove", "two", "--reason", "sold", "--confirm", "act_1", "--request-id", ID];
     assert_eq!(fake.cli(&remove).success().stdout, "confirmed by the log: executed (event 42)\n");
@@ -132,7 +132,7 @@ fn lost_action_response_is_unknown_and_not_retried() {
     let problem = output.problem();
     assert_eq!(problem["outcome"], "unknown");
     assert_eq!(problem["hint"], format!("holdfast cluster status --server {}", fake.url));
-    // The explanation changes nothing: it may be asked for again.
+    // A preview is read-only, so it is safe to retry.
     FakeServer::cutting().cli(PROMOTE).exits(6);
 }
 
@@ -175,7 +175,7 @@ fn lossless_action_needs_no_confirmation() {
     let path = "POST /v1/orgs/main/apps/shop/delete";
     assert_eq!(lines, [format!("{path}?explain"), path.to_owned()]);
     assert!(!fake.writes()[1].text.to_lowercase().contains("holdfast-confirm"));
-    // To explain is not to do.
+    // `--explain` does not execute the action.
     fake.cli(&["apps", "delete", "shop", "--explain"]).success();
     assert_eq!(fake.writes().len(), 3);
 }

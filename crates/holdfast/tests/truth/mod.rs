@@ -1,5 +1,5 @@
-//! The real command line against a server that cuts, lies and refuses: whatever happens, the exit
-//! code and the words must be what can be known, and a write must have been sent at most once.
+//! The real command line against a fake server that drops connections and returns errors. Exit code and
+//! messages must claim only what the client can know, and a write is sent at most once.
 
 mod confirmations;
 mod lost_responses;
@@ -24,7 +24,7 @@ const DEPLOY: &str = "dep_01JD0000000000000000000002";
 enum Reaction {
     Ok(Value),
     Error(u16, Value),
-    /// Only so many bytes of the answer.
+    /// Sends only this many bytes of the response.
     Part(usize, Value),
     /// Responds, then stops listening.
     Last(Value),
@@ -84,7 +84,7 @@ impl FakeServer {
                     let _ = stream.write_all(answer.as_bytes());
                     return;
                 }
-                // A client that has gone has its answer.
+                // Ignore errors: the client may have disconnected.
                 let _ = stream.write_all(&answer.as_bytes()[..part.min(answer.len())]);
                 let _ = stream.shutdown(Shutdown::Both);
             }
@@ -135,12 +135,12 @@ fn read_request(stream: &mut UnixStream) -> Option<Request> {
     }
 }
 
-/// Runs the command line with nothing of the caller's own context, and no terminal.
+/// Runs the command line without the caller's context, and without a terminal.
 fn holdfast(url: &str, args: &[&str]) -> Cli {
     holdfast_into(url, args, Stdio::piped())
 }
 
-/// The same, with this as standard output.
+/// Like [`holdfast()`], with this as stdout.
 fn holdfast_into(url: &str, args: &[&str], stdout: Stdio) -> Cli {
     let dir = temp_dir();
     let flags = ["--server", url, "--token", "hf_test", "--app", "shop"];
@@ -193,7 +193,7 @@ fn refusal(status: u16, code: &str) -> Reaction {
     Reaction::Error(status, problem(code, status, "not_executed"))
 }
 
-/// The one event of the request.
+/// A page of events that holds the request's only event.
 fn page(kind: &str, subject: &str, id: &str) -> Value {
     json!({ "head": 42, "events": [{ "id": 42, "at": 1, "kind": kind, "version": 1,
         "subject": { "type": subject, "id": id, "sequence": 2 },
@@ -204,7 +204,7 @@ fn scaled() -> Value {
     page("scale.set", "environment", "env_01JD0000000000000000000003")
 }
 
-/// A server that loses every answer to a write, and says this of requests.
+/// A server that drops the response to every write, and returns `verdict` for request lookups.
 fn losing_responses(verdict: Value) -> FakeServer {
     FakeServer::start(move |request| match request.line.split(' ').collect::<Vec<_>>()[..] {
         ["GET", path] if path == format!("/v1/requests/{ID}") => Reaction::Ok(verdict.clone()),
@@ -351,7 +351,7 @@ fn plan_of_new_app() -> Value {
     plan(json!([{ "path": "app", "before": null, "after": "shop" }]))
 }
 
-/// A server that takes an apply, and whose deploy stands like this.
+/// A server that accepts an apply, and reports its deploy in this state.
 fn deploying(state: &'static str) -> FakeServer {
     FakeServer::start(move |request| {
         if request.is_plan() {
@@ -433,7 +433,7 @@ fn deploy_timeout_exits_7_with_wait_hint() {
     output.stdout_has(&[&format!("deploy {DEPLOY}  under way")]);
 }
 
-/// How reading goes wrong after a write was executed.
+/// How reads fail after a write was executed.
 #[derive(Clone, Copy, Debug)]
 enum Loss {
     Gone,
@@ -458,7 +458,7 @@ fn silent_after(receipt: Value, loss: Loss) -> FakeServer {
     })
 }
 
-/// What was executed, and cannot be followed any further: exit 7, never a word against the write.
+/// Asserts exit code 7 for an executed write that could not be followed, and that it is reported as executed.
 fn assert_exit_7(output: &Cli, next: &str, about: &str) {
     assert_eq!(output.code, 7, "{about}: {}", output.stderr);
     assert!(output.stdout.contains("executed"), "{about}: the receipt is printed: {}", output.stdout);
@@ -487,8 +487,8 @@ fn failed_read_does_not_mask_executed_write() {
     }
 }
 
-/// A server that loses the answer to an apply, knows that it was executed, and whose events cannot
-/// be read so many times.
+/// A server that drops the response to an apply, reports it as executed, and fails the first `failures` reads
+/// of its events.
 fn with_unreadable_events(failures: usize) -> FakeServer {
     let mut left = failures;
     FakeServer::start(move |request| {
@@ -548,7 +548,7 @@ fn unwritable_stdout_does_not_change_write_exit_code() {
         let wait = ["wait", DEPLOY];
         assert_eq!(holdfast_into(&fake.url, &wait, closed()).code, exit, "waiting, {state}");
     }
-    // What was only read is lost with its reader, and a full disk is a failure then.
+    // For reads, a closed pipe is not an error, but a full disk is.
     let fake = FakeServer::always(executed());
     let show = ["requests", "show", ID];
     holdfast_into(&fake.url, &show, closed()).success();
@@ -610,7 +610,7 @@ fn usage_error_exits_2() {
     holdfast("ftp://127.0.0.1", &["status"]).exits(2);
 }
 
-/// A server where this is what an apply finds under way, with nothing to change.
+/// A server whose plan has no changes, and refers to a running deploy that ends up in this state.
 fn rolling_already(state: &'static str) -> FakeServer {
     FakeServer::start(move |request| {
         if request.is_plan() {
@@ -671,7 +671,7 @@ fn waits_for_future_event() {
         Reaction::Ok(page("deploy.started", "deploy", DEPLOY))
     });
     fake.cli(&["wait", "42", "--timeout", "20s"]).success().stdout_has(&["deploy.started"]);
-    // One that this token may not see is there all the same, and the next one is not it.
+    // An event that the token may not see counts as reached, and the next event is not printed instead.
     let fake = FakeServer::always(page("deploy.started", "deploy", DEPLOY));
     let output = fake.cli(&["wait", "41"]);
     assert_eq!((output.code, output.stdout.as_str()), (0, ""), "{}", output.stderr);

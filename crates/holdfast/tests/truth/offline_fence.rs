@@ -1,4 +1,4 @@
-//! `cluster fence --data-dir`: on the disk of a member that does not run.
+//! `cluster fence --data-dir`: fences a stopped member on its disk.
 
 use super::*;
 use crate::support::next_step;
@@ -11,7 +11,7 @@ const NO_SERVER: &str = "http://127.0.0.1:9";
 
 fn journal(dir: &Path) -> Vec<Entry> {
     let mut entries = Vec::new();
-    Journal::read(&RealDisk, dir, |entry| entries.push(entry)).expect("a sound journal");
+    Journal::read(&RealDisk, dir, |entry| entries.push(entry)).expect("a valid journal");
     entries
 }
 

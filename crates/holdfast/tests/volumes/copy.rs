@@ -89,7 +89,8 @@ fn archives_pass_whole_or_fail(cluster: &VolumeCluster) -> Outcome {
 }
 
 fn no_instance_starts_during_a_copy(cluster: &VolumeCluster) -> Outcome {
-    // More than all buffers on the way hold, so the agent has begun when it is written. Zeros take no room in the volume.
+    // Larger than all buffers on the way, so the agent is copying once the write returns. Zeros take no space
+    // in the volume.
     fs::File::create(cluster.hosts.dir().join("zeros"))
         .and_then(|file| file.set_len(96 << 20))
         .expect("a file");
@@ -102,7 +103,7 @@ fn no_instance_starts_during_a_copy(cluster: &VolumeCluster) -> Outcome {
         scale(cluster, "1").and_then(|()| cluster.hosts.wait("the instance to wait for the volume", waits));
     let running = cluster.running(APP);
 
-    // A client that dies releases the volume, and leaves no half file.
+    // A killed client releases the volume, and leaves no partial file.
     copy.kill().expect("it runs");
     copy.wait().expect("it ends");
     waited?;

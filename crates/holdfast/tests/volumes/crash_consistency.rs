@@ -25,7 +25,7 @@ fn restore_has_all_writes_acknowledged_before_freeze() -> Outcome {
     })
 }
 
-/// Each round goes on with the copy that the one before has restored.
+/// Each round runs on the copy that the previous round restored.
 fn kill_often(cluster: &VolumeCluster, app: &str, numbers: &Numbers, rounds: usize) -> Outcome {
     let mut spans = [Duration::from_millis(200); 2];
     for round in 0..rounds {

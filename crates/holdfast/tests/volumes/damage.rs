@@ -45,7 +45,7 @@ fn damage_in_use(page: &mut Page) -> Outcome {
     cluster.backup(APP)?;
     let old = cluster.row(APP, "data")?;
 
-    // The block of the top directory is zeroed, and the kernel forgets its copy of it.
+    // Zero the block of the top directory, and drop it from the kernel's cache.
     let script = r#"device=$(findmnt -no SOURCE "$mounted")
         fsfreeze --freeze "$mounted"
         block=$(debugfs -R 'bmap data 0' "$image")
@@ -90,7 +90,8 @@ fn fm_j2_corruption_is_detected_at_mount_and_copy_kept() -> Outcome {
     numbers.check_restored(number(&proven, "at"), u64::MAX)?;
     assert_eq!(on_image(&cluster, &old, r#"sha256sum "$image""#)?, damaged);
 
-    // By the id of the fenced volume: the command waits for the new one, and not for the one that replaced that.
+    // Restore by the fenced volume's ID: the command must wait for the new volume, not the earlier
+    // replacement.
     let second = cluster.row(APP, "data")?;
     cluster.confirm(APP, &["restore", text(&old, "id")])?;
     assert_eq!(cluster.row(APP, "data")?["replaces"], second["id"]);

@@ -19,14 +19,14 @@ fn fm_f2_volume_workload_waits_for_its_host_to_return() -> Outcome {
 
     cluster.hosts.kill(1)?;
     cluster.wait_state(APP, "data", "node_lost")?;
-    // The planner has had its turn when it has placed something else.
+    // Placing another app proves that the scheduler has run.
     let other = cluster.manifest(Database::Postgres, "1").replace("app = \"postgres\"", "app = \"other\"");
     cluster.hosts.deploy(&other.replace("listen = 1", "listen = 2"))?;
     assert_eq!(hosts_of_app(&cluster), [0; 0]);
     assert!(cluster.hosts.instances(APP)?.iter().all(|row| row["node"] == "h1"));
     assert_contains(&cluster.run(&["explain", "--app", APP])?, &["not started elsewhere", "when h1 returns"]);
 
-    // It needs no server for that.
+    // The host restarts the database without the server.
     cluster.hosts.cut(1, Traffic::Control, Direction::Both);
     cluster.hosts.start(1)?;
     cluster.hosts.wait("PostgreSQL to start", || hosts_of_app(&cluster).pop())?;
@@ -64,7 +64,7 @@ fn restore_elsewhere(page: &mut Page) -> Outcome {
     assert_contains(&page.output("over", &cluster.hosts, &vars), &["in use", "h0"]);
     assert!(numbers.check_restored(from, to)? >= 20);
 
-    // The worst return: it starts its stored plan, the edge reaches it, and no server corrects it.
+    // Worst case: the host restarts its stored plan, and is reachable from the edge but not the server.
     numbers.wait_written(20)?;
     cluster.hosts.cut(1, Traffic::Control, Direction::Both);
     cluster.hosts.start(1)?;

@@ -1,4 +1,4 @@
-//! Bad input: each is refused with its reason, and nothing is lost.
+//! Invalid input is rejected with a reason, and no data is lost.
 
 use crate::volumes::volume_cluster::{VolumeCluster, assert_refused, text};
 use holdfast_testkit::{Database, Outcome, VolumeSite};
@@ -21,7 +21,7 @@ fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
 
     assert_refused(&with("inner", "db", "/data/inner")?, &["one volume cannot be in another"]);
     assert_refused(&with("data", "job", "/data")?, &["a volume has one writer"]);
-    cluster.hosts.wait("its use to be known", || {
+    cluster.hosts.wait("the volume's usage to be reported", || {
         cluster.run(&["volumes", "list"]).ok().filter(|listed| listed.contains(" MiB ("))
     })?;
     assert_refused(&cluster.hosts.apply(&manifest.replace("32Mi", "16Mi"), &[])?, &["are used", "shrink"]);
@@ -37,7 +37,7 @@ fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
     numbers.check()?;
     assert_eq!(numbers.take().failed, 0);
 
-    // A release without the volume takes nothing from it.
+    // A release without the volume detaches it and keeps its data.
     let (without, _) = manifest.split_once("[[volumes]]").expect("it has a volume");
     let command = r#"command = ["nc", "-ll", "-p", "5000", "-e", "true"]"#;
     cluster.hosts.deploy(&without.replace("env.RELEASE = \"1\"", command))?;
@@ -71,7 +71,7 @@ fn foreign_backup_requires_key_and_explicit_opt_in() -> Outcome {
     assert_fails(&["--foreign"], "password");
     assert_eq!(cluster.row(APP, "data")?["id"], before["id"]);
     numbers.check()?;
-    assert_eq!(numbers.take().failed, 0, "the app has noticed nothing");
+    assert_eq!(numbers.take().failed, 0, "the app is unaffected");
 
     cluster.set_store(VolumeSite::PASSWORD)?;
     cluster.restore(APP, &[&source[..], &["--foreign"]].concat())?;

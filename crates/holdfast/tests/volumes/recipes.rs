@@ -1,13 +1,13 @@
-//! The volumes of `docs/apps.md`, as they stand there: each `verify` command passes for a backup of a running database, and
-//! fails when data is missing from it.
+//! Tests the volume recipes of `docs/apps.md`: each `verify` command passes for a backup of a running
+//! database, and fails when data is missing.
 
 use crate::volumes::volume_cluster::{VolumeCluster, assert_refused};
 use holdfast_testkit::{Outcome, Programs, postgres_version};
 use std::{fs, path::Path};
 
-/// An image in the manner of the official ones, and what happens to its data.
+/// A database image modelled on the official one, with scripts that write and corrupt its data.
 struct Recipe {
-    /// The start of its heading.
+    /// The start of its heading in `docs/apps.md`.
     title: &'static str,
     programs: &'static [&'static str],
     data: &'static [&'static str],
@@ -15,7 +15,7 @@ struct Recipe {
     /// Starts the database in the background and writes to it.
     start: &'static str,
     damage: &'static str,
-    /// What the database says of that damage.
+    /// Part of the database's error message for that damage.
     complaint: &'static str,
 }
 
@@ -103,7 +103,7 @@ const MY_CNF: &str = "[client-server]\nsocket = /tmp/socket\n[mariadbd]\ndatadir
 /// The manifest of an app that runs this script, with the guide's volume.
 fn manifest(recipe: &Recipe, app: &str, layout: &Path, script: &str) -> String {
     let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/apps.md");
-    let guide = fs::read_to_string(guide).expect("the guide is there");
+    let guide = fs::read_to_string(guide).expect("docs/apps.md is readable");
     let (_, section) = guide.split_once(&format!("### {} volume\n", recipe.title)).expect("its heading");
     let volume =
         section.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("its block");

@@ -1,4 +1,4 @@
-//! What the tests of this binary share. [`holdfast_testkit::VolumeSite`] has the steps, and [`holdfast_testkit::Hosts`] the failures.
+//! The fixture of the volume tests. [`VolumeSite`] has the steps; [`Hosts`] injects faults.
 
 use holdfast_testkit::{Cli, Hosts, Outcome, VolumeSite, program};
 use serde_json::Value;
@@ -14,12 +14,12 @@ pub struct VolumeCluster {
 }
 
 impl VolumeCluster {
-    /// So many hosts run, and the backup store is set.
+    /// Starts this many hosts, and configures the backup store.
     pub fn new(hosts: usize) -> Outcome<Self> {
         Self::with(|binary, dir| VolumeSite::start(binary, dir, hosts))
     }
 
-    /// One host on this machine's disk, which is faster than one of its own.
+    /// One host without a dedicated disk, which is faster.
     pub fn without_disk() -> Outcome<Self> {
         Self::with(|binary, dir| VolumeSite::start_on(Hosts::new(binary, dir, 1)?))
     }
@@ -45,13 +45,13 @@ impl DerefMut for VolumeCluster {
     }
 }
 
-/// A field that is a text.
+/// The value of a string field.
 #[track_caller]
 pub fn text<'a>(row: &'a Value, field: &str) -> &'a str {
     row[field].as_str().unwrap_or_else(|| panic!("no text {field} in {row}"))
 }
 
-/// A field that is a number or a time.
+/// The value of a number or timestamp field.
 #[track_caller]
 pub fn number(row: &Value, field: &str) -> u64 {
     row[field].as_u64().unwrap_or_else(|| panic!("no number {field} in {row}"))

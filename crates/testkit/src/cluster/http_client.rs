@@ -1,5 +1,5 @@
-//! A client on one of the machines: one connection for each call, nothing sent twice, and what is known
-//! when no answer came.
+//! An HTTP client for cluster tests: one connection per call, no retries. Errors tell whether the request may
+//! have been sent.
 
 use crate::net::Host;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
@@ -12,17 +12,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Where the API of a member listens that only its own machine reaches.
+/// The loopback address of a member's API, inside its own network namespace.
 pub const API: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 7070);
 
-/// An answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The status code.
     pub status: u16,
     /// Names in lower case, and values.
     pub headers: Vec<(String, String)>,
-    /// JSON; a page is a string, and an empty body is null.
+    /// The JSON body. HTML becomes a string, and an empty body null.
     pub body: Value,
 }
 
@@ -32,18 +32,18 @@ impl Answer {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// The code of a problem.
+    /// The `code` of an error response.
     pub fn code(&self) -> &str {
         self.body["code"].as_str().unwrap_or_default()
     }
 }
 
-/// No answer.
+/// A request that got no complete response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransportError {
-    /// Certainly nothing arrived.
+    /// The request was not sent.
     NotSent(String),
-    /// It was sent, at least in part.
+    /// The request may have reached the server.
     Unknown(String),
 }
 
@@ -78,14 +78,14 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Asks the member on this machine.
+/// Calls the member on this machine.
 pub fn call(host: &Host, call: &Call<'_>, timeout: Duration) -> Result<Answer, TransportError> {
     let deadline = Instant::now() + timeout;
     let stream = connect(host, API, timeout)?;
     exchange(&stream, &stream, call, deadline)
 }
 
-/// The same, with a bearer token.
+/// [`call()`] with a bearer token.
 pub fn call_as(
     host: &Host,
     token: &str,
@@ -95,7 +95,7 @@ pub fn call_as(
     request.with_token(token, |request| call(host, request, timeout))
 }
 
-/// Asks a member on a loopback port, outside of the namespaces.
+/// Calls a member on a loopback port, outside of the namespaces.
 pub(super) fn call_on_loopback(
     address: SocketAddr,
     call: &Call<'_>,
@@ -106,14 +106,14 @@ pub(super) fn call_on_loopback(
     exchange(&stream, &stream, call, deadline)
 }
 
-/// Sends a request to the member on this machine and reads no answer. The client hangs up when this is dropped.
+/// Sends a request to the member on this machine without reading the response. Drop the stream to disconnect.
 pub fn send(host: &Host, call: &Call<'_>, timeout: Duration) -> TcpStream {
     let mut stream = connect(host, API, timeout).expect("a connection");
     stream.write_all(request(call).as_bytes()).expect("sent");
     stream
 }
 
-/// Asks the member on this machine over TLS, at the address by which others reach it.
+/// Calls the member on this machine over TLS, at its external address.
 pub fn call_over_tls(
     host: &Host,
     tls: &Arc<ClientConfig>,
@@ -155,7 +155,7 @@ fn request(call: &Call<'_>) -> String {
     call.headers.iter().for_each(|(name, value)| text.push_str(&format!("{name}: {value}\r\n")));
     match call.body {
         Some(body) => {
-            // A text is a form as a browser writes it.
+            // A string is a URL-encoded form.
             let (kind, body) = match body {
                 Value::String(form) => ("x-www-form-urlencoded", form.clone()),
                 body => ("json", body.to_string()),
@@ -194,7 +194,7 @@ fn exchange(
     read(&bytes).ok_or_else(|| TransportError::Unknown("the answer is not whole".into()))
 }
 
-/// A whole answer, of a body that ends where the connection does.
+/// Parses a response that was read to the end of the connection; `None` if it is truncated or invalid.
 fn read(bytes: &[u8]) -> Option<Answer> {
     let end = bytes.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?;

@@ -1,5 +1,5 @@
-//! Clients that write all the time, each to one member, and a ledger of the reported outcomes.
-//! Afterwards the log must agree on every request.
+//! Clients that write continuously, each to one member, and a ledger of the reported outcomes. The ledger is
+//! then verified against the log.
 
 use super::{
     Cluster, NAMES,
@@ -20,7 +20,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// Between two writes of one client.
+/// The pause between two writes of one client.
 const PAUSE: Duration = Duration::from_millis(10);
 /// How long a client waits for one answer.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -71,7 +71,7 @@ pub fn new_request_id() -> RequestId {
     static COUNT: AtomicU64 = AtomicU64::new(0);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
-    // A hasher of the standard library begins with random keys.
+    // `RandomState` is the source of randomness here.
     let random = u128::from(RandomState::new().hash_one(count)) << 16 | u128::from(count & 0xffff);
     RequestId::from_parts(Timestamp::from_ms(u64::try_from(since.as_millis()).expect("fits")), random)
 }
@@ -184,7 +184,7 @@ impl Writers {
     /// Stops all clients and returns their records.
     pub fn stop(self) -> Ledger {
         self.stop.store(true, Ordering::Relaxed);
-        let records = self.threads.into_iter().flat_map(|thread| thread.join().expect("a client that ends"));
+        let records = self.threads.into_iter().flat_map(|thread| thread.join().expect("no writer panics"));
         let mut records: Vec<Record> = records.collect();
         records.sort_by_key(|record| record.sent);
         Ledger(records)
@@ -195,16 +195,16 @@ impl Writers {
 #[derive(Clone, Debug, Default)]
 pub struct Ledger(pub Vec<Record>);
 
-/// How many requests came to which end.
+/// The number of requests by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// Answered as executed.
+    /// Reported as executed.
     pub executed: usize,
     /// Certainly not executed.
     pub not_executed: usize,
-    /// Without a certain answer.
+    /// Outcome unknown to the client.
     pub unknown: usize,
-    /// Of the unknown, those that turn out to have been executed.
+    /// Requests with an unknown outcome that the log shows as executed.
     pub done: usize,
 }
 
@@ -214,14 +214,14 @@ impl Ledger {
         self.0.iter().filter(|record| wanted(record)).count()
     }
 
-    /// When the first write was answered as executed that was sent after `since`.
+    /// The earliest acknowledgement of a write that was sent after `since`.
     pub fn first_after(&self, since: Instant) -> Option<Instant> {
         let after = self.0.iter().filter(|record| record.sent >= since && record.reported.is_executed());
         after.map(|record| record.answered).min()
     }
 
-    /// Checks each request's reported outcome against all `members`, which have the same events. Resolves unknown
-    /// outcomes, and voids requests that were never seen.
+    /// Checks each request's reported outcome against all `members`, which have the same events. Resolves
+    /// unknown outcomes, and voids requests that were never seen.
     pub fn verify(&self, cluster: &Cluster, members: &[usize]) -> Count {
         for record in self.0.iter().filter(|record| record.reported == Reported::Unknown) {
             self.resolve(cluster, members[0], record);
@@ -245,7 +245,7 @@ impl Ledger {
             assert!(effects.len() <= 1, "{record:?} ran more than once: {recorded:?}");
             match record.reported {
                 Reported::Executed(event) => {
-                    // The event of its verdict is the last it caused.
+                    // The verdict is the last event that a request causes.
                     assert_eq!(
                         (effects.len(), recorded.last().map(|(id, _)| *id)),
                         (1, Some(event)),
@@ -267,8 +267,8 @@ impl Ledger {
         count
     }
 
-    /// `requests show` says the same as the events do: of all that was not plainly executed, and of
-    /// some that were.
+    /// Checks that `/v1/requests/ID` agrees with the events, for a sample of the executed requests and up to
+    /// 200 of the others.
     fn check_request_states(
         &self,
         cluster: &Cluster,

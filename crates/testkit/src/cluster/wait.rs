@@ -1,4 +1,4 @@
-//! Waits that panic after [`TIMEOUT`]. A cluster prints the log and the status of each member then.
+//! Waits that panic after [`TIMEOUT`]. On a panic, the cluster prints each member's log and status.
 
 use super::TIMEOUT;
 use crate::{Cli, wait_for};

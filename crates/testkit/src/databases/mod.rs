@@ -17,7 +17,7 @@ pub fn postgres_version() -> Outcome<u32> {
     newest.ok_or_else(|| Failure("PostgreSQL is not installed; run: make setup".into()))
 }
 
-// Each script creates its database at the first start. Logs and caches are small, so that small volumes do.
+// Each script creates its database at the first start. Logs and caches are small, to fit small volumes.
 
 const POSTGRES: &str = r#"#!/bin/sh
 set -e
@@ -137,8 +137,9 @@ impl Database {
         Programs { programs: &programs, data, files: &files, config: &config }.build(layout, self.name())
     }
 
-    /// Its manifest, with the route at `listen`. The release `broken` exits at its start. Nodes with the label `db=yes` are
-    /// preferred. The text ends in the table of the volume, so more of its keys can be appended.
+    /// Its manifest, with the route at `listen`. The release `broken` exits at its start. Nodes with the
+    /// label `db=yes` are preferred. The text ends in the table of the volume, so more of its keys can be
+    /// appended.
     pub fn manifest(self, layout: &Path, listen: u16, release: &str) -> String {
         let (name, layout, port, path) = (self.name(), layout.display(), self.port(), self.path());
         let size = if self == Self::Sqlite { "32Mi" } else { "128Mi" };

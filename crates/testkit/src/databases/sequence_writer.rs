@@ -58,12 +58,12 @@ impl Numbers {
         Ok(numbers)
     }
 
-    /// Connects on `host` from now on. A host that has rebooted is a new one.
+    /// Uses `host` for new connections. Call this after a reboot, which replaces the host's namespace.
     pub fn follow(&self, host: &Host) {
         *self.shared.host.lock() = host.clone();
     }
 
-    /// Runs a statement on a new connection, again until it succeeds.
+    /// Runs a statement on a new connection, retrying until it succeeds.
     pub fn query(&self, statement: &str) -> Outcome<Vec<String>> {
         let mut last = String::new();
         let rows = wait_for(&format!("{} to answer {statement}", self.database.name()), TIMEOUT, || {
@@ -82,18 +82,19 @@ impl Numbers {
         waited.map_err(|failure| Failure(format!("{failure}: {:?}", self.shared.tally.lock().reasons)))
     }
 
-    /// The writes since the last call.
+    /// Returns the results since the last call.
     pub fn take(&self) -> Tally {
         std::mem::take(&mut self.shared.tally.lock())
     }
 
-    /// Checks that the database has every number that was acknowledged. Returns how many these are.
+    /// Checks that the database has every acknowledged number. Returns their count.
     pub fn check(&self) -> Outcome<usize> {
         self.check_restored(u64::MAX, u64::MAX)?;
         Ok(self.shared.acknowledged.lock().len())
     }
 
-    /// Checks that only numbers are missing that were acknowledged between these times, and forgets them. Returns how many.
+    /// Checks that every missing number was acknowledged between these times. Stops tracking the missing
+    /// numbers, and returns their count.
     pub fn check_restored(&self, from_ms: u64, to_ms: u64) -> Outcome<usize> {
         let mut missing = self.shared.acknowledged.lock().clone();
         let rows = self.query("select n from numbers")?;

@@ -11,7 +11,7 @@ use std::{
 
 /// How long a statement may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The line that follows the rows of a statement that succeeded. Each client ends at the first error.
+/// The marker line after the rows of a successful statement. Each client exits at the first error.
 const DONE: &str = "done";
 
 /// One connection. Its client is killed when it is dropped.
@@ -21,7 +21,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// Starts a client on `host` for the database's route on that host. It ends with the calling thread.
+    /// Starts a client on `host` for the database's route there. It is killed when the calling thread exits.
     pub fn open(database: Database, host: &Host) -> Outcome<Self> {
         let (address, port) = (host.address().to_string(), database.route().to_string());
         let (program, arguments): (_, &[&str]) = match database {

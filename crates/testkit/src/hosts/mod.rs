@@ -7,7 +7,8 @@
 //!   the client      the last address; the hosts' default gateway, which forwards nothing
 //! ```
 //!
-//! Hosts share the file system, so each can read an image in an OCI layout (`oci:PATH:TAG`). Logs are in `logs/NAME.log`.
+//! Hosts share the file system, so each can read an image in an OCI layout (`oci:PATH:TAG`). Logs are in
+//! `logs/NAME.log`.
 
 mod partitions;
 pub use partitions::Traffic;
@@ -35,7 +36,7 @@ use std::{
 
 /// The port of the API on host 0.
 const API_PORT: u16 = 7070;
-/// The pause between commands that poll, which cost more than most checks.
+/// The extra pause between polls, because polling with CLI commands is expensive.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// The timeout of a single request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
@@ -84,7 +85,7 @@ impl Hosts {
     /// The disk of a host.
     ///
     /// # Panics
-    /// It has none of its own.
+    /// The host has no disk from [`Hosts::add_disk`].
     pub fn disk(&self, index: usize) -> &Disk {
         self.machines[index].disk.as_ref().expect("a disk was added")
     }
@@ -129,10 +130,10 @@ impl Hosts {
         })
     }
 
-    /// Cuts the power of a host: it drops all packets, and all its processes and containers are killed. Its files stay;
-    /// on a disk of its own, only what was synced.
+    /// Cuts the power of a host: drops all its packets and kills its processes and containers. Its files are
+    /// kept; with its own disk, only synced data is.
     pub fn kill(&mut self, index: usize) -> Outcome {
-        // Silent first, so that no peer sees a connection close.
+        // Drop packets first, so that no peer sees a connection close.
         self.host(index).cut(Direction::Both);
         self.machines[index].is_off = true;
         self.machines[index].disk.as_ref().map_or(Ok(()), Disk::cut_power)?;
@@ -176,12 +177,13 @@ impl Hosts {
         self.dir.join(Self::name(index))
     }
 
-    /// The URL of the API for other hosts. A join token has the fingerprint.
+    /// The URL of the API for other hosts. The certificate fingerprint is part of the join token.
     pub fn url(&self) -> String {
         format!("https://{}:{API_PORT}", self.host(0).address())
     }
 
-    /// A command for a host, without `HOLDFAST_` variables of the caller. Only host 0 has the owner's context.
+    /// A command for a host, without `HOLDFAST_` variables of the caller. Only host 0 has the owner's
+    /// context.
     pub fn program(&self, index: usize, program: impl AsRef<OsStr>) -> Command {
         let mut command = crate::clean_command(program);
         self.host(index).run_here(command.current_dir(&self.dir).env("HOLDFAST_CONFIG", self.context(index)));
@@ -260,7 +262,8 @@ impl Hosts {
         self.client().inside(|| get_blocking(target, path, REQUEST_TIMEOUT))
     }
 
-    /// Waits until `condition` returns a value. The error has the nodes, the instances and the end of each log.
+    /// Waits until `condition` returns a value. The error has the nodes, the instances and the end of each
+    /// log.
     pub fn wait<T>(&self, what: &str, mut condition: impl FnMut() -> Option<T>) -> Outcome<T> {
         let poll = || {
             condition().or_else(|| {
@@ -293,7 +296,8 @@ impl Hosts {
     fn clear(&mut self, index: usize) -> Outcome {
         let links = self.host(index).shell("ip -brief link").unwrap_or_default();
         crate::disk::thaw_below(&self.data(index));
-        // The roles first, so that none restarts anything. Monitors later, because containers are found through them.
+        // Kill the roles first, so that they restart nothing, and `conmon` last, because containers are found
+        // through it.
         let is_monitor = |process: &Stamp| {
             fs::read_to_string(format!("/proc/{}/comm", process.pid))
                 .is_ok_and(|name| name.trim() == "conmon")

@@ -1,6 +1,7 @@
 //! Network partitions between hosts.
 //!
-//! The receiver drops the packets, so that the sender gets no error, as on a real network. The client is never cut off.
+//! The receiver drops the packets, so that the sender gets no error, as on a real network. The client is
+//! never cut off.
 
 use super::{API_PORT, Hosts};
 use crate::net::Direction;
@@ -34,7 +35,7 @@ impl Hosts {
         }
     }
 
-    /// Ends all cuts. Hosts that are off stay silent.
+    /// Removes all partitions. Powered-off hosts stay unreachable.
     pub fn heal(&self) {
         (0..self.count())
             .filter(|index| !self.machines[*index].is_off)

@@ -11,7 +11,8 @@ const HOST: &str = "demo.example";
 /// The interval between the requests of each client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Three hosts. Host 0 has the server, hosts 0 and 1 have an edge, and all have an agent unless their flags say otherwise.
+/// Three hosts. Host 0 has the server, hosts 0 and 1 have an edge, and all have an agent unless their flags
+/// say otherwise.
 pub struct Site {
     /// The clients of each edge. They do not fail over to the other.
     loads: Vec<Load>,
@@ -36,7 +37,8 @@ impl Site {
         Ok(Self { loads: Vec::new(), authority, hosts })
     }
 
-    /// The manifest of the app, with a TLS, a TCP and an HTTP route. `process`: additional lines for its process.
+    /// The manifest of the app, with a TLS, a TCP and an HTTP route. `process`: additional lines for its
+    /// process.
     pub fn manifest(&self, version: &str, process: &str) -> String {
         let image = format!("oci:{}:{version}", self.hosts.dir().join("image").display());
         let replicas = Self::REPLICAS as u32;
@@ -72,7 +74,7 @@ impl Site {
         Ok(())
     }
 
-    /// Starts the load on a page, or moves it there. Returns the results so far.
+    /// Starts the load on `path`, replacing any current load. Returns the results of the replaced load.
     pub fn start_load(&mut self, path: &'static str) -> Outcome<Tally> {
         let start = |edge| {
             let routes = self.routes(edge)?;
@@ -102,7 +104,8 @@ impl Site {
         Ok(rows.filter_map(|row| row["id"].as_str().map(str::to_owned)).collect())
     }
 
-    /// Waits until all replicas are ready on these hosts, and each answers through each edge. Returns their ids.
+    /// Waits until all replicas are ready on these hosts, and each answers through each edge. Returns their
+    /// ids.
     pub fn wait_full_strength(&self, hosts: &[usize]) -> Outcome<BTreeSet<String>> {
         let ready = self.hosts.wait(&format!("all replicas to be ready on hosts {hosts:?}"), || {
             self.ready_on(hosts).ok().filter(|ready| ready.len() == Self::REPLICAS)

@@ -27,7 +27,7 @@ impl VolumeSite {
         Self::start_on(hosts)
     }
 
-    /// The same on hosts that were never started.
+    /// As [`VolumeSite::start`], on given hosts that have not been started yet.
     pub fn start_on(mut hosts: Hosts) -> Outcome<Self> {
         let count = hosts.count();
         hosts.add_flags(0, &["--node-lease", if count == 1 { "60s" } else { "6s" }]);
@@ -98,7 +98,7 @@ impl VolumeSite {
         waited.map_err(|failure| Failure(format!("{failure}\n{}", self.report(app))))
     }
 
-    /// Waits until the gap of a hand-over of `data` is reported, and returns it.
+    /// Waits until the downtime of the last handover of `data` is reported. Returns it in milliseconds.
     pub fn gap_ms(&self, app: &str) -> Outcome<u64> {
         self.hosts.wait("the gap to be reported", || {
             let row = self.row(app, "data").ok()?;
@@ -119,7 +119,7 @@ impl VolumeSite {
         self.newest(app, "backups")
     }
 
-    /// Backs `data` up and verifies that, and returns the row of the backup.
+    /// Backs up `data`, verifies the backup, and returns its row.
     pub fn proven_backup(&self, app: &str) -> Outcome<Value> {
         self.backup(app)?;
         self.volumes(app, &["verify", "data"])?.executed()?;
@@ -137,7 +137,8 @@ impl VolumeSite {
         newest.ok_or_else(|| Failure(format!("no {list} in {row}")))
     }
 
-    /// Has a guarded action of `holdfast volumes` explained, and confirms it as a script does. Returns the explanation.
+    /// Runs a guarded `holdfast volumes` command with `--explain`, then with `--confirm`. Returns the
+    /// explanation.
     pub fn confirm(&self, app: &str, arguments: &[&str]) -> Outcome<Value> {
         let explained =
             self.volumes(app, &[arguments, &["--explain", "--json"]].concat())?.executed()?.json()?;
@@ -149,7 +150,8 @@ impl VolumeSite {
         Ok(explained)
     }
 
-    /// Restores `data` with these flags, and waits until an instance has the new volume. Returns the explanation.
+    /// Restores `data` with these flags, and waits until an instance has the new volume. Returns the
+    /// explanation.
     pub fn restore(&self, app: &str, flags: &[&str]) -> Outcome<Value> {
         let old = self.running(app);
         let explained = self.confirm(app, &[&["restore", "data"], flags].concat())?;
@@ -165,7 +167,7 @@ impl VolumeSite {
         self.wait_state(app, "data", "in_use").map(drop)
     }
 
-    /// From when to when writes are lost according to the explanation of a restore, as in [`crate::now_ms`].
+    /// The time window of lost writes in the explanation of a restore, in the unit of [`crate::now_ms`].
     pub fn named_loss(explained: &Value) -> Outcome<(u64, u64)> {
         let time = |name: &str| explained["facts"][name].as_u64();
         let named = time("lost_from").zip(time("lost_to"));
@@ -180,7 +182,7 @@ impl VolumeSite {
     /// Sends SIGKILL to all processes of an app, and waits until they are gone.
     pub fn kill(&self, app: &str) -> Outcome {
         let victims = self.hosts.wait(&format!("{app} to run"), || self.running(app).pop())?.1.processes;
-        // The first process last: with it the others would end in the kernel's order.
+        // Kill the container's init last: when it dies, the kernel kills the others in its own order.
         victims.iter().rev().for_each(|process| process.kill(libc::SIGKILL));
         crate::wait_for("the killed processes to end", Hosts::TIMEOUT, || {
             victims.iter().all(|process| !process.runs()).then_some(())

@@ -10,7 +10,7 @@ use std::{
     thread,
 };
 
-/// Passes connections to the edge, but only those for alpha: so beta can answer only over a connection to alpha.
+/// Proxies only connections with alpha's SNI, so beta is reachable only by reusing a connection to alpha.
 fn only_to_alpha(edge: u16) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = listener.local_addr().expect("an address").port();
@@ -50,7 +50,7 @@ pub fn each_app_answers_for_itself(shop: &Shop) -> Outcome {
         let text = browser.page_text();
         (!text.contains("ERR_")).then(|| format!("{text} by {}", protocol.as_str().unwrap_or_default()))
     };
-    // A browser closes its connections when the machine's network changes, as it does by other tests.
+    // Retry: Chromium drops its connections when other tests change the machine's network.
     let seen = wait_for("three pages over one connection", TIMEOUT, || {
         apps.map(visit).into_iter().collect::<Option<Vec<_>>>()
     })?;
@@ -63,7 +63,7 @@ pub fn each_app_answers_for_itself(shop: &Shop) -> Outcome {
              socket.onclose = () => done(null);"
         );
         let answer = wait_for("a WebSocket", TIMEOUT, || {
-            // With an HTTP/2 connection to the host, which the WebSocket may use.
+            // Open an HTTP/2 connection first, which the WebSocket may reuse.
             browser.try_go(&format!("https://{app}.shop.test:{edge}/")).ok()?;
             browser.script_async(&talk).as_str().map(str::to_owned)
         })?;

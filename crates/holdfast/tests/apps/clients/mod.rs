@@ -17,7 +17,7 @@ const HTTP: &str = r#"
     { host = "HOST", path = "/socket", process = "web", port = "socket" },
     { host = "HOST", path = "/shop.Shop", process = "web", port = "rpc" },"#;
 const PASSTHROUGH: &str = r#"{ host = "HOST", process = "web", port = "http" }"#;
-/// Routes to ports that speak something else.
+/// Routes whose mode does not match the protocol of their port.
 const WRONG: &str = r#"
     { host = "a.HOST", process = "web", port = "other", mode = "http" },
     { host = "b.HOST", process = "web", port = "rpc", mode = "tls" },"#;
@@ -73,7 +73,7 @@ impl Shop {
         Ok(Self { platform })
     }
 
-    /// Deploys an app that calls itself `name`.
+    /// Deploys an app that identifies itself as `name` in its responses.
     fn deploy(&self, app: &str, name: &str, routes: &str) -> Outcome {
         let (scheme, port, other) =
             if routes == PASSTHROUGH { ("https", 8443, 8080) } else { ("http", 8080, 8443) };
@@ -96,7 +96,7 @@ impl Shop {
             ]"#,
             self.platform.dir().display()
         );
-        // The app knows only its own names, and the check learns them from a route to its port.
+        // The app accepts only its own host names. Without a route to its port, the health check needs one.
         let named = "health = { host = \"probe.shop.test\",";
         let manifest =
             if routes.contains("port = \"http\"") { manifest } else { manifest.replace("health = {", named) };
@@ -113,7 +113,7 @@ impl Shop {
         run(curl.args(["--connect-to", "::127.0.0.1:"]).args(arguments))
     }
 
-    /// Waits until the output of a command is as wanted, and returns it.
+    /// Waits until the output of a command satisfies `is_wanted`, and returns it.
     fn wait_output(&self, command: &[&str], is_wanted: impl Fn(&str) -> bool) -> Outcome<String> {
         let mut last = String::new();
         let waited = wait_for(&command.join(" "), TIMEOUT, || {
@@ -201,7 +201,7 @@ fn no_request_fails_during_a_deploy(shop: &Shop) -> Outcome {
         Ok::<_, Failure>(())
     };
     let before: Vec<String> = shop.platform.running().into_iter().map(|one| one.instance).collect();
-    // Until the old instance has ended.
+    // The load runs until the old instance has exited.
     let is_replaced =
         || shop.platform.running().iter().filter(|one| before.contains(&one.instance)).count() == 1;
     thread::scope(|scope| {
