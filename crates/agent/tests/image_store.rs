@@ -367,7 +367,7 @@ async fn wait_for_status(store: &ImageStore, image: &Digest, wanted: &str) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), reached).await.expect("it gets that far");
+    tokio::time::timeout(Duration::from_secs(20), reached).await.expect("the pull progresses");
 }
 
 fn ensure(store: &ImageStore, image: &PinnedImage) -> JoinHandle<Result<Arc<UnpackedImage>, ImageError>> {
@@ -507,7 +507,8 @@ async fn full_disk_is_reported_and_unused_images_are_evicted() {
     for half_made in ["tmp", "partial"] {
         assert!(names(&fixture.images().join(half_made)).is_empty(), "what did not fit was given back");
     }
-    // A disk this small is always nearly full, so everything is removed except images that are kept or in use.
+    // A disk this small is always nearly full, so everything is removed except images that are kept or in
+    // use.
     let freed = store.evict_unused(&BTreeSet::from([two.digest.clone()]), Evict::AsNeeded).expect("evicted");
     assert!(freed.bytes() < 1 << 20, "{freed}: documents, and no layer");
     assert!(store.cached(&one.digest).is_some() && store.cached(&two.digest).is_some());

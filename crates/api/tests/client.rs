@@ -1,4 +1,4 @@
-//! The client against a server that misbehaves: what it says must be what can be known.
+//! The client against a misbehaving server: its errors must claim only what it can know.
 
 use futures_util::StreamExt;
 use holdfast_api::{
@@ -49,7 +49,7 @@ impl Fake {
     }
 }
 
-/// Reads a head and as much body as it announces.
+/// Reads a request head and the body of the announced length.
 fn read_request(stream: &mut UnixStream) -> String {
     let mut bytes = Vec::new();
     let mut piece = [0; 1024];
@@ -97,10 +97,10 @@ async fn sends_nothing_to_impostor_on_server_port() {
     let ClientError::NotSent { why, .. } = error else { panic!("{error:?}") };
     assert!(why.contains("does not prove") && why.contains("#sha256="), "{why}");
     assert_eq!(taken.join().expect("no panic"), b"");
-    // As a server that was killed leaves its socket behind.
+    // A stale socket, as left by a killed server.
     drop(local_socket::listen(address).expect("root"));
     drop(UnixListener::bind(local_socket::path(address)).expect("root"));
-    let error = client.read(routes::WHOAMI, &[]).await.expect_err("none listens there");
+    let error = client.read(routes::WHOAMI, &[]).await.expect_err("no listener");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
 }
 
@@ -126,12 +126,12 @@ async fn dropped_connection_is_unknown_outcome_and_not_retried() {
         "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{receipt}",
         receipt.len()
     );
-    // At once, before anything is read.
+    // The connection is closed before the request is read.
     let fake = Fake::start(drop);
     let error = scale(&fake.url).await.expect_err("cut");
     assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
     assert_eq!(fake.connections.load(Ordering::SeqCst), 1);
-    // After the request, with every possible length of the answer but the whole.
+    // The response is truncated at every possible length.
     for length in 0..whole.len() {
         let fake = Fake::answering(&whole.as_bytes()[..length]);
         let error = scale(&fake.url).await.expect_err("cut");
@@ -201,7 +201,7 @@ async fn stream_delivers_plans_and_requests_and_errors_on_eof() {
     assert!(matches!(&messages[2], Err(ClientError::Unknown { .. })), "{messages:?}");
 }
 
-/// A server says with each answer what time it is there.
+/// Every response carries the server's time.
 #[tokio::test]
 async fn rejected_request_id_reports_clock_skew() {
     let refused = |code| serde_json::to_string(&Problem::new(code, "refused")).expect("plain data");

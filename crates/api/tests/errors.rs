@@ -1,4 +1,4 @@
-//! Every code has its page under `docs/errors`, every page its code, and both say the same.
+//! Error codes and the pages under `docs/errors` match one to one, and agree in content.
 
 #![allow(clippy::disallowed_methods, reason = "a test reads the project's files")]
 

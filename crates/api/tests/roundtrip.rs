@@ -1,4 +1,4 @@
-//! Every type of the contract, filled with arbitrary values, reads back from its JSON as itself.
+//! Every API type, filled with arbitrary values, round-trips through JSON.
 
 use holdfast_api::*;
 use holdfast_types::{
@@ -20,7 +20,7 @@ fn same<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) -> T {
     value
 }
 
-/// What an arbitrary value of any type is made from.
+/// The seed for an arbitrary value of any type.
 #[derive(Clone, Debug)]
 struct Seed {
     n: u64,

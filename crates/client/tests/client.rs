@@ -1,5 +1,5 @@
-//! The client against servers that fail in every way it is made for. They keep one history in memory and
-//! can be cut off, lag behind, or let no stream through; time is tokio's, which jumps when all wait.
+//! The client against failing servers. They share one in-memory history and can be partitioned, lag, or block
+//! streams. Time is tokio's paused clock, which advances when all tasks are idle.
 
 use async_trait::async_trait;
 use futures_util::StreamExt;
@@ -23,7 +23,7 @@ use std::{
 use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// What all servers of a cluster know.
+/// The history shared by all servers of a cluster.
 #[derive(Debug)]
 struct History {
     log: String,
@@ -39,7 +39,7 @@ impl History {
         Arc::new(Self { log, head, values: Mutex::default(), heartbeats: Mutex::default() })
     }
 
-    /// One more event: this key is its number.
+    /// Appends an event that sets this key to the event's number.
     fn write(&self, key: &str) -> u64 {
         let mut values = self.values.lock().expect("no panic");
         let event = values.len() as u64 + 1;
@@ -94,12 +94,12 @@ fn row(key: &str, event: u64) -> ValueRow {
 struct Fake {
     name: &'static str,
     history: Mutex<Arc<History>>,
-    /// Moves on when its connections are to end.
+    /// Any change closes its open connections.
     up: watch::Sender<bool>,
     allows_streams: AtomicBool,
-    /// So many events it has not heard of.
+    /// The number of events that it lags behind.
     lag: AtomicU64,
-    /// Since when it is cut off from the other servers, if it is.
+    /// Since when it is partitioned from the other servers, if it is.
     alone: Mutex<Option<Instant>>,
     pages: AtomicU64,
     /// It receives heartbeats, and its responses are lost.
@@ -128,7 +128,7 @@ impl Fake {
         self.up.send_replace(true);
     }
 
-    /// It is cut off from the other servers, or is not any more. Clients still reach it.
+    /// Partitions it from the other servers, or heals the partition. Clients still reach it.
     fn leave_alone(&self, alone: bool) {
         *self.alone.lock().expect("no panic") = alone.then(Instant::now);
     }
@@ -180,7 +180,7 @@ impl Server for Fake {
     async fn stream(&self, query: &WatchQuery) -> Result<News, ClientError> {
         let (history, first) = self.look(query)?;
         if !self.allows_streams.load(Ordering::Relaxed) {
-            // It opens, nothing comes, and after a while it is taken for lost.
+            // The stream opens, stays silent, and times out.
             let lost = ClientError::Unknown { server: self.name.into(), why: "timed out".into() };
             return Ok(futures_util::stream::once(async {
                 sleep(30).await;
@@ -194,7 +194,7 @@ impl Server for Fake {
             (history, head, up, at),
             |(history, mut head, mut up, at)| async move {
                 loop {
-                    // It was cut, and may be back by now: that is another connection.
+                    // Any outage ends this connection, even if the server is back by now.
                     if up.has_changed().unwrap_or(true) {
                         return None;
                     }
@@ -221,7 +221,7 @@ impl Server for Fake {
     }
 }
 
-/// A clock that goes with tokio's.
+/// A clock that follows tokio's.
 #[derive(Debug)]
 struct TokioClock(Instant);
 
@@ -312,7 +312,7 @@ async fn changes_arrive_once_in_order_despite_server_failures() {
     for round in 0..60_usize {
         let (down, other) = (&servers[round % 3], &servers[(round + 1) % 3]);
         down.cut();
-        // Another one lags: what it does not know yet is not lost, and what it repeats is not new.
+        // Another server lags: no change may be lost or delivered twice.
         other.lag.store(u64::from(round % 2 == 0), Ordering::Relaxed);
         let event = history.write(&format!("key{}", round % 7));
         let change = tokio::time::timeout(Duration::from_secs(120), changes.next()).await;

@@ -1,4 +1,4 @@
-//! The integration tests of this crate, as one executable: each further one costs a link.
+//! The integration tests of this crate, in one executable to save link time.
 
 mod client;
 mod python;

@@ -1,4 +1,4 @@
-//! The client for Python, which is an example for others: its own tests, run with all the rest.
+//! Runs the unit tests of the example Python client.
 
 use std::{path::Path, process::Command};
 

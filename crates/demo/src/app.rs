@@ -4,7 +4,8 @@
 //! `/etc/demo` (version, certificate, key). It stops without failed requests:
 //!
 //! - after SIGTERM it accepts no more connections, but answers all requests on open ones;
-//! - the next answer on a keep-alive connection has `Connection: close`, so that its client opens another one;
+//! - the next answer on a keep-alive connection has `Connection: close`, so that its client opens another
+//!   one;
 //! - it exits with 0 when the last connection is closed, at the latest after `LINGER`.
 //!
 //! | page | answer |
@@ -14,7 +15,7 @@
 //! | `/version` | the version alone |
 //! | `/echo` | the request's body |
 //! | `/given` | host name, the value of `greeting` in the configuration, and a fingerprint of the secret |
-//! | `/asks` | as `/`, after a request to the database of another app by its name, and to an external server by IPv4 |
+//! | `/asks` | as `/`, after calling another app's database by name and an external server over IPv4 |
 //! | `/crash` | none: the process aborts |
 //! | `/hang` | none, also to all later requests |
 //! | `/eat` | 200, then memory is allocated until the kernel kills the process |
@@ -139,7 +140,7 @@ async fn serve(app: Arc<App>, stop: watch::Sender<Option<Instant>>) -> io::Resul
     Ok(())
 }
 
-/// The TLS side, if the image holds a certificate.
+/// The TLS acceptor, if the image contains a certificate.
 fn acceptor() -> io::Result<Option<TlsAcceptor>> {
     let (certificate, key) = ("/etc/demo/cert.pem", "/etc/demo/key.pem");
     if !fs::exists(certificate)? {
@@ -163,7 +164,7 @@ async fn accept_secure(secure: Option<&(TcpListener, TlsAcceptor)>) -> io::Resul
     }
 }
 
-/// Accepts the connections in the backlog, because for their clients they are open.
+/// Accepts the connections in the listen backlog, which their clients already see as open.
 async fn accept_backlog(
     connections: &mut JoinSet<()>,
     app: &Arc<App>,
@@ -377,12 +378,12 @@ mod tests {
     #[test]
     fn one_complete_request_is_read_at_a_time() {
         let mut buffer = b"POST /echo HTTP/1.1\r\nContent-Length: 5\r\n\r\nhel".to_vec();
-        assert!(parse(&mut buffer).expect("sound so far").is_none());
+        assert!(parse(&mut buffer).expect("a valid prefix").is_none());
         buffer.extend_from_slice(b"loGET / HTTP/1.1\r\nConnection: Close\r\n\r\n");
-        let first = parse(&mut buffer).expect("sound").expect("whole");
+        let first = parse(&mut buffer).expect("valid").expect("complete");
         assert_eq!((first.path.as_str(), first.body.as_slice()), ("/echo", b"hello".as_slice()));
         assert!(first.keep == Keep::Alive);
-        let second = parse(&mut buffer).expect("sound").expect("whole");
+        let second = parse(&mut buffer).expect("valid").expect("complete");
         assert!(second.path == "/" && second.keep == Keep::Close && buffer.is_empty());
     }
 

@@ -1,4 +1,5 @@
-//! The phases of the demo on three hosts. Host 0 has the server, hosts 0 and 1 have an edge, and all run instances.
+//! The phases of the demo on three hosts. Host 0 has the server, hosts 0 and 1 have an edge, and all run
+//! instances.
 
 use crate::{
     scenario::{dependencies, heading, indent},
@@ -14,9 +15,9 @@ use std::{
 
 /// How long the edges may send requests to a host that does not answer.
 const DETECTION: Duration = Duration::from_secs(2);
-/// How long a state is kept, to count requests in it.
+/// How long a phase holds its state, to collect requests.
 const HOLD: Duration = Duration::from_secs(5);
-/// The page for which the app asks its database by name, and a server outside.
+/// The path at which the app calls its database by name, and an external server.
 const UPSTREAM_PATH: &str = "/asks";
 
 /// A run of the demo.
@@ -67,7 +68,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Ends a phase in which only requests may fail that began before the edges could notice the failure at `since`.
+    /// Ends a phase with a fault at `since`. Only requests that began before `since + DETECTION` may fail.
     fn record_failure(&mut self, name: &str, since: Instant) -> Outcome {
         let tally = self.site.take()?;
         let early = tally.failed_at.iter().filter(|began| **began < since + DETECTION).count();
@@ -186,7 +187,7 @@ impl Scenario {
         self.site.wait_state(1, "active")?;
         self.site.wait_full_strength(&[0, 2])?;
         self.site.spread()?;
-        // From here on without the database, which the instance on h1 cannot reach in the next phase.
+        // Switch to a path without the database, which the instance on h1 cannot reach in the next phase.
         let tally = self.site.start_load("/")?;
         let why = "serving traffic does not need the server";
         self.summary.add("the control plane is cut from a host", &tally, 0, why.to_owned());

@@ -1,8 +1,9 @@
 //! `demo-run`: runs Holdfast on this machine, causes failures, and counts failed requests.
 //!
-//! Its files are in `target/demo`, and it uses free loopback ports. At the end it stops everything, also after an error or
-//! Ctrl-C, unless it was started with `--keep`. Leftovers of a killed run are removed by the next one. `DEMO_OUTAGE_S` extends
-//! the outage of the server. With `--hosts=3` it runs three hosts in network namespaces instead.
+//! Its files are in `target/demo`, and it uses free loopback ports. At the end it stops everything, also
+//! after an error or Ctrl-C, unless it was started with `--keep`. Leftovers of a killed run are removed by
+//! the next one. `DEMO_OUTAGE_S` extends the outage of the server. With `--hosts=3` it runs three hosts in
+//! network namespaces instead.
 
 mod many_hosts;
 mod scenario;

@@ -1,5 +1,5 @@
-//! The phases of the demo. Each changes or breaks something under load, waits for the expected result, and counts failed
-//! requests.
+//! The phases of the demo. Each changes or breaks something under load, waits for the expected result, and
+//! counts failed requests.
 
 mod configuration;
 pub mod dependencies;
@@ -108,7 +108,7 @@ impl Scenario {
     fn manifest(&self, version: &str) -> String {
         let image = format!("{}/demo:{version}", self.registry.address());
         let manifest = Manifest { image: &image, host: HOST, tcp: self.platform.tcp_port(), replicas: 2 };
-        // The variables belong to the process, whose table the routes end.
+        // The variables belong in the process table, which ends at the first route.
         let text = manifest.text().replacen(
             "\n[[routes]]",
             &format!("{}\n[[routes]]", dependencies::variables()),
@@ -244,8 +244,8 @@ impl Scenario {
         running.into_iter().find(fits).ok_or_else(|| Failure("no instance to kill".into()))
     }
 
-    /// Checks that an instance that was killed runs and gets requests again, and that not more requests failed than the edge
-    /// has counted interrupted connections.
+    /// Checks that a killed instance restarts and gets requests again. Allows one failed request for each
+    /// connection that the edge counted as interrupted.
     fn check_recovery(&mut self, victim: &Running, before: &Metrics, name: &str) -> Outcome {
         let id = victim.instance.as_str();
         wait_for("the instance to run again", TIMEOUT, || {

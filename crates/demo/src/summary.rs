@@ -7,16 +7,17 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 /// The minimum number of requests of a complete run.
 pub const MIN_REQUESTS: u64 = 50_000;
 
-/// The same with several hosts, whose load is lighter.
+/// The minimum with several hosts, where the load is lighter.
 const MIN_REQUESTS_WITH_HOSTS: u64 = 10_000;
 
-/// Seconds to start an instance and route to it. An idle machine needs less than one; the rest is for a busy one.
+/// Seconds to start an instance and route to it. An idle machine needs less than one; the rest is for a busy
+/// one.
 pub const START_S: u64 = 10;
 
 /// Seconds for which a host of a cluster waits for its plan after a boot.
 pub const BOOT_WAIT_S: u64 = 10;
 
-/// What a phase is judged by.
+/// The pass criterion of a phase.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub enum Limit {
@@ -71,19 +72,21 @@ pub struct Summary {
     pub ready_ms: u64,
     /// Milliseconds from the start of agent and edge after the power failure to an answer on every route.
     pub cold_start_ms: u64,
-    /// Milliseconds from the start of `holdfast config publish` to the new value in an answer of every instance.
+    /// Milliseconds from the start of `holdfast config publish` to the new value in an answer of every
+    /// instance.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub config_seen_ms: Option<u64>,
-    /// With several hosts: milliseconds from the start of `holdfast join` until the node is ready and linked, at most.
+    /// With several hosts: the longest time in milliseconds from `holdfast join` until the node is ready and
+    /// linked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join_ms: Option<u64>,
-    /// With several hosts: milliseconds from the death of one until all replicas answer through each edge.
+    /// With several hosts: milliseconds from killing a host until all replicas answer through each edge.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub full_strength_ms: Option<u64>,
-    /// Milliseconds without PostgreSQL in its redeploy, as Holdfast tells them.
+    /// PostgreSQL's downtime during its redeploy in milliseconds, as reported by Holdfast.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handover_ms: Option<u64>,
-    /// Acknowledged numbers that the restore has lost, all from the time that its explanation named.
+    /// Acknowledged writes lost in the restore, all within the time window that `--explain` reported.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub numbers_lost: Option<usize>,
     /// Whether every view was the same after it was rebuilt from the log.

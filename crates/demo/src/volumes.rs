@@ -1,4 +1,4 @@
-//! The demo's chapter on volumes: PostgreSQL on `h1`, and a client that writes numbers through the edge on `h0`.
+//! The demo's volume phases: PostgreSQL on `h1`, and a client that writes through the edge on `h0`.
 
 use crate::{
     scenario::{heading, indent},
@@ -58,14 +58,14 @@ impl VolumeScenario<'_> {
         Ok(())
     }
 
-    /// Ends a phase in which the database may be away for `allowed_s` seconds.
+    /// Ends a phase in which the database may be down for `allowed_s` seconds.
     fn record_outage(&mut self, name: &str, allowed_s: u64, why: &str) -> Outcome {
         self.check()?;
         self.summary.add_outage(name, &self.numbers.take(), allowed_s, why);
         Ok(())
     }
 
-    /// Checks that PostgreSQL runs once, on this host.
+    /// Checks that exactly one PostgreSQL instance runs, and that it is on this host.
     fn runs_on(&self, index: usize) -> Outcome {
         let hosts: Vec<usize> = self.site.running(APP).into_iter().map(|(index, _)| index).collect();
         if hosts == [index] {

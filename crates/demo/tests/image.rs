@@ -27,5 +27,5 @@ fn an_image_is_built_pushed_and_found() {
     assert!(tags.contains("\"v1\"") && tags.contains("\"v3\""), "{tags}");
     registry.kill_hard();
     assert!(get_plain(&registry.address(), "/v2/", Duration::from_secs(1)).is_err());
-    fs::remove_dir_all(&dir).expect("a folder of our own");
+    fs::remove_dir_all(&dir).expect("the directory is removed");
 }

@@ -1,6 +1,6 @@
-//! How fast the rollout planner places 100,000 instances on 1,000 hosts from nothing, and plans after one change.
-//! Writes `target/bench/planner.json`. The planner's time does not include deciding and applying its steps, which is
-//! reported beside it; there is no log.
+//! How fast the rollout planner places 100,000 instances on 1,000 empty hosts, and replans after one change.
+//! Deciding and applying the steps is timed separately; no log is written. Writes
+//! `target/bench/planner.json`.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement needs a clock and leaves a file behind")]
 
@@ -56,11 +56,11 @@ impl Cluster {
             self.rng_state.wrapping_mul(0x2360_ED05_1FC6_5DA4_4385_DF64_9FCC_F645).wrapping_add(1);
         let (actor, random) = (Actor::System, self.rng_state >> 13);
         let context = Context { now: NOW, actor, judged: None, request: None, cause: None, random };
-        let decision = decide(&self.state, command, &context).expect("no step of a round is refused");
+        let decision = decide(&self.state, command, &context).expect("the command is accepted");
         decision.events.into_iter().for_each(|event| self.write(event));
     }
 
-    /// A host in one of three zones; every second has an SSD, and every hundredth an edge.
+    /// Adds a host in one of three zones. Every second host has an SSD, and every hundredth an edge.
     fn join(&mut self, nth: u32) {
         let (node, join) = (NodeId::from_u128(u128::from(nth) + 1), TokenId::from_u128(1));
         let is_edge = nth.is_multiple_of(100);
@@ -85,7 +85,7 @@ impl Cluster {
         self.observed.nodes.insert(node, status);
     }
 
-    /// An app; a quarter each require a label, prefer one, want one per host, or have no rules.
+    /// Deploys an app. Apps rotate through the placement rules: require, prefer, one per host, none.
     fn apply(&mut self, nth: u32, replicas: u32) {
         let mut process = Process { replicas, ..Process::new(ByteSize::from_mib(64)) };
         let ssd = [holdfast_types::parse_label("disk=ssd").expect("a label")].into();
@@ -120,7 +120,8 @@ impl Cluster {
         }));
     }
 
-    /// Plans in rounds until everything is placed. Returns the time of planning, and of deciding and applying.
+    /// Plans in rounds until everything is placed. Returns the time of planning, and of deciding and
+    /// applying.
     fn fill(&mut self) -> (Duration, Duration) {
         let (mut planning, mut applying) = (Duration::ZERO, Duration::ZERO);
         while self.state.instances.len() < INSTANCES as usize {
@@ -129,7 +130,7 @@ impl Cluster {
             let steps: Vec<_> =
                 envs.flat_map(|env| round.rollout(&self.state, *env, &self.observed, NOW)).collect();
             planning += start.elapsed();
-            assert!(!steps.is_empty(), "there is room for all");
+            assert!(!steps.is_empty(), "the planner made no progress");
             let start = Instant::now();
             steps.iter().for_each(|step| self.submit(&step.command));
             applying += start.elapsed();
@@ -160,7 +161,7 @@ impl Cluster {
     }
 }
 
-/// The figures for apps of this many replicas, as members of a JSON object.
+/// The results for apps with this many replicas, as fields of a JSON object.
 fn measure(replicas: u32) -> String {
     let mut cluster = Cluster { rng_state: 11, ..Cluster::default() };
     cluster.observed.since = NOW;

@@ -1,5 +1,5 @@
-//! How fast a log of a million events is folded: decoding alone, and decoding with the decision
-//! state, all views and their fingerprints. Writes `target/bench/replay.json`.
+//! How fast a log of a million events is replayed: decoding alone, and decoding plus the decision state, all
+//! views and their fingerprints. Writes `target/bench/replay.json`.
 
 #![allow(clippy::disallowed_methods, reason = "a measurement needs a clock and leaves a file behind")]
 
@@ -21,8 +21,7 @@ const NODES: u64 = 50;
 const APPS: u64 = 200;
 const REPLICAS: u64 = 4;
 
-/// Writes a log as a year of deploys would: one app after the other gets a release, four fresh
-/// instances, and lets go of the four before.
+/// Generates a log of many deploys: each app in turn gets a release and replaces its four instances.
 struct Writer {
     state: State,
     log: Vec<Vec<u8>>,

@@ -1,6 +1,6 @@
-//! Awkward values: read back as they were in each format, and read alike by the parsers that people use.
+//! Awkward values round-trip in each format, and common parsers read them the same way.
 //!
-//! `values.json` has them; the command line's tests send the same ones through every pair of ways in and out.
+//! They are in `values.json`; the CLI tests send the same values through every input and output format.
 
 use holdfast_formats::{Fields, Format, dotenv, read, without_line_end, write};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 const VALUES: &str = include_str!("values.json");
 
-/// Each value by a key of its own; the texts are names as well.
+/// Each value under its own key. The strings are also used as keys, under `names`.
 fn values() -> Fields {
     let values: Vec<Value> = serde_json::from_str(VALUES).expect("JSON");
     let names = values.iter().filter_map(Value::as_str).zip(0..);
@@ -28,7 +28,7 @@ fn has_null(value: &Value) -> bool {
     }
 }
 
-/// Those that TOML can hold: it has no `null`, and no whole number above 63 bits.
+/// The values that TOML can represent: it has no `null`, and no integer above 63 bits.
 fn for_toml() -> Fields {
     values().into_iter().filter(|(_, value)| !has_null(value) && *value != json!(u64::MAX)).collect()
 }
@@ -51,7 +51,7 @@ fn documents_round_trip() {
     assert_eq!(found, wanted);
 }
 
-/// The same numbers, as far as a reader has them: JavaScript rounds whole ones above 53 bits.
+/// Equality with numbers compared as floats: JavaScript rounds integers above 53 bits.
 fn is_same(one: &Value, other: &Value) -> bool {
     match (one, other) {
         (Value::Number(one), Value::Number(other)) => one.as_f64() == other.as_f64(),

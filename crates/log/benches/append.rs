@@ -1,6 +1,6 @@
-//! What the log costs over the disk it lies on: acknowledged appends per second from one writer and
-//! from 64, against the same entries written without consensus or threads, and against bare writes with
-//! `fdatasync` of the same size, on the same disk, in the same run. Medians of five, taken in turns so that a change of the machine's mood meets both.
+//! The log's overhead over the raw disk: acknowledged appends per second from 1 and 64 writers, compared with
+//! the same entries written without consensus or threads, and with plain writes of the same size plus
+//! `fdatasync`. Reports medians of five interleaved runs, so that background noise affects all alike.
 
 #![allow(
     clippy::disallowed_methods,
@@ -24,7 +24,7 @@ use std::{
 
 const RUNS: usize = 5;
 const RUN: Duration = Duration::from_secs(1);
-/// A usual event; its record has 101 bytes more, and the bare write is of the record's size.
+/// The size of a typical event. Its record adds a header and padding; the raw write has the record's size.
 const EVENT: usize = 200;
 const RECORD: usize = (101 + 4 + EVENT).next_multiple_of(8);
 
@@ -46,7 +46,7 @@ fn raw(dir: &Path) -> f64 {
     rate
 }
 
-/// Entries per second that are written to the log, so many with each sync.
+/// Entries per second written directly to the WAL, `together` per sync.
 fn bare(dir: &Path, together: usize) -> f64 {
     let (disk, node): (Arc<dyn Disk>, _) = (Arc::new(RealDisk), NodeId::from_u128(1));
     Wal::create(&disk, dir, "bench", node).expect("creates");
@@ -64,7 +64,7 @@ fn bare(dir: &Path, together: usize) -> f64 {
     rate
 }
 
-/// A cluster of one over the same kind of log, that may write.
+/// Opens a single-member cluster log, and waits until it accepts writes.
 fn open_cluster(dir: &Path) -> ClusterLog {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     Wal::create(&disk, dir, "bench", NodeId::from_u128(1)).expect("creates");

@@ -1,5 +1,5 @@
-//! The log of a cluster: the same promises as any log, on one, three and five members in one process,
-//! each with a directory of its own on the real disk, and messages passed in memory.
+//! The replicated log, with one, three and five members in one process. Most use a directory on the real
+//! disk; messages are passed in memory.
 
 #![allow(
     clippy::disallowed_methods,
@@ -24,8 +24,8 @@ use holdfast_rt::RealDisk;
 use holdfast_types::{Epoch, EventId, NodeId};
 use std::{cell::Cell, collections::BTreeSet, sync::Arc, time::Duration};
 
-/// Where an operator decides, so that on a busy machine the lead stays where it is. With a long lease: the largest
-/// batch can take seconds there, and a leader refuses writes when the last answer of a majority is older than that.
+/// Uses manual failover, so that the leader does not change on a busy machine. The lease is long because the
+/// largest batch can take seconds there, and a leader rejects writes once its lease has expired.
 fn run_conformance_suite(count: u128) {
     let election = (10 * ELECTION.0, 10 * ELECTION.1);
     // Each cluster runs until the suite asks for the next log.
@@ -60,7 +60,7 @@ fn texts(log: &ClusterLog) -> Vec<String> {
     records.iter().map(|record| String::from_utf8_lossy(&record.bytes).into_owned()).collect()
 }
 
-/// Retries until the lease of the old primary has expired; until then its followers vouch for it.
+/// Retries until the old primary's lease has expired; until then its followers deny the promotion.
 fn promote(cluster: &TestCluster, log: &ClusterLog, reason: &[u8]) -> Epoch {
     wait_for("a promotion", || match cluster.block_on(log.promote(reason)) {
         Promotion::Succeeded(epoch) => Some(epoch),
@@ -95,7 +95,7 @@ fn acknowledged_writes_survive_leader_loss() {
         let leader = cluster.leader();
         for _ in 0..20 {
             let head = leader.head().event;
-            leader.append(head, event(&format!("{written}"))).wait().expect("a majority lives");
+            leader.append(head, event(&format!("{written}"))).wait().expect("a majority is up");
             written += 1;
         }
         let gone = leader.node();
@@ -124,9 +124,9 @@ fn fm_p7_a_leader_that_is_cut_off_cannot_commit() {
     let lonely = old.append(EventId::new(1), event("lonely"));
     let new = cluster.next_leader(&old);
     let refused = old.append(EventId::new(2), event("later"));
-    new.append(EventId::new(1), event("after")).wait().expect("the majority goes on");
+    new.append(EventId::new(1), event("after")).wait().expect("the majority writes");
     cluster.network.heal();
-    assert_eq!(lonely.wait(), Err(AppendError::Unknown), "only the log can say");
+    assert_eq!(lonely.wait(), Err(AppendError::Unknown), "the outcome is unknown");
     assert!(refused.wait().is_err());
     wait_until("the old leader to follow", || old.head().event.get() == 2);
     assert_eq!(texts(&old), ["before", "after"]);
@@ -140,14 +140,14 @@ fn manual_failover_never_elects_automatically() {
     let gone = old.node();
     drop(old);
     cluster.stop(gone);
-    // Several election timeouts: what is shown is that nothing happens.
+    // Wait several election timeouts to show that no election starts.
     std::thread::sleep(Duration::from_secs(6));
     for number in (1..=3).map(id).filter(|node| *node != gone) {
         let member = cluster.member(number);
         assert!(member.authority().borrow().is_none());
         let refused = member.append(EventId::new(1), event("no")).wait();
         assert!(matches!(refused, Err(AppendError::NoAuthority { .. })), "{refused:?}");
-        assert_eq!(texts(&member), ["before"], "reads go on");
+        assert_eq!(texts(&member), ["before"], "reads work");
     }
     let chosen = cluster.member(other_than(gone));
     let promoted = cluster.block_on(chosen.promote(b"the first is on fire"));
@@ -173,7 +173,7 @@ fn promotion_is_denied_harmlessly_while_primary_is_alive() {
         (before.term, before.epoch, true),
         "the attempts changed nothing"
     );
-    old.append(EventId::ZERO, event("still")).wait().expect("the primary goes on");
+    old.append(EventId::ZERO, event("still")).wait().expect("the primary writes");
 }
 
 #[test]
@@ -216,8 +216,8 @@ fn fm_p3_old_primary_follows_after_failover_and_failback() {
     }
 }
 
-/// Found by reading: an epoch that was won and lost again within the time of its promotion was reported as not
-/// won, and committed later by another leader.
+/// Regression: a promotion that won and then lost its epoch was reported as not won, although another leader
+/// later committed that epoch.
 #[test]
 fn fm_p2_promotion_with_in_doubt_epoch_reports_unknown() {
     let cluster = TestCluster::on_real_disk(3, options(Failover::Operator));
@@ -229,7 +229,7 @@ fn fm_p2_promotion_with_in_doubt_epoch_reports_unknown() {
     cluster.network.mute(Some((third.node(), term)));
     let promoted = {
         let chosen = chosen.clone();
-        // The lease of the gone primary runs out; until then its follower still vouches for it.
+        // Retry until the stopped primary's lease has expired.
         cluster.runtime.spawn(async move {
             loop {
                 match chosen.promote(b"lost meanwhile").await {
@@ -255,7 +255,7 @@ fn fm_p2_promotion_with_in_doubt_epoch_reports_unknown() {
     assert!(epochs(&cluster, id(2)).ends_with(&["lost meanwhile".to_owned(), "instead".to_owned()]));
 }
 
-/// Why the epochs were opened, as it stands in the log of a member that does not run.
+/// The reason of each epoch in the log of a stopped member.
 fn epochs(cluster: &TestCluster, node: NodeId) -> Vec<String> {
     let mut epochs = Vec::new();
     let scanned = wal::scan(&*cluster.disk(node), &cluster.path(node), EventId::ZERO, |header, parts| {
@@ -267,7 +267,7 @@ fn epochs(cluster: &TestCluster, node: NodeId) -> Vec<String> {
     epochs
 }
 
-/// The last of them: why the epoch was opened that is in force.
+/// The reason of the latest epoch.
 fn why(cluster: &TestCluster, node: NodeId) -> String {
     epochs(cluster, node).pop().unwrap_or_default()
 }
@@ -389,7 +389,7 @@ fn fenced_primary_stops_writing_and_deposes_no_leader() {
         let fenced = old.fence().expect("fenced");
         assert_eq!(old.fence().expect("again"), fenced);
         assert_eq!((old.status().fenced, fenced), (Some(fenced), old.head().epoch));
-        wait_until("it to let go", || old.authority().borrow().is_none());
+        wait_until("the primary to step down", || old.authority().borrow().is_none());
         let refused = old.append(EventId::new(1), event("no")).wait();
         assert!(matches!(refused, Err(AppendError::NoAuthority { .. })), "{refused:?}");
         let denied = cluster.block_on(old.promote(b"me"));
@@ -423,10 +423,10 @@ fn follower_fence_is_local_and_survives_restarts() {
     cluster.start(node);
     let member = cluster.member(node);
     assert_eq!(member.fenced(), found.fenced);
-    old.append(EventId::new(1), event("after")).wait().expect("the primary goes on");
+    old.append(EventId::new(1), event("after")).wait().expect("the primary writes");
     cluster.wait_for_replication(&old);
     assert_eq!((old.status().term, old.authority().borrow().is_some()), (term, true), "it still leads");
-    // It votes: without it the other voter would be no majority.
+    // The fenced member still votes; the other voter alone is no majority.
     drop(old);
     cluster.stop(leader);
     let next = cluster.leader();
@@ -445,7 +445,7 @@ fn fm_p3_partitioned_primarys_divergent_writes_are_saved() {
     cluster.network.cut(old.node());
     let lonely = [old.append(EventId::new(1), event("lonely")), old.append(EventId::new(2), event("too"))];
     let new = cluster.next_leader(&old);
-    new.append(EventId::new(1), event("after")).wait().expect("the majority goes on");
+    new.append(EventId::new(1), event("after")).wait().expect("the majority writes");
     cluster.network.heal();
     assert_eq!(lonely.map(AppendFuture::wait), [Err(AppendError::Unknown), Err(AppendError::Unknown)]);
     wait_until("the old leader to follow", || old.head().event.get() == 2);
@@ -476,8 +476,8 @@ fn fm_cfg3_quorum_loss_is_recovered_as_new_cluster() {
     let before = wal::position(&disk, &dir).expect("reads");
     assert_eq!((before.cluster.as_str(), before.tail.event.get()), (CLUSTER, 5));
     let anew = |name, node| recover(&disk, &dir, name, node, Member::default(), b"two machines burnt");
-    assert!(anew(CLUSTER, id(7)).is_err(), "its old members must not speak to it");
-    assert!(anew("another", id(1)).is_err(), "a former member must not be taken for the new one");
+    assert!(anew(CLUSTER, id(7)).is_err(), "the cluster name must be new");
+    assert!(anew("another", id(1)).is_err(), "the node id must be new");
     assert_eq!(wal::position(&disk, &dir).expect("reads"), before, "nothing was changed");
     let found = anew("another", id(7)).expect("recovered");
     assert_eq!((found.cluster.as_str(), found.node, found.committed), ("another", id(7), found.tail));
@@ -513,7 +513,7 @@ fn rejects_member_with_stale_data_dir() {
     std::fs::rename(&copy, &dir).expect("moved");
     cluster.start(node);
     let stale = cluster.member(node);
-    // The copy was started as often as the original was: it is taken for its twin.
+    // The copy has the same incarnation count as the original, so its peers reject it as a duplicate.
     let pre_votes = cluster.block_on(stale.validate()).answers;
     for pre_votes in pre_votes.values() {
         let PreVote::Silent(TransportError::Refused(why)) = pre_votes else { panic!("{pre_votes:?}") };
@@ -541,10 +541,10 @@ fn fm_cfg6_a_leader_without_space_hands_over_and_serves_reads() {
     });
     let head = next.head().event;
     next.append(head, event("after")).wait().expect("the others have space");
-    assert_eq!(texts(&old)[0], "before", "reads go on");
+    assert_eq!(texts(&old)[0], "before", "reads work");
     disk.set_capacity(None);
-    wait_until("it to have everything", || old.head().event == head.next());
-    wait_until("its space to be seen", || !old.status().short_of_space);
+    wait_until("the old leader to catch up", || old.head().event == head.next());
+    wait_until("the space shortage to end", || !old.status().short_of_space);
     assert_eq!(cluster.fatal_errors(), []);
 }
 
@@ -558,16 +558,17 @@ fn fm_cfg10_leader_with_hung_disk_learns_of_new_leader() {
     assert_eq!(doubted.wait(), Err(AppendError::Unknown), "answered while its disk hangs");
     next.append(EventId::new(2), event("after")).wait().expect("the others are a majority");
     assert_eq!(texts(&next), ["before", "under way", "after"], "the others had it");
-    wait_until("it to hear who leads", || old.status().leader == Some(next.node()));
+    wait_until("the old leader to learn of the new one", || old.status().leader == Some(next.node()));
     assert!(old.unfit().has(Unfit::DISK) && old.status().state == "follower");
-    assert_eq!(texts(&old), ["before"], "reads go on, and show what is durable here");
+    assert_eq!(texts(&old), ["before"], "reads return what is durable locally");
     drop(hangs);
-    wait_until("it to have everything", || old.head() == next.head());
+    wait_until("the old leader to catch up", || old.head() == next.head());
     assert!(old.unfit().is_none());
     assert_eq!(cluster.fatal_errors(), []);
 }
 
-/// If both others had an entry that it lost in a crash, it could not be elected again, and no other member may stand.
+/// If both standbys had an entry that the primary lost in a crash, it could not be re-elected, and with
+/// manual failover no other member campaigns.
 #[test]
 fn a_primary_sends_only_durable_entries_until_its_disk_hangs() {
     let cluster = TestCluster::on_sim_disks(3, options(Failover::Operator));
@@ -594,7 +595,7 @@ fn removes_members_once_and_never_last_voter() {
     let added = cluster.block_on(added);
     assert!(matches!(added, Err(ChangeError::NotInTime { .. })), "{added:?}");
     cluster.network.heal();
-    let leader = wait_for("the learner, which may still complete, or not", || {
+    let leader = wait_for("the removal of the possibly added learner", || {
         let leader = cluster.leader();
         cluster.block_on(leader.remove(id(9), TIMEOUT)).ok().map(|()| leader)
     });

@@ -1,6 +1,6 @@
-//! A log directory that the first version wrote, kept for ever and read by every later version.
+//! A golden log directory written by version 1, which every later version must read.
 //!
-//! `UPDATE_COMPAT=1` writes it anew, which is right only as long as no version was released.
+//! `UPDATE_COMPAT=1` regenerates it. Do that only before the first release.
 
 #![allow(
     clippy::disallowed_methods,
@@ -32,7 +32,7 @@ fn event(number: u64) -> String {
     format!("event {number}, the same in every version")
 }
 
-/// The history of the kept log: archived, plain, with two epochs, snapshots, a vote and a clean stop.
+/// Writes the golden log: archived and plain segments, two epochs, snapshots, a vote and a clean shutdown.
 fn write(dir: &Path) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let node = NodeId::from_u128(0x0123_4567_89AB_CDEF);
@@ -106,8 +106,8 @@ fn version_1_log_is_readable_and_appendable() {
     wal.append(&[RawEntry::batch(Term::new(1), node, &["more".into()])]).expect("goes on");
 }
 
-/// As long as the version stays 1, the same history must give the same bytes. But for the vote: it has a file
-/// of two copies now, and that of the kept log is of the form before.
+/// While the format version is 1, the same history must produce the same bytes. The exception is the vote
+/// file: it now holds two copies, and the golden log has the older layout.
 #[test]
 fn this_version_writes_version_1_byte_for_byte() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -1,4 +1,4 @@
-//! Every log keeps the same promises. Clusters of several members: `cluster.rs`.
+//! Runs the conformance suite on each log implementation. For several members, see `cluster.rs`.
 
 use crate::{
     conformance_suite as conformance,
@@ -45,7 +45,7 @@ fn history_matches_across_memory_segments_and_archive() {
     let (log, _) = open_leader(&disk, tight());
     assert_eq!(log.head().event, head);
     assert_eq!(read(&log), from_memory);
-    // Two snapshots at the head, and everything but the last segment is history.
+    // After two snapshots at the head, all but the last segment are archived.
     for at in [head.get(), head.get() + 1] {
         let next = log.append(log.head().event, Batch::new(vec!["more".into()]));
         next.wait().expect("is appended");

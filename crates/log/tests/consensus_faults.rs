@@ -1,4 +1,4 @@
-//! Members whose disks are full or slow, that lag, are far away, or are older copies of themselves.
+//! Members with full or slow disks, replication lag, slow links, or stale data directories.
 
 #![allow(
     clippy::disallowed_methods,
@@ -47,7 +47,7 @@ fn slow_metadata_writes_do_not_cost_leadership() {
     let leader = cluster.replicate("before");
     let term = leader.status().term;
     cluster.block_syncs(leader.node(), &["committed", "fence", "incarnation"]);
-    // Each of them syncs: who the members are is noted, another begins a life, and it is fenced.
+    // Each step syncs a blocked file: a membership change, a peer's restart, and a fence.
     let other = other_than(leader.node());
     let address = Member { api: "http://elsewhere".into(), ..Member::default() };
     let changed = cluster.block_on(leader.readdress(other, address, Duration::from_millis(100)));
@@ -62,7 +62,7 @@ fn slow_metadata_writes_do_not_cost_leadership() {
         let status = leader.status();
         assert!(begun.elapsed() < Duration::from_secs(1), "status() waits for the disk");
         assert_eq!((status.term, status.fenced), (term, None));
-        assert_eq!(status.leader, Some(leader.node()), "it leads on");
+        assert_eq!(status.leader, Some(leader.node()), "it still leads");
         std::thread::sleep(Duration::from_millis(20));
     }
     cluster.unblock_syncs();
@@ -70,7 +70,7 @@ fn slow_metadata_writes_do_not_cost_leadership() {
     cluster.next_leader(&leader);
 }
 
-/// What begins a new life is noted before it is heard, so its answers wait for the disk.
+/// A peer's new incarnation is persisted before its messages are accepted, so they wait for the disk.
 #[test]
 fn member_blocked_on_disk_does_not_block_others() {
     let cluster = start(3);
@@ -86,8 +86,8 @@ fn member_blocked_on_disk_does_not_block_others() {
     });
 }
 
-/// A member rolled back to a snapshot taken within the same incarnation starts an unseen one; so does a copy that was
-/// started often.
+/// A member restored from a disk snapshot of its current incarnation starts with one that its peers have not
+/// seen. So does a copy that was started many times.
 #[test]
 fn stale_copy_is_rejected_at_any_incarnation() {
     for starts in [0, 5] {
@@ -108,7 +108,7 @@ fn stale_copy_is_rejected_at_any_incarnation() {
         cluster.kill(node);
         cluster.disks.insert(node, copy);
         cluster.start(node);
-        let (refused, why) = wait_for("it to be refused", || rejected(&cluster).pop());
+        let (refused, why) = wait_for("the copy's rejection", || rejected(&cluster).pop());
         assert_eq!(refused, node);
         assert!(why.contains("older copy of its directory: it had"), "{why}");
         cluster.stop(node);
@@ -173,18 +173,18 @@ fn catch_up_is_throttled_and_not_reported_current() {
     }
     let took = since.elapsed();
     println!("10 MiB at 2 MiB/s took {took:?}; the slowest write meanwhile {slowest:?}");
-    // What is sent first goes at once: a message, and what closes the distance.
+    // The first message and the final stretch are not throttled.
     assert!(took > Duration::from_secs(2), "{took:?}");
     assert!(slowest < Duration::from_secs(1), "{slowest:?}");
     let head = leader.head();
-    wait_until("it to have everything", || follower.head() == head);
-    wait_for("it to be current", || {
+    wait_until("the follower to catch up", || follower.head() == head);
+    wait_for("a fresh follower", || {
         follower.age(follower.head().event).filter(|age| *age < Duration::from_secs(1))
     });
     assert!(follower.status().last_contact.is_some());
 }
 
-/// Three times as far as a heartbeat lasts, and a little less than a lost message takes.
+/// The delay exceeds the heartbeat interval, but is below the message timeout.
 #[test]
 fn entries_replicate_over_slow_link() {
     let cluster = start(2);

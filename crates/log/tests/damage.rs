@@ -1,4 +1,4 @@
-//! Damage: every byte of a small log, flipped or cut off, is found, named, and never glossed over.
+//! Flips or truncates every byte of a small log: the corruption must be detected and located.
 
 use crate::fixtures::{CLUSTER, DIR, create, create_member, files, id, open_wal, share, used_length, verify};
 use bytes::Bytes;
@@ -55,7 +55,7 @@ fn closed_example() -> (SimDisk, Vec<Record>) {
     (disk, events)
 }
 
-/// Opens a damaged copy, which must refuse and change nothing, or have all the events.
+/// Opens a damaged copy. It must either fail without changing any file, or return all events.
 fn refused(disk: &SimDisk, events: &[Record], what: &str) -> Option<OpenError> {
     let contents =
         || -> Vec<_> { disk.files().into_iter().map(|(path, _)| disk.read(&path).expect("reads")).collect() };
@@ -72,7 +72,7 @@ fn refused(disk: &SimDisk, events: &[Record], what: &str) -> Option<OpenError> {
     }
 }
 
-/// The file that an error names, and where.
+/// The file and offset that an error reports.
 fn location(error: &OpenError) -> (&Path, u64) {
     match error {
         OpenError::Damaged { segment, offset, .. } | OpenError::Shortened { segment, offset, .. } => {
@@ -102,7 +102,7 @@ fn a_flipped_byte_anywhere_in_a_segment_stops_the_start() {
                     assert!(offset <= at as u64, "{what}: named {offset}");
                     assert!(!report.is_good(), "{what}: {report:?}");
                 }
-                // Reserved space holds nothing; what appears there is cut off and reported.
+                // Reserved space holds no data; garbage there is truncated and reported.
                 None => assert!(number + 1 == segments.len() && at >= used, "{what} went unnoticed"),
             }
         }
@@ -128,7 +128,8 @@ fn a_segment_cut_short_anywhere_stops_the_start() {
     }
 }
 
-/// Without a clean stop, the very last append cannot be told from one that was under way. Only it.
+/// After an unclean shutdown, corruption of the last append looks like a torn write. Only that append may be
+/// lost.
 #[test]
 fn unclean_shutdown_can_lose_only_last_group() {
     let (disk, wal, events) = example();
@@ -169,7 +170,7 @@ fn archive_corruption_fails_verify_scan_and_read() {
             assert!(report.problems.iter().any(|problem| problem.path == path), "byte {at}: {report:?}");
             assert!(wal::scan(&copy, Path::new(DIR), EventId::ZERO, |_, _| {}).is_err(), "byte {at}");
             if let Ok((wal, _)) = open(&copy) {
-                // Its content is not needed to start, but no read gives what was not written.
+                // Startup does not need the archive, but a read must never return corrupt data.
                 let error = wal.read(EventId::ZERO, 1000).expect_err("is damaged");
                 assert!(error.to_string().contains(&*path.to_string_lossy()), "{error}");
                 let last = EventId::new(events.len() as u64 - 1);

@@ -1,4 +1,4 @@
-//! Reading a directory entry by entry while its writer goes on, and writing a new one from entries.
+//! Reading a log entry by entry while it is being written, and building a new log from entries.
 
 use crate::fixtures::{DIR, create, create_member, id, open_wal, share};
 use bytes::Bytes;
@@ -47,10 +47,10 @@ fn reads_entries_during_writes_and_from_archive() {
     assert!(wal.last_archived() > Index::ZERO);
     let mut again = open_entries(&disk);
     assert!(all(&mut again, wal.head().index) == found, "from the archive it is the same");
-    let records: Vec<_> = found.iter().flat_map(|entry| entry.records().expect("adds up")).collect();
+    let records: Vec<_> = found.iter().flat_map(|entry| entry.records().expect("decodes")).collect();
     assert_eq!(records, wal.read(EventId::ZERO, 1000).expect("reads"));
 
-    // From any entry on.
+    // Seek to every entry.
     let mut head = Head::NOTHING;
     for (index, entry) in found.iter().enumerate() {
         head = entry.follows(&head).expect("it follows");
@@ -63,8 +63,8 @@ fn reads_entries_during_writes_and_from_archive() {
     assert_eq!((at, content.as_slice()), (wal.head().event, b"state".as_slice()));
 }
 
-/// A leader's uncommitted entries are truncated and replaced. A reader that has read the file before must not return
-/// the old ones.
+/// A leader's uncommitted entries are truncated and replaced. A reader that has read the file before must not
+/// return the old ones.
 #[test]
 fn truncated_entries_are_not_served_from_memory() {
     let disk = create_member(1, id(1));
@@ -77,7 +77,7 @@ fn truncated_entries_are_not_served_from_memory() {
     wal.append(&[batch(2, b"two"), batch(2, b"three")]).expect("appends");
     let found = all(&mut entries, Index::new(3));
     assert_eq!(entries.head(), wal.tail());
-    let texts: Vec<_> = found.iter().flat_map(|entry| entry.records().expect("adds up")).collect();
+    let texts: Vec<_> = found.iter().flat_map(|entry| entry.records().expect("decodes")).collect();
     assert_eq!(texts.iter().map(|record| &*record.bytes).collect::<Vec<_>>(), [b"two".as_slice(), b"three"]);
 }
 
@@ -99,7 +99,7 @@ fn exported_entries_round_trip_and_reject_truncation() {
     for length in 0..first {
         assert!(ExportedEntry::take(&mut Bytes::copy_from_slice(&bytes[..length])).is_err(), "{length}");
     }
-    // Any bit of it that changes is seen where it must follow.
+    // A flipped bit fails either parsing or the hash chain check.
     for at in 0..first {
         let mut changed = bytes[..first].to_vec();
         changed[at] ^= 1;
@@ -108,7 +108,7 @@ fn exported_entries_round_trip_and_reject_truncation() {
     }
 }
 
-/// Power goes, or the disk fails or fills up, at every single operation of writing a new log.
+/// Injects a power loss, an I/O error or a full disk at every operation of writing a new log.
 #[test]
 fn fm_b_log_creation_is_atomic_under_disk_faults() {
     let source = create(1);

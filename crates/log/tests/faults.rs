@@ -1,4 +1,4 @@
-//! The log on a disk that fails: what is answered, what goes on, what stops.
+//! The log on a failing disk: which errors are returned, and which are fatal.
 
 use crate::{
     conformance_suite as conformance,
@@ -36,7 +36,8 @@ fn append_again(log: &ClusterLog, size: usize) -> Result<u64, AppendError> {
     }
 }
 
-/// Row J1 and CFG6 for the log: a full disk refuses writes, certainly, keeps reads, and mends itself.
+/// Failure modes J1 and CFG6: on a full disk, writes fail with a definite error and reads work. The log
+/// recovers once space is freed.
 #[test]
 fn fm_j1_full_disk_rejects_appends_and_log_recovers() {
     let disk = create(1);
@@ -49,15 +50,15 @@ fn fm_j1_full_disk_rejects_appends_and_log_recovers() {
         (0..50).map(|_| append(&log, 100)).filter(|result| *result == Err(AppendError::NoSpace)).count();
     assert!((30..50).contains(&refused), "{refused}");
     let head = log.head();
-    let records = log.read(EventId::ZERO, 1000).expect("reads go on");
+    let records = log.read(EventId::ZERO, 1000).expect("reads work");
     conformance::assert_gapless(&records);
     assert_eq!(records.len() as u64, head.event.get());
-    // Something larger is refused too, and something smaller is not kept from fitting.
+    // A larger append is rejected too.
     assert_eq!(append(&log, 5000), Err(AppendError::NoSpace));
     assert_eq!(log.head(), head, "a refused append leaves nothing");
     disk.set_capacity(None);
     assert_eq!(append_again(&log, 5000), Ok(head.event.get() + 1));
-    assert_eq!(errors.count(), 0, "a full disk is no reason to die");
+    assert_eq!(errors.count(), 0, "a full disk is not fatal");
     drop(log);
     let (log, _) = open_leader(&disk, small());
     assert_eq!(log.head().event, head.event.next());
@@ -79,13 +80,13 @@ fn partial_append_on_full_disk_leaves_nothing() {
             let head = match result {
                 Ok(()) => wal.tail(),
                 Err(GroupError::NoSpace(_)) => head,
-                // A sync or a rename that fails is not about this append alone.
+                // A failed sync or rename stops the whole log, which is not tested here.
                 Err(_) => continue,
             };
             assert_eq!(wal.tail(), head);
             disk.clear_faults();
             if seed % 2 == 0 {
-                wal.append(&entry(30)).expect("goes on");
+                wal.append(&entry(30)).expect("appends");
             }
             let head = wal.tail();
             drop(wal);
@@ -127,7 +128,7 @@ fn fm_p2_a_failed_sync_stops_the_log_for_good() {
     }
 }
 
-/// What was taken before the log knew that the disk is full waits for space, and with it what follows.
+/// An append accepted before the full disk was detected waits for space, as do those queued behind it.
 #[test]
 fn queued_appends_wait_behind_append_without_space() {
     let disk = create(4);

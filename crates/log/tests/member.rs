@@ -1,4 +1,4 @@
-//! A member's log and a cluster of one, on a disk that fails: what survives, what waits, what stops.
+//! A member's log and a single-member cluster on a failing disk.
 
 #![allow(
     clippy::disallowed_methods,
@@ -115,8 +115,8 @@ fn standalone_log(seed: u64) -> (SimDisk, EventId) {
     (disk, event)
 }
 
-/// Everything in a log that had no consensus is committed, whenever its first start as a member is cut
-/// short; and its cluster is founded once.
+/// All of a standalone log stays committed wherever its first start as a member crashes, and the cluster is
+/// bootstrapped only once.
 #[test]
 fn standalone_to_member_conversion_is_atomic() {
     let mut cuts = 0;
@@ -155,9 +155,9 @@ fn corrupt_commit_index_never_leaves_snapshot_ahead() {
             disk.damage(&note, |bytes| bytes[20] ^= 1)
         }
         let (log, _) = member(&disk);
-        assert_eq!(log.head().event, event, "a snapshot is a witness");
+        assert_eq!(log.head().event, event, "a snapshot proves the commit");
         assert_eq!(log.load_snapshot().expect("loads").expect("there is one").0, event);
-        // What no witness reaches, consensus commits anew.
+        // Consensus commits the entries after the snapshot again.
         assert_eq!(log.commit(log.tail().index).expect("durable").head, log.tail());
         assert_eq!(&log.members().expect("found again").3[..], b"the founder");
     }
@@ -219,10 +219,10 @@ fn fm_cfg6_votes_incarnations_and_fences_need_no_space() {
     assert_eq!(log.vote(), Vote { term: Term::new(11), voted_for: Some(id(2)) });
     assert_eq!((log.fenced(), log.incarnations().own().count), (Some(Epoch::ZERO), own.count + 1));
     assert_eq!(log.incarnations().known(id(2), incarnation), Some(Ok(())));
-    assert_eq!(errors.count(), 0, "a full disk is no reason to die");
+    assert_eq!(errors.count(), 0, "a full disk is not fatal");
 }
 
-/// On a file system that copies on write even that wants space: then a vote waits as entries do.
+/// On a copy-on-write file system even a vote needs space, and waits for it as entries do.
 #[test]
 fn a_vote_that_finds_no_space_waits_for_it() {
     let (disk, log, errors) = member_with_epoch();
@@ -241,7 +241,7 @@ fn uncommitted_entries_are_truncated_on_full_disk() {
     let (log, errors) = member(&disk);
     append(&log, vec![opening(id(1)), entry(Kind::Blank, ""), entry(Kind::Blank, "")]);
     disk.set_capacity(Some(disk.used()));
-    durable(|done| log.cut(Index::new(1), done)).expect("the reserve is given up for it");
+    durable(|done| log.cut(Index::new(1), done)).expect("it uses the reserved space");
     assert_eq!((log.tail().index, errors.count()), (Index::new(1), 0));
 }
 
@@ -253,7 +253,7 @@ fn standalone_to_member_conversion_works_on_full_disk() {
     wal.append(&[entry(Kind::Blank, "")]).expect("appends");
     drop(wal);
     disk.set_capacity(Some(disk.used()));
-    assert_eq!(member(&disk).0.head().event, event, "the reserve is given up for it");
+    assert_eq!(member(&disk).0.head().event, event, "it uses the reserved space");
 }
 
 #[test]
@@ -298,7 +298,8 @@ fn intact_reserve_ends_space_shortage() {
     wait_until("the shortage to end", || !log.is_short_of_space());
 }
 
-/// Found by the simulator: the primary of before had the other's epoch, and not that it was committed.
+/// Found by the simulator: the former primary had the new leader's epoch entry, but did not know that it was
+/// committed.
 #[test]
 fn manual_failover_deposed_primary_does_not_campaign() {
     let disk = create(1);
@@ -313,11 +314,11 @@ fn manual_failover_deposed_primary_does_not_campaign() {
     append(&log, vec![RawEntry { term, ..opening(id(2)) }]);
     log.close();
     let silent = start();
-    // It would have stood ten times.
+    // Wait ten election timeouts.
     std::thread::sleep(10 * ClusterOptions::default().election.1);
     assert_eq!(silent.status().term, term);
     assert_eq!(silent.status().leader, None);
-    // An operator's word is enough.
+    // An operator can still promote it.
     let promoted = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let promoted = promoted.block_on(silent.promote(b"it is gone"));
     assert!(matches!(promoted, Promotion::Succeeded(_)), "{promoted:?}");
@@ -364,7 +365,7 @@ fn a_stop_ends_while_the_writer_waits_for_space() {
     assert_eq!(errors.count(), 0, "an orderly stop");
 }
 
-/// Votes are waited for by consensus itself, which must end all the same.
+/// Consensus blocks on the vote, but must still shut down.
 #[test]
 fn a_stop_ends_while_a_vote_waits_for_space() {
     let disk = create(1);
@@ -381,8 +382,8 @@ fn a_founder_opens_an_epoch_of_its_own() {
     for starts in 1..4 {
         let (log, _) = open_leader(&disk, small());
         let held = log.authority().borrow().expect("held");
-        assert_eq!(held.epoch, Epoch::new(1 + starts), "the first is the one with which the log was made");
-        assert!(held.term > Term::new(1), "a term that was led before is not led again");
+        assert_eq!(held.epoch, Epoch::new(1 + starts), "epoch 1 was opened when the log was created");
+        assert!(held.term > Term::new(1), "a term is never reused");
         log.close();
     }
 }
@@ -405,7 +406,7 @@ fn fm_cfg8_joiner_restarted_before_sync_does_not_bootstrap() {
     }
 }
 
-/// Cut short anywhere, a recovery leaves the old cluster's log or goes on to be the new one's.
+/// Wherever it is interrupted, a recovery either leaves the old log untouched or can be completed.
 #[test]
 fn fm_p2_recovery_is_atomic() {
     let (mut cuts, mut old) = (0, 0);
@@ -429,7 +430,7 @@ fn fm_p2_recovery_is_atomic() {
         if operation % 2 == 0 || before.cluster == CLUSTER {
             again().expect("repeated");
         }
-        // Or a start goes on with it.
+        // Otherwise startup completes the recovery.
         let (log, _) = member(&disk);
         assert_eq!(
             (log.node(), log.head(), log.head().event),
@@ -452,8 +453,8 @@ fn fm_p2_recovery_is_atomic() {
     assert!(cuts > 20 && old > 5, "{cuts} cuts, {old} of them before it began");
 }
 
-/// A killed process leaves entries that can be read and are not durable. A recovery that counts them makes
-/// them so first.
+/// A killed process leaves entries that are readable but not durable. A recovery must sync them before it
+/// counts them.
 #[test]
 fn recovery_counts_only_durable_entries() {
     for operation in 1..60 {
@@ -468,7 +469,7 @@ fn recovery_counts_only_durable_entries() {
         let _power_may_fail = wal::recover(&share(&disk), Path::new(DIR), &NEW_CLUSTER);
         disk.clear_faults();
         disk.restart();
-        wal::recover(&share(&disk), Path::new(DIR), &NEW_CLUSTER).expect("goes on, or begins");
+        wal::recover(&share(&disk), Path::new(DIR), &NEW_CLUSTER).expect("resumes or starts");
         let (log, _) = member(&disk);
         let (index, .., members) = log.members().expect("founded");
         assert_eq!(&members[..], b"the seventh", "cut at {operation}");
@@ -483,7 +484,7 @@ fn recovery_counts_only_durable_entries() {
 fn fence_survives_epochs_of_already_known_elections() {
     let (disk, log, _) = member_with_epoch();
     log.commit(Index::new(1)).expect("durable");
-    // It has voted in term 2 and has the entry that opened its epoch, and lags in knowing it committed.
+    // It voted in term 2 and has that term's epoch entry, but does not know yet that it is committed.
     save_vote(&log, 2);
     append(&log, vec![RawEntry { term: Term::new(2), ..opening(id(2)) }]);
     assert_eq!(log.fence().expect("fenced"), Epoch::new(1));
@@ -517,7 +518,7 @@ fn rejected_directory_cannot_restart() {
         let why = try_member(&disk).expect_err("refused");
         assert!(why.contains("older copy"), "{why}");
     }
-    // The old cluster's refusal is none of a new one.
+    // The old cluster's rejection does not apply to a recovered cluster.
     wal::recover(&share(&disk), Path::new(DIR), &NEW_CLUSTER).expect("recovers");
     assert_eq!(member(&disk).0.incarnations().own().count, incarnation + 1, "no start was counted meanwhile");
 }
@@ -545,7 +546,7 @@ fn truncated_entries_are_saved_first_and_oldest_kept() {
     cut();
     assert!(log.aside().is_empty(), "blank entries are not saved");
     for number in 0..holdfast_log::TRUNCATED_ENTRY_FILES_MAX + 3 {
-        // Larger than a segment, and of several.
+        // Enough entries to span several segments.
         append(&log, (0..30).map(|_| batch()).collect());
         cut();
         assert_eq!(log.aside().len(), (number + 1).min(holdfast_log::TRUNCATED_ENTRY_FILES_MAX));

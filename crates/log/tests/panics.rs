@@ -16,13 +16,13 @@ use std::sync::{
 fn a_writer_that_panics_ends_the_process() {
     let sprung = Arc::new(AtomicBool::new(false));
     let trap = Arc::clone(&sprung);
-    // As a bug in the writer would.
+    // Simulates a bug in the writer.
     let disk = HookedDisk::new(create(1), move |operation, _| {
         assert!(operation != Operation::Write || !trap.load(Ordering::SeqCst), "the trap is sprung");
     });
     let (log, errors) = open_leader(&disk, Options::default());
     let append = || log.append(log.head().event, event("x"));
-    append().wait().expect("all is well");
+    append().wait().expect("appends");
     sprung.store(true, Ordering::SeqCst);
     let waiting = append();
     wait_until("a fatal error", || errors.count() > 0);
@@ -32,5 +32,5 @@ fn a_writer_that_panics_ends_the_process() {
     assert_eq!(errors.len(), 1, "{errors:?}");
     assert!(errors[0].contains("panicked"), "{errors:?}");
     assert_eq!(append().wait(), Err(AppendError::Stopped));
-    assert_eq!(log.read(EventId::ZERO, 10).expect("reads go on").len(), 1);
+    assert_eq!(log.read(EventId::ZERO, 10).expect("reads work").len(), 1);
 }

@@ -1,5 +1,5 @@
-//! A damaged log is repaired from running members: the leader first proves its leadership, and damage found by a read
-//! is repaired at the next start.
+//! A damaged log is repaired from running members: the leader first proves its leadership, and damage found
+//! by a read is repaired at the next start.
 
 use crate::{
     fixtures::{DIR, files, used_length, verify, wait_until},
@@ -111,7 +111,7 @@ fn fm_cfg6_corruption_found_by_read_is_repaired_on_restart() {
         let middle = bytes.len() / 2 + 84;
         bytes[middle] ^= 0x55;
     });
-    // It is not needed to start; the first read ends the process.
+    // Startup does not need the archive; the first read of it is a fatal error.
     cluster.start(follower);
     let log = cluster.member(follower);
     wait_until("the members to be known", || log.status().members.len() == 3);
@@ -122,7 +122,7 @@ fn fm_cfg6_corruption_found_by_read_is_repaired_on_restart() {
     drop(log);
     cluster.stop(follower);
 
-    let error = cluster.try_start(follower).expect_err("it is known now");
+    let error = cluster.try_start(follower).expect_err("the damage was recorded");
     assert!(error.is_damage(), "{error}");
     repair_one(&cluster, follower);
     cluster.start(follower);

@@ -1,5 +1,5 @@
-//! Requests to private addresses, caused by image references or by responses of registries. A private listener that is
-//! not allowed must get no connection.
+//! Requests to private addresses, caused by image references or by responses of registries. A private
+//! listener that is not allowed must get no connection.
 
 use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::{Network, Policy};
@@ -143,8 +143,8 @@ fn certificates(addresses: &[&str]) -> (String, Arc<rustls::ServerConfig>) {
     (made.pem(), Arc::new(config.expect("sound")))
 }
 
-/// Runs one test of this file in its own network namespace, where this machine has these addresses. The test writes its
-/// trusted certificates to the file in `SSL_CERT_FILE`.
+/// Runs one test of this file in its own network namespace, where this machine has these addresses. The test
+/// writes its trusted certificates to the file in `SSL_CERT_FILE`.
 fn in_a_network(addresses: &[&str], test: &str) {
     let dir = tempfile::tempdir().expect("a directory");
     let add: String = addresses.iter().map(|each| format!("ip address add {each}/32 dev lo && ")).collect();

@@ -1,4 +1,5 @@
-//! Common kinds of registries: private, with their own certificate authority, rate limited, and on unreliable networks.
+//! Common kinds of registries: private, with their own certificate authority, rate limited, and on unreliable
+//! networks.
 
 use crate::fixtures::{digest_of, temp_layout};
 use holdfast_egress::Policy;

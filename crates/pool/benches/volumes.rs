@@ -1,6 +1,6 @@
-//! What a volume costs: PostgreSQL on it, against the same layers mounted by hand and against the host's file system,
-//! in turns; and how long a snapshot holds up a writer, on a fresh volume and after many random writes. Needs root and
-//! PostgreSQL. `HOLDFAST_BENCH_QUICK=1` makes it small and short. Writes `volumes.json`.
+//! The overhead of a volume: PostgreSQL on it, compared with the same layers mounted by hand and with the
+//! host's file system; and how long a snapshot blocks a writer, on a fresh volume and after many random
+//! writes. Needs root and PostgreSQL. `HOLDFAST_BENCH_QUICK=1` runs a short version. Writes `volumes.json`.
 
 use holdfast_pool::{Pool, Snapshot};
 use holdfast_types::{ByteSize, VolumeId};
@@ -24,7 +24,7 @@ struct Scale {
     snapshots: usize,
 }
 
-/// A directory in which nothing stays running or mounted.
+/// A temporary directory. Dropping it stops its databases and unmounts its file systems.
 struct WorkDir(tempfile::TempDir);
 
 impl WorkDir {
@@ -57,7 +57,7 @@ fn median(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Transactions per second on a volume, by hand, and on the host.
+/// Transactions per second on a volume, on the hand-mounted layers, and on the host.
 fn pgbench(work_dir: &WorkDir, pool: &Pool, scale: &Scale) -> [f64; 3] {
     let id = VolumeId::from_u128(1);
     pool.create(id, ByteSize::from_mib(1024)).expect("a volume");
@@ -99,7 +99,7 @@ fn scattered(blocks: u64) -> impl Iterator<Item = u64> {
     (1u64..).map(move |count| (count.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20) % blocks)
 }
 
-/// The median and the longest pause in milliseconds, beside a writer that syncs after every 16 blocks.
+/// The median and longest snapshot pause in milliseconds, while a writer syncs every 16 blocks.
 fn pauses(pool: &Pool, id: VolumeId, file: &File, blocks: u64, scale: &Scale) -> (f64, f64) {
     let is_over = AtomicBool::new(false);
     let pauses: Result<Vec<f64>, holdfast_pool::Error> = std::thread::scope(|scope| {
@@ -136,7 +136,7 @@ fn snapshots(pool: &Pool, scale: &Scale) -> [(f64, f64); 2] {
     let fresh = pauses(pool, id, &file, blocks, scale);
     for (count, block) in (0..scale.random_writes).zip(scattered(blocks)) {
         file.write_all_at(&[3; BLOCK as usize], block * BLOCK).expect("written");
-        // Or the page cache would merge them into few large writes.
+        // Otherwise the page cache would merge them into a few large writes.
         if count % 2000 == 0 {
             file.sync_data().expect("synced");
         }

@@ -1,7 +1,7 @@
-//! A first backup, a backup after 1 % has changed, and a restore of 1 GiB, beside the `restic` program on the same data.
+//! A first backup, a backup after 1 % has changed, and a restore of 1 GiB, compared with `restic`.
 //!
-//! Each time includes opening the repository. Half of each block is random and half is text. Changes are blocks of 8 KiB at
-//! random places, as a database makes them. We sync a restored image, so `restic`'s is synced too.
+//! Each timing includes opening the repository. Half of each block is random and half is text. Changes are 8
+//! KiB blocks at random offsets, as in a database. We sync a restored image, so `restic`'s is synced too.
 
 use holdfast_restic::{Repository, Source};
 use holdfast_rt::{Clock, SimRandom, SystemClock};
@@ -45,7 +45,8 @@ fn restic(dir: &Path, arguments: &[&str]) {
     assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
 }
 
-/// Our times and restic's for each row, and the time of a first backup of the same data in an image of 100 GiB.
+/// Our times and restic's for each row, and the time of a first backup of the same data in an image of 100
+/// GiB.
 fn run(dir: &Path, runtime: &Handle) -> ([[f64; 2]; 3], f64) {
     let (image, random) = (dir.join("image"), SimRandom::new(1));
     let file = File::create(&image).expect("creates");

@@ -1,4 +1,4 @@
-//! The slot and the simulated disk it is tried on.
+//! Tests of `Slot`, and of the real and simulated disks.
 
 use holdfast_rt::{Disk, Fault, RealDisk, SimDisk, SimRandom, Slot, SlotError, replace_file};
 use std::{path::Path, sync::Arc};
@@ -51,7 +51,7 @@ fn corruption_at_any_byte_is_reported_and_quarantined() {
             assert_eq!(loaded.bytes, b"older", "byte {at}");
             let damaged = loaded.fallback.expect("is reported").damaged;
             assert!(disk.exists(&damaged).expect("reads"), "the damaged file is kept");
-            // The good one stays where the next load and the next store find it.
+            // The intact copy stays available to the next load and store.
             assert_eq!(load(&disk), b"older");
             slot(&disk).store(b"newest").expect("stores");
             assert_eq!(load(&disk), b"newest");
@@ -73,7 +73,7 @@ fn corruption_without_fallback_fails_with_file_name() {
     }
 }
 
-/// Every crash point of a store, many seeds: what was acknowledged is there, whole.
+/// Crashes a store at random operations, over many seeds: acknowledged content survives intact.
 #[test]
 fn a_store_survives_a_crash_at_every_operation() {
     for seed in 0..2000 {
@@ -135,7 +135,7 @@ fn file_replacement_is_atomic() {
     }
 }
 
-/// The contract that storage code relies on, and what a careless program would trip over.
+/// Storage tests rely on this: a power loss drops or tears unsynced data and directory entries.
 #[test]
 fn simulated_disk_drops_unsynced_writes() {
     let mut lost_content = 0;
@@ -217,11 +217,11 @@ fn files_have_owner_only_permissions() {
         meta.permissions().mode() & 0o777
     };
     let file = RealDisk.create(&dir.path().join("made")).expect("created");
-    assert_eq!(mode("made"), 0o600, "from its first moment");
+    assert_eq!(mode("made"), 0o600, "from creation");
     drop(file);
     replace_file(&RealDisk, &dir.path().join("secret"), b"one").expect("replaced");
     assert_eq!(mode("secret"), 0o600);
-    // One that was readable before is not any more once it is replaced.
+    // Replacing a world-readable file makes it private.
     let open_to_all = std::fs::Permissions::from_mode(0o644);
     std::fs::set_permissions(dir.path().join("secret"), open_to_all).expect("opened up");
     replace_file(&RealDisk, &dir.path().join("secret"), b"two").expect("replaced");

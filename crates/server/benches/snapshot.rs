@@ -1,7 +1,6 @@
-//! What a snapshot of a million aggregates costs those who write meanwhile: how long a command takes until it
-//! is durable, from one writer, through consensus of one member on a real disk, while snapshots are written
-//! one after the other and while none is. Taken in turns of equal length; medians of five of each. Writes
-//! `target/bench/snapshot.json`.
+//! How snapshots of a million aggregates affect write latency: the time until a command is durable, with and
+//! without back-to-back snapshots. One writer, one member, a real disk. The two cases alternate for equal
+//! periods; reports medians of five. Writes `target/bench/snapshot.json`.
 
 #![allow(
     clippy::disallowed_methods,
@@ -70,7 +69,7 @@ fn manifest() -> Manifest {
     }
 }
 
-/// Everything that the instances belong to.
+/// The events that create the nodes, app, release and deploy that the instances refer to.
 fn setup_events(at: Timestamp) -> Vec<Event> {
     let (org, app, env) = (OrgId::from_u128(1), AppId::from_u128(1), EnvId::from_u128(1));
     let mut events = vec![
@@ -115,7 +114,7 @@ fn instance(nth: u64) -> Event {
     }
 }
 
-/// Appends what makes a million aggregates.
+/// Appends events that create a million aggregates.
 async fn fill(log: &ClusterLog, at: Timestamp) {
     let mut state = State::default();
     let epoch = Epoch::new(1);
@@ -132,10 +131,10 @@ async fn fill(log: &ClusterLog, at: Timestamp) {
         let batch = Batch::new(batch.collect());
         log.append(head, batch).await.expect("the log is filled");
     }
-    assert!(state.instances.len() as u64 == AGGREGATES, "each is one of its own");
+    assert!(state.instances.len() as u64 == AGGREGATES, "instance ids are unique");
 }
 
-/// How long each command took, in microseconds, in order.
+/// Submits commands for one `TURN`. Returns their latencies in microseconds, sorted.
 async fn commands(core: &Core, number: &mut u64) -> Vec<u64> {
     let (started, mut durations) = (Instant::now(), Vec::new());
     while started.elapsed() < TURN {
@@ -172,7 +171,7 @@ async fn measure(dir: &Path) -> String {
     log.authority().wait_for(Option::is_some).await.expect("consensus runs");
     fill(&log, holdfast_rt::Clock::now(&SystemClock)).await;
     let core = Core::open(Arc::new(log.clone()), Arc::new(SystemClock), Arc::new(OsRandom));
-    let (core, driver) = core.expect("the log folds");
+    let (core, driver) = core.expect("the log replays");
     let stop = CancellationToken::new();
     let driver = tokio::spawn(driver.run(stop.clone()));
     let (mut alone, mut beside, mut snapshots, mut number) = (Vec::new(), Vec::new(), Vec::new(), 0);
@@ -196,7 +195,7 @@ async fn measure(dir: &Path) -> String {
         snapshots.extend(saving.await.expect("saves"));
     }
     stop.cancel();
-    driver.await.expect("the writer ends well");
+    driver.await.expect("the writer exits cleanly");
     let count = snapshots.len();
     let (alone, beside, snapshot) = (median(alone), median(beside), median(snapshots));
     let ratio = beside / alone;

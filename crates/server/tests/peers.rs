@@ -39,7 +39,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::sync::CancellationToken;
 
 const CLUSTER: &str = "one";
-/// Longer than anything here takes; reached only when something is wrong.
+/// The timeout of all waits; reached only if a test fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn id(number: u128) -> NodeId {
@@ -62,7 +62,7 @@ fn tls(authority: &Authority, number: u128) -> Tls {
     identity(authority, number).tls().expect("usable")
 }
 
-/// Any port at a loopback address of this process, so that no other test takes it while its listener is away.
+/// Any port on a loopback address unique to this process, so no other test takes it while it is unbound.
 fn any_port() -> SocketAddr {
     let [_, high, middle, low] = std::process::id().to_be_bytes();
     SocketAddr::from(([127, high + 1, middle, low], 0))
@@ -72,7 +72,7 @@ fn at(address: SocketAddr) -> Member {
     Member { peer: address.to_string(), ..Member::default() }
 }
 
-/// Waits, bounded, for what must come.
+/// Polls until `look` returns a value, with a timeout.
 async fn soon<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -111,7 +111,7 @@ impl Caller {
     }
 }
 
-/// A member that answers with what it was asked, at once or when it is let.
+/// A member that echoes each request.
 #[derive(Default)]
 struct Echo {
     begun: AtomicUsize,
@@ -120,7 +120,7 @@ struct Echo {
 }
 
 impl Echo {
-    /// One that holds back slow requests until the test adds permits.
+    /// An echo that blocks `slow` requests until the test adds permits.
     fn gated() -> Self {
         Self { gate: Some(Semaphore::new(0)), ..Self::default() }
     }
@@ -192,7 +192,7 @@ impl Served {
     }
 }
 
-/// Whatever TLS lets through: it trusts the authority and shows the certificate it is told to.
+/// A raw TLS connection that trusts the CA of `trusted` and presents the certificate of `shown`.
 async fn raw(trusted: &Identity, shown: &Identity, to: NodeId, address: SocketAddr) -> TlsStream<TcpStream> {
     let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate");
     let mut roots = RootCertStore::empty();
@@ -205,13 +205,13 @@ async fn raw(trusted: &Identity, shown: &Identity, to: NodeId, address: SocketAd
         .expect("versions")
         .with_root_certificates(roots)
         .with_client_auth_cert(vec![der(certificate)], key)
-        .expect("they belong together");
+        .expect("key matches certificate");
     let name = ServerName::try_from(member_name(to)).expect("a name");
     let stream = TcpStream::connect(address).await.expect("it listens");
-    TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("this side is content")
+    TlsConnector::from(Arc::new(config)).connect(name, stream).await.expect("client handshake")
 }
 
-/// A new authority, and its member 1 served by this echo.
+/// A new CA, and its member 1 served by this echo.
 async fn first_member(echo: Echo) -> (Authority, Served) {
     let authority = authority();
     let served = Served::new(tls(&authority, 1), echo).await;
@@ -278,7 +278,7 @@ async fn returning_peer_is_contacted_without_backoff() {
     let listener = TcpListener::bind(any_port()).await.expect("a port");
     let address = listener.local_addr().expect("bound");
     drop(listener);
-    // Until it rests for long between two tries.
+    // Retry until the backoff is long.
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let why = caller.call(2, address, "there?").await.expect_err("no listener").to_string();
@@ -306,7 +306,7 @@ async fn rejects_peer_from_other_ca() {
     assert!(shown.contains(&why), "{shown}");
     assert!(served.refused().await.contains("its certificate was refused"));
 
-    // One that would trust this member all the same learns it from this member.
+    // A foreign peer that does trust our CA is rejected by the server with a TLS alert.
     let mut liar = raw(&identity(&ours, 2), &identity(&theirs, 2), id(1), served.address).await;
     let _refused_meanwhile = liar.write_all(&hello(1, id(2))).await;
     let alert = liar.read_u8().await.expect_err("never let in");
@@ -407,7 +407,7 @@ async fn slow_requests_do_not_hold_up_a_quick_one() {
     assert_eq!(caller.call(1, served.address, "quick").await.expect("answered"), "quick");
     assert!(slow.iter().all(|each| !each.is_finished()), "the quick one is first");
 
-    // As many as may be are under way; one more is not sent, and that is an answer.
+    // Reach the limit of in-flight requests; one more fails without being sent.
     let more: Vec<_> =
         (64..holdfast_server::PEER_REQUESTS).map(|_| caller.spawn_call(1, served.address, "slow")).collect();
     let full = holdfast_server::PEER_REQUESTS + 1;
@@ -464,7 +464,7 @@ async fn unreachable_peer_is_retried_with_backoff() {
     for _ in 0..1000 {
         caller.call(1, address, "hello").await.expect_err("the listener does not use TLS");
     }
-    // Each try is followed by a wait twice as long as the one before.
+    // The backoff doubles after each attempt.
     let most = 2 + start.elapsed().as_millis() / u128::from(limits::PEER_RETRY_MIN.as_ms());
     assert!((tries.load(SeqCst) as u128) <= most, "{tries:?} tries, {most} are the most");
     away.abort();
@@ -505,7 +505,7 @@ fn identity_is_readable_by_owner_only() {
     assert!(names.iter().all(|name| mode(&peer.join(name)) == 0o600));
     let loaded = Identity::load(dir.path(), CLUSTER, id(1)).expect("usable").expect("there");
     assert_eq!(loaded.parts(), loaded.clone().parts());
-    // What the loaded authority issues is taken by those who know the first.
+    // Certificates from the reloaded CA are accepted by peers that trust the original.
     let again = Authority::load(dir.path(), CLUSTER).expect("usable");
     let issued = identity(&again, 2);
     assert_eq!(issued.parts()[0], loaded.parts()[0]);
@@ -544,7 +544,7 @@ fn mismatched_identity_files_are_named_in_error() {
     assert!(matches!(Authority::load(dir.path(), CLUSTER), Err(CaError::Unusable { .. })));
 }
 
-/// Members of one cluster in one process, each with a disk, a port and a certificate of its own.
+/// Members of one cluster in one process, each with its own disk, port and certificate.
 struct Cluster {
     running: BTreeMap<NodeId, Node>,
     members: BTreeMap<NodeId, Member>,
@@ -603,7 +603,7 @@ impl Cluster {
         self.members.insert(node, own.clone());
         let tls = self.authority.issue(node, SystemClock.now()).and_then(|own| own.tls()).expect("usable");
         let transport = PeerTransport::new(tls.clone(), self.runtime.handle().clone(), clock());
-        // Patient, because everything in these tests shares two cores.
+        // Long timeouts, because these tests share two cores.
         let options = Options {
             election: (Duration::from_millis(600), Duration::from_millis(1200)),
             heartbeat: Duration::from_millis(100),
@@ -632,7 +632,7 @@ impl Cluster {
         node.log.close();
     }
 
-    /// Waits for the one that may write.
+    /// Waits for a leader that accepts writes.
     fn leader(&self) -> ClusterLog {
         self.soon("a leader", || {
             let logs = self.running.values().map(|node| node.log.clone());
@@ -645,7 +645,7 @@ impl Cluster {
         self.runtime.block_on(soon(what, look))
     }
 
-    /// Appends so many events, as many at once as may be, and waits for all of them.
+    /// Appends `count` events with as much concurrency as allowed, and waits for all of them.
     fn append(&self, leader: &ClusterLog, count: u64) {
         let start = leader.head().event;
         let group = limits::BATCHES_IN_FLIGHT as u64;
@@ -660,7 +660,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until everyone has everything up to here, and looks at it.
+    /// Waits until every running member has replicated up to `head`, and checks its log.
     fn everyone_has(&self, head: EventId) {
         for node in self.running.values() {
             self.soon("everyone to have everything", || (node.log.head().event == head).then_some(()));
@@ -719,7 +719,7 @@ fn removed_voter_is_ignored() {
     let gone = cluster.running.keys().copied().find(|node| *node != leader.node()).expect("others");
     let rest = cluster.running.keys().copied().filter(|node| *node != gone).collect();
     cluster.runtime.block_on(leader.set_voters(rest, Duration::from_secs(20))).expect("removed");
-    // Whether it knows or not: it asks the leader, and is told.
+    // The leader rejects the removed member, whether or not that member knows of its removal.
     let (transport, to) = (cluster.running[&gone].transport.clone(), leader.node());
     let why = cluster.soon("a refusal", || {
         let _left_on_the_line =

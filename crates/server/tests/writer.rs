@@ -1,4 +1,4 @@
-//! The core against a log that fails when told to: what is answered is what the log holds.
+//! The core against a log with injected failures: responses must match the log's contents.
 
 use holdfast_domain::{Actor, ClusterCommand, Command, NewToken, RequestCommand, Role, TokenCommand};
 use holdfast_log::{
@@ -13,22 +13,22 @@ use std::sync::{
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-/// A memory log whose next appends answer what the test wants, and which tells a test of its reads.
+/// An in-memory log with injected append errors and read faults.
 #[derive(Default)]
 struct Failing {
     inner: MemoryLog,
     script: Mutex<Vec<AppendError>>,
-    /// The next read after event 0, as a fold from the beginning makes, waits for this.
+    /// Pauses the next read from the start of the log, such as a replay.
     pause: Mutex<Option<Pause>>,
-    /// The next read of what is new loses its first event.
+    /// The next read of new events drops the first one.
     lose: AtomicBool,
     /// Appends are durable, but acknowledged only when the test releases this lock.
     late: Arc<tokio::sync::Mutex<()>>,
-    /// What another node writes in the place of the next append, whose outcome is unknown.
+    /// A batch that another node writes instead of the next append, which fails with an unknown outcome.
     usurper: Mutex<Option<Batch>>,
 }
 
-/// Says that it is reached, and waits to be let go.
+/// Signals `reached`, then blocks until `go`.
 struct Pause {
     reached: oneshot::Sender<()>,
     go: std::sync::mpsc::Receiver<()>,
@@ -204,8 +204,8 @@ async fn unknown_append_result_reports_unknown_outcome() {
     assert!(matches!(unknown, Answer::Unknown { .. }), "{unknown:?}");
 }
 
-/// What was decided on a batch in doubt is in doubt as well: here a copy of the very request, which
-/// has nothing to write of its own.
+/// A write that depends on an in-doubt batch is in doubt too: here a duplicate of the same request, which
+/// appends no events.
 #[tokio::test]
 async fn writes_depending_on_in_doubt_batch_are_in_doubt() {
     let fixture = Arc::new(WriterFixture::begun().await);
@@ -216,7 +216,7 @@ async fn writes_depending_on_in_doubt_batch_are_in_doubt() {
             tokio::spawn(async move { fixture.token(5, "reader").await })
         })
         .collect();
-    // Decided and waiting: an append after the end that is durable is refused.
+    // Wait until the batch is queued: a probe append then reports a head beyond the durable one.
     loop {
         let probe = fixture.log.inner.append(EventId::ZERO, Batch::new(vec![vec![0].into()])).await;
         match probe {
@@ -236,14 +236,14 @@ async fn writes_depending_on_in_doubt_batch_are_in_doubt() {
         let answer = copy.await.expect("no panic");
         assert!(matches!(answer, Answer::Unknown { .. }), "{answer:?}");
     }
-    // The log has stopped; nothing that it refuses from now on is known for certain.
+    // The log has stopped, so all later writes have an unknown outcome.
     let after = fixture.token(6, "reader").await;
     assert!(matches!(after, Answer::Unknown { .. }), "{after:?}");
     assert!(fixture.core.in_doubt());
 }
 
-/// Found by the simulator: what was decided on a lost batch was published once another node had written
-/// as many events, and the state was not the fold of the log.
+/// Regression found by the simulator: writes that depended on a lost batch were published once another node
+/// had appended as many events, so the state diverged from the log.
 #[tokio::test]
 async fn writes_depending_on_overwritten_batch_are_not_published() {
     let other = WriterFixture::begun().await;
@@ -263,7 +263,7 @@ async fn writes_depending_on_overwritten_batch_are_not_published() {
     let first = send();
     let mut durable = fixture.log.subscribe();
     durable.wait_for(|head| *head > begun).await.expect("the other node writes");
-    // A copy, which has nothing to write and rests on the first.
+    // A duplicate request: it appends nothing and depends on the first.
     let copy = send();
     for _ in 0..100 {
         tokio::task::yield_now().await;
@@ -295,7 +295,7 @@ async fn discarded_view_is_rebuilt_under_writes_without_gaps() {
     let core = fixture.core.clone();
     let rebuilding = tokio::spawn(async move { core.rebuild(apps.to_owned()).await });
     receiver.await.expect("it folds");
-    // While it folds, the log goes on, and the other views with it.
+    // During the rebuild, the log and the other views keep advancing.
     let event = event_of(&fixture.token(6, "reader").await);
     fixture.core.wait_for(event).await.expect("visible");
     go.send(()).expect("it waits");
@@ -358,7 +358,7 @@ async fn future_dated_log_continues_and_resets_once_clock_is_steady() {
     let late = fixture.request(6);
     event_of(&fixture.token_by(late, "reader").await);
     let ahead = fixture.core.state().at;
-    // All verdicts are forgotten, and the horizon is ahead of whatever is asked under a right clock.
+    // All stored outcomes are dropped, and the horizon is ahead of any request id from a correct clock.
     let forget = Command::Request(RequestCommand::MoveHorizon { to: ahead.plus(day) });
     event_of(&fixture.core.submit(forget, Actor::System, None).await);
 

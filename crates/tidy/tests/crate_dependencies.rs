@@ -1,13 +1,13 @@
-//! Which crate uses which: a golden file, so that a new edge is seen in review, and the layers, so
-//! that some edges can never be put into it.
+//! Dependencies between crates: a golden file makes new ones visible in review, and layering rules forbid
+//! some entirely.
 //!
-//! After a wanted change: `UPDATE_GOLDEN=1 cargo test -p holdfast-tidy crates_use`.
+//! After an intended change: `UPDATE_GOLDEN=1 cargo test -p holdfast-tidy crates_use`.
 
 use holdfast_tidy::root;
 use std::{collections::BTreeMap, fmt::Write, fs};
 
-/// For each crate, the crates of ours it may use. `agent` and `edge` never see `domain` or `log`:
-/// what they obey are plans, and they cannot reach for a policy even by mistake.
+/// The workspace crates that each crate may use. `agent` and `edge` never depend on `domain` or `log`: they
+/// only follow plans, and cannot use policy code by mistake.
 const MAY_USE: [(&str, &[&str]); 24] = [
     // A stand-in for a library; no crate here calls it.
     ("base2histogram", &[]),
@@ -22,13 +22,13 @@ const MAY_USE: [(&str, &[&str]); 24] = [
     ("formats", &["types", "api"]),
     ("client", &["types", "api", "formats", "rt"]),
     ("log", &["types", "rt"]),
-    // Sees entries, never what is in an event.
+    // Handles log entries as opaque bytes.
     ("backup", &["types", "rt", "log", "store"]),
     ("store", &["types"]),
     ("restic", &["types", "rt", "store"]),
     ("pool", &["types"]),
     ("server", &["types", "domain", "api", "formats", "rt", "egress", "oci", "acme", "log", "backup"]),
-    // Pages know what the API answers, and the server's sessions of browsers.
+    // Pages use API responses and the server's browser sessions.
     ("console", &["types", "domain", "api", "server"]),
     ("agent", &["types", "api", "rt", "egress", "oci", "client", "pool", "restic"]),
     ("edge", &["types", "api", "rt"]),
@@ -40,7 +40,7 @@ const MAY_USE: [(&str, &[&str]); 24] = [
         ],
     ),
     ("sim", &["types", "domain", "api", "rt", "oci", "log", "backup", "server", "agent", "edge"]),
-    // These do what a user does, through the program. They know only digests and the names of failpoints.
+    // These drive the binary as a user does. They only need digests and failpoint names.
     ("testkit", &["types", "rt"]),
     ("demo", &["testkit"]),
     ("tidy", &[]),

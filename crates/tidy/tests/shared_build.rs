@@ -1,4 +1,4 @@
-//! Programs and tests are built from the same parts.
+//! Binaries and tests are built from the same libraries and features.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! The rules of the house, applied to the whole repository. Each failure lists every offender.
+//! Project conventions, checked across the whole repository. Each failure lists every offender.
 
 use holdfast_tidy::{
     Claim, EMPTY_NAMES, FILE_LINES, FUNCTION_LINES, MARKERS, Source, claims, functions, root, shown_rust,
@@ -6,8 +6,8 @@ use holdfast_tidy::{
 };
 use std::{collections::BTreeMap, fs};
 
-/// Functions that were longer than the rule when it came; a number may only fall, and a line goes
-/// when its function is short enough.
+/// Functions that were already too long when the limit was introduced. Their lengths may only decrease, and
+/// an entry is removed once its function is short enough.
 fn ratchet() -> BTreeMap<String, usize> {
     let text = fs::read_to_string(root().join("crates/tidy/golden/long_functions.txt")).expect("the ratchet");
     text.lines()

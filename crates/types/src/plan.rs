@@ -1,7 +1,7 @@
 //! What the control plane declares to a node and to an edge, and what they report back.
 //!
-//! A plan is whole, never a difference of unknown base: whoever holds one needs nobody to act on
-//! it. It carries the [`Generation`] it was made at; an agent or edge never goes back to a lower
+//! A plan is complete, never a diff, so a node can act on it without a server.
+//! It carries the [`Generation`] it was made at; an agent or edge never goes back to a lower
 //! one (`generation_never_falls`).
 
 use crate::manifest::{Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, is_default};
@@ -41,7 +41,7 @@ pub struct NodePlan {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub allowed: BTreeMap<EnvId, BTreeSet<EnvId>>,
     /// Images of releases that environments with instances here may go back to: the node keeps those it has.
-    /// A plan is not made anew for these alone.
+    /// A change of these alone makes no new plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub kept_images: BTreeSet<Digest>,
     /// Instances and edges on other nodes.
@@ -88,7 +88,7 @@ pub struct InstancePlan {
 pub enum Desired {
     /// Running; started again when it ends.
     Running,
-    /// Stopped: SIGTERM, the grace, SIGKILL. Only said when no edge sends to it any more.
+    /// Stopped: SIGTERM, the grace, SIGKILL. Only set when no edge sends to it any more.
     Stopped,
 }
 
@@ -103,7 +103,7 @@ pub struct InstanceSpec {
     pub env: Name,
     /// The process's name.
     pub process: Name,
-    /// The environment's id: the wall.
+    /// The environment's id, which is the unit of isolation.
     pub env_id: EnvId,
     /// Where the image comes from.
     pub image: PinnedImage,
@@ -133,7 +133,7 @@ pub struct InstanceSpec {
     /// no configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub config: Vec<NamespacePath>,
-    /// What holds where the manifest says nothing. An instance is never started anew because a later release of
+    /// The defaults for what the manifest omits. An instance is never restarted because a later release of
     /// Holdfast has other defaults.
     #[serde(default, skip_serializing_if = "Defaults::are_first")]
     pub defaults: Defaults,
@@ -270,7 +270,7 @@ pub struct EdgeRoute {
     pub env: EnvId,
     /// What the edge listens for.
     pub matches: RouteMatch,
-    /// Whether backends are told the client's address, unless a backend says otherwise for itself.
+    /// Whether backends get the client's address, unless a backend overrides it.
     pub proxy_protocol: ProxyProtocol,
     /// Instances that were ready when the plan was made. A draining one is not here.
     pub backends: Vec<Backend>,
@@ -350,8 +350,8 @@ pub struct Backend {
     pub env: EnvId,
     /// Where it listens.
     pub address: SocketAddr,
-    /// Whether this one is told the client's address, where its release says otherwise than the
-    /// route. Absent when they agree, and in plans stored before backends spoke for themselves.
+    /// Whether it gets the client's address, if its release differs from the route. Absent when they agree, and in
+    /// plans of older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<ProxyProtocol>,
     /// For an HTTP route: the version that it speaks.
@@ -389,7 +389,7 @@ pub enum Change {
     Waiting {
         /// Why.
         reason: Reason,
-        /// More for people, at most a few hundred characters.
+        /// Details for users, at most a few hundred characters.
         detail: String,
     },
     /// The process was started.
@@ -398,14 +398,14 @@ pub enum Change {
     Ready,
     /// It ran and no longer answers its probe.
     Unready {
-        /// More for people.
+        /// Details for users.
         detail: String,
     },
     /// The process ended by itself; the agent starts it again after a wait.
     Crashed {
         /// Why it ended.
         reason: Reason,
-        /// More for people.
+        /// Details for users.
         detail: String,
         /// How often it has ended by now.
         restarts: u32,
@@ -414,7 +414,7 @@ pub enum Change {
     Failed {
         /// Why.
         reason: Reason,
-        /// More for people.
+        /// Details for users.
         detail: String,
     },
     /// It was stopped because the plan says so.
@@ -455,7 +455,7 @@ pub enum Reason {
     SecretsInjectionFailed,
     /// The node was lost.
     NodeLost,
-    /// No server has ever told the configuration that it is to find.
+    /// Its configuration has not been delivered yet.
     ConfigMissing,
     /// It is prepared, and starts when the previous instance has released its volume.
     VolumeInUse,
@@ -516,15 +516,15 @@ pub enum NodeRole {
     Edge,
 }
 
-/// How a note of an instance begins that has written data which goes with it.
+/// The prefix of the note that an instance has written data outside of a volume.
 pub const LOST_AT_RESTART: &str = "a restart or a deploy loses what it has written";
 
-/// A renewal of a node's lease: it lives, and this is what it holds. Not an event.
+/// A renewal of a node's lease, with its current state. Not an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
-    /// Which of its roles speaks.
+    /// The role that sends it.
     pub role: NodeRole,
-    /// The plan that nothing in it goes behind any more: what it acknowledges.
+    /// The plan that it acknowledges: nothing on it uses an older one.
     pub generation: Generation,
     /// The plan that it has stored. Absent from nodes of versions that did not name it; then it is the
     /// one above.

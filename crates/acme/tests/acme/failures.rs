@@ -1,4 +1,4 @@
-//! A CA that fails, is away, or has limits.
+//! CA errors, outages and rate limits.
 
 use crate::fake_host::{Fixture, duration};
 use holdfast_acme::Host;
@@ -13,11 +13,11 @@ async fn certificates_stay_valid_through_ca_errors_and_outage() {
         Fixture::with(|pebble| (pebble.refused_nonces, pebble.reused_authorizations) = (30, 50)).await;
     fixture.proxy.state().fails_half = true;
     fixture.config.pause = duration("0ms");
-    // Sixty names under a domain are more than one week allows.
+    // Sixty names under one domain exceed the weekly rate limit.
     let names: Vec<String> =
         (0..count).map(|index| format!("app{index}.shop{}.example", index / 60)).collect();
     names.iter().for_each(|name| fixture.want(name));
-    // The CA is away for three days from just before the first renewal. The server restarts every four days.
+    // The CA is down for three days from just before the first renewal. The server restarts every four days.
     fixture.schedule_outage("59d", "62d");
     for day in (4..=92).step_by(4) {
         fixture.advance("4d").await;

@@ -1,4 +1,5 @@
-//! A host in memory with a simulated clock. It stands in for the edge too, and answers challenges on real ports.
+//! A host in memory with a simulated clock. It stands in for the edge too, and answers challenges on real
+//! ports.
 
 use crate::fault_proxy::FaultProxy;
 use futures_util::FutureExt;
@@ -45,15 +46,15 @@ pub struct State {
     pub edges: Edges,
     pub secrets: BTreeMap<Secret, String>,
     pub challenges: BTreeMap<HostName, String>,
-    /// Names whose certificate had expired when the next one came.
+    /// Names whose certificate expired before it was renewed.
     pub gaps: Vec<HostPattern>,
     pub issued: usize,
     pub writes: usize,
     /// Challenges that were answered by HTTP, and by TLS.
     pub answered: (usize, usize),
-    /// The issuer is killed at this many steps from now. A write has two: before and after it is durable.
+    /// Kills the issuer after this many steps. A write has two: before and after it is durable.
     pub kill_in: Option<usize>,
-    /// A user asks for a new try while the next challenge is offered.
+    /// Simulates a user requesting a retry while the next challenge is being published.
     pub requests_meanwhile: bool,
     ledger: Ledger,
     horizon: Timestamp,
@@ -226,12 +227,12 @@ async fn serve_challenges(host: &Arc<FakeHost>, http: u16, tls: u16) {
     });
 }
 
-/// Pebble, a [`FaultProxy`] before it, a host, and an issuer that runs while time passes.
+/// Pebble behind a [`FaultProxy`], a host, and an issuer that runs as simulated time advances.
 pub struct Fixture {
     pub host: Arc<FakeHost>,
     pub proxy: Arc<FaultProxy>,
     pub pebble: Pebble,
-    /// For the next issuer that starts.
+    /// The configuration for the next issuer that starts.
     pub config: Config,
     pub dir: tempfile::TempDir,
     run: Option<Pin<Box<dyn Future<Output = Infallible>>>>,
@@ -292,7 +293,7 @@ impl Fixture {
         self.run = None;
     }
 
-    /// Lets simulated time pass, until the issuer has nothing to do or is killed. Returns whether it lives.
+    /// Advances simulated time until the issuer is idle or killed. Returns `false` if it was killed.
     pub async fn advance(&mut self, time: &str) -> bool {
         let host = self.host.clone();
         let horizon = host.now().plus(duration(time));

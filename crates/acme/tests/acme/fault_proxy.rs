@@ -1,7 +1,8 @@
-//! A proxy before pebble. It fails on demand, and counts what pebble does against the limits of Let's Encrypt.
+//! A proxy in front of pebble. It injects failures and checks the traffic against Let's Encrypt's rate
+//! limits.
 //!
-//! It is also a stand-in for what pebble 2.4 lacks: renewal information, `Retry-After`, and a simulated clock, for which
-//! it signs pebble's certificates anew with other dates.
+//! It also adds what pebble 2.4 lacks: renewal information (ARI), `Retry-After`, and a simulated clock, for
+//! which it re-signs pebble's certificates with other dates.
 
 use crate::fake_host::{FakeHost, duration};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
@@ -33,13 +34,13 @@ type Answer = Response<Full<Bytes>>;
 pub struct State {
     pub upstream: Option<SocketAddr>,
     pub lifetime: DurationMs,
-    /// Half of all answers fail: before pebble has the request, or after.
+    /// Fails half of all requests, before or after forwarding them to pebble.
     pub fails_half: bool,
-    /// No request is answered from the one time to the other.
+    /// All requests fail during this interval.
     pub outage: (Timestamp, Timestamp),
     /// New orders for this name get this status, problem, detail and `Retry-After`.
     pub refusal: Option<(&'static str, u16, &'static str, &'static str, Option<u64>)>,
-    /// The window that is suggested, by the certificate's identifier; `None` if there is no renewal information.
+    /// The suggested renewal window by certificate id; `None` disables renewal information.
     pub windows: Option<BTreeMap<String, (Timestamp, Timestamp)>>,
     pub refuses_replaces: bool,
 
@@ -54,7 +55,7 @@ pub struct State {
     pub failed_validations: BTreeSet<String>,
     /// Limits that were exceeded.
     pub broken: Vec<String>,
-    /// Tokens, and when they were counted.
+    /// Token buckets: the level and the time of the last update.
     buckets: BTreeMap<String, (f64, Timestamp)>,
     /// When each certificate was first downloaded.
     dates: BTreeMap<String, Timestamp>,
@@ -71,7 +72,7 @@ impl State {
         self.buckets.insert(bucket, (tokens, now));
     }
 
-    /// Counts an answer of pebble.
+    /// Records a response of pebble and charges it to the rate limits.
     fn observe(&mut self, path: &str, status: u16, payload: &Value, answer: &Value, now: Timestamp) {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let name = text(&answer["identifiers"][0]["value"])
@@ -156,7 +157,7 @@ impl FaultProxy {
         self.state.lock()
     }
 
-    /// An error cuts the connection.
+    /// Returning an error closes the connection.
     async fn answer(&self, request: Request<Incoming>) -> Result<Answer, &'static str> {
         let (now, roll) = (self.host.now(), getrandom::u32().expect("randomness") % 8);
         let fails = {

@@ -1,4 +1,4 @@
-//! The issuer against Debian's `pebble`, and the reader against certificates of `rcgen` and `openssl`.
+//! Tests the issuer against Debian's `pebble`, and the parser against `rcgen` and `openssl` certificates.
 
 mod fake_host;
 mod fault_proxy;

@@ -1,4 +1,4 @@
-//! Certificates of a user's own.
+//! Validation of uploaded certificates.
 
 use holdfast_acme::check_upload;
 use holdfast_types::{Digest, Timestamp};
@@ -12,7 +12,7 @@ use std::{process::Command, time::UNIX_EPOCH};
 /// 2026-06-01.
 const NOW: Timestamp = Timestamp::from_ms(1_780_272_000_000);
 
-/// A certificate for 2026, that of its issuer, and its key.
+/// A certificate valid for 2026, its issuer's certificate, and its private key.
 fn made(change: impl FnOnce(&mut CertificateParams)) -> (rcgen::Certificate, String, String) {
     let (mut root, root_key) = (CertificateParams::default(), KeyPair::generate().unwrap());
     root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);

@@ -79,7 +79,7 @@ async fn backup_and_restore_round_trip_through_bucket() {
     assert_eq!(pruned.objects.objects, 2, "the end of the first backup, and what was archived");
     verify(&store, &key, None).await.expect("verifies");
 
-    // Others' credentials, another key, a server that is gone.
+    // Wrong credentials, a wrong key, and a stopped server.
     let refused = list(&bucket(at, "a guess")).await.expect_err("not signed by the user");
     assert!(matches!(refused, ObjectError::Store { .. }), "{refused}");
     let error = verify(&store, &other_key(), None).await.expect_err("another key").to_string();

@@ -1,4 +1,4 @@
-//! Objects that are damaged, cut, swapped or gone; other keys; stores and disks that fail half way.
+//! Corrupt, truncated, swapped and missing objects; wrong keys; stores and disks that fail midway.
 
 use crate::fixture::*;
 use async_trait::async_trait;
@@ -21,7 +21,7 @@ use std::{
     },
 };
 
-/// A log of a full part and a rest, backed up, with a snapshot, and a little archived since.
+/// A backup of one full and one partial part, with a snapshot, and a few batches archived afterwards.
 async fn backed_up() -> BackupFixture {
     let fixture = BackupFixture::new();
     let mut wal = fixture.open();
@@ -41,7 +41,7 @@ fn error_chain(error: &dyn std::error::Error) -> String {
     std::iter::successors(Some(error), |error| error.source()).map(|error| format!("{error}; ")).collect()
 }
 
-async fn assert_useless(fixture: &BackupFixture, object: &str, what: &str) {
+async fn assert_rejected(fixture: &BackupFixture, object: &str, what: &str) {
     let error = fixture.verify(None).await.expect_err(what);
     assert!(error.to_string().contains(object), "{what}: {error} does not name {object}");
     let error = error_chain(&fixture.restore("new", To::Last).await.expect_err(what));
@@ -61,17 +61,16 @@ async fn detects_and_reports_any_object_corruption() {
             let mut bad = good.clone();
             bad[at] ^= 0x40;
             fs::write(&path, &bad).expect("writes");
-            assert_useless(&fixture, object, &format!("{object}: a bit at {at}")).await;
+            assert_rejected(&fixture, object, &format!("{object}: a bit at {at}")).await;
         }
         for length in [0, 47, 48, good.len() / 3, good.len() - 1] {
             fs::write(&path, &good[..length]).expect("writes");
-            assert_useless(&fixture, object, &format!("{object}: cut at {length}")).await;
+            assert_rejected(&fixture, object, &format!("{object}: cut at {length}")).await;
         }
         fs::remove_file(&path).expect("removes");
-        // Without a manifest there is no backup, and without the end of the archive it ends earlier: what
-        // is not there cannot be known to be missing.
+        // A missing manifest or last archive part is undetectable: the store looks as it did earlier.
         if object.starts_with("objects/") {
-            assert_useless(&fixture, object, &format!("{object} is gone")).await;
+            assert_rejected(&fixture, object, &format!("{object} is gone")).await;
         }
         fs::write(&path, &good).expect("writes");
     }
@@ -97,7 +96,7 @@ async fn restores_up_to_corruption_on_request() {
     fs::write(&path, &good[..good.len() - 20]).expect("writes");
     let error = fixture.restore("new", To::Last).await.expect_err("its end is damaged");
     let RestoreError::Broken { reached, .. } = error else { panic!("{error}") };
-    let restored = fixture.restore("new", To::Event(reached)).await.expect("up to there all is well");
+    let restored = fixture.restore("new", To::Event(reached)).await.expect("the prefix is intact");
     assert_eq!(restored.head.event, reached);
     assert!(events(&fixture.dir("new")).1 == all[..reached.get() as usize]);
 
@@ -145,7 +144,7 @@ async fn corrupt_object_is_not_silently_reused() {
     assert!(matches!(error, Err(BackupError::Verify(_))), "{error:?}");
     assert_eq!(fixture.list().await, manifests, "it does not count");
     let whole = backup(&fixture.store, &key(), fixture.source(), &SystemClock, Reuse::Nothing).await;
-    fixture.verify(Some(whole.expect("a backup").id)).await.expect("mended");
+    fixture.verify(Some(whole.expect("a backup").id)).await.expect("repaired");
 }
 
 #[tokio::test]
@@ -171,7 +170,7 @@ async fn a_damaged_log_is_not_backed_up() {
     assert!(fixture.list().await.is_empty());
 }
 
-/// A store that takes so many calls and then fails.
+/// A store that fails after a given number of calls.
 #[derive(Debug)]
 pub struct Failing {
     inner: LocalFileSystem,
@@ -236,7 +235,7 @@ impl ObjectStore for Failing {
     }
 }
 
-/// At every single call.
+/// The store fails at each call in turn.
 #[tokio::test]
 async fn store_failure_keeps_older_backups_and_allows_next() {
     let fixture = BackupFixture::new();
@@ -260,14 +259,14 @@ async fn store_failure_keeps_older_backups_and_allows_next() {
         }
         calls += 1;
     }
-    assert!(calls > 5, "it was tried at {calls} calls");
+    assert!(calls > 5, "only {calls} failure points");
     fixture.verify(Some(fixture.backup().await.id)).await.expect("the next one is whole");
 }
 
-/// A file system of 4 MiB, taken down when dropped.
-struct Small(std::path::PathBuf);
+/// A 4 MiB tmpfs, unmounted on drop.
+struct Tmpfs(std::path::PathBuf);
 
-impl Small {
+impl Tmpfs {
     fn mount(at: std::path::PathBuf) -> Self {
         fs::create_dir_all(&at).expect("a directory");
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=4m", "tmpfs"]).arg(&at).status();
@@ -276,7 +275,7 @@ impl Small {
     }
 }
 
-impl Drop for Small {
+impl Drop for Tmpfs {
     fn drop(&mut self) {
         let _best_effort = Command::new("umount").arg(&self.0).status();
     }
@@ -285,12 +284,12 @@ impl Drop for Small {
 #[tokio::test]
 async fn fm_b_a_full_disk_stops_a_restore_and_leaves_no_log() {
     let fixture = backed_up().await;
-    let small = Small::mount(fixture.dir("small"));
+    let small = Tmpfs::mount(fixture.dir("small"));
     let error = fixture.restore_into(&small.0, To::Last).await.expect_err("8 MiB do not fit");
     let RestoreError::New(holdfast_log::wal::NewLogError::Disk(disk)) = &error else { panic!("{error}") };
     assert!(disk.is_no_space(), "{error}");
     assert_no_log(&small.0);
-    // What was written is gone, so that less can be restored into the same directory.
+    // The partial restore was removed, so a smaller one fits in the same directory.
     let restored =
         fixture.restore_into(&small.0, To::Event(EventId::new(10))).await.expect("a megabyte fits");
     assert_eq!(events(&small.0).0, restored.end);

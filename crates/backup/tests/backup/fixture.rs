@@ -1,4 +1,4 @@
-//! A log in a directory, a store beside it, and what was written.
+//! The test fixture: a log directory with a backup store next to it.
 
 use bytes::Bytes;
 use holdfast_backup::{
@@ -40,7 +40,7 @@ pub fn options() -> Options {
     Options { segment_bytes: 32 << 10, reserve_bytes: 4 << 10, recent_bytes: 4 << 10, ..Options::default() }
 }
 
-/// An event of this time; the rest does not compress.
+/// An event with this timestamp, padded with incompressible bytes.
 pub fn event(time_ms: u64, size: usize) -> Bytes {
     let mut bytes = time_ms.to_le_bytes().to_vec();
     let mut noise = time_ms ^ 0x9E37_79B9_7F4A_7C15;
@@ -130,7 +130,7 @@ impl BackupFixture {
         restore(&self.store, &key(), None, disk(), dir, to, &new_identity(), time_of).await
     }
 
-    /// Every object in the store, as its name in there.
+    /// The names of all objects in the store.
     pub fn stored(&self) -> Vec<String> {
         let mut found = Vec::new();
         for folder in ["objects", "manifests", "log"] {
@@ -163,8 +163,8 @@ pub fn new_identity() -> NewIdentity {
     NewIdentity { cluster: "the new cluster".into(), node: NodeId::from_u128(9) }
 }
 
-/// Appends batches of one to four events, the time of each being its number in tenths of seconds;
-/// gives the head after each.
+/// Appends batches of one to four events; event n has the timestamp n * 100 ms. Returns the head after each
+/// batch.
 pub fn append(wal: &mut Wal, batches: u64, size: usize) -> Vec<Head> {
     let mut heads = Vec::new();
     for _ in 0..batches {
@@ -199,7 +199,7 @@ pub fn events(dir: &Path) -> (Head, Vec<Record>) {
     }
 }
 
-/// That nothing in `dir` can be taken for a log.
+/// Asserts that `dir` cannot be opened as a log.
 pub fn assert_no_log(dir: &Path) {
     assert!(!dir.join("format").exists(), "{} holds a log", dir.display());
     assert!(Wal::open(disk(), dir, Options::default()).is_err());

@@ -14,7 +14,7 @@ use std::{
 const WHAT: &str = "HOLDFAST_TEST_BACKUP_CHILD";
 const DIR: &str = "HOLDFAST_TEST_BACKUP_DIR";
 
-/// Not a test of its own: what the tests below start, and kill.
+/// Not a test: the child process that the tests below start and kill.
 #[tokio::test]
 async fn child() {
     let (Ok(what), Some(dir)) = (env::var(WHAT), env::var_os(DIR)) else { return };
@@ -38,17 +38,16 @@ fn start(fixture: &BackupFixture, what: &str) -> Child {
     command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts")
 }
 
-/// Waits until there are `count` files in a directory, or the child has ended; then kills it. Says
-/// whether it was killed before it ended.
+/// Kills the child once `dir` has `count` complete files. Returns whether it was killed before it finished.
 fn kill_at(mut child: Child, dir: &Path, count: usize) -> bool {
     let began = Instant::now();
-    // What is not whole yet has a `#` in its name.
+    // Incomplete files have a `#` in their name.
     let whole = |entry: &std::io::Result<fs::DirEntry>| {
         entry.as_ref().is_ok_and(|entry| !entry.file_name().to_string_lossy().contains('#'))
     };
     let files = || fs::read_dir(dir).map_or(0, |found| found.filter(whole).count());
     while files() < count && child.try_wait().expect("polls").is_none() {
-        assert!(began.elapsed() < Duration::from_secs(60), "it does nothing");
+        assert!(began.elapsed() < Duration::from_secs(60), "the child makes no progress");
         std::thread::yield_now();
     }
     child.kill().expect("kills");
@@ -62,22 +61,22 @@ async fn fm_b_killed_backup_keeps_older_backups_and_resumes() {
     let first = fixture.backup().await;
     append(&mut fixture.open(), 200, 100_000);
     let mut killed = 0;
-    // From the first new object on; past the last one it is verifying.
+    // Kill it after each new object; after the last one, it is verifying.
     for count in 2..8 {
         let list_before = fixture.list().await;
         killed += usize::from(kill_at(start(&fixture, "backup"), &fixture.objects.join("objects"), count));
         let all = fixture.list().await;
         assert!(all.starts_with(&list_before));
         for listed in &all {
-            fixture.verify(Some(listed.id)).await.expect("what is listed is whole");
+            fixture.verify(Some(listed.id)).await.expect("listed backups are complete");
         }
     }
-    assert!(killed > 0, "no child was caught at its work");
+    assert!(killed > 0, "every child finished before the kill");
     assert_eq!(fixture.list().await[0].id, first.id);
     let done = fixture.backup().await;
     assert!(done.reused.objects > 0, "what was sent before it was killed is not sent again");
     assert_eq!(fixture.restore("new", To::Last).await.expect("restores").head, events(&fixture.log).0);
-    // What was being written when it was killed is not there for ever.
+    // Prune removes partial uploads.
     fs::write(fixture.objects.join("objects/0123#1"), b"half").expect("writes");
     fixture.prune(1).await;
     assert!(!fixture.stored().iter().any(|name| name.contains('#')), "{:?}", fixture.stored());
@@ -95,7 +94,7 @@ async fn fm_b_a_restore_that_is_killed_leaves_no_log() {
         killed += usize::from(kill_at(start(&fixture, &name), &fixture.dir(&name), count));
         let dir = fixture.dir(&name);
         if dir.join("format").exists() {
-            assert_eq!(events(&dir).0.event, events(&fixture.log).0.event, "a log is a whole one");
+            assert_eq!(events(&dir).0.event, events(&fixture.log).0.event, "the log is complete");
         } else {
             assert_no_log(&dir);
             if fs::read_dir(&dir).is_ok_and(|found| found.count() > 2) {
@@ -104,5 +103,5 @@ async fn fm_b_a_restore_that_is_killed_leaves_no_log() {
             }
         }
     }
-    assert!(killed > 0, "no child was caught at its work");
+    assert!(killed > 0, "every child finished before the kill");
 }

@@ -23,7 +23,7 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
                 let events: Vec<_> = (1..=5).map(|nth| event((expected.get() + nth) * 100, 600)).collect();
                 let appended = log.append(expected, Batch::new(events)).wait().expect("an append");
                 expected = appended.last;
-                // Seals segments away while they are read.
+                // Archives segments while the backup reads them.
                 if expected.get() > sealed.get() + 500 {
                     sealed = expected;
                     log.save_snapshot(expected, Box::new(|to| to.write_all(b"state"))).expect("a snapshot");
@@ -45,7 +45,7 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
     for _ in 0..6 {
         done.push(back_up(Arc::clone(&source)).await.expect("a backup"));
     }
-    // Of the same directory, without the handle.
+    // Back up the same directory without the live log handle.
     done.push(back_up(fixture.source()).await.expect("a backup"));
     running.store(false, Ordering::SeqCst);
     let last = writer.join().expect("the writer");
@@ -62,7 +62,7 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
     let restored = fixture.restore("new", To::Last).await.expect("restores");
     assert_eq!(restored.head, head, "what was archived reaches the last append");
     assert!(events(&fixture.dir("new")).1 == all);
-    // A backup of any moment has the chain that the log had there.
+    // Restoring to any backup's head yields the log's prefix up to that event.
     let middle = done[3].head;
     let restored = fixture.restore("middle", To::Event(middle.event)).await.expect("restores");
     assert_eq!(restored.head.event, middle.event);
@@ -71,7 +71,7 @@ async fn fm_b_backup_under_write_load_has_valid_chain() {
     assert!(restored.head.event > EventId::ZERO);
 }
 
-/// Without the handle, the last write is not known to be durable, while the backup of a moment before has it.
+/// Without the live log handle the last write is not known to be durable, although an earlier backup has it.
 #[tokio::test]
 async fn events_in_older_backup_count_as_committed() {
     let fixture = BackupFixture::new();
@@ -87,7 +87,7 @@ async fn events_in_older_backup_count_as_committed() {
     let (key, beside) = (key(), fixture.source());
     let live = fixture.backup_of(Arc::clone(&source), &key).await;
     let live = live.expect("a backup");
-    assert!(beside.head().expect("reads").index < live.head.index, "it knows less as committed");
+    assert!(beside.head().expect("reads").index < live.head.index, "its commit index is behind");
     assert_eq!(fixture.backup().await.head, live.head, "nothing was lost");
 
     let mut archiver = Archiver::start(fixture.store.clone(), key.clone(), source).await.expect("starts");

@@ -1,4 +1,4 @@
-//! What is backed up is what is restored, to any event and any time.
+//! Point-in-time restore, to any event or time.
 
 use crate::fixture::*;
 use holdfast_backup::{
@@ -49,7 +49,7 @@ async fn restored_log_keeps_events_and_chain_under_new_name() {
     assert_eq!(recovered.dropped, None);
     let snapshot = wal.load_snapshot().expect("reads").expect("a snapshot");
     assert_eq!(snapshot, (EventId::new(150), b"the state at 150".to_vec()));
-    // It goes on as a log does, and no file of the old one can be brought into it.
+    // The restored log accepts appends, and rejects files of the old log.
     drop(wal);
     let (mut wal, _) = Wal::open(disk(), &fixture.dir("new"), options()).expect("opens");
     append(&mut wal, 1, 100);
@@ -62,7 +62,7 @@ async fn restored_log_keeps_events_and_chain_under_new_name() {
     assert!(report.problems[0].what.contains("belongs to another log"), "{:?}", report.problems);
 }
 
-/// Half of the log in the backup, half in what was archived since; every event of both is a target.
+/// Part of the log is in the backup, the rest in the archive; every event is used as a restore target.
 #[tokio::test]
 async fn fm_b_restore_stops_at_last_batch_before_event_or_time() {
     let fixture = BackupFixture::new();
@@ -166,19 +166,19 @@ async fn prune_keeps_referenced_and_recent_objects() {
     assert_eq!(young.removed, [done[0].id, done[1].id]);
     assert_eq!(fixture.stored().len(), before.len() - 2, "two manifests");
     let old = fixture.prune(2).await;
-    assert_eq!(old.objects.objects, 2, "what the first two named alone");
+    assert_eq!(old.objects.objects, 2, "objects that only the first two referenced");
     for done in &done[2..] {
         fixture.verify(Some(done.id)).await.expect("verifies");
     }
     let (head, _) = events(&fixture.log);
     assert_eq!(fixture.restore("all", To::Last).await.expect("restores").head, head);
-    // A newer backup takes the place of what was archived before it.
+    // A newer backup supersedes the entries archived before it.
     fixture.backup().await;
     let done = fixture.prune(2).await;
     assert!(done.objects.objects >= 2);
     assert!(!fixture.stored().iter().any(|name| name.starts_with("log/")));
     assert_eq!(fixture.restore("still", To::Last).await.expect("restores").head, head);
-    // Without the key of a kept backup it is not known what it needs.
+    // Without a retained backup's key, prune cannot tell which objects it references.
     let other = other_key();
     let before = fixture.stored();
     prune(&fixture.store, &other, &SystemClock, two, DurationMs::from_ms(0)).await.expect_err("another key");
@@ -193,7 +193,7 @@ async fn drill_replays_every_event_and_cleans_up() {
     wal.close().expect("closes");
     fixture.backup().await;
     let scratch = fixture.dir("scratch");
-    // What a drill that was killed has left.
+    // Leftovers of a killed drill.
     fs::create_dir_all(scratch.join("holdfast-drill/archive")).expect("a directory");
     fs::write(scratch.join("holdfast-drill/00000000000000000001.seg"), b"half").expect("a file");
     let (mut count, mut sum) = (0, 0);
@@ -279,7 +279,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Entries of a member, as consensus places them: void proposals, epochs, changes of members.
+/// Appends entries as consensus would: epochs, membership changes, and valid and stale proposals.
 fn member_entries(wal: &mut Wal, rounds: u64) {
     let leader = NodeId::from_u128(3);
     for round in 0..rounds {
@@ -300,7 +300,7 @@ fn member_entries(wal: &mut Wal, rounds: u64) {
             }
             entry(Kind::Proposal, payload.into())
         };
-        // The second is void: it was decided on what is no longer the head.
+        // The second has no effect: its expected head is stale.
         wal.append(&[proposal(head.event), proposal(head.event)]).expect("appends");
     }
 }
@@ -312,7 +312,7 @@ fn member(dir: &Path) -> MemberLog {
     MemberLog::open(disk(), dir, options(), FOUNDER.into(), 1, &ThreadSpawner, fatal).expect("opens").0
 }
 
-/// A server's own log today: consensus of one. What is restored elects itself and goes on.
+/// The log of a single-server cluster. The restored member elects itself and accepts writes.
 #[tokio::test]
 async fn restored_cluster_log_continues_without_old_members() {
     let fixture = BackupFixture::new();
@@ -334,7 +334,7 @@ async fn restored_cluster_log_continues_without_old_members() {
         let new = open_leader(&fixture.dir(name), failover).await;
         let head = write(&new, 3).await;
         assert_eq!(head.event, EventId::new(18));
-        assert!(head.epoch > done.head.epoch, "{name}: it has an authority of its own");
+        assert!(head.epoch > done.head.epoch, "{name}: it opened a new epoch");
         assert_eq!(new.sequencer(), Some(NodeId::from_u128(9)));
         new.close();
     }

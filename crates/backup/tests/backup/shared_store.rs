@@ -1,4 +1,4 @@
-//! Two clusters with the same destination: rejected, and separated where an older release let them both in.
+//! Two clusters with one destination: the second is rejected, and backups mixed by older releases are split.
 
 use crate::{damage::Failing, fixture::*};
 use holdfast_backup::{
@@ -33,7 +33,7 @@ fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     all
 }
 
-/// Two backups after so many batches each, and so many archived behind them.
+/// Takes two backups, each after `batches` appends, then archives `archived` more batches.
 async fn backed_up(fixture: &BackupFixture, key: &Key, batches: u64, archived: u64) {
     for _ in 0..2 {
         append(&mut fixture.open(), batches, 300 + batches as usize);
@@ -45,12 +45,12 @@ async fn backed_up(fixture: &BackupFixture, key: &Key, batches: u64, archived: u
     archiver.step().await.expect("archives");
 }
 
-/// What a store that ignored the conditions of older releases holds after two clusters used it.
+/// A destination shared by two clusters, as older releases allowed on stores that ignore conditional writes.
 async fn taken(others_key: &Key) -> (BackupFixture, BackupFixture) {
     let fixture = BackupFixture::new();
     let other = BackupFixture::other_cluster();
     backed_up(&fixture, &key(), 20, 3).await;
-    // What is archived of it goes on where that of the first one ends.
+    // The other cluster's archive continues where the first one's ends.
     backed_up(&other, others_key, 15, 30).await;
     for (name, bytes) in files(&other.objects) {
         fs::write(fixture.objects.join(name), bytes).expect("writes");
@@ -79,7 +79,7 @@ async fn fm_b2_a_second_cluster_is_refused_and_changes_nothing() {
     }
     assert!(files(&fixture.objects) == before, "something was changed");
 
-    // Without the mark, which a rule for old objects may have removed, they still are the first one's.
+    // A lifecycle rule may remove the owner marker; the backups still belong to the first cluster.
     fs::remove_file(fixture.objects.join("cluster")).expect("removed");
     let refused = fixture.backup_of(other.source(), &key()).await;
     assert!(matches!(refused, Err(BackupError::Object(ObjectError::Mixed { .. }))), "{refused:?}");
@@ -102,12 +102,12 @@ async fn taken_over_destination_fails_without_further_loss() {
         assert!(read.contains("two clusters") && read.contains(hint), "{read}");
         let restored = fixture.restore("new", To::Last).await.expect_err("they are mixed").to_string();
         assert!(restored.contains(hint), "{restored}");
-        // The one that took it removes nothing of the other.
+        // The cluster that took over prunes none of the other's backups.
         let (one, now) = (NonZeroUsize::MIN, DurationMs::from_ms(0));
         let pruned = prune(&fixture.store, &others_key, &SystemClock, one, now).await;
         assert!(matches!(pruned, Err(ObjectError::Mixed { .. })), "{pruned:?}");
         assert!(files(&fixture.objects) == before, "something was changed");
-        // In need, one can be named: it says itself whose it is.
+        // A backup can still be restored by id: its manifest names its cluster.
         let all = survey(&fixture.store, &key()).await.expect("reads");
         let last = all.iter().rfind(|one| one.of == Origin::Cluster(CLUSTER.into())).expect("one").id;
         let (to, new, identity) = (To::Event(last.event()), fixture.dir("new"), new_identity());
@@ -117,17 +117,18 @@ async fn taken_over_destination_fails_without_further_loss() {
     }
 }
 
-/// Repairs the destination through a store that fails at every single call in turn, as if it was killed there.
+/// Repairs the destination through a store that fails at every single call in turn, as if it was killed
+/// there.
 async fn repair_with_failures(fixture: &BackupFixture, owner: Option<&str>) {
     for calls in 0..10_000 {
         let failing = Failing::store(fixture, calls);
         let Ok(found) = plan_repair(&failing, &key(), owner).await else { continue };
         if repair(&failing, &key(), &found).await.is_ok() {
-            assert!(calls > 10, "it was tried at {calls} calls");
+            assert!(calls > 10, "only {calls} failure points");
             return;
         }
     }
-    panic!("it never comes to its end");
+    panic!("the repair never succeeds");
 }
 
 #[tokio::test]
@@ -146,7 +147,7 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
         repair_with_failures(&fixture, Some(CLUSTER)).await;
         assert!(plan_repair(&fixture.store, &key(), None).await.expect("one cluster").is_done());
 
-        // The owner has all it had, and goes on.
+        // The owner keeps all its backups and can take new ones.
         assert_eq!(fixture.list().await.len(), 2);
         let head = events(&fixture.log).0;
         assert_eq!(fixture.verify(None).await.expect("verifies").reach, head);
@@ -156,7 +157,7 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
         fixture.prune(1).await;
         fixture.verify(None).await.expect("verifies");
 
-        // So has the other, in its own directory.
+        // The other cluster's backups are intact in their own directory.
         let name = if shares_key { OTHER_CLUSTER.to_owned() } else { format!("key-{}", others_key.id()) };
         let moved = Store::directory(&fixture.objects.join("others").join(name)).expect("a store");
         if !shares_key {
@@ -170,7 +171,7 @@ async fn fm_b2_repair_splits_shared_destination_for_both_clusters() {
     }
 }
 
-/// Only the mark was changed, as by a second cluster with the same key.
+/// Only the owner marker was overwritten, as a second cluster with the same key would do.
 #[tokio::test]
 async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
     let fixture = BackupFixture::new();
@@ -192,7 +193,7 @@ async fn repair_does_not_reclaim_destination_with_corrupt_backup() {
     fixture.backup().await;
 }
 
-/// `cp` and `aws s3 sync` write objects in any order, and date them anew.
+/// `cp` and `aws s3 sync` write objects in any order, with new modification times.
 #[tokio::test]
 async fn old_key_backups_belong_to_owner_in_copied_store() {
     let (fixture, former) = (BackupFixture::new(), other_key());

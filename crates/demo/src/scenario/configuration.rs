@@ -1,5 +1,5 @@
-//! The phases with secrets and configuration. The app gets both as files. It reads a new value without a restart, and after the
-//! power failure it gets both without a server.
+//! The phases with secrets and configuration. The app gets both as files. It reads a new value without a
+//! restart, and after the power failure it gets both without a server.
 
 use super::{Scenario, TIMEOUT, heading, indent};
 use holdfast_testkit::{Failure, Outcome, fingerprint, get_blocking, wait_for};
@@ -15,7 +15,7 @@ use std::{
 const AUTHOR: &str = "ann";
 /// The reviewer, who approves and publishes them. Authors cannot approve their own changes.
 const REVIEWER: &str = "bob";
-/// The password of both, for a server that ends with the demo.
+/// The password of both users; the server only lives as long as the demo.
 const PASSWORD: &str = "correct horse battery\n";
 
 /// The expected values in the answers of all instances.
@@ -31,15 +31,15 @@ impl Default for Expected {
     }
 }
 
-/// The part of the manifest about both: all versions read configuration, and all except the first require a
-/// secret.
+/// The manifest's config and secrets sections. All versions read configuration; all but v1 require a secret.
 pub(super) fn manifest_section(version: &str) -> String {
     let secrets = if version == "v1" { "" } else { "\n[secrets]\nrequired = [\"API_KEY\"]\n" };
     format!("\n[config]\nnamespaces = [\"demo\"]\n{secrets}")
 }
 
 impl Scenario {
-    /// Deploys a version that requires a secret, waits until the deploy is blocked, sets the secret, and waits for its end.
+    /// Deploys a version that blocks on a missing secret, sets the secret, and waits for the deploy to
+    /// finish.
     pub(super) fn deploy_with_secret(&mut self) -> Outcome {
         heading("deploy v2 under load; it requires a secret that is not set");
         let before = self.platform.running();
@@ -65,7 +65,7 @@ impl Scenario {
         self.record("deploy v2, which waits for its secret", 0, "a rolling deploy drains before it stops")
     }
 
-    /// Creates two members, and a namespace that requires approval by another member.
+    /// Creates two users, and a namespace whose changes need approval by a second user.
     pub(super) fn make_namespace(&self) -> Outcome {
         for name in [AUTHOR, REVIEWER] {
             let member = ["users", "create", name, "--role", "developer"];

@@ -1,8 +1,8 @@
-//! The servers to which the demo app connects: a database in another app, by its name, and a server on another machine, by
-//! IPv4.
+//! The demo app's upstreams: a database in another app, reached by name, and a server on another machine,
+//! reached over IPv4.
 //!
-//! The database is redis from Debian. The other machine is a network namespace with an address for documentation (RFC 5737),
-//! connected with a pair of interfaces.
+//! The database is Debian's redis. The other machine is a network namespace with a documentation address (RFC
+//! 5737), connected by a veth pair.
 
 use super::{Scenario, heading, indent};
 use holdfast_testkit::{Debian, Failure, Outcome, Process, image, wait_for};
@@ -99,7 +99,7 @@ pub(super) fn variables() -> String {
     format!("env = {{ DEMO_DATABASE = \"{DATABASE}\", DEMO_OUTSIDE = \"{OUTSIDE}\" }}\n")
 }
 
-/// Waits until the demo app can connect to both.
+/// Waits until the demo app can reach the database and the external server.
 pub(super) fn wait_until_connected(scenario: &Scenario) -> Outcome {
     wait_for("an answer of the database and of the server outside", super::TIMEOUT, || {
         let answer =

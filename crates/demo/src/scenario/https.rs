@@ -1,4 +1,4 @@
-//! HTTPS by itself: a name gets its certificate from Debian's `pebble`, a real ACME server, and a new one in time.
+//! Automatic HTTPS: a certificate is issued and renewed by Debian's `pebble`, a real ACME server.
 
 use super::{Scenario, TIMEOUT, heading, indent};
 use holdfast_testkit::{Load, Outcome, Pebble, PebbleOptions, Platform, Target, get_blocking, wait_for};
@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The name whose TLS ends at the edge.
+/// The host name for which the edge terminates TLS.
 const HOST: &str = "www.demo.example";
-/// How much longer a certificate is valid than the server is away: enough for the power cut after that.
+/// Certificate lifetime beyond the server outage; long enough to cover the power cut that follows.
 const MARGIN: Duration = Duration::from_secs(70);
 
 /// The certificate authority, and a client that trusts only its root.
@@ -20,7 +20,7 @@ pub struct Https {
 }
 
 impl Https {
-    /// Starts the authority, and makes the next server of the platform use it.
+    /// Starts the CA, and configures the server to use it from its next start.
     pub fn start(dir: &Path, platform: &mut Platform, outage: Duration) -> Outcome<Self> {
         let lifetime = outage + MARGIN;
         let options =
@@ -30,7 +30,7 @@ impl Https {
         Ok(Self { target: Target::tls(platform.tls_port(), HOST, &pebble.root)?, pebble, lifetime })
     }
 
-    /// Ends the authority, as a power cut does.
+    /// Stops the CA, as a power cut would.
     pub fn stop(&mut self) {
         self.pebble.stop();
     }
@@ -42,7 +42,7 @@ impl Https {
     }
 }
 
-/// The route in the manifest. Its port is checked by HTTP, so it needs no mode.
+/// The manifest's HTTP route. The port has an HTTP health check, so `mode` can be omitted.
 pub(super) fn route() -> String {
     format!("\n[[routes]]\nhost = \"{HOST}\"\nprocess = \"web\"\nport = \"http\"\n")
 }
@@ -59,7 +59,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// Waits until the server has renewed the certificate by itself.
+    /// Waits until the server has renewed the certificate automatically.
     pub(super) fn renew_certificate(&mut self) -> Outcome {
         let lifetime = self.https.lifetime;
         heading(&format!(

@@ -1,4 +1,4 @@
-//! A log that is taken back and what nodes hold then: generations, standings, instances.
+//! Adopting nodes after the log is restored to an earlier point: generations, plan origins, instances.
 
 use crate::sim_cluster::{SimCluster, confirmed, manifest};
 use holdfast_domain::{
@@ -28,8 +28,7 @@ fn adopt(taken: Vec<Taken>, absent: Vec<InstanceId>) -> Command {
     Command::Cluster(ClusterCommand::Adopt { cluster: NEW.into(), taken, absent, confirmed })
 }
 
-/// Two instances that serve on one node, and what the node holds a while later in a history that is
-/// then lost.
+/// A cluster with two serving instances on one node, and the node's plan from a later history that is lost.
 fn restored() -> (SimCluster, NodeId, Held) {
     let mut sim = SimCluster::new();
     let node = sim.add_host("one", 1024);
@@ -90,10 +89,10 @@ fn adoption_raises_plan_generations_above_nodes() {
     assert_eq!(state.plan_origin(NEW, &after), PlanOrigin::Own);
     let beyond_adopted = held(OLD, 1, later.generation.get() + 1);
     assert_eq!(state.plan_origin(NEW, &beyond_adopted), PlanOrigin::Foreign(ForeignReason::OtherLog));
-    // Between the two counts there is nothing.
+    // Generations skipped by the adoption map to no event.
     let between = Held::from(Generation::new(since.get() - 1));
     assert_eq!(state.event_of(between.generation), None);
-    // Generations go on from there, and so does the way back to their events.
+    // Generations continue from there, and still map back to their events.
     sim.ok(Command::Node(NodeCommand::Drain { node }));
     let (state, head) = (&sim.state, sim.state.head);
     assert_eq!(state.event_of(state.generation_of(head)), Some(head));
@@ -143,7 +142,7 @@ fn instance_state_is_reported_again_after_adoption() {
     let backends: Vec<InstanceId> =
         edges.routes.values().flat_map(|route| &route.backends).map(|backend| backend.instance).collect();
     assert_eq!(backends, [runs], "only running instances get traffic");
-    // The agent began it anew and counts from 1, as for one that it never had.
+    // The agent restarted the instance and numbers its reports from 1, as for a new one.
     let at = sim.now;
     let report = |sequence, change| Transition { instance: gone, sequence, at, change };
     let transitions =
@@ -162,7 +161,7 @@ fn an_adoption_is_bounded() {
     let refused =
         sim.submit(adopt(vec![taken("", Generation::new(1))], Vec::new())).expect_err("no cluster id");
     assert!(matches!(refused, Rejection::Invalid { .. }), "{refused}");
-    // Past the bound the first adopted are forgotten: a node that still holds one is shown again.
+    // Past the limit the oldest adopted logs are dropped: a node that still has such a plan is listed again.
     for nth in 0..=holdfast_domain::ADOPTED_LOGS {
         sim.ok(adopt(vec![taken(&format!("log-{nth}"), Generation::new(1))], Vec::new()));
     }

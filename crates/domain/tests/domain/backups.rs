@@ -1,4 +1,4 @@
-//! What the log notes of its backups: only from the platform itself, bounded, and only what is news.
+//! Backup notes in the log: written only by the platform, bounded, and only on a change.
 
 use crate::sim_cluster::SimCluster;
 use holdfast_domain::{Actor, BackupNote, BackupStep, Command, Event, Handled, Rejection};
@@ -31,7 +31,7 @@ fn backup_results_persist_for_next_leader() {
     let failed = &sim.state.backups.failed[&step];
     assert_eq!((failed.why.as_str(), failed.over), ("gone", Some(sim.now)), "it is remembered");
 
-    // A backup that is made says itself that it works again.
+    // A successful backup clears the failure.
     note(&mut sim, BackupNote::Failed { step: BackupStep::Backup, why: "gone".into() });
     note(&mut sim, made(9));
     assert!(!sim.state.backups.is_failing(BackupStep::Backup));

@@ -1,4 +1,4 @@
-//! Certificates: which one a host is served with, what time does to them, and the stored form of their events.
+//! Certificates: selection for a host, expiry, and the storage encoding of their events.
 
 use crate::{
     codec::decode_golden,
@@ -224,7 +224,7 @@ pub fn events() -> Vec<Event> {
     all.map(Event::Certificate).into()
 }
 
-/// Written when certificates came to format 4.
+/// The golden file dates from when certificates were added to format 4.
 #[test]
 fn decodes_format_4_certificates() {
     assert_eq!(decode_golden("events-v4-certificates", &events()), [57].into());

@@ -1,4 +1,4 @@
-//! Notification channels: which alerts wait for them, what is refused, and the stored form of their event.
+//! Notification channels: queued alerts, validation, and the storage encoding of their event.
 
 use crate::{
     codec::decode_golden,
@@ -82,7 +82,7 @@ fn rejects_unsupported_alerts_and_duplicate_names() {
     assert!(sim.state.webhooks.all.is_empty());
 }
 
-/// What only members that read format 3 are sent.
+/// The events that are only sent to members that support format 3.
 pub fn events() -> Vec<Event> {
     let created = WebhookEvent::ChannelCreated {
         webhook: WebhookId::from_u128(30),
@@ -96,7 +96,7 @@ pub fn events() -> Vec<Event> {
     vec![Event::Webhook(created)]
 }
 
-/// Written when format 3 began.
+/// The golden file dates from the start of format 3.
 #[test]
 fn decodes_initial_format_3() {
     decode_golden("events-v3", &events());

@@ -1,5 +1,5 @@
-//! The log's time came from a wrong clock, and is set back: nothing waits for as long as the clock was wrong, and
-//! no request runs twice.
+//! Setting the log's time back after a wrong clock: nothing stalls for the duration of the skew, and no
+//! request runs twice.
 
 use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::{
@@ -69,11 +69,11 @@ fn clock_correction_resets_deadlines_from_wrong_clock() {
 enum Step {
     /// A request created this long after the start, by the client's clock.
     Request(u8),
-    /// All verdicts but so many are forgotten.
+    /// Drops all but this many stored outcomes.
     Forget(u8),
     /// The server's clock is ahead from now on.
     Ahead,
-    /// It is set right, and the log's time with it; whether what was forgotten was looked for in time.
+    /// Corrects the clock and the log's time. True if the scan for dropped request ids is up to date.
     Correct(bool),
 }
 

@@ -1,4 +1,4 @@
-//! The stored form: every variant survives it, and what an earlier release wrote is still read.
+//! The storage encoding: every variant round-trips, and events from earlier releases still decode.
 
 mod variant_indexes;
 
@@ -55,7 +55,7 @@ fn verdicts() -> Vec<Verdict> {
     vec![Verdict::Executed(done), refused, Verdict::Voided]
 }
 
-/// The roles of people that came to format 1 after owners and viewers.
+/// The user roles that were added to format 1 after owner and viewer.
 const LATER_ROLES: [Role; 4] = [Role::Admin, Role::Operator, Role::Developer, Role::Auditor];
 
 fn token_created(role: Role) -> Event {
@@ -65,7 +65,7 @@ fn token_created(role: Role) -> Event {
     Event::TokenCreated { token, org, name: name("t"), role, node, hash: [7; 32], expires }
 }
 
-/// What came to format 1 with the members of a cluster.
+/// The events added to format 1 for cluster members.
 fn of_members() -> Vec<Event> {
     let (node, join) = (NodeId::from_u128(12), TokenId::from_u128(13));
     let admitted = |api: &str, votes, join| Event::MemberAdmitted {
@@ -91,7 +91,7 @@ fn of_members() -> Vec<Event> {
     events
 }
 
-/// What came to format 1 with the backups that a server makes by itself.
+/// The events added to format 1 for automatic server backups.
 fn of_backups() -> Vec<Event> {
     let (id, event) =
         ("0000000000000042-0000000000000041-000001800000000-0000abcd".to_owned(), EventId::new(41));
@@ -117,7 +117,7 @@ fn adoption() -> Event {
     Event::ClusterAdopted { cluster: "b1b2".into(), taken: taken.to_vec(), absent, confirmed }
 }
 
-/// What came to format 1 with secrets.
+/// The events added to format 1 for secrets.
 fn of_secrets() -> Vec<Event> {
     let (env, version, deploy) = (EnvId::from_u128(4), 2, DeployId::from_u128(6));
     let key = Wrapped { by: KeyName([7; 8]), key: vec![1, 2, 255].into() };
@@ -143,7 +143,7 @@ fn of_secrets() -> Vec<Event> {
     events.map(Event::Secrets).into_iter().chain([started, Event::Config(revealed)]).collect()
 }
 
-/// What came to format 1 with people who log in.
+/// The events added to format 1 for users.
 fn of_people() -> Vec<Event> {
     let (person, org) = (PersonId::from_u128(14), OrgId::from_u128(2));
     let hash = "$argon2id$v=19$m=19456,t=2,p=1$c2FsdHNhbHRzYWx0c2E$aGFzaA".to_owned();
@@ -169,7 +169,7 @@ fn of_people() -> Vec<Event> {
     ]
 }
 
-/// What came to format 1 with deletions, and with nodes that are taken out.
+/// The events added to format 1 for deletions and node removal.
 fn of_deletions() -> Vec<Event> {
     let (org, app, env, node) =
         (OrgId::from_u128(2), AppId::from_u128(3), EnvId::from_u128(4), NodeId::from_u128(9));
@@ -184,7 +184,7 @@ fn of_deletions() -> Vec<Event> {
     ]
 }
 
-/// What came to format 1 with configuration: every variant, and every variant inside them.
+/// The events added to format 1 for configuration: every variant, including nested ones.
 fn of_config() -> Vec<Event> {
     let stages =
         [Stage::Draft, Stage::InReview, Stage::Approved, Stage::Rejected, Stage::Published, Stage::Withdrawn];
@@ -207,7 +207,7 @@ fn forced() -> Confirmed {
     confirmation(Actor::Person(PersonId::from_u128(12)), Confirmation::Person, &["four_eyes"], "fire")
 }
 
-/// One of each kind of value, and what is no value.
+/// An edit for each kind of value, plus delete and inherit.
 fn edits() -> Vec<Based> {
     let set = |kind, bytes: &[u8]| {
         Put::Set(Value::new(kind, bytes, "größer", &[name("b"), name("a")]).expect("a value").into())
@@ -278,7 +278,7 @@ fn of_changes() -> Vec<Config> {
     ]
 }
 
-/// What came to format 1 with releases that go out in stages.
+/// The events added to format 1 for staged rollouts.
 fn of_stages() -> Vec<Event> {
     let (namespace, by, why) = (NAMESPACE, Who::Person(PersonId::from_u128(12)), text("größer"));
     let stages: Stages = "canary-1;10%:10m".parse().expect("stages");
@@ -295,7 +295,7 @@ fn of_stages() -> Vec<Event> {
     events.map(Event::Config).into()
 }
 
-/// What came to format 1 with those who write in a namespace.
+/// The events added to format 1 for namespace writers.
 fn of_writers() -> Vec<Event> {
     let roles = [Role::Owner, Role::Developer].into();
     let writers = Reviewers { roles, people: [PersonId::from_u128(12)].into() };
@@ -303,7 +303,7 @@ fn of_writers() -> Vec<Event> {
     [Some(writers), None].map(set).into()
 }
 
-/// What came to format 1 with webhooks.
+/// The events added to format 1 for webhooks.
 fn of_webhooks() -> Vec<Event> {
     let (webhook, by) = (WebhookId::from_u128(30), Who::Person(PersonId::from_u128(12)));
     let given_up = GivenUp { event: EventId::new(8), tries: 8, why: text("größer") };
@@ -327,14 +327,14 @@ fn of_webhooks() -> Vec<Event> {
     events.map(Event::Webhook).into()
 }
 
-/// What came to format 1 with logins by way of a provider.
+/// The events added to format 1 for OIDC logins.
 fn of_identities() -> Vec<Event> {
     let person = PersonId::from_u128(14);
     let identity = Identity { issuer: "https://login.example".into(), subject: "248289761001".into() };
     vec![Event::PersonLinked { person, identity }, Event::PersonUnlinked { person }]
 }
 
-/// Those of the platform that have one shape.
+/// The platform events that need only one sample each.
 fn of_platform() -> Vec<Event> {
     let (org, app, env) = (OrgId::from_u128(2), AppId::from_u128(3), EnvId::from_u128(4));
     let (release, deploy) = (ReleaseId::from_u128(5), DeployId::from_u128(6));
@@ -395,7 +395,7 @@ fn correction() -> Event {
     Event::ClockCorrected { from, to, horizon, spent }
 }
 
-/// At least one of every variant, and of every variant inside them.
+/// At least one of every variant, including nested ones.
 fn every_event() -> Vec<Event> {
     let (env, release, deploy) = (EnvId::from_u128(4), ReleaseId::from_u128(5), DeployId::from_u128(6));
     let (instance, route, node) = (InstanceId::from_u128(7), RouteId::from_u128(8), NodeId::from_u128(9));
@@ -459,7 +459,7 @@ fn envelopes() -> Vec<Envelope> {
 }
 
 const VARIANTS: usize = 63;
-/// How many of them there were when format 1 began.
+/// The number of variants at the start of format 1.
 const BEGAN_WITH: usize = 33;
 
 #[test]
@@ -477,8 +477,7 @@ fn every_variant_round_trips() {
 #[test]
 fn variant_kinds_are_unique() {
     let kinds: BTreeSet<&str> = every_event().iter().map(Event::kind).collect();
-    // Changes of instances, what is noted of backups, and what happens to configuration, to webhooks and to
-    // secrets have a kind each.
+    // Instance changes, backup notes, and configuration, webhook and secret events each have their own kind.
     // Releases have one kind in both formats.
     let of_certificates = crate::certificates::events().len();
     assert_eq!(
@@ -517,9 +516,9 @@ fn compat(file: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/compat").join(file)
 }
 
-/// The files were written once and are never written again: each event as its length in four bytes,
-/// big end first, and its stored form; the twin is JSON. `BEGIN_COMPAT=1` writes `events` only where there
-/// are no files. Returns the variants that are in the file.
+/// Decodes a golden file, which is never rewritten: each event as a 4-byte big-endian length and its
+/// encoding, with a companion JSON file. `BEGIN_COMPAT=1` writes `events` only if the files are missing.
+/// Returns the variants in the file.
 pub fn decode_golden(file: &str, events: &[Event]) -> BTreeSet<usize> {
     let mut began = envelopes();
     began.retain(|envelope| events.contains(&envelope.event));
@@ -553,14 +552,14 @@ pub fn decode_golden(file: &str, events: &[Event]) -> BTreeSet<usize> {
     twin.iter().map(|envelope| variant_index(&envelope.event)).collect()
 }
 
-/// Written by the release that began format 1.
+/// The golden file dates from the start of format 1.
 #[test]
 fn decodes_format_1() {
     let seen = decode_golden("events-v1", &[]);
     assert_eq!(seen, (0..BEGAN_WITH).collect(), "the file has every variant that format 1 began with");
 }
 
-/// Written when members came to format 1, with the role of their join tokens.
+/// The golden file dates from the addition of members and the role of their join tokens.
 #[test]
 fn decodes_format_1_members() {
     let events = [of_members(), vec![token_created(Role::MemberJoin)]].concat();
@@ -568,73 +567,73 @@ fn decodes_format_1_members() {
     assert_eq!(seen, (BEGAN_WITH..36).chain([29]).collect(), "every variant that came then");
 }
 
-/// Written when what the server notes of its backups came to format 1.
+/// The golden file dates from the addition of server backup notes.
 #[test]
 fn decodes_format_1_backups() {
     assert_eq!(decode_golden("events-v1-backups", &of_backups()), [36].into());
 }
 
-/// Written when adoption came to format 1.
+/// The golden file dates from the addition of adoption.
 #[test]
 fn decodes_format_1_adoption() {
     assert_eq!(decode_golden("events-v1-adoption", &[adoption()]), [37].into());
 }
 
-/// Written when more roles of people came to format 1.
+/// The golden file dates from the addition of more user roles.
 #[test]
 fn decodes_format_1_roles() {
     assert_eq!(decode_golden("events-v1-roles", &LATER_ROLES.map(token_created)), [29].into());
 }
 
-/// Written when people who log in came to format 1.
+/// The golden file dates from the addition of users.
 #[test]
 fn decodes_format_1_users() {
     assert_eq!(decode_golden("events-v1-people", &of_people()), [35, 38, 39, 40, 41, 42].into());
 }
 
-/// Written when deletions came to format 1.
+/// The golden file dates from the addition of deletions.
 #[test]
 fn decodes_format_1_deletions() {
     assert_eq!(decode_golden("events-v1-deletions", &of_deletions()), [13, 43, 44, 45, 46].into());
 }
 
-/// Written when configuration came to format 1.
+/// The golden file dates from the addition of configuration.
 #[test]
 fn decodes_format_1_configuration() {
     assert_eq!(decode_golden("events-v1-config", &of_config()), [47].into());
 }
 
-/// Written when logins by way of a provider came to format 1.
+/// The golden file dates from the addition of OIDC logins.
 #[test]
 fn decodes_format_1_identities() {
     assert_eq!(decode_golden("events-v1-identities", &of_identities()), [48, 49].into());
 }
 
-/// Written when releases that go out in stages came to format 1.
+/// The golden file dates from the addition of staged rollouts.
 #[test]
 fn decodes_format_1_stages() {
     assert_eq!(decode_golden("events-v1-stages", &of_stages()), [47].into());
 }
 
-/// Written when those who write in a namespace came to format 1.
+/// The golden file dates from the addition of namespace writers.
 #[test]
 fn decodes_format_1_writers() {
     assert_eq!(decode_golden("events-v1-writers", &of_writers()), [47].into());
 }
 
-/// Written when webhooks came to format 1.
+/// The golden file dates from the addition of webhooks.
 #[test]
 fn decodes_format_1_webhooks() {
     assert_eq!(decode_golden("events-v1-webhooks", &of_webhooks()), [50].into());
 }
 
-/// Written when secrets came to format 1.
+/// The golden file dates from the addition of secrets.
 #[test]
 fn decodes_format_1_secrets() {
     assert_eq!(decode_golden("events-v1-secrets", &of_secrets()), [9, 47, 51].into());
 }
 
-/// Written when corrections of the log's time came to format 1.
+/// The golden file dates from the addition of clock corrections.
 #[test]
 fn decodes_format_1_corrections() {
     assert_eq!(decode_golden("events-v1-correction", &[correction()]), [52].into());

@@ -1,5 +1,5 @@
-//! Single rules of deletions and of nodes that are taken out, each by itself. How they go is in the
-//! transcript `deletion`, and that they break nothing in the properties.
+//! Individual rules for deletions and node removal. The transcript `deletion` covers the whole flow, and the
+//! property tests cover the invariants.
 
 use crate::sim_cluster::{SimCluster, manifest, name, scale};
 use holdfast_domain::{
@@ -39,7 +39,7 @@ fn nonempty_delete_needs_confirmation_of_current_content() {
         assert_eq!(moved.code(), "confirmation_stale");
         assert!(moved.to_string().contains("instances of web was 2 and is 1"), "{moved}");
     }
-    // What changes by itself does not matter.
+    // Routine changes do not invalidate the confirmation.
     sim.ok(scale(env, "web", 2));
     let id = sim.state.instances_of(env).next().expect("it runs").0;
     sim.report(id, Change::Unready { detail: "no answer".into() });

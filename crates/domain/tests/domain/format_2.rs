@@ -1,4 +1,4 @@
-//! The events of format 2, which only members that read it are sent.
+//! The events of format 2, which are only sent to members that support it.
 
 use crate::{
     codec::decode_golden,
@@ -10,7 +10,7 @@ use holdfast_types::{
     manifest::{Health, HealthKind},
 };
 
-/// What only members that read format 2 are sent.
+/// The events that are only sent to members that support format 2.
 pub fn events() -> Vec<Event> {
     let mut declared = Box::new(manifest("shop", "1.5", &[("web", 2, 64)], None));
     declared.deploy.stable = holdfast_types::limits::DEPLOY_MIN_HEALTHY_TIME;
@@ -30,7 +30,7 @@ pub fn events() -> Vec<Event> {
     ]
 }
 
-/// Written when format 2 began.
+/// The golden file dates from the start of format 2.
 #[test]
 fn decodes_initial_format_2() {
     assert_eq!(decode_golden("events-v2", &events()), [53, 54, 55].into());

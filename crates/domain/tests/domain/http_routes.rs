@@ -1,4 +1,4 @@
-//! HTTP routes: who may have a host, what edges get, and when a cluster is ready for them.
+//! HTTP routes: host ownership, edge plans, and when a cluster supports them.
 
 use crate::{
     codec::decode_golden,
@@ -25,7 +25,7 @@ pub fn events() -> Vec<Event> {
     ]
 }
 
-/// Written when format 4 began.
+/// The golden file dates from the start of format 4.
 #[test]
 fn decodes_initial_http_route_events() {
     decode_golden("events-v4-routes", &events());

@@ -1,5 +1,5 @@
-//! Tests of the domain from outside: transcripts of every life cycle, a simulated cluster that the
-//! planners have to converge, the stored form of events, and requests that run once.
+//! Black-box tests of the domain: transcripts of every lifecycle, a simulated cluster that the planners have
+//! to converge, the storage encoding of events, and idempotent requests.
 #![allow(clippy::disallowed_methods, reason = "tests read and rewrite their golden files")]
 
 mod adoption;

@@ -1,4 +1,4 @@
-//! Members of the cluster: admitted once with a secret of their own kind, removed for ever.
+//! Cluster members: admitted once with a join secret, and removed permanently.
 
 use crate::sim_cluster::{SimCluster, confirmed, name, new_token};
 use holdfast_domain::{
@@ -82,8 +82,8 @@ fn join_token_kinds_are_not_interchangeable() {
     admit(&mut sim, SECRET, member("two", "10.0.0.2:7071")).expect("still good");
 }
 
-/// The join token is dead after its use, and who presents it is that token: a copy of the request
-/// must still get its answer.
+/// The join token is single-use and is also the request's actor: a retry must still get the original
+/// response.
 #[test]
 fn retried_request_returns_same_member() {
     let mut sim = sim();

@@ -1,4 +1,4 @@
-//! Prefixes of nodes, and what their plans say about other hosts.
+//! Network prefixes of nodes, and the remote hosts in their plans.
 
 use crate::{
     overlay::{announce, announcement},
@@ -123,7 +123,8 @@ fn plan(state: &State, node: NodeId) -> NodePlan {
     node_plan(state, "test", node).expect("a plan")
 }
 
-/// Replays the log. A plan that changes must get a new generation, and other nodes cause one only if it changes.
+/// Replays the log. A plan that changes must get a new generation, and other nodes cause one only if it
+/// changes.
 fn assert_generations_follow_content(sim: &SimCluster) {
     let content = |plan: NodePlan| (plan.instances, plan.allowed, plan.remote);
     let mut state = State::default();
@@ -240,7 +241,7 @@ pub fn events_of_hosts() -> Vec<Event> {
     [crate::placement::events(), crate::overlay::events(), crate::node_loss::events(), events()].concat()
 }
 
-/// Written when they came to format 4.
+/// The golden file dates from when these events were added to format 4.
 #[test]
 fn decodes_format_4_hosts() {
     let seen = crate::codec::decode_golden("events-v4-hosts", &events_of_hosts());

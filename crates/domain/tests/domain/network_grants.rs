@@ -1,4 +1,5 @@
-//! Who may connect to the instances of another environment: those that its releases name, on the nodes where both run.
+//! Network grants: an environment accepts connections from the environments that its releases name, on the
+//! nodes where both run.
 
 use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::node_plans;

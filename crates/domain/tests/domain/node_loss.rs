@@ -12,7 +12,7 @@ use holdfast_types::{
     plan::{Change, NodeRole},
 };
 
-/// One of each, for the tests of their stored form.
+/// One event of each kind, for the codec tests.
 pub fn events() -> Vec<Event> {
     let (alert, confirmed) = (Alert::Suspicion, SimCluster::new().confirmed(&[PARTIAL_VIEW_REMOVES_NOTHING]));
     let all = [

@@ -52,7 +52,7 @@ fn app(app_name: &str, tag: &str, replicas: u32, mib: u64, rules: &Placement) ->
     manifest
 }
 
-/// Passes until nothing has happened for three in a row.
+/// Runs until three consecutive passes change nothing.
 fn settle(sim: &mut SimCluster) {
     let mut quiet = 0;
     for _ in 0..300 {

@@ -1,4 +1,4 @@
-//! Single rules of the planners, each by itself.
+//! Individual rules of the planners.
 
 use crate::sim_cluster::{SimCluster, assert_refused, crashed, decision, image, manifest, name, scale};
 use holdfast_domain::{
@@ -91,7 +91,7 @@ fn failing_deploy_ends_with_last_reason_and_rollback_hint() {
     );
 }
 
-/// It answers its check and ends two seconds later, each time that it is started.
+/// The release passes its health check and exits two seconds later, on every start.
 #[test]
 fn fm_n1_release_crashing_after_ready_replaces_nothing() {
     let (mut sim, env) = serving();
@@ -161,11 +161,11 @@ fn silent_edge_does_not_count_as_acknowledged() {
     };
     let (id, released) = draining(&sim).expect("one too many");
     assert!(!released, "the edge still has the plan before");
-    // A server that has just started has not heard of the edge: partial_view_removes_nothing.
+    // A server that has just started has no lease from the edge: partial_view_removes_nothing.
     sim.observed.nodes.remove(&edge);
     sim.observed.since = sim.now;
     assert!(sim.rollout(env).is_empty());
-    // It is heard of, with the plan from before; then with the new one and connections still open.
+    // The edge reports the old plan, then the new one with connections still open.
     sim.lease(edge);
     assert!(sim.rollout(env).is_empty());
     sim.machine(edge).generation = sim.state.edge_generation;
@@ -359,7 +359,7 @@ fn memory_limit_is_also_enforced_on_decide() {
     assert!(matches!(refused, Err(Rejection::LifeCycle { .. } | Rejection::NoMemory { .. })), "{refused:?}");
 }
 
-/// Between the look of a planner and the decision of its step, others may have failed.
+/// Other instances may fail between planning a step and deciding it.
 #[test]
 fn stale_drain_step_is_rechecked_against_ready_instances() {
     let (mut sim, env) = serving();

@@ -1,4 +1,4 @@
-//! Which ports a route may listen on: those of each role, those of Holdfast, and those that an environment keeps.
+//! The ports that a route may listen on: ranges by role, Holdfast's own, and those an environment retains.
 
 use crate::sim_cluster::{SimCluster, apply_command, manifest, name};
 use holdfast_domain::{
@@ -26,7 +26,7 @@ fn token(sim: &mut SimCluster, role: Role) -> Actor {
     Actor::Token(sim.create_token(role as u8 + 100, role, None))
 }
 
-/// A program with these scopes and the role of an operator.
+/// A service principal with these scopes and the operator role.
 fn service(sim: &mut SimCluster, scopes: &[&str]) -> Actor {
     let holder = Holder::Service(scopes.iter().map(|scope| scope.parse().expect("a scope")).collect());
     Actor::Token(sim.issue_token(scopes.len() as u8 + 200, Role::Operator, holder))
@@ -109,7 +109,7 @@ fn rejects_route_on_holdfast_port() {
             assert_eq!(refused(outcome, port), "invalid_manifest", "{role:?}");
         }
     }
-    let reserved = reserved_on(&sim.state, &sim.observed, node).expect("every role was heard of");
+    let reserved = reserved_on(&sim.state, &sim.observed, node).expect("every role has reported");
     assert_eq!(reserved, [12_443, 17_070, 17_170, 17_171].into());
     sim.observed.nodes.get_mut(&node).expect("seen").edge = None;
     assert_eq!(reserved_on(&sim.state, &sim.observed, node), None, "it may have others");
@@ -168,7 +168,8 @@ fn port_used_by_other_program_needs_confirmation() {
     assert_eq!(done.summary, "deploying release 2 of db");
 }
 
-/// The server is configured with another port than when the route was made, or an older version allowed the route.
+/// The server is configured with another port than when the route was made, or an older version allowed the
+/// route.
 #[test]
 fn route_on_port_now_used_by_holdfast_shows_closed() {
     let mut sim = SimCluster::new();

@@ -1,5 +1,5 @@
-//! Whatever people declare and whatever breaks, the planners keep the invariants that
-//! [`SimCluster`] checks at every event, and converge once nothing fails.
+//! Under any declarations and failures, the planners keep the invariants that [`SimCluster`] checks at every
+//! event, and converge once the failures stop.
 
 use crate::sim_cluster::{SimCluster, crashed, manifest, name, scale, with_port};
 use holdfast_domain::{
@@ -13,7 +13,7 @@ use holdfast_types::{
 };
 use proptest::prelude::*;
 
-/// What may happen, by small numbers that are taken modulo what there is.
+/// A generated action. Indexes are taken modulo the number of existing items.
 #[derive(Clone, Debug)]
 enum Act {
     Apply { app: u8, tag: u8, web: u32, worker: Option<u32>, mib: u64, shape: u8 },
@@ -29,7 +29,7 @@ enum Act {
     DeleteEnv { app: u8 },
     DeleteApp { app: u8 },
     Disable { node: usize },
-    // Disabled or not, heard or not: it is refused, or done.
+    // Any node, even an enabled or unreachable one: the removal is rejected or executed.
     Remove { node: usize, acknowledged: bool },
     Lag { node: usize, passes: u32 },
     Forget,
@@ -63,7 +63,7 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// Tag 5 can never run, tag 4 ends at its cap; all others run.
+/// Tag 5 can never run, tag 4 dies at its memory limit; all others run.
 fn fate(state: &State, id: InstanceId) -> Change {
     let release = &state.releases[&state.instances[&id].release];
     match release.image.reference.as_bytes().last() {
@@ -73,8 +73,7 @@ fn fate(state: &State, id: InstanceId) -> Change {
     }
 }
 
-/// A release that cannot run may have been promoted with no instance at all. In a healthy cluster
-/// what serves does run.
+/// Like `fate`, but serving releases always run: a broken release may have been promoted with no instances.
 fn kind_fate(state: &State, id: InstanceId) -> Change {
     let instance = &state.instances[&id];
     let serving = state.envs[&instance.env].serving.and_then(|deploy| state.deploys.get(&deploy));
@@ -96,8 +95,8 @@ fn nth_live(sim: &SimCluster, nth: usize) -> Option<InstanceId> {
     live.get(nth.checked_rem(live.len())?).copied()
 }
 
-/// Bit by bit: another port, PROXY protocol, the route leads to the other process, a second route, a time to be stable,
-/// old ones go first, the worker is unique.
+/// The bits of `shape`, lowest first: another port, PROXY protocol, route to the worker, a second route, a
+/// stabilization time, the recreate strategy, a unique worker.
 fn shaped(declared: Manifest, shape: u8) -> Manifest {
     let (port, number) = if shape & 1 == 0 { ("http", 8080) } else { ("web", 9090) };
     let proxy_protocol = if shape & 2 == 0 { ProxyProtocol::Off } else { ProxyProtocol::V2 };
@@ -142,7 +141,7 @@ fn run(sim: &mut SimCluster, act: &Act) {
         Act::Scale { app, worker, to } => {
             let process = if worker { "worker" } else { "web" };
             let env = env(sim, app);
-            // It may be refused: the process may not be there.
+            // May be rejected: the process may not exist.
             env.map(|env| sim.submit(scale(env, process, to)));
         }
         Act::Restart { app } => drop(env(sim, app).map(|env| {
@@ -173,7 +172,7 @@ fn run(sim: &mut SimCluster, act: &Act) {
         }
         Act::Lag { node, passes } => sim.machine(nth_node(sim, node)).lag = passes,
         Act::Forget => {
-            // A server restarts: it has seen nothing so far.
+            // A server restarts and loses its observations.
             sim.observed.since = sim.now;
             sim.observed.nodes.clear();
         }
@@ -209,7 +208,7 @@ fn take_out(sim: &mut SimCluster, act: &Act) {
                 || is_last(NodeRole::Agent)
                 || is_last(NodeRole::Edge);
             if !needed {
-                // Once it has stopped what it had, the next try succeeds.
+                // Once the node has stopped its instances, the next attempt succeeds.
                 drop(sim.disable(id).expect("it is as shown"));
                 drop(sim.remove(id, if acknowledged { &[PARTIAL_VIEW_REMOVES_NOTHING] } else { &[] }));
             }
@@ -229,7 +228,7 @@ fn sim(acts: &[Act]) -> SimCluster {
     sim
 }
 
-/// Everything comes back and stays well; passes until nothing moves any more.
+/// Ends all failures, and runs passes until nothing changes.
 fn calm(sim: &mut SimCluster) -> u32 {
     for id in sim.machines.keys().copied().collect::<Vec<_>>() {
         let machine = sim.machine(id);
@@ -241,7 +240,7 @@ fn calm(sim: &mut SimCluster) -> u32 {
         let head = sim.state.head;
         let taken = sim.tick(kind_fate);
         quiet = if taken == 0 && head == sim.state.head { quiet + 1 } else { 0 };
-        // Longer than any wait there is: a backoff, a deadline, a drain.
+        // Longer than any backoff, deadline or drain.
         if quiet > 65 {
             return passes;
         }
@@ -289,8 +288,8 @@ fn config(cases: u32) -> ProptestConfig {
 proptest! {
     #![proptest_config(config(200))]
 
-    /// Never oversubscribed, never below what must stay up, every step accepted (all checked inside
-    /// the simulator), and converged within bounded passes once nothing fails.
+    /// Never oversubscribed, never below minimum availability, every step accepted (all checked inside the
+    /// simulator), and converged within a bounded number of passes once the failures stop.
     #[test]
     fn healthy_cluster_converges(acts in prop::collection::vec(act(), 1..40)) {
         let mut sim = sim(&acts);
@@ -299,7 +298,7 @@ proptest! {
     }
 }
 
-/// A server that has just restarted scaled down and let go of the only instance that edges knew.
+/// Regression: a restarted server scaled down and stopped the only instance that edges knew.
 #[test]
 fn silent_edge_does_not_make_ready_instance_surplus() {
     let acts = [
@@ -319,7 +318,7 @@ fn silent_edge_does_not_make_ready_instance_surplus() {
 proptest! {
     #![proptest_config(config(200))]
 
-    /// Equal inputs give equal logs; a log folds to the same state and views after being stored.
+    /// Equal inputs give equal logs, and replaying a stored log gives the same state and views.
     #[test]
     fn a_log_folds_to_the_same_state_and_views(acts in prop::collection::vec(act(), 1..25)) {
         let (first, second) = (sim(&acts), sim(&acts));

@@ -1,4 +1,4 @@
-//! Which registries may be inside a network, by what the log holds of those who deployed from them.
+//! Which registries may have private addresses, based on who deployed from them.
 
 use crate::sim_cluster::{SimCluster, apply_command, manifest};
 use holdfast_domain::{Actor, Role};

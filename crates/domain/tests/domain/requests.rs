@@ -1,4 +1,4 @@
-//! `request_runs_once`: a request has at most one effect, whatever is sent again or late.
+//! `request_runs_once`: a request takes effect at most once, despite retries and late arrivals.
 
 use crate::sim_cluster::{SimCluster, manifest, name, scale};
 use holdfast_domain::{
@@ -131,7 +131,7 @@ fn horizon_is_monotonic_and_eviction_never_reexecutes() {
     assert!(matches!(early, Handled::Rejected(Rejection::RequestAhead { .. })), "{early:?}");
 }
 
-/// A token that writes two hundred times in a second, until the memory is full.
+/// A token writes 200 times per second until the outcome table is full.
 #[test]
 fn sustained_writes_are_accepted_and_never_reexecuted() {
     let (mut sim, env) = sim();
@@ -146,7 +146,7 @@ fn sustained_writes_are_accepted_and_never_reexecuted() {
         let envelope = Envelope { at, actor: CALLER, request, ..sim.envelope(event) };
         sim.state.apply(&envelope);
     }
-    // No client waits for an answer that was forgotten meanwhile.
+    // Outcomes are kept for the minimum retention time, even if the table is full.
     let soon = first.plus(limits::VERDICT_RETENTION_MIN);
     let Some(Step { command: Command::Request(RequestCommand::MoveHorizon { to }), .. }) =
         garbage(&sim.state, soon).pop()
@@ -161,7 +161,7 @@ fn sustained_writes_are_accepted_and_never_reexecuted() {
     sim.state.apply(&moved);
     assert_eq!(sim.state.requests.len(), holdfast_domain::VERDICTS / 10 * 9);
     assert_eq!(garbage(&sim.state, sim.now), [], "there is room for a while");
-    // At this pace a lost answer is found again for 37 minutes.
+    // At this rate, a lost response can be recovered for 37 minutes.
     assert!(sim.now.since(to) > DurationMs::from_secs(37 * 60));
     let send = |nth: u64| {
         let request = Some((id(nth), [1; 32]));
@@ -177,10 +177,10 @@ fn sustained_writes_are_accepted_and_never_reexecuted() {
 
 #[derive(Clone, Debug)]
 enum Sent {
-    /// With this id, by this one.
+    /// The request id and the actor.
     Write(u8, u8),
     Void(u8, u8),
-    /// All verdicts but so many are forgotten.
+    /// Drops all but this many stored outcomes.
     Forget(u8),
 }
 

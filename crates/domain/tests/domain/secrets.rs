@@ -1,4 +1,4 @@
-//! Secrets: deploys that wait for them, versions that are carried like deploys, and walls between
+//! Secrets: deploys that wait for them, versions that roll out like deploys, and isolation between
 //! environments.
 
 use crate::sim_cluster::{SimCluster, assert_refused, crashed, manifest, name};
@@ -19,7 +19,7 @@ fn key(text: &str) -> SecretKey {
     text.parse().expect("a name")
 }
 
-/// Bytes that say for which environment and version they were sealed, as real ones do.
+/// Fake ciphertext that is bound to its environment and version, like the real one.
 fn sealed(env: EnvId, version: u32, name: &str) -> Sealed {
     format!("{env} {version} {name}").into_bytes().into()
 }
@@ -125,7 +125,7 @@ fn deploy_missing_secrets_times_out_and_keeps_old_release() {
     sim.run(8);
     sim.apply(requiring("2", &["API_KEY"])).expect("accepted");
     sim.run(1);
-    // Meanwhile one of those that serve is lost for good, and gets another in its place.
+    // Meanwhile a serving instance fails permanently and is replaced.
     let (lost, _) = sim.state.instances_of(env).next().expect("two serve");
     sim.report(lost, Change::Failed { reason: Reason::CommandInvalid, detail: String::new() });
     sim.run(12);
@@ -169,7 +169,7 @@ fn new_version_replaces_instances_and_can_be_rolled_back() {
     assert_eq!(sim.ok(roll_back(env, Some(1))), [], "no changes");
 }
 
-/// Row I1 of the failure model, as decisions see it.
+/// Row I1 of the failure model, at the domain level.
 #[test]
 fn failed_rotation_shows_mixed_versions_and_rolls_back() {
     let (mut sim, env) = applied(&[]);
@@ -177,7 +177,7 @@ fn failed_rotation_shows_mixed_versions_and_rolls_back() {
     sim.run(20);
     set(&mut sim, env, &["API_KEY"]);
     let mut tried = 0;
-    // The first that gets version 2 works, and no other.
+    // Only the first instance that gets version 2 works.
     sim.run_with(40, |state, id| {
         let is_new = state.instances[&id].secrets == Some(2);
         tried += usize::from(is_new);
@@ -197,7 +197,7 @@ fn failed_rotation_shows_mixed_versions_and_rolls_back() {
     assert!(sim.explain(env).is_empty());
 }
 
-/// Lets time pass while every instance that has secrets ends; gives the rollout that fails for it.
+/// Advances time while every instance with secrets crashes, and returns the failed rollout.
 fn fails_with_secrets(sim: &mut SimCluster, env: EnvId) -> DeployId {
     sim.run_with(40, |state, id| match state.instances[&id].secrets {
         Some(_) => crashed(Reason::Exited),
@@ -270,7 +270,7 @@ fn old_versions_are_pruned_unless_in_use() {
     set(&mut sim, env, &["A"]);
     sim.run(10);
     assert_eq!(versions(&sim, env), [Some(1), Some(1)]);
-    // No pass in between: all instances still have the first.
+    // No planner pass in between: all instances still have the first version.
     (0..holdfast_domain::SECRET_VERSIONS + 5).for_each(|_| drop(set(&mut sim, env, &["A"])));
     let kept: Vec<u32> = sim.state.secrets.bundles[&env].versions.keys().copied().collect();
     assert_eq!(kept.len() as u32, holdfast_domain::SECRET_VERSIONS + 1);
@@ -303,8 +303,8 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// `secrets_stay_home`: whatever is decided, a bundle holds what was sealed for its own environment, in the
-/// version it says; and an instance is given what its own environment has, with all that its release requires.
+/// Checks `secrets_stay_home`: a bundle holds only values sealed for its own environment and version, and an
+/// instance gets its own environment's secrets, including all that its release requires.
 fn at_home(sim: &SimCluster) {
     for (env, bundle) in &sim.state.secrets.bundles {
         for (number, version) in &bundle.versions {
@@ -362,7 +362,7 @@ proptest! {
                 }
                 Act::Unset { app, name } => {
                     if let Some(env) = env(&sim, app) {
-                        // It is not there, or required: refused.
+                        // Rejected if the secret is missing or required.
                         let command = change(&sim.state, env, &[], &[NAMES[name]]);
                         drop(sim.submit(command));
                     }

@@ -1,5 +1,5 @@
-//! A simulated cluster: a log in memory, nodes whose agents do what their plan says, edges that
-//! take plans over sooner or later. Every event is checked against the invariants as it is applied.
+//! A simulated cluster: an in-memory log, agents that follow their plans, and edges that apply plans with a
+//! delay. Every event is checked against the invariants as it is applied.
 
 mod setup;
 
@@ -19,12 +19,12 @@ use holdfast_types::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A machine: what its agent knows and its edge has taken over.
+/// A machine: the state of its agent, and the plan that its edge has applied.
 #[derive(Clone, Debug)]
 pub struct Machine {
     pub roles: BTreeSet<NodeRole>,
     pub up: bool,
-    /// Passes until the edge takes the newest plan over.
+    /// The number of passes until the edge applies the newest plan.
     pub lag: u32,
     pub generation: Generation,
     reports: BTreeMap<InstanceId, (u64, Life)>,
@@ -185,7 +185,7 @@ impl SimCluster {
         self.observed.nodes.insert(id, seen);
     }
 
-    /// Every node that is up renews, and edges that have nothing to wait for take the plan over.
+    /// Every running node renews its leases, and edges without lag apply the plan.
     pub fn lease_all(&mut self) {
         for id in self.machines.keys().copied().collect::<Vec<_>>() {
             let newest = self.state.edge_generation;
@@ -201,7 +201,7 @@ impl SimCluster {
         }
     }
 
-    /// Each agent brings each of its instances one step on, as `fate` says for those that boot.
+    /// Each agent advances each of its instances by one step; `fate` decides the result of a boot.
     pub fn agents(&mut self, fate: &mut impl FnMut(&State, InstanceId) -> Change) {
         for id in self.machines.keys().copied().collect::<Vec<_>>() {
             if !self.machines[&id].up {
@@ -237,7 +237,7 @@ impl SimCluster {
         }
     }
 
-    /// A report of one instance by hand.
+    /// Sends a manual report for one instance.
     pub fn report(&mut self, instance: InstanceId, change: Change) -> Vec<Event> {
         let node = self.state.instances[&instance].node;
         let sequence = self.state.instances[&instance].report + 1;
@@ -269,7 +269,7 @@ impl SimCluster {
         }
     }
 
-    /// One pass of every planner; how many steps they took.
+    /// Runs one pass of every planner, and returns the number of steps.
     pub fn plan(&mut self) -> usize {
         let mut taken = 0;
         let mut run = |sim: &mut Self, steps: Vec<Step>| {
@@ -292,25 +292,25 @@ impl SimCluster {
         Confirmed { acknowledged, at: self.now, ..confirmed("") }
     }
 
-    /// Deletes an environment as it is, confirmed.
+    /// Deletes an environment, confirming its current content.
     pub fn delete_env(&mut self, env: EnvId) -> Result<Vec<Event>, Rejection> {
         let (shown, confirmed) = (Content::of_env(&self.state, env), Some(self.confirmed(&[])));
         self.submit(Command::App(AppCommand::DeleteEnvironment { env, shown, confirmed }))
     }
 
-    /// Deletes an app as it is, confirmed.
+    /// Deletes an app, confirming its current content.
     pub fn delete_app(&mut self, app: AppId) -> Result<Vec<Event>, Rejection> {
         let (shown, confirmed) = (Content::of_app(&self.state, app), Some(self.confirmed(&[])));
         self.submit(Command::App(AppCommand::Delete { app, shown, confirmed }))
     }
 
-    /// Disables a node as it is.
+    /// Disables a node, confirming its current state.
     pub fn disable(&mut self, node: NodeId) -> Result<Vec<Event>, Rejection> {
         let (shown, confirmed) = (Content::of_node(&self.state, node), self.confirmed(&[]));
         self.submit(Command::Node(NodeCommand::Disable { node, shown, confirmed }))
     }
 
-    /// Removes a node as it is, and its machine.
+    /// Removes a node and its machine, confirming its current state.
     pub fn remove(&mut self, node: NodeId, acknowledged: &[&str]) -> Result<Vec<Event>, Rejection> {
         let (shown, confirmed) = (Content::of_removal(&self.state, node), self.confirmed(acknowledged));
         let events = self.submit(Command::Node(NodeCommand::Remove { node, shown, confirmed }))?;
@@ -332,7 +332,7 @@ impl SimCluster {
         self.submit(apply_command(self.org, manifest, Ports::known(&self.state, &self.observed)))
     }
 
-    /// How many edges are to route, and how many of them are not known to be offline.
+    /// The number of active edges, and how many of them are not known to be offline.
     fn edges(&self, state: &State) -> (usize, usize) {
         let active = |node: &&Node| {
             node.roles.contains(&NodeRole::Edge) && node.state == holdfast_domain::state::NodeState::Active
@@ -347,14 +347,14 @@ impl SimCluster {
         (all.count(), live.count())
     }
 
-    /// Most edges are offline: what they serve cannot be told.
+    /// Whether most edges are offline, so that it is unknown what they serve.
     pub fn edges_are_dark(&self, state: &State) -> bool {
         let (all, live) = self.edges(state);
         live * 2 < all
     }
 
-    /// Ready, and every edge that is not known to be offline has the plan that says so: of a process,
-    /// or where a route is given, of those that it leads to.
+    /// Counts the ready instances of a process, or of a route if given, that are in the plan of every edge
+    /// not known to be offline.
     fn available(&self, state: &State, env: EnvId, process: &Name, route: Option<RouteId>) -> usize {
         let dark = self.edges_are_dark(state);
         let plan = route.map(|_| node_plans::edge_plan(state, "test"));
@@ -435,7 +435,7 @@ impl SimCluster {
         }
     }
 
-    /// Nothing that serves makes way for a deploy before one of its instances is stable, but what is more than before.
+    /// A deploy stops no serving instance, except surplus ones, before one of its own instances is stable.
     fn check_is_proven(&self, before: &State, id: InstanceId) {
         let instance = &before.instances[&id];
         let Some(env) = before.envs.get(&instance.env) else { return };
@@ -467,7 +467,7 @@ impl SimCluster {
         );
     }
 
-    /// `unique_runs_once`
+    /// Checks the invariant `unique_runs_once`.
     fn check_is_unique(&self, before: &State, id: InstanceId) {
         let new = &self.state.instances[&id];
         for (other, found) in before.instances_of(new.env).filter(|(_, found)| found.process == new.process) {
@@ -478,7 +478,7 @@ impl SimCluster {
         }
     }
 
-    /// What is recreated meets nothing that it replaces.
+    /// With the recreate strategy, a new instance never runs alongside one that it replaces.
     fn check_runs_alone(&self, before: &State, id: InstanceId) {
         let instance = &self.state.instances[&id];
         if self.state.strategy(&self.state.envs[&instance.env]) != Strategy::Recreate {
@@ -494,7 +494,7 @@ impl SimCluster {
         }
     }
 
-    /// A drain leaves what is wanted, or what there was if that is less.
+    /// A drain keeps the desired number of instances available, or the previous number if that is lower.
     fn check_stays_up(&self, before: &State, id: InstanceId) {
         let instance = &before.instances[&id];
         // Its removal was confirmed.
@@ -512,7 +512,7 @@ impl SimCluster {
             return;
         }
         let wanted = before.wanted(env).get(&instance.process).copied().unwrap_or(0) as usize;
-        // What nothing promoted or under way declares, a failed deploy has left behind.
+        // Ignore routes left by a failed deploy, which neither the serving nor the target deploy declares.
         let serving = env.serving.and_then(|id| before.deploys.get(&id));
         let counts = |route: &Route| {
             [Some(target), serving].into_iter().flatten().any(|deploy| {

@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf};
 
 struct Runner {
     sim: SimCluster,
-    /// What an id is named, by its text.
+    /// The display name of each id, by the id's text.
     names: Vec<(String, String)>,
     counts: BTreeMap<String, u32>,
     instances: BTreeMap<String, InstanceId>,
@@ -289,9 +289,10 @@ impl Runner {
         self.sim.machine(self.sim.node_named(text))
     }
 
-    /// `web=2` is a process and its replicas, `web=2@64` with its cap in Mi, a word with a dot a host,
-    /// `on:web:9090` the port of all processes, `proxy-v2` what routes say before anything else,
-    /// `to:worker` where they lead when not to the first process, `stable:10s` and `recreate` how it is deployed.
+    /// Arguments: `web=2` is a process and its replicas, `web=2@64` adds its memory limit in Mi, a word with
+    /// a dot is a host, `on:web:9090` is the port of all processes, `proxy-v2` enables the PROXY protocol,
+    /// `to:worker` is the route target (default: the first process), `stable:10s` and `recreate` are deploy
+    /// options.
     fn apply(&mut self, app: &str, tag: &str, rest: &[&str]) {
         let host = rest.iter().copied().find(|word| word.contains('.'));
         let processes: Vec<(&str, u32, u64)> = rest

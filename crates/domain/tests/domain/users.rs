@@ -1,4 +1,4 @@
-//! `an_org_keeps_an_owner`, and what ends with a person.
+//! `an_org_keeps_an_owner`, and what is revoked when a user is removed.
 
 use crate::sim_cluster::{SimCluster, name, new_token, set_role};
 use holdfast_domain::{
@@ -25,7 +25,7 @@ fn cannot_remove_last_owner_user_or_token() {
     let mut sim = SimCluster::new();
     let ann = sim.add_user("ann", Role::Owner);
     sim.ok(revoke(first(&sim)));
-    // A token of her own ends with her, so it is no other owner.
+    // Her personal token is revoked with her, so it does not count as another owner.
     sim.issue_token(9, Role::Owner, Holder::Person(ann));
     assert_eq!(sim.submit(remove(ann)), Err(Rejection::LastOwner));
     assert_eq!(sim.submit(set_role(ann, Role::Admin)), Err(Rejection::LastOwner));
@@ -125,7 +125,7 @@ fn rejects_queued_command_of_changed_user() {
         let handled = sim.submit_as(actor, &command, None, None);
         assert_eq!(handled, Handled::Rejected(Rejection::AuthorityMoved(name("ann"))));
     }
-    // Later requests are judged by the state at that time.
+    // Later requests are authorized against the state at that time.
     sim.judged = Some(sim.state.head);
     assert!(matches!(sim.submit_as(Actor::Token(own), &command, None, None), Handled::Decided { .. }));
 }
@@ -179,7 +179,7 @@ fn scope_names_one_guarded_action() {
     }
 }
 
-/// What may happen to owners, in any order.
+/// Operations on owners, applied in any order.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Add(u8, bool),
@@ -203,7 +203,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever is tried, an owner remains who can log in without help.
+    /// After any sequence of steps, an owner remains who can log in without help.
     #[test]
     fn at_least_one_owner_always_remains(steps in steps()) {
         let mut sim = SimCluster::new();

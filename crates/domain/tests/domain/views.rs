@@ -1,4 +1,4 @@
-//! Views fail alone, and are the same when they are folded anew.
+//! Views fail independently, and are identical when rebuilt.
 
 use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::{
@@ -21,7 +21,7 @@ fn folded(log: &[Envelope]) -> Views {
     views
 }
 
-/// Counts events, and cannot go on at one of them.
+/// Counts events, and fails at one of them.
 #[derive(Default, serde::Serialize)]
 struct Fragile {
     count: u64,
@@ -48,7 +48,7 @@ fn failed_view_stays_at_checkpoint() {
     log.iter().for_each(|envelope| held.apply(envelope));
     assert_eq!(held.checkpoint, EventId::new(4));
     assert_eq!(held.view.count, 4);
-    let quarantine = held.quarantine.expect("it met its poison");
+    let quarantine = held.quarantine.expect("the view is quarantined");
     assert_eq!(quarantine.event, EventId::new(5));
     assert_eq!(quarantine.fault.to_string(), "event 5 is about a row, which is not in the view");
 }
@@ -57,7 +57,7 @@ fn failed_view_stays_at_checkpoint() {
 fn quarantined_view_blocks_no_others_and_is_rebuilt() {
     let mut log = log();
     let mut views = folded(&log);
-    // The log has no such event: it stands for a view that is wrong about something.
+    // An event that is not in the real log, to simulate a bug in a view.
     let mut foreign = log.last().expect("a log").clone();
     foreign.id = foreign.id.next();
     foreign.event = Event::DeployRolling { deploy: DeployId::from_u128(1) };

@@ -28,8 +28,8 @@ fn volume(text: &str, size: u64) -> Volume {
     Volume { name, process, path, size: mib(size), backup: None, owner: None, snapshot: Default::default() }
 }
 
-/// A routed process with the volume `data` that takes most of a node's memory. The image `broken` crashes, and
-/// `missing` cannot be pulled.
+/// A routed process with the volume `data` that takes most of a node's memory. The image `broken` crashes,
+/// and `missing` cannot be pulled.
 fn db(tag: &str, replicas: u32) -> Manifest {
     Manifest { volumes: vec![volume("data", 100)], ..bare(tag, replicas) }
 }
@@ -38,7 +38,7 @@ fn bare(tag: &str, replicas: u32) -> Manifest {
     manifest("shop", tag, &[("db", replicas, 800)], Some("shop.example"))
 }
 
-/// Hosts of 1 GiB of memory, whose agents know volumes. The files of each volume take 50 MiB.
+/// Hosts with 1 GiB of memory, whose agents support volumes. The files of each volume take 50 MiB.
 struct Fixture {
     sim: SimCluster,
     nodes: Vec<NodeId>,
@@ -76,7 +76,7 @@ impl Fixture {
         self.finish()
     }
 
-    /// Lets the newest deploy end, and what follows from it.
+    /// Runs until the newest deploy and its follow-up steps have finished.
     fn finish(&mut self) -> DeployState {
         self.least_ready = usize::MAX;
         self.seconds(80);
@@ -119,7 +119,7 @@ impl Fixture {
         self.sim.ok(Command::Volume(VolumeCommand::Report { node, volume, report }));
     }
 
-    /// One step for each volume and instance. A process takes a step to stop, so that it can be overtaken.
+    /// One step for each volume and instance. Stopping takes a step, so a successor can race with it.
     fn agent(&mut self, node: NodeId) {
         let plan = self.plan(node);
         for (id, wanted) in &plan.volumes {
@@ -223,7 +223,7 @@ impl Fixture {
         self.seconds(20);
     }
 
-    /// Gives `data` a proven backup.
+    /// Gives `data` a verified backup.
     fn back_up(&mut self) {
         let (org, at, sealed) = (self.sim.org, self.sim.now, vec![1].into());
         self.sim.ok(Command::Volume(VolumeCommand::SetStore { org, url: "/store".into(), sealed }));
@@ -274,7 +274,7 @@ fn database_filling_its_node_is_replaced_with_any_manifest() {
         fixture.explains("can take over: it is not prepared");
         fixture.refuses(InstanceCommand::HandOver { instance: new }, "it is not prepared");
         fixture.refuses(InstanceCommand::Drain { instance: old }, "it has the volumes of its replica");
-        // No edge has let go of the old one, and one plan says it all.
+        // The hand-over does not wait for edges: one plan stops the old instance and switches the writer.
         fixture.seconds(1);
         let plan = fixture.plan(node);
         assert_eq!((plan.instances[&old].desired, plan.volumes[&data].writer), (Desired::Stopped, Some(new)));
@@ -351,7 +351,7 @@ fn a_process_gains_and_loses_a_volume() {
     assert_eq!(fixture.deploy(db("1", 1)), DeployState::Succeeded);
     let data = fixture.data(0).0;
     assert_eq!(fixture.writers(), [(3, vec![data])]);
-    // Without a volume nothing keeps the new one from starting, so the usual rules hold.
+    // Without a volume nothing delays the start of the new instance, so the usual rules apply.
     let mut without = bare("1", 1);
     assert!(fixture.sim.apply(without.clone()).expect_err("no memory").to_string().contains("recreate"));
     without.deploy.strategy = Strategy::Recreate;

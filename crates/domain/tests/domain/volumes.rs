@@ -1,4 +1,4 @@
-//! Volumes: their life, the reports of agents, restores, and alerts.
+//! Volumes: lifecycle, agent reports, restores, and alerts.
 
 pub mod event_encoding;
 mod reports;
@@ -136,7 +136,7 @@ impl Fixture {
         node_plans::node_plan(&self.sim.state, "test", node).expect("a node")
     }
 
-    /// Sends a command. The generation of a node's plan rises exactly when what it is to do changes.
+    /// Sends a command, and checks that a node's plan generation rises exactly when its content changes.
     fn send(&mut self, command: VolumeCommand) -> Outcome {
         let before: Vec<NodePlan> = self.sim.state.nodes.keys().map(|node| self.plan(*node)).collect();
         let outcome = self.sim.submit(Command::Volume(command));
@@ -180,7 +180,7 @@ impl Fixture {
         self.report(volume, |report| (report.condition, report.size) = (Condition::Ready, size))
     }
 
-    /// The database gets one more proven backup, a second later.
+    /// Adds a verified backup of the database, a second later.
     fn prove(&mut self, nth: u8) -> Backup {
         self.seconds(1);
         let made = proven(nth, self.sim.now);

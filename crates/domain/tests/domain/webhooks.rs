@@ -1,4 +1,4 @@
-//! Webhooks: what waits for them, in which order, and what becomes of what never arrives.
+//! Webhooks: queued deliveries, their order, and deliveries that never succeed.
 
 use crate::{
     config::{Fixture, set},
@@ -67,7 +67,7 @@ fn delivers_subscribed_events_in_order_since_creation() {
 fn write_triggers_own_org_webhooks_regardless_of_others() {
     let mut fixture = Fixture::new();
     let own = fixture.sim.org;
-    // One org in front of it and one behind it, with names around those of its own.
+    // Orgs whose ids sort just before and after this one, with webhook names around its own.
     let orgs = [OrgId::from_u128(own.as_u128() - 1), own, OrgId::from_u128(own.as_u128() + 1)];
     let made = orgs.iter().zip(1..).flat_map(|(org, nth)| {
         ["0", "chat", "zz"].into_iter().zip(1..).map(move |(hook_name, index)| WebhookEvent::Created {
@@ -93,7 +93,7 @@ fn write_triggers_own_org_webhooks_regardless_of_others() {
     assert_eq!(fixture.sim.state.webhooks.of(own).count(), 3);
 }
 
-/// A webhook for which the creation of `shop` and four writes to it wait.
+/// A webhook with five pending deliveries: the creation of `shop` and four writes to it.
 fn with_five_waiting() -> (Fixture, WebhookId, NamespaceId) {
     let mut fixture = Fixture::new();
     let id = create(&mut fixture, "chat", &[], None).expect("created");

@@ -493,7 +493,7 @@ pub async fn read_greeting(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<
     while line.last() != Some(&b'\n') {
         line.push(stream.read_u8().await?);
     }
-    Ok(String::from_utf8(line).expect("it speaks text"))
+    Ok(String::from_utf8(line).expect("UTF-8 text"))
 }
 
 /// One complete TLS connection with an echo. Returns the first line of the backend.

@@ -4,7 +4,8 @@ use crate::fixture::*;
 use holdfast_edge::Config;
 use std::{collections::BTreeSet, net::TcpListener};
 
-/// A restarted server finds its port free, whatever an older log allowed, also if the edge starts without the server.
+/// A restarted server finds its port free, whatever an older log allowed, also if the edge starts without the
+/// server.
 #[tokio::test]
 async fn routes_cannot_bind_server_ports() {
     let (dir, control) = (tempfile::tempdir().expect("a directory"), Control::new());

@@ -130,8 +130,8 @@ async fn each_direction_closes_independently() {
     until("it is counted", || edge.result("client_closed") == 1).await;
     assert_eq!(edge.of("backend_closed_first_total", instance(1)), 0);
 
-    // The backend closes first and still gets everything from the client. It also speaks first, although the edge now
-    // expects the client to.
+    // The backend closes first and still gets everything from the client. It also speaks first, although the
+    // edge now expects the client to.
     let (mut client, mut server) = connect_pair(port, &listener).await;
     server.write_all(b"only this").await.expect("open");
     server.shutdown().await.expect("open");
@@ -152,8 +152,9 @@ async fn each_direction_closes_independently() {
     edge.stop().await;
 }
 
-/// During a rollout, instances of two releases serve one route, and each gets the protocol that its own release
-/// declares. A backend without a declaration gets the protocol of the route. The header has the client's address.
+/// During a rollout, instances of two releases serve one route, and each gets the protocol that its own
+/// release declares. A backend without a declaration gets the protocol of the route. The header has the
+/// client's address.
 #[tokio::test]
 async fn each_backend_gets_the_protocol_it_declares() {
     const HEADER: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";

@@ -20,7 +20,7 @@ async fn open_connections_drain_after_shutdown() {
     let (mut stream, _) = edge.connect("shop.test").await;
     edge.shutdown.cancel();
     until("new connections are refused", || std::net::TcpStream::connect(edge.tls()).is_err()).await;
-    check_echo(&mut stream, b"still here").await.expect("the open one goes on");
+    check_echo(&mut stream, b"still here").await.expect("the open connection still works");
     assert!(!edge.task.is_finished());
     drop(stream);
     edge.stop().await;

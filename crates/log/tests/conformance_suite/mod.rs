@@ -1,7 +1,7 @@
-//! What every [`Log`] promises, as tests. Run [`all`] with a function that makes an empty log.
+//! The contract of [`Log`], as tests. Run [`all`] with a function that creates an empty log.
 //!
-//! The suite sees a log only through its trait, from threads of its own; it is for tests and
-//! panics when a promise is broken. Crashes are not its business: the simulator has those.
+//! The suite uses only the trait, from its own threads, and panics on a violation. The simulator covers
+//! crashes.
 
 use bytes::Bytes;
 use holdfast_log::{AppendError, Appended, Batch, Log, ReadError, Record, SnapshotError};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 /// Makes an empty log.
 pub type New<'a> = &'a dyn Fn() -> Arc<dyn Log>;
 
-/// Every promise, each on a log of its own.
+/// Runs every check, each on a new log.
 pub fn all(new: New<'_>) {
     starts_empty(&*new());
     appends_in_order(&*new());
@@ -53,7 +53,7 @@ fn everything(log: &dyn Log) -> Vec<Record> {
     }
 }
 
-/// `gapless_order`, on what a reader got from the beginning.
+/// Asserts `gapless_order` for records read from the start of the log.
 pub fn assert_gapless(records: &[Record]) {
     for (index, record) in records.iter().enumerate() {
         assert_eq!(record.id.get(), index as u64 + 1, "ids are 1, 2, 3, …");
@@ -89,7 +89,7 @@ pub fn appends_in_order(log: &dyn Log) {
     assert!(records.iter().all(|record| record.epoch == head.epoch));
 }
 
-/// Append is a compare-and-set: neither an older nor a later head will do, and nothing is written.
+/// Append is a compare-and-set: with an older or a later expected head it fails and writes nothing.
 pub fn refuses_what_was_decided_on_another_head(log: &dyn Log) {
     append(log, 0, batch(["a", "b"]));
     for expected in [0, 1, 3] {
@@ -100,7 +100,7 @@ pub fn refuses_what_was_decided_on_another_head(log: &dyn Log) {
     append(log, 2, batch(["c"]));
 }
 
-/// A batch without events, or one that is too large, is refused; the largest is taken.
+/// An empty or oversized batch is rejected; one just under the limit is accepted.
 pub fn takes_a_batch_whole_or_not(log: &dyn Log) {
     assert_eq!(log.append(id(0), batch([])).wait(), Err(AppendError::Empty));
     let large = |bytes: usize| Batch::new(vec![Bytes::from(vec![7; bytes])]);
@@ -123,13 +123,13 @@ pub fn takes_pipelined_appends(log: &dyn Log) {
     for (index, future) in futures.into_iter().enumerate() {
         let appended = future.wait().expect("it is appended");
         assert_eq!(appended.first.get(), index as u64 + 1);
-        assert!(log.head().event >= appended.last, "who has the answer can read it");
+        assert!(log.head().event >= appended.last, "an acknowledged event is readable");
         last = Some(appended);
     }
     assert_eq!(log.head().event, last.expect("there was one").last);
 }
 
-/// A full queue is an answer, not a wait, and what was refused is not written.
+/// A full queue rejects an append instead of blocking, and rejected appends are not written.
 pub fn bounds_its_queue(log: &dyn Log) {
     let (mut head, mut taken, mut busy) = (0, Vec::new(), 0);
     for _ in 0..20 * limits::BATCHES_IN_FLIGHT {
@@ -145,7 +145,7 @@ pub fn bounds_its_queue(log: &dyn Log) {
                 taken.push(result.expect("only a full queue refuses").last);
                 head += 2;
             }
-            // The future is dropped here, which does not take the batch back.
+            // Dropping the future does not cancel the append.
             std::task::Poll::Pending => head += 2,
         }
     }
@@ -178,7 +178,7 @@ pub fn reads_from_every_cursor(log: &dyn Log) {
     assert!(matches!(log.read(id(7), 1), Err(ReadError::Ahead { head, .. }) if head == id(6)));
 }
 
-/// More than is kept in memory comes back byte for byte, twice.
+/// A history larger than the in-memory cache reads back unchanged, twice.
 pub fn reads_large_histories(log: &dyn Log) {
     let event =
         |number: u64| Bytes::from(format!("{number}:").repeat(number as usize % 400 + 1).into_bytes());
@@ -197,7 +197,7 @@ pub fn reads_large_histories(log: &dyn Log) {
     }
 }
 
-/// A read gives no more than its reader has room for, and the next event however large it is.
+/// A read is limited to `READ_BYTES`, but always returns the next event, however large.
 pub fn bounds_what_one_read_gives(log: &dyn Log) {
     let (small, large) = (holdfast_log::READ_BYTES / 4, holdfast_log::READ_BYTES + 1);
     let sizes = [small, small, small, small, small, large, small];
@@ -242,7 +242,7 @@ pub fn keeps_order_under_many_writers(log: Arc<dyn Log>) {
                     };
                     let appended = future.wait().expect("it is appended");
                     let read = log.read(EventId::new(appended.first.get() - 1), 1).expect("it reads");
-                    assert_eq!(&*read[0].bytes, event.as_bytes(), "the answer names its event");
+                    assert_eq!(&*read[0].bytes, event.as_bytes(), "the response has the event's id");
                 }
             });
         }

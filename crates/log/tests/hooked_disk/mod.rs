@@ -1,4 +1,4 @@
-//! A disk in memory that does something first when a file is written or synced: it waits, or it panics.
+//! An in-memory disk that calls a hook before each write and sync, to block or panic.
 
 use holdfast_rt::{Disk, DiskError, DiskFile, DiskLock, Operation, SimDisk};
 use std::{fmt, path::Path, sync::Arc};

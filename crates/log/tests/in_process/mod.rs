@@ -27,14 +27,14 @@ pub fn options(failover: Failover) -> Options {
     Options { failover, election: ELECTION, heartbeat: Duration::from_millis(150), ..Options::default() }
 }
 
-/// The files whose syncs do not return, by node and by the start of their name.
+/// The files whose syncs block, by node and file name prefix.
 type BlockedFiles = Vec<(NodeId, &'static str)>;
 
 /// Voters with the ids 1, 2, …. The first founds the cluster and adds the others.
 pub struct TestCluster {
     pub network: Arc<Network>,
     pub runtime: tokio::runtime::Runtime,
-    /// For the next member that starts.
+    /// The options for the next member that starts.
     pub options: Options,
     /// A member without one has a directory in `dir`, on the real disk.
     pub disks: BTreeMap<NodeId, SimDisk>,
@@ -209,7 +209,7 @@ pub struct Network {
     members: Mutex<BTreeMap<NodeId, ClusterLog>>,
     /// Partitioned nodes.
     cut: Mutex<BTreeSet<NodeId>>,
-    /// No answer of this member arrives once it has an entry of a term after this one.
+    /// Drops this member's responses once it has an entry of a later term than this one.
     mute: Mutex<Option<(NodeId, Term)>>,
     /// How long a message takes.
     delay: Mutex<Duration>,

@@ -64,7 +64,8 @@ fn opening_thaws_volumes_and_removes_temporary_images() {
     assert_eq!(host.run("ls disk/pool/mnt").trim(), A.to_string());
 }
 
-/// With `HOLDFAST_POOL_DIR` this is the process that is killed. `HOLDFAST_POOL_KILLS` sets the number of rounds.
+/// With `HOLDFAST_POOL_DIR` this is the process that is killed. `HOLDFAST_POOL_KILLS` sets the number of
+/// rounds.
 #[test]
 fn pool_is_consistent_after_kill_at_any_point() {
     if let Some(dir) = env::var_os("HOLDFAST_POOL_DIR") {

@@ -45,7 +45,8 @@ fn fm_j1_snapshotted_volumes_stay_writable_on_full_host() {
     let file = pool.mount(A).unwrap().join("file");
     let blocks = fill(&file);
 
-    // Each round leaves one block of every 64 behind, so btrfs frees no extent although the snapshots are deleted.
+    // Each round leaves one block of every 64 behind, so btrfs frees no extent although the snapshots are
+    // deleted.
     for round in 1..=2 {
         pool.snapshot(A, Snapshot::Backup).unwrap();
         pool.delete_snapshot(A, Snapshot::Backup).unwrap();
@@ -76,7 +77,7 @@ fn fm_j1_snapshotted_volumes_stay_writable_on_full_host() {
     assert!(matches!(pool.grow(A, ByteSize::from_mib(160)), Err(Error::NoRoom { .. })));
     assert_eq!(pool.errors(A).unwrap(), None);
 
-    // As a reboot, which leaves the mount points.
+    // Simulate a reboot, which leaves the mount points.
     pool.volumes().unwrap().into_iter().for_each(|id| pool.unmount(id).unwrap());
     host.run("umount -l disk/pool/volumes disk/pool/mnt");
     let pool = host.open();

@@ -20,7 +20,7 @@ const A: VolumeId = VolumeId::from_u128(1);
 const B: VolumeId = VolumeId::from_u128(2);
 const SMALL: ByteSize = ByteSize::from_mib(16);
 
-/// A directory for a pool. Nothing of it stays mounted.
+/// A directory for a pool. Dropping it unmounts everything below it.
 struct Host(tempfile::TempDir);
 
 impl Host {
@@ -30,7 +30,7 @@ impl Host {
         host
     }
 
-    /// With an ext4 of its own. Its image is in memory, where thousands of flushes cost little.
+    /// A host with its own ext4 file system. The image is in memory, where flushes are cheap.
     fn with_disk(mib: u64) -> Self {
         let host = Self::new();
         fs::create_dir(host.0.path().join("memory")).unwrap();
@@ -108,7 +108,7 @@ fn copy(pool: &Pool, from: &Path, to: Image) {
     pool.create_filled(to, ByteSize::from_bytes(bytes.len() as u64), fill).unwrap().unwrap();
 }
 
-/// Whether writers of a mounted file system wait. It is thawed afterwards.
+/// Whether a mounted file system was frozen. It is thawed afterwards.
 fn was_frozen(dir: &Path) -> bool {
     Command::new("fsfreeze").arg("--unfreeze").arg(dir).output().unwrap().status.success()
 }

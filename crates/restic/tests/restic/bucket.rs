@@ -87,7 +87,7 @@ fn backup_resumes_without_loss_after_bucket_failure() {
     let first = fixture.back_up(&repository);
     assert!((9 * MIB..11 * MIB).contains(&first.added.bytes()), "two packs were there: {first:?}");
 
-    // A store that fails is no damage, and a prune that it interrupts harms nothing.
+    // A store failure is not reported as corruption, and an interrupted prune is harmless.
     allowance.set(2);
     let restored = fixture.restore(&repository, &first);
     assert!(matches!(restored, Err(Error::Store { .. })), "{restored:?}");
@@ -102,7 +102,7 @@ fn backup_resumes_without_loss_after_bucket_failure() {
     repository.prune(&[]).unwrap();
 
     assert!(fixture.restic(&["snapshots", "--json"]).contains(&second.id));
-    // s3s answers restic's listing of packs with none, so restic checks the files of the bucket.
+    // s3s returns an empty list for restic's pack listing, so restic checks the bucket's files directly.
     fixture.store.url = format!("{}/s3/backups/of/this/org", fixture.dir.path().display());
     fixture.assert_restic_restores();
 }

@@ -1,4 +1,4 @@
-//! Backups and prunes, ours and restic's, keep out of each other's way. Killed ones block nothing.
+//! Locking between backups and prunes, ours and restic's. Killed processes block nothing.
 
 use crate::fixture::*;
 use holdfast_restic::Error;

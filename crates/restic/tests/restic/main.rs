@@ -1,4 +1,5 @@
-//! Backups of images in directories and buckets, read back by us, by `rustic_core` and by the `restic` program.
+//! Backups of images in directories and buckets, read back by us, by `rustic_core` and by the `restic`
+//! program.
 
 mod bucket;
 mod damage;

@@ -1,4 +1,4 @@
-//! What is backed up comes back.
+//! Backup and restore round trips.
 
 use crate::fixture::*;
 use bytes::Bytes;

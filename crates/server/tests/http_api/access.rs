@@ -1,4 +1,4 @@
-//! Who may ask for what: every route of the contract, with every kind of wrong token.
+//! Authorization: every API route, with every kind of wrong token.
 
 use crate::http_api::test_server::*;
 use holdfast_api::{Code, RequestVerdict, routes};
@@ -109,10 +109,10 @@ async fn rejects_malformed_tokens() {
 async fn viewer_cannot_write_or_read_server_state() {
     let api = TestServer::with_shop().await;
     let head = api.head();
-    // What everybody may do for itself is tried with people, who have something of their own.
+    // Self-service routes need a user, and are tested with users.
     let is_own = |path: &str| path.starts_with("/v1/whoami/") || path == routes::LOGOUT.path();
-    // Any reader of configuration may report its release, and each namespace names its reviewers: the domain checks
-    // these.
+    // Any reader of configuration may report its release, and each namespace names its reviewers: the domain
+    // checks these.
     let is_judged_later = |path: &str| {
         [
             routes::CONFIG_CLIENTS.path(),
@@ -156,7 +156,7 @@ async fn other_orgs_resources_return_not_found() {
     let mut seen = BTreeSet::new();
     let (foreign, nowhere) = (everything("main"), everything("nowhere"));
     for ((method, path, theirs), (_, _, none)) in foreign.into_iter().zip(nowhere) {
-        // What nodes ask is no person's to ask, of whatever org.
+        // Node routes are closed to users of any org.
         if !path.contains("{org}") || path.starts_with("/v1/node/") {
             continue;
         }

@@ -1,4 +1,4 @@
-//! Nodes that hold plans of another log: seen from their first message, left alone, shown, taken over.
+//! Nodes with plans from another log: detected on first contact, left untouched, listed, and adopted.
 
 use crate::http_api::test_server::*;
 use futures_util::StreamExt;
@@ -30,7 +30,7 @@ async fn explain(api: &TestServer, reason: &str) -> Result<Explained, Problem> {
     api.owner().explain_act(routes::CLUSTER_ADOPT.path(), api.id(), &request).await.map_err(into_problem)
 }
 
-/// What a confirmed adoption writes.
+/// Executes the command of a confirmed adoption.
 async fn adopt(api: &TestServer, upto: u64, absent: Vec<InstanceId>) {
     let taken =
         vec![Taken { cluster: "old".into(), generation: Generation::new(upto), epoch: Epoch::new(7) }];
@@ -51,7 +51,7 @@ async fn node_from_foreign_log_is_untouched_and_listed() {
     let api = TestServer::with_shop().await;
     let instance = api.place(ONE).await;
     let one = api.node(NODE_ONE);
-    // Its number alone would pass for one of this log.
+    // The generation alone would be valid in this log.
     let held = old(3);
     let error = one.agent_stream(held.clone()).await.map(drop).expect_err("of another log");
     assert_eq!(error.code(), Some(Code::Conflict));
@@ -82,7 +82,7 @@ async fn node_from_foreign_log_is_untouched_and_listed() {
     assert!(will.contains(&format!("one: starts 1: {instance} (shop/prod/web)")), "{will}");
     assert!(will.contains("not reported yet: two"), "{will}");
     assert!(will.contains("plans up to 3 of log old; new plans start above generation 3"), "{will}");
-    // Another node is not concerned.
+    // Other nodes are unaffected.
     api.renew(NODE_TWO, NodeRole::Agent, Generation::ZERO).await;
     api.node(NODE_TWO).report(Vec::new()).await.expect("accepted");
 }
@@ -98,7 +98,7 @@ async fn nothing_to_adopt_without_foreign_node() {
     let one = api.node(NODE_ONE);
     one.renew(&lease_holding(NodeRole::Agent, &old(9), &[])).await.expect("noted");
     explain(&api, "restored").await.expect("something");
-    // This server has no journal, so it confirms nothing; and nothing happens without a confirmation.
+    // This server has no audit journal, so it cannot issue the required confirmation.
     let head = api.head();
     let request = ClusterActRequest { reason: "restored".into(), ..ClusterActRequest::default() };
     let sent =
@@ -130,12 +130,12 @@ async fn adopted_node_gets_newer_plans_and_agent_waits_for_edge() {
     assert_eq!(follows(&held, &plan.name(), plan.adoption.as_ref()), Ok(()));
     assert_eq!((plan.cluster.as_str(), plan.name().event), ("test-cluster", api.head()));
     one.renew(&lease_holding(NodeRole::Agent, &plan.name(), &[])).await.expect("renewed");
-    // What it reports counts from wherever it counts now.
+    // The node's reports are accepted, whatever sequence number they start at.
     let ready = Transition { instance, sequence: 1, at: Timestamp::from_ms(1), change: Change::Ready };
     one.report(vec![ready]).await.expect("accepted");
     assert_eq!(api.core.state().instances[&instance].state, InstanceState::Ready);
     explain(&api, "again").await.expect_err("nothing is left to adopt");
-    // A node that comes later with more than was shown is shown again.
+    // A node that later appears with a generation above the adopted one needs a new adoption.
     api.node(NODE_TWO).agent_stream(old(100_001)).await.map(drop).expect_err("beyond");
     explain(&api, "again").await.expect("another adoption");
 }

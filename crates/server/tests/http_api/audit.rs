@@ -1,4 +1,4 @@
-//! The audit: everything that is attempted is there, once, without its secrets.
+//! The audit log: every attempt is recorded once, without secrets.
 
 use crate::http_api::test_server::*;
 use futures_util::StreamExt;
@@ -14,7 +14,7 @@ use serde_json::json;
 use std::{path::Path, sync::atomic::Ordering, time::Duration};
 use tokio::io::AsyncWriteExt;
 
-/// The rows about requests of people, once there are so many that fit.
+/// Polls the audit rows until they satisfy `fits`.
 async fn until(api: &TestServer, what: &str, fits: impl Fn(&[AuditRow]) -> bool) -> Vec<AuditRow> {
     for _ in 0..1000 {
         let rows = api.audit_rows().await;
@@ -301,7 +301,7 @@ async fn executed_request_stays_one_row_when_its_id_is_reused() {
     let rows = executed(&before);
     assert!(rows.iter().any(|(_, path)| path == routes::LOGIN.path()), "{rows:?}");
     assert_eq!(rows.iter().filter(|(of, _)| *of == Some(id)).count(), 1, "{before:#?}");
-    // A day later its verdict is forgotten.
+    // A day later its stored outcome is dropped.
     api.clock.advance(limits::REQUEST_ID_TTL);
     let forget = Command::Request(RequestCommand::MoveHorizon { to: api.clock.now() });
     api.submit(forget).await;
@@ -336,14 +336,14 @@ async fn rate_limited_requests_do_not_flood_journal() {
             u64::from(problem(api.bare("POST", routes::TOKENS.path()).bearer_auth(VIEWER)).await.0 == 429);
     }
     assert!(slowed > holdfast_server::FLOOD_LINES, "{slowed}");
-    // The owner has a pace as well.
+    // The owner is rate limited too.
     let rows = api.audit_rows().await;
     let limited = rows.iter().filter(|row| row.code.as_deref() == Some("rate_limited")).count();
     assert_eq!(limited as u64, holdfast_server::FLOOD_LINES);
     api.clock.advance(holdfast_server::FLOOD_WINDOW);
     let more = soon("the rest", async {
         loop {
-            // Not faster than that.
+            // Stay below the rate limit.
             tokio::time::sleep(Duration::from_secs(1)).await;
             let rows = api.audit_rows().await;
             let more = of(&rows, AuditType::More).first().map(|row| (row.reason.clone(), row.more));

@@ -1,4 +1,4 @@
-//! Certificates over HTTP: what is refused, who gets a key, and where none is shown.
+//! Certificates over HTTP: validation, and who can and cannot read private keys.
 
 use crate::http_api::{console::Visitor, test_server::*};
 use holdfast_api::{

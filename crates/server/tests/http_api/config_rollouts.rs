@@ -1,4 +1,4 @@
-//! Releases that go out in stages, from outside: who begins them, who has what, and what happens by itself.
+//! Staged rollouts through the API: who may start them, which release readers get, and automatic steps.
 
 use crate::http_api::{
     config::{SHOP, path, server_with, set, staged},
@@ -62,7 +62,7 @@ async fn release_rolls_out_advances_once_and_rolls_back() {
     let late = api.write(routes::CONFIG_ROLLOUT_STEP, SHOP, &promote).await.expect_err("already promoted");
     assert_eq!(late.code(), Some(Code::Conflict), "{late}");
     let blind = act(RolloutAct::Promote, None);
-    let blind = api.write(routes::CONFIG_ROLLOUT_STEP, SHOP, &blind).await.expect_err("of which stage?");
+    let blind = api.write(routes::CONFIG_ROLLOUT_STEP, SHOP, &blind).await.expect_err("no stage given");
     assert_eq!(blind.code(), Some(Code::InvalidRequest), "{blind}");
     let busy = roll_out(&api, "newer", "").await.expect_err("one at a time");
     assert!(busy.to_string().contains("finish or abort it first"), "{busy}");
@@ -178,7 +178,7 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// What `a` is now, if there are news of it.
+    /// The new value of `a`, if there is an update.
     async fn poll(&mut self) -> Option<String> {
         let query = WatchQuery {
             after: self.after,

@@ -1,5 +1,4 @@
-//! The web page over real HTTP, without a browser: who gets in, what a form does, and that a page can do
-//! nothing that the API would not.
+//! The console over real HTTP, without a browser: login, forms, and that it allows no more than the API.
 
 use crate::http_api::{
     logs::{agent_messages, log_request},
@@ -27,7 +26,7 @@ pub const PAGES: [&str; 13] = [
     "/tokens",
 ];
 
-/// A browser that has logged in, as far as the server can tell.
+/// A simulated logged-in browser.
 pub struct Visitor<'a> {
     api: &'a TestServer,
     pub cookie: String,
@@ -47,7 +46,7 @@ impl<'a> Visitor<'a> {
         Self::of(self.api, &enter(self.api, Some(&self), &[("token", secret)]).await)
     }
 
-    /// The one that an answer lets in.
+    /// The visitor for the session that a login response opens.
     pub fn of(api: &'a TestServer, answer: &Response) -> Self {
         let cookie = set_cookie(answer);
         assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
@@ -73,12 +72,12 @@ impl<'a> Visitor<'a> {
         request.header(routes::CSRF, &self.csrf).header("sec-fetch-site", "same-origin")
     }
 
-    /// The text of a page with plain links, as the script leaves them.
+    /// The page text with the session prefix stripped from links.
     async fn text(&self, answer: Response) -> String {
         answer.text().await.expect("a page").replace(&self.path(""), "")
     }
 
-    /// What an open page reads by itself.
+    /// The status of a background refresh, which is sent without user interaction.
     async fn reads_by_itself(&self, path: &str) -> StatusCode {
         self.request("GET", path).header("holdfast-unattended", "true").fetch().await.status()
     }
@@ -91,7 +90,7 @@ impl<'a> Visitor<'a> {
         self.request("GET", path).header("accept", "text/html").fetch().await
     }
 
-    /// Whether its session is none any more. A browser would be sent to log in.
+    /// Whether its session has ended. A browser would be redirected to the login page.
     pub async fn is_out(&self) -> bool {
         self.request("GET", "/live").fetch().await.status() == StatusCode::UNAUTHORIZED
     }
@@ -103,7 +102,7 @@ impl<'a> Visitor<'a> {
         text
     }
 
-    /// Sends a form with what its page gave it.
+    /// Sends a form with the request id from its page.
     pub async fn send(&self, page: &str, act: &str, fields: &[(&str, &str)]) -> (StatusCode, String) {
         let id = hidden(&self.page(page).await, act, "request_id");
         self.post(act, &[&[("request_id", id.as_str())], fields].concat()).await
@@ -142,7 +141,7 @@ async fn log_in(api: &TestServer, secret: &str) -> Response {
     enter(api, None, &[("token", secret), ("to", "/nodes")]).await
 }
 
-/// Sends the form of a login, from a page of a session if there is one.
+/// Submits the login form, from an existing session if given.
 pub async fn enter(api: &TestServer, from: Option<&Visitor<'_>>, fields: &[(&str, &str)]) -> Response {
     let (path, cookie) = from.map_or(("/login".to_owned(), ""), |from| (from.path("/login"), &from.cookie));
     let request = no_redirects().post(format!("{}{path}", api.url())).header("sec-fetch-site", "same-origin");
@@ -151,7 +150,7 @@ pub async fn enter(api: &TestServer, from: Option<&Visitor<'_>>, fields: &[(&str
     request.body(encoded(fields)).fetch().await
 }
 
-/// The value of a hidden field of the form of an act.
+/// The value of a hidden field in the form for the action `act`.
 pub fn hidden(page: &str, act: &str, name: &str) -> String {
     let form = page.split("<form ").find(|form| form.contains(&format!("action=\"/do/{act}\"")));
     let form = form.unwrap_or_else(|| panic!("no form {act} in {page}"));
@@ -203,7 +202,7 @@ async fn every_page_is_small_timestamped_and_sets_csp() {
         assert!(!policy.contains("unsafe"), "{policy}");
         let status = answer.status();
         let text = answer.text().await.expect("a page");
-        // This world's log has no members, and says so.
+        // The test server's log has no cluster members, so that page is unavailable.
         let wanted = if path == "/cluster" { 503 } else { 200 };
         assert_eq!(status.as_u16(), wanted, "{path}: {text}");
         assert!(text.len() < 100 << 10, "{path}: {} bytes", text.len());
@@ -428,7 +427,7 @@ async fn user_logs_in_by_password_acts_by_role_and_logs_out() {
     assert!(ann.is_out().await);
 }
 
-/// What the forms of a page would do.
+/// The actions of the forms on a page.
 fn acts(page: &str) -> impl Iterator<Item = String> {
     let after = page.split("action=\"/do/").skip(1);
     after.map(|rest| rest.split('"').next().unwrap_or_default().to_owned())
@@ -519,7 +518,7 @@ async fn user_management_and_self_service_forms_work() {
             Some(enter(&api, None, &fields).await).filter(|answer| answer.status().is_redirection())?;
         Some(Visitor::of(&api, &enter(&api, Some(&Visitor::of(&api, &first)), &fields).await))
     };
-    let visitor = enter(long).await.expect("blanks and all");
+    let visitor = enter(long).await.expect("spaces are kept");
     let page = visitor.page("/members").await;
     assert!(page.contains("as ann, with a password") && page.contains("cannot list other users"), "{page}");
     assert!(!page.contains("/do/add-member") && !page.contains(">auditor</option>"), "{page}");
@@ -565,7 +564,7 @@ async fn browser_has_one_session_across_credentials() {
     let body = serde_json::json!({ "name": "ann", "password": PASSWORD });
     let login = owner.api("POST", routes::LOGIN.path()).json(&body).fetch().await;
     assert!(login.status().is_success() && owner.is_out().await, "a login of the API too");
-    // The session of a token is one for the API as well.
+    // A session opened with a token is also valid for the API.
     let owner = Visitor::new(&api, OWNER).await;
     let apply = owner.api("POST", "/v1/orgs/main/apply").request_id(api.id());
     let applied = apply.json(&shop(IMAGE)).fetch().await;

@@ -1,4 +1,4 @@
-//! Events: pages, long polls and streams, without loss, without repeats, without other orgs' things.
+//! Events: pages, long polls and streams, without gaps, duplicates or other orgs' events.
 
 use crate::http_api::test_server::*;
 use futures_util::StreamExt;

@@ -1,5 +1,5 @@
-//! A fake OpenID provider that can misbehave. It knows one client and authenticates no one; the test supplies the
-//! identity.
+//! A fake OpenID provider that can misbehave. It knows one client and authenticates no one; the test supplies
+//! the identity.
 
 use axum::{
     Json, Router,
@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 pub const CLIENT: &str = "holdfast";
 pub const CLIENT_SECRET: &str = "the client's secret";
 
-/// What it does otherwise than a provider should, next time it is asked.
+/// How the provider misbehaves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mistake {
     #[default]
@@ -44,9 +44,9 @@ pub enum Mistake {
     Expired,
     AlgorithmNone,
     SharedSecret,
-    /// Signed by another key under the name of the known one.
+    /// Signed by another key with the key id of the known one.
     OtherKey,
-    /// Signed by a key that it publishes nowhere.
+    /// Signed by an unpublished key.
     UnknownKey,
     NoIdToken,
     NoToken,
@@ -56,15 +56,15 @@ pub enum Mistake {
     HugeToken,
     HugeKeys,
     HugeDiscovery,
-    /// Never answers what is asked for a token.
+    /// The token response never completes.
     SlowToken,
-    /// Never ends its answer to the first question.
+    /// The discovery response never completes.
     SlowDiscovery,
     RedirectedDiscovery,
     DiscoveryOfAnother,
-    /// Has its tokens made at another host.
+    /// Advertises a token endpoint on another host.
     ElsewhereToken,
-    /// Sends people there over plain HTTP.
+    /// Advertises a plain HTTP authorization endpoint on another host.
     ElsewhereLogin,
     Down,
 }
@@ -106,7 +106,7 @@ pub fn parameter(pairs: &str, name: &str) -> Option<String> {
 }
 
 impl Issuer {
-    /// Starts one; its time is the test's.
+    /// Starts a provider whose clock reads `now_ms`.
     pub async fn start(now_ms: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
@@ -263,7 +263,7 @@ fn endless() -> Response {
     ([(header::CONTENT_TYPE, "application/json")], Body::from_stream(pieces)).into_response()
 }
 
-/// Nothing, for ever.
+/// A response whose body never arrives.
 fn never() -> Response {
     let pieces = futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>();
     ([(header::CONTENT_TYPE, "application/json")], Body::from_stream(pieces)).into_response()

@@ -1,4 +1,4 @@
-//! Deleting apps and environments, disabling and removing nodes: explained, confirmed, done once.
+//! Deleting apps and environments, disabling and removing nodes: previewed, confirmed, executed once.
 
 use crate::http_api::test_server::*;
 use holdfast_api::{ActDone, ActRequest, Client, Code, ConfirmedBy, Explained, Problem, TokenRole, routes};
@@ -79,7 +79,7 @@ async fn environment_is_deleted_once_as_explained() {
         confirmed.is_some_and(|by| matches!(by.actor, Actor::Token(_))),
         "who confirmed stands in the event"
     );
-    // The same request again is told what came of it, and does nothing.
+    // A retry gets the original outcome and has no effect.
     let again = confirm_as(&api.owner(), ENV, id, &explained.token, &[]).await.expect("as before");
     assert_eq!(again.event, first.event);
     assert_eq!(Some(api.head()), first.event);
@@ -91,7 +91,7 @@ async fn environment_is_deleted_once_as_explained() {
         []
     );
 
-    // The name is free, and a token that was used opens nothing, though it is for the same call.
+    // The name can be reused, but a spent confirmation token cannot, even for the same call.
     api.apply("registry.test/shop:2").await;
     let used = confirm(&api, ENV, &explained.token).await.expect_err("used");
     assert_eq!(used.code, Code::ConfirmationInvalid);
@@ -132,7 +132,7 @@ async fn confirmation_token_is_bound_to_actor_ttl_and_server() {
     assert_eq!(viewer.code, Code::Forbidden);
     let foreign = confirm_as(&api.client(FOREIGN), ENV, api.id(), &token, &[]).await.expect_err("not seen");
     assert_eq!(foreign.code, Code::NotFound);
-    let elsewhere = confirm(&api, APP, &token).await.expect_err("for another act");
+    let elsewhere = confirm(&api, APP, &token).await.expect_err("for another action");
     assert_eq!(elsewhere.code, Code::ConfirmationInvalid);
 
     let token = explain(&api, ENV).await.expect("explained").token;
@@ -148,7 +148,7 @@ async fn confirmation_token_is_bound_to_actor_ttl_and_server() {
     let unknown = confirm_as(&restarted, ENV, api.id(), &token, &[]).await.expect_err("not known there");
     assert_eq!(unknown.code, Code::ConfirmationInvalid);
     assert_eq!(api.head(), head, "nothing was done by any of them");
-    confirm(&api, ENV, &token).await.expect("where it was given it is good");
+    confirm(&api, ENV, &token).await.expect("valid on the issuing server");
 }
 
 #[tokio::test]
@@ -252,14 +252,14 @@ async fn flapping_node_is_disabled_as_explained() {
         api.set_health(TWO, health).await;
     }
     confirm(&api, "/v1/nodes/two/disable", &explained.token).await.expect("it is not stale");
-    // What has to be said before it is removed depends on whether it is heard.
+    // The acknowledgements required for removal depend on whether the node is reachable.
     let body = ActRequest { reason: "it burnt".into(), acknowledge: Vec::new() };
     let path = "/v1/nodes/two/remove";
     let explained = api.owner().explain_act(path, api.id(), &body).await.expect("explained");
     api.set_health(TWO, NodeHealth::Reachable).await;
     let token = explained.token.as_str();
     let stale = confirm_as(&api.owner(), path, api.id(), token, &["two is off"]).await;
-    let stale = stale.expect_err("it is heard");
+    let stale = stale.expect_err("the node is reachable");
     assert_eq!(stale.code, Code::ConfirmationStale);
     assert!(stale.detail.contains("health was offline and is reachable"), "{stale:?}");
 }
@@ -282,7 +282,7 @@ async fn oversized_action_is_reported_before_confirmation() {
             .collect();
         api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
     }
-    let large = explain(&api, APP).await.expect_err("more than one act may be");
+    let large = explain(&api, APP).await.expect_err("too large for one action");
     assert_eq!(large.code, Code::TooMany);
     assert_eq!(
         large.hint.as_deref(),

@@ -1,4 +1,4 @@
-//! Logs: from an agent through the server to a reader, and nothing past either's end.
+//! Log streaming from an agent through the server to a reader, which stops when either side disconnects.
 
 use crate::http_api::test_server::*;
 use bytes::Bytes;
@@ -80,13 +80,13 @@ async fn reader_disconnect_ends_agent_upload() {
     });
     let request = log_request(&mut messages).await;
     let agent = api.node(NODE_ONE);
-    // A log in which nothing happens any more: only the server can end this upload.
+    // An idle log stream: only the server can end this upload.
     let quiet = futures_util::stream::iter([Bytes::from("line\n")]).chain(futures_util::stream::pending());
     let upload = tokio::spawn(async move { agent.answer_logs(request.ask, quiet).await });
     let mut stream = soon("the log", opened).await.expect("no panic");
     assert_eq!(soon("a line", stream.next()).await.expect("an open stream").expect("bytes"), "line\n");
     drop(stream);
-    // How the agent hears of it (an answer or a closed connection) is the transport's affair.
+    // The agent may see a response or a closed connection, depending on the transport.
     let _ended = soon("the upload", upload).await.expect("no panic");
 }
 
@@ -117,7 +117,7 @@ async fn log_error_names_unresponsive_node() {
     let problem = refusal(api.owner().logs(&name("main"), instance, LogsQuery::default()).await.map(drop));
     assert_eq!(problem.code, Code::Unavailable);
     assert!(problem.detail.contains("node one"), "{problem:?}");
-    // One that has just gone is either known to be gone or does not answer: both are bounded.
+    // An agent that just disconnected is either known to be gone or times out; neither case hangs.
     drop(agent_messages(&api).await);
     let (reader, org) = (api.owner(), name("main"));
     let request = reader.logs(&org, instance, LogsQuery::default());

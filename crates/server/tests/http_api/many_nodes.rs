@@ -1,4 +1,4 @@
-//! What keeps many nodes cheap for a server, and one node from filling the log.
+//! Limits that keep many nodes cheap for a server, and stop one node from flooding the log.
 
 use crate::http_api::test_server::*;
 use holdfast_api::OverlayReport;

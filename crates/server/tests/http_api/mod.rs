@@ -1,5 +1,5 @@
-//! The HTTP API from outside: a real listener on loopback, the real client or bare requests, a core
-//! over a log in memory whose disk the test holds in its hand.
+//! Black-box tests of the HTTP API: a real listener on loopback, the real client or raw requests, and a core
+//! over an in-memory log whose durability the test controls.
 
 mod test_server;
 

@@ -1,4 +1,4 @@
-//! What nodes receive and report, and what they cannot get at.
+//! What nodes receive and report, and what they cannot access.
 
 use crate::http_api::test_server::*;
 use futures_util::StreamExt;
@@ -164,8 +164,8 @@ async fn no_plan_is_pushed_to_node_ahead_of_log() {
     assert_eq!(one.report(Vec::new()).await.expect_err("refused").code(), Some(Code::Conflict));
 }
 
-/// Only who sequences knows where the log ends: a follower lags, and must not take a node for one of another
-/// log.
+/// Only the leader knows the end of the log. A lagging follower must not conclude that a node's plan is from
+/// another log.
 #[tokio::test]
 async fn follower_does_not_flag_node_as_ahead_of_log() {
     let api = TestServer::with_shop().await;
@@ -186,7 +186,7 @@ async fn node_stays_ahead_when_log_passes_its_generation() {
     let beyond = Generation::new(api.head().get() + 2);
     one.renew(&lease(NodeRole::Edge, beyond)).await.expect("a lease is only noted");
     grow_log_past(&api, beyond).await;
-    // The same plan again, and a newer number of that other log: neither is of this one.
+    // Neither the same plan nor a newer generation of the other log belongs to this log.
     for held in [beyond, Generation::new(api.head().get())] {
         one.renew(&lease(NodeRole::Edge, held)).await.expect("noted");
         let edge = api.core.heartbeats().snapshot().nodes[&ONE].edge.clone().expect("heard of");

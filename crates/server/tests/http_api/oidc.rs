@@ -1,5 +1,4 @@
-//! Logging in by way of a provider, against a test issuer that makes every mistake; a real provider is met
-//! by the tests of the whole binary.
+//! OIDC login against a misbehaving test issuer. The end-to-end tests cover a real provider.
 
 use crate::http_api::{
     fake_oidc_provider::{Issuer, Mistake, parameter},
@@ -21,13 +20,13 @@ struct OidcFixture {
     issuer: Issuer,
 }
 
-/// A login on its way: what the browser was given, and where it was sent.
+/// A login in progress: the browser's cookie and the redirect target.
 struct PendingLogin {
     cookie: String,
     location: String,
 }
 
-/// What a browser was shown in the end.
+/// The final page of a login.
 struct LoginPage {
     status: u16,
     page: String,
@@ -53,7 +52,7 @@ impl OidcFixture {
         Self::at("http://127.0.0.1:7070").await
     }
 
-    /// A server that browsers reach there, and one member, linked.
+    /// A server with this public URL, and one user with a linked identity.
     async fn at(url: &str) -> Self {
         let issuer = Issuer::start(START.as_ms()).await;
         let providers = Some(Settings { url: url.into(), providers: vec![issuer.provider()] });
@@ -84,7 +83,7 @@ impl OidcFixture {
         self.begin_with(&HeaderMap::new()).await
     }
 
-    /// The same in a browser that has this session.
+    /// Starts a login in a browser that has this session.
     async fn begin_with(&self, session: &HeaderMap) -> PendingLogin {
         let request = self.get("/login/corp?to=%2Fnodes").headers(session.clone());
         let answer = request.fetch().await;
@@ -271,7 +270,7 @@ async fn rejects_provider_error_and_issuer_mismatch() {
 #[tokio::test]
 async fn unlinked_subject_gets_hint_and_email_does_not_link() {
     let fixture = OidcFixture::new().await;
-    // The provider says the same name and address of everybody; neither is looked at.
+    // The provider reports the same name and email for every subject; both are ignored.
     let seen = fixture.log_in("o'stranger").await;
     seen.assert_refused(Code::LoginUnlinked);
     let hint = format!(
@@ -311,7 +310,7 @@ async fn session_ends_on_unlink_or_removal_and_password_fails() {
     fixture.link("ann", SUBJECT).await.expect("linked");
     assert_eq!(fixture.status_of(&session).await, 401, "another link opens no old session");
     let session = fixture.log_in(SUBJECT).await.session.expect("a session");
-    // Removed while the provider is asked.
+    // The user is removed during the login.
     let (cookie, query) = fixture.authorize(SUBJECT).await;
     api.order(routes::MEMBER_REMOVE, &[&name("ann")]).await.expect("removed");
     fixture.back(&cookie, &query).await.assert_refused(Code::LoginUnlinked);
@@ -326,7 +325,7 @@ async fn browser_has_one_session_across_login_methods() {
     let fixture = OidcFixture::new().await;
     let (first, elsewhere) = (fixture.log_in(SUBJECT).await, fixture.log_in(SUBJECT).await);
     let (first, elsewhere) = (first.session.expect("a session"), elsewhere.session.expect("a session"));
-    // Coming back from another site, a browser shows the cookie of the login and not that of the session.
+    // On the cross-site redirect back, a browser sends the login cookie but not the session cookie.
     let sent = fixture.begin_with(&first).await;
     fixture.back(&sent.cookie, "error=access_denied").await.assert_refused(Code::LoginExpired);
     assert_eq!(fixture.status_of(&first).await, 200, "a failed login keeps the session");

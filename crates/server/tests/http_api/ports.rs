@@ -1,4 +1,4 @@
-//! Ports of routes: what is said over HTTP of those that cannot be had, and how one is confirmed.
+//! Route ports: the API errors for unavailable ports, and how to confirm taking one.
 
 use crate::http_api::test_server::*;
 use holdfast_api::{ApplyRequest, Client, Code, Problem, TokenRequest, TokenRole, routes};
@@ -54,7 +54,7 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
         let problem = refused(&api, client, &on(port)).await;
         assert_eq!(problem.code, code, "{port}: {problem:?}");
         assert!(problem.detail.contains(next), "{problem:?}");
-        // What wants only a yes is shown with the plan, whatever else is refused at once.
+        // The plan shows a port that only needs confirmation as a warning; other conflicts fail the plan.
         match client.plan(&name("main"), &on(port)).await {
             Ok(plan) => {
                 assert_eq!((code, plan.ports_in_use), (Code::ConfirmationRequired, [port].into()));
@@ -78,7 +78,7 @@ async fn unavailable_port_is_rejected_with_hint_in_apply_and_plan() {
     assert!(why.expect("it waits for the port").contains("of node one"), "{routes:?}");
 }
 
-/// What an edge knows must not be missed by being quick.
+/// An apply just after startup must wait for the edges to report their ports.
 #[tokio::test]
 async fn fresh_server_queries_edges_before_allocating_port() {
     let api = TestServer::start().await;

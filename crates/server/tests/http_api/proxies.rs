@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-/// nginx in front of a server. It ends when this is dropped.
+/// nginx in front of a server. Dropping it stops nginx.
 struct Proxy {
     url: String,
     process: Child,
@@ -51,7 +51,7 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ended = self.process.kill().and_then(|()| self.process.wait());
     }
 }
@@ -73,7 +73,7 @@ impl Reader {
         Self { name, bytes: answer.bytes_stream().boxed() }
     }
 
-    /// Reads until this comes.
+    /// Reads until `text` arrives.
     async fn reads(&mut self, text: &str) {
         let mut read = Vec::new();
         let found = async {
@@ -123,7 +123,7 @@ async fn fm_cfg12_streams_pass_nginx_unbuffered_and_stay_open() {
     let (mut log, ()) = tokio::join!(Reader::open(&proxy, "a log", &path, owner), answering);
     log.reads(&STANDARD.encode("line\n")).await;
 
-    // nginx ends what is silent for a minute. What happens elsewhere does not put the comments off.
+    // nginx closes streams that are idle for a minute. Unrelated events must not delay the keepalive pings.
     let mut other = Reader::open(&proxy, "another org", "/v1/events", ("authorization", &foreign)).await;
     let busy = async {
         for nth in 0.. {

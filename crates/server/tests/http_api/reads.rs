@@ -1,4 +1,4 @@
-//! Reads: what they show, which event they reflect, and waiting for one.
+//! Reads: their content, the event they reflect, and waiting for an event.
 
 use crate::http_api::test_server::*;
 use holdfast_api::{Code, DeployState, Page, ReleaseRow, routes};

@@ -1,11 +1,10 @@
-//! Every route of the table against every role: who may is let in, everybody else is refused, and
-//! nothing comes of what was refused.
+//! Every route against every role: permitted roles pass, all others are rejected without side effects.
 
 use crate::http_api::{access::everything, test_server::*};
 use holdfast_api::{Client, Code, TokenRole, routes};
 use std::{collections::BTreeSet, fs, path::Path};
 
-/// Method and path of each route that the page says this column may use.
+/// Method and path of each route that the access table allows for this column.
 fn of_column(column: &str) -> BTreeSet<(String, String)> {
     let page = holdfast_server::access();
     let cells = |line: &str| line.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
@@ -52,13 +51,13 @@ async fn role_access_matches_documented_permissions() {
     for (role, secret) in &secrets {
         let may = of_column(role.as_str());
         for (method, path, url) in everything("main") {
-            // Personal operations need a user's token and are tested with users. Revealing also needs a scope and is
-            // tested with secrets.
+            // Personal operations need a user's token and are tested with users. Revealing also needs a scope
+            // and is tested with secrets.
             let is_tried_elsewhere = path.starts_with("/v1/whoami/") || path.ends_with("/reveal");
             if !may.contains(&(method.clone(), path.to_owned())) || is_tried_elsewhere {
                 continue;
             }
-            // Without a body and a request id nothing comes of a write; that it got in is what counts.
+            // A write without a body and a request id has no effect; only authorization is checked here.
             let answer = api.bare(&method, &url).bearer_auth(secret).fetch().await;
             assert!(![401, 403].contains(&answer.status().as_u16()), "{role} {method} {path}");
         }

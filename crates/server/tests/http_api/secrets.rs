@@ -1,4 +1,4 @@
-//! Secrets over HTTP: they go in, and come out at two doors only.
+//! Secrets over HTTP: only two endpoints return their values.
 
 use crate::http_api::{
     config::{self, call, good, main_org, path},
@@ -196,7 +196,7 @@ async fn log_and_audit_never_contain_secret_values() {
     assert_eq!(code(set(&api, &[("A", &zero)]).await), Code::InvalidValue);
     let long = VALUE.repeat(limits::SECRET_VALUE_BYTES / VALUE.len() + 1);
     assert_eq!(code(set(&api, &[("A", &long)]).await), Code::InvalidValue);
-    // Written by hand, and wrong in every way: a value as a number, a name that is none, no JSON at all.
+    // Malformed bodies: a numeric value, an invalid name, invalid JSON.
     let path = "/v1/orgs/main/apps/shop/envs/prod/secrets";
     let bodies = [
         r#"{"secrets":{"A":31415926535}}"#.to_owned(),
@@ -228,7 +228,7 @@ async fn secret_request_is_idempotent_and_leaks_no_values() {
     assert_eq!((first.event, api.core.state().secrets.bundles[&api.env()].newest()), (again.event, 1));
     let other = owner.write(routes::SECRETS_SET, SHOP_PROD, id, &setting(&[("B", "1")])).await;
     assert_eq!(code(other), Code::RequestIdReused, "other names are another request");
-    // The fingerprint that stands in the log is the same for every value: no guess can be held against it.
+    // The request hash in the log is independent of the value, so it cannot be used to test guesses.
     let hash = async |value: &str| {
         let id = set(&api, &[("A", value)]).await.expect("set").request_id;
         api.core.state().requests.get(id).expect("decided").body
@@ -254,13 +254,13 @@ async fn wrong_master_key_fails_and_error_names_both_keys() {
     assert!(closed.to_string().contains(&format!("master key {was}")), "{closed}");
     let problem = Problem::from(closed);
     assert_eq!(problem.code, Code::SecretsSealed);
-    // The right key is put beside it, and no restart is needed.
+    // Adding the right key takes effect without a restart.
     key_file(others.path(), &[KEYS[1], KEYS[0]]);
     other.open(Some(env), wrapped).await.expect("opens now");
     std::fs::remove_file(&path).expect("it is there");
-    other.open(Some(env), wrapped).await.expect("what is known stays known");
+    other.open(Some(env), wrapped).await.expect("the key is still cached");
 
-    // Rotation: the new key in front, everything wrapped anew, the old one away.
+    // Rotation: prepend the new key, rewrap everything, remove the old key.
     key_file(api.key_dir(), &[KEYS[1], KEYS[0]]);
     let done = api.owner().start(routes::MASTER_KEY_ROTATE, &[]).await.expect("rotated");
     assert_eq!((done.keys, done.anew), (2, 2), "that of the environment and that of the cluster");
@@ -373,7 +373,7 @@ async fn config_secret_is_encrypted_and_needs_scope_to_read() {
     let plain = reader.order(routes::VALUE_REVEAL, &[&org, &eu, &config::key("db/pool")], api.id()).await;
     assert_eq!(code(plain), Code::NotFound, "that is no secret");
 
-    // Sent as it is, whatever it looks like; and what came before can be gone back to.
+    // A raw body is stored verbatim, and the previous value can be restored by a rollback.
     let put = call(&api, "PUT", "/shop/values/db%2Fdsn?kind=secret").header("content-type", "text/plain");
     good(put.body("31415926535")).await;
     assert_eq!(shown(&api, "shop", "db/dsn").await.as_deref(), Some("31415926535"));
@@ -381,7 +381,7 @@ async fn config_secret_is_encrypted_and_needs_scope_to_read() {
     api.write(routes::CONFIG_ROLLBACK, config::SHOP, &back).await.expect("back");
     assert_eq!(shown(&api, "shop", "db/dsn").await.as_deref(), Some(VALUE));
 
-    // Who forgets to say that it is a secret is refused, and that is written down without it, too.
+    // A write that omits the secret kind is rejected, and its audit row omits the value too.
     let (status, _) =
         problem(call(&api, "PUT", "/shop/values/db%2Fdsn").json(&json!({ "value": VALUE }))).await;
     assert_eq!(status, 422);
@@ -455,7 +455,7 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
     assert_eq!(status, StatusCode::UNPROCESSABLE_ENTITY, "{text}");
     assert!(text.contains("except for secrets") && !text.contains("hunter2"), "{text}");
     assert!(text.contains("name=\"value\" rows=\"4\" required"), "the value field is required: {text}");
-    // Another value has the place, or no key has such a name: it is no secret.
+    // The key has a plain value or an invalid name, so the form shows the input again.
     config::write(&api, "shop", vec![config::set("c", "before")]).await.expect("written");
     for other in [("c", "no tag!"), ("no key!", "")] {
         let other = [("key", other.0), ("tags", other.1), ("value", "readable"), ("from_page", at)];
@@ -465,11 +465,11 @@ async fn retyped_removed_secret_is_rejected_and_not_echoed() {
             "{status}: {text}"
         );
     }
-    // What was held against the versions that are there is known to be no secret.
+    // An input that fails the version check is known not to be a secret.
     let other = [("key", "b"), ("value", "readable"), ("version", "7"), ("from_page", at)];
     let (status, text) = visitor.send(at, "write-value", &[&as_it_is[..], &other].concat()).await;
     assert!(status == StatusCode::CONFLICT && text.contains("\nreadable</textarea>"), "{status}: {text}");
-    // So is what comes while a release goes out in stages.
+    // So is an input that is rejected because of a staged rollout.
     let staged = config::staged(vec![config::set("c", "after")], "50%;100%");
     api.write(routes::CONFIG_ROLLOUT_WRITE, config::SHOP, &staged).await.expect("a rollout");
     let other = [("key", "d"), ("value", "readable"), ("from_page", at)];
@@ -498,7 +498,7 @@ async fn writing_back_masked_secret_keeps_its_value() {
     let view = owner.change(&org, change).await.expect("a difference");
     let PutBody::Set(proposed) = &view.edits[0].proposed else { panic!("{view:?}") };
     assert_eq!((proposed.kind, &proposed.value), (Some(ValueKind::Secret), &Json::Null));
-    // The edit as it is shown, with the draft's secret in it and not the one that holds.
+    // Writing back the masked edit keeps the draft's secret, not the published one.
     let again = ChangeEdit { edits: vec![secret("a", Json::Null)], ..ChangeEdit::default() };
     api.write(routes::CHANGE_EDIT, &[&org, &change], &again).await.expect("edited");
     api.order(routes::CHANGE_SUBMIT, &[&org, &change]).await.expect("submitted");

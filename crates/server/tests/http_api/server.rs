@@ -64,8 +64,7 @@ impl RealServer {
     }
 }
 
-/// Starts once the log is free: within one process the last task of a server that ended may hold
-/// its lock for a moment longer.
+/// Starts once the log is unlocked: a task of a stopped server in this process may briefly hold the lock.
 async fn unlocked(config: Config) -> Server {
     let mut last = None;
     for _ in 0..500 {

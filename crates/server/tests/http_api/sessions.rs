@@ -1,4 +1,4 @@
-//! What a session's cookie is worth to an app that gets it, and when a browser has to log in again.
+//! What an app can do with a leaked session cookie, and when a browser has to log in again.
 
 use crate::http_api::{
     console::{PAGES, Visitor, enter, hidden},
@@ -9,7 +9,7 @@ use holdfast_types::{DurationMs, RequestId};
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::json;
 
-/// A request that has the cookie, and all else that a program can make up.
+/// A request with the cookie and every header that a program could forge.
 fn with_cookie(api: &TestServer, method: &str, path: &str, cookie: &str) -> RequestBuilder {
     let request = no_redirects().request(method.parse().expect("a method"), format!("{}{path}", api.url()));
     request.header("cookie", cookie).header("sec-fetch-site", "same-origin").header("accept", "text/html")

@@ -1,4 +1,4 @@
-//! The server about itself.
+//! The server's endpoints about itself, such as metrics and the API spec.
 
 use crate::http_api::test_server::*;
 use holdfast_api::{Code, routes};
@@ -94,7 +94,7 @@ async fn requests_do_not_grow_metric_cardinality() {
     assert!(after <= before + 12, "{before} lines before, {after} after a thousand requests");
 }
 
-/// `UPDATE_OPENAPI=1` writes the copy anew.
+/// `UPDATE_OPENAPI=1` regenerates the documented spec.
 #[tokio::test]
 async fn documented_api_spec_matches_served_spec() {
     let api = TestServer::start().await;

@@ -65,7 +65,7 @@ pub const ORG: OrgId = OrgId::from_u128(1);
 pub const OTHER_ORG: OrgId = OrgId::from_u128(2);
 pub const ONE: NodeId = NodeId::from_u128(11);
 pub const TWO: NodeId = NodeId::from_u128(12);
-/// Where the journal of [`TestServer::audited`] lies.
+/// The journal directory of [`TestServer::audited`].
 pub const AUDITED: &str = "/data";
 pub const START: Timestamp = Timestamp::from_ms(1_763_673_600_000);
 
@@ -89,7 +89,7 @@ impl Drop for TestServer {
     }
 }
 
-/// A registry that knows every image, until it is switched off. At an address it is inside a network.
+/// A registry that has every image until it is switched off. References starting with `10.` are private.
 #[derive(Default)]
 pub struct Registry {
     pub off: AtomicBool,
@@ -189,7 +189,7 @@ async fn write(log: &MemoryLog, events: Vec<Event>) {
         };
         encoded.push(codec::encode(&envelope).into());
     }
-    log.append(EventId::ZERO, Batch::new(encoded)).await.expect("memory takes it");
+    log.append(EventId::ZERO, Batch::new(encoded)).await.expect("appended in memory");
 }
 
 impl TestServer {
@@ -197,19 +197,19 @@ impl TestServer {
         Self::with(Options::default()).await
     }
 
-    /// One where [`shop`] is applied.
+    /// A server where [`shop`] is applied.
     pub async fn with_shop() -> Self {
         let api = Self::start().await;
         api.apply(IMAGE).await;
         api
     }
 
-    /// One with an audit journal.
+    /// A server with an audit journal.
     pub async fn audited() -> Self {
         Self::audited_with(&SimDisk::new(1), Options::default()).await
     }
 
-    /// One with an audit journal and the first of [`KEYS`] as its master key.
+    /// A server with an audit journal and the first of [`KEYS`] as its master key.
     pub async fn with_master_key() -> Self {
         let (mut api, dir) = (Self::audited().await, tempfile::tempdir().expect("a directory"));
         api.core.set_keyring(Keyring::new(Source::File(key_file(dir.path(), &KEYS[..1]))).await);
@@ -217,7 +217,7 @@ impl TestServer {
         api
     }
 
-    /// One whose journal is on this disk.
+    /// A server whose journal is on this disk.
     pub async fn audited_with(disk: &SimDisk, options: Options) -> Self {
         let door: Arc<dyn Disk> = Arc::new(disk.clone());
         disk.create_dir(Path::new(AUDITED)).expect("a directory");
@@ -373,8 +373,8 @@ impl TestServer {
         *after.instances.keys().find(|id| !before.contains(id)).expect("placed")
     }
 
-    /// Waits until the log holds back a batch that is not durable. Asking for an append after event
-    /// 0 changes nothing and is answered with the end of what is queued.
+    /// Waits until the log has a queued batch that is not durable. The probe, an append after event 0,
+    /// changes nothing and returns the queued head.
     pub async fn until_held(&self) {
         for _ in 0..1000 {
             let probe = self.log.append(EventId::ZERO, Batch::new(vec![vec![0].into()])).await;
@@ -399,7 +399,7 @@ impl TestServer {
         soon("a registry request", received).await;
     }
 
-    /// Waits until people hold so many streams and long polls open.
+    /// Waits until users have `count` streams and long polls open.
     pub async fn until_streams(&self, count: usize) {
         self.until_figure("streams", count).await;
     }
@@ -414,7 +414,7 @@ impl TestServer {
         self.until_figure("config_watches", count).await;
     }
 
-    /// What Prometheus reads, without the label that each line has.
+    /// The Prometheus metrics, without the cluster label.
     pub async fn figures(&self) -> String {
         let page = self.bare("GET", routes::METRICS.path()).fetch_text().await;
         let label = format!("holdfast_cluster=\"{}\"", self.core.cluster_id());
@@ -427,7 +427,7 @@ impl TestServer {
         eventually(&line, async || self.figures().await.contains(&line).then_some(())).await;
     }
 
-    /// A node says that it lives and acts on this plan.
+    /// Renews a node's lease, reporting this plan generation.
     pub async fn renew(&self, secret: &str, role: NodeRole, generation: Generation) {
         self.node(secret).renew(&lease(role, generation)).await.expect("renewed");
     }
@@ -495,7 +495,7 @@ pub fn code<T: Debug>(result: Result<T, ClientError>) -> Code {
     refusal(result).code
 }
 
-/// The status and the problem of an answer that must be one.
+/// The status and the problem of a request that must fail.
 pub async fn problem(request: reqwest::RequestBuilder) -> (u16, Problem) {
     let response = request.fetch().await;
     let status = response.status().as_u16();
@@ -608,7 +608,7 @@ pub async fn eventually<T>(what: &str, poll: impl AsyncFn() -> Option<T>) -> T {
     panic!("timed out waiting for {what}");
 }
 
-/// Waits for a future, bounded.
+/// Awaits a future with a timeout.
 pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     tokio::time::timeout(Duration::from_secs(10), future)
         .await

@@ -1,4 +1,4 @@
-//! A server over TLS: known by the fingerprint of its cluster's authority, or by its certificate and a name.
+//! The API over TLS: the server is verified by a pinned CA fingerprint, or by CA certificate and host name.
 
 use crate::http_api::test_server::*;
 use futures_util::StreamExt;
@@ -15,7 +15,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-/// What a member of a cluster of this name shows.
+/// A member certificate issued by this CA.
 fn identity(authority: &Authority) -> Identity {
     authority.issue(NodeId::from_u128(7), Timestamp::from_ms(1_700_000_000_000)).expect("a certificate")
 }
@@ -60,7 +60,7 @@ async fn pinned_fingerprint_connects_and_is_in_join_secret() {
     let client = owner_at(&at(address, &shown));
     assert_eq!(client.read(routes::WHOAMI, &[]).await.expect("served").org, Some(name("main")));
     assert_eq!(client.server(), at(address, &shown));
-    // Another member's certificate is as good: all have one authority.
+    // Another member's certificate is accepted too: all share one CA.
     let other = ours.issue(NodeId::from_u128(8), Timestamp::from_ms(1_700_000_000_000)).expect("issued");
     let second = serve(&api, &other).await;
     let client = owner_at(&at(second, &shown));
@@ -96,14 +96,14 @@ async fn wrong_ca_is_rejected_with_both_fingerprints() {
         assert!(text.contains(&print), "{text}");
     }
     assert_eq!(api.head(), head);
-    // Without a fingerprint the roots of this machine are asked, and none knows it.
+    // Without a fingerprint the system roots are used, which do not include this CA.
     let unpinned = owner_at(&format!("https://{address}"));
     let error = unpinned.read(routes::WHOAMI, &[]).await.expect_err("unknown CA");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
     assert!(error.to_string().contains("URL#sha256="), "{error}");
 }
 
-/// The authority's own certificate in the chain proves nothing: it has to have issued the other one.
+/// Including the CA certificate in the chain proves nothing: the CA must have signed the leaf.
 #[tokio::test]
 async fn rejects_chain_not_signed_by_presented_ca() {
     let api = TestServer::start().await;
@@ -123,8 +123,7 @@ async fn rejects_chain_not_signed_by_presented_ca() {
         .expect("a configuration");
     let address = serve_this(&api, ApiCertificates::fixed(config), Options::default()).await;
     let client = owner_at(&at(address, &ours));
-    let error =
-        client.read(routes::WHOAMI, &[]).await.expect_err("it was not issued by the one that is meant");
+    let error = client.read(routes::WHOAMI, &[]).await.expect_err("the leaf was not issued by the pinned CA");
     assert!(matches!(error, ClientError::NotSent { .. }), "{error:?}");
 }
 
@@ -133,7 +132,7 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
     let api = TestServer::start().await;
     let ours = identity(&authority("ours"));
     let address = serve(&api, &ours).await;
-    // One that says nothing at all keeps no other from being served.
+    // An idle connection does not block others.
     let silent = TcpStream::connect(address).await.expect("connected");
     let mut plain = TcpStream::connect(address).await.expect("connected");
     let request = format!("GET /v1/whoami HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {OWNER}\r\n\r\n");
@@ -157,7 +156,7 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
     let plain = owner_at(&format!("http://{address}"));
     let error = plain.read(routes::WHOAMI, &[]).await.expect_err("it has no socket").to_string();
     assert!(error.contains("does not prove") && error.contains("#sha256="), "{error}");
-    // The other way round, too.
+    // The reverse: a TLS client against a plain listener.
     let known = at(address, &ours);
     let (_, pin) = known.split_once('#').expect("a fingerprint");
     let encrypted = format!("{}#{pin}", api.url().replace("http://", "https://"));
@@ -174,7 +173,7 @@ async fn plain_http_gets_tls_hint_and_idle_peer_does_not_block() {
 async fn expiring_certificate_is_renewed_at_runtime() {
     let api = TestServer::start().await;
     let now = holdfast_rt::Clock::now(&holdfast_rt::SystemClock);
-    // This server's clock was so far behind that what it makes has ended for everybody else.
+    // This server's clock is so far behind that its certificate has already expired for clients.
     let behind = now.minus(holdfast_server::API_CERTIFICATE_TTL).minus(DurationMs::from_secs(3600));
     let clock = Arc::new(holdfast_rt::SimClock::new(behind));
     let ours = Authority::make("ours", behind).expect("an authority");
@@ -188,7 +187,7 @@ async fn expiring_certificate_is_renewed_at_runtime() {
     client.read(routes::WHOAMI, &[]).await.expect("another is shown");
 }
 
-/// A client that goes by names and the authority's certificate, and speaks these versions.
+/// A client that verifies host names against the CA certificate, with these TLS versions.
 fn with_authority(
     identity: &Identity,
     versions: &[&'static rustls::SupportedProtocolVersion],
@@ -229,8 +228,8 @@ async fn ca_certificate_verifies_ip_and_name_from_tls_1_2() {
         greet(with_authority(&known, &[&TLS13]), "elsewhere.example").await.expect_err("not its name");
     assert!(error.to_string().contains("not valid for name"), "{error}");
 
-    // The same greeting but for its version is answered as TLS 1.2, and refused as 1.1 with the alert that
-    // says why (`protocol_version`, RFC 5246, 7.2.2).
+    // The same ClientHello is accepted as TLS 1.2, and rejected as TLS 1.1 with the alert `protocol_version`
+    // (RFC 5246, 7.2.2).
     let first_record = async |minor: u8| {
         let mut stream = TcpStream::connect(address).await.expect("connected");
         stream.write_all(&hello(minor)).await.expect("sent");
@@ -242,7 +241,7 @@ async fn ca_certificate_verifies_ip_and_name_from_tls_1_2() {
     assert_eq!(first_record(2).await, [21, 3, 3, 0, 2, 2, 70]);
 }
 
-/// The greeting of a client whose newest TLS is 1.`minor - 1`.
+/// The ClientHello of a client whose newest version is TLS 1.`minor - 1`.
 fn hello(minor: u8) -> Vec<u8> {
     let mut body = vec![3, minor];
     body.extend([7; 32]);

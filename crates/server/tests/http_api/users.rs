@@ -1,4 +1,4 @@
-//! Members of an org: their passwords, sessions and tokens, and what each of them opens until it is gone.
+//! Users of an org: passwords, sessions and tokens, and the access each grants until it is revoked.
 
 use crate::http_api::{
     access::{everything, is_open},
@@ -217,7 +217,7 @@ async fn wrong_password_and_unknown_user_get_same_response() {
     assert!(api.figures().await.contains("holdfast_logins_total{outcome=\"failed\"} 3"));
 }
 
-/// All of them come from the same address here, as through a proxy.
+/// All logins come from the same address here, as through a proxy.
 #[tokio::test]
 async fn brute_force_does_not_lock_out_known_clients() {
     let api = TestServer::with_master_key().await;
@@ -258,7 +258,7 @@ async fn brute_force_does_not_lock_out_known_clients() {
     let of_another = api.client("").login(&of_bea, Some(device)).await;
     assert_eq!(code(of_another), Code::Unauthenticated, "as a stranger");
 
-    // What is open goes on, and changes the password.
+    // An existing session keeps working, and can change the password.
     assert_eq!(browser.status(&api).await, 200);
     let change = PasswordChange { current: Password::new(PASSWORD), password: Password::new(OTHER) };
     let changed = browser.write(&api, "POST", routes::OWN_PASSWORD.path()).json(&change).fetch().await;
@@ -281,7 +281,7 @@ async fn log_contains_no_password_or_fast_hash() {
         ..user_request("ann", TokenRole::Viewer)
     };
     let first = api.owner().write(routes::MEMBER_ADD, &[], id, &request(PASSWORD)).await.expect("added");
-    // What is remembered of the request has no trace of the password: with another it is the same request.
+    // The stored request hash excludes the password, so a retry with another one is the same request.
     let again =
         api.owner().write(routes::MEMBER_ADD, &[], id, &request(OTHER)).await.expect("the same verdict");
     assert_eq!(first.event, again.event);
@@ -313,7 +313,7 @@ async fn an_org_keeps_an_owner() {
     assert_eq!((status, last.code), (409, Code::Conflict));
     let demote = browser.write(&api, "POST", "/v1/members/ann").json(&serde_json::json!({ "role": "admin" }));
     assert_eq!(problem(demote).await.1.code, Code::Conflict);
-    // A token of her own is no other owner: it ends with her.
+    // Her personal token does not count as another owner: it is revoked with her.
     let body = serde_json::json!({ "name": "laptop", "expires_in": "1h" });
     let made = browser.write(&api, "POST", routes::OWN_TOKENS.path()).json(&body).fetch().await;
     assert_eq!(made.status(), StatusCode::OK);
@@ -373,7 +373,7 @@ async fn personal_token_has_user_permissions_and_ends_with_user() {
         code(reader.write(routes::APPLY, MAIN_ORG, api.id(), &shop("registry.test/shop:2")).await),
         Code::Forbidden
     );
-    // With a token alone no further one is made, which would outlive it.
+    // A token alone cannot create another token, which could outlive it.
     let body = serde_json::json!({ "name": "more", "expires_in": "1h" });
     let more = api.bare("POST", routes::OWN_TOKENS.path()).bearer_auth(&secret).json(&body);
     let (status, _) = problem(more.request_id(api.id())).await;

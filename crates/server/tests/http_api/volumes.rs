@@ -1,4 +1,4 @@
-//! Volumes: their life through the API, the explanations of their guarded acts, and who gets the store's secrets.
+//! Volumes: their lifecycle through the API, previews of guarded actions, and access to store secrets.
 
 use crate::http_api::test_server::*;
 use holdfast_api::{
@@ -100,7 +100,7 @@ impl VolumeFixture {
         self.api.write(routes::BACKUP_STORE_SET, MAIN_ORG, &body).await.map_err(into_problem)
     }
 
-    /// Sets a store, and reports a proven backup of now, which it returns.
+    /// Sets a store, then reports and returns a verified backup taken now.
     async fn back_up(&self) -> Backup {
         self.set_store(json!({ "url": STORE, "password": "first-password" })).await.expect("set");
         let at = self.api.clock.now();
@@ -132,7 +132,7 @@ impl VolumeFixture {
         self.api.owner().run_act(path, self.api.id(), confirmation, body).await.map_err(into_problem)
     }
 
-    /// Explains an act and confirms it, with all that is to be acknowledged.
+    /// Previews an action and confirms it with all required acknowledgements.
     async fn act(&self, path: &str, mut body: Value) -> Explained {
         body["reason"] = "a test".into();
         let explained = self.explain(path, &body).await.expect("explained");
@@ -399,7 +399,7 @@ async fn restore_reads_only_the_explained_source() {
     let stale = fixture.confirm(&path, &explained, &json!({})).await.expect_err("another backup");
     assert_eq!(stale.code, Code::ConfirmationStale);
 
-    // After the loss of a whole cluster no volume has the name.
+    // After the loss of a whole cluster, no volume with this name exists.
     let (path, body) =
         (DATA.replace("data", "old") + "/restore", json!({ "repository": "/mnt/x", "size": "50Mi" }));
     assert_has(&fixture.act(&path, body).await.will, &["if this cluster made it", "nothing is lost"]);
@@ -611,7 +611,7 @@ async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
     let events = all_events(&api.owner()).await;
     let set = events.iter().rfind(|event| event.kind == "volume.store_set").expect("an event");
     assert_eq!(set.data["store_set"]["sealed"], "[sealed]");
-    // The confirmation is in the journal before its act runs, with the request.
+    // The confirmation and its request are journaled before the action runs.
     let audit = api.owner().read_with(routes::AUDIT, &[], &AuditQuery::default()).await.expect("a page");
     assert!(json!(audit).to_string().contains("\"password\":\"[redacted]\""), "{audit:?}");
     let log = api.core.events(EventId::ZERO, 1000).expect("the log");

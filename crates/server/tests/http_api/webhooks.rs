@@ -1,4 +1,4 @@
-//! Webhooks with real receivers: what arrives, in which order, signed by whom, and what does not.
+//! Webhooks with real receivers: delivery, ordering, signatures and failures.
 
 use crate::http_api::{
     config::{SHOP, namespace_request, path, set, staged},
@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Clone)]
 struct Receiver {
     address: SocketAddr,
-    /// What it answers.
+    /// The status code that it responds with.
     answers: Arc<AtomicU16>,
     got: Arc<Mutex<Vec<(HeaderMap, Bytes)>>>,
 }
@@ -75,21 +75,21 @@ impl Receiver {
         got.iter().map(|(_, body)| serde_json::from_slice(body).expect("a message")).collect()
     }
 
-    /// Forgets what came, and takes everything from now on.
+    /// Clears the received requests and accepts all further ones.
     fn is_back(&self) {
         let mut got = self.got.lock().expect("no panic");
         got.clear();
         self.answers.store(200, Ordering::SeqCst);
     }
 
-    /// The releases that it heard of. One that was tried before it was back may stand twice in what came.
+    /// The releases that it received, deduplicated: a delivery attempted during the outage may arrive twice.
     fn releases(&self) -> Vec<u32> {
         let mut releases: Vec<u32> = self.messages().iter().filter_map(|message| message.release).collect();
         releases.dedup();
         releases
     }
 
-    /// Whether what came last is signed with this key, computed as the documentation says.
+    /// Whether the last request is signed with this key, computed as documented.
     fn is_signed(&self, key: &str) -> bool {
         let got = self.got.lock().expect("no panic");
         let (headers, body) = got.last().expect("something came");
@@ -103,7 +103,7 @@ impl Receiver {
     }
 }
 
-/// A server that may send to this machine, with a namespace.
+/// A server that allows egress to this machine, with a namespace.
 struct Sender {
     client: Client,
     core: Core,
@@ -139,7 +139,7 @@ impl Sender {
         self.client.write(routes::CONFIG_ROLLOUT_WRITE, SHOP, id(), &request).await.expect("written");
     }
 
-    /// Waits until a webhook is as it is to be.
+    /// Waits until a webhook satisfies the predicate.
     async fn until(&self, called: &str, is: impl Fn(&WebhookRow) -> bool) -> WebhookRow {
         let mut last = None;
         for _ in 0..3000 {
@@ -313,7 +313,7 @@ async fn rejects_private_webhook_address_on_create_and_send() {
         assert_eq!(refused.code(), Some(Code::InvalidRequest));
         assert!(refused.to_string().contains("--egress-allow"), "{refused}");
     }
-    // One that was made when it was allowed.
+    // A webhook created while its URL was still allowed.
     let state = sender.core.state();
     let org = *state.org_names.get(&name("main")).expect("the first org");
     let made = holdfast_domain::webhooks::WebhookCommand::Create {

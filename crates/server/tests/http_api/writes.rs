@@ -1,4 +1,4 @@
-//! Writes: one verdict for one request, whatever is sent again, lost or refused.
+//! Writes: each request has exactly one outcome, despite retries, lost responses and rejections.
 
 use crate::http_api::test_server::*;
 use holdfast_api::{
@@ -108,7 +108,7 @@ async fn expired_request_reports_unknown_outcome() {
     let id = api.id();
     scale(&api.owner(), id, 5).await.expect("executed");
     scale(&api.owner(), api.id(), 3).await.expect("executed");
-    // As when the memory of outcomes is full.
+    // As when the table of request outcomes is full.
     api.clock.advance(DurationMs::from_secs(60));
     let forget = Command::Request(RequestCommand::MoveHorizon { to: api.clock.now() });
     api.submit(forget).await;
@@ -122,7 +122,7 @@ async fn expired_request_reports_unknown_outcome() {
     assert_eq!((void.code, void.outcome), (Code::RequestExpired, Outcome::Unknown));
     let seen = api.owner().read(routes::REQUEST, &[&id]).await.expect("an answer");
     assert_eq!((seen.state, seen.outcome, seen.is_final), (RequestVerdict::Expired, Outcome::Unknown, true));
-    // A copy that meets another problem first says no more than that.
+    // A retry that fails an earlier check also reports an unknown outcome.
     let request = api.bare("POST", SCALE).bearer_auth(OWNER).request_id(id);
     let request = request.header("if-match", "\"1\"").body(r#"{"process":"web","replicas":5}"#);
     let (_, moved) = problem(request).await;
@@ -189,7 +189,7 @@ async fn append_errors_map_to_not_executed_or_unknown() {
     assert_eq!(unknown.request_id, Some(id));
 }
 
-/// Sends a write of its own kind and gives its answer as a problem.
+/// Sends a raw write that must fail, and returns the problem.
 async fn refused(api: &TestServer, secret: &str, path: &str, id: RequestId, body: String) -> Problem {
     let request = api.bare("POST", path).bearer_auth(secret);
     problem(request.request_id(id).body(body)).await.1
@@ -238,7 +238,7 @@ async fn rejected_retry_of_executed_request_reports_executed() {
     let cut = refused(&api, OWNER, SCALE, id, r#"{"process":"web","#.into()).await;
     assert_eq!((cut.code, cut.outcome), (Code::InvalidRequest, Outcome::Executed));
     assert_eq!(cut.request_id, Some(id));
-    // Who may not see the request learns nothing of it.
+    // A caller without access to the request learns nothing about it.
     let foreign = refused(&api, FOREIGN, SCALE, id, String::new()).await;
     assert_eq!((foreign.code, foreign.outcome), (Code::NotFound, Outcome::NotExecuted));
 }
@@ -250,7 +250,7 @@ async fn full_queue_on_queued_duplicate_reports_unknown() {
     let (id, client) = (api.id(), api.owner());
     let first = tokio::spawn(async move { scale(&client, id, 9).await });
     api.until_held().await;
-    // The client of the first copy hangs up; what is queued runs all the same.
+    // The client of the first attempt disconnects; the queued write still runs.
     first.abort();
     let (voided, env) = (api.id(), api.env());
     let mut crowd = Vec::new();
@@ -382,7 +382,7 @@ async fn planned_image_is_applied_without_second_registry_lookup() {
         receipt.result.image.expect("pinned").digest
     };
     assert_eq!((apply(&shown.digest).await, lookups()), (shown.digest, 1));
-    // One that no plan has shown here lately is looked for.
+    // A digest that no recent plan has resolved is looked up in the registry.
     let other = pinned("registry.test/shop:2").digest;
     assert_eq!((apply(&other).await, lookups()), (other, 2));
 }

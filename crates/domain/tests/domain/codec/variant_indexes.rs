@@ -1,4 +1,4 @@
-//! The numbers of the variants of events in their stored form.
+//! The variant indexes of events in the storage encoding.
 
 use holdfast_domain::Event;
 

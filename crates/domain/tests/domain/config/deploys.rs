@@ -1,4 +1,5 @@
-//! Configuration that manifests name: there before a deploy, and read by the nodes that run it only.
+//! Configuration referenced by manifests: it must exist before a deploy, and only nodes that run the app can
+//! read it.
 
 use super::Fixture;
 use crate::sim_cluster::manifest;

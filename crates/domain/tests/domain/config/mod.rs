@@ -107,7 +107,7 @@ impl Fixture {
         })
     }
 
-    /// Gives a namespace these settings; what they leave open stays.
+    /// Updates a namespace's settings; unset fields keep their values.
     pub fn set_namespace(&mut self, namespace: NamespaceId, settings: Settings) {
         let settings = Some(Arc::new(settings));
         self.change_namespace(namespace, NamespaceChange { settings, ..NamespaceChange::default() });
@@ -122,7 +122,7 @@ impl Fixture {
         self.send(self.ann, ConfigCommand::SetNamespace { namespace, change })
     }
 
-    /// Deletes a namespace as it is now.
+    /// Deletes a namespace, confirming its current content.
     pub fn delete_namespace(&mut self, namespace: NamespaceId, confirmed: Option<Confirmed>) -> Outcome {
         let shown = Content::of_namespace(&self.sim.state, namespace);
         self.send(self.ann, ConfigCommand::DeleteNamespace { namespace, shown, confirmed })
@@ -171,7 +171,7 @@ impl Fixture {
         &self.sim.state.config.changes[&id]
     }
 
-    /// Approves what is there.
+    /// Approves the current revision.
     pub fn approve(&mut self, by: PersonId, change: ChangeId) -> Outcome {
         let (revision, hash) = (self.change(change).revision, self.change(change).hash);
         self.step(by, change, ChangeStep::Approve { revision, hash })
@@ -193,7 +193,7 @@ impl Fixture {
     }
 }
 
-/// The refusal inside, if it is one about configuration.
+/// The configuration error of a result that must have one.
 pub fn refusal<T: std::fmt::Debug>(answer: Result<T, Rejection>) -> ConfigRefusal {
     match answer {
         Err(Rejection::Config(refusal)) => refusal,

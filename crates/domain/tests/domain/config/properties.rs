@@ -1,5 +1,5 @@
-//! `published_as_approved`: under any sequence of writes, reviews, schedules, rollbacks, rule changes and user changes,
-//! only content approved as it stands is published, except by a recorded break-glass.
+//! `published_as_approved`: under any sequence of writes, reviews, schedules, rollbacks, rule changes and
+//! user changes, only content approved as it stands is published, except by a recorded break-glass.
 
 use super::{Fixture, key, set, value};
 use crate::sim_cluster::{confirmed, set_role};
@@ -25,30 +25,31 @@ enum Act {
     Drop { who: u8, nth: u8, key: u8 },
     Submit { nth: u8 },
     Approve { who: u8, nth: u8 },
-    // Of what was there before the last edit.
+    // Approves the revision seen earlier, which may be stale.
     ApproveSeen { who: u8, nth: u8 },
     Look { nth: u8 },
     Reject { who: u8, nth: u8 },
     Withdraw { who: u8, nth: u8 },
     Schedule { who: u8, nth: u8, seconds: u8 },
     Publish { who: u8, nth: u8 },
-    // All the way, as far as it may go from where it stands.
+    // Submits, approves and publishes, as far as allowed.
     Through { nth: u8 },
     Direct { key: u8, text: u8 },
     RollBack { who: u8, key: u8 },
-    // Other settings, of the namespace or of its parent. `named` has a bit for each reviewer; none if by role.
+    // Other settings, of the namespace or of its parent. `named` has a bit for each reviewer; none if by
+    // role.
     Rules { approvals: u8, four_eyes: bool, named: Option<u8>, above: bool },
     Demote { who: u8, back: bool },
     // A user is removed and replaced by another.
     Replace { who: u8 },
-    // With what is there, or with what was looked at before.
+    // Confirms the current content, or the content seen earlier.
     BreakGlass { who: u8, nth: u8, seen: bool },
     Wait { seconds: u8 },
 }
 
 fn act() -> impl Strategy<Value = Act> {
     let (who, key, text) = (0..3u8, 0..3u8, 0..3u8);
-    // Mostly about the oldest open change, so that it gets somewhere.
+    // Mostly picks the oldest open change, so that it makes progress.
     let nth = prop_oneof![4 => Just(0u8), 1 => 1..3u8].boxed();
     let back = prop::bool::weighted(0.8);
     prop_oneof![
@@ -78,7 +79,7 @@ fn act() -> impl Strategy<Value = Act> {
 
 type Content = BTreeMap<ConfigKey, Based>;
 
-/// What each change is, derived from events alone, in another way than the state does it.
+/// A model of each change, derived from events independently of the state.
 #[derive(Default)]
 struct Oracle {
     changes: BTreeMap<ChangeId, ChangeModel>,
@@ -90,7 +91,7 @@ struct Oracle {
     unreviewed: usize,
 }
 
-/// What a review has to be now.
+/// The current review requirements.
 #[derive(Clone, Debug, Default)]
 struct Rules {
     approvals: u8,
@@ -184,12 +185,12 @@ impl Oracle {
     }
 }
 
-/// What a program might do wrong. It is done on purpose, and the oracle must notice.
+/// A deliberately injected bug, which the oracle must detect.
 #[derive(Clone, Copy, Debug)]
 enum Mistake {
-    /// What is edited stays approved.
+    /// An edit keeps the approvals.
     ApprovalsKept,
-    /// What a release moves is taken along to it, approvals and all.
+    /// A conflicting release silently rebases the change and keeps its approvals.
     BasesFollow,
     /// Editors of a change are not counted as its authors.
     WritersForgotten,
@@ -198,7 +199,7 @@ enum Mistake {
 struct Run {
     mistake: Option<Mistake>,
     fixture: Fixture,
-    /// The one that `shop` inherits from.
+    /// The namespace that `shop` inherits from.
     above: NamespaceId,
     shop: NamespaceId,
     people: [PersonId; 3],
@@ -241,7 +242,7 @@ impl Run {
         Some((*id, (change.revision, change.hash)))
     }
 
-    /// Where the rules do not stand is one that inherits, or one that would let everything through.
+    /// Sets the rules on the parent, with `shop` inheriting them, or on `shop`, with a permissive parent.
     fn rule(&mut self, rules: Rules) {
         let settings = rules.settings(&self.people);
         if rules.above {
@@ -266,7 +267,7 @@ impl Run {
         }
     }
 
-    /// Makes of the state what it would be with this mistake.
+    /// Alters the state as this bug would have.
     fn err(&mut self, mistake: Mistake, before: &State) {
         let config = &mut self.fixture.sim.state.config;
         let shop = config.namespaces[&self.shop].clone();
@@ -359,7 +360,7 @@ impl Run {
         self.observe();
     }
 
-    /// Where that is allowed for a moment.
+    /// Temporarily allows direct writes, and writes.
     fn write_directly(&mut self, key: u8, text: u8) {
         let rules = self.oracle.rules.clone();
         let open = Settings { direct: Some(true), ..rules.settings(&self.people) };
@@ -383,7 +384,7 @@ impl Run {
         self.rule(self.oracle.rules.clone());
     }
 
-    /// Time passes, and what has come due is published as the platform does it.
+    /// Advances time and publishes due changes, as the platform does.
     fn wait(&mut self, seconds: u8) {
         self.fixture.sim.wait(DurationMs::from_secs(seconds.into()));
         for step in plan::publishing(&self.fixture.sim.state, self.fixture.sim.now) {
@@ -408,7 +409,7 @@ impl Run {
         self.observed = self.fixture.sim.log.len();
     }
 
-    /// What the state and the oracle and the views must agree on.
+    /// Checks that the state, the oracle and the views agree.
     fn check(&self) {
         let config = &self.fixture.sim.state.config;
         let shop = &config.namespaces[&self.shop];
@@ -448,7 +449,7 @@ proptest! {
     }
 }
 
-/// What so many runs published with a review and without one.
+/// The number of changes published with and without review in `runs` runs.
 fn published(runs: usize, mistake: Option<Mistake>) -> (usize, usize) {
     let mut runner = TestRunner::deterministic();
     let (mut reviewed, mut unreviewed) = (0, 0);
@@ -462,7 +463,7 @@ fn published(runs: usize, mistake: Option<Mistake>) -> (usize, usize) {
     (reviewed, unreviewed)
 }
 
-/// The property means something only if a good part of what it tries is published.
+/// The property is only meaningful if enough generated changes get published.
 #[test]
 fn generated_actions_produce_releases() {
     let (reviewed, unreviewed) = published(48, None);

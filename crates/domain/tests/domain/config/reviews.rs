@@ -1,4 +1,4 @@
-//! Reviews: who may do what with a change, and what takes approvals away.
+//! Reviews: who may do what with a change, and what invalidates approvals.
 
 use super::{Fixture, edit, key, people, refusal, reviewed, schema, set};
 use crate::sim_cluster::{confirmed, kinds, set_role};
@@ -151,7 +151,7 @@ fn permissions_are_checked_at_time_of_action() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
     let (ann, bob, cid) = (fixture.ann, fixture.bob, fixture.cid);
     let change = approved(&mut fixture, shop, &[set("a", "1")]);
-    // Stricter settings are asked of what was approved before, too.
+    // Stricter settings also apply to changes that are already approved.
     fixture.set_namespace(shop, Settings { approvals: Some(2), ..reviewed() });
     let short = refusal(fixture.step(ann, change, ChangeStep::Publish));
     assert_eq!(short, ConfigRefusal::TooFewApprovals { needed: 2, has: 1 });
@@ -175,7 +175,7 @@ fn change_is_validated_on_submit_and_publish() {
     let (mut fixture, shop) = Fixture::with_shop(reviewed());
     let prod = fixture.namespace("shop/prod", Settings::default());
     let (bob, cid) = (fixture.bob, fixture.cid);
-    // The one of `shop/prod` forbids it, which would inherit it.
+    // The schema of `shop/prod`, which would inherit the value, forbids it.
     let late = approved(&mut fixture, shop, &[set("port", "http")]);
     schema(&mut fixture, prod, r#"{"properties": {"port": {"type": "integer"}}}"#).expect("no port is there");
     let early = fixture.draft(cid, shop, &[set("port", "https")]);
@@ -318,7 +318,7 @@ fn weakening_review_rules_is_recorded() {
     for (nth, (settings, is_seen)) in [
         (Settings { approvals: Some(2), ..defaults() }, false),
         (Settings { approvals: Some(1), ..defaults() }, true),
-        // Four eyes are two people, whatever else is asked for.
+        // Four-eyes requires a second user, whatever the number of approvals.
         (Settings { approvals: Some(0), ..defaults() }, false),
         (Settings { entries: Some(7), ..defaults() }, false),
         (Settings { direct: Some(true), ..defaults() }, true),

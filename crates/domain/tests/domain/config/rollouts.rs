@@ -28,7 +28,7 @@ impl Fixture {
         self.send(by, ConfigCommand::WriteInStages { namespace, edits, note: "".into(), stages })
     }
 
-    /// Of the release that goes out now.
+    /// Applies a step to the rollout of the current release.
     fn rollout(&mut self, by: PersonId, namespace: NamespaceId, step: RolloutStep) -> Outcome {
         let release = self.sim.state.config.namespaces[&namespace].release;
         self.send(by, ConfigCommand::Rollout { namespace, release, step })
@@ -167,7 +167,7 @@ fn scheduled_change_waits_for_rollout_and_holds_on_abort() {
     fixture.write_in(shop, &[set("a", "new")], "canary").expect("begun");
     fixture.sim.wait(minute);
     assert!(fixture.publish_due().is_empty(), "it waits for the rollout");
-    // It was asked for before the other began to go out.
+    // The publish step was planned before the rollout started.
     let due = Command::Config(ConfigCommand::Change { change: one, step: ChangeStep::PublishDue });
     assert!(fixture.sim.ok(due).is_empty(), "it is late, and not suspended");
     fixture.rollout(ann, shop, RolloutStep::Finish).expect("finished");
@@ -288,7 +288,7 @@ fn rollout_advances_when_due_and_healthy() {
     watcher.report("canary", None);
     assert_eq!(watcher.wait(1), Some(1));
     assert_eq!(watcher.wait(19), Some(1));
-    // Another server leads since: it has to listen first.
+    // A new leader has to collect client reports first.
     watcher.fleet = ClientReports { since: watcher.fixture.sim.now, ..ClientReports::default() };
     assert_eq!(watcher.wait(19), Some(1));
     assert_eq!(watcher.wait(1), Some(2));
@@ -363,7 +363,7 @@ fn silent_client_is_unhealthy_unless_it_exited() {
         watcher.fleet.reports.get_mut(&shop).into_iter().flatten().for_each(|(_, report)| change(report));
     };
     watcher.report("canary", None);
-    // It died before it could say that it has the release.
+    // The client died before it could report the release.
     edit_reports(&mut watcher, |report| report.event = EventId::ZERO);
     assert_eq!((watcher.wait(89), watcher.paused()), (Some(0), None), "a report may be lost");
     watcher.wait(1);
@@ -383,7 +383,7 @@ fn client_silent_before_release_is_not_counted_as_failed() {
     watcher.report("two", None);
     assert_eq!(watcher.wait(60), Some(1));
     assert_eq!((watcher.wait(60), watcher.paused()), (Some(1), None), "the release may be the cure");
-    // One that had it in the stage before is missed in this one.
+    // A client that got the release in the previous stage goes silent in this one.
     let mut watcher = Watcher::new("one:1m;two:1h;100%");
     watcher.report("one", None);
     assert_eq!(watcher.wait(60), Some(1));
@@ -424,7 +424,7 @@ fn act() -> impl Strategy<Value = Act> {
 
 type Values = BTreeMap<String, Option<String>>;
 
-/// What each release of one namespace was, and who has the newest.
+/// The values of each release of one namespace, and the clients that have the newest.
 #[derive(Default)]
 struct Model {
     releases: Vec<Values>,
@@ -445,7 +445,7 @@ impl Run {
         Self { fixture, namespaces, models, clients: (0..40).map(|nth| format!("c{nth}")).collect() }
     }
 
-    /// What a namespace itself has, for a reader.
+    /// A namespace's own values, as a reader sees them.
     fn values(&self, nth: usize, reader: Reader<'_>) -> Values {
         let seen = self.fixture.sim.state.config.seen(self.namespaces[nth], reader);
         let mut values = Values::new();
@@ -471,7 +471,7 @@ impl Run {
                     if text.is_some() { edit } else { Edit { put: Put::Inherit, ..edit } }
                 };
                 let edits: Vec<Edit> = keys.iter().map(edit).collect();
-                // It may be refused: something goes out, or a key was never there.
+                // May be rejected: a rollout is in progress, or the key does not exist.
                 let _ = self.fixture.write_in(self.namespaces[nth], &edits, PLANS[usize::from(plan)]);
             }
             Act::Step { step, .. } => {

@@ -1,4 +1,4 @@
-//! Schemas and what is inherited: whatever newly shows in a namespace is held against the schema there.
+//! Schemas and inheritance: every value that becomes visible in a namespace is validated by its schema.
 
 use super::{Fixture, Outcome, refusal, schema, set, set_typed};
 use holdfast_domain::{
@@ -49,7 +49,7 @@ fn new_schema_validates_inherited_values() {
     let refused = refusal(schema(&mut fixture, prod, PORT)).to_string();
     assert!(refused.starts_with("existing values violate the schema: shop/prod port: "), "{refused}");
     fixture.write(prod, &[port("80")]).expect("written");
-    schema(&mut fixture, prod, PORT).expect("what is hidden is not read there");
+    schema(&mut fixture, prod, PORT).expect("shadowed values are not validated");
 }
 
 #[test]
@@ -60,10 +60,10 @@ fn write_is_validated_against_descendant_schemas() {
     schema(&mut fixture, prod, PORT).expect("it is one");
     assert_port_forbidden(fixture.write(shop, &[set("name", "shop"), set("port", "http")]));
     assert_eq!(fixture.read(shop, "name"), None, "all of a write, or none");
-    fixture.write(eu, &[set("port", "http")]).expect("no schema holds there");
+    fixture.write(eu, &[set("port", "http")]).expect("no schema applies there");
     fixture.write(prod, &[port("81")]).expect("written");
     fixture.write(shop, &[set("port", "http")]).expect("it is masked in shop/prod");
-    // What would show again is held against it as well.
+    // A value that would be inherited again is validated too.
     assert_port_forbidden(fixture.write(prod, &[inherit()]));
     fixture.write(shop, &[port("82")]).expect("written");
     fixture.write(prod, &[inherit()]).expect("it fits");
@@ -120,7 +120,7 @@ fn descendant_schema_validation_is_bounded() {
     }
     let word = |letters| set_typed("word", ValueKind::Text, &"b".repeat(letters));
     fixture.write(shop, &[word(1000)]).expect("all of them read it");
-    // Any of them alone would read this.
+    // Each schema alone could validate this value within the limit.
     let refused = fixture.write(shop, &[word(25_000)]).expect_err("too expensive");
     assert!(
         matches!(refused, Rejection::TooMany { limit: holdfast_domain::CONFIG_SCHEMA_TOTAL_STEPS, .. }),
@@ -128,9 +128,9 @@ fn descendant_schema_validation_is_bounded() {
     );
 }
 
-/// Gives `shop` children with schemas that are too long to be read for one command.
+/// Gives `shop` children whose schemas together are too large to compile in one command.
 fn add_large_schemas(fixture: &mut Fixture) {
-    // A schema that was just set is as one after a start: nothing of it is ready.
+    // A newly set schema is not compiled yet, as after a restart.
     let long = format!(r#"{{"description": "{}"}}"#, "x".repeat(holdfast_domain::CONFIG_SCHEMA_BYTES - 100));
     for letter in ['a', 'b'] {
         let child = fixture.namespace(&format!("shop/{letter}"), Settings::default());

@@ -1,4 +1,4 @@
-//! Values: written directly, inherited, held against schemas and limits.
+//! Values: direct writes, inheritance, and validation against schemas and limits.
 
 use super::{Fixture, key, people, refusal, reviewed, schema, set, set_typed};
 use crate::sim_cluster::confirmed;
@@ -122,7 +122,7 @@ fn rejects_inheritance_cycle_and_removing_used_parent() {
     let change = fixture.draft(ann, prod, &[set("b", "1")]);
     let shown = Content::of_namespace(&fixture.sim.state, prod);
     fixture.send(ann, sure(shown)).expect("deleted");
-    // What is inside of it stays reachable, from wherever it inherits, and whatever has a name between.
+    // A nested namespace blocks deletion, even if it inherits from elsewhere or another name sorts between.
     let root = fixture.namespace("root", Settings::default());
     fixture.namespace("root-two", Settings::default());
     let inside =
@@ -130,7 +130,7 @@ fn rejects_inheritance_cycle_and_removing_used_parent() {
     let left = refusal(fixture.delete_namespace(root, None)).to_string();
     assert!(left.starts_with("root/in would be left without root"), "{left}");
     for free in [inside, root] {
-        fixture.delete_namespace(free, None).expect("nothing rests on it");
+        fixture.delete_namespace(free, None).expect("it has no dependents");
     }
     let config = &fixture.sim.state.config;
     assert!(config.changes.is_empty() && config.touched.is_empty() && config.open.is_empty());
@@ -219,7 +219,7 @@ fn secret_is_stored_sealed_and_reveal_is_audited() {
     fixture.write(shop, &set(&sealed)).expect("written");
     let reveal = |name| ConfigCommand::Reveal { namespace: eu, key: key(name), from: shop, version: 1 };
     let ann = fixture.ann;
-    // Another one was written while it was opened: what is in the log is what was shown.
+    // A new version is written during the reveal: the log records the version that was shown.
     fixture.write(shop, &set(&open.sealed(&vec![8; 40].into()))).expect("written");
     let events = fixture.send(ann, reveal("db")).expect("written down");
     let shown = |event: &Event| matches!(event, Event::Config(ConfigEvent::Revealed { namespace, version: 1, .. }) if *namespace == shop);
@@ -326,7 +326,7 @@ fn expensive_pattern_is_not_run_on_long_text() {
     fixture.write(shop, &[word(&short)]).expect("a short text is read");
     let refused = fixture.write(shop, &[word(&long)]).expect_err("too expensive");
     assert!(matches!(refused, Rejection::TooMany { .. }), "{refused}");
-    fixture.write(other, &[word(&long)]).expect("no schema holds there");
+    fixture.write(other, &[word(&long)]).expect("no schema applies there");
     let refused = refusal(schema(&mut fixture, other, costly)).to_string();
     assert!(refused.contains("it would take too long"), "{refused}");
     schema(&mut fixture, other, r#"{"properties": {"word": {"pattern": "^(ab)+$"}}}"#)
@@ -422,7 +422,7 @@ fn reparenting_lists_violations_of_inherited_schema() {
     let why = "existing values violate the schema of strict, which would apply to them: shop/prod port: ";
     assert!(refused.starts_with(why), "{refused}");
     schema(&mut fixture, prod, "{}").expect("it allows everything");
-    fixture.reparent(prod, strict).expect("its own schema goes on to hold");
+    fixture.reparent(prod, strict).expect("its own schema still applies");
     let unset = |forced| ConfigCommand::SetSchema { namespace: prod, schema: None, expect: None, forced };
     let refused = refusal(fixture.send(ann, unset(None))).to_string();
     assert!(refused.contains("shop/prod port: "), "{refused}");
@@ -430,7 +430,7 @@ fn reparenting_lists_violations_of_inherited_schema() {
     let shown = Content::of_schema(&fixture.sim.state, prod, &parsed);
     fixture.send(ann, unset(Some((shown, confirmed("soon"))))).expect("taken away");
     assert_eq!(refusal(fixture.write(prod, &[set("port", "https")])).code(), "schema_violated");
-    fixture.reparent(prod, shop).expect("no schema holds there");
+    fixture.reparent(prod, shop).expect("no schema applies there");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Who writes in a namespace: decided when it is written, by what the namespace says then.
+//! Write permissions of a namespace, checked against its settings at the time of the write.
 
 use super::{Fixture, edit, people, refusal, reviewed, set};
 use crate::sim_cluster::{confirmed, kinds, set_role};
@@ -38,7 +38,7 @@ fn non_writer_cannot_write() {
         assert!(refused.to_string().ends_with(": ann"), "{refused}");
     }
     fixture.send(ann, write).expect("a named writer");
-    // What a namespace says itself is nearer, until it is to inherit again.
+    // A namespace's own setting overrides the inherited one until it is reset.
     name_writers(&mut fixture, prod, Reviewers { roles: [Role::Developer].into(), people: [].into() });
     fixture.write(prod, &[set("a", "2")]).expect("a developer");
     let inherit = [Setting::Writers].into();
@@ -96,7 +96,8 @@ fn writer_permission_is_checked_at_write_time() {
         let edits = vec![set("a", text)];
         Command::Config(ConfigCommand::Write { namespace: shop, edits, note: "".into() })
     };
-    // A personal token counts as its user only if it has the same permissions; a program's token matches no named user.
+    // A personal token counts as its user only if it has the same permissions; a program's token matches no
+    // named user.
     let tokens = [
         (Holder::Person(bob), Role::Operator, true),
         (Holder::Person(bob), Role::Developer, false),

@@ -168,7 +168,7 @@ pub fn image(reference: &str) -> PinnedImage {
     PinnedImage { reference: reference.to_owned(), digest: Digest::from_sha256(bytes) }
 }
 
-/// A manifest: image `tag`, processes with replicas and memory, a host that leads to the first.
+/// A manifest with image `tag`, processes with replicas and memory, and a host routed to the first process.
 pub fn manifest(app: &str, tag: &str, processes: &[(&str, u32, u64)], host: Option<&str>) -> Manifest {
     let process = |replicas, mib| Process {
         replicas,
@@ -212,7 +212,7 @@ pub fn crashed(reason: Reason) -> Change {
     Change::Crashed { reason, detail: String::new(), restarts: 1 }
 }
 
-/// Nothing but the decision, for commands that are not to be applied.
+/// Decides a command without applying it.
 pub fn decision(sim: &SimCluster, command: &Command) -> Result<Decision, Rejection> {
     let context =
         Context { now: sim.now, actor: Actor::System, judged: None, request: None, cause: None, random: 1 };

@@ -1,4 +1,4 @@
-//! The stored form of the events of volumes.
+//! The storage encoding of volume events.
 
 use super::{backup, proven, snapshot};
 use crate::{
@@ -81,7 +81,7 @@ pub fn events() -> Vec<Event> {
     all.into_iter().chain(changed).map(Event::Volume).collect()
 }
 
-/// Written when format 5 began.
+/// The golden file dates from the start of format 5.
 #[test]
 fn decodes_initial_format_5() {
     assert_eq!(decode_golden("events-v5-volumes", &events()), [62].into());

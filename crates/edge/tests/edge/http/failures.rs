@@ -15,7 +15,7 @@ fn in_env_of(first: &Backend, other: Backend) -> Backend {
     Backend { env: first.env, ..other }
 }
 
-/// An app that answers each request when it gets a permit, and counts the requests that have come.
+/// An app that answers each request when it gets a permit, and counts the requests received.
 async fn gated(number: u128) -> (Backend, Arc<Semaphore>, Arc<AtomicU32>) {
     let (gate, count) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicU32::new(0)));
     let shared = (Arc::clone(&gate), Arc::clone(&count));
@@ -50,7 +50,7 @@ async fn retries_unaccepted_request_on_another_instance() {
         for _ in 0..2 {
             assert_eq!(client.get("b.shop.test/").await.status, 200);
         }
-        // The repeated request has taken a turn too.
+        // The retry advanced the round robin too.
         client.get("b.shop.test/").await;
     }
 }
@@ -164,7 +164,7 @@ async fn slow_and_idle_clients_are_disconnected() {
         stream.write_all(request.as_bytes()).await.expect("written");
         read_head(&mut stream).await.expect("a response");
         stream.write_all(b"GET /").await.expect("written");
-        // Each byte comes in time, but the head as a whole does not.
+        // Each byte arrives in time, but the complete head does not.
         while stream.write_all(b"a").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -226,7 +226,7 @@ async fn shutdown_finishes_requests_and_disconnects_clients() {
     let busy = busy.map(|mut client| tokio::spawn(async move { client.get("a.shop.test/").await }));
     until("the requests have come", || count.load(SeqCst) == 3).await;
     site.edge.shutdown.cancel();
-    // Only the two busy connections stay. The second of grace for HTTP/1 was time enough for the GOAWAY.
+    // Only the two busy connections stay. The GOAWAY went out during the one-second HTTP/1 grace period.
     until("idle connections are closed", || site.edge.handle.open_connections() == 2).await;
     let request = Request::get("https://a.shop.test/");
     Client::Http2(watcher).send(request, full("")).await.expect_err("the client got a GOAWAY");

@@ -1,5 +1,5 @@
-//! Hosts that stop answering. Each test moves its thread into a network namespace of its own; the other hosts share a
-//! second one, where nftables drops their packets.
+//! Hosts that stop answering. Each test moves its thread into a network namespace of its own; the other hosts
+//! share a second one, where nftables drops their packets.
 
 use super::*;
 use holdfast_types::manifest::HttpVersion;
@@ -79,7 +79,7 @@ impl Network {
         self.afar(|| run("nft", &["-f", "-"], &format!("flush ruleset\ntable ip6 cut {{\n{chain}\n}}\n")));
     }
 
-    /// Waits until the rule with a counter has seen so many packets.
+    /// Waits until the counter rule has matched at least `least` packets.
     async fn count_to(&self, least: u64) {
         let count = || {
             let listed = self.afar(|| run("nft", &["list", "ruleset"], ""));
@@ -153,7 +153,7 @@ async fn unresponsive_host_is_ejected_then_restored() {
         tcp_route(env(1), both.port(), vec![doomed.clone(), other.clone()]),
         tcp_route(env(1), only.port(), vec![doomed.clone()]),
     ];
-    // Nothing is rescued by a timeout.
+    // The connect timeout is too long to mask a missed failover.
     let site = Site::with(routes, |config| config.connect_wait = 10 * TIMEOUT).await;
     until("both hosts answer", || [1, 2].map(|host| is_silent(&site, host)) == [Some(false); 2]).await;
     let mut client = Client::new(&site.edge, "only.shop.test", "h2").await;
@@ -165,7 +165,7 @@ async fn unresponsive_host_is_ejected_then_restored() {
     }
 
     network.filter("ip6 daddr fd00:1::/64 drop");
-    // One of each pair goes to the dead host: on a kept connection, on a shared one, on a new one.
+    // One of each pair goes to the dead host: on a keep-alive connection, a multiplexed one, and a new one.
     let requests = [HOST, HOST, "b.shop.test", "b.shop.test"].map(|name| get(&site, name));
     let connections = [(); 2].map(|()| async { read_all(&mut relayed(both, "/").await).await });
     let (requests, connections) =
@@ -194,7 +194,7 @@ async fn does_not_retry_request_sent_to_unresponsive_host() {
     let (doomed, other) = (network.app(1), network.app(2));
     let site = Site::new(vec![route(HOST, &[&doomed, &other])]).await;
     until("both hosts answer", || [1, 2].map(|host| is_silent(&site, host)) == [Some(false); 2]).await;
-    // The host dies when the first data is on its way.
+    // The host dies while the first data is in flight.
     network.filter("ip6 daddr fd00:1::7 tcp flags & psh == psh counter drop");
     let [mut client, _] = site.clients().await;
     let dies = async {

@@ -108,7 +108,7 @@ impl Site {
         [Client::new(&self.edge, HOST, "http/1.1").await, Client::new(&self.edge, HOST, "h2").await]
     }
 
-    /// Sends bytes over TLS, and returns all that comes until the edge closes the connection.
+    /// Sends bytes over TLS, and returns everything received until the edge closes the connection.
     async fn raw(&self, request: &str) -> String {
         let mut stream =
             tls_connect(self.edge.tls(), HOST, TlsOptions::default()).await.expect("a handshake");
@@ -130,7 +130,7 @@ async fn soon<T>(future: impl Future<Output = T>) -> T {
 
 async fn read_all(stream: &mut (impl AsyncRead + Unpin)) -> String {
     let mut bytes = Vec::new();
-    // The connection may be reset, or end without TLS's own goodbye.
+    // The connection may be reset, or end without a TLS `close_notify`.
     soon(stream.read_to_end(&mut bytes)).await.ok();
     String::from_utf8_lossy(&bytes).into_owned()
 }

@@ -163,7 +163,7 @@ async fn server_hostnames_are_not_routed_to_apps() {
     assert!(tls_connect(site.edge.tls(), "two.shop.test", TlsOptions::default()).await.is_err());
 }
 
-/// Each case is the plain form of a sentence of the RFC.
+/// Each case is a minimal example of a rule in the RFC.
 #[tokio::test]
 async fn rejects_ambiguous_http1_and_http2_requests() {
     let (root, api) = (mirror(1).await, mirror(2).await);

@@ -1,4 +1,4 @@
-//! Changes of configuration: from a draft to a release, and everything that keeps them from it.
+//! Configuration changes from draft to release, and the checks that block them.
 
 use super::{
     key, main_org, path,
@@ -99,7 +99,7 @@ async fn approval_requires_reviewed_revision_and_permission() {
     assert_eq!(late.code, Code::BaseMoved);
     assert!(late.detail.contains("the change is at revision 2, not 1"), "{late:?}");
 
-    // Two are asked for, and one of them goes before it is published.
+    // Publishing fails with too few approvals, or after an approver is demoted.
     fixture.settings("shop/prod", Settings { approvals: Some(2), ..reviewed() }).await;
     fixture.approve("bob", change).await.expect("approved");
     let short = refusal(fixture.publish("bob", change).await);
@@ -180,7 +180,7 @@ async fn base_change_voids_approvals_and_shows_its_values() {
     fixture.submit("cid", late).await.expect("submitted");
     fixture.release(late).await;
     assert_eq!(fixture.effective("a").as_deref(), Some("mine"));
-    // What it was stays readable when it is closed and long past.
+    // The diff stays readable after the change is closed.
     let view = fixture.view(late).await;
     assert_eq!(text(&view.edits[0].base), Some(json!("theirs")));
     let PutBody::Set(proposed) = &view.edits[0].proposed else { panic!("{view:?}") };
@@ -323,7 +323,7 @@ async fn schedule_requires_future_time_and_approved_change() {
     assert_eq!(row(&fixture, change).await.scheduled, None);
 }
 
-/// A figure of the server.
+/// The value of a server metric.
 async fn figure(api: &TestServer, name: &str) -> String {
     let page = api.figures().await;
     let line = page.lines().find_map(|line| line.strip_prefix(&format!("holdfast_{name} ")));

@@ -1,5 +1,5 @@
-//! Configuration on the web page, without a browser: what each page shows, what its forms do, and that it says why a
-//! user cannot take a step.
+//! Configuration in the console, without a browser: pages, forms, and the reasons shown for steps that a user
+//! cannot take.
 
 use super::{
     SHOP, main_org, path,

@@ -1,4 +1,4 @@
-//! The rules of a namespace on the web page: whose they are, changed by a form, and a schema that is explained first.
+//! Namespace rules in the console: their origin, editing by form, and the preview of a schema change.
 
 use super::{main_org, path, review_fixture::ReviewFixture, set, write};
 use crate::http_api::console::{Visitor, hidden};
@@ -33,7 +33,7 @@ async fn rules_form_saves_without_overwriting_concurrent_update() {
     assert!(looks.contains("Approvals of a change</th><td>2</td>") && !looks.contains("/do/"), "{looks}");
 }
 
-/// What a browser sends of the form as a page has it, but for the approvals and the four eyes.
+/// The form fields as rendered on the page, with `approvals` and `four_eyes` overridden.
 fn fields(page: &str, approvals: &str, four_eyes: &str) -> Vec<(String, String)> {
     let texts = [
         "inherits",

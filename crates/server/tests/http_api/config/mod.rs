@@ -86,7 +86,7 @@ pub fn call(api: &TestServer, method: &str, path: &str) -> RequestBuilder {
     }
 }
 
-/// Sends a request that must do.
+/// Sends a request that must succeed.
 pub async fn good(request: RequestBuilder) -> Response {
     let response = request.fetch().await;
     let status = response.status();

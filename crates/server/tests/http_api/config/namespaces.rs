@@ -1,4 +1,4 @@
-//! Namespaces and schemas: made, set by several at once, deleted with what they have.
+//! Namespaces and schemas: creation, concurrent updates, and deletion with their contents.
 
 use super::{
     SHOP, call, create_namespace, create_namespace_with, good, key, main_org, namespace_request, path,
@@ -202,7 +202,7 @@ async fn write_waits_for_descendant_schemas_to_load() {
     create_namespace(&api, "shop").await;
     let schema = json!({ "description": "x".repeat(holdfast_domain::CONFIG_SCHEMA_BYTES - 100) });
     let long = SchemaRequest { schema, reason: String::new(), acknowledge: Vec::new() };
-    // One more than are read for one command.
+    // One more schema than a single command may compile.
     for nth in 0..=holdfast_domain::CONFIG_SCHEMA_COMPILE_BYTES / holdfast_domain::CONFIG_SCHEMA_BYTES as u64
     {
         create_namespace(&api, &format!("shop/{nth}")).await;

@@ -1,4 +1,4 @@
-//! What a namespace was, and the way back.
+//! Release history and rollbacks.
 
 use super::{
     SHOP, call, create_namespace, key, main_org, path, rollback_to, server_with, set, staged, text, write,
@@ -232,7 +232,7 @@ async fn oversized_rollback_is_rejected_but_works_in_steps() {
     assert_eq!(far.code, Code::TooMany, "{far:?}");
     assert!(far.hint.as_ref().is_some_and(|hint| hint.contains("--in-steps")), "{far:?}");
     assert_eq!(api.head(), head, "nothing of it was written");
-    // Nothing that goes out slowly would be in the way of the next step.
+    // Rollback steps skip the default stages; a staged rollout would block the next step.
     let slowly = StagesRequest { stages: Some("10%:10m".parse().expect("stages")) };
     api.write(routes::CONFIG_STAGES, SHOP, &slowly).await.expect("set");
     let steps = ConfigRollbackRequest { in_steps: true, ..rollback_to(1) };
@@ -244,7 +244,7 @@ async fn oversized_rollback_is_rejected_but_works_in_steps() {
     assert_eq!(releases, [(Some(4), false), (Some(5), false), (None, true)]);
     let wanted: Vec<_> = (0..200).map(|nth| (format!("k{nth:03}"), json!("old"))).collect();
     assert_eq!(now(&api).await, wanted);
-    // Each step can be taken back as a whole.
+    // Each step can be rolled back in one release.
     roll_back(&api, &rollback_to(4)).await.expect("one step");
     assert_eq!(now(&api).await.len(), 344);
 }

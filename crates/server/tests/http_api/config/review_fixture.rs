@@ -1,4 +1,4 @@
-//! People who write and review, each with a token of their own, and a namespace that asks for both.
+//! Authors and reviewers, each with their own token, and a namespace that requires review.
 
 use super::{key, main_org, namespace_command, path};
 use crate::http_api::test_server::*;
@@ -16,7 +16,7 @@ use holdfast_types::{ChangeId, PersonId};
 use serde::Serialize;
 use std::sync::Arc;
 
-/// A server with members: ann and bob are operators, cid is a developer, vic only looks.
+/// A server with users: ann and bob are operators, cid is a developer, vic is a viewer.
 pub struct ReviewFixture {
     pub api: TestServer,
 }
@@ -46,7 +46,7 @@ impl ReviewFixture {
         self.api.submit(Command::Token(TokenCommand::Issue { org: ORG, role, holder, token })).await;
     }
 
-    /// A program that may confirm acts of these scopes.
+    /// Creates a service principal with these scopes.
     pub async fn service(&self, called: &str, scopes: &[&str]) {
         let scopes = scopes.iter().map(|scope| scope.parse::<Scope>().expect("a scope")).collect();
         self.token(called, Role::Operator, Holder::Service(scopes)).await;
@@ -101,14 +101,14 @@ impl ReviewFixture {
         self.client("vic").change(&main_org(), change).await.expect("a change")
     }
 
-    /// The same, in review.
+    /// Drafts a change and submits it for review.
     pub async fn submitted(&self, by: &str, edits: Vec<EditBody>) -> ChangeId {
         let change = self.draft(by, edits).await;
         self.submit(by, change).await.expect("submitted");
         change
     }
 
-    /// What there is to approve now.
+    /// An approval request for the current revision of a change.
     pub async fn seen(&self, change: ChangeId) -> ApproveRequest {
         let row = self.view(change).await.change;
         ApproveRequest { revision: row.revision, hash: row.hash.expect("submitted before") }
@@ -138,7 +138,7 @@ impl ReviewFixture {
     }
 }
 
-/// The change that a draft made: what its event is about.
+/// The id of the change that a draft request created.
 pub fn drafted(receipt: &Receipt) -> ChangeId {
     let event = receipt.events.iter().find(|event| event.kind == "change.drafted").expect("a draft");
     event.subject.parse().expect("the id of a change")
@@ -151,7 +151,7 @@ pub fn reviewed() -> Settings {
     Settings { direct, approvals, four_eyes, reviewers, ..Settings::default() }
 }
 
-/// The same by these people, whatever their role is.
+/// One approval by one of these users, regardless of role.
 pub fn reviewed_by(people: &[PersonId]) -> Settings {
     let reviewers = Reviewers { roles: [].into(), people: people.iter().copied().collect() };
     Settings { reviewers: Some(reviewers), ..reviewed() }

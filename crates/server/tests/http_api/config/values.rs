@@ -1,4 +1,4 @@
-//! Values: written together or one by one, compared when it is decided, read in every form.
+//! Values: batch and single writes, conditional writes, and reads in every format.
 
 use super::{
     SHOP, call, create_namespace, create_namespace_with, good, key, main_org, path, server_with, set,
@@ -59,7 +59,7 @@ async fn single_value_round_trips_unchanged() {
     assert!(same.bytes().await.expect("a body").is_empty());
     let head = good(call(&api, "HEAD", at)).await;
     assert_eq!(head.headers()["etag"], first);
-    // Only who looked at what is there writes.
+    // A conditional write needs the current ETag.
     let json = json!({ "value": { "port": 1 }, "description": "where it is" });
     let put = |condition: &'static str, tag: &reqwest::header::HeaderValue| {
         call(&api, "PUT", at).header(condition, tag).json(&json)
@@ -155,7 +155,7 @@ async fn a_namespace_is_read_as_one_document() {
         ("application/toml", "debug = false\n\n[db]\npool = 5\n"),
         ("text/plain", "DB_POOL=5\nDEBUG=false\n"),
     ] {
-        // Who has another form has not this one.
+        // The ETag of one representation does not match another.
         let request = call(&api, "GET", at).header("accept", accept).header("if-none-match", &rows["etag"]);
         let answer = good(request).await;
         assert_eq!(answer.headers()["vary"], "accept");
@@ -274,7 +274,7 @@ async fn cross_namespace_search_finds_values_where_defined() {
     assert_eq!(of_text("how MUCH").await, ["shop log/level"]);
     assert_eq!(of(SearchQuery { tag: some("hot"), ..SearchQuery::default() }).await, ["shop log/level"]);
 
-    // What goes out in stages is found when everybody has it.
+    // Search finds a staged value only once the rollout has finished.
     let request = staged(vec![set("level", "trace")], "canary");
     api.write(routes::CONFIG_ROLLOUT_WRITE, &[&org, &path("shop-two")], &request).await.expect("a rollout");
     assert_eq!((of_text("trace").await.len(), of_text("debug").await.len()), (0, 1));
@@ -339,7 +339,7 @@ async fn pagination_completes_while_history_is_stalled() {
     let query = ValuesQuery { limit: Some(1), prefix: Some("key/".into()), ..ValuesQuery::default() };
     let rows = api.owner().values(SHOP, &query).await.expect("three pages");
     assert_eq!(rows.into_iter().map(|row| row.value).collect::<Vec<_>>(), [json!(0), json!(1), json!(2)]);
-    // What was is not told of an older event than was asked for.
+    // A historical read fails rather than return data older than the requested event.
     for at in ["/shop/values?event=", "/shop/values/key%2F0?event="] {
         let (status, refused) = problem(call(&api, "GET", &format!("{at}{}", api.core.state().head))).await;
         assert_eq!((status, refused.code), (503, Code::Unavailable), "{at}: {refused:?}");

@@ -38,7 +38,7 @@ fn text(text: &str) -> Put {
     Put::Set(Arc::new(Value::new(ValueKind::String, text.as_bytes(), "", &[]).expect("a value")))
 }
 
-/// Writes values and gives the event that has them.
+/// Writes values and returns the event id.
 async fn write(api: &TestServer, namespace: NamespaceId, edits: &[(&str, Put)]) -> EventId {
     let edit =
         |(key, put): &(&str, Put)| Edit { key: key.parse().expect("a key"), put: put.clone(), expect: None };
@@ -47,7 +47,7 @@ async fn write(api: &TestServer, namespace: NamespaceId, edits: &[(&str, Put)]) 
     api.core.state().config.namespaces[&namespace].released
 }
 
-/// A stream that is read by hand.
+/// A manually read event stream.
 struct Reader {
     bytes: BoxStream<'static, reqwest::Result<bytes::Bytes>>,
     parser: SseParser,
@@ -84,7 +84,7 @@ impl Reader {
         (message.id, serde_json::from_str(&message.data).expect("news"))
     }
 
-    /// The next news in short: `key=value from`, and `-key` for what is gone.
+    /// A summary of the next update: `key=value of namespace`, or `-key` for a removed key.
     async fn summary(&mut self) -> Vec<String> {
         short(&self.news().await.1)
     }
@@ -112,7 +112,7 @@ async fn watch_sends_snapshot_then_own_and_inherited_changes() {
     assert_eq!(reader.summary().await, ["whole", "a=1 of base", "b=2 of shop"]);
 
     write(&api, other, &[("a", text("not here"))]).await;
-    // Hidden by the nearer one.
+    // Shadowed by the nearer namespace.
     write(&api, base, &[("b", text("3"))]).await;
     let event = write(&api, base, &[("a", text("4")), ("b", text("4"))]).await;
     let (id, news) = reader.news().await;
@@ -136,13 +136,13 @@ async fn changing_parent_resends_snapshot() {
     let moved = ConfigCommand::SetNamespace { namespace: shop, change };
     submit(&api, moved).await;
     assert_eq!(reader.summary().await, ["whole", "b=1 of other"]);
-    // From here on the other one counts, and the first does not.
+    // From now on only writes to the new parent are visible.
     write(&api, base, &[("a", text("2"))]).await;
     write(&api, other, &[("b", text("2"))]).await;
     assert_eq!(reader.summary().await, ["b=2 of other"]);
 }
 
-/// Opens again and again after a few messages, until everything was seen.
+/// Reconnects after every few messages until it has seen the event `until`.
 async fn hop(api: &TestServer, last: &str, until: EventId) -> Vec<String> {
     let (mut last, mut seen) = (last.to_owned(), Vec::new());
     for round in 0.. {
@@ -168,7 +168,7 @@ async fn reconnecting_watcher_gets_each_change_once() {
     let first = first.expect("an id");
     let mut wanted = Vec::new();
     let mut event = EventId::ZERO;
-    // More than is kept for those who are a little late.
+    // More events than the buffer for lagging watchers holds.
     for nth in 0..400 {
         event = write(&api, shop, &[(if nth % 3 == 0 { "a" } else { "b" }, text(&nth.to_string()))]).await;
         wanted.push(format!("{}={nth} of shop", if nth % 3 == 0 { "a" } else { "b" }));
@@ -205,7 +205,7 @@ async fn large_update_is_chunked_and_applied_atomically() {
     assert_eq!(all, ["a", "b", "c"]);
     let page: ConfigNewsPage = page(&api, "").await;
     assert_eq!(page.news.iter().flat_map(keys).collect::<Vec<_>>(), ["a", "b", "c"]);
-    // What is inherited again shows at once, and is just as large.
+    // Restoring inheritance exposes all the large values in one event.
     let small = namespace(&api, "small", Inherits::From(shop)).await;
     write(&api, small, &["a", "b", "c"].map(|key| (key, text("x")))).await;
     let mut reader = Reader::open(&api, &WATCH.replace("shop", "small"), None).await;
@@ -318,7 +318,7 @@ async fn stalled_watcher_blocks_no_others_and_misses_nothing() {
     let mut slow = Reader::open(&api, WATCH, None).await;
     let mut quick = Reader::open(&api, WATCH, None).await;
     assert_eq!((slow.summary().await, quick.summary().await), (vec!["whole".into()], vec!["whole".into()]));
-    // Far more than the connection takes, and than is kept.
+    // Far more than the socket and the server buffer.
     let value = |nth: usize| format!("{nth:03}{}", "x".repeat(200 << 10));
     for nth in 0..150 {
         write(&api, shop, &[("a", text(&value(nth)))]).await;
@@ -336,7 +336,7 @@ async fn concurrent_watches_agree_during_writes() {
     let mut readers = Vec::new();
     for _ in 0..200 {
         readers.push(Reader::open(&api, WATCH, None).await);
-        // Some begin while others are told.
+        // Watches open while others are being notified.
         write(&api, shop, &[("a", text(&readers.len().to_string()))]).await;
     }
     api.until_watches(200).await;
@@ -346,7 +346,7 @@ async fn concurrent_watches_agree_during_writes() {
             let (_, update) = reader.news().await;
             let value = update.values.first().map(|row| row.value.as_str().expect("text"));
             let value = value.map_or(0, |text| text.parse().expect("a number"));
-            // Everything that held when it began, and then each change.
+            // The initial snapshot, then every change.
             assert!(
                 last.map_or(value >= nth, |last| value == last + 1),
                 "watch {nth}: {value} after {last:?}"
@@ -400,7 +400,7 @@ async fn stream_follows_its_clients_release() {
     };
     staged("new").await;
     assert_eq!(canary.summary().await, ["a=new of shop"]);
-    // What does not go out in stages comes to everybody at once.
+    // An unstaged write reaches all readers immediately.
     write(&api, heir, &[("b", text("1"))]).await;
     assert_next([&mut canary, &mut web, &mut anonymous], &["b=1 of shop/eu"]).await;
     step(RolloutAct::Promote, 2, Some(1)).await;
@@ -421,7 +421,7 @@ async fn stream_follows_its_clients_release() {
 async fn initial_sync_delivers_namespace_of_any_size() {
     let api = TestServer::start().await;
     let shop = namespace(&api, "shop", Inherits::Front).await;
-    // Each of these characters is six in JSON: all of them are more than any other answer may be.
+    // Each of these characters takes six bytes in JSON, so the total exceeds the usual response limit.
     let text = "\u{1}".repeat(limits::CONFIG_VALUE_BYTES);
     let value = Arc::new(Value::new(ValueKind::Text, text.as_bytes(), "", &[]).expect("a value"));
     let keys = ["a", "b", "c", "d", "e", "f"];
