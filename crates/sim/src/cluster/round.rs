@@ -121,20 +121,34 @@ pub(crate) async fn converge(world: &Arc<World>, tasks: &SimTasks) -> bool {
             return true;
         }
     }
-    let nodes = world.nodes_of(world.era());
     let working = lock(&world.operators).working;
-    let heads: Vec<_> = nodes
-        .iter()
-        .map(|node| {
-            let folded = world.core(*node).map(|(_, core)| (core.state().head, *core.viewed().borrow()));
-            (number(*node), folded, world.running(*node).map(|(_, log)| (log.head().index, log.status())))
-        })
-        .collect();
+    let answer = world.observed(world.era()).calls.last().map(|call| format!("{:?}", call.answer));
+    let members: String = world.nodes_of(world.era()).into_iter().map(|node| describe(world, node)).collect();
     let what = format!(
-        "all is well for {CONVERGENCE_TIMEOUT:?}; written: {written:?}; operators: {working}; {heads:?}"
+        "no convergence within {CONVERGENCE_TIMEOUT:?}; written: {written:?}; last answer: {}; operators at \
+         work: {working}{members}",
+        answer.unwrap_or_default()
     );
     world.violated(Violation::new(LIVENESS, what));
     false
+}
+
+/// One line with the state of a member.
+fn describe(world: &World, node: NodeId) -> String {
+    let (Some((_, log)), Some((_, core))) = (world.running(node), world.core(node)) else {
+        return format!("\n  {}: not running", number(node));
+    };
+    let (status, position) = (log.status(), log.position());
+    let voters: Vec<_> = status.voters.iter().map(|voter| number(*voter)).collect();
+    format!(
+        "\n  {}: {} of {:?}, voters {voters:?}, applied {}, viewed {}, {position:?}, {:?}",
+        number(node),
+        status.state,
+        status.leader.map(number),
+        core.state().head,
+        *core.viewed().borrow(),
+        core.clocks(),
+    )
 }
 
 /// Clients resend requests with unknown outcomes, although the log's time has changed since the first
