@@ -357,9 +357,10 @@ async fn future_dated_log_continues_and_resets_once_clock_is_steady() {
     fixture.clock.set(START.plus(day).plus(day));
     let late = fixture.request(6);
     event_of(&fixture.token_by(late, "reader").await);
-    let ahead = fixture.core.state().at;
     // All stored outcomes are dropped, and the horizon is ahead of any request id from a correct clock.
-    let forget = Command::Request(RequestCommand::MoveHorizon { to: ahead.plus(day) });
+    let ahead = fixture.core.state().at.plus(day);
+    fixture.clock.set(ahead);
+    let forget = Command::Request(RequestCommand::MoveHorizon { to: ahead });
     event_of(&fixture.core.submit(forget, Actor::System, None).await);
 
     let fixture = fixture.reopen().await;

@@ -59,7 +59,8 @@ fn void(state: &State, request: RequestId, context: &Context) -> Result<Decision
 }
 
 fn move_horizon(state: &State, to: Timestamp, context: &Context) -> Decision {
-    if context.actor != Actor::System || to <= state.requests.horizon() {
+    // A horizon in the future was planned before the log's time was corrected. It would refuse every request.
+    if context.actor != Actor::System || to <= state.requests.horizon() || to > context.now {
         return Decision::default();
     }
     done(vec![Event::HorizonMoved { to }], "horizon moved")

@@ -48,6 +48,6 @@ pub struct Done {
 pub enum RequestCommand {
     /// `request` may never run.
     Void { request: RequestId },
-    /// From the reconciler: requests made before `to` are refused.
+    /// From the reconciler: requests made before `to` are refused. Ignored if `to` is in the future.
     MoveHorizon { to: Timestamp },
 }

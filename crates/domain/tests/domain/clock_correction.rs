@@ -3,7 +3,8 @@
 
 use crate::sim_cluster::{SimCluster, manifest};
 use holdfast_domain::{
-    Actor, ClusterCommand, Command, Event, Handled, RequestCommand, Role, Spent, state::DeployState,
+    Actor, ClusterCommand, Command, Event, Handled, RequestCommand, Role, Spent, plan::garbage,
+    state::DeployState,
 };
 use holdfast_types::{DurationMs, RequestId, Timestamp, TokenId, limits};
 use proptest::prelude::*;
@@ -63,6 +64,26 @@ fn clock_correction_resets_deadlines_from_wrong_clock() {
     sim.run(60);
     let latest = sim.latest_deploy(env);
     assert_eq!(sim.state.deploys[&latest].state, DeployState::Succeeded);
+}
+
+/// Found by the simulator: the cluster refused every request until its clocks had reached the horizon.
+#[test]
+fn horizon_planned_before_clock_correction_is_ignored() {
+    let mut sim = SimCluster::new();
+    let right = sim.now;
+    let write = |sim: &mut SimCluster, nth| {
+        let void = Command::Request(RequestCommand::Void { request: RequestId::from_parts(sim.now, nth) });
+        sim.submit_as(Actor::System, &void, None, None)
+    };
+    sim.now = right.plus(DAY).plus(DAY);
+    write(&mut sim, 1);
+    let planned = garbage(&sim.state, sim.now).pop().expect("the horizon lags");
+    sim.now = right;
+    sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: right, spent: Spent::default() }));
+
+    assert_eq!(sim.ok(planned.command), []);
+    let written = write(&mut sim, 2);
+    assert!(matches!(written, Handled::Decided { outcome: Ok(_), .. }), "{written:?}");
 }
 
 #[derive(Clone, Debug)]
