@@ -30,8 +30,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(40);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 /// `cluster init` flags for tests that need a stable leader: a short stall does not trigger an election.
 pub const STABLE_LEADER: &[&str] = &["--election-ms", "1000-2000"];
-/// `cluster init` flags for all other tests. With the default timeout, a vote must be synced and answered within 60 ms,
-/// which unoptimized servers on a busy machine often miss.
+/// `cluster init` flags for all other tests. With the default timeout, a vote must be synced and answered
+/// within 60 ms, which unoptimized servers on a busy machine often miss.
 const TEST_ELECTION: &[&str] = &["--election-ms", "500-1000"];
 /// The peer port of a member in a network namespace.
 const PEER_PORT: u16 = 7071;
