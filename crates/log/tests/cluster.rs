@@ -10,6 +10,7 @@ use crate::{
     conformance_suite as conformance,
     fixtures::{CLUSTER, TIMEOUT, event, id, wait_for, wait_for_authority, wait_until},
     in_process::{ELECTION, TestCluster, options, other_than},
+    member::durable,
 };
 use bytes::Bytes;
 use holdfast_log::{
@@ -20,8 +21,8 @@ use holdfast_log::{
     },
     wal,
 };
-use holdfast_rt::RealDisk;
-use holdfast_types::{Epoch, EventId, NodeId};
+use holdfast_rt::{RealDisk, ThreadSpawner};
+use holdfast_types::{Epoch, EventId, NodeId, Term};
 use std::{cell::Cell, collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Uses manual failover, so that the leader does not change on a busy machine. The lease is long because the
@@ -407,6 +408,38 @@ fn fenced_primary_stops_writing_and_deposes_no_leader() {
         wait_until("the old one to follow", || old.head().event.get() == 2);
         wait_until("the fence to be lifted", || old.fenced().is_none());
         cluster.block_on(next.hand_over(old.node(), b"back", TIMEOUT)).expect("it may lead again");
+    }
+}
+
+/// Found by the simulator: the later term was taken for a living leader, and denied every promotion.
+#[test]
+fn promotion_succeeds_after_an_election_that_nobody_won() {
+    for lost_elections in [1, 3] {
+        let cluster = TestCluster::on_real_disk(3, options(Failover::Operator));
+        let old = cluster.replicate("before");
+        let (leader, term) = (old.node(), old.status().term);
+        drop(old);
+        let loser = other_than(leader);
+        let next = (1..=3).map(id).find(|node| ![leader, loser].contains(node)).expect("a third member");
+        cluster.stop(leader);
+        cluster.stop(loser);
+        let (disk, path, fatal) = (cluster.disk(loser), cluster.path(loser), Box::new(|_: &_| ()));
+        let opened =
+            wal::MemberLog::open(disk, &path, <_>::default(), Bytes::new(), 7, &ThreadSpawner, fatal);
+        let (log, _) = opened.expect("opens");
+        let vote = wal::Vote { term: Term::new(term.get() + lost_elections), voted_for: Some(loser) };
+        durable(|done| log.save_vote(vote, done)).expect("saves");
+        log.close();
+        drop(log);
+        cluster.start(loser);
+
+        let next = cluster.member(next);
+        // With the long timeouts of these tests, the first promotion may end when it has only adopted the term.
+        wait_until("a promotion", || {
+            matches!(cluster.block_on(next.promote(b"gone")), Promotion::Succeeded(_))
+        });
+        assert!(next.status().term > vote.term);
+        next.append(EventId::new(1), event("after")).wait().expect("the promoted member writes");
     }
 }
 

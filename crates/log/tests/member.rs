@@ -59,7 +59,7 @@ fn member_with_epoch() -> (SimDisk, MemberLog, FatalErrors) {
 
 /// Starts a write and waits until it is durable or has failed.
 #[track_caller]
-fn durable(start: impl FnOnce(OnDurable)) -> Result<(), LogStopped> {
+pub fn durable(start: impl FnOnce(OnDurable)) -> Result<(), LogStopped> {
     let (sender, receiver) = mpsc::sync_channel(1);
     start(Box::new(move |result| {
         let _gone = sender.send(result);

@@ -54,7 +54,7 @@ pub enum PreVote {
     HearsLeader(Position),
     /// It would not, because it has entries that this node lacks.
     IsAhead(Position),
-    /// It would not, because it knows a later term.
+    /// It would not, because it is voting in another election right now.
     KnowsLater(Position),
     /// It is the leader.
     Leads(Position),
@@ -94,8 +94,8 @@ pub enum Denied {
         /// This node's last entry.
         own: Index,
     },
-    /// `promotion_is_atomic`: a later election has been held or is in progress.
-    #[error("node {by} knows of a later election: another promotion is running, or this node has missed one")]
+    /// `promotion_is_atomic`: another election is in progress.
+    #[error("node {by} knows of a later election: another promotion is running")]
     Later {
         /// The node that knows of it.
         by: NodeId,
@@ -148,7 +148,8 @@ impl ClusterLog {
             last: self.last_id(),
             committed: head.index,
             epoch: head.epoch,
-            term: Term::new(metrics.vote.leader_id.term),
+            // Right after a start the metrics have no vote yet.
+            term: Term::new(metrics.vote.leader_id.term).max(self.0.log.vote().term),
             leads: metrics.state == ServerState::Leader && !fenced,
             fenced,
             short_of_space: self.0.log.is_short_of_space(),
@@ -162,15 +163,11 @@ impl ClusterLog {
         let own = self.position();
         let metrics = self.0.raft.metrics().borrow_watched().clone();
         let members = metrics.membership_config.membership().clone();
-        let candidate = Candidate { term: own.term.get() + 1, node: self.node() };
-        let vote = openraft::Vote { leader_id: candidate, committed: false };
-        let request = VoteRequest::<TypeConfig>::new(vote, own.last);
         let others = members.voter_ids().filter(|id| *id != self.node());
         let requests = others.map(|id| {
             let member = members.get_node(&id).cloned().unwrap_or_default();
-            let request = request.clone();
             async move {
-                let answer = self.ask(id, &member, &request, own).await;
+                let answer = self.ask(id, &member, own).await;
                 Failpoint::PromotionAnswered.reached();
                 (id, answer)
             }
@@ -196,27 +193,24 @@ impl ClusterLog {
         position.map(drop)
     }
 
-    async fn ask(
-        &self,
-        id: NodeId,
-        member: &super::Member,
-        request: &VoteRequest<TypeConfig>,
-        own: Position,
-    ) -> PreVote {
+    async fn ask(&self, id: NodeId, member: &super::Member, own: Position) -> PreVote {
         let position: Result<Position, _> = self.call(id, member, Message::Position, &()).await;
         let position = match position {
             Ok(position) if position.leads => return PreVote::Leads(position),
             Ok(position) => position,
             Err(error) => return PreVote::Silent(error),
         };
+        // An election that nobody won leaves some voters in a later term. The election of this promotion adopts
+        // that term; without a leader nothing else would.
+        let term = own.term.max(position.term).get() + 1;
+        let vote = openraft::Vote { leader_id: Candidate { term, node: self.node() }, committed: false };
+        let request = VoteRequest::<TypeConfig>::new(vote, own.last);
         let answer: Result<VoteResponse<TypeConfig>, _> =
-            self.call(id, member, Message::PreVote, request).await;
+            self.call(id, member, Message::PreVote, &request).await;
         match answer {
             Ok(answer) if answer.vote_granted => PreVote::Would(position),
             Ok(_) if position.last > own.last => PreVote::IsAhead(position),
-            Ok(answer) if answer.vote.leader_id.term > request.vote.leader_id.term => {
-                PreVote::KnowsLater(position)
-            }
+            Ok(answer) if answer.vote.leader_id.term >= term => PreVote::KnowsLater(position),
             Ok(_) => PreVote::HearsLeader(position),
             Err(error) => PreVote::Silent(error),
         }
