@@ -7,30 +7,39 @@
 use super::Spent;
 use crate::{
     command::Context,
-    decide::{Decision, done},
+    decide::{Decision, conflict, done},
     event::{Actor, Envelope, Event},
+    rejection::Rejection,
     requests::Verdict,
     state::{Decided, Deploy, Environment, Instance, Rollout, State, Token},
 };
-use holdfast_types::{DurationMs, RequestId, Timestamp, limits};
+use holdfast_types::{RequestId, Timestamp, limits};
 use imbl::OrdMap;
 use std::sync::Arc;
 
 /// Decides the corrected time and request horizon. Only the platform requests this, and only once: a log that is only
 /// slightly ahead waits for the clocks to catch up.
-pub(super) fn correct(state: &State, to: Timestamp, spent: &Spent, context: &Context) -> Decision {
+pub(super) fn correct(
+    state: &State,
+    to: Timestamp,
+    spent: &Spent,
+    context: &Context,
+) -> Result<Decision, Rejection> {
     let (from, requests) = (state.at, &state.requests);
     if context.actor != Actor::System || from <= to.plus(limits::CLOCK_SKEW_MAX) {
-        return Decision::default();
+        return Ok(Decision::default());
     }
-    // Verdicts forgotten since the ids were collected must not belong among them.
-    let are_all = requests.horizon() == spent.horizon;
-    let (ids, since) = if are_all { (spent.ids.clone(), spent.since) } else { (Vec::new(), to) };
-    let is_known = are_all || requests.forgotten() < to;
-    let least = if is_known { since.max(to) } else { requests.forgotten().plus(DurationMs::from_ms(1)) };
-    let horizon = requests.horizon().min(least);
-    let event = Event::ClockCorrected { from, to, horizon, spent: ids };
-    done(vec![event], format!("set the log's time back to {to}"))
+    let (ids, since) = if requests.horizon() == spent.horizon {
+        (spent.ids.clone(), spent.since.max(to))
+    } else if requests.forgotten() < to {
+        (Vec::new(), to)
+    } else {
+        // Verdicts were forgotten since the ids were collected. The horizon could not be set back past them, and
+        // there is only one correction.
+        return Err(conflict("the list of forgotten requests", "out of date", "be used"));
+    };
+    let event = Event::ClockCorrected { from, to, horizon: requests.horizon().min(since), spent: ids };
+    Ok(done(vec![event], format!("set the log's time back to {to}")))
 }
 
 impl State {

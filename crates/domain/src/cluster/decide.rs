@@ -37,7 +37,7 @@ pub(crate) fn decide(
             adoption::adopt(state, cluster, taken, absent, confirmed)
         }
         ClusterCommand::RaiseFormat { format } => Ok(raise_format(state, *format, context)),
-        ClusterCommand::CorrectClock { to, spent } => Ok(clock::correct(state, *to, spent, context)),
+        ClusterCommand::CorrectClock { to, spent } => clock::correct(state, *to, spent, context),
     }
 }
 

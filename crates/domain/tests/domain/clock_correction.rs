@@ -124,6 +124,7 @@ proptest! {
                 }
                 Step::Forget(left) => {
                     if let Some(to) = sim.state.requests.horizon_for(left.into()) {
+                        sim.now = sim.now.max(to);
                         sim.ok(Command::Request(RequestCommand::MoveHorizon { to }));
                     }
                 }
@@ -136,10 +137,12 @@ proptest! {
                     let spent = Spent { ids, since: right, horizon };
                     let is_ahead = sim.state.at > right.plus(limits::CLOCK_SKEW_MAX);
                     sim.now = right;
-                    let events = sim.ok(Command::Cluster(ClusterCommand::CorrectClock { to: right, spent }));
-                    prop_assert_eq!(events.len(), usize::from(is_ahead));
-                    if is_ahead && is_looked_for {
+                    let correct = Command::Cluster(ClusterCommand::CorrectClock { to: right, spent });
+                    sim.submit_as(Actor::System, &correct, None, None);
+                    if is_ahead && sim.state.at == right {
                         prop_assert!(sim.state.requests.horizon() <= right, "fresh requests wait for nothing");
+                    } else {
+                        prop_assert!(!is_ahead || !is_looked_for, "only an outdated scan is refused");
                     }
                     sim.now = sim.now.max(sim.state.at);
                 }

@@ -217,6 +217,7 @@ proptest! {
                 }
                 Sent::Forget(left) => {
                     if let Some(to) = sim.state.requests.horizon_for(left.into()) {
+                        sim.now = sim.now.max(to);
                         sim.ok(Command::Request(RequestCommand::MoveHorizon { to }));
                     }
                 }
