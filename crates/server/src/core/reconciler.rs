@@ -313,7 +313,8 @@ async fn run_periodically(
     while shutdown.run_until_cancelled(tick.tick()).await.is_some()
         && wait_for_leadership(&core, &shutdown).await
     {
-        let (now, state, planner) = (core.heartbeat_time(), core.state(), Arc::clone(&planner));
+        // The state first: with a time from before a clock correction, the corrected state would seem days old.
+        let (state, now, planner) = (core.state(), core.heartbeat_time(), Arc::clone(&planner));
         let pass = async {
             let steps = watchdog.run(&core, || name.to_owned(), move || planner(&state, now)).await;
             propose(&core, steps.unwrap_or_default()).await;
