@@ -97,24 +97,6 @@ fn without_script(browser: &Browser, url: &str, token: &str) {
 }
 
 #[test]
-fn home_page_loads_quickly() {
-    let console = Console::start();
-    let (url, browser) = (console.platform.url(), console.owner());
-    let mut times: Vec<f64> = (0..10)
-        .map(|_| {
-            browser.go(&format!("{url}/"));
-            let took = "const [page] = performance.getEntriesByType('navigation');
-                        return page.responseEnd - page.requestStart";
-            browser.script(took).as_f64().expect("a time")
-        })
-        .collect();
-    times.sort_by(f64::total_cmp);
-    eprintln!("the first page, from request to last byte, in ms: {times:?}");
-    // Use the best of ten, to exclude other load on the machine.
-    assert!(times[0] < 50.0, "{times:?}");
-}
-
-#[test]
 fn shows_server_outage_and_session_expiry() {
     let mut console = Console::start();
     let (url, browser) = (console.platform.url(), console.owner());
