@@ -54,7 +54,7 @@ pub enum PreVote {
     HearsLeader(Position),
     /// It would not, because it has entries that this node lacks.
     IsAhead(Position),
-    /// It would not, because it is voting in another election right now.
+    /// It would not, because it has voted in another election since it reported its position.
     KnowsLater(Position),
     /// It is the leader.
     Leads(Position),
@@ -94,7 +94,7 @@ pub enum Denied {
         /// This node's last entry.
         own: Index,
     },
-    /// `promotion_is_atomic`: another election is in progress.
+    /// `promotion_is_atomic`: another election began during the validation.
     #[error("node {by} knows of a later election: another promotion is running")]
     Later {
         /// The node that knows of it.
@@ -210,7 +210,7 @@ impl ClusterLog {
         match answer {
             Ok(answer) if answer.vote_granted => PreVote::Would(position),
             Ok(_) if position.last > own.last => PreVote::IsAhead(position),
-            Ok(answer) if answer.vote.leader_id.term >= term => PreVote::KnowsLater(position),
+            Ok(answer) if !answer.vote.committed => PreVote::KnowsLater(position),
             Ok(_) => PreVote::HearsLeader(position),
             Err(error) => PreVote::Silent(error),
         }

@@ -53,7 +53,8 @@ fn to_outcome(promotion: Promotion, cluster: &Cluster, name: &str) -> Finished {
         }
         Promotion::Denied(denied) => Finished::failed(Ended::Denied, denied.to_string(), denial(&denied)),
         Promotion::NotWon => {
-            let problem = Problem::new(Code::Conflict, NOT_WON).with_hint("holdfast cluster status");
+            let hint = "holdfast cluster status; if there is still no leader, promote again";
+            let problem = Problem::new(Code::Conflict, NOT_WON).with_hint(hint);
             Finished::failed(Ended::Failed, NOT_WON.to_owned(), problem.into())
         }
         Promotion::Unknown => {
