@@ -32,8 +32,8 @@ use std::{
 
 /// How many lines of a failed round's timeline are shown.
 const LINES: usize = 80;
-/// Every counter must be nonzero after this many rounds.
-const COVERAGE_MIN_ROUNDS: u64 = 200;
+/// Every counter must be nonzero after this many rounds. The rarest one grows about once in a hundred.
+const COVERAGE_MIN_ROUNDS: u64 = 2000;
 /// The name of the violation for a round that panicked. Such a round has no timeline.
 const PANICKED: &str = "round_panicked";
 
