@@ -411,9 +411,9 @@ fn fenced_primary_stops_writing_and_deposes_no_leader() {
     }
 }
 
-/// Found by the simulator: the later term was taken for a living leader, and denied every promotion.
+/// Found by the simulator: the later term was taken for a live leader, and denied every promotion.
 #[test]
-fn promotion_succeeds_after_an_election_that_nobody_won() {
+fn promotion_succeeds_after_failed_election() {
     for lost_elections in [1, 3] {
         let cluster = TestCluster::on_real_disk(3, options(Failover::Operator));
         let old = cluster.replicate("before");

@@ -200,7 +200,7 @@ impl ClusterLog {
             Ok(position) => position,
             Err(error) => return PreVote::Silent(error),
         };
-        // An election that nobody won leaves some voters in a later term. The election of this promotion adopts
+        // A failed election leaves some voters in a later term. The election of this promotion adopts
         // that term; without a leader nothing else would.
         let term = own.term.max(position.term).get() + 1;
         let vote = openraft::Vote { leader_id: Candidate { term, node: self.node() }, committed: false };
