@@ -5,6 +5,7 @@
 //!
 //! Two shared utilities build on the disk: [`replace_file`], which survives a crash at any instruction, and [`Slot`], a
 //! checksummed file that keeps its previous content. [`Failpoint`] lets a test kill the process.
+//! [`SharedPool`] gives each tenant a share of a limited number of slots.
 
 mod atomic_replace;
 mod backoff;
@@ -16,6 +17,7 @@ mod precise_timer;
 mod random;
 mod real_disk;
 mod sealing_key;
+mod shares;
 mod sim_disk;
 mod sim_tasks;
 mod slot;
@@ -31,6 +33,7 @@ pub use disk::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
 pub use random::{OsRandom, Random, SimRandom};
 pub use real_disk::{RealDisk, open_files};
 pub use sealing_key::SealingKey;
+pub use shares::{OverShare, Permit, SharedPool, share};
 pub use sim_disk::{Fault, SimDisk};
 pub use sim_tasks::{Process, SimTaskSpawner, SimTasks};
 pub use slot::{Fallback, Loaded, Slot, SlotError};
