@@ -250,6 +250,16 @@ impl State {
         }
     }
 
+    /// Whether an actor is an operator, admin or owner of the cluster.
+    pub fn operates_cluster(&self, actor: Actor) -> bool {
+        self.role_of(actor).is_some_and(|role| Role::OPERATORS.contains(&role))
+    }
+
+    /// Whether an actor is an operator, admin or owner of a whole org.
+    pub fn operates_org(&self, actor: Actor, _org: OrgId) -> bool {
+        self.operates_cluster(actor)
+    }
+
     /// Whether an environment was deleted and is here only until its last instance is gone: another may
     /// have its name.
     pub fn is_deleted(&self, id: EnvId) -> bool {
