@@ -36,6 +36,7 @@ mod node_client;
 mod node_server_selector;
 mod nodes;
 pub mod operation;
+mod orgs;
 mod overlay;
 pub mod pagination;
 mod problem;
@@ -106,6 +107,7 @@ pub use nodes::{
     NodeStreamQuery, ReportAnswer, ReportRequest,
 };
 pub use operation::declarations as routes;
+pub use orgs::{GrantRequest, OrgRequest, OrgRow, RoleRow};
 pub use overlay::{Link, OverlayReport};
 pub use problem::{Code, Outcome, Problem};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};

@@ -86,9 +86,12 @@ pub struct Whoami {
     /// The user's name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub member: Option<Name>,
-    /// Its role.
+    /// Its highest role.
     pub role: TokenRole,
-    /// The org it is bound to; absent means all.
+    /// Its role on each scope.
+    #[serde(default)]
+    pub roles: Vec<crate::RoleRow>,
+    /// The org it belongs to.
     pub org: Option<Name>,
     /// The token used; absent in a session.
     pub token: Option<TokenId>,

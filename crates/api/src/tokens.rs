@@ -1,7 +1,10 @@
 //! Tokens, and the roles that they have.
 
-use crate::pagination::{Cell, Column, Listed};
-use holdfast_types::{DurationMs, Name, Timestamp, TokenId};
+use crate::{
+    RoleRow,
+    pagination::{Cell, Column, Listed},
+};
+use holdfast_types::{DurationMs, Name, RoleScope, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 use utoipa::ToSchema;
@@ -65,7 +68,11 @@ pub struct TokenRequest {
     pub name: Name,
     /// Its role.
     pub role: TokenRole,
-    /// The org it is bound to; absent means all.
+    /// The scopes of the role, as in `env:main/shop/staging`. By default the caller's org and, in the first org, the
+    /// cluster if the caller may grant that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub on: Vec<RoleScope>,
+    /// An org, as one more scope.
     #[serde(default)]
     pub org: Option<Name>,
     /// How long it is valid.
@@ -83,9 +90,12 @@ pub struct TokenRow {
     pub id: TokenId,
     /// Its name.
     pub name: Name,
-    /// Its role.
+    /// Its highest role.
     pub role: TokenRole,
-    /// The org it is bound to; absent means all.
+    /// Its roles on the scopes where the caller may read them.
+    #[serde(default)]
+    pub roles: Vec<RoleRow>,
+    /// The org it belongs to.
     pub org: Option<Name>,
     /// When it was created.
     pub created: Timestamp,
@@ -119,7 +129,7 @@ impl Listed for TokenRow {
     const COLUMNS: &'static [Column<Self>] = &[
         ("Name", |token, _| Cell::text(&token.name)),
         ("Role", |token, _| Cell::text(token.role)),
-        ("Org", |token, _| Cell::maybe(token.org.as_ref())),
+        ("On", |token, _| RoleRow::scopes(&token.roles, token.role)),
         ("Owner", |token, _| match (&token.member, &token.scopes) {
             (Some(member), _) => Cell::text(member),
             (None, Some(scopes)) if scopes.is_empty() => Cell::text("service"),

@@ -1,10 +1,10 @@
 //! Users of an org and their sessions.
 
 use crate::{
-    TokenRole,
+    RoleRow, TokenRole,
     pagination::{Cell, Column, Listed},
 };
-use holdfast_types::{DurationMs, Name, PersonId, Timestamp};
+use holdfast_types::{DurationMs, Name, PersonId, RoleScope, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use utoipa::ToSchema;
@@ -49,8 +49,11 @@ pub struct LoginAnswer {
     pub person: PersonId,
     /// The user name.
     pub name: Name,
-    /// The user's role.
+    /// The user's highest role.
     pub role: TokenRole,
+    /// The org that the user belongs to.
+    #[serde(default)]
+    pub org: Option<Name>,
     /// To be sent with every request, in the header `Holdfast-Csrf`: the cookie is not valid without it.
     pub csrf: String,
     /// The idle timeout.
@@ -59,7 +62,7 @@ pub struct LoginAnswer {
     pub ends: Timestamp,
 }
 
-/// Add a user to the caller's org.
+/// Add a user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonRequest {
@@ -67,6 +70,10 @@ pub struct PersonRequest {
     pub name: Name,
     /// The role.
     pub role: TokenRole,
+    /// The scopes of the role, as in `env:main/shop/staging`. By default the caller's org and, in the first org, the
+    /// cluster if the caller may grant that.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub on: Vec<RoleScope>,
     /// The password. Omit it for a user who logs in only through a provider.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<Password>,
@@ -86,7 +93,7 @@ pub struct PersonIdentity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PersonChange {
-    /// The new role.
+    /// The new role, on all scopes of a user who has one role.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<TokenRole>,
     /// The new password. Sessions opened with the old one end.
@@ -101,8 +108,11 @@ pub struct PersonRow {
     pub id: PersonId,
     /// The login name.
     pub name: Name,
-    /// The role.
+    /// Its highest role.
     pub role: TokenRole,
+    /// Its roles on the scopes where the caller may read them.
+    #[serde(default)]
+    pub roles: Vec<RoleRow>,
     /// The org it belongs to.
     pub org: Name,
     /// When it was added.
@@ -132,6 +142,7 @@ impl Listed for PersonRow {
     const COLUMNS: &'static [Column<Self>] = &[
         ("Name", |user, _| Cell::text(&user.name)),
         ("Role", |user, _| Cell::text(user.role)),
+        ("On", |user, _| RoleRow::scopes(&user.roles, user.role)),
         ("Logs in with", |user, _| {
             let identity =
                 user.identity.as_ref().map(|linked| format!("{} at {}", linked.subject, linked.issuer));

@@ -263,11 +263,11 @@ proptest! {
         same(EventPage { events: vec![row], head: EventId::new(seed.n) });
         same(EventsQuery { after: EventId::new(seed.n), limit: seed.maybe(9), wait: seed.some });
         same(TokenRequest {
-            name: seed.name.clone(), role: TokenRole::Viewer, org: seed.maybe(seed.name.clone()),
+            name: seed.name.clone(), role: TokenRole::Viewer, on: vec![holdfast_types::RoleScope::Org(seed.name.clone())], org: seed.maybe(seed.name.clone()),
             expires_in: DurationMs::from_ms(seed.n), scopes: seed.maybe(vec![seed.text.clone()]),
         });
         same(TokenRow {
-            id: TokenId::from_u128(seed.bits), name: seed.name.clone(), role: TokenRole::Owner, org: None,
+            id: TokenId::from_u128(seed.bits), name: seed.name.clone(), role: TokenRole::Owner, roles: Vec::new(), org: None,
             created: Timestamp::from_ms(seed.n), expires: seed.some.then_some(Timestamp::from_ms(seed.n)), revoked: seed.some,
             member: seed.maybe(seed.name.clone()), scopes: seed.maybe(vec![seed.text.clone()]),
         });
@@ -295,7 +295,7 @@ proptest! {
             version: seed.text.clone(), api: seed.text.clone(), cluster: seed.text.clone(), at: seed.maybe(Timestamp::from_ms(seed.n)),
         });
         same(Whoami {
-            principal: seed.text.clone(), role: TokenRole::Owner, org: seed.maybe(seed.name.clone()),
+            principal: seed.text.clone(), role: TokenRole::Owner, roles: Vec::new(), org: seed.maybe(seed.name.clone()),
             token: seed.maybe(TokenId::from_u128(seed.bits)), expires: seed.some.then_some(Timestamp::from_ms(seed.n)), cluster: seed.text.clone(),
             member: seed.maybe(seed.name.clone()),
         });
@@ -428,11 +428,12 @@ fn users_round_trip(seed: &Seed) {
         person: PersonId::from_u128(seed.bits),
         name: name.clone(),
         role,
+        org: seed.maybe(name.clone()),
         csrf: seed.text.clone(),
         idle: DurationMs::from_ms(seed.n),
         ends: Timestamp::from_ms(seed.n),
     });
-    same(PersonRequest { name: name.clone(), role, password: seed.maybe(password.clone()) });
+    same(PersonRequest { name: name.clone(), role, on: Vec::new(), password: seed.maybe(password.clone()) });
     same(PersonChange { role: seed.maybe(role), password: seed.maybe(password.clone()) });
     same(PasswordChange { current: password.clone(), password });
     same(OwnTokenRequest {
@@ -444,6 +445,7 @@ fn users_round_trip(seed: &Seed) {
         id: PersonId::from_u128(seed.bits),
         name: name.clone(),
         role,
+        roles: vec![holdfast_api::RoleRow { role, on: holdfast_types::RoleScope::Cluster }],
         org: name,
         added: Timestamp::from_ms(seed.n),
         tokens: seed.n,

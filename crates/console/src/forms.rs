@@ -29,6 +29,8 @@ pub(crate) enum Kind {
     Lines,
     /// Words separated by spaces.
     Words,
+    /// The scope of a role, which can be empty.
+    Scope,
     Number,
     /// A date and a time in UTC, or none.
     DateTime,
@@ -54,8 +56,11 @@ impl Field {
     pub(crate) fn json(&self, form: &FormData) -> Option<(String, Value)> {
         let text = form.get(self.name);
         let value = match self.kind {
-            Kind::Optional | Kind::Choice(_) | Kind::DateTime if text.is_empty() => return None,
+            Kind::Optional | Kind::Scope | Kind::Choice(_) | Kind::DateTime if text.is_empty() => {
+                return None;
+            }
             Kind::Words => text.split_whitespace().collect(),
+            Kind::Scope => json!([text]),
             Kind::Number => number(text),
             Kind::Lines | Kind::Password(_) => json!(form.exact(self.name)),
             Kind::Text | Kind::Optional | Kind::Choice(_) | Kind::DateTime => json!(text),
@@ -167,7 +172,7 @@ impl Forms {
         page: &PageContext,
         actions: impl IntoIterator<Item = &'static Action>,
     ) -> Markup {
-        let may = |action: &&Action| holdfast_server::browser::may(page.user.role, &action.operation);
+        let may = |action: &&Action| holdfast_server::browser::may(&page.user.roles, &action.operation);
         let actions: Vec<_> =
             actions.into_iter().filter(may).filter(|action| self.has_choices(action)).collect();
         // The script replaces the forms of an open page when this changes. Their request ids always do.
@@ -256,7 +261,7 @@ impl Forms {
                     Kind::Text | Kind::Words => {
                         input id=(id) name=(name) value=(value) required autocomplete="off" spellcheck="false";
                     }
-                    Kind::Optional => { input id=(id) name=(name) value=(value) autocomplete="off" spellcheck="false"; }
+                    Kind::Optional | Kind::Scope => { input id=(id) name=(name) value=(value) autocomplete="off" spellcheck="false"; }
                     // Browsers ignore a line break after the tag.
                     Kind::Lines => {
                         textarea id=(id) name=(name) rows="4" required[is_withheld] autocomplete="off" spellcheck="false" { "\n" (value) }

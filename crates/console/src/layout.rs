@@ -184,10 +184,15 @@ impl PageContext {
                 nav aria-label="Pages" {
                     ul {
                         @for (path, title, read) in &MENU {
-                            @if holdfast_server::browser::may(self.user.role, read) {
+                            @if holdfast_server::browser::may(&self.user.roles, read) {
                                 li { a href=(path) aria-current=[(*path == current).then_some("page")] { (title) } }
                             }
                         }
+                    }
+                }
+                @if self.orgs().len() > 1 {
+                    form .who method="post" action="/org" aria-label="Org" {
+                        @for org in self.orgs() { button name="org" value=(org) disabled[org.as_str() == self.org()] { (org) } }
                     }
                 }
                 form .who method="post" action="/logout" {

@@ -275,6 +275,21 @@ pub(crate) async fn logout(
     }
 }
 
+/// `POST /org`: the pages of this session show another org of the user.
+pub(crate) async fn select_org(
+    State(console): State<Console>,
+    headers: HeaderMap,
+    connection: Extensions,
+    body: String,
+) -> Response {
+    let browser = Browser { http: &console.http, headers: &headers, connection: &connection };
+    if let Err(problem) = browser.check_origin() {
+        return layout::problem_page(&problem);
+    }
+    browser.select_org(body.strip_prefix("org=").and_then(|org| org.parse().ok()));
+    redirect("/")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -25,6 +25,7 @@ use holdfast_server::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
 use holdfast_types::{EventId, Name, RequestId, Timestamp, limits};
 use serde::de::DeserializeOwned;
 use std::{
+    collections::BTreeSet,
     fmt::Display,
     sync::{Mutex, PoisonError},
 };
@@ -220,9 +221,14 @@ impl PageContext {
         self.user.org.as_ref().map_or("main", Name::as_str)
     }
 
+    /// The orgs in which the user has a role.
+    pub(crate) fn orgs(&self) -> BTreeSet<&Name> {
+        self.user.roles.iter().filter_map(|row| row.on.org()).collect()
+    }
+
     /// Whether the user's role has access. The API decides; this only hides what it would refuse.
     pub(crate) fn may<I, O>(&self, operation: &Operation<I, O>) -> bool {
-        holdfast_server::browser::may(self.user.role, &operation.declared())
+        holdfast_server::browser::may(&self.user.roles, &operation.declared())
     }
 
     /// The roles that the user can grant, the one with the fewest permissions first.
@@ -259,7 +265,7 @@ impl FromRequestParts<Console> for PageContext {
         *request.uri_mut() = http::Uri::from_static(routes::WHOAMI.path());
         request.headers_mut().clone_from(&headers);
         let whoami = body_of(console.send(request, &parts.extensions).await).await;
-        let user = match whoami.and_then(|body| parse::<Whoami>(&body)) {
+        let mut user = match whoami.and_then(|body| parse::<Whoami>(&body)) {
             Ok(user) => user,
             Err(problem) if problem.code == Code::Unauthenticated => {
                 return Err(login::required(parts, &format!("Your session has ended: {}.", problem.detail)));
@@ -268,6 +274,10 @@ impl FromRequestParts<Console> for PageContext {
                 return Err(FormOutcome::refused(&problem, Some(actor)).on(layout::problem_page(&problem)));
             }
         };
+        let orgs = || user.roles.iter().filter_map(|row| row.on.org());
+        let wanted =
+            [&session.org, &user.org].into_iter().flatten().find(|org| orgs().any(|own| own == *org));
+        user.org = wanted.or(orgs().next()).or(user.org.as_ref()).cloned();
         Ok(Self {
             console: console.clone(),
             headers,

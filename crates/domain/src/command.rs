@@ -12,6 +12,7 @@ use holdfast_types::{EventId, RequestId, Timestamp};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "each variant is named after its resource")]
 pub enum Command {
+    Access(crate::AccessCommand),
     App(AppCommand),
     /// From the platform: records the result of a backup step.
     Backup(BackupNote),

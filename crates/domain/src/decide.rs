@@ -19,7 +19,7 @@ use crate::{
     rejection::Rejection,
     requests::{Done, Verdict, decide as requests},
     secrets::decide as secrets,
-    state::{Decided, Holder, Person, State},
+    state::{Decided, Person, State},
     tokens,
     users::decide as users,
     webhooks,
@@ -128,19 +128,18 @@ fn check_actor(state: &State, command: &Command, context: &Context) -> Result<()
     {
         return Err(Rejection::TokenDead);
     }
+    if let Actor::Token(id) = context.actor
+        && let Some(token) = state.tokens.get(&id)
+        && context.judged.is_some_and(|judged| token.granted.reduced > judged)
+    {
+        return Err(Rejection::AuthorityMoved(token.name.clone()));
+    }
     user_of(state, context.actor).map_or(Ok(()), |person| check_user_unchanged(person, context))
 }
 
 /// The user behind an actor: a session, or a token of the user.
 pub(crate) fn user_of(state: &State, actor: Actor) -> Option<&Person> {
-    let person = match actor {
-        Actor::Person(id) => id,
-        Actor::Token(id) => match state.tokens.get(&id)?.holder {
-            Some(Holder::Person(id)) => id,
-            _ => return None,
-        },
-        Actor::System | Actor::Node(_) => return None,
-    };
+    let Actor::Person(person) = state.holder_of(actor) else { return None };
     state.people.get(&person)
 }
 
@@ -159,6 +158,7 @@ pub(crate) fn check_user_unchanged(person: &Person, context: &Context) -> Result
 /// The rule that forbids it. Nothing has happened then.
 pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Decision, Rejection> {
     let decision = match command {
+        Command::Access(command) => crate::access::decide(state, command, context),
         Command::App(command) => apps::decide(state, command),
         Command::Backup(note) => backups::decide(state, note, context),
         Command::Certificate(command) => certificates::decide(state, command, context),

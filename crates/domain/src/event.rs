@@ -65,6 +65,18 @@ pub enum Actor {
     Person(PersonId),
 }
 
+impl Actor {
+    /// The aggregate that stands for it.
+    const fn subject(self) -> Subject {
+        match self {
+            Self::System => Subject::Cluster,
+            Self::Token(id) => Subject::Token(id),
+            Self::Node(id) => Subject::Node(id),
+            Self::Person(id) => Subject::Person(id),
+        }
+    }
+}
+
 impl fmt::Display for Actor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -80,9 +92,9 @@ impl fmt::Display for Actor {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Role {
-    /// Everything in its org, and the server.
+    /// Everything.
     Owner,
-    /// Reads in its org.
+    /// Reads.
     Viewer,
     /// Enrols one node, once; admits no member.
     Join,
@@ -90,7 +102,7 @@ pub enum Role {
     Node,
     /// Admits one member of the cluster, once.
     MemberJoin,
-    /// Everything in its org but the owners, and the nodes.
+    /// Everything but owners and new servers.
     Admin,
     /// Apps, nodes and guarded acts.
     Operator,
@@ -103,6 +115,24 @@ pub enum Role {
 impl Role {
     /// Roles that may work on the machines.
     pub const OPERATORS: [Self; 3] = [Self::Owner, Self::Admin, Self::Operator];
+    /// The roles of users and programs, from most to fewest permissions.
+    pub const PEOPLE: [Self; 6] =
+        [Self::Owner, Self::Admin, Self::Operator, Self::Developer, Self::Viewer, Self::Auditor];
+
+    /// Whether this role has every permission of another role of users.
+    pub fn covers(self, other: Self) -> bool {
+        let rank = |role| Self::PEOPLE.iter().position(|each| *each == role);
+        match other {
+            Self::Auditor => matches!(self, Self::Owner | Self::Admin | Self::Auditor),
+            _ => rank(self).zip(rank(other)).is_some_and(|(own, other)| own <= other),
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
 }
 
 /// The aggregate an event belongs to.
@@ -330,6 +360,8 @@ pub enum Event {
     Scheduler(SchedulerEvent),
     /// An event of volumes. Since format 5.
     Volume(VolumeEvent),
+    /// A user or a token holds these roles, and no others. Since format 6.
+    RolesSet { holder: Actor, roles: crate::Roles },
 }
 
 impl Event {
@@ -416,6 +448,7 @@ impl Event {
             Self::Overlay(event) => event.describe(),
             Self::Scheduler(event) => event.describe(),
             Self::Volume(event) => event.describe(),
+            Self::RolesSet { holder, .. } => ("roles.set", holder.subject()),
             Self::Certificate(event) => (event.kind(), event.subject()),
             Self::Registry(event) => (event.kind(), Subject::Org(event.org())),
         }

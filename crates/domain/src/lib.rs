@@ -12,7 +12,7 @@
 //!
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
-//! `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `node_loss`, `nodes`, `registries`,
+//! `access`, `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `node_loss`, `nodes`, `registries`,
 //! `requests`, `routes`, `secrets`, `tokens`, `users`, `volumes`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
@@ -26,6 +26,7 @@
 //! Servers that are not upgraded yet cannot read new events: raise [`holdfast_types::limits::EVENT_FORMAT`], and reject the
 //! commands with [`Rejection::NotUpgraded`] while [`State::format`] is lower.
 
+mod access;
 mod alert_kinds;
 mod apps;
 mod backups;
@@ -51,6 +52,7 @@ pub mod registries;
 mod rejection;
 mod requests;
 pub mod routes;
+mod scope_view;
 pub mod secrets;
 pub mod state;
 mod tokens;
@@ -59,6 +61,7 @@ pub mod view;
 pub mod volumes;
 pub mod webhooks;
 
+pub use access::{AccessCommand, Roles};
 pub use alert_kinds::Alert;
 pub use apps::{AppCommand, decide::deletion_events};
 pub use backups::{BackupNote, BackupStep};

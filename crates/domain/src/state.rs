@@ -11,6 +11,7 @@
 //! - a name, a host, a port and a request id are each held by one owner at most.
 //! - a generation counts the event that last changed the plan, so it never falls: see [`PlanHistory`].
 
+pub use crate::access::Granted;
 pub use crate::apps::state::App;
 pub use crate::backups::{BackupDrilled, BackupFailed, BackupMade, Backups};
 pub use crate::certificates::Certificates;
@@ -73,6 +74,8 @@ pub struct State {
     pub format: u32,
     pub orgs: OrdMap<OrgId, Org>,
     pub org_names: OrdMap<Name, OrgId>,
+    /// The org that the cluster began with.
+    pub first_org: Option<OrgId>,
     pub apps: OrdMap<AppId, App>,
     pub app_names: OrdMap<(OrgId, Name), AppId>,
     pub envs: OrdMap<EnvId, Arc<Environment>>,
@@ -241,23 +244,13 @@ impl State {
         self.apps.get(&self.envs.get(&env)?.app).map(|app| app.org)
     }
 
-    /// What a person or a program may do, as it is now.
+    /// The highest role of a user or a token, on any scope.
     pub(crate) fn role_of(&self, actor: Actor) -> Option<Role> {
         match actor {
             Actor::Person(id) => self.people.get(&id).map(|person| person.role),
             Actor::Token(id) => self.tokens.get(&id).map(|token| token.role),
             Actor::System | Actor::Node(_) => None,
         }
-    }
-
-    /// Whether an actor is an operator, admin or owner of the cluster.
-    pub fn operates_cluster(&self, actor: Actor) -> bool {
-        self.role_of(actor).is_some_and(|role| Role::OPERATORS.contains(&role))
-    }
-
-    /// Whether an actor is an operator, admin or owner of a whole org.
-    pub fn operates_org(&self, actor: Actor, _org: OrgId) -> bool {
-        self.operates_cluster(actor)
     }
 
     /// Whether an environment was deleted and is here only until its last instance is gone: another may

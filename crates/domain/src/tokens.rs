@@ -1,18 +1,21 @@
 //! Tokens: bearer credentials of users, programs, nodes and servers that join.
 
 use crate::{
+    access::{Granted, Roles, keeps_owners},
     command::Context,
     decide::{Decision, at_most, done, missing},
-    event::{Envelope, Event, Role},
+    event::{Actor, Envelope, Event, Role},
     rejection::Rejection,
     state::{Holder, State},
-    users::decide::{check_role, find_user, opens_as_owner, owners},
+    users::decide::{check_role, find_user},
 };
 use holdfast_types::{Name, NodeId, OrgId, Timestamp, TokenId};
 use serde::{Deserialize, Serialize};
 
 /// Valid tokens of one user.
 const TOKENS_PER_USER_MAX: usize = 50;
+/// Valid tokens of one org.
+const TOKENS_PER_ORG_MAX: usize = 100_000;
 /// Scopes of one service principal.
 const SCOPES: usize = 32;
 
@@ -47,12 +50,23 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         TokenCommand::Create { org, role, token } => {
-            state.has_org(*org)?;
+            check_room(state, *org, context)?;
             Ok(create(Some(*org), *role, token, context))
         }
         TokenCommand::Issue { org, role, holder, token } => issue(state, *org, *role, holder, token, context),
         TokenCommand::Revoke { token } => revoke(state, *token, context),
     }
+}
+
+/// Rejects an org that does not exist or has too many tokens.
+fn check_room(state: &State, org: OrgId, context: &Context) -> Result<(), Rejection> {
+    state.has_org(org)?;
+    // Counting takes long, and is needless in all but very large clusters.
+    if state.token_hashes.len() < TOKENS_PER_ORG_MAX {
+        return Ok(());
+    }
+    let valid = state.tokens.values().filter(|token| token.org == Some(org) && token.lives(context.now));
+    at_most("valid tokens of an org", valid.count() + 1, TOKENS_PER_ORG_MAX)
 }
 
 /// Creates a token that belongs to no user. Join tokens have no org.
@@ -80,7 +94,6 @@ fn issue(
     new: &NewToken,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    state.has_org(org)?;
     check_role(role, "")?;
     match holder {
         Holder::Person(id) => {
@@ -93,7 +106,10 @@ fn issue(
             let count = state.tokens.values().filter(own).count() + 1;
             at_most(format!("tokens of user {}", person.name), count, TOKENS_PER_USER_MAX)?;
         }
-        Holder::Service(scopes) => at_most("scopes of one token", scopes.len(), SCOPES)?,
+        Holder::Service(scopes) => {
+            check_room(state, org, context)?;
+            at_most("scopes of one token", scopes.len(), SCOPES)?;
+        }
     }
     let token = TokenId::from_parts(context.now, context.random_bits(0));
     let NewToken { name, hash, expires } = new.clone();
@@ -110,9 +126,8 @@ fn revoke(state: &State, id: TokenId, context: &Context) -> Result<Decision, Rej
     }
     // An expiring token counts too: all tokens created over HTTP expire, and an irrevocable first token would be worse
     // than having to renew in time.
-    let last = |org| opens_as_owner(token, org, context.now) && owners(state, org, context.now) < 2;
-    if token.org.is_some_and(last) {
-        return Err(Rejection::LastOwner);
+    if token.lives(context.now) && !token.granted.roles.is_empty() {
+        keeps_owners(state, Actor::Token(id), &Roles::new(), context.now)?;
     }
     let summary = format!("revoked token {id} ({})", token.name);
     Ok(done(vec![Event::TokenRevoked { token: id }], summary).with_token(id))
@@ -134,8 +149,10 @@ pub struct Token {
     pub org: Option<OrgId>,
     /// What people call it.
     pub name: Name,
-    /// What it may do.
+    /// Its highest role. A token of a user has no role above this one.
     pub role: Role,
+    /// What it may do where.
+    pub granted: Granted,
     /// The node whose credential it is.
     pub node: Option<NodeId>,
     /// SHA-256 of the secret.
@@ -168,6 +185,13 @@ impl State {
             Event::TokenIssued { org, name, role, holder, hash, expires, .. } => {
                 (Some(org), name, role, None, hash, expires, Some(holder))
             }
+            Event::RolesSet { roles, .. } => {
+                if let Some(token) = self.tokens.get_mut(&id) {
+                    token.role = token.granted.set(roles, envelope.id).unwrap_or(token.role);
+                    token.sequence = envelope.sequence;
+                }
+                return;
+            }
             _ => {
                 self.kill_token(id);
                 if let Some(found) = self.tokens.get_mut(&id) {
@@ -177,7 +201,11 @@ impl State {
             }
         };
         let (created, sequence) = (envelope.at, envelope.sequence);
-        let made = Token { org, name, role, node, hash, created, expires, holder, dead: false, sequence };
+        let own_org = org.filter(|_| !matches!(holder, Some(Holder::Person(_))));
+        let roles = own_org.map(|org| self.default_roles(org, role)).unwrap_or_default();
+        let granted = Granted { roles, ..Granted::default() };
+        let made =
+            Token { org, name, role, granted, node, hash, created, expires, holder, dead: false, sequence };
         self.tokens.insert(id, made);
         self.token_hashes.insert(hash, id);
     }

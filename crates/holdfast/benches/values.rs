@@ -238,7 +238,7 @@ async fn fill(owner: &Client) -> Vec<String> {
     for nth in 0..TOKENS {
         let name = format!("bench-{nth}").parse().expect("a name");
         let (role, expires_in) = (TokenRole::Developer, DurationMs::from_secs(3600));
-        let request = TokenRequest { name, role, org: None, expires_in, scopes: None };
+        let request = TokenRequest { name, role, on: Vec::new(), org: None, expires_in, scopes: None };
         let receipt = owner.write(routes::TOKEN_CREATE, &[], id(), &request).await.expect("a token");
         tokens.push(receipt.result.secret.expect("a secret"));
     }

@@ -31,7 +31,7 @@ use axum::{
 };
 use holdfast_api::{Outcome, Problem};
 use holdfast_domain::Actor;
-use holdfast_types::TokenId;
+use holdfast_types::{Name, TokenId};
 
 type Result<T> = std::result::Result<T, Box<Problem>>;
 
@@ -66,6 +66,13 @@ impl Browser<'_> {
     pub fn log_in(&self, token: TokenId) -> Result<Secrets> {
         sessions::begin_with_token(self.http, token, self.headers, self.connection)
             .map_err(|refused| refused.problem)
+    }
+
+    /// Sets the org that the pages of its session show.
+    pub fn select_org(&self, org: Option<Name>) {
+        if let Some(session) = self.session() {
+            self.http.sessions.select_org(&session, org);
+        }
     }
 
     /// Ends its session. The header that deletes the cookie.

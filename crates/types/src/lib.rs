@@ -21,6 +21,7 @@ pub mod plan_lineage;
 mod port;
 pub mod proxy_header;
 pub mod registry;
+mod role_scope;
 mod rollout_stages;
 mod route;
 pub mod secret_file;
@@ -38,6 +39,7 @@ pub use id::{
 pub use label::{LabelValue, Labels, ZONE_LABEL, labels_text, parse_label};
 pub use name::{Digest, HostName, Name, ParseError, SecretKey};
 pub use port::PortRange;
+pub use role_scope::RoleScope;
 pub use rollout_stages::{RolloutStage, Stages};
 pub use route::{HostPattern, PathPrefix};
 pub use signal::StopSignal;

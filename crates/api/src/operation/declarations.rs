@@ -54,16 +54,20 @@ pub const HOLDFAST_SOURCE: &str = "holdfast-source";
 pub const EXPLAIN_FLAG: &str = "explain";
 
 operations! {
+    /// List orgs
+    ORGS: List<crate::OrgRow> = list("/v1/orgs", Read).filtered();
+    /// Create an org
+    ORG_CREATE: Write<crate::OrgRequest> = write("/v1/orgs", Govern).reauthenticated();
     /// Plan or apply a manifest
-    APPLY: Write<ApplyRequest> = write("/v1/orgs/{org}/apply", Deploy).query(&["plan"]).or::<PlanAnswer>();
+    APPLY: Write<ApplyRequest> = write("/v1/orgs/{org}/apply", Deploy).query(&["plan"]).or::<PlanAnswer>().filtered();
     /// List the apps of an org
-    APPS: List<AppRow> = list("/v1/orgs/{org}/apps", Read);
+    APPS: List<AppRow> = list("/v1/orgs/{org}/apps", Read).filtered();
     /// Get an app
-    APP: One<AppRow> = one("/v1/orgs/{org}/apps/{app}");
+    APP: One<AppRow> = one("/v1/orgs/{org}/apps/{app}").filtered();
     /// Delete an app with its environments
     APP_DELETE: Act = guarded("/v1/orgs/{org}/apps/{app}/delete");
     /// List the environments of an app
-    ENVS: List<EnvRow> = list("/v1/orgs/{org}/apps/{app}/envs", Read);
+    ENVS: List<EnvRow> = list("/v1/orgs/{org}/apps/{app}/envs", Read).filtered();
     /// Get the status of an environment
     ENV: One<EnvStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}").by_leader_first();
     /// Delete an environment and its contents
@@ -105,7 +109,7 @@ operations! {
     /// List the volumes of an org
     VOLUMES: List<crate::VolumeRow> =
         list("/v1/orgs/{org}/volumes", Read)
-            .query(&["cursor", "limit", "app", "env", "deleted", "at_least"]).by_leader();
+            .query(&["cursor", "limit", "app", "env", "deleted", "at_least"]).by_leader().filtered();
     /// Create an empty volume
     VOLUME_CREATE: Write<crate::VolumeRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes", Deploy);
     /// Get a volume with its snapshots and backups
@@ -138,21 +142,21 @@ operations! {
     /// Get the backup store of an org's volumes, without its secrets
     BACKUP_STORE: One<crate::BackupStoreRow> = one("/v1/orgs/{org}/backup-store");
     /// Set the backup store; a generated password is returned only once
-    BACKUP_STORE_SET: Write<crate::BackupStoreRequest> = write("/v1/orgs/{org}/backup-store", Operate);
+    BACKUP_STORE_SET: Write<crate::BackupStoreRequest> = write("/v1/orgs/{org}/backup-store", Operate).on_cluster();
     /// Change the URL or the password of a store that holds backups
-    BACKUP_STORE_REPLACE: Act<crate::BackupStoreReplaceRequest> = guarded("/v1/orgs/{org}/backup-store/replace");
+    BACKUP_STORE_REPLACE: Act<crate::BackupStoreReplaceRequest> = guarded("/v1/orgs/{org}/backup-store/replace").on_cluster();
     /// List the routes of an org
-    ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read).by_leader_first();
+    ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read).by_leader_first().filtered();
     /// Get the hosts of an org's routes and the addresses of the edges
-    DNS: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns", May(Read)).by_leader();
+    DNS: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns", May(Read)).by_leader().filtered();
     /// Look up those hosts and connect to those edges from the server
     DNS_CHECK: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns/check", May(ReadServer)).by_leader();
     /// The names of an org with their certificates
-    CERTIFICATES: List<CertificateRow> = list("/v1/orgs/{org}/certificates", Read);
+    CERTIFICATES: List<CertificateRow> = list("/v1/orgs/{org}/certificates", Read).filtered();
     /// Upload a certificate with its key
-    CERTIFICATE_UPLOAD: Write<CertificateRequest> = write("/v1/orgs/{org}/certificates", Deploy);
+    CERTIFICATE_UPLOAD: Write<CertificateRequest> = write("/v1/orgs/{org}/certificates", Deploy).filtered();
     /// Order a certificate now, within the rate limits of the CA
-    CERTIFICATE_RENEW: Order = order("/v1/orgs/{org}/certificates/{host}/renew", Deploy);
+    CERTIFICATE_RENEW: Order = order("/v1/orgs/{org}/certificates/{host}/renew", Deploy).filtered();
     /// Delete a certificate and its key
     CERTIFICATE_DELETE: Act = guarded("/v1/orgs/{org}/certificates/{host}/delete");
     /// List the stored logs of an environment
@@ -160,7 +164,7 @@ operations! {
     /// Read the log of an instance
     LOGS: Text =
         log("/v1/orgs/{org}/instances/{id}/logs", ReadLogs)
-            .query(&["tail", "follow", "lines", "previous", "since", "stream", "env", "node"]);
+            .query(&["tail", "follow", "lines", "previous", "since", "stream", "env", "node"]).filtered();
     /// List nodes
     NODES: List<NodeRow> = list("/v1/nodes", ReadServer).by_leader_first();
     /// List images and their disk usage on nodes
@@ -180,11 +184,13 @@ operations! {
     /// Remove a disabled node and its credential
     NODE_REMOVE: Act = guarded("/v1/nodes/{node}/remove");
     /// List tokens
-    TOKENS: List<TokenRow> = list("/v1/tokens", ReadAccess);
+    TOKENS: List<TokenRow> = list("/v1/tokens", ReadAccess).filtered();
     /// Create a token; its secret is returned only once
-    TOKEN_CREATE: Write<TokenRequest> = write("/v1/tokens", Govern).reauthenticated();
+    TOKEN_CREATE: Write<TokenRequest> = write("/v1/tokens", Govern).reauthenticated().filtered();
     /// Revoke a token
-    TOKEN_REVOKE: Order = order("/v1/tokens/{id}", Govern).method("DELETE");
+    TOKEN_REVOKE: Order = order("/v1/tokens/{id}", Govern).method("DELETE").filtered();
+    /// Grant or revoke roles of a token
+    TOKEN_GRANT: Write<crate::GrantRequest> = write("/v1/tokens/{id}/roles", Govern).reauthenticated().filtered();
     /// Create a join token for one node
     JOIN_TOKENS: Write<JoinTokenRequest> = write("/v1/join-tokens", Operate).reauthenticated();
     /// Enrol a node
@@ -234,11 +240,11 @@ operations! {
     ASK_INPUT: Text = text("/v1/node/asks/{ask}/input", Node, crate::copy::MEDIA);
     /// List or stream events
     EVENTS: Stream<EventPage> =
-        stream::<_, EventRow>("/v1/events", May(Read)).query(&["after", "limit", "wait"]);
+        stream::<_, EventRow>("/v1/events", May(Read)).query(&["after", "limit", "wait"]).filtered();
     /// List or stream the audit log
     AUDIT: Stream<AuditPage> =
         stream::<_, AuditNews>("/v1/audit", May(ReadAccess))
-            .query(&["cursor", "last", "limit", "actor", "type", "outcome", "since"]);
+            .query(&["cursor", "last", "limit", "actor", "type", "outcome", "since"]).filtered();
     /// Verify the audit journals of all members
     AUDIT_VERIFY: List<AuditVerified> = list("/v1/audit/verify", ReadAccess).query(&[]).by_local();
     /// Watch a namespace, starting with all its values
@@ -246,9 +252,9 @@ operations! {
         stream::<_, ConfigNews>("/v1/orgs/{org}/config/{namespace}/watch", May(Read))
             .query(&["after", "log", "epoch", "prefix", "client", "wait"]);
     /// Get the outcome of a request
-    REQUEST: One<RequestState> = get("/v1/requests/{id}", May(Read));
+    REQUEST: One<RequestState> = get("/v1/requests/{id}", May(Read)).filtered();
     /// Void a request that has not been seen
-    REQUEST_VOID: One<RequestState> = start("/v1/requests/{id}/void", May(Deploy));
+    REQUEST_VOID: One<RequestState> = start("/v1/requests/{id}/void", May(Deploy)).filtered();
     /// List read views
     VIEWS: List<ViewRow> = list("/v1/views", Read).by_local();
     /// Rebuild a view and compare it with the live one
@@ -284,35 +290,37 @@ operations! {
     /// Get the server version
     VERSION: One<Version> = get("/v1/version", Open);
     /// Get the caller's identity
-    WHOAMI: One<Whoami> = get("/v1/whoami", May(Read)).by_local();
+    WHOAMI: One<Whoami> = get("/v1/whoami", May(Read)).by_local().filtered();
     /// Change the caller's password
-    OWN_PASSWORD: Write<PasswordChange> = write("/v1/whoami/password", Own);
+    OWN_PASSWORD: Write<PasswordChange> = write("/v1/whoami/password", Own).filtered();
     /// List the caller's tokens
-    OWN_TOKENS: List<TokenRow> = list("/v1/whoami/tokens", Own);
+    OWN_TOKENS: List<TokenRow> = list("/v1/whoami/tokens", Own).filtered();
     /// Create a personal token, with at most the caller's role
-    OWN_TOKEN_CREATE: Write<OwnTokenRequest> = write("/v1/whoami/tokens", Own).reauthenticated();
+    OWN_TOKEN_CREATE: Write<OwnTokenRequest> = write("/v1/whoami/tokens", Own).reauthenticated().filtered();
     /// Revoke a personal token
-    OWN_TOKEN_REVOKE: Order = order("/v1/whoami/tokens/{id}", Own).method("DELETE");
+    OWN_TOKEN_REVOKE: Order = order("/v1/whoami/tokens/{id}", Own).method("DELETE").filtered();
     /// Log in and get a session cookie
     LOGIN: Operation<LoginRequest, LoginAnswer> = post("/v1/login", Open).by_local();
     /// Log out
-    LOGOUT: Operation = nothing("/v1/logout", May(Own)).by_local();
-    /// List the users of the org
-    MEMBERS: List<PersonRow> = list("/v1/members", ReadAccess);
+    LOGOUT: Operation = nothing("/v1/logout", May(Own)).by_local().filtered();
+    /// List users
+    MEMBERS: List<PersonRow> = list("/v1/members", ReadAccess).filtered();
     /// Add a user
-    MEMBER_ADD: Write<PersonRequest> = write("/v1/members", Govern).reauthenticated();
+    MEMBER_ADD: Write<PersonRequest> = write("/v1/members", Govern).reauthenticated().filtered();
     /// Change a user's role or password
-    MEMBER_SET: Write<PersonChange> = write("/v1/members/{name}", Govern).reauthenticated();
+    MEMBER_SET: Write<PersonChange> = write("/v1/members/{name}", Govern).reauthenticated().filtered();
+    /// Grant or revoke roles of a user
+    MEMBER_GRANT: Write<crate::GrantRequest> = write("/v1/members/{name}/roles", Govern).reauthenticated().filtered();
     /// Remove a user
-    MEMBER_REMOVE: Order = order("/v1/members/{name}", Govern).method("DELETE");
+    MEMBER_REMOVE: Order = order("/v1/members/{name}", Govern).method("DELETE").filtered();
     /// Link a user to an OpenID identity
-    MEMBER_LINK: Write<PersonIdentity> = write("/v1/members/{name}/identity", Govern).reauthenticated();
+    MEMBER_LINK: Write<PersonIdentity> = write("/v1/members/{name}/identity", Govern).reauthenticated().filtered();
     /// Unlink a user's OpenID identity
-    MEMBER_UNLINK: Order = order("/v1/members/{name}/identity", Govern).method("DELETE");
+    MEMBER_UNLINK: Order = order("/v1/members/{name}/identity", Govern).method("DELETE").filtered();
     /// List configuration namespaces
-    NAMESPACES: List<NamespaceRow> = list("/v1/orgs/{org}/config", Read);
+    NAMESPACES: List<NamespaceRow> = list("/v1/orgs/{org}/config", Read).filtered();
     /// Create a namespace
-    NAMESPACE_CREATE: Write<NamespaceRequest> = write("/v1/orgs/{org}/config", Arrange);
+    NAMESPACE_CREATE: Write<NamespaceRequest> = write("/v1/orgs/{org}/config", Arrange).filtered();
     /// Get a namespace and its effective settings
     NAMESPACE: One<NamespaceRow> = one("/v1/orgs/{org}/config/{namespace}");
     /// Update a namespace
@@ -332,7 +340,7 @@ operations! {
     VALUES_WRITE: Write<WriteRequest> = write("/v1/orgs/{org}/config/{namespace}/values", Configure);
     /// Search the values of all namespaces
     ALL_VALUES: List<ValueRow> =
-        list("/v1/orgs/{org}/values", Read).query(&["cursor", "limit", "search", "tag", "at_least"]);
+        list("/v1/orgs/{org}/values", Read).query(&["cursor", "limit", "search", "tag", "at_least"]).filtered();
     /// Get a value, as a row or raw
     VALUE: One<ValueRow> =
         one("/v1/orgs/{org}/config/{namespace}/values/{key}")
@@ -372,7 +380,7 @@ operations! {
     /// Set the default rollout stages of a namespace
     CONFIG_STAGES: Write<StagesRequest> = write("/v1/orgs/{org}/config/{namespace}/stages", Arrange);
     /// Publish a change in stages
-    CHANGE_ROLLOUT: Write<StagedPublishRequest> = write("/v1/orgs/{org}/changes/{change}/rollout", Review);
+    CHANGE_ROLLOUT: Write<StagedPublishRequest> = write("/v1/orgs/{org}/changes/{change}/rollout", Review).filtered();
     /// List the clients of a namespace and their releases
     CONFIG_CLIENTS: List<ClientRow> = list("/v1/orgs/{org}/config/{namespace}/clients", Read).by_leader();
     /// Report a client's release and health
@@ -412,27 +420,27 @@ operations! {
     /// List configuration changes, newest first
     CHANGES: List<ChangeRow> =
         list("/v1/orgs/{org}/changes", Read)
-            .query(&["cursor", "limit", "namespace", "open", "mine", "at_least"]);
+            .query(&["cursor", "limit", "namespace", "open", "mine", "at_least"]).filtered();
     /// Get a change with its diff
-    CHANGE: One<ChangeView> = one("/v1/orgs/{org}/changes/{change}").query(&["cursor", "at_least"]);
+    CHANGE: One<ChangeView> = one("/v1/orgs/{org}/changes/{change}").query(&["cursor", "at_least"]).filtered();
     /// Edit a change and return it to draft
-    CHANGE_EDIT: Write<ChangeEdit> = write("/v1/orgs/{org}/changes/{change}", Configure);
+    CHANGE_EDIT: Write<ChangeEdit> = write("/v1/orgs/{org}/changes/{change}", Configure).filtered();
     /// Submit a change for review
-    CHANGE_SUBMIT: Order = order("/v1/orgs/{org}/changes/{change}/submit", Configure);
+    CHANGE_SUBMIT: Order = order("/v1/orgs/{org}/changes/{change}/submit", Configure).filtered();
     /// Comment on a change
-    CHANGE_COMMENT: Write<CommentRequest> = write("/v1/orgs/{org}/changes/{change}/comment", Review);
+    CHANGE_COMMENT: Write<CommentRequest> = write("/v1/orgs/{org}/changes/{change}/comment", Review).filtered();
     /// Approve the reviewed revision of a change
-    CHANGE_APPROVE: Write<ApproveRequest> = write("/v1/orgs/{org}/changes/{change}/approve", Review);
+    CHANGE_APPROVE: Write<ApproveRequest> = write("/v1/orgs/{org}/changes/{change}/approve", Review).filtered();
     /// Reject a change
-    CHANGE_REJECT: Write<RejectRequest> = write("/v1/orgs/{org}/changes/{change}/reject", Review);
+    CHANGE_REJECT: Write<RejectRequest> = write("/v1/orgs/{org}/changes/{change}/reject", Review).filtered();
     /// Withdraw a change
-    CHANGE_WITHDRAW: Write<WithdrawRequest> = write("/v1/orgs/{org}/changes/{change}/withdraw", Review);
+    CHANGE_WITHDRAW: Write<WithdrawRequest> = write("/v1/orgs/{org}/changes/{change}/withdraw", Review).filtered();
     /// Schedule the publication of a change
-    CHANGE_SCHEDULE: Write<ScheduleRequest> = write("/v1/orgs/{org}/changes/{change}/schedule", Review);
+    CHANGE_SCHEDULE: Write<ScheduleRequest> = write("/v1/orgs/{org}/changes/{change}/schedule", Review).filtered();
     /// Publish an approved change
-    CHANGE_PUBLISH: Order = order("/v1/orgs/{org}/changes/{change}/publish", Review);
+    CHANGE_PUBLISH: Order = order("/v1/orgs/{org}/changes/{change}/publish", Review).filtered();
     /// Publish a change without approval (break-glass)
-    CHANGE_BREAK_GLASS: Act = guarded("/v1/orgs/{org}/changes/{change}/break-glass");
+    CHANGE_BREAK_GLASS: Act = guarded("/v1/orgs/{org}/changes/{change}/break-glass").filtered();
 }
 
 /// Fills the parameters of a path in order. Anything but letters, digits and `-._~` is percent-encoded,

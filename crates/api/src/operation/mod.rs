@@ -33,6 +33,8 @@ pub struct Declared {
     pub summary: &'static str,
     /// Who may use it.
     pub access: Access,
+    /// Where the caller needs the permission.
+    pub reach: Reach,
     /// Whether a session must have logged in again shortly before, because it creates a token, a user or a role.
     pub needs_reauthentication: bool,
     /// Which server of a cluster answers.
@@ -52,10 +54,21 @@ pub struct Declared {
 pub enum Access {
     /// Everyone, without authentication.
     Open,
-    /// Users and programs whose role has the permission, each in its org.
+    /// Users and programs with a role that has the permission, where [`Declared::reach`] says.
     May(Permission),
     /// Nodes, each for itself.
     Node,
+}
+
+/// The scope on which a caller needs the permission of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// The environment, app, namespace or org that the path names; the cluster if it names none. This is the default.
+    Path,
+    /// The cluster, although the path names an org.
+    Cluster,
+    /// Any part of what the path names. The handler shows and changes only what is within the caller's scopes.
+    Filtered,
 }
 
 /// The permission that an operation needs. The server maps roles to permissions.
@@ -313,6 +326,7 @@ impl<I, O> Operation<I, O> {
             path,
             summary: "",
             access,
+            reach: Reach::Path,
             needs_reauthentication: false,
             served_by,
             query: &[],
@@ -354,6 +368,16 @@ impl<I, O> Operation<I, O> {
 
     pub(crate) const fn to(mut self, access: Access) -> Self {
         self.declared.access = access;
+        self
+    }
+
+    pub(crate) const fn on_cluster(mut self) -> Self {
+        self.declared.reach = Reach::Cluster;
+        self
+    }
+
+    pub(crate) const fn filtered(mut self) -> Self {
+        self.declared.reach = Reach::Filtered;
         self
     }
 

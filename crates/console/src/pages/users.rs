@@ -2,7 +2,7 @@
 
 use super::{
     next_page,
-    tokens::{EXPIRES_IN, NAME, ROLE, TOKEN},
+    tokens::{EXPIRES_IN, NAME, ROLE, SCOPE, TOKEN, scope_flags},
 };
 use crate::{
     actions::{Action, repeated},
@@ -37,8 +37,19 @@ pub(crate) static ACTIONS: &[Action] = &[
         .fields(&[TOKEN]),
     Action::new("add-member", "Add a user", &routes::MEMBER_ADD)
         .command("users create {name} --role {role}")
-        .note("The user can log in with this name and password.")
-        .fields(&[NAME, ROLE, NEW_PASSWORD]),
+        .note("Without a scope the user's role is on your own org and, in the first org, the cluster.")
+        .fields(&[NAME, ROLE, SCOPE, NEW_PASSWORD])
+        .arguments(scope_flags),
+    Action::new("grant-role", "Give a user a role on a scope", &routes::MEMBER_GRANT)
+        .command("users grant {name} --role {role}")
+        .note("Replaces the user's role on that scope.")
+        .fields(&[USER, ROLE, SCOPE])
+        .arguments(scope_flags),
+    Action::new("revoke-role", "Take away a user's role on a scope", &routes::MEMBER_GRANT)
+        .command("users revoke {name}")
+        .note("Applies immediately, also to open pages and streams.")
+        .fields(&[USER, SCOPE])
+        .arguments(scope_flags),
     Action::new("set-role", "Change a user's role", &routes::MEMBER_SET)
         .command("users set {name} --role {role}")
         .note("Applies immediately, also to open pages and streams.")
@@ -71,11 +82,12 @@ pub(crate) static ACTIONS: &[Action] = &[
         .fields(&[
             NAME,
             ROLE,
+            SCOPE,
             Field::new("scopes", "Scopes, separated by spaces", Kind::Words)
                 .initial("confirm:cluster.promote"),
             EXPIRES_IN.initial("90d"),
         ])
-        .arguments(|form| repeated("--scope", form.get("scopes"))),
+        .arguments(|form| [repeated("--scope", form.get("scopes")), scope_flags(form)].concat()),
 ];
 
 /// `GET /members`
@@ -138,7 +150,7 @@ fn account(page: &PageContext) -> Markup {
                     (Some(name), Some(_)) => { "as " (name) ", with a token" }
                     (None, _) => "with a token that belongs to no user",
                 } }
-                dt { "Role" } dd { (user.role) }
+                dt { "Roles" } dd { @for row in &user.roles { div { (row.role) " on " (row.on) } } }
                 dt { "ID in events" } dd { span .id { (user.principal) } }
                 dt { "Session" }
                 dd {

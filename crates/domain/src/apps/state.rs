@@ -24,6 +24,7 @@ impl State {
         let sequence = envelope.sequence;
         match envelope.event.clone() {
             Event::OrgCreated { org, name } => {
+                self.first_org.get_or_insert(org);
                 self.org_names.insert(name.clone(), org);
                 self.orgs.insert(org, Org { name, sequence });
             }

@@ -9,7 +9,7 @@ use crate::{
     codec::as_text,
     command::Context,
     decide::{Decision, at_most, conflict, done, missing},
-    event::Event,
+    event::{Actor, Event},
     plan::spare_host::{self, Demand},
     rejection::Rejection,
     requests::Done,
@@ -140,12 +140,12 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     let ApplyRequest { org, env_name, spec, ports } = request;
     let ReleaseSpec { manifest, image } = spec;
     manifest.check()?;
-    requirements::config(state, org, manifest)?;
+    requirements::config(state, org, manifest, context.actor)?;
     requirements::store(state, org, manifest)?;
     let Target { app, env, mut events } = resolve_target(state, org, &manifest.app, env_name, context)?;
     let existing = state.envs.get(&env);
     let counts = state.replicas(existing.map(Arc::as_ref), manifest);
-    spare_host::check(state, org, env, Demand { manifest, counts })?;
+    spare_host::check(state, env, Demand { manifest, counts })?;
     let content = content(manifest, image);
     let is_same = |id: &ReleaseId| state.releases.get(id).is_some_and(|known| known.content == content);
     let same = existing.and_then(|found| found.releases.iter().rev().copied().find(is_same));
@@ -254,10 +254,10 @@ fn scale(state: &State, id: EnvId, process: &Name, replicas: u32) -> Result<Deci
     if replicas > 1 && State::declares_unique(state.release_of(env.target()), process) {
         return Err(conflict(format!("process {process}"), "unique", "have more than one instance"));
     }
-    if let Some((org, manifest)) = state.org_of(id).zip(manifest) {
+    if let Some(manifest) = manifest {
         let mut counts = state.replicas(Some(env), manifest);
         counts.insert(process.clone(), replicas);
-        spare_host::check(state, org, id, Demand { manifest, counts })?;
+        spare_host::check(state, id, Demand { manifest, counts })?;
     }
     let is_same_scale = env.scale.get(process).is_none_or(|has| *has == replicas);
     let is_unchanged = is_same_scale && state.wanted(env).get(process) == Some(&replicas);
@@ -335,7 +335,9 @@ fn redeploy(
     let Redeploy { id, env, release, kind } = request;
     let known = state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?;
     if let Some(app) = state.apps.get(&env.app) {
-        requirements::config(state, app.org, &known.manifest)?;
+        // A restart binds nothing that is not bound now.
+        let author = if kind == DeployKind::Rollback { context.actor } else { Actor::System };
+        requirements::config(state, app.org, &known.manifest, author)?;
     }
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
     let routes = RouteRequest { org, env: id, manifest: &known.manifest, ports, kind };

@@ -3,7 +3,7 @@
 use super::{DeployFailure, DeployKind};
 use crate::state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State};
 use crate::{
-    event::{Envelope, Event, Role},
+    event::{Envelope, Event},
     node_plans::has_same_spec,
 };
 use holdfast_types::{
@@ -160,7 +160,7 @@ impl State {
                     sequence: envelope.sequence,
                 };
                 self.deploys.insert(*deploy, Arc::new(made));
-                if self.role_of(envelope.actor).is_some_and(|role| Role::OPERATORS.contains(&role)) {
+                if self.operates_cluster(envelope.actor) {
                     self.name_registry(*release);
                 }
                 let mut forgotten = None;

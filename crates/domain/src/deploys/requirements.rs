@@ -2,6 +2,7 @@
 
 use super::{DeployKind, releases::ReleaseSpec};
 use crate::{
+    event::{Actor, Role},
     node_plans::has_same_spec,
     rejection::Rejection,
     state::{Environment, Instance, Node, State},
@@ -71,17 +72,23 @@ pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<()
     Err(ValidationError { path: format!("volumes[{index}].backup"), problem: problem.to_owned() }.into())
 }
 
-/// Whether the org has every namespace of configuration that a manifest names.
-pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest) -> Result<(), Rejection> {
-    let missing = |path: &&NamespacePath| state.config.at(org, path).is_none();
-    match manifest.config.namespaces.iter().zip(0..).find(|(path, _)| missing(path)) {
-        None => Ok(()),
-        Some((path, index)) => {
-            let problem =
-                format!("there is no namespace {path} in this org: create it first, or leave it out");
-            Err(ValidationError { path: format!("config.namespaces[{index}]"), problem }.into())
-        }
+/// Whether the org has every namespace of configuration that a manifest names, and its author may read it.
+pub(crate) fn config(state: &State, org: OrgId, manifest: &Manifest, author: Actor) -> Result<(), Rejection> {
+    for (index, path) in manifest.config.namespaces.iter().enumerate() {
+        let scope = state.named_namespace_scope(org, path);
+        let problem = if author != Actor::System && !state.has_role(author, &Role::PEOPLE, scope) {
+            format!(
+                "you may not read the namespace {path}: ask an admin for a role on it (holdfast users grant or holdfast \
+                 tokens grant, with --role viewer --namespace {path}), or leave it out"
+            )
+        } else if state.config.at(org, path).is_none() {
+            format!("there is no namespace {path} in this org: create it first, or leave it out")
+        } else {
+            continue;
+        };
+        return Err(ValidationError { path: format!("config.namespaces[{index}]"), problem }.into());
     }
+    Ok(())
 }
 
 /// An environment whose current or next release uses a namespace of configuration, if there is one.

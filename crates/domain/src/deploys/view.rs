@@ -4,7 +4,7 @@ use super::{DeployFailure, DeployKind};
 use crate::{
     event::{Envelope, Event},
     state::DeployState,
-    view::{Fault, Mark, View, missing},
+    view::{Fault, Mark, SubjectScopes, View, missing},
 };
 use holdfast_types::{DeployId, EnvId, ReleaseId, Timestamp};
 use imbl::OrdMap;
@@ -48,12 +48,15 @@ pub struct DeployHistory {
     pub envs: OrdMap<EnvId, Vec<DeployId>>,
     /// All of them, by id.
     pub deploys: OrdMap<DeployId, Arc<DeployRow>>,
+    /// Where apps and their parts are or were.
+    pub scopes: SubjectScopes,
 }
 
 impl View for DeployHistory {
     const NAME: &'static str = "apps";
 
     fn apply(&mut self, envelope: &Envelope) -> Result<(), Fault> {
+        self.scopes.apply(&envelope.event);
         let (id, state) = match &envelope.event {
             Event::DeployStarted { .. } => {
                 self.start(envelope);

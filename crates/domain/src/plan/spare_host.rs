@@ -6,7 +6,7 @@
 
 use super::placement::{Ask, Fleet};
 use crate::{rejection::Rejection, state::State};
-use holdfast_types::{EnvId, Name, OrgId, manifest::Manifest};
+use holdfast_types::{EnvId, Name, manifest::Manifest};
 use std::collections::BTreeMap;
 
 /// What an environment is to run: a manifest, and how many of each process.
@@ -35,7 +35,7 @@ impl std::fmt::Display for Shortfall {
 
 /// Rejects a demand that takes room which a process of any environment keeps with `spare_host`. Where the room is
 /// missing already, only what makes that worse is rejected.
-pub(crate) fn check(state: &State, org: OrgId, env: EnvId, demand: Demand<'_>) -> Result<(), Rejection> {
+pub(crate) fn check(state: &State, env: EnvId, demand: Demand<'_>) -> Result<(), Rejection> {
     let present = demand_of(state, env);
     let grows = demand.manifest.processes.iter().any(|(name, new)| {
         let old = present
@@ -58,11 +58,8 @@ pub(crate) fn check(state: &State, org: OrgId, env: EnvId, demand: Demand<'_>) -
     let before = if after.is_empty() { BTreeMap::new() } else { shortfalls(state, None) };
     let is_worse = |(key, is): &(_, Shortfall)| before.get(key).is_none_or(|was| is.count > was.count);
     let Some(((owner, name), shortfall)) = after.into_iter().find(is_worse) else { return Ok(()) };
-    let process = match state.org_of(owner) == Some(org) {
-        _ if owner == env => format!("process {name}"),
-        true => format!("process {name} of {}", state.env_label(owner)),
-        false => "a process of another org".to_owned(),
-    };
+    // The caller may have no role on the other environment.
+    let process = if owner == env { format!("process {name}") } else { "another environment".to_owned() };
     Err(Rejection::NoSpareHost { process, why: shortfall.to_string() })
 }
 

@@ -10,10 +10,8 @@ use crate::{
 use holdfast_types::{HostPattern, manifest::RouteMode};
 use std::collections::BTreeSet;
 
-/// Hosts of other apps that a warning about such a certificate names.
-const COVERED_HOSTS_SHOWN: usize = 3;
-
-/// Which hosts of other environments the certificates behind a TLS route cover. Those of other orgs are not named.
+/// Warns if a certificate behind a TLS route covers a host of another environment, which is not named: the reader may have
+/// no role on it.
 pub fn warning(state: &State, observed: &Observed, route: &Route) -> Option<String> {
     if route.matches.mode() != RouteMode::Tls {
         return None;
@@ -26,19 +24,11 @@ pub fn warning(state: &State, observed: &Observed, route: &Route) -> Option<Stri
     if names.is_empty() {
         return None;
     }
-    let covered = state.routes.values().filter(|other| other.env != route.env).filter_map(|other| {
-        let host = other.matches.host().filter(|host| names.iter().any(|name| name.overlaps(host)))?;
-        let env = state.envs.get(&other.env)?;
-        Some(if state.org_of(other.env) == state.org_of(route.env) {
-            format!("{host} of {}/{}", state.apps.get(&env.app)?.name, env.name)
-        } else {
-            "a host of another org".to_owned()
-        })
-    });
-    let covered = Vec::from_iter(covered.take(COVERED_HOSTS_SHOWN).collect::<BTreeSet<_>>()).join(", ");
-    (!covered.is_empty()).then(|| {
-        format!(
-            "its certificate also covers {covered}: with HTTP/2, browsers can send those requests to this app"
-        )
-    })
+    let others = state.routes.values().filter(|other| other.env != route.env);
+    let mut hosts = others.filter_map(|other| other.matches.host());
+    let name = hosts.find_map(|host| names.iter().find(|name| name.overlaps(&host)))?;
+    Some(format!(
+        "its certificate for {name} also covers a host of another environment: with HTTP/2, browsers can send those \
+         requests to this app"
+    ))
 }

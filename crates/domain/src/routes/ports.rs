@@ -11,7 +11,7 @@
 use super::server_names;
 use crate::{
     certificates,
-    event::{Actor, Event, Role},
+    event::{Actor, Event},
     observed::{NodeStatus, Observed},
     state::{Holder, MemberState, Route, Scope, State},
 };
@@ -161,7 +161,7 @@ fn new_port(state: &State, route: &holdfast_types::manifest::Route) -> Option<u1
 
 /// Whether a port outside of the range may be taken: by those who may work on the machines.
 pub(crate) fn is_privileged(state: &State, actor: Actor) -> bool {
-    actor == Actor::System || state.role_of(actor).is_some_and(|role| Role::OPERATORS.contains(&role))
+    actor == Actor::System || state.operates_cluster(actor)
 }
 
 /// What a service principal would need to confirm that a port is taken from another program, and has not.

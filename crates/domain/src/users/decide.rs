@@ -1,21 +1,17 @@
 //! Decisions about users.
-//!
-//! `an_org_keeps_an_owner`: an owner is a user with that role, or a living token of that role that
-//! belongs to no user (a user's tokens end with the user). Nothing takes the last of them
-//! away: not removing or demoting a user, and not revoking a token. One that expires counts
-//! until it has expired.
 
 use super::UserCommand;
 use crate::{
+    access::{Roles, keeps_owners},
     command::Context,
     decide::{Decision, at_most, check_user_unchanged, conflict, done, missing},
-    event::{Event, Role},
+    event::{Actor, Event, Role},
     rejection::Rejection,
-    state::{Holder, Identity, Person, State, Token},
+    state::{Holder, Identity, Person, State},
 };
-use holdfast_types::{Name, OrgId, PersonId, Timestamp, limits};
+use holdfast_types::{Name, OrgId, PersonId, limits};
 
-/// Users.
+/// Users of one org.
 const USERS_MAX: usize = 10_000;
 /// The longest text of a password's hash.
 pub const PASSWORD_HASH_BYTES: usize = 256;
@@ -44,7 +40,8 @@ fn add(
     if state.person_names.contains_key(name) {
         return Err(Rejection::NameTaken { what: "user", name: name.clone() });
     }
-    at_most("users", state.person_names.len() + 1, USERS_MAX)?;
+    let users = state.people.values().filter(|person| person.org == org && person.is_present());
+    at_most("users of an org", users.count() + 1, USERS_MAX)?;
     check_role(role, hash)?;
     let person = PersonId::from_parts(context.now, context.random_bits(0));
     let added = Event::PersonAdded { person, org, name: name.clone(), role, hash: hash.to_owned() };
@@ -62,10 +59,14 @@ fn set(
 ) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
+    if role.is_some() && person.granted.roles != person.with_role(person.role) {
+        let is = "holding several roles (change one with holdfast users grant)";
+        return Err(conflict(format!("user {}", person.name), is, "get one in place of all"));
+    }
     let role = role.filter(|role| *role != person.role);
     check_role(role.unwrap_or(person.role), hash.unwrap_or(&person.hash))?;
-    if role.is_some() {
-        keeps_an_owner(state, person, context.now)?;
+    if let Some(role) = role {
+        keeps_owners(state, Actor::Person(id), &person.with_role(role), context.now)?;
     }
     let mut events = Vec::new();
     events.extend(role.map(|role| Event::PersonRoleChanged { person: id, role }));
@@ -80,7 +81,7 @@ fn set(
 fn remove(state: &State, id: PersonId, context: &Context) -> Result<Decision, Rejection> {
     let person = find_user(state, id)?;
     check_user_unchanged(person, context)?;
-    keeps_an_owner(state, person, context.now)?;
+    keeps_owners(state, Actor::Person(id), &Roles::new(), context.now)?;
     Ok(done(vec![Event::PersonRemoved { person: id }], format!("removed user {}", person.name)))
 }
 
@@ -101,9 +102,9 @@ fn link(state: &State, id: PersonId, identity: &Identity, context: &Context) -> 
             return Ok(done(Vec::new(), format!("user {} is already linked to it", person.name)));
         }
         Some(linked) => {
-            let name = state.people.get(linked).map(|person| person.name.to_string());
+            let linked = state.people.get(linked).filter(|linked| linked.org == person.org);
             let what = format!("this identity of {}", identity.issuer);
-            let is = format!("linked to user {}", name.unwrap_or_else(|| linked.to_string()));
+            let is = linked.map_or("in use".to_owned(), |linked| format!("linked to user {}", linked.name));
             return Err(conflict(what, is, "be linked to another"));
         }
         None => {}
@@ -132,27 +133,6 @@ fn revoke_tokens(state: &State, id: PersonId, context: &Context) -> Vec<Event> {
     let holder = Some(Holder::Person(id));
     let own = state.tokens.iter().filter(|(_, token)| token.holder == holder && token.lives(context.now));
     own.map(|(token, _)| Event::TokenRevoked { token: *token }).collect()
-}
-
-/// How many users and tokens are owners of an org.
-pub(crate) fn owners(state: &State, org: OrgId, now: Timestamp) -> usize {
-    let people = state.people.values().filter(|person| is_owner(person) && person.org == org);
-    let tokens = state.tokens.values().filter(|token| opens_as_owner(token, org, now));
-    people.count() + tokens.count()
-}
-
-/// Whether a token is an owner of an org by itself.
-pub(crate) fn opens_as_owner(token: &Token, org: OrgId, now: Timestamp) -> bool {
-    let of_person = matches!(token.holder, Some(Holder::Person(_)));
-    token.role == Role::Owner && token.org == Some(org) && !of_person && token.lives(now)
-}
-
-fn is_owner(person: &Person) -> bool {
-    person.is_present() && person.role == Role::Owner
-}
-
-fn keeps_an_owner(state: &State, leaving: &Person, now: Timestamp) -> Result<(), Rejection> {
-    if is_owner(leaving) && owners(state, leaving.org, now) < 2 { Err(Rejection::LastOwner) } else { Ok(()) }
 }
 
 pub(crate) fn find_user(state: &State, id: PersonId) -> Result<&Person, Rejection> {

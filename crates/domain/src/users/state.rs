@@ -2,7 +2,7 @@
 
 use crate::{
     event::{Envelope, Event, Role},
-    state::State,
+    state::{Granted, State},
 };
 use holdfast_types::{EventId, Name, OrgId, ParseError, PersonId, TokenId};
 use serde::{Deserialize, Serialize};
@@ -18,8 +18,10 @@ pub struct Person {
     pub org: OrgId,
     /// Its name, unique among users that are not removed.
     pub name: Name,
-    /// What it may do.
+    /// Its highest role.
     pub role: Role,
+    /// What it may do where.
+    pub granted: Granted,
     /// Argon2id over its password, with salt and parameters, as text; empty if it has none.
     pub hash: String,
     /// The event that last set its password. Sessions with an older one are closed.
@@ -38,6 +40,11 @@ impl Person {
     /// Whether it was not removed.
     pub const fn is_present(&self) -> bool {
         self.removed.is_none()
+    }
+
+    /// Its scopes, each with this role.
+    pub fn with_role(&self, role: Role) -> crate::Roles {
+        self.granted.roles.keys().map(|scope| (scope.clone(), role)).collect()
     }
 
     /// Whether a session is still valid that was opened with the password or identity set by this event.
@@ -152,14 +159,21 @@ impl State {
             self.person_names.insert(name.clone(), id);
             let (password, changed, sequence) = (envelope.id, envelope.id, envelope.sequence);
             let (link, removed) = (None, None);
-            let made = Person { org, name, role, hash, password, link, changed, removed, sequence };
+            let granted = Granted { roles: self.default_roles(org, role), ..Granted::default() };
+            let made = Person { org, name, role, granted, hash, password, link, changed, removed, sequence };
             self.people.insert(id, made);
             return;
         }
         let Some(person) = self.people.get_mut(&id) else { return };
         (person.changed, person.sequence) = (envelope.id, envelope.sequence);
         match envelope.event.clone() {
-            Event::PersonRoleChanged { role, .. } => person.role = role,
+            Event::PersonRoleChanged { role, .. } => {
+                person.granted.set(person.with_role(role), envelope.id);
+                person.role = role;
+            }
+            Event::RolesSet { roles, .. } => {
+                person.role = person.granted.set(roles, envelope.id).unwrap_or(person.role);
+            }
             Event::PersonPasswordChanged { hash, .. } => {
                 (person.hash, person.password) = (hash, envelope.id);
             }

@@ -27,9 +27,11 @@ mod next_step;
 mod node_label_drain;
 mod node_links;
 mod nodes;
+mod orgs;
 mod raft_log;
 mod registries;
 mod requests;
+mod role_scopes;
 mod secrets;
 mod tokens;
 mod users;
@@ -148,6 +150,8 @@ pub enum Daily {
     /// Manage volumes, their snapshots and their backups
     #[command(after_help = example("volumes show data"))]
     Volumes(OptionalVerb<volumes::VolumesVerb>),
+    /// Manage orgs
+    Orgs(OptionalVerb<orgs::OrgsVerb>),
     /// Manage API tokens
     Tokens(OptionalVerb<tokens::TokensVerb>),
     /// Manage users
@@ -199,7 +203,7 @@ pub enum Daily {
     /// Write manual pages to a directory
     #[command(hide = true)]
     Manual { dir: PathBuf },
-    /// Show the user and the permissions of the token
+    /// Show who you are, and what you may do where
     Whoami,
     /// Show the versions of this program and of the server
     Version,
@@ -292,7 +296,8 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
         Daily::Tokens(OptionalVerb { verb }) => tokens::run(context, global, verb).await,
-        Daily::Users(OptionalVerb { verb }) => users::run(context, verb).await,
+        Daily::Users(OptionalVerb { verb }) => users::run(context, global, verb).await,
+        Daily::Orgs(OptionalVerb { verb }) => orgs::run(context, verb).await,
         Daily::Registries(OptionalVerb { verb }) => registries::run(context, verb).await,
         Daily::Webhooks(OptionalVerb { verb }) => webhooks::run(context, verb).await,
         Daily::Certs(OptionalVerb { verb }) => certificates::run(context, verb).await,

@@ -1,21 +1,26 @@
 //! `tokens` and `whoami`
 
-use super::write_progress;
+use super::{role_scopes::ScopeArgs, write_progress};
 use crate::{args::Global, context::Context, failure::Failure, output};
 use clap::Subcommand;
-use holdfast_api::{TokenRequest, routes};
-use holdfast_types::{DurationMs, Name, TokenId};
+use holdfast_api::{GrantRequest, RoleRow, TokenRequest, TokenRole, routes};
+use holdfast_types::{DurationMs, Name, RoleScope, TokenId};
 
 #[derive(Debug, Subcommand)]
 pub enum TokensVerb {
     /// List tokens, without their secrets
     List,
     /// Create a token; its secret is printed only once
+    ///
+    /// Its role is on what --org, --app, --env, --namespace and --cluster name. Without them it is on your org and, in the
+    /// first org, on the cluster.
     Create {
         name: Name,
         /// The role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
-        role: holdfast_api::TokenRole,
+        role: TokenRole,
+        #[command(flatten)]
+        on: ScopeArgs,
         /// The lifetime of the token
         #[arg(long, default_value = "90d", value_name = "DURATION")]
         expires_in: DurationMs,
@@ -25,6 +30,16 @@ pub enum TokensVerb {
         /// A scope of the service principal, as in confirm:cluster.promote; can be repeated
         #[arg(long, value_name = "SCOPE")]
         scope: Vec<String>,
+    },
+    /// Give a token a role on an org, an app, an environment, a namespace or the cluster
+    Grant {
+        #[arg(id = "token_id", value_name = "TOKEN")]
+        token: TokenId,
+        /// The role: owner, admin, operator, developer, viewer or auditor
+        #[arg(long)]
+        role: TokenRole,
+        #[command(flatten)]
+        on: ScopeArgs,
     },
     /// Revoke a token
     Revoke {
@@ -38,11 +53,15 @@ pub enum TokensVerb {
 pub async fn run(context: &Context, global: &Global, verb: Option<TokensVerb>) -> Result<(), Failure> {
     let done = match verb.unwrap_or(TokensVerb::List) {
         TokensVerb::List => return context.list(routes::TOKENS, &[]).await,
-        TokensVerb::Create { name, role, expires_in, service, scope } => {
-            // Only an org of this command line limits the token, not that of the saved context.
+        TokensVerb::Create { name, role, on, expires_in, service, scope } => {
+            let on = on.typed(context, global).await?;
             let scopes = (service || !scope.is_empty()).then_some(scope);
-            let request = TokenRequest { name, role, org: global.org.clone(), expires_in, scopes };
+            let request = TokenRequest { name, role, on, org: None, expires_in, scopes };
             context.write(routes::TOKEN_CREATE, &[], &request).await?
+        }
+        TokensVerb::Grant { token, role, on } => {
+            let request = GrantRequest { role: Some(role), on: on.required(context, global).await? };
+            context.write(routes::TOKEN_GRANT, &[&token], &request).await?
         }
         TokensVerb::Revoke { token } => context.write(routes::TOKEN_REVOKE, &[&token], &()).await?,
     };
@@ -57,6 +76,27 @@ pub async fn whoami(context: &Context) -> Result<(), Failure> {
         let expires = answer.expires.map_or_else(|| "it is revoked".to_owned(), output::time);
         let name = answer.member.as_ref().map_or(String::new(), |name| format!(" ({name})"));
         output::line(&format!("{}{name} is {} of {org} until {expires}", answer.principal, answer.role));
+        for RoleRow { role, on } in &answer.roles {
+            output::line(&format!("  {role} on {on}: {}", abilities(*role, on)));
+        }
     });
     Ok(())
+}
+
+/// What a role allows on a scope.
+const fn abilities(role: TokenRole, on: &RoleScope) -> &'static str {
+    match (role, on) {
+        (TokenRole::Owner, RoleScope::Cluster) => {
+            "operate and add nodes and servers; manage orgs, users and tokens"
+        }
+        (TokenRole::Admin, RoleScope::Cluster) => "operate nodes and servers; manage orgs, users and tokens",
+        (TokenRole::Operator, RoleScope::Cluster) => "operate nodes and servers, set quotas",
+        (TokenRole::Auditor, RoleScope::Cluster) => "read nodes, servers, users, tokens and the audit log",
+        (TokenRole::Developer | TokenRole::Viewer, RoleScope::Cluster) => "read the status of the servers",
+        (TokenRole::Owner | TokenRole::Admin, _) => "read, change, delete; manage users and tokens",
+        (TokenRole::Operator, _) => "read, change, delete",
+        (TokenRole::Developer, _) => "read, change",
+        (TokenRole::Viewer, _) => "read",
+        (TokenRole::Auditor, _) => "read without logs; read users, tokens and the audit log",
+    }
 }

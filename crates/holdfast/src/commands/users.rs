@@ -1,6 +1,6 @@
 //! `users`, `login` and `logout`
 
-use super::write_progress;
+use super::{role_scopes::ScopeArgs, write_progress};
 use crate::{
     args::Global,
     context::{
@@ -12,8 +12,8 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use holdfast_api::{
-    ClientError, Code, LoginRequest, Outcome, OwnTokenRequest, PasswordChange, PersonChange, PersonIdentity,
-    PersonRequest, Problem, routes,
+    ClientError, Code, GrantRequest, LoginRequest, Outcome, OwnTokenRequest, PasswordChange, PersonChange,
+    PersonIdentity, PersonRequest, Problem, routes,
 };
 use holdfast_types::DurationMs;
 use holdfast_types::{Name, RequestId};
@@ -23,14 +23,34 @@ pub enum UsersVerb {
     /// List users
     List,
     /// Create a user; the password is prompted for, or read as one line from standard input
+    ///
+    /// Its role is on what --org, --app, --env, --namespace and --cluster name. Without them it is on your org and, in the
+    /// first org, on the cluster.
     Create {
         name: Name,
         /// The role: owner, admin, operator, developer, viewer or auditor
         #[arg(long)]
         role: holdfast_api::TokenRole,
+        #[command(flatten)]
+        on: ScopeArgs,
         /// Create the user without a password, to log in only through a linked login provider
         #[arg(long)]
         no_password: bool,
+    },
+    /// Give a user a role on an org, an app, an environment, a namespace or the cluster
+    Grant {
+        name: Name,
+        /// The role: owner, admin, operator, developer, viewer or auditor
+        #[arg(long)]
+        role: holdfast_api::TokenRole,
+        #[command(flatten)]
+        on: ScopeArgs,
+    },
+    /// Take away a user's role on an org, an app, an environment, a namespace or the cluster
+    Revoke {
+        name: Name,
+        #[command(flatten)]
+        on: ScopeArgs,
     },
     /// Link a user to an identity of a login provider
     Link {
@@ -80,13 +100,14 @@ pub struct LoginArgs {
 }
 
 /// Lists, adds, changes, removes.
-pub async fn run(context: &Context, verb: Option<UsersVerb>) -> Result<(), Failure> {
+pub async fn run(context: &Context, global: &Global, verb: Option<UsersVerb>) -> Result<(), Failure> {
     let done = match verb.unwrap_or(UsersVerb::List) {
         UsersVerb::List => return context.list(routes::MEMBERS, &[]).await,
-        UsersVerb::Create { name, role, no_password } => {
+        UsersVerb::Create { name, role, on, no_password } => {
+            let on = on.typed(context, global).await?;
             let prompted = (!no_password).then(|| password::ask_new(&format!("password of {name}: ")));
             let password = prompted.transpose()?;
-            let request = PersonRequest { name, role, password };
+            let request = PersonRequest { name, role, on, password };
             context.write(routes::MEMBER_ADD, &[], &request).await?
         }
         UsersVerb::Set { name, role, password } => {
@@ -97,6 +118,14 @@ pub async fn run(context: &Context, verb: Option<UsersVerb>) -> Result<(), Failu
             let prompted = password.then(|| password::ask_new(&format!("new password of {name}: ")));
             let change = PersonChange { role, password: prompted.transpose()? };
             context.write(routes::MEMBER_SET, &[&name], &change).await?
+        }
+        UsersVerb::Grant { name, role, on } => {
+            let request = GrantRequest { role: Some(role), on: on.required(context, global).await? };
+            context.write(routes::MEMBER_GRANT, &[&name], &request).await?
+        }
+        UsersVerb::Revoke { name, on } => {
+            let request = GrantRequest { role: None, on: on.required(context, global).await? };
+            context.write(routes::MEMBER_GRANT, &[&name], &request).await?
         }
         UsersVerb::Delete { name } => context.write(routes::MEMBER_REMOVE, &[&name], &()).await?,
         UsersVerb::Link { name, issuer, subject } => {
@@ -162,6 +191,7 @@ pub async fn login(context: &Context, global: &Global, args: LoginArgs) -> Resul
     };
     saved.server = Some(context.servers());
     saved.token = Some(secret);
+    saved.org = saved.org.or(who.org.clone().filter(|org| *org != context.org));
     saved.save(&path).map_err(|error| {
         let what = format!("the token cannot be saved in {}: {error}", path.display());
         Failure::usage(what, "name another file with HOLDFAST_CONFIG and log in again")

@@ -235,7 +235,12 @@ async fn prepared(direct: &Client, trial: Trial, image: &str) -> String {
 
 /// A viewer to add.
 fn viewer(user: &str) -> PersonRequest {
-    PersonRequest { name: name(user), role: TokenRole::Viewer, password: Some(Password::new(PASSWORD)) }
+    PersonRequest {
+        name: name(user),
+        role: TokenRole::Viewer,
+        on: Vec::new(),
+        password: Some(Password::new(PASSWORD)),
+    }
 }
 
 /// Enrols a node that has no room for an instance.
@@ -262,7 +267,7 @@ fn declared(app: &str, image: &str, memory: &str) -> ApplyRequest {
 fn token(scopes: Option<Vec<String>>) -> TokenRequest {
     let expires_in = DurationMs::from_secs(3600);
     let role = if scopes.is_some() { TokenRole::Operator } else { TokenRole::Viewer };
-    TokenRequest { name: name("ci"), role, org: None, expires_in, scopes }
+    TokenRequest { name: name("ci"), role, on: Vec::new(), org: None, expires_in, scopes }
 }
 
 /// Sends the trial's request. `prepared` is the result of [`prepared`].

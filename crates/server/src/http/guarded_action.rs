@@ -12,7 +12,7 @@ use super::{
     ActionPreview, ApiError, Caller, Executed, FromPath, Http, PathParams, RawRequest, Result, Submission,
     Versioned, Write, confirmation,
     layers::audit::{self, Attempt},
-    lookup, refused, write,
+    refused, write,
 };
 use crate::audit::Ended;
 use axum::{
@@ -83,7 +83,6 @@ where
 {
     let answer =
         async move |State(http): State<Http>, caller: Caller, path: PathParams, request: RawRequest| {
-            lookup::check_org(&http.core.state(), &caller, &path)?;
             let (submission, before) = write::open(&http, &caller, &request)?;
             if let Some(executed) = before {
                 return Ok(already_done(&executed));

@@ -1,6 +1,6 @@
 //! Resolves image references to digests before a deploy is decided.
 
-use crate::http::{Caller, Http, Permission, Result, refused};
+use crate::http::{Caller, Http, Result, refused};
 use futures_util::future::BoxFuture;
 use holdfast_api::{Code, Problem};
 use holdfast_oci::{Login, Registries, RegistryAccess, ResolveError, Trust};
@@ -87,7 +87,8 @@ pub(crate) fn problem(error: &ResolveError) -> Problem {
 
 /// Whether a registry may have an internal address: operators allow it by deploying from it.
 pub(crate) fn trust(http: &Http, caller: &Caller, registry: &str) -> Trust {
-    if caller.may(Permission::Operate) || http.core.state().registries.contains(registry) {
+    let state = http.core.state();
+    if state.operates_cluster(caller.actor()) || state.registries.contains(registry) {
         Trust::Trusted
     } else {
         Trust::Untrusted
@@ -130,7 +131,7 @@ async fn login(http: &Http, caller: &Caller, org: OrgId, reference: &str) -> Res
             let opened = http.core.decrypt_login(org, &name, login).await;
             Login::User(opened.map_err(Problem::from)?)
         }
-        None if caller.may(Permission::Operate) => Login::Machine,
+        None if state.operates_cluster(caller.actor()) => Login::Machine,
         None => Login::None,
     })
 }

@@ -31,8 +31,3 @@ impl FromPath for OrgId {
         }
     }
 }
-
-/// Fails for a path in another org. Writes check this first: the verdict of a request is visible to its org only.
-pub(crate) fn check_org(state: &State, caller: &Caller, path: &PathParams) -> Result<()> {
-    path.get("org").map_or(Ok(()), |name| caller.org(state, name).map(drop))
-}

@@ -7,6 +7,7 @@
 //! - paths that no operation declares are not served, and a handler gets its [`layers::authorization::Caller`] from the
 //!   authorization layer only.
 //! - every error is sent as an [`holdfast_api::Problem`].
+//! - the scope of a request comes from its declared operation: see [`scopes`].
 //! - a resource of another org and one that does not exist give the same answer.
 
 pub(crate) mod confirmation;
@@ -30,6 +31,7 @@ mod request_fingerprint;
 pub(crate) mod request_visibility;
 pub(crate) mod response;
 pub(crate) mod router;
+pub(crate) mod scopes;
 pub(crate) mod serve;
 pub(crate) mod sessions;
 pub(crate) mod streams;

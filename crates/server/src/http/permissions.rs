@@ -7,7 +7,7 @@
 //! `docs/access.md` is generated from both; a test keeps it equal.
 //!
 //! `cannot_grant_more_than_own_permissions`: a role can be assigned or removed only by a role with all of its permissions, see
-//! [`covers`].
+//! [`Role::covers`]. Where a role applies is in [`super::scopes`].
 
 pub(crate) use crate::roles::to_api;
 use Permission::{
@@ -16,16 +16,13 @@ use Permission::{
 };
 pub(crate) use holdfast_api::operation::Permission;
 use holdfast_api::{
-    TokenRole,
-    operation::{Access, Declared},
+    RoleRow, TokenRole,
+    operation::{Access, Declared, Reach},
     routes,
 };
 use holdfast_domain::Role;
+use holdfast_types::RoleScope;
 use std::fmt::Write as _;
-
-/// The roles of users and programs, from most to fewest permissions.
-pub(crate) const PEOPLE: [Role; 6] =
-    [Role::Owner, Role::Admin, Role::Operator, Role::Developer, Role::Viewer, Role::Auditor];
 
 /// The roles of a permission.
 pub(crate) trait PermissionRoles {
@@ -41,7 +38,7 @@ impl PermissionRoles for Permission {
     fn roles(self) -> &'static [Role] {
         use Role::{Admin, Auditor, Developer, Operator, Owner, Viewer};
         match self {
-            Read | Own | Review => &PEOPLE,
+            Read | Own | Review => &Role::PEOPLE,
             ReadLogs => &[Owner, Admin, Operator, Developer, Viewer],
             ReadServer => &[Owner, Admin, Operator, Auditor],
             ReadAccess => &[Owner, Admin, Auditor],
@@ -66,9 +63,11 @@ impl PermissionRoles for Permission {
     }
 }
 
-/// Whether the role `giver` may assign or remove the role `given`.
-pub(crate) fn covers(grantor: Role, given: Role) -> bool {
-    PEOPLE.contains(&given) && Permission::ALL.iter().all(|each| !each.is_of(given) || each.is_of(grantor))
+/// The role with the fewest permissions that has this one, and all of those of `held`.
+pub(crate) fn least(permission: Permission, held: Option<Role>) -> Role {
+    let mut roles = permission.roles().iter().rev().copied();
+    let fits = |role: &Role| held.map_or(*role != Role::Auditor, |held| role.covers(held));
+    roles.find(fits).unwrap_or(Role::Owner)
 }
 
 pub(crate) const fn from_api(role: TokenRole) -> Role {
@@ -82,22 +81,42 @@ pub(crate) const fn from_api(role: TokenRole) -> Role {
     }
 }
 
-pub(crate) fn name(role: Role) -> &'static str {
+fn name(role: Role) -> &'static str {
     to_api(role).map_or("machine", TokenRole::as_str)
 }
 
-/// Whether this role has access to an operation.
-pub fn may(role: TokenRole, operation: &Declared) -> bool {
-    match operation.access {
-        Access::Open => true,
-        Access::May(permission) => permission.is_of(from_api(role)),
-        Access::Node => false,
+/// Whether one of these roles has access to an operation, on some scope of the kind that it needs.
+pub fn may(roles: &[RoleRow], operation: &Declared) -> bool {
+    let Access::May(permission) = operation.access else { return operation.access == Access::Open };
+    let fits = |on: &RoleScope| match (scope_of(operation), on) {
+        (ANY, _) => true,
+        (needed, RoleScope::Cluster) => needed == CLUSTER,
+        (needed, RoleScope::Org(_)) => needed != CLUSTER,
+        (needed, RoleScope::App(..)) => needed == "app" || needed == "environment",
+        (needed, RoleScope::Env(..)) => needed == "environment",
+        (needed, RoleScope::Namespace(..)) => needed == "namespace",
+    };
+    roles.iter().any(|RoleRow { role, on }| permission.is_of(from_api(*role)) && fits(on))
+}
+
+const ANY: &str = "any";
+const CLUSTER: &str = "cluster";
+
+/// The kind of scope on which an operation needs a role.
+fn scope_of(operation: &Declared) -> &'static str {
+    let kinds = [("{env}", "environment"), ("{app}", "app"), ("{namespace}", "namespace"), ("{org}", "org")];
+    let named = kinds.into_iter().find(|(parameter, _)| operation.path.contains(parameter));
+    match (operation.access, operation.reach, named) {
+        (Access::Open | Access::Node, ..) => "",
+        (_, Reach::Filtered, _) => ANY,
+        (_, Reach::Path, Some((_, kind))) => kind,
+        _ => CLUSTER,
     }
 }
 
 /// The roles that this role may assign, from most to fewest permissions.
 pub fn given_by(role: TokenRole) -> Vec<TokenRole> {
-    TokenRole::ALL.into_iter().filter(|given| covers(from_api(role), from_api(*given))).collect()
+    TokenRole::ALL.into_iter().filter(|given| from_api(role).covers(from_api(*given))).collect()
 }
 
 /// `docs/access.md`: operations by role.
@@ -105,16 +124,18 @@ pub fn access() -> String {
     let mut text = String::from(
         "# Permissions by role\n\n\
          Generated from the declared operations with `UPDATE_ACCESS=1`. Anything not marked is denied.\n\
-         `node` is a node's credential, valid for that node only. `all` needs no credential.\n\n\
-         | method | path | what | owner | admin | operator | developer | viewer | auditor | node | all |\n\
-         |---|---|---|---|---|---|---|---|---|---|---|\n",
+         `node` is a node's credential, valid for that node only. `all` needs no credential.\n\
+         The role must be held on the scope that the path names, or on one that contains it; with `any`, the answer has only\n\
+         what is within the caller's scopes ([roles.md](roles.md)).\n\n\
+         | method | path | what | scope | owner | admin | operator | developer | viewer | auditor | node | all |\n\
+         |---|---|---|---|---|---|---|---|---|---|---|---|\n",
     );
     for row in routes::ALL {
         let people =
-            PEOPLE.map(|role| matches!(row.access, Access::May(permission) if permission.is_of(role)));
+            Role::PEOPLE.map(|role| matches!(row.access, Access::May(permission) if permission.is_of(role)));
         let marks = people.into_iter().chain([row.access == Access::Node, row.access == Access::Open]);
         let marks: String = marks.map(|may| if may { " yes |" } else { " |" }).collect();
-        writeln!(text, "| {} | `{}` | {} |{marks}", row.method, row.path, row.summary)
+        writeln!(text, "| {} | `{}` | {} | {} |{marks}", row.method, row.path, row.summary, scope_of(row))
             .expect("writing to a string cannot fail");
     }
     text
@@ -139,20 +160,12 @@ mod tests {
 
     #[test]
     fn cannot_grant_more_than_own_permissions() {
-        for role in PEOPLE {
-            assert!(covers(Role::Owner, role), "{role:?}");
-            assert!(covers(role, role), "{role:?}");
-            assert_eq!(covers(Role::Admin, role), role != Role::Owner, "{role:?}");
+        for (grantor, given) in
+            Role::PEOPLE.into_iter().flat_map(|grantor| Role::PEOPLE.map(|given| (grantor, given)))
+        {
+            let has_all = Permission::ALL.iter().all(|each| !each.is_of(given) || each.is_of(grantor));
+            assert_eq!(grantor.covers(given), has_all, "{grantor} {given}");
         }
-        for (grantor, given) in [
-            (Role::Operator, Role::Auditor),
-            (Role::Developer, Role::Operator),
-            (Role::Viewer, Role::Auditor),
-            (Role::Auditor, Role::Viewer),
-            (Role::Owner, Role::Node),
-            (Role::Owner, Role::MemberJoin),
-        ] {
-            assert!(!covers(grantor, given), "{grantor:?} {given:?}");
-        }
+        assert!(!Role::Owner.covers(Role::Node) && !Role::Owner.covers(Role::MemberJoin));
     }
 }

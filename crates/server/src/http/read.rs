@@ -7,7 +7,7 @@ use axum::{
 };
 use holdfast_api::{Code, Page, PageQuery, operation::Operation};
 use holdfast_domain::State as Decided;
-use holdfast_types::{EventId, limits};
+use holdfast_types::{EnvId, EventId, OrgId, limits};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::Arc;
 
@@ -72,6 +72,13 @@ pub(crate) async fn fresh(http: &Http, at_least: Option<EventId>) -> Result<Arc<
 pub(crate) enum Order {
     Ascending,
     Descending,
+}
+
+impl<Q> Read<Q> {
+    /// Whether an environment is in this org, and within the caller's scopes.
+    pub(crate) fn shows(&self, org: OrgId, env: EnvId) -> bool {
+        self.state.org_of(env) == Some(org) && self.caller.reaches(&self.state, self.state.env_scope(env))
+    }
 }
 
 impl Read {

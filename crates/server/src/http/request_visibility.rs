@@ -1,32 +1,34 @@
 //! Which callers may see the verdict of a request.
 
-use super::{Caller, Principal};
-use holdfast_domain::{Actor, State, state::Decided};
-use holdfast_types::OrgId;
+use super::{Caller, Permission};
+use holdfast_domain::{Actor, State, Verdict, state::Decided};
+use holdfast_types::RoleScope;
 
-/// Whether a caller may see the verdict of a request. Without a caller, for example at the enrolment of a node, requests
-/// without an org are visible.
+/// Whether a caller may see the verdict of a request: of its own, of one that changed an environment that it reads, and of
+/// one by a principal whose scopes it all reads. Without a caller, for example at the enrolment of a node, requests without
+/// an org are visible.
 pub(crate) fn is_visible(state: &State, caller: Option<&Caller>, decided: &Decided) -> bool {
-    match caller.map(|caller| caller.who) {
-        Some(Principal::Person { org, .. }) => {
-            principal_org(state, decided.principal) == Some(org)
-                || belongs_to_server(state, decided.principal)
-        }
-        Some(Principal::Node(_)) => false,
-        None => belongs_to_server(state, decided.principal),
+    let principal = decided.principal;
+    let Some(caller) = caller else { return belongs_to_server(state, principal) };
+    let may_read = |scope: RoleScope| caller.may(state, Permission::Read, &scope);
+    if belongs_to_server(state, principal) {
+        return may_read(RoleScope::Cluster);
     }
+    state.holder_of(principal) == state.holder_of(caller.actor())
+        || caller.oversees(state, Permission::Read, principal)
+        || matches!(&decided.verdict, Verdict::Executed(done) if done.env.and_then(|env| state.env_scope(env)).is_some_and(may_read))
 }
 
 /// The org of the principal.
-pub(crate) fn principal_org(state: &State, principal: Actor) -> Option<OrgId> {
-    match principal {
-        Actor::Token(token) => state.tokens.get(&token)?.org,
-        Actor::Person(person) => Some(state.people.get(&person)?.org),
-        Actor::System | Actor::Node(_) => None,
-    }
+pub(crate) fn principal_org(state: &State, principal: Actor) -> Option<RoleScope> {
+    state.org_scope(match principal {
+        Actor::Token(token) => state.tokens.get(&token)?.org?,
+        Actor::Person(person) => state.people.get(&person)?.org,
+        Actor::System | Actor::Node(_) => return None,
+    })
 }
 
-/// Requests of nodes and join tokens have no org. All users may see them.
+/// Requests of nodes and join tokens have no org.
 fn belongs_to_server(state: &State, principal: Actor) -> bool {
     match principal {
         Actor::System | Actor::Node(_) => true,

@@ -4,7 +4,7 @@
 //! before, `If-Match`, the decision of the log, and the receipt.
 
 use super::{
-    Caller, Executed, FromPath, Http, PathParams, RawRequest, Result, Submission, Versioned, lookup,
+    Caller, Executed, FromPath, Http, PathParams, RawRequest, Result, Submission, Versioned,
     submission::Precondition,
 };
 use axum::{
@@ -110,7 +110,6 @@ where
     let has_body = operation.declared().body.is_some();
     let answer =
         async move |State(http): State<Http>, caller: Caller, path: PathParams, request: RawRequest| {
-            lookup::check_org(&http.core.state(), &caller, &path)?;
             let (submission, before) = open(&http, &caller, &request)?;
             if let Some(executed) = before {
                 return Ok(submission.receipt(&http, executed, None).await);

@@ -40,7 +40,10 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>>
         served.map(|(.., certificate)| &certificate.facts().fingerprint).collect();
     let names = state.http_hosts().chain(stored.all().map(|((of, name), _)| (*of, name)));
     let names: BTreeSet<&HostPattern> = names.filter(|(of, _)| *of == org).map(|(_, name)| name).collect();
-    Ok(read.page(names.into_iter().map(|name| {
+    let sees_all = read.caller.reaches(state, state.org_scope(org));
+    let routes = state.routes.values().filter(|route| !sees_all && read.shows(org, route.env));
+    let own: BTreeSet<HostPattern> = routes.filter_map(|route| route.matches.host()).collect();
+    Ok(read.page(names.into_iter().filter(|name| sees_all || own.contains(name)).map(|name| {
         let chosen = stored.chosen(org, name);
         let wanted = (acme.is_on() && state.needs_acme(org, name)).then(|| acme.wanted(state, org, name));
         let renewal = wanted.as_ref().map(|wanted| &wanted.renewal);

@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 
 /// `GET …/dns`
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<DnsStatus> {
-    Ok(DnsStatus { edges: edges(&read), names: names(&read.state, org) })
+    Ok(DnsStatus { edges: edges(&read), names: names(&read, org) })
 }
 
 /// `GET …/dns/check`. Tenants choose the names, so the server connects only to addresses that edges have reported.
 pub(crate) async fn check(read: Read, org: OrgId) -> Result<DnsStatus> {
-    let (mut edges, mut names) = (edges(&read), names(&read.state, org));
+    let (mut edges, mut names) = (edges(&read), names(&read, org));
     edges.truncate(limits::DNS_CHECKS);
     names.truncate(limits::DNS_CHECKS);
     let resolver = read.http.acme.resolver();
@@ -53,9 +53,10 @@ fn edges(read: &Read) -> Vec<DnsEdge> {
     edges
 }
 
-fn names(state: &State, org: OrgId) -> Vec<DnsName> {
+fn names(read: &Read, org: OrgId) -> Vec<DnsName> {
+    let state = &read.state;
     let mut names = BTreeMap::<HostPattern, bool>::new();
-    for route in state.routes.values().filter(|route| state.org_of(route.env) == Some(org)) {
+    for route in state.routes.values().filter(|route| read.shows(org, route.env)) {
         if let Some(host) = route.matches.host() {
             *names.entry(host).or_default() |= wants_ipv4(state, route.env);
         }

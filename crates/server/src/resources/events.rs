@@ -3,7 +3,7 @@
 //! `gapless_order`: both have every event that the caller may see, in order, once. The id of an event is the cursor.
 
 use crate::http::{
-    ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned,
+    ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, read,
     receipt::subject, refused, request_visibility::principal_org, streams,
 };
 use axum::{
@@ -13,8 +13,8 @@ use axum::{
 };
 use bytes::Bytes;
 use holdfast_api::{Code, EventPage, EventRow, EventsQuery, Subject as Row, routes};
-use holdfast_domain::{Envelope, State as Decided, Subject, Verdict};
-use holdfast_types::{EventId, OrgId, ValueKind, limits};
+use holdfast_domain::{Actor, Envelope, Event, State as Decided, Subject, Verdict, view::SubjectScopes};
+use holdfast_types::{EventId, RoleScope, ValueKind, limits};
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
@@ -67,8 +67,12 @@ struct Reader {
 impl Reader {
     /// Reads until there is an event to show, or the end of the state.
     async fn advance(&mut self) -> Result<()> {
-        let state = self.http.core.state();
-        // Events that are not yet in the state have to wait, since their org is unknown.
+        if !self.ready.is_empty() {
+            return Ok(());
+        }
+        let visible = Visibility::of(&self.http, self.caller).await?;
+        let state = &visible.state;
+        // Events that are not yet in the state have to wait, since their scope is unknown.
         while self.ready.is_empty() && self.after < state.head {
             let (core, after) = (self.http.core.clone(), self.after);
             let wanted = (state.head.get() - after.get()).min(limits::PAGE_ROWS as u64) as usize;
@@ -76,8 +80,8 @@ impl Reader {
             let envelopes = read.map_err(|error| unreadable(&error))?.map_err(|error| unreadable(&error))?;
             let Some(last) = envelopes.last() else { break };
             self.after = last.id;
-            let seen = envelopes.iter().filter(|envelope| is_visible(&state, &self.caller, envelope));
-            self.ready.extend(seen.map(|envelope| row(&state, &self.caller, envelope)));
+            let seen = envelopes.iter().filter(|envelope| visible.has(envelope));
+            self.ready.extend(seen.map(|envelope| row(&visible, envelope)));
         }
         Ok(())
     }
@@ -151,97 +155,84 @@ impl Producer for EventStream {
     }
 }
 
-/// Whether a caller may see an event: those of its org and, depending on its role, those about access and the server.
-pub(crate) fn is_visible(state: &Decided, caller: &Caller, envelope: &Envelope) -> bool {
-    let Ok(org) = caller.own_org() else { return false };
-    match owner_of(state, envelope) {
-        Owner::To(of) => of == org,
-        Owner::Access(of) => of == org && caller.may(Permission::ReadAccess),
-        Owner::ToServer => caller.may(Permission::ReadServer),
-        // The org of a deleted resource is unknown if there is more than one.
-        Owner::Forgotten => state.orgs.len() == 1,
+/// What a caller may see of the events up to the head of a state.
+pub(crate) struct Visibility {
+    pub(crate) state: Arc<Decided>,
+    scopes: SubjectScopes,
+    caller: Caller,
+}
+
+impl Visibility {
+    /// Waits until the views know the scopes of the current state.
+    pub(crate) async fn of(http: &Http, caller: Caller) -> Result<Self> {
+        let state = http.core.state();
+        read::fresh(http, Some(state.head)).await?;
+        Ok(Self { state, scopes: http.core.with_views(|views| views.deploys().scopes.clone()), caller })
+    }
+
+    /// Whether the caller has the permission of its operation where an event happened. Events of users, tokens, webhooks
+    /// and the cluster need more.
+    pub(crate) fn has(&self, envelope: &Envelope) -> bool {
+        let Self { state, caller, .. } = self;
+        let may = |permission, scope: Option<&RoleScope>| {
+            scope.is_some_and(|scope| {
+                caller.may(state, permission, scope) && caller.may(state, caller.permission, scope)
+            })
+        };
+        let within = |subject| may(caller.permission, self.scopes.of(subject));
+        let of_cluster = || may(Permission::ReadServer, Some(&RoleScope::Cluster));
+        let of_holder = |holder| caller.oversees(state, Permission::ReadAccess, holder);
+        match (&envelope.event, envelope.event.subject()) {
+            (Event::RequestDecided { principal, verdict, .. }, _) => {
+                match (changed(verdict), principal_org(state, *principal)) {
+                    (Some(subject), _) => within(subject),
+                    (None, Some(org)) => {
+                        *principal == caller.actor()
+                            || of_holder(*principal)
+                            || may(caller.permission, Some(&org))
+                    }
+                    (None, None) => of_cluster(),
+                }
+            }
+            (Event::Config(event), _) => within(Subject::Namespace(event.namespace())),
+            (_, Subject::Cluster | Subject::Node(_) | Subject::Member(_)) => of_cluster(),
+            (_, Subject::Token(id)) if principal_org(state, Actor::Token(id)).is_none() => of_cluster(),
+            (_, Subject::Token(id)) => of_holder(Actor::Token(id)),
+            (_, Subject::Person(id)) => of_holder(Actor::Person(id)),
+            // The URL may contain a secret.
+            (_, Subject::Webhook(id)) => may(
+                Permission::ReadAccess,
+                state.webhooks.owners.get(&id).and_then(|org| self.scopes.of(Subject::Org(*org))),
+            ),
+            (_, Subject::Volume(id)) => {
+                state.volumes.get(id).is_some_and(|volume| within(Subject::Environment(volume.env)))
+            }
+            (_, Subject::Secrets(env)) => within(Subject::Environment(env)),
+            (_, subject) => within(subject),
+        }
+    }
+
+    /// Whether the caller may see the text of a visible event's verdict, which may name users and tokens.
+    pub(crate) fn has_verdict(&self, event: &Event) -> bool {
+        let Event::RequestDecided { principal, verdict, .. } = event else { return true };
+        let Self { state, caller, .. } = self;
+        changed(verdict).is_some()
+            || *principal == caller.actor()
+            || caller.oversees(state, Permission::ReadAccess, *principal)
+            || caller.may(state, Permission::ReadAccess, &RoleScope::Cluster)
     }
 }
 
-enum Owner {
-    To(OrgId),
-    Access(OrgId),
-    ToServer,
-    Forgotten,
+/// The environment or app that a request changed.
+fn changed(verdict: &Verdict) -> Option<Subject> {
+    let Verdict::Executed(done) = verdict else { return None };
+    done.env.map(Subject::Environment).or(done.app.map(Subject::App))
 }
 
-fn owner_of(state: &Decided, envelope: &Envelope) -> Owner {
-    use holdfast_domain::Event;
-    let of_env = |env: Option<holdfast_types::EnvId>| env.and_then(|env| state.org_of(env));
-    let org = match envelope.event.subject() {
-        Subject::Cluster | Subject::Node(_) | Subject::Member(_) => return Owner::ToServer,
-        Subject::Token(id) => {
-            let org = state.tokens.get(&id).and_then(|token| token.org);
-            return org.map_or(Owner::ToServer, Owner::Access);
-        }
-        Subject::Person(id) => {
-            return state.people.get(&id).map_or(Owner::Forgotten, |person| Owner::Access(person.org));
-        }
-        Subject::Request(_) => match envelope.event {
-            Event::RequestDecided { principal, .. } => match principal_org(state, principal) {
-                Some(org) => Some(org),
-                None => return Owner::ToServer,
-            },
-            _ => None,
-        },
-        // The URL may contain a secret.
-        Subject::Webhook(id) => {
-            let org = state.webhooks.owners.get(&id);
-            return org.map_or(Owner::Forgotten, |org| Owner::Access(*org));
-        }
-        Subject::Org(org) => Some(org),
-        Subject::Volume(id) => state.volumes.get(id).map(|volume| volume.org),
-        Subject::Namespace(_) | Subject::Change(_) => match &envelope.event {
-            Event::Config(event) => state.config.owners.get(&event.namespace()).copied(),
-            _ => None,
-        },
-        Subject::App(_) | Subject::Environment(_)
-            if let Event::AppDeleted { org, .. } | Event::EnvironmentDeleted { org, .. } = envelope.event =>
-        {
-            Some(org)
-        }
-        Subject::App(app) => state.apps.get(&app).map(|app| app.org),
-        Subject::Environment(env) | Subject::Secrets(env) => of_env(Some(env)),
-        Subject::Release(id) => of_env(state.releases.get(&id).map(|release| release.env)),
-        Subject::Deploy(id) => of_env(match envelope.event {
-            Event::DeployStarted { env, .. } => Some(env),
-            _ => state.deploys.get(&id).map(|deploy| deploy.env),
-        }),
-        Subject::Instance(id) => of_env(match envelope.event {
-            Event::InstanceAllocated { env, .. } => Some(env),
-            _ => state.instances.get(&id).map(|instance| instance.env),
-        }),
-        Subject::Route(id) => of_env(match envelope.event {
-            Event::RouteRequested { env, .. } => Some(env),
-            _ => state.routes.get(&id).map(|route| route.env),
-        }),
-    };
-    org.map_or(Owner::Forgotten, Owner::To)
-}
-
-/// Whether a caller may see the text of a verdict, which may name users and tokens.
-fn may_see_verdict(caller: &Caller, event: &holdfast_domain::Event) -> bool {
-    match event {
-        holdfast_domain::Event::RequestDecided { principal, verdict: Verdict::Executed(done), .. } => {
-            let of_apps = done.app.is_some() || done.env.is_some();
-            of_apps || *principal == caller.actor() || caller.may(Permission::ReadAccess)
-        }
-        holdfast_domain::Event::RequestDecided { principal, .. } => {
-            *principal == caller.actor() || caller.may(Permission::ReadAccess)
-        }
-        _ => true,
-    }
-}
-
-fn row(state: &Arc<Decided>, caller: &Caller, envelope: &Envelope) -> EventRow {
-    let (kind, id) = subject(envelope.event.subject(), &state.cluster);
+fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
+    let (kind, id) = subject(envelope.event.subject(), &visible.state.cluster);
     let mut data = data(&envelope.event);
-    if !may_see_verdict(caller, &envelope.event)
+    if !visible.has_verdict(&envelope.event)
         && let Some(fields) = data.as_object_mut()
     {
         fields.remove("verdict");

@@ -57,7 +57,8 @@ pub(crate) async fn logs(
     let found = state.instances.get(&instance).map(|found| (found.env, found.node));
     // The log of a deleted instance still exists. The list of logs has its node.
     let found = found.or_else(|| query.env.zip(query.node));
-    let (env, node) = found.filter(|(env, _)| state.org_of(*env) == Some(org)).ok_or_else(not_found)?;
+    let is_in_scope = |env| state.org_of(env) == Some(org) && caller.reaches(&state, state.env_scope(env));
+    let (env, node) = found.filter(|(env, _)| is_in_scope(*env)).ok_or_else(not_found)?;
     let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
     let permit = http.streams.take()?;
     let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };

@@ -12,11 +12,13 @@ mod deploys;
 mod dns;
 mod environments;
 mod events;
+mod grants;
 mod images;
 mod instances;
 mod logs;
 mod metrics;
 mod nodes;
+mod orgs;
 mod registries;
 mod releases;
 mod requests;
@@ -41,6 +43,8 @@ use crate::http::{
 pub(crate) const ADOPT_LISTED_NAMES_MAX: usize = 8;
 
 handlers! {
+    ORGS: read(orgs::list),
+    ORG_CREATE: write(orgs::create),
     APPLY: custom(apply::apply),
     APPS: read(apps::list),
     APP: read(apps::show),
@@ -95,6 +99,7 @@ handlers! {
     TOKENS: read(tokens::list),
     TOKEN_CREATE: write(tokens::create),
     TOKEN_REVOKE: write(tokens::revoke),
+    TOKEN_GRANT: write(tokens::grant),
     JOIN_TOKENS: write(nodes::create_join_token),
     ENROL: custom(nodes::enrol),
     NODE_STATUS: read(nodes::own),
@@ -148,6 +153,7 @@ handlers! {
     MEMBERS: read(users::list),
     MEMBER_ADD: write(users::create),
     MEMBER_SET: write(users::set),
+    MEMBER_GRANT: write(users::grant),
     MEMBER_REMOVE: write(users::remove),
     MEMBER_LINK: write(users::link),
     MEMBER_UNLINK: write(users::unlink),

@@ -2,8 +2,8 @@
 
 use super::audit;
 use crate::http::{
-    ApiError, Caller, Http, Path, Permission, Read, Result, Versioned, missing, refused,
-    request_visibility::is_visible, submission,
+    ApiError, Caller, Http, Path, Permission, Read, Result, Versioned, missing,
+    permissions::PermissionRoles as _, refused, request_visibility::is_visible, submission,
 };
 use axum::extract::State;
 use holdfast_api::{Code, Outcome, Problem, RequestState, RequestVerdict};
@@ -14,7 +14,7 @@ use holdfast_types::{RequestId, Timestamp, limits};
 pub(crate) async fn show(read: Read, (): ()) -> Result<RequestState> {
     let (http, caller, id) = (&read.http, &read.caller, parse(&read.path["id"])?);
     let (mut attempts, mut unread) = (Vec::new(), Vec::new());
-    if caller.may(Permission::ReadAccess) {
+    if read.state.roles_of(caller.actor()).any(|(_, role)| Permission::ReadAccess.is_of(role)) {
         (attempts, unread) = audit::of_request(http, caller, id).await;
     }
     // Read after the journals, since a verdict is in the log before its line is in a journal.
@@ -27,7 +27,7 @@ fn parse(text: &str) -> Result<RequestId> {
         .map_err(|error: holdfast_types::ParseError| refused(Code::InvalidRequestId, error.to_string()))
 }
 
-/// The state of a request for this caller. Requests of other orgs count as not seen.
+/// The state of a request for this caller. Requests outside its scopes count as not seen.
 fn known(state: &Decided, caller: &Caller, id: RequestId, now: Timestamp) -> RequestState {
     let nothing = |verdict: RequestVerdict, is_final| RequestState {
         request_id: id,

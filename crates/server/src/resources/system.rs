@@ -168,6 +168,7 @@ pub(crate) async fn whoami(read: Read, org: OrgId) -> Result<Whoami> {
         principal: caller.actor().to_string(),
         member: person.map(|person| person.name.clone()),
         role: role.ok_or_else(|| refused(Code::Forbidden, "this token has no user role"))?,
+        roles: super::grants::visible(state, caller, caller.actor()),
         org: state.orgs.get(&org).map(|org| org.name.clone()),
         token,
         expires: token.and_then(|token| state.tokens.get(&token)?.expires),

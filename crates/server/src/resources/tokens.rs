@@ -1,15 +1,17 @@
 //! Tokens of users and programs.
 
+use super::grants;
 use crate::bearer_secret::Secret;
 use crate::http::{
     ApiError, Caller, FromPath, PathParams, Read, Result, Write, missing, permissions, refused,
+    scopes::significant,
 };
-use holdfast_api::{Code, Page, TokenRequest, TokenRow};
+use holdfast_api::{Code, GrantRequest, Page, TokenRequest, TokenRow};
 use holdfast_domain::{
-    Command, NewToken, State, TokenCommand,
+    Actor, Command, NewToken, State, TokenCommand,
     state::{Holder, Scope, Token},
 };
-use holdfast_types::{DurationMs, OrgId, TokenId};
+use holdfast_types::{DurationMs, RoleScope, TokenId};
 use std::collections::BTreeSet;
 
 /// The longest validity of a token that is created over HTTP.
@@ -28,26 +30,27 @@ pub(crate) fn not_found(path: &PathParams) -> ApiError {
 }
 
 /// `GET /v1/tokens`
-pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<TokenRow>> {
-    Ok(read.page(rows(&read.state, |token| token.org == Some(org))))
+pub(crate) async fn list(read: Read, (): ()) -> Result<Page<TokenRow>> {
+    Ok(read.page(rows(&read, |_| true).filter(|(_, row)| !row.roles.is_empty())))
 }
 
 /// Tokens of users and programs, by id.
 pub(crate) fn rows(
-    state: &State,
+    read: &Read,
     is_listed: impl Fn(&Token) -> bool,
 ) -> impl Iterator<Item = (String, TokenRow)> {
-    let tokens = state.tokens.iter().filter(move |(_, token)| is_listed(token));
-    tokens.filter_map(|(id, token)| Some((id.to_string(), row(state, *id, token)?)))
+    let tokens = read.state.tokens.iter().filter(move |(_, token)| is_listed(token));
+    tokens.filter_map(|(id, token)| Some((id.to_string(), row(&read.state, &read.caller, *id, token)?)))
 }
 
 /// None for a token of a node.
-fn row(state: &State, id: TokenId, token: &Token) -> Option<TokenRow> {
+fn row(state: &State, caller: &Caller, id: TokenId, token: &Token) -> Option<TokenRow> {
     let role = permissions::to_api(token.role)?;
     Some(TokenRow {
         id,
         name: token.name.clone(),
         role,
+        roles: grants::visible(state, caller, Actor::Token(id)),
         org: token.org.and_then(|org| state.orgs.get(&org)).map(|org| org.name.clone()),
         created: id.time(),
         expires: token.expires,
@@ -66,22 +69,21 @@ fn row(state: &State, id: TokenId, token: &Token) -> Option<TokenRow> {
 /// `POST /v1/tokens`: the secret is in this answer only.
 pub(crate) async fn create(write: Write<TokenRequest>, (): ()) -> Result<(Command, String)> {
     let (http, caller, state) = (&write.http, &write.caller, &write.state);
-    let TokenRequest { name, role, org, expires_in, scopes } = write.body;
-    let org = org.map_or_else(|| caller.own_org(), |name| caller.org(state, name.as_str()))?;
+    let TokenRequest { name, role, mut on, org, expires_in, scopes } = write.body;
+    on.extend(org.map(RoleScope::Org));
     let role = permissions::from_api(role);
-    caller.must_cover(role)?;
     let scopes = scopes.map(|scopes| scopes.iter().map(|text| scope(text)).collect::<Result<BTreeSet<_>>>());
     let scopes = scopes.transpose()?;
     caller.must_cover_scopes(state, scopes.as_ref())?;
     let secret = Secret::make(http.core.random());
     let expires = Some(http.core.now().plus(lifetime(expires_in)?));
     let token = NewToken { name, hash: secret.hash(), expires };
-    let command = match scopes {
-        Some(scopes) => {
-            Command::Token(TokenCommand::Issue { org, role, holder: Holder::Service(scopes), token })
-        }
-        None => Command::Token(TokenCommand::Create { org, role, token }),
-    };
+    let command = grants::scoped(state, caller, role, &on, |org| {
+        Command::Token(match scopes {
+            Some(scopes) => TokenCommand::Issue { org, role, holder: Holder::Service(scopes), token },
+            None => TokenCommand::Create { org, role, token },
+        })
+    })?;
     Ok((command, secret.reveal().to_owned()))
 }
 
@@ -104,13 +106,24 @@ pub(crate) fn lifetime(duration: DurationMs) -> Result<DurationMs> {
 
 /// `DELETE /v1/tokens/{id}`
 pub(crate) async fn revoke(write: Write, token: TokenId) -> Result<Command> {
-    let (caller, org) = (&write.caller, write.caller.own_org()?);
-    // Join tokens and nodes belong to the server, and owners and admins of every org manage it.
-    let found = write.state.tokens.get(&token).filter(|found| found.org.is_none_or(|of| of == org));
-    let found = found.ok_or_else(|| not_found(&write.path))?;
-    // Tokens of machines have no role of users.
-    if permissions::to_api(found.role).is_some() {
-        caller.must_cover(found.role)?;
+    let (state, caller, holder) = (&write.state, &write.caller, Actor::Token(token));
+    match state.tokens[&token].org {
+        // Join tokens and credentials of nodes.
+        None => caller.must_reach(state, Some(RoleScope::Cluster))?,
+        Some(org) if !grants::is_known(state, caller, holder, org) => return Err(not_found(&write.path)),
+        // A user's token may have a lower role than its user.
+        Some(_) => significant(state, holder).try_for_each(|(scope, role)| {
+            let own = state.tokens[&token].role;
+            caller.must_cover(state, if role.covers(own) { own } else { role }, scope)
+        })?,
     }
     Ok(Command::Token(TokenCommand::Revoke { token }))
+}
+
+/// `POST /v1/tokens/{id}/roles`
+pub(crate) async fn grant(write: Write<GrantRequest>, token: TokenId) -> Result<Command> {
+    let (state, holder) = (&write.state, Actor::Token(token));
+    write.caller.must_be_no_service(state)?;
+    let org = state.tokens[&token].org.filter(|org| grants::is_known(state, &write.caller, holder, *org));
+    grants::change(&write, holder, org.ok_or_else(|| not_found(&write.path))?)
 }

@@ -1,20 +1,20 @@
 //! Users: members of an org with a name, a password and a role, and what each user does for itself.
 
-use super::tokens;
+use super::{grants, tokens};
 use crate::bearer_secret::Secret;
 use crate::http::{
     Caller, Credential, FromPath, PathParams, Read, Result, Write, missing, password, permissions, refused,
     sessions,
 };
 use holdfast_api::{
-    Code, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRequest, PersonRow,
-    TokenRow,
+    Code, GrantRequest, OwnTokenRequest, Page, PasswordChange, PersonChange, PersonIdentity, PersonRequest,
+    PersonRow, TokenRow,
 };
 use holdfast_domain::{
-    Command, NewToken, State, TokenCommand, UserCommand,
+    Actor, Command, NewToken, State, TokenCommand, UserCommand,
     state::{Holder, Identity, Person},
 };
-use holdfast_types::{EventId, Name, OrgId, PersonId, Timestamp, TokenId};
+use holdfast_types::{EventId, Name, PersonId, Timestamp, TokenId};
 
 /// A user that a path names, whom the caller may change.
 pub(crate) struct UserRef {
@@ -22,16 +22,23 @@ pub(crate) struct UserRef {
     record: Person,
 }
 
+impl UserRef {
+    /// Finds a user that exists for the caller.
+    fn named(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        caller.must_be_no_service(state)?;
+        let name = &path["name"];
+        let id = name.parse::<Name>().ok().and_then(|name| state.person_names.get(&name).copied());
+        let user = id.and_then(|id| Some(Self { id, record: state.people.get(&id)?.clone() }));
+        let user =
+            user.filter(|user| grants::is_known(state, caller, Actor::Person(user.id), user.record.org));
+        user.ok_or_else(|| missing(format_args!("user {name}")))
+    }
+}
+
 impl FromPath for UserRef {
     fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
-        caller.must_be_no_service(state)?;
-        let (name, org) = (&path["name"], caller.own_org()?);
-        let id = name.parse::<Name>().ok().and_then(|name| state.person_names.get(&name).copied());
-        let record = id.and_then(|id| Some(Self { id, record: state.people.get(&id)?.clone() }));
-        let record = record.filter(|user| user.record.org == org);
-        let user = record.ok_or_else(|| missing(format_args!("user {name}")))?;
-        // Setting a password or an identity lets the caller log in with that user's role.
-        caller.must_cover(user.record.role)?;
+        let user = Self::named(state, caller, path)?;
+        caller.must_manage(state, Actor::Person(user.id))?;
         Ok(user)
     }
 
@@ -41,21 +48,25 @@ impl FromPath for UserRef {
 }
 
 /// `GET /v1/members`
-pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<PersonRow>> {
+pub(crate) async fn list(read: Read, (): ()) -> Result<Page<PersonRow>> {
     let (state, now) = (&read.state, read.http.core.now());
     let people = state.person_names.iter().filter_map(|(name, id)| Some((name, *id, state.people.get(id)?)));
-    let of_org = people.filter(|(_, _, person)| person.org == org);
-    Ok(read
-        .page(of_org.filter_map(|(name, id, person)| Some((name.to_string(), row(state, id, person, now)?)))))
+    let rows = people.filter_map(|(name, id, person)| Some((name.to_string(), row(&read, id, person, now)?)));
+    Ok(read.page(rows))
 }
 
-fn row(state: &State, id: PersonId, person: &Person, now: Timestamp) -> Option<PersonRow> {
+/// None for a user without a role that the caller may read.
+fn row(read: &Read, id: PersonId, person: &Person, now: Timestamp) -> Option<PersonRow> {
+    let state = &read.state;
+    let roles =
+        Some(grants::visible(state, &read.caller, Actor::Person(id))).filter(|roles| !roles.is_empty())?;
     let holder = Some(Holder::Person(id));
     let valid = state.tokens.values().filter(|token| token.holder == holder && token.lives(now));
     Some(PersonRow {
         id,
         name: person.name.clone(),
         role: permissions::to_api(person.role)?,
+        roles,
         org: state.orgs.get(&person.org)?.name.clone(),
         added: id.time(),
         tokens: valid.count() as u64,
@@ -68,20 +79,29 @@ fn row(state: &State, id: PersonId, person: &Person, now: Timestamp) -> Option<P
 }
 
 /// `POST /v1/members`
-pub(crate) async fn create(write: Write<PersonRequest>, org: OrgId) -> Result<Command> {
-    let PersonRequest { name, role, password } = write.body;
+pub(crate) async fn create(write: Write<PersonRequest>, (): ()) -> Result<Command> {
+    let PersonRequest { name, role, on, password } = write.body;
     let role = permissions::from_api(role);
     write.caller.must_be_no_service(&write.state)?;
-    write.caller.must_cover(role)?;
     let hash = password::new_hash(&write.http, password, name.as_str()).await?.unwrap_or_default();
-    Ok(Command::User(UserCommand::Add { org, name, role, hash }))
+    let add = |org| Command::User(UserCommand::Add { org, name, role, hash });
+    grants::scoped(&write.state, &write.caller, role, &on, add)
+}
+
+/// `POST /v1/members/{name}/roles`
+pub(crate) async fn grant(write: Write<GrantRequest>, (): ()) -> Result<Command> {
+    let user = UserRef::named(&write.state, &write.caller, &write.path)?;
+    write.precondition.check(user.version())?;
+    grants::change(&write, Actor::Person(user.id), user.record.org)
 }
 
 /// `POST /v1/members/{name}`: another role, another password, or both.
 pub(crate) async fn set(write: Write<PersonChange>, user: UserRef) -> Result<Command> {
     let PersonChange { role, password } = write.body;
     let role = role.map(permissions::from_api);
-    role.map_or(Ok(()), |role| write.caller.must_cover(role))?;
+    for (scope, role) in role.map(|role| user.record.with_role(role)).unwrap_or_default() {
+        write.caller.must_cover(&write.state, role, &scope)?;
+    }
     let hash = password::new_hash(&write.http, password, user.record.name.as_str()).await?;
     Ok(Command::User(UserCommand::Set { person: user.id, role, hash }))
 }
@@ -136,7 +156,7 @@ pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result
 /// `GET /v1/whoami/tokens`
 pub(crate) async fn own_tokens(read: Read, (): ()) -> Result<Page<TokenRow>> {
     let holder = Some(Holder::Person(own(&read.state, &read.caller)?.0));
-    Ok(read.page(tokens::rows(&read.state, |token| token.holder == holder)))
+    Ok(read.page(tokens::rows(&read, |token| token.holder == holder)))
 }
 
 /// `POST /v1/whoami/tokens`: requires a session, so that a token cannot renew itself.
@@ -149,7 +169,12 @@ pub(crate) async fn own_token(write: Write<OwnTokenRequest>, (): ()) -> Result<(
     }
     let OwnTokenRequest { name, role, expires_in } = write.body;
     let role = role.map_or(person.role, permissions::from_api);
-    caller.must_cover(role)?;
+    if !person.granted.roles.values().any(|held| held.covers(role)) {
+        return Err(refused(
+            Code::Forbidden,
+            format!("the role {} may not grant or revoke the role {role}", person.role),
+        ));
+    }
     let secret = Secret::make(http.core.random());
     let expires = Some(http.core.now().plus(tokens::lifetime(expires_in)?));
     let token = NewToken { name, hash: secret.hash(), expires };

@@ -22,6 +22,7 @@ mod ports;
 mod proxies;
 mod reads;
 mod roles;
+mod scopes;
 mod secrets;
 mod server;
 mod sessions;

@@ -66,7 +66,8 @@ impl OidcFixture {
 
     async fn add(&self, called: &str, password: Option<&str>) {
         let password = password.map(Password::new);
-        let request = PersonRequest { name: name(called), role: TokenRole::Developer, password };
+        let request =
+            PersonRequest { name: name(called), role: TokenRole::Developer, on: Vec::new(), password };
         self.api.write(routes::MEMBER_ADD, &[], &request).await.expect("added");
     }
 
@@ -413,7 +414,7 @@ async fn linking_requires_permission_to_set_password() {
     let foreign = api.client(FOREIGN).write(routes::MEMBER_LINK, &[&name("ann")], api.id(), &identity).await;
     assert_eq!(foreign.expect_err("another org's").code(), Some(Code::NotFound));
     let admin = api.client_with(TokenRole::Admin).await;
-    let owner = PersonRequest { name: name("bea"), role: TokenRole::Owner, password: None };
+    let owner = PersonRequest { name: name("bea"), role: TokenRole::Owner, on: Vec::new(), password: None };
     api.write(routes::MEMBER_ADD, &[], &owner).await.expect("added");
     let refused = admin.write(routes::MEMBER_LINK, &[&name("bea")], api.id(), &identity).await;
     assert_eq!(refused.expect_err("an admin is no owner").code(), Some(Code::Forbidden));

@@ -536,7 +536,7 @@ pub struct Token {
 /// A request for a token that is valid for an hour.
 pub fn token_request(role: TokenRole) -> TokenRequest {
     let expires_in = DurationMs::from_secs(3600);
-    TokenRequest { name: name(role.as_str()), role, org: None, expires_in, scopes: None }
+    TokenRequest { name: name(role.as_str()), role, on: Vec::new(), org: None, expires_in, scopes: None }
 }
 
 /// The same for a service principal with these scopes.
@@ -545,7 +545,7 @@ pub fn service_request(role: TokenRole, scopes: &[&str]) -> TokenRequest {
 }
 
 pub fn user_request(called: &str, role: TokenRole) -> PersonRequest {
-    PersonRequest { name: name(called), role, password: Some(Password::new(PASSWORD)) }
+    PersonRequest { name: name(called), role, on: Vec::new(), password: Some(Password::new(PASSWORD)) }
 }
 
 pub fn lease(role: NodeRole, generation: Generation) -> Lease {

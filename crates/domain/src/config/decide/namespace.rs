@@ -222,7 +222,9 @@ fn check_people(
         let what = format!("a role of {label}");
         return Err(Rejection::Invalid { what, why: "is not owner, admin, operator or developer" });
     }
-    let is_member = |person: &Person| person.is_present() && person.org == org;
+    let name = state.orgs.get(&org).map(|org| &org.name);
+    let is_member =
+        |person: &Person| person.is_present() && person.granted.roles.keys().any(|scope| scope.org() == name);
     let unknown_user = group.people.iter().find(|id| !state.people.get(*id).is_some_and(is_member));
     match unknown_user {
         Some(unknown_user) => Err(missing(format!("user {unknown_user}"))),

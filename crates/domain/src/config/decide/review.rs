@@ -9,7 +9,7 @@ use crate::{
     rejection::Rejection,
     state::{Change, Person, Policy, State, WRITERS},
 };
-use holdfast_types::{NamespaceId, PersonId, Timestamp};
+use holdfast_types::{NamespaceId, Timestamp};
 
 /// How many approvals a change needs. Where four eyes are asked for that is one at least; and one more than
 /// otherwise, if a token without a user wrote part of it: its holder may be one of the approvers.
@@ -50,36 +50,46 @@ pub(super) fn may_approve(policy: &Policy, change: &Change, by: Who) -> bool {
 
 /// Whether `by` is a reviewer.
 pub(super) fn is_reviewer(state: &State, policy: &Policy, by: Who, now: Timestamp) -> bool {
-    match by {
-        Who::Person(id) => state
-            .people
-            .get(&id)
-            .is_some_and(|person| person.is_present() && policy.reviewers.include(id, person.role)),
-        Who::Token(id) => {
-            state.tokens.get(&id).is_some_and(|token| token.lives(now) && policy.reviewers.has(token.role))
-        }
-        Who::Platform => false,
-    }
+    is_one_of(state, policy, &policy.reviewers, &Role::PEOPLE, by, now)
 }
 
 /// Whether `by` is a writer. Users with a read-only role are not, even if they are named.
 pub(super) fn is_writer(state: &State, policy: &Policy, by: Who, now: Timestamp) -> bool {
-    match by {
-        Who::Person(id) => state.people.get(&id).is_some_and(|person| {
-            person.is_present() && WRITERS.contains(&person.role) && policy.writers.include(id, person.role)
-        }),
+    by == Who::Platform || is_one_of(state, policy, &policy.writers, &WRITERS, by, now)
+}
+
+/// Whether `by` has one of the group's roles on the namespace, or is named in it and has one of the roles `named` there.
+fn is_one_of(
+    state: &State,
+    policy: &Policy,
+    group: &Reviewers,
+    named: &[Role],
+    by: Who,
+    now: Timestamp,
+) -> bool {
+    let (actor, is_valid, is_named) = match by {
+        Who::Person(id) => (
+            Actor::Person(id),
+            state.people.get(&id).is_some_and(Person::is_present),
+            group.people.contains(&id),
+        ),
         Who::Token(id) => {
-            state.tokens.get(&id).is_some_and(|token| token.lives(now) && policy.writers.has(token.role))
+            (Actor::Token(id), state.tokens.get(&id).is_some_and(|token| token.lives(now)), false)
         }
-        Who::Platform => true,
-    }
+        Who::Platform => return false,
+    };
+    is_valid && has_role(state, policy, actor, |role| group.has(role) || is_named && named.contains(&role))
+}
+
+fn has_role(state: &State, policy: &Policy, actor: Actor, fits: impl Fn(Role) -> bool) -> bool {
+    state.namespace_scope(policy.namespace).is_some_and(|scope| state.roles_on(actor, &scope).any(fits))
 }
 
 /// Whether the caller is a writer, with the rights of its token.
 pub(super) fn caller_is_writer(state: &State, policy: &Policy, context: &Context) -> bool {
     let Context { actor, now, .. } = *context;
     actor == Actor::System
-        || caller_is_one_of(state, &policy.writers, actor)
+        || caller_is_one_of(state, policy, &policy.writers, actor)
             && is_writer(state, policy, author_of(state, actor), now)
 }
 
@@ -99,21 +109,21 @@ pub(super) fn require_writer(
 }
 
 /// Whether the caller may set reviewers and publish by break-glass.
-pub(super) fn caller_is_operator(state: &State, actor: Actor) -> bool {
-    state.role_of(actor).is_some_and(|role| Role::OPERATORS.contains(&role))
+pub(super) fn caller_is_operator(state: &State, policy: &Policy, actor: Actor) -> bool {
+    has_role(state, policy, actor, |role| Role::OPERATORS.contains(&role))
 }
 
 /// Whether the caller is a reviewer.
 fn caller_is_reviewer(state: &State, policy: &Policy, actor: Actor, now: Timestamp) -> bool {
-    caller_is_one_of(state, &policy.reviewers, actor)
+    caller_is_one_of(state, policy, &policy.reviewers, actor)
         && is_reviewer(state, policy, author_of(state, actor), now)
 }
 
 /// Whether the caller is one of these. A token with a lower role than its user counts with its own role.
-fn caller_is_one_of(state: &State, group: &Reviewers, actor: Actor) -> bool {
+fn caller_is_one_of(state: &State, policy: &Policy, group: &Reviewers, actor: Actor) -> bool {
     let whole = |id| state.people.get(&id).map(|person| person.role) == state.role_of(actor);
     let named = actor_person(state, actor).is_some_and(|id| group.people.contains(&id) && whole(id));
-    named || state.role_of(actor).is_some_and(|role| group.has(role))
+    named || has_role(state, policy, actor, |role| group.has(role))
 }
 
 /// Rejects a caller who is not a reviewer.
@@ -132,7 +142,7 @@ pub(super) fn require_reviewer(
 }
 
 fn names_of(state: &State, group: &Reviewers) -> String {
-    let roles = group.roles.iter().map(|role| format!("the role {}", format!("{role:?}").to_lowercase()));
+    let roles = group.roles.iter().map(|role| format!("the role {role}"));
     let name = |person: &Person| person.name.to_string();
     let people = group.people.iter().filter_map(|id| state.people.get(id).map(name));
     let all: Vec<String> = roles.chain(people).collect();
@@ -142,10 +152,5 @@ fn names_of(state: &State, group: &Reviewers) -> String {
 impl Reviewers {
     fn has(&self, role: Role) -> bool {
         self.roles.contains(&role)
-    }
-
-    /// Whether a person with this role is one of them.
-    fn include(&self, id: PersonId, role: Role) -> bool {
-        self.has(role) || self.people.contains(&id)
     }
 }

@@ -65,7 +65,7 @@ pub(super) fn step(
     // During a rollout nothing else can be published, not even by break-glass. So operators may pause or
     // abort it without a review: no client gets new values by that.
     let is_stop = matches!(step, RolloutStep::Pause { .. } | RolloutStep::Abort { .. });
-    let stops = is_stop && caller_is_operator(state, context.actor);
+    let stops = is_stop && caller_is_operator(state, &policy, context.actor);
     if context.actor != Actor::System && !writes && !stops {
         require_reviewer(state, &policy, namespace, "control rollouts", context)?;
     }

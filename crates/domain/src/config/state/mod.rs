@@ -126,6 +126,8 @@ impl Namespace {
 /// The effective settings of a namespace, own and inherited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
+    /// Whose settings these are.
+    pub namespace: NamespaceId,
     /// Whether values may be written directly. The default is yes if no review is required.
     pub direct: bool,
     /// How many approvals a change needs.
@@ -206,6 +208,7 @@ impl Config {
         let Rules { direct, approvals, four_eyes, reviewers, .. } = Rules::of(parent, &chain);
         let writers = self.chain(id).find_map(|(_, found)| found.writers.clone());
         Policy {
+            namespace: id,
             direct,
             approvals,
             four_eyes,

@@ -69,5 +69,6 @@ pub const fn variant_index(event: &Event) -> usize {
         Event::PrefixesAssigned { .. } => 60,
         Event::Scheduler(_) => 61,
         Event::Volume(_) => 62,
+        Event::RolesSet { .. } => 63,
     }
 }

@@ -280,6 +280,7 @@ mod tests {
                 principal: "ann".into(),
                 member: Some("ann".parse().expect("a name")),
                 role: holdfast_api::TokenRole::Viewer,
+                roles: Vec::new(),
                 org: None,
                 token: Some(holdfast_types::TokenId::from_parts(Timestamp::from_ms(made), 1)),
                 expires: Some(Timestamp::from_ms(made + life)),

@@ -131,8 +131,7 @@ fn the_doctor_names_a_shared_certificate_and_a_taken_port(shop: &Shop) -> Outcom
     shop.wait_output(&["doctor"], |output| output.contains("ok         routes    1 in this org"))?;
     shop.deploy("beta", "beta", HTTP)?;
     shop.platform.run(&["certs", "upload", "--cert", "cert.pem", "--key", "key.pem"]);
-    let covers =
-        "tls alpha.shop.test of alpha/prod: its certificate also covers beta.shop.test of beta/prod:";
+    let covers = "tls alpha.shop.test of alpha/prod: its certificate for *.shop.test also covers a host of another environment:";
     let output = shop
         .wait_output(&["doctor"], |output| output.contains(covers) && output.contains(&format!(":{port}")))?;
     assert!(

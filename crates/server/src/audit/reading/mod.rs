@@ -174,14 +174,14 @@ fn may_fit(journal: &Arc<Journal>, seq: u64, filter: &Filter) -> Result<bool, Jo
 /// The last matching actions in the log, within the search limit of one page. Blocks.
 pub(crate) fn last_of_log(
     core: &Core,
+    head: EventId,
     last: usize,
     since: Option<Timestamp>,
     fits: impl Fn(&Envelope, &AuditRow) -> bool,
 ) -> Result<JournalPage, StartError> {
-    let head = core.state().head.get();
     let scan = |window: u64| {
-        let start = EventId::new(head.saturating_sub(window));
-        of_log(core, start, limits::AUDIT_SCAN, &fits).map(|page| (start, page))
+        let start = EventId::new(head.get().saturating_sub(window));
+        of_log(core, head, start, limits::AUDIT_SCAN, &fits).map(|page| (start, page))
     };
     // Most actions cause few events; the full window is only read if necessary.
     let (mut start, mut page) = scan(last as u64 * EVENTS_PER_ACTION)?;
@@ -198,15 +198,15 @@ pub(crate) fn last_of_log(
 /// Estimated events per action.
 const EVENTS_PER_ACTION: u64 = 16;
 
-/// Actions in the log after an event: one row for each request, and one for each event that a user caused without a
+/// Actions in the log between two events: one row for each request, and one for each event that a user caused without a
 /// request. Events of the platform itself are skipped. Blocks.
 pub(crate) fn of_log(
     core: &Core,
+    head: EventId,
     after: EventId,
     limit: usize,
     fits: impl Fn(&Envelope, &AuditRow) -> bool,
 ) -> Result<JournalPage, StartError> {
-    let head = core.state().head;
     let mut page =
         JournalPage { reached: after.get(), reached_event: after, end: head.get(), ..JournalPage::default() };
     let mut scanned = 0;
@@ -260,7 +260,8 @@ fn request_row(events: Vec<Envelope>, decided: &Envelope) -> Option<(Envelope, A
     let mut row = row(decided, *principal, kinds.join(" "), reason);
     row.request.id = Some(id);
     row.confirmation = events.iter().find_map(|envelope| confirmation(&envelope.event));
-    Some((decided.clone(), row))
+    // What it changed decides who may read it.
+    Some((events.into_iter().next_back().unwrap_or_else(|| decided.clone()), row))
 }
 
 /// The row of an event that a user caused without a request.

@@ -16,7 +16,6 @@ use super::{
         audit::{self, Attempt},
         authorization::Caller,
     },
-    permissions::Permission,
     request_fingerprint::canonicalise,
     response::{ApiError, Result, refused},
 };
@@ -132,7 +131,7 @@ impl Confirmations {
         request: &RawRequest,
         preview: ActionPreview,
     ) -> Result<Explained> {
-        caller.must(Permission::Guarded)?;
+        caller.must_guard()?;
         let fields: ConfirmationFields = request.json()?;
         bounded(&fields)?;
         let bound = bound(&preview)?;
@@ -186,7 +185,7 @@ impl Confirmations {
         request: &RawRequest,
         preview: &ActionPreview,
     ) -> Result<Confirmed> {
-        caller.must(Permission::Guarded)?;
+        caller.must_guard()?;
         match self.judged(caller, request, preview) {
             Ok(confirmed) => Ok(confirmed),
             Err(refused) if refused.problem.code == Code::ConfirmationRequired => Err(refused),
@@ -223,7 +222,7 @@ impl Confirmations {
     /// Writes to the journal that an action with a token was denied.
     pub(crate) async fn denied(&self, caller: &Caller, request: &RawRequest, act: &str, problem: &Problem) {
         if wants_explanation(request)
-            || !caller.may(Permission::Guarded)
+            || caller.must_guard().is_err()
             || !request.parts.headers.contains_key(routes::CONFIRM)
         {
             return;

@@ -8,14 +8,12 @@ use crate::{
     http::sessions,
     http::{
         ApiError, Http, Permission, Result, Shared, inflight_requests, missing,
-        permissions::{self, PermissionRoles as _},
-        refused,
-        response::PendingProblem,
+        permissions::PermissionRoles as _, refused, response::PendingProblem,
     },
 };
 use axum::{
     extract::{FromRequestParts, MatchedPath, Request},
-    http::{Extensions, HeaderMap, header, request::Parts},
+    http::{Extensions, HeaderMap, Uri, header, request::Parts},
     middleware::Next,
     response::{IntoResponse, Response},
 };
@@ -40,6 +38,8 @@ pub(crate) struct Caller {
     pub(crate) judged: EventId,
     /// None without a session, and for a session on another server.
     pub(crate) session: Option<sessions::Key>,
+    /// What the called operation needs.
+    pub(crate) permission: Permission,
 }
 
 /// What authenticates a caller.
@@ -69,10 +69,11 @@ impl Credential {
 /// The kinds of callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Principal {
-    /// A user or a program, in one org.
+    /// A user or a program.
     Person {
-        /// One of [`permissions::PEOPLE`].
+        /// Its highest role on any scope.
         role: Role,
+        /// The org that it belongs to.
         org: OrgId,
     },
     /// A node, which may act for itself only.
@@ -80,13 +81,15 @@ pub(crate) enum Principal {
 }
 
 impl Caller {
-    /// The org with this name, if it is the caller's. Other orgs give the same error as missing ones.
+    /// A caller that was authenticated against this state.
+    pub(crate) const fn new(by: Credential, who: Principal, state: &Decided) -> Self {
+        Self { by, who, session: None, judged: state.head, permission: Permission::Own }
+    }
+
+    /// The org that a path names. The authorization layer has checked the caller against it.
     pub(crate) fn org(&self, state: &Decided, name: &str) -> Result<OrgId> {
         let id = name.parse::<Name>().ok().and_then(|name| state.org_names.get(&name).copied());
-        match (id, self.who) {
-            (Some(id), Principal::Person { org, .. }) if id == org => Ok(id),
-            _ => Err(missing(format_args!("org {name}"))),
-        }
+        id.ok_or_else(|| missing(format_args!("org {name}")))
     }
 
     /// The org of a user or program.
@@ -105,46 +108,11 @@ impl Caller {
         }
     }
 
-    /// Whether its role has a permission.
-    pub(crate) fn may(&self, permission: Permission) -> bool {
-        matches!(self.who,Principal::Person{role,..}if permission.is_of(role))
-    }
-
-    /// Fails if its role lacks a permission.
-    pub(crate) fn must(&self, permission: Permission) -> Result<()> {
-        let Principal::Person { role, .. } = self.who else {
-            let detail = "a node credential is valid only for that node's own paths";
-            return Err(refused(Code::Forbidden, detail));
-        };
-        if permission.is_of(role) {
-            return Ok(());
-        }
-        let detail = format!(
-            "the role {} may not do this; it requires {}",
-            permissions::name(role),
-            permission.holders()
-        );
-        // The smallest of them that includes the current role.
-        let fits = |given: &&Role| permissions::covers(**given, role);
-        let given =
-            permission.roles().iter().rev().find(fits).map_or("owner", |given| permissions::name(*given));
-        let hint = format!(
-            "ask an owner or admin for the role: holdfast users set NAME --role {given}; then log in again \
-             (or for a token: holdfast tokens create NAME --role {given})"
-        );
-        Err(refused(Code::Forbidden, detail).with_hint(hint))
-    }
-
-    /// Fails if it may not assign or remove this role.
-    pub(crate) fn must_cover(&self, given: Role) -> Result<()> {
+    /// Fails unless one of its roles may run guarded actions. The authorization layer has checked where.
+    pub(crate) fn must_guard(&self) -> Result<()> {
         match self.who {
-            Principal::Person { role, .. } if permissions::covers(role, given) => Ok(()),
-            Principal::Person { role, .. } => {
-                let (grantor, given) = (permissions::name(role), permissions::name(given));
-                let detail = format!("the role {grantor} may not grant or revoke the role {given}");
-                Err(refused(Code::Forbidden, detail))
-            }
-            Principal::Node(_) => Err(refused(Code::Forbidden, "a node may not grant roles")),
+            Principal::Person { role, .. } if Permission::Guarded.is_of(role) => Ok(()),
+            _ => Err(refused(Code::Forbidden, format!("this requires {}", Permission::Guarded.holders()))),
         }
     }
 
@@ -214,6 +182,9 @@ impl Caller {
         if self.session.is_some_and(|key| !http.sessions.lives(&key, http.core.steady())) {
             return false;
         }
+        if state.granted(self.actor()).is_some_and(|granted| granted.reduced > self.judged) {
+            return false;
+        }
         match self.by {
             Credential::Token(id) => state.tokens.get(&id).is_some_and(|token| {
                 token.lives(now) && matches!(of_token(&state,token),Ok(who)if who==self.who)
@@ -268,7 +239,7 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
         }
     };
     let current = forwarding::current(http);
-    let authorized = authenticated(http, operation, request.headers(), request.extensions());
+    let authorized = authenticated(http, operation, request.uri(), request.headers(), request.extensions());
     let caller = authorized.as_ref().ok().copied().flatten();
     let response = match authorized {
         Ok(caller) => {
@@ -293,13 +264,14 @@ async fn forward(
     request_id: Option<RequestId>,
     request: Request,
 ) -> std::result::Result<Box<Request>, Box<Response>> {
-    let saved = request_id.map(|id| (id, request.headers().clone(), request.extensions().clone()));
+    let saved = request_id
+        .map(|id| (id, request.uri().clone(), request.headers().clone(), request.extensions().clone()));
     match forwarding::dispatch(http, operation, request).await {
         Ok(forwarding::Dispatch::Here(request)) => Ok(request),
         Ok(forwarding::Dispatch::Answered(response)) => Err(response),
         Err(mut refused) => {
-            if let Some((id, headers, extensions)) = saved {
-                let caller = authenticated(http, operation, &headers, &extensions).ok().flatten();
+            if let Some((id, uri, headers, extensions)) = saved {
+                let caller = authenticated(http, operation, &uri, &headers, &extensions).ok().flatten();
                 inflight_requests::recall(http, caller.as_ref(), id, &mut refused.problem);
             }
             Err(Box::new(refused.into_response()))
@@ -323,20 +295,24 @@ fn with_outcome(
 fn authenticated(
     http: &Http,
     operation: &Declared,
+    uri: &Uri,
     headers: &HeaderMap,
     extensions: &Extensions,
 ) -> Result<Option<Caller>> {
     if operation.access == Access::Open {
         return Ok(None);
     }
-    let caller = match sessions::authenticated(http, extensions) {
+    let mut caller = match sessions::authenticated(http, extensions) {
         Some(session_caller) => session_caller?,
         None => authenticate(&http.core.state(), headers, http.core.now())?,
     };
     http.rate_limiter.take(caller.actor())?;
     match operation.access {
         Access::Open => {}
-        Access::May(permission) => caller.must(permission)?,
+        Access::May(permission) => {
+            caller.permission = permission;
+            caller.must_call(&http.core.state(), operation, uri.path())?;
+        }
         Access::Node => drop(caller.node()?),
     }
     Ok(Some(caller))
@@ -380,20 +356,20 @@ pub(crate) fn bearer_of(state: &Decided, id: TokenId, now: Timestamp) -> Result<
         let why = format!("the token expired at {end} (server time: {now})");
         return Err(unauthenticated(&why, NEW_TOKEN));
     }
-    Ok(Caller { by: Credential::Token(id), who: of_token(state, token)?, session: None, judged: state.head })
+    Ok(Caller::new(Credential::Token(id), of_token(state, token)?, state))
 }
 
 /// The owner of a token. A token of a user is invalid once its role exceeds that of the user.
 fn of_token(state: &Decided, token: &Token) -> Result<Principal> {
     if let Some(Holder::Person(id)) = token.holder {
         let holder = state.people.get(&id).filter(|person| person.is_present());
-        if !holder.is_some_and(|person| permissions::covers(person.role, token.role)) {
+        if !holder.is_some_and(|person| person.granted.roles.values().any(|role| role.covers(token.role))) {
             let detail = "the token is invalid: its role exceeds its user's current role";
             return Err(refused(Code::Forbidden, detail));
         }
     }
     match (token.role, token.org, token.node) {
-        (role, Some(org), _) if permissions::PEOPLE.contains(&role) => Ok(Principal::Person { role, org }),
+        (role, Some(org), _) if Role::PEOPLE.contains(&role) => Ok(Principal::Person { role, org }),
         (Role::Node, _, Some(node)) => Ok(Principal::Node(node)),
         _ => Err(refused(Code::Forbidden, "a join token can only be used to join a machine")),
     }

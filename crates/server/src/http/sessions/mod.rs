@@ -129,12 +129,13 @@ struct Session {
     /// In monotonic time, like `used`.
     opened: Timestamp,
     used: Timestamp,
+    org: Option<Name>,
 }
 
 impl Session {
     fn new(http: &Shared, by: Credential, is_reauthentication: bool) -> Self {
         let now = http.core.steady();
-        Self { by, is_reauthentication, opened: now, used: now }
+        Self { by, is_reauthentication, opened: now, used: now, org: None }
     }
 
     fn lives(&self, now: Timestamp) -> bool {
@@ -164,6 +165,8 @@ pub struct ActiveSession {
     by: Credential,
     /// Whether it may create tokens, users and roles now.
     pub is_reauthenticated: bool,
+    /// The org that its user has selected in the console.
+    pub org: Option<Name>,
 }
 
 impl ActiveSession {
@@ -214,7 +217,13 @@ impl Sessions {
             key,
             by: session.by,
             is_reauthenticated: session.is_reauthentication && is_recent,
+            org: session.org.clone(),
         })
+    }
+
+    /// Sets the org that the console shows to a session.
+    pub(crate) fn select_org(&self, session: &ActiveSession, org: Option<Name>) {
+        self.0.lock().entry(session.key).and_modify(|session| session.org = org);
     }
 
     /// Ends a session, if there is one.
@@ -254,7 +263,9 @@ pub(crate) fn authenticate(http: &Http, row: &Declared, request: &mut Request) -
     }
     if row.needs_reauthentication && !session.is_reauthenticated {
         Attempt::is_of(request.extensions(), session.owner());
-        caller(&http.core.state(), session.by, http.core.now())?.must(permission)?;
+        let state = http.core.state();
+        let caller = Caller { permission, ..caller(&state, session.by, http.core.now())? };
+        caller.must_call(&state, row, request.uri().path())?;
         let problem = Problem::new(Code::LoginRequired, "creating a token, user or role needs a new login");
         let hint = format!("log in again, and repeat this within {REAUTHENTICATION_TTL}");
         return Err(problem.with_hint(hint).into());
@@ -297,7 +308,7 @@ fn caller(state: &Decided, by: Credential, now: Timestamp) -> Result<Caller> {
         Credential::Session { person, proof } => {
             let user = user_of(state, person, proof).ok_or_else(session_ended)?;
             let who = Principal::Person { role: user.role, org: user.org };
-            Ok(Caller { by, who, session: None, judged: state.head })
+            Ok(Caller::new(by, who, state))
         }
     }
 }
@@ -444,6 +455,7 @@ pub(crate) async fn open(http: &Http, body: &LoginRequest, parts: &Parts) -> Res
         person: id,
         name: person.name.clone(),
         role,
+        org: state.orgs.get(&person.org).map(|org| org.name.clone()),
         csrf,
         idle: SESSION_IDLE,
         ends: http.core.now().plus(SESSION_TTL),
@@ -490,7 +502,7 @@ mod tests {
 
     fn session(person: u128, used: Timestamp) -> Session {
         let by = Credential::Session { person: PersonId::from_u128(person), proof: EventId::new(1) };
-        Session { by, is_reauthentication: false, opened: NOW, used }
+        Session { org: None, by, is_reauthentication: false, opened: NOW, used }
     }
 
     fn bearer(token: u128, used: Timestamp) -> Session {

@@ -25,11 +25,15 @@ pub(crate) async fn apply(
     request: RawRequest,
 ) -> Result<Response> {
     let org = caller.org(&http.core.state(), &org)?;
+    let body = || {
+        let (state, body) = (http.core.state(), request.json::<ApplyRequest>()?);
+        caller.must_reach(&state, state.named_env_scope(org, &body.manifest.app, &body.env)).map(|()| body)
+    };
     if query.plan {
-        return Ok(plan(&http, &caller, org, request.json()?).await?.into_response());
+        return Ok(plan(&http, &caller, org, body()?).await?.into_response());
     }
     let receipt = write::once(&http, &caller, &request, async |submission| {
-        let request: ApplyRequest = request.json()?;
+        let request = body()?;
         check(&request.manifest)?;
         let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
         submission.precondition.check(version)?;

@@ -5,7 +5,7 @@ pub(crate) mod delete;
 use crate::http::{Caller, FromPath, PathParams, Read, Result, missing};
 use holdfast_api::{AppRow, Page};
 use holdfast_domain::State;
-use holdfast_types::{AppId, Name, OrgId};
+use holdfast_types::{AppId, Name, OrgId, RoleScope};
 
 /// An app that a path names.
 pub(crate) struct AppRef {
@@ -28,17 +28,23 @@ impl FromPath for AppRef {
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<AppRow>> {
     // By name: a deleted app has none, even if its instances are still running.
     let of_org = read.state.app_names.iter().filter(|((of, _), _)| *of == org);
-    Ok(read.page(of_org.filter_map(|((_, name), id)| Some((name.to_string(), row(&read.state, *id)?)))))
+    Ok(read.page(of_org.filter_map(|((_, name), id)| Some((name.to_string(), row(&read, *id)?)))))
 }
 
 /// `GET …/apps/{app}`
 pub(crate) async fn show(read: Read, app: AppRef) -> Result<AppRow> {
-    row(&read.state, app.id).ok_or_else(|| missing(format_args!("app {}", app.name)))
+    row(&read, app.id).ok_or_else(|| missing(format_args!("app {}", app.name)))
 }
 
-fn row(state: &State, id: AppId) -> Option<AppRow> {
+/// An app with the environments that the caller may read; none if it has no role on any part of the app.
+fn row(Read { state, caller, .. }: &Read, id: AppId) -> Option<AppRow> {
     let app = state.apps.get(&id)?;
-    let envs = state.env_names.keys().filter(|(of, _)| *of == id).map(|(_, name)| name.clone()).collect();
     let org = state.orgs.get(&app.org)?.name.clone();
+    caller.reaches_into(state, &RoleScope::App(org.clone(), app.name.clone())).then_some(())?;
+    let envs = state
+        .env_names
+        .iter()
+        .filter(|((of, _), env)| *of == id && caller.reaches(state, state.env_scope(**env)));
+    let envs = envs.map(|((_, name), _)| name.clone()).collect();
     Some(AppRow { id, org, name: app.name.clone(), created: id.time(), envs })
 }

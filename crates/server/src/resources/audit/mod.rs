@@ -11,9 +11,10 @@
 //!
 //! A cursor has the position in each source, so no line is missed or repeated, even if a server was unreachable.
 
-use super::events;
+use super::events::Visibility;
 use crate::http::{
-    ApiError, Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused, streams,
+    ApiError, Caller, Http, Permission, Producer, Query, Result, Stopping, StreamPermit, Versioned, refused,
+    scopes, streams,
 };
 use crate::{
     audit::{Filter, JournalPage, JournalRequest, JournalResponse, last_of_log, of_log},
@@ -29,8 +30,8 @@ use bytes::Bytes;
 use holdfast_api::{
     AuditJournal, AuditNews, AuditPage, AuditQuery, AuditRow, AuditVerified, Code, Page, Problem, routes,
 };
-use holdfast_domain::State as Decided;
-use holdfast_types::{DurationMs, EventId, NodeId, PersonId, RequestId, TokenId, limits};
+use holdfast_domain::{Actor, Envelope, State as Decided};
+use holdfast_types::{DurationMs, EventId, NodeId, RequestId, RoleScope, limits};
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt,
@@ -154,19 +155,22 @@ impl Reader {
         let state = self.http.core.state();
         let Merged { mut rows, more, start, earlier } =
             merge(sources, wanted, last.is_some(), &mut self.cursor);
-        rows.retain(|(_, row)| is_visible(&state, &self.caller, row));
+        rows.retain(|(source, row)| source.is_none() || is_visible(&state, &self.caller, row));
         Ok(Merged { rows, more, start, earlier })
     }
 
     async fn log(&self, wanted: usize, last: Option<usize>) -> Result<JournalPage> {
-        let (core, caller, filter) = (self.http.core.clone(), self.caller, self.filter.clone());
-        let (state, cursor) = (core.state(), EventId::new(self.cursor.event));
+        let (core, filter, cursor) =
+            (self.http.core.clone(), self.filter.clone(), EventId::new(self.cursor.event));
+        let visible = Visibility::of(&self.http, self.caller).await?;
         let read = tokio::task::spawn_blocking(move || {
-            let matches =
-                |envelope: &_, row: &_| events::is_visible(&state, &caller, envelope) && filter.fits(row);
+            let matches = |envelope: &Envelope, row: &_| {
+                visible.has(envelope) && visible.has_verdict(&envelope.event) && filter.fits(row)
+            };
+            let head = visible.state.head;
             match last {
-                Some(last) => last_of_log(&core, last, filter.since, matches),
-                None => of_log(&core, cursor, wanted, matches),
+                Some(last) => last_of_log(&core, head, last, filter.since, matches),
+                None => of_log(&core, head, cursor, wanted, matches),
             }
         });
         let unreadable = |why: String| {
@@ -368,14 +372,16 @@ async fn query_journal(
     }
 }
 
-/// Whether a caller may see a row. Those of other orgs are hidden.
+/// Whether a caller may see a line of a journal: it audits the scope that the request named or, if that is none, all scopes
+/// of the actor.
 fn is_visible(state: &Decided, caller: &Caller, row: &AuditRow) -> bool {
-    let Ok(own) = caller.own_org() else { return false };
+    let scope = scopes::of_path(&row.request.path);
     // The id of a service principal is followed by its scopes.
     let id = row.actor.split(' ').next().unwrap_or_default();
-    let token = id.parse::<TokenId>().ok().and_then(|id| state.tokens.get(&id)?.org);
-    let person = id.parse::<PersonId>().ok().and_then(|id| Some(state.people.get(&id)?.org));
-    token.or(person).is_none_or(|org| org == own)
+    let actor = || id.parse().map(Actor::Token).or_else(|_| id.parse().map(Actor::Person)).ok();
+    caller.may(state, Permission::ReadAccess, &scope)
+        || scope == RoleScope::Cluster
+            && actor().is_some_and(|actor| caller.oversees(state, Permission::ReadAccess, actor))
 }
 
 /// An open stream.

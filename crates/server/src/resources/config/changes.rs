@@ -1,12 +1,13 @@
 //! Changes of configuration: draft, review, publish.
 //!
 //! The role decides who may write. Who may approve and publish depends on the namespace's settings, which the domain
-//! checks; so the routes are open to all users of the org.
+//! checks; so the routes are open to every role on the namespace.
 
 use super::{NamespaceRef, find_namespace, next_steps, rollouts, unconditional};
 use super::{change_to_api, from_api};
 use crate::http::{
-    ActionPreview, ApiError, Caller, GuardedAction, Http, Path, Query, Read, Result, Versioned, Write,
+    ActionPreview, ApiError, Caller, GuardedAction, Http, Path, Permission, Query, Read, Result, Versioned,
+    Write,
     confirmation::Reason,
     guarded_action::{bound, proof},
     missing, read, refused, submission,
@@ -38,6 +39,9 @@ async fn view(http: &Http, state: &Decided) -> Configs {
 pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<ChangeRow>> {
     let Read { http, caller, state, query, .. } = read;
     let past = view(&http, &state).await;
+    if let Some(path) = &query.namespace {
+        caller.must_reach(&state, state.named_namespace_scope(org, path))?;
+    }
     let only = query.namespace.as_ref().map(|path| find_namespace(&state, org, path.as_str()));
     let only = only.transpose()?.map(|namespace| namespace.id);
     let invalid_cursor =
@@ -53,7 +57,7 @@ pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<Ch
             open.is_some_and(|open| holdfast_domain::can_approve(&state, open, caller.actor(), now))
         };
         before.is_none_or(|before| *id < before)
-            && state.config.owners.get(&found.namespace) == Some(&org)
+            && is_shown(&state, &past, &caller, org, found.namespace)
             && only.is_none_or(|only| found.namespace == only)
             && (!query.open || is_open)
             && (!query.mine || is_mine())
@@ -73,6 +77,15 @@ pub(crate) async fn list(read: Read<ChangesQuery>, org: OrgId) -> Result<Page<Ch
     Ok(Page { rows, next })
 }
 
+/// Whether a namespace, which may be deleted, is in this org and the caller may read it.
+fn is_shown(state: &Decided, past: &Configs, caller: &Caller, org: OrgId, namespace: NamespaceId) -> bool {
+    let path = state.config.namespaces.get(&namespace).map(|found| &found.path);
+    let path = path.or_else(|| Some(&past.namespaces.get(&namespace)?.path));
+    let scope = path.and_then(|path| state.named_namespace_scope(org, path));
+    state.config.owners.get(&namespace) == Some(&org)
+        && scope.is_some_and(|scope| caller.may(state, Permission::Read, &scope))
+}
+
 fn no_change(id: &str) -> ApiError {
     missing(format_args!("change {id}"))
 }
@@ -88,7 +101,7 @@ pub(crate) async fn show(
     let (org, past) = (caller.org(&state, &org)?, view(&http, &state).await);
     let id: ChangeId = change.parse().map_err(|_| no_change(&change))?;
     let stored = past.changes.get(&id).cloned();
-    let stored = stored.filter(|stored| state.config.owners.get(&stored.namespace) == Some(&org));
+    let stored = stored.filter(|stored| is_shown(&state, &past, &caller, org, stored.namespace));
     let stored = stored.ok_or_else(|| no_change(&change))?;
     let row = change_to_api::change(&state, &past, id, http.core.now()).ok_or_else(|| no_change(&change))?;
     let (head, tag, steps) = (state.head, row.event, change_to_api::steps(&state, &stored));
@@ -132,21 +145,22 @@ pub(crate) async fn draft(write: Write<DraftRequest>, namespace_ref: NamespaceRe
 fn open<'s>(
     http: &Http,
     state: &'s Decided,
+    caller: &Caller,
     org: OrgId,
     change: &str,
 ) -> Result<(ChangeId, &'s Arc<Change>, &'s Arc<Namespace>)> {
     let id: ChangeId = change.parse().map_err(|_| no_change(change))?;
-    let is_own = |namespace: &NamespaceId| state.config.owners.get(namespace) == Some(&org);
+    let past = http.core.with_views(|views| views.config().clone());
+    let is_own = |namespace: &NamespaceId| is_shown(state, &past, caller, org, *namespace);
     let stored = state.config.changes.get(&id).filter(|stored| is_own(&stored.namespace));
     if let Some(stored) = stored
         && let Some(namespace) = state.config.namespaces.get(&stored.namespace)
     {
+        caller.must_reach(state, state.namespace_scope(stored.namespace))?;
         return Ok((id, stored, namespace));
     }
-    let closed = http.core.with_views(|views| {
-        let closed = views.config().changes.get(&id).filter(|closed| is_own(&closed.namespace))?;
-        Some((closed.clone(), views.config().namespaces.get(&closed.namespace)?.path.clone()))
-    });
+    let closed = past.changes.get(&id).filter(|closed| is_own(&closed.namespace));
+    let closed = closed.and_then(|closed| Some((closed, &past.namespaces.get(&closed.namespace)?.path)));
     let (closed, path) = closed.ok_or_else(|| no_change(change))?;
     let detail = match closed.release {
         Some(release) => format!("change {id} of {path} is published: it is release {release}"),
@@ -164,7 +178,7 @@ fn step<T>(
     org: OrgId,
     make: impl FnOnce(&Decided, &Change, T) -> Result<ChangeStep>,
 ) -> Step {
-    let (id, stored, namespace) = open(&write.http, &write.state, org, &write.path["change"])?;
+    let (id, stored, namespace) = open(&write.http, &write.state, &write.caller, org, &write.path["change"])?;
     let checked = write.precondition.check(Some(stored.changed));
     let step = checked.and_then(|()| make(&write.state, stored, write.body));
     let step = step.map_err(|refused| refused.about(&namespace.path))?;
@@ -239,7 +253,7 @@ pub(crate) async fn publish_in_stages(write: Write<StagedPublishRequest>, org: O
 /// `POST …/changes/{change}/break-glass`: publishes without approval.
 pub(crate) async fn break_glass(write: Write<ActRequest>, org: OrgId) -> Result<GuardedAction> {
     let (http, state) = (&write.http, &write.state);
-    let (id, stored, namespace) = open(http, state, org, &write.path["change"])?;
+    let (id, stored, namespace) = open(http, state, &write.caller, org, &write.path["change"])?;
     let about = |refused: ApiError| refused.about(&namespace.path);
     write.precondition.check(Some(stored.changed)).map_err(about)?;
     let shown = Content::of_change(state, id);

@@ -4,7 +4,7 @@ use crate::http;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::{EditBody, NamespaceSettings, PutBody, ReviewersBody, SettingName, ValueBody, exact_json};
 use holdfast_domain::{
-    State,
+    Actor, State,
     config::{Edit, Expect, InvalidValue, Put, Reviewers, Setting, Settings, Value},
     state::{Change, Entry},
 };
@@ -28,9 +28,16 @@ pub(crate) fn settings(
 }
 
 fn of_reviewers(state: &State, org: OrgId, given: ReviewersBody) -> Result<Reviewers, Name> {
+    let org = state.org_scope(org);
     let member = |name: Name| -> Result<PersonId, Name> {
         let found = state.person_names.get(&name).copied();
-        found.filter(|id| state.people.get(id).is_some_and(|person| person.org == org)).ok_or(name)
+        found
+            .filter(|id| {
+                state
+                    .roles_of(Actor::Person(*id))
+                    .any(|(scope, _)| org.as_ref().is_some_and(|org| org.contains(scope)))
+            })
+            .ok_or(name)
     };
     let people = given.people.into_iter().map(member).collect::<Result<_, Name>>()?;
     Ok(Reviewers { roles: given.roles.into_iter().map(http::permissions::from_api).collect(), people })

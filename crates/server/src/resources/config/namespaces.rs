@@ -5,7 +5,7 @@ use super::from_api::setting;
 use super::{NamespaceRef, VersionedNamespace, expected_change};
 use crate::config::to_api;
 use crate::http::{
-    ActionPreview, ApiError, Confirm, GuardedAction, Read, Result, Write,
+    ActionPreview, ApiError, Caller, Confirm, GuardedAction, Permission, Read, Result, Write,
     guarded_action::{bound, proof},
     missing,
 };
@@ -24,7 +24,11 @@ use std::{collections::BTreeSet, sync::Arc};
 /// `GET …/config`
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<NamespaceRow>> {
     let state = &read.state;
-    let of_org = state.config.paths.iter().filter(|((of, _), _)| *of == org);
+    let of_org = state
+        .config
+        .paths
+        .iter()
+        .filter(|((of, _), id)| *of == org && read.caller.reaches(state, state.namespace_scope(**id)));
     // Rows are only created for the page: each looks up inherited settings.
     let Page { rows, next } = read.page(of_org.map(|((_, path), id)| (path.to_string(), *id)));
     let namespaces = rows.into_iter().filter_map(|id| Some((id, state.config.namespaces.get(&id)?)));
@@ -37,7 +41,9 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<NamespaceRow>> {
 /// `POST …/config`
 pub(crate) async fn create(write: Write<NamespaceRequest>, org: OrgId) -> Result<ConfigCommand> {
     let (state, NamespaceRequest { path, inherits, description, settings }) = (&write.state, write.body);
-    let inherits = inherits.map_or(Ok(Inherits::Front), |from| from_path(state, org, &from))?;
+    write.caller.must_reach(state, state.named_namespace_scope(org, &path))?;
+    let inherits =
+        inherits.map_or(Ok(Inherits::Front), |from| from_path(state, &write.caller, org, &from))?;
     let (settings, writers) = of_org(state, org, settings)?;
     let (description, settings) = (description.into(), Arc::new(settings));
     Ok(ConfigCommand::CreateNamespace { org, path, inherits, description, settings, writers })
@@ -55,8 +61,11 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     let NamespaceChange { inherits, description, settings, inherit } = write.body;
     let (settings, writers) = of_org(state, org, settings)?;
     let front = inherit.contains(&SettingName::Inherits).then_some(Inherits::Front);
+    if let Some(path) = front.and(namespace.record.path.front()) {
+        from_path(state, &write.caller, org, &path)?;
+    }
     let change = holdfast_domain::config::NamespaceChange {
-        inherits: inherits.map(|from| from_path(state, org, &from)).transpose()?.or(front),
+        inherits: inherits.map(|from| from_path(state, &write.caller, org, &from)).transpose()?.or(front),
         description: description.map(Into::into),
         settings: Some(Arc::new(settings)),
         writers,
@@ -66,7 +75,10 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     Ok(ConfigCommand::SetNamespace { namespace: namespace.id, change })
 }
 
-fn from_path(state: &Decided, org: OrgId, path: &NamespacePath) -> Result<Inherits> {
+/// A namespace to inherit from. The caller must be able to read it, since its values will show.
+fn from_path(state: &Decided, caller: &Caller, org: OrgId, path: &NamespacePath) -> Result<Inherits> {
+    let scope = state.named_namespace_scope(org, path);
+    scope.map_or(Ok(()), |scope| caller.must(state, Permission::Read, &scope))?;
     let found = state.config.at(org, path);
     found.map(|(id, _)| Inherits::From(id)).ok_or_else(|| missing(format_args!("namespace {path}")))
 }

@@ -19,7 +19,7 @@ pub(crate) fn of(http: &Http, caller: &Caller, state: &Decided, id: ChangeId) ->
     let now = http.core.now();
     let row = |(step, taken): (&str, ChangeStep)| {
         let command = Command::Config(ConfigCommand::Change { change: id, step: taken });
-        let why_not = match check_permission(caller, step) {
+        let why_not = match check_permission(state, caller, change, step) {
             Err(refused) => Some(refused.problem.detail.clone()),
             Ok(()) => predicted_rejection(caller, state, &command, now),
         };
@@ -29,8 +29,9 @@ pub(crate) fn of(http: &Http, caller: &Caller, state: &Decided, id: ChangeId) ->
 }
 
 /// The permission that the route requires.
-fn check_permission(caller: &Caller, step: &str) -> Result<()> {
-    caller.must(if step == "submit" { Permission::Configure } else { Permission::Review })
+fn check_permission(state: &Decided, caller: &Caller, change: &Change, step: &str) -> Result<()> {
+    let permission = if step == "submit" { Permission::Configure } else { Permission::Review };
+    Caller { permission, ..*caller }.must_reach(state, state.namespace_scope(change.namespace))
 }
 
 /// The steps that the life cycle allows now.

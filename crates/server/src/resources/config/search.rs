@@ -5,7 +5,7 @@ use super::{
     values::{PageBuilder, ValueFilter},
 };
 use crate::config::to_api::row;
-use crate::http::{Read, Result};
+use crate::http::{Caller, Read, Result};
 use holdfast_api::{Page, SearchQuery, ValueRow, ValuesQuery};
 use holdfast_domain::{State as Decided, state::Reader};
 use holdfast_types::{ConfigKey, NamespacePath, OrgId};
@@ -13,12 +13,12 @@ use std::ops::Bound;
 
 /// `GET /v1/orgs/{org}/values`
 pub(crate) async fn find(read: Read<SearchQuery>, org: OrgId) -> Result<Page<ValueRow>> {
-    search_values(&read.state, org, read.query)
+    search_values(&read.state, &read.caller, org, read.query)
 }
 
 /// A page of matches, sorted by namespace and key, with the same limits as a page of one namespace. The cursor is the
 /// last searched position, like `shop/prod db/pool`.
-fn search_values(state: &Decided, org: OrgId, query: SearchQuery) -> Result<Page<ValueRow>> {
+fn search_values(state: &Decided, caller: &Caller, org: OrgId, query: SearchQuery) -> Result<Page<ValueRow>> {
     let SearchQuery { cursor, limit, search, tag, at_least: _ } = query;
     let last =
         cursor.as_deref().map(|cursor| parse_cursor(cursor).ok_or_else(|| no_cursor(cursor))).transpose()?;
@@ -27,7 +27,9 @@ fn search_values(state: &Decided, org: OrgId, query: SearchQuery) -> Result<Page
     let mut last_scanned = None;
     let is_left = |path: &NamespacePath| last.as_ref().is_none_or(|(last, _)| path >= last);
     for ((_, path), id) in state.config.paths.iter().filter(|((of, path), _)| *of == org && is_left(path)) {
-        let Some(namespace) = state.config.namespaces.get(id) else { continue };
+        let namespace =
+            state.config.namespaces.get(id).filter(|_| caller.reaches(state, state.namespace_scope(*id)));
+        let Some(namespace) = namespace else { continue };
         let after = match &last {
             Some((at, key)) if at == path => Bound::Excluded(key.as_str()),
             _ => Bound::Unbounded,

@@ -44,7 +44,8 @@ impl FromPath for EnvironmentRef {
 
 /// `GET …/envs`
 pub(crate) async fn list(read: Read, app: AppRef) -> Result<Page<EnvRow>> {
-    let of_app = read.state.env_names.iter().filter(|((of, _), _)| *of == app.id);
+    let of_app =
+        read.state.env_names.iter().filter(|((of, _), id)| *of == app.id && read.shows(app.org, **id));
     Ok(read.page(of_app.filter_map(|((_, name), id)| Some((name.to_string(), row(&read.state, *id, &app)?)))))
 }
 

@@ -19,7 +19,7 @@ use holdfast_types::{
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RouteRow>> {
     let (state, core) = (&read.state, &read.http.core);
     let (plan, observed) = (edge_plan(state, &core.cluster_id()), core.heartbeats().snapshot());
-    let of_org = state.routes.iter().filter(|(_, route)| state.org_of(route.env) == Some(org));
+    let of_org = state.routes.iter().filter(|(_, route)| read.shows(org, route.env));
     Ok(read.page(
         of_org.filter_map(|(id, route)| Some((id.to_string(), row(state, &plan, &observed, *id, route)?))),
     ))

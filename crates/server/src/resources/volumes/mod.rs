@@ -25,7 +25,7 @@ use holdfast_domain::{
     volumes::{Rooms, Volume, VolumeCommand},
 };
 use holdfast_types::{
-    Name, OrgId, VolumeId,
+    Name, OrgId, RoleScope, VolumeId,
     manifest::{self, Manifest},
 };
 use std::sync::Arc;
@@ -63,8 +63,12 @@ impl FromPath for VolumeName {
         let (env, text) = (EnvironmentRef::find(state, caller, path)?, &path["volume"]);
         let by_id = || {
             let id = text.parse().ok()?;
-            // The backups of a deleted environment are reached through any other of the org.
-            let is_orphan = |volume: &Volume| volume.org == env.org && !state.envs.contains_key(&volume.env);
+            // The backups of a deleted environment are reached through any other of the org, with a role on both.
+            let is_orphan = |volume: &Volume| {
+                volume.org == env.org
+                    && !state.envs.contains_key(&volume.env)
+                    && caller.reaches(state, scope_of(state, volume))
+            };
             let volume = state.volumes.get(id).filter(|volume| volume.env == env.id || is_orphan(volume))?;
             Some((volume.name.clone(), volume.replica, Some(id)))
         };
@@ -75,6 +79,12 @@ impl FromPath for VolumeName {
         let (name, replica, id) = by_id().or_else(by_name).ok_or_else(|| no_volume(&env, path))?;
         Ok(Self { env, name, replica, id })
     }
+}
+
+/// The scope of a volume's environment, also if that was deleted.
+fn scope_of(state: &State, volume: &Volume) -> Option<RoleScope> {
+    let (app, env) = to_api::app_and_env(volume)?;
+    state.named_env_scope(volume.org, &app, &env)
 }
 
 fn no_volume(env: &EnvironmentRef, path: &PathParams) -> crate::http::ApiError {
@@ -93,6 +103,7 @@ pub(crate) async fn list(read: Read<VolumesQuery>, org: OrgId) -> Result<Page<Vo
     let is_wanted = |volume: &Volume| {
         let fits = |wanted: &Option<Name>, name: &Name| wanted.as_ref().is_none_or(|wanted| wanted == name);
         (volume.org == org && (*deleted || !volume.is_gone()))
+            && read.caller.reaches(&read.state, scope_of(&read.state, volume))
             && to_api::app_and_env(volume).is_some_and(|names| fits(app, &names.0) && fits(env, &names.1))
     };
     let wanted = read.state.volumes.all.iter().filter(|(_, volume)| is_wanted(volume));

@@ -17,7 +17,7 @@ use holdfast_domain::{
     Command, Content, PARTIAL_VIEW_REMOVES_NOTHING, State,
     volumes::{self, Loss, Restoration, Restore, Restored, Source, Volume, VolumeCommand, replica_name},
 };
-use holdfast_types::{Timestamp, VolumeId, volume::Origin};
+use holdfast_types::{RoleScope, Timestamp, VolumeId, volume::Origin};
 use serde_json::json;
 
 const HAS_ONE_WRITER: &str = "one_writer";
@@ -27,6 +27,10 @@ const HAS_PROVEN_COPY: &str = "volume_has_proven_copy";
 pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeName) -> Result<GuardedAction> {
     let (state, request, VolumeName { env, name, replica, id }) = (&write.state, &write.body, volume);
     let act = format!("volumes restore {}/{}", state.env_label(env.id), replica_name(&name, replica));
+    if request.repository.is_some() {
+        // A node opens it, with the rights of the machine.
+        write.caller.must_reach(state, Some(RoleScope::Cluster))?;
+    }
     let from = source(request, write.http.core.cluster_id())?;
     let to = request.to.as_ref().map(|text| nodes::named(state, text)).transpose()?;
     let restore = Restore { env: env.id, name, replica, of: id, from, to, size: request.size };

@@ -1,0 +1,67 @@
+//! Orgs, and roles on scopes.
+
+use crate::{
+    TokenRole,
+    pagination::{Cell, Column, Listed},
+};
+use holdfast_types::{Name, OrgId, RoleScope, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Create an org. The caller gets the role on it that it has on the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct OrgRequest {
+    /// Its name.
+    pub name: Name,
+}
+
+/// An org.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OrgRow {
+    /// Its id.
+    pub id: OrgId,
+    /// Its name.
+    pub name: Name,
+    /// When it was created.
+    pub created: Timestamp,
+}
+
+/// A role on a scope.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RoleRow {
+    /// The role.
+    pub role: TokenRole,
+    /// `cluster`, `org:ORG`, `app:ORG/APP`, `env:ORG/APP/ENV` or `namespace:ORG/PATH`.
+    pub on: RoleScope,
+}
+
+/// Give a user or a token a role on scopes, or take its roles there away.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GrantRequest {
+    /// The role, which replaces one that is held on the same scope; omit it to revoke.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<TokenRole>,
+    /// The scopes, as in `env:main/shop/staging`.
+    #[serde(default)]
+    pub on: Vec<RoleScope>,
+}
+
+impl RoleRow {
+    /// The scopes of these roles as a cell. Roles other than `main` are named.
+    pub(crate) fn scopes(roles: &[Self], main: TokenRole) -> Cell {
+        let text =
+            |Self { role, on }: &Self| if *role == main { on.to_string() } else { format!("{on} ({role})") };
+        Cell::text(roles.iter().map(text).collect::<Vec<_>>().join(", "))
+    }
+}
+
+impl Listed for OrgRow {
+    const EMPTY: &'static str = "no orgs";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Name", |org, _| Cell::text(&org.name)),
+        ("Created", |org, _| Cell::Time(org.created)),
+        ("Id", |org, _| Cell::id(org.id)),
+    ];
+}

@@ -1,0 +1,270 @@
+//! Orgs, and the roles that users and tokens hold on scopes.
+//!
+//! A new user or token has its role on its org and, in the first org, on the cluster: that is what a role meant before
+//! there were scopes. [`Event::RolesSet`] replaces these.
+//!
+//! `an_org_keeps_an_owner`: an owner of an org or of the cluster is a user with that role there, or a valid token that
+//! belongs to no user (a user's tokens end with the user). Nothing takes the last of them away. A token that expires
+//! counts until it has expired.
+
+use crate::{
+    command::{Command, Context},
+    decide::{Decision, at_most, check_user_unchanged, done, missing},
+    event::{Actor, Event, Role, Subject},
+    rejection::Rejection,
+    state::{Holder, State, WRITERS},
+    users::decide::{check_role, find_user},
+};
+use holdfast_types::{EnvId, EventId, Name, NamespaceId, NamespacePath, OrgId, RoleScope, Timestamp};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The event format that has scopes.
+const FORMAT: u32 = 6;
+/// Orgs of a cluster.
+const ORGS_MAX: usize = 500;
+/// Scopes on which one user or token has a role: enough for every org.
+const ROLES_MAX: usize = 512;
+
+/// The role on each scope.
+pub type Roles = BTreeMap<RoleScope, Role>;
+
+/// The roles of a user or a token.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Granted {
+    /// What it holds. A user's token holds none of its own.
+    pub roles: Roles,
+    /// The last event that took a permission away. What was authorized before it ends.
+    pub reduced: EventId,
+}
+
+impl Granted {
+    /// Replaces the roles, and returns the highest.
+    pub(crate) fn set(&mut self, roles: Roles, event: EventId) -> Option<Role> {
+        let is_kept =
+            |(scope, old): (&RoleScope, &Role)| roles.get(scope).is_some_and(|new| new.covers(*old));
+        if !self.roles.iter().all(is_kept) {
+            self.reduced = event;
+        }
+        self.roles = roles;
+        Role::PEOPLE.into_iter().find(|role| self.roles.values().any(|held| held == role))
+    }
+}
+
+/// Commands about orgs and roles.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
+pub enum AccessCommand {
+    /// Creates an org, on which the caller gets the role that it has on the cluster.
+    CreateOrg { name: Name },
+    /// Decides `create`, which creates a user or a token, and gives that these roles in place of the default ones.
+    Scoped { create: Box<Command>, roles: Roles },
+    /// Gives a user or a token a role on these scopes or, without a role, takes away what it has there.
+    Grant { holder: Actor, role: Option<Role>, on: Vec<RoleScope> },
+}
+
+/// Decides a command about orgs and roles.
+pub(crate) fn decide(
+    state: &State,
+    command: &AccessCommand,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    if state.format < FORMAT {
+        return Err(Rejection::NotUpgraded);
+    }
+    match command {
+        AccessCommand::CreateOrg { name } => create_org(state, name, context),
+        AccessCommand::Scoped { create, roles } => {
+            check_roles(state, roles)?;
+            let mut decision = crate::decide(state, create, context)?;
+            let holder = match decision.events.first().map(Event::subject) {
+                Some(Subject::Token(id)) => Actor::Token(id),
+                Some(Subject::Person(id)) => Actor::Person(id),
+                _ => return Err(missing("the user or token")),
+            };
+            decision.events.push(Event::RolesSet { holder, roles: roles.clone() });
+            Ok(decision)
+        }
+        AccessCommand::Grant { holder, role, on } => grant(state, *holder, *role, on, context),
+    }
+}
+
+fn create_org(state: &State, name: &Name, context: &Context) -> Result<Decision, Rejection> {
+    if state.org_names.contains_key(name) {
+        return Err(Rejection::NameTaken { what: "org", name: name.clone() });
+    }
+    at_most("orgs", state.orgs.len() + 1, ORGS_MAX)?;
+    let org = OrgId::from_parts(context.now, context.random_bits(0));
+    let mut events = vec![Event::OrgCreated { org, name: name.clone() }];
+    let holder = state.holder_of(context.actor);
+    let role = state.roles_on(context.actor, &RoleScope::Cluster).next();
+    if let Some((granted, role)) = state.granted(holder).zip(role) {
+        let mut roles = granted.roles.clone();
+        roles.insert(RoleScope::Org(name.clone()), role);
+        events.push(Event::RolesSet { holder, roles });
+    }
+    Ok(done(events, format!("created org {name}")))
+}
+
+fn grant(
+    state: &State,
+    holder: Actor,
+    role: Option<Role>,
+    on: &[RoleScope],
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let (who, before) = match holder {
+        Actor::Person(id) => {
+            let person = find_user(state, id)?;
+            check_user_unchanged(person, context)?;
+            (format!("user {}", person.name), &person.granted.roles)
+        }
+        Actor::Token(id)
+            if let Some(token) = state.tokens.get(&id)
+                && token.lives(context.now)
+                && !token.granted.roles.is_empty() =>
+        {
+            (format!("token {id}"), &token.granted.roles)
+        }
+        _ => return Err(missing(format!("valid token {holder} with roles of its own"))),
+    };
+    let mut roles = before.clone();
+    for scope in on {
+        match role {
+            Some(role) => roles.insert(scope.clone(), role),
+            None => Some(roles.remove(scope).ok_or_else(|| missing(format!("a role of {who} on {scope}")))?),
+        };
+    }
+    check_roles(state, &roles)?;
+    keeps_owners(state, holder, &roles, context.now)?;
+    let scopes = on.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    let summary = format!(
+        "{who} has {} on {scopes}",
+        role.map_or("no role".to_owned(), |role| format!("the role {role}"))
+    );
+    Ok(done(Vec::from_iter((roles != *before).then_some(Event::RolesSet { holder, roles })), summary))
+}
+
+fn check_roles(state: &State, roles: &Roles) -> Result<(), Rejection> {
+    if roles.is_empty() {
+        let why = "would have no role left; delete the user or revoke the token instead";
+        return Err(Rejection::Invalid { what: "the user or token".to_owned(), why });
+    }
+    at_most("roles of one user or token", roles.len(), ROLES_MAX)?;
+    roles.iter().try_for_each(|(scope, role)| match scope.org() {
+        Some(org) if !state.org_names.contains_key(org) => Err(missing(format!("org {org}"))),
+        _ => check_role(*role, ""),
+    })
+}
+
+/// Rejects leaving a user or a token with these roles, if an org or the cluster would lose its last owner.
+pub(crate) fn keeps_owners(
+    state: &State,
+    holder: Actor,
+    after: &Roles,
+    now: Timestamp,
+) -> Result<(), Rejection> {
+    let owns = |roles: &Roles, scope: &RoleScope| roles.get(scope) == Some(&Role::Owner);
+    let owners = |scope: &RoleScope| {
+        let people = state.people.values().filter(|person| person.is_present()).map(|person| &person.granted);
+        let tokens = state.tokens.values().filter(|token| token.lives(now)).map(|token| &token.granted);
+        people.chain(tokens).filter(|granted| owns(&granted.roles, scope)).count()
+    };
+    let before = state.granted(holder).into_iter().flat_map(|granted| &granted.roles);
+    let mut lost = before.filter(|(scope, role)| {
+        **role == Role::Owner
+            && matches!(scope, RoleScope::Cluster | RoleScope::Org(_))
+            && !owns(after, scope)
+    });
+    if lost.any(|(scope, _)| owners(scope) < 2) { Err(Rejection::LastOwner) } else { Ok(()) }
+}
+
+impl State {
+    /// What a new user or token of an org holds, unless it is given other roles.
+    pub fn default_roles(&self, org: OrgId, role: Role) -> Roles {
+        let cluster = (self.first_org == Some(org)).then_some(RoleScope::Cluster);
+        self.org_scope(org).into_iter().chain(cluster).map(|scope| (scope, role)).collect()
+    }
+
+    /// The user of a token that has one; otherwise the actor itself.
+    pub fn holder_of(&self, actor: Actor) -> Actor {
+        let Actor::Token(id) = actor else { return actor };
+        match self.tokens.get(&id).and_then(|token| token.holder.as_ref()) {
+            Some(Holder::Person(person)) => Actor::Person(*person),
+            _ => actor,
+        }
+    }
+
+    /// What was granted to an actor, or to the user whose token it is.
+    pub fn granted(&self, actor: Actor) -> Option<&Granted> {
+        match self.holder_of(actor) {
+            Actor::Person(id) => Some(&self.people.get(&id)?.granted),
+            Actor::Token(id) => Some(&self.tokens.get(&id)?.granted),
+            Actor::System | Actor::Node(_) => None,
+        }
+    }
+
+    /// The roles of an actor. A user's token has those of its user; if it was issued with a lower role than the user's
+    /// highest, none above that.
+    pub fn roles_of(&self, actor: Actor) -> impl Iterator<Item = (&RoleScope, Role)> {
+        let cap = self.role_of(actor).filter(|role| Some(*role) != self.role_of(self.holder_of(actor)));
+        let roles = self.granted(actor).into_iter().flat_map(|granted| &granted.roles);
+        roles.filter_map(move |(scope, role)| match cap {
+            Some(cap) if !cap.covers(*role) => role.covers(cap).then_some((scope, cap)),
+            _ => Some((scope, *role)),
+        })
+    }
+
+    /// The roles of an actor that apply to a scope.
+    pub fn roles_on(&self, actor: Actor, scope: &RoleScope) -> impl Iterator<Item = Role> {
+        self.roles_of(actor).filter(move |(held, _)| held.contains(scope)).map(|(_, role)| role)
+    }
+
+    /// Whether an actor has one of these roles on a scope. What no longer exists has no scope.
+    pub fn has_role(&self, actor: Actor, roles: &[Role], scope: Option<RoleScope>) -> bool {
+        scope.is_some_and(|scope| self.roles_on(actor, &scope).any(|role| roles.contains(&role)))
+    }
+
+    /// Whether an actor is an operator, admin or owner of the cluster.
+    pub fn operates_cluster(&self, actor: Actor) -> bool {
+        self.has_role(actor, &Role::OPERATORS, Some(RoleScope::Cluster))
+    }
+
+    /// Whether an actor is an operator, admin or owner of a whole org.
+    pub fn operates_org(&self, actor: Actor, org: OrgId) -> bool {
+        self.has_role(actor, &Role::OPERATORS, self.org_scope(org))
+    }
+
+    /// Whether an actor may deploy to an environment.
+    pub fn may_deploy(&self, actor: Actor, env: EnvId) -> bool {
+        self.has_role(actor, &WRITERS, self.env_scope(env))
+    }
+
+    /// The scope of an org.
+    pub fn org_scope(&self, org: OrgId) -> Option<RoleScope> {
+        Some(RoleScope::Org(self.orgs.get(&org)?.name.clone()))
+    }
+
+    /// The scope of an environment.
+    pub fn env_scope(&self, env: EnvId) -> Option<RoleScope> {
+        let env = self.envs.get(&env)?;
+        let app = self.apps.get(&env.app)?;
+        self.named_env_scope(app.org, &app.name, &env.name)
+    }
+
+    /// The scope of an environment that need not exist.
+    pub fn named_env_scope(&self, org: OrgId, app: &Name, env: &Name) -> Option<RoleScope> {
+        Some(RoleScope::Env(self.orgs.get(&org)?.name.clone(), app.clone(), env.clone()))
+    }
+
+    /// The scope of a namespace.
+    pub fn namespace_scope(&self, namespace: NamespaceId) -> Option<RoleScope> {
+        let (org, path) = self.config.org_and_path(namespace)?;
+        self.named_namespace_scope(org, &path)
+    }
+
+    /// The scope of a namespace that need not exist.
+    pub fn named_namespace_scope(&self, org: OrgId, path: &NamespacePath) -> Option<RoleScope> {
+        Some(RoleScope::Namespace(self.orgs.get(&org)?.name.clone(), path.clone()))
+    }
+}

@@ -1,0 +1,59 @@
+//! The scope of a role, for `tokens` and `users`.
+
+use crate::{args::Global, context::Context, failure::Failure};
+use clap::Args;
+use holdfast_api::routes;
+use holdfast_types::{NamespacePath, RoleScope};
+
+/// Scopes besides the one of `--org`, `--app` and `--env`.
+#[derive(Debug, Args)]
+pub struct ScopeArgs {
+    /// The role is on the cluster: nodes, servers, keys, orgs and their quotas
+    #[arg(long)]
+    cluster: bool,
+    /// The role is on this configuration namespace and those below it; can be repeated
+    #[arg(long, value_name = "PATH")]
+    namespace: Vec<NamespacePath>,
+}
+
+impl ScopeArgs {
+    /// The scopes that were typed. Variables, the saved context and the manifest add none.
+    pub async fn typed(self, context: &Context, global: &Global) -> Result<Vec<RoleScope>, Failure> {
+        let typed = global.typed.clone();
+        let mut scopes = Vec::from_iter(self.cluster.then_some(RoleScope::Cluster));
+        if typed.app.is_none() && typed.env.is_some() {
+            return Err(Failure::usage("a role on an environment needs its app", "add --app NAME"));
+        }
+        if typed.app.is_none() && self.namespace.is_empty() {
+            scopes.extend(typed.org.map(RoleScope::Org));
+            return Ok(scopes);
+        }
+        let org = match typed.org {
+            Some(org) => org,
+            None => {
+                context.read(routes::WHOAMI, &[]).await?.org.filter(|own| *own == context.org).ok_or_else(
+                    || {
+                        let what = format!(
+                            "you do not belong to the org {}, so the role's org must be typed",
+                            context.org
+                        );
+                        Failure::usage(what, "add --org NAME")
+                    },
+                )?
+            }
+        };
+        scopes.extend(typed.app.map(|app| match typed.env {
+            Some(env) => RoleScope::Env(org.clone(), app, env),
+            None => RoleScope::App(org.clone(), app),
+        }));
+        scopes.extend(self.namespace.into_iter().map(|path| RoleScope::Namespace(org.clone(), path)));
+        Ok(scopes)
+    }
+
+    /// The same, if there must be one.
+    pub async fn required(self, context: &Context, global: &Global) -> Result<Vec<RoleScope>, Failure> {
+        let scopes = Some(self.typed(context, global).await?).filter(|scopes| !scopes.is_empty());
+        let hint = "add --org, --app, --app with --env, --namespace or --cluster";
+        scopes.ok_or_else(|| Failure::usage("name the scope of the role", hint))
+    }
+}

@@ -1,0 +1,260 @@
+//! Roles on scopes: what a token of one environment, app or org can reach of another.
+
+use crate::http_api::test_server::*;
+use holdfast_api::{
+    Client, Code, GrantRequest, OrgRequest, PersonChange, PersonRequest, TokenRequest, TokenRole,
+    WriteRequest,
+    operation::{Answer, Declared},
+    routes,
+};
+use holdfast_types::RoleScope;
+use serde_json::{Value, json};
+
+fn scopes(texts: &[&str]) -> Vec<RoleScope> {
+    texts.iter().map(|text| text.parse().expect("a scope")).collect()
+}
+
+async fn secret_on(api: &TestServer, role: TokenRole, on: &[&str]) -> String {
+    let request = TokenRequest { on: scopes(on), ..token_request(role) };
+    api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created").result.secret.expect("a secret")
+}
+
+async fn client_on(api: &TestServer, role: TokenRole, on: &[&str]) -> Client {
+    api.client(&secret_on(api, role, on).await)
+}
+
+/// A `POST` as the owner. Returns the result of its receipt.
+async fn post(api: &TestServer, path: &str, body: Value) -> Value {
+    let request = api.bare("POST", path).bearer_auth(OWNER).request_id(api.id()).json(&body);
+    let receipt: Value = request.fetch_json().await;
+    assert_eq!(receipt["outcome"], "executed", "{path}: {receipt}");
+    receipt["result"].clone()
+}
+
+fn manifest(app: &str, env: &str, marker: &str) -> Value {
+    let manifest = json!({
+        "schema": 1, "app": app, "image": { "ref": format!("registry.test/{marker}:1") },
+        "processes": { "web": { "memory": "64Mi", "env": { "NOTE": marker }, "ports": [{ "name": "http", "port": 80 }] } },
+        "routes": [{ "host": format!("{marker}.test"), "process": "web", "port": "http" }],
+    });
+    json!({ "env": env, "manifest": manifest })
+}
+
+/// The first tenant: `shop/prod`, with a namespace, a token and a user.
+struct Tenant {
+    /// The values of path parameters that name its resources, in the order in which they are replaced.
+    params: Vec<(&'static str, String)>,
+    /// Texts that only it may see. No caller sends them.
+    markers: Vec<String>,
+}
+
+impl Tenant {
+    async fn create(api: &TestServer) -> Self {
+        let (org, env) = ("/v1/orgs/main", "/v1/orgs/main/apps/shop/envs/prod");
+        let (id, mut body) = (api.id(), manifest("shop", "prod", "marker"));
+        post(api, &format!("{org}/config"), json!({ "path": "prod", "description": "marker" })).await;
+        let edits = json!([{ "key": "url", "put": { "set": { "kind": "string", "value": "marker" } } }]);
+        post(api, &format!("{org}/config/prod/values"), json!({ "edits": edits })).await;
+        let change =
+            post(api, &format!("{org}/config/prod/changes"), json!({ "title": "marker", "edits": edits }))
+                .await;
+        body["manifest"]["config"] = json!({ "namespaces": ["prod"] });
+        let applied: Value = api
+            .bare("POST", &format!("{org}/apply"))
+            .bearer_auth(OWNER)
+            .request_id(id)
+            .json(&body)
+            .fetch_json()
+            .await;
+        post(api, &format!("{env}/secrets"), json!({ "secrets": { "marker": "marker" } })).await;
+        let instance = api.place(ONE).await;
+        let on = ["env:main/shop/prod"];
+        let token = json!({ "name": "marker", "role": "developer", "on": on, "expires_in": "1h" });
+        let token = post(api, "/v1/tokens", token).await;
+        post(api, "/v1/members", json!({ "name": "ann", "role": "developer", "on": on })).await;
+        let text = |value: &Value| value.as_str().unwrap_or_else(|| panic!("{applied}")).to_owned();
+        let params = vec![
+            ("instances/{id}", format!("instances/{instance}")),
+            ("requests/{id}", format!("requests/{id}")),
+            ("{id}", text(&token["token"])),
+            ("{change}", text(&change["change"])),
+            ("{deploy}", text(&applied["result"]["deploy"])),
+            ("members/{name}", "members/ann".to_owned()),
+        ];
+        let user = api.core.state().person_names[&name("ann")];
+        let markers = vec![
+            "marker".to_owned(),
+            api.env().to_string(),
+            text(&applied["result"]["release"]),
+            user.to_string(),
+        ];
+        Self { params, markers }
+    }
+
+    /// The URL of an operation on this tenant.
+    fn url(&self, operation: &Declared) -> String {
+        let named = [
+            ("{org}", "main"),
+            ("{app}", "shop"),
+            ("{env}", "prod"),
+            ("{namespace}", "prod"),
+            ("{key}", "url"),
+        ];
+        let params = self.params.iter().map(|(name, value)| (*name, value.as_str())).chain(named);
+        let path = params.fold(operation.path.to_owned(), |path, (name, value)| path.replace(name, value));
+        // A stream is read as one page.
+        let query = if operation.query.contains(&"poll") { "?poll=true" } else { "" };
+        path.replace(['{', '}'], "") + query
+    }
+}
+
+/// Calls every operation. Returns the paths whose answers contain one of the texts.
+async fn leaks(api: &TestServer, tenant: &Tenant, secret: &str, is_read: bool) -> Vec<String> {
+    let mut found = Vec::new();
+    for operation in routes::ALL.iter().filter(|each| (each.method == "GET") == is_read) {
+        let url = tenant.url(operation);
+        let mut request = api.bare(operation.method, &url).bearer_auth(secret).request_id(api.id());
+        if operation.path == routes::APPLY.path() {
+            request = request.json(&manifest("shop", "prod", "intruder"));
+        }
+        let response = request.fetch().await;
+        let status = response.status();
+        let text = response.text().await.expect("an answer");
+        // A list that does not name the tenant in its path does not name it in its rows either.
+        let is_list = matches!(operation.answer, Answer::Page(_)) && !url.contains("prod");
+        let names_it = is_list && text.contains("prod");
+        let is_own_path =
+            ["{env}", "{namespace}", "{change}"].iter().any(|name| operation.path.contains(name));
+        if names_it
+            || is_own_path && status.is_success()
+            || tenant.markers.iter().any(|marker| text.contains(marker))
+        {
+            found.push(format!("{} {}: {text:.300}", operation.method, operation.path));
+        }
+    }
+    found
+}
+
+#[tokio::test]
+async fn no_operation_reaches_another_tenant() {
+    let api = TestServer::with_master_key().await;
+    let tenant = Tenant::create(&api).await;
+    post(&api, "/v1/orgs/main/apply", manifest("shop", "staging", "staging")).await;
+    post(&api, "/v1/orgs/main/apply", manifest("blog", "live", "blog")).await;
+    let own = secret_on(&api, TokenRole::Owner, &["env:main/shop/prod", "namespace:main/prod"]).await;
+    let seen = leaks(&api, &tenant, &own, true).await;
+    assert!(seen.len() > 25, "the tenant itself sees its markers: {seen:#?}");
+    let others = [
+        secret_on(&api, TokenRole::Owner, &["env:main/shop/staging"]).await,
+        secret_on(&api, TokenRole::Owner, &["app:main/blog", "namespace:main/blog"]).await,
+        FOREIGN.to_owned(),
+        NODE_TWO.to_owned(),
+    ];
+    let before = api.core.state();
+    for is_read in [false, true] {
+        for (index, secret) in others.iter().enumerate() {
+            assert_eq!(leaks(&api, &tenant, secret, is_read).await, [""; 0], "caller {index}");
+        }
+    }
+    let after = api.core.state();
+    assert!(before.envs == after.envs && before.config == after.config && before.secrets == after.secrets);
+    assert!(before.tokens == after.tokens && before.people == after.people && before.nodes == after.nodes);
+}
+
+#[tokio::test]
+async fn role_on_environment_deploys_only_there() {
+    let api = TestServer::with_shop().await;
+    let ci = client_on(&api, TokenRole::Developer, &["env:main/shop/staging"]).await;
+    let mut staging =
+        serde_json::from_value::<holdfast_api::ApplyRequest>(manifest("shop", "staging", "one"))
+            .expect("valid");
+    let receipt =
+        ci.write(routes::APPLY, MAIN_ORG, api.id(), &staging).await.expect("it creates its environment");
+    assert!(all_events(&ci).await.iter().any(|event| event.kind == "deploy.started"));
+    assert_eq!(
+        ci.read(routes::REQUEST, &[&receipt.request_id]).await.expect("its own").event,
+        Some(receipt.event)
+    );
+    assert_eq!(ci.read(routes::APP, &[&"main", &"shop"]).await.expect("its app").envs, [name("staging")]);
+    let refused = refusal(scale(&ci, api.id(), 0).await);
+    assert_eq!(refused.code, Code::Forbidden);
+    assert!(
+        refused.hint.is_some_and(|hint| hint.contains("--role developer --org main --app shop --env prod"))
+    );
+
+    post(&api, "/v1/orgs/main/config", json!({ "path": "shared" })).await;
+    staging.manifest.config.namespaces.push("shared".parse().expect("a path"));
+    let refused = refusal(ci.write(routes::APPLY, MAIN_ORG, api.id(), &staging).await);
+    assert!(refused.detail.contains("may not read the namespace shared"), "{refused:?}");
+    let token = ci.read(routes::WHOAMI, &[]).await.expect("itself").token.expect("a token");
+    let grant = GrantRequest { role: Some(TokenRole::Viewer), on: scopes(&["namespace:main/shared"]) };
+    api.write(routes::TOKEN_GRANT, &[&token], &grant).await.expect("granted");
+    ci.write(routes::APPLY, MAIN_ORG, api.id(), &staging).await.expect("it may read the namespace now");
+    let write = WriteRequest { edits: vec![], note: String::new(), only_if: vec![] };
+    let write = ci.write(routes::VALUES_WRITE, &[&"main", &"shared"], api.id(), &write).await;
+    assert_eq!(code(write), Code::Forbidden);
+}
+
+#[tokio::test]
+async fn role_on_org_gives_nothing_of_the_cluster() {
+    let api = TestServer::start().await;
+    let secret = secret_on(&api, TokenRole::Owner, &["org:main"]).await;
+    let of_cluster = ["nodes", "cluster", "images", "join-tokens", "master-key", "views", "quotas"];
+    let is_of_cluster = |path: &str| path.split('/').nth(2).is_some_and(|first| of_cluster.contains(&first));
+    for operation in routes::ALL.iter().filter(|each| is_of_cluster(each.path)) {
+        let request = api.bare(operation.method, &operation.path.replace(['{', '}'], ""));
+        assert_eq!(problem(request.bearer_auth(&secret)).await.0, 403, "{}", operation.path);
+    }
+    let owner = api.client(&secret);
+    assert_eq!(
+        code(owner.write(routes::ORG_CREATE, &[], api.id(), &OrgRequest { name: name("two") }).await),
+        Code::Forbidden
+    );
+    let wider = TokenRequest { on: scopes(&["cluster"]), ..token_request(TokenRole::Viewer) };
+    assert_eq!(code(owner.write(routes::TOKEN_CREATE, &[], api.id(), &wider).await), Code::Forbidden);
+    let made = owner
+        .write(routes::TOKEN_CREATE, &[], api.id(), &token_request(TokenRole::Owner))
+        .await
+        .expect("made");
+    let made =
+        api.client(&made.result.secret.expect("a secret")).read(routes::WHOAMI, &[]).await.expect("itself");
+    assert_eq!(made.roles.into_iter().map(|row| row.on).collect::<Vec<_>>(), scopes(&["org:main"]));
+    // With the password of an operator it would operate the cluster.
+    api.add_user("olga", TokenRole::Operator).await;
+    let change = PersonChange { role: None, password: user_request("olga", TokenRole::Viewer).password };
+    assert_eq!(code(owner.write(routes::MEMBER_SET, &[&"olga"], api.id(), &change).await), Code::Forbidden);
+}
+
+#[tokio::test]
+async fn new_org_belongs_to_its_creator_and_hides_from_others() {
+    let api = TestServer::start().await;
+    api.write(routes::ORG_CREATE, &[], &OrgRequest { name: name("two") }).await.expect("created");
+    post(&api, "/v1/orgs/two/apply", manifest("shop", "prod", "two")).await;
+    let names = async |client: Client| client.rows(routes::ORGS, &[]).await.expect("orgs").len();
+    assert_eq!((names(api.owner()).await, names(api.client(VIEWER)).await), (3, 1));
+    assert_eq!(code(api.client(VIEWER).rows(routes::APPS, &[&"two"]).await), Code::NotFound);
+
+    let request =
+        PersonRequest { on: scopes(&["app:two/shop"]), ..user_request("ann", TokenRole::Developer) };
+    api.write(routes::MEMBER_ADD, &[], &request).await.expect("added");
+    let grant = |role, on| GrantRequest { role, on: scopes(&[on]) };
+    let request = grant(Some(TokenRole::Viewer), "org:other");
+    let foreign = api.client(FOREIGN).write(routes::MEMBER_GRANT, &[&"ann"], api.id(), &request).await;
+    assert_eq!(code(foreign), Code::NotFound);
+    let last = api.write(routes::MEMBER_GRANT, &[&"ann"], &grant(None, "app:two/shop")).await;
+    assert!(refusal(last).detail.contains("no role left"));
+}
+
+#[tokio::test]
+async fn losing_a_role_ends_open_streams() {
+    let api = TestServer::with_shop().await;
+    let secret = secret_on(&api, TokenRole::Viewer, &["app:main/shop", "app:main/blog"]).await;
+    let token = api.client(&secret).read(routes::WHOAMI, &[]).await.expect("itself").token.expect("a token");
+    let request =
+        api.bare("GET", routes::EVENTS.path()).bearer_auth(&secret).header("accept", "text/event-stream");
+    let stream = request.fetch().await;
+    let revoke = GrantRequest { role: None, on: scopes(&["app:main/shop"]) };
+    api.write(routes::TOKEN_GRANT, &[&token], &revoke).await.expect("revoked");
+    soon("the end of the stream", stream.text()).await.expect("a whole stream");
+    assert!(all_events(&api.client(&secret)).await.is_empty());
+}
