@@ -23,6 +23,7 @@ pub enum Command {
     Instance(InstanceCommand),
     Node(NodeCommand),
     Overlay(crate::overlay::OverlayCommand),
+    Quota(crate::quotas::QuotaCommand),
     Registry(RegistryCommand),
     Request(RequestCommand),
     Scheduler(SchedulerCommand),

@@ -168,6 +168,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
         Command::Instance(command) => instances::decide(state, command, context),
         Command::Node(command) => nodes::decide(state, command, context),
         Command::Overlay(command) => crate::overlay::decide(state, command),
+        Command::Quota(command) => crate::quotas::decide(state, command, context),
         Command::Registry(command) => registries::decide(state, command),
         Command::Request(command) => requests::decide(state, command, context),
         Command::Scheduler(command) => node_loss::decide(state, command),
@@ -179,6 +180,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     }?;
     // One command fits into a batch of the log.
     at_most("events that one command may cause", decision.events.len(), limits::COMMAND_EVENTS)?;
+    crate::quotas::check(state, &decision.events, context)?;
     Ok(decision)
 }
 

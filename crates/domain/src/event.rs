@@ -362,6 +362,8 @@ pub enum Event {
     Volume(VolumeEvent),
     /// A user or a token holds these roles, and no others. Since format 6.
     RolesSet { holder: Actor, roles: crate::Roles },
+    /// An org, or its app of this name, has these limits from now on, and no others. Since format 6.
+    QuotaSet { org: OrgId, app: Option<Name>, limits: holdfast_types::quota::Amounts },
 }
 
 impl Event {
@@ -387,6 +389,7 @@ impl Event {
         match self {
             Self::ClusterCreated { .. } => ("cluster.created", Subject::Cluster),
             Self::OrgCreated { org, .. } => ("org.created", Subject::Org(*org)),
+            Self::QuotaSet { org, .. } => ("quota.set", Subject::Org(*org)),
             Self::AppCreated { app, .. } => ("app.created", Subject::App(*app)),
             Self::EnvironmentCreated { env, .. } => ("environment.created", Subject::Environment(*env)),
             Self::ReleaseCreated { release, .. } => ("release.created", Subject::Release(*release)),

@@ -12,8 +12,8 @@
 //!
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
-//! `access`, `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `node_loss`, `nodes`, `registries`,
-//! `requests`, `routes`, `secrets`, `tokens`, `users`, `volumes`, `webhooks`.
+//! `access`, `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `node_loss`, `nodes`, `quotas`,
+//! `registries`, `requests`, `routes`, `secrets`, `tokens`, `users`, `volumes`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
@@ -48,6 +48,7 @@ mod nodes;
 mod observed;
 pub mod overlay;
 pub mod plan;
+pub mod quotas;
 pub mod registries;
 mod rejection;
 mod requests;

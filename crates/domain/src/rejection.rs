@@ -83,6 +83,8 @@ pub enum Rejection {
     #[error(transparent)]
     Host(#[from] HostRefusal),
     #[error(transparent)]
+    Quota(#[from] crate::quotas::QuotaRefusal),
+    #[error(transparent)]
     Range(#[from] crate::RangeRefusal),
     #[error(transparent)]
     Volume(#[from] crate::volumes::VolumeRefusal),
@@ -118,6 +120,7 @@ impl Rejection {
             Self::Unconfirmed { .. } => "confirmation_required",
             Self::Config(refusal) => refusal.code(),
             Self::Secrets(refusal) => refusal.code(),
+            Self::Quota(refusal) => refusal.code(),
             Self::Port(refusal) => refusal.code(),
             Self::Host(refusal) => refusal.code(),
             Self::Volume(refusal) => refusal.code(),

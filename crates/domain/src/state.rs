@@ -114,6 +114,8 @@ pub struct State {
     pub certificates: Certificates,
     pub scheduler: Scheduler,
     pub volumes: Volumes,
+    /// The limits of orgs, and of apps by name: deleting an app does not lift them.
+    pub quotas: OrdMap<(OrgId, Option<Name>), holdfast_types::quota::Amounts>,
     pub overlay: crate::overlay::Overlay,
     /// The event that last changed what edges do.
     pub edge_generation: Generation,

@@ -14,14 +14,7 @@ use std::{
 };
 use tokio::sync::Notify;
 
-/// A holder may have this many times what remains free: alone, eight ninths of the pool.
-const SHARE_FACTOR: u64 = 8;
-
-/// The most that a holder may have, if it has `held` units of a pool of which `free` are unused.
-pub const fn share(held: u64, free: u64) -> u64 {
-    let reachable = held.saturating_add(free);
-    reachable - reachable.div_ceil(SHARE_FACTOR + 1)
-}
+pub use holdfast_types::quota::share;
 
 /// A number of slots with a share per holder `K`. Clones are the same pool.
 #[derive(Clone, Debug)]

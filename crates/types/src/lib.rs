@@ -20,6 +20,7 @@ pub mod plan;
 pub mod plan_lineage;
 mod port;
 pub mod proxy_header;
+pub mod quota;
 pub mod registry;
 mod role_scope;
 mod rollout_stages;

@@ -174,7 +174,9 @@ pub const ACKNOWLEDGEMENT_CHARS: usize = 200;
 pub const DNS_CHECKS: usize = 64;
 /// The default limit of processes and threads in one instance.
 pub const INSTANCE_PIDS: u32 = 1024;
-/// The highest such limit in a manifest: `fs.nr_open` of Linux.
+/// The lowest such limit, in a manifest or as a ceiling.
+pub const INSTANCE_PIDS_MIN: u32 = 16;
+/// The highest limit of open files in a manifest: `fs.nr_open` of Linux.
 pub const OPEN_FILES_MAX: u64 = 1_048_576;
 /// Networks that a joining host reports, to be checked against the ranges of the cluster.
 pub const HOST_NETWORKS: usize = 512;

@@ -20,6 +20,11 @@ impl PortRange {
     pub const fn contains(self, port: u16) -> bool {
         self.first <= port && port <= self.last
     }
+
+    /// How many ports it has.
+    pub const fn size(self) -> u64 {
+        (self.last - self.first) as u64 + 1
+    }
 }
 
 impl Default for PortRange {

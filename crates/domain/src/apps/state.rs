@@ -33,6 +33,7 @@ impl State {
                 self.apps.insert(app, App { org, name, sequence });
             }
             Event::AppDeleted { app, .. } => self.delete_app(envelope, app),
+            Event::QuotaSet { org, app, limits } => self.apply_quota((org, app), limits, sequence),
             _ => {}
         }
     }

@@ -11,6 +11,7 @@ use crate::{
     decide::{Decision, at_most, conflict, done, missing},
     event::{Actor, Event},
     plan::spare_host::{self, Demand},
+    quotas::shares::Tenant,
     rejection::Rejection,
     requests::Done,
     routes::{
@@ -36,6 +37,7 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         DeployCommand::Apply { org, env, manifest, image, ports } => {
+            let manifest = &state.with_ceilings(*org, env, manifest);
             let spec = ReleaseSpec { manifest, image };
             apply(state, ApplyRequest { org: *org, env_name: env, spec, ports }, context)
         }
@@ -160,6 +162,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     }
     let routes = RouteRequest { org, env, manifest, ports, kind: DeployKind::Apply };
     events.extend(new_routes(state, routes, context)?);
+    Tenant { org, app, env }.check(state, &events, ports.range, context.actor)?;
     let confirmed = ports.confirmed_by(&events);
     let scaled = if state.format >= 2 {
         scaled(state, existing, manifest)
@@ -342,6 +345,7 @@ fn redeploy(
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
     let routes = RouteRequest { org, env: id, manifest: &known.manifest, ports, kind };
     let mut events = new_routes(state, routes, context)?;
+    Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
     requirements::room(state, id, env, known.spec(), kind)?;
     let unknown = known.manifest.processes.iter().filter(|(name, _)| !env.scale.contains_key(*name));
     for (name, process) in unknown.filter(|_| state.format < 2) {

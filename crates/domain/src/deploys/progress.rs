@@ -5,6 +5,7 @@ use crate::state::{Deploy, DeployState, Environment, Failure, Instance, Instance
 use crate::{
     event::{Envelope, Event},
     node_plans::has_same_spec,
+    plan::spare_host::Demand,
 };
 use holdfast_types::{
     DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId,
@@ -65,6 +66,23 @@ impl State {
             (name.clone(), capped(process, scale.get(name)))
         };
         processes.into_iter().flatten().map(number).collect()
+    }
+
+    /// What an environment may come to run: the deploy under way, and what serves until that has cut over.
+    pub(crate) fn demands(&self, env: EnvId) -> Vec<Demand<'_>> {
+        let Some(env) = self.envs.get(&env) else { return Vec::new() };
+        let rolling = env.rolling.and_then(|id| self.deploys.get(&id));
+        let serving = env.serving.filter(|_| rolling.is_none_or(|it| it.state != DeployState::Cutover));
+        let mut demands = Vec::new();
+        for (deploy, scale) in
+            [(serving, &env.scale), (env.rolling, rolling.map_or(&env.scale, |it| &it.scale))]
+        {
+            let Some(release) = self.release_of(deploy) else { continue };
+            let processes = release.manifest.processes.iter();
+            let counts = processes.map(|(name, process)| (name.clone(), capped(process, scale.get(name))));
+            demands.push(Demand { manifest: &release.manifest, counts: counts.collect() });
+        }
+        demands
     }
 
     /// In which order instances are replaced: as the newest release says that serves, is under way or was tried last.

@@ -21,6 +21,7 @@ mod placement;
 mod planning;
 mod ports;
 mod properties;
+mod quotas;
 mod registries;
 mod requests;
 mod secrets;

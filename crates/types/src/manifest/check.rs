@@ -234,8 +234,11 @@ impl Process {
         if self.open_files.is_some_and(|count| !(64..=limits::OPEN_FILES_MAX).contains(&count)) {
             return invalid(at("open_files"), format!("expected 64 to {}", limits::OPEN_FILES_MAX));
         }
-        if !(16..=PIDS_MAX).contains(&self.pids_limit) {
-            return invalid(at("pids_limit"), format!("expected 16 to {}", PIDS_MAX));
+        if !(limits::INSTANCE_PIDS_MIN..=PIDS_MAX).contains(&self.pids_limit) {
+            return invalid(
+                at("pids_limit"),
+                format!("expected {} to {PIDS_MAX}", limits::INSTANCE_PIDS_MIN),
+            );
         }
         Ok(())
     }

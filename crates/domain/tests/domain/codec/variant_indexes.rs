@@ -70,5 +70,6 @@ pub const fn variant_index(event: &Event) -> usize {
         Event::Scheduler(_) => 61,
         Event::Volume(_) => 62,
         Event::RolesSet { .. } => 63,
+        Event::QuotaSet { .. } => 64,
     }
 }

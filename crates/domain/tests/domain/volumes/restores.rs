@@ -26,7 +26,7 @@ impl Fixture {
         self.confirm(restore, shown, &[PARTIAL_VIEW_REMOVES_NOTHING])
     }
 
-    fn try_restore_from(&mut self, from: Source, to: Option<NodeId>) -> Outcome {
+    pub(super) fn try_restore_from(&mut self, from: Source, to: Option<NodeId>) -> Outcome {
         self.try_restore(self.restore_request(from, to))
     }
 

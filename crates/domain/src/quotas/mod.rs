@@ -1,0 +1,255 @@
+//! Quotas and ceilings of orgs and apps, and shares of what the cluster has only so many of.
+//!
+//! Quotas bound what is declared. `check` sees the events of every command, applies them to a copy of the state, and
+//! compares the two, so no way to ask for more can miss it. Planners declare nothing, so they are never refused: a
+//! rolling deploy, a move and a hand-over work at the quota.
+
+pub(crate) mod shares;
+mod usage;
+
+pub use usage::usage;
+
+use crate::{
+    command::Context,
+    decide::{Decision, done, missing},
+    event::{Actor, Envelope, Event},
+    plan::spare_host::Demand,
+    rejection::Rejection,
+    state::State,
+    volumes::VolumeEvent,
+};
+use holdfast_types::{
+    ByteSize, EnvId, Epoch, MilliCpu, Name, OrgId, limits,
+    manifest::{Manifest, Process},
+    quota::{Amounts, Resource},
+    volume::Task,
+};
+use std::collections::BTreeMap;
+
+/// The first event format with [`Event::QuotaSet`].
+const FORMAT: u32 = 6;
+/// No deploy starts while instances hold more than this many times a quota. Twice is one whole deploy whose old
+/// instances still stop.
+const HELD_FACTOR: u64 = 2;
+
+/// Changes the limits of an org, or of one of its apps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuotaCommand {
+    /// The org.
+    pub org: OrgId,
+    /// The app; none for the org itself.
+    pub app: Option<Name>,
+    /// The new limits; `None` removes one. The others stay.
+    pub limits: BTreeMap<Resource, Option<u64>>,
+}
+
+/// The rule that forbids a command. `holder` is `org NAME` or `app NAME`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
+pub enum QuotaRefusal {
+    #[error(
+        "{holder} has a quota of {} for {resource}, uses {}, and would use {}; ask for less, free some, or have an operator raise it with holdfast quotas set",
+        resource.text(*limit),
+        resource.text(*used),
+        resource.text(*needed)
+    )]
+    Exceeded { holder: String, resource: Resource, limit: u64, used: u64, needed: u64 },
+    #[error(
+        "{holder} has a quota of {} for {resource}, and holds {} with the instances of earlier deploys; wait until those have stopped, or scale down",
+        resource.text(*limit),
+        resource.text(*held)
+    )]
+    StillHeld { holder: String, resource: Resource, limit: u64, held: u64 },
+    #[error(
+        "processes.{process}.{resource} is {}, and {holder} has a ceiling of {}; lower it, or have an operator raise the ceiling with holdfast quotas set",
+        resource.text(*declared),
+        resource.text(*limit)
+    )]
+    Ceiling { holder: String, resource: Resource, limit: u64, process: Name, declared: u64 },
+    #[error(
+        "too many {pool}: {holder} has {held} of {size}, and the rest is kept for others; remove some first"
+    )]
+    Share { pool: &'static str, holder: &'static str, held: u64, size: u64 },
+    #[error("only an operator of {of} changes these limits")]
+    NotOperator { of: &'static str },
+}
+
+impl QuotaRefusal {
+    /// The problem code on the wire.
+    pub const fn code(&self) -> &'static str {
+        match self {
+            Self::Exceeded { .. } | Self::StillHeld { .. } | Self::Ceiling { .. } => "quota_exceeded",
+            Self::Share { .. } => "too_many",
+            Self::NotOperator { .. } => "forbidden",
+        }
+    }
+}
+
+/// Decides a change of limits. One below what is used is accepted: nothing stops for it.
+pub(crate) fn decide(
+    state: &State,
+    command: &QuotaCommand,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let (org, app, actor) = (command.org, command.app.as_ref(), context.actor);
+    state.has_org(org)?;
+    if state.format < FORMAT {
+        return Err(Rejection::NotUpgraded);
+    }
+    let (is_operator, of) = match app {
+        Some(_) => (state.operates_org(actor, org), "the whole org"),
+        None => (state.operates_cluster(actor), "the cluster"),
+    };
+    if !is_operator && actor != Actor::System {
+        return Err(QuotaRefusal::NotOperator { of }.into());
+    }
+    let (holder, old) = (holder_text(state, org, app), state.limits(org, app));
+    if old.is_empty() && app.is_some_and(|app| !state.app_names.contains_key(&(org, app.clone()))) {
+        return Err(missing(holder));
+    }
+    let mut new = old.clone();
+    for (resource, limit) in &command.limits {
+        match limit {
+            Some(limit) => new.insert(*resource, *limit),
+            None => new.remove(resource),
+        };
+    }
+    if new.get(&Resource::PidsLimit).is_some_and(|limit| *limit < u64::from(limits::INSTANCE_PIDS_MIN)) {
+        let why = "is below the least that a manifest may declare";
+        return Err(Rejection::Invalid { what: "the ceiling for pids_limit".to_owned(), why });
+    }
+    if new == old {
+        return Ok(done(Vec::new(), format!("{holder} already has these limits")));
+    }
+    let set = Event::QuotaSet { org, app: app.cloned(), limits: new };
+    Ok(done(vec![set], format!("changed the limits of {holder}")))
+}
+
+/// Rejects events that take an org or an app over a limit, or further over it.
+pub(crate) fn check(before: &State, events: &[Event], context: &Context) -> Result<(), Rejection> {
+    if before.quotas.is_empty() {
+        return Ok(());
+    }
+    let Some(env) = events.iter().find_map(|event| charged_env(before, event)) else { return Ok(()) };
+    let after = applied(before, events, context);
+    let Some(owner) = after.envs.get(&env).and_then(|env| after.apps.get(&env.app)) else { return Ok(()) };
+    let starts_deploy = events.iter().any(|event| matches!(event, Event::DeployStarted { .. }));
+    for app in [Some(&owner.name), None] {
+        for (resource, limit) in before.limits(owner.org, app) {
+            let holder = holder_text(before, owner.org, app);
+            if !Resource::SUMMED.contains(&resource) {
+                if let Some((process, declared)) = above_ceiling([before, &after], env, resource, limit) {
+                    return Err(QuotaRefusal::Ceiling { holder, resource, limit, process, declared }.into());
+                }
+                continue;
+            }
+            let [was, is] = [before, &after].map(|state| usage::total(state, owner.org, app, resource));
+            let grows = is.declared > was.declared;
+            if grows && is.counted > limit {
+                let (used, needed) = (was.counted, is.counted);
+                return Err(QuotaRefusal::Exceeded { holder, resource, limit, used, needed }.into());
+            }
+            if (grows || starts_deploy) && is.held > limit.max(was.declared).saturating_mul(HELD_FACTOR) {
+                return Err(QuotaRefusal::StillHeld { holder, resource, limit, held: is.held }.into());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The environment that may declare more after an event.
+fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
+    match event {
+        Event::DeployStarted { env, .. }
+        | Event::ScaleSet { env, .. }
+        | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),
+        Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => Some(restore.env),
+        Event::Volume(
+            VolumeEvent::Resized { volume, .. }
+            | VolumeEvent::TaskRequested { volume, task: Task::Snapshot, .. },
+        ) => state.volumes.get(*volume).map(|volume| volume.env),
+        _ => None,
+    }
+}
+
+/// The state as it would be after these events. The copy shares all that they do not change.
+fn applied(state: &State, events: &[Event], context: &Context) -> State {
+    let mut after = state.clone();
+    for event in events.iter().cloned() {
+        let (id, sequence) = (after.head.next(), after.next_sequence(event.subject()));
+        let (epoch, at, actor) = (Epoch::ZERO, context.now, context.actor);
+        after.apply(&Envelope { id, epoch, at, actor, request: None, cause: None, sequence, event });
+    }
+    after
+}
+
+/// A process that is above a ceiling, with what it declares, unless it had as much for as many instances before.
+fn above_ceiling(states: [&State; 2], env: EnvId, resource: Resource, limit: u64) -> Option<(Name, u64)> {
+    let [old, new] = states.map(|state| state.demands(env));
+    let of = |demand: &Demand<'_>, name: &Name| {
+        let process = demand.manifest.processes.get(name)?;
+        let declared = if resource == Resource::Cpu { process.cpu.get() } else { process.pids_limit };
+        Some((u64::from(declared), *demand.counts.get(name)?))
+    };
+    for demand in &new {
+        for name in demand.counts.keys() {
+            let Some((declared, count)) = of(demand, name) else { continue };
+            let mut earlier = old.iter().filter_map(|old| of(old, name));
+            if declared > limit && !earlier.any(|(had, instances)| had >= declared && instances >= count) {
+                return Some((name.clone(), declared));
+            }
+        }
+    }
+    None
+}
+
+fn holder_text(state: &State, org: OrgId, app: Option<&Name>) -> String {
+    match (app, state.orgs.get(&org)) {
+        (Some(app), _) => format!("app {app}"),
+        (None, Some(found)) => format!("org {}", found.name),
+        (None, None) => format!("org {org}"),
+    }
+}
+
+impl State {
+    /// The limits of an org, or of one of its apps. An app is bound by both.
+    pub fn limits(&self, org: OrgId, app: Option<&Name>) -> Amounts {
+        self.quotas.get(&(org, app.cloned())).cloned().unwrap_or_default()
+    }
+
+    /// A manifest as it is deployed to an environment: a default `cpu` or `pids_limit` is lowered to its ceiling, but
+    /// not below what the process has now.
+    pub fn with_ceilings(&self, org: OrgId, env: &Name, manifest: &Manifest) -> Manifest {
+        let app = self.app_names.get(&(org, manifest.app.clone()));
+        let env = app.and_then(|app| self.envs.get(self.env_names.get(&(*app, env.clone()))?));
+        let release = env.and_then(|env| self.release_of(env.target()));
+        let all = [self.limits(org, None), self.limits(org, Some(&manifest.app))];
+        let lowered = |resource: Resource, default: u32, present: Option<u32>| {
+            let ceiling = all.iter().filter_map(|limits| u32::try_from(*limits.get(&resource)?).ok()).min();
+            ceiling.unwrap_or(default).max(present.unwrap_or(0)).min(default)
+        };
+        let (default, mut manifest) = (Process::new(ByteSize::default()), manifest.clone());
+        for (name, process) in &mut manifest.processes {
+            let present = release.and_then(|release| release.manifest.processes.get(name));
+            if process.cpu == default.cpu {
+                let cpu = lowered(Resource::Cpu, default.cpu.get(), present.map(|it| it.cpu.get()));
+                process.cpu = MilliCpu::new(cpu);
+            }
+            if process.pids_limit == default.pids_limit {
+                let present = present.map(|it| it.pids_limit);
+                process.pids_limit = lowered(Resource::PidsLimit, default.pids_limit, present);
+            }
+        }
+        manifest
+    }
+
+    pub(crate) fn apply_quota(&mut self, key: (OrgId, Option<Name>), limits: Amounts, sequence: u64) {
+        let Some(org) = self.orgs.get_mut(&key.0) else { return };
+        org.sequence = sequence;
+        if limits.is_empty() {
+            self.quotas.remove(&key);
+        } else {
+            self.quotas.insert(key, limits);
+        }
+    }
+}

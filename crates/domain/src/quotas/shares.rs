@@ -1,0 +1,80 @@
+//! Shares of the environments, routes and TCP ports of the cluster. They need no setting.
+//!
+//! An org has a [`share`] of each pool, an app of its org's share, and an environment of its app's. Only what is new is
+//! checked.
+
+use super::QuotaRefusal;
+use crate::{
+    event::{Actor, Event},
+    state::State,
+};
+use holdfast_types::{AppId, EnvId, OrgId, PortRange, plan::RouteMatch, quota::share};
+
+/// Environments of all orgs. Every server keeps them in memory, and the leader plans each.
+const ENVIRONMENTS_MAX: u64 = 20_000;
+/// Routes of all orgs. Every edge gets them all in one plan.
+const ROUTES_MAX: u64 = 20_000;
+
+/// An environment with its owners. It and its app may not exist yet.
+#[derive(Clone, Copy)]
+pub(crate) struct Tenant {
+    pub(crate) org: OrgId,
+    pub(crate) app: AppId,
+    pub(crate) env: EnvId,
+}
+
+impl Tenant {
+    /// Rejects events that take more than its share. An operator of the cluster may take any port of the range.
+    pub(crate) fn check(
+        self,
+        state: &State,
+        events: &[Event],
+        range: PortRange,
+        actor: Actor,
+    ) -> Result<(), QuotaRefusal> {
+        let new_envs = events.iter().filter(|event| matches!(event, Event::EnvironmentCreated { .. }));
+        self.take(state, ("environments", ENVIRONMENTS_MAX), state.envs.keys().copied(), new_envs.count())?;
+        let new_routes = events.iter().filter_map(|event| match event {
+            Event::RouteRequested { matches, .. } => Some(matches),
+            _ => None,
+        });
+        let routes = state.routes.values().map(|route| route.env);
+        self.take(state, ("routes", ROUTES_MAX), routes, new_routes.clone().count())?;
+        if state.operates_cluster(actor) {
+            return Ok(());
+        }
+        let in_range =
+            |key: &RouteMatch| matches!(key, RouteMatch::Tcp { listen } if range.contains(*listen));
+        let ports = state.routes.values().filter(|route| in_range(&route.matches)).map(|route| route.env);
+        let new_ports = new_routes.filter(|key| in_range(key)).count();
+        self.take(state, ("ports of the route range", range.size()), ports, new_ports)
+    }
+
+    /// Rejects `more` units of a pool with this name and size. `taken` has the environment of each unit in use.
+    fn take(
+        self,
+        state: &State,
+        (pool, size): (&'static str, u64),
+        taken: impl Iterator<Item = EnvId>,
+        more: usize,
+    ) -> Result<(), QuotaRefusal> {
+        if more == 0 {
+            return Ok(());
+        }
+        let (mut free, mut of_org, mut of_app, mut of_env) = (size, 0, 0, 0);
+        for env in taken {
+            free = free.saturating_sub(1);
+            of_org += u64::from(state.org_of(env) == Some(self.org));
+            of_app += u64::from(state.envs.get(&env).is_some_and(|env| env.app == self.app));
+            of_env += u64::from(env == self.env);
+        }
+        for (holder, held) in [("this org", of_org), ("this app", of_app), ("this environment", of_env)] {
+            // A holder that has none may take the last one.
+            free = share(held, free).max(1).saturating_sub(held).min(free);
+            if more as u64 > free {
+                return Err(QuotaRefusal::Share { pool, holder, held, size });
+            }
+        }
+        Ok(())
+    }
+}

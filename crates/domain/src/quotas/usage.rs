@@ -1,0 +1,114 @@
+//! What orgs and apps use of memory, volume space and instances.
+
+use crate::{
+    plan::spare_host::Demand,
+    state::{Environment, State},
+};
+use holdfast_types::{
+    ByteSize, EnvId, Name, OrgId,
+    quota::{Amounts, Resource},
+    volume::{DesiredVolume, Task},
+};
+use std::collections::BTreeMap;
+
+/// The use of one resource.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Usage {
+    /// What users have asked for. A command that does not raise it asks for nothing new.
+    pub(super) declared: u64,
+    /// What counts against a quota: that, or more with what failed deploys and restores have left.
+    pub(super) counted: u64,
+    /// What instances hold now, also those that are stopping.
+    pub(super) held: u64,
+}
+
+/// What counts against quotas: of the org under `None`, and of each of its apps by name.
+pub fn usage(state: &State, org: OrgId) -> BTreeMap<Option<Name>, Amounts> {
+    let mut all = BTreeMap::<Option<Name>, Amounts>::new();
+    for (app, id, env) in envs_of(state, org) {
+        for resource in Resource::SUMMED {
+            let counted = of_env(state, id, env, resource).counted;
+            for holder in [None, Some(app.clone())] {
+                let used = all.entry(holder).or_default().entry(resource).or_default();
+                *used = counted.saturating_add(*used);
+            }
+        }
+    }
+    all
+}
+
+/// The use of an org, or of one of its apps.
+pub(super) fn total(state: &State, org: OrgId, app: Option<&Name>, resource: Resource) -> Usage {
+    let own = envs_of(state, org).filter(|(name, ..)| app.is_none_or(|app| app == *name));
+    own.map(|(_, id, env)| of_env(state, id, env, resource)).fold(Usage::default(), |sum, one| Usage {
+        declared: sum.declared.saturating_add(one.declared),
+        counted: sum.counted.saturating_add(one.counted),
+        held: sum.held.saturating_add(one.held),
+    })
+}
+
+/// The environments of an org with the names of their apps, also deleted ones whose instances still stop.
+fn envs_of(state: &State, org: OrgId) -> impl Iterator<Item = (&Name, EnvId, &Environment)> {
+    state.envs.iter().filter_map(move |(id, env)| {
+        let app = state.apps.get(&env.app).filter(|app| app.org == org)?;
+        Some((&app.name, *id, &**env))
+    })
+}
+
+fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Usage {
+    if resource == Resource::VolumeSpace {
+        return volume_space(state, id);
+    }
+    let cost = |memory: ByteSize| if resource == Resource::Memory { memory.bytes() } else { 1 };
+    let sum = |demand: &Demand<'_>| -> u64 {
+        let processes = &demand.manifest.processes;
+        demand.counts.iter().map(|(name, count)| cost(processes[name].memory) * u64::from(*count)).sum()
+    };
+    // One of the two releases stays, and it is not known yet which.
+    let declared = state.demands(id).iter().map(sum).max().unwrap_or(0);
+    let (mut left, mut held) = (0, 0);
+    for (instance_id, instance) in state.instances_of(id) {
+        // A lost node is not the tenant's doing, and a successor in a hand-over does not run yet.
+        let waits = state.predecessors.contains_key(&instance_id);
+        if !instance.holds_memory() || !state.is_reachable(instance.node) || waits {
+            continue;
+        }
+        held += cost(instance.memory);
+        // Ready instances of a failed deploy keep running.
+        if instance.is_live() && env.is_unsettled() && Some(instance.deploy) != env.rolling {
+            left += cost(instance.memory);
+        }
+    }
+    Usage { declared, counted: declared.max(left), held }
+}
+
+/// Volumes count from when a deploy declares them until they are deleted. A snapshot that a user took counts as much as
+/// its volume, since it can come to hold that much.
+fn volume_space(state: &State, env: EnvId) -> Usage {
+    let mut planned = BTreeMap::<(&Name, u32), u64>::new();
+    for Demand { manifest, counts } in state.demands(env) {
+        for volume in &manifest.volumes {
+            for replica in 0..counts.get(&volume.process).copied().unwrap_or(0) {
+                let size = planned.entry((&volume.name, replica)).or_default();
+                *size = volume.size.bytes().max(*size);
+            }
+        }
+    }
+    let (mut copies, mut snapshots) = (BTreeMap::<(&Name, u32), Vec<u64>>::new(), 0);
+    for (_, volume) in state.volumes.of_env(env).filter(|(_, it)| it.desired != DesiredVolume::Deleted) {
+        let key = (&volume.name, volume.replica);
+        let grows_to = if volume.is_current() { planned.remove(&key) } else { None };
+        let size = volume.size.bytes().max(grows_to.unwrap_or(0));
+        let taken = volume.report.snapshots.iter().filter(|it| it.before_release.is_none()).count();
+        let waiting = volume.tasks.values().filter(|task| **task == Task::Snapshot).count();
+        snapshots = size.saturating_mul((taken + waiting) as u64).saturating_add(snapshots);
+        copies.entry(key).or_default().push(size);
+    }
+    for (key, size) in planned {
+        copies.entry(key).or_default().push(size);
+    }
+    let counted = copies.values().flatten().copied().fold(snapshots, u64::saturating_add);
+    // One more copy of a name asks for nothing new, so that a volume can be restored or moved at the quota.
+    let spare = copies.values().filter(|sizes| sizes.len() > 1).filter_map(|sizes| sizes.iter().min());
+    Usage { declared: counted.saturating_sub(spare.sum::<u64>()), counted, held: 0 }
+}

@@ -1,0 +1,227 @@
+//! Quotas and ceilings of orgs and apps, and shares of the cluster's ports.
+
+use crate::{
+    codec::decode_golden,
+    sim_cluster::{SimCluster, apply_command, assert_refused, crashed, image, manifest, name, scale},
+};
+use holdfast_domain::{
+    Actor, Command, DeployCommand, Event, NodeCommand, Ports, Rejection, Role,
+    quotas::{QuotaCommand, usage},
+    state::Org,
+};
+use holdfast_types::{
+    EnvId, MilliCpu, OrgId,
+    manifest::{Manifest, Route, RouteMode},
+    plan::{Change, Reason},
+    quota::Resource::{self, Cpu, Instances, Memory, PidsLimit, VolumeSpace},
+};
+
+pub const MIB: u64 = 1 << 20;
+
+/// The events of quotas.
+pub fn events() -> Vec<Event> {
+    let limits = [(Memory, MIB), (VolumeSpace, 2 * MIB), (Instances, 3), (Cpu, 500), (PidsLimit, 64)].into();
+    vec![Event::QuotaSet { org: OrgId::from_u128(2), app: Some(name("shop")), limits }]
+}
+
+/// The golden file dates from the start of format 6.
+#[test]
+fn decodes_initial_quota_events() {
+    decode_golden("events-v6-quotas", &events());
+}
+
+fn change(sim: &SimCluster, app: Option<&str>, resource: Resource, limit: Option<u64>) -> Command {
+    Command::Quota(QuotaCommand { org: sim.org, app: app.map(name), limits: [(resource, limit)].into() })
+}
+
+/// Sets a limit of the org.
+pub fn set(sim: &mut SimCluster, resource: Resource, limit: u64) {
+    let command = change(sim, None, resource, Some(limit));
+    sim.ok(command);
+}
+
+/// What the org uses.
+pub fn used(sim: &SimCluster, resource: Resource) -> u64 {
+    usage(&sim.state, sim.org)[&None][&resource]
+}
+
+fn web(app: &str, tag: &str, replicas: u32, mib: u64) -> Manifest {
+    manifest(app, tag, &[("web", replicas, mib)], None)
+}
+
+fn apply_in(org: OrgId, env: &str, manifest: Manifest, ports: Ports) -> Command {
+    let (env, image) = (name(env), image(&manifest.image.reference));
+    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), image, ports })
+}
+
+fn restart(env: EnvId) -> Command {
+    Command::Deploy(DeployCommand::Restart { env, ports: Ports::default() })
+}
+
+fn settle(sim: &mut SimCluster, env: EnvId) {
+    sim.run(40);
+    assert!(!sim.state.envs[&env].is_unsettled(), "{:?}", sim.explain(env));
+}
+
+/// One host on which `shop/prod` serves with this many instances of this size.
+fn serving(replicas: u32, mib: u64) -> (SimCluster, EnvId) {
+    let mut sim = SimCluster::new();
+    sim.add_host("one", 4096);
+    sim.apply(web("shop", "1", replicas, mib)).expect("accepted");
+    let env = sim.env("shop", "prod");
+    settle(&mut sim, env);
+    (sim, env)
+}
+
+#[test]
+fn quota_binds_apply_scale_and_rollback_across_envs() {
+    let (mut sim, env) = serving(2, 128);
+    sim.apply(web("shop", "2", 2, 64)).expect("accepted");
+    settle(&mut sim, env);
+    set(&mut sim, Memory, 256 * MIB);
+    // It counts before any of its instances is placed.
+    sim.ok(apply_in(sim.org, "staging", web("shop", "2", 2, 64), Ports::default()));
+    let message = "org acme has a quota of 256Mi for memory, uses 256Mi, and would use 320Mi";
+    assert_refused(sim.apply(web("blog", "1", 1, 64)), message);
+    assert_refused(sim.submit(scale(env, "web", 3)), message);
+    assert_refused(sim.apply(web("shop", "3", 2, 96)), message);
+    let back = DeployCommand::Rollback { env, release: None, ports: Ports::default() };
+    assert_refused(sim.submit(Command::Deploy(back)), "would use 384Mi");
+    sim.ok(scale(env, "web", 0));
+    sim.apply(web("blog", "1", 2, 64)).expect("a process at zero uses nothing");
+    sim.assert_replays();
+    let other = OrgId::from_u128(99);
+    sim.state.orgs.insert(other, Org { name: name("other"), sequence: 1 });
+    sim.ok(apply_command(other, web("shop", "1", 8, 64), Ports::default()));
+}
+
+#[test]
+fn deploys_and_moves_work_at_the_quota() {
+    let (mut sim, env) = serving(2, 64);
+    set(&mut sim, Memory, 128 * MIB);
+    set(&mut sim, Instances, 2);
+    sim.apply(web("shop", "2", 2, 64)).expect("as much as before");
+    settle(&mut sim, env);
+    sim.apply(manifest("shop", "3", &[("api", 2, 64)], None)).expect("another process in its place");
+    settle(&mut sim, env);
+    let (one, two) = (sim.node_named("one"), sim.add_host("two", 4096));
+    sim.ok(Command::Node(NodeCommand::Drain { node: one }));
+    settle(&mut sim, env);
+    assert_eq!(sim.state.instances_on(two).filter(|(_, instance)| instance.is_live()).count(), 2);
+}
+
+#[test]
+fn app_over_a_lowered_quota_runs_shrinks_and_redeploys() {
+    let (mut sim, env) = serving(3, 64);
+    set(&mut sim, Instances, 1);
+    sim.apply(web("shop", "2", 3, 64)).expect("as many as before");
+    settle(&mut sim, env);
+    sim.ok(restart(env));
+    settle(&mut sim, env);
+    assert_eq!(used(&sim, Instances), 3);
+    sim.ok(scale(env, "web", 2));
+    assert_refused(sim.submit(scale(env, "web", 3)), "a quota of 1 for instances, uses 2, and would use 3");
+}
+
+#[test]
+fn scaling_during_a_deploy_counts_for_the_old_release() {
+    let (mut sim, env) = serving(1, 256);
+    set(&mut sim, Memory, 256 * MIB);
+    sim.apply(web("shop", "2", 1, 16)).expect("accepted");
+    assert_refused(sim.submit(scale(env, "web", 2)), "would use 512Mi");
+    assert_refused(sim.apply(web("blog", "1", 1, 16)), "would use 272Mi");
+}
+
+#[test]
+fn instances_that_a_failed_deploy_leaves_count() {
+    let mut sim = SimCluster::new();
+    sim.add_host("one", 4096);
+    set(&mut sim, Instances, 2);
+    sim.apply(web("shop", "1", 2, 64)).expect("accepted");
+    sim.run_with(30, |state, id| {
+        if state.instances.keys().next() == Some(&id) { Change::Ready } else { crashed(Reason::Exited) }
+    });
+    assert_eq!(sim.state.envs[&sim.env("shop", "prod")].target(), None, "the deploy failed");
+    assert_refused(sim.apply(web("blog", "1", 2, 64)), "uses 1, and would use 3");
+}
+
+#[test]
+fn stopping_instances_cannot_pile_up() {
+    let (mut sim, env) = serving(2, 64);
+    set(&mut sim, Instances, 2);
+    // No agent reports, so none of them stops.
+    for replicas in [0, 2, 0, 2] {
+        sim.ok(scale(env, "web", replicas));
+        sim.plan();
+    }
+    assert_refused(sim.submit(restart(env)), "holds 6");
+    sim.ok(scale(env, "web", 1));
+    assert_refused(sim.submit(scale(env, "web", 2)), "holds 6");
+    sim.run(20);
+    sim.ok(restart(env));
+}
+
+#[test]
+fn ceilings_refuse_more_and_lower_the_defaults() {
+    let (mut sim, env) = serving(2, 64);
+    set(&mut sim, PidsLimit, 100);
+    set(&mut sim, Cpu, 50);
+    let declares = |sim: &SimCluster, app: &str| {
+        let release = sim.state.release_of(sim.state.envs[&sim.env(app, "prod")].target());
+        let process = &release.expect("a release").manifest.processes[&name("web")];
+        (process.cpu.get(), process.pids_limit)
+    };
+    sim.apply(web("shop", "2", 2, 64)).expect("it has that much already");
+    assert_eq!(declares(&sim, "shop"), (100, 1024));
+    assert_refused(sim.submit(scale(env, "web", 3)), "processes.web.cpu is 0.1, and org acme has a ceiling");
+    sim.apply(web("blog", "1", 1, 64)).expect("accepted");
+    assert_eq!(declares(&sim, "blog"), (50, 100));
+    for (cpu, pids_limit, message) in [(51, 100, "cpu is 0.051"), (50, 101, "pids_limit is 101")] {
+        let mut next = web("blog", "2", 1, 64);
+        let process = next.processes.get_mut(&name("web")).expect("declared");
+        (process.cpu, process.pids_limit) = (MilliCpu::new(cpu), pids_limit);
+        assert_refused(sim.apply(next), message);
+    }
+    assert_refused(sim.submit(change(&sim, None, PidsLimit, Some(1))), "below the least");
+}
+
+#[test]
+fn app_quota_needs_an_operator_and_outlives_the_app() {
+    let (mut sim, env) = serving(1, 64);
+    let [limit, lift] = [Some(1), None].map(|limit| change(&sim, Some("shop"), Instances, limit));
+    assert_refused(sim.submit(change(&sim, Some("shpo"), Instances, Some(1))), "app shpo does not exist");
+    let mut old = sim.clone();
+    old.state.format = 5;
+    assert_eq!(old.submit(limit.clone()), Err(Rejection::NotUpgraded));
+    sim.ok(limit);
+    let developer = Actor::Token(sim.create_token(100, Role::Developer, None));
+    assert_refused(sim.submit_by(developer, lift.clone()), "only an operator");
+    sim.apply(web("blog", "1", 2, 64)).expect("another app");
+    sim.delete_app(sim.state.envs[&env].app).expect("deleted");
+    assert_refused(sim.apply(web("shop", "1", 2, 64)), "app shop has a quota of 1 for instances");
+    sim.ok(lift);
+    sim.apply(web("shop", "1", 2, 64)).expect("no limit");
+}
+
+#[test]
+fn no_env_app_or_org_takes_all_ports() {
+    let mut sim = SimCluster::new();
+    let (ours, theirs) = (sim.org, OrgId::from_u128(99));
+    sim.state.orgs.insert(theirs, Org { name: name("other"), sequence: 1 });
+    let ports = Ports { range: "10000-10017".parse().expect("a range"), ..Ports::default() };
+    let developer = Actor::Token(sim.create_token(100, Role::Developer, None));
+    let mut take = |org: OrgId, app: &str, env: &str, wanted: std::ops::Range<u16>| {
+        let route =
+            |port| Route { listen: Some(port), ..Route::new(RouteMode::Tcp, name("web"), name("http")) };
+        let manifest = Manifest { routes: wanted.map(route).collect(), ..web(app, "1", 1, 64) };
+        sim.submit_by(developer, apply_in(org, env, manifest, ports.clone()))
+    };
+    // Of 18 ports an org gets 16, an app 14 of those, and an environment 12 of those.
+    assert_refused(take(ours, "shop", "prod", 10_000..10_013), "this environment has 0 of 18");
+    take(ours, "shop", "prod", 10_000..10_012).expect("its share");
+    assert_refused(take(ours, "shop", "staging", 10_012..10_015), "this app has 12 of 18");
+    take(ours, "shop", "staging", 10_012..10_013).expect("left for it");
+    assert_refused(take(ours, "blog", "prod", 10_013..10_017), "this org has 13 of 18");
+    take(ours, "blog", "prod", 10_013..10_014).expect("left for it");
+    take(theirs, "mail", "prod", 10_014..10_015).expect("left for it");
+}

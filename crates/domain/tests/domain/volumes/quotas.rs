@@ -1,0 +1,52 @@
+//! The quota for volume space.
+
+use super::*;
+use crate::{
+    quotas::{MIB, set, used},
+    sim_cluster::scale,
+};
+use holdfast_domain::volumes::Source;
+use holdfast_types::quota::Resource::{Instances, Memory, VolumeSpace};
+
+#[test]
+fn quota_counts_volumes_replicas_and_snapshots() {
+    let mut fixture = Fixture::new();
+    set(&mut fixture.sim, VolumeSpace, 128 * MIB);
+    let message = "a quota of 128Mi for volume space, uses 64Mi, and would use 129Mi";
+    assert_refused(fixture.create("more", 65, None), message);
+    assert_refused(fixture.grow(129), message);
+    let mut larger = database();
+    larger.volumes[0].size = mib(129);
+    assert_refused(fixture.sim.apply(larger), message);
+    assert_refused(fixture.sim.submit(scale(fixture.env, "db", 3)), "would use 192Mi");
+    let mut scaled = fixture.sim.clone();
+    fixture.request(Task::Snapshot).expect("within the quota");
+    assert_refused(fixture.request(Task::Snapshot), "would use 192Mi");
+
+    // The planner creates what was accepted, and a detached volume still counts.
+    scaled.ok(scale(fixture.env, "db", 2));
+    fixture.sim = scaled;
+    fixture.seconds(5);
+    fixture.sim.ok(scale(fixture.env, "db", 0));
+    assert_eq!(used(&fixture.sim, VolumeSpace), 128 * MIB);
+}
+
+#[test]
+fn hand_over_and_one_restore_work_at_the_quota() {
+    let mut fixture = Fixture::new();
+    for (resource, limit) in [(VolumeSpace, 64 * MIB), (Memory, 64 * MIB), (Instances, 1)] {
+        set(&mut fixture.sim, resource, limit);
+    }
+    let mut next = database();
+    next.volumes[0].path = "/var/data".into();
+    fixture.deploy(next);
+    fixture.prove(1);
+    let (old, other) = (fixture.data, fixture.other);
+    fixture.try_restore_from(Source::LastProven, Some(other)).expect("a move");
+    let new = fixture.sim.state.volumes.replacement(old).expect("started").0;
+    fixture.ready(new);
+    fixture.seconds(10);
+    assert_refused(fixture.try_restore_from(Source::LastProven, None), "uses 128Mi, and would use 192Mi");
+    fixture.delete(old, true).expect("deleted");
+    fixture.try_restore_from(Source::LastProven, None).expect("the fenced copy is gone");
+}
