@@ -40,6 +40,7 @@ mod orgs;
 mod overlay;
 pub mod pagination;
 mod problem;
+mod quotas;
 mod registries;
 mod requests;
 mod secrets;
@@ -110,6 +111,7 @@ pub use operation::declarations as routes;
 pub use orgs::{GrantRequest, OrgRequest, OrgRow, RoleRow};
 pub use overlay::{Link, OverlayReport};
 pub use problem::{Code, Outcome, Problem};
+pub use quotas::{QuotaRequest, QuotaRow};
 pub use registries::{NodeRegistry, NodeRegistryQuery, RegistryLoginRequest, RegistryRow};
 pub use requests::{RequestState, RequestVerdict};
 pub use secrets::{

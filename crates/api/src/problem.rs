@@ -135,7 +135,9 @@ codes! {
     NoRoom = "no_room", 409, 5, "No room for the volume";
     /// The volume has no backup that was restored and checked.
     NoProvenBackup = "no_proven_backup", 409, 5, "The volume has no proven backup";
-    /// A quota or limit is reached.
+    /// The org or the app would exceed a quota or a ceiling.
+    QuotaExceeded = "quota_exceeded", 409, 5, "A quota is exceeded";
+    /// A limit is reached.
     TooMany = "too_many", 429, 5, "A limit is reached";
     /// Too many requests; `Retry-After` says when to retry.
     RateLimited = "rate_limited", 429, 6, "Too many requests";

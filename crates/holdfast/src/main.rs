@@ -40,6 +40,7 @@ fn main() -> ExitCode {
     };
     let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
     cli.global.prefer_flags(["context", "server", "token"].map(is_flag));
+    cli.global.typed_app = cli.global.app.clone().filter(|_| is_flag("app"));
     let form = cli.global.form();
     let outcome = match cli.command {
         args::Command::Role(role) => roles::run(*role, cli.global, &matches),

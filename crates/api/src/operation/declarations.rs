@@ -386,6 +386,14 @@ operations! {
     /// Report a client's release and health
     CONFIG_CLIENT_HEARD: Operation<ClientWord, ClientHeard> =
         post("/v1/orgs/{org}/config/{namespace}/clients", May(Read));
+    /// List the use and the limits of an org and its apps
+    QUOTAS: List<crate::QuotaRow> = list("/v1/orgs/{org}/quotas", Read);
+    /// Get the use and the limits of an app
+    APP_QUOTA: One<crate::QuotaRow> = one("/v1/orgs/{org}/apps/{app}/quota");
+    /// Set or remove limits of an app
+    APP_QUOTA_SET: Write<crate::QuotaRequest> = write("/v1/orgs/{org}/quotas", Operate);
+    /// Set or remove limits of an org
+    ORG_QUOTA_SET: Write<crate::QuotaRequest> = write("/v1/quotas", Operate);
     /// List the registry logins of an org, without passwords
     REGISTRIES: List<RegistryRow> = list("/v1/orgs/{org}/registries", Read);
     /// Verify and store a registry login

@@ -41,6 +41,9 @@ pub struct Global {
     /// The app [default: the app in ./holdfast.toml]
     #[arg(long, global = true, env = "HOLDFAST_APP", value_name = "NAME")]
     pub app: Option<Name>,
+    /// `app`, if it was typed as a flag.
+    #[arg(skip)]
+    pub typed_app: Option<Name>,
     /// The environment
     #[arg(long, global = true, env = "HOLDFAST_ENV", value_name = "NAME")]
     pub env: Option<Name>,

@@ -28,6 +28,7 @@ mod node_label_drain;
 mod node_links;
 mod nodes;
 mod orgs;
+mod quotas;
 mod raft_log;
 mod registries;
 mod requests;
@@ -159,6 +160,9 @@ pub enum Daily {
     Users(OptionalVerb<users::UsersVerb>),
     /// Manage credentials for image registries
     Registries(OptionalVerb<registries::RegistriesVerb>),
+    /// Manage the quotas and ceilings of the org and its apps
+    #[command(after_help = example("quotas set --app shop --memory 4Gi --instances 10"))]
+    Quotas(OptionalVerb<quotas::QuotasVerb>),
     /// Manage webhooks
     Webhooks(OptionalVerb<webhooks::WebhooksVerb>),
     /// Manage notification channels: where alerts are sent
@@ -299,6 +303,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Users(OptionalVerb { verb }) => users::run(context, global, verb).await,
         Daily::Orgs(OptionalVerb { verb }) => orgs::run(context, verb).await,
         Daily::Registries(OptionalVerb { verb }) => registries::run(context, verb).await,
+        Daily::Quotas(OptionalVerb { verb }) => quotas::run(context, global.typed_app.as_ref(), verb).await,
         Daily::Webhooks(OptionalVerb { verb }) => webhooks::run(context, verb).await,
         Daily::Certs(OptionalVerb { verb }) => certificates::run(context, verb).await,
         Daily::Channels(OptionalVerb { verb }) => channels::run(context, verb).await,

@@ -47,6 +47,7 @@ fn of(code: Code, lists: &str) -> Option<&str> {
     Some(match code {
         Code::Conflict if lists == APPS => "holdfast explain",
         Code::NotFound | Code::NameTaken | Code::TooMany | Code::Conflict => lists,
+        Code::QuotaExceeded => "holdfast quotas",
         Code::InvalidManifest => "correct the manifest there, then the same command",
         Code::InvalidSchema => "correct the schema there, then the same command",
         Code::ImageNotFound => "name an existing image or push this one, then the same command",

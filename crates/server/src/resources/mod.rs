@@ -19,6 +19,7 @@ mod logs;
 mod metrics;
 mod nodes;
 mod orgs;
+mod quotas;
 mod registries;
 mod releases;
 mod requests;
@@ -183,6 +184,10 @@ handlers! {
     CHANGE_ROLLOUT: write(config::changes::publish_in_stages),
     CONFIG_CLIENTS: read(config::rollouts::clients),
     CONFIG_CLIENT_HEARD: custom(config::rollouts::report),
+    QUOTAS: read(quotas::list),
+    APP_QUOTA: read(quotas::of_app),
+    APP_QUOTA_SET: write(quotas::set_of_app),
+    ORG_QUOTA_SET: write(quotas::set_of_org),
     REGISTRIES: read(registries::list),
     REGISTRY_LOGIN: write(registries::log_in),
     REGISTRY_LOGOUT: write(registries::log_out),

@@ -20,6 +20,7 @@ mod oidc;
 mod placement;
 mod ports;
 mod proxies;
+mod quotas;
 mod reads;
 mod roles;
 mod scopes;

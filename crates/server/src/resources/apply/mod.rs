@@ -56,9 +56,10 @@ async fn plan(
     http: &Http,
     caller: &Caller,
     org: OrgId,
-    request: ApplyRequest,
+    mut request: ApplyRequest,
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
+    request.manifest = http.core.state().with_ceilings(org, &request.env, &request.manifest);
     check_volumes(http, org, &request)?;
     let image = image_resolver::resolve(http, caller, org, &request.manifest.image.reference, None).await?;
     let (state, ports) = ports::for_manifest(http, &request.manifest).await;
