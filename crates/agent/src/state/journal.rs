@@ -226,11 +226,15 @@ impl Journal {
     /// Durable reports that are not confirmed, oldest first for each instance.
     pub(crate) fn unconfirmed(&self) -> Vec<Transition> {
         let book = self.book.lock();
-        let all = book
-            .instances
-            .values()
-            .flat_map(|account| account.pending.iter().filter(|report| report.sequence <= account.durable));
-        all.take(limits::REPORT_BATCH).cloned().collect()
+        let all = book.instances.values().flat_map(|account| {
+            account.pending.iter().filter(|report| report.sequence <= account.durable).enumerate()
+        });
+        let mut all: Vec<_> = all.collect();
+        if all.len() > limits::REPORT_BATCH {
+            // Instances take turns, so that those which flap cannot fill every batch.
+            all.sort_by_key(|(turn, _)| *turn);
+        }
+        all.into_iter().take(limits::REPORT_BATCH).map(|(_, report)| report.clone()).collect()
     }
 
     /// Removes confirmed reports. Returns their number.
@@ -378,6 +382,18 @@ mod tests {
         journal.note_crash(ID, Timestamp::from_ms(4), Reason::Exited, String::new());
         journal.store().expect("stored");
         assert_eq!(journal.unconfirmed().last().map(|report| report.sequence), Some(3));
+    }
+
+    #[test]
+    fn flapping_instances_do_not_fill_a_batch() {
+        let journal = open(&Arc::new(SimDisk::new(1)));
+        let (at, quiet) = (Timestamp::from_ms(1), InstanceId::from_u128(100));
+        for nth in 0..2 * limits::REPORT_BATCH as u128 {
+            journal.note_crash(InstanceId::from_u128(nth % 16), at, Reason::Exited, String::new());
+        }
+        journal.note(quiet, at, Change::Ready);
+        journal.store().expect("stored");
+        assert!(journal.unconfirmed().iter().any(|report| report.instance == quiet));
     }
 
     #[test]
