@@ -53,6 +53,9 @@ pub struct NodeRow {
     /// Why its instances are not replaced though it is offline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<String>,
+    /// That it has lately sent more than its share to the server that answers, and what.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub throttled: Option<String>,
     /// The UDP address of its WireGuard interface. Absent without an overlay network.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
@@ -124,6 +127,20 @@ pub struct NodeSettings {
 pub struct JoinTokenRequest {
     /// How long it is valid.
     pub expires_in: DurationMs,
+    /// The roles that the node may have. By default both.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<NodeRole>,
+    /// The labels that the node gets; it cannot choose others. By default it chooses its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<BTreeMap<String, String>>)]
+    pub labels: Option<Labels>,
+}
+
+impl JoinTokenRequest {
+    /// For a node that chooses its roles and labels.
+    pub const fn new(expires_in: DurationMs) -> Self {
+        Self { expires_in, roles: Vec::new(), labels: None }
+    }
 }
 
 /// Enrol a node.
@@ -271,7 +288,7 @@ impl NodeRow {
 
     /// Whether its lease is over, so that what it has reported is outdated.
     pub fn is_offline(&self) -> bool {
-        matches!(self.state.as_str(), "offline" | "lost")
+        matches!(self.state.as_str(), "offline" | "lost" | "revoked")
     }
 
     /// Whether it is active, and all its roles run.

@@ -198,6 +198,7 @@ proptest! {
         same(NodeRow {
             unknown: None,
             held: None,
+            throttled: None,
             id: NodeId::from_u128(seed.bits), name: seed.name.clone(), state: seed.text.clone(),
             roles: vec![NodeRole::Agent, NodeRole::Edge], capacity: seed.capacity(), used: seed.capacity(),
             last_seen: seed.maybe(Timestamp::from_ms(seed.n)), generation: Generation::new(seed.n),
@@ -304,7 +305,7 @@ proptest! {
 
     #[test]
     fn node_messages_round_trip(seed in seeds()) {
-        same(JoinTokenRequest { expires_in: DurationMs::from_ms(seed.n) });
+        same(JoinTokenRequest::new(DurationMs::from_ms(seed.n)));
         same(EnrolRequest {
             host_networks: None,
             join_token: seed.text.clone(), name: seed.name.clone(), roles: vec![NodeRole::Edge],

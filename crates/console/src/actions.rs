@@ -254,7 +254,8 @@ pub(crate) mod tests {
         let named = ["app", "env", "node", "name", "namespace", "channel", "host"].map(|name| (name, "x"));
         for action in all {
             let verb = action.title.split(' ').next().expect("a verb");
-            let deletes = action.is_guarded() && ["Delete", "Disable", "Remove", "Confirm"].contains(&verb);
+            let deletes =
+                action.is_guarded() && ["Delete", "Disable", "Revoke", "Remove", "Confirm"].contains(&verb);
             assert_eq!(!action.name_to_confirm(&form(&named)).is_empty(), deletes, "{}", action.key);
             assert!(
                 !action.note.is_empty()

@@ -118,7 +118,8 @@ fn check_actor(state: &State, command: &Command, context: &Context) -> Result<()
     let ended = match context.actor {
         Actor::Token(id) => state.tokens.get(&id).is_some_and(|token| !token.lives(context.now)),
         Actor::Person(id) => !state.people.get(&id).is_some_and(Person::is_present),
-        Actor::System | Actor::Node(_) => false,
+        Actor::Node(id) => state.is_revoked(id),
+        Actor::System => false,
     };
     if ended
         && !matches!(

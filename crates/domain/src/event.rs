@@ -11,7 +11,7 @@ use crate::{
     confirmation::Confirmed,
     deploys::{DeployFailure, DeployKind},
     node_loss::SchedulerEvent,
-    nodes::NodeHealth,
+    nodes::{NodeHealth, access::NodeEvent},
     registries::RegistryEvent,
     requests::Verdict,
     secrets::SecretEvent,
@@ -364,6 +364,8 @@ pub enum Event {
     RolesSet { holder: Actor, roles: crate::Roles },
     /// An org, or its app of this name, has these limits from now on, and no others. Since format 6.
     QuotaSet { org: OrgId, app: Option<Name>, limits: holdfast_types::quota::Amounts },
+    /// An event about the access of a node. Since format 6.
+    Node(NodeEvent),
 }
 
 impl Event {
@@ -448,6 +450,7 @@ impl Event {
             Self::PrefixesAssigned { .. } => ("prefixes.assigned", Subject::Cluster),
             Self::FormatRaised { .. } => ("format.raised", Subject::Cluster),
             Self::ReleaseDeclared { release, .. } => ("release.created", Subject::Release(*release)),
+            Self::Node(event) => event.describe(),
             Self::Overlay(event) => event.describe(),
             Self::Scheduler(event) => event.describe(),
             Self::Volume(event) => event.describe(),

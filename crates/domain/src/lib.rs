@@ -76,7 +76,11 @@ pub use event::{Actor, Envelope, Event, Role, Subject};
 pub use instances::InstanceCommand;
 pub use network::prefixes::{Addressing, RangeRefusal};
 pub use node_loss::{SchedulerCommand, SchedulerEvent};
-pub use nodes::{NodeCommand, NodeHealth, decide::PARTIAL_VIEW_REMOVES_NOTHING};
+pub use nodes::{
+    NodeCommand, NodeHealth,
+    access::{JoinLimits, NodeEvent},
+    decide::PARTIAL_VIEW_REMOVES_NOTHING,
+};
 pub use rejection::Rejection;
 pub use requests::{Done, RequestCommand, Verdict};
 pub use routes::ports::Ports;

@@ -2,7 +2,7 @@
 
 use crate::{
     deploys::releases::ReleaseSpec,
-    state::{Instance, InstanceState, NodeState, Release, Route, State},
+    state::{Instance, InstanceState, Release, Route, State},
     volumes::plans::{mounted, mounts, planned},
 };
 use holdfast_types::{
@@ -180,9 +180,11 @@ fn version_of(manifest: &Manifest, process: &Name, port: &Name) -> HttpVersion {
     manifest.processes.get(process).and_then(|process| process.port(port)?.protocol).unwrap_or_default()
 }
 
-/// Whether anything that is placed on a node names a namespace of configuration: a node reads no other.
+/// Whether anything that is placed on a node names a namespace of configuration: a node reads no other, and a disabled
+/// one none.
 pub fn names_config(state: &State, node: NodeId, org: OrgId, path: &NamespacePath) -> bool {
-    state.instances_on(node).any(|(_, instance)| reads_config(state, instance, org, path))
+    !state.is_disabled(node)
+        && state.instances_on(node).any(|(_, instance)| reads_config(state, instance, org, path))
 }
 
 /// Whether an instance names a namespace of configuration.
@@ -260,8 +262,7 @@ pub(crate) fn served_routes(
 
 /// What the edge of one node is to route: that of a disabled one nothing.
 pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
-    let is_disabled = state.nodes.get(&id).is_some_and(|node| node.state == NodeState::Disabled);
-    if !is_disabled {
+    if !state.is_disabled(id) {
         return edge_plan(state, identity);
     }
     let Held { cluster, epoch, generation, .. } = name(state, identity, state.edge_generation);

@@ -2,12 +2,15 @@
 //!
 //! A node makes its own key and announces the public half. To rotate it, an operator retires the key; the node then
 //! announces a new one, and uses it as soon as that is in its plan, and so in the plans of its peers.
+//!
+//! A disabled node has no peers, and is no peer of any other.
 
 use crate::{
     decide::{Decision, conflict, done, missing},
     event::{Envelope, Event, Subject},
+    nodes::access::FORMAT,
     rejection::Rejection,
-    state::{Node, State},
+    state::{Node, NodeState, State},
 };
 use holdfast_types::{
     Generation, NodeId,
@@ -116,6 +119,12 @@ pub fn generation(state: &State) -> Generation {
     state.overlay.generation.max(state.adopted_since())
 }
 
+/// Whether a node is in the plans of others. Servers of earlier formats keep disabled nodes in them, and all servers must
+/// make the same plans.
+pub fn is_peer(state: &State, node: &Node) -> bool {
+    node.state != NodeState::Disabled || state.format < FORMAT
+}
+
 /// The overlay plan of a node. `cluster` is the identity of the log.
 pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
     let peer = |id: NodeId, node: &Node| Peer {
@@ -124,7 +133,9 @@ pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
         prefixes: node.prefixes().iter().map(ToString::to_string).collect(),
         announced: state.overlay.announced(id).cloned(),
     };
-    let (own, others) = (state.nodes.get(&node)?, state.nodes.iter().filter(|(id, _)| **id != node));
+    let own = state.nodes.get(&node)?;
+    let others =
+        state.nodes.iter().filter(|(id, other)| **id != node && is_peer(state, own) && is_peer(state, other));
     Some(OverlayPlan {
         node,
         role: if own.roles.contains(&NodeRole::Agent) { NodeRole::Agent } else { NodeRole::Edge },
@@ -157,6 +168,8 @@ impl State {
             }
             Event::NodeRemoved { node, .. } => drop(self.overlay.members.remove(node)),
             Event::NodeEnrolled { .. } | Event::PrefixesAssigned { .. } => {}
+            Event::NodeDisabled { .. } | Event::NodeActivated { .. } if self.format >= FORMAT => {}
+            Event::FormatRaised { .. } if self.nodes.values().any(|node| !is_peer(self, node)) => {}
             _ => return,
         }
         self.overlay.generation = self.generation_of(envelope.id);

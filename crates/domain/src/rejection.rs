@@ -60,6 +60,10 @@ pub enum Rejection {
     TokenDead,
     #[error("the join secret expired at {end}; the server's time is {now}")]
     JoinExpired { end: holdfast_types::Timestamp, now: holdfast_types::Timestamp },
+    #[error(
+        "this join token allows {allowed}; change the flags of join, or create another: holdfast nodes join-token"
+    )]
+    JoinLimit { allowed: String },
     #[error("the role, password or identity of {0} changed while the request was processed; send it again")]
     AuthorityMoved(Name),
     #[error("this is the last owner of the org: add another owner first")]
@@ -116,6 +120,7 @@ impl Rejection {
             Self::Crowded => "rate_limited",
             Self::Invalid { .. } => "invalid_request",
             Self::TokenDead | Self::JoinExpired { .. } | Self::AuthorityMoved(_) => "unauthenticated",
+            Self::JoinLimit { .. } => "forbidden",
             Self::Moved { .. } => "confirmation_stale",
             Self::Unconfirmed { .. } => "confirmation_required",
             Self::Config(refusal) => refusal.code(),

@@ -26,6 +26,7 @@ pub use crate::deploys::state::{Deploy, DeployState, Environment, Failure};
 pub use crate::instances::handover::Predecessors;
 pub use crate::instances::state::{Crash, Instance, InstanceState};
 pub use crate::network::Network;
+pub use crate::nodes::access::{Exposure, NodeAccess};
 pub use crate::nodes::state::{Node, NodeState};
 pub use crate::registries::{RegistryLogin, RegistryLogins};
 pub use crate::requests::state::{Decided, Requests};
@@ -94,6 +95,7 @@ pub struct State {
     pub env_routes: OrdSet<(EnvId, RouteId)>,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub node_names: OrdMap<Name, NodeId>,
+    pub node_access: NodeAccess,
     pub network: Network,
     /// Every member there ever was.
     pub members: OrdMap<NodeId, MemberState>,
@@ -134,6 +136,7 @@ impl State {
         self.alert(envelope);
         self.apply_scheduler(envelope);
         match &envelope.event {
+            Event::Node(event) => self.apply_node_access(envelope, event),
             Event::Config(event) => self.apply_config(envelope, event),
             Event::Webhook(event) => self.webhooks.apply(event, envelope),
             Event::Secrets(event) => self.apply_secrets(envelope, event),
@@ -274,8 +277,7 @@ impl State {
 
     /// Whether an instance has to stop: its environment is deleted, or its node disabled.
     pub fn is_evicted(&self, instance: &Instance) -> bool {
-        let disabled = |node: &Arc<Node>| node.state == NodeState::Disabled;
-        self.is_deleted(instance.env) || self.nodes.get(&instance.node).is_some_and(disabled)
+        self.is_deleted(instance.env) || self.is_disabled(instance.node)
     }
 
     /// `app/env`, for people.

@@ -179,6 +179,8 @@ operations! {
     NODE_ROTATE_KEY: Order = order("/v1/nodes/{node}/rotate-key", Operate);
     /// Disable a node and stop its instances immediately
     NODE_DISABLE: Act = guarded("/v1/nodes/{node}/disable");
+    /// Revoke a node whose host is not trusted any more, and list what it knew
+    NODE_REVOKE: Act = guarded("/v1/nodes/{node}/revoke");
     /// Confirm that an offline node is switched off, so that all its instances are replaced
     NODE_CONFIRM_LOST: Act = guarded("/v1/nodes/{node}/confirm-lost");
     /// Remove a disabled node and its credential

@@ -2,7 +2,7 @@
 
 use super::{next_page, node_diagram};
 use crate::{
-    actions::Action,
+    actions::{Action, repeated},
     components::{maybe_time, or_dash, size, table},
     forms::{Field, Forms, Kind, REASON},
     layout::Refresh,
@@ -32,6 +32,11 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("Stops its instances immediately, even if no other node can replace them.")
         .fields(&[NODE, REASON])
         .confirm("{node}"),
+    Action::new("revoke-node", "Revoke a node", &routes::NODE_REVOKE)
+        .command("nodes revoke {node} --reason {reason}")
+        .note("For a host that is compromised: cuts it off for good, and lists what it knew.")
+        .fields(&[NODE, REASON])
+        .confirm("{node}"),
     Action::new("confirm-lost", "Confirm that a node is lost", &routes::NODE_CONFIRM_LOST)
         .command("nodes confirm-lost {node} --reason {reason}")
         .note(
@@ -47,7 +52,11 @@ pub(crate) static ACTIONS: &[Action] = &[
     Action::new("join-token", "Create a join token", &routes::JOIN_TOKENS)
         .command("nodes join-token --expires-in {expires_in}")
         .note("One machine can join as a node with it. The token is shown only once.")
-        .fields(&[Field::new("expires_in", "Expires after", Kind::Text).initial("1h")]),
+        .arguments(|form| repeated("--role", form.get("roles")))
+        .fields(&[
+            Field::new("roles", "Roles that it may have", Kind::Words).initial("agent edge"),
+            Field::new("expires_in", "Expires after", Kind::Text).initial("1h"),
+        ]),
 ];
 
 /// `GET /nodes`
@@ -64,6 +73,7 @@ pub(crate) async fn show(page: PageContext) -> Response {
                 ("State", &|node| html! {
                     (node.state) @if node.is_ready() { ", ready" }
                     @if let Some(drain) = &node.drain { br; (drain) }
+                    @if let Some(why) = &node.throttled { br; (why) }
                 }),
                 ("Roles", &|node| html! { (roles(node)) }),
                 ("Labels", &|node| or_dash(Some(holdfast_types::labels_text(&node.labels)).filter(|text| !text.is_empty()))),

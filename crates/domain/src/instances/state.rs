@@ -240,6 +240,7 @@ impl State {
             secrets: self.deploys.get(&deploy).and_then(|deploy| deploy.secrets),
             sequence: envelope.sequence,
         };
+        self.note_exposure(&made);
         self.instances.insert(instance, Arc::new(made));
         self.env_instances.insert((env, instance));
         self.node_instances.insert((node, instance));

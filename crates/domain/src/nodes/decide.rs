@@ -1,6 +1,6 @@
 //! Decisions about nodes.
 
-use super::{NodeCommand, NodeHealth};
+use super::{NodeCommand, NodeHealth, access};
 use crate::{
     command::Context,
     confirmation::{Confirmed, Content},
@@ -26,11 +26,15 @@ const DRAIN_PARALLEL_MAX: u32 = 1000;
 pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) -> Result<Decision, Rejection> {
     match command {
         NodeCommand::CreateJoin { token } => Ok(create(None, Role::Join, token, context)),
+        NodeCommand::CreateLimitedJoin { token, limits } => {
+            access::create_limited_join(state, token, limits, context)
+        }
         NodeCommand::Enrol { join, name, roles, capacity, labels, addressing, credential } => {
             let new = NewNode { name, roles, capacity: *capacity, credential: *credential };
             let mut decision = enrol(state, *join, new, addressing, context)?;
+            let labels = state.node_access.admit(*join, roles, labels)?;
             if let Some(node) = decision.done.node.filter(|_| !labels.is_empty()) {
-                decision.events.push(configured(state, node, labels.clone(), DRAIN_PARALLEL)?);
+                decision.events.push(configured(state, node, labels, DRAIN_PARALLEL)?);
             }
             Ok(decision)
         }
@@ -40,6 +44,7 @@ pub(crate) fn decide(state: &State, command: &NodeCommand, context: &Context) ->
         NodeCommand::Drain { node } => drain(state, *node),
         NodeCommand::Activate { node } => activate(state, *node),
         NodeCommand::Disable { node, shown, confirmed } => disable(state, *node, shown, confirmed),
+        NodeCommand::Revoke { node, confirmed } => access::revoke(state, *node, confirmed),
         NodeCommand::Remove { node, shown, confirmed } => remove(state, *node, shown, confirmed),
         NodeCommand::SetHealth { node, health } => set_health(state, *node, *health),
     }
@@ -86,7 +91,7 @@ fn enrol(
     Ok(done(events, format!("enrolled node {name}")).with_node(node))
 }
 
-fn find(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejection> {
+pub(super) fn find(state: &State, id: NodeId) -> Result<&Arc<Node>, Rejection> {
     state.nodes.get(&id).ok_or_else(|| missing(format!("node {id}")))
 }
 
@@ -151,6 +156,10 @@ fn drain(state: &State, id: NodeId) -> Result<Decision, Rejection> {
 /// The node takes instances again.
 fn activate(state: &State, id: NodeId) -> Result<Decision, Rejection> {
     let node = find(state, id)?;
+    if node.is_revoked {
+        let cannot = "be activated: reinstall its machine, and join it as a new node";
+        return Err(conflict(format!("node {}", node.name), "revoked", cannot));
+    }
     let decision = match node.state {
         NodeState::Active => done(Vec::new(), "already active"),
         _ => done(vec![Event::NodeActivated { node: id }], format!("node {} accepts instances", node.name)),
@@ -205,7 +214,7 @@ fn remove(state: &State, id: NodeId, shown: &Content, confirmed: &Confirmed) -> 
 
 /// What the leases say.
 fn set_health(state: &State, id: NodeId, health: NodeHealth) -> Result<Decision, Rejection> {
-    if find(state, id)?.health == health {
+    if find(state, id)?.health == health || state.is_revoked(id) {
         return Ok(Decision::default());
     }
     Ok(done(vec![Event::NodeHealthChanged { node: id, health }], "health recorded"))

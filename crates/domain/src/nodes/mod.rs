@@ -1,9 +1,11 @@
-//! Nodes: enrolled, drained, disabled, removed.
+//! Nodes: enrolled, drained, disabled, revoked, removed.
 
+pub(crate) mod access;
 pub(crate) mod decide;
 mod removal_preview;
 pub(crate) mod state;
 
+use self::access::JoinLimits;
 use crate::{
     confirmation::{Confirmed, Content},
     tokens::NewToken,
@@ -31,6 +33,8 @@ pub enum NodeHealth {
 pub enum NodeCommand {
     /// Makes a token that enrols one node.
     CreateJoin { token: NewToken },
+    /// The same for a node with fixed roles or labels.
+    CreateLimitedJoin { token: NewToken, limits: JoinLimits },
     /// A node presents a join token and gets its credential.
     Enrol {
         join: TokenId,
@@ -49,6 +53,8 @@ pub enum NodeCommand {
     Activate { node: NodeId },
     /// The node takes no instances, routes nothing, and stops what it runs. `shown` is what was confirmed.
     Disable { node: NodeId, shown: Content, confirmed: Confirmed },
+    /// The node is cut off for good. The confirmation is bound to nothing that the node can change.
+    Revoke { node: NodeId, confirmed: Confirmed },
     /// Removes a disabled node.
     Remove { node: NodeId, shown: Content, confirmed: Confirmed },
     /// From the reconciler: what the node's leases say.

@@ -1,5 +1,5 @@
 //! Nodes: `enrolled → active ⇄ draining`, each `→ disabled → active`; health is beside it and comes
-//! from leases.
+//! from leases. A revoked node stays disabled and offline.
 
 use super::NodeHealth;
 use crate::{
@@ -24,7 +24,7 @@ pub enum NodeState {
     Active,
     /// Nothing new; what is there moves away.
     Draining,
-    /// Nothing at all: what is there goes at once, and its edge routes nothing.
+    /// Nothing at all: what is there goes at once, its edge routes nothing, and it gets no secrets and no peers.
     Disabled,
 }
 
@@ -66,6 +66,8 @@ pub struct Node {
     pub state: NodeState,
     /// Whether its leases are current.
     pub health: NodeHealth,
+    /// It has no credential, and stays disabled and offline.
+    pub is_revoked: bool,
     /// The event that last changed its own part of its plan; see [`State::plan_generation`].
     pub generation: Generation,
     /// The event that last changed the node itself.
@@ -112,6 +114,7 @@ impl State {
                 host_numbers: 0,
                 state: NodeState::Enrolled,
                 health: NodeHealth::Reachable,
+                is_revoked: false,
                 generation,
                 changed: envelope.id,
                 sequence: envelope.sequence,
@@ -148,15 +151,20 @@ impl State {
             self.step_instance(envelope, instance, InstanceState::Draining);
             self.forget_instance(envelope, instance);
         }
-        let credentials: Vec<TokenId> =
-            self.tokens.iter().filter(|(_, token)| token.node == Some(id)).map(|(token, _)| *token).collect();
-        credentials.into_iter().for_each(|token| self.kill_token(token));
+        self.kill_credentials(id);
+        self.node_access.forget_node(id);
         self.note_prefix(envelope, id);
         if let Some(node) = self.nodes.remove(&id)
             && self.node_names.get(&node.name) == Some(&id)
         {
             self.node_names.remove(&node.name);
         }
+    }
+
+    pub(super) fn kill_credentials(&mut self, id: NodeId) {
+        let credentials: Vec<TokenId> =
+            self.tokens.iter().filter(|(_, token)| token.node == Some(id)).map(|(token, _)| *token).collect();
+        credentials.into_iter().for_each(|token| self.kill_token(token));
     }
 
     pub(crate) fn touch_node(&mut self, envelope: &Envelope, id: NodeId) {

@@ -18,7 +18,7 @@ use crate::{
     state::{Crash, Deploy, DeployState, InstanceState, NodeState, RouteState, State},
 };
 use holdfast_types::{
-    DeployId, EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits, manifest::Strategy,
+    DeployId, EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits, manifest::Strategy, plan::NodeRole,
 };
 use std::collections::BTreeMap;
 
@@ -433,8 +433,12 @@ fn node_lines(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
     let here = inventory.state.instances_of(inventory.env_id);
     let mut nodes: std::collections::BTreeSet<NodeId> =
         here.filter(|(_, instance)| instance.holds_memory()).map(|(_, instance)| instance.node).collect();
-    // Its edge may route this environment, and its agent run what this log does not know.
-    nodes.extend(inventory.observed.nodes.iter().filter(|(_, seen)| seen.apart.is_some()).map(|(id, _)| *id));
+    // Any node can claim to be apart, so only an edge counts, or a host that has run this environment.
+    let apart = inventory.observed.nodes.iter().filter(|(_, seen)| seen.apart.is_some());
+    nodes.extend(apart.map(|(id, _)| *id).filter(|id| {
+        inventory.state.nodes.get(id).is_some_and(|node| node.roles.contains(&NodeRole::Edge))
+            || inventory.state.node_access.has_run(*id, inventory.env_id)
+    }));
     for id in nodes {
         let Some(node) = inventory.state.nodes.get(&id) else { continue };
         let pressure = inventory.observed.agent(id).and_then(|seen| seen.pressure);
@@ -447,6 +451,9 @@ fn node_lines(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
             && !has_volumes
             && !inventory.state.instances_on(id).any(|(_, it)| it.env == inventory.env_id && it.is_live());
         let (actual, mut why) = match (node.health, node.state, pressure) {
+            _ if node.is_revoked => {
+                ("revoked".to_owned(), "its instances may run, and are not reached".to_owned())
+            }
             _ if apart.is_some() => ("apart".to_owned(), apart.unwrap_or_default()),
             _ if is_replaced => {
                 ("offline".to_owned(), "its old instances are stopped when it returns".to_owned())

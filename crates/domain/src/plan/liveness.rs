@@ -105,7 +105,7 @@ pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step>
     let step = |(id, node): (&NodeId, &std::sync::Arc<Node>)| {
         let (health, why) = match node.health {
             NodeHealth::Reachable if now >= expiry(observed, *id, now) => (NodeHealth::Offline, "expired"),
-            NodeHealth::Offline if has_live_lease(observed, *id, now) => {
+            NodeHealth::Offline if !node.is_revoked && has_live_lease(observed, *id, now) => {
                 (NodeHealth::Reachable, "was renewed")
             }
             _ => return None,

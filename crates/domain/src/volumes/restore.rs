@@ -127,6 +127,7 @@ impl Restore {
         let pending = old.and_then(|(id, _)| state.volumes.replacement(id));
         if let (Some((_, old)), Some((id, other))) = (old, pending)
             && other.report.condition == Condition::Creating
+            && !state.is_revoked(other.node)
         {
             return Err(restoring(old, id));
         }
@@ -136,8 +137,10 @@ impl Restore {
             return Err(VolumeRefusal::NoStore.into());
         }
         let declared = state.declared_volume(self.env, &self.name).map(|declared| declared.size);
-        let sizes = [resolved.size, self.size, declared, old.map(|(_, old)| old.size)];
-        let size = sizes.into_iter().flatten().max().ok_or_else(|| Rejection::Invalid {
+        // A revoked node may have reported any size, so a size that is asked for overrules it.
+        let is_overruled = self.size.is_some() && old.is_some_and(|(_, old)| state.is_revoked(old.node));
+        let reported = resolved.size.max(old.map(|(_, old)| old.size)).filter(|_| !is_overruled);
+        let size = reported.max(self.size).max(declared).ok_or_else(|| Rejection::Invalid {
             what: "a restore under a new name".to_owned(),
             why: "needs a size: give one, or create the volume first",
         })?;

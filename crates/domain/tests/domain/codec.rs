@@ -438,6 +438,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::network::events_of_hosts());
     events.extend(crate::volumes::event_encoding::events());
     events.extend(crate::quotas::events());
+    events.extend(crate::node_access::events());
     events
 }
 
@@ -492,6 +493,7 @@ fn variant_kinds_are_unique() {
             + 8
             + 5
             + 1
+            + (crate::node_access::events().len() - 1)
             + (crate::node_loss::events().len() - 1)
             // Alerts of volumes have the two kinds that all alerts have.
             + (crate::volumes::event_encoding::events().len() - 3)

@@ -15,6 +15,7 @@ mod http_routes;
 mod members;
 mod network;
 mod network_grants;
+mod node_access;
 mod node_loss;
 mod overlay;
 mod placement;

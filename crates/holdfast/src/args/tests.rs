@@ -57,6 +57,8 @@ const SAMPLES: &[&str] = &[
     "nodes links",
     "nodes disable one --reason sold --explain",
     "nodes remove one --confirm act_1 --acknowledge x",
+    "nodes revoke one --reason stolen",
+    "nodes join-token --role agent --label zone=a",
     "nodes confirm-lost one two --reason fire",
     "nodes drain one",
     "nodes activate one",

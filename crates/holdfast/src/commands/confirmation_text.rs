@@ -38,7 +38,7 @@ fn section(text: &mut String, heading: &str, lines: &[String]) {
 }
 
 /// Facts as a table: an array of objects as rows, anything else as names and values.
-fn table(facts: &Value) -> String {
+pub fn table(facts: &Value) -> String {
     match facts {
         Value::Null => String::new(),
         Value::Array(rows) if !rows.is_empty() && rows.iter().all(Value::is_object) => rows_of(rows),

@@ -1,16 +1,22 @@
 //! `nodes`
 
 use super::{
-    confirm::OptionalReasonArgs,
+    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    confirmation_text,
     delete::{self, NodeArgs},
     node_label_drain,
     write::Executed,
     write_progress,
 };
-use crate::{context::Context, failure::Failure, output};
+use crate::{
+    context::{Context, fresh_request_id},
+    failure::Failure,
+    output,
+    roles::{parse_role, role_name},
+};
 use clap::Subcommand;
-use holdfast_api::{JoinTokenRequest, ServerAddress, routes};
-use holdfast_types::DurationMs;
+use holdfast_api::{ActRequest, JoinTokenRequest, ServerAddress, routes};
+use holdfast_types::{DurationMs, LabelValue, Name, plan::NodeRole};
 use std::net::{IpAddr, SocketAddr};
 
 const LOOPBACK_ONLY: &str = "the server listens on loopback only, so other machines cannot join yet: restart it with \
@@ -47,6 +53,11 @@ pub enum NodesVerb {
     RotateKey { node: String },
     /// Disable a node: stop its instances immediately, even if they cannot run elsewhere
     Disable(NodeArgs),
+    /// Revoke a node whose host is compromised: cut it off for good, and list what it knew
+    ///
+    /// Its credential and its place in the overlay end at once, whatever its state. With --explain this only lists what
+    /// the host knew, also after it is revoked.
+    Revoke(NodeArgs),
     /// Confirm that offline nodes are switched off: all their instances are replaced, unique ones too
     ConfirmLost {
         /// The names or ids of the nodes; each is confirmed separately
@@ -62,6 +73,16 @@ pub enum NodesVerb {
         /// The lifetime of the join token
         #[arg(long, default_value = "1h", value_name = "DURATION")]
         expires_in: DurationMs,
+        /// A role that the node may have; can be repeated. An edge gets all routes and the keys of all certificates
+        /// [default: agent,edge]
+        #[arg(long = "role", alias = "roles", value_name = "ROLE", value_delimiter = ',', value_parser = parse_role)]
+        roles: Vec<NodeRole>,
+        /// A label that the node gets, as in disk=ssd; can be repeated. It then cannot choose any itself
+        #[arg(long = "label", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = holdfast_types::parse_label)]
+        labels: Vec<(Name, LabelValue)>,
+        /// The node gets no labels, and cannot choose any
+        #[arg(long, conflicts_with = "labels")]
+        no_labels: bool,
     },
 }
 
@@ -72,6 +93,7 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
         NodesVerb::Disable(args) => {
             return delete::node(context, "disable", routes::NODE_DISABLE, args).await;
         }
+        NodesVerb::Revoke(args) => return revoke(context, args).await,
         NodesVerb::ConfirmLost { nodes, why } => return confirm_lost(context, nodes, why).await,
         NodesVerb::Remove(args) => return delete::node(context, "remove", routes::NODE_REMOVE, args).await,
         NodesVerb::Links => return super::node_links::list(context).await,
@@ -89,23 +111,29 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
             context.write(routes::NODE_SETTINGS, &[&node], &settings).await?
         }
         NodesVerb::Activate { node } => context.write(routes::NODE_ACTIVATE, &[&node], &()).await?,
-        NodesVerb::JoinToken { expires_in } => {
-            let request = JoinTokenRequest { expires_in };
+        NodesVerb::JoinToken { expires_in, roles, labels, no_labels } => {
+            let labels = (no_labels || !labels.is_empty()).then(|| labels.into_iter().collect());
+            let request = JoinTokenRequest { expires_in, roles, labels };
             let done = context.write(routes::JOIN_TOKENS, &[], &request).await?;
-            return print_join_command(context, done).await;
+            return print_join_command(context, done, &request.roles).await;
         }
     };
     write_progress::print_receipt(context, done).await
 }
 
 /// Prints the receipt of a join token; for people, with the command to run on the new machine.
-async fn print_join_command(context: &Context, mut done: Executed) -> Result<(), Failure> {
+async fn print_join_command(
+    context: &Context,
+    mut done: Executed,
+    roles: &[NodeRole],
+) -> Result<(), Failure> {
     let Some(secret) = done.receipt.result.secret.as_mut().filter(|_| context.form.is_text()) else {
         return write_progress::print_receipt(context, done).await;
     };
     let server = url_for_others(&context.client.server(), holdfast_edge::own_addresses().first().copied());
     let url = server.as_deref().unwrap_or("https://SERVER:7070");
-    *secret = format!("sudo holdfast join {} --token {secret}", holdfast_api::shell::quoted(url));
+    let roles: String = roles.iter().flat_map(|role| [" --roles ", role_name(*role)]).collect();
+    *secret = format!("sudo holdfast join {}{roles} --token {secret}", quoted(url));
     write_progress::print_receipt(context, done).await?;
     output::note(match server {
         Some(_) => "run this on the new machine; the token works once",
@@ -126,6 +154,23 @@ fn url_for_others(server: &str, own: Option<IpAddr>) -> Option<String> {
         (true, Some(own)) => format!("https://{}", SocketAddr::new(own, port)),
         (true, None) => format!("https://{}:{port}", crate::roles::host_name()),
     })
+}
+
+/// Revokes a node, and then prints what its host knew: that may be more than the explanation had.
+async fn revoke(context: &Context, NodeArgs { node, why }: NodeArgs) -> Result<(), Failure> {
+    let (command, path) = (format!("nodes revoke {}", quoted(&node)), routes::NODE_REVOKE.filled(&[&node]));
+    let action = Action::new(&command, path.clone(), Resolve::Request, None, &why.reason);
+    if confirm::act(context, action, why.confirm).await?.is_none() || !context.form.is_text() {
+        return Ok(());
+    }
+    match context.client.explain_act(&path, fresh_request_id(), &ActRequest::default()).await {
+        Ok(explained) => {
+            output::outcome(&format!("What the host knew:\n{}", confirmation_text::table(&explained.facts)));
+        }
+        Err(error) => output::note(&format!("note: cannot list what the host knew: {error}")),
+    }
+    output::note(&format!("next: rotate what it knew; to list it again: holdfast {command} --explain"));
+    Ok(())
 }
 
 async fn confirm_lost(context: &Context, nodes: Vec<String>, why: OptionalReasonArgs) -> Result<(), Failure> {
@@ -156,8 +201,10 @@ async fn list(context: &Context) -> Result<(), Failure> {
     for (node, drain) in rows.iter().filter_map(|row| Some((&row.name, row.drain.as_ref()?))) {
         context.form.note(&format!("note: {node}: {drain}"));
     }
-    for (node, why) in rows.iter().filter_map(|row| Some((&row.name, row.apart.as_ref()?))) {
-        context.form.note(&format!("note: {node}: {why}"));
+    for row in &rows {
+        for why in row.apart.iter().chain(&row.throttled) {
+            context.form.note(&format!("note: {}: {why}", row.name));
+        }
     }
     Ok(())
 }

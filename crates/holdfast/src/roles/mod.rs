@@ -22,6 +22,8 @@ mod server;
 mod up;
 
 pub use identity::host_name;
+pub use join::role as parse_role;
+pub use machine::role_name;
 pub use server::start_failure as server_start_failure;
 
 use crate::{args::Global, failure::Failure};

@@ -200,7 +200,7 @@ impl Up {
                 Context::new(&here)?.client
             }
         };
-        let request = JoinTokenRequest { expires_in: DurationMs::from_secs(600) };
+        let request = JoinTokenRequest::new(DurationMs::from_secs(600));
         let receipt = client.write(routes::JOIN_TOKENS, &[], fresh_request_id(), &request).await;
         let Some(secret) = receipt.map_err(Failure::of_read)?.result.secret else {
             return Err(Failure::cannot_start("the server gave no join token", Some("holdfast up")));

@@ -303,7 +303,7 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
         }
         Verb::RevokeToken => client.order(routes::TOKEN_REVOKE, &[&prepared], id).await.map(gone),
         Verb::NodeSecret => {
-            client.write(routes::JOIN_TOKENS, &[], id, &JoinTokenRequest { expires_in: hour }).await.map(gone)
+            client.write(routes::JOIN_TOKENS, &[], id, &JoinTokenRequest::new(hour)).await.map(gone)
         }
         Verb::MemberSecret => client
             .write(routes::CLUSTER_JOIN_TOKENS, &[], id, &MemberJoinRequest { expires_in: hour })

@@ -43,7 +43,7 @@ impl FakeAgent {
 
 /// Enrols a node with the role of an agent.
 pub async fn enrol(owner: &Client, node: &str, capacity: Capacity) -> NodeClient {
-    let life = JoinTokenRequest { expires_in: DurationMs::from_secs(3600) };
+    let life = JoinTokenRequest::new(DurationMs::from_secs(3600));
     let created = owner.write(routes::JOIN_TOKENS, &[], new_request_id(), &life).await.expect("a join token");
     let request = EnrolRequest {
         host_networks: None,

@@ -78,3 +78,34 @@ fn restore_elsewhere(page: &mut Page) -> Outcome {
     assert!(cluster.hosts.dir().join("old/PG_VERSION").exists(), "the old copy is kept");
     Ok(())
 }
+
+#[test]
+fn compromised_host_is_revoked_and_its_volume_restored() {
+    revoke_host(&mut Page::read("host-compromised")).expect("all steps");
+}
+
+fn revoke_host(page: &mut Page) -> Outcome {
+    let mut cluster = VolumeCluster::new(2)?;
+    let file = cluster.hosts.dir().join("new-secret").display().to_string();
+    std::fs::write(&file, "rotated").expect("written");
+    let names = [("VOLUME", "data"), ("APP", APP), ("NODE", "h1"), ("OTHER", "h0"), ("NAME", "API_KEY")];
+    let vars = [&names[..], &[("FILE", file.as_str())]].concat();
+    let _numbers = cluster.deploy(Database::Postgres)?;
+    cluster.proven_backup(APP)?;
+    let has_tunnel = || Some(cluster.hosts.host(0).shell("ip -brief link").ok()?.contains("hfw"));
+    assert_eq!(has_tunnel(), Some(true));
+
+    assert_contains(&page.output("revoke", &cluster.hosts, &vars), &["What the host knew", "backup store"]);
+    cluster.hosts.wait("the only peer to be dropped", || (!has_tunnel()?).then_some(()))?;
+    assert_eq!(cluster.hosts.node(1)?["state"], "revoked");
+    page.run("dns", &cluster.hosts, &vars);
+    cluster.hosts.kill(1)?;
+    page.run("confirm", &cluster.hosts, &vars);
+    page.run("restore", &cluster.hosts, &vars);
+    assert_eq!(cluster.wait_state(APP, "data", "in_use")?["node"], "h0");
+    assert_contains(&page.output("list", &cluster.hosts, &vars), &["/postgres/"]);
+    for step in ["rotate", "remove", "over"] {
+        page.run(step, &cluster.hosts, &vars);
+    }
+    Ok(())
+}

@@ -191,6 +191,7 @@ async fn liveness(core: Core, shutdown: CancellationToken) {
         if std::mem::replace(&mut term, authority) != authority {
             core.heartbeats().resume(core.heartbeat_time());
         }
+        core.heartbeats().forget_revoked(&core.state());
         let (state, (observed, now)) = (core.state(), core.observed());
         let planner = move || {
             let steps = [plan::alerts(&state, &observed, now), plan::liveness(&state, &observed, now)];

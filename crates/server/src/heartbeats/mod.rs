@@ -39,6 +39,8 @@ pub(crate) const CONFIG_CLIENTS: usize = 20_000;
 pub(crate) const CONFIG_CLIENTS_PER_CALLER_MAX: usize = 10_000;
 /// Public addresses of one edge.
 const EDGE_ADDRESSES: usize = 8;
+/// Instances that one lease names as running, or as draining: twice the addresses of a node.
+const LEASE_INSTANCES_MAX: usize = 8192;
 /// Instances of one node with such lines.
 const INSTANCES_WITH_NOTES_MAX: usize = 1024;
 /// A leader that has not looked at leases for this long was paused, and could not receive renewals either.
@@ -212,6 +214,17 @@ impl Heartbeats {
         self.changed.send_modify(|count| *count += 1);
     }
 
+    /// Forgets what revoked nodes have reported: their ports, errors and foreign plans hold up nothing from now on.
+    pub fn forget_revoked(&self, state: &State) {
+        for (id, _) in state.nodes.iter().filter(|(_, node)| node.is_revoked) {
+            let mut known = self.known.lock();
+            known.observed.nodes.remove(id);
+            known.images.remove(id);
+            known.tunnels.remove(id);
+            known.foreign.retain(|(node, _), _| node != id);
+        }
+    }
+
     /// Keeps the ages of all heartbeats when the clock was set, and extends all leases when this server was paused.
     pub fn keep_ages(&self, now: Timestamp, steady: Timestamp) {
         let mut known = self.known.lock();
@@ -297,9 +310,9 @@ impl Heartbeats {
                 last: now,
                 generation,
                 pressure: lease.pressure,
-                running: lease.running.iter().copied().collect(),
+                running: lease.running.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 notes: Arc::new(limit_notes(&lease.notes)),
-                draining: lease.draining.iter().copied().collect(),
+                draining: lease.draining.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 ports: Arc::new(limit_ports(&lease.ports)),
                 volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
             };

@@ -81,7 +81,7 @@ use std::sync::Arc;
 pub const STREAMS: usize = 1024;
 /// Streams and long polls of nodes that one server holds open, besides those of users.
 pub const NODE_STREAMS: usize = 8192;
-/// The sustained request rate of one token or user, per second. Nodes are not limited.
+/// The sustained request rate of one token or user, per second. Nodes have their own.
 const REQUESTS_PER_SECOND: u32 = 1_000;
 /// The request burst of one token or user.
 const REQUESTS_BURST: u32 = 4_000;
@@ -177,8 +177,11 @@ pub struct Shared {
     pub(crate) webhooks: Webhooks,
     pub(crate) acme: Acme,
     pub(crate) streams: streams::Slots,
-    pub(crate) node_streams: streams::Slots,
-    pub(crate) overlay_polls: streams::Slots,
+    pub(crate) node_streams: streams::NodeSlots,
+    pub(crate) overlay_polls: streams::NodeSlots,
+    /// The part of `watches` that each node has.
+    pub(crate) node_watches: streams::NodeSlots,
+    pub(crate) node_shares: layers::nodes::NodeShares,
     /// Held while an overlay plan is made. One change wakes all polls, which would leave no thread for leases.
     pub(crate) overlay_turn: tokio::sync::Mutex<()>,
     pub(crate) announcements: layers::rate_limit::Announcements,
@@ -237,8 +240,10 @@ pub(crate) fn shared(core: Core, options: Options) -> Http {
         webhooks: options.webhooks,
         acme: options.acme,
         streams: streams::Slots::new(options.streams),
-        node_streams: streams::Slots::new(options.node_streams),
-        overlay_polls: streams::Slots::new(OVERLAY_POLLS),
+        node_streams: streams::NodeSlots::new("streams of plans", options.node_streams),
+        overlay_polls: streams::NodeSlots::new("polls for overlay plans", OVERLAY_POLLS),
+        node_watches: streams::NodeSlots::new("watches of configuration", options.watches),
+        node_shares: Default::default(),
         overlay_turn: Default::default(),
         announcements: Default::default(),
         watches: streams::Slots::new(options.watches),

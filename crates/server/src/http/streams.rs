@@ -9,6 +9,8 @@ use axum::{
 use bytes::Bytes;
 use futures_util::Stream;
 use holdfast_api::Code;
+use holdfast_rt::{Permit, SharedPool};
+use holdfast_types::NodeId;
 use serde::Serialize;
 use std::{convert::Infallible, sync::Arc};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -48,6 +50,34 @@ impl Slots {
             let detail = format!("the server has {} open streams, which is the limit", self.limit);
             refused(Code::StreamLimit, detail).with_hint("close one, or ask for pages instead")
         })
+    }
+}
+
+/// The same for nodes, each of which has a share.
+pub(crate) struct NodeSlots {
+    pool: SharedPool<NodeId>,
+    limit: usize,
+}
+
+impl NodeSlots {
+    pub(crate) fn new(name: &'static str, limit: usize) -> Self {
+        Self { pool: SharedPool::new(name, limit), limit }
+    }
+
+    /// The limit.
+    pub(crate) fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// The number of open streams.
+    pub(crate) fn taken(&self) -> usize {
+        self.pool.used() as usize
+    }
+
+    /// Fails if the node has its share.
+    pub(crate) fn take(&self, node: NodeId) -> Result<Permit<NodeId>> {
+        let taken = self.pool.try_take(node);
+        taken.map_err(|over| refused(Code::StreamLimit, over.to_string()).with_hint("close one, and retry"))
     }
 }
 

@@ -231,6 +231,10 @@ pub(crate) async fn decide(
     judged: Option<EventId>,
     command: Command,
 ) -> Result<EventId> {
+    let _permit = match actor {
+        Actor::Node(node) => Some(http.node_shares.take_command(&http.core, node, &command)?),
+        Actor::System | Actor::Token(_) | Actor::Person(_) => None,
+    };
     let proposal = Proposal { command, actor, judged, request: None, cause: None };
     match tokio::time::timeout(VERDICT_WAIT.into(), http.core.propose(proposal)).await {
         Ok(Answer::Executed { event, .. }) => Ok(event),

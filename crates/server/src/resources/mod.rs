@@ -95,6 +95,7 @@ handlers! {
     NODE_ACTIVATE: write(nodes::activate),
     NODE_ROTATE_KEY: write(nodes::overlay::rotate_key),
     NODE_DISABLE: guarded(nodes::remove::disable),
+    NODE_REVOKE: guarded(nodes::revoke::revoke),
     NODE_CONFIRM_LOST: guarded(nodes::confirm_lost::confirm),
     NODE_REMOVE: guarded(nodes::remove::remove),
     TOKENS: read(tokens::list),

@@ -15,6 +15,7 @@ mod fake_oidc_provider;
 mod guarded_actions;
 mod logs;
 mod many_nodes;
+mod node_access;
 mod nodes;
 mod oidc;
 mod placement;

@@ -21,7 +21,7 @@ async fn plan_of(client: &NodeClient, after: Generation) -> NodePlan {
 }
 
 async fn join_token(api: &TestServer) -> String {
-    let request = JoinTokenRequest { expires_in: DurationMs::from_secs(600) };
+    let request = JoinTokenRequest::new(DurationMs::from_secs(600));
     api.write(routes::JOIN_TOKENS, &[], &request).await.expect("made").result.secret.expect("a secret")
 }
 

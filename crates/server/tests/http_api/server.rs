@@ -125,7 +125,7 @@ async fn responses_are_unchanged_after_restart() {
     let problem = refusal(client.write(routes::APPLY, MAIN_ORG, id(), &nowhere).await);
     let image = [Code::ImageNotFound, Code::ImageUnavailable].contains(&problem.code);
     assert!(image && problem.outcome == Outcome::NotExecuted, "{problem:?}");
-    let request = JoinTokenRequest { expires_in: DurationMs::from_secs(60) };
+    let request = JoinTokenRequest::new(DurationMs::from_secs(60));
     let join = id();
     let made = client.write(routes::JOIN_TOKENS, &[], join, &request).await.expect("made");
     server.stop().await;

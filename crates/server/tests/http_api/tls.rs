@@ -66,7 +66,7 @@ async fn pinned_fingerprint_connects_and_is_in_join_secret() {
     let client = owner_at(&at(second, &shown));
     client.read(routes::WHOAMI, &[]).await.expect("served by the other");
 
-    let request = JoinTokenRequest { expires_in: DurationMs::from_secs(60) };
+    let request = JoinTokenRequest::new(DurationMs::from_secs(60));
     let receipt = client.write(routes::JOIN_TOKENS, &[], api.id(), &request).await.expect("made");
     let secret = receipt.result.secret.expect("a secret");
     let pin = fingerprint(&shown).to_string();
@@ -84,7 +84,7 @@ async fn wrong_ca_is_rejected_with_both_fingerprints() {
     let head = api.head();
     let address = serve(&api, &theirs).await;
     let client = owner_at(&at(address, &ours));
-    let request = JoinTokenRequest { expires_in: DurationMs::from_secs(60) };
+    let request = JoinTokenRequest::new(DurationMs::from_secs(60));
     let error = client
         .write(routes::JOIN_TOKENS, &[], api.id(), &request)
         .await

@@ -71,5 +71,6 @@ pub const fn variant_index(event: &Event) -> usize {
         Event::Volume(_) => 62,
         Event::RolesSet { .. } => 63,
         Event::QuotaSet { .. } => 64,
+        Event::Node(_) => 65,
     }
 }

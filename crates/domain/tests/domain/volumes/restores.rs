@@ -182,3 +182,20 @@ fn deleted_volume_and_repository_restore_under_unused_name() {
     let found = fixture.restore(Restore { size: Some(mib(32)), ..valid });
     assert!(fixture.volume(found).is_current());
 }
+
+#[test]
+fn revoked_node_cannot_prevent_a_restore_by_a_false_size() {
+    let mut fixture = Fixture::new();
+    let (old, home, other) = (fixture.data, fixture.home, fixture.other);
+    fixture.prove(1);
+    fixture.report(old, |report| report.size = mib(1 << 20));
+    fixture.sim.revoke_node(home);
+    fixture.sim.observed.nodes.remove(&home);
+    fixture.seconds(5);
+    let request = fixture.restore_request(Source::LastProven, Some(other));
+    assert!(fixture.try_restore(request.clone()).is_err(), "no node has that much room");
+    let new = fixture.restore(Restore { size: Some(mib(64)), ..request });
+    fixture.ready(new);
+    fixture.seconds(10);
+    assert_eq!((fixture.serves(old), fixture.serves(new)), (None, Some(other)));
+}

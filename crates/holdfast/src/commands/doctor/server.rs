@@ -179,6 +179,7 @@ fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {
     let mut findings = Vec::new();
     for row in rows {
         let silence = match row.last_seen {
+            _ if row.state == "revoked" => Some("is revoked: rotate what it knew, then remove it".to_owned()),
             None => Some("was never seen".to_owned()),
             Some(at) if now.since(at) > limits::LEASE_OFFLINE => {
                 Some(format!("was last seen {} ago", ago(at, now)))

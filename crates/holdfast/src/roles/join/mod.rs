@@ -84,7 +84,8 @@ pub struct JoinArgs {
     pub overlay: OverlayArgs,
 }
 
-fn role(text: &str) -> Result<NodeRole, &'static str> {
+/// Parses the name of a role.
+pub fn role(text: &str) -> Result<NodeRole, &'static str> {
     let known = [NodeRole::Agent, NodeRole::Edge].into_iter().find(|role| role_name(*role) == text);
     known.ok_or("the roles are agent and edge")
 }

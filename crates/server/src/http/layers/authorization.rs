@@ -2,7 +2,7 @@
 //!
 //! Tokens are 256 random bits and are looked up by their SHA-256, so the duration of a lookup reveals nothing about them.
 
-use super::{audit, error, forwarding};
+use super::{audit, error, forwarding, nodes};
 use crate::bearer_secret::Secret;
 use crate::{
     http::sessions,
@@ -241,12 +241,14 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
     let current = forwarding::current(http);
     let authorized = authenticated(http, operation, request.uri(), request.headers(), request.extensions());
     let caller = authorized.as_ref().ok().copied().flatten();
-    let response = match authorized {
-        Ok(caller) => {
+    let response = match authorized.and_then(|_| nodes::admit(http, operation, caller.as_ref())) {
+        Ok(()) => {
             if let Some(caller) = caller {
                 request.extensions_mut().insert(caller);
             }
-            next.run(request).await
+            let response = next.run(request).await;
+            nodes::check(http, operation, caller.as_ref())
+                .map_or_else(IntoResponse::into_response, |()| response)
         }
         Err(refused) => refused.into_response(),
     };

@@ -5,4 +5,5 @@ pub(crate) mod audit;
 pub(crate) mod authorization;
 pub(crate) mod error;
 pub(crate) mod forwarding;
+pub(crate) mod nodes;
 pub(crate) mod rate_limit;

@@ -209,8 +209,7 @@ impl RateLimiter {
         self.rejected.load(Ordering::Relaxed)
     }
 
-    /// Counts a request. Nodes have no such limit: their requests are bounded elsewhere, and a node that is refused loses
-    /// its lease.
+    /// Counts a request. Nodes have limits of their own: [`super::nodes`].
     pub(crate) fn take(&self, caller: Actor) -> Result<()> {
         if matches!(caller, Actor::Node(_) | Actor::System) {
             return Ok(());
@@ -263,7 +262,7 @@ fn locked<T>(all: &Mutex<T>) -> MutexGuard<'_, T> {
     all.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn rate_limited(detail: &str, wait: Duration, or: &str) -> ApiError {
+pub(super) fn rate_limited(detail: &str, wait: Duration, or: &str) -> ApiError {
     let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
     let problem = Problem::new(Code::RateLimited, detail).with_hint(format!("try again in {seconds}s{or}"));
     Problem { retry_after_s: Some(seconds.max(1)), ..problem }.into()

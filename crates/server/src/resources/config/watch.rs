@@ -104,6 +104,7 @@ async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchReq
         Position::After(event) if created.is_none_or(|created| created > event) => Position::Start,
         other => other,
     };
+    let share = caller.node().ok().map(|node| http.node_watches.take(node)).transpose()?;
     let permit = http.watches.take()?;
     let watch = http.change_feed.watch(
         namespace,
@@ -119,6 +120,7 @@ async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchReq
         of_node,
         watch,
         _permit: permit,
+        _share: share,
     };
     if streams::wants_events(&headers) {
         return Ok(streams::respond(follow(reader, stopping)));
@@ -209,6 +211,7 @@ struct Reader {
     /// The version of permissions that was checked last.
     permissions_version: u64,
     _permit: StreamPermit,
+    _share: Option<holdfast_rt::Permit<NodeId>>,
 }
 
 impl Reader {

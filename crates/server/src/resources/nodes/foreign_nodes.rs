@@ -37,7 +37,10 @@ pub(crate) fn known(core: &Core) -> Apart {
     }
     let rows = rows(&state, &identity, &observed, &foreign_plans);
     let heard = |id: &NodeId, role: &NodeRole| observations.has_reported(*id, *role);
-    let unheard = state.nodes.iter().filter(|(id, node)| !node.roles.iter().all(|role| heard(id, role)));
+    let unheard = state
+        .nodes
+        .iter()
+        .filter(|(id, node)| !node.is_revoked && !node.roles.iter().all(|role| heard(id, role)));
     let unheard = unheard.map(|(_, node)| node.name.to_string()).collect();
     Apart { rows, silent, unheard, unknown_volumes: warnings::unknown(&state, &observed) }
 }

@@ -6,6 +6,7 @@ pub(crate) mod overlay;
 pub(crate) mod plans;
 pub(crate) mod remove;
 pub(crate) mod reports;
+pub(crate) mod revoke;
 
 use super::tokens;
 use crate::bearer_secret::Secret;
@@ -18,11 +19,15 @@ use holdfast_api::{
     Code, EnrolRequest, Enrolled, JoinTokenRequest, NodeRow, NodeSettings, Outcome, Page, Problem,
 };
 use holdfast_domain::{
-    Actor, Command, NewToken, NodeCommand, NodeHealth, Role, State as Decided,
+    Actor, Command, JoinLimits, NewToken, NodeCommand, NodeHealth, Role, State as Decided,
     plan::{Observed, RoleStatus},
     state::{Node, NodeState},
 };
-use holdfast_types::{Name, NodeId, Timestamp, TokenId, limits, plan::Capacity};
+use holdfast_types::{
+    Name, NodeId, Timestamp, TokenId, limits,
+    plan::{Capacity, NodeRole},
+};
+use std::collections::BTreeSet;
 
 /// Why a server knows no leases.
 pub(crate) const NO_LEASES: &str = "only the leader knows whether agents, edges and links work, and this answer is \
@@ -60,6 +65,7 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
     });
     let mut page = read.page(rows.map(|row| (row.name.to_string(), row)));
     for row in &mut page.rows {
+        row.throttled = read.http.node_shares.throttled(row.id, read.http.core.steady());
         let drain = holdfast_domain::plan::drain(&read.state, row.id, &observed, now);
         row.drain = drain.map(|drain| holdfast_api::DrainStatus {
             left: drain.left,
@@ -81,7 +87,9 @@ pub(crate) async fn own(read: Read, (): ()) -> Result<NodeRow> {
 
 /// Adds what the scheduler does about an offline node. It is from the log, so that every server knows it.
 fn with_loss(state: &Decided, mut row: NodeRow) -> NodeRow {
-    if state.scheduler.is_lost(row.id) {
+    if state.is_revoked(row.id) {
+        row.state = "revoked".to_owned();
+    } else if state.scheduler.is_lost(row.id) {
         row.state = "lost".to_owned();
     } else if row.state == "offline" {
         let raised = |alert| state.scheduler.alerts.get(&alert).map(|raised| raised.text.clone());
@@ -125,6 +133,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         edge_acknowledged: edge.map(generation),
         pressure: agent.and_then(|role| role.pressure),
         held: None,
+        throttled: None,
         unknown: None,
         apart: seen.and_then(|seen| seen.apart.clone()),
         endpoint: announced.map(|announced| announced.endpoint),
@@ -175,7 +184,19 @@ pub(crate) async fn create_join_token(write: Write<JoinTokenRequest>, (): ()) ->
         Some(pin) => format!("{}.{pin}", secret.reveal()),
         None => secret.reveal().to_owned(),
     };
-    Ok((Command::Node(NodeCommand::CreateJoin { token }), shown))
+    let both = BTreeSet::from([NodeRole::Agent, NodeRole::Edge]);
+    let roles =
+        if write.body.roles.is_empty() { both.clone() } else { write.body.roles.iter().copied().collect() };
+    // Without limits it also works while some servers are not upgraded.
+    let command = if roles == both && write.body.labels.is_none() {
+        NodeCommand::CreateJoin { token }
+    } else {
+        NodeCommand::CreateLimitedJoin {
+            token,
+            limits: JoinLimits { roles, labels: write.body.labels.clone() },
+        }
+    };
+    Ok((Command::Node(command), shown))
 }
 
 /// `POST /v1/enrol`: the join token in the body is the credential.

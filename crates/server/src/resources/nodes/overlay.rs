@@ -27,7 +27,7 @@ pub(crate) async fn poll(
     Query(query): Query<NodeStreamQuery>,
 ) -> Result<Response> {
     let node = caller.node()?;
-    let _permit = http.overlay_polls.take()?;
+    let _permit = http.overlay_polls.take(node)?;
     let (mut changes, until) =
         (http.core.overlay_changes(), Instant::now() + Duration::from(limits::POLL_WAIT));
     loop {
@@ -93,11 +93,12 @@ pub(crate) async fn rotate_key(_: Write, node: NodeId) -> Result<Command> {
     Ok(Command::Overlay(OverlayCommand::RotateKey { node }))
 }
 
-/// The last report of a node, without links to nodes that were removed since. An offline node's is outdated.
+/// The last report of a node, without links to nodes that were disabled or removed since. An offline node's is outdated.
 pub(crate) fn tunnel(core: &Core, state: &Decided, node: NodeId) -> OverlayReport {
     let is_reachable = state.nodes.get(&node).is_some_and(|node| node.health == NodeHealth::Reachable);
     let mut report = core.heartbeats().tunnel(node).filter(|_| is_reachable).unwrap_or_default();
-    report.links.retain(|link| state.node_names.contains_key(&link.peer));
+    let is_peer = |id: &NodeId| state.nodes.get(id).is_some_and(|node| overlay::is_peer(state, node));
+    report.links.retain(|link| is_peer(&node) && state.node_names.get(&link.peer).is_some_and(is_peer));
     report
 }
 

@@ -5,7 +5,7 @@
 use crate::{
     heartbeats::LogRef,
     http::{
-        Caller, Http, Producer, Query, Result, Stopping, StreamPermit, Versioned,
+        Caller, Http, Producer, Query, Result, Stopping, Versioned,
         log_relay::{AgentRequest, LogRequests},
         refused, streams,
     },
@@ -78,7 +78,7 @@ async fn answer(
     let wait = Duration::from(ADOPT_DRAIN_TIMEOUT);
     let adopt_deadline = (!is_ours && role == NodeRole::Agent).then(|| Instant::now() + wait);
     let held = if is_ours { held.generation } else { Generation::ZERO };
-    let permit = http.node_streams.take()?;
+    let permit = http.node_streams.take(node)?;
     // Last, because it ends the older stream of the node.
     let serves_logs = role == NodeRole::Agent && !query.poll;
     let log_requests = serves_logs.then(|| http.log_relay.connect(node));
@@ -104,10 +104,10 @@ pub(crate) fn validate_plan_id(plan: Held) -> Result<Held> {
     if plan.is_valid() { Ok(plan) } else { Err(refused(Code::InvalidRequest, "invalid plan identifier")) }
 }
 
-/// Fails if a node was not enrolled with this role.
+/// Fails if a node was not enrolled with this role, or is revoked.
 pub(crate) fn check_role(state: &Decided, node: NodeId, role: NodeRole) -> Result<()> {
-    let found =
-        state.nodes.get(&node).ok_or_else(|| refused(Code::Forbidden, "this node is not known any more"))?;
+    let found = state.nodes.get(&node).filter(|found| !found.is_revoked);
+    let found = found.ok_or_else(|| refused(Code::Forbidden, "this node is not known any more"))?;
     if found.roles.contains(&role) {
         return Ok(());
     }
@@ -161,7 +161,7 @@ struct Feed {
     reported: watch::Receiver<u64>,
     stopping: Stopping,
     log_requests: Option<LogRequests>,
-    _permit: StreamPermit,
+    _permit: holdfast_rt::Permit<NodeId>,
 }
 
 impl Feed {

@@ -64,10 +64,10 @@ fn disabling(state: &State, id: NodeId, node: &Node, content: &Content) -> Actio
     }
     will.extend(warnings::staying_on(state, id));
     if node.roles.contains(&NodeRole::Edge) {
-        will.push(
-            "its edge accepts no new connections; open ones last as long as their instances run".to_owned(),
-        );
+        will.push("its edge accepts no new connections".to_owned());
     }
+    will.push("it leaves the overlay: connections between it and other hosts end at once".to_owned());
+    will.push("it gets no secrets, and so makes no backups of its volumes".to_owned());
     ActionPreview {
         will,
         touches: touched(state, id, &of),

@@ -1,0 +1,211 @@
+//! What a node may be and has been given: limits of join tokens, what each host ever ran, and revocation.
+//!
+//! A revoked node is also disabled and offline, for good. So its instances, routes and volumes are handled as those of
+//! any lost host, and `unique_runs_once` and `one_writer` need no rule of their own.
+
+use super::{NodeHealth, decide::find};
+use crate::{
+    command::Context,
+    confirmation::Confirmed,
+    decide::{Decision, at_most, done},
+    event::{Envelope, Event, Role, Subject},
+    rejection::Rejection,
+    state::{Instance, NodeState, State},
+    tokens::{NewToken, create},
+};
+use holdfast_types::{
+    EnvId, Labels, NamespacePath, NodeId, OrgId, ReleaseId, TokenId, labels_text, limits, plan::NodeRole,
+    registry::login_name,
+};
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, sync::Arc};
+
+/// The first event format with [`NodeEvent`].
+pub(crate) const FORMAT: u32 = 6;
+
+/// Events about the access of nodes. Stored: see [`crate::Event`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
+pub enum NodeEvent {
+    /// Its credential stops working, and it is never active or reachable again.
+    Revoked { node: NodeId, confirmed: Confirmed },
+    /// The join token that was just created enrols only such a node.
+    JoinLimited { token: TokenId, limits: JoinLimits },
+}
+
+impl NodeEvent {
+    pub(crate) const fn describe(&self) -> (&'static str, Subject) {
+        match self {
+            Self::Revoked { node, .. } => ("node.revoked", Subject::Node(*node)),
+            Self::JoinLimited { token, .. } => ("token.limited", Subject::Token(*token)),
+        }
+    }
+}
+
+/// What a join token fixes. Stored in events: its shape must not change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinLimits {
+    /// The roles that the node may have.
+    pub roles: BTreeSet<NodeRole>,
+    /// The labels that it gets; `None` if it chooses them.
+    pub labels: Option<Labels>,
+}
+
+/// What a node was given of one environment, by all instances that were ever placed on it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exposure {
+    /// The org of the environment.
+    pub org: OrgId,
+    /// `app/env`; the environment may be deleted.
+    pub label: String,
+    /// The newest version of its secrets.
+    pub secrets: Option<u32>,
+    /// Namespaces of configuration.
+    pub namespaces: BTreeSet<NamespacePath>,
+    /// The registries of its images.
+    pub registries: BTreeSet<String>,
+    /// The release that was noted last.
+    release: ReleaseId,
+}
+
+/// Limits of join tokens, and what nodes were given.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeAccess {
+    join_limits: OrdMap<TokenId, JoinLimits>,
+    /// Kept until the node is removed.
+    exposures: OrdMap<(NodeId, EnvId), Arc<Exposure>>,
+}
+
+impl NodeAccess {
+    /// The environments that a node runs or ever ran.
+    pub fn exposures(&self, node: NodeId) -> impl Iterator<Item = (EnvId, &Exposure)> {
+        let range = (node, EnvId::from_u128(0))..=(node, EnvId::from_u128(u128::MAX));
+        self.exposures.range(range).map(|((_, env), exposure)| (*env, &**exposure))
+    }
+
+    /// Whether a node runs or ever ran an environment.
+    pub(crate) fn has_run(&self, node: NodeId, env: EnvId) -> bool {
+        self.exposures.contains_key(&(node, env))
+    }
+
+    pub(super) fn forget_node(&mut self, node: NodeId) {
+        for env in self.exposures(node).map(|(env, _)| env).collect::<Vec<_>>() {
+            self.exposures.remove(&(node, env));
+        }
+    }
+
+    /// The labels of a node that joins with this token and asks for these roles and labels.
+    pub(super) fn admit(
+        &self,
+        join: TokenId,
+        roles: &BTreeSet<NodeRole>,
+        labels: &Labels,
+    ) -> Result<Labels, Rejection> {
+        let Some(fixed) = self.join_limits.get(&join) else { return Ok(labels.clone()) };
+        if !roles.is_subset(&fixed.roles) {
+            let names: Vec<_> = fixed.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
+            return Err(Rejection::JoinLimit { allowed: format!("only --roles {}", names.join(",")) });
+        }
+        let Some(given) = &fixed.labels else { return Ok(labels.clone()) };
+        let others: Vec<_> = labels.iter().filter(|(name, value)| given.get(*name) != Some(*value)).collect();
+        if others.is_empty() {
+            Ok(given.clone())
+        } else {
+            Err(Rejection::JoinLimit { allowed: format!("no label {}", labels_text(others)) })
+        }
+    }
+}
+
+/// Makes a join token with limits.
+pub(super) fn create_limited_join(
+    state: &State,
+    new: &NewToken,
+    fixed: &JoinLimits,
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    if state.format < FORMAT {
+        return Err(Rejection::NotUpgraded);
+    }
+    at_most("labels of a node", fixed.labels.as_ref().map_or(0, Labels::len), limits::NODE_LABELS)?;
+    let mut decision = create(None, Role::Join, new, context);
+    let token = decision.done.token.expect("a new token is named in its decision");
+    decision.events.push(Event::Node(NodeEvent::JoinLimited { token, limits: fixed.clone() }));
+    Ok(decision)
+}
+
+/// Revokes a node, whatever its state: nothing that the node does can prevent this.
+pub(super) fn revoke(state: &State, id: NodeId, confirmed: &Confirmed) -> Result<Decision, Rejection> {
+    let node = find(state, id)?;
+    confirmed.check()?;
+    if state.format < FORMAT {
+        return Err(Rejection::NotUpgraded);
+    }
+    if node.is_revoked {
+        return Ok(done(Vec::new(), "already revoked").with_node(id));
+    }
+    let mut events = vec![Event::Node(NodeEvent::Revoked { node: id, confirmed: confirmed.clone() })];
+    if node.state != NodeState::Disabled {
+        events.push(Event::NodeDisabled { node: id, confirmed: confirmed.clone() });
+    }
+    if node.health != NodeHealth::Offline {
+        events.push(Event::NodeHealthChanged { node: id, health: NodeHealth::Offline });
+    }
+    Ok(done(events, format!("revoked node {}", node.name)).with_node(id))
+}
+
+impl State {
+    /// Whether a node is disabled. A revoked one is.
+    pub fn is_disabled(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Disabled)
+    }
+
+    /// Whether a node is revoked.
+    pub fn is_revoked(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.is_revoked)
+    }
+
+    pub(crate) fn apply_node_access(&mut self, envelope: &Envelope, event: &NodeEvent) {
+        match event {
+            NodeEvent::Revoked { node: id, .. } => {
+                if let Some(node) = self.nodes.get_mut(id).map(Arc::make_mut) {
+                    (node.is_revoked, node.changed, node.sequence) = (true, envelope.id, envelope.sequence);
+                }
+                self.kill_credentials(*id);
+            }
+            NodeEvent::JoinLimited { token, limits } => {
+                if let Some(found) = self.tokens.get_mut(token) {
+                    found.sequence = envelope.sequence;
+                }
+                self.node_access.join_limits.insert(*token, limits.clone());
+            }
+        }
+    }
+
+    /// Notes what the node of a new instance may fetch for it.
+    pub(crate) fn note_exposure(&mut self, instance: &Instance) {
+        let key = (instance.node, instance.env);
+        let known = self.node_access.exposures.get(&key);
+        if known.is_some_and(|known| known.release == instance.release && known.secrets >= instance.secrets) {
+            return;
+        }
+        let (Some(org), Some(release)) = (self.org_of(instance.env), self.releases.get(&instance.release))
+        else {
+            return;
+        };
+        let first = || Exposure {
+            org,
+            label: self.env_label(instance.env),
+            secrets: None,
+            namespaces: BTreeSet::new(),
+            registries: BTreeSet::new(),
+            release: instance.release,
+        };
+        let mut exposure = known.map_or_else(first, |known| Exposure::clone(known));
+        (exposure.release, exposure.secrets) = (instance.release, exposure.secrets.max(instance.secrets));
+        exposure.namespaces.extend(release.manifest.config.namespaces.iter().cloned());
+        exposure.registries.extend(login_name(&release.image.reference));
+        self.node_access.exposures.insert(key, Arc::new(exposure));
+    }
+}
