@@ -8,7 +8,7 @@ use holdfast_types::{
     EnvId, InstanceId, Name, NamespacePath, VolumeId,
     plan::{Lease, Transition},
     plan_lineage::Held,
-    volume::{BackupStore, VolumeReport},
+    volume::{RepositoryAccess, VolumeReport},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -31,7 +31,7 @@ pub trait ControlLink: Send + Sync + 'static {
     async fn report_volumes(&self, reports: &BTreeMap<VolumeId, VolumeReport>) -> Result<(), ClientError>;
 
     /// Where a volume of this node is backed up to; `None` if its org has no store.
-    async fn backup_store(&self, volume: VolumeId) -> Result<Option<BackupStore>, ClientError>;
+    async fn backup_store(&self, volume: VolumeId) -> Result<Option<RepositoryAccess>, ClientError>;
 
     /// One version of the secrets of an environment. This node must have an instance of it.
     async fn secrets(&self, env: EnvId, version: u32) -> Result<NodeSecrets, ClientError>;
@@ -75,7 +75,7 @@ impl ControlLink for holdfast_api::NodeClient {
         Self::report_volumes(self, reports).await
     }
 
-    async fn backup_store(&self, volume: VolumeId) -> Result<Option<BackupStore>, ClientError> {
+    async fn backup_store(&self, volume: VolumeId) -> Result<Option<RepositoryAccess>, ClientError> {
         Self::backup_store(self, volume).await
     }
 

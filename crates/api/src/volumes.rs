@@ -10,7 +10,7 @@ use crate::{
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, Timestamp, VolumeId,
     manifest::BackupPolicy,
-    volume::{Backup, BackupStore, Failure, Handover, Snapshot, Task, TaskResult, VolumeReport},
+    volume::{Backup, Failure, Handover, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport},
 };
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -162,7 +162,7 @@ pub struct VolumeAttachment {
     pub instance: Option<InstanceId>,
 }
 
-/// Something that is wrong with a volume.
+/// Something that is wrong with a volume or a backup store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct VolumeProblem {
     /// What is wrong.
@@ -291,13 +291,18 @@ pub struct BackupStoreRequest {
     /// An absolute directory that each node has, or `s3://BUCKET/PREFIX`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// The password of the repositories. A first store without one gets a generated one, which is returned only once.
+    /// The org's password, which opens all repositories. Without one, a first store, or one whose password nodes were
+    /// given, gets a generated one, which is returned only once.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<SecretText>,
     /// Variables of S3 to set, such as `AWS_ENDPOINT` and `AWS_ACCESS_KEY_ID`. An empty value removes one, and a new
     /// key removes the session token of the old one.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub credentials: BTreeMap<String, SecretText>,
+    /// The name or id of a node: the access key in `credentials` is for this node alone, whose repositories are then
+    /// below `URL/NODE_ID`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 /// Change the URL, the endpoint or the password of a store that holds backups.
@@ -325,6 +330,9 @@ pub struct BackupStoreRow {
     pub by: String,
     /// When it was set.
     pub at: Timestamp,
+    /// What leaves backups open to other nodes, or closed to the org's password.
+    #[serde(default)]
+    pub problems: Vec<VolumeProblem>,
 }
 
 /// An agent's reports of its volumes.
@@ -338,9 +346,9 @@ pub struct VolumeReports {
 /// The backup store of a volume, for the volume's node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct NodeBackupStore {
-    /// The store with its secrets; none if the org has none.
+    /// The volume's repository with its secrets; none if the org has no store.
     #[schema(value_type = Option<Object>)]
-    pub store: Option<BackupStore>,
+    pub store: Option<RepositoryAccess>,
 }
 
 impl NodeClient {
@@ -365,7 +373,7 @@ impl NodeClient {
     ///
     /// # Errors
     /// As any call; *not found* if the volume is not active on this node.
-    pub async fn backup_store(&self, volume: VolumeId) -> Result<Option<BackupStore>, ClientError> {
+    pub async fn backup_store(&self, volume: VolumeId) -> Result<Option<RepositoryAccess>, ClientError> {
         let (wire, path) = (self.wire(), routes::NODE_BACKUP_STORE.filled(&[volume]));
         wire.json(wire.call(Method::GET, &path)).await.map(|NodeBackupStore { store }| store)
     }

@@ -48,6 +48,11 @@ impl Key {
         Self([encrypt, k, r].concat().try_into().expect("the parts have 32, 16 and 16 bytes"))
     }
 
+    /// From the output of scrypt, which has those parts in that order.
+    pub(crate) const fn from_bytes(bytes: [u8; 64]) -> Self {
+        Self(bytes)
+    }
+
     fn cipher(&self) -> Aes256CtrPoly1305Aes {
         Aes256CtrPoly1305Aes::new(self.0[..].into())
     }

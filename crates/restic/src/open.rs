@@ -1,6 +1,6 @@
 //! Opens and creates repositories.
 //!
-//! The key is written first and `config` last. So a repository with nothing but keys was never finished, and one with data
+//! Keys are written first and `config` last. So a repository with nothing but keys was never finished, and one with data
 //! and no `config` has lost it.
 
 use crate::{
@@ -13,7 +13,10 @@ use crate::{
     rustic,
 };
 use holdfast_rt::{OsRandom, Random};
-use holdfast_types::volume::BackupStore;
+use holdfast_types::{
+    hex,
+    volume::{BackupStore, RepositoryName},
+};
 use rustic_core::{
     ConfigOptions, Credentials, Id, KeyOptions,
     repofile::{Chunker, KeyFile, MasterKey},
@@ -21,8 +24,6 @@ use rustic_core::{
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-/// restic's default for scrypt, which takes 32 MiB. That of `rustic_core` takes 128 MiB at each opening.
-const SCRYPT_N: u32 = 1 << 15;
 /// The largest `N * r` of a key that is tried: 256 MiB.
 const SCRYPT_MEMORY: u64 = 1 << 21;
 /// The largest `p` of a key that is tried.
@@ -48,6 +49,8 @@ impl Repository {
 
     /// The same, but creates it if there is none. Of a directory, the one above it must exist.
     ///
+    /// With a password that is derived as [`RepositoryName`] says, the org's password opens the new repository too.
+    ///
     /// # Errors
     /// As above. What is left of a repository is never overwritten.
     pub fn open_or_init(
@@ -66,6 +69,9 @@ impl Repository {
             Err(Error::WrongPassword { .. } | Error::Damaged { .. }) => add_key(&objects, &store.password)?,
             Err(error) => return Err(error),
         };
+        if let Some((name, derived)) = RepositoryName::of(url).zip(hex::decode::<64>(&store.password)) {
+            write_key(&objects, key_file(name.salt().to_vec()), &Key::from_bytes(derived), &master)?;
+        }
         let mut config = ConfigOptions::default();
         config.set_chunker = Some(Chunker::FixedSize);
         config.set_chunk_size = CHUNK.to_string().parse().ok();
@@ -142,19 +148,30 @@ fn find_key(objects: &Objects, password: &str) -> Result<MasterKey> {
 
 fn add_key(objects: &Objects, password: &str) -> Result<MasterKey> {
     let (master, salt) = (MasterKey::new(), (0..4).flat_map(|_| OsRandom.u128().to_le_bytes()).collect());
-    let mut file = KeyFile {
+    let file = key_file(salt);
+    let outer = Key::from_parts(file.kdf_key(&password).expect("the parameters are valid").to_keys());
+    write_key(objects, file, &outer, &master)?;
+    Ok(master)
+}
+
+/// A key file without its data. With the default of `rustic_core`, each opening would take 128 MiB.
+fn key_file(salt: Vec<u8>) -> KeyFile {
+    let (log_n, r, p) = RepositoryName::SCRYPT;
+    KeyFile {
         hostname: None,
         username: Some("holdfast".into()),
         created: None,
         kdf: "scrypt".into(),
-        n: SCRYPT_N,
-        r: 8,
-        p: 1,
+        n: 1 << log_n,
+        r,
+        p,
         data: Vec::new(),
         salt,
-    };
-    let outer = Key::from_parts(file.kdf_key(&password).expect("the parameters are valid").to_keys());
-    file.data = outer.seal(&serde_json::to_vec(&master).expect("a key is JSON"));
-    objects.add(Kind::Key, serde_json::to_vec(&file).expect("a key file is JSON"))?;
-    Ok(master)
+    }
+}
+
+/// Stores the master key, encrypted with `outer`: what scrypt makes of a password and the salt of `file`.
+fn write_key(objects: &Objects, mut file: KeyFile, outer: &Key, master: &MasterKey) -> Result<()> {
+    file.data = outer.seal(&serde_json::to_vec(master).expect("a key is JSON"));
+    objects.add(Kind::Key, serde_json::to_vec(&file).expect("a key file is JSON")).map(drop)
 }

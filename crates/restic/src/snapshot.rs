@@ -7,7 +7,10 @@ use crate::{
     objects::Kind,
     parallel,
 };
-use holdfast_types::{ByteSize, DurationMs, volume::Backup};
+use holdfast_types::{
+    ByteSize, DurationMs,
+    volume::{Backup, RepositoryName},
+};
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
 
@@ -74,10 +77,14 @@ impl SnapshotFile {
         self.tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// `None` if it is not one of ours.
+    /// `None` if it is not one of ours, or was copied here from another volume.
     fn backup(&self, id: &Id, url: &str) -> Option<Backup> {
         let number = |name| self.tag(name)?.parse().ok();
         self.tags.iter().find(|tag| *tag == FORMAT)?;
+        let volume = self.tag("volume")?;
+        if RepositoryName::of(url).is_some_and(|name| name.volume.to_string() != volume) {
+            return None;
+        }
         Some(Backup {
             id: id.to_hex().as_str().into(),
             repository: url.into(),

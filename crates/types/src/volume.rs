@@ -108,7 +108,7 @@ pub struct VolumeReport {
     pub grow_error: Option<String>,
     /// Its snapshots, oldest first.
     pub snapshots: Vec<Snapshot>,
-    /// The backups in its repository, oldest first.
+    /// Its backups, oldest first. Older ones may be in a repository that it has left.
     pub backups: Vec<Backup>,
     /// The last backup attempt, if it failed.
     pub backup_failure: Option<Failure>,
@@ -245,14 +245,14 @@ pub struct Usage {
 pub struct BackupStore {
     /// An absolute directory that each node has, or `s3://BUCKET/PREFIX`.
     pub url: String,
-    /// The password of the repositories.
+    /// The password that repositories are opened with.
     pub password: String,
     /// Settings and credentials of S3, by the names of their variables: `AWS_ENDPOINT`, `AWS_ACCESS_KEY_ID`, …
     pub variables: BTreeMap<String, String>,
 }
 
 impl BackupStore {
-    /// The URL of a volume's repository in the store at `url`.
+    /// The URL of a volume's first repository in the store at `url`.
     pub fn repository(url: &str, volume: VolumeId) -> String {
         format!("{}/{volume}", url.trim_end_matches('/'))
     }
@@ -261,5 +261,92 @@ impl BackupStore {
 impl fmt::Debug for BackupStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BackupStore").field("url", &self.url).finish_non_exhaustive()
+    }
+}
+
+/// The last part of a repository's URL: `vol_…`, and `vol_….N` for later repositories of that volume.
+///
+/// The password of a repository is scrypt of the org's password with [`Self::salt`], in hexadecimal. Those bytes are also
+/// what restic derives from the org's password for a key file with that salt. So a node can write such a file without
+/// knowing the org's password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RepositoryName {
+    /// The volume whose backups it holds.
+    pub volume: VolumeId,
+    /// Rises when the volume needs a new repository: restic cannot change the master key of one.
+    pub generation: u32,
+}
+
+impl RepositoryName {
+    /// `log2(N)`, `r` and `p` of scrypt, which then takes 32 MiB, as by restic's default. Passwords depend on them.
+    pub const SCRYPT: (u8, u32, u32) = (15, 8, 1);
+
+    /// The name in the URL of a repository; `None` if it is not named for a volume.
+    pub fn of(url: &str) -> Option<Self> {
+        let text = url.trim_end_matches('/').rsplit('/').next()?;
+        let (volume, generation) = text.split_once('.').unwrap_or((text, "0"));
+        Some(Self { volume: volume.parse().ok()?, generation: generation.parse().ok()? })
+    }
+
+    /// The name, padded with zeros to the length that restic requires.
+    pub fn salt(self) -> [u8; 64] {
+        let (text, mut salt) = (self.to_string(), [0; 64]);
+        salt[..text.len()].copy_from_slice(text.as_bytes());
+        salt
+    }
+}
+
+impl fmt::Display for RepositoryName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.generation {
+            0 => write!(f, "{}", self.volume),
+            generation => write!(f, "{}.{generation}", self.volume),
+        }
+    }
+}
+
+/// What a node is given for the backups of one volume. Sent and kept as JSON.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepositoryAccess {
+    /// Where new backups go.
+    #[serde(flatten)]
+    pub destination: Destination,
+    /// The password of that repository.
+    pub password: String,
+    /// As [`BackupStore::variables`].
+    pub variables: BTreeMap<String, String>,
+    /// While the volume is restored: the passwords that the repository of its origin may have.
+    #[serde(default)]
+    pub source_passwords: Vec<String>,
+    /// The ids of the volume's backups in the log, for an agent that has lost its record.
+    #[serde(default)]
+    pub recorded: Vec<String>,
+}
+
+/// Where the backups of a volume go.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Destination {
+    /// The URL of a repository with a password of its own. Agents from before event format 6 cannot read this, so they
+    /// go on with their copy of the store, and do not try the new password on their old repository.
+    #[serde(rename = "repository")]
+    Own(String),
+    /// Before event format 6: the URL of the store, whose repositories all have the org's password.
+    #[serde(rename = "url")]
+    Shared(String),
+}
+
+impl RepositoryAccess {
+    /// The URL of the repository that new backups of the volume go to.
+    pub fn repository(&self, volume: VolumeId) -> String {
+        match &self.destination {
+            Destination::Own(url) => url.clone(),
+            Destination::Shared(store) => BackupStore::repository(store, volume),
+        }
+    }
+}
+
+impl fmt::Debug for RepositoryAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RepositoryAccess").field("destination", &self.destination).finish_non_exhaustive()
     }
 }

@@ -41,7 +41,7 @@ use holdfast_types::{
     ByteSize, DurationMs, EnvId, Generation, InstanceId, Timestamp, VolumeId,
     manifest::{Health, HealthKind},
     plan::{Change, Desired, InstancePlan, InstanceSpec, Lease, NodePlan, PinnedImage, Reason, Transition},
-    volume::{BackupStore, VolumePlan, VolumeReport},
+    volume::{BackupStore, Destination, RepositoryAccess, VolumePlan, VolumeReport},
 };
 use parking_lot::Mutex;
 use std::{
@@ -228,9 +228,17 @@ impl ControlLink for Arc<Control> {
         Ok(())
     }
 
-    async fn backup_store(&self, _: VolumeId) -> Result<Option<BackupStore>, ClientError> {
+    async fn backup_store(&self, volume: VolumeId) -> Result<Option<RepositoryAccess>, ClientError> {
         self.check()?;
-        Ok(self.store.lock().clone())
+        let backups = self.volumes.lock().get(&volume).map(|it| it.backups.clone()).unwrap_or_default();
+        let store = self.store.lock().clone();
+        Ok(store.map(|BackupStore { url, password, variables }| RepositoryAccess {
+            destination: Destination::Own(BackupStore::repository(&url, volume)),
+            source_passwords: vec!["a former password".into(), password.clone()],
+            password,
+            variables,
+            recorded: backups.into_iter().map(|backup| backup.id).collect(),
+        }))
     }
 
     async fn secrets(&self, _: EnvId, version: u32) -> Result<NodeSecrets, ClientError> {

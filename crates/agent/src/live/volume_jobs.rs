@@ -300,9 +300,24 @@ async fn corrupt_backup_loses_verification_unreachable_keeps_it() {
 
     host.set_store("store", "another password");
     assert_failed(&host.task(Task::Backup).await, &["password"]);
+    back_up_to_another_store(&host).await;
+}
+
+/// Only the new backup is proven there, and not a snapshot that another program adds.
+async fn back_up_to_another_store(host: &Host) {
     let moved = host.set_store("other", PASSWORD);
     let backup = host.back_up().await;
-    assert_eq!((host.report().backups.len(), Path::new(&backup.repository)), (1, moved.as_path()));
+    assert_eq!(Path::new(&backup.repository), moved.as_path());
+
+    // With the right password and tags, but the volume's agent did not make it.
+    let mut restic = std::process::Command::new("restic");
+    restic.env("RESTIC_PASSWORD", PASSWORD).args(["--no-cache", "--repo", &backup.repository]);
+    let original = moved.join("snapshots").join(&backup.id);
+    let bytes = std::fs::read(&original).expect("read");
+    assert!(restic.args(["tag", "--add", "copy"]).output().expect("restic is installed").status.success());
+    std::fs::write(&original, bytes).expect("written");
+    assert_eq!(host.prove().await.id, backup.id);
+    assert_eq!(host.report().backups.iter().filter(|it| it.repository == backup.repository).count(), 1);
 }
 
 #[tokio::test]

@@ -10,7 +10,8 @@ use holdfast_api::{
     NodeClient,
     copy::{self, CopyAsk, Direction, Frame},
 };
-use holdfast_types::VolumeId;
+use holdfast_rt::{Permit, SharedPool};
+use holdfast_types::{EnvId, VolumeId};
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use std::{
@@ -22,17 +23,26 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Copies into or out of volumes that an agent runs at once.
+/// Copies into or out of volumes that an agent runs at once. One environment gets all but one.
 const VOLUME_COPIES: usize = 4;
 
 /// The volumes that are being copied.
-#[derive(Default)]
-pub(super) struct Copies(Arc<Mutex<BTreeSet<VolumeId>>>);
+pub(super) struct Copies {
+    volumes: Arc<Mutex<BTreeSet<VolumeId>>>,
+    slots: SharedPool<EnvId>,
+}
+
+impl Default for Copies {
+    fn default() -> Self {
+        Self { volumes: Arc::default(), slots: SharedPool::new("volume copies", VOLUME_COPIES) }
+    }
+}
 
 /// The one copy of a volume, until it is dropped.
 struct Running {
     all: Arc<Mutex<BTreeSet<VolumeId>>>,
     volume: Arc<Volume>,
+    _slot: Permit<EnvId>,
 }
 
 impl Drop for Running {
@@ -72,12 +82,15 @@ impl Volumes {
 
     fn begin_copy(&self, id: VolumeId) -> Result<Running, String> {
         let volume = self.get(id).ok_or("its node does not have the volume yet")?;
-        let mut all = self.copies.0.lock();
-        if all.len() >= VOLUME_COPIES {
-            return Err(format!("its node runs {} copies already; wait for one to finish", all.len()));
-        }
-        if all.insert(id) {
-            Ok(Running { all: Arc::clone(&self.copies.0), volume })
+        let env = volume.plan.borrow().env;
+        let slot = self.copies.slots.try_take(env).map_err(|over| {
+            format!(
+                "its node runs too many copies, {} of this environment; wait for one to finish",
+                over.held
+            )
+        })?;
+        if self.copies.volumes.lock().insert(id) {
+            Ok(Running { all: Arc::clone(&self.copies.volumes), volume, _slot: slot })
         } else {
             Err("another copy of the volume is running; wait for it".into())
         }

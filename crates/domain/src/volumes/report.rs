@@ -140,9 +140,15 @@ fn differences(volume: &Volume, new: &VolumeReport) -> Vec<VolumeChange> {
 }
 
 fn backups(old: &VolumeReport, new: &VolumeReport, add: &mut impl FnMut(bool, VolumeChange)) {
-    let [known, listed] = [old, new].map(|report| {
+    let [mut known, listed] = [old, new].map(|report| {
         report.backups.iter().map(|backup| (backup.id.as_str(), backup.proof)).collect::<BTreeMap<_, _>>()
     });
+    // After a store was moved, the same backups are at another URL.
+    let urls: BTreeMap<_, _> = new.backups.iter().map(|backup| (&backup.id, &backup.repository)).collect();
+    let moved = old.backups.iter().filter(|it| urls.get(&it.id).is_some_and(|url| **url != it.repository));
+    let moved: Vec<String> = moved.map(|backup| backup.id.clone()).collect();
+    known.retain(|id, _| !moved.iter().any(|other| other.as_str() == *id));
+    add(!moved.is_empty(), VolumeChange::BackupsRemoved(moved));
     // An agent keeps its last proven backup unless a verification fails. One that has neither has lost its record, and
     // the log's proofs are all that is left.
     let remembers = new.verify_failure.is_some() || listed.values().any(Option::is_some);

@@ -3,7 +3,7 @@
 use crate::fixture::*;
 use bytes::Bytes;
 use holdfast_restic::{Error, Source, content_hash};
-use holdfast_types::ByteSize;
+use holdfast_types::{ByteSize, VolumeId};
 use rustic_core::{
     BytesList, CheckOptions, Credentials, FileType, Id, ReadBackend, RepositoryBackends, RepositoryOptions,
     RusticResult, WriteBackend,
@@ -54,6 +54,30 @@ fn restic_and_rustic_read_our_repository() {
     // Over a file with other content.
     fs::write(fixture.dir.path().join("restored"), vec![1; 31 * MIB as usize]).unwrap();
     fixture.assert_is_image(&fixture.restore(&repository, &second).unwrap());
+}
+
+#[test]
+fn org_password_opens_repository_made_without_it() {
+    let mut fixture = RepositoryFixture::filled(MIB);
+    // scrypt of `first-password` and the name of this repository, by Python's `hashlib`.
+    fixture.store.password = "1ad71a0c62bb065e09400fa6f8d677d23de15900bfdfd976e564f1622d71e9db\
+                              9b55e25ec01340734d8c56b6cbafa2e5f2810075ea79788347595fca4b926295"
+        .into();
+    let backup = fixture.back_up(&fixture.init().unwrap());
+    assert_eq!(fixture.open().unwrap().list().unwrap(), [backup]);
+    fixture.store.password = "first-password".into();
+    fixture.assert_restic_restores();
+}
+
+#[test]
+fn backup_of_another_volume_is_not_found() {
+    let fixture = RepositoryFixture::new(MIB);
+    let repository = fixture.init().unwrap();
+    let own = fixture.back_up(&repository);
+    let source = Source { volume: VolumeId::from_u128(8), ..fixture.source() };
+    let other = repository.back_up(&source, &|_, _| ()).unwrap();
+    assert_eq!(repository.find("latest", None).unwrap(), own);
+    assert!(matches!(repository.find(&other.id, None), Err(Error::NoBackup { .. })));
 }
 
 #[test]

@@ -93,7 +93,7 @@ impl Core {
     }
 
     /// Encrypts a password of an org for a registry, or another credential of that org; `registry` then names it.
-    pub(crate) async fn encrypt_password(
+    pub async fn encrypt_password(
         &self,
         org: OrgId,
         registry: &str,

@@ -1,5 +1,7 @@
 //! Volumes: their lifecycle through the API, previews of guarded actions, and access to store secrets.
 
+mod backup_passwords;
+
 use crate::http_api::test_server::*;
 use holdfast_api::{
     ActDone, ApplyRequest, AuditQuery, BackupStoreRequest, Code, ConfirmedBy, Explained, Problem, Receipt,
@@ -156,6 +158,15 @@ impl VolumeFixture {
             .await
             .expect("attached")
     }
+}
+
+/// The password of the repository with this name. It must never change: existing repositories have it.
+fn derived(org_password: &str, name: &str) -> String {
+    let (mut salt, mut bytes) = (name.as_bytes().to_vec(), [0u8; 64]);
+    salt.resize(64, 0);
+    let params = scrypt::Params::new(15, 8, 1).expect("valid");
+    scrypt::scrypt(org_password.as_bytes(), &salt, &params, &mut bytes).expect("derived");
+    holdfast_types::hex::encode(bytes)
 }
 
 #[track_caller]
@@ -455,7 +466,7 @@ async fn volume_is_isolated_from_other_orgs_and_nodes() {
     assert_eq!(api.node(NODE_ONE).backup_store(id).await.expect("its own"), None);
     fixture.back_up().await;
     let store = api.node(NODE_ONE).backup_store(id).await.expect("its own").expect("a store");
-    assert_eq!((store.url.as_str(), store.password.as_str()), (STORE, "first-password"));
+    assert_eq!(store.repository(id), format!("{STORE}/{id}"));
     assert_eq!(api.node(NODE_TWO).backup_store(id).await.expect_err("not its").code(), Some(Code::NotFound));
     let before = fixture.row("data").await;
     fixture
@@ -521,12 +532,16 @@ async fn store_password_is_generated_once_and_survives_updates() {
     let (one, other) = tokio::join!(fixture.set_store(body.clone()), fixture.set_store(body));
     let generated: Vec<String> =
         [one, other].into_iter().filter_map(|it| it.expect("set").result.secret).collect();
-    assert_eq!(generated, [store().await.password]);
+    let password = derived(&generated[0], &fixture.data.to_string());
+    assert_eq!((generated.len(), &store().await.password), (1, &password));
 
     let second = json!({ "credentials": { "AWS_ACCESS_KEY_ID": "d", "AWS_SECRET_ACCESS_KEY": "e" } });
     assert_eq!(fixture.set_store(second).await.expect("set").result.secret, None);
     let store = store().await;
-    assert_eq!((store.url.as_str(), &store.password), (STORE, &generated[0]));
+    assert_eq!(
+        (store.repository(fixture.data), &store.password),
+        (format!("{STORE}/{}", fixture.data), &password)
+    );
     assert_eq!(
         json!(store.variables),
         json!({ "AWS_ACCESS_KEY_ID": "d", "AWS_SECRET_ACCESS_KEY": "e", "AWS_REGION": "north" })
@@ -544,7 +559,7 @@ async fn store_opens_after_master_key_rotation() {
         only_new.open(env, key).await.expect("the old key is not needed");
     }
     let store = fixture.api.node(NODE_ONE).backup_store(fixture.data).await.expect("it opens");
-    assert_eq!(store.expect("a store").password, "first-password");
+    assert_eq!(store.expect("a store").password, derived("first-password", &fixture.data.to_string()));
 }
 
 #[tokio::test]
@@ -604,7 +619,7 @@ async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
     assert_has(&explained.irreversible, &["open only with the old password"]);
     assert_eq!(explained.overrides[0].invariant, "backups_stay_readable");
     let store = api.node(NODE_ONE).backup_store(fixture.data).await.expect("its own").expect("a store");
-    assert_eq!(store.password, "second-password");
+    assert_eq!(store.password, derived("second-password", &format!("{}.1", fixture.data)));
 
     let shown = api.client(VIEWER).read(routes::BACKUP_STORE, MAIN_ORG).await.expect("a store");
     assert_eq!((shown.url.as_str(), shown.backups), (STORE, 1));

@@ -9,7 +9,7 @@ use crate::volumes::{Record, RecordError, Volume};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, Timestamp,
-    volume::{Backup, BackupStore, Failure, Origin, TaskResult},
+    volume::{Backup, BackupStore, Destination, Failure, Origin, TaskResult},
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -21,6 +21,8 @@ const VOLUME_PRUNE_INTERVAL: DurationMs = DurationMs::from_secs(3600);
 /// So many expired backups are pruned without waiting.
 const VOLUME_PRUNE_BATCH: usize = 16;
 const GONE: &str = "the repository is gone; mount the store again, or start a new repository with `holdfast volumes backup NAME`";
+const NO_PASSWORD: &str = "this node was given no password for the repository: a server must answer, the backup must \
+                           still be listed, and the URL must end in the repository's own name, vol_…";
 
 /// What is to be done for a repository.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -37,16 +39,26 @@ pub(super) struct Upkeep {
 }
 
 /// An opened repository.
-#[derive(Clone)]
 pub(super) struct Repository {
     opened: Arc<holdfast_restic::Repository>,
     store: Arc<BackupStore>,
+    /// The ids of the volume's backups in the log.
+    recorded: Vec<String>,
+}
+
+/// What a repository holds. Any holder of its password can have written that.
+pub(super) struct Listing {
+    pub(super) url: String,
+    pub(super) backups: Vec<Backup>,
+    /// The ids of the volume's backups in the log.
+    pub(super) recorded: Vec<String>,
 }
 
 /// A backup that was made.
 struct BackupOutcome {
     backup: Backup,
-    listed: Vec<Backup>,
+    /// From before it was made.
+    listed: Listing,
     /// Why the `after` command failed.
     warning: Option<Failed>,
     repository: Repository,
@@ -55,20 +67,45 @@ struct BackupOutcome {
 type Opened = Result<holdfast_restic::Repository, holdfast_restic::Error>;
 
 impl Repository {
-    /// Opens the repository at `url`, or else the volume's own, with the secrets of the volume's store.
+    /// Opens the repository at `url`, which the volume is restored from, or else the volume's own.
     pub(super) async fn open(
         volume: &Arc<Volume>,
         url: Option<&str>,
-        open: impl FnOnce(&str, &BackupStore, Handle, CancellationToken) -> Opened + Send + 'static,
+        open: impl Fn(&str, &BackupStore, Handle, CancellationToken) -> Opened + Send + 'static,
         cancel: &CancellationToken,
     ) -> Result<Self, Failed> {
-        let (store, cancel) = (store::get(volume).await?, cancel.clone());
-        let url = url.map_or_else(|| BackupStore::repository(&store.url, volume.id), str::to_owned);
-        let work = move || match open(&url, &store, BACKGROUND.handle().clone(), cancel) {
-            Ok(opened) => Ok(Self { opened: Arc::new(opened), store: Arc::new(store) }),
-            Err(error) => Err(Failed::of_repository(&error, &store)),
+        let (access, cancel) = (store::get(volume).await?, cancel.clone());
+        let passwords = match (url, &access.destination) {
+            (Some(_), Destination::Own(_)) => access.source_passwords.clone(),
+            _ => vec![access.password.clone()],
+        };
+        let url = url.map_or_else(|| access.repository(volume.id), str::to_owned);
+        let work = move || {
+            let mut failure = Failed::from(NO_PASSWORD);
+            for password in passwords {
+                let store = BackupStore { url: url.clone(), password, variables: access.variables.clone() };
+                let error = match open(&url, &store, BACKGROUND.handle().clone(), cancel.clone()) {
+                    Ok(opened) => {
+                        let (opened, store) = (Arc::new(opened), Arc::new(store));
+                        return Ok(Self { opened, store, recorded: access.recorded });
+                    }
+                    Err(error) => error,
+                };
+                failure = Failed::of_repository(&error, &store);
+                // With a damaged key file beside the others, a wrong password looks like damage.
+                if !error.is_damage() && !matches!(error, holdfast_restic::Error::WrongPassword { .. }) {
+                    break;
+                }
+            }
+            Err(failure)
         };
         background(work).await
+    }
+
+    /// Lists its backups.
+    pub(super) async fn list(&self) -> Result<Listing, Failed> {
+        let backups = self.call(holdfast_restic::Repository::list).await?;
+        Ok(Listing { url: self.store.url.clone(), backups, recorded: self.recorded.clone() })
     }
 
     /// Works with it in the background.
@@ -76,7 +113,7 @@ impl Repository {
         &self,
         work: impl FnOnce(&holdfast_restic::Repository) -> Result<T, holdfast_restic::Error> + Send + 'static,
     ) -> Result<T, Failed> {
-        let Self { opened, store } = self.clone();
+        let (opened, store) = (Arc::clone(&self.opened), Arc::clone(&self.store));
         background(move || work(&opened).map_err(|error| Failed::of_repository(&error, &store))).await
     }
 }
@@ -112,7 +149,7 @@ pub(super) async fn run(
     let (policy, wanted, failure) = (volume.plan.borrow().backup.clone(), wanted(volume), warning.clone());
     let record = move |record: &mut Record| {
         record.jobs.schedule.backup.complete(backup.at);
-        reconcile(record, listed.into_iter().filter(|other| other.id != backup.id).collect());
+        reconcile(record, listed);
         let (report, upkeep) = (&mut record.report, &mut record.jobs.repository);
         report.backups.push(backup);
         upkeep.expired.extend(retention::expired_backups(&report.backups, policy.as_ref(), &wanted));
@@ -156,11 +193,11 @@ async fn record_prune(
     volume.update(record).await
 }
 
-/// Makes the report list what the repository has.
-pub(super) fn reconcile(record: &mut Record, mut listed: Vec<Backup>) {
+/// Compares the report with what the repository has.
+pub(super) fn reconcile(record: &mut Record, mut listed: Listing) {
     let expired = &mut record.jobs.repository.expired;
-    expired.retain(|id| listed.iter().any(|backup| backup.id == *id));
-    listed.retain(|backup| !expired.contains(&backup.id));
+    expired.retain(|id| listed.backups.iter().any(|backup| backup.id == *id));
+    listed.backups.retain(|backup| !expired.contains(&backup.id));
     record.report.backups = retention::reconcile(&record.report.backups, listed);
 }
 
@@ -191,6 +228,8 @@ async fn back_up(
         tracing::warn!(volume = %volume.id, damaged, "removed damaged files from the repository");
         volume.update(|record| record.jobs.repository.needs_repair = false).await?;
     }
+    // Before the upload, so that nothing can fail between that and its record.
+    let listed = repository.list().await?;
     let taken = snapshots::take_for_backup(volume).await?;
     let (own, plan, at) = (Arc::clone(volume), volume.plan.borrow().clone(), taken.at);
     let copy = repository.call(move |repository| {
@@ -210,9 +249,7 @@ async fn back_up(
     if let Err(error) = removed.await {
         tracing::warn!(volume = %volume.id, %error, "cannot remove the backup's snapshot; retrying later");
     }
-    let backup = backup?;
-    let listed = repository.call(holdfast_restic::Repository::list).await?;
-    Ok(BackupOutcome { backup, listed, warning: taken.after, repository })
+    Ok(BackupOutcome { backup: backup?, listed, warning: taken.after, repository })
 }
 
 /// Removes the expired backups if that is due, and returns their ids. A prune reads the whole index and rewrites packs.

@@ -1,4 +1,4 @@
-//! Snapshots, backups, verifications and restores of a volume. None of them needs a server.
+//! Snapshots, backups, verifications and restores of a volume. Only a restore needs a server.
 //!
 //! ```text
 //!   snapshot tasks, expiry ───────────────────────────────▶ snapshots.rs ──▶ pool
@@ -20,10 +20,10 @@ pub(crate) use restore::restore;
 pub(crate) use snapshots::snapshot_before_release;
 
 use super::{Record, RecordError, Volume, blocking, error_text};
-use holdfast_rt::{Clock, SystemClock};
+use holdfast_rt::{Clock, Permit, SharedPool, SystemClock};
 use holdfast_types::{
-    DurationMs, Timestamp,
-    volume::{BackupStore, Failure, Task, TaskResult, VolumePlan},
+    DurationMs, EnvId, Timestamp,
+    volume::{BackupStore, Failure, RepositoryAccess, Task, TaskResult, VolumePlan},
 };
 use schedule::{Job, NOW, Schedule, ScheduleInput};
 use serde::{Deserialize, Serialize};
@@ -36,7 +36,7 @@ use std::{
 };
 use tokio::{
     runtime::{Builder, Runtime},
-    sync::{Mutex, Notify, Semaphore},
+    sync::{Mutex, MutexGuard, Notify},
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
@@ -48,8 +48,10 @@ const VOLUME_BACKUP_RETRY: (DurationMs, DurationMs) =
     (DurationMs::from_secs(10), DurationMs::from_secs(3600));
 /// How often an agent asks whether the backup store of a volume has changed.
 const VOLUME_STORE_REFRESH: DurationMs = DurationMs::from_secs(60);
-/// Restores that run at the same time on one node.
-const NODE_RESTORES: usize = 2;
+/// Restores that run at the same time on one node. One environment gets all but one.
+const NODE_RESTORES: usize = 3;
+/// Backups and verifications that have the turn of a node or are next. Others wait for their environment's share of these.
+const NODE_JOB_QUEUE: usize = 4;
 /// Between two looks at something that does not announce its changes.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -90,10 +92,11 @@ pub(crate) struct Shared {
 
 /// What the jobs of all volumes share.
 pub(crate) struct Node {
+    queue: SharedPool<EnvId>,
     /// Held during a backup or verification, for at most [`JOB_SLOT_TIMEOUT`].
     turn: Mutex<()>,
     /// Restores do not wait for backups: an app waits for them.
-    restores: Semaphore,
+    restores: SharedPool<EnvId>,
     key: store::Key,
     backups: Counter,
     verifications: Counter,
@@ -129,8 +132,9 @@ impl State {
 impl Default for Node {
     fn default() -> Self {
         Self {
+            queue: SharedPool::new("queued backups and verifications", NODE_JOB_QUEUE),
             turn: Mutex::default(),
-            restores: Semaphore::new(NODE_RESTORES),
+            restores: SharedPool::new("restores", NODE_RESTORES),
             key: store::Key::default(),
             backups: Counter::default(),
             verifications: Counter::default(),
@@ -139,6 +143,12 @@ impl Default for Node {
 }
 
 impl Node {
+    /// Waits for the turn of a backup or verification.
+    async fn take_turn(&self, env: EnvId) -> (Permit<EnvId>, MutexGuard<'_, ()>) {
+        let queued = self.queue.take(env).await;
+        (queued, self.turn.lock().await)
+    }
+
     /// Its metrics, with name and help.
     pub(super) fn counters(&self) -> Vec<(&'static str, &'static str, u64)> {
         let Self { backups, verifications, .. } = self;
@@ -247,7 +257,8 @@ async fn run_job(
     cancel: &CancellationToken,
 ) -> Result<(), RecordError> {
     volume.set_activity(Some("waiting for the backup or verification of another volume".into()));
-    let done = match (cancel.run_until_cancelled(volume.context.jobs.turn.lock()).await, job) {
+    let env = volume.plan.borrow().env;
+    let done = match (cancel.run_until_cancelled(volume.context.jobs.take_turn(env)).await, job) {
         (None, _) => Ok(()),
         (Some(turn), Job::Backup) => in_turn(turn, backup::run(volume, task, cancel)).await,
         (Some(turn), Job::Verify) => in_turn(turn, verify::run(volume, task, cancel)).await,
@@ -275,7 +286,7 @@ enum Next {
 /// Decides what the backups of a volume do next.
 #[derive(Default)]
 struct Planner {
-    store: Option<BackupStore>,
+    store: Option<RepositoryAccess>,
     refreshed: Option<Instant>,
     /// Since when a backup waits for the writer to be ready.
     deferred: Option<Instant>,
@@ -300,7 +311,7 @@ impl Planner {
             self.refresh(volume).await;
         }
         let record = volume.record();
-        let repository = self.store.as_ref().map(|store| BackupStore::repository(&store.url, volume.id));
+        let repository = self.store.as_ref().map(|store| store.repository(volume.id));
         let facts = ScheduleInput {
             policy,
             report: &record.report,
@@ -320,7 +331,7 @@ impl Planner {
 
     /// Fetches the store, which also keeps its copy fresh. Failed jobs are due again if it has changed.
     async fn refresh(&mut self, volume: &Arc<Volume>) {
-        let store = store::get(volume).await.ok();
+        let store = store::get(volume).await.ok().map(|it| RepositoryAccess { recorded: Vec::new(), ..it });
         if store.is_some() && store != self.store {
             let retry = volume.update(|record| {
                 let Schedule { backup, verify, .. } = &mut record.jobs.schedule;
@@ -390,4 +401,20 @@ fn progress<'a>(volume: &'a Volume, what: &'static str) -> impl Fn(u64, u64) + S
 
 fn millis(span: Duration) -> DurationMs {
     DurationMs::from_ms(span.as_millis().try_into().unwrap_or(u64::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    #[test]
+    fn environment_with_many_jobs_leaves_room_in_the_queue() {
+        let (node, [busy, other]) = (Node::default(), [1, 2].map(EnvId::from_u128));
+        let _running = node.take_turn(busy).now_or_never().expect("the node is idle");
+        let mut waiting: Vec<_> = (0..20).map(|_| Box::pin(node.take_turn(busy))).collect();
+        assert!(waiting.iter_mut().all(|job| job.now_or_never().is_none()));
+        assert_eq!(node.queue.used(), NODE_JOB_QUEUE as u64 - 1);
+        assert!(node.queue.try_take(other).is_ok());
+    }
 }

@@ -22,8 +22,9 @@ pub(crate) async fn restore(
     let _threads = cancel.clone().drop_guard();
     let work = async {
         volume.set_activity(Some("waiting for other restores".into()));
+        let env = volume.plan.borrow().env;
         let _turn =
-            cancel.run_until_cancelled(volume.context.jobs.restores.acquire()).await.ok_or("cancelled")?;
+            cancel.run_until_cancelled(volume.context.jobs.restores.take(env)).await.ok_or("cancelled")?;
         volume.set_activity(Some("restoring".into()));
         let repository =
             Repository::open(volume, Some(repository), holdfast_restic::Repository::open, &cancel).await?;

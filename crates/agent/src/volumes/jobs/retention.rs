@@ -2,6 +2,7 @@
 //!
 //! Lists are in the order in which their entries were made. Times do not decide that, because clocks jump.
 
+use super::backup::Listing;
 use holdfast_types::{
     DurationMs, Timestamp, limits,
     manifest::BackupPolicy,
@@ -14,12 +15,22 @@ const HANDOVER_SNAPSHOTS: usize = 2;
 /// How long a snapshot from before a hand-over is kept.
 const HANDOVER_SNAPSHOT_AGE: DurationMs = DurationMs::from_secs(24 * 3600);
 
-/// The backups of a repository, with the order and the proofs that are known of them.
-pub(super) fn reconcile(known: &[Backup], listed: Vec<Backup>) -> Vec<Backup> {
-    let same = |one: &Backup, other: &Backup| one.id == other.id && one.repository == other.repository;
-    let is_listed = |backup: &&Backup| listed.iter().any(|other| same(backup, other));
-    let mut all: Vec<Backup> = known.iter().filter(is_listed).cloned().collect();
-    for found in listed.into_iter().filter(|backup| !known.iter().any(|other| same(backup, other))) {
+/// The backups of a volume: those that this agent or the log has recorded, unless they are gone from the repository.
+/// Any other snapshot in it is ignored. Backups in earlier repositories stay until they expire.
+pub(super) fn reconcile(
+    known: &[Backup],
+    Listing { url, backups: listed, recorded }: Listing,
+) -> Vec<Backup> {
+    let kept = known.iter().filter_map(|backup| match listed.iter().find(|found| found.id == backup.id) {
+        // The store was moved, and the copy is not proven. An id is a hash of the whole backup.
+        Some(found) if backup.repository != url => Some(found),
+        Some(_) => Some(backup),
+        None => (backup.repository != url).then_some(backup),
+    });
+    let mut all: Vec<Backup> = kept.cloned().collect();
+    let is_forgotten =
+        |found: &Backup| recorded.contains(&found.id) && known.iter().all(|it| it.id != found.id);
+    for found in listed.into_iter().filter(is_forgotten) {
         let after = all.iter().rposition(|other| other.at <= found.at);
         all.insert(after.map_or(0, |index| index + 1), found);
     }
@@ -86,6 +97,17 @@ pub(super) mod tests {
         Proof { at: Timestamp::ZERO, restored_in: DurationMs::default(), with_command }
     }
 
+    fn listing(url: &str, listed: &[u64], recorded: &[u64]) -> Listing {
+        Listing {
+            url: url.into(),
+            backups: listed
+                .iter()
+                .map(|number| Backup { repository: url.into(), ..backup(*number) })
+                .collect(),
+            recorded: recorded.iter().map(|number| backup(*number).id).collect(),
+        }
+    }
+
     fn policy(keep: u32, verify: &[&str]) -> BackupPolicy {
         let verify = verify.iter().map(|word| (*word).to_owned()).collect();
         BackupPolicy { every: DurationMs::from_secs(1), keep, verify_every: None, verify, rate: None }
@@ -105,17 +127,23 @@ pub(super) mod tests {
     #[test]
     fn future_dated_backup_does_not_displace_later_ones() {
         let known = [backup(9), backup(1)];
-        let all = reconcile(&known, vec![backup(1), backup(9)]);
+        let all = reconcile(&known, listing("/r", &[1, 9], &[]));
         assert_eq!(expired_backups(&all, Some(&policy(1, &[])), &[]), ["9-id"]);
     }
 
     #[test]
     fn reconciles_repository_listing_with_verification_record() {
         let proven = |number| Backup { proof: Some(proof(true)), ..backup(number) };
-        let all = reconcile(&[proven(1), proven(3)], (2..=4).map(backup).collect());
+        let all = reconcile(&[proven(1), proven(3)], listing("/r", &[2, 3, 4], &[1, 2, 4]));
         assert_eq!(all, [backup(2), proven(3), backup(4)]);
         let copy = Backup { repository: "/other".into(), ..backup(1) };
-        assert_eq!(reconcile(&[proven(1)], vec![copy.clone()]), [copy]);
+        assert_eq!(reconcile(&[proven(1)], listing("/other", &[1], &[])), [copy]);
+        assert_eq!(reconcile(&[proven(1)], listing("/next", &[], &[1])), [proven(1)]);
+    }
+
+    #[test]
+    fn unrecorded_snapshot_is_not_a_backup() {
+        assert_eq!(reconcile(&[backup(1)], listing("/r", &[1, 2], &[1])), [backup(1)]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use super::{Failed, blocking};
 use crate::{volumes::REGISTRY_LOGIN_FETCH_TIMEOUT, volumes::Volume};
 use holdfast_rt::{DiskError, OsRandom, SealingKey, if_exists, replace_file};
-use holdfast_types::volume::BackupStore;
+use holdfast_types::volume::{BackupStore, Destination, RepositoryAccess};
 use parking_lot::Mutex;
 use std::{path::PathBuf, sync::Arc};
 
@@ -11,7 +11,7 @@ use std::{path::PathBuf, sync::Arc};
 pub(super) type Key = Mutex<Option<SealingKey>>;
 
 /// The current store, or the last one if no server answers.
-pub(super) async fn get(volume: &Arc<Volume>) -> Result<BackupStore, Failed> {
+pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed> {
     let request = volume.context.link.backup_store(volume.id);
     let answer = match tokio::time::timeout(REGISTRY_LOGIN_FETCH_TIMEOUT.into(), request).await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
@@ -20,7 +20,7 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<BackupStore, Failed> {
     let own = Arc::clone(volume);
     let store = blocking(move || match answer {
         Ok(store) => {
-            if let Err(error) = write(&own, store.as_ref()) {
+            if let Err(error) = write(&own, store.clone().and_then(lasting).as_ref()) {
                 tracing::warn!(volume = %own.id, %error, "cannot keep a copy of the backup store; backups need a server");
             }
             Ok(store)
@@ -36,6 +36,12 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<BackupStore, Failed> {
         .ok_or_else(|| "the org has no backup store; set one with `holdfast volumes store set`".into())
 }
 
+/// What may be used without a server: only the volume's own password. The org's may have been replaced since.
+fn lasting(access: RepositoryAccess) -> Option<RepositoryAccess> {
+    let is_own = matches!(access.destination, Destination::Own(_));
+    is_own.then(|| RepositoryAccess { source_passwords: Vec::new(), recorded: Vec::new(), ..access })
+}
+
 /// Removes the credentials of a store from an error: some S3 servers repeat them in their answers.
 pub(super) fn redact(text: &str, store: &BackupStore) -> String {
     let is_secret = |name: &str| name.contains("KEY") || name.contains("TOKEN");
@@ -44,7 +50,7 @@ pub(super) fn redact(text: &str, store: &BackupStore) -> String {
 }
 
 /// Replaces or removes the copy. Blocks on the disk.
-pub(super) fn write(volume: &Volume, store: Option<&BackupStore>) -> Result<(), DiskError> {
+pub(super) fn write(volume: &Volume, store: Option<&RepositoryAccess>) -> Result<(), DiskError> {
     let disk = volume.context.disk.as_ref();
     let Some(store) = store else { return if_exists(disk.remove(&path(volume))).map(drop) };
     if read(volume).is_ok_and(|copy| copy.as_ref() == Some(store)) {
@@ -56,10 +62,10 @@ pub(super) fn write(volume: &Volume, store: Option<&BackupStore>) -> Result<(), 
 }
 
 /// The copy; `None` also if it cannot be decrypted.
-fn read(volume: &Volume) -> Result<Option<BackupStore>, DiskError> {
+fn read(volume: &Volume) -> Result<Option<RepositoryAccess>, DiskError> {
     let Some(sealed) = if_exists(volume.context.disk.read(&path(volume)))? else { return Ok(None) };
     let plain = with_key(volume, |key| key.unseal(&context(volume), &sealed))?;
-    Ok(plain.and_then(|plain| serde_json::from_slice(&plain).ok()))
+    Ok(plain.and_then(|plain| serde_json::from_slice(&plain).ok()).and_then(lasting))
 }
 
 fn with_key<T>(volume: &Volume, work: impl FnOnce(&SealingKey) -> T) -> Result<T, DiskError> {
@@ -83,6 +89,15 @@ fn context(volume: &Volume) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_own_password_is_used_without_a_server() {
+        let parse = |json| serde_json::from_str::<RepositoryAccess>(json).expect("an answer");
+        let shared = parse(r#"{"url":"/s","password":"of the org","variables":{}}"#);
+        assert_eq!((shared.destination.clone(), lasting(shared)), (Destination::Shared("/s".into()), None));
+        let own = parse(r#"{"repository":"/s/v","password":"p","variables":{},"source_passwords":["q"]}"#);
+        assert_eq!(lasting(own), Some(parse(r#"{"repository":"/s/v","password":"p","variables":{}}"#)));
+    }
 
     #[test]
     fn credentials_are_removed_from_errors() {

@@ -17,7 +17,7 @@ use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, Timestamp,
     plan::InstanceSpec,
-    volume::{Backup, Proof, TaskResult},
+    volume::{Backup, BackupStore, Proof, TaskResult},
 };
 use std::{path::PathBuf, sync::Arc, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 /// How long the command that verifies a backup may run.
 const VERIFY_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(3600);
 const NO_BACKUP: &str = "the volume has no backup; make one with `holdfast volumes backup NAME`";
+const MOVED: &str =
+    "the newest backup is in an earlier repository; make one with `holdfast volumes backup NAME`";
 
 /// How far a verification got.
 #[derive(Default)]
@@ -79,9 +81,11 @@ fn conclude(record: &mut Record, started: Timestamp, findings: Findings, failed:
     let (report, schedule, upkeep) =
         (&mut record.report, &mut record.jobs.schedule, &mut record.jobs.repository);
     report.verify_failure = failed.map(Failed::report);
+    let url = report.backups.last().map(|newest| newest.repository.clone());
     // A repository that cannot be opened for damage has no good backup.
     let is_affected = |backup: &&mut Backup| {
-        findings.invalidates_all || findings.backup.as_ref().is_none_or(|id| *id == backup.id)
+        url.as_ref() == Some(&backup.repository)
+            && (findings.invalidates_all || findings.backup.as_ref().is_none_or(|id| *id == backup.id))
     };
     for backup in report.backups.iter_mut().filter(is_affected) {
         backup.proof = match failed {
@@ -108,13 +112,27 @@ fn conclude(record: &mut Record, started: Timestamp, findings: Findings, failed:
     schedule.verified = report.backups.last().map(|newest| newest.id.clone());
 }
 
+/// Opens the volume's repository. After a change of store or password it exists only once a backup was made.
+async fn open_own(volume: &Arc<Volume>, cancel: &CancellationToken) -> Result<Repository, Failed> {
+    let known = volume.record().report.backups.last().map(|newest| newest.repository.clone());
+    let open = move |url: &str, store: &BackupStore, runtime, cancel| {
+        holdfast_restic::Repository::open(url, store, runtime, cancel).map_err(|error| {
+            if known.as_deref() == Some(url) {
+                return error;
+            }
+            holdfast_restic::Error::Store { url: url.into(), why: MOVED.into() }
+        })
+    };
+    Repository::open(volume, None, open, cancel).await
+}
+
 async fn verify(
     volume: &Arc<Volume>,
     findings: &mut Findings,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
-    let repository = Repository::open(volume, None, holdfast_restic::Repository::open, cancel).await?;
-    let listed = repository.call(holdfast_restic::Repository::list).await?;
+    let repository = open_own(volume, cancel).await?;
+    let listed = repository.list().await?;
     let newest = volume.update(|record| {
         let expected = record.report.backups.last().cloned();
         backup::reconcile(record, listed);

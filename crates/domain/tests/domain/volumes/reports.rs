@@ -32,6 +32,15 @@ fn report_emits_events_for_changes() {
 }
 
 #[test]
+fn log_follows_backups_to_a_moved_store() {
+    let mut fixture = Fixture::new();
+    let (data, made) = (fixture.data, fixture.prove(1));
+    let moved = Backup { repository: "/moved/a".into(), ..made };
+    fixture.report(data, |it| it.backups = vec![moved.clone()]);
+    assert_eq!(fixture.volume(data).report.backups, [moved]);
+}
+
+#[test]
 fn ignores_stale_reports_and_reports_from_other_nodes() {
     let mut fixture = Fixture::new();
     let (volume, late) = (fixture.data, Box::new(fixture.reports[&fixture.data].clone()));

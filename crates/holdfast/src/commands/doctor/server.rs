@@ -6,8 +6,8 @@ use crate::{
     output::{ago, span},
 };
 use holdfast_api::{
-    BackupStatus, CertificateRow, CertificateState, ClientError, ClusterStatus, Code, NodeRow, RouteRow,
-    ViewRow, Whoami, routes,
+    BackupStatus, BackupStoreRow, CertificateRow, CertificateState, ClientError, ClusterStatus, Code,
+    NodeRow, RouteRow, ViewRow, Whoami, routes,
 };
 use holdfast_rt::Clock as _;
 use holdfast_types::{DurationMs, Timestamp, limits};
@@ -63,6 +63,10 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     }
     let rows = client.rows(routes::CERTIFICATES, &[&context.org]).await;
     findings.extend(permitted("certificates", rows, |rows| certificates(&rows, now)));
+    match client.read(routes::BACKUP_STORE, &[&context.org]).await {
+        Err(error) if error.code() == Some(Code::NotFound) => {}
+        store => findings.extend(permitted("volumes", store, backup_store)),
+    }
     findings.extend(edges::check(context, resolver).await);
     findings
 }
@@ -152,6 +156,13 @@ fn backups(status: Option<&BackupStatus>) -> Finding {
     let age = DurationMs::from_ms(last.age_ms);
     let what = format!("the last one has event {} and is {} old", last.event, span(age));
     Finding::judge("backups", age > BACKUP_AGE_MAX, what, next)
+}
+
+fn backup_store(store: BackupStoreRow) -> Vec<Finding> {
+    if store.problems.is_empty() {
+        return vec![Finding::ok("volumes", format!("{} backups in {}", store.backups, store.url))];
+    }
+    store.problems.into_iter().map(|it| Finding::attention("volumes", it.what, it.hint)).collect()
 }
 
 fn certificates(rows: &[CertificateRow], now: Timestamp) -> Vec<Finding> {

@@ -31,12 +31,15 @@ pub enum StoreVerb {
 pub struct SetArgs {
     /// s3://BUCKET/PREFIX, or a directory that each node has
     url: String,
-    /// A file with the password of the repositories [default: the present one, or a new one that is printed once]
+    /// A file with the org's password, which opens all repositories [default: the present one, or a new one that is printed once]
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     /// Change the URL or the password although the store holds backups
     #[arg(long)]
     replace: bool,
+    /// Give the access key to this node alone; its backups then go below URL/NODE_ID
+    #[arg(long, value_name = "NODE", conflicts_with = "replace")]
+    node: Option<String>,
     #[command(flatten)]
     why: OptionalReasonArgs,
 }
@@ -48,10 +51,14 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
         context.form.print(&store, || {
             let (url, backups, at) = (&store.url, store.backups, output::time(store.at));
             output::line(&format!("{url}  backups: {backups}  set by {} at {at}", store.by));
+            for problem in &store.problems {
+                output::line(&problem.what);
+                output::line(&format!("  next: {}", problem.hint));
+            }
         });
         return Ok(());
     };
-    let SetArgs { url, password_file, replace, why } = args;
+    let SetArgs { url, password_file, replace, node, why } = args;
     let set = |name: &&str| Some(((*name).to_owned(), SecretText::new(std::env::var(name).ok()?)));
     let credentials = holdfast_api::BACKUP_STORE_VARIABLES
         .iter()
@@ -59,7 +66,7 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
         .filter_map(set)
         .collect();
     let password = password_file.as_deref().map(password_in).transpose()?;
-    let request = BackupStoreRequest { url: Some(url.clone()), password, credentials };
+    let request = BackupStoreRequest { url: Some(url.clone()), password, credentials, node };
     if replace {
         let file = password_file.map(|file| format!(" --password-file {}", quoted(&file.to_string_lossy())));
         let (org, file) = (&context.org, file.unwrap_or_default());

@@ -1,13 +1,17 @@
-//! The backup store of an org. Its password and variables are sealed in the log, and only nodes with a volume of the
-//! org get them.
+//! The backup store of an org. Its password and variables are sealed in the log. No node gets the password: see
+//! `repositories.rs`.
 //!
 //! Invariant `backups_stay_readable`: once there are backups, the place and the password of the store change only by a
 //! guarded act.
 
+use super::repositories;
 use crate::{
     bearer_secret::Secret,
-    http::{ActionPreview, ApiError, GuardedAction, Http, Prepared, Read, Result, Write, missing, refused},
-    resources::secrets::name_of,
+    http::{
+        ActionPreview, ApiError, GuardedAction, Http, Prepared, Read, Result, Write, missing, refused,
+        submission::would_be_refused,
+    },
+    resources::{nodes, secrets::name_of},
 };
 use axum::http::Uri;
 use holdfast_api::{
@@ -15,10 +19,11 @@ use holdfast_api::{
     Problem, SecretText,
 };
 use holdfast_domain::{
-    Command, State,
+    Command, Rejection, State,
     volumes::{Volume, VolumeCommand},
 };
-use holdfast_types::{OrgId, limits, volume::BackupStore};
+use holdfast_types::{NodeId, OrgId, hex, limits};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -27,13 +32,74 @@ const BACKUPS_STAY_READABLE: &str = "backups_stay_readable";
 const ENCRYPTION_CONTEXT: &str = "backup store of volumes";
 /// Two names of one setting.
 const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT", "AWS_ENDPOINT_URL"];
+/// The variables of an access key.
+const ACCESS_KEY: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+/// The format of events from which on no server gives the org's password to nodes.
+const FORMAT: u32 = 6;
+/// Former passwords of an org that are kept. A restore tries each.
+const FORMER_PASSWORDS: usize = 8;
+
+/// A store with its secrets. Sealed as JSON; before [`FORMAT`] with only the first three fields.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Store {
+    pub(super) url: String,
+    /// The org's password.
+    pub(super) password: String,
+    variables: BTreeMap<String, String>,
+    /// How often the password has changed. `None` while servers may give it to nodes.
+    pub(super) generation: Option<u32>,
+    /// The password that nodes were given before [`FORMAT`]. It opens the repositories of that time.
+    pub(super) shared_password: Option<String>,
+    /// Passwords since then, newest first.
+    pub(super) former_passwords: Vec<String>,
+    /// The upgrade has replaced the password, and no operator has the new one yet.
+    pub(super) is_password_unseen: bool,
+    /// The access keys of nodes that have their own.
+    node_keys: BTreeMap<NodeId, BTreeMap<String, String>>,
+}
+
+impl Store {
+    /// Whether it is a bucket.
+    pub(super) fn is_s3(&self) -> bool {
+        self.url.starts_with("s3://")
+    }
+
+    /// The access key of a node, if it has its own.
+    pub(super) fn key_of(&self, node: NodeId) -> Option<&BTreeMap<String, String>> {
+        self.node_keys.get(&node).filter(|_| self.is_s3())
+    }
+
+    /// The URL that the repositories of a node are below, and its variables.
+    pub(super) fn for_node(&self, node: NodeId) -> (String, BTreeMap<String, String>) {
+        let mut variables = self.variables.clone();
+        let Some(key) = self.key_of(node) else { return (self.url.clone(), variables) };
+        variables.retain(|name, _| !ACCESS_KEY.contains(&name.as_str()));
+        variables.extend(key.clone());
+        (format!("{}/{node}", self.url), variables)
+    }
+
+    /// Changes the password, which gives every volume a new repository.
+    fn set_password(&mut self, password: String) {
+        self.is_password_unseen = false;
+        if password != self.password {
+            self.former_passwords.retain(|former| *former != password);
+            self.former_passwords.insert(0, std::mem::replace(&mut self.password, password));
+            self.former_passwords.truncate(FORMER_PASSWORDS);
+            self.generation = self.generation.map(|generation| generation + 1);
+        }
+    }
+}
 
 /// `GET …/backup-store`
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<BackupStoreRow> {
     let store = read.state.volumes.stores.get(&org);
     let store = store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
     let (backups, by) = (backups_in(&read.state, org, &store.url), name_of(&read.state, store.by));
-    Ok(BackupStoreRow { url: store.url.clone(), backups, by, at: store.at })
+    // A server without its master key still shows the rest, and its health names that fault.
+    let opened = open(&read.http, &read.state, org).await.ok().flatten();
+    let problems = opened.map(|it| repositories::problems(&read.state, org, &it)).unwrap_or_default();
+    Ok(BackupStoreRow { url: store.url.clone(), backups, by, at: store.at, problems })
 }
 
 /// `POST …/backup-store`
@@ -43,10 +109,14 @@ pub(crate) async fn set(write: Write<BackupStoreRequest>, org: OrgId) -> Result<
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
     let old = open(http, &state, org).await?;
-    let generated = (old.is_none() && request.password.is_none())
-        .then(|| Secret::make(http.core.random()).reveal().to_owned());
+    let generated = match &old {
+        _ if request.password.is_some() => None,
+        None => Some(Secret::make(http.core.random()).reveal().to_owned()),
+        Some(old) => old.is_password_unseen.then(|| old.password.clone()),
+    };
     request.password = request.password.or(generated.clone().map(SecretText::new));
-    let new = merged(old.as_ref(), request)?;
+    let node = request.node.as_ref().map(|text| nodes::named(&state, text)).transpose()?;
+    let new = merged(old.as_ref(), request, node)?;
     let risks = old.map(|old| risks(&state, org, &old, &new)).unwrap_or_default();
     if !risks.is_empty() {
         let detail = format!("the store is in use, and {}", risks.join("; "));
@@ -60,7 +130,8 @@ pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId)
     let (http, state) = (&write.http, &write.state);
     let old = open(http, state, org).await?;
     let old = old.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
-    let new = merged(Some(&old), write.body.store)?;
+    let node = write.body.store.node.as_ref().map(|text| nodes::named(state, text)).transpose()?;
+    let new = merged(Some(&old), write.body.store, node)?;
     let (irreversible, command) = (risks(state, org, &old, &new), command(http, org, &new).await?);
     let acknowledge = Override {
         invariant: BACKUPS_STAY_READABLE.to_owned(),
@@ -82,17 +153,27 @@ pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId)
 }
 
 /// Decrypts the store of an org, if it has one.
-pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Option<BackupStore>> {
+pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Option<Store>> {
     let Some(store) = state.volumes.stores.get(&org) else { return Ok(None) };
     let text =
         http.core.decrypt_password(org, ENCRYPTION_CONTEXT, &store.sealed).await.map_err(Problem::from)?;
     // The error of the parser could quote a secret.
-    serde_json::from_str(&text)
-        .map(Some)
-        .map_err(|_| refused(Code::Internal, "the backup store cannot be read"))
+    let mut store: Store = serde_json::from_str(&text)
+        .map_err(|_| refused(Code::Internal, "the backup store cannot be read"))?;
+    if store.generation.is_none() && state.format >= FORMAT {
+        // Derived, so that every server has the same one at once, also after a restore of the log.
+        let key = http.core.derive_key("backup store", &org.to_string()).await.map_err(Problem::from)?;
+        let shared = std::mem::replace(&mut store.password, format!("hf_{}", hex::encode(key)));
+        (store.shared_password, store.generation, store.is_password_unseen) = (Some(shared), Some(1), true);
+    }
+    Ok(Some(store))
 }
 
-async fn command(http: &Http, org: OrgId, store: &BackupStore) -> Result<Command> {
+async fn command(http: &Http, org: OrgId, store: &Store) -> Result<Command> {
+    // An older server that leads would give the password to nodes.
+    if store.generation.is_none() || http.core.state().format < FORMAT {
+        return Err(would_be_refused(&Rejection::NotUpgraded));
+    }
     let text = serde_json::to_string(store).expect("a store is plain data");
     let sealed = http.core.encrypt_password(org, ENCRYPTION_CONTEXT, &text).await.map_err(Problem::from)?;
     Ok(Command::Volume(VolumeCommand::SetStore { org, url: store.url.clone(), sealed }))
@@ -104,21 +185,23 @@ fn volumes_of(state: &State, org: OrgId) -> impl Iterator<Item = &Volume> {
 
 fn backups_in(state: &State, org: OrgId, url: &str) -> usize {
     let backups = volumes_of(state, org).flat_map(|volume| &volume.report.backups);
-    backups.filter(|backup| backup.repository.rsplit_once('/').is_some_and(|(store, _)| store == url)).count()
+    backups
+        .filter(|backup| backup.repository.strip_prefix(url).is_some_and(|rest| rest.starts_with('/')))
+        .count()
 }
 
 /// What a change of the store would cost.
-fn risks(state: &State, org: OrgId, old: &BackupStore, new: &BackupStore) -> Vec<String> {
+fn risks(state: &State, org: OrgId, old: &Store, new: &Store) -> Vec<String> {
     let has_backups = volumes_of(state, org).any(|it| !it.report.backups.is_empty() || it.source.is_some());
     // A repository has its password from the first attempt on, before the log knows a backup in it.
     let has_repositories = has_backups
         || volumes_of(state, org).any(|it| it.is_current() && (it.backup.is_some() || it.last_task > 0));
-    let endpoint = |store: &BackupStore| ENDPOINT.iter().find_map(|name| store.variables.get(*name)).cloned();
+    let endpoint = |store: &Store| ENDPOINT.iter().find_map(|name| store.variables.get(*name)).cloned();
     let mut risks = Vec::new();
     if old.password != new.password && has_repositories {
         risks.push(
-            "existing repositories open only with the old password, which is forgotten: their backups and restores \
-             fail unless the new one was added to each with restic key add"
+            "every volume starts a new repository and is uploaded whole; existing repositories open only with the \
+             old password, and are no longer verified or pruned"
                 .to_owned(),
         );
     }
@@ -132,17 +215,46 @@ fn risks(state: &State, org: OrgId, old: &BackupStore, new: &BackupStore) -> Vec
 }
 
 /// The store with the changes of a request. No error quotes a value, since any of them may be a secret.
-fn merged(old: Option<&BackupStore>, request: BackupStoreRequest) -> Result<BackupStore> {
+fn merged(old: Option<&Store>, request: BackupStoreRequest, node: Option<NodeId>) -> Result<Store> {
     let url = request.url.map(|url| url.trim_end_matches('/').to_owned()).or_else(|| Some(old?.url.clone()));
     let url = url.ok_or_else(|| invalid("url", "the first store needs a URL"))?;
     check_url("url", &url)?;
     let password = request.password.map(|text| text.reveal().to_owned());
-    let password = password.or_else(|| Some(old?.password.clone())).unwrap_or_default();
+    let mut new = old.cloned().unwrap_or_else(|| Store {
+        password: password.clone().unwrap_or_default(),
+        generation: Some(0),
+        ..Store::default()
+    });
+    new.url = url;
+    if let Some(password) = password {
+        new.set_password(password);
+    }
+    check_password(&new)?;
+    let mut given = request.credentials;
+    if let Some(node) = node {
+        let key: BTreeMap<String, SecretText> =
+            ACCESS_KEY.iter().filter_map(|name| given.remove_entry(*name)).collect();
+        if !new.is_s3() || key.is_empty() {
+            let detail = "a node's own key needs an S3 store, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
+            return Err(invalid("node", detail));
+        }
+        new.node_keys.insert(node, variables(BTreeMap::new(), &key)?);
+        new.node_keys.retain(|_, key| !key.is_empty());
+    }
+    new.variables = variables(new.variables, &given)?;
+    Ok(new)
+}
+
+fn check_password(Store { password, shared_password, .. }: &Store) -> Result<()> {
+    if shared_password.as_ref() == Some(password) {
+        let detail = "nodes were given this password before the upgrade; leave it out, or set another one";
+        return Err(invalid("password", detail));
+    }
     // restic trims the password that it reads from a file.
     if password.is_empty()
         || password.len() > limits::REGISTRY_SECRET_BYTES
         || password.contains(char::is_control)
-        || password.trim() != password
+        || password.trim() != password.as_str()
     {
         let max = limits::REGISTRY_SECRET_BYTES;
         return Err(invalid(
@@ -150,9 +262,7 @@ fn merged(old: Option<&BackupStore>, request: BackupStoreRequest) -> Result<Back
             format!("a password is one line of 1 to {max} bytes, without spaces around it"),
         ));
     }
-    let variables =
-        variables(old.map(|old| old.variables.clone()).unwrap_or_default(), &request.credentials)?;
-    Ok(BackupStore { url, password, variables })
+    Ok(())
 }
 
 fn variables(

@@ -5,6 +5,7 @@
 pub(crate) mod agent_api;
 pub(crate) mod backup_store;
 pub(crate) mod copy;
+mod repositories;
 pub(crate) mod restore_delete;
 pub(crate) mod to_api;
 pub(crate) mod warnings;
