@@ -2,7 +2,7 @@
 
 use crate::{Client, ClientError, routes};
 use futures_util::{Stream, StreamExt};
-use holdfast_types::{Epoch, EventId, RequestId, Timestamp};
+use holdfast_types::{Epoch, EventId, Name, RequestId, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -42,6 +42,12 @@ pub struct EventRow {
     pub version: u32,
     /// Its subject.
     pub subject: Subject,
+    /// The app of its subject, if it has one and that still exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app: Option<Name>,
+    /// The environment of its subject, likewise.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub env: Option<Name>,
     /// Who caused it.
     pub actor: String,
     /// The request that caused it, if a request did.

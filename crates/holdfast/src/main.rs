@@ -14,7 +14,7 @@ mod output;
 mod password;
 mod roles;
 
-use clap::{FromArgMatches as _, parser::ValueSource};
+use clap::FromArgMatches as _;
 use failure::Failure;
 use output::Form;
 use std::{env::args_os, process::ExitCode};
@@ -26,7 +26,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let form = if args_os().any(|arg| arg == "--json") { Form::Json } else { Form::Text };
-    let line = match roles::config_file::extend(args_os().collect()) {
+    let typed: Vec<_> = args_os().collect();
+    let line = match args::flags::check(&typed).and_then(|()| roles::config_file::extend(typed)) {
         Ok(line) => line,
         Err(failure) => return failure.report(form),
     };
@@ -38,9 +39,7 @@ fn main() -> ExitCode {
         Err(error) if form.is_text() || !error.use_stderr() => error.exit(),
         Err(error) => return Failure::usage_of(&error).report(Form::Json),
     };
-    let is_flag = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
-    cli.global.prefer_flags(["context", "server", "token"].map(is_flag));
-    cli.global.typed_app = cli.global.app.clone().filter(|_| is_flag("app"));
+    cli.global.note_typed(&matches);
     let form = cli.global.form();
     let outcome = match cli.command {
         args::Command::Role(role) => roles::run(*role, cli.global, &matches),

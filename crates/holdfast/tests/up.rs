@@ -135,7 +135,7 @@ impl UpFixture {
 
     /// Runs the command line against this server.
     pub fn cli(&self, arguments: &[&str]) -> Cli {
-        run(self.command().args(arguments).args(["--server", &self.url()]))
+        run(self.command().args(arguments).env("HOLDFAST_SERVER", self.url()))
     }
 
     /// Builds the demo's image. Returns the authority of its certificate.

@@ -381,7 +381,10 @@ impl Platform {
     /// As [`Platform::cli`].
     pub fn cli_as(&self, user: &str, arguments: &[&str], input: &str) -> Outcome<Cli> {
         let mut command = self.command();
-        command.env("HOLDFAST_CONFIG", self.context_of(user)).args(arguments).args(["--server", &self.url()]);
+        command
+            .env("HOLDFAST_CONFIG", self.context_of(user))
+            .env("HOLDFAST_SERVER", self.url())
+            .args(arguments);
         Cli::run(&mut command, input)
     }
 

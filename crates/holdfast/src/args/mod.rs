@@ -1,11 +1,12 @@
 //! The command line. Arguments of larger commands are beside their code, below `commands` and `roles`.
 
+pub mod flags;
 #[cfg(test)]
 mod tests;
 pub mod time_spec;
 
 use crate::{commands::Daily, output::Form, roles::Role};
-use clap::{Args, Parser, Subcommand};
+use clap::{ArgMatches, Args, Parser, Subcommand};
 use holdfast_types::{DurationMs, Name, RequestId};
 
 /// The maximum width of help.
@@ -21,7 +22,7 @@ pub struct Cli {
     pub command: Command,
 }
 
-/// Options of every command.
+/// Options of many commands; [`flags`] says which command uses which.
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
@@ -41,9 +42,6 @@ pub struct Global {
     /// The app [default: the app in ./holdfast.toml]
     #[arg(long, global = true, env = "HOLDFAST_APP", value_name = "NAME")]
     pub app: Option<Name>,
-    /// `app`, if it was typed as a flag.
-    #[arg(skip)]
-    pub typed_app: Option<Name>,
     /// The environment
     #[arg(long, global = true, env = "HOLDFAST_ENV", value_name = "NAME")]
     pub env: Option<Name>,
@@ -65,12 +63,37 @@ pub struct Global {
     /// Print JSON
     #[arg(long, global = true)]
     pub json: bool,
+    /// What `--org`, `--app` and `--env` on the command line say.
+    #[arg(skip)]
+    pub typed: TypedScope,
+}
+
+/// An org, app and environment as far as they were typed: not from variables, the manifest or the saved context.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TypedScope {
+    /// `--org`
+    pub org: Option<Name>,
+    /// `--app`
+    pub app: Option<Name>,
+    /// `--env`
+    pub env: Option<Name>,
 }
 
 impl Global {
+    /// Takes note of which options were typed, and which come from variables.
+    pub fn note_typed(&mut self, matches: &ArgMatches) {
+        let is_typed = |flag: &str| flags::is_typed(matches, flag);
+        self.typed = TypedScope {
+            org: self.org.clone().filter(|_| is_typed("org")),
+            app: self.app.clone().filter(|_| is_typed("app")),
+            env: self.env.clone().filter(|_| is_typed("env")),
+        };
+        self.prefer_flags(["context", "server", "token"].map(is_typed));
+    }
+
     /// `--context` on the command line takes precedence over `HOLDFAST_SERVER`, and then over the `HOLDFAST_TOKEN` for that
     /// server. Empty variables count as unset. Takes which of `--context`, `--server` and `--token` are flags.
-    pub fn prefer_flags(&mut self, [context, server, token]: [bool; 3]) {
+    fn prefer_flags(&mut self, [context, server, token]: [bool; 3]) {
         self.server.take_if(|given| !server && given.trim().is_empty());
         self.token.take_if(|given| !token && given.trim().is_empty());
         if context && !server && self.server.take().is_some() && !token {

@@ -76,6 +76,11 @@ const SAMPLES: &[&str] = &[
     "tokens list",
     "tokens create ci --role viewer --expires-in 1h",
     "tokens create ci --role operator --service --scope confirm:cluster.promote",
+    "tokens grant tok_01JD0000000000000000000002 --role viewer --namespace shop",
+    "orgs list",
+    "orgs create acme",
+    "users grant ann --role operator --cluster",
+    "users revoke ann --cluster",
     "users list",
     "users create ann --role admin",
     "users set ann --role viewer --password",
@@ -167,7 +172,7 @@ const SAMPLES: &[&str] = &[
 ];
 
 /// Those, and the lines that a room of its own has for its verbs.
-fn samples() -> impl Iterator<Item = &'static str> {
+pub(super) fn samples() -> impl Iterator<Item = &'static str> {
     SAMPLES.iter().chain(crate::commands::CONFIG_SAMPLES).copied()
 }
 
@@ -270,11 +275,11 @@ fn commands(text: &str) -> Vec<String> {
 }
 
 /// What is wrong with a command of the documentation, if anything: a subcommand or an option that the
-/// program does not have. Values are not looked at.
+/// program does not have, or a global flag that the command does not use. Values are not looked at.
 fn wrong(command: &str) -> Option<String> {
     let mut at = Cli::command();
     at.build();
-    let mut at = &at;
+    let (mut at, mut path, mut globals) = (&at, Vec::new(), Vec::new());
     for word in command.split_whitespace().skip(1) {
         // Behind -- is the command line of another program.
         if ["|", "#", "&&", ";", ">", "--"].contains(&word) {
@@ -282,18 +287,22 @@ fn wrong(command: &str) -> Option<String> {
         }
         if let Some(name) = word.strip_prefix("--") {
             let name = name.split(['=', ']', ',']).next().unwrap_or_default();
-            let known = at.get_arguments().any(|argument| argument.get_long() == Some(name));
-            if !known && !["help", "version"].contains(&name) {
+            let known = at.get_arguments().find(|argument| argument.get_long() == Some(name));
+            if known.is_none() && !["help", "version"].contains(&name) {
                 return Some(format!("no option --{name}"));
             }
+            globals.extend(known.filter(|argument| argument.is_global_set()).map(|_| name));
         } else if let Some(next) = at.find_subcommand(word) {
             at = next;
+            path.push(next.get_name());
         } else if at.is_subcommand_required_set() && word.chars().all(|c| c.is_ascii_lowercase() || c == '-')
         {
             return Some(format!("no subcommand {word}"));
         }
     }
-    None
+    let used = flags::used_by(&path.join(" "));
+    let ignored = globals.into_iter().find(|name| !at.is_subcommand_required_set() && !used.contains(name));
+    ignored.map(|name| format!("--{name} is not used"))
 }
 
 #[test]
@@ -322,6 +331,7 @@ fn every_command_in_the_documents_exists() {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
     assert_eq!(wrong("holdfast cluster explode"), Some("no subcommand explode".into()));
     assert_eq!(wrong("holdfast apply --force"), Some("no option --force".into()));
+    assert_eq!(wrong("holdfast nodes list --app shop"), Some("--app is not used".into()));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use super::write_progress;
 use crate::{
+    args::TypedScope,
     context::Context,
     failure::Failure,
     output::{self, Form},
@@ -9,6 +10,7 @@ use crate::{
 use clap::Args;
 use holdfast_api::{EventRow, EventsQuery, routes};
 use holdfast_types::{EventId, limits};
+use std::collections::BTreeSet;
 
 #[derive(Debug, Args)]
 pub struct EventsArgs {
@@ -33,10 +35,13 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
             EventId::new(head.get().saturating_sub(args.limit as u64))
         }
     };
+    let mut filter = Filter { scope: &context.typed, subjects: BTreeSet::new() };
     if args.follow {
         let open = async |after: &EventId| context.client.event_stream(*after).await;
         let take = |event: EventRow| {
-            print(context.form, &event);
+            if filter.keeps(&event) {
+                print(context.form, &event);
+            }
             event.id
         };
         return write_progress::stream(after, open, take).await;
@@ -47,10 +52,32 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
         let page = context.read_with(routes::EVENTS, &[], &query).await?;
         let Some(last) = page.events.last() else { break };
         after = last.id;
-        left = left.saturating_sub(page.events.len());
-        page.events.iter().for_each(|event| print(context.form, event));
+        for event in page.events.iter().filter(|event| filter.keeps(event)) {
+            left = left.saturating_sub(1);
+            print(context.form, event);
+        }
     }
     Ok(())
+}
+
+/// Selects the events of the typed `--app` and `--env`.
+struct Filter<'a> {
+    scope: &'a TypedScope,
+    /// The subjects of selected events. The server knows the app of a removed instance only by its first event.
+    subjects: BTreeSet<String>,
+}
+
+impl Filter<'_> {
+    fn keeps(&mut self, event: &EventRow) -> bool {
+        let TypedScope { app, env, .. } = self.scope;
+        if app.is_none() && env.is_none() {
+            return true;
+        }
+        if (app.is_none() || *app == event.app) && (env.is_none() || *env == event.env) {
+            self.subjects.insert(event.subject.id.clone());
+        }
+        self.subjects.contains(&event.subject.id)
+    }
 }
 
 /// One event in one line.

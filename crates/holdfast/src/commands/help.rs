@@ -14,7 +14,7 @@ const GROUPS: [(&str, &str); 5] = [
         "apply deploy status explain ps logs scale restart rollback releases wait apps envs routes dns certs",
     ),
     ("Data", "config secrets volumes"),
-    ("Access", "login logout whoami contexts users tokens registries"),
+    ("Access", "login logout whoami contexts orgs users tokens registries"),
     (
         "Operate",
         "cluster nodes quotas images events audit webhooks channels requests log views doctor version completion help",

@@ -115,7 +115,7 @@ pub enum Daily {
     /// List releases
     #[command(after_help = example("releases --app shop --env prod"))]
     Releases,
-    /// List events
+    /// List events; --app and --env leave out those of others
     #[command(after_help = example("events --follow"))]
     Events(events::EventsArgs),
     /// Show the audit log
@@ -303,7 +303,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Users(OptionalVerb { verb }) => users::run(context, global, verb).await,
         Daily::Orgs(OptionalVerb { verb }) => orgs::run(context, verb).await,
         Daily::Registries(OptionalVerb { verb }) => registries::run(context, verb).await,
-        Daily::Quotas(OptionalVerb { verb }) => quotas::run(context, global.typed_app.as_ref(), verb).await,
+        Daily::Quotas(OptionalVerb { verb }) => quotas::run(context, global.typed.app.as_ref(), verb).await,
         Daily::Webhooks(OptionalVerb { verb }) => webhooks::run(context, verb).await,
         Daily::Certs(OptionalVerb { verb }) => certificates::run(context, verb).await,
         Daily::Channels(OptionalVerb { verb }) => channels::run(context, verb).await,

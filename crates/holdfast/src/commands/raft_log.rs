@@ -203,6 +203,8 @@ fn row(envelope: &Envelope) -> EventRow {
         other => (other.as_str().unwrap_or_default().to_owned(), String::new()),
     };
     EventRow {
+        app: None,
+        env: None,
         id: *id,
         at: *at,
         kind: event.kind().to_owned(),

@@ -8,7 +8,7 @@
 pub mod saved;
 
 use crate::{
-    args::Global,
+    args::{Global, TypedScope},
     failure::Failure,
     manifest,
     output::{self, Form},
@@ -45,6 +45,8 @@ pub struct Context {
     pub org: Name,
     /// The environment.
     pub env: Name,
+    /// The org, app and environment as far as they are on the command line.
+    pub typed: TypedScope,
     /// How to print.
     pub form: Form,
     /// Whether to wait until an operation has completed.
@@ -149,6 +151,7 @@ impl Context {
             org: global.org.clone().or(saved.org).unwrap_or_else(|| default(DEFAULT_ORG)),
             env: global.env.clone().or(saved.env).unwrap_or_else(|| default(DEFAULT_ENV)),
             app: global.app.clone().or(here).or(saved.app),
+            typed: global.typed.clone(),
             form: global.form(),
             wait: !global.no_wait,
             is_wait_explicit: global.wait,

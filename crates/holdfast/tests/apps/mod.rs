@@ -76,7 +76,7 @@ fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome
     wait_for(&format!("{app} to stop"), TIMEOUT, || platform.running().is_empty().then_some(()))?;
     // The agent reports the stop only after the process has exited.
     let events = wait_for("the instance.stopped event", TIMEOUT, || {
-        let events = platform.cli(&["events", "--app", app, "--limit", "500", "--json"]).ok()?.stdout;
+        let events = platform.cli(&["events", "--limit", "500", "--json"]).ok()?.stdout;
         let is_there =
             events.lines().any(|line| line.contains("instance.stopped") && line.contains(&instance));
         is_there.then_some(events)

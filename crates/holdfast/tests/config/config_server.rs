@@ -47,7 +47,7 @@ impl ConfigServer {
     pub fn command(&self, user: &str, line: &str) -> Command {
         let mut command = self.platform.program(PROGRAM);
         command.env("HOLDFAST_CONFIG", self.platform.dir().join(format!("{user}.toml")));
-        command.args(line.split(' ')).args(["--server", &self.platform.url()]);
+        command.args(line.split(' ')).env("HOLDFAST_SERVER", self.platform.url());
         command
     }
 

@@ -71,7 +71,7 @@ impl DeployedApp {
 
     /// A token that may reveal secrets.
     fn reveal_token(&self) -> String {
-        let flags = ["--scope", "secrets:reveal", "--expires-in", "1h", "--app", "demo"];
+        let flags = ["--scope", "secrets:reveal", "--expires-in", "1h"];
         self.platform.create_token("rescue", "developer", &flags)
     }
 
@@ -408,7 +408,7 @@ fn master_key_rotation_survives_server_kill() {
     assert_ne!(cut.code, 0, "{cut:?}");
     app.platform.restart_server().expect("the server again");
     assert_eq!(reveal(&app, &token), ["first", "second"], "with both master keys");
-    let done = app.json(&["secrets", "rotate-key"]);
+    let done = app.platform.json(&["secrets", "rotate-key"]);
     assert_eq!((&done["keys"], &done["anew"]), (&Value::from(2), &Value::from(1)), "resumed: {done}");
 
     fs::write(&file, OTHER_KEY).expect("only the new key");

@@ -358,8 +358,16 @@ fn line(trial: Trial, image: &str, prepared: &str) -> Vec<String> {
         Verb::Void => &["requests", "void", &id],
     };
     let named: &[&str] = if trial.verb == Verb::Void { &[] } else { &["--request-id", &id] };
-    let more = ["--no-wait", "--json", "--timeout", "2s"];
-    words.iter().chain(&more).chain(named).map(ToString::to_string).collect()
+    let waits =
+        matches!(trial.verb, Verb::Scale | Verb::Restart | Verb::Rollback | Verb::Deploy | Verb::Apply);
+    let more = ["--json", "--timeout", "2s"];
+    words
+        .iter()
+        .chain(&more)
+        .chain(waits.then_some(&"--no-wait"))
+        .chain(named)
+        .map(ToString::to_string)
+        .collect()
 }
 
 /// Maps the result of a void to exit code, outcome and message. "Executed" means the request was voided.

@@ -78,9 +78,10 @@ fn untrusted_text_is_escaped_on_terminal() {
     let get = ["config", "get", "shop", "motd"];
     assert_eq!(cluster.command(0, &get).output().expect("it runs").stdout, UNTRUSTED.as_bytes());
     let at_terminal = |line: &[&str]| {
-        let words = [line, &["--app", "shop"]].concat();
-        let (_, shown) = Terminal::of(cluster.command(0, &words)).ended();
-        assert!(is_inert(&shown), "{words:?}: {shown:?}");
+        let mut command = cluster.command(0, line);
+        command.env("HOLDFAST_APP", "shop");
+        let (_, shown) = Terminal::of(command).ended();
+        assert!(is_inert(&shown), "{line:?}: {shown:?}");
         shown
     };
     for line in [

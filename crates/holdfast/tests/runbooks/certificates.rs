@@ -75,7 +75,7 @@ impl Site {
         assert_eq!(answer.unwrap_or_else(|error| panic!("{error}: {:?}", self.cli("certs"))).status, 503);
     }
 
-    /// Runs a command without the platform's `--server`, and returns its output.
+    /// Runs a command without the platform's server, and returns its output.
     fn output(&self, line: &str) -> String {
         run(self.platform.program(PROGRAM).args(line.split(' '))).success().stdout
     }

@@ -143,8 +143,8 @@ fn holdfast(url: &str, args: &[&str]) -> Cli {
 /// Like [`holdfast()`], with this as stdout.
 fn holdfast_into(url: &str, args: &[&str], stdout: Stdio) -> Cli {
     let dir = temp_dir();
-    let flags = ["--server", url, "--token", "hf_test", "--app", "shop"];
-    run(isolated(PROGRAM, dir.path()).args(args).args(flags).stdout(stdout))
+    let variables = [("HOLDFAST_SERVER", url), ("HOLDFAST_TOKEN", "hf_test"), ("HOLDFAST_APP", "shop")];
+    run(isolated(PROGRAM, dir.path()).args(args).envs(variables).stdout(stdout))
 }
 
 fn scale(url: &str) -> Cli {
@@ -590,6 +590,32 @@ fn a_request_that_was_not_seen_can_be_voided() {
     });
     fake.cli(&["requests", "show", ID]).fails(7, &[&format!("holdfast requests void {ID}")]);
     fake.cli(&["requests", "void", ID]).success().stdout_has(&["voided at event 50"]);
+}
+
+#[test]
+fn ignored_flag_is_refused_before_anything_is_sent() {
+    let fake = FakeServer::always(receipt());
+    let refused = fake.cli(&["nodes", "activate", "one", "--app", "shop"]);
+    refused.fails(2, &["`holdfast nodes activate` does not use --app"]);
+    assert!(fake.writes().is_empty());
+    // The same value is in HOLDFAST_APP.
+    fake.cli(&["nodes", "activate", "one"]).success();
+}
+
+#[test]
+fn events_are_filtered_only_by_a_typed_app() {
+    let event = |id: u64, subject: &str, app: Option<&str>| {
+        json!({ "id": id, "at": 0, "kind": "instance.ready", "version": 1, "actor": "system", "epoch": 1,
+            "subject": { "type": "instance", "id": subject, "sequence": id }, "app": app, "data": {} })
+    };
+    let events = [event(1, "ins_a", Some("shop")), event(2, "ins_b", Some("blog")), event(3, "ins_a", None)];
+    let fake = FakeServer::start(move |request| {
+        let events = if request.line.contains("after=0") { &events[..] } else { &[] };
+        Reaction::Ok(json!({ "events": events, "head": 3 }))
+    });
+    assert_eq!(fake.cli(&["events"]).success().stdout.lines().count(), 3);
+    let of_shop = fake.cli(&["events", "--app", "shop"]).success().stdout;
+    assert!(of_shop.lines().count() == 2 && !of_shop.contains("ins_b"), "{of_shop}");
 }
 
 #[test]

@@ -170,6 +170,14 @@ impl Visibility {
         Ok(Self { state, scopes: http.core.with_views(|views| views.deploys().scopes.clone()), caller })
     }
 
+    fn scope_of(&self, subject: Subject) -> Option<&RoleScope> {
+        self.scopes.of(match subject {
+            Subject::Volume(id) => Subject::Environment(self.state.volumes.get(id)?.env),
+            Subject::Secrets(env) => Subject::Environment(env),
+            other => other,
+        })
+    }
+
     /// Whether the caller has the permission of its operation where an event happened. Events of users, tokens, webhooks
     /// and the cluster need more.
     pub(crate) fn has(&self, envelope: &Envelope) -> bool {
@@ -179,7 +187,7 @@ impl Visibility {
                 caller.may(state, permission, scope) && caller.may(state, caller.permission, scope)
             })
         };
-        let within = |subject| may(caller.permission, self.scopes.of(subject));
+        let within = |subject| may(caller.permission, self.scope_of(subject));
         let of_cluster = || may(Permission::ReadServer, Some(&RoleScope::Cluster));
         let of_holder = |holder| caller.oversees(state, Permission::ReadAccess, holder);
         match (&envelope.event, envelope.event.subject()) {
@@ -204,10 +212,6 @@ impl Visibility {
                 Permission::ReadAccess,
                 state.webhooks.owners.get(&id).and_then(|org| self.scopes.of(Subject::Org(*org))),
             ),
-            (_, Subject::Volume(id)) => {
-                state.volumes.get(id).is_some_and(|volume| within(Subject::Environment(volume.env)))
-            }
-            (_, Subject::Secrets(env)) => within(Subject::Environment(env)),
             (_, subject) => within(subject),
         }
     }
@@ -237,7 +241,14 @@ fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
     {
         fields.remove("verdict");
     }
+    let (app, env) = match visible.scope_of(envelope.event.subject()) {
+        Some(RoleScope::App(_, app)) => (Some(app.clone()), None),
+        Some(RoleScope::Env(_, app, env)) => (Some(app.clone()), Some(env.clone())),
+        _ => (None, None),
+    };
     EventRow {
+        app,
+        env,
         id: envelope.id,
         at: envelope.at,
         kind: envelope.event.kind().to_owned(),

@@ -111,7 +111,8 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
     let target = |volume: VolumeArg| Target::new(context, volume.name);
     match verb.unwrap_or(VolumesVerb::List { all: false }) {
         VolumesVerb::List { all } => {
-            let query = VolumesQuery { deleted: all, ..VolumesQuery::default() };
+            let (app, env) = (context.typed.app.clone(), context.typed.env.clone());
+            let query = VolumesQuery { app, env, deleted: all, ..VolumesQuery::default() };
             let rows = context.rows_with(routes::VOLUMES, &[&context.org], &query).await?;
             output::rows(context.form, &rows, context.client.time());
             Ok(())
