@@ -118,7 +118,7 @@ pub use secrets::{
     KeyRotated, NodeSecrets, NodeSecretsQuery, RevealRequest, SecretRow, SecretText, SecretsChange,
     SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
 };
-pub use server_address::{Fingerprint, ServerAddress};
+pub use server_address::{Fingerprint, PINNED_PROTOCOL, ServerAddress};
 pub use sse::{SseError, SseMessage, SseParser};
 pub use system::{Live, Ready, RebuildAnswer, Version, ViewRow, Whoami};
 pub use tokens::{OwnTokenRequest, TokenRequest, TokenRole, TokenRow};

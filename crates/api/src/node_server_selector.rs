@@ -250,6 +250,7 @@ mod tests {
             servers: servers.iter().map(ToString::to_string).collect(),
             reserved: None,
             server_names: None,
+            console_host: None,
             renew_in: None,
         })
     }

@@ -246,6 +246,9 @@ pub struct LeaseAnswer {
     /// Host names of servers, which edges must not serve. Absent for agents, and from older servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_names: Option<BTreeSet<holdfast_types::HostName>>,
+    /// The host name of the console, whose TLS connections edges pass through to a server.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub console_host: Option<holdfast_types::HostName>,
     /// When to renew next, unless something changes. Absent in small clusters, and from older servers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renew_in: Option<DurationMs>,

@@ -29,6 +29,9 @@ use std::{
 
 /// The text after the expected fingerprint in an error.
 pub(crate) const EXPECTED: &str = " is the pinned fingerprint";
+/// Offered by ALPN when a fingerprint is pinned, so that a server presents its own certificate also under the console's
+/// host name. It is never selected.
+pub const PINNED_PROTOCOL: &[u8] = b"holdfast-pinned";
 /// The prefix of a fingerprint.
 const KIND: &str = "sha256=";
 
@@ -160,7 +163,7 @@ pub(crate) fn pinned(pin: Fingerprint) -> Result<ClientConfig, Error> {
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    config.alpn_protocols = vec![b"http/1.1".to_vec(), PINNED_PROTOCOL.to_vec()];
     Ok(config)
 }
 

@@ -328,6 +328,7 @@ proptest! {
         same(LeaseAnswer {
             generation: Generation::new(seed.n), server_time: Timestamp::from_ms(seed.n), cluster: seed.text.clone(),
             servers: vec![seed.text.clone()], reserved: seed.some.then(|| [seed.small() as u16].into()),
+            console_host: seed.some.then(|| "console.example".parse().expect("a host name")),
             server_names: seed.some.then(|| ["console.example".parse().expect("a host name")].into()),
             renew_in: seed.some.then(|| holdfast_types::DurationMs::from_ms(u64::from(seed.small()))),
         });

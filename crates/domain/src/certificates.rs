@@ -3,6 +3,8 @@
 //! Everything is stored by org and name, and a host is served only with a certificate of the org that routes it. Private
 //! keys are stored [`Sealed`]. Time passes by events ([`CertificateEvent::Aged`]), so that the choice of a certificate,
 //! and with it the plan of edges, depends on the state alone.
+//!
+//! The console's own name is stored under [`NO_ORG`]. No route has that org, so its certificate is in no plan.
 
 use crate::{
     cluster::decide::confirm,
@@ -29,6 +31,8 @@ use std::{
     sync::Arc,
 };
 
+/// Stands for the cluster where something is stored by org: the account at a CA, and the console's certificate.
+pub const NO_ORG: OrgId = OrgId::from_u128(0);
 /// Names in the uploaded certificates of one org.
 const UPLOADED_NAMES: usize = 1000;
 /// A certificate expires soon in the last sixth of its lifetime, but not earlier than this before its end.
@@ -110,6 +114,8 @@ pub enum CertificateEvent {
     AccountStored { directory: String, sealed: Option<Sealed> },
     /// A part of the rate limits of a CA was used.
     LimitsUsed { spent: Ledger },
+    /// The console got a host name of its own, or has none any more. Since format 6.
+    ConsoleNamed { host: Option<HostPattern> },
 }
 
 impl CertificateEvent {
@@ -131,12 +137,13 @@ impl CertificateEvent {
             Self::Dropped { .. } => "certificate.dropped",
             Self::AccountStored { .. } => "acme.account_stored",
             Self::LimitsUsed { .. } => "acme.limits_used",
+            Self::ConsoleNamed { .. } => "certificate.console_named",
         }
     }
 
-    /// The aggregate it belongs to: the account and the rate limits are shared by all orgs.
-    pub const fn subject(&self) -> Subject {
-        match self {
+    /// The aggregate it belongs to: the account, the rate limits and the console are shared by all orgs.
+    pub fn subject(&self) -> Subject {
+        let org = match self {
             Self::Uploaded { org, .. }
             | Self::Deleted { org, .. }
             | Self::Requested { org, .. }
@@ -145,9 +152,10 @@ impl CertificateEvent {
             | Self::OrderStored { org, .. }
             | Self::Challenged { org, .. }
             | Self::Aged { org, .. }
-            | Self::Dropped { org, .. } => Subject::Org(*org),
-            Self::AccountStored { .. } | Self::LimitsUsed { .. } => Subject::Cluster,
-        }
+            | Self::Dropped { org, .. } => *org,
+            Self::AccountStored { .. } | Self::LimitsUsed { .. } | Self::ConsoleNamed { .. } => NO_ORG,
+        };
+        if org == NO_ORG { Subject::Cluster } else { Subject::Org(org) }
     }
 }
 
@@ -189,6 +197,9 @@ pub(crate) fn decide(
             decision.events.push(Event::Certificate(deleted));
             decision.done.summary = format!("deleted certificate {fingerprint}");
             Ok(decision)
+        }
+        CertificateCommand::Record(CertificateEvent::ConsoleNamed { .. }) if state.format < 6 => {
+            Err(Rejection::NotUpgraded)
         }
         CertificateCommand::Record(event) => Ok(record(state, event)),
         CertificateCommand::Tidy => {
@@ -244,6 +255,7 @@ fn record(state: &State, event: &CertificateEvent) -> Decision {
         Scheduled { org, host, .. } | OrderStored { org, host, .. } | Challenged { org, host, .. } => {
             state.needs_acme(*org, host)
         }
+        CertificateEvent::ConsoleNamed { host } => stored.console != *host,
         other => matches!(other, AccountStored { .. } | LimitsUsed { .. }),
     };
     done(is_new.then(|| Event::Certificate(event.clone())).into_iter().collect(), event.kind())
@@ -261,7 +273,7 @@ fn cleanup_events(state: &State, now: Timestamp) -> Vec<CertificateEvent> {
     let aged: BTreeMap<_, _> =
         aged.map(|((org, _), found)| ((*org, &found.facts().fingerprint), found.facts())).collect();
     if !aged.is_empty() {
-        let served = state.served().map(|(org, host, found)| ((org, &found.facts().fingerprint), host));
+        let served = state.in_use().map(|(org, host, found)| ((org, &found.facts().fingerprint), host));
         let served: BTreeMap<_, _> = served.collect();
         events.extend(aged.into_iter().map(|(key, facts)| CertificateEvent::Aged {
             org: key.0,
@@ -331,6 +343,8 @@ pub struct Certificates {
     pub accounts: OrdMap<String, Sealed>,
     /// The use of rate limits.
     pub ledger: Arc<Ledger>,
+    /// The console's own host name.
+    pub console: Option<HostPattern>,
 }
 
 impl Certificates {
@@ -422,6 +436,7 @@ impl Certificates {
                 set(&mut self.accounts, directory, sealed)
             }
             CertificateEvent::LimitsUsed { spent } => Arc::make_mut(&mut self.ledger).merge(&spent, at),
+            CertificateEvent::ConsoleNamed { host } => self.console = host,
         }
     }
 }
@@ -434,10 +449,11 @@ fn set<K: Clone + Ord, V: Clone>(map: &mut OrdMap<K, V>, key: K, value: Option<V
 }
 
 impl State {
-    /// The hosts of HTTP routes, in order and each once, with their orgs.
+    /// The hosts of HTTP routes, in order and each once, with their orgs. A route has lost the console's name.
     pub fn http_hosts(&self) -> impl Iterator<Item = (OrgId, &HostPattern)> {
         let mut last = None;
         self.route_keys.iter().filter_map(move |(key, id)| match key {
+            RouteMatch::Http { host, .. } if self.certificates.console.as_ref() == Some(host) => None,
             RouteMatch::Http { host, .. } if last.replace(host) != Some(host) => {
                 Some((self.org_of(self.routes.get(id)?.env)?, host))
             }
@@ -445,13 +461,26 @@ impl State {
         })
     }
 
-    /// Those of them that have a certificate, with it.
+    /// Those of them that have a certificate, with it: what edges get.
     pub fn served(&self) -> impl Iterator<Item = (OrgId, &HostPattern, &Stored)> {
         self.http_hosts().filter_map(|(org, host)| Some((org, host, self.certificates.chosen(org, host)?)))
     }
 
-    /// The org that has HTTP routes for exactly this host.
+    /// All hosts that need a certificate: those of HTTP routes, and the console's.
+    pub fn https_hosts(&self) -> impl Iterator<Item = (OrgId, &HostPattern)> {
+        self.http_hosts().chain(self.certificates.console.iter().map(|host| (NO_ORG, host)))
+    }
+
+    /// Those of them that have a certificate, with it.
+    pub fn in_use(&self) -> impl Iterator<Item = (OrgId, &HostPattern, &Stored)> {
+        self.https_hosts().filter_map(|(org, host)| Some((org, host, self.certificates.chosen(org, host)?)))
+    }
+
+    /// The org that has HTTP routes for exactly this host; [`NO_ORG`] for the console's.
     pub fn org_of_host(&self, host: &HostPattern) -> Option<OrgId> {
+        if self.certificates.console.as_ref() == Some(host) {
+            return Some(NO_ORG);
+        }
         let first = RouteMatch::Http { host: host.clone(), path: PathPrefix::default() };
         let (key, id) = self.route_keys.range(first..).next()?;
         let is_its = matches!(key, RouteMatch::Http { host: found, .. } if found == host);
@@ -465,7 +494,7 @@ impl State {
     }
 
     pub(crate) fn apply_certificate(&mut self, envelope: &Envelope, event: &CertificateEvent) {
-        use CertificateEvent::{Aged, Challenged, Deleted, Dropped, Issued, Uploaded};
+        use CertificateEvent::{Aged, Challenged, ConsoleNamed, Deleted, Dropped, Issued, Uploaded};
         match event.subject() {
             Subject::Org(org) => {
                 drop(self.orgs.entry(org).and_modify(|org| org.sequence = envelope.sequence))
@@ -478,6 +507,7 @@ impl State {
         | Issued { .. }
         | Challenged { .. }
         | Aged { .. }
+        | ConsoleNamed { .. }
         | Dropped { .. } = event
         {
             self.edge_generation = self.generation_of(envelope.id);

@@ -11,7 +11,7 @@
 use crate::{
     alert_kinds::Alert,
     backups::BackupNote,
-    certificates::{Age, CertificateEvent},
+    certificates::{Age, CertificateEvent, NO_ORG},
     cluster::decide::confirm,
     command::Context,
     config::{ConfigEvent, Who, decide::author_of},
@@ -391,7 +391,7 @@ impl State {
             Event::Certificate(CertificateEvent::Aged { org, age, serves: Some(_), .. })
                 if *age != Age::Valid =>
             {
-                ("certificate.expiring", Some(*org))
+                ("certificate.expiring", (*org != NO_ORG).then_some(*org))
             }
             Event::Volume(VolumeEvent::AlertRaised { volume, alert, .. }) => {
                 (alert.name(), self.volumes.get(*volume).map(|volume| volume.org))

@@ -13,7 +13,7 @@
 use crate::{
     backend::OpenConnection,
     certificates::ACME_PROTOCOL,
-    client_hello,
+    client_hello, console,
     edge::Shared,
     host_health::Lost,
     http,
@@ -161,6 +161,12 @@ pub async fn serve(shared: &Arc<Shared>, source: Source, mut client: TcpStream) 
             Ok(Ok(hello)) => Some(hello),
         },
     };
+    if let Some(hello) = &hello
+        && shared.console.has_name(&hello.name)
+        && !is_validation(shared, hello)
+    {
+        return Box::pin(console::pass_through(shared, client, &hello.bytes)).await;
+    }
     // Held until the connection is counted as open: `acked_means_unused` depends on it.
     let table = shared.active.table();
     let named = match (&hello, source) {

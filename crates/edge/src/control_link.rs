@@ -24,6 +24,11 @@ pub trait ControlLink: Send + Sync + 'static {
         &self,
         fingerprints: Vec<Digest>,
     ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>>;
+
+    /// The URLs of the servers, the preferred one first.
+    fn servers(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 impl ControlLink for holdfast_api::NodeClient {
@@ -40,5 +45,9 @@ impl ControlLink for holdfast_api::NodeClient {
         fingerprints: Vec<Digest>,
     ) -> BoxFuture<'_, Result<Vec<CertifiedKey>, ClientError>> {
         async move { Self::certificates(self, &fingerprints).await }.boxed()
+    }
+
+    fn servers(&self) -> Vec<String> {
+        Self::servers(self)
     }
 }

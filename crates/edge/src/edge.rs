@@ -6,6 +6,7 @@ use crate::{
     backend::BACKEND_CONNECT,
     certificates::{Certificates, store::Store},
     connection::Source,
+    console::Console,
     control_link::ControlLink,
     host_health, listener,
     metrics::{self, Meter},
@@ -138,6 +139,7 @@ pub(crate) struct Shared {
     /// Closes the connections that are still open at the end of the drain.
     pub abort: Signal,
     pub ports: Ports,
+    pub console: Console,
     pub tls_address: Option<SocketAddr>,
     pub metrics_address: OnceLock<SocketAddr>,
     /// The address for plain HTTP, or why it is not listened on; `None` while it is not needed.
@@ -206,6 +208,7 @@ impl Edge {
             acceptors: TaskTracker::new(),
             abort: Signal::default(),
             ports: Ports::new(own, store.reserved().clone()),
+            console: Console::default(),
             tls_address,
             metrics_address: OnceLock::new(),
             stopping: Signal::default(),

@@ -27,6 +27,7 @@ mod backend;
 mod certificates;
 mod client_hello;
 mod connection;
+mod console;
 mod control_link;
 mod edge;
 mod host_health;

@@ -290,6 +290,7 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
                 regular = if due { next } else { regular.min(next) };
                 shared.meter.answered_ms.store(shared.active.now_ms(), Relaxed);
                 shared.ports.reserve(answer.reserved, answer.server_names);
+                shared.console.set(answer.console_host, &link.servers());
                 lagging = if answer.generation > shared.active.generation() { lagging + 1 } else { 0 };
                 None
             }

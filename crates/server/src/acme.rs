@@ -7,7 +7,7 @@ pub use holdfast_acme::{Config, ConfigError, ExternalAccount, LETS_ENCRYPT, reso
 use holdfast_acme::{Edges, HostError, Issuer, Secret, Wanted};
 use holdfast_domain::{
     Actor, Command, State,
-    certificates::{Certificate, CertificateCommand, CertificateEvent},
+    certificates::{Certificate, CertificateCommand, CertificateEvent, NO_ORG},
     plan::{self, Observed, RoleStatus},
     state::NodeState,
 };
@@ -158,7 +158,7 @@ impl Leader {
     /// What a secret is encrypted for. The account belongs to no org.
     fn secret_context(&self, secret: &Secret) -> Result<(OrgId, String), HostError> {
         Ok(match secret {
-            Secret::Account(directory) => (OrgId::from_u128(0), format!("ACME account {directory}")),
+            Secret::Account(directory) => (NO_ORG, format!("ACME account {directory}")),
             Secret::Order(host) => (self.org(host)?, format!("ACME order {host}")),
         })
     }
@@ -182,6 +182,7 @@ impl Leader {
         let (is, was) = (&state.certificates, &old.certificates);
         !(edges == old_edges
             && state.route_keys.ptr_eq(&old.route_keys)
+            && is.console == was.console
             && is.uploaded.ptr_eq(&was.uploaded)
             && is.issued.ptr_eq(&was.issued)
             && is.renewals.ptr_eq(&was.renewals))
@@ -224,7 +225,8 @@ impl holdfast_acme::Host for Leader {
         self.acme.repeated.lock().retain(|host, _| state.org_of_host(host).is_some());
         let reserved = self.core.heartbeats().with_leases(|all| all.server_names.clone());
         let is_open = |host: &HostPattern| host.exact().is_none_or(|name| !reserved.contains(&name));
-        let hosts = state.http_hosts().filter(|(org, host)| is_open(host) && state.needs_acme(*org, host));
+        let hosts = state.https_hosts().filter(|(org, host)| *org == NO_ORG || is_open(host));
+        let hosts = hosts.filter(|(org, host)| state.needs_acme(*org, host));
         hosts.map(|(org, host)| self.acme.wanted(&state, org, host)).collect()
     }
 

@@ -11,6 +11,7 @@ mod bearer_secret;
 pub mod browser;
 pub mod cluster;
 mod config;
+mod console_host;
 mod core;
 pub mod encryption;
 #[cfg(test)]

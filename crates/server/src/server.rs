@@ -6,6 +6,7 @@ use crate::{
     backups::{self, Backups},
     bearer_secret::Secret,
     cluster::{Cluster, OpenError, RepairProgress, Services, Settings},
+    console_host,
     core::{Answer, Core, StartError, reconciler},
     encryption::{Keyring, Source},
     http::{self, Listener, serve::Transport, sessions::providers},
@@ -39,6 +40,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Host names by which clients reach servers, besides those in the addresses of members.
     pub server_names: Vec<HostName>,
+    /// The console's own host name, which gets a certificate from ACME.
+    pub console_host: Option<HostName>,
     /// The first org of a new log.
     pub org: Name,
     /// Automatic backups; none if not configured.
@@ -64,11 +67,11 @@ pub struct Config {
 }
 
 impl Config {
-    /// [`Self::server_names`], and the host to which login providers send browsers.
+    /// [`Self::server_names`], the console's, and the host to which login providers send browsers.
     fn names(&self) -> Vec<HostName> {
         let of_providers =
             self.providers.iter().filter_map(|all| HostName::from_wire(host_of(&all.url)).ok());
-        self.server_names.iter().cloned().chain(of_providers).collect()
+        self.server_names.iter().chain(&self.console_host).cloned().chain(of_providers).collect()
     }
 }
 
@@ -272,6 +275,8 @@ impl Server {
         let (core, cluster) = (self.core, self.cluster);
         parts.spawn(webhooks.run(core.clone(), stop.clone()));
         parts.spawn(self.config.acme.run(core.clone(), stop.clone()));
+        let (host, tls) = (self.config.console_host, certificates.clone());
+        parts.spawn(console_host::run(core.clone(), host, tls, stop.clone()));
         let router = crate::router(core.clone(), options);
         let backups = self.config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
@@ -601,6 +606,7 @@ mod tests {
             providers: None,
             route_ports: PortRange::default(),
             server_names: Vec::new(),
+            console_host: None,
             ranges: Default::default(),
             webhooks: webhooks::Settings::default(),
             egress: Policy::default(),

@@ -11,6 +11,9 @@ const VERSION_2_PROXY: u8 = 0x21;
 const TCP_OVER_IPV4: u8 = 0x11;
 const TCP_OVER_IPV6: u8 = 0x21;
 
+/// The first byte of a header of version 2. Neither HTTP nor TLS begins with it.
+pub const FIRST_BYTE: u8 = SIGNATURE[0];
+
 /// The header of version 1 for a connection from `client` to `edge`, the address that the client connected to.
 pub fn header_v1(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
     let (from, to) = (client.ip().to_canonical(), edge.ip().to_canonical());
@@ -42,6 +45,23 @@ pub fn header(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
     header
 }
 
+/// How many bytes follow these first ones of a header; `None` unless [`header`] made it.
+pub fn remaining(first: &[u8; 16]) -> Option<usize> {
+    match first.strip_prefix(&SIGNATURE[..])? {
+        [VERSION_2_PROXY, TCP_OVER_IPV4, 0, 12] => Some(12),
+        [VERSION_2_PROXY, TCP_OVER_IPV6, 0, 36] => Some(36),
+        _ => None,
+    }
+}
+
+/// The client's address in the [`remaining`] bytes of a header.
+pub fn client(remaining: &[u8]) -> Option<IpAddr> {
+    match remaining.len() {
+        12 => remaining.first_chunk::<4>().copied().map(IpAddr::from),
+        _ => remaining.first_chunk::<16>().copied().map(IpAddr::from),
+    }
+}
+
 fn as_ipv6(address: IpAddr) -> Ipv6Addr {
     match address {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
@@ -63,6 +83,16 @@ mod tests {
         assert_eq!(&header[..12], b"\r\n\r\n\0\r\nQUIT\n");
         assert_eq!(&header[12..16], &[0x21, 0x11, 0, 12]);
         assert_eq!(&header[16..], &[192, 0, 2, 1, 192, 0, 2, 2, 0x0f, 0xa0, 0x01, 0xbb]);
+    }
+
+    #[test]
+    fn the_client_is_read_back() {
+        for (from, to) in [("192.0.2.1:1", "192.0.2.2:2"), ("[2001:db8::1]:1", "[2001:db8::2]:2")] {
+            let header = header(address(from), address(to));
+            let (first, rest) = header.split_first_chunk::<16>().expect("long enough");
+            assert_eq!((remaining(first), client(rest)), (Some(rest.len()), Some(address(from).ip())));
+        }
+        assert_eq!(remaining(b"GET / HTTP/1.1\r\n"), None);
     }
 
     #[test]

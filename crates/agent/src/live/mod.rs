@@ -198,6 +198,7 @@ impl ControlLink for Arc<Control> {
             servers: Vec::new(),
             reserved: None,
             server_names: None,
+            console_host: None,
             renew_in: None,
         })
     }

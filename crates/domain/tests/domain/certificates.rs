@@ -5,8 +5,8 @@ use crate::{
     sim_cluster::{SimCluster, assert_refused, confirmed, kinds, manifest, name},
 };
 use holdfast_domain::{
-    Command, Event, Rejection,
-    certificates::{Age, Certificate, CertificateCommand, CertificateEvent, needs_cleanup},
+    Command, Event, Rejection, Subject,
+    certificates::{Age, Certificate, CertificateCommand, CertificateEvent, NO_ORG, needs_cleanup},
     node_plans::edge_plan,
     routes::ports::closed,
     webhooks::{Channel, ChannelKind, WebhookCommand},
@@ -196,6 +196,42 @@ fn route_explains_missing_certificate_and_alerts_early() {
     let why = why(&sim).expect("expired");
     assert!(why.contains("expired at") && why.contains("--acme-directory off"), "{why}");
     assert_eq!((served(&sim, SHOP), alerts(&sim)), (Some(fingerprint(1)), 2));
+}
+
+fn name_console(sim: &mut SimCluster, name: Option<&str>) -> Vec<&'static str> {
+    record(sim, CertificateEvent::ConsoleNamed { host: name.map(host) })
+}
+
+#[test]
+fn edges_get_no_certificate_for_the_consoles_name() {
+    let mut sim = shop();
+    issue(&mut sim, 1, 90);
+    assert_eq!(name_console(&mut sim, Some(SHOP)), ["certificate.console_named"]);
+    assert!(name_console(&mut sim, Some(SHOP)).is_empty());
+    assert!(sim.state.needs_acme(NO_ORG, &host(SHOP)) && !sim.state.needs_acme(sim.org, &host(SHOP)));
+    assert_eq!(served(&sim, SHOP), None, "the route had the name before");
+
+    let certificate = certificate(2, &[SHOP], sim.now, 90);
+    let issued =
+        CertificateEvent::Issued { org: NO_ORG, host: host(SHOP), certificate, renewal: Arc::default() };
+    assert_eq!(issued.subject(), Subject::Cluster);
+    assert_eq!(record(&mut sim, issued), ["certificate.issued"]);
+    let in_use: Vec<_> = sim.state.in_use().map(|(.., found)| found.facts().fingerprint.clone()).collect();
+    assert_eq!(in_use, [fingerprint(2)]);
+    assert_eq!(sim.state.served().count(), 0);
+
+    name_console(&mut sim, None);
+    assert_eq!(served(&sim, SHOP), Some(fingerprint(1)), "the route gets its own again");
+}
+
+/// The events of format 6.
+pub fn events_of_console() -> Vec<Event> {
+    vec![Event::Certificate(CertificateEvent::ConsoleNamed { host: Some(host("console.example")) })]
+}
+
+#[test]
+fn decodes_format_6_console() {
+    assert_eq!(decode_golden("events-v6-console", &events_of_console()), [57].into());
 }
 
 /// One of each kind.

@@ -439,6 +439,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::volumes::event_encoding::events());
     events.extend(crate::quotas::events());
     events.extend(crate::node_access::events());
+    events.extend(crate::certificates::events_of_console());
     events
 }
 
@@ -481,7 +482,8 @@ fn variant_kinds_are_unique() {
     let kinds: BTreeSet<&str> = every_event().iter().map(Event::kind).collect();
     // Instance changes, backup notes, and configuration, webhook and secret events each have their own kind.
     // Releases have one kind in both formats.
-    let of_certificates = crate::certificates::events().len();
+    let of_certificates =
+        crate::certificates::events().len() + crate::certificates::events_of_console().len();
     assert_eq!(
         kinds.len(),
         VARIANTS - 7

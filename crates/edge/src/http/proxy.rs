@@ -130,6 +130,9 @@ fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted
         Some(Named::Http(routes)) => routes,
         Some(Named::Passthrough(_)) if client.server_name.is_some() => return Err(Refusal::Misdirected),
         Some(Named::Passthrough(_)) => return redirect(&client.shared, &origin, host, head),
+        None if client.server_name.is_none() && client.shared.console.has_name(host) => {
+            return redirect(&client.shared, &origin, host, head);
+        }
         None => return Err(no_route(client, Some(host))),
     };
     let route = routes.by_path(path);

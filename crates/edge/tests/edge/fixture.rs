@@ -148,6 +148,7 @@ impl ControlLink for ToControl {
                 servers: Vec::new(),
                 reserved: self.0.reserved.lock().expect("not poisoned").clone(),
                 server_names: self.0.server_names.lock().expect("not poisoned").clone(),
+                console_host: None,
                 renew_in: None,
             })
         }

@@ -42,6 +42,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
         data_dir: data_dir.clone(),
         listen: args.listen,
         server_names: control.server_names,
+        console_host: control.console_host,
         org: DEFAULT_ORG.parse().expect("a valid name"),
         backups: backups(&control.backups, &data_dir).await?,
         providers,

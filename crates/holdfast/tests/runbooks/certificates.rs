@@ -49,6 +49,11 @@ impl Site {
     }
 
     fn declare(&self) {
+        self.write_manifest();
+        self.cli("apply --yes --no-wait").success();
+    }
+
+    fn write_manifest(&self) {
         let (dir, process) = (self.platform.dir(), "memory = '64Mi', ports = [{ name = 'http', port = 80 }]");
         let route = format!("host = '{HOST}', mode = 'http', process = 'web', port = 'http'");
         let image = format!("image.ref = 'oci:{}/image:v1'", dir.display());
@@ -56,7 +61,6 @@ impl Site {
             "schema = 1\napp = 'shop'\n{image}\nprocesses.web = {{ {process} }}\nroutes = [{{ {route} }}]"
         );
         fs::write(dir.join("holdfast.toml"), text).expect("a manifest");
-        self.cli("apply --yes --no-wait").success();
     }
 
     fn cli(&self, line: &str) -> Cli {
@@ -244,6 +248,44 @@ fn new_leader_completes_acme_order_with_one_edge_down() {
     fs::remove_file(site.platform.dir().join(survivor)).expect("the next leader waits for the dead edge");
     site.serves(&site.pebble.root);
     site.has_ordered_once();
+}
+
+#[test]
+fn console_host_gets_a_certificate_that_stays_on_the_server() {
+    let mut site = Site::new();
+    site.serve(&[site.pebble.flags(), vec!["--console-host".into(), HOST.into()]].concat());
+    site.platform.start_edge().expect("an edge");
+    let (edge, url) = (site.platform.tls_port(), site.platform.url());
+    let own: u16 = url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    for port in [edge, own] {
+        let target = Target::tls(port, HOST, &site.pebble.root).expect("a client");
+        let answer = wait_for("HTTPS", TIMEOUT, || get_blocking(&target, "/health/ready", TIMEOUT).ok());
+        assert_eq!(answer.unwrap_or_else(|error| panic!("{error}: {:?}", site.cli("certs"))).status, 200);
+    }
+    site.cli("certs").success().stdout_has(&[HOST, "valid"]);
+    site.has_ordered_once();
+    let mut search = Command::new("grep");
+    run(search.args(["-r", "PRIVATE KEY"]).arg(site.platform.data(Role::Edge))).exits(1);
+
+    // The command line trusts the machine's roots, or the fingerprint.
+    fs::write(site.platform.dir().join("hosts"), format!("127.0.0.1 {HOST}\n")).expect("written");
+    let by_name = |line: &str| {
+        let mut command = site.platform.program("unshare");
+        command.args(["-m", "sh", "-c", &format!("mount --bind hosts /etc/hosts && exec {line}")]);
+        run(command.env("SSL_CERT_FILE", &site.pebble.root_file)).success();
+    };
+    let any = "0.0.0.0:1".parse().expect("an address");
+    let pinned = holdfast_server::address_of(&site.platform.data(Role::Server), any);
+    let (_, pin) = pinned.split_once('#').expect("a fingerprint");
+    for address in [format!("{edge}"), format!("{edge}#{pin}"), format!("{own}#{pin}")] {
+        by_name(&format!("{PROGRAM} wait ready --timeout 20s --server 'https://{HOST}:{address}'"));
+    }
+
+    let login = r#"-H 'content-type: application/json' -d '{"name":"ann","password":"wrong"}'"#;
+    by_name(&format!("curl -sk --noproxy '*' --interface 127.0.0.9 {login} https://{HOST}:{edge}/v1/login"));
+    site.wait_for_output("audit --json", r#""source":"127.0.0.9""#);
+    site.write_manifest();
+    site.cli("apply --yes --no-wait").fails(2, &["is the name of a Holdfast server"]);
 }
 
 #[test]

@@ -19,7 +19,7 @@ use axum::{
     response::Response,
 };
 use holdfast_api::{Code, Problem};
-use holdfast_types::{DurationMs, limits};
+use holdfast_types::{DurationMs, limits, proxy_header};
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -33,11 +33,11 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
     net::{TcpListener, TcpStream},
     sync::Semaphore,
 };
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tower::ServiceExt;
 
@@ -165,7 +165,8 @@ struct Connection {
 
 /// The protocol that a client uses.
 enum Negotiated {
-    Encrypted(Box<TlsStream<TcpStream>>),
+    /// With the client, if an edge has passed it through and named it.
+    Encrypted(Box<TlsStream<TcpStream>>, Option<Peer>),
     Plain(TcpStream),
 }
 
@@ -188,8 +189,8 @@ impl Connection {
         };
         let handshake = tokio::time::timeout(REQUEST_HEAD_WAIT.into(), negotiate(&tls, stream));
         match self.stopping.0.run_until_cancelled(handshake).await {
-            Some(Ok(Ok(Negotiated::Encrypted(stream)))) => {
-                self.serve_http(stream, peer, Some(Encrypted)).await
+            Some(Ok(Ok(Negotiated::Encrypted(stream, client)))) => {
+                self.serve_http(stream, client.or(peer), Some(Encrypted)).await
             }
             Some(Ok(Ok(Negotiated::Plain(stream)))) if is_plain_served => {
                 self.serve_http(stream, peer, None).await
@@ -228,7 +229,7 @@ impl Connection {
     }
 }
 
-async fn negotiate(tls: &ApiCertificates, stream: TcpStream) -> io::Result<Negotiated> {
+async fn negotiate(tls: &ApiCertificates, mut stream: TcpStream) -> io::Result<Negotiated> {
     // An HTTP request begins with an uppercase letter, a TLS handshake with the byte 22.
     let mut first = [0];
     stream.peek(&mut first).await?;
@@ -236,8 +237,24 @@ async fn negotiate(tls: &ApiCertificates, stream: TcpStream) -> io::Result<Negot
         return Ok(Negotiated::Plain(stream));
     }
     let address = stream.local_addr().ok().map(|address| address.ip().to_canonical());
-    let config = tls.to(address).map_err(io::Error::other)?;
-    TlsAcceptor::from(config).accept(stream).await.map(|stream| Negotiated::Encrypted(Box::new(stream)))
+    let is_from_edge = first[0] == proxy_header::FIRST_BYTE;
+    let client = if is_from_edge { read_proxy_header(&mut stream).await? } else { None };
+    let handshake = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
+    let of_console = tls.of_console(&handshake.client_hello());
+    let config = of_console.map_or_else(|| tls.to(address), Ok).map_err(io::Error::other)?;
+    let stream = handshake.into_stream(config).await?;
+    Ok(Negotiated::Encrypted(Box::new(stream), client.filter(|_| tls.has_console())))
+}
+
+/// Reads the header with which an edge passes a client of the console through. Anyone can send one, so it names the
+/// client only if it comes from this machine.
+async fn read_proxy_header(stream: &mut TcpStream) -> io::Result<Option<Peer>> {
+    let mut first = [0; 16];
+    stream.read_exact(&mut first).await?;
+    let mut remaining = vec![0; proxy_header::remaining(&first).ok_or(io::ErrorKind::InvalidData)?];
+    stream.read_exact(&mut remaining).await?;
+    let is_local = stream.peer_addr()?.ip().to_canonical() == stream.local_addr()?.ip().to_canonical();
+    Ok(proxy_header::client(&remaining).filter(|_| is_local).map(Peer))
 }
 
 /// The answer to plain HTTP on a TLS port. There is no redirect: clients would keep sending their token in plain text

@@ -7,12 +7,15 @@
 //!
 //! A read-only member has no CA and presents its member certificate, which names no address. That is enough for
 //! clients that know the fingerprint.
+//!
+//! Under the console's host name, clients without the fingerprint get the certificate from ACME, once there is one.
 
 use super::ca::{Authority, CaError, Identity};
+use holdfast_api::PINNED_PROTOCOL;
 use holdfast_rt::Clock;
-use holdfast_types::{DurationMs, Timestamp};
+use holdfast_types::{DurationMs, HostName, Timestamp};
 use parking_lot::Mutex;
-use rustls::ServerConfig;
+use rustls::{ServerConfig, server::ClientHello};
 use std::{collections::BTreeMap, fmt, net::IpAddr, path::Path, sync::Arc};
 
 /// The lifetime of the API's certificates.
@@ -26,7 +29,14 @@ const API_CERTIFICATES: usize = 32;
 
 /// The certificates of a server; cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ApiCertificates(Arc<Kind>);
+pub struct ApiCertificates(Arc<Kind>, Arc<Mutex<Option<Console>>>);
+
+/// The console's host name, and its certificate if one was issued.
+#[derive(Debug)]
+struct Console {
+    host: HostName,
+    config: Option<Arc<ServerConfig>>,
+}
 
 enum Kind {
     Always(Arc<ServerConfig>),
@@ -67,12 +77,13 @@ impl Issued {
 impl ApiCertificates {
     /// The same certificate for all clients.
     pub fn fixed(config: ServerConfig) -> Self {
-        Self(Arc::new(Kind::Always(Arc::new(config))))
+        Self(Arc::new(Kind::Always(Arc::new(config))), Arc::default())
     }
 
     /// Certificates issued by this CA for these names and the address that a client connects to.
     pub fn issued(authority: Authority, names: Vec<String>, clock: Arc<dyn Clock>) -> Self {
-        Self(Arc::new(Kind::Issued(Box::new(Issuer { authority, names, clock, issued: Mutex::default() }))))
+        let issuer = Issuer { authority, names, clock, issued: Mutex::default() };
+        Self(Arc::new(Kind::Issued(Box::new(issuer))), Arc::default())
     }
 
     /// The certificates of the member in this data directory.
@@ -106,6 +117,23 @@ impl ApiCertificates {
             Kind::Always(config) => Ok(config.clone()),
             Kind::Issued(issuer) => issuer.to(address),
         }
+    }
+
+    /// Sets the console's host name and its certificate.
+    pub(crate) fn set_console(&self, host: Option<HostName>, config: Option<ServerConfig>) {
+        *self.1.lock() = host.map(|host| Console { host, config: config.map(Arc::new) });
+    }
+
+    /// Whether the console has a host name.
+    pub(crate) fn has_console(&self) -> bool {
+        self.1.lock().is_some()
+    }
+
+    /// The console's configuration, for a client that asks for its name and has pinned no fingerprint.
+    pub(crate) fn of_console(&self, hello: &ClientHello<'_>) -> Option<Arc<ServerConfig>> {
+        let name = HostName::from_wire(hello.server_name()?).ok()?;
+        let is_pinned = hello.alpn().is_some_and(|mut offered| offered.any(|name| name == PINNED_PROTOCOL));
+        self.1.lock().as_ref().filter(|console| console.host == name && !is_pinned)?.config.clone()
     }
 }
 

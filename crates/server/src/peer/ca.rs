@@ -426,12 +426,23 @@ fn api_config(chain: [&str; 2], key: &str) -> Result<ServerConfig, CaError> {
     let (member, key_error) = (error_in(MEMBER), error_in(MEMBER_KEY));
     let certificates: Result<Vec<_>, _> = chain.into_iter().map(member_der).collect();
     let private = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|error| key_error(&error))?;
+    https_config(certificates.map_err(|error| member(&error))?, private).map_err(|error| key_error(&error))
+}
+
+/// The same for a chain of another CA and its key, in PEM.
+pub(crate) fn config_of_chain(chain: &str, key: &str) -> Result<ServerConfig, Box<dyn std::error::Error>> {
+    let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+    Ok(https_config(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?)
+}
+
+fn https_config(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<ServerConfig, rustls::Error> {
     let mut config = ServerConfig::builder_with_provider(provider())
-        .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-        .map_err(|error| key_error(&error))?
+        .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
         .with_no_client_auth()
-        .with_single_cert(certificates.map_err(|error| member(&error))?, private)
-        .map_err(|error| key_error(&error))?;
+        .with_single_cert(chain, key)?;
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }

@@ -20,7 +20,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     Command,
-    certificates::{ACME_OFF, Age, Certificate, CertificateCommand, Stored},
+    certificates::{ACME_OFF, Age, Certificate, CertificateCommand, NO_ORG, Stored},
     state::NodeState,
 };
 use holdfast_types::{
@@ -35,15 +35,20 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<CertificateRow>> {
     let (state, acme, now) = (&read.state, &read.http.acme, read.http.core.now());
     let stored = &state.certificates;
-    let served = state.served().filter(|(of, ..)| *of == org);
+    let served = state.in_use().filter(|(of, ..)| *of == org || *of == NO_ORG);
     let served: BTreeSet<&Digest> =
         served.map(|(.., certificate)| &certificate.facts().fingerprint).collect();
     let names = state.http_hosts().chain(stored.all().map(|((of, name), _)| (*of, name)));
-    let names: BTreeSet<&HostPattern> = names.filter(|(of, _)| *of == org).map(|(_, name)| name).collect();
     let sees_all = read.caller.reaches(state, state.org_scope(org));
     let routes = state.routes.values().filter(|route| !sees_all && read.shows(org, route.env));
     let own: BTreeSet<HostPattern> = routes.filter_map(|route| route.matches.host()).collect();
-    Ok(read.page(names.into_iter().filter(|name| sees_all || own.contains(name)).map(|name| {
+    let names = names.filter(|(of, name)| *of == org && (sees_all || own.contains(*name)));
+    let mut names: BTreeMap<&HostPattern, OrgId> = names.map(|(_, name)| (name, org)).collect();
+    // The console is of no org: operators of the cluster see it in the list of each.
+    if acme.is_on() && state.operates_cluster(read.caller.actor()) {
+        names.extend(stored.console.iter().map(|name| (name, NO_ORG)));
+    }
+    Ok(read.page(names.into_iter().map(|(name, org)| {
         let chosen = stored.chosen(org, name);
         let wanted = (acme.is_on() && state.needs_acme(org, name)).then(|| acme.wanted(state, org, name));
         let renewal = wanted.as_ref().map(|wanted| &wanted.renewal);
@@ -112,6 +117,8 @@ pub(crate) async fn renew(write: Write, org: OrgId) -> Result<Command> {
     if !write.http.acme.is_on() {
         return Err(refused(Code::Conflict, ACME_OFF));
     }
+    let is_console = write.state.certificates.console.as_ref() == Some(&host);
+    let org = if is_console && write.state.operates_cluster(write.caller.actor()) { NO_ORG } else { org };
     Ok(Command::Certificate(CertificateCommand::Renew { org, host }))
 }
 

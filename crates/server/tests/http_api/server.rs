@@ -21,6 +21,7 @@ pub fn server_config(dir: &Path) -> Config {
         providers: None,
         route_ports: Default::default(),
         server_names: Vec::new(),
+        console_host: None,
         ranges: Default::default(),
         console: Some(holdfast_console::router),
         acme: Default::default(),

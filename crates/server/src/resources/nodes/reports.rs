@@ -9,7 +9,7 @@ use axum::extract::State;
 use holdfast_api::{Code, LeaseAnswer, ReportAnswer, ReportRequest};
 use holdfast_domain::{Command, InstanceCommand};
 use holdfast_types::{
-    InstanceId, NodeId, limits,
+    HostPattern, InstanceId, NodeId, limits,
     plan::{Change, Lease, NodeRole, Transition},
 };
 use std::collections::BTreeMap;
@@ -44,6 +44,7 @@ pub(crate) async fn lease(
         servers,
         reserved,
         server_names,
+        console_host: state.certificates.console.as_ref().filter(|_| is_edge).and_then(HostPattern::exact),
         renew_in,
     };
     Ok(Versioned::new(state.head, answer))

@@ -1,0 +1,99 @@
+//! Passes TLS connections for the console's host name through to a server. The edge has no key for that name.
+//!
+//! The name comes with each lease and is not stored: without a server there is no console.
+
+use crate::{connection::Outcome, edge::Shared, listener, relay::Side};
+use holdfast_api::ServerAddress;
+use holdfast_rt::SharedPool;
+use holdfast_types::{HostName, proxy_header};
+use parking_lot::RwLock;
+use std::net::{IpAddr, Ipv6Addr};
+use tokio::{net::TcpStream, time::timeout};
+
+/// Connections that one edge passes to servers, which need most of theirs for nodes.
+const CONSOLE_CONNECTIONS: usize = 1024;
+
+/// Where the console is.
+#[derive(Debug)]
+pub struct Console {
+    host: RwLock<Option<HostName>>,
+    /// Hosts and ports. They are tried in order, since a session exists on one server only.
+    servers: RwLock<Vec<(String, u16)>>,
+    slots: SharedPool<IpAddr>,
+}
+
+impl Default for Console {
+    fn default() -> Self {
+        let slots = SharedPool::new("connections to the console", CONSOLE_CONNECTIONS);
+        Self { host: RwLock::default(), servers: RwLock::default(), slots }
+    }
+}
+
+impl Console {
+    /// Sets the name, and the URLs of the servers.
+    pub fn set(&self, host: Option<HostName>, servers: &[String]) {
+        // A node may have joined by the console's URL, which leads to an edge.
+        let is_edge = |(name, port): &(String, u16)| {
+            *port == 443 && host.as_ref().is_some_and(|host| host.as_str() == name.as_str())
+        };
+        let servers = servers.iter().filter_map(|url| host_and_port(url));
+        *self.servers.write() = servers.filter(|server| !is_edge(server)).collect();
+        *self.host.write() = host;
+    }
+
+    /// Whether this is the console's name.
+    pub fn has_name(&self, name: &HostName) -> bool {
+        self.host.read().as_ref() == Some(name)
+    }
+}
+
+/// Relays a connection, of which `hello` was read already, to the first server that accepts it.
+pub async fn pass_through(shared: &Shared, mut client: TcpStream, hello: &[u8]) -> Outcome {
+    let (Ok(from), Ok(to)) = (client.peer_addr(), client.local_addr()) else { return Outcome::ClientLeft };
+    let Ok(_slot) = shared.console.slots.try_take(network(from.ip())) else { return Outcome::OverBound };
+    let servers = shared.console.servers.read().clone();
+    for (host, port) in servers {
+        let connected = timeout(shared.config.connect_wait, TcpStream::connect((host.as_str(), port))).await;
+        let Ok(Ok(mut server)) = connected else { continue };
+        let _best_effort = server.set_nodelay(true);
+        listener::set_keepalive(&server);
+        let first_bytes = [&proxy_header::header(from, to)[..], hello].concat();
+        let wait = shared.config.half_closed_wait;
+        return match crate::relay::relay(&mut client, &mut server, first_bytes, wait, |_| ()).await {
+            Side::Client => Outcome::ClientClosed,
+            Side::Backend => Outcome::BackendClosed,
+        };
+    }
+    Outcome::BackendsFailed
+}
+
+/// An IPv6 /64 is one client.
+fn network(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(six) => Ipv6Addr::from(u128::from(six) & !u128::from(u64::MAX)).into(),
+        four @ IpAddr::V4(_) => four,
+    }
+}
+
+fn host_and_port(url: &str) -> Option<(String, u16)> {
+    let address = url.parse::<ServerAddress>().ok()?;
+    let (authority, port) = (address.url.split('/').nth(2)?, address.port()?);
+    let host = authority.strip_suffix(format!(":{port}").as_str()).unwrap_or(authority);
+    Some((host.trim_start_matches('[').trim_end_matches(']').to_owned(), port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_are_addresses_other_than_the_consoles_url() {
+        let pinned = format!("https://[fd00::1]:7070#sha256={}", "ab".repeat(32));
+        let urls =
+            ["https://console.example", "http://127.0.0.1:7070", pinned.as_str(), "https://one.example"];
+        let console = Console::default();
+        console.set("console.example".parse().ok(), &urls.map(str::to_owned));
+        let expected = [("127.0.0.1", 7070), ("fd00::1", 7070), ("one.example", 443)];
+        assert_eq!(*console.servers.read(), expected.map(|(host, port)| (host.to_owned(), port)));
+    }
+}

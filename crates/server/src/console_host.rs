@@ -1,0 +1,79 @@
+//! The console's own host name (`--console-host`), and its certificate from ACME.
+//!
+//! The leader writes its setting to the log, and orders the certificate like that of a route. Every server serves what
+//! the log has. Edges only pass connections through, and never get the key.
+
+use crate::{acme::certificate_context, core::Core, peer::ApiCertificates};
+use holdfast_domain::{
+    Actor, Command,
+    certificates::{Certificate, CertificateCommand, CertificateEvent, NO_ORG},
+};
+use holdfast_types::{HostName, HostPattern};
+use rustls::ServerConfig;
+use std::{sync::Arc, time::Duration};
+use tokio_util::sync::CancellationToken;
+
+/// Between two looks at the state. Not woken by events: most of them are about something else.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a key could not be decrypted, as without the master key.
+const RETRY: Duration = Duration::from_secs(30);
+
+/// Keeps the name in the log while this server leads, and the certificate in `tls`, until shutdown.
+pub(crate) async fn run(
+    core: Core,
+    configured: Option<HostName>,
+    tls: Option<ApiCertificates>,
+    shutdown: CancellationToken,
+) {
+    let configured = configured.map(HostPattern::from);
+    let work = async {
+        let mut served = None;
+        loop {
+            record_name(&core, configured.as_ref()).await;
+            let wanted = wanted(&core);
+            if let Some(tls) = tls.as_ref().filter(|_| wanted != served) {
+                let opened = match &wanted {
+                    Some((_, Some(certificate))) => open(&core, certificate).await.map(Some),
+                    _ => Ok(None),
+                };
+                match opened {
+                    Ok(config) => {
+                        tls.set_console(wanted.as_ref().map(|(host, _)| host.clone()), config);
+                        served = wanted;
+                    }
+                    Err(why) => {
+                        tracing::error!(why, "the certificate of the console cannot be served");
+                        tokio::time::sleep(RETRY).await;
+                    }
+                }
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    };
+    let _: Option<()> = shutdown.run_until_cancelled(work).await;
+}
+
+async fn record_name(core: &Core, host: Option<&HostPattern>) {
+    if core.leads() && core.state().certificates.console.as_ref() != host {
+        let event = CertificateEvent::ConsoleNamed { host: host.cloned() };
+        let command = Command::Certificate(CertificateCommand::Record(event));
+        if let Some(why) = core.submit(command, Actor::System, None).await.failure() {
+            tracing::debug!(why, "the name of the console could not be written yet");
+        }
+    }
+}
+
+/// The name and its certificate, as the log has them.
+fn wanted(core: &Core) -> Option<(HostName, Option<Arc<Certificate>>)> {
+    let state = core.state();
+    let host = state.certificates.console.as_ref()?;
+    let certificate = state.certificates.chosen(NO_ORG, host).map(|stored| stored.certificate.clone());
+    Some((host.exact()?, certificate))
+}
+
+async fn open(core: &Core, certificate: &Certificate) -> Result<ServerConfig, String> {
+    let context = certificate_context(&certificate.facts.fingerprint);
+    let key = core.decrypt_password(NO_ORG, &context, &certificate.sealed).await;
+    let key = key.map_err(|error| error.to_string())?;
+    crate::peer::ca::config_of_chain(&certificate.chain, &key).map_err(|error| error.to_string())
+}
