@@ -6,6 +6,12 @@ use holdfast_tidy::{
 };
 use std::{collections::BTreeMap, fs};
 
+/// Each is one `match` with a line per event. Split, it would no longer be checked for completeness.
+const TABLES: [&str; 2] = [
+    "crates/domain/src/event.rs::describe",
+    "crates/domain/tests/domain/codec/variant_indexes.rs::variant_index",
+];
+
 /// Functions that were already too long when the limit was introduced. Their lengths may only decrease, and
 /// an entry is removed once its function is short enough.
 fn ratchet() -> BTreeMap<String, usize> {
@@ -44,7 +50,9 @@ fn functions_are_short() {
     for source in rust() {
         for function in functions(&source.text).iter().filter(|function| function.lines > FUNCTION_LINES) {
             let name = format!("{}::{}", source.path, function.name);
-            if known.remove(&name).is_none_or(|allowed| function.lines > allowed) {
+            if !TABLES.contains(&name.as_str())
+                && known.remove(&name).is_none_or(|allowed| function.lines > allowed)
+            {
                 offenders.push(format!("{name} (line {}): {} lines", function.line, function.lines));
             }
         }

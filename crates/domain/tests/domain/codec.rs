@@ -437,6 +437,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::http_routes::events());
     events.extend(crate::network::events_of_hosts());
     events.extend(crate::volumes::event_encoding::events());
+    events.extend(crate::roles::events());
     events.extend(crate::quotas::events());
     events.extend(crate::node_access::events());
     events.extend(crate::certificates::events_of_console());
@@ -461,7 +462,7 @@ fn envelopes() -> Vec<Envelope> {
         .collect()
 }
 
-const VARIANTS: usize = 64;
+const VARIANTS: usize = 66;
 /// The number of variants at the start of format 1.
 const BEGAN_WITH: usize = 33;
 

@@ -25,6 +25,7 @@ mod properties;
 mod quotas;
 mod registries;
 mod requests;
+mod roles;
 mod secrets;
 mod sim_cluster;
 mod transcripts;

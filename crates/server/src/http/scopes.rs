@@ -1,6 +1,6 @@
 //! Where a caller may do what.
 //!
-//! The authorization layer checks each request against the scope that its operation declares ([`Caller::must_call`]). Only
+//! `answers_stay_in_scope`: the authorization layer checks each request against the scope that its operation declares ([`Caller::must_call`]). Only
 //! handlers of operations with [`Reach::Filtered`] check further, with [`Caller::reaches`].
 
 use super::{
