@@ -38,6 +38,40 @@ pub struct RouteRow {
     /// For `tls`: which hosts of other apps its certificate covers. Browsers may send their requests to this route.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
+    /// Whether it exists by a grant of another environment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub granted: bool,
+    /// The grants that its environment has given for its host, or for names that overlap it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub grants: Vec<RouteGrant>,
+}
+
+/// The permission for another environment of the org to route a host name that this environment owns, a wildcard over
+/// it, or a name below its wildcard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RouteGrant {
+    /// The host, as the other environment's route has it.
+    pub host: HostPattern,
+    /// Its routes must be at or below this path; `/` by default.
+    #[serde(default)]
+    pub path: PathPrefix,
+    /// Its app, which need not exist yet.
+    pub app: Name,
+    /// Its name.
+    pub env: Name,
+}
+
+/// Withdraw the grants for a host and an environment, for all paths. The routes that needed them are removed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RouteGrantWithdrawal {
+    /// The host of the grants.
+    pub host: HostPattern,
+    /// The app of the other environment.
+    pub app: Name,
+    /// Its name.
+    pub env: Name,
 }
 
 /// One instance behind a route.
@@ -60,6 +94,28 @@ impl RouteRow {
             RouteMode::Http => format!("http {host}{path}"),
         }
     }
+
+    /// How it shares its host with other environments; empty if it does not.
+    pub fn sharing(&self) -> String {
+        let given =
+            self.grants.iter().map(|grant| format!("{} to {}/{}", grant.route(), grant.app, grant.env));
+        self.granted.then(|| "by grant".to_owned()).into_iter().chain(given).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl RouteGrant {
+    /// Its host and path, as `shop.example/blog`.
+    pub fn route(&self) -> String {
+        format!("{}{}", self.host, if self.path.is_root() { "" } else { self.path.as_str() })
+    }
+}
+
+impl Listed for RouteGrant {
+    const EMPTY: &'static str = "no grants";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Route", |grant, _| Cell::text(grant.route())),
+        ("Granted to", |grant, _| Cell::text(format!("{}/{}", grant.app, grant.env))),
+    ];
 }
 
 impl Listed for RouteRow {
@@ -70,6 +126,7 @@ impl Listed for RouteRow {
         ("Port", |route, _| Cell::text(format!("{}:{}", route.process, route.port))),
         ("State", |route, _| Cell::text(&route.state)),
         ("Backends", |route, _| Cell::text(route.backends.len())),
+        ("Shared", |route, _| Cell::text(route.sharing())),
         ("Why", |route, _| Cell::maybe(route.why.as_ref().or(route.warning.as_ref()))),
     ];
 }

@@ -55,7 +55,7 @@ mod webhooks;
 mod write_outcome;
 
 pub use crate::pagination::{Page, PageQuery};
-pub use app_routes::{BackendRow, RouteRow};
+pub use app_routes::{BackendRow, RouteGrant, RouteGrantWithdrawal, RouteRow};
 pub use apply::{ApplyRequest, Difference, EventSummary, PlanAnswer, PlanQuery, Receipt, ResultBody};
 pub use apps::AppRow;
 pub use audit::{

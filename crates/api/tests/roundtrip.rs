@@ -94,6 +94,8 @@ impl Seed {
     fn route(&self) -> RouteRow {
         RouteRow {
             id: RouteId::from_u128(self.bits),
+            granted: self.some,
+            grants: Vec::new(),
             warning: self.maybe(self.text.clone()),
             app: self.name.clone(),
             env: self.name.clone(),

@@ -240,6 +240,11 @@ impl State {
         self.has_role(actor, &WRITERS, self.env_scope(env))
     }
 
+    /// Whether an actor may deploy every environment of an org, also those that do not exist yet.
+    pub fn may_deploy_org(&self, actor: Actor, org: OrgId) -> bool {
+        self.has_role(actor, &WRITERS, self.org_scope(org))
+    }
+
     /// The scope of an org.
     pub fn org_scope(&self, org: OrgId) -> Option<RoleScope> {
         Some(RoleScope::Org(self.orgs.get(&org)?.name.clone()))

@@ -12,14 +12,15 @@ use crate::{
     command::Context,
     confirmation::Confirmed,
     decide::{Decision, at_most, conflict, done, missing},
-    event::{Envelope, Event, Subject},
+    event::{Actor, Envelope, Event, Subject},
     observed::Observed,
     rejection::Rejection,
+    routes::owners::NameRefusal,
     secrets::Sealed,
     state::State,
 };
 use holdfast_types::{
-    Digest, DurationMs, HostPattern, OrgId, PathPrefix, Timestamp,
+    Digest, DurationMs, EnvId, HostPattern, OrgId, PathPrefix, Timestamp,
     certificate::{Facts, Ledger, Renewal},
     limits,
     plan::{Challenge, RouteMatch},
@@ -185,8 +186,8 @@ pub(crate) fn decide(
         return Err(Rejection::NotUpgraded);
     }
     match command {
-        CertificateCommand::Upload { org, certificate } => upload(state, *org, certificate),
-        CertificateCommand::Renew { org, host } => renew(state, *org, host),
+        CertificateCommand::Upload { org, certificate } => upload(state, context.actor, *org, certificate),
+        CertificateCommand::Renew { org, host } => renew(state, context.actor, *org, host),
         CertificateCommand::Delete { org, fingerprint, confirmed } => {
             let mut all = state.certificates.all();
             if !all.any(|((of, _), stored)| of == org && stored.facts().fingerprint == *fingerprint) {
@@ -209,7 +210,46 @@ pub(crate) fn decide(
     }
 }
 
-fn upload(state: &State, org: OrgId, certificate: &Arc<Certificate>) -> Result<Decision, Rejection> {
+/// Whether an actor may change any certificate of an org.
+fn may_change_all(state: &State, actor: Actor, org: OrgId) -> bool {
+    actor == Actor::System || state.operates_org(actor, org)
+}
+
+/// Fails unless an actor may deploy every environment that has a say in a name. A name without an owner may be routed
+/// by any environment later.
+fn check_deployer(state: &State, actor: Actor, org: OrgId, host: &HostPattern) -> Result<(), NameRefusal> {
+    let names = &state.host_names;
+    let may = (names.owner(host).is_some() || state.may_deploy_org(actor, org))
+        && names.owners_of(host).into_iter().all(|env| state.may_deploy(actor, env));
+    if may { Ok(()) } else { Err(NameRefusal::NotDeployer { host: host.clone() }) }
+}
+
+/// Fails if an upload would be served in place of the certificate of another user or token. One from ACME is theirs who
+/// added a route for it.
+fn check_uploader(state: &State, actor: Actor, org: OrgId, facts: &Facts) -> Result<(), NameRefusal> {
+    let by = state.holder_of(actor);
+    let uploaded = state.certificates.uploaded.iter().filter(|((of, _), found)| *of == org && found.by != by);
+    let is_routed_by_actor = |host: &HostPattern| {
+        let mut routes = state.host_names.owner(host).into_iter().flat_map(|env| state.routes_of(env));
+        routes.any(|(_, route)| route.by == by && route.matches.host().as_ref() == Some(host))
+    };
+    let issued = state.served().filter(|(of, host, found)| {
+        let is_valid = !found.is_uploaded && found.age != Age::Expired;
+        *of == org && is_valid && facts.covers(host) && !is_routed_by_actor(host)
+    });
+    let mut theirs = uploaded.map(|((_, name), _)| name).chain(issued.map(|(_, host, _)| host));
+    match theirs.find_map(|other| facts.names.iter().find(|name| name.overlaps(other))) {
+        Some(host) => Err(NameRefusal::NotUploader { host: host.clone() }),
+        None => Ok(()),
+    }
+}
+
+fn upload(
+    state: &State,
+    actor: Actor,
+    org: OrgId,
+    certificate: &Arc<Certificate>,
+) -> Result<Decision, Rejection> {
     state.has_org(org)?;
     let Facts { names, not_after, .. } = &certificate.facts;
     let kept = state.certificates.uploaded.keys().filter(|(of, _)| *of == org).map(|(_, name)| name);
@@ -222,6 +262,10 @@ fn upload(state: &State, org: OrgId, certificate: &Arc<Certificate>) -> Result<D
             return Err(conflict(name.as_str(), "routed by another org", cannot));
         }
     }
+    if !may_change_all(state, actor, org) {
+        names.iter().try_for_each(|name| check_deployer(state, actor, org, name))?;
+        check_uploader(state, actor, org, &certificate.facts)?;
+    }
     let names = match names.as_slice() {
         [first, _, _, _, ..] => format!("{first} and {} more names", names.len() - 1),
         few => few.iter().map(HostPattern::as_str).collect::<Vec<_>>().join(", "),
@@ -231,9 +275,13 @@ fn upload(state: &State, org: OrgId, certificate: &Arc<Certificate>) -> Result<D
     Ok(done(vec![Event::Certificate(event)], summary))
 }
 
-fn renew(state: &State, org: OrgId, host: &HostPattern) -> Result<Decision, Rejection> {
+fn renew(state: &State, actor: Actor, org: OrgId, host: &HostPattern) -> Result<Decision, Rejection> {
     if state.org_of_host(host) != Some(org) {
         return Err(missing(format!("an HTTP route for {host}")));
+    }
+    let is_deployer = state.host_names.owner(host).is_some_and(|env| state.may_deploy(actor, env));
+    if !is_deployer && !may_change_all(state, actor, org) {
+        return Err(NameRefusal::NotDeployer { host: host.clone() }.into());
     }
     if !state.needs_acme(org, host) {
         let cannot = "be renewed by ACME: upload a newer one, or remove it with holdfast certs delete";
@@ -314,6 +362,10 @@ pub struct Stored {
     pub age: Age,
     /// A user uploaded it.
     pub is_uploaded: bool,
+    /// The user or token that uploaded it; the platform for one from ACME.
+    pub by: Actor,
+    /// If the uploader could not deploy the whole org: the owner of the name then. It is kept only for that owner.
+    pub env: Option<EnvId>,
 }
 
 impl Stored {
@@ -356,9 +408,7 @@ impl Certificates {
     /// The certificate that a host of an org is served with. Uploaded comes before issued, then the exact name before a
     /// wildcard. An expired one is chosen only if all are: clients then say what is wrong.
     pub fn chosen(&self, org: OrgId, host: &HostPattern) -> Option<&Stored> {
-        let parent = host.as_str().split_once('.').filter(|(label, _)| *label != "*");
-        let wildcard = parent.and_then(|(_, parent)| format!("*.{parent}").parse().ok());
-        let keys = [Some(host.clone()), wildcard].map(|name| Some((org, name?)));
+        let keys = [Some(host.clone()), host.wildcard()].map(|name| Some((org, name?)));
         let maps = [&self.uploaded, &self.issued].into_iter();
         let all = maps.flat_map(|map| keys.iter().flatten().filter_map(move |key| map.get(key)));
         all.min_by_key(|found| found.age == Age::Expired)
@@ -384,6 +434,8 @@ impl Certificates {
             certificate: certificate.clone(),
             age: Age::Valid,
             is_uploaded,
+            by: Actor::System,
+            env: None,
         };
         match event.clone() {
             CertificateEvent::Uploaded { org, certificate } => {
@@ -493,6 +545,32 @@ impl State {
         self.org_of_host(host) == Some(org) && !self.certificates.chosen(org, host).is_some_and(is_own)
     }
 
+    /// Notes who uploaded a certificate.
+    fn note_uploader(&mut self, actor: Actor, org: OrgId, facts: &Facts) {
+        let by = self.holder_of(actor);
+        let is_org_wide = actor == Actor::System || self.may_deploy_org(actor, org);
+        for name in &facts.names {
+            let env = self.host_names.owner(name).filter(|_| !is_org_wide);
+            if let Some(found) = self.certificates.uploaded.get_mut(&(org, name.clone())) {
+                (found.by, found.env) = (by, env);
+            }
+        }
+    }
+
+    /// Removes uploads for names that have lost their owner: see [`Stored::env`].
+    pub(crate) fn drop_disowned_certificates(&mut self, envelope: &Envelope) {
+        let disowned = self
+            .certificates
+            .uploaded
+            .iter()
+            .filter(|((_, name), found)| found.env.is_some() && found.env != self.host_names.owner(name));
+        let keys: Vec<(OrgId, HostPattern)> = disowned.map(|(key, _)| key.clone()).collect();
+        for key in keys {
+            self.certificates.uploaded.remove(&key);
+            self.edge_generation = self.generation_of(envelope.id);
+        }
+    }
+
     pub(crate) fn apply_certificate(&mut self, envelope: &Envelope, event: &CertificateEvent) {
         use CertificateEvent::{Aged, Challenged, ConsoleNamed, Deleted, Dropped, Issued, Uploaded};
         match event.subject() {
@@ -502,6 +580,9 @@ impl State {
             _ => self.cluster_sequence = envelope.sequence,
         }
         self.certificates.apply(event, envelope.at);
+        if let Uploaded { org, certificate } = event {
+            self.note_uploader(envelope.actor, *org, &certificate.facts);
+        }
         if let Uploaded { .. }
         | Deleted { .. }
         | Issued { .. }

@@ -20,6 +20,7 @@ pub enum Command {
     Cluster(ClusterCommand),
     Config(ConfigCommand),
     Deploy(DeployCommand),
+    Grant(crate::routes::owners::GrantCommand),
     Instance(InstanceCommand),
     Node(NodeCommand),
     Overlay(crate::overlay::OverlayCommand),

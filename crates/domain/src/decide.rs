@@ -166,6 +166,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
         Command::Cluster(command) => cluster::decide(state, command, context),
         Command::Config(command) => config::decide(state, command, context),
         Command::Deploy(command) => deploys::decide(state, command, context),
+        Command::Grant(command) => crate::routes::owners::decide(state, command),
         Command::Instance(command) => instances::decide(state, command, context),
         Command::Node(command) => nodes::decide(state, command, context),
         Command::Overlay(command) => crate::overlay::decide(state, command),

@@ -366,6 +366,8 @@ pub enum Event {
     QuotaSet { org: OrgId, app: Option<Name>, limits: holdfast_types::quota::Amounts },
     /// An event about the access of a node. Since format 6.
     Node(NodeEvent),
+    /// An event of a grant of a host name. Since format 6.
+    Grant(crate::routes::owners::GrantEvent),
 }
 
 impl Event {
@@ -455,6 +457,7 @@ impl Event {
             Self::Scheduler(event) => event.describe(),
             Self::Volume(event) => event.describe(),
             Self::RolesSet { holder, .. } => ("roles.set", holder.subject()),
+            Self::Grant(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),
             Self::Registry(event) => (event.kind(), Subject::Org(event.org())),
         }

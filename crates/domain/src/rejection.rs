@@ -2,7 +2,7 @@
 
 use crate::{
     config::ConfigRefusal,
-    routes::{ports::PortRefusal, server_names::HostRefusal},
+    routes::{owners::NameRefusal, ports::PortRefusal, server_names::HostRefusal},
     secrets::SecretRefusal,
 };
 use holdfast_types::{Name, RequestId, manifest::ValidationError};
@@ -89,6 +89,8 @@ pub enum Rejection {
     #[error(transparent)]
     Quota(#[from] crate::quotas::QuotaRefusal),
     #[error(transparent)]
+    Name(#[from] NameRefusal),
+    #[error(transparent)]
     Range(#[from] crate::RangeRefusal),
     #[error(transparent)]
     Volume(#[from] crate::volumes::VolumeRefusal),
@@ -128,6 +130,7 @@ impl Rejection {
             Self::Quota(refusal) => refusal.code(),
             Self::Port(refusal) => refusal.code(),
             Self::Host(refusal) => refusal.code(),
+            Self::Name(refusal) => refusal.code(),
             Self::Volume(refusal) => refusal.code(),
         }
     }

@@ -93,6 +93,7 @@ pub struct State {
     pub routes: OrdMap<RouteId, Route>,
     pub route_keys: OrdMap<RouteMatch, RouteId>,
     pub env_routes: OrdSet<(EnvId, RouteId)>,
+    pub host_names: crate::routes::owners::HostNames,
     pub nodes: OrdMap<NodeId, Arc<Node>>,
     pub node_names: OrdMap<Name, NodeId>,
     pub node_access: NodeAccess,
@@ -142,6 +143,7 @@ impl State {
             Event::Secrets(event) => self.apply_secrets(envelope, event),
             Event::Registry(event) => self.apply_registry(envelope, event),
             Event::Certificate(event) => self.apply_certificate(envelope, event),
+            Event::Grant(event) => self.apply_grant(envelope, event),
             Event::Volume(event) => self.apply_volume(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }

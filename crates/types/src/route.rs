@@ -25,6 +25,12 @@ impl HostPattern {
         self.as_str().strip_prefix("*.")
     }
 
+    /// The wildcard over a host name; `None` for a wildcard, and for a name that is too short to have one.
+    pub fn wildcard(&self) -> Option<Self> {
+        let (_, parent) = self.as_str().split_once('.').filter(|(label, _)| *label != "*")?;
+        format!("*.{parent}").parse().ok()
+    }
+
     /// The host name; `None` for a wildcard.
     pub fn exact(&self) -> Option<HostName> {
         self.wildcard_parent().is_none().then(|| HostName(self.0.clone()))

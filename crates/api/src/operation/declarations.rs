@@ -147,6 +147,13 @@ operations! {
     BACKUP_STORE_REPLACE: Act<crate::BackupStoreReplaceRequest> = guarded("/v1/orgs/{org}/backup-store/replace").on_cluster();
     /// List the routes of an org
     ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read).by_leader_first().filtered();
+    /// List the grants that an environment has given for its host names
+    ROUTE_GRANTS: List<crate::RouteGrant> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/route-grants", Read);
+    /// Let another environment route a host name that this one owns
+    ROUTE_GRANT: Write<crate::RouteGrant> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/route-grants", Deploy);
+    /// Withdraw a grant, and remove the routes that needed it
+    ROUTE_GRANT_WITHDRAW: Write<crate::RouteGrantWithdrawal> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/route-grants/withdraw", Deploy);
     /// Get the hosts of an org's routes and the addresses of the edges
     DNS: One<crate::DnsStatus> = get("/v1/orgs/{org}/dns", May(Read)).by_leader().filtered();
     /// Look up those hosts and connect to those edges from the server

@@ -160,7 +160,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
         events.push(created(state, NewRelease { release, env, number, content }, spec)?);
         events.push(Event::ReleaseAvailable { release });
     }
-    let routes = RouteRequest { org, env, manifest, ports, kind: DeployKind::Apply };
+    let routes = RouteRequest { org, env, env_name, manifest, ports, kind: DeployKind::Apply };
     events.extend(new_routes(state, routes, context)?);
     Tenant { org, app, env }.check(state, &events, ports.range, context.actor)?;
     let confirmed = ports.confirmed_by(&events);
@@ -343,7 +343,7 @@ fn redeploy(
         requirements::config(state, app.org, &known.manifest, author)?;
     }
     let org = state.org_of(id).ok_or_else(|| missing(format!("environment {id}")))?;
-    let routes = RouteRequest { org, env: id, manifest: &known.manifest, ports, kind };
+    let routes = RouteRequest { org, env: id, env_name: &env.name, manifest: &known.manifest, ports, kind };
     let mut events = new_routes(state, routes, context)?;
     Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
     requirements::room(state, id, env, known.spec(), kind)?;

@@ -1,16 +1,17 @@
 //! Which routes an environment gets, changes and gives back.
 //!
-//! A port belongs to one environment, and so does a host with its path. Environments of one org may share a host by
-//! paths, and may have hosts below each other's wildcards. Two orgs never share a name.
+//! A port belongs to one environment, and so does a host with its path. Environments of one org share a name
+//! only by [grants](super::owners). Two orgs never share a name.
 
 use super::{
+    owners,
     ports::{Ports, is_privileged},
     server_names,
 };
 use crate::{command::Context, deploys::DeployKind, event::Event, rejection::Rejection, state::State};
 use holdfast_types::{
-    EnvId, OrgId, RouteId,
-    manifest::{HttpOptions, Manifest, Route as Declared},
+    EnvId, Name, OrgId, RouteId,
+    manifest::{EnvLabel, HttpOptions, Manifest, Route as Declared},
     plan::RouteMatch,
 };
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 pub(crate) struct RouteRequest<'a> {
     pub(crate) org: OrgId,
     pub(crate) env: EnvId,
+    pub(crate) env_name: &'a Name,
     pub(crate) manifest: &'a Manifest,
     pub(crate) ports: &'a Ports,
     pub(crate) kind: DeployKind,
@@ -31,13 +33,20 @@ pub(crate) fn new_routes(
     request: RouteRequest<'_>,
     context: &Context,
 ) -> Result<Vec<Event>, Rejection> {
-    let RouteRequest { org, env, manifest, ports, kind } = request;
+    let RouteRequest { org, env, env_name, manifest, ports, kind } = request;
+    let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
     let mut events = Vec::new();
     for (index, (declared, key)) in manifest.routes.iter().filter_map(|r| Some((r, r.key()?))).enumerate() {
         if state.route_keys.get(&key).and_then(|id| state.routes.get(id)).is_some_and(|own| own.env == env) {
             continue;
         }
-        check_free(state, org, env, &key)?;
+        let free =
+            check_free(state, org, env, &key).and_then(|()| owners::check(state, org, env, &label, &key));
+        // An environment whose grant was withdrawn can still be restarted, without that route.
+        if free.is_err() && kind == DeployKind::Restart {
+            continue;
+        }
+        free?;
         // An operator's way back is not barred: edges serve no port or name of Holdfast, and show the route as closed.
         let is_checked = kind == DeployKind::Apply || !is_privileged(state, context.actor);
         if is_checked {

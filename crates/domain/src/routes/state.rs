@@ -1,7 +1,7 @@
 //! Routes: `requested → validated → active ⇄ updating → removed (gone)`.
 
 use crate::{
-    event::{Envelope, Event},
+    event::{Actor, Envelope, Event},
     state::State,
 };
 use holdfast_types::{
@@ -52,6 +52,10 @@ pub struct Route {
     /// For an HTTP route: its limits and options.
     #[serde(with = "crate::codec::as_text")]
     pub http: HttpOptions,
+    /// The user or token that added it.
+    pub by: Actor,
+    /// Whether it exists by a grant of another environment: see [`super::owners`].
+    pub is_granted: bool,
     /// Where it is in its life.
     pub state: RouteState,
     /// What an edge must have taken over to know its newest form.
@@ -73,12 +77,24 @@ impl State {
         let generation = self.generation_of(envelope.id);
         match envelope.event.clone() {
             Event::RouteRequested { env, matches, process, port, proxy_protocol, .. } => {
+                let is_granted = matches.host().is_some_and(|host| self.claim_host(env, host));
                 self.route_keys.insert(matches.clone(), id);
                 self.env_routes.insert((env, id));
                 let (state, routed, sequence) = (Requested, generation, envelope.sequence);
-                let http = HttpOptions::default();
-                let made =
-                    Route { env, matches, process, port, proxy_protocol, http, state, routed, sequence };
+                let (http, by) = (HttpOptions::default(), self.holder_of(envelope.actor));
+                let made = Route {
+                    env,
+                    matches,
+                    process,
+                    port,
+                    proxy_protocol,
+                    http,
+                    by,
+                    is_granted,
+                    state,
+                    routed,
+                    sequence,
+                };
                 self.routes.insert(id, made);
             }
             Event::RouteValidated { .. } => self.step_route(envelope, id, Validated),
@@ -101,6 +117,9 @@ impl State {
                     self.env_routes.remove(&(gone.env, id));
                     self.edge_generation = generation;
                     self.touch_env(gone.env, envelope);
+                    if let Some(host) = gone.matches.host() {
+                        self.release_host(envelope, &host);
+                    }
                 }
             }
             _ => {}

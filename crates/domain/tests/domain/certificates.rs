@@ -32,7 +32,7 @@ fn fingerprint(number: u8) -> Digest {
     Digest::from_sha256([number; 32])
 }
 
-fn certificate(number: u8, names: &[&str], from: Timestamp, lifetime: u64) -> Arc<Certificate> {
+pub fn certificate(number: u8, names: &[&str], from: Timestamp, lifetime: u64) -> Arc<Certificate> {
     let facts = Facts {
         fingerprint: fingerprint(number),
         names: names.iter().map(|name| host(name)).collect(),

@@ -441,6 +441,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::quotas::events());
     events.extend(crate::node_access::events());
     events.extend(crate::certificates::events_of_console());
+    events.extend(crate::host_owners::events());
     events
 }
 
@@ -462,7 +463,7 @@ fn envelopes() -> Vec<Envelope> {
         .collect()
 }
 
-const VARIANTS: usize = 66;
+const VARIANTS: usize = 67;
 /// The number of variants at the start of format 1.
 const BEGAN_WITH: usize = 33;
 
@@ -498,6 +499,7 @@ fn variant_kinds_are_unique() {
             + 1
             + (crate::node_access::events().len() - 1)
             + (crate::node_loss::events().len() - 1)
+            + (crate::host_owners::events().len() - 1)
             // Alerts of volumes have the two kinds that all alerts have.
             + (crate::volumes::event_encoding::events().len() - 3)
     );

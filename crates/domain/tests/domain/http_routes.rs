@@ -2,6 +2,7 @@
 
 use crate::{
     codec::decode_golden,
+    host_owners::grant,
     sim_cluster::{SimCluster, apply_command, manifest, name, scale},
 };
 use holdfast_domain::{Event, Ports, Rejection, node_plans::edge_plan, state::Org};
@@ -32,7 +33,7 @@ fn decodes_initial_http_route_events() {
 }
 
 /// An app with one route: `shop.example/api` is a host and a path.
-fn app(app: &str, mode: RouteMode, route: &str) -> Manifest {
+pub fn app(app: &str, mode: RouteMode, route: &str) -> Manifest {
     let (host, path) = route.split_at(route.find('/').unwrap_or(route.len()));
     let mut manifest = manifest(app, "1", &[("web", 1, 64)], Some(host));
     manifest.routes[0].mode = Some(mode);
@@ -85,6 +86,12 @@ fn hosts_are_shared_within_org_but_not_across_orgs() {
         let outcome = apply(&mut sim, org, app(&format!("app{nth}"), mode, route), Ports::default());
         let expected = if is_free { Ok(()) } else { Err(Rejection::RouteTaken { route: route.into() }) };
         assert_eq!(outcome, expected, "{mode:?} {route}");
+        // A grant is for the environment of that name in the owner's org, and in no other.
+        let grants =
+            [(0, "shop.example", "app1"), (0, "shop.example", "app7"), (4, "db.shop.example", "app5")];
+        for (_, host, to) in grants.into_iter().filter(|(owner, ..)| *owner == nth) {
+            grant(&mut sim, &format!("app{nth}"), host, to).expect("granted");
+        }
     }
 }
 
@@ -150,6 +157,7 @@ fn new_route_overrides_wider_one_once_it_has_a_backend() {
     let mut sim = sim();
     sim.apply(app("shop", RouteMode::Http, "*.shop.example")).expect("applied");
     settle(&mut sim, |_, _| ());
+    grant(&mut sim, "shop", "a.shop.example", "api").expect("granted");
     sim.apply(app("api", RouteMode::Http, "a.shop.example/api")).expect("applied");
     let count = |sim: &SimCluster| edge_plan(&sim.state, "test").routes.len();
     assert_eq!(count(&sim), 1);

@@ -33,6 +33,7 @@ mod raft_log;
 mod registries;
 mod requests;
 mod role_scopes;
+mod route_grants;
 mod secrets;
 mod tokens;
 mod users;
@@ -131,8 +132,8 @@ pub enum Daily {
     Apps(OptionalVerb<apps::AppsVerb>),
     /// Manage the environments of an app
     Envs(OptionalVerb<environments::EnvsVerb>),
-    /// List routes
-    Routes,
+    /// List routes, and share host names with other environments
+    Routes(OptionalVerb<route_grants::RoutesVerb>),
     /// Print the DNS records to set for the routes
     Dns,
     /// Manage the certificates of HTTP routes
@@ -294,7 +295,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Wait { what } => wait::run(context, &what).await,
         Daily::Apps(OptionalVerb { verb }) => apps::run(context, verb).await,
         Daily::Envs(OptionalVerb { verb }) => environments::run(context, verb).await,
-        Daily::Routes => context.list(routes::ROUTES, &[&context.org]).await,
+        Daily::Routes(OptionalVerb { verb }) => route_grants::run(context, verb).await,
         Daily::Images { node } => images::run(context, node.as_deref()).await,
         Daily::Nodes(OptionalVerb { verb }) => nodes::run(context, verb).await,
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,

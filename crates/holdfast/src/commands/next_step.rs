@@ -13,6 +13,7 @@ const APPS: &str = "holdfast apps list";
 pub const fn lists(command: &Daily) -> &'static str {
     match command {
         Daily::Nodes(_) => "holdfast nodes list",
+        Daily::Routes(_) => "holdfast routes list",
         Daily::Volumes(_) => "holdfast volumes list",
         Daily::Tokens(_) => "holdfast tokens list",
         Daily::Users(_) => "holdfast users list",

@@ -159,3 +159,36 @@ async fn delete_explains_impact_and_is_bound_to_shown_certificate() {
         assert_eq!((done.is_ok(), planned(&api).is_empty()), (!is_replaced, !is_replaced), "{done:?}");
     }
 }
+
+#[tokio::test]
+async fn host_name_is_shared_by_a_grant_and_listed() {
+    use holdfast_api::{RouteGrant, RouteGrantWithdrawal, TokenRole};
+    let api = routed().await;
+    let developer = api.client_with(TokenRole::Developer).await;
+    upload(&api, "main", &certificate(SHOP, 2027)).await.expect("uploaded");
+    let own = certificate(SHOP, 2028);
+    assert_eq!(
+        code(developer.write(routes::CERTIFICATE_UPLOAD, MAIN_ORG, api.id(), &own).await),
+        Code::Forbidden
+    );
+
+    let mut blog = shop(IMAGE);
+    let route = serde_json::json!({ "mode": "http", "host": SHOP, "path": "/blog", "process": "web", "port": "http" });
+    blog.manifest.app = name("blog");
+    blog.manifest.routes = vec![serde_json::from_value(route).expect("a route")];
+    assert_eq!(code(api.write(routes::APPLY, MAIN_ORG, &blog).await), Code::RouteTaken);
+    let (host, path) = (SHOP.parse().expect("a host"), "/blog".parse().expect("a path"));
+    let grant = RouteGrant { host, path, app: name("blog"), env: name("prod") };
+    api.write(routes::ROUTE_GRANT, SHOP_PROD, &grant).await.expect("granted");
+    api.write(routes::APPLY, MAIN_ORG, &blog).await.expect("applied");
+    let sharing = async || {
+        let mut rows = developer.rows(routes::ROUTES, MAIN_ORG).await.expect("rows");
+        rows.sort_by_key(|row| row.app.clone());
+        rows.iter().map(|row| row.sharing()).collect::<Vec<_>>()
+    };
+    assert_eq!(sharing().await, ["by grant", "shop.example/blog to blog/prod"]);
+    assert_eq!(developer.rows(routes::ROUTE_GRANTS, SHOP_PROD).await.expect("rows").first(), Some(&grant));
+    let withdrawal = RouteGrantWithdrawal { host: grant.host, app: grant.app, env: grant.env };
+    api.write(routes::ROUTE_GRANT_WITHDRAW, SHOP_PROD, &withdrawal).await.expect("withdrawn");
+    assert_eq!(sharing().await, [""]);
+}

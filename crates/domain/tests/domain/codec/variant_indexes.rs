@@ -72,5 +72,6 @@ pub const fn variant_index(event: &Event) -> usize {
         Event::RolesSet { .. } => 63,
         Event::QuotaSet { .. } => 64,
         Event::Node(_) => 65,
+        Event::Grant(_) => 66,
     }
 }

@@ -1,17 +1,20 @@
-//! Routes of an org.
+//! Routes of an org, and grants of host names.
 
 pub(crate) mod ports;
 
-use crate::http::{Read, Result};
-use holdfast_api::{BackendRow, Page, RouteRow};
+use super::environments::EnvironmentRef;
+use crate::http::{Read, Result, Write};
+use holdfast_api::{BackendRow, Page, RouteGrant, RouteGrantWithdrawal, RouteRow};
 use holdfast_domain::{
-    State,
+    Command, State,
     node_plans::edge_plan,
     plan::Observed,
+    routes::owners::{Grant, GrantCommand},
     state::{Route, RouteState},
 };
 use holdfast_types::{
     OrgId, RouteId,
+    manifest::EnvLabel,
     plan::{EdgePlan, RouteMatch},
 };
 
@@ -23,6 +26,30 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<RouteRow>> {
     Ok(read.page(
         of_org.filter_map(|(id, route)| Some((id.to_string(), row(state, &plan, &observed, *id, route)?))),
     ))
+}
+
+/// `GET …/route-grants`
+pub(crate) async fn grants(read: Read, env: EnvironmentRef) -> Result<Page<RouteGrant>> {
+    let given = read.state.host_names.grants_of(env.id);
+    Ok(read
+        .page(given.map(|grant| (format!("{}{} {}", grant.host, grant.path, grant.to()), grant_row(grant)))))
+}
+
+/// `POST …/route-grants`
+pub(crate) async fn grant(write: Write<RouteGrant>, owner: EnvironmentRef) -> Result<Command> {
+    let RouteGrant { host, path, app, env } = write.body;
+    Ok(Command::Grant(GrantCommand::Give(Grant { owner: owner.id, host, app, env, path })))
+}
+
+/// `POST …/route-grants/withdraw`
+pub(crate) async fn withdraw(write: Write<RouteGrantWithdrawal>, owner: EnvironmentRef) -> Result<Command> {
+    let RouteGrantWithdrawal { host, app, env } = write.body;
+    Ok(Command::Grant(GrantCommand::Withdraw { owner: owner.id, host, to: EnvLabel { app, env } }))
+}
+
+fn grant_row(grant: &Grant) -> RouteGrant {
+    let Grant { host, path, app, env, .. } = grant.clone();
+    RouteGrant { host, path, app, env }
 }
 
 /// A route, with its backends in the plan of the edges.
@@ -47,6 +74,10 @@ pub(crate) fn row(
         RouteState::Updating => "updating",
     };
     let backends = plan.routes.get(&id).map(|planned| planned.backends.as_slice()).unwrap_or_default();
+    let host = route.matches.host();
+    let grants = state.host_names.grants_of(route.env);
+    let grants = grants.filter(|grant| host.as_ref().is_some_and(|host| host.overlaps(&grant.host)));
+    let grants = grants.map(grant_row).collect();
     Some(RouteRow {
         id,
         app: app.name.clone(),
@@ -54,7 +85,7 @@ pub(crate) fn row(
         process: route.process.clone(),
         port: route.port.clone(),
         mode: route.matches.mode(),
-        host: route.matches.host(),
+        host,
         path,
         listen,
         state: state_name.to_owned(),
@@ -64,5 +95,7 @@ pub(crate) fn row(
             .collect(),
         why: holdfast_domain::routes::ports::closed(state, observed, route),
         warning: holdfast_domain::routes::coalescing::warning(state, observed, route),
+        granted: route.is_granted,
+        grants,
     })
 }

@@ -1,0 +1,259 @@
+//! Owners of host names: grants, and who may upload and renew their certificates.
+
+use crate::{
+    certificates::certificate,
+    codec::decode_golden,
+    http_routes::app,
+    sim_cluster::{SimCluster, kinds, name},
+};
+use holdfast_domain::{
+    Actor, Command, DeployCommand, DeployFailure, Envelope, Event, Ports, Rejection, Role,
+    certificates::{CertificateCommand, CertificateEvent},
+    routes::owners::{Grant, GrantCommand, GrantEvent},
+    state::Holder,
+};
+use holdfast_types::{
+    EnvId, HostPattern, RouteId,
+    manifest::{EnvLabel, ProxyProtocol, RouteMode},
+};
+use std::sync::Arc;
+
+type Outcome = Result<(), &'static str>;
+
+const TAKEN: Outcome = Err("route_taken");
+const FORBIDDEN: Outcome = Err("forbidden");
+
+fn outcome<T>(result: Result<T, Rejection>) -> Outcome {
+    result.map(drop).map_err(|rejection| rejection.code())
+}
+
+fn host(text: &str) -> HostPattern {
+    text.parse().expect("a host")
+}
+
+fn sim() -> SimCluster {
+    let mut sim = SimCluster::new();
+    sim.add_host("one", 4096);
+    sim
+}
+
+/// Applies an app with one HTTP route, and lets its deploy end.
+fn route(sim: &mut SimCluster, to: &str, route: &str) -> Outcome {
+    let applied = outcome(sim.apply(app(to, RouteMode::Http, route)));
+    sim.run(10);
+    applied
+}
+
+fn grant_of(owner: EnvId, route: &str, to: &str) -> Grant {
+    let (pattern, path) = route.split_at(route.find('/').unwrap_or(route.len()));
+    let path = path.parse().unwrap_or_default();
+    Grant { owner, host: host(pattern), app: name(to), env: name("prod"), path }
+}
+
+/// The `prod` environment of one app gives a grant to that of another.
+pub fn grant(sim: &mut SimCluster, owner: &str, route: &str, to: &str) -> Outcome {
+    let grant = grant_of(sim.env(owner, "prod"), route, to);
+    outcome(sim.submit(Command::Grant(GrantCommand::Give(grant))))
+}
+
+fn withdraw(sim: &mut SimCluster, owner: &str, pattern: &str, to: &str) -> Vec<&'static str> {
+    let (owner, to) = (sim.env(owner, "prod"), EnvLabel { app: name(to), env: name("prod") });
+    kinds(&sim.ok(Command::Grant(GrantCommand::Withdraw { owner, host: host(pattern), to })))
+}
+
+fn routes(sim: &SimCluster, of: &str) -> Vec<String> {
+    sim.state.routes_of(sim.env(of, "prod")).map(|(_, route)| route.matches.to_string()).collect()
+}
+
+#[test]
+fn path_wildcard_and_name_below_need_a_grant() {
+    use RouteMode::{Http, Tls};
+    for (owned, mode, wanted) in [
+        ("bank.test", Http, "bank.test/login"),
+        ("a.bank.test", Http, "*.bank.test"),
+        ("*.bank.test", Http, "*.bank.test/login"),
+        ("*.bank.test", Http, "a.bank.test"),
+        ("*.bank.test", Tls, "a.bank.test"),
+    ] {
+        let mut sim = sim();
+        route(&mut sim, "bank", owned).expect("free");
+        let refused = sim.apply(app("other", mode, wanted)).expect_err("owned");
+        assert!(refused.to_string().contains(&format!("routes grant {wanted} --to other/prod")), "{refused}");
+        grant(&mut sim, "bank", wanted, "other").expect("its own");
+        assert_eq!(outcome(sim.apply(app("third", mode, wanted))), TAKEN, "{wanted}");
+        sim.apply(app("other", mode, wanted)).expect("granted");
+        sim.assert_replays();
+        let withdrawn = withdraw(&mut sim, "bank", wanted.trim_end_matches("/login"), "other");
+        assert_eq!(withdrawn, ["route.removed", "route.grant_withdrawn"]);
+        assert_eq!(outcome(sim.apply(app("other", mode, wanted))), TAKEN, "{wanted}");
+    }
+}
+
+#[test]
+fn grantee_stays_below_its_path_and_grants_nothing() {
+    let mut sim = sim();
+    route(&mut sim, "bank", "*.bank.test").expect("free");
+    grant(&mut sim, "bank", "a.bank.test/blog", "blog").expect("its own");
+    route(&mut sim, "blog", "a.bank.test/blog/new").expect("below its path");
+    assert_eq!(route(&mut sim, "blog", "a.bank.test/login"), TAKEN);
+    assert_eq!(grant(&mut sim, "blog", "a.bank.test", "third"), Err("conflict"));
+    sim.state.format = 5;
+    assert_eq!(grant(&mut sim, "bank", "b.bank.test", "blog"), Err("conflict"), "not upgraded");
+}
+
+#[test]
+fn withdrawn_route_returns_by_no_restart_or_rollback() {
+    let mut sim = sim();
+    route(&mut sim, "bank", "bank.test").expect("free");
+    grant(&mut sim, "bank", "bank.test", "blog").expect("its own");
+    route(&mut sim, "blog", "bank.test/blog").expect("granted");
+    withdraw(&mut sim, "bank", "bank.test", "blog");
+    let env = sim.env("blog", "prod");
+    sim.ok(Command::Deploy(DeployCommand::Restart { env, ports: Ports::default() }));
+    assert!(routes(&sim, "blog").is_empty());
+    route(&mut sim, "blog", "blog.test").expect("free");
+    let release = sim.state.envs[&env].releases.first().copied();
+    let back = DeployCommand::Rollback { env, release, ports: Ports::default() };
+    assert_eq!(outcome(sim.submit(Command::Deploy(back))), TAKEN);
+}
+
+#[test]
+fn name_stays_with_owner_while_it_has_grants() {
+    let mut sim = sim();
+    route(&mut sim, "bank", "bank.test").expect("free");
+    grant(&mut sim, "bank", "bank.test/blog", "blog").expect("its own");
+    route(&mut sim, "blog", "bank.test/blog").expect("granted");
+    route(&mut sim, "bank", "moved.test").expect("free");
+    assert_eq!(routes(&sim, "bank"), ["moved.test"]);
+    assert_eq!(route(&mut sim, "blog", "bank.test"), TAKEN);
+    sim.delete_env(sim.env("bank", "prod")).expect("deleted");
+    assert_eq!(sim.state.host_names.owner(&host("bank.test")), Some(sim.env("blog", "prod")));
+    assert_eq!(sim.state.host_names.owner(&host("moved.test")), None);
+}
+
+#[test]
+fn deploy_holds_a_new_name_until_it_fails() {
+    let mut sim = sim();
+    route(&mut sim, "bank", "bank.test").expect("free");
+    sim.apply(app("bank", RouteMode::Http, "new.test")).expect("free");
+    assert_eq!(outcome(sim.apply(app("other", RouteMode::Http, "new.test/login"))), TAKEN);
+    let deploy = sim.latest_deploy(sim.env("bank", "prod"));
+    let failure = DeployFailure::Deadline { waiting: String::new() };
+    sim.ok(Command::Deploy(DeployCommand::Fail { deploy, failure }));
+    route(&mut sim, "other", "new.test/login").expect("free again");
+}
+
+#[test]
+fn routes_from_before_grants_keep_a_shared_name() {
+    let mut sim = sim();
+    route(&mut sim, "bank", "bank.test").expect("free");
+    route(&mut sim, "blog", "blog.test").expect("free");
+    let mut manifest = app("blog", RouteMode::Http, "bank.test/blog");
+    let earlier = sim.envelope(Event::RouteRequested {
+        route: RouteId::from_u128(1),
+        env: sim.env("blog", "prod"),
+        matches: manifest.routes[0].key().expect("a key"),
+        process: name("web"),
+        port: name("http"),
+        proxy_protocol: ProxyProtocol::Off,
+    });
+    sim.state.apply(&earlier);
+    manifest.image.reference.push('2');
+    let decided = |sim: &SimCluster, manifest| {
+        let command = crate::sim_cluster::apply_command(sim.org, manifest, Ports::default());
+        outcome(crate::sim_cluster::decision(sim, &command))
+    };
+    assert_eq!(decided(&sim, manifest), Ok(()));
+    assert_eq!(decided(&sim, app("blog", RouteMode::Http, "bank.test/login")), TAKEN);
+
+    let owner = sim.env("bank", "prod");
+    let given = sim.envelope(Event::Grant(GrantEvent::Given(grant_of(owner, "bank.test", "blog"))));
+    sim.state.apply(&given);
+    let to = EnvLabel { app: name("blog"), env: name("prod") };
+    let command = Command::Grant(GrantCommand::Withdraw { owner, host: host("bank.test"), to });
+    let events = crate::sim_cluster::decision(&sim, &command).expect("withdrawn").events;
+    assert_eq!(kinds(&events), ["route.grant_withdrawn"], "the route needed no grant");
+}
+
+fn upload(sim: &mut SimCluster, actor: Actor, names: &[&str]) -> Outcome {
+    let (org, certificate) = (sim.org, certificate(sim.log.len() as u8, names, sim.now, 90));
+    outcome(sim.submit_by(actor, Command::Certificate(CertificateCommand::Upload { org, certificate })))
+}
+
+fn token(sim: &mut SimCluster, hash: u8, role: Role) -> Actor {
+    Actor::Token(sim.create_token(hash, role, None))
+}
+
+#[test]
+fn certificate_is_replaced_by_uploader_or_operator() {
+    let mut sim = sim();
+    let ann = sim.add_user("ann", Role::Developer);
+    let anns_token = Actor::Token(sim.issue_token(10, Role::Developer, Holder::Person(ann)));
+    let (other, operator) = (token(&mut sim, 11, Role::Developer), token(&mut sim, 12, Role::Operator));
+    upload(&mut sim, anns_token, &["a.bank.test", "*.shop.test"]).expect("the first");
+    for names in [&["a.bank.test"][..], &["*.bank.test"], &["a.shop.test"], &["own.test", "a.bank.test"]] {
+        assert_eq!(upload(&mut sim, other, names), FORBIDDEN, "{names:?}");
+    }
+    upload(&mut sim, other, &["b.bank.test"]).expect("another name");
+    upload(&mut sim, Actor::Person(ann), &["a.bank.test"]).expect("the same user");
+    upload(&mut sim, operator, &["*.bank.test"]).expect("an operator");
+    assert_eq!(upload(&mut sim, anns_token, &["a.bank.test"]), FORBIDDEN);
+}
+
+#[test]
+fn acme_certificate_is_replaced_by_who_routed_it() {
+    let mut sim = sim();
+    let [own, other] = [10, 11].map(|hash| token(&mut sim, hash, Role::Developer));
+    let (org, manifest) = (sim.org, app("bank", RouteMode::Http, "a.bank.test"));
+    sim.submit_by(own, crate::sim_cluster::apply_command(org, manifest, Ports::default())).expect("free");
+    let (host, certificate) = (host("a.bank.test"), certificate(1, &["a.bank.test"], sim.now, 90));
+    let issued = CertificateEvent::Issued { org, host, certificate, renewal: Arc::default() };
+    sim.ok(Command::Certificate(CertificateCommand::Record(issued)));
+    for name in ["a.bank.test", "*.bank.test"] {
+        assert_eq!(upload(&mut sim, other, &[name]), FORBIDDEN, "{name}");
+    }
+    upload(&mut sim, own, &["a.bank.test"]).expect("its own route");
+}
+
+#[test]
+fn certificates_need_a_deployer_of_the_owner() {
+    let mut sim = sim();
+    route(&mut sim, "bank", "a.bank.test").expect("free");
+    let (stranger, developer) = (token(&mut sim, 10, Role::Viewer), token(&mut sim, 11, Role::Developer));
+    for name in ["a.bank.test", "*.bank.test", "unrouted.test"] {
+        assert_eq!(upload(&mut sim, stranger, &[name]), FORBIDDEN, "{name}");
+    }
+    let renew = Command::Certificate(CertificateCommand::Renew { org: sim.org, host: host("a.bank.test") });
+    assert_eq!(outcome(sim.submit_by(stranger, renew.clone())), FORBIDDEN);
+    sim.submit_by(developer, renew).expect("may deploy it");
+}
+
+#[test]
+fn upload_for_one_environment_ends_with_its_name() {
+    let mut sim = sim();
+    route(&mut sim, "early", "bank.test").expect("free");
+    // Any actor who may not deploy the whole org.
+    let (actor, org) = (token(&mut sim, 10, Role::Viewer), sim.org);
+    let uploaded =
+        CertificateEvent::Uploaded { org, certificate: certificate(1, &["bank.test"], sim.now, 90) };
+    let (route, _) = sim.state.routes.iter().next().expect("a route");
+    let removed = Event::RouteRemoved { route: *route };
+    for (event, is_kept) in [(Event::Certificate(uploaded), true), (removed, false)] {
+        let envelope = Envelope { actor, ..sim.envelope(event) };
+        sim.state.apply(&envelope);
+        assert_eq!(sim.state.certificates.chosen(org, &host("bank.test")).is_some(), is_kept);
+    }
+}
+
+/// One of each kind.
+pub fn events() -> Vec<Event> {
+    let given = grant_of(EnvId::from_u128(4), "shop.example/blog", "blog");
+    let Grant { owner, host, app, env, .. } = given.clone();
+    [GrantEvent::Given(given), GrantEvent::Withdrawn { owner, host, app, env }].map(Event::Grant).into()
+}
+
+/// The golden file dates from the start of format 6.
+#[test]
+fn decodes_format_6_grants() {
+    assert_eq!(decode_golden("events-v6-names", &events()).len(), 1);
+}
