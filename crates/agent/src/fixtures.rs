@@ -44,6 +44,7 @@ pub(crate) fn spec(number: u128) -> InstanceSpec {
         stable: None,
         routed: BTreeMap::new(),
         volumes: Vec::new(),
+        restricted_pull: false,
     }
 }
 

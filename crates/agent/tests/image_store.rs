@@ -1,7 +1,7 @@
 //! The image store with a real registry that is killed, with layouts, with small disks,
 //! and with the files that a crash may leave.
 
-use holdfast_agent::image::{Evict, ImageError, ImageErrorKind, ImageStore, UnpackedImage};
+use holdfast_agent::image::{Access, Evict, ImageError, ImageErrorKind, ImageStore, UnpackedImage};
 use holdfast_egress::Policy;
 use holdfast_testkit::oci::{Answer, Fake, Layer, Layout, Registry, digest};
 use holdfast_types::{
@@ -11,7 +11,7 @@ use holdfast_types::{
 use std::{
     collections::BTreeSet,
     fs,
-    os::unix::fs::{FileTypeExt, MetadataExt},
+    os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
@@ -452,6 +452,79 @@ async fn shared_layers_are_kept_while_referenced() {
     let second = store.cached(&two.digest).expect("kept");
     assert_eq!((text(&second, "base"), text(&second, "release")), ("the same".into(), "2".into()));
     assert!(fixture.store().cached(&one.digest).is_none(), "also after a restart");
+}
+
+/// Pulls as a developer of an org.
+async fn restricted(
+    store: &ImageStore,
+    org: &str,
+    image: &PinnedImage,
+) -> Result<Arc<UnpackedImage>, ImageError> {
+    let access = Access::restricted(&org.parse().expect("a name"), image);
+    store.ensure_as(image, access, std::future::ready(None)).await
+}
+
+#[tokio::test]
+async fn restricted_pull_gets_only_what_its_source_delivers() {
+    let mut fixture = Fixture::new();
+    let secret = || Layer::files(&[("source", "private")]);
+    let layer = digest(&secret().packed);
+    let closed = fixture.add_image("closed", &[secret()]);
+    let named = fixture.layout.image("named", &[secret()]);
+    let forged = Layer { diff_id: secret().diff_id, ..Layer::files(&[("source", "own")]) };
+    let forged = fixture.layout.image("forged", &[forged]);
+    let store = fixture.store();
+    store.ensure(&closed).await.expect("read");
+    fs::write(fixture.images().join("partial").join(layer.hex()), secret().packed).expect("written");
+    let blob = fixture.blobs();
+    let hollow = Fake::start(move |path| {
+        if path.ends_with(layer.hex()) { Answer::Status("404 Not Found") } else { Answer::Bytes(blob(path)) }
+    });
+    for (wanted, reason) in [
+        (&closed.digest, Reason::ImageNotFound),
+        (&named, Reason::ImageNotFound),
+        (&forged, Reason::ImageInvalid),
+    ] {
+        let error = restricted(&store, "main", &pin_at(&hollow, wanted)).await.expect_err("not delivered");
+        assert_eq!(error.reason(), reason, "{error}");
+    }
+    fs::set_permissions(fixture.dir.path(), PermissionsExt::from_mode(0o700)).expect("set");
+    let error = restricted(&store, "main", &closed).await.expect_err("a closed layout");
+    assert_error(&error, Reason::ImageNotFound, &["not accessible to all users"]);
+    assert_eq!(text(&store.ensure(&closed).await.expect("cached"), "source"), "private");
+}
+
+#[tokio::test]
+async fn restricted_pull_proves_access_once_and_shares_layers() {
+    let mut fixture = Fixture::new();
+    let first = fixture.add_image("1", &two_layers());
+    let second = fixture.layout.image("2", &two_layers());
+    let (fake, store) = (serve(&fixture), fixture.store());
+    let (one, two) = (pin_at(&fake, &first.digest), pin_at(&fake, &second));
+    let cached = store.ensure(&first).await.expect("read");
+    assert_eq!(restricted(&store, "main", &one).await.expect("pulled").layers, cached.layers);
+    assert_eq!((fake.connections(), fixture.layers().len()), (3, 2), "a configuration and two layers");
+    let store = fixture.store();
+    restricted(&store, "main", &one).await.expect("cached, also after a restart");
+    restricted(&store, "main", &two).await.expect("pulled");
+    assert_eq!(fake.connections(), 5, "a manifest and a configuration");
+    restricted(&store, "other", &one).await.expect("pulled");
+    assert_eq!((fake.connections(), fixture.layers().len()), (8, 2), "another org proves it again");
+    assert!(names(&fixture.images().join("tmp")).is_empty());
+}
+
+#[tokio::test]
+async fn record_without_origins_serves_its_own_repository() {
+    let mut fixture = Fixture::new();
+    let image = fixture.add_image("1", &two_layers());
+    fixture.store().ensure(&image).await.expect("read");
+    let path = fixture.images().join("records").join(image.digest.hex());
+    let record = fs::read_to_string(&path).expect("a record");
+    fs::write(&path, record.replace(r#","origins":[]"#, "")).expect("written");
+    fs::remove_dir_all(&fixture.layout.path).expect("removed");
+    let store = fixture.store();
+    restricted(&store, "main", &image).await.expect("cached");
+    restricted(&store, "main", &pin("oci:/nowhere", &image.digest)).await.expect_err("another repository");
 }
 
 #[tokio::test]

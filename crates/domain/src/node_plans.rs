@@ -140,6 +140,7 @@ fn specification(
         stable: (has_more && has_no_probe).then_some(release.manifest.deploy.settling()),
         routed: if has_more { routed(&release.manifest, &instance.process) } else { BTreeMap::new() },
         volumes,
+        restricted_pull: release.is_restricted,
     }
 }
 

@@ -104,7 +104,7 @@ impl Layout {
 }
 
 /// Opens a regular file of a layout. The path of the layout may contain links, except magic links of `/proc`. Links inside
-/// the layout must not lead out of it.
+/// the layout must not lead out of it. An untrusted layout may have none: they could lead into a closed directory below it.
 fn open(layout: &Path, below: &str, trust: Trust) -> Result<std::fs::File, Error> {
     let dir = openat2(CWD, layout, DIR, Mode::empty(), ResolveFlags::NO_MAGICLINKS);
     if dir.as_ref().is_err_and(|error| *error == Errno::NOSYS) {
@@ -117,8 +117,15 @@ fn open(layout: &Path, below: &str, trust: Trust) -> Result<std::fs::File, Error
     }
     // Opening pipes and devices must not block. They are refused below.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let links = match trust {
+        Trust::Trusted => ResolveFlags::NO_MAGICLINKS,
+        Trust::Untrusted => ResolveFlags::NO_SYMLINKS,
+    };
+    let resolve = ResolveFlags::BENEATH | links;
     let file = openat2(dir?, below, flags, Mode::empty(), resolve).map_err(|error| match error {
+        Errno::LOOP if trust == Trust::Untrusted => {
+            Error::other(format!("{below} is reached by a link; copy the layout with cp -rL"))
+        }
         Errno::XDEV | Errno::LOOP => {
             Error::other(format!("{below} is a link to outside the layout; copy the layout with cp -rL"))
         }

@@ -27,7 +27,7 @@ mod source;
 pub use crate::docker_config::{DockerConfig, DockerConfigError};
 pub use crate::manifest::{Descriptor, ImageConfig, ImageManifest, Platform};
 pub use error::{FetchError, ResolveError};
-pub use reference::{LayoutName, Reference, RegistryName};
+pub use reference::{LayoutName, Reference, RegistryName, repository_of};
 pub use resolve::{RegistryAccess, resolve};
 pub use settings::{Settings, SettingsError};
 pub use shared_state::{Login, Registries};

@@ -56,6 +56,15 @@ impl FromStr for Reference {
     }
 }
 
+/// A reference without its tag and digest: what access to images is granted for.
+pub fn repository_of(reference: &str) -> String {
+    match reference.parse::<Reference>() {
+        Ok(Reference::Registry(name)) => format!("{}/{}", name.registry, name.repository),
+        Ok(Reference::Layout(name)) => format!("oci:{}", name.path.display()),
+        Err(_) => reference.to_owned(),
+    }
+}
+
 fn layout(rest: &str) -> Result<LayoutName, &'static str> {
     if !rest.starts_with('/') {
         return Err("expected an absolute path after oci:, as in oci:/srv/images/shop:1.4");

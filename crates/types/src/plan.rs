@@ -164,6 +164,10 @@ pub struct InstanceSpec {
     /// Its volumes. It starts when the plan names it as the writer of each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<Mount>,
+    /// Whether its image is pulled with the rights of its org's developers, and not with those of the machine. A change
+    /// restarts nothing: an older agent does not store it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restricted_pull: bool,
 }
 
 /// Which defaults a release was declared under. They are named by the release of Holdfast that began with them.

@@ -3,6 +3,7 @@
 //! A layer is used before it is durable. Its marker names the boot until then, and a layer of an earlier boot is
 //! deleted: a power failure can leave empty files of the right name and size.
 
+use super::access::Origins;
 use holdfast_types::{ByteSize, Digest};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -32,6 +33,8 @@ pub(crate) struct Layer {
     /// The directory of its files, for an overlay mount.
     pub(crate) files: PathBuf,
     pub(crate) marker: Marker,
+    /// Known from the records of images, and from pulls since the start.
+    pub(crate) origins: Origins,
     durable: AtomicBool,
 }
 
@@ -78,7 +81,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path, limit: u64) -> Option<
 impl Layer {
     pub(crate) fn new(dir: PathBuf, marker: Marker) -> Self {
         let durable = AtomicBool::new(marker.boot.is_none());
-        Self { files: dir.join("diff"), dir, marker, durable }
+        Self { files: dir.join("diff"), dir, marker, origins: Origins::default(), durable }
     }
 
     /// The layer in a directory; `None` if it is incomplete or may have been damaged by a power failure.
@@ -101,7 +104,13 @@ impl Layer {
             is_opaque: true,
             boot: None,
         };
-        Self { files: dir.join("rootfs"), dir, marker, durable: AtomicBool::new(true) }
+        Self {
+            files: dir.join("rootfs"),
+            dir,
+            marker,
+            origins: Origins::default(),
+            durable: AtomicBool::new(true),
+        }
     }
 
     pub(crate) fn is_durable(&self) -> bool {

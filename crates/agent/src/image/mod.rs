@@ -5,7 +5,7 @@
 //! images/layers/<chain id>/complete  written last: a layer without it is deleted
 //! images/records/<digest>            the configuration and the layers of an image
 //! images/blobs/sha256/<digest>       manifests and configurations
-//! images/partial/<digest>            incomplete downloads
+//! images/partial/<key>               incomplete downloads
 //! images/roots/<digest>/rootfs       images that an earlier version unpacked as a whole
 //! images/tmp/                        temporary files, deleted at start
 //! ```
@@ -13,8 +13,9 @@
 //! - A layer under its name is complete: it is made in `tmp`, marked, and then renamed. Layers that a power failure may
 //!   have damaged are deleted.
 //! - All content is verified against the digest of the manifest.
-//! - A cached image is used without asking a registry.
+//! - A cached image is used without asking a registry, if the pull has [`Access`] to it.
 
+mod access;
 mod blobs;
 mod decompress;
 mod download;
@@ -31,6 +32,7 @@ mod unpack;
 mod unpack_tests;
 mod whiteout;
 
+pub use access::Access;
 pub use error::{ImageError, ImageErrorKind, OpenError};
 pub use holdfast_oci::ImageConfig;
 pub(crate) use store::Pulls;

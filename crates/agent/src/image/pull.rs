@@ -4,6 +4,7 @@
 //! A slow pull is not interrupted. Connections without any data time out.
 
 use super::{
+    access::Access,
     blobs::blocking,
     decompress::Budget,
     download::{Download, PullProgress},
@@ -15,7 +16,7 @@ use super::{
     tree::Tree,
     unpack,
 };
-use holdfast_oci::{Descriptor, ImageConfig, ImageManifest, Platform, Source, Trust};
+use holdfast_oci::{Descriptor, ImageConfig, ImageManifest, Platform, Source};
 use holdfast_types::{Digest, plan::PinnedImage, registry::Credential};
 use std::{fs, io::Read, path::Path, sync::Arc};
 use tokio::sync::Semaphore;
@@ -51,17 +52,20 @@ impl MissingLayer {
 pub(crate) async fn pull(
     store: &Arc<Inner>,
     image: &PinnedImage,
+    access: &Access,
     login: Option<Credential>,
 ) -> Result<(Record, Vec<Arc<Layer>>), PullError> {
     // The server has checked the address of the registry. Redirects are checked here.
-    let source = Arc::new(Source::new(&image.reference, &store.registries, Trust::Trusted, login.into())?);
+    let source =
+        Arc::new(Source::new(&image.reference, &store.registries, access.trust(image), access.login(login))?);
     let manifest = manifest(store, &source, &image.digest).await?;
-    let config = config(store, &source, &manifest).await?;
+    let config = config(store, &source, access, &manifest).await?;
     let mut chains: Vec<Digest> = Vec::new();
     for diff_id in &config.diff_ids {
         chains.push(layer::chain_id(chains.last(), diff_id));
     }
-    let mut layers: Vec<Arc<Layer>> = chains.iter().map_while(|chain| store.layer(chain)).collect();
+    let mut layers: Vec<Arc<Layer>> =
+        chains.iter().map_while(|chain| usable_layer(store, access, chain)).collect();
     let packed: u64 = manifest.layers.iter().skip(layers.len()).map(|layer| layer.size).sum();
     // Checked before the download, which would be wasted. The unpacked layers need even more.
     if store.free().is_ok_and(|free| free.bytes() < packed) {
@@ -69,9 +73,9 @@ pub(crate) async fn pull(
     }
     let (slots, mut missing) = (Arc::new(Semaphore::new(IMAGE_DOWNLOADS)), Vec::new());
     for (number, blob) in manifest.layers.iter().enumerate().skip(layers.len()) {
-        let packed = match store.blobs.cached(&blob.digest).await {
+        let packed = match store.blobs.cached(&blob.digest).await.filter(|_| !access.is_restricted()) {
             Some(file) => Packed::Cached(file),
-            None => Packed::Download(store.download(blob, &source, &slots)),
+            None => Packed::Download(store.download(&access.key(&blob.digest), blob, &source, &slots)),
         };
         let (chain, diff_id) = (chains[number].clone(), config.diff_ids[number].clone());
         missing.push(MissingLayer { chain, diff_id, blob: blob.clone(), packed });
@@ -82,7 +86,7 @@ pub(crate) async fn pull(
     });
     store.track_pull(&image.digest, PullProgress::of(downloads));
     for layer in &missing {
-        match unpack_layer(store, layer, &layers).await {
+        match unpack_layer(store, access, layer, &layers).await {
             Ok(unpacked) => layers.push(unpacked),
             Err(error) => {
                 let error = in_layer(error, layers.len(), &layer.blob).for_layers(packed);
@@ -93,7 +97,7 @@ pub(crate) async fn pull(
             }
         }
     }
-    Ok((Record::new(image, chains, config), layers))
+    Ok((Record::new(image, access, chains, config), layers))
 }
 
 /// Deletes the downloads and layers of an image that cannot be used.
@@ -106,6 +110,12 @@ async fn clean_up(store: &Arc<Inner>, missing: &[MissingLayer], layers: Vec<Arc<
     }
 }
 
+/// A cached layer that needs no download.
+fn usable_layer(store: &Inner, access: &Access, chain: &Digest) -> Option<Arc<Layer>> {
+    store.layer(chain).filter(|layer| access.may_use(&layer.origins))
+}
+
+/// Any pull may use a cached manifest: the server has read it with the rights of the release's author.
 async fn manifest(store: &Inner, source: &Source, digest: &Digest) -> Result<ImageManifest, PullError> {
     if let Some(bytes) = store.blobs.small(digest).await {
         return ImageManifest::parse(&bytes).map_err(PullError::Image);
@@ -115,9 +125,14 @@ async fn manifest(store: &Inner, source: &Source, digest: &Digest) -> Result<Ima
     Ok(manifest)
 }
 
-async fn config(store: &Inner, source: &Source, manifest: &ImageManifest) -> Result<ImageConfig, PullError> {
+async fn config(
+    store: &Inner,
+    source: &Source,
+    access: &Access,
+    manifest: &ImageManifest,
+) -> Result<ImageConfig, PullError> {
     let blob = &manifest.config;
-    let bytes = match store.blobs.small(&blob.digest).await {
+    let bytes = match store.blobs.small(&blob.digest).await.filter(|_| !access.is_restricted()) {
         Some(bytes) => bytes,
         None => {
             let bytes = source.document(blob).await?;
@@ -129,14 +144,18 @@ async fn config(store: &Inner, source: &Source, manifest: &ImageManifest) -> Res
 }
 
 /// Unpacks one layer, unless the pull of another image has done that in the meantime.
+///
+/// A layer that is cached for others is unpacked too, not only hashed. The text whose hash is the chain id of an upper
+/// layer is public, and must not pass as a lowest layer with that id.
 async fn unpack_layer(
     store: &Arc<Inner>,
+    access: &Access,
     missing: &MissingLayer,
     below: &[Arc<Layer>],
 ) -> Result<Arc<Layer>, PullError> {
-    let lock = store.unpack_lock(&missing.chain);
+    let lock = store.unpack_lock(&access.key(&missing.chain));
     let _guard = lock.lock().await;
-    if let Some(layer) = store.layer(&missing.chain) {
+    if let Some(layer) = usable_layer(store, access, &missing.chain) {
         missing.delete_download();
         return Ok(layer);
     }
@@ -165,6 +184,7 @@ async fn unpack_layer(
         installed
     })
     .await?;
+    layer.origins.add(access.origin());
     missing.delete_download();
     Ok(layer)
 }

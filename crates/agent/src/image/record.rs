@@ -1,10 +1,14 @@
 //! The record of a cached image: its configuration and its layers.
 
-use super::layer::read_json;
+use super::{
+    access::{Access, Origin},
+    layer::read_json,
+};
 use holdfast_oci::ImageConfig;
 use holdfast_types::{ByteSize, Digest, limits, plan::PinnedImage};
 use serde::{Deserialize, Serialize};
 use std::{
+    collections::BTreeSet,
     fs::{self, FileTimes},
     io,
     path::{Path, PathBuf},
@@ -26,12 +30,37 @@ pub(crate) struct Record {
     /// The chain ids of its layers, lowest first.
     pub(crate) layers: Vec<Digest>,
     pub(crate) config: ImageConfig,
+    /// None in records of earlier versions.
+    #[serde(default)]
+    origins: Option<BTreeSet<Origin>>,
 }
 
 impl Record {
-    pub(crate) fn new(image: &PinnedImage, layers: Vec<Digest>, config: ImageConfig) -> Self {
+    pub(crate) fn new(
+        image: &PinnedImage,
+        access: &Access,
+        layers: Vec<Digest>,
+        config: ImageConfig,
+    ) -> Self {
         let PinnedImage { reference, digest } = image.clone();
-        Self { version: VERSION, reference, digest, layers, config }
+        Self {
+            version: VERSION,
+            reference,
+            digest,
+            layers,
+            config,
+            origins: Some(access.origin().into_iter().collect()),
+        }
+    }
+
+    /// The repositories that have delivered all of the image.
+    pub(crate) fn origins(&self) -> BTreeSet<Origin> {
+        self.origins.clone().unwrap_or_else(|| [Origin::unrecorded(&self.reference)].into())
+    }
+
+    /// Adds the origins of an earlier pull of the image.
+    pub(crate) fn add_origins(&mut self, origins: BTreeSet<Origin>) {
+        self.origins.get_or_insert_default().extend(origins);
     }
 
     /// Writes it into a directory. It becomes durable together with the layers.
@@ -73,6 +102,7 @@ pub(crate) fn read_legacy(dir: &Path) -> Option<(Record, ByteSize)> {
     let LegacyRecord { version, digest, unpacked, config } = read_json(&dir.join("complete"), MAX_BYTES)?;
     let is_named = dir.file_name().is_some_and(|name| name == digest.hex());
     // The reference was not stored.
-    let record = Record { version: VERSION, reference: "-".into(), digest, layers: Vec::new(), config };
+    let record =
+        Record { version: VERSION, reference: "-".into(), digest, layers: Vec::new(), config, origins: None };
     (version == 1 && is_named && dir.join("rootfs").is_dir()).then_some((record, unpacked))
 }

@@ -1,6 +1,7 @@
 //! The image cache: cached images, pulls in progress, and eviction.
 
 use super::{
+    access::{Access, Origins},
     blobs::Blobs,
     download::{Download, PullProgress},
     error::{ImageError, ImageErrorKind, OpenError, PullError},
@@ -50,6 +51,7 @@ pub struct UnpackedImage {
     /// Its configuration.
     pub config: ImageConfig,
     reference: String,
+    origins: Origins,
     /// Keeps the layers from being deleted.
     pinned_layers: Vec<Arc<Layer>>,
 }
@@ -76,8 +78,8 @@ pub struct ImageStore {
     shared: Arc<Inner>,
 }
 
-/// Pulls with the same image and login are shared. Others may succeed where one has failed.
-type PullKey = (PinnedImage, Option<Credential>);
+/// Pulls with the same image, rights and login are shared. Others may succeed where one has failed.
+type PullKey = (PinnedImage, Access, Option<Credential>);
 type Pull = Shared<BoxFuture<'static, Result<Arc<UnpackedImage>, ImageError>>>;
 
 pub(crate) struct Inner {
@@ -87,6 +89,8 @@ pub(crate) struct Inner {
     state: Mutex<State>,
     /// Locked while layers are synced.
     sync: Mutex<()>,
+    /// Locked while a layer is moved into the cache.
+    installing: Mutex<()>,
     /// Limits concurrent pulls.
     slots: Semaphore,
     /// The number of the next temporary file.
@@ -100,11 +104,11 @@ struct State {
     images: BTreeMap<Digest, CachedImage>,
     /// By chain id.
     layers: BTreeMap<Digest, Arc<Layer>>,
-    /// Locks of layers that are being unpacked, by chain id: a shared layer is unpacked once.
+    /// Locks of layers that are being unpacked, by the [`Access::key`] of their chain id: a shared layer is unpacked once.
     unpack_locks: BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>,
     pulls: BTreeMap<PullKey, Pull>,
     progress: BTreeMap<Digest, PullProgress>,
-    /// By blob: a shared layer is downloaded once.
+    /// By the [`Access::key`] of the blob: a shared layer is downloaded once.
     downloads: BTreeMap<Digest, Weak<Download>>,
 }
 
@@ -124,31 +128,32 @@ impl ImageStore {
             .map_err(|source| OpenError { path: dir.to_owned(), source })
     }
 
-    /// [`Self::ensure_as`] without a login.
+    /// [`Self::ensure_as`] with the rights of the machine, without a login.
     ///
     /// # Errors
     /// See [`ImageError`].
     pub async fn ensure(&self, image: &PinnedImage) -> Result<Arc<UnpackedImage>, ImageError> {
-        self.ensure_as(image, std::future::ready(None)).await
+        self.ensure_as(image, Access::MACHINE, std::future::ready(None)).await
     }
 
-    /// Returns an image, and pulls it if it is not cached. `login` is awaited only for a pull. Concurrent calls for the
-    /// same image share the pull, which continues if a caller is cancelled.
+    /// Returns an image, and pulls it unless it is cached for these rights. `login` is awaited only for a pull. Concurrent
+    /// calls for the same image share the pull, which continues if a caller is cancelled.
     ///
     /// # Errors
     /// See [`ImageError`]. A slow pull is not an error.
     pub async fn ensure_as(
         &self,
         image: &PinnedImage,
+        access: Access,
         login: impl Future<Output = Option<Credential>>,
     ) -> Result<Arc<UnpackedImage>, ImageError> {
-        if let Some(found) = self.cached(&image.digest) {
+        if let Some(found) = self.cached(&image.digest).filter(|found| access.may_use(&found.origins)) {
             return Ok(found);
         }
-        let key = (image.clone(), login.await);
+        let key = (image.clone(), access.clone(), login.await);
         let pull = {
             let mut state = self.shared.state.lock();
-            if let Some(found) = state.find(&image.digest) {
+            if let Some(found) = state.find(&image.digest).filter(|found| access.may_use(&found.origins)) {
                 return Ok(found);
             }
             state.pulls.entry(key).or_insert_with_key(|key| self.start(key.clone())).clone()
@@ -170,11 +175,11 @@ impl ImageStore {
     fn start(&self, key: PullKey) -> Pull {
         let (store, task_key) = (self.shared.clone(), key.clone());
         let task = tokio::spawn(async move {
-            let (image, login) = &task_key;
+            let (image, access, login) = &task_key;
             let result = {
                 let _slot = store.slots.acquire().await.expect("the semaphore is never closed");
                 store.started.fetch_add(1, Ordering::Relaxed);
-                pull::pull(&store, image, login.clone()).await
+                pull::pull(&store, image, access, login.clone()).await
             };
             let result = result.and_then(|(record, layers)| Ok(store.add(record, layers)?));
             {
@@ -324,19 +329,20 @@ impl Inner {
     /// Starts to download a blob, or returns the running download.
     pub(crate) fn download(
         &self,
+        key: &Digest,
         blob: &Descriptor,
         source: &Arc<Source>,
         slots: &Arc<Semaphore>,
     ) -> Arc<Download> {
         let mut state = self.state.lock();
         state.downloads.retain(|_, download| download.strong_count() > 0);
-        let running = state.downloads.get(&blob.digest).and_then(Weak::upgrade);
+        let running = state.downloads.get(key).and_then(Weak::upgrade);
         if let Some(download) = running.filter(|download| !download.has_failed()) {
             return download;
         }
-        let path = self.dir.join("partial").join(blob.digest.hex());
+        let path = self.dir.join("partial").join(key.hex());
         let download = Arc::new(Download::start(source.clone(), blob.clone(), path, slots.clone()));
-        state.downloads.insert(blob.digest.clone(), Arc::downgrade(&download));
+        state.downloads.insert(key.clone(), Arc::downgrade(&download));
         download
     }
 
@@ -357,8 +363,13 @@ impl Inner {
         lock
     }
 
-    /// Marks a layer as complete and moves it into the cache. Blocks.
+    /// Marks a layer as complete and moves it into the cache, or deletes it if the cache has it already. Blocks.
     pub(crate) fn install(&self, unpacked: &Path, marker: layer::Marker) -> io::Result<Arc<Layer>> {
+        let guard = self.installing.lock();
+        if let Some(layer) = self.layer(&marker.chain) {
+            drop(guard);
+            return fs::remove_dir_all(unpacked).map(|()| layer);
+        }
         marker.write(unpacked)?;
         let dir = self.dir.join("layers").join(marker.chain.hex());
         if dir.exists() {
@@ -370,9 +381,14 @@ impl Inner {
         Ok(layer)
     }
 
-    fn add(&self, record: Record, layers: Vec<Arc<Layer>>) -> io::Result<Arc<UnpackedImage>> {
+    fn add(&self, mut record: Record, layers: Vec<Arc<Layer>>) -> io::Result<Arc<UnpackedImage>> {
+        let mut state = self.state.lock();
+        if let Some(known) = state.find(&record.digest) {
+            record.reference.clone_from(&known.reference);
+            record.add_origins(known.origins.all());
+        }
         record.write(&self.records(), &self.scratch("record"))?;
-        Ok(self.state.lock().add(&self.dir, record, layers, SystemTime::now()))
+        Ok(state.add(&self.dir, record, layers, SystemTime::now()))
     }
 
     /// Makes new layers durable. Blocks on the disk.
@@ -441,16 +457,27 @@ impl State {
         pinned_layers: Vec<Arc<Layer>>,
         last_used: SystemTime,
     ) -> Arc<UnpackedImage> {
+        let proven = record.origins();
+        pinned_layers.iter().for_each(|layer| layer.origins.add(proven.iter().cloned()));
         let Record { reference, digest, config, .. } = record;
         if let Some(found) = self.find(&digest) {
+            found.origins.add(proven);
             return found;
         }
+        let origins = Origins::default();
+        origins.add(proven);
         let mut layers = layer::visible(&pinned_layers);
         if layers.is_empty() {
             layers.push(dir.join("empty"));
         }
-        let image =
-            Arc::new(UnpackedImage { digest: digest.clone(), reference, layers, config, pinned_layers });
+        let image = Arc::new(UnpackedImage {
+            digest: digest.clone(),
+            reference,
+            origins,
+            layers,
+            config,
+            pinned_layers,
+        });
         self.images.insert(digest, CachedImage { image: image.clone(), last_used });
         image
     }
@@ -476,6 +503,7 @@ fn open(dir: &Path, registries: Registries) -> io::Result<Inner> {
         registries,
         state: Mutex::default(),
         sync: Mutex::default(),
+        installing: Mutex::default(),
         slots: Semaphore::new(IMAGE_PULLS),
         next: AtomicU64::new(0),
         started: AtomicU64::new(0),

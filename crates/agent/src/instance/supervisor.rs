@@ -21,7 +21,7 @@ use super::{
 use crate::{
     config_files::ConfigFiles,
     dns::{Entry, ResolverSupervisor},
-    image::{ImageStore, UnpackedImage},
+    image::{Access as ImageAccess, ImageStore, UnpackedImage},
     network::relay::RelaySupervisor,
     probe::Prober,
     runtime::{
@@ -150,7 +150,7 @@ impl Supervisor {
             let goal = self.goal.borrow_and_update().clone();
             let Goal::Run(spec) = goal else { break };
             if let (Some(_), Some(started)) = (&run, self.shared.containers.started_with(self.id))
-                && started.spec != *spec
+                && (InstanceSpec { restricted_pull: spec.restricted_pull, ..started.spec }) != *spec
             {
                 tracing::info!(instance = %self.id, "instance spec changed; restarting it");
                 self.stop(run.take()).await;
@@ -367,7 +367,8 @@ impl Supervisor {
         if let (true, Some(reason)) = (is_new, *shared.pressure.borrow()) {
             return Err(StartError::new(reason, &"the host is too low on disk space for new instances"));
         }
-        let image = shared.images.ensure_as(&spec.image, shared.secrets.login(self.id, spec)).await;
+        let login = shared.secrets.login(self.id, spec);
+        let image = shared.images.ensure_as(&spec.image, ImageAccess::of(spec), login).await;
         let image = image.map_err(|error| {
             add_one(&shared.counts.image_failures);
             if error.reason() == Reason::DiskFull {

@@ -148,6 +148,12 @@ impl State {
         };
         let before = allowed(self);
         self.step_environment(envelope);
+        if let Event::DeployStarted { env, release, .. } = envelope.event
+            && let Some(known) = self.releases.get(&release).cloned()
+        {
+            let names = known.manifest.volumes.iter().map(|volume| (volume.name.clone(), release));
+            self.with_env(env, envelope, |env| env.volume_releases.extend(names));
+        }
         // Nodes get new plans even if no instance changes.
         let after = allowed(self);
         if let Some(env) = env.filter(|_| after != before) {

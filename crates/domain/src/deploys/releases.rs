@@ -2,7 +2,7 @@
 
 use crate::{
     codec::as_text,
-    event::{Envelope, Event},
+    event::{Actor, Envelope, Event},
     state::State,
 };
 use holdfast_types::{
@@ -53,6 +53,8 @@ pub struct Release {
     pub defaults: Defaults,
     /// What runs.
     pub image: PinnedImage,
+    /// Whether nodes pull the image with the rights of the org's developers: its author does not operate the cluster.
+    pub is_restricted: bool,
     /// SHA-256 of manifest and image: equal content is one release.
     pub content: [u8; 32],
     /// Where it is in its life.
@@ -104,12 +106,14 @@ impl State {
             Event::ReleaseCreated { env, number, manifest, image, content, .. }
             | Event::ReleaseDeclared { env, number, manifest, image, content, .. } => {
                 let is_first = matches!(envelope.event, Event::ReleaseCreated { .. });
+                let is_restricted = self.restricts(envelope.actor, env, &image);
                 let made = Release {
                     env,
                     number,
                     manifest,
                     defaults: if is_first { Defaults::First } else { Defaults::Second },
                     image,
+                    is_restricted,
                     content,
                     state: ReleaseState::Created,
                     created: envelope.at,
@@ -137,6 +141,16 @@ impl State {
                 }
             });
         }
+    }
+
+    /// Whether a new release is restricted. An operator who keeps a developer's image, to attach a volume for example,
+    /// does not vouch for it. Releases before format 6 run from the cache as they did.
+    fn restricts(&self, actor: Actor, env: EnvId, image: &PinnedImage) -> bool {
+        let is_operator = actor == Actor::System || self.operates_cluster(actor);
+        let earlier = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
+        let mut earlier = earlier.filter_map(|id| self.releases.get(id));
+        self.format >= 6
+            && (!is_operator || earlier.any(|known| known.is_restricted && known.image == *image))
     }
 
     /// Allows the registry of a release to be inside a private network, for all users.

@@ -51,3 +51,31 @@ fn registry_must_be_a_host() {
         assert_eq!(registry_of(reference).as_deref(), registry, "{reference}");
     }
 }
+
+#[test]
+fn developer_releases_are_pulled_with_restricted_rights() {
+    use crate::sim_cluster::{apply_command, manifest};
+    use holdfast_domain::{Actor, Ports, Role, node_plans::node_plan};
+    let mut sim = SimCluster::new();
+    let node = sim.add_host("one", 4096);
+    let [developer, operator] = [(10, Role::Developer), (11, Role::Operator)]
+        .map(|(hash, role)| Actor::Token(sim.create_token(hash, role, None)));
+    let format = sim.state.format;
+    for (format, actor, tag, memory, is_restricted) in [
+        (5, developer, "0", 64, false),
+        (format, operator, "1", 64, false),
+        (format, developer, "2", 64, true),
+        // An operator who keeps a developer's image does not vouch for it.
+        (format, operator, "2", 32, true),
+        (format, operator, "3", 32, false),
+    ] {
+        sim.state.format = format;
+        let command =
+            apply_command(sim.org, manifest("shop", tag, &[("web", 1, memory)], None), Ports::default());
+        sim.submit_by(actor, command).expect("applied");
+        sim.run(10);
+        let plan = node_plan(&sim.state, "test", node).expect("a plan");
+        let newest = plan.instances.values().max_by_key(|planned| planned.spec.release).expect("an instance");
+        assert_eq!(newest.spec.restricted_pull, is_restricted, "{tag} with {memory}");
+    }
+}

@@ -37,6 +37,10 @@ fn developer_can_use_only_world_accessible_layouts() {
     let index = cluster.dir().join("image/index.json");
     fs::set_permissions(&index, Permissions::from_mode(0o600)).expect("set");
     plan(&cluster, &developer, &image).executed().expect("open to all");
+    // A link could lead into a closed directory below the layout.
+    fs::rename(cluster.dir().join("image/blobs"), cluster.dir().join("image/moved")).expect("moved");
+    symlink("moved", cluster.dir().join("image/blobs")).expect("a link");
+    refused(plan(&cluster, &developer, &image), "is reached by a link");
 }
 
 #[test]

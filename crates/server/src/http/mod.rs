@@ -13,6 +13,7 @@
 pub(crate) mod confirmation;
 pub(crate) mod extract;
 pub(crate) mod guarded_action;
+pub(crate) mod image_access;
 pub(crate) mod image_resolver;
 mod inflight_requests;
 pub(crate) mod layers;

@@ -89,7 +89,8 @@ impl Drop for TestServer {
     }
 }
 
-/// A registry that has every image until it is switched off. References starting with `10.` are private.
+/// A registry that has every image until it is switched off. References starting with `10.` are private, and the
+/// layout `oci:/closed` is for operators.
 #[derive(Default)]
 pub struct Registry {
     pub off: AtomicBool,
@@ -103,7 +104,8 @@ fn images(registry: Arc<Registry>) -> Images {
         registry.requests.fetch_add(1, Ordering::SeqCst);
         let off = registry.off.load(Ordering::SeqCst);
         let silent = registry.silent.clone();
-        let inside = reference.starts_with("10.") && trust == Trust::Untrusted;
+        let inside = (reference.starts_with("10.") || reference.starts_with("oci:/closed"))
+            && trust == Trust::Untrusted;
         Box::pin(async move {
             if off {
                 return Err(Problem::new(Code::ImageUnavailable, "the registry is gone"));

@@ -505,6 +505,44 @@ async fn developer_cannot_set_host_path_or_endpoint() {
 }
 
 #[tokio::test]
+async fn volume_gives_nothing_of_a_closed_image() {
+    const CLOSED: &str = "oci:/closed:1";
+    let fixture = VolumeFixture::start().await;
+    fixture.report_data(ready()).await;
+    let api = &fixture.api;
+    let secret = api.create_token(TokenRole::Developer).await.secret;
+    let post = |path: &str, body: Value| {
+        let request = api.bare("POST", path).bearer_auth(&secret).request_id(api.id());
+        request.header("content-type", "application/json").body(body.to_string())
+    };
+    let refused = async |path: &str, body: Value| {
+        let (status, refusal) = problem(post(path, body)).await;
+        assert!(status == 403 && refusal.detail.contains("able to pull it"), "{path}: {refusal:?}");
+    };
+    let (apply, env) = ("/v1/orgs/main/apply", DATA.trim_end_matches("/volumes/data"));
+    let mounted = json!([{ "name": "data", "process": "web", "path": "/app", "size": "100Mi" }]);
+    let own = json!(shop_with("registry.test/own:1", mounted.clone()));
+    assert!(post(apply, own.clone()).fetch().await.status().is_success());
+
+    api.write(routes::APPLY, MAIN_ORG, &shop_with(CLOSED, json!([]))).await.expect("an owner may");
+    refused(&format!("{DATA}/attach"), json!({ "process": "web", "path": "/app" })).await;
+
+    api.write(routes::APPLY, MAIN_ORG, &shop_with(CLOSED, mounted.clone())).await.expect("an owner may");
+    for action in ["copy-out", "copy-in", "detach"] {
+        refused(&format!("{DATA}/{action}"), Value::Null).await;
+    }
+    refused(apply, own.clone()).await;
+    refused(&format!("{env}/deploy"), json!({ "image": "registry.test/own:2" })).await;
+    refused(&format!("{env}/rollback"), json!({ "release": "2" })).await;
+
+    api.write(routes::APPLY, MAIN_ORG, &shop_with(IMAGE, mounted)).await.expect("an owner may");
+    assert!(post(apply, own).fetch().await.status().is_success());
+    // A developer's own image needs no registry.
+    api.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
+    assert!(post(&format!("{DATA}/detach"), Value::Null).fetch().await.status().is_success());
+}
+
+#[tokio::test]
 async fn store_password_is_generated_once_and_survives_updates() {
     let fixture = VolumeFixture::start().await;
     let store = async || {

@@ -204,7 +204,8 @@ async fn run_command(
     };
     let context = &volume.context;
     let prepare = async {
-        let image = context.images.ensure_as(&spec.image, context.secrets.login(id, &spec)).await;
+        let (access, login) = (crate::image::Access::of(&spec), context.secrets.login(id, &spec));
+        let image = context.images.ensure_as(&spec.image, access, login).await;
         (image, context.secrets.ensure(id, &spec).await)
     };
     let (image, secrets) = cancel.run_until_cancelled(prepare).await.ok_or_else(|| not_run(&"cancelled"))?;

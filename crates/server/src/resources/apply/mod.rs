@@ -3,8 +3,8 @@
 pub(crate) mod diff;
 
 use super::{routes::ports, volumes};
-use crate::http::image_resolver;
 use crate::http::{Caller, Http, Path, Query, RawRequest, Result, Versioned, refused, submission, write};
+use crate::http::{image_access, image_resolver};
 use axum::{
     extract::State,
     response::{IntoResponse, Response},
@@ -40,6 +40,7 @@ pub(crate) async fn apply(
         check_volumes(&http, org, &request)?;
         let reference = request.manifest.image.reference.as_str();
         let image = image_resolver::resolve(&http, &caller, org, reference, request.digest.clone()).await?;
+        check_volume_images(&http, &caller, org, &request).await?;
         Ok(command(&http, org, request, image).await)
     });
     Ok(receipt.await?.into_response())
@@ -62,6 +63,7 @@ async fn plan(
     request.manifest = http.core.state().with_ceilings(org, &request.env, &request.manifest);
     check_volumes(http, org, &request)?;
     let image = image_resolver::resolve(http, caller, org, &request.manifest.image.reference, None).await?;
+    check_volume_images(http, caller, org, &request).await?;
     let (state, ports) = ports::for_manifest(http, &request.manifest).await;
     let mut ports = Ports { confirmed: request.take_ports.clone(), ..ports };
     let refusals = ports.refusals(&state, caller.actor(), &request.manifest);
@@ -108,6 +110,17 @@ pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> 
     let (state, (observed, _)) = (http.core.state(), http.core.observed());
     holdfast_domain::plan::check_volumes(&state, &observed, org, &request.env, &request.manifest)
         .map_err(|rejection| submission::would_be_refused(&rejection))
+}
+
+/// Refuses volumes that were last deployed with an image that the caller may not pull.
+pub(crate) async fn check_volume_images(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    request: &ApplyRequest,
+) -> Result<()> {
+    let Some(env) = existing_id(&http.core.state(), org, request) else { return Ok(()) };
+    image_access::check_manifest(http, caller, env, &request.manifest).await
 }
 
 /// Validates a manifest by itself, before a registry is asked.

@@ -8,13 +8,15 @@ use super::{
     deploys::{self, Snapshot},
     routes::ports,
 };
-use crate::http::{Caller, FromPath, PathParams, Read, Result, Write, image_resolver, missing, refused};
+use crate::http::{
+    Caller, FromPath, PathParams, Read, Result, Write, image_access, image_resolver, missing, refused,
+};
 use holdfast_api::{
     ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest,
     RollbackRequest, ScaleRequest,
 };
 use holdfast_domain::{
-    Command, DeployCommand, State,
+    Command, Context, DeployCommand, State,
     state::{Environment, InstanceState},
 };
 use holdfast_types::{EnvId, EventId, Name, OrgId, ReleaseId};
@@ -108,7 +110,20 @@ fn check_only_process(state: &State, env: &EnvironmentRef, process: &Name) -> Re
 /// `POST …/rollback`
 pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef) -> Result<Command> {
     let release = write.body.release.map(|text| release(&write.state, &env, &text)).transpose()?;
-    Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release, ports: ports::now(&write.http) }))
+    let command =
+        Command::Deploy(DeployCommand::Rollback { env: env.id, release, ports: ports::now(&write.http) });
+    // A release that is open to the caller must not get volumes that a closed image has had since.
+    let (now, actor) = (write.http.core.now(), write.caller.actor());
+    let context = Context { now, actor, judged: None, request: None, cause: None, random: 0 };
+    let to = holdfast_domain::decide(&write.state, &command, &context).ok().and_then(|it| it.done.release);
+    let (http, caller, to) = (&write.http, &write.caller, to.and_then(|id| write.state.releases.get(&id)));
+    if let Some(to) = to
+        && let Err(closed) = image_access::check_manifest(http, caller, env.id, &to.manifest).await
+        && image_access::check_release(http, caller, env.org, to).await.is_ok()
+    {
+        return Err(closed);
+    }
+    Ok(command)
 }
 
 /// A release of the environment by its id or number.
@@ -131,7 +146,9 @@ pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> 
     // The environment may have changed while the registry was asked.
     let state = write.http.core.state();
     let env = EnvironmentRef::find(&state, &write.caller, &write.path)?;
-    Ok(apply::command(&write.http, env.org, with_image(&state, &env, image)?, pinned).await)
+    let request = with_image(&state, &env, image)?;
+    apply::check_volume_images(&write.http, &write.caller, env.org, &request).await?;
+    Ok(apply::command(&write.http, env.org, request, pinned).await)
 }
 
 /// The current manifest with another image. The current scale is kept.

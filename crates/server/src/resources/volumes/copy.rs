@@ -11,7 +11,7 @@
 use super::VolumeRef;
 use crate::http::{
     Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
-    StreamPermit,
+    StreamPermit, image_access,
     layers::{audit::Attempt, forwarding},
     log_relay::AgentRequest,
     missing, refused, streams,
@@ -32,7 +32,7 @@ use holdfast_api::{
     Code, ServerAddress,
     copy::{self, CopyAsk, CopyQuery, Direction, Frame},
 };
-use holdfast_types::{NodeId, limits};
+use holdfast_types::{EnvId, Name, NodeId, limits};
 use std::convert::Infallible;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -46,6 +46,8 @@ const ASK: &str = "holdfast-ask";
 struct Copy {
     node: NodeId,
     node_name: String,
+    env: EnvId,
+    name: Name,
     ask: CopyAsk,
 }
 
@@ -62,6 +64,7 @@ pub(crate) async fn out(
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return copy.forward_to_agent(&http, by, &parts);
     }
+    image_access::check_volume(&http, &caller, copy.env, &copy.name).await?;
     let permit = http.streams.take()?;
     let pieces = copy.begin(&http, parts).await?;
     Ok(respond(Relayed { http, caller, stopping, pieces, _permit: permit }))
@@ -82,6 +85,7 @@ pub(crate) async fn into(
     if let Some(Forwarded { by }) = parts.extensions.get().copied() {
         return copy.forward_to_agent(&http, by, &parts);
     }
+    image_access::check_volume(&http, &caller, copy.env, &copy.name).await?;
     let _permit = http.streams.take()?;
     let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
     let answer = copy.begin(&http, parts).await?;
@@ -142,7 +146,7 @@ impl Copy {
         let CopyQuery { path, keep_owners } = query;
         let ask =
             CopyAsk { ask: http.log_relay.number(), volume, direction, path, keep_owners, server: None };
-        Ok(Self { node: record.node, node_name, ask })
+        Ok(Self { node: record.node, node_name, env: record.env, name: record.name.clone(), ask })
     }
 
     /// Sends the ask to the agent, and waits until it begins to answer.

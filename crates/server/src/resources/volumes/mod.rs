@@ -15,7 +15,9 @@ use super::{
     environments::EnvironmentRef,
     nodes,
 };
-use crate::http::{Caller, FromPath, Http, Order, PathParams, Read, Result, Write, missing, page, refused};
+use crate::http::{
+    Caller, FromPath, Http, Order, PathParams, Read, Result, Write, image_access, missing, page, refused,
+};
 use holdfast_api::{
     ApplyRequest, Code, Page, VolumeAttachRequest, VolumeGrowRequest, VolumeRequest, VolumeRow,
     VolumeTaskRequest, VolumesQuery,
@@ -168,6 +170,8 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     }
     let request = changed(&env, manifest)?;
     apply::check_volumes(&write.http, env.org, &request)?;
+    image_access::check_release(&write.http, &write.caller, env.org, release).await?;
+    apply::check_volume_images(&write.http, &write.caller, env.org, &request).await?;
     Ok(apply::command(&write.http, env.org, request, release.image.clone()).await)
 }
 
@@ -181,6 +185,7 @@ pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> 
     if manifest == *release.manifest && state.volumes.named(env.id, &name, replica).is_none() {
         return Err(no_volume(&env, &write.path));
     }
+    image_access::check_release(&write.http, &write.caller, env.org, release).await?;
     Ok(apply::command(&write.http, env.org, changed(&env, manifest)?, release.image.clone()).await)
 }
 

@@ -1,0 +1,65 @@
+//! Keeps an image from users who may not pull it, where a request does not name it.
+//!
+//! An empty volume is filled from the image, files in it may be run there, and `backup.verify` runs in the image that had
+//! it last. So a volume is as closed as the image that it was last deployed with.
+
+use super::{Caller, Http, Result, image_resolver};
+use holdfast_api::Code;
+use holdfast_domain::state::Release;
+use holdfast_oci::repository_of;
+use holdfast_types::{EnvId, Name, OrgId, manifest::Manifest};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Fails unless the caller may pull the image of a release. Its source is asked only if an operator made the release.
+pub(crate) async fn check_release(http: &Http, caller: &Caller, org: OrgId, release: &Release) -> Result<()> {
+    if release.is_restricted || image_resolver::is_unrestricted(http, caller) {
+        return Ok(());
+    }
+    let (reference, digest) = (&release.image.reference, Some(release.image.digest.clone()));
+    let Err(mut error) = image_resolver::resolve(http, caller, org, reference, digest).await else {
+        return Ok(());
+    };
+    let detail = format!(
+        "this could expose the image of release {}, so you must be able to pull it: {}",
+        release.number, error.problem.detail
+    );
+    if error.problem.code == Code::ImageUnavailable {
+        error.problem.detail = detail;
+        return Err(error);
+    }
+    Err(super::refused(Code::Forbidden, detail).with_hint("ask an owner, admin or operator to do it"))
+}
+
+/// Fails unless the caller may pull the image that a volume was last deployed with.
+pub(crate) async fn check_volume(http: &Http, caller: &Caller, env: EnvId, volume: &Name) -> Result<()> {
+    match last_release(http, env, volume) {
+        Some((org, release)) => check_release(http, caller, org, &release).await,
+        None => Ok(()),
+    }
+}
+
+/// The same for the volumes of a manifest whose own image the caller may pull.
+pub(crate) async fn check_manifest(
+    http: &Http,
+    caller: &Caller,
+    env: EnvId,
+    manifest: &Manifest,
+) -> Result<()> {
+    let (own, mut others) = (repository_of(&manifest.image.reference), BTreeMap::new());
+    for volume in &manifest.volumes {
+        let last = last_release(http, env, &volume.name);
+        if let Some((org, release)) = last.filter(|(_, it)| repository_of(&it.image.reference) != own) {
+            others.insert(release.number, (org, release));
+        }
+    }
+    for (org, release) in others.into_values() {
+        check_release(http, caller, org, &release).await?;
+    }
+    Ok(())
+}
+
+fn last_release(http: &Http, env: EnvId, volume: &Name) -> Option<(OrgId, Arc<Release>)> {
+    let state = http.core.state();
+    let id = state.envs.get(&env)?.volume_releases.get(volume)?;
+    Some((state.org_of(env)?, state.releases.get(id)?.clone()))
+}
