@@ -36,6 +36,8 @@ use std::{
 pub const NO_ORG: OrgId = OrgId::from_u128(0);
 /// Names in the uploaded certificates of one org.
 const UPLOADED_NAMES: usize = 1000;
+/// One developer's share of them, which binds once half are taken.
+const UPLOADED_NAMES_SHARE: usize = 100;
 /// A certificate expires soon in the last sixth of its lifetime, but not earlier than this before its end.
 const CERTIFICATE_WARNING: DurationMs = DurationMs::from_secs(30 * 24 * 3600);
 /// How long edges answer a challenge that is not withdrawn.
@@ -244,6 +246,18 @@ fn check_uploader(state: &State, actor: Actor, org: OrgId, facts: &Facts) -> Res
     }
 }
 
+/// Fails if an upload adds names beyond the share of its user or token.
+fn check_share(state: &State, actor: Actor, org: OrgId, names: &[HostPattern]) -> Result<(), Rejection> {
+    let by = state.holder_of(actor);
+    let own = state.certificates.uploaded.iter().filter(|((of, _), found)| *of == org && found.by == by);
+    let own: BTreeSet<&HostPattern> = own.map(|((_, name), _)| name).collect();
+    let added = names.iter().filter(|name| !own.contains(*name)).count();
+    if added == 0 {
+        return Ok(());
+    }
+    at_most("names in the uploaded certificates of one developer", own.len() + added, UPLOADED_NAMES_SHARE)
+}
+
 fn upload(
     state: &State,
     actor: Actor,
@@ -265,6 +279,9 @@ fn upload(
     if !may_change_all(state, actor, org) {
         names.iter().try_for_each(|name| check_deployer(state, actor, org, name))?;
         check_uploader(state, actor, org, &certificate.facts)?;
+        if count > UPLOADED_NAMES / 2 {
+            check_share(state, actor, org, names)?;
+        }
     }
     let names = match names.as_slice() {
         [first, _, _, _, ..] => format!("{first} and {} more names", names.len() - 1),

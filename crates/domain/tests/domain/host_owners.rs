@@ -201,6 +201,18 @@ fn certificate_is_replaced_by_uploader_or_operator() {
 }
 
 #[test]
+fn developer_cannot_use_up_uploaded_names() {
+    let mut sim = sim();
+    let [greedy, other] = [10, 11].map(|hash| token(&mut sim, hash, Role::Developer));
+    let names: Vec<String> = (0..500).map(|number| format!("n{number}.test")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    upload(&mut sim, greedy, &names).expect("half of all");
+    upload(&mut sim, greedy, &["more.test"]).expect_err("beyond its share");
+    upload(&mut sim, other, &["other.test"]).expect("within its share");
+    upload(&mut sim, greedy, &["n0.test"]).expect("no new name");
+}
+
+#[test]
 fn acme_certificate_is_replaced_by_who_routed_it() {
     let mut sim = sim();
     let [own, other] = [10, 11].map(|hash| token(&mut sim, hash, Role::Developer));

@@ -21,7 +21,7 @@ fn first(sim: &SimCluster) -> TokenId {
 }
 
 #[test]
-fn cannot_remove_last_owner_holder_of() {
+fn cannot_remove_last_owner_user_or_token() {
     let mut sim = SimCluster::new();
     let ann = sim.add_user("ann", Role::Owner);
     sim.ok(revoke(first(&sim)));

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 /// Fails unless the caller may pull the image of a release. Its source is asked only if an operator made the release.
 pub(crate) async fn check_release(http: &Http, caller: &Caller, org: OrgId, release: &Release) -> Result<()> {
-    if release.is_restricted || image_resolver::is_unrestricted(http, caller) {
+    if release.is_restricted || http.core.state().operates_cluster(caller.actor()) {
         return Ok(());
     }
     let (reference, digest) = (&release.image.reference, Some(release.image.digest.clone()));

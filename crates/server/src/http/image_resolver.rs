@@ -85,14 +85,10 @@ pub(crate) fn problem(error: &ResolveError) -> Problem {
     Problem::new(code, error.to_string()).with_path("image.ref")
 }
 
-/// Whether the caller may use what the machines can: their logins, closed layouts, and registries in their network.
-pub(crate) fn is_unrestricted(http: &Http, caller: &Caller) -> bool {
-    caller.may(Permission::Operate) && http.core.state().operates_cluster(caller.actor())
-}
-
 /// Whether a registry may have an internal address: operators allow it by deploying from it.
 pub(crate) fn trust(http: &Http, caller: &Caller, registry: &str) -> Trust {
-    if is_unrestricted(http, caller) || http.core.state().registries.contains(registry) {
+    let state = http.core.state();
+    if state.operates_cluster(caller.actor()) || state.registries.contains(registry) {
         Trust::Trusted
     } else {
         Trust::Untrusted
@@ -135,7 +131,7 @@ async fn login(http: &Http, caller: &Caller, org: OrgId, reference: &str) -> Res
             let opened = http.core.decrypt_login(org, &name, login).await;
             Login::User(opened.map_err(Problem::from)?)
         }
-        None if is_unrestricted(http, caller) => Login::Machine,
+        None if state.operates_cluster(caller.actor()) => Login::Machine,
         None => Login::None,
     })
 }
