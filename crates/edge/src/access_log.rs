@@ -1,7 +1,9 @@
 //! Sends access logs to the agents of instances ([`holdfast_types::access_log`]), without the control plane.
 //!
-//! A request never waits for its line. Each agent has a bounded queue, and a task while that has lines.
+//! A request never waits for its line. Each agent has a bounded queue, of which each instance has a share, and a task
+//! while that has lines.
 
+use holdfast_rt::share;
 use holdfast_types::{DurationMs, InstanceId, access_log, limits};
 use parking_lot::Mutex;
 use std::{
@@ -43,6 +45,10 @@ struct Queues {
 struct Batch {
     text: Vec<u8>,
     lines: u64,
+    /// The bytes of each instance in `text`.
+    bytes: HashMap<InstanceId, u64>,
+    /// An instance that has lost lines.
+    over_share: Option<InstanceId>,
 }
 
 impl AccessLog {
@@ -59,9 +65,12 @@ impl AccessLog {
         let batch = batches.entry(network).or_default();
         let before = batch.text.len();
         access_log::push(&mut batch.text, instance, line);
-        if batch.text.len() <= limits::ACCESS_LOG_BATCH_BYTES {
+        let (held, length) = (batch.bytes.entry(instance).or_default(), (batch.text.len() - before) as u64);
+        if *held + length <= share(*held, (limits::ACCESS_LOG_BATCH_BYTES - before) as u64) {
+            *held += length;
             batch.lines += 1;
         } else {
+            batch.over_share = Some(instance);
             batch.text.truncate(before);
             self.queues.drop_lines(1);
         }
@@ -93,6 +102,9 @@ impl Queues {
         let socket = access_log::socket(network);
         sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         while let Some(batch) = self.take(network) {
+            if let Some(instance) = batch.over_share {
+                tracing::warn!(%instance, "an instance has more access log lines than its share; some are dropped");
+            }
             let mut error = io::Error::from(io::ErrorKind::TimedOut);
             let attempts = async {
                 loop {
@@ -152,7 +164,9 @@ mod tests {
         let (log, line) = (AccessLog::new(), "x".repeat(1000));
         (0..3000).for_each(|_| log.write(ID, (address, 80).into(), &line));
         let overflow = log.dropped();
-        assert!((900..1100).contains(&overflow), "{overflow}");
+        assert!((1100..1300).contains(&overflow), "{overflow}");
+        log.write(InstanceId::from_u128(2), (address, 80).into(), &line);
+        assert_eq!(log.dropped(), overflow, "another instance has room");
         sleep(limits::ACCESS_LOG_SEND_INTERVAL.into()).await;
         let agent = UnixListener::bind(access_log::socket(access_log::node_network(address))).expect("free");
         // The first agent ends before it answers.
@@ -160,7 +174,7 @@ mod tests {
         let (mut edge, _) = agent.accept().await.expect("another one");
         let mut batch = String::new();
         edge.read_to_string(&mut batch).await.expect("a batch");
-        assert_eq!(access_log::entries(&batch).count() as u64, 3000 - overflow);
+        assert_eq!(access_log::entries(&batch).count() as u64, 3001 - overflow);
         edge.write_u32(7).await.expect("answered");
         log.senders.close();
         log.senders.wait().await;

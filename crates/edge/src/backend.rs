@@ -17,9 +17,10 @@
 
 use crate::{
     host_health::{self, Host},
-    http::pool::Pool,
+    http::{pool::Pool, shares},
     routing_table::{RouteCounters, Table},
 };
+use holdfast_rt::{ClientAddress, SharedPool};
 use holdfast_types::{
     DurationMs, InstanceId, RouteId,
     plan::{Backend, EdgePlan},
@@ -52,6 +53,8 @@ pub struct Backends {
     targets: BTreeMap<(InstanceId, SocketAddr), Arc<Target>>,
     hosts: BTreeMap<u64, Weak<Host>>,
     routes: BTreeMap<RouteId, Arc<RouteCounters>>,
+    /// By route and its `max_connections`.
+    requests: BTreeMap<(RouteId, u32), SharedPool<ClientAddress>>,
     /// Instances that have left the plan, in the order in which they left.
     retired: Vec<InstanceId>,
 }
@@ -74,6 +77,7 @@ impl Backends {
             targets: BTreeMap::new(),
             hosts: BTreeMap::new(),
             routes: BTreeMap::new(),
+            requests: BTreeMap::new(),
             retired: Vec::new(),
         }
     }
@@ -106,11 +110,19 @@ impl Backends {
         Arc::clone(self.routes.entry(route).or_default())
     }
 
+    /// The shares of this route's requests, the same ones as in earlier tables with this limit.
+    pub fn requests(&mut self, route: RouteId, limit: u32) -> SharedPool<ClientAddress> {
+        self.requests.entry((route, limit)).or_insert_with(|| shares::route_pool(limit)).clone()
+    }
+
     /// Forgets what the new table does not use. The counters of an instance are kept until
     /// [`METRICS_RETIRED_INSTANCES_MAX`] others have left after it, and while a connection to it is open.
     pub fn forget_unused(&mut self, plan: &EdgePlan, table: &Table) {
         let used: BTreeSet<InstanceId> = table.instances().collect();
         self.routes.retain(|route, _| plan.routes.contains_key(route));
+        self.requests.retain(|(id, limit), _| {
+            plan.routes.get(id).is_some_and(|route| route.http.max_connections == *limit)
+        });
         self.targets.retain(|_, target| Arc::strong_count(target) > 1);
         self.hosts.retain(|_, host| host.strong_count() > 0);
         self.retired.retain(|instance| !used.contains(instance));

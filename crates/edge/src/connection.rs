@@ -22,6 +22,7 @@ use crate::{
     relay::{Side, relay, reset},
     routing_table::{Named, Route, RouteCounters},
 };
+use holdfast_rt::ConnectionUsage;
 use holdfast_types::{DurationMs, HostName, limits, manifest::ProxyProtocol, proxy_header};
 use socket2::SockRef;
 use std::{
@@ -56,7 +57,7 @@ pub enum Outcome {
     ClientClosed,
     /// Relayed, and ended by the backend first.
     BackendClosed,
-    /// Over the limit of open connections.
+    /// Refused: all slots are taken, and its address or environment has the most.
     OverBound,
     /// The first bytes were not a valid ClientHello.
     NotTls,
@@ -82,11 +83,13 @@ pub enum Outcome {
     HttpClosed,
     /// Relayed, and reset because the host of its backend did not answer.
     HostSilent,
+    /// Closed to make room for another client or environment.
+    Evicted,
 }
 
 impl Outcome {
     /// All outcomes, in the order of the metrics.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::ClientClosed,
         Self::BackendClosed,
         Self::OverBound,
@@ -102,6 +105,7 @@ impl Outcome {
         Self::HandshakeFailed,
         Self::HttpClosed,
         Self::HostSilent,
+        Self::Evicted,
     ];
 
     /// The value in the metrics.
@@ -122,6 +126,7 @@ impl Outcome {
             Self::HandshakeFailed => "handshake_failed",
             Self::HttpClosed => "http_closed",
             Self::HostSilent => "host_silent",
+            Self::Evicted => "evicted",
         }
     }
 }
@@ -149,11 +154,27 @@ struct Connected {
     route: Arc<RouteCounters>,
 }
 
+/// One end of a relayed connection. An eviction resets it, so that truncated data does not look complete.
+struct End<'a>(TcpStream, &'a ConnectionUsage);
+
+impl Drop for End<'_> {
+    fn drop(&mut self) {
+        if self.1.is_evicted() {
+            reset(&self.0);
+        }
+    }
+}
+
 /// Serves one accepted connection until it ends.
-pub async fn serve(shared: &Arc<Shared>, source: Source, mut client: TcpStream) -> Outcome {
+pub async fn serve(
+    shared: &Arc<Shared>,
+    source: Source,
+    mut client: TcpStream,
+    usage: &Arc<ConnectionUsage>,
+) -> Outcome {
     // The futures of HTTP are boxed, so that other connections do not have their size.
     let hello = match source {
-        Source::Http => return Box::pin(http::serve_plain(shared, client)).await,
+        Source::Http => return Box::pin(http::serve_plain(shared, client, usage)).await,
         Source::Tcp(_) => None,
         Source::Tls => match timeout(shared.config.hello_wait, read_hello(&mut client)).await {
             Err(_) => return Outcome::HelloTooSlow,
@@ -165,15 +186,23 @@ pub async fn serve(shared: &Arc<Shared>, source: Source, mut client: TcpStream) 
         && shared.console.has_name(&hello.name)
         && !is_validation(shared, hello)
     {
-        return Box::pin(console::pass_through(shared, client, &hello.bytes)).await;
+        return Box::pin(console::pass_through(shared, client, usage, &hello.bytes)).await;
     }
     // Held until the connection is counted as open: `acked_means_unused` depends on it.
     let table = shared.active.table();
     let named = match (&hello, source) {
         (Some(hello), _) if is_validation(shared, hello) => None,
         (Some(hello), _) => match table.by_name(&hello.name) {
-            Some(Named::Passthrough(route)) => Some(route),
-            Some(Named::Http(_)) if !hello.is_postgres => None,
+            Some(Named::Passthrough(route)) => {
+                usage.set_env(route.env);
+                Some(route)
+            }
+            Some(Named::Http(paths)) if !hello.is_postgres => {
+                if let Some(route) = paths.shortest() {
+                    usage.set_env(route.env);
+                }
+                None
+            }
             _ => return Outcome::NoRoute,
         },
         (None, Source::Tcp(port)) => table.by_port(port),
@@ -182,14 +211,14 @@ pub async fn serve(shared: &Arc<Shared>, source: Source, mut client: TcpStream) 
     let Some(route) = named else {
         drop(table);
         let Some(Hello { name, bytes, .. }) = hello else { return Outcome::NoRoute };
-        return Box::pin(http::serve_tls(shared, client, name, bytes)).await;
+        return Box::pin(http::serve_tls(shared, client, usage, name, bytes)).await;
     };
     let connected = connect_any(shared, route, hello.is_some()).await;
     let counter = if connected.is_ok() { &route.counters.carried } else { &route.counters.closed };
     counter.fetch_add(1, Relaxed);
     drop(table);
     match connected {
-        Ok(backend) => pass_through(shared, client, backend, hello).await,
+        Ok(backend) => pass_through(shared, client, usage, backend, hello).await,
         Err(outcome) => outcome,
     }
 }
@@ -202,7 +231,8 @@ fn is_validation(shared: &Shared, hello: &Hello) -> bool {
 
 async fn pass_through(
     shared: &Shared,
-    mut client: TcpStream,
+    client: TcpStream,
+    usage: &ConnectionUsage,
     mut backend: Connected,
     hello: Option<Hello>,
 ) -> Outcome {
@@ -226,9 +256,10 @@ async fn pass_through(
         first_bytes = if first_bytes.is_empty() { hello.bytes } else { [first_bytes, hello.bytes].concat() };
     }
     let (wait, speakers) = (shared.config.half_closed_wait, &backend.route.first_speakers);
+    let (mut front, mut back) = (End(client, usage), End(backend.stream, usage));
     let ended_by = tokio::select! {
         biased;
-        side = relay(&mut client, &mut backend.stream, first_bytes, wait, |side| speakers.note(side)) => Some(side),
+        side = relay(&mut front.0, &mut back.0, first_bytes, wait, usage, |side| speakers.note(side)) => Some(side),
         () = &mut backend.lost => None,
     };
     match ended_by {
@@ -239,8 +270,8 @@ async fn pass_through(
         }
         None => {
             // A truncated response must not look complete, and unsent data must not arrive when the host returns.
-            reset(&client);
-            reset(&backend.stream);
+            reset(&front.0);
+            reset(&back.0);
             Outcome::HostSilent
         }
     }

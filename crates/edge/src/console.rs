@@ -4,10 +4,9 @@
 
 use crate::{connection::Outcome, edge::Shared, listener, relay::Side};
 use holdfast_api::ServerAddress;
-use holdfast_rt::SharedPool;
+use holdfast_rt::{ClientAddress, ConnectionUsage, SharedPool};
 use holdfast_types::{HostName, proxy_header};
 use parking_lot::RwLock;
-use std::net::{IpAddr, Ipv6Addr};
 use tokio::{net::TcpStream, time::timeout};
 
 /// Connections that one edge passes to servers, which need most of theirs for nodes.
@@ -19,7 +18,7 @@ pub struct Console {
     host: RwLock<Option<HostName>>,
     /// Hosts and ports. They are tried in order, since a session exists on one server only.
     servers: RwLock<Vec<(String, u16)>>,
-    slots: SharedPool<IpAddr>,
+    slots: SharedPool<ClientAddress>,
 }
 
 impl Default for Console {
@@ -48,9 +47,14 @@ impl Console {
 }
 
 /// Relays a connection, of which `hello` was read already, to the first server that accepts it.
-pub async fn pass_through(shared: &Shared, mut client: TcpStream, hello: &[u8]) -> Outcome {
+pub async fn pass_through(
+    shared: &Shared,
+    mut client: TcpStream,
+    usage: &ConnectionUsage,
+    hello: &[u8],
+) -> Outcome {
     let (Ok(from), Ok(to)) = (client.peer_addr(), client.local_addr()) else { return Outcome::ClientLeft };
-    let Ok(_slot) = shared.console.slots.try_take(network(from.ip())) else { return Outcome::OverBound };
+    let Ok(_slot) = shared.console.slots.try_take(from.ip().into()) else { return Outcome::OverBound };
     let servers = shared.console.servers.read().clone();
     for (host, port) in servers {
         let connected = timeout(shared.config.connect_wait, TcpStream::connect((host.as_str(), port))).await;
@@ -59,20 +63,12 @@ pub async fn pass_through(shared: &Shared, mut client: TcpStream, hello: &[u8]) 
         listener::set_keepalive(&server);
         let first_bytes = [&proxy_header::header(from, to)[..], hello].concat();
         let wait = shared.config.half_closed_wait;
-        return match crate::relay::relay(&mut client, &mut server, first_bytes, wait, |_| ()).await {
+        return match crate::relay::relay(&mut client, &mut server, first_bytes, wait, usage, |_| ()).await {
             Side::Client => Outcome::ClientClosed,
             Side::Backend => Outcome::BackendClosed,
         };
     }
     Outcome::BackendsFailed
-}
-
-/// An IPv6 /64 is one client.
-fn network(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(six) => Ipv6Addr::from(u128::from(six) & !u128::from(u64::MAX)).into(),
-        four @ IpAddr::V4(_) => four,
-    }
 }
 
 fn host_and_port(url: &str) -> Option<(String, u16)> {

@@ -8,14 +8,16 @@ use crate::{
     connection::Source,
     console::Console,
     control_link::ControlLink,
-    host_health, listener,
+    host_health,
+    http::shares::{self, Streams},
+    listener,
     metrics::{self, Meter},
     plan_follower::{self, Follower},
     plan_store::{self, PlanStore},
     ports::Ports,
     signal::{RaiseOnDrop, Signal},
 };
-use holdfast_rt::{Disk, OsRandom, Random, SimRandom};
+use holdfast_rt::{ConnectionPool, Disk, OsRandom, Random, SimRandom};
 use holdfast_types::{DurationMs, Generation, limits};
 use parking_lot::Mutex;
 use std::{
@@ -26,11 +28,7 @@ use std::{
     sync::{Arc, OnceLock},
     time::Duration,
 };
-use tokio::{
-    net::TcpListener,
-    sync::{Notify, Semaphore},
-    time::timeout,
-};
+use tokio::{net::TcpListener, sync::Notify, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// How long a client may take to send its ClientHello.
@@ -63,7 +61,7 @@ pub struct Config {
     pub metrics: Option<SocketAddr>,
     /// The ports of known servers: no route gets one of them, nor one that the edge itself uses.
     pub servers: BTreeSet<u16>,
-    /// The maximum of open connections. Further ones are accepted and closed.
+    /// The maximum of open connections. For each further one, one of the largest holder is closed.
     pub max_connections: usize,
     /// The timeout for the whole ClientHello.
     pub hello_wait: Duration,
@@ -129,8 +127,9 @@ pub(crate) struct Shared {
     pub config: Config,
     pub active: ActiveTable,
     pub meter: Meter,
-    /// One permit for each connection that may still be opened.
-    pub free_slots: Arc<Semaphore>,
+    /// The slots of clients' connections.
+    pub slots: ConnectionPool,
+    pub streams: Streams,
     pub connections: TaskTracker,
     /// The tasks that accept connections. Each may add connections until it has ended.
     pub acceptors: TaskTracker,
@@ -149,18 +148,6 @@ pub(crate) struct Shared {
     /// Request ids must differ, and need not be secret.
     pub request_ids: SimRandom,
     pub access_log: AccessLog,
-}
-
-impl Shared {
-    /// Whether most of the allowed connections are open.
-    pub fn is_near_connection_limit(&self) -> bool {
-        self.free_slots.available_permits() < self.config.max_connections / 8
-    }
-
-    /// The number of open connections.
-    pub fn open_connections(&self) -> usize {
-        self.config.max_connections - self.free_slots.available_permits()
-    }
 }
 
 /// An edge that is ready to run.
@@ -203,7 +190,8 @@ impl Edge {
         let shared = Arc::new(Shared {
             active: ActiveTable::new(),
             meter: Meter::default(),
-            free_slots: Arc::new(Semaphore::new(config.max_connections)),
+            slots: ConnectionPool::new("edge connections", config.max_connections),
+            streams: Streams::new(config.max_connections),
             connections: TaskTracker::new(),
             acceptors: TaskTracker::new(),
             abort: Signal::default(),
@@ -280,10 +268,11 @@ async fn tick() {
     }
 }
 
-/// Raises the limit of open files, as far as the machine allows: each connection needs two.
+/// Raises the limit of open files, as far as the machine allows: each connection needs two, and each further
+/// HTTP/2 stream may need one.
 fn raise_open_files(connections: usize) {
     let needed = 2 * connections + OTHER_DESCRIPTORS;
-    let allowed = holdfast_rt::open_files(needed);
+    let allowed = holdfast_rt::open_files(needed + shares::streams_max(connections));
     if allowed < needed {
         tracing::warn!(
             needed,
@@ -327,7 +316,7 @@ impl Handle {
 
     /// The number of open connections.
     pub fn open_connections(&self) -> usize {
-        self.0.open_connections()
+        self.0.slots.used()
     }
 
     /// The metrics as Prometheus text.

@@ -10,7 +10,9 @@ use crate::{
 use holdfast_rt::{Backoff, jittered};
 use holdfast_types::limits;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-use std::{future::poll_fn, io, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn, io, mem::MaybeUninit, net::SocketAddr, os::fd::AsRawFd, sync::Arc, time::Duration,
+};
 use tokio::{
     io::unix::AsyncFd,
     net::{TcpListener, TcpStream},
@@ -93,8 +95,8 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener, source: Source, 
         defer_accept(listener.get_ref());
     }
     let accept_one = || {
-        let (socket, _) = listener.get_ref().accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)?;
-        TcpStream::from_std(socket.into()).map(|stream| serve(&shared, source, stream))
+        let (socket, from) = listener.get_ref().accept4(libc::SOCK_NONBLOCK | libc::SOCK_CLOEXEC)?;
+        serve(&shared, source, socket, from.as_socket().ok_or(io::ErrorKind::ConnectionAborted)?)
     };
     let until_stop = async {
         while let Ok(mut ready) = poll_fn(|context| listener.poll_read_ready(context)).await {
@@ -137,23 +139,34 @@ fn has_backlog(listener: &Socket) -> bool {
     unsafe { libc::poll(&raw mut poll_fd, 1, 0) != 0 }
 }
 
-fn serve(shared: &Arc<Shared>, source: Source, stream: TcpStream) {
+/// Starts the task of a connection, or closes it. Refusing must cost the edge less than connecting costs the client, so
+/// it comes before the runtime knows the socket.
+fn serve(shared: &Arc<Shared>, source: Source, socket: Socket, from: SocketAddr) -> io::Result<()> {
     shared.meter.accepted(source);
-    let Ok(permit) = Arc::clone(&shared.free_slots).try_acquire_owned() else {
-        shared.meter.ended(Outcome::OverBound);
-        return;
+    let env = match source {
+        Source::Tcp(port) => shared.active.table().by_port(port).map(|route| route.env),
+        Source::Tls | Source::Http => None,
     };
+    // Behind a load balancer, clients that speak have the same address as silent ones.
+    let has_sent = || socket.peek(&mut [MaybeUninit::uninit()]).is_ok_and(|count| count > 0);
+    let Some(permit) = shared.slots.admit(from.ip().into(), env, has_sent) else {
+        shared.meter.ended(Outcome::OverBound);
+        return Ok(());
+    };
+    let stream = TcpStream::from_std(socket.into())?;
     let owned = Arc::clone(shared);
     shared.connections.spawn(async move {
         let shared = owned;
         let outcome = tokio::select! {
             biased;
-            outcome = connection::serve(&shared, source, stream) => outcome,
+            outcome = connection::serve(&shared, source, stream, permit.usage()) => outcome,
+            () = permit.evicted() => Outcome::Evicted,
             () = shared.abort.raised() => Outcome::Stopped,
         };
         drop(permit);
         shared.meter.ended(outcome);
     });
+    Ok(())
 }
 
 /// Whether an accept failed because that client had already left; see accept(2).

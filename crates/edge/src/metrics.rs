@@ -11,8 +11,8 @@ use crate::{
     listener,
     routing_table::{Route, Table},
 };
-use holdfast_rt::metrics::Page;
-use holdfast_types::manifest::RouteMode;
+use holdfast_rt::{metrics::Page, share};
+use holdfast_types::{RouteId, manifest::RouteMode};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -41,8 +41,8 @@ pub struct Meter {
     accepted_http: AtomicU64,
     /// Requests that got no route, by the places of their status in [`REFUSALS`].
     refused: [AtomicU64; REFUSALS.len()],
-    /// The second of the last report of a failed request, and the reports in that second.
-    reports: Mutex<(u64, u64)>,
+    /// The second of the last report of a failed request, and the routes of the reports in that second.
+    reports: Mutex<(u64, Vec<RouteId>)>,
     ended: [AtomicU64; Outcome::ALL.len()],
     /// How often a host fell silent.
     pub host_ejections: AtomicU64,
@@ -78,11 +78,17 @@ impl Meter {
         }
     }
 
-    /// Whether one more failed request may be written to the log.
-    pub fn may_report(&self, now_ms: u64) -> bool {
+    /// Whether one more failed request of a route may be written to the log.
+    pub fn may_report(&self, route: RouteId, now_ms: u64) -> bool {
         let mut reports = self.reports.lock();
-        *reports = (now_ms / 1000, if reports.0 == now_ms / 1000 { reports.1 + 1 } else { 1 });
-        reports.1 <= HTTP_ERROR_LOGS_PER_SECOND
+        let (second, routes) = &mut *reports;
+        if std::mem::replace(second, now_ms / 1000) != now_ms / 1000 {
+            routes.clear();
+        }
+        let held = routes.iter().filter(|other| **other == route).count() as u64;
+        let may = held < share(held, HTTP_ERROR_LOGS_PER_SECOND - routes.len() as u64);
+        routes.extend(may.then_some(route));
+        may
     }
 
     /// Counts a connection that has ended.
@@ -119,8 +125,13 @@ pub fn render(shared: &Shared) -> String {
     let ended = Outcome::ALL.map(|outcome| (outcome.as_str(), meter.count(outcome)));
     page.by("connections_total", "counter", "Closed connections, by result.", "result", ended);
     let table = shared.active.table();
-    page.gauge("open_connections", "Connections being served.", shared.open_connections());
+    page.gauge("open_connections", "Connections being served.", shared.slots.used());
     page.gauge("max_connections", "Limit on open_connections.", shared.config.max_connections);
+    page.head("crowded_by", "gauge", "The client and environment that lose connections if the edge is full.");
+    if let Some((address, env)) = shared.slots.crowded_by() {
+        let (address, env) = (address.to_string(), env.map(|env| env.to_string()).unwrap_or_default());
+        page.line("crowded_by", &[("address", address.as_str()), ("env", env.as_str())], 1);
+    }
     page.gauge("plan_generation", "Generation of the active plan.", table.generation);
     page.gauge("plan_routes", "Routes in effect.", table.route_count());
     let help = "Latest plan generation for which no connection uses an older plan.";

@@ -13,6 +13,7 @@
 
 use crate::listener::{KEEPALIVE_IDLE, set_keepalive};
 use futures_util::FutureExt;
+use holdfast_rt::ConnectionUsage;
 use std::{
     cell::RefCell,
     future::poll_fn,
@@ -60,8 +61,11 @@ pub async fn relay(
     backend: &mut TcpStream,
     first_bytes: Vec<u8>,
     half_closed_wait: Duration,
+    usage: &ConnectionUsage,
     on_first_data: impl FnOnce(Side),
 ) -> Side {
+    // A PROXY header or a ClientHello does not end the client's silence.
+    let first_length = first_bytes.len() as u64;
     let mut relay = Relay {
         up: Direction::new(Side::Client, first_bytes),
         down: Direction::new(Side::Backend, Vec::new()),
@@ -74,6 +78,9 @@ pub async fn relay(
     let mut on_first_data = Some(on_first_data);
     poll_fn(|context| {
         let polled = relay.poll(context, client, backend);
+        if relay.up.carried > first_length && !usage.has_spoken() {
+            usage.begin_request();
+        }
         // If both have sent, the backend's data was read before it got the client's.
         if let Some(speaker) = [&relay.down, &relay.up].into_iter().find(|direction| direction.carried > 0)
             && let Some(callback) = on_first_data.take()

@@ -13,7 +13,7 @@ use crate::{
     load_balancer::FirstSpeakers,
     ports::Reserved,
 };
-use holdfast_rt::metrics::Histogram;
+use holdfast_rt::{ClientAddress, SharedPool, metrics::Histogram};
 use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
     manifest::{HttpOptions, HttpVersion, ProxyProtocol},
@@ -70,6 +70,11 @@ impl Paths {
         self.0.iter().find(|(prefix, _)| prefix.matches(path)).map(|(_, route)| &**route)
     }
 
+    /// The route with the shortest prefix.
+    pub fn shortest(&self) -> Option<&Route> {
+        self.0.last().map(|(_, route)| &**route)
+    }
+
     /// Whether the path of a request matters.
     pub fn has_prefixes(&self) -> bool {
         self.0.first().is_some_and(|(longest, _)| !longest.is_root())
@@ -81,6 +86,8 @@ impl Paths {
 pub struct Route {
     /// Its id.
     pub id: RouteId,
+    /// Its environment.
+    pub env: EnvId,
     /// What it matches.
     pub matches: RouteMatch,
     /// For an HTTP route: its limits and options.
@@ -89,6 +96,8 @@ pub struct Route {
     pub backends: Vec<RouteBackend>,
     /// Its counters, shared with earlier and later tables.
     pub counters: Arc<RouteCounters>,
+    /// For an HTTP route: the upper half of its `max_connections`; see [`crate::http::shares`].
+    pub requests: SharedPool<ClientAddress>,
 }
 
 /// The counters of one route.
@@ -239,7 +248,17 @@ impl Table {
             };
             let own = own.into_iter().map(of_route).collect();
             let (matches, counters) = (route.matches.clone(), backends.route(*id));
-            table.insert(Arc::new(Route { id: *id, matches, options: route.http, backends: own, counters }));
+            let (env, options) = (route.env, route.http);
+            let requests = backends.requests(*id, options.max_connections);
+            table.insert(Arc::new(Route {
+                id: *id,
+                env,
+                matches,
+                options,
+                backends: own,
+                counters,
+                requests,
+            }));
         }
         table
     }

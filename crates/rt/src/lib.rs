@@ -5,7 +5,7 @@
 //!
 //! Two shared utilities build on the disk: [`replace_file`], which survives a crash at any instruction, and [`Slot`], a
 //! checksummed file that keeps its previous content. [`Failpoint`] lets a test kill the process.
-//! [`SharedPool`] gives each tenant a share of a limited number of slots.
+//! [`SharedPool`] gives each tenant a share of a limited number of slots, and [`ConnectionPool`] of connections.
 
 mod atomic_replace;
 mod backoff;
@@ -33,7 +33,10 @@ pub use disk::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
 pub use random::{OsRandom, Random, SimRandom};
 pub use real_disk::{RealDisk, open_files};
 pub use sealing_key::SealingKey;
-pub use shares::{OverShare, Permit, SharedPool, share};
+pub use shares::{
+    ClientAddress, ConnectionPermit, ConnectionPool, ConnectionUsage, DualPool, OverShare, Permit,
+    SharedPool, share,
+};
 pub use sim_disk::{Fault, SimDisk};
 pub use sim_tasks::{Process, SimTaskSpawner, SimTasks};
 pub use slot::{Fallback, Loaded, Slot, SlotError};

@@ -5,15 +5,21 @@
 //! it holds less than a multiple of what is still free. So one holder can use most of the pool, and some always remains
 //! for the others.
 
+mod connections;
+
+pub use connections::{ConnectionPermit, ConnectionPool, ConnectionUsage};
+
 use std::{
     collections::HashMap,
-    fmt::Display,
+    fmt::{self, Display},
     hash::Hash,
+    net::{IpAddr, Ipv6Addr},
     pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 use tokio::sync::Notify;
 
+use holdfast_types::quota::SHARE_FACTOR;
 pub use holdfast_types::quota::share;
 
 /// A number of slots with a share per holder `K`. Clones are the same pool.
@@ -108,6 +114,53 @@ impl<K: Clone + Eq + Hash + Display> SharedPool<K> {
     }
 }
 
+/// Slots whose users count for two holders, such as a user and its org. The share of `B` is a little larger than that
+/// of `A`, so that one `A` does not use up the share of a `B` that others have in common with it.
+#[derive(Debug)]
+pub struct DualPool<A, B>(SharedPool<A>, SharedPool<B>);
+
+impl<A: Clone + Eq + Hash + Display, B: Clone + Eq + Hash + Display> DualPool<A, B> {
+    /// See [`SharedPool::new`]. Alone, a `B` gets 17 of 18 slots.
+    pub fn new(name: &'static str, size: usize) -> Self {
+        let more = size.div_ceil(2 * SHARE_FACTOR as usize);
+        Self(SharedPool::new(name, size), SharedPool::new(name, size + more))
+    }
+
+    /// Takes a slot.
+    ///
+    /// # Errors
+    /// See [`SharedPool::try_take`].
+    pub fn try_take(&self, first: A, second: B) -> Result<(Permit<A>, Permit<B>), OverShare> {
+        let first = self.0.try_take(first)?;
+        let second = self.1.try_take(second).map_err(|over| OverShare { size: self.0.0.size, ..over })?;
+        Ok((first, second))
+    }
+
+    /// The slots that are taken.
+    pub fn used(&self) -> u64 {
+        self.0.used()
+    }
+}
+
+/// A client as the holder of a share: an IPv4 address, or the /64 of an IPv6 address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClientAddress(IpAddr);
+
+impl From<IpAddr> for ClientAddress {
+    fn from(address: IpAddr) -> Self {
+        Self(match address.to_canonical() {
+            IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX)).into(),
+            v4 => v4,
+        })
+    }
+}
+
+impl Display for ClientAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.0, if self.0.is_ipv6() { "/64" } else { "" })
+    }
+}
+
 impl<K> Pool<K> {
     fn usage(&self) -> MutexGuard<'_, Usage<K>> {
         self.usage.lock().unwrap_or_else(PoisonError::into_inner)
@@ -156,5 +209,23 @@ mod tests {
         drop(pool.take("modest").await);
         held.pop();
         waiting.await;
+    }
+
+    #[test]
+    fn many_users_of_one_org_leave_room_for_another_org() {
+        let pool = DualPool::new("slots", 144);
+        let take_all = |user: u32, org: &'static str| -> Vec<_> {
+            std::iter::from_fn(|| pool.try_take(user, org).ok()).collect()
+        };
+        let held = [take_all(1, "big"), take_all(2, "big"), take_all(3, "big"), take_all(4, "small")];
+        assert_eq!(held.each_ref().map(Vec::len), [128, 8, 0, 7]);
+        assert_eq!(pool.try_take(3, "big").unwrap_err().to_string(), "too many slots: big has 136 of 144");
+    }
+
+    #[test]
+    fn ipv6_prefix_is_one_client_and_mapped_ipv4_is_ipv4() {
+        let of = |text: &str| ClientAddress::from(text.parse::<IpAddr>().unwrap()).to_string();
+        assert_eq!(of("2001:db8:0:1:ffff::1"), "2001:db8:0:1::/64");
+        assert_eq!(of("::ffff:192.0.2.1"), "192.0.2.1");
     }
 }

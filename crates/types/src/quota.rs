@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, fmt};
 
 /// A holder may have this many times what remains free: alone, eight ninths of the pool.
-const SHARE_FACTOR: u64 = 8;
+pub const SHARE_FACTOR: u64 = 8;
 
 /// The most that a holder may have, if it has `held` units of a pool of which `free` are unused.
 pub const fn share(held: u64, free: u64) -> u64 {

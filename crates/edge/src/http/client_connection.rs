@@ -2,6 +2,7 @@
 
 use super::{HTTP_HEAD_BYTES, headers::Origin, upgrade::Tunnel};
 use crate::edge::Shared;
+use holdfast_rt::ConnectionUsage;
 use holdfast_types::HostName;
 use parking_lot::Mutex;
 use std::{
@@ -10,7 +11,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicU32, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
 };
@@ -28,9 +29,8 @@ pub struct Client {
     pub server_name: Option<HostName>,
     /// The origin of its last request. Most connections have only one.
     pub origin: Mutex<Option<Arc<Origin>>>,
-    /// Requests in progress.
-    requests: AtomicU32,
-    had_request: AtomicBool,
+    /// Its requests and its environment, which decide whether it keeps its slot in a full edge.
+    pub usage: Arc<ConnectionUsage>,
     /// Changes whenever the connection makes progress.
     activity: AtomicU32,
     /// What was read of the next HTTP/1 request.
@@ -44,11 +44,18 @@ pub struct InProgress {
     pub client: Arc<Client>,
     /// Over HTTP/1: its first bytes as they were sent, unless it was pipelined.
     pub raw_head: Vec<u8>,
+    /// Whether its connection had another request in progress.
+    pub is_parallel: bool,
 }
 
 impl Client {
     /// `None` if the client has already left.
-    pub fn new(shared: &Arc<Shared>, stream: &TcpStream, server_name: Option<HostName>) -> Option<Arc<Self>> {
+    pub fn new(
+        shared: &Arc<Shared>,
+        stream: &TcpStream,
+        usage: &Arc<ConnectionUsage>,
+        server_name: Option<HostName>,
+    ) -> Option<Arc<Self>> {
         // The kernel ends the connection if the client accepts no data for so long.
         socket2::SockRef::from(stream).set_tcp_user_timeout(Some(shared.config.send_wait)).ok()?;
         Some(Arc::new(Self {
@@ -56,8 +63,7 @@ impl Client {
             address: stream.peer_addr().ok()?.ip().to_canonical(),
             server_name,
             origin: Mutex::default(),
-            requests: AtomicU32::new(0),
-            had_request: AtomicBool::new(false),
+            usage: Arc::clone(usage),
             activity: AtomicU32::new(0),
             head: Mutex::default(),
             tunnel: Mutex::default(),
@@ -66,19 +72,13 @@ impl Client {
 
     /// Counts a request whose head has been read.
     pub fn begin_request(self: &Arc<Self>) -> InProgress {
-        self.requests.fetch_add(1, Relaxed);
-        self.had_request.store(true, Relaxed);
-        InProgress { client: Arc::clone(self), raw_head: std::mem::take(&mut self.head.lock()) }
-    }
-
-    /// Whether a request is in progress.
-    pub fn is_busy(&self) -> bool {
-        self.requests.load(Relaxed) > 0
+        let is_parallel = self.usage.begin_request() > 0;
+        InProgress { client: Arc::clone(self), raw_head: std::mem::take(&mut self.head.lock()), is_parallel }
     }
 
     /// Whether the client has sent no request yet, or only a part of its next one's head.
     pub fn is_due(&self) -> bool {
-        !self.had_request.load(Relaxed) || !self.head.lock().is_empty()
+        !self.usage.has_spoken() || !self.head.lock().is_empty()
     }
 
     /// A number that changes whenever the connection makes progress.
@@ -102,7 +102,7 @@ impl Client {
 
     /// Of a head only the first bytes count as progress: the timeout is for all of it.
     fn note_read(&self, bytes: &[u8]) {
-        if self.is_busy() {
+        if self.usage.is_busy() {
             return self.note_progress();
         }
         let mut head = self.head.lock();
@@ -118,7 +118,7 @@ impl Client {
 
 impl Drop for InProgress {
     fn drop(&mut self) {
-        self.client.requests.fetch_sub(1, Relaxed);
+        self.client.usage.end_request();
         self.client.note_progress();
     }
 }
@@ -169,7 +169,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientIo<S> {
     ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices));
         // Answers to the pings of a client without a request are no progress.
-        if self.client.had_request.load(Relaxed) {
+        if self.client.usage.has_spoken() {
             self.client.note_progress();
         }
         Poll::Ready(written)

@@ -1,6 +1,11 @@
 //! One request of a route from its head to the end of its response: what it holds, and what is recorded of it.
 
-use super::{body::UploadHandle, client_connection::InProgress, headers::Origin};
+use super::{
+    body::UploadHandle,
+    client_connection::InProgress,
+    headers::Origin,
+    shares::{self, Shares},
+};
 use crate::{
     backend::{OpenConnection, Target},
     routing_table::{Route, RouteCounters},
@@ -33,8 +38,8 @@ pub struct Exchange {
     pub upload: Option<UploadHandle>,
     /// The bytes of the response body so far.
     pub bytes: u64,
-    /// Whether its route had too many requests before it.
-    pub is_over_limit: bool,
+    /// `None` if its route, its client or its environment had too many requests before it.
+    pub shares: Option<Shares>,
     route: RouteId,
     counters: Arc<RouteCounters>,
     status: Option<StatusCode>,
@@ -71,20 +76,28 @@ impl Exchange {
                 sender: format!("\"{referer}\" \"{agent}\""),
             })
         });
-        Box::new(Self {
+        request.client.usage.set_env(route.env);
+        let shares = (others < route.options.max_connections).then(|| shares::take(&request, route, others));
+        let mut exchange = Box::new(Self {
             request,
             id,
             options: route.options,
             started: Instant::now(),
             upload: None,
             bytes: 0,
-            is_over_limit: others >= route.options.max_connections,
+            shares: None,
             route: route.id,
             counters: Arc::clone(&route.counters),
             status: None,
             open: None,
             log,
-        })
+        });
+        match shares {
+            Some(Ok(shares)) => exchange.shares = Some(shares),
+            Some(Err(over)) => exchange.report(&over),
+            None => {}
+        }
+        exchange
     }
 
     /// Its route.
@@ -117,7 +130,7 @@ impl Exchange {
     /// Writes to the edge's log why the request failed, with the id that its client is shown.
     pub fn report(&self, error: &dyn Display) {
         let shared = &self.request.client.shared;
-        if shared.meter.may_report(shared.active.now_ms()) {
+        if shared.meter.may_report(self.route, shared.active.now_ms()) {
             let (request_id, instance) =
                 (self.id.to_str().ok(), self.open.as_ref().map(OpenConnection::instance));
             let instance = instance.map(tracing::field::display);

@@ -17,11 +17,13 @@ pub mod pool;
 mod proxy;
 mod request_validation;
 mod send_timeout;
+pub mod shares;
 mod socket;
 mod upgrade;
 
 use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::HTTP_HEAD_WAIT, edge::Shared};
 use client_connection::{Client, ClientIo};
+use holdfast_rt::ConnectionUsage;
 use holdfast_types::{HostName, manifest::HttpVersion};
 use hyper::{
     body::Incoming,
@@ -57,8 +59,14 @@ const UPLOAD_WINDOW: u32 = 1 << 20;
 const SHORT_IDLE: Duration = Duration::from_secs(1);
 
 /// Serves a connection whose ClientHello, `hello`, asks for `name`.
-pub async fn serve_tls(shared: &Arc<Shared>, stream: TcpStream, name: HostName, hello: Vec<u8>) -> Outcome {
-    let Some(client) = Client::new(shared, &stream, Some(name)) else { return Outcome::ClientLeft };
+pub async fn serve_tls(
+    shared: &Arc<Shared>,
+    stream: TcpStream,
+    usage: &Arc<ConnectionUsage>,
+    name: HostName,
+    hello: Vec<u8>,
+) -> Outcome {
+    let Some(client) = Client::new(shared, &stream, usage, Some(name)) else { return Outcome::ClientLeft };
     // Boxed, so that the connection does not keep the memory of its handshake.
     let Some(stream) = Box::pin(handshake(shared, stream, hello)).await else {
         return Outcome::HandshakeFailed;
@@ -72,8 +80,8 @@ pub async fn serve_tls(shared: &Arc<Shared>, stream: TcpStream, name: HostName, 
 }
 
 /// Serves a connection without TLS.
-pub async fn serve_plain(shared: &Arc<Shared>, stream: TcpStream) -> Outcome {
-    let Some(client) = Client::new(shared, &stream, None) else { return Outcome::ClientLeft };
+pub async fn serve_plain(shared: &Arc<Shared>, stream: TcpStream, usage: &Arc<ConnectionUsage>) -> Outcome {
+    let Some(client) = Client::new(shared, &stream, usage, None) else { return Outcome::ClientLeft };
     serve_http1(&client, Socket(stream)).await;
     Outcome::HttpClosed
 }
@@ -136,6 +144,7 @@ async fn drive<C: Future>(
     shut_down: impl Fn(Pin<&mut C>),
 ) {
     let (shared, is_http2) = (&client.shared, version == HttpVersion::Http2);
+    let address = client.usage.address();
     let mut stop = pin!(shared.stopping.raised());
     let (mut since, mut activity) = (Instant::now(), 0);
     let mut timer = pin!(sleep_until(since + shared.config.head_wait));
@@ -151,10 +160,10 @@ async fn drive<C: Future>(
                 if client.activity() != activity {
                     (since, activity) = (Instant::now(), client.activity());
                 }
-                let (is_busy, is_due) = (client.is_busy(), is_closing || client.is_due());
+                let (is_busy, is_due) = (client.usage.is_busy(), is_closing || client.is_due());
                 let wait = match (is_busy, is_due) {
                     (false, true) => shared.config.head_wait,
-                    (false, false) if is_stopping || shared.is_near_connection_limit() => SHORT_IDLE,
+                    (false, false) if is_stopping || shared.slots.is_crowded_for(address) => SHORT_IDLE,
                     _ => shared.config.keepalive,
                 };
                 // The timer is moved only to an earlier time, or when it fires: not with each request.

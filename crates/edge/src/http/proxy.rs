@@ -189,7 +189,7 @@ fn forward(
     Box::pin(async move {
         let sent = match request.body().size_hint().lower() > limit {
             true => Err(Refusal::TooLarge),
-            false if exchange.is_over_limit => Err(Refusal::Overloaded),
+            false if exchange.shares.is_none() => Err(Refusal::Overloaded),
             false => send(&mut exchange, &origin, &mut request).await,
         };
         finish(respond(exchange, sent, upgrade, form), &client, version, false)

@@ -275,3 +275,43 @@ async fn connections_over_the_limit_are_accepted_and_closed() {
     drop(held);
     edge.stop().await;
 }
+
+#[tokio::test]
+async fn silent_connections_of_one_address_make_room_for_others() {
+    const SLOTS: usize = 8;
+    let (chat, shop) = (Server::plain(1, env(1)).await, Server::tls(2, env(2)).await);
+    let edge = TestEdge::start_with(|config| {
+        (config.max_connections, config.hello_wait) = (SLOTS, TIMEOUT);
+        config.listen_tcp_address = [127, 0, 0, 1].into();
+        config.listen_tls = Some(([127, 0, 0, 1], 0).into());
+    });
+    let port = free_port();
+    let mut route = chat.tcp_route(port);
+    // The edge's own header does not count as data of the client.
+    route.proxy_protocol = holdfast_types::manifest::ProxyProtocol::V2;
+    edge.apply(1, vec![route, shop.tls_route("shop.test")]).await;
+    for flooded in [([127, 0, 0, 1], port).into(), edge.tls()] {
+        let (refused, evicted) = (edge.result("over_bound"), edge.result("evicted"));
+        let mut visitors = Vec::new();
+        // More than half of the slots: silent connections count for more.
+        for _ in 0..SLOTS - 3 {
+            let (mut visitor, _) = edge.connect("shop.test").await;
+            check_echo(&mut visitor, b"hello").await.expect("served");
+            visitors.push(visitor);
+        }
+        let mut silent = Vec::new();
+        for _ in 0..SLOTS {
+            silent.push(connect_from([127, 0, 0, 2], flooded).await);
+        }
+        until("the rest is refused", || edge.result("over_bound") == refused + SLOTS as u64 - 3).await;
+        assert!(edge.handle.metrics().contains("holdfast_edge_crowded_by{address=\"127.0.0.2\""));
+        assert_eq!(visit(edge.tls(), "shop.test").await.expect("served"), greeting(&shop.backend));
+        until("a silent one is closed", || edge.result("evicted") == evicted + 1).await;
+        for visitor in &mut visitors {
+            check_echo(visitor, b"still here").await.expect("not evicted");
+        }
+        drop((visitors, silent));
+        until("all is closed", || edge.handle.open_connections() == 0).await;
+    }
+    edge.stop().await;
+}

@@ -257,6 +257,13 @@ pub fn loopback(port: u16) -> SocketAddr {
     SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port)
 }
 
+/// Connects from another loopback address.
+pub async fn connect_from(from: [u8; 4], to: SocketAddr) -> TcpStream {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind((from, 0).into()).expect("a loopback address");
+    socket.connect(to).await.expect("the port is open")
+}
+
 /// A free port.
 pub fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind(loopback(0)).expect("there are free ports");

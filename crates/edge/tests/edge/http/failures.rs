@@ -284,3 +284,25 @@ async fn evicts_idle_connections_near_connection_limit() {
     }
     until("there is room again", || site.edge.handle.open_connections() < 8).await;
 }
+
+#[tokio::test]
+async fn one_address_does_not_get_all_requests_of_a_route() {
+    let (slow, gate, count) = gated(1).await;
+    let mut limited = route(HOST, &[&slow]);
+    limited.http.max_connections = 4;
+    let site = Site::with(vec![limited], |config| config.listen_tls = Some(([127, 0, 0, 1], 0).into())).await;
+    let request = async |from: u8| {
+        let stream = connect_from([127, 0, 0, from], site.edge.tls()).await;
+        let mut stream = tls_over(stream, HOST, TlsOptions::default()).await.expect("a handshake");
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: a.shop.test\r\n\r\n").await.expect("written");
+        stream
+    };
+    let _waiting = [request(2).await, request(2).await, request(2).await];
+    until("the app has them", || count.load(SeqCst) == 3).await;
+    let refused = soon(read_head(&mut request(2).await)).await.expect("a response");
+    assert!(refused.starts_with("HTTP/1.1 503"), "{refused}");
+    let mut other = request(3).await;
+    until("the app has that of another address", || count.load(SeqCst) == 4).await;
+    gate.add_permits(4);
+    assert!(soon(read_head(&mut other)).await.expect("a response").starts_with("HTTP/1.1 200"));
+}

@@ -1,0 +1,86 @@
+//! Shares of requests in progress: of those of a route by client address, and of the edge's HTTP/2 streams by
+//! environment and address.
+//!
+//! The slot of a connection covers one request. Each further one on it is a stream, with buffers and perhaps a connection
+//! to an instance of its own. The lower half of each limit is for anyone, so that a request takes no lock here while the
+//! edge has room.
+
+use super::client_connection::InProgress;
+use crate::routing_table::Route;
+use holdfast_rt::{ClientAddress, DualPool, OverShare, Permit, SharedPool};
+use holdfast_types::EnvId;
+use std::sync::Arc;
+
+/// The streams of an edge with few connections.
+const STREAMS_MIN: usize = 1024;
+
+/// The streams of an edge with this limit of connections.
+pub fn streams_max(connections: usize) -> usize {
+    connections.max(STREAMS_MIN)
+}
+
+/// The upper half of a route's `max_connections`.
+pub fn route_pool(limit: u32) -> SharedPool<ClientAddress> {
+    SharedPool::new("requests in the upper half of a route's max_connections", limit.div_ceil(2) as usize)
+}
+
+/// The streams of an edge.
+#[derive(Debug)]
+pub struct Streams {
+    half: usize,
+    /// Each stream of the lower half has a clone.
+    lower: Arc<()>,
+    upper: DualPool<EnvId, ClientAddress>,
+}
+
+/// What a request holds until it ends.
+#[derive(Default)]
+pub struct Shares {
+    _route: Option<Permit<ClientAddress>>,
+    _lower: Option<Arc<()>>,
+    _upper: Option<(Permit<EnvId>, Permit<ClientAddress>)>,
+}
+
+impl Streams {
+    /// For an edge with this limit of connections.
+    pub fn new(connections: usize) -> Self {
+        let half = streams_max(connections) / 2;
+        Self { half, lower: Arc::default(), upper: DualPool::new("HTTP/2 streams", half) }
+    }
+
+    fn take(&self, env: EnvId, address: ClientAddress) -> Result<Shares, OverShare> {
+        Ok(if Arc::strong_count(&self.lower) <= self.half {
+            Shares { _lower: Some(Arc::clone(&self.lower)), ..Shares::default() }
+        } else {
+            Shares { _upper: Some(self.upper.try_take(env, address)?), ..Shares::default() }
+        })
+    }
+}
+
+/// Takes the shares of a request whose route has `others` in progress.
+pub fn take(request: &InProgress, route: &Route, others: u32) -> Result<Shares, OverShare> {
+    let (client, address) = (&request.client, request.client.usage.address());
+    let is_upper = others >= route.options.max_connections / 2;
+    let of_route = is_upper.then(|| route.requests.try_take(address)).transpose()?;
+    let stream = request.is_parallel.then(|| client.shared.streams.take(route.env, address)).transpose()?;
+    Ok(Shares { _route: of_route, ..stream.unwrap_or_default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::IpAddr;
+
+    #[test]
+    fn neither_one_app_nor_one_address_gets_all_streams() {
+        let streams = Streams::new(1);
+        let take = |env: u8, from: u8| {
+            streams.take(EnvId::from_u128(env.into()), IpAddr::from([192, 0, 2, from]).into()).ok()
+        };
+        let of_app: Vec<_> = (0..100).cycle().take(STREAMS_MIN).filter_map(|from| take(1, from)).collect();
+        assert!((STREAMS_MIN * 9 / 10..STREAMS_MIN).contains(&of_app.len()) && take(2, 1).is_some());
+        drop(of_app);
+        let of_address: Vec<_> = (0..100).cycle().take(STREAMS_MIN).filter_map(|env| take(env, 1)).collect();
+        assert!((STREAMS_MIN * 9 / 10..STREAMS_MIN).contains(&of_address.len()) && take(1, 2).is_some());
+    }
+}

@@ -1,0 +1,412 @@
+//! The connections of a listener. A connection cannot wait for its share, so a full pool closes one to make room.
+//!
+//! Each connection has two holders: its client's address, and the environment that it is for. The one to close belongs
+//! to the largest holder of either kind, and within that to the largest holder of the other kind. So a client that
+//! floods an app loses its own connections, and an app that fills the pool loses its own, also behind a CDN that others
+//! use too.
+//!
+//! Nothing is counted while there is room. A crowded pool ranks its connections, and uses that ranking for a while.
+
+use super::{ClientAddress, SHARE_FACTOR};
+use holdfast_types::EnvId;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap},
+    future::poll_fn,
+    pin::pin,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{
+            AtomicBool, AtomicU32, AtomicUsize,
+            Ordering::{Relaxed, SeqCst},
+        },
+    },
+    task::Poll,
+    time::Duration,
+};
+use tokio::{sync::Notify, time::Instant};
+
+/// A ranking is used this long,
+const RANKING_TTL: Duration = Duration::from_millis(100);
+/// and until one in so many slots has changed hands. So the cost per connection does not grow with the pool.
+const RANKING_PARTS: usize = 16;
+/// The least time between two log lines about a full pool.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A number of slots for connections. Clones are the same pool.
+#[derive(Clone, Debug)]
+pub struct ConnectionPool(Arc<Pool>);
+
+#[derive(Debug)]
+struct Pool {
+    name: &'static str,
+    size: usize,
+    used: AtomicUsize,
+    open: Mutex<Open>,
+}
+
+#[derive(Debug, Default)]
+struct Open {
+    /// By their numbers, which rise.
+    all: BTreeMap<u64, Arc<ConnectionUsage>>,
+    admitted: u64,
+    /// Connections that came or left since the ranking.
+    changes: usize,
+    ranking: Ranking,
+    logged: Option<Instant>,
+}
+
+/// The slot of a connection. Dropping it frees the slot.
+#[derive(Debug)]
+pub struct ConnectionPermit {
+    pool: Arc<Pool>,
+    number: u64,
+    usage: Arc<ConnectionUsage>,
+}
+
+/// What a connection tells its pool, and learns from it.
+#[derive(Debug)]
+pub struct ConnectionUsage {
+    address: ClientAddress,
+    env: Mutex<Option<EnvId>>,
+    has_spoken: AtomicBool,
+    requests: AtomicU32,
+    is_evicted: AtomicBool,
+    eviction: Notify,
+}
+
+/// The holders of a connection. Connections without an environment count as one more environment.
+type Holders = (ClientAddress, Option<EnvId>);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Holder {
+    Env(Option<EnvId>),
+    Address(ClientAddress),
+}
+
+/// In the order in which connections are closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    Silent,
+    Idle,
+    Busy,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Candidate {
+    number: u64,
+    holders: Holders,
+    stage: Stage,
+    /// The weight that its holders have together when its turn comes.
+    weight: u64,
+}
+
+#[derive(Debug, Default)]
+struct Ranking {
+    made: Option<Instant>,
+    /// The next to close is the last.
+    candidates: Vec<Candidate>,
+    /// Of the largest holder only.
+    weights: HashMap<Holders, u64>,
+    /// The largest holder, if that is an environment.
+    env: Option<Option<EnvId>>,
+    /// The address that has most of the whole weight.
+    majority: Option<ClientAddress>,
+}
+
+impl ConnectionPool {
+    /// A pool of `size` slots. `name` says what they are, in the plural: `edge connections`.
+    pub fn new(name: &'static str, size: usize) -> Self {
+        Self(Arc::new(Pool { name, size, used: AtomicUsize::new(0), open: Mutex::default() }))
+    }
+
+    /// Takes a slot for a new connection. A full pool evicts another one, or returns `None` if the newcomer would be the
+    /// next to go. Then it still replaces a silent connection if `may_replace_silent` says so.
+    pub fn admit(
+        &self,
+        address: ClientAddress,
+        env: Option<EnvId>,
+        may_replace_silent: impl FnOnce() -> bool,
+    ) -> Option<ConnectionPermit> {
+        let mut open = locked(&self.0.open);
+        if open.all.len() >= self.0.size {
+            let next = open.next_to_close(self.0.size)?;
+            open.log(&self.0, next.holders);
+            let Ranking { weights, env: largest, .. } = &open.ranking;
+            let own = weights.get(&(address, env)).copied().or((*largest == Some(env)).then_some(0));
+            let is_next = own.is_some_and(|own| own + 1 >= next.weight);
+            if is_next && !(next.stage == Stage::Silent && may_replace_silent()) {
+                return None;
+            }
+            let evicted = open.all.remove(&next.number).expect("the next to close is open");
+            evicted.is_evicted.store(true, SeqCst);
+            evicted.eviction.notify_one();
+        }
+        let usage = Arc::new(ConnectionUsage {
+            address,
+            env: Mutex::new(env),
+            has_spoken: AtomicBool::new(false),
+            requests: AtomicU32::new(0),
+            is_evicted: AtomicBool::new(false),
+            eviction: Notify::new(),
+        });
+        open.admitted += 1;
+        open.changes += 1;
+        let number = open.admitted;
+        open.all.insert(number, Arc::clone(&usage));
+        self.0.used.store(open.all.len(), Relaxed);
+        Some(ConnectionPermit { pool: Arc::clone(&self.0), number, usage })
+    }
+
+    /// The slots that are taken.
+    pub fn used(&self) -> usize {
+        self.0.used.load(Relaxed)
+    }
+
+    /// Whether a client should give up idle connections: the pool is crowded, and not mostly by one other address.
+    pub fn is_crowded_for(&self, address: ClientAddress) -> bool {
+        self.is_crowded() && {
+            let mut open = locked(&self.0.open);
+            open.next_to_close(self.0.size);
+            open.ranking.majority.is_none_or(|majority| majority == address)
+        }
+    }
+
+    /// While the pool is crowded: the address and the environment of the connection that would be closed next.
+    pub fn crowded_by(&self) -> Option<(ClientAddress, Option<EnvId>)> {
+        let next = self.is_crowded().then(|| locked(&self.0.open).next_to_close(self.0.size));
+        next.flatten().map(|next| next.holders)
+    }
+
+    fn is_crowded(&self) -> bool {
+        self.0.size - self.used() < self.0.size / 8
+    }
+}
+
+impl Open {
+    /// `None` if no connection is open.
+    fn next_to_close(&mut self, size: usize) -> Option<Candidate> {
+        let count = size.div_ceil(RANKING_PARTS);
+        if self.changes < count && self.ranking.made.is_some_and(|made| made.elapsed() < RANKING_TTL) {
+            while let Some(next) = self.ranking.candidates.last().copied() {
+                let now = self.all.get(&next.number).map(|usage| (usage.holders(), usage.stage()));
+                if now == Some((next.holders, next.stage)) {
+                    return Some(next);
+                }
+                self.ranking.candidates.pop();
+            }
+        }
+        (self.ranking, self.changes) = (rank(&self.all, count), 0);
+        self.ranking.candidates.last().copied()
+    }
+
+    fn log(&mut self, pool: &Pool, (address, env): Holders) {
+        if self.logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
+            self.logged = Some(Instant::now());
+            let (env, size) = (env.map(tracing::field::display), pool.size);
+            tracing::warn!(pool = pool.name, size, %address, env, "a pool is full; its largest holder loses connections");
+        }
+    }
+}
+
+/// Finds the next `count` connections to close.
+fn rank(open: &BTreeMap<u64, Arc<ConnectionUsage>>, count: usize) -> Ranking {
+    let both = |(address, env): Holders| [Holder::Address(address), Holder::Env(env)];
+    let (mut all, mut totals, mut total) = (Vec::new(), HashMap::<Holder, u64>::new(), 0);
+    for (number, usage) in open {
+        let (holders, stage) = (usage.holders(), usage.stage());
+        // A client that only holds slots is the largest holder long before one that uses them.
+        let weight = if stage == Stage::Silent { SHARE_FACTOR } else { 1 };
+        for holder in both(holders) {
+            *totals.entry(holder).or_default() += weight;
+        }
+        total += weight;
+        all.push(Candidate { number: *number, holders, stage, weight });
+    }
+    let Some((_, largest)) = totals.iter().map(|(holder, weight)| (*weight, *holder)).max() else {
+        return Ranking::default();
+    };
+    all.retain(|one| both(one.holders).contains(&largest));
+    // Of silent connections the oldest goes first, since a new one may be about to speak. Of others the newest.
+    all.sort_by_key(|one| {
+        Reverse((one.stage, if one.stage == Stage::Silent { one.number } else { u64::MAX - one.number }))
+    });
+    let mut weights = HashMap::<Holders, u64>::new();
+    for one in &mut all {
+        let sum = weights.entry(one.holders).or_default();
+        *sum += one.weight;
+        one.weight = *sum;
+    }
+    all.sort_by_key(|one| one.weight);
+    let majority = totals.iter().find_map(|(holder, weight)| match holder {
+        Holder::Address(address) if 2 * *weight > total => Some(*address),
+        _ => None,
+    });
+    let env = match largest {
+        Holder::Env(env) => Some(env),
+        Holder::Address(_) => None,
+    };
+    let candidates = all.split_off(all.len().saturating_sub(count));
+    Ranking { made: Some(Instant::now()), candidates, weights, env, majority }
+}
+
+impl ConnectionPermit {
+    /// What the connection tells its pool.
+    pub fn usage(&self) -> &Arc<ConnectionUsage> {
+        &self.usage
+    }
+
+    /// Waits until the connection has lost its slot, and must be closed. The future must stay in one task: it is polled
+    /// with every event of the connection, and takes a lock only the first time.
+    pub async fn evicted(&self) {
+        let (mut notified, mut is_registered) = (pin!(self.usage.eviction.notified()), false);
+        poll_fn(|context| {
+            if !std::mem::replace(&mut is_registered, true) {
+                let _same_as_the_flag = notified.as_mut().poll(context);
+            }
+            if self.usage.is_evicted() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+}
+
+impl Drop for ConnectionPermit {
+    fn drop(&mut self) {
+        let mut open = locked(&self.pool.open);
+        if open.all.remove(&self.number).is_some() {
+            open.changes += 1;
+            self.pool.used.store(open.all.len(), Relaxed);
+        }
+    }
+}
+
+impl ConnectionUsage {
+    /// The address of its client.
+    pub fn address(&self) -> ClientAddress {
+        self.address
+    }
+
+    /// Counts the connection for this environment from now on.
+    pub fn set_env(&self, env: EnvId) {
+        *locked(&self.env) = Some(env);
+    }
+
+    /// Notes that its client is not silent.
+    pub fn set_spoken(&self) {
+        self.has_spoken.store(true, Relaxed);
+    }
+
+    /// Whether its client has spoken or begun a request.
+    pub fn has_spoken(&self) -> bool {
+        self.has_spoken.load(Relaxed)
+    }
+
+    /// Counts a request in progress. Returns the number of others.
+    pub fn begin_request(&self) -> u32 {
+        self.set_spoken();
+        self.requests.fetch_add(1, Relaxed)
+    }
+
+    /// Ends what [`Self::begin_request`] began.
+    pub fn end_request(&self) {
+        self.requests.fetch_sub(1, Relaxed);
+    }
+
+    /// Whether a request is in progress.
+    pub fn is_busy(&self) -> bool {
+        self.requests.load(Relaxed) > 0
+    }
+
+    /// Whether it has lost its slot.
+    pub fn is_evicted(&self) -> bool {
+        self.is_evicted.load(SeqCst)
+    }
+
+    fn holders(&self) -> Holders {
+        (self.address, *locked(&self.env))
+    }
+
+    fn stage(&self) -> Stage {
+        match (self.has_spoken(), self.is_busy()) {
+            (false, _) => Stage::Silent,
+            (true, false) => Stage::Idle,
+            (true, true) => Stage::Busy,
+        }
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::IpAddr;
+
+    const SHOP: Option<EnvId> = Some(EnvId::from_u128(1));
+    const CHAT: Option<EnvId> = Some(EnvId::from_u128(2));
+
+    fn address(last: u8) -> ClientAddress {
+        IpAddr::from([192, 0, 2, last]).into()
+    }
+
+    fn silent(pool: &ConnectionPool, from: u8, env: Option<EnvId>) -> ConnectionPermit {
+        pool.admit(address(from), env, || false).expect("admitted")
+    }
+
+    fn busy(pool: &ConnectionPool, from: u8, env: Option<EnvId>) -> ConnectionPermit {
+        let permit = silent(pool, from, env);
+        permit.usage().begin_request();
+        permit
+    }
+
+    fn evicted(permits: &[ConnectionPermit]) -> Vec<usize> {
+        (0..permits.len()).filter(|index| permits[*index].usage().is_evicted()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_address_has_the_whole_pool_until_others_need_it() {
+        let pool = ConnectionPool::new("connections", 64);
+        let held: Vec<_> = (0..64).map(|_| busy(&pool, 1, SHOP)).collect();
+        assert!(pool.admit(address(1), SHOP, || true).is_none());
+        assert_eq!(pool.crowded_by(), Some((address(1), SHOP)));
+        assert!(pool.is_crowded_for(address(1)) && !pool.is_crowded_for(address(2)));
+        let others: Vec<_> = (2..12).map(|from| busy(&pool, from, SHOP)).collect();
+        assert_eq!((evicted(&held), evicted(&others)), ((54..64).collect(), vec![]));
+        held[63].evicted().await;
+        drop(held);
+        assert_eq!((pool.used(), pool.crowded_by()), (10, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_client_loses_before_a_larger_app() {
+        let pool = ConnectionPool::new("connections", 64);
+        let visitors: Vec<_> = (10..58).map(|from| busy(&pool, from, SHOP)).collect();
+        let held: Vec<_> = (0..16).map(|_| silent(&pool, 1, CHAT)).collect();
+        let _newcomer = busy(&pool, 2, SHOP);
+        assert!(pool.admit(address(1), CHAT, || false).is_none());
+        let _behind_the_same_proxy = pool.admit(address(1), CHAT, || true).expect("admitted");
+        assert_eq!((evicted(&held), evicted(&visitors)), (vec![0, 1], vec![]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn app_with_many_clients_loses_before_a_cdn() {
+        let pool = ConnectionPool::new("connections", 64);
+        let cdn: Vec<_> = (0..20).map(|_| busy(&pool, 1, SHOP)).collect();
+        let crowd: Vec<_> = (10..54).map(|from| busy(&pool, from, CHAT)).collect();
+        assert!(pool.admit(address(2), CHAT, || true).is_none());
+        let _more = [busy(&pool, 1, SHOP), busy(&pool, 1, None)];
+        assert_eq!((evicted(&cdn), evicted(&crowd)), (vec![], vec![42, 43]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_app_behind_a_cdn_loses_its_idle_connections_first() {
+        let pool = ConnectionPool::new("connections", 64);
+        let quick: Vec<_> = (0..14).map(|_| busy(&pool, 1, SHOP)).collect();
+        let slow: Vec<_> = (0..50).map(|_| busy(&pool, 1, CHAT)).collect();
+        slow[7].usage().end_request();
+        let _more = [busy(&pool, 1, None), busy(&pool, 1, SHOP)];
+        assert_eq!((evicted(&quick), evicted(&slow)), (vec![], vec![7, 49]));
+    }
+}
