@@ -2,7 +2,7 @@
 
 use crate::Certificate;
 use holdfast_types::{
-    HostName, HostPattern, Timestamp,
+    EnvId, HostName, HostPattern, OrgId, Timestamp,
     certificate::{Facts, Ledger, Renewal},
     plan::Challenge,
 };
@@ -77,6 +77,8 @@ pub struct Wanted {
     pub certificate: Option<Facts>,
     /// The last one stored, or the default.
     pub renewal: Renewal,
+    /// Whose shares of orders it uses; `None` for a name of the cluster.
+    pub owner: Option<(OrgId, EnvId)>,
 }
 
 /// The live edges. While none has a listener, only DNS-01 is tried.

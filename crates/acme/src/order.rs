@@ -160,6 +160,9 @@ impl<'a, H: Host> Attempt<'a, H> {
                 });
             }
             shared.take(Limit::Orders).await?;
+            for share in Limit::shares(wanted) {
+                shared.count(share).await?;
+            }
             let error = match with_nonces!(account.new_order(&new).await) {
                 Ok(order) => return Ok(order),
                 Err(error) => error,

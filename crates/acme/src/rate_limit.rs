@@ -3,16 +3,22 @@
 //! A bucket is one time in the [`Ledger`]: when it is full again. We leave one token in each, for an act that a killed
 //! server did not record and for the difference between the CA's clock and ours.
 
-use crate::Config;
-use holdfast_types::{DurationMs, HostPattern, Timestamp, certificate::Ledger};
+use crate::{Config, Wanted};
+use holdfast_types::{DurationMs, EnvId, HostPattern, OrgId, Timestamp, certificate::Ledger};
 
 const HOUR: u64 = 3_600_000;
+/// The last orders, which an org over its share leaves to others. An environment leaves twice as many.
+const ORDERS_RESERVED: u64 = 30;
 
 /// One limit, for one account, name or domain.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Limit<'a> {
     Accounts,
     Orders,
+    /// A share of [`Self::Orders`], which is our own limit. It binds only while few orders are left.
+    OrgOrders(OrgId),
+    /// Likewise.
+    EnvOrders(EnvId),
     FailedValidations(&'a HostPattern),
     Duplicates(&'a HostPattern),
     /// Renewals are exempt.
@@ -20,11 +26,18 @@ pub(crate) enum Limit<'a> {
 }
 
 impl Limit<'_> {
+    /// The shares that an order of this name counts for.
+    pub fn shares(wanted: &Wanted) -> Vec<Self> {
+        wanted.owner.map_or_else(Vec::new, |(org, env)| vec![Self::OrgOrders(org), Self::EnvOrders(env)])
+    }
+
     /// Tokens, and the milliseconds in which all come back.
     const fn size(self) -> (u64, u64) {
         match self {
             Self::Accounts => (10, 3 * HOUR),
             Self::Orders => (300, 3 * HOUR),
+            Self::OrgOrders(_) => (100, 3 * HOUR),
+            Self::EnvOrders(_) => (50, 3 * HOUR),
             Self::FailedValidations(_) => (5, HOUR),
             Self::Duplicates(_) => (5, 168 * HOUR),
             Self::Domain(_) => (50, 168 * HOUR),
@@ -35,6 +48,8 @@ impl Limit<'_> {
         match self {
             Self::Accounts => "accounts".to_owned(),
             Self::Orders => "orders".to_owned(),
+            Self::OrgOrders(org) => format!("orders {org}"),
+            Self::EnvOrders(env) => format!("orders {env}"),
             Self::FailedValidations(name) => format!("failed {}", base(name)),
             Self::Duplicates(name) => format!("issued {name}"),
             Self::Domain(name) => format!("domain {}", registered_domain(name)),
@@ -45,14 +60,23 @@ impl Limit<'_> {
     pub fn room_at(self, ledger: &Ledger, count: u64) -> Timestamp {
         let (tokens, period) = self.size();
         let full_at = ledger.0.get(&self.bucket()).copied().unwrap_or_default();
-        full_at.minus(DurationMs::from_ms((tokens - 1).saturating_sub(count) * (period / tokens)))
+        let own = full_at.minus(DurationMs::from_ms((tokens - 1).saturating_sub(count) * (period / tokens)));
+        match self {
+            Self::OrgOrders(_) => own.min(Self::Orders.room_at(ledger, count + ORDERS_RESERVED)),
+            Self::EnvOrders(_) => own.min(Self::Orders.room_at(ledger, count + 2 * ORDERS_RESERVED)),
+            _ => own,
+        }
     }
 
     /// What to merge into `ledger` to take a token.
     pub fn take(self, ledger: &Ledger, now: Timestamp) -> Ledger {
         let ((tokens, period), bucket) = (self.size(), self.bucket());
         let full_at = ledger.0.get(&bucket).map_or(now, |at| now.max(*at));
-        Ledger([(bucket, full_at.plus(DurationMs::from_ms(period / tokens)))].into())
+        let full_at = full_at.plus(DurationMs::from_ms(period / tokens));
+        // What was taken beyond a share while there was enough is not held against its holder for ever.
+        let is_share = matches!(self, Self::OrgOrders(_) | Self::EnvOrders(_));
+        let latest = now.plus(DurationMs::from_ms(2 * period));
+        Ledger([(bucket, if is_share { full_at.min(latest) } else { full_at })].into())
     }
 
     /// For a user whose name waits for it.
@@ -60,6 +84,12 @@ impl Limit<'_> {
         let what = match self {
             Self::Accounts => "new accounts".to_owned(),
             Self::Orders => "new orders".to_owned(),
+            Self::OrgOrders(org) => {
+                return format!("the CA allows few more orders, and {org} has had its share");
+            }
+            Self::EnvOrders(env) => {
+                return format!("the CA allows few more orders, and {env} has had its share");
+            }
             Self::FailedValidations(name) => format!("failed validations of {}", base(name)),
             Self::Duplicates(name) => format!("certificates for {name}"),
             Self::Domain(name) => format!("new names under {}", registered_domain(name)),

@@ -109,7 +109,7 @@ impl<'a> View<'a> {
         Plan { start: orders.chain(others).take(free).collect(), wake }
     }
 
-    /// Those of the names that may be ordered now, the most urgent first.
+    /// Those of the names that may be ordered now, the most urgent of each org and environment first.
     fn first_orders(&self, mut names: Vec<&'a Wanted>) -> Vec<&'a Wanted> {
         let running = self.memory.running.values().filter(|job| **job == Job::Order).count();
         let max = if self.memory.outage.is_some() {
@@ -119,6 +119,8 @@ impl<'a> View<'a> {
         } else {
             let new = self.now.plus(NEW_NAME_RANK);
             names.sort_by_key(|wanted| wanted.certificate.as_ref().map_or(new, |facts| facts.not_after));
+            let names_by_env = self.in_turns(names, |wanted| wanted.owner.map(|(_, env)| env));
+            names = self.in_turns(names_by_env, |wanted| wanted.owner.map(|(org, _)| org));
             let has_room = |count: &usize| {
                 !self.config.counts_limits || Limit::Orders.room_at(self.ledger, *count as u64) <= self.now
             };
@@ -126,6 +128,19 @@ impl<'a> View<'a> {
         };
         names.truncate(max.saturating_sub(running));
         names
+    }
+
+    /// Lets holders take turns, first those with the fewest jobs. The names of each keep their order.
+    fn in_turns<K: Ord>(&self, names: Vec<&'a Wanted>, holder: impl Fn(&Wanted) -> K) -> Vec<&'a Wanted> {
+        let mut jobs = BTreeMap::<K, usize>::new();
+        let mut turn =
+            |wanted: &Wanted| *jobs.entry(holder(wanted)).and_modify(|count| *count += 1).or_default();
+        for running in self.wanted.iter().filter(|wanted| self.memory.running.contains_key(&wanted.name)) {
+            turn(running);
+        }
+        let mut turns: Vec<_> = names.into_iter().map(|wanted| (turn(wanted), wanted)).collect();
+        turns.sort_by_key(|(turn, _)| *turn);
+        turns.into_iter().map(|(_, wanted)| wanted).collect()
     }
 
     fn due(&self, wanted: &Wanted) -> Timestamp {
@@ -186,7 +201,8 @@ impl<'a> View<'a> {
         let domain = wanted.certificate.is_none().then_some(Limit::Domain(name));
         let counted = [Limit::Orders, Limit::FailedValidations(name), Limit::Duplicates(name)]
             .into_iter()
-            .chain(domain);
+            .chain(domain)
+            .chain(Limit::shares(wanted));
         let counted =
             counted.filter(|_| self.config.counts_limits).map(|limit| (limit, limit.room_at(self.ledger, 1)));
         let (limit, until) = counted.max_by_key(|(_, at)| *at).filter(|(_, at)| *at > self.now)?;
@@ -233,7 +249,7 @@ mod tests {
             not_after: Timestamp::from_ms((1000 + days) * DAY),
             renewal_id: None,
         });
-        Wanted { name, certificate, renewal: Renewal::default() }
+        Wanted { name, certificate, renewal: Renewal::default(), owner: None }
     }
 
     fn plan(wanted: &[Wanted], ledger: &Ledger, memory: &Memory) -> (Vec<(String, Job)>, DurationMs) {
@@ -268,6 +284,28 @@ mod tests {
         };
         assert_eq!([after(0).0, after(297).0], [ACME_JOBS, 2]);
         assert_eq!(after(299), (0, "36s".to_owned()));
+    }
+
+    #[test]
+    fn one_environment_or_org_does_not_get_all_orders() {
+        use holdfast_types::{EnvId, OrgId};
+        let of = |text: &str, org: u128, env: u128| Wanted {
+            owner: Some((OrgId::from_u128(org), EnvId::from_u128(env))),
+            ..name(text, None)
+        };
+        let mut wanted: Vec<_> = (0..20).map(|index| of(&format!("shop{index}.org"), 1, 1)).collect();
+        wanted.extend([of("sibling.org", 1, 2), of("stranger.org", 2, 3)]);
+        let after = |orders: usize| -> Vec<String> {
+            let mut ledger = Ledger::default();
+            for limit in Limit::shares(&wanted[0]).into_iter().chain([Limit::Orders]) {
+                (0..orders).for_each(|_| ledger.merge(&limit.take(&ledger, NOW), NOW));
+            }
+            let (start, _) = plan(&wanted, &ledger, &Memory::default());
+            start.into_iter().filter(|(_, job)| *job == Job::Order).map(|(name, _)| name).take(3).collect()
+        };
+        assert_eq!(after(200), ["shop0.org", "stranger.org", "sibling.org"]);
+        assert_eq!(after(250), ["sibling.org", "stranger.org"]);
+        assert_eq!(after(280), ["stranger.org"]);
     }
 
     #[test]

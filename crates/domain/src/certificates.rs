@@ -550,10 +550,15 @@ impl State {
         if self.certificates.console.as_ref() == Some(host) {
             return Some(NO_ORG);
         }
+        self.org_of(self.env_of_http_host(host)?)
+    }
+
+    /// The environment of the first HTTP route for exactly this host.
+    pub fn env_of_http_host(&self, host: &HostPattern) -> Option<holdfast_types::EnvId> {
         let first = RouteMatch::Http { host: host.clone(), path: PathPrefix::default() };
         let (key, id) = self.route_keys.range(first..).next()?;
         let is_its = matches!(key, RouteMatch::Http { host: found, .. } if found == host);
-        self.org_of(self.routes.get(id).filter(|_| is_its)?.env)
+        Some(self.routes.get(id).filter(|_| is_its)?.env)
     }
 
     /// Whether an org routes a host and has uploaded no certificate for it that is still valid.

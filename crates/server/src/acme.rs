@@ -88,6 +88,7 @@ impl Acme {
             name: name.clone(),
             certificate: all.issued.get(&key).map(|found| found.facts().clone()),
             renewal,
+            owner: state.env_of_http_host(name).map(|env| (org, env)),
         }
     }
 

@@ -152,7 +152,8 @@ impl Host for FakeHost {
         renewal: Renewal,
     ) -> Result<(), HostError> {
         self.write(|state| {
-            let new = Wanted { name: name.clone(), certificate: Some(certificate.facts), renewal };
+            let new =
+                Wanted { name: name.clone(), certificate: Some(certificate.facts), renewal, owner: None };
             let old = state.names.insert(name.clone(), new).and_then(|old| old.certificate);
             state.gaps.extend(old.filter(|old| old.not_after <= state.now).map(|_| name.clone()));
             state.secrets.remove(&Secret::Order(name.clone()));
@@ -267,7 +268,8 @@ impl Fixture {
 
     pub fn want(&self, name: &str) {
         let name: HostPattern = name.parse().expect("a name");
-        let wanted = Wanted { name: name.clone(), certificate: None, renewal: Renewal::default() };
+        let wanted =
+            Wanted { name: name.clone(), certificate: None, renewal: Renewal::default(), owner: None };
         self.host.state().names.insert(name, wanted);
     }
 
