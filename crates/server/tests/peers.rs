@@ -252,6 +252,20 @@ fn refusal(answer: Result<Bytes, TransportError>) -> String {
 }
 
 #[tokio::test]
+async fn silent_strangers_do_not_keep_a_member_out() {
+    holdfast_rt::open_files(8192);
+    let (authority, served) = first_member(Echo::default()).await;
+    let mut silent = Vec::new();
+    for _ in 0..300 {
+        silent.push(TcpStream::connect(served.address).await.expect("the port is open"));
+    }
+    let caller = Caller::new(tls(&authority, 2));
+    assert_eq!(caller.call(1, served.address, "hello").await.expect("answered"), "hello");
+    let still_open = silent[100].try_read(&mut [0]).expect_err("no timeout was needed to make room");
+    assert_eq!(still_open.kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
 async fn peer_request_gets_response() {
     let authority = authority();
     let (caller, served) =

@@ -158,6 +158,13 @@ impl ConnectionPool {
         Some(ConnectionPermit { pool: Arc::clone(&self.0), number, usage })
     }
 
+    /// Lets other tasks run if the pool is full, so that evicted connections do not pile up before they are closed.
+    pub async fn let_evicted_close(&self) {
+        if self.used() == self.0.size {
+            crate::yield_now().await;
+        }
+    }
+
     /// The slots that are taken.
     pub fn used(&self) -> usize {
         self.0.used.load(Relaxed)

@@ -2,7 +2,10 @@
 
 use holdfast_api::local_socket::{self, LocalSocket};
 use holdfast_types::DurationMs;
-use std::{io, net::SocketAddr};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
 use tokio::{
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     sync::Mutex,
@@ -74,6 +77,16 @@ impl Local {
 pub(crate) enum Accepted {
     Port(TcpStream),
     Local(UnixStream),
+}
+
+impl Accepted {
+    /// The address of its client; `None` if that has already left.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        match self {
+            Self::Port(stream) => stream.peer_addr().ok().map(|peer| peer.ip()),
+            Self::Local(_) => Some(Ipv4Addr::LOCALHOST.into()),
+        }
+    }
 }
 
 impl From<TcpListener> for Listener {

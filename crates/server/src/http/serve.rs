@@ -35,7 +35,6 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
 };
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -43,7 +42,8 @@ use tower::ServiceExt;
 
 /// How long a peer may read nothing of what is sent to it before its connection is closed.
 const READER_STALL: DurationMs = DurationMs::from_secs(30);
-/// Connections a server holds open at once, if the process may have as many; more wait in the kernel's queue.
+/// Connections a server holds open at once, if the process may have as many. For each further one, the address with
+/// the most loses one.
 pub const SERVER_CONNECTIONS: usize = 24_576;
 /// File descriptors that a server reserves for its log, its journal and its peers.
 pub const SERVER_RESERVED_FDS: usize = 512;
@@ -106,26 +106,27 @@ pub async fn serve_with(
     shutdown: CancellationToken,
 ) {
     let graceful = GracefulShutdown::new();
-    let slots = Arc::new(Semaphore::new(connection_limit()));
+    let slots = holdfast_rt::ConnectionPool::new("API connections", connection_limit());
     let (connections, cut) = (TaskTracker::new(), CancellationToken::new());
     loop {
-        // At the limit nothing is accepted: connections wait in the kernel's queue.
-        let permit = tokio::select! {
-            permit = slots.clone().acquire_owned() => permit.expect("the semaphore is never closed"),
-            () = shutdown.cancelled() => break,
-        };
+        slots.let_evicted_close().await;
         let stream = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.cancelled() => break,
         };
         match stream {
             Ok(stream) => {
+                let Some(from) = stream.address() else { continue };
+                let Some(permit) = slots.admit(from.into(), None, || true) else { continue };
                 let (transport, router) = (transport.clone(), router.clone());
                 let (cut, stopping) = (cut.clone(), Stopping(shutdown.clone()));
-                let connection = Connection { transport, router, watcher: graceful.watcher(), stopping };
+                let (watcher, usage) = (graceful.watcher(), Arc::clone(permit.usage()));
+                let connection = Connection { transport, router, watcher, stopping, usage };
                 drop(connections.spawn(async move {
-                    cut.run_until_cancelled_owned(connection.serve(stream)).await;
-                    drop(permit);
+                    tokio::select! {
+                        _ = cut.run_until_cancelled_owned(connection.serve(stream)) => {}
+                        () = permit.evicted() => {}
+                    }
                 }));
             }
             Err(error) => {
@@ -161,6 +162,7 @@ struct Connection {
     router: Router,
     watcher: Watcher,
     stopping: Stopping,
+    usage: Arc<holdfast_rt::ConnectionUsage>,
 }
 
 /// The protocol that a client uses.
@@ -211,8 +213,9 @@ impl Connection {
         peer: Option<Peer>,
         encrypted: Option<Encrypted>,
     ) {
-        let stopping = self.stopping;
+        let (stopping, usage) = (self.stopping, self.usage);
         let service = self.router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
+            usage.set_spoken();
             request.extensions_mut().insert(stopping.clone());
             peer.map(|peer| request.extensions_mut().insert(peer));
             encrypted.map(|encrypted| request.extensions_mut().insert(encrypted));

@@ -1,6 +1,6 @@
 //! What all streams share: a limit of their number, server-sent events, and their headers.
 
-use super::{Result, refused};
+use super::{Caller, Result, refused};
 use axum::{
     body::Body,
     http::{HeaderMap, HeaderName, header},
@@ -9,29 +9,36 @@ use axum::{
 use bytes::Bytes;
 use futures_util::Stream;
 use holdfast_api::Code;
-use holdfast_rt::{Permit, SharedPool};
+use holdfast_domain::{Actor, State};
+use holdfast_rt::{DualPool, Permit, SharedPool};
 use holdfast_types::NodeId;
 use serde::Serialize;
-use std::{convert::Infallible, sync::Arc};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use std::convert::Infallible;
 
 /// The media type of server-sent events.
 pub(crate) const EVENTS: &str = "text/event-stream";
 
-/// Limits how many streams and long polls are open at a time.
+/// Limits how many streams and long polls are open at a time. Each user or token has a share, and so has each org.
 pub(crate) struct Slots {
-    free: Arc<Semaphore>,
+    pool: DualPool<String, String>,
     limit: usize,
+}
+
+impl Caller {
+    /// Whose share it uses: all tokens and sessions of a user have one.
+    pub(crate) fn share_holder(&self, state: &State) -> Actor {
+        self.person(state).map_or(self.actor(), Actor::Person)
+    }
 }
 
 /// Held while a stream is open.
 pub(crate) struct StreamPermit(
-    #[allow(dead_code, reason = "released when it is dropped")] OwnedSemaphorePermit,
+    #[allow(dead_code, reason = "released when it is dropped")] (Permit<String>, Permit<String>),
 );
 
 impl Slots {
     pub(crate) fn new(limit: usize) -> Self {
-        Self { free: Arc::new(Semaphore::new(limit)), limit }
+        Self { pool: DualPool::new("open streams", limit), limit }
     }
 
     /// The limit.
@@ -41,14 +48,15 @@ impl Slots {
 
     /// The number of open streams.
     pub(crate) fn taken(&self) -> usize {
-        self.limit - self.free.available_permits()
+        self.pool.used() as usize
     }
 
-    /// Fails at the limit.
-    pub(crate) fn take(&self) -> Result<StreamPermit> {
-        self.free.clone().try_acquire_owned().map(StreamPermit).map_err(|_| {
-            let detail = format!("the server has {} open streams, which is the limit", self.limit);
-            refused(Code::StreamLimit, detail).with_hint("close one, or ask for pages instead")
+    /// Fails if the caller or its org has its share. All nodes count as one org.
+    pub(crate) fn take(&self, state: &State, caller: &Caller) -> Result<StreamPermit> {
+        let org =
+            caller.own_org().map_or_else(|_| "the group of all nodes".to_owned(), |org| org.to_string());
+        self.pool.try_take(caller.share_holder(state).to_string(), org).map(StreamPermit).map_err(|over| {
+            refused(Code::StreamLimit, over.to_string()).with_hint("close one, or ask for pages instead")
         })
     }
 }

@@ -20,7 +20,7 @@ use crate::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_log::cluster::{ClusterLog, TransportError};
-use holdfast_rt::Clock;
+use holdfast_rt::{Clock, ConnectionPermit, ConnectionPool};
 use holdfast_types::{NodeId, Timestamp};
 use parking_lot::Mutex;
 use std::{
@@ -33,14 +33,14 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::mpsc,
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval, timeout},
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-/// Connections of other members that one member holds open; more wait in the kernel's queue.
+/// Connections of other members that one member holds open. Those of strangers count as silent, and make room.
 const PEER_CONNECTIONS: usize = 256;
 /// Pause after a failed accept, when the system has no file descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -234,22 +234,25 @@ pub async fn serve(
     contacts: Contacts,
     shutdown: CancellationToken,
 ) {
-    let permits = Arc::new(Semaphore::new(PEER_CONNECTIONS));
+    let slots = ConnectionPool::new("peer connections", PEER_CONNECTIONS);
     let connections = TaskTracker::new();
     let server = PeerServer { tls, log, contacts };
     loop {
-        // At the limit nothing is accepted: connections wait in the kernel's queue.
-        let permit = tokio::select! {
-            permit = Arc::clone(&permits).acquire_owned() => permit.expect("the semaphore is never closed"),
-            () = shutdown.cancelled() => break,
-        };
+        slots.let_evicted_close().await;
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
             () = shutdown.cancelled() => break,
         };
         match accepted {
             Ok((stream, from)) => {
-                let connection = server.clone().handle(stream, from, permit);
+                let Some(permit) = slots.admit(from.ip().into(), None, || true) else { continue };
+                let server = server.clone();
+                let connection = async move {
+                    tokio::select! {
+                        () = server.handle(stream, from, &permit) => {}
+                        () = permit.evicted() => {}
+                    }
+                };
                 connections.spawn(shutdown.clone().run_until_cancelled_owned(connection));
             }
             Err(error) => {
@@ -271,7 +274,7 @@ struct PeerServer {
 }
 
 impl PeerServer {
-    async fn handle(self, stream: TcpStream, from: SocketAddr, _permit: OwnedSemaphorePermit) {
+    async fn handle(self, stream: TcpStream, from: SocketAddr, permit: &ConnectionPermit) {
         // Short responses must not wait for more data.
         let _best_effort = stream.set_nodelay(true);
         let handshake_timeout: Duration = PEER_HANDSHAKE_TIMEOUT.into();
@@ -301,7 +304,10 @@ impl PeerServer {
         };
         let result = write_one(&mut stream, &welcome).await;
         match (peer, result) {
-            (Ok(peer), Ok(())) => self.serve_member(peer, from, stream).await,
+            (Ok(peer), Ok(())) => {
+                permit.usage().begin_request();
+                self.serve_member(peer, from, stream).await
+            }
             (Ok(_), Err(error)) => {
                 tracing::debug!(%from, %error, "a member closed the connection during the handshake")
             }

@@ -37,12 +37,12 @@ pub(crate) async fn events(
     }
     let reader = Reader { http: http.clone(), caller, after, ready: VecDeque::new() };
     if streams::wants_events(&headers) {
-        let permit = http.streams.take()?;
+        let permit = http.streams.take(&http.core.state(), &caller)?;
         let applied = reader.http.core.applied();
         let stream = EventStream { reader, applied, stopping, _permit: permit };
         return Ok(streams::respond(streams::pieces(stream)));
     }
-    let permit = if query.wait { Some(http.streams.take()?) } else { None };
+    let permit = if query.wait { Some(http.streams.take(&http.core.state(), &caller)?) } else { None };
     let limit = query.limit.unwrap_or(limits::PAGE_ROWS).clamp(1, limits::PAGE_ROWS);
     let page = poll(reader, limit, query.wait, &stopping).await?;
     drop(permit);

@@ -60,7 +60,7 @@ pub(crate) async fn logs(
     let is_in_scope = |env| state.org_of(env) == Some(org) && caller.reaches(&state, state.env_scope(env));
     let (env, node) = found.filter(|(env, _)| is_in_scope(*env)).ok_or_else(not_found)?;
     let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
-    let permit = http.streams.take()?;
+    let permit = http.streams.take(&state, &caller)?;
     let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let LogsQuery { lines, previous, since, stream, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, stream };

@@ -142,13 +142,15 @@ async fn a_long_poll_ends_with_its_token() {
 #[tokio::test]
 async fn stream_count_is_limited_apart_from_node_streams() {
     let api = TestServer::with_streams(2, 1).await;
-    let (one, _two) =
-        (api.owner().event_stream(EventId::ZERO).await, api.owner().event_stream(EventId::ZERO).await);
-    let third = api.owner().event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
+    let one = api.owner().event_stream(EventId::ZERO).await.expect("a stream");
+    let second = refusal(api.owner().event_stream(EventId::ZERO).await.map(drop));
+    assert!(second.code == Code::StreamLimit && second.detail.ends_with("has 1 of 2"), "{second:?}");
+    let other = api.client(FOREIGN).event_stream(EventId::ZERO).await.expect("another org has room");
+    let third = api.client(VIEWER).event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
     assert_eq!(third.code(), Some(Code::StreamLimit));
     let mut plans = Box::pin(api.node(NODE_ONE).agent_stream(Generation::ZERO).await.expect("a stream"));
     next_plan(&mut plans).await;
-    drop(one);
+    drop((one, other));
     eventually("a free slot", async || api.owner().event_stream(EventId::ZERO).await.map(drop).ok()).await;
 }
 

@@ -460,13 +460,15 @@ async fn hung_provider_times_out_and_pending_logins_are_capped() {
     let requests = (0..holdfast_server::PROVIDER_PENDING_LOGINS_MAX + 3).map(|_| fixture.begin_refused());
     let (seen, back) = tokio::join!(futures_util::future::join_all(requests), other.back(&cookie, &query));
     back.assert_refused(Code::ProviderUnavailable);
-    let full = format!("{} other logins are waiting for it", holdfast_server::PROVIDER_PENDING_LOGINS_MAX);
-    assert_eq!(seen.iter().filter(|seen| seen.page.contains(&full)).count(), 3);
+    // One address leaves a slot for others.
+    let share = holdfast_server::PROVIDER_PENDING_LOGINS_MAX - 1;
+    let full = format!("has {share} of {}", share + 1);
+    assert_eq!(seen.iter().filter(|seen| seen.page.contains(&full)).count(), 4);
     seen.iter().for_each(|seen| seen.assert_refused(Code::ProviderUnavailable));
     let took = since.elapsed();
     let wait = std::time::Duration::from(holdfast_server::PROVIDER_WAIT);
     assert!(took >= wait && took < wait * 3, "{took:?}");
-    assert_eq!(fixture.issuer.discovery_requests(), holdfast_server::PROVIDER_PENDING_LOGINS_MAX);
+    assert_eq!(fixture.issuer.discovery_requests(), share);
 }
 
 #[tokio::test]

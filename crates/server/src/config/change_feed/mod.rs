@@ -23,7 +23,7 @@ pub(crate) use reader::{Position, TopicKey};
 use super::history::{ClientStages, History, HistoryError};
 use crate::core::Core;
 use buffer::{Memory, Next, Topic};
-use holdfast_domain::State;
+use holdfast_domain::{Actor, State};
 use holdfast_types::{EventId, NamespaceId, limits};
 use parking_lot::Mutex;
 use std::{
@@ -40,7 +40,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior},
 };
 
-/// Watches that read the log at the same time.
+/// Watches that read the log at the same time. One caller has one less, whether they read or wait.
 const CONFIG_CATCH_UPS: usize = 4;
 
 /// Starts watches. Nothing runs while there are none.
@@ -51,7 +51,9 @@ struct Shared {
     core: Core,
     topics: Mutex<Topics>,
     memory: Arc<Memory>,
-    catching_up: Semaphore,
+    catching_up: Arc<Semaphore>,
+    /// The turns of each caller that has a watch. They keep its thousands of watches out of the queue of all.
+    turns: Mutex<BTreeMap<Actor, Weak<Semaphore>>>,
     /// Signals that the last watch has ended.
     unsubscribed: Arc<Notify>,
     /// The last event that changed permissions.
@@ -87,7 +89,8 @@ impl ChangeFeed {
             core,
             topics: Mutex::default(),
             memory: Arc::default(),
-            catching_up: Semaphore::new(CONFIG_CATCH_UPS),
+            catching_up: Arc::new(Semaphore::new(CONFIG_CATCH_UPS)),
+            turns: Mutex::default(),
             unsubscribed: Arc::default(),
             permissions_version: AtomicU64::new(0),
             sent: AtomicU64::new(0),
@@ -98,6 +101,7 @@ impl ChangeFeed {
     /// Starts a watch, for a client if one is named. State and view must include the namespace and the start event.
     pub(crate) fn watch(
         &self,
+        caller: Actor,
         namespace: NamespaceId,
         prefix: String,
         client: Option<String>,
@@ -117,6 +121,7 @@ impl ChangeFeed {
         };
         Watch {
             feed: self.clone(),
+            turns: self.turns_of(caller),
             moved: topic.moved(),
             topic,
             position,
@@ -124,6 +129,17 @@ impl ChangeFeed {
             client,
             started_at: known,
         }
+    }
+
+    fn turns_of(&self, caller: Actor) -> Arc<Semaphore> {
+        let mut all = self.0.turns.lock();
+        if let Some(own) = all.get(&caller).and_then(Weak::upgrade) {
+            return own;
+        }
+        all.retain(|_, turns| turns.strong_count() > 0);
+        let own = Arc::new(Semaphore::new(CONFIG_CATCH_UPS - 1));
+        all.insert(caller, Arc::downgrade(&own));
+        own
     }
 
     /// Joins the watches of a topic.
@@ -316,6 +332,8 @@ fn update_topics(shared: Arc<Shared>) -> Option<Option<JoinHandle<()>>> {
 /// One watch.
 pub(crate) struct Watch {
     feed: ChangeFeed,
+    /// Those of its caller.
+    turns: Arc<Semaphore>,
     topic: Arc<Topic>,
     moved: watch::Receiver<()>,
     position: Position,
@@ -394,7 +412,8 @@ impl Watch {
 
     /// Reads changes from the log, in pages and with limited concurrency.
     async fn catch_up(&mut self) -> Result<(), FeedEnded> {
-        let turn = self.feed.0.catching_up.acquire().await.expect("it is never closed");
+        let own = Arc::clone(&self.turns).acquire_owned().await.expect("it is never closed");
+        let turn = Arc::clone(&self.feed.0.catching_up).acquire_owned().await.expect("it is never closed");
         // Another watch may have read the same meanwhile.
         if !matches!(self.topic.next(&self.position, self.started_at), Next::Behind) {
             return Ok(());
@@ -403,9 +422,12 @@ impl Watch {
         if position != Position::Start {
             feed.0.log_reads.fetch_add(1, Ordering::Relaxed);
         }
-        let read = tokio::task::spawn_blocking(move || read(&feed.0.core, &topic, position)).await;
-        drop(turn);
-        match read {
+        let reading = tokio::task::spawn_blocking(move || {
+            // The read goes on if the client leaves.
+            let _until_done = (own, turn);
+            read(&feed.0.core, &topic, position)
+        });
+        match reading.await {
             Ok(Ok((ready, position))) => {
                 if ready.is_empty() {
                     self.position = position;

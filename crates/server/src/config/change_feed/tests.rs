@@ -58,7 +58,7 @@ impl FeedFixture {
 
     async fn watch(&self, namespace: NamespaceId, prefix: &str) -> Watch {
         self.core.wait_for(self.core.state().head).await.expect("seen");
-        let mut watch = self.feed.watch(namespace, prefix.to_owned(), None, Position::Start);
+        let mut watch = self.feed.watch(Actor::System, namespace, prefix.to_owned(), None, Position::Start);
         assert_eq!(all(&mut watch).await.len(), 1, "the initial snapshot");
         watch
     }
@@ -101,7 +101,7 @@ async fn watch_wakes_only_on_relevant_changes() {
     // One that comes back learns at once that there is nothing new.
     let position = Position::After(fixture.core.state().head);
     fixture.write(other, "a", 20).await;
-    let mut back = fixture.feed.watch(shop, String::new(), None, position);
+    let mut back = fixture.feed.watch(Actor::System, shop, String::new(), None, position);
     assert_eq!(all(&mut back).await.len(), 0);
     assert_eq!(fixture.feed.log_reads(), 0, "no watch read the log");
 }
@@ -141,4 +141,22 @@ async fn new_watcher_gets_changes_despite_watchers_of_ended_feed() {
     assert_eq!(all(&mut later).await.len(), 1, "the new watch stays subscribed");
     drop(later);
     assert!(fixture.feed.0.topics.lock().subscribers.is_empty(), "unused topics are dropped");
+}
+
+#[tokio::test]
+async fn catch_ups_of_one_caller_leave_a_turn_for_others() {
+    use futures_util::FutureExt as _;
+    let fixture = FeedFixture::new().await;
+    let shop = fixture.namespace("shop", Inherits::Front).await;
+    fixture.core.wait_for(fixture.core.state().head).await.expect("seen");
+    let greedy = Actor::Token(holdfast_types::TokenId::from_u128(1));
+    let mut waiting = fixture.feed.watch(greedy, shop, "a".into(), None, Position::Start);
+    let turns = fixture.feed.turns_of(greedy);
+    let reading = turns.try_acquire_many(CONFIG_CATCH_UPS as u32 - 1).expect("free");
+    let mut next = std::pin::pin!(waiting.next());
+    assert!(next.as_mut().now_or_never().is_none());
+    drop(fixture.watch(shop, "b").await);
+    assert!(next.as_mut().now_or_never().is_none());
+    drop(reading);
+    assert!(next.await.expect("the feed is open").is_some());
 }

@@ -126,7 +126,7 @@ pub(crate) async fn show(
     let (cursor, journals) = (cursor.unwrap_or_default(), Vec::new());
     let mut reader = Reader { http: http.clone(), caller, filter, cursor, last, journals };
     if streams::wants_events(&headers) {
-        let permit = http.streams.take()?;
+        let permit = http.streams.take(&http.core.state(), &caller)?;
         let stream = AuditStream { reader, ready: VecDeque::new(), answer: None, stopping, _permit: permit };
         return Ok(streams::respond(streams::pieces(stream)));
     }

@@ -105,8 +105,9 @@ async fn serve(http: Http, caller: Caller, stopping: Stopping, request: WatchReq
         other => other,
     };
     let share = caller.node().ok().map(|node| http.node_watches.take(node)).transpose()?;
-    let permit = http.watches.take()?;
+    let permit = http.watches.take(&state, &caller)?;
     let watch = http.change_feed.watch(
+        caller.share_holder(&state),
         namespace,
         query.prefix.unwrap_or_default(),
         query.client.map(|client| client.to_string()),

@@ -65,7 +65,7 @@ pub(crate) async fn out(
         return copy.forward_to_agent(&http, by, &parts);
     }
     image_access::check_volume(&http, &caller, copy.env, &copy.name).await?;
-    let permit = http.streams.take()?;
+    let permit = http.streams.take(&http.core.state(), &caller)?;
     let pieces = copy.begin(&http, parts).await?;
     Ok(respond(Relayed { http, caller, stopping, pieces, _permit: permit }))
 }
@@ -86,7 +86,7 @@ pub(crate) async fn into(
         return copy.forward_to_agent(&http, by, &parts);
     }
     image_access::check_volume(&http, &caller, copy.env, &copy.name).await?;
-    let _permit = http.streams.take()?;
+    let _permit = http.streams.take(&http.core.state(), &caller)?;
     let (input, _withdraw) = http.log_relay.offer_input(copy.ask.ask, copy.node);
     let answer = copy.begin(&http, parts).await?;
     let upload = async {
@@ -124,7 +124,7 @@ pub(crate) async fn input(
     stopping: Stopping,
     Path(ask): Path<u64>,
 ) -> Result<Response> {
-    let permit = http.streams.take()?;
+    let permit = http.streams.take(&http.core.state(), &caller)?;
     let pieces = http.log_relay.take_input(ask, caller.node()?);
     let pieces = pieces.ok_or_else(|| missing(format_args!("ask {ask}")))?;
     Ok(respond(Relayed { http, caller, stopping, pieces, _permit: permit }))

@@ -15,12 +15,16 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use form_urlencoded::{Serializer, byte_serialize};
 use holdfast_api::{Code, Problem};
 use holdfast_egress::Policy;
+use holdfast_rt::{ClientAddress, Permit, SharedPool};
 use holdfast_types::{DurationMs, Timestamp};
 use parking_lot::Mutex;
 use reqwest::Url;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
-use std::sync::Arc;
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Concurrent logins that wait for one provider; further ones are rejected.
@@ -35,6 +39,8 @@ pub(crate) struct Client {
     fetch: Fetch,
     metadata: Mutex<Option<(Arc<Metadata>, Timestamp)>>,
     slots: Semaphore,
+    /// The same slots by address, for unknown devices.
+    shares: SharedPool<ClientAddress>,
 }
 
 /// The metadata of a provider, with the fields that are used.
@@ -71,7 +77,8 @@ impl Client {
     pub(crate) fn new(settings: &Provider, callback: String, policy: &Policy) -> Self {
         let fetch = Fetch::new(&settings.issuer.parse().expect("the settings were checked"), policy);
         let slots = Semaphore::new(PROVIDER_PENDING_LOGINS_MAX);
-        Self { settings: settings.clone(), callback, fetch, metadata: Mutex::default(), slots }
+        let shares = SharedPool::new("logins that wait for a provider", PROVIDER_PENDING_LOGINS_MAX);
+        Self { settings: settings.clone(), callback, fetch, metadata: Mutex::default(), slots, shares }
     }
 
     pub(crate) fn unavailable(&self, why: impl std::fmt::Display) -> ApiError {
@@ -86,8 +93,16 @@ impl Client {
         problem.with_hint("start again; if it fails again, ask the provider's administrator").into()
     }
 
-    /// A slot for a request to this provider. Known devices wait for one; others fail if none is free.
-    pub(crate) async fn slot(&self, device: Option<Device>) -> Result<SemaphorePermit<'_>> {
+    /// A slot for a request to this provider. Known devices wait for one; others fail if none is free, or if their
+    /// address has its share.
+    pub(crate) async fn slot(
+        &self,
+        device: Option<Device>,
+        from: Option<IpAddr>,
+    ) -> Result<(SemaphorePermit<'_>, Option<Permit<ClientAddress>>)> {
+        let address = ClientAddress::from(from.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)));
+        let share = device.is_none().then(|| self.shares.try_take(address)).transpose();
+        let share = share.map_err(|over| self.unavailable(over))?;
         let slot = match device {
             None => self.slots.try_acquire().ok(),
             Some(_) => tokio::time::timeout(PROVIDER_WAIT.into(), self.slots.acquire())
@@ -98,7 +113,7 @@ impl Client {
         let full = || {
             self.unavailable(format_args!("{} other logins are waiting for it", PROVIDER_PENDING_LOGINS_MAX))
         };
-        slot.ok_or_else(full)
+        Ok((slot.ok_or_else(full)?, share))
     }
 
     /// The cached metadata unless it is too old. Times are monotonic.
@@ -176,8 +191,14 @@ impl Client {
     }
 
     /// Exchanges the code and returns the verified subject.
-    pub(crate) async fn subject(&self, http: &Shared, code: &str, login: &PendingLogin) -> Result<String> {
-        let _slot = self.slot(login.device).await?;
+    pub(crate) async fn subject(
+        &self,
+        http: &Shared,
+        code: &str,
+        login: &PendingLogin,
+        from: Option<IpAddr>,
+    ) -> Result<String> {
+        let _slot = self.slot(login.device, from).await?;
         let metadata = self.metadata(http.core.steady()).await?;
         let token = self.exchange(&metadata, code, &login.verifier).await?;
         let now = http.core.now();

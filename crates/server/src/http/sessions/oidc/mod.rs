@@ -144,7 +144,7 @@ impl ProviderLogin<'_> {
         let metadata = match client.cached_metadata(now) {
             Some(metadata) => metadata,
             None => {
-                let _slot = client.slot(device).await?;
+                let _slot = client.slot(device, self.address()).await?;
                 client.metadata(now).await?
             }
         };
@@ -201,7 +201,7 @@ impl ProviderLogin<'_> {
         }
         // Only codes cost a request to the provider.
         let attempt = http.logins.begin_from(self.address(), login.device)?;
-        let subject = client.subject(http, &callback.code, &login).await?;
+        let subject = client.subject(http, &callback.code, &login, self.address()).await?;
         http.logins.forgive(&attempt);
         let identity = known.insert(Identity { issuer: client.settings.issuer.clone(), subject });
         let opened = sessions::open_linked(http, identity, login.previous, self.connection);
