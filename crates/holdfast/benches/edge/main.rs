@@ -2,9 +2,12 @@
 //! (`wrk`, `h2load`, rustls) and the backend (nginx) share the first. Measures CPU time per request,
 //! throughput, latency at half load, and memory. Reports medians of [`ROUNDS`] interleaved rounds. Writes
 //! `edge.json`. An argument selects the rows whose names contain it.
+//!
+//! With `HOLDFAST_BEFORE=PROGRAM`, the peer is the edge of that older Holdfast build.
 
 mod loads;
 mod proxies;
+mod silent;
 
 use holdfast_testkit::{Authority, Target};
 use loads::Load;
@@ -77,7 +80,7 @@ impl Case {
     }
 
     fn row(&self, all: &[Proxy]) -> Map<String, Value> {
-        let proxies = &all[..if self.is_http { 3 } else { 2 }];
+        let proxies = &all[..if self.is_http { all.len() } else { 2 }];
         let rounds: Vec<_> = (0..ROUNDS).map(|_| self.measure(proxies)).collect();
         let figure = |nth: usize| -> Vec<Vec<f64>> {
             rounds.iter().map(|round| round.iter().map(|figures| figures[nth]).collect()).collect()
@@ -182,22 +185,31 @@ fn main() {
     let (folder, authority) = (tempfile::tempdir().expect("a directory"), Authority::new().expect("a CA"));
     let (dir, mut report) = (folder.path(), Map::new());
     let backend = Backend::start(dir, &authority);
-    let all = [Kind::Holdfast, Kind::Haproxy, Kind::Nginx]
-        .map(|kind| Proxy::start(kind, dir, &backend, &authority));
+    let kinds = match proxies::before() {
+        Some(_) => vec![Kind::Holdfast, Kind::Before],
+        None => vec![Kind::Holdfast, Kind::Haproxy, Kind::Nginx],
+    };
+    let all: Vec<_> = kinds.iter().map(|kind| Proxy::start(*kind, dir, &backend, &authority)).collect();
     let mut add = |name: &str, row: Map<String, Value>| {
         println!("{name}: {}", json!(row));
         report.insert(name.into(), row.into());
     };
     CASES.iter().filter(|case| is_asked(case.name)).for_each(|case| add(case.name, case.row(&all)));
     if is_asked("latency") {
-        add("latency at half of HAProxy's rate", latency(&all[..2], &backend, &authority));
+        add("latency at half of the peer's rate", latency(&all[..2], &backend, &authority));
     }
     if is_asked("memory") {
-        let sizes = [Kind::Holdfast, Kind::Haproxy].map(|kind| memory(kind, dir, &backend, &authority));
+        let sizes = [kinds[0], kinds[1]].map(|kind| memory(kind, dir, &backend, &authority));
         for (nth, name) in ["memory at rest", "memory with 10,000 idle TLS connections"].iter().enumerate() {
             add(name, compared(&all[..2], "MB", &[sizes.map(|sizes| sizes[nth]).into()]));
         }
     }
     all.into_iter().for_each(Proxy::stop);
+    if is_asked("silent") {
+        let edge = Proxy::start(Kind::Small, dir, &backend, &authority);
+        add("silent connections to a tcp route", silent::row(&edge, edge.tcp, &authority));
+        add("silent connections to the TLS port", silent::row(&edge, edge.https, &authority));
+        edge.stop();
+    }
     holdfast_testkit::bench::report("edge", &report.into());
 }

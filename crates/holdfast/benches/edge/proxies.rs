@@ -22,7 +22,14 @@ use tokio_util::sync::CancellationToken;
 pub const HOST: &str = "localhost";
 /// The name of the HTTP route.
 pub const SITE: &str = "site.test";
+/// So few that a process may open ten times as many connections.
+pub const FEW_SLOTS: usize = 1000;
 const START: Duration = Duration::from_secs(30);
+
+/// The earlier program to compare with, if one is named.
+pub fn before() -> Option<PathBuf> {
+    std::env::var_os("HOLDFAST_BEFORE").map(PathBuf::from)
+}
 
 /// A command pinned to the last core for a proxy, otherwise to the first.
 pub fn pinned(program: &str, is_proxy: bool) -> Command {
@@ -81,11 +88,15 @@ pub enum Kind {
     Holdfast,
     Haproxy,
     Nginx,
+    /// The program that `HOLDFAST_BEFORE` names.
+    Before,
+    /// An edge with [`FEW_SLOTS`].
+    Small,
 }
 
 impl Kind {
     pub fn name(self) -> &'static str {
-        ["holdfast", "haproxy", "nginx"][self as usize]
+        ["holdfast", "haproxy", "nginx", "before", "small"][self as usize]
     }
 }
 
@@ -105,9 +116,9 @@ impl Proxy {
         let (dir, [mut by_name, tcp, https]) =
             (folder(dir, kind.name(), authority), free_ports().expect("ports"));
         let mut command = match kind {
-            Kind::Holdfast => {
+            Kind::Holdfast | Kind::Before | Kind::Small => {
                 by_name = https;
-                holdfast(&dir, backend, tcp, https)
+                holdfast(kind, &dir, backend, tcp, https)
             }
             Kind::Haproxy => haproxy(&dir, backend, [by_name, tcp, https]),
             Kind::Nginx => nginx(&dir, true, &nginx_proxy(backend, https)),
@@ -123,7 +134,7 @@ impl Proxy {
     /// Stops it with SIGTERM; the edge must exit with 0.
     pub fn stop(self) {
         let status = self.process.terminate(START).expect("it stops");
-        assert!(status.success() || !matches!(self.kind, Kind::Holdfast), "{status}");
+        assert!(status.success() || matches!(self.kind, Kind::Haproxy | Kind::Nginx), "{status}");
     }
 
     fn proc(&self, file: &str) -> String {
@@ -199,8 +210,10 @@ listen https
 }
 
 /// An enrolled `holdfast edge` without a running server, with a stored plan that routes to the backend.
-fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
-    let program = holdfast_testkit::program();
+fn holdfast(kind: Kind, dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
+    let program = before().filter(|_| matches!(kind, Kind::Before)).unwrap_or_else(holdfast_testkit::program);
+    // With a lower limit the edge would close idle connections early.
+    let slots = if matches!(kind, Kind::Small) { FEW_SLOTS } else { 12_000 }.to_string();
     let mut platform = Platform::new(&program, dir).expect("a platform");
     platform
         .start_server()
@@ -236,8 +249,7 @@ fn holdfast(dir: &Path, backend: &Backend, tcp: u16, https: u16) -> Command {
     store(&data, Fixed(plan, CertifiedKey { fingerprint, chain, key }));
     let mut command = pinned(&program.to_string_lossy(), true);
     command
-        // With a lower limit the edge would close idle connections early.
-        .args(["edge", "--max-connections", "12000", "--tcp-address", "127.0.0.1", "--data-dir"])
+        .args(["edge", "--max-connections", slots.as_str(), "--tcp-address", "127.0.0.1", "--data-dir"])
         .arg(data);
     command.args(["--http-listen", "127.0.0.1:0", "--edge-metrics", "127.0.0.1:0", "--tls-listen"]);
     command.arg(format!("127.0.0.1:{https}")).env("HOLDFAST_CONFIG", platform.context());
