@@ -150,10 +150,14 @@ pub(crate) struct InstancePaths {
     pub(crate) root: PathBuf,
     /// Mount point of its secrets until the container exists.
     pub(crate) secrets: PathBuf,
+    /// Mount point of its scratch file system; a plain directory on a host that cannot make one.
+    pub(crate) disk: PathBuf,
     /// Files that the current run has written over its image.
     pub(crate) scratch: PathBuf,
     /// The work directory that overlayfs needs beside the scratch layer.
     pub(crate) scratch_work: PathBuf,
+    /// `scratch` and `scratch_work` of a run that an earlier version started.
+    pub(crate) scratch_before: [PathBuf; 2],
     /// The file that `conmon` writes output to.
     pub(crate) log: PathBuf,
     /// The file that `conmon` writes to next; `conmon` defines its name.
@@ -174,8 +178,10 @@ impl InstancePaths {
             bundle,
             root: dir.join("root"),
             secrets: dir.join("secrets"),
-            scratch: dir.join("scratch"),
-            scratch_work: dir.join("scratch.work"),
+            disk: dir.join("disk"),
+            scratch: dir.join("disk/scratch"),
+            scratch_work: dir.join("disk/scratch.work"),
+            scratch_before: [dir.join("scratch"), dir.join("scratch.work")],
             log: dir.join("log"),
             log_next: dir.join("log.tmp"),
             logs: dir.join("logs"),

@@ -19,7 +19,7 @@ use std::{
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{FileExt, MetadataExt, PermissionsExt},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 // From linux/fs.h and linux/ext4.h.
@@ -31,7 +31,7 @@ const SHUTDOWN: u32 = 0x8004_587D;
 const SHUTDOWN_NOLOGFLUSH: u32 = 2;
 
 /// The block size of all images. Direct I/O on btrfs needs no less.
-const BLOCK: u64 = 4096;
+pub(crate) const BLOCK: u64 = 4096;
 
 /// Not the host's defaults: a backup must also open on a host whose `e2fsck` is older.
 const FEATURES: &str = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg,sparse_super,\
@@ -184,13 +184,17 @@ pub(crate) fn mount(device: &Path, target: &Path, flags: MountFlags) -> Result<(
     }
 }
 
-/// What is wrong with the file system that is mounted at `dir`.
-pub(crate) fn errors(dir: &File, path: &Path) -> Result<Option<String>, Error> {
+/// The directory in sysfs of the file system that is mounted at `dir`.
+pub(crate) fn settings(dir: &File, path: &Path) -> Result<PathBuf, Error> {
     let device = dir.metadata().context("inspect", path)?.dev();
     let link = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
     let device = fs::read_link(&link).context("read", Path::new(&link))?;
-    let counter = Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()).join("errors_count");
-    let count = sys::read_number(&counter)?;
+    Ok(Path::new("/sys/fs/ext4").join(device.file_name().unwrap_or_default()))
+}
+
+/// What is wrong with the file system that is mounted at `dir`.
+pub(crate) fn errors(dir: &File, path: &Path) -> Result<Option<String>, Error> {
+    let count = sys::read_number(&settings(dir, path)?.join("errors_count"))?;
     if count > 0 {
         return Ok(Some(format!("the kernel has found errors in it ({count}); see the host's kernel log")));
     }

@@ -14,6 +14,8 @@
 //! - No volume stays frozen.
 //!
 //! The pool keeps no records: the names of its subvolumes and the kernel's mounts are all of its state.
+//!
+//! [`Scratch`] is apart from the pool: a file system for what an instance writes outside of volumes.
 
 mod btrfs;
 mod error;
@@ -24,6 +26,7 @@ mod limits;
 mod loop_device;
 mod pool;
 mod reservations;
+mod scratch;
 mod snapshots;
 mod sys;
 mod volumes;
@@ -32,6 +35,7 @@ pub use error::{Error, Fault};
 pub use ext4::Usage;
 pub use layout::{Image, Snapshot};
 pub use pool::{Pool, cut_power, release};
+pub use scratch::{Scratch, ScratchUsage};
 pub use snapshots::SnapshotStats;
 
 /// The name of the pool's directory in an agent's data directory.

@@ -22,6 +22,8 @@ use tokio::time::{sleep, timeout};
 
 /// The interval at which writable layers are measured.
 const SCRATCH_SCAN_INTERVAL: DurationMs = DurationMs::from_secs(60);
+/// The interval at which the limits of scratch space and process ids follow their usage.
+const BALANCE_INTERVAL: DurationMs = DurationMs::from_ms(250);
 /// The interval of image cleanup while a host has enough space.
 const IMAGE_GC_INTERVAL: DurationMs = DurationMs::from_secs(600);
 /// The minimum interval between firewall checks, however often rules are removed on the host.
@@ -83,6 +85,17 @@ impl Inner {
         }
     }
 
+    /// Moves the limits of scratch space and process ids.
+    pub(super) async fn balance_shares(self: Arc<Self>) {
+        loop {
+            let containers = Arc::clone(&self.shared.containers);
+            if let Err(error) = tokio::task::spawn_blocking(move || containers.shares.balance()).await {
+                tracing::error!(%error, "moving the limits of instances failed");
+            }
+            sleep(Duration::from(BALANCE_INTERVAL)).await;
+        }
+    }
+
     /// Checks how much data instances have written over their images: a restart deletes it.
     pub(super) async fn check_scratch(self: Arc<Self>) {
         loop {
@@ -90,7 +103,9 @@ impl Inner {
             let all: Vec<_> =
                 self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
             for (id, status) in all.into_iter().filter(|(_, status)| status.lock().is_running) {
-                let dir = self.shared.containers.paths(id).scratch;
+                let own = self.shared.containers.paths(id);
+                let [before, _] = own.scratch_before;
+                let dir = if before.exists() { before } else { own.scratch };
                 match tokio::task::spawn_blocking(move || scratch::lost_at_restart(&dir)).await {
                     Ok(lost) => status.lock().lost_at_restart = lost,
                     Err(error) => tracing::error!(%error, "checking the scratch layer of an instance failed"),

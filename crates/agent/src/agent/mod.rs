@@ -234,6 +234,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).watch_disk());
         tasks.spawn(Arc::clone(&inner).enforce_firewall());
         tasks.spawn(Arc::clone(&inner).check_scratch());
+        tasks.spawn(Arc::clone(&inner).balance_shares());
         let logs = &shared.containers.logs;
         tasks.spawn(logs::rotate(Arc::clone(logs)));
         tasks.spawn(logs::compress_and_evict(Arc::clone(logs)));
@@ -377,9 +378,10 @@ impl Inner {
                 return Some((id, vec![shared.images.pull_progress(&spec?.image.digest)?]));
             }
             let kills = shared.containers.oom_kills(id);
+            let mut notes = shared.containers.shares.notes(&shared.containers.paths(id));
             let mut status = status.lock();
             shared.counts.worker_oom_kills.fetch_add(status.update_oom_kills(kills), Ordering::Relaxed);
-            let mut notes = status.notes(spec.and_then(|spec| shared.unclean_stops.of(spec)));
+            notes.extend(status.notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
             notes.extend(dns_problem.clone());
             (!notes.is_empty()).then_some((id, notes))
         };

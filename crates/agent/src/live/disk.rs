@@ -74,6 +74,48 @@ async fn fm_j1_full_disk_prunes_logs_and_keeps_volumes_and_reports() {
     holdfast_pool::release(&host.paths().pool).expect("released");
 }
 
+#[tokio::test]
+async fn greedy_instance_fills_only_its_share_and_is_named() {
+    let mut host = Host::new();
+    host.small_disk = Some(SmallDisk::mount(host.data()));
+    let mut greedy = script(
+        "busybox fallocate -l 4194304 /tmp/allocated; \
+         while :; do head -c 1048576 /dev/zero >> /tmp/written 2>/dev/null || sleep 0.05; done",
+    );
+    (greedy.spec.memory, greedy.spec.stop_grace) = (ByteSize::from_mib(64), DurationMs::from_ms(100));
+    greedy.spec.pids_limit = Some(4_194_304);
+    host.start_instances(&[&greedy]).await;
+    // The next agent takes over the limits.
+    host.kill_agent().await;
+    host.start_agent().await;
+    host.control.leases.lock().clear();
+    let is_named = |lease: &Lease| {
+        lease.notes.get(&greedy.id).is_some_and(|notes| notes[0].contains("scratch space is full"))
+    };
+    host.control.wait_lease("it is named", is_named).await;
+    let own = host.paths().instance(greedy.id);
+    rustix::fs::syncfs(fs::File::open(&own.disk).expect("it is mounted")).expect("all of it has room");
+    let space = crate::host::disk_pressure::space(&host.data()).expect("it is mounted");
+    assert!(space.free > space.total / 3, "{space:?}");
+
+    let number = |path: PathBuf| -> u64 {
+        fs::read_to_string(path).expect("readable").trim().parse().expect("a number")
+    };
+    let cgroups = crate::runtime::cgroup::Cgroups::detect(host.paths().name).expect("control groups");
+    let all = cgroups.pids_group().expect("process ids are counted");
+    assert!(number(all.join(greedy.id.to_string()).join("pids.max")) < number(all.join("pids.max")));
+    assert!(number(all.join("pids.max")) < number("/proc/sys/kernel/pid_max".into()));
+
+    let mut other = script("head -c 1048576 /dev/zero > /tmp/upload && echo written; exec sleep 1000");
+    other.spec.env_id = EnvId::from_u128(77);
+    host.control.declare(&[&greedy, &other]);
+    host.wait_output(other.id, "written").await;
+    host.control.declare(&[&greedy.stopped(), &other]);
+    host.control.wait_collected(greedy.id).await;
+    let free = || crate::host::disk_pressure::space(&host.data()).map_or(0, |space| space.free);
+    wait_until("its space is free again", || free() > space.total * 3 / 4).await;
+}
+
 /// Appends to a file until its file system is full, and returns its length.
 fn fill(path: &Path) -> u64 {
     let mut file = fs::File::options().create(true).append(true).open(path).expect("a file");

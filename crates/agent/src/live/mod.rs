@@ -475,6 +475,7 @@ impl Drop for Host {
             }
             let _ = rootfs::unmount(&own.secrets);
             let _ = rootfs::unmount(&own.root);
+            let _ = holdfast_pool::Scratch::remove(&own.disk);
         }
         if let Some(cgroups) = cgroups {
             cgroups.remove_parent();
@@ -483,7 +484,7 @@ impl Drop for Host {
             let state = paths.runtime.with_file_name("one-offs");
             let name = entry.file_name();
             run("runc", &["--root", &state.to_string_lossy(), "delete", "--force", &name.to_string_lossy()]);
-            let _ = ["secrets", "root"].map(|name| rootfs::unmount(&entry.path().join(name)));
+            let _ = ["secrets", "root", "disk"].map(|name| rootfs::unmount(&entry.path().join(name)));
         }
         let _ = holdfast_pool::release(&paths.pool);
         run("nft", &["delete", "table", "inet", &paths.name]);

@@ -92,6 +92,11 @@ impl Cgroups {
         }
     }
 
+    /// The directory of the group of all instances in which process ids are counted, if this machine counts them.
+    pub(crate) fn pids_group(&self) -> Option<PathBuf> {
+        self.root_of("pids").map(|root| root.join(&self.parent))
+    }
+
     /// The path of an instance's group, for `runc`.
     pub(crate) fn path(&self, id: InstanceId) -> String {
         format!("/{}/{id}", self.parent)

@@ -10,6 +10,7 @@ use super::{
     daemon_hints,
     exit_reason::{self, Exit, Run},
     orphans, program_check, rootfs,
+    shares::Shares,
     spec::{self, SpecInput},
     user,
 };
@@ -129,6 +130,8 @@ pub(crate) struct Containers {
     pub(super) paths: AgentPaths,
     pub(super) cgroups: Cgroups,
     pub(crate) network: Network,
+    /// The limits of scratch space and process ids.
+    pub(crate) shares: Shares,
     /// Output of the instances.
     pub(crate) logs: Arc<Store>,
     /// The highest limit of open files that a process of an instance can get.
@@ -160,7 +163,15 @@ impl Containers {
         let network = Network::open(&tools, &paths, config, &known, policy).await?;
         network.enforce_firewall(servers).await;
         let logs = Arc::new(Store::new(paths.clone()));
-        let containers = Self { tools, paths, cgroups, network, logs, max_open_files: max_open_files() };
+        let shares = Shares::new(paths.instances.clone(), &cgroups);
+        for (id, _) in &known {
+            let own = paths.instance(*id);
+            if let Some(started) = Started::read(&own) {
+                shares.adopt(*id, &started.spec, &own, &cgroups);
+            }
+        }
+        let containers =
+            Self { tools, paths, cgroups, network, shares, logs, max_open_files: max_open_files() };
         containers.remove_one_offs().await;
         Ok(containers)
     }
@@ -329,16 +340,17 @@ impl Containers {
         let Parts { spec, image, secrets, volumes, access } = parts;
         let (spec, image) = (&*spec, &*image);
         let own = self.paths(id);
-        let mounted = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
-        mounted
-            .and_then(|()| rootfs::mount(&own, &image.layers))
+        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
+        let limited = made
+            .and_then(|()| self.shares.admit(id, spec, &own, &self.cgroups))
             .map_err(|error| StartError::io("its root", &error))?;
+        rootfs::mount(&own, &image.layers).map_err(|error| StartError::io("its root", &error))?;
         let identity = user::resolve(&own.root, &image.config.user)
             .map_err(|error| StartError::new(Reason::ImageInvalid, &error))?;
         let volumes = bind_mounts::prepare(volumes, access, &own.root, &identity)?;
         let input = SpecInput {
             id,
-            spec,
+            spec: &limited,
             image: &image.config,
             identity: &identity,
             root: &own.root,
@@ -515,7 +527,8 @@ impl Containers {
         let own = self.paths(id);
         rootfs::unmount(&own.secrets).map_err(|error| ToolError::new("secrets", &error))?;
         rootfs::unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
-        let left = vec![own.scratch, own.scratch_work, own.root, own.bundle];
+        self.shares.release(&own).await.map_err(|error| ToolError::new("scratch space", &error))?;
+        let left = own.scratch_before.into_iter().chain([own.root, own.bundle]).collect();
         rootfs::remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
     }
 

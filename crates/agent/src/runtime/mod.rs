@@ -18,5 +18,6 @@ mod program_check;
 pub(crate) mod rootfs;
 pub(crate) mod scratch;
 mod seccomp;
+mod shares;
 mod spec;
 pub(crate) mod user;

@@ -109,6 +109,7 @@ impl Containers {
         let OneOff { id, spec, image, secrets, data, .. } = one_off;
         let (own, spec) = (self.paths.one_off(id), InstanceSpec { address: Ipv6Addr::LOCALHOST, ..spec });
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.bundle)?;
+        let spec = self.shares.admit(id, &spec, &own, &self.one_off_cgroups())?;
         rootfs::mount(&own, &image.layers)?;
         let identity = user::resolve(&own.root, &image.config.user)?;
         let (program, env) =
@@ -156,6 +157,7 @@ impl Containers {
         cgroups.remove_parent();
         rootfs::unmount(&own.secrets)?;
         rootfs::unmount(&own.root)?;
+        self.shares.release(&own).await?;
         rootfs::remove_trees(vec![own.dir]).await
     }
 }

@@ -1,0 +1,311 @@
+//! Shares of the host's disk and process ids for its containers (`docs/decisions/0092-scratch-and-process-ids.md`).
+//!
+//! The kernel enforces every limit. The agent only moves them as usage changes, so they also hold while no agent runs.
+//! Containers that an earlier version started have no share; they get one at their next start.
+
+use super::cgroup::Cgroups;
+use crate::{
+    config::InstancePaths,
+    host::disk_pressure::{self, Space},
+};
+use holdfast_pool::{Error, Scratch};
+use holdfast_rt::share;
+use holdfast_types::{ByteSize, EnvId, InstanceId, limits, plan::InstanceSpec};
+use parking_lot::Mutex;
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+/// The size of a scratch file system is half of the host's disk, within these bounds.
+const SCRATCH_MIB: (u64, u64) = (1 << 10, 64 << 10);
+/// A container with less room than this is named as being at its limit.
+const SCRATCH_FULL_BYTES: u64 = 256 << 10;
+/// A share of process ids is never lower: the runtime needs some to start a container.
+const PIDS_MIN: u64 = 32;
+
+/// The containers of a host and their limits.
+#[derive(Debug)]
+pub(crate) struct Shares {
+    /// A directory on the disk that holds the scratch space.
+    dir: PathBuf,
+    /// The control group that counts the processes of all containers.
+    pids_group: Option<PathBuf>,
+    /// By the directory of the container.
+    holders: Mutex<BTreeMap<PathBuf, Holder>>,
+}
+
+#[derive(Debug)]
+struct Holder {
+    env: EnvId,
+    /// For the log: app, environment and id.
+    name: String,
+    /// `None` if the host cannot make one.
+    scratch: Option<Scratch>,
+    pids_group: Option<PathBuf>,
+    declared_pids: u64,
+    /// Its limit of process ids, as last decided.
+    pids: u64,
+    /// The note while it is at its limit of scratch space.
+    scratch_note: Option<String>,
+    /// The note while it is at its share of process ids.
+    pids_note: Option<String>,
+    /// It was logged as being at a limit; once per run.
+    is_named: bool,
+}
+
+impl Shares {
+    pub(crate) fn new(dir: PathBuf, cgroups: &Cgroups) -> Self {
+        Self { dir, pids_group: cgroups.pids_group(), holders: Mutex::default() }
+    }
+
+    /// Makes the scratch space of a container that is about to be created. Returns the specification with the limit of
+    /// process ids that it starts with. Blocks on the disk.
+    pub(crate) fn admit(
+        &self,
+        id: InstanceId,
+        spec: &InstanceSpec,
+        paths: &InstancePaths,
+        cgroups: &Cgroups,
+    ) -> io::Result<InstanceSpec> {
+        let total = disk_pressure::space(&self.dir).map_or(0, |space| space.total);
+        let size = ByteSize::from_mib(((total / 2) >> 20).clamp(SCRATCH_MIB.0, SCRATCH_MIB.1));
+        let scratch = match Scratch::create(&paths.disk, size) {
+            Ok(scratch) => Some(scratch),
+            // A tenant may cause these, and must not get rid of its limit that way.
+            Err(Error::Io { action, error }) if is_shortage(&error) => {
+                return Err(io::Error::new(error.kind(), format!("cannot {action}: {error}")));
+            }
+            Err(error) => {
+                tracing::warn!(instance = %id, %error, "this host cannot limit scratch space; it runs without a limit");
+                Scratch::remove(&paths.disk).map_err(io::Error::other)?;
+                fs::create_dir(&paths.disk)?;
+                None
+            }
+        };
+        self.holders.lock().insert(paths.dir.clone(), Holder::new(id, spec, scratch, cgroups));
+        self.balance();
+        let pids = self.holders.lock().get(&paths.dir).and_then(|holder| u32::try_from(holder.pids).ok());
+        Ok(InstanceSpec { pids_limit: pids, ..spec.clone() })
+    }
+
+    /// Takes over the limits of an instance that an earlier agent started, if it has any.
+    pub(crate) fn adopt(
+        &self,
+        id: InstanceId,
+        spec: &InstanceSpec,
+        paths: &InstancePaths,
+        cgroups: &Cgroups,
+    ) {
+        match Scratch::open(&paths.disk) {
+            // An earlier version started it, or the host has restarted.
+            Ok(None) if !paths.scratch.exists() => {}
+            Ok(scratch) => {
+                // Zero is no limit that is ever decided, so the next one is written.
+                let holder = Holder { pids: 0, ..Holder::new(id, spec, scratch, cgroups) };
+                self.holders.lock().insert(paths.dir.clone(), holder);
+            }
+            Err(error) => {
+                tracing::warn!(instance = %id, %error, "its limits stay as they are until its next start")
+            }
+        }
+    }
+
+    /// Deletes the scratch space of a container whose root is unmounted. Continues if the caller is cancelled.
+    pub(crate) async fn release(&self, paths: &InstancePaths) -> io::Result<()> {
+        let (holder, disk) = (self.holders.lock().remove(&paths.dir), paths.disk.clone());
+        let work = tokio::task::spawn_blocking(move || {
+            drop(holder);
+            Scratch::remove(&disk).map_err(io::Error::other)
+        });
+        work.await.unwrap_or_else(|error| Err(io::Error::other(error)))
+    }
+
+    /// Notes for users about the limits of a container.
+    pub(crate) fn notes(&self, paths: &InstancePaths) -> Vec<String> {
+        let holders = self.holders.lock();
+        let Some(holder) = holders.get(&paths.dir) else { return Vec::new() };
+        let unlimited = holder.scratch.is_none().then(|| {
+            "its scratch space has no limit: the host needs loop devices and e2fsprogs; see the agent's log".to_owned()
+        });
+        holder.scratch_note.iter().chain(&holder.pids_note).cloned().chain(unlimited).collect()
+    }
+
+    /// Measures all containers and moves their limits. Blocks.
+    pub(crate) fn balance(&self) {
+        let mut holders = self.holders.lock();
+        if holders.is_empty() {
+            return;
+        }
+        self.balance_scratch(&mut holders);
+        if let Some(group) = &self.pids_group {
+            balance_pids(group, &mut holders);
+        }
+        for holder in holders.values_mut().filter(|holder| !holder.is_named) {
+            if let Some(note) = holder.scratch_note.as_ref().or(holder.pids_note.as_ref()) {
+                tracing::warn!(holder = %holder.name, "{note}");
+                holder.is_named = true;
+            }
+        }
+    }
+
+    fn balance_scratch(&self, holders: &mut BTreeMap<PathBuf, Holder>) {
+        let (mut measured, mut usage, mut written) = (Vec::new(), Vec::new(), 0);
+        for holder in holders.values_mut() {
+            if let Some(own) = holder.scratch.as_ref().and_then(|scratch| scratch.usage().ok()) {
+                written += own.written;
+                usage.push((holder.env, own.used));
+                measured.push(holder);
+            }
+        }
+        // After the containers: what is written in between then counts twice, and not as room.
+        let Some(Space { free, .. }) = disk_pressure::space(&self.dir) else { return };
+        let limits = scratch_limits(free.saturating_add(written), &usage);
+        for ((holder, (_, used)), limit) in measured.into_iter().zip(usage).zip(limits) {
+            let Some(Ok(limit)) = holder.scratch.as_ref().map(|scratch| scratch.set_limit(limit)) else {
+                continue;
+            };
+            holder.scratch_note = (limit < used + SCRATCH_FULL_BYTES).then(|| {
+                let used = ByteSize::from_mib(used.div_ceil(1 << 20));
+                format!("its scratch space is full at {used}, so writes outside of volumes fail; delete files or use a volume")
+            });
+        }
+    }
+}
+
+impl Holder {
+    fn new(id: InstanceId, spec: &InstanceSpec, scratch: Option<Scratch>, cgroups: &Cgroups) -> Self {
+        let declared_pids = u64::from(spec.pids_limit.unwrap_or(limits::INSTANCE_PIDS));
+        Self {
+            env: spec.env_id,
+            name: format!("{}/{} {id}", spec.app, spec.env),
+            scratch,
+            pids_group: cgroups.pids_group().map(|all| all.join(id.to_string())),
+            declared_pids,
+            pids: declared_pids,
+            scratch_note: None,
+            pids_note: None,
+            is_named: false,
+        }
+    }
+}
+
+/// Whether something was used up, so that another attempt may work.
+fn is_shortage(error: &io::Error) -> bool {
+    use libc::{EAGAIN, EDQUOT, EIO, EMFILE, ENFILE, ENOMEM, ENOSPC};
+    matches!(error.raw_os_error(), Some(ENOSPC | EDQUOT | ENOMEM | EAGAIN | EMFILE | ENFILE | EIO))
+}
+
+/// Gives all containers together half of the host's process ids, and each its part of that.
+fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
+    let number = |path: &Path| -> Option<u64> { fs::read_to_string(path).ok()?.trim().parse().ok() };
+    let current = |group: &Path| number(&group.join("pids.current")).unwrap_or(0);
+    let of_host = ["pid_max", "threads-max"].map(|name| number(&Path::new("/proc/sys/kernel").join(name)));
+    let Some(pool) = of_host.into_iter().flatten().min().map(|all| all / 2) else { return };
+    if number(&group.join("pids.max")) != Some(pool) {
+        // Before the first container, the group or its controller may be missing.
+        let set =
+            fs::create_dir_all(group).and_then(|()| fs::write(group.join("pids.max"), pool.to_string()));
+        if let Err(error) = set {
+            tracing::debug!(%error, "cannot limit the process ids of all instances; retrying");
+        }
+    }
+    let usage: Vec<(EnvId, u64)> = holders
+        .values()
+        .map(|holder| (holder.env, holder.pids_group.as_deref().map_or(0, current)))
+        .collect();
+    let limits = pids_limits(pool.saturating_sub(current(group)), &usage);
+    for ((holder, (_, used)), limit) in holders.values_mut().zip(usage).zip(limits) {
+        let limit = limit.min(holder.declared_pids);
+        if let Some(own) = holder.pids_group.as_ref().filter(|_| limit != holder.pids) {
+            // A container that is not created yet gets the limit from its specification.
+            let _ = fs::write(own.join("pids.max"), limit.to_string());
+        }
+        holder.pids = limit;
+        holder.pids_note = (limit < holder.declared_pids && used >= limit).then(|| {
+            format!(
+                "its environment has its share of the host's process ids, so it cannot have more than {used}"
+            )
+        });
+    }
+}
+
+/// What each environment uses, and the number of its containers.
+fn by_env(usage: &[(EnvId, u64)]) -> BTreeMap<EnvId, (u64, u64)> {
+    let mut envs: BTreeMap<EnvId, (u64, u64)> = BTreeMap::new();
+    for (env, used) in usage {
+        let (held, count) = envs.entry(*env).or_default();
+        *held += used;
+        *count += 1;
+    }
+    envs
+}
+
+/// The limit of each container's scratch space. `room`: what the disk would have free without any.
+///
+/// Half of the room is shared, and what is free of it is handed out only once: all may use their limits at the same
+/// time. An eighth of what the disk has left is divided evenly, as a minimum that others cannot take.
+fn scratch_limits(room: u64, usage: &[(EnvId, u64)]) -> Vec<u64> {
+    let envs = by_env(usage);
+    let all: u64 = usage.iter().map(|(_, used)| used).sum();
+    let (free, minimum) = ((room / 2).saturating_sub(all), room.saturating_sub(all) / 8);
+    let env_count = envs.len() as u64;
+    let limit = |(env, used): &(EnvId, u64)| {
+        let (held, count) = envs[env];
+        let more = share(held, free).saturating_sub(held).min(free / env_count);
+        (used + more / count).max(minimum / env_count / count)
+    };
+    usage.iter().map(limit).collect()
+}
+
+/// The limit of each container's process ids. What is `free` is offered to every environment, so that a burst of threads
+/// need not wait for a higher limit: the group of all containers bounds the sum.
+fn pids_limits(free: u64, usage: &[(EnvId, u64)]) -> Vec<u64> {
+    let envs = by_env(usage);
+    let limit = |(env, used): &(EnvId, u64)| {
+        let (held, count) = envs[env];
+        (used + share(held, free).saturating_sub(held) / count).max(PIDS_MIN)
+    };
+    usage.iter().map(limit).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn idle(envs: &[u128]) -> Vec<(EnvId, u64)> {
+        envs.iter().map(|env| (EnvId::from_u128(*env), 0)).collect()
+    }
+
+    /// Lets all containers but the last use their limits, again and again. Returns the sum, and the last one's limit.
+    fn exhaust(mut usage: Vec<(EnvId, u64)>, limits: impl Fn(&[(EnvId, u64)]) -> Vec<u64>) -> (u64, u64) {
+        let greedy = usage.len() - 1;
+        for _ in 0..100 {
+            let next = limits(&usage);
+            for ((_, used), limit) in usage.iter_mut().zip(next).take(greedy) {
+                *used = limit;
+            }
+        }
+        (usage.iter().map(|(_, used)| used).sum(), limits(&usage)[greedy])
+    }
+
+    #[test]
+    fn greedy_environments_leave_scratch_space_for_others() {
+        const ROOM: u64 = 100 << 30;
+        for envs in [vec![1, 0], vec![1, 1, 1, 1, 0], (0..20).rev().collect()] {
+            let (taken, left) = exhaust(idle(&envs), |usage| scratch_limits(ROOM, usage));
+            assert!((ROOM * 2 / 5..=ROOM * 5 / 8).contains(&taken), "{envs:?}: {taken}");
+            assert!(left >= 256 << 20, "{envs:?}: {left}");
+        }
+    }
+
+    #[test]
+    fn replicas_share_the_process_ids_of_their_environment() {
+        let limits = |usage: &[(EnvId, u64)]| {
+            pids_limits(9000 - usage.iter().map(|(_, used)| used).sum::<u64>(), usage)
+        };
+        assert_eq!(exhaust(idle(&[1, 0]), limits), (8000, 888));
+        assert_eq!(exhaust(idle(&[1, 1, 1, 1, 0]), limits), (8000, 888));
+    }
+}

@@ -1,0 +1,161 @@
+//! A file system for the scratch space of one run of an instance, with a limit that the kernel enforces and that can
+//! change while it is mounted (`docs/decisions/0092-scratch-and-process-ids.md`).
+//!
+//! It is ext4 without a journal in a sparse image, which lies under its own mount point: programs that copy or search
+//! the data directory do not meet it. Freed blocks become holes again. Nothing in it is meant to survive a crash.
+
+use crate::{
+    error::{Context, Error},
+    ext4,
+    fs_tools::{self, STDIN_IMAGE_PATH},
+    loop_device::{LoopDevice, Role},
+    sys,
+};
+use holdfast_types::ByteSize;
+use rustix::{
+    fs::{CWD, FallocateFlags, MemfdFlags, Mode, OFlags, SeekFrom},
+    io::Errno,
+    mount::{MountFlags, OpenTreeFlags},
+};
+use std::{
+    ffi::CStr,
+    fs::{self, File},
+    io,
+    os::unix::fs::{FileExt, MetadataExt},
+    path::{Path, PathBuf},
+};
+
+const IMAGE: &str = "image";
+
+/// With more data than this, an unmount drops it instead of writing it. That costs an alert in the kernel's log.
+const FLUSH_MAX: ByteSize = ByteSize::from_mib(4);
+
+/// One file per 64 KiB: the inode tables are outside of the limit, and take at most a 256th of the size.
+const MKFS: &str = "-q -F -T default -b 4096 -I 256 -i 65536 -m 0 -E lazy_itable_init=1,nodiscard,num_backup_sb=0 -O \
+    none,ext_attr,dir_index,filetype,extent,flex_bg,sparse_super,sparse_super2,large_file,huge_file,dir_nlink,\
+    extra_isize,uninit_bg";
+
+/// Delayed allocation would take the index blocks of sparse files from beyond the limit. The second is for kernels
+/// before 5.13.
+const OPTIONS: [&CStr; 2] = [
+    c"discard,nodelalloc,nobarrier,noinit_itable,errors=continue,no_prefetch_block_bitmaps",
+    c"discard,nodelalloc,nobarrier,noinit_itable,errors=continue",
+];
+
+/// A mounted scratch file system. It stays mounted when this is dropped.
+#[derive(Debug)]
+pub struct Scratch {
+    at: PathBuf,
+    /// Keeps the file system alive, so that `reserved` cannot come to mean another one.
+    root: File,
+    image: File,
+    /// The setting of the blocks that not even root may use.
+    reserved: PathBuf,
+}
+
+/// What a scratch file system holds, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ScratchUsage {
+    /// What counts towards its limit.
+    pub used: u64,
+    /// The part of that which has reached the host's disk. The rest is cached, or only allocated.
+    pub written: u64,
+}
+
+impl Scratch {
+    /// The lowest limit, and that of a new file system: enough to start a container.
+    pub const MIN_LIMIT: ByteSize = ByteSize::from_mib(1);
+
+    /// Makes a file system of `size` and mounts it at the new directory `at`. Call [`Scratch::remove`] after an error.
+    pub fn create(at: &Path, size: ByteSize) -> Result<Self, Error> {
+        // In memory, because mkfs waits for the disk several times.
+        let template =
+            File::from(rustix::fs::memfd_create("scratch", MemfdFlags::CLOEXEC).context("format", at)?);
+        template.set_len(size.bytes()).context("format", at)?;
+        let arguments: Vec<&str> = MKFS.split(' ').chain([STDIN_IMAGE_PATH]).collect();
+        fs_tools::run("mkfs.ext4", &arguments, Some(&template))?.success()?;
+        sys::make_dir(at)?;
+        let path = at.join(IMAGE);
+        let image = File::create_new(&path).context("create", &path)?;
+        image.set_len(size.bytes()).context("resize", &path)?;
+        // Without holes the image would keep all that was ever written.
+        let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        rustix::fs::fallocate(&image, punch, 0, ext4::BLOCK).context("punch a hole in", &path)?;
+        copy_sparse(&template, &image).context("write", &path)?;
+        let device = LoopDevice::attach(&path, Role::Image)?;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        let mount = |options: &CStr| rustix::mount::mount(device.path(), at, "ext4", flags, options);
+        let mounted = match mount(OPTIONS[0]) {
+            Err(Errno::INVAL) => mount(OPTIONS[1]),
+            other => other,
+        };
+        mounted.context("mount", at)?;
+        let scratch = Self::new(at, sys::open(at)?, image)?;
+        scratch.set_limit(0)?;
+        Ok(scratch)
+    }
+
+    /// The file system that is mounted at `at`, if there is one.
+    pub fn open(at: &Path) -> Result<Option<Self>, Error> {
+        let Some(root) = sys::mounted(at)? else { return Ok(None) };
+        // A copy of the parent's mount shows what the mounts below it hide.
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+        let parent = rustix::mount::open_tree(CWD, at.join(".."), flags).context("look under", at)?;
+        let path = Path::new(at.file_name().unwrap_or_default()).join(IMAGE);
+        let image = rustix::fs::openat(&parent, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
+        Self::new(at, root, File::from(image.context("open the image under", at)?)).map(Some)
+    }
+
+    fn new(at: &Path, root: File, image: File) -> Result<Self, Error> {
+        let reserved = ext4::settings(&root, at)?.join("reserved_clusters");
+        Ok(Self { at: at.to_owned(), root, image, reserved })
+    }
+
+    /// Measures it.
+    pub fn usage(&self) -> Result<ScratchUsage, Error> {
+        let used = used(&self.root).context("inspect", &self.at)?;
+        let allocated = self.image.metadata().context("inspect the image under", &self.at)?.blocks() * 512;
+        Ok(ScratchUsage { used, written: allocated.min(used) })
+    }
+
+    /// From now on, writes beyond so many bytes in all fail with `ENOSPC`. What is there stays. Returns the limit that
+    /// holds: at least [`Scratch::MIN_LIMIT`], at most the size.
+    pub fn set_limit(&self, bytes: u64) -> Result<u64, Error> {
+        let blocks = rustix::fs::fstatvfs(&self.root).context("inspect", &self.at)?.f_blocks;
+        let allowed = (bytes.max(Self::MIN_LIMIT.bytes()) / ext4::BLOCK).min(blocks);
+        fs::write(&self.reserved, (blocks - allowed).to_string()).context("write", &self.reserved)?;
+        Ok(allowed * ext4::BLOCK)
+    }
+
+    /// Unmounts the file system at `at`, if there is one, and deletes the directory.
+    pub fn remove(at: &Path) -> Result<(), Error> {
+        if let Some(root) = sys::mounted(at)? {
+            if used(&root).is_ok_and(|used| used > FLUSH_MAX.bytes()) {
+                // If this fails, the unmount only takes longer.
+                let _ = ext4::shut_down(&root);
+            }
+            rustix::mount::unmount(at, rustix::mount::UnmountFlags::DETACH).context("unmount", at)?;
+        }
+        crate::error::if_exists(fs::remove_dir_all(at)).context("remove", at).map(drop)
+    }
+}
+
+fn used(root: &File) -> Result<u64, Errno> {
+    rustix::fs::fstatvfs(root).map(|space| space.f_blocks.saturating_sub(space.f_bfree) * ext4::BLOCK)
+}
+
+/// Copies the blocks that are not all zeros.
+fn copy_sparse(from: &File, to: &File) -> io::Result<()> {
+    let (mut block, mut offset) = ([0; ext4::BLOCK as usize], 0);
+    loop {
+        offset = match rustix::fs::seek(from, SeekFrom::Data(offset)) {
+            Err(Errno::NXIO) => return Ok(()),
+            next => next?,
+        };
+        from.read_exact_at(&mut block, offset)?;
+        if block.iter().any(|byte| *byte != 0) {
+            to.write_all_at(&block, offset)?;
+        }
+        offset += ext4::BLOCK;
+    }
+}
