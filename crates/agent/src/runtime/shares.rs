@@ -20,8 +20,8 @@ use std::{
 
 /// The size of a scratch file system is half of the host's disk, within these bounds.
 const SCRATCH_MIB: (u64, u64) = (1 << 10, 64 << 10);
-/// A container with less room than this is named as being at its limit.
-const SCRATCH_FULL_BYTES: u64 = 256 << 10;
+/// A container with less room than this, and than a quarter of its limit, counts as full: large writes fail earlier.
+const SCRATCH_FULL_BYTES: u64 = 4 << 20;
 /// A share of process ids is never lower: the runtime needs some to start a container.
 const PIDS_MIN: u64 = 32;
 
@@ -166,9 +166,9 @@ impl Shares {
             let Some(Ok(limit)) = holder.scratch.as_ref().map(|scratch| scratch.set_limit(limit)) else {
                 continue;
             };
-            holder.scratch_note = (limit < used + SCRATCH_FULL_BYTES).then(|| {
+            holder.scratch_note = (limit < used + SCRATCH_FULL_BYTES.min(limit / 4)).then(|| {
                 let used = ByteSize::from_mib(used.div_ceil(1 << 20));
-                format!("its scratch space is full at {used}, so writes outside of volumes fail; delete files or use a volume")
+                format!("its scratch space is full at {used}; delete files, or write them to a volume")
             });
         }
     }
@@ -224,9 +224,7 @@ fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
         }
         holder.pids = limit;
         holder.pids_note = (limit < holder.declared_pids && used >= limit).then(|| {
-            format!(
-                "its environment has its share of the host's process ids, so it cannot have more than {used}"
-            )
+            format!("its environment has its share of the host's process ids, with {used} in this instance")
         });
     }
 }
