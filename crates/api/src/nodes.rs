@@ -69,6 +69,9 @@ pub struct NodeRow {
     /// Names volumes on it that this log does not know, as after a restore of the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unknown_volumes: Option<String>,
+    /// Connections of its instances that its firewall has refused lately, each with its environment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_connections: Vec<String>,
     /// Its links to other hosts, the worst first. With many hosts only the first ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub links: Vec<crate::Link>,

@@ -208,6 +208,7 @@ proptest! {
             pressure: seed.maybe(Reason::DiskFull), apart: seed.maybe(seed.text.clone()),
             endpoint: None, public_key: seed.maybe(seed.text.clone()), overlay_error: None,
             unknown_volumes: seed.maybe(seed.text.clone()),
+            refused_connections: vec![seed.text.clone()],
             links: vec![holdfast_api::Link {
                 peer: seed.name.clone(), round_trip_us: seed.maybe(seed.n), loss_percent: 5, mtu: Some(1420), error: None,
             }],

@@ -74,6 +74,7 @@ pub use decide::{Decision, Handled, decide, handle};
 pub use deploys::{DeployCommand, DeployFailure, DeployKind};
 pub use event::{Actor, Envelope, Event, Role, Subject};
 pub use instances::InstanceCommand;
+pub use network::hosts;
 pub use network::prefixes::{Addressing, RangeRefusal};
 pub use node_loss::{SchedulerCommand, SchedulerEvent};
 pub use nodes::{

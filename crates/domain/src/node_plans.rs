@@ -6,7 +6,7 @@ use crate::{
     volumes::plans::{mounted, mounts, planned},
 };
 use holdfast_types::{
-    Digest, EnvId, Generation, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId, limits,
+    Digest, EnvId, Generation, InstanceId, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId, limits,
     manifest::{self, EnvLabel, HttpVersion, Manifest, Process, ProxyProtocol, RouteMode},
     plan::{
         Backend, Defaults, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, RouteMatch,
@@ -236,6 +236,22 @@ fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<
         own.map_or((&route.port, route.proxy_protocol), |own| (&own.port, own.proxy_protocol));
     let port = manifest.processes.get(process)?.port(name)?.port;
     Some(BackendProtocol { port, proxy_protocol, version: version_of(manifest, process, name) })
+}
+
+/// The ports at which edges may connect to the instances of a node: every port that [`edge_plan`] may name, and those
+/// that the instance's own release routes, because an edge may still act on an older plan.
+pub(crate) fn routed_ports(state: &State, node: NodeId) -> BTreeMap<InstanceId, BTreeSet<u16>> {
+    let ports = |instance: &Instance| -> Option<BTreeSet<u16>> {
+        let (release, name) = (state.releases.get(&instance.release)?, &instance.process);
+        let process = release.manifest.processes.get(name)?;
+        let own = release.manifest.routes.iter().filter(|route| route.process == *name);
+        let own = own.filter_map(|route| Some(process.port(&route.port)?.port));
+        let current = state.routes_of(instance.env).filter(|(_, route)| route.process == *name);
+        let current = current.filter_map(|(_, route)| Some(backend_protocol(release, name, route)?.port));
+        Some(own.chain(current).collect())
+    };
+    let all = state.instances_on(node).filter_map(|(id, instance)| Some((id, ports(instance)?)));
+    all.filter(|(_, ports)| !ports.is_empty()).collect()
 }
 
 /// The routes that lead to instances of this process and release, as far as the serving release or the one

@@ -30,6 +30,8 @@ pub enum OverlayEvent {
     Announced { node: NodeId, announcement: Announcement },
     /// A node is to replace its key.
     KeyRetired { node: NodeId },
+    /// Nodes or servers have other addresses; `None`: they are gone. Since format 6.
+    AddressesChanged { hosts: Vec<(NodeId, Option<crate::hosts::Host>)> },
 }
 
 impl OverlayEvent {
@@ -37,6 +39,7 @@ impl OverlayEvent {
         match self {
             Self::Announced { node, .. } => ("node.announced", Subject::Node(*node)),
             Self::KeyRetired { node } => ("node.key_retired", Subject::Node(*node)),
+            Self::AddressesChanged { .. } => ("addresses.changed", Subject::Cluster),
         }
     }
 }

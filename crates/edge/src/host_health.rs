@@ -13,7 +13,7 @@
 
 use crate::{backend::BACKEND_CONNECT, backend::Target, edge::Shared, load_balancer};
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use holdfast_types::DurationMs;
+use holdfast_types::{DurationMs, limits::HOST_PROBE_PORT};
 use parking_lot::Mutex;
 use std::{
     future::pending,
@@ -44,8 +44,6 @@ const HOST_PROBES_MISSED: usize = 5;
 const HOST_EJECT_GRACE_PERIOD: DurationMs = DurationMs::from_secs(5);
 /// How often an edge looks for the route to a host that has none yet.
 const HOST_ROUTE_LOOKUP_INTERVAL: DurationMs = DurationMs::from_secs(1);
-/// The discard service (RFC 863), which hardly anybody runs.
-const PROBE_PORT: u16 = 9;
 /// How the names of overlay interfaces begin.
 const OVERLAY: &str = "hfw";
 const ROUTES: &str = "/proc/thread-self/net/ipv6_route";
@@ -272,8 +270,11 @@ enum Answer {
 }
 
 async fn probe_address(address: IpAddr) -> Answer {
-    match timeout(BACKEND_CONNECT.into(), load_balancer::dial(SocketAddr::new(address, PROBE_PORT), false))
-        .await
+    match timeout(
+        BACKEND_CONNECT.into(),
+        load_balancer::dial(SocketAddr::new(address, HOST_PROBE_PORT), false),
+    )
+    .await
     {
         Ok(Ok(_)) => Answer::Alive,
         Ok(Err(error)) if load_balancer::is_local(&error) => Answer::NotSent,

@@ -344,7 +344,13 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         running: Vec::new(),
         notes: BTreeMap::new(),
         draining: shared.active.draining(),
-        ports: Listening { own, others: others.clone(), http: Some(http), certified: BTreeSet::new() },
+        ports: Listening {
+            own,
+            others: others.clone(),
+            http: Some(http),
+            certified: BTreeSet::new(),
+            addresses: holdfast_rt::host_addresses(),
+        },
         images: None,
         volumes: None,
     }

@@ -285,6 +285,7 @@ impl Server {
         }
         cluster.start_services(Services { core: core.clone(), router: router.clone(), audit, backups });
         parts.spawn(cluster.clone().keep_members(core.clone(), names, stop.clone()));
+        parts.spawn(cluster.clone().keep_addresses(core.clone(), stop.clone()));
         parts.spawn(cluster.clone().persist_commit_index(stop.clone()));
         parts.spawn(cluster.clone().report_fitness(core.clone(), stop.clone()));
         parts.spawn(cluster.clone().monitor_health(stop.clone()));

@@ -220,6 +220,10 @@ pub const LINK_RETRY_MAX: DurationMs = DurationMs::from_secs(5);
 pub const IMAGE_RESOLVE_TIMEOUT: DurationMs = DurationMs::from_secs(12);
 /// Certificates that an edge fetches with one request.
 pub const CERTIFICATE_FETCH_BATCH_MAX: usize = 64;
+/// The TCP port at which edges probe other hosts: the discard service (RFC 863). Hosts answer with a reset.
+pub const HOST_PROBE_PORT: u16 = 9;
+/// Addresses of one node or server that are closed to instances.
+pub const HOST_ADDRESSES: usize = 256;
 /// The default UDP port of WireGuard.
 pub const OVERLAY_PORT: u16 = 51820;
 /// The largest MTU in the tunnel: 1500 bytes less the headers of IPv6, UDP and WireGuard.

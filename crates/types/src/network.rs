@@ -93,6 +93,15 @@ impl From<IpPrefix> for String {
     }
 }
 
+/// Whether an address can lead to one host in another network.
+pub fn is_routable(address: &IpAddr) -> bool {
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    !(is_link_local || address.is_loopback() || address.is_unspecified() || address.is_multicast())
+}
+
 /// The prefix length of a node's IPv4 prefix: 1,022 instances.
 pub const NODE_IPV4_BITS: u8 = 22;
 /// The prefix length of a node's IPv6 prefix.
@@ -158,12 +167,28 @@ pub struct Remote {
     pub edges: BTreeSet<Ipv6Addr>,
     /// The IPv4 addresses by which other hosts know the instances of this node.
     pub ipv4: BTreeMap<InstanceId, Ipv4Addr>,
+    /// The addresses of all nodes and servers, which are closed to instances.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<HostGroup>,
+    /// The ports of this node's instances that edges may connect to. `None` if the control plane names none, as
+    /// earlier versions do: then all declared ports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub routed: Option<BTreeMap<InstanceId, BTreeSet<u16>>>,
+}
+
+/// Addresses of hosts that have the same ports open.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostGroup {
+    /// The addresses, of both families.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The TCP ports at which an edge serves routes there.
+    pub ports: BTreeSet<u16>,
 }
 
 impl Remote {
     /// Whether it names nothing.
     pub fn is_empty(&self) -> bool {
-        self.envs.is_empty() && self.edges.is_empty() && self.ipv4.is_empty()
+        *self == Self::default()
     }
 }
 

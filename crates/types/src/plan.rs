@@ -522,6 +522,10 @@ pub enum NodeRole {
 
 /// The prefix of the note that an instance has written data outside of a volume.
 pub const LOST_AT_RESTART: &str = "a restart or a deploy loses what it has written";
+/// The prefix of the note that an instance has tried to connect to a host or to cloud metadata.
+pub const CONNECTIONS_REFUSED: &str = "the firewall has refused its connections to";
+/// The prefix of the note that connections were refused because the host's conntrack table was short.
+pub const CONNECTIONS_LIMITED: &str = "its environment has exceeded its share of tracked connections";
 
 /// A renewal of a node's lease, with its current state. Not an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -597,6 +601,9 @@ pub struct Listening {
     /// Where it serves HTTP routes. Edges only; older versions serve none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<HttpListeners>,
+    /// The addresses of the machine's interfaces. Older versions name none.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub addresses: BTreeSet<std::net::IpAddr>,
 }
 
 /// The listeners of an edge for HTTP routes.

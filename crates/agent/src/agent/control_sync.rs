@@ -196,7 +196,12 @@ impl Inner {
             running: self.running(),
             notes: self.notes(),
             draining: Vec::new(),
-            ports: Listening { own, certified: self.certified(), ..Listening::default() },
+            ports: Listening {
+                own,
+                certified: self.certified(),
+                addresses: holdfast_rt::host_addresses(),
+                ..Listening::default()
+            },
             images,
             volumes: Some(self.shared.volumes.measured()),
         }

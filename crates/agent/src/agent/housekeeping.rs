@@ -5,7 +5,7 @@ use crate::{
     dns::{Entry, Table},
     host::disk_pressure,
     image::Evict,
-    network::firewall::RulesetMonitor,
+    network::firewall::{AddressMonitor, RulesetMonitor},
     runtime::scratch,
 };
 use holdfast_rt::{Clock, SystemClock};
@@ -93,6 +93,21 @@ impl Inner {
                 tracing::error!(%error, "moving the limits of instances failed");
             }
             sleep(Duration::from(BALANCE_INTERVAL)).await;
+        }
+    }
+
+    /// Renews the lease as soon as the host has other addresses, so that they are closed to instances on other hosts.
+    pub(super) async fn watch_addresses(self: Arc<Self>) {
+        // Regular renewals have the addresses too.
+        let Ok(monitor) = AddressMonitor::listen() else { return std::future::pending().await };
+        let mut known = holdfast_rt::host_addresses();
+        loop {
+            monitor.changed().await;
+            let addresses = holdfast_rt::host_addresses();
+            if addresses != known {
+                known = addresses;
+                self.renew_lease.notify_one();
+            }
         }
     }
 

@@ -233,6 +233,7 @@ impl Agent {
         let mut tasks = JoinSet::new();
         tasks.spawn(Arc::clone(&inner).watch_disk());
         tasks.spawn(Arc::clone(&inner).enforce_firewall());
+        tasks.spawn(Arc::clone(&inner).watch_addresses());
         tasks.spawn(Arc::clone(&inner).check_scratch());
         tasks.spawn(Arc::clone(&inner).balance_shares());
         let logs = &shared.containers.logs;
@@ -374,8 +375,11 @@ impl Inner {
         let dns_problem = shared.dns.status().error;
         let note = |(id, status): (InstanceId, Arc<Mutex<InstanceStatus>>)| {
             let spec = plan.as_ref().and_then(|plan| Some(&plan.instances.get(&id)?.spec));
+            // A refused connection may be why it does not run.
+            let mut notes = shared.containers.network.notes(id);
             if !status.lock().is_running {
-                return Some((id, vec![shared.images.pull_progress(&spec?.image.digest)?]));
+                notes.extend(spec.and_then(|spec| shared.images.pull_progress(&spec.image.digest)));
+                return (!notes.is_empty()).then_some((id, notes));
             }
             let kills = shared.containers.oom_kills(id);
             let mut notes = shared.containers.shares.notes(&shared.containers.paths(id));

@@ -1,18 +1,23 @@
 //! The firewall rules for traffic between hosts.
 //!
 //! Both hosts check a connection. The sender refuses what its plan does not allow, so that it fails at once. The receiver
-//! drops what its plan does not allow: it may learn of a new instance a moment later, and TCP then retransmits.
+//! drops what its plan does not allow: it may learn of a new instance a moment later, and TCP then retransmits. The
+//! sender may be hostile, and only its prefix is proven. So edges reach only routed ports, and the host itself answers
+//! only probes.
 //!
 //! IPv4 addresses of instances are host-local. In the overlay each is translated one to one into its address in the
 //! node's prefix. The reasons are in docs/decisions/0065-instances-across-hosts.md.
 
 use super::{
     AllowedEnvs,
+    firewall::{REFUSE, TO_HOST},
     ipam::{Endpoint, GROUPS},
 };
 use holdfast_types::{
     EnvId, InstanceId,
+    limits::HOST_PROBE_PORT,
     network::{Remote, RemoteInstance},
+    plan::NodePlan,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +36,8 @@ pub(crate) struct RemoteAccess {
     admitted: BTreeSet<(u32, IpAddr)>,
     /// The overlay addresses of edges.
     edges: BTreeSet<Ipv6Addr>,
+    /// The ports of local instances that those may connect to.
+    routed: BTreeSet<(Ipv6Addr, u16)>,
     /// The overlay address of each host-local IPv4 address.
     translated: BTreeMap<Ipv4Addr, Ipv4Addr>,
 }
@@ -40,6 +47,7 @@ impl RemoteAccess {
     pub(crate) fn of(
         remote: &Remote,
         allowed: &AllowedEnvs,
+        routed: &BTreeSet<(Ipv6Addr, u16)>,
         local: &BTreeMap<InstanceId, (EnvId, Endpoint)>,
     ) -> Self {
         let groups: BTreeMap<EnvId, u32> =
@@ -50,7 +58,7 @@ impl RemoteAccess {
             instances.flat_map(RemoteInstance::addresses).filter_map(move |address| Some((group?, address)))
         };
         let granted = allowed.iter().flat_map(|(to, from)| from.iter().map(move |from| (*from, *to)));
-        let mut access = Self { edges: remote.edges.clone(), ..Self::default() };
+        let mut access = Self { edges: remote.edges.clone(), routed: routed.clone(), ..Self::default() };
         for (from, to) in groups.keys().map(|env| (*env, *env)).chain(granted) {
             access.reachable.extend(pairs(from, to));
             access.admitted.extend(pairs(to, from));
@@ -61,31 +69,32 @@ impl RemoteAccess {
         access
     }
 
-    /// The sets, and the chains that the table of `firewall.rs` jumps to. `to_host`: what instances may send to a host.
-    /// `direct`: edges that are configured to connect outside the overlay.
-    pub(super) fn rules(&self, to_host: &str, refuse: &str, direct: &[Ipv6Addr]) -> String {
-        let sets = self.sets(direct);
+    /// The sets, and the chains that the table of `firewall.rs` jumps to. `direct`: edges that are configured to
+    /// connect outside the overlay.
+    pub(super) fn rules(&self, direct: &[Ipv6Addr]) -> String {
+        let (sets, from_overlay) = (self.sets(direct), from_overlay());
         format!(
             "{sets}
-  chain from_overlay {{
-    ip6 saddr & ::ffff:ffff:ffff:ffff == ::1 accept
-    {to_host}
-    {refuse}
-  }}
+  {from_overlay}
   chain outside_overlay {{
     ip6 daddr @remote6 counter drop
-    ip daddr @remote4 ct state new {refuse}
+    ip daddr @remote4 ct state new {REFUSE}
     ip daddr @remote4 counter drop
   }}
   chain to_remote {{
     iifgroup . ip6 daddr @reachable6 accept
     iifgroup . ip daddr @reachable4 accept
-    {refuse}
+    {REFUSE}
   }}
   chain from_remote {{
-    oifgroup . ip6 saddr @admitted6 accept
-    oifgroup . ip saddr @admitted4 accept
-    ip6 saddr @edges accept
+    oifgroup . ip6 saddr @admitted6 goto admit
+    oifgroup . ip saddr @admitted4 goto admit
+    ip6 saddr @edges ip6 daddr . tcp dport @routed accept
+    ip6 saddr @edges tcp dport {HOST_PROBE_PORT} reject with tcp reset
+  }}
+  chain admit {{
+    jump share_oif
+    accept
   }}
   chain no_transit {{
     iifname \"{OVERLAY}*\" oifgroup < {GROUPS} counter drop
@@ -103,6 +112,8 @@ impl RemoteAccess {
         let all: BTreeSet<IpAddr> =
             self.reachable.iter().chain(&self.admitted).map(|(_, address)| *address).chain(edges).collect();
         let mut text = declare("set edges", "ipv6_addr", self.edges.iter().map(Ipv6Addr::to_string));
+        let routed = self.routed.iter().map(|(address, port)| format!("{address} . {port}"));
+        text += &declare("set routed", "ipv6_addr . inet_service", routed);
         for (version, is_ipv4) in [(4, true), (6, false)] {
             let kind = format!("ipv{version}_addr");
             for (name, pairs) in [("reachable", &self.reachable), ("admitted", &self.admitted)] {
@@ -119,10 +130,80 @@ impl RemoteAccess {
     }
 }
 
+/// The addresses and ports of a plan's instances that edges on other hosts may connect to.
+pub(super) fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
+    let mut all = BTreeSet::new();
+    // Without such edges, the rules do not change with each instance.
+    for (id, planned) in plan.instances.iter().filter(|_| !plan.remote.edges.is_empty()) {
+        let ports: Vec<u16> = match &plan.remote.routed {
+            Some(routed) => routed.get(id).into_iter().flatten().copied().collect(),
+            None => planned.spec.ports.values().copied().collect(),
+        };
+        all.extend(ports.into_iter().map(|port| (planned.spec.address, port)));
+    }
+    all
+}
+
+/// The chain for what other hosts send to this host itself: answers, and the probes of agents and edges. Edges get a
+/// reset, because the kernel limits the rate of ICMP errors.
+fn from_overlay() -> String {
+    format!(
+        "chain from_overlay {{
+    {TO_HOST}
+    icmpv6 type echo-request accept
+    tcp dport {HOST_PROBE_PORT} reject with tcp reset
+    {REFUSE}
+  }}"
+    )
+}
+
+/// The table of a tunnel, with the name of its interface. It protects a host also without the table of an agent: one
+/// with only an edge, or whose agent has stopped without instances. It tracks no connections.
+pub(crate) fn tunnel_table(name: &str) -> String {
+    let from_overlay = from_overlay();
+    format!(
+        "table inet {name}
+delete table inet {name}
+table inet {name} {{
+  {from_overlay}
+  chain to_host {{
+    type filter hook input priority filter - 10; policy accept;
+    iifname \"{name}\" jump from_overlay
+  }}
+  chain no_transit {{
+    type filter hook forward priority filter - 10; policy accept;
+    iifname \"{name}\" oifgroup < {GROUPS} counter drop
+  }}
+}}
+"
+    )
+}
+
 /// The declaration of a set or map. `nft` rejects an empty list of elements.
 pub(super) fn declare(what: &str, kind: &str, elements: impl Iterator<Item = String>) -> String {
     match elements.collect::<Vec<_>>().join(", ") {
         elements if elements.is_empty() => format!("{what} {{ type {kind}; }}\n"),
         elements => format!("{what} {{ type {kind}; elements = {{ {elements} }} }}\n"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+
+    #[test]
+    fn edges_get_declared_ports_until_the_plan_names_routed_ones() {
+        let (mut plan, id) = (fixtures::plan(1, &[1]), InstanceId::from_u128(1));
+        let spec = &mut plan.instances.get_mut(&id).expect("planned").spec;
+        spec.ports =
+            [("http", 80), ("db", 5432)].map(|(name, port)| (name.parse().expect("a name"), port)).into();
+        let ports = |plan: &NodePlan| routed(plan).into_iter().map(|(_, port)| port).collect::<Vec<u16>>();
+        plan.remote.edges.insert(Ipv6Addr::LOCALHOST);
+        assert_eq!(ports(&plan), [80, 5432]);
+        plan.remote.routed = Some([(id, [80].into())].into());
+        assert_eq!(ports(&plan), [80]);
+        plan.remote.routed = Some(BTreeMap::new());
+        assert!(ports(&plan).is_empty());
     }
 }

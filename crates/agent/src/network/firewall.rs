@@ -2,8 +2,9 @@
 //!
 //! An instance can connect to instances of its own environment, to those of environments that allow it, and to everything
 //! that its host can reach. It cannot connect to other instances, to the control plane, to the metadata services of clouds,
-//! which have credentials of the host, or to the host itself except its resolver and edge. Operators can open further
-//! services. From outside only edges can connect to instances. The same holds across hosts (`remote.rs`).
+//! which have credentials of the host, or to any host except for its resolver and edges (`host_rules.rs`). Operators
+//! can open further services. From outside only edges can connect to instances. The same holds across hosts
+//! (`cross_host_rules.rs`).
 //!
 //! The host's interfaces of all instances of an environment are in one interface group, and the rules refer to groups. So
 //! the rules change with environments and permissions, not with instances. Agents on the same machine do not affect each
@@ -12,9 +13,12 @@
 //! reasons are in docs/decisions/0035-firewall.md and docs/decisions/0050-network-of-instances.md.
 
 use super::{
+    conntrack_shares,
     cross_host_rules::{OVERLAY, RemoteAccess, declare},
     forwarding::Family,
+    host_rules,
     ipam::{AddressPool, GROUPS},
+    refusals::{self, Refusals},
     veth,
 };
 use crate::{
@@ -22,7 +26,7 @@ use crate::{
     host::preflight::{self, Tools},
     process::command::{self, ToolError},
 };
-use holdfast_types::{InstanceId, limits::EDGE_MARK};
+use holdfast_types::{InstanceId, limits::EDGE_MARK, network::HostGroup};
 use parking_lot::Mutex;
 use rustix::net::{
     AddressFamily, Protocol, RecvFlags, SocketFlags, SocketType, bind, netlink, netlink::SocketAddrNetlink,
@@ -40,17 +44,14 @@ use std::{
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// What instances may send to their host: answers on connections that the host has opened, and ICMP that IP needs.
-const TO_HOST: &str = "tcp flags & (syn | ack) != syn accept
+pub(super) const TO_HOST: &str = "tcp flags & (syn | ack) != syn accept
     icmp type { echo-reply, destination-unreachable, time-exceeded, parameter-problem } accept
     icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, echo-reply, destination-unreachable, packet-too-big, \
         time-exceeded, parameter-problem } accept";
 /// Rejects instead of dropping, so that a connection fails immediately with *permission denied*.
-const REFUSE: &str = "counter reject with icmpx type admin-prohibited";
+pub(super) const REFUSE: &str = "counter reject with icmpx type admin-prohibited";
 /// Drops packets with a forged source address.
 const ANTI_SPOOFING: &str = "fib saddr . iif oif missing counter drop";
-/// The metadata services of clouds: link-local addresses, Azure, Oracle, Alibaba, and Amazon and Google for IPv6.
-const CLOUD_FOUR: &str = "169.254.0.0/16, 168.63.129.16, 192.0.0.0/24, 100.100.100.200";
-const CLOUD_SIX: &str = "fd00:ec2::/32, fd20:ce::/32";
 
 /// The chain for forwarded packets.
 const FORWARDED: &str = "past_host";
@@ -61,18 +62,16 @@ pub(crate) struct Access {
     /// Pairs of interface groups. Instances of the first can connect to those of the second.
     pub(crate) pairs: BTreeSet<(u32, u32)>,
     /// The servers of the control plane, which instances cannot connect to.
-    pub(crate) servers: BTreeSet<SocketAddr>,
+    pub(crate) servers: Vec<SocketAddr>,
+    /// The addresses of nodes and servers.
+    pub(crate) hosts: Vec<HostGroup>,
     /// Instances and edges on other hosts.
     pub(crate) remote: RemoteAccess,
 }
 
-impl Access {
-    /// Its sets, and the chains for other hosts.
-    fn declarations(&self, edges: &[Ipv6Addr]) -> String {
-        let pairs = self.pairs.iter().map(|(from, to)| format!("{from} . {to}"));
-        declare("set allowed", "devgroup . devgroup", pairs) + &self.remote.rules(TO_HOST, REFUSE, edges)
-    }
-}
+/// The content of a table in parts: the firewall itself, the record of refusals, and the shares of tracked connections.
+/// Each needs those before it. The last two are left out if the kernel or `nft` lacks a feature.
+type Rules = [String; 3];
 
 /// The firewall of one agent.
 #[derive(Debug)]
@@ -90,14 +89,18 @@ pub(crate) struct Firewall {
     update: tokio::sync::Mutex<()>,
     /// The rules in force, or why there are none.
     loaded: Mutex<Result<Loaded, ToolError>>,
+    /// As of the last listing of the table.
+    refusals: Mutex<Refusals>,
     /// Whether an error about forwarding was logged.
     is_error_logged: AtomicBool,
 }
 
-/// Rules as they were passed to `nft`, and as it lists them.
+/// Rules as they were wanted, and as `nft` lists them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Loaded {
-    rules: String,
+    rules: Rules,
+    /// How many parts of them are in force.
+    parts: usize,
     listed: String,
 }
 
@@ -114,6 +117,7 @@ impl Firewall {
             services: config.services.clone(),
             update: tokio::sync::Mutex::default(),
             loaded: Mutex::new(Err(none)),
+            refusals: Mutex::default(),
             is_error_logged: AtomicBool::new(false),
         }
     }
@@ -121,6 +125,11 @@ impl Firewall {
     /// Whether the rules were in force at the last check, or the error.
     pub(crate) fn in_force(&self) -> Result<(), ToolError> {
         self.last().map(drop)
+    }
+
+    /// Notes on the refused connections of the instance with this interface.
+    pub(crate) fn notes(&self, interface: &str) -> Vec<String> {
+        self.refusals.lock().notes(interface)
     }
 
     fn last(&self) -> Result<Loaded, ToolError> {
@@ -131,9 +140,8 @@ impl Firewall {
     pub(crate) async fn apply(&self, access: impl FnOnce() -> Access) -> Result<(), ToolError> {
         let _update = self.update.lock().await;
         let rules = self.rules(&access());
-        if self.last()?.rules != rules {
-            self.note(self.load(rules, &[]).await);
-        }
+        let before = self.last()?;
+        self.note(self.replace(&before, &rules).await);
         self.in_force()
     }
 
@@ -142,29 +150,30 @@ impl Firewall {
     pub(crate) async fn enforce(&self, instances: &[(InstanceId, u32)], access: impl FnOnce() -> Access) {
         let _update = self.update.lock().await;
         let (before, rules) = (self.last(), self.rules(&access()));
-        let is_in_force = match &before {
-            Ok(loaded) => loaded.rules == rules && self.list().await.as_ref() == Ok(&loaded.listed),
-            Err(_) => false,
+        let intact = match &before {
+            Ok(loaded) => (self.list().await.as_ref() == Ok(&loaded.listed)).then_some(loaded),
+            Err(_) => None,
         };
-        if !is_in_force {
-            let now = self.load(rules, instances).await;
-            let table = &self.table;
-            match (&before, &now) {
-                (Ok(before), Ok(now)) if before.rules != now.rules => {}
-                (Ok(_), Ok(_)) => {
-                    tracing::warn!(
-                        table,
-                        "firewall rules were deleted or changed by another program; reloading them"
-                    )
-                }
-                (Err(_), Ok(_)) => tracing::info!(table, "firewall rules are loaded"),
-                (Err(before), Err(now)) if before == now => {}
-                (_, Err(error)) => tracing::error!(
-                    table, %error, "cannot load the firewall rules; running instances may be unprotected, and no others are started"
-                ),
+        let now = match intact {
+            Some(loaded) => self.replace(loaded, &rules).await,
+            None => self.load(&rules, instances).await,
+        };
+        let table = &self.table;
+        match (&before, &now) {
+            (Ok(_), Ok(_)) if intact.is_some() => {}
+            (Ok(_), Ok(_)) => {
+                tracing::warn!(
+                    table,
+                    "firewall rules were deleted or changed by another program; reloading them"
+                )
             }
-            self.note(now);
+            (Err(_), Ok(_)) => tracing::info!(table, "firewall rules are loaded"),
+            (Err(before), Err(now)) if before == now => {}
+            (_, Err(error)) => tracing::error!(
+                table, %error, "cannot load the firewall rules; running instances may be unprotected, and no others are started"
+            ),
         }
+        self.note(now);
         // Never without the firewall.
         if self.in_force().is_ok() {
             Family::ALL.into_iter().for_each(|family| self.forward(family));
@@ -186,16 +195,60 @@ impl Firewall {
         *self.loaded.lock() = now;
     }
 
-    async fn load(&self, rules: String, instances: &[(InstanceId, u32)]) -> Result<Loaded, ToolError> {
-        command::run(&self.tools.nft, &["-f", "-"], &rules).await?;
-        if !instances.is_empty() {
+    /// Makes a new table, with as many parts of the rules as this host supports.
+    async fn load(&self, rules: &Rules, instances: &[(InstanceId, u32)]) -> Result<Loaded, ToolError> {
+        let clear = format!("table inet {0}\ndelete table inet {0}\n", self.table);
+        let mut loaded = self.run(&clear, rules, rules.len()).await;
+        for (parts, lacks) in
+            [(2, "limit tracked connections"), (1, "limit tracked or record refused connections")]
+        {
+            let Some(error) = loaded.as_ref().err().cloned() else { break };
+            loaded = self.run(&clear, rules, parts).await;
+            if loaded.is_ok() {
+                tracing::warn!(%error, "nftables lacks a feature; the firewall does not {lacks}");
+            }
+        }
+        if loaded.is_ok() && !instances.is_empty() {
             veth::regroup(&self.tools, instances).await?;
         }
-        Ok(Loaded { rules, listed: self.list().await? })
+        loaded
     }
 
+    /// Replaces the rules in force if they differ. The sets that traffic fills stay: a deploy must not reset a share.
+    async fn replace(&self, before: &Loaded, rules: &Rules) -> Result<Loaded, ToolError> {
+        if before.rules == *rules {
+            return Ok(before.clone());
+        }
+        let mut clear = format!("flush table inet {}\n", self.table);
+        for line in rules[0].lines() {
+            let mut words = line.split_whitespace();
+            if let (Some(kind @ ("set" | "map")), Some(name)) = (words.next(), words.next()) {
+                clear += &format!("flush {kind} inet {} {name}\n", self.table);
+            }
+        }
+        match self.run(&clear, rules, before.parts).await {
+            Ok(loaded) => Ok(loaded),
+            Err(_) => self.load(rules, &[]).await,
+        }
+    }
+
+    /// Runs `clear` and adds the first `parts` of the rules, in one transaction.
+    async fn run(&self, clear: &str, rules: &Rules, parts: usize) -> Result<Loaded, ToolError> {
+        let blocks: Vec<String> = rules[..parts]
+            .iter()
+            .map(|part| format!("table inet {} {{\n  {part}\n}}\n", self.table))
+            .collect();
+        command::run(&self.tools.nft, &["-f", "-"], &(clear.to_owned() + &blocks.concat())).await?;
+        Ok(Loaded { rules: rules.clone(), parts, listed: self.list().await? })
+    }
+
+    /// Reads the refusals, and returns the rest of the table.
     async fn list(&self) -> Result<String, ToolError> {
-        command::run(&self.tools.nft, &["--stateless", "list", "table", "inet", &self.table], "").await
+        let listing =
+            command::run(&self.tools.nft, &["--stateless", "list", "table", "inet", &self.table], "").await?;
+        let (listed, refusals) = Refusals::split(&listing);
+        *self.refusals.lock() = refusals;
+        Ok(listed)
     }
 
     /// Removes the table. The last agent on the machine also turns off forwarding, if Holdfast has turned it on.
@@ -214,34 +267,44 @@ impl Firewall {
         }
     }
 
-    /// The complete table, which `nft` replaces in one transaction.
-    fn rules(&self, access: &Access) -> String {
-        let Self { table, gateway, groups, .. } = self;
+    fn rules(&self, access: &Access) -> Rules {
+        let pairs = access.pairs.iter().map(|(from, to)| format!("{from} . {to}"));
+        let firewall = [
+            declare("set allowed", "devgroup . devgroup", pairs),
+            access.remote.rules(&self.edges),
+            host_rules::rules(&access.hosts, &self.services, &access.servers),
+            self.chains(),
+        ];
+        let shares = conntrack_shares::table_size().map(conntrack_shares::rules);
+        [firewall.join("\n"), refusals::RULES.to_owned(), shares.unwrap_or_default()]
+    }
+
+    /// The chains that do not change with plans. The empty ones are for the other parts of the rules.
+    fn chains(&self) -> String {
+        let Self { gateway, groups, .. } = self;
         let older = self.older.map(|group| format!("{group}, ")).unwrap_or_default();
         let ours = format!("{{ {older}{}-{} }}", groups.start(), groups.end());
-        let declarations = access.declarations(&self.edges);
-        let services: String = self.services.iter().map(|to| tcp_to(to, "accept")).collect();
-        let servers: String = access.servers.iter().map(|to| tcp_to(to, REFUSE)).collect();
         let (edges, direct) = self.rules_for_edges();
         let others: String =
             Family::ALL.into_iter().filter(|family| family.is_only_for_holdfast()).map(drop_others).collect();
         format!(
-            "table inet {table}
-delete table inet {table}
-table inet {table} {{
-  {declarations}
+            "chain record {{ }}
+  chain share_iif {{ }}
+  chain share_oif {{ }}
+  chain closed {{ jump record; {REFUSE}; }}
   chain to_host {{
     type filter hook input priority filter - 10; policy accept;
     iifgroup {ours} jump from_instance
     iifname \"{OVERLAY}*\" jump from_overlay
   }}
   chain from_instance {{
+    jump share_iif
     {TO_HOST}
     {ANTI_SPOOFING}
     socket mark {EDGE_MARK} accept
     ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport 53 accept
-    {services}
-    {REFUSE}
+    jump services
+    goto closed
   }}
   chain {FORWARDED} {{
     type filter hook forward priority filter - 10; policy accept;
@@ -255,14 +318,11 @@ table inet {table} {{
     oifgroup < {GROUPS} oifname != \"{OVERLAY}*\" jump outside_overlay
     ct state established,related accept
     {ANTI_SPOOFING}
+    jump share_iif
     iifgroup . oifgroup @allowed accept
     oifgroup >= {GROUPS} goto to_remote
     oifname \"{OVERLAY}*\" goto to_remote
-    {services}
-    {servers}
-    ip daddr {{ {CLOUD_FOUR} }} {REFUSE}
-    ip6 daddr {{ {CLOUD_SIX} }} {REFUSE}
-    accept
+    goto to_outside
   }}
   chain arriving {{
     tcp flags syn tcp option maxseg size set rt mtu
@@ -279,9 +339,7 @@ table inet {table} {{
     oifname \"{OVERLAY}*\" snat ip to ip saddr map @to_overlay
     oifname \"{OVERLAY}*\" accept
     iifgroup {ours} oifgroup < {GROUPS} masquerade
-  }}
-}}
-"
+  }}"
         )
     }
 
@@ -296,12 +354,6 @@ table inet {table} {{
             format!("ip6 daddr {{ {edges} }} accept"),
         )
     }
-}
-
-/// A rule for one TCP service.
-fn tcp_to(to: &SocketAddr, verdict: &str) -> String {
-    let family = if to.is_ipv4() { "ip" } else { "ip6" };
-    format!("{family} daddr {} tcp dport {} {verdict}\n", to.ip(), to.port())
 }
 
 /// Drops packets between other networks of the host, which it would not forward without Holdfast.
@@ -368,6 +420,28 @@ impl RulesetMonitor {
             () = wait_for(&self.rules, has_removal) => {}
             () = wait_for(&self.forwarding, |text| text.get(INTERFACE) == Some(&ALL_INTERFACES)) => {}
         }
+    }
+}
+
+/// Notices when an interface of the host gains or loses an address.
+#[derive(Debug)]
+pub(crate) struct AddressMonitor(AsyncFd<OwnedFd>);
+
+/// From `rtnetlink.h`: changed addresses of IPv4 and IPv6.
+const ADDRESS_GROUPS: [u32; 2] = [5, 9];
+
+impl AddressMonitor {
+    /// Subscribes to the notifications of the kernel.
+    ///
+    /// # Errors
+    /// The kernel refuses the socket.
+    pub(crate) fn listen() -> io::Result<Self> {
+        subscribe(None, &ADDRESS_GROUPS).map(Self)
+    }
+
+    /// Waits for the next change.
+    pub(crate) async fn changed(&self) {
+        wait_for(&self.0, |_| true).await;
     }
 }
 

@@ -1,10 +1,13 @@
 //! The network of instances: interfaces and addresses, the firewall, and the relay for IPv4-only apps.
 
-mod cross_host_rules;
+mod conntrack_shares;
+pub(crate) mod cross_host_rules;
 pub(crate) mod firewall;
 mod forwarding;
 pub(crate) mod host_firewall_check;
+mod host_rules;
 pub(crate) mod ipam;
+mod refusals;
 pub(crate) mod relay;
 pub(crate) mod veth;
 
@@ -32,11 +35,17 @@ pub(crate) type AllowedEnvs = BTreeMap<EnvId, BTreeSet<EnvId>>;
 pub(crate) struct Policy {
     allowed: AllowedEnvs,
     remote: Remote,
+    /// What edges on other hosts may connect to.
+    routed: BTreeSet<(Ipv6Addr, u16)>,
 }
 
 impl Policy {
     pub(crate) fn of(plan: &NodePlan) -> Self {
-        Self { allowed: plan.allowed.clone(), remote: plan.remote.clone() }
+        Self {
+            allowed: plan.allowed.clone(),
+            remote: plan.remote.clone(),
+            routed: cross_host_rules::routed(plan),
+        }
     }
 }
 
@@ -87,9 +96,15 @@ impl Network {
     fn access(&self) -> Access {
         let policy = self.policy.lock();
         let pairs = self.addresses.pairs(&policy.allowed);
-        let remote = RemoteAccess::of(&policy.remote, &policy.allowed, &self.addresses.assigned());
+        let remote =
+            RemoteAccess::of(&policy.remote, &policy.allowed, &policy.routed, &self.addresses.assigned());
         let servers = self.servers.lock().iter().filter_map(|url| firewall::socket_of(url)).collect();
-        Access { pairs, servers, remote }
+        Access { pairs, servers, hosts: policy.remote.hosts.clone(), remote }
+    }
+
+    /// Notes on the connections of an instance that the firewall had refused at the last check.
+    pub(crate) fn notes(&self, id: InstanceId) -> Vec<String> {
+        self.firewall.notes(&veth::host_end(id))
     }
 
     /// Whether the firewall was in force at the last check.

@@ -7,6 +7,7 @@
 //! - the private key never leaves this host.
 //! - a plan is stored before it is applied, and never replaced by an older one.
 //! - the tunnel outlives this process, and the next one changes only what differs from its plan.
+//! - peers reach no service of this host: the tunnel has an nftables table of its own.
 //! - without a peer on another machine nothing on the host is changed.
 
 mod keys;

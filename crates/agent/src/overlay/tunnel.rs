@@ -10,7 +10,7 @@ use super::{
     wireguard::{self, Device},
 };
 use crate::{
-    network::{ipam, veth},
+    network::{cross_host_rules, ipam, veth},
     process::command::ToolError,
 };
 use holdfast_api::OverlayReport;
@@ -55,6 +55,8 @@ pub(super) struct Tunnel {
     turn: usize,
     /// IPv4 prefixes that get no route, because this host uses them otherwise; each with a message.
     overlaps: BTreeMap<String, String>,
+    /// Its nftables table, as it was listed after loading it.
+    table: Option<String>,
     /// Why the last repair failed.
     error: Option<String>,
     /// Why the last round of probes could not be sent.
@@ -74,18 +76,33 @@ impl Tunnel {
             links: BTreeMap::new(),
             turn: 0,
             overlaps: BTreeMap::new(),
+            table: None,
             error: None,
             probe_error: None,
         }
     }
 
-    /// Deletes the interface, and with it its routes and its `wireguard-go`.
+    /// Deletes the interface, and with it its routes and its `wireguard-go`, and then its nftables table.
     pub(super) async fn remove(&self) {
-        if veth::exists(&self.name)
-            && let Err(error) = wireguard::ip(&["link", "del", &self.name], "").await
-        {
-            tracing::warn!(%error, interface = self.name, "cannot delete the tunnel");
+        if !veth::exists(&self.name) {
+            return;
         }
+        match wireguard::ip(&["link", "del", &self.name], "").await {
+            // An earlier version made none.
+            Ok(_) => drop(wireguard::nft(&["delete", "table", "inet", &self.name], "").await),
+            Err(error) => tracing::warn!(%error, interface = self.name, "cannot delete the tunnel"),
+        }
+    }
+
+    /// Closes this host to its peers, unless the rules for that are in force.
+    async fn close_host(&mut self) -> Result<(), ToolError> {
+        let list = ["--stateless", "list", "table", "inet", self.name.as_str()];
+        if self.table.is_some() && wireguard::nft(&list, "").await.ok() == self.table {
+            return Ok(());
+        }
+        wireguard::nft(&["-f", "-"], &cross_host_rules::tunnel_table(&self.name)).await?;
+        self.table = Some(wireguard::nft(&list, "").await?);
+        Ok(())
     }
 
     /// Makes the host match a plan. `servers`: URLs, for detecting the own address.
@@ -138,12 +155,13 @@ impl Tunnel {
         self.overlaps = ipam::overlaps(prefixes.clone()).await;
         let prefixes = prefixes.filter(|prefix| !self.overlaps.contains_key(*prefix));
         routes::run(&Routes::read().await?.guard(prefixes)).await?;
-        // A key that cannot be replaced, as on a full disk, does not stop the tunnel.
+        // Neither missing rules nor a key that cannot be replaced, as on a full disk, stop the tunnel.
+        let closed = self.close_host().await;
         let rotated = self.rotate(plan).await;
         if self.keys.is_some() {
             self.connect(plan, has_moved).await?;
         }
-        rotated?;
+        rotated.and(closed)?;
         if let Some(overlap) = self.overlaps.values().next() {
             return Err(ToolError::new("overlay", overlap));
         }

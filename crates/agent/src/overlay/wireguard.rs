@@ -36,6 +36,11 @@ pub(super) async fn wg(args: &[&str], input: &str) -> Result<String, ToolError> 
     command::run(&find("wg", "wireguard-tools")?, args, input).await
 }
 
+/// Runs `nft`.
+pub(super) async fn nft(args: &[&str], input: &str) -> Result<String, ToolError> {
+    command::run(&find("nft", "nftables")?, args, input).await
+}
+
 /// Runs `ip`.
 pub(super) async fn ip(args: &[&str], input: &str) -> Result<String, ToolError> {
     command::run(&find("ip", "iproute2")?, args, input).await

@@ -36,6 +36,7 @@ pub(crate) fn decide(
         ClusterCommand::Adopt { cluster, taken, absent, confirmed } => {
             adoption::adopt(state, cluster, taken, absent, confirmed)
         }
+        ClusterCommand::RecordAddresses { hosts } => crate::hosts::record(state, hosts),
         ClusterCommand::RaiseFormat { format } => Ok(raise_format(state, *format, context)),
         ClusterCommand::CorrectClock { to, spent } => clock::correct(state, *to, spent, context),
     }

@@ -51,6 +51,8 @@ pub enum ClusterCommand {
     /// The log of this identity continues the plans that nodes have of other logs. `absent` are instances that
     /// are ready in this log and do not run.
     Adopt { cluster: String, taken: Vec<Taken>, absent: Vec<InstanceId>, confirmed: Confirmed },
+    /// From the leader: records the addresses of nodes and servers.
+    RecordAddresses { hosts: Vec<(NodeId, Option<crate::hosts::Host>)> },
     /// Every member reads events of this format.
     RaiseFormat { format: u32 },
     /// Sets the log's time back to `to`, because it is ahead of the clocks.

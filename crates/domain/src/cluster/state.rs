@@ -2,6 +2,7 @@
 
 use crate::{
     event::{Envelope, Event},
+    overlay::OverlayEvent,
     state::State,
 };
 use holdfast_types::{EventId, Name, NodeId};
@@ -41,6 +42,7 @@ impl State {
             Event::HorizonMoved { to } => self.requests.move_horizon(*to),
             Event::FormatRaised { format } => self.format = self.format.max(*format),
             Event::PrefixesAssigned { ranges, ipv4 } => self.apply_prefixes(envelope, *ranges, ipv4),
+            Event::Overlay(OverlayEvent::AddressesChanged { hosts }) => self.apply_addresses(envelope, hosts),
             Event::BackupNoted { note } => self.backups.apply(note, envelope),
             Event::ClockCorrected { to, horizon, spent, .. } => {
                 self.apply_corrected(envelope, *to, *horizon, spent);

@@ -2,6 +2,7 @@
 //!
 //! The reasons are in docs/decisions/0065-instances-across-hosts.md.
 
+pub mod hosts;
 pub(crate) mod prefixes;
 pub(crate) mod remote;
 
@@ -26,6 +27,8 @@ pub struct Network {
     grants: OrdSet<((OrgId, Name, Name), EnvId)>,
     /// When instances last changed that the hosts of an environment know.
     changed: OrdMap<EnvId, Changed>,
-    /// When edges or prefixes last changed, which all nodes know.
+    /// The addresses of nodes and servers; empty while all are on one machine.
+    hosts: OrdMap<NodeId, hosts::Host>,
+    /// When edges, prefixes, addresses or the ports of edges last changed, which all nodes know.
     all_changed: Generation,
 }

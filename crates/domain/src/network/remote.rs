@@ -181,7 +181,13 @@ pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BT
         state.nodes.iter().filter(|(other, node)| **other != id && node.roles.contains(&NodeRole::Edge));
     let own = state.nodes.get(&id);
     let ipv4 = state.instances_on(id).filter_map(|(instance, found)| Some((instance, own?.ipv4_of(found)?)));
-    Remote { envs, edges: edges.map(|(_, node)| node.overlay_address()).collect(), ipv4: ipv4.collect() }
+    Remote {
+        envs,
+        edges: edges.map(|(_, node)| node.overlay_address()).collect(),
+        ipv4: ipv4.collect(),
+        hosts: super::hosts::groups(state),
+        routed: (!state.network.hosts.is_empty()).then(|| crate::node_plans::routed_ports(state, id)),
+    }
 }
 
 /// The instances of an environment on nodes other than `here`; `None` if there are none.

@@ -80,6 +80,8 @@ impl State {
                 let is_granted = matches.host().is_some_and(|host| self.claim_host(env, host));
                 self.route_keys.insert(matches.clone(), id);
                 self.env_routes.insert((env, id));
+                self.touch_routed_ports(envelope, env);
+                self.touch_edge_ports(envelope, &matches);
                 let (state, routed, sequence) = (Requested, generation, envelope.sequence);
                 let (http, by) = (HttpOptions::default(), self.holder_of(envelope.actor));
                 let made = Route {
@@ -102,6 +104,8 @@ impl State {
             Event::RouteUpdating { process, port, proxy_protocol, .. } => {
                 if let Some(found) = self.routes.get_mut(&id) {
                     (found.process, found.port, found.proxy_protocol) = (process, port, proxy_protocol);
+                    let env = found.env;
+                    self.touch_routed_ports(envelope, env);
                 }
                 self.step_route(envelope, id, Updating);
             }
@@ -116,6 +120,8 @@ impl State {
                     self.route_keys.remove(&gone.matches);
                     self.env_routes.remove(&(gone.env, id));
                     self.edge_generation = generation;
+                    self.touch_routed_ports(envelope, gone.env);
+                    self.touch_edge_ports(envelope, &gone.matches);
                     self.touch_env(gone.env, envelope);
                     if let Some(host) = gone.matches.host() {
                         self.release_host(envelope, &host);

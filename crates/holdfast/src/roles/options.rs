@@ -235,7 +235,8 @@ pub struct InstancesArgs {
     /// The IPv6 address of an edge on another machine that may connect to the instances, unencrypted; can be repeated
     #[arg(long = "edge", env = "HOLDFAST_EDGES", value_name = "ADDRESS", value_delimiter = ',')]
     pub edges: Vec<Ipv6Addr>,
-    /// A TCP service of this machine that instances may connect to; can be repeated. All others are blocked
+    /// A service of a node, a server or the cloud's metadata that instances may connect to, by TCP and UDP; can be
+    /// repeated. All others are blocked
     #[arg(long = "allow-service", env = "HOLDFAST_ALLOW_SERVICE")]
     #[arg(value_name = "ADDRESS:PORT", value_delimiter = ',')]
     pub services: Vec<SocketAddr>,

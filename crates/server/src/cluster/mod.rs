@@ -13,6 +13,7 @@
 
 pub(crate) mod clock_warnings;
 mod health_monitor;
+mod host_addresses;
 mod join;
 mod leader_fitness;
 pub(crate) mod log_sizes;

@@ -64,6 +64,7 @@ impl Cluster {
         match rpc {
             RpcRequest::Http(rpc) => self.answer_http(rpc).await,
             RpcRequest::Report => Ok(RpcResponse::Report(Box::new(self.report()))),
+            RpcRequest::Addresses => Ok(RpcResponse::Addresses(holdfast_rt::host_addresses())),
             RpcRequest::Admit(join) => match self.admit(&join).await {
                 Ok(admission) => Ok(RpcResponse::Admitted(admission)),
                 Err(AdmissionError::Refused(why)) => Err(why),

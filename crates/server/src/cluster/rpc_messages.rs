@@ -9,6 +9,7 @@ use bytes::Bytes;
 use holdfast_log::cluster::{Answer, Member, Question, TransportError};
 use holdfast_types::{Epoch, NodeId};
 use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, net::IpAddr};
 
 /// The first byte.
 const MARK: u8 = 0xc1;
@@ -66,6 +67,8 @@ pub(super) enum RpcRequest {
     /// Hand the leadership to this member, because your disk hangs. An operator has confirmed it; `why` is stored in
     /// the new epoch.
     HandOver { to: NodeId, why: Vec<u8> },
+    /// List the addresses of your interfaces.
+    Addresses,
 }
 
 /// A response of another member.
@@ -87,6 +90,8 @@ pub(super) enum RpcResponse {
     Journal(Vec<u8>),
     /// The new epoch, and how many milliseconds nothing could be written.
     HandedOver { epoch: Epoch, gap_ms: u64 },
+    /// The addresses of its interfaces.
+    Addresses(BTreeSet<IpAddr>),
 }
 
 impl RpcResponse {
@@ -100,6 +105,7 @@ impl RpcResponse {
             Self::Unclear(_) => "unknown outcome",
             Self::Journal(_) => "audit journal",
             Self::HandedOver { .. } => "handover",
+            Self::Addresses(_) => "addresses",
         }
     }
 

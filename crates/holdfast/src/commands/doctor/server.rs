@@ -10,7 +10,7 @@ use holdfast_api::{
     NodeRow, RouteRow, ViewRow, Whoami, routes,
 };
 use holdfast_rt::Clock as _;
-use holdfast_types::{DurationMs, Timestamp, limits};
+use holdfast_types::{DurationMs, Timestamp, limits, plan::CONNECTIONS_LIMITED};
 use std::{collections::BTreeSet, net::SocketAddr};
 
 /// The maximum clock difference: leases are measured in seconds.
@@ -54,7 +54,9 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     let cluster = client.read(routes::CLUSTER, &[]).await;
     findings.extend(permitted("members", cluster, |status| members(&status)));
     let rows = client.rows(routes::NODES, &[]).await;
-    findings.extend(permitted("nodes", rows, |rows| [nodes(&rows, now), links(&rows)].concat()));
+    findings.extend(permitted("nodes", rows, |rows| {
+        [nodes(&rows, now), links(&rows), firewalls(&rows)].concat()
+    }));
     findings.extend(permitted("views", client.rows(routes::VIEWS, &[]).await, |rows| views(&rows)));
     match client.rows(routes::ROUTES, &[&context.org]).await {
         // The org does not exist yet.
@@ -232,6 +234,20 @@ fn links(rows: &[NodeRow]) -> Vec<Finding> {
     } else {
         findings
     }
+}
+
+/// Connections of instances that the firewalls of nodes have refused.
+fn firewalls(rows: &[NodeRow]) -> Vec<Finding> {
+    let finding = |row: &NodeRow, what: &str| {
+        let next = if what.contains(CONNECTIONS_LIMITED) {
+            "sysctl net.netfilter.nf_conntrack_max, on that node"
+        } else {
+            "holdfast agent --allow-service ADDRESS:PORT, on that node, if the app needs it"
+        };
+        Finding::attention("firewall", format!("{}: {what}", row.name), next)
+    };
+    let all = rows.iter().flat_map(|row| row.refused_connections.iter().map(move |what| (row, what)));
+    all.map(|(row, what)| finding(row, what)).collect()
 }
 
 /// The routes of one org.

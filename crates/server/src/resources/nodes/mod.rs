@@ -25,10 +25,12 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     Name, NodeId, Timestamp, TokenId, limits,
-    plan::{Capacity, NodeRole},
+    plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity, NodeRole},
 };
 use std::collections::BTreeSet;
 
+/// Notes about refused connections in the row of one node.
+const REFUSED_CONNECTIONS_MAX: usize = 32;
 /// Why a server knows no leases.
 pub(crate) const NO_LEASES: &str = "only the leader knows whether agents, edges and links work, and this answer is \
                                     from another server: holdfast cluster status";
@@ -140,8 +142,23 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         public_key: announced.map(|announced| announced.key.to_string()),
         overlay_error: None,
         unknown_volumes: super::volumes::warnings::unknown_on(state, observed, id),
+        refused_connections: agent.map(|agent| refused_connections(state, id, agent)).unwrap_or_default(),
         links: Vec::new(),
     }
+}
+
+/// The notes of a node's firewall about its instances.
+fn refused_connections(state: &Decided, node: NodeId, agent: &RoleStatus) -> Vec<String> {
+    let mut all = std::collections::BTreeSet::new();
+    for (id, instance) in state.instances_on(node) {
+        for note in agent.notes.get(&id).into_iter().flatten() {
+            if note.starts_with(CONNECTIONS_REFUSED) || note.starts_with(CONNECTIONS_LIMITED) {
+                let note = note.replace(char::is_control, " ");
+                all.insert(format!("{}: {note}", state.env_label(instance.env)));
+            }
+        }
+    }
+    all.into_iter().take(REFUSED_CONNECTIONS_MAX).collect()
 }
 
 /// The instances of a node that have not stopped, by `app/env/process`.

@@ -1,0 +1,212 @@
+//! The addresses of nodes and servers, which are closed to instances except for the ports of routes.
+//!
+//! Hosts report their addresses, and the leader records what differs from the log. A role that is silent keeps what it
+//! reported last, until its node or member is removed. Reports are not verified, so they can name only single addresses,
+//! and an address of an edge keeps its ports whoever else reports it. The reasons are in
+//! docs/decisions/0087-hosts-are-closed.md.
+
+use crate::{
+    decide::{Decision, at_most, done},
+    event::{Envelope, Event},
+    observed::Observed,
+    overlay::OverlayEvent,
+    rejection::Rejection,
+    state::{Node, NodeState, State},
+};
+use holdfast_types::{
+    EnvId, NodeId, Timestamp, limits,
+    network::{HostGroup, is_routable},
+    plan::{NodeRole, RouteMatch},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+};
+
+/// The first event format with [`OverlayEvent::AddressesChanged`].
+pub const FORMAT: u32 = 6;
+/// Hosts in one event.
+pub const CHANGES_MAX: usize = 64;
+
+/// The addresses of a node or server. Stored in events: its shape must not change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Host {
+    /// Those of its interfaces.
+    pub own: BTreeSet<IpAddr>,
+    /// Those at which clients reach it, also through NAT or a load balancer.
+    pub public: BTreeSet<IpAddr>,
+    /// That of its tunnel.
+    pub endpoint: Option<IpAddr>,
+    /// The TLS listener of its edge; `None` without an edge that serves routes.
+    pub tls: Option<SocketAddr>,
+    /// The listener of its edge for plain HTTP.
+    pub http: Option<SocketAddr>,
+}
+
+impl Host {
+    fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.own.iter().chain(&self.public).chain(&self.endpoint).copied()
+    }
+
+    /// The ports that lead to a listener from one of the host's addresses. NAT may map the `usual` port to it.
+    fn ports(&self, address: IpAddr, listener: Option<SocketAddr>, usual: u16) -> Vec<u16> {
+        let Some(listener) = listener else { return Vec::new() };
+        if !self.own.contains(&address) {
+            return vec![listener.port(), usual];
+        }
+        // `[::]` includes IPv4.
+        let is_wildcard = listener.ip().is_unspecified() && (listener.is_ipv6() || address.is_ipv4());
+        if is_wildcard || listener.ip() == address { vec![listener.port()] } else { Vec::new() }
+    }
+}
+
+/// The hosts whose addresses differ from the log; `None` for one that is gone. Nodes come first, so that the edge on a
+/// server's machine is never closed. `servers`: all members, with empty [`Host::own`] for those that do not answer.
+pub fn changes(
+    state: &State,
+    observed: &Observed,
+    servers: &BTreeMap<NodeId, Host>,
+    now: Timestamp,
+) -> Vec<(NodeId, Option<Host>)> {
+    let recorded = &state.network.hosts;
+    let earlier = |id: &NodeId| recorded.get(id).cloned().unwrap_or_default();
+    let nodes = state.nodes.iter().map(|(id, node)| (*id, of_node(state, observed, *id, node, earlier(id))));
+    let of_servers = servers.iter().map(|(id, server)| {
+        let own = if server.own.is_empty() { earlier(id).own } else { routable(&server.own) };
+        (*id, Host { own, public: routable(&server.public), ..Host::default() })
+    });
+    let wanted: Vec<(NodeId, Host)> = nodes.chain(of_servers).collect();
+    if state.format < FORMAT || (recorded.is_empty() && !may_begin(state, observed, &wanted, now)) {
+        return Vec::new();
+    }
+    let gone = recorded.keys().filter(|id| !state.nodes.contains_key(*id) && !servers.contains_key(*id));
+    let wanted = wanted.into_iter().map(|(id, host)| (id, (host != Host::default()).then_some(host)));
+    let changed = wanted.filter(|(id, host)| host.as_ref() != recorded.get(id));
+    changed.chain(gone.map(|id| (*id, None))).collect()
+}
+
+/// Whether the first addresses are to be recorded: not while all is on one machine, whose agent closes that by itself,
+/// and not before the edges have named their ports.
+fn may_begin(state: &State, observed: &Observed, hosts: &[(NodeId, Host)], now: Timestamp) -> bool {
+    let has_role = |id: &NodeId, role| state.nodes.get(id).is_some_and(|node| node.roles.contains(&role));
+    let all: BTreeSet<IpAddr> = hosts.iter().flat_map(|(_, host)| host.addresses()).collect();
+    let has_others = hosts.iter().any(|(id, host)| {
+        let knows_fewer = !host.own.is_empty() && host.own.len() < all.len();
+        host.endpoint.is_some() || (has_role(id, NodeRole::Agent) && knows_fewer)
+    });
+    let is_awaited = |id: &NodeId| has_role(id, NodeRole::Edge) && observed.edge(*id).is_none();
+    has_others && (now >= observed.expiry(None) || !state.nodes.keys().any(is_awaited))
+}
+
+/// Updates the recorded addresses of a node with its leases and its endpoint.
+fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host: Host) -> Host {
+    let edge = observed.edge(id);
+    // The agent's first report then causes a plan: an earlier version has stored its plan without addresses.
+    let reporter = if node.roles.contains(&NodeRole::Agent) { observed.agent(id) } else { edge };
+    if let Some(role) = reporter {
+        host.own = routable(&role.ports.addresses);
+    }
+    if let Some(announced) = state.overlay.announced(id) {
+        host.endpoint = routable(&[announced.endpoint.ip()]).pop_first();
+    }
+    if let Some(listeners) = edge.and_then(|edge| edge.ports.http.as_ref()) {
+        // Events do not store a scope.
+        let plain = |listener: SocketAddr| SocketAddr::new(listener.ip(), listener.port());
+        host.public = routable(&listeners.public);
+        host.tls = listeners.tls.map(plain);
+        host.http = listeners.plain.filter(|_| listeners.plain_error.is_none()).map(plain);
+    }
+    if node.state == NodeState::Disabled {
+        (host.tls, host.http) = (None, None);
+    }
+    host
+}
+
+fn routable<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> BTreeSet<IpAddr> {
+    addresses.into_iter().map(IpAddr::to_canonical).filter(is_routable).take(limits::HOST_ADDRESSES).collect()
+}
+
+/// Records the result of [`changes`].
+pub(crate) fn record(state: &State, hosts: &[(NodeId, Option<Host>)]) -> Result<Decision, Rejection> {
+    if state.format < FORMAT {
+        return Err(Rejection::NotUpgraded);
+    }
+    at_most("hosts in one event", hosts.len(), CHANGES_MAX)?;
+    let event = Event::Overlay(OverlayEvent::AddressesChanged { hosts: hosts.to_vec() });
+    Ok(done(vec![event], format!("recorded the addresses of {} hosts", hosts.len())))
+}
+
+/// All addresses of hosts for the plan of a node, grouped by their open ports.
+pub(super) fn groups(state: &State) -> Vec<HostGroup> {
+    if state.network.hosts.is_empty() {
+        return Vec::new();
+    }
+    let has_http = http_routes(state).next().is_some();
+    // For each address: whether an edge has it, and the ports of its listeners.
+    let mut open = BTreeMap::<IpAddr, (bool, BTreeSet<u16>)>::new();
+    for host in state.network.hosts.values() {
+        for address in host.addresses() {
+            let (is_edge, ports) = open.entry(address).or_default();
+            *is_edge |= host.tls.is_some();
+            ports.extend(host.ports(address, host.tls, 443));
+            // Without an HTTP route, another program may have that port.
+            ports.extend(host.ports(address, host.http.filter(|_| has_http), 80));
+        }
+    }
+    let mut groups = BTreeMap::<(bool, BTreeSet<u16>), BTreeSet<IpAddr>>::new();
+    for (address, ports) in open {
+        groups.entry(ports).or_default().insert(address);
+    }
+    let tcp_port = |key: &RouteMatch| match key {
+        RouteMatch::Tcp { listen } => Some(*listen),
+        RouteMatch::Tls { .. } | RouteMatch::Http { .. } => None,
+    };
+    let groups = groups.into_iter().map(|((is_edge, mut ports), addresses)| {
+        if is_edge {
+            ports.extend(state.route_keys.keys().filter_map(tcp_port));
+        }
+        ports.retain(|port| !limits::HOLDFAST_PORTS.contains(port));
+        HostGroup { addresses, ports }
+    });
+    groups.collect()
+}
+
+fn http_routes(state: &State) -> impl Iterator<Item = &RouteMatch> {
+    state.route_keys.keys().filter(|key| matches!(key, RouteMatch::Http { .. }))
+}
+
+impl State {
+    pub(crate) fn apply_addresses(&mut self, envelope: &Envelope, hosts: &[(NodeId, Option<Host>)]) {
+        for (id, host) in hosts {
+            match host {
+                Some(host) => self.network.hosts.insert(*id, host.clone()),
+                None => self.network.hosts.remove(id),
+            };
+        }
+        self.network.all_changed = self.generation_of(envelope.id);
+    }
+
+    /// Notes that a route may lead to other ports of the instances of its environment.
+    pub(crate) fn touch_routed_ports(&mut self, envelope: &Envelope, env: EnvId) {
+        if !self.network.hosts.is_empty() {
+            let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
+            nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
+        }
+    }
+
+    /// Notes that a route was added or removed. It may open or close a port of all edges.
+    pub(crate) fn touch_edge_ports(&mut self, envelope: &Envelope, route: &RouteMatch) {
+        if self.network.hosts.is_empty() {
+            return;
+        }
+        let has_own_port = match route {
+            RouteMatch::Tcp { .. } => true,
+            RouteMatch::Http { .. } => http_routes(self).all(|other| other == route),
+            RouteMatch::Tls { .. } => false,
+        };
+        if has_own_port {
+            self.network.all_changed = self.generation_of(envelope.id);
+        }
+    }
+}
