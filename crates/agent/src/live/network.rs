@@ -6,6 +6,7 @@ use super::{
     *,
 };
 use crate::{OutboundStatus, network::ipam::Endpoint};
+use holdfast_types::network::HostGroup;
 use std::{
     io::{Read as _, Write as _},
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream},
@@ -151,6 +152,62 @@ async fn instances_reach_only_their_environment_and_the_internet() {
     host.control.declare(&all);
     eventually!("it is closed again", reached(red.pid, &blue.addresses).await == 0);
     drop(machine);
+}
+
+#[tokio::test]
+async fn other_hosts_are_closed_and_refusals_are_reported() {
+    let (machine, port) = host_of_a_cloud().await;
+    let [routed, opened] = [(); 2].map(|()| within(machine.pid(), || serve_peer_address(0).port()));
+    let mut host = Host::new();
+    host.services = vec![(MACHINE_FOUR, opened).into()];
+    let [red] = run_in(&mut host, [1]).await;
+    assert!(connects(red.pid, (MACHINE_FOUR, port)).await, "it is no host yet");
+
+    let addresses = [IpAddr::from(MACHINE_FOUR), IpAddr::from(MACHINE)];
+    let mut plan = host.control.plan.borrow().clone().expect("a plan");
+    plan.generation = Generation::new(host.control.generation() + 1);
+    plan.remote.hosts = vec![HostGroup { addresses: addresses.into(), ports: [routed].into() }];
+    host.control.plan.send_replace(Some(plan));
+    eventually!("it is closed", !connects(red.pid, (MACHINE_FOUR, port)).await);
+    assert!(!connects(red.pid, (MACHINE, port)).await);
+    for address in addresses {
+        assert!(connects(red.pid, (address, routed)).await, "a route at {address}");
+    }
+    assert!(connects(red.pid, (MACHINE_FOUR, opened)).await && !connects(red.pid, (MACHINE, opened)).await);
+
+    let setting = format!("--allow-service {MACHINE_FOUR}:{port}");
+    let is_reported = |lease: &Lease| {
+        lease.notes.get(&red.app.id).is_some_and(|notes| notes.iter().any(|note| note.ends_with(&setting)))
+    };
+    // The agent lists its table when something is removed from any table.
+    must("nft", "add table inet other; delete table inet other");
+    host.control.wait_lease("the refusal is reported", is_reported).await;
+}
+
+#[tokio::test]
+async fn environment_over_its_conntrack_share_is_refused_alone() {
+    let (_machine, port) = host_of_a_cloud().await;
+    let mut host = Host::new();
+    let [red, blue] = run_in(&mut host, [1, 2]).await;
+    host.kill_agent().await;
+    // The size of the table is a setting of the whole machine, so load the rules for a small one, without their rate.
+    let (table, file) = (host.paths().name, host.data().join("shares.nft"));
+    let rules = crate::network::conntrack_shares::rules(4096).replace("256/second", "100000000/second");
+    let clear = ["chain inet {} share_iif", "chain inet {} share_oif", "set inet {} total"];
+    let clear = clear.map(|what| format!("flush {}\n", what.replace("{}", &table))).concat();
+    std::fs::write(&file, format!("{clear}table inet {table} {{\n{rules}\n}}\n")).expect("written");
+    must("nft", &format!("-f {}", file.display()));
+
+    assert!(connects(red.pid, (MACHINE_FOUR, port)).await);
+    within(red.pid, || {
+        let socket = std::net::UdpSocket::bind("0.0.0.0:0").expect("a socket");
+        for port in 1..20_000 {
+            let _ = socket.send_to(&[], (MACHINE_FOUR, port));
+        }
+    });
+    assert!(!connects(red.pid, (MACHINE_FOUR, port)).await);
+    assert!(connects(blue.pid, (MACHINE_FOUR, port)).await);
+    assert!(fetch(&red.app, "/").await.is_ok(), "its host still reaches it");
 }
 
 /// Another machine whose default route leads through the host.

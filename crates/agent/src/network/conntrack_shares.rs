@@ -27,7 +27,7 @@ pub(super) fn table_size() -> Option<u32> {
 
 /// The rules for a conntrack table of this size. They fill the chains `share_iif`, for connections that instances open,
 /// and `share_oif`, for those that they get from instances on other hosts.
-pub(super) fn rules(size: u32) -> String {
+pub(crate) fn rules(size: u32) -> String {
     let short = (size / SHORT_PART / TOTAL_LISTS).max(1);
     let share = (size / SHARE_PART / SHARE_LISTS).max(1);
     let rate = (size / RATE_PART).max(1);
@@ -40,6 +40,7 @@ pub(super) fn rules(size: u32) -> String {
     {REFUSE}
   }}
   chain share_{end} {{
+    ct state != new return
     ct status confirmed return
     meta l4proto tcp ct timeout set \"closed_early\"
     update @rates_{end} {{ {end}group limit rate over {rate}/second burst {rate} packets }} goto over_{end}

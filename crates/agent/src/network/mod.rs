@@ -1,6 +1,6 @@
 //! The network of instances: interfaces and addresses, the firewall, and the relay for IPv4-only apps.
 
-mod conntrack_shares;
+pub(crate) mod conntrack_shares;
 pub(crate) mod cross_host_rules;
 pub(crate) mod firewall;
 mod forwarding;

@@ -45,6 +45,10 @@ pub struct Host {
 }
 
 impl Host {
+    fn is_edge(&self) -> bool {
+        self.tls.is_some() || self.http.is_some()
+    }
+
     fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.own.iter().chain(&self.public).chain(&self.endpoint).copied()
     }
@@ -72,11 +76,16 @@ pub fn changes(
     let recorded = &state.network.hosts;
     let earlier = |id: &NodeId| recorded.get(id).cloned().unwrap_or_default();
     let nodes = state.nodes.iter().map(|(id, node)| (*id, of_node(state, observed, *id, node, earlier(id))));
+    let mut wanted: Vec<(NodeId, Host)> = nodes.collect();
     let of_servers = servers.iter().map(|(id, server)| {
         let own = if server.own.is_empty() { earlier(id).own } else { routable(&server.own) };
-        (*id, Host { own, public: routable(&server.public), ..Host::default() })
+        // Behind NAT, the address of a server also leads to an edge on its machine, which may not know it.
+        let edge = wanted.iter().find(|(_, node)| node.is_edge() && !own.is_empty() && node.own == own);
+        let (tls, http) = edge.map_or((None, None), |(_, edge)| (edge.tls, edge.http));
+        (*id, Host { own, public: routable(&server.public), endpoint: None, tls, http })
     });
-    let wanted: Vec<(NodeId, Host)> = nodes.chain(of_servers).collect();
+    let of_servers: Vec<(NodeId, Host)> = of_servers.collect();
+    wanted.extend(of_servers);
     if state.format < FORMAT || (recorded.is_empty() && !may_begin(state, observed, &wanted, now)) {
         return Vec::new();
     }
@@ -148,7 +157,7 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
     for host in state.network.hosts.values() {
         for address in host.addresses() {
             let (is_edge, ports) = open.entry(address).or_default();
-            *is_edge |= host.tls.is_some();
+            *is_edge |= host.is_edge();
             ports.extend(host.ports(address, host.tls, 443));
             // Without an HTTP route, another program may have that port.
             ports.extend(host.ports(address, host.http.filter(|_| has_http), 80));

@@ -442,6 +442,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::node_access::events());
     events.extend(crate::certificates::events_of_console());
     events.extend(crate::host_owners::events());
+    events.extend(crate::host_addresses::events());
     events
 }
 
@@ -491,6 +492,7 @@ fn variant_kinds_are_unique() {
         VARIANTS - 7
             + of_certificates
             + (crate::overlay::events().len() - 1)
+            + crate::host_addresses::events().len()
             + changes().len()
             + 4
             + Config::KINDS.len()

@@ -11,6 +11,7 @@ mod codec;
 mod config;
 mod deletion;
 mod format_2;
+mod host_addresses;
 mod host_owners;
 mod http_routes;
 mod members;

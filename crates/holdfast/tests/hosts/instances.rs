@@ -123,6 +123,24 @@ fn assert_overlap_is_refused(hosts: &Hosts) -> Outcome {
     Ok(())
 }
 
+/// `blog` is on host 0, which is an edge, and `db` is on host 1 and has no route.
+fn assert_hosts_are_closed(hosts: &Hosts, blog: Instance, db: Instance) -> Outcome {
+    let timeout = Duration::from_secs(1);
+    let unrouted = SocketAddr::from((db.address, HTTP));
+    hosts.wait("a port without a route to be closed to edges", || {
+        hosts.host(0).inside(|| TcpStream::connect_timeout(&unrouted, timeout)).err()
+    })?;
+    let service = hosts.host(1).inside(|| TcpListener::bind("0.0.0.0:0")).expect("a service of the host");
+    let service = SocketAddr::from((hosts.host(1).address(), service.local_addr().expect("bound").port()));
+    hosts.wait("the other host to be closed", || blog.connect(service, timeout).err())?;
+    // The agent lists its table when something is removed from any table.
+    hosts.host(0).nft("add table inet other; delete table inet other");
+    let setting = format!("--allow-service {service}");
+    hosts.wait("doctor to name the setting", || {
+        hosts.cli(&["doctor", "--json"]).ok()?.stdout.contains(&setting).then_some(())
+    })
+}
+
 /// Deletes the tunnel of host 0, and asserts that no overlay traffic, from an instance or from the host,
 /// leaks through the default route.
 fn assert_nothing_leaves_without_the_tunnel(hosts: &Hosts, from: Instance, to: [SocketAddr; 2]) -> Outcome {
@@ -167,6 +185,7 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
         let is_relayed = shop.connect((db.address, IPV4_ONLY), Duration::from_secs(2)).is_ok();
         (is_named && is_relayed && !shop.resolve("web.db.internal", A).is_empty()).then_some(())
     })?;
+    assert_hosts_are_closed(hosts, blog, db)?;
 
     freeze_roles(hosts);
     assert_eq!(shop.resolve("web.db.internal", AAAA), [db.address.into()].into());

@@ -6,7 +6,7 @@ use crate::hosts::multi_host_cluster::{MultiHostCluster, assert_none_failed};
 use holdfast_testkit::{Hosts, Outcome, Traffic, net::Direction, program};
 use serde_json::Value;
 use std::{
-    io::{Read as _, Write as _},
+    io::{ErrorKind, Read as _, Write as _},
     net::{Ipv6Addr, TcpListener, TcpStream},
     path::Path,
 };
@@ -55,9 +55,19 @@ struct Connection(TcpStream, TcpStream);
 impl Connection {
     fn open(hosts: &Hosts, from: usize, to: usize) -> Outcome<Self> {
         let listener = hosts.host(to).inside(|| TcpListener::bind("[::]:0")).expect("a port");
-        let target = (address(hosts, to), listener.local_addr().expect("an address").port()).into();
+        let port = listener.local_addr().expect("an address").port();
+        let target = (address(hosts, to), port).into();
         let connect = || TcpStream::connect_timeout(&target, Hosts::TIMEOUT / 60).ok();
-        let client = hosts.wait("a connection through the tunnel", || hosts.host(from).inside(connect))?;
+        // Hosts refuse connections from their peers. Holdfast soon removes this rule, but only the handshake needs it.
+        let allow = format!(
+            "for table in $(nft list tables inet | grep -oE '(hfw|holdfast-).*'); do
+                nft insert rule inet $table from_overlay tcp dport {port} accept
+            done"
+        );
+        let client = hosts.wait("a connection through the tunnel", || {
+            hosts.host(to).shell(&allow).ok()?;
+            hosts.host(from).inside(connect)
+        })?;
         let own = client.local_addr().expect("an address");
         assert_eq!(own.ip(), address(hosts, from));
         // An attempt that timed out may have left a connection in the queue.
@@ -96,6 +106,12 @@ fn confirm(hosts: &Hosts, act: &[&str]) -> Outcome {
 fn connection_survives_rekey_tunnel_loss_and_new_address() -> Outcome {
     let dir = large_tempdir();
     let mut hosts = start(dir.path())?;
+    for to in [0, 2] {
+        let service = hosts.host(to).inside(|| TcpListener::bind("[::]:0")).expect("a port");
+        let target = (address(&hosts, to), service.local_addr().expect("an address").port()).into();
+        let tried = hosts.host(1).inside(|| TcpStream::connect_timeout(&target, Hosts::TIMEOUT));
+        assert_eq!(tried.expect_err("a service of another host").kind(), ErrorKind::PermissionDenied);
+    }
     let connection = Connection::open(&hosts, 1, 2)?;
     assert_receive_offload(&hosts, 1)?;
     let key = |hosts: &Hosts| wg(hosts, 2, "public-key");

@@ -39,7 +39,7 @@ impl Cluster {
             members.iter().map(|(id, member)| async move { (*id, self.addresses_of(*id, member).await) });
         let servers: BTreeMap<NodeId, Host> =
             futures_util::future::join_all(requests).await.into_iter().collect();
-        let (state, now) = (core.state(), core.now());
+        let (state, now) = (core.state(), core.heartbeat_time());
         let mut changed =
             core.heartbeats().with_leases(|leases| hosts::changes(&state, leases, &servers, now));
         // A log that has not adopted a node does not write for it.

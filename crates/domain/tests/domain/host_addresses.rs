@@ -1,0 +1,130 @@
+//! The addresses of hosts and the routed ports in the plans of nodes.
+
+use crate::{
+    network::assert_generations_follow_content,
+    sim_cluster::{SimCluster, manifest, name},
+};
+use holdfast_domain::{
+    ClusterCommand, Command, Event,
+    hosts::{self, Host},
+    node_plans::node_plan,
+    overlay::OverlayEvent,
+};
+use holdfast_types::{
+    NodeId,
+    manifest::{Port, Route, RouteMode},
+    network::Remote,
+    plan::{HttpListeners, Listening},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+const SERVER: NodeId = NodeId::from_u128(12);
+
+fn ip(last: u8) -> IpAddr {
+    IpAddr::from([192, 0, 2, last])
+}
+
+/// The events of this file, for the tests of the codec.
+pub fn events() -> Vec<Event> {
+    let host = Host {
+        own: [ip(1), "2001:db8::1".parse().expect("an address")].into(),
+        public: [ip(2)].into(),
+        endpoint: Some(ip(3)),
+        tls: Some((ip(1), 443).into()),
+        http: Some((ip(1), 80).into()),
+    };
+    let hosts = vec![(NodeId::from_u128(9), Some(host)), (SERVER, None)];
+    vec![Event::Overlay(OverlayEvent::AddressesChanged { hosts })]
+}
+
+/// The golden file dates from when this event was added to format 6.
+#[test]
+fn decodes_format_6_addresses() {
+    assert_eq!(crate::codec::decode_golden("events-v6-addresses", &events()), [59].into());
+}
+
+fn listening(last: u8) -> Arc<Listening> {
+    let http = HttpListeners { tls: Some(([0, 0, 0, 0], 8443).into()), ..HttpListeners::default() };
+    let addresses = [ip(last), IpAddr::from([127, 0, 0, 1])].into();
+    Arc::new(Listening { addresses, http: Some(http), ..Listening::default() })
+}
+
+/// Records what has changed, as the leader does, and returns the number of hosts.
+fn record(sim: &mut SimCluster, servers: &BTreeMap<NodeId, Host>) -> usize {
+    let hosts = hosts::changes(&sim.state, &sim.observed, servers, sim.now);
+    let count = hosts.len();
+    if count > 0 {
+        sim.ok(Command::Cluster(ClusterCommand::RecordAddresses { hosts }));
+    }
+    count
+}
+
+fn remote(sim: &SimCluster, node: NodeId) -> Remote {
+    node_plan(&sim.state, "test", node).expect("a plan").remote
+}
+
+/// The ports of an address that are open to the instances of a node; `None` if it is not known as a host's.
+fn open(sim: &SimCluster, node: NodeId, address: IpAddr) -> Option<Vec<u16>> {
+    let group = remote(sim, node).hosts.into_iter().find(|group| group.addresses.contains(&address))?;
+    Some(group.ports.into_iter().collect())
+}
+
+/// An agent at `.1`, and an edge at `.2` that shares its machine with a server, which has `.3` through NAT.
+fn cluster() -> (SimCluster, NodeId, BTreeMap<NodeId, Host>) {
+    let mut sim = SimCluster::new();
+    let (agent, edge) = (sim.add_agent("agent", 1024), sim.add_edge("edge"));
+    sim.agent_status(agent).ports = listening(1);
+    sim.edge_status(edge).ports = listening(2);
+    let server = Host { own: [ip(2)].into(), public: [ip(3)].into(), ..Host::default() };
+    (sim, agent, [(SERVER, server)].into())
+}
+
+#[test]
+fn hosts_are_closed_except_for_listeners_of_edges() {
+    let (mut sim, agent, mut servers) = cluster();
+    let format = std::mem::replace(&mut sim.state.format, hosts::FORMAT - 1);
+    assert_eq!(record(&mut sim, &servers), 0);
+    sim.state.format = format;
+    assert_eq!([record(&mut sim, &servers), record(&mut sim, &servers)], [3, 0]);
+    let ports = [1, 2, 3, 4].map(|last| open(&sim, agent, ip(last)));
+    assert_eq!(ports, [Some(vec![]), Some(vec![8443]), Some(vec![443, 8443]), None]);
+    assert_eq!(open(&sim, agent, IpAddr::from([127, 0, 0, 1])), None);
+
+    servers.get_mut(&SERVER).expect("a server").own.clear();
+    assert_eq!(record(&mut sim, &servers), 0, "a silent server keeps its addresses");
+    sim.agent_status(agent).ports = listening(2);
+    assert_eq!(record(&mut sim, &BTreeMap::new()), 2);
+    assert_eq!(open(&sim, agent, ip(2)), Some(vec![8443]), "no node closes the edge of another");
+    assert_eq!(open(&sim, agent, ip(3)), None, "the server was removed");
+}
+
+#[test]
+fn routed_ports_are_in_the_first_plan_of_an_instance() {
+    let (mut sim, agent, servers) = cluster();
+    record(&mut sim, &servers);
+    let mut shop = manifest("shop", "1", &[("web", 1, 64)], None);
+    let ports = &mut shop.processes.get_mut(&name("web")).expect("declared").ports;
+    ports.push(Port { name: name("db"), port: 5432, protocol: None });
+    let routed = |sim: &SimCluster| -> Vec<BTreeSet<u16>> {
+        remote(sim, agent).routed.expect("named").into_values().collect()
+    };
+    sim.apply(shop.clone()).expect("applied");
+    sim.run(40);
+    assert!(routed(&sim).is_empty(), "no port has a route");
+
+    shop.routes.push(Route { listen: Some(15_432), ..Route::new(RouteMode::Tcp, name("web"), name("http")) });
+    let old: BTreeSet<_> = sim.state.instances.keys().copied().collect();
+    sim.apply(shop).expect("applied");
+    for _ in 0..40 {
+        sim.run(1);
+        let named = remote(&sim, agent).routed.expect("named");
+        assert!(sim.state.instances.keys().all(|id| old.contains(id) || named.contains_key(id)));
+    }
+    assert!(!routed(&sim).is_empty() && routed(&sim).iter().all(|ports| ports.iter().eq(&[8080])));
+    assert_eq!([1, 2].map(|last| open(&sim, agent, ip(last))), [Some(vec![]), Some(vec![8443, 15_432])]);
+    assert_generations_follow_content(&sim);
+}
