@@ -29,6 +29,7 @@ mod process;
 mod runtime;
 mod secrets;
 mod state;
+mod tenant;
 mod volumes;
 
 pub use agent::{Agent, StartError};
@@ -48,6 +49,7 @@ pub use network::{
 };
 pub use overlay::{Overlay, OverlayConfig, SilentHosts};
 pub use state::{journal::JournalError, plan_store::OpenError};
+pub use tenant::Tenant;
 
 // Limits that tests and benchmarks go by.
 pub use overlay::OVERLAY_RETRY;

@@ -594,3 +594,56 @@ async fn full_disk_is_reported_and_unused_images_are_evicted() {
     store.evict_unused(&BTreeSet::new(), Evict::AsNeeded).expect("evicted");
     store.ensure(&three).await.expect("fits now");
 }
+
+fn as_app(store: &ImageStore, app: &str) -> ImageStore {
+    store.for_tenant(tenant(app))
+}
+
+fn tenant(app: &str) -> holdfast_agent::Tenant {
+    holdfast_agent::Tenant::new("acme", app, "prod")
+}
+
+#[tokio::test]
+async fn slow_pulls_of_one_app_hold_up_no_other() {
+    use futures_util::FutureExt;
+    let mut fixture = Fixture::new();
+    let (common, store) = (fixture.add_image("1", &two_layers()), fixture.store());
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let (hog, address) = (as_app(&store, "hog"), silent.local_addr().expect("bound"));
+    for number in 0..20 {
+        let slow = pin(format!("{address}/slow:{number}"), &digest(&[number]));
+        assert!(hog.ensure(&slow).now_or_never().is_none());
+    }
+    let mut queued = std::pin::pin!(hog.ensure(&common));
+    assert!(queued.as_mut().now_or_never().is_none());
+    let note = store.pull_wait(&common.digest, &tenant("hog")).expect("it waits");
+    assert_eq!(note, "waiting to pull its image: too many image pulls: acme/hog/prod has 10 of 16");
+    assert_eq!(store.pull_wait(&common.digest, &tenant("shop")), None);
+    as_app(&store, "shop").ensure(&common).await.expect("pulled");
+    queued.await.expect("cached by now");
+}
+
+#[tokio::test]
+async fn images_of_one_app_leave_room_for_another() {
+    let mut fixture = Fixture::new();
+    let mut image = |seed: u32, bytes| {
+        fixture.add_image(&seed.to_string(), &[Layer::files(&[("big", &noise(seed, bytes))])])
+    };
+    let many: Vec<_> = (1..=24).map(|seed| image(seed, 512 << 10)).collect();
+    let small = image(25, 100 << 10);
+    let _disk = SmallDisk::mount(fixture.images());
+    let mut refusal = None;
+    for image in &many {
+        // The share outlasts a restart.
+        refusal = as_app(&fixture.store(), "hog").ensure(image).await.err();
+        if refusal.is_some() {
+            break;
+        }
+    }
+    assert_error(&refusal.expect("not all fit"), Reason::DiskFull, &["images of acme/hog", "their share"]);
+    let store = fixture.store();
+    as_app(&store, "shop").ensure(&small).await.expect("there is room");
+    fs::write(fixture.images().join("partial/interrupted"), "part").expect("written");
+    store.evict_unused(&BTreeSet::new(), Evict::Everything).expect("evicted");
+    assert!(names(&fixture.images().join("partial")).is_empty());
+}

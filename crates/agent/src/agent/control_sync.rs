@@ -1,7 +1,9 @@
 //! Communication with the control plane: plans and log requests come in, leases and reports go out.
 
 use super::Inner;
-use crate::{instance::supervisor::add_one, logs, network::Policy, state::plan_store::Refusal};
+use crate::{
+    instance::supervisor::add_one, logs, network::Policy, state::plan_store::Refusal, tenant::TenantPool,
+};
 use futures_util::StreamExt;
 use holdfast_api::{LogsAsk, NodeMessage};
 use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
@@ -15,13 +17,10 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
-use tokio::{
-    sync::Semaphore,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 /// Log requests an agent answers at once.
-const LOG_READERS: usize = 16;
+const LOG_READERS: usize = 32;
 /// The interval at which a host repeats an unchanged image report, in case the server is new.
 const IMAGE_REPORT_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// How long a host that has booted waits for its current plan before it starts the stored one. It covers a network that
@@ -32,7 +31,7 @@ impl Inner {
     /// Keeps the plan stream open and handles its messages.
     pub(super) async fn follow_plans(self: Arc<Self>) {
         let mut backoff = Backoff::link();
-        let readers = Arc::new(Semaphore::new(LOG_READERS));
+        let readers = TenantPool::new("log readers on this node", LOG_READERS);
         'open: loop {
             let opened = tokio::select! {
                 opened = self.link.stream(self.held()) => opened,
@@ -131,19 +130,14 @@ impl Inner {
         tracing::debug!(what, %error, "control plane unreachable; instances keep running");
     }
 
-    fn answer_logs(self: &Arc<Self>, request: LogsAsk, readers: &Arc<Semaphore>) {
-        let permit = Arc::clone(readers).try_acquire_owned();
-        let own = Arc::clone(self);
+    fn answer_logs(self: &Arc<Self>, request: LogsAsk, readers: &TenantPool) {
+        let (own, readers) = (Arc::clone(self), readers.clone());
         tokio::spawn(async move {
-            let busy = async { "too many concurrent log reads on this node\n".into() };
-            let text = match &permit {
-                Err(_) => futures_util::stream::once(busy).boxed(),
-                Ok(_) => logs::answer(Arc::clone(&own.shared.containers.logs), request),
-            };
+            let (text, slot) = logs::admit(&own.shared.containers.logs, &readers, request).await;
             if let Err(error) = own.link.answer_logs(request.ask, text).await {
                 own.link_failed("logs", &error);
             }
-            drop(permit);
+            drop(slot);
         });
     }
 

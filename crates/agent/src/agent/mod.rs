@@ -33,6 +33,7 @@ use crate::{
         journal::{Journal, JournalError},
         plan_store::{OpenError, PlanStore},
     },
+    tenant::Tenant,
     volumes::{self, Volumes},
 };
 use holdfast_rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
@@ -372,21 +373,27 @@ impl Inner {
         let supervised: Vec<_> =
             self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
         let (shared, plan) = (&self.shared, self.plan.borrow().clone());
-        let dns_problem = shared.dns.status().error;
+        let dns = shared.dns.status();
         let note = |(id, status): (InstanceId, Arc<Mutex<InstanceStatus>>)| {
             let spec = plan.as_ref().and_then(|plan| Some(&plan.instances.get(&id)?.spec));
             // A refused connection may be why it does not run.
             let mut notes = shared.containers.network.notes(id);
             if !status.lock().is_running {
-                notes.extend(spec.and_then(|spec| shared.images.pull_progress(&spec.image.digest)));
+                notes.extend(spec.and_then(|spec| {
+                    let digest = &spec.image.digest;
+                    shared
+                        .images
+                        .pull_progress(digest)
+                        .or_else(|| shared.images.pull_wait(digest, &Tenant::of(spec)))
+                }));
                 return (!notes.is_empty()).then_some((id, notes));
             }
             let kills = shared.containers.oom_kills(id);
-            let mut notes = shared.containers.shares.notes(&shared.containers.paths(id));
+            notes.extend(shared.containers.shares.notes(&shared.containers.paths(id)));
             let mut status = status.lock();
             shared.counts.worker_oom_kills.fetch_add(status.update_oom_kills(kills), Ordering::Relaxed);
             notes.extend(status.notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
-            notes.extend(dns_problem.clone());
+            notes.extend(dns.error.clone().or_else(|| dns.note(&Tenant::of(spec?))));
             (!notes.is_empty()).then_some((id, notes))
         };
         supervised.into_iter().filter_map(note).collect()

@@ -6,14 +6,16 @@ use super::{
     nameservers::{self, NoAnswer, Protocol},
     table::{Entry, Lookup, Table},
 };
-use crate::process::helper;
+use crate::{
+    process::helper,
+    tenant::{Slot, Tenant, TenantPool},
+};
 use holdfast_types::DurationMs;
 use parking_lot::Mutex;
 use rustix::fs::Stat;
 use serde::{Deserialize, Serialize};
 use simple_dns::RCODE;
 use std::{
-    collections::HashMap,
     io,
     net::{IpAddr, SocketAddr, TcpListener, UdpSocket},
     os::fd::{AsFd, OwnedFd},
@@ -26,10 +28,10 @@ use std::{
 };
 use tokio::{net::TcpStream, time::timeout};
 
-/// Concurrent queries of all instances at a host's resolver.
+/// Forwarded queries and connections of all instances at a host's resolver. Each has one socket.
 const RESOLVER_QUERIES_MAX: usize = 2048;
-/// Concurrent queries of one instance.
-const RESOLVER_INSTANCE_QUERIES_MAX: usize = 256;
+/// Open files of a resolver besides those.
+const RESOLVER_OWN_FILES: usize = 256;
 /// How long a connection to a resolver may be silent.
 const RESOLVER_IDLE: DurationMs = DurationMs::from_secs(10);
 /// The file with the instances, written by the agent.
@@ -42,8 +44,11 @@ pub(crate) struct Report {
     pub(crate) asked: u64,
     /// Queries that no nameserver of the host has answered.
     pub(crate) silent: u64,
-    /// Queries over the limit of one instance or of all.
+    /// Queries over a share.
     pub(crate) refused: u64,
+    /// The environment, app or org that was refused last, since the previous report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) over_share: Option<String>,
     /// The nameservers of the host.
     pub(crate) servers: Vec<SocketAddr>,
 }
@@ -63,7 +68,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
         }
         // Its successor takes new questions. Those in progress are still answered.
         let finished = async {
-            while server.running.lock().values().any(|count| *count > 0) {
+            while server.slots.used() > 0 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
@@ -113,29 +118,12 @@ pub(super) struct Server {
     preferred: nameservers::Preferred,
     /// Rotates the addresses in answers.
     rotation: AtomicUsize,
-    /// The number of running queries of each client.
-    running: Mutex<HashMap<IpAddr, usize>>,
+    pub(super) slots: TenantPool,
+    /// See [`Report::over_share`].
+    over_share: Mutex<Option<String>>,
     queries: AtomicU64,
     silent: AtomicU64,
     refused: AtomicU64,
-}
-
-/// A running query, counted until this is dropped.
-struct Permit<'a> {
-    server: &'a Server,
-    client: IpAddr,
-}
-
-impl Drop for Permit<'_> {
-    fn drop(&mut self) {
-        let mut running = self.server.running.lock();
-        if let Some(count) = running.get_mut(&self.client) {
-            *count -= 1;
-            if *count == 0 {
-                running.remove(&self.client);
-            }
-        }
-    }
 }
 
 impl Server {
@@ -150,6 +138,8 @@ impl Server {
                 Some(nameservers::nameservers(text))
             }),
         };
+        let open_files = holdfast_rt::open_files(RESOLVER_QUERIES_MAX + RESOLVER_OWN_FILES);
+        let slots = open_files.saturating_sub(RESOLVER_OWN_FILES).clamp(1, RESOLVER_QUERIES_MAX);
         Ok(Self {
             own: udp.local_addr()?.ip(),
             udp: tokio::net::UdpSocket::from_std(udp)?,
@@ -157,7 +147,8 @@ impl Server {
             files: Mutex::new(files),
             preferred: nameservers::Preferred::default(),
             rotation: AtomicUsize::new(0),
-            running: Mutex::default(),
+            slots: TenantPool::new("DNS queries", slots),
+            over_share: Mutex::default(),
             queries: AtomicU64::new(0),
             silent: AtomicU64::new(0),
             refused: AtomicU64::new(0),
@@ -199,7 +190,10 @@ impl Server {
 
     /// Answers all queries of a connection: the C library sends those for both address families on the same one.
     async fn serve_connection(&self, mut stream: TcpStream, from: IpAddr) -> io::Result<()> {
-        let Some(_permit) = self.admit(from) else { return Ok(()) };
+        let table = self.files.lock().table.read();
+        let tenant = table.at(from).map_or_else(|| Tenant::unknown(from), Entry::tenant);
+        drop(table);
+        let Some(_slot) = self.admit(&tenant) else { return Ok(()) };
         let idle = Duration::from(RESOLVER_IDLE);
         while let Ok(question) = timeout(idle, nameservers::read(&mut stream)).await {
             let Some(answer) = self.answer(from, &question?, Protocol::Tcp).await else { break };
@@ -208,16 +202,14 @@ impl Server {
         Ok(())
     }
 
-    fn admit(&self, client: IpAddr) -> Option<Permit<'_>> {
-        let mut running = self.running.lock();
-        let all: usize = running.values().sum();
-        let own = running.entry(client).or_default();
-        if *own >= RESOLVER_INSTANCE_QUERIES_MAX || all >= RESOLVER_QUERIES_MAX {
-            self.refused.fetch_add(1, Ordering::Relaxed);
-            return None;
-        }
-        *own += 1;
-        Some(Permit { server: self, client })
+    fn admit(&self, tenant: &Tenant) -> Option<Slot> {
+        let over = match self.slots.try_take(tenant) {
+            Ok(slot) => return Some(slot),
+            Err(over) => over,
+        };
+        self.refused.fetch_add(1, Ordering::Relaxed);
+        *self.over_share.lock() = Some(over.holder);
+        None
     }
 
     async fn answer(&self, from: IpAddr, bytes: &[u8], protocol: Protocol) -> Option<Vec<u8>> {
@@ -241,7 +233,9 @@ impl Server {
         if let Some(answer) = self.own_answer(&table, client, &question) {
             return Some(answer);
         }
-        let Some(_permit) = self.admit(from) else { return Some(question.refuse(RCODE::ServerFailure)) };
+        let Some(_slot) = self.admit(&client.tenant()) else {
+            return Some(question.refuse(RCODE::ServerFailure));
+        };
         // The host may use this resolver too, which must not query itself.
         let servers: Vec<SocketAddr> =
             servers.iter().copied().filter(|server| server.ip() != self.own).collect();
@@ -273,12 +267,13 @@ impl Server {
         }
     }
 
-    fn report(&self, servers: &[SocketAddr]) -> String {
+    pub(super) fn report(&self, servers: &[SocketAddr]) -> String {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let report = Report {
             asked: count(&self.queries),
             silent: count(&self.silent),
             refused: count(&self.refused),
+            over_share: self.over_share.lock().take(),
             servers: servers.to_vec(),
         };
         serde_json::to_string(&report).unwrap_or_default()

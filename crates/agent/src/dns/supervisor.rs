@@ -11,6 +11,7 @@ use crate::{
     instance::supervisor::add_one,
     process::helper::{Helper, is_same_program},
     runtime::conmon::Process,
+    tenant::Tenant,
 };
 use holdfast_rt::Backoff;
 use holdfast_types::StopSignal;
@@ -39,6 +40,14 @@ pub(crate) struct Status {
     pub(crate) report: Option<Report>,
     /// Why names do not resolve, and the remedy.
     pub(crate) error: Option<String>,
+}
+
+impl Status {
+    /// A note for the instances of a tenant whose queries were refused.
+    pub(crate) fn note(&self, tenant: &Tenant) -> Option<String> {
+        let holder = self.report.as_ref()?.over_share.as_ref().filter(|holder| tenant.is_in(holder))?;
+        Some(format!("DNS queries were refused: {holder} has too many at once; cache answers in the app"))
+    }
 }
 
 /// Supervises the resolver of an agent.
@@ -200,6 +209,9 @@ impl ResolverSupervisor {
                 _ => None,
             };
             silent = report.as_ref().map(|report| report.silent).or(silent);
+            if let Some(holder) = report.as_ref().and_then(|report| report.over_share.as_ref()) {
+                tracing::warn!("too many DNS queries: {holder} has reached its share");
+            }
             let has_changed = self.status.lock().error != error;
             match &error {
                 Some(error) if has_changed => tracing::error!("{error}"),

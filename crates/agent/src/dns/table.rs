@@ -1,5 +1,6 @@
 //! The instances that the resolver knows.
 
+use crate::tenant::Tenant;
 use holdfast_types::{Name, network::RemoteEnv, plan::InstanceSpec};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -38,6 +39,10 @@ impl Entry {
             addresses: [IpAddr::V6(spec.address)].into_iter().chain(ipv4.map(IpAddr::V4)).collect(),
             is_ready,
         }
+    }
+
+    pub(super) fn tenant(&self) -> Tenant {
+        Tenant::new(&self.org, &self.app, &self.env)
     }
 
     /// The entries of an environment's instances on other hosts.

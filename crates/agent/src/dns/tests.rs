@@ -1,6 +1,7 @@
 //! The resolver with real nameservers: dnsmasq, on loopback addresses that no other test uses.
 
-use super::{Table, server::Server, table::tests::entry};
+use super::{Status, Table, server::Server, table::tests::entry};
+use crate::tenant::tests::take_all;
 use holdfast_testkit::Process;
 use simple_dns::{
     CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE,
@@ -26,6 +27,7 @@ struct TestResolver {
     address: SocketAddr,
     /// The address of the instance.
     from: Ipv4Addr,
+    server: Arc<Server>,
 }
 
 impl TestResolver {
@@ -34,15 +36,14 @@ impl TestResolver {
         let udp = std::net::UdpSocket::bind((own(1), 0)).expect("a port");
         let address = udp.local_addr().expect("bound");
         let tcp = std::net::TcpListener::bind(address).expect("the same port");
-        let resolver = Self { dir, address, from: own(2) };
+        let (table, resolv_conf) = (dir.path().join("table.json"), dir.path().join("resolv.conf"));
+        let server = Server::new(udp.into(), tcp.into(), table, resolv_conf).expect("sockets");
+        let resolver = Self { dir, address, from: own(2), server: Arc::new(server) };
         resolver.write("resolv.conf", "");
         resolver.set_table(&Table {
             instances: vec![entry("acme/shop/prod/web", &[&resolver.from.to_string()], true)],
         });
-        let server =
-            Server::new(udp.into(), tcp.into(), resolver.file("table.json"), resolver.file("resolv.conf"))
-                .expect("sockets");
-        tokio::spawn(Arc::new(server).serve());
+        tokio::spawn(Arc::clone(&resolver.server).serve());
         resolver
     }
 
@@ -179,4 +180,26 @@ async fn instance_names_are_internal_and_follow_the_agent() {
     assert_eq!(resolver.query("x.internal", TYPE::A).await.rcode(), RCODE::NameError);
     let unknown_client = resolver.query_from(own(3), &question("web.internal", TYPE::AAAA)).await;
     assert_eq!(unknown_client.rcode(), RCODE::Refused);
+}
+
+#[tokio::test]
+async fn environment_at_its_share_is_refused_and_named_while_others_resolve() {
+    let resolver = TestResolver::new();
+    let _nameserver = resolver.start_nameserver(own(14), &["--host-record=far.test,192.0.2.7"]);
+    resolver.write("resolv.conf", &format!("nameserver {}\n", own(14)));
+    let shop = entry("acme/shop/prod/web", &[&resolver.from.to_string()], true);
+    let hog = entry("acme/hog/prod/web", &[&own(4).to_string()], true);
+    resolver.set_table(&Table { instances: vec![shop.clone(), hog.clone()] });
+    let far = question("far.test", TYPE::A);
+
+    let held = take_all(&resolver.server.slots, &hog.tenant());
+    assert_eq!(resolver.query_from(own(4), &far).await.rcode(), RCODE::ServerFailure);
+    assert_eq!(addresses(&resolver.query_from(resolver.from, &far).await), ["192.0.2.7"]);
+    assert_eq!(addresses(&resolver.query_by_tcp(std::slice::from_ref(&far)).await[0]), ["192.0.2.7"]);
+    let report = serde_json::from_str(&resolver.server.report(&[])).expect("a report");
+    let status = Status { report: Some(report), error: None };
+    assert!(status.note(&hog.tenant()).is_some_and(|note| note.contains("acme/hog")), "{status:?}");
+    assert_eq!(status.note(&shop.tenant()), None);
+    drop(held);
+    assert_eq!(addresses(&resolver.query_from(own(4), &far).await), ["192.0.2.7"]);
 }

@@ -12,6 +12,13 @@ pub(crate) struct Space {
     pub(crate) total: u64,
 }
 
+impl Space {
+    /// With less free space than this, the host takes no new instances.
+    pub(crate) fn low(self) -> u64 {
+        limits::DISK_LOW_FREE_BYTES.bytes().min(self.total / 20)
+    }
+}
+
 /// The space of the file system with this directory; `None` if it is unknown.
 pub(crate) fn space(dir: &Path) -> Option<Space> {
     let StatVfs { f_bavail, f_blocks, f_frsize, .. } = rustix::fs::statvfs(dir).ok()?;
@@ -22,7 +29,7 @@ pub(crate) fn space(dir: &Path) -> Option<Space> {
 pub(crate) fn evaluate(before: Option<Reason>, space: Option<Space>) -> Option<Reason> {
     let space = space?;
     let limit = match before {
-        None => limits::DISK_LOW_FREE_BYTES.bytes().min(space.total / 20),
+        None => space.low(),
         Some(_) => limits::DISK_RESUME_FREE_BYTES.bytes().min(space.total * 3 / 40),
     };
     (space.free < limit).then_some(Reason::DiskFull)

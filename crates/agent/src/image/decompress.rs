@@ -2,13 +2,16 @@
 //!
 //! Decompressing, hashing and writing files take about the same time, so each has its own thread.
 
-use super::error::PullError;
+use super::{error::PullError, room::Room};
 use bytes::Bytes;
 use holdfast_types::{ByteSize, Digest, limits};
 use sha2::{Digest as _, Sha256};
 use std::{
     io::{self, BufRead, BufReader, Read},
-    sync::mpsc::{Receiver, SyncSender, sync_channel},
+    sync::{
+        Arc,
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
     thread::{self, JoinHandle},
 };
 
@@ -17,20 +20,26 @@ pub(super) const IMAGE_FILES: u64 = 1_000_000;
 
 /// The size of an image so far, checked against its limits. Bytes are counted after decompression, which stops
 /// decompression bombs.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Budget {
     bytes: u64,
     files: u64,
     disk: u64,
+    /// The share of the disk that this layer counts in.
+    pub(super) room: Option<Arc<Room>>,
+    /// At most this much disk space was taken so far.
+    written: u64,
 }
 
 /// The usual block size of file systems, to estimate the disk space.
 const DISK_BLOCK: u64 = 4096;
+/// The share of the disk is checked each time that so many more bytes are written.
+const ROOM_CHECK_BYTES: u64 = 256 << 10;
 
 impl Budget {
     /// Starts with the size of the lower layers.
     pub(crate) fn after(bytes: ByteSize, files: u64) -> Self {
-        Self { bytes: bytes.bytes(), files, disk: 0 }
+        Self { bytes: bytes.bytes(), files, ..Self::default() }
     }
 
     /// Counts the disk space of a file or directory.
@@ -59,7 +68,17 @@ impl Budget {
         if self.files > IMAGE_FILES {
             return Err(PullError::Image(format!("it has more than {} files", IMAGE_FILES)));
         }
-        Ok(())
+        self.write(DISK_BLOCK)
+    }
+
+    fn write(&mut self, size: u64) -> Result<(), PullError> {
+        let before = self.written / ROOM_CHECK_BYTES;
+        self.written += size;
+        let Some(room) = self.room.as_ref().filter(|_| self.written / ROOM_CHECK_BYTES > before) else {
+            return Ok(());
+        };
+        room.unpack(self.written);
+        room.check()
     }
 
     /// Refuses a file that would exceed the limit, before it is written.
@@ -74,7 +93,7 @@ impl Budget {
     pub(crate) fn copy(&mut self, size: u64) -> Result<(), PullError> {
         self.announce(size)?;
         self.bytes += size;
-        Ok(())
+        self.write(size)
     }
 }
 

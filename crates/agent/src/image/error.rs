@@ -92,6 +92,9 @@ pub(crate) enum PullError {
     /// The disk is full.
     #[error("its layers need more than {packed}")]
     Full { packed: ByteSize },
+    /// The app has its share of the disk.
+    #[error("the images of {app} would exceed their share of {limit}")]
+    OverShare { app: String, limit: ByteSize },
     /// The work was interrupted.
     #[error("{0}")]
     Interrupted(String),
@@ -139,7 +142,7 @@ impl PullError {
             Self::Fetch(FetchError::Invalid { .. } | FetchError::Mismatch { .. }) | Self::Image(_) => {
                 ImageErrorKind::Invalid
             }
-            Self::Full { .. } => ImageErrorKind::DiskFull,
+            Self::Full { .. } | Self::OverShare { .. } => ImageErrorKind::DiskFull,
             Self::Disk(source) | Self::Fetch(FetchError::Store { source, .. }) => {
                 if is_full(source) {
                     ImageErrorKind::DiskFull

@@ -49,6 +49,9 @@ pub(crate) struct Marker {
     pub(crate) entries: u64,
     /// The disk space of this layer.
     pub(crate) disk: ByteSize,
+    /// The app in whose share of the disk it counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) app: Option<String>,
     /// Whether it hides all layers below it.
     #[serde(rename = "alone")]
     pub(crate) is_opaque: bool,
@@ -60,7 +63,8 @@ pub(crate) struct Marker {
 impl Marker {
     pub(crate) fn new(chain: Digest, budget: &super::decompress::Budget, is_opaque: bool) -> Self {
         let (unpacked, entries, disk) = (budget.unpacked(), budget.files(), budget.disk());
-        Self { version: VERSION, chain, unpacked, entries, disk, is_opaque, boot: Some(boot_id()) }
+        let app = budget.room.as_ref().map(|room| room.app.clone());
+        Self { version: VERSION, chain, unpacked, entries, disk, app, is_opaque, boot: Some(boot_id()) }
     }
 
     /// Marks the layer in `dir` as complete.
@@ -101,6 +105,7 @@ impl Layer {
             unpacked: disk,
             entries: 0,
             disk,
+            app: None,
             is_opaque: true,
             boot: None,
         };

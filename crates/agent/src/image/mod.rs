@@ -24,6 +24,7 @@ mod layer;
 pub(crate) mod overlayfs;
 mod pull;
 mod record;
+mod room;
 mod store;
 mod tar_entry;
 mod tree;

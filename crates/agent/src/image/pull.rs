@@ -12,6 +12,7 @@ use super::{
     layer::{self, Layer, Marker},
     overlayfs,
     record::Record,
+    room::Room,
     store::Inner,
     tree::Tree,
     unpack,
@@ -37,6 +38,7 @@ struct MissingLayer {
     diff_id: Digest,
     blob: Descriptor,
     packed: Packed,
+    room: Option<Arc<Room>>,
 }
 
 impl MissingLayer {
@@ -54,6 +56,7 @@ pub(crate) async fn pull(
     image: &PinnedImage,
     access: &Access,
     login: Option<Credential>,
+    room: Option<&Arc<Room>>,
 ) -> Result<(Record, Vec<Arc<Layer>>), PullError> {
     // The server has checked the address of the registry. Redirects are checked here.
     let source =
@@ -71,6 +74,9 @@ pub(crate) async fn pull(
     if store.free().is_ok_and(|free| free.bytes() < packed) {
         return Err(PullError::Disk(std::io::ErrorKind::StorageFull.into()).for_layers(packed));
     }
+    if let Some(room) = room.filter(|_| packed > 0) {
+        room.download(packed)?;
+    }
     let (slots, mut missing) = (Arc::new(Semaphore::new(IMAGE_DOWNLOADS)), Vec::new());
     for (number, blob) in manifest.layers.iter().enumerate().skip(layers.len()) {
         let packed = match store.blobs.cached(&blob.digest).await.filter(|_| !access.is_restricted()) {
@@ -78,7 +84,7 @@ pub(crate) async fn pull(
             None => Packed::Download(store.download(&access.key(&blob.digest), blob, &source, &slots)),
         };
         let (chain, diff_id) = (chains[number].clone(), config.diff_ids[number].clone());
-        missing.push(MissingLayer { chain, diff_id, blob: blob.clone(), packed });
+        missing.push(MissingLayer { chain, diff_id, blob: blob.clone(), packed, room: room.cloned() });
     }
     let downloads = missing.iter().filter_map(|layer| match &layer.packed {
         Packed::Download(download) => Some((&**download, layer.blob.size)),
@@ -166,7 +172,9 @@ async fn unpack_layer(
     let dir = store.scratch("layer");
     let (target, below) = (dir.clone(), below.to_vec());
     let (chain, diff_id) = (missing.chain.clone(), missing.diff_id.clone());
-    let unpacked = blocking(move || unpack(&target, packed, &below, chain, &diff_id)).await;
+    let room = missing.room.clone();
+    let unpacked = blocking(move || unpack(&target, packed, &below, chain, &diff_id, room)).await;
+    missing.room.iter().for_each(|room| room.unpack(0));
     // If the download has failed, its error is the cause of the other one.
     let downloaded = match (&missing.packed, &unpacked) {
         (Packed::Download(download), Ok(_)) => download.finish().await,
@@ -196,6 +204,7 @@ fn unpack(
     below: &[Arc<Layer>],
     chain: Digest,
     diff_id: &Digest,
+    room: Option<Arc<Room>>,
 ) -> Result<Marker, PullError> {
     let (diff, mount_point) = (dir.join("diff"), dir.join("below"));
     fs::create_dir_all(&diff)?;
@@ -211,6 +220,7 @@ fn unpack(
     let mut budget = below
         .last()
         .map_or_else(Budget::default, |layer| Budget::after(layer.marker.unpacked, layer.marker.entries));
+    budget.room = room;
     let is_opaque = unpack::layer(Tree::open(&diff, lower)?, packed, diff_id, &mut budget)?;
     Ok(Marker::new(chain, &budget, is_opaque))
 }

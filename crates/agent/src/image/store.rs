@@ -8,6 +8,11 @@ use super::{
     layer::{self, Layer},
     pull,
     record::{self, Record},
+    room::Room,
+};
+use crate::{
+    host::disk_pressure::{self, Space},
+    tenant::{Slot, Tenant, TenantPool},
 };
 use futures_util::{
     FutureExt,
@@ -33,9 +38,8 @@ use std::{
 };
 use tokio::sync::Semaphore;
 
-/// Images a host fetches at once; the others wait their turn. A slow registry holds up its own images only
-/// until there are this many.
-const IMAGE_PULLS: usize = 8;
+/// Images a host fetches at once; the others wait their turn.
+const IMAGE_PULLS: usize = 16;
 /// The delay between a pull and the sync of its layers, so that instances start first.
 const IMAGE_SYNC_DELAY: DurationMs = DurationMs::from_secs(3);
 /// How long an image stays on a host that has no instance of it and may not have to roll back to it.
@@ -76,6 +80,8 @@ pub(crate) struct Pulls {
 #[derive(Clone)]
 pub struct ImageStore {
     shared: Arc<Inner>,
+    /// In whose shares its pulls count.
+    tenant: Option<Tenant>,
 }
 
 /// Pulls with the same image, rights and login are shared. Others may succeed where one has failed.
@@ -92,7 +98,7 @@ pub(crate) struct Inner {
     /// Locked while a layer is moved into the cache.
     installing: Mutex<()>,
     /// Limits concurrent pulls.
-    slots: Semaphore,
+    slots: TenantPool,
     /// The number of the next temporary file.
     next: AtomicU64,
     started: AtomicU64,
@@ -110,6 +116,7 @@ struct State {
     progress: BTreeMap<Digest, PullProgress>,
     /// By the [`Access::key`] of the blob: a shared layer is downloaded once.
     downloads: BTreeMap<Digest, Weak<Download>>,
+    rooms: Vec<Weak<Room>>,
 }
 
 struct CachedImage {
@@ -124,7 +131,7 @@ impl ImageStore {
     /// The directory cannot be created, read or cleaned.
     pub fn open(dir: &Path, registries: impl Into<Registries>) -> Result<Self, OpenError> {
         open(dir, registries.into())
-            .map(|store| Self { shared: Arc::new(store) })
+            .map(|store| Self { shared: Arc::new(store), tenant: None })
             .map_err(|source| OpenError { path: dir.to_owned(), source })
     }
 
@@ -151,14 +158,48 @@ impl ImageStore {
             return Ok(found);
         }
         let key = (image.clone(), access.clone(), login.await);
-        let pull = {
-            let mut state = self.shared.state.lock();
-            if let Some(found) = state.find(&image.digest).filter(|found| access.may_use(&found.origins)) {
-                return Ok(found);
+        let mut released = self.shared.slots.releases();
+        let pull = loop {
+            {
+                let mut state = self.shared.state.lock();
+                if let Some(found) = state.find(&image.digest).filter(|found| access.may_use(&found.origins))
+                {
+                    return Ok(found);
+                }
+                if let Some(pull) = self.join_or_start(&mut state, &key) {
+                    break pull;
+                }
             }
-            state.pulls.entry(key).or_insert_with_key(|key| self.start(key.clone())).clone()
+            released.changed().await.expect("the sender lives in self");
         };
         pull.await
+    }
+
+    /// The same cache, whose pulls count in the shares of this tenant: of concurrent pulls, and of the disk.
+    pub fn for_tenant(&self, tenant: Tenant) -> Self {
+        Self { shared: self.shared.clone(), tenant: Some(tenant) }
+    }
+
+    /// A message if the tenant cannot start to pull this image now.
+    pub fn pull_wait(&self, image: &Digest, tenant: &Tenant) -> Option<String> {
+        let over = self.shared.slots.refusal(tenant)?;
+        let is_cached = self.shared.state.lock().images.contains_key(image);
+        (!is_cached).then(|| format!("waiting to pull its image: {over}"))
+    }
+
+    /// A pull can be joined only after it has a slot, so no tenant waits for the share of another.
+    fn join_or_start(&self, state: &mut State, key: &PullKey) -> Option<Pull> {
+        if let Some(pull) = state.pulls.get(key) {
+            return Some(pull.clone());
+        }
+        let tenant = self.tenant.clone().unwrap_or_else(|| Tenant::unknown("host"));
+        let slot = self.shared.slots.try_take(&tenant).ok()?;
+        let room = self.tenant.as_ref().map(|tenant| Arc::new(Room::new(self.shared.clone(), tenant.app())));
+        state.rooms.retain(|room| room.strong_count() > 0);
+        state.rooms.extend(room.as_ref().map(Arc::downgrade));
+        let pull = self.start(key.clone(), slot, room);
+        state.pulls.insert(key.clone(), pull.clone());
+        Some(pull)
     }
 
     /// The number of pulls.
@@ -172,21 +213,19 @@ impl ImageStore {
         self.shared.state.lock().progress.get(image).map(PullProgress::to_string)
     }
 
-    fn start(&self, key: PullKey) -> Pull {
+    fn start(&self, key: PullKey, slot: Slot, room: Option<Arc<Room>>) -> Pull {
         let (store, task_key) = (self.shared.clone(), key.clone());
         let task = tokio::spawn(async move {
             let (image, access, login) = &task_key;
-            let result = {
-                let _slot = store.slots.acquire().await.expect("the semaphore is never closed");
-                store.started.fetch_add(1, Ordering::Relaxed);
-                pull::pull(&store, image, access, login.clone()).await
-            };
+            store.started.fetch_add(1, Ordering::Relaxed);
+            let result = pull::pull(&store, image, access, login.clone(), room.as_ref()).await;
             let result = result.and_then(|(record, layers)| Ok(store.add(record, layers)?));
             {
                 let mut state = store.state.lock();
                 state.pulls.remove(&task_key);
                 state.progress.remove(&image.digest);
             }
+            drop((slot, room));
             let result = result.map_err(|error| {
                 store.failed.fetch_add(1, Ordering::Relaxed);
                 let mut error = error.about(image);
@@ -243,6 +282,9 @@ impl ImageStore {
             extent == Evict::AsNeeded && store.free().is_ok_and(|free| free >= limits::DISK_RESUME_FREE_BYTES)
         };
         let mut freed = store.blobs.evict(&is_enough)?.bytes();
+        if !is_enough() {
+            freed += store.remove_partial_downloads()?;
+        }
         loop {
             freed += store.remove_unused_layers()?;
             let unused_since = if is_enough() {
@@ -435,6 +477,33 @@ impl Inner {
         Ok(freed)
     }
 
+    /// Deletes interrupted downloads. A running one has locked its file.
+    fn remove_partial_downloads(&self) -> io::Result<u64> {
+        let mut freed = 0;
+        for entry in fs::read_dir(self.dir.join("partial"))? {
+            let path = entry?.path();
+            if let Ok(file) = fs::File::open(&path)
+                && file.try_lock().is_ok()
+            {
+                freed += file.metadata()?.len();
+                fs::remove_file(&path).or_else(ok_if_missing)?;
+            }
+        }
+        Ok(freed)
+    }
+
+    /// The disk space of an app's layers, and its running pulls.
+    pub(super) fn usage_of(&self, app: &str) -> (u64, Vec<Arc<Room>>) {
+        let state = self.state.lock();
+        let layers = state.layers.values().filter(|layer| layer.marker.app.as_deref() == Some(app));
+        let rooms = state.rooms.iter().filter_map(Weak::upgrade).filter(|room| room.app == app);
+        (layers.map(|layer| layer.marker.disk.bytes()).sum(), rooms.collect())
+    }
+
+    pub(super) fn space(&self) -> Option<Space> {
+        disk_pressure::space(&self.dir)
+    }
+
     /// Free and used space, for the error message that the disk is full.
     fn disk_usage(&self) -> String {
         let rounded = |size: ByteSize| ByteSize::from_mib(size.bytes() >> 20);
@@ -504,7 +573,7 @@ fn open(dir: &Path, registries: Registries) -> io::Result<Inner> {
         state: Mutex::default(),
         sync: Mutex::default(),
         installing: Mutex::default(),
-        slots: Semaphore::new(IMAGE_PULLS),
+        slots: TenantPool::new("image pulls", IMAGE_PULLS),
         next: AtomicU64::new(0),
         started: AtomicU64::new(0),
         failed: AtomicU64::new(0),

@@ -32,6 +32,7 @@ use crate::{
     },
     secrets::{Secrets, SecretsFile},
     state::journal::Journal,
+    tenant::Tenant,
     volumes::{Attachment, Volumes},
 };
 use futures_util::future::OptionFuture;
@@ -367,8 +368,9 @@ impl Supervisor {
         if let (true, Some(reason)) = (is_new, *shared.pressure.borrow()) {
             return Err(StartError::new(reason, &"the host is too low on disk space for new instances"));
         }
+        let images = shared.images.for_tenant(Tenant::of(spec));
         let login = shared.secrets.login(self.id, spec);
-        let image = shared.images.ensure_as(&spec.image, ImageAccess::of(spec), login).await;
+        let image = images.ensure_as(&spec.image, ImageAccess::of(spec), login).await;
         let image = image.map_err(|error| {
             add_one(&shared.counts.image_failures);
             if error.reason() == Reason::DiskFull {

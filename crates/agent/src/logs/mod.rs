@@ -14,7 +14,10 @@ pub(crate) use deliver::{Delivery, deliver, forget_others};
 pub use deliver::{Receiver, UnknownReceiver};
 pub(crate) use store::Store;
 
-use crate::logs::deliver::LOG_SIZE_CHECK_INTERVAL;
+use crate::{
+    logs::deliver::LOG_SIZE_CHECK_INTERVAL,
+    tenant::{Slot, Tenant, TenantPool},
+};
 use bytes::Bytes;
 use cursor::{Cursor, LogSource, Step};
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -42,6 +45,28 @@ pub(crate) const INSTANCE_LOG_RETAINED_BYTES: ByteSize = ByteSize::from_mib(10);
 const PART: usize = 64 << 10;
 /// After so many reads without new text an incomplete line is sent.
 const MAX_IDLE: u32 = 3;
+
+/// The [`answer`] to a request and its slot, or a refusal if the log's environment has its share of `readers`.
+pub(crate) async fn admit(
+    store: &Arc<Store>,
+    readers: &TenantPool,
+    request: LogsAsk,
+) -> (BoxStream<'static, Bytes>, Option<Slot>) {
+    let (own, env) = (Arc::clone(store), request.select.map(|select| select.env));
+    let origin = tokio::task::spawn_blocking(move || store::origin(&own.find(request.instance, env)?.dir));
+    let tenant = match origin.await {
+        Ok(Some(origin)) => Tenant::new(origin.org, origin.app, origin.env),
+        // A list, or a log that does not exist.
+        _ => Tenant::unknown(env.map(|env| env.to_string()).unwrap_or_default()),
+    };
+    match readers.try_take(&tenant) {
+        Ok(slot) => (answer(Arc::clone(store), request), Some(slot)),
+        Err(over) => {
+            let text = Bytes::from(format!("{over}; close one and try again\n"));
+            (stream::iter([text]).boxed(), None)
+        }
+    }
+}
 
 /// The answer to a request: the last lines of an instance and, if requested, new ones, or a list of all logs.
 pub(crate) fn answer(store: Arc<Store>, request: LogsAsk) -> BoxStream<'static, Bytes> {

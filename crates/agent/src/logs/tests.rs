@@ -242,3 +242,24 @@ async fn the_access_log_is_merged_with_the_output_by_time() {
     );
     assert!(followed.collect::<Vec<_>>().await.concat().ends_with(b"[access] last\n"));
 }
+
+#[tokio::test]
+async fn readers_of_one_environment_leave_room_for_another() {
+    let (dir, store, mut monitor) = started();
+    monitor.line("hello");
+    let (other, spec) = (InstanceId::from_u128(2), fixtures::spec(1));
+    let own = AgentPaths::new(dir.path()).instance(other);
+    std::fs::create_dir_all(&own.dir).expect("a directory");
+    let hog = holdfast_types::plan::InstanceSpec { app: "hog".parse().expect("a name"), ..spec };
+    store.begin(other, &hog, Timestamp::ZERO).expect("begun");
+    let _monitor = Monitor::begin(own);
+    let readers = TenantPool::new("log readers", 16);
+    let _held = crate::tenant::tests::take_all(&readers, &Tenant::of(&hog));
+    let text = async |instance| {
+        let (text, _slot) = admit(&store, &readers, LogsAsk { instance, ..tail_request(10) }).await;
+        String::from_utf8(text.collect::<Vec<Bytes>>().await.concat()).expect("text")
+    };
+    let refusal = text(other).await;
+    assert!(refusal.starts_with("too many log readers") && refusal.contains("/hog/"), "{refusal}");
+    assert_eq!(text(ID).await, "hello\n");
+}

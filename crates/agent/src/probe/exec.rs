@@ -2,7 +2,10 @@
 //!
 //! `runc exec` starts it in a new process group, which is killed as a whole after the timeout.
 
-use crate::process::command::AGENT_COMMAND_TIMEOUT;
+use crate::{
+    process::command::AGENT_COMMAND_TIMEOUT,
+    tenant::{Slot, Tenant, TenantPool},
+};
 use holdfast_types::{DurationMs, limits};
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -10,18 +13,18 @@ use std::{
     os::fd::OwnedFd,
     path::{Path, PathBuf},
     process::Stdio,
-    sync::Arc,
+    sync::{Arc, LazyLock},
     time::Duration,
 };
 use tokio::{
     io::AsyncReadExt,
     net::unix::pipe,
     process::{Child, Command},
-    sync::Semaphore,
     time::{sleep, timeout},
 };
 
-/// `exec` probes that an agent runs at once; the others wait their turn.
+/// `exec` probes that an agent starts at once; the others wait their turn. A program that has started holds no slot: it
+/// runs within the limits of its instance, which has one probe at a time.
 const PROBE_EXECS: usize = 8;
 /// How long the runtime may take around an `exec` probe, besides the probe's own bound.
 const PROBE_EXEC_OVERHEAD_TIMEOUT: DurationMs = DurationMs::from_secs(5);
@@ -30,7 +33,7 @@ const START_CHECK: Duration = Duration::from_millis(5);
 /// How long to wait for the end of the output after the program has ended.
 const OUTPUT_WAIT: Duration = Duration::from_millis(50);
 
-static SLOTS: Semaphore = Semaphore::const_new(PROBE_EXECS);
+static SLOTS: LazyLock<TenantPool> = LazyLock::new(|| TenantPool::new("starting probes", PROBE_EXECS));
 
 /// Which part of a long output is kept.
 #[derive(Clone, Copy)]
@@ -50,10 +53,15 @@ struct Timeouts {
 ///
 /// # Errors
 /// The program could not be started, has failed, or did not end in time. The message has the start of its output.
-pub(crate) async fn run(runtime: Command, pid_file: &Path, limit: Duration) -> Result<(), String> {
-    let _slot = SLOTS.acquire().await.expect("the semaphore is never closed");
+pub(crate) async fn run(
+    tenant: &Tenant,
+    runtime: Command,
+    pid_file: &Path,
+    limit: Duration,
+) -> Result<(), String> {
+    let slot = SLOTS.take(tenant).await;
     let timeouts = Timeouts { start: PROBE_EXEC_OVERHEAD_TIMEOUT, run: limit };
-    supervise("the probe", runtime, pid_file, timeouts, Keep::Start).await
+    supervise("the probe", runtime, pid_file, timeouts, Keep::Start, Some(slot)).await
 }
 
 /// The same for another command, called `name` in errors. These have the end of its output, where the cause usually is.
@@ -64,7 +72,7 @@ pub(crate) async fn run_command(
     limit: DurationMs,
 ) -> Result<(), String> {
     let timeouts = Timeouts { start: AGENT_COMMAND_TIMEOUT, run: limit.into() };
-    supervise(name, runtime, pid_file, timeouts, Keep::End).await
+    supervise(name, runtime, pid_file, timeouts, Keep::End, None).await
 }
 
 async fn supervise(
@@ -73,6 +81,7 @@ async fn supervise(
     pid_file: &Path,
     timeouts: Timeouts,
     keep: Keep,
+    start_slot: Option<Slot>,
 ) -> Result<(), String> {
     let Timeouts { start: start_limit, run: limit } = timeouts;
     let broken = |error: std::io::Error| format!("{name} could not be started: {error}");
@@ -99,6 +108,7 @@ async fn supervise(
     if timeout(Duration::from(start_limit), started).await.is_err() {
         return Err(format!("the runtime has not started {name} within {start_limit}"));
     }
+    drop(start_slot);
     match timeout(limit, running.child.wait()).await {
         Err(_) => {
             running.kill();
@@ -177,5 +187,39 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         self.1.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tenant::tests::take_all;
+
+    const LONG: Duration = Duration::from_secs(3600);
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// Probes with a shell in the place of the runtime.
+    async fn probe(app: &str, pid_file: PathBuf, program: &str) -> Result<(), String> {
+        let mut runtime = Command::new("sh");
+        runtime.args(["-c", &format!("echo $$ > \"$0\"; exec {program}")]).arg(&pid_file).process_group(0);
+        run(&Tenant::new("probes", app, "prod"), runtime, &pid_file, LONG).await
+    }
+
+    #[tokio::test]
+    async fn slow_probes_hold_up_no_others() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let files: Vec<_> = (0..=PROBE_EXECS).map(|number| dir.path().join(number.to_string())).collect();
+        let slow = files.iter().map(|file| probe("slow", file.clone(), "sleep 3600"));
+        let quick = async {
+            while !files.iter().all(|file| file.exists()) {
+                sleep(START_CHECK).await;
+            }
+            let _starting = take_all(&SLOTS, &Tenant::new("probes", "slow", "prod"));
+            probe("quick", dir.path().join("quick"), "true").await
+        };
+        tokio::select! {
+            ended = futures_util::future::join_all(slow) => panic!("{ended:?}"),
+            result = timeout(PATIENCE, quick) => assert_eq!(result, Ok(Ok(()))),
+        }
     }
 }

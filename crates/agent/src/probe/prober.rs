@@ -14,6 +14,7 @@ use crate::{
     network::relay::Target,
     process::command::detail,
     runtime::exit_reason::Exit,
+    tenant::Tenant,
 };
 use holdfast_types::{
     DurationMs, InstanceId,
@@ -251,7 +252,7 @@ impl<'a> Prober<'a> {
         let limit = Duration::from(health.timeout);
         if health.kind == HealthKind::Exec {
             let (runtime, pid_file) = self.shared.containers.exec(self.id, "exec", &health.command);
-            return exec::run(runtime, &pid_file, limit).await;
+            return exec::run(&Tenant::of(self.spec), runtime, &pid_file, limit).await;
         }
         let Some((_, port)) = self.probed_port() else { return Err("the probe has no port".into()) };
         let ports = self.tcp_ports()?;

@@ -204,8 +204,9 @@ async fn run_command(
     };
     let context = &volume.context;
     let prepare = async {
+        let images = context.images.for_tenant(crate::Tenant::of(&spec));
         let (access, login) = (crate::image::Access::of(&spec), context.secrets.login(id, &spec));
-        let image = context.images.ensure_as(&spec.image, access, login).await;
+        let image = images.ensure_as(&spec.image, access, login).await;
         (image, context.secrets.ensure(id, &spec).await)
     };
     let (image, secrets) = cancel.run_until_cancelled(prepare).await.ok_or_else(|| not_run(&"cancelled"))?;
