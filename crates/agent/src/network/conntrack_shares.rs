@@ -16,6 +16,9 @@ const SHARE_PART: u32 = 32;
 const RATE_PART: u32 = 16;
 /// Seconds for which a closed TCP connection stays in the table; the kernel's default is 120.
 const CLOSED_SECONDS: u32 = 5;
+/// DNS queries of an environment per second, and at once. More could overflow the one socket of the resolver.
+const QUERY_RATE: u32 = 10_000;
+const QUERY_BURST: u32 = 2_000;
 /// The lists for all connections, and for those of one environment.
 const TOTAL_LISTS: u32 = 256;
 const SHARE_LISTS: u32 = 16;
@@ -55,6 +58,10 @@ pub(crate) fn rules(size: u32) -> String {
     protocol tcp; l3proto inet; policy = {{ time_wait: {CLOSED_SECONDS}, close: {CLOSED_SECONDS} }};
   }}
   set total {{ type mark; flags dynamic; size 65535; }}
+  set queries {{ type devgroup; flags dynamic; timeout 1m; size 65535; }}
+  chain share_iif {{
+    udp dport 53 update @queries {{ iifgroup limit rate over {QUERY_RATE}/second burst {QUERY_BURST} packets }} drop
+  }}
   {sent}
   {received}"
     )
