@@ -15,7 +15,9 @@ use crate::{
     state::{Holder, State, WRITERS},
     users::decide::{check_role, find_user},
 };
-use holdfast_types::{EnvId, EventId, Name, NamespaceId, NamespacePath, OrgId, RoleScope, Timestamp};
+use holdfast_types::{
+    DurationMs, EnvId, EventId, Name, NamespaceId, NamespacePath, OrgId, RoleScope, Timestamp, TokenId,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -25,6 +27,9 @@ const FORMAT: u32 = 6;
 const ORGS_MAX: usize = 500;
 /// Scopes on which one user or token has a role: enough for every org.
 const ROLES_MAX: usize = 512;
+/// Users and tokens in the scopes of an admin of less than an org: a tenth of the users that an org can have.
+const HOLDERS_IN_PART_MAX: usize = 1000;
+const TOKEN_COUNTS_FOR: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// The role on each scope.
 pub type Roles = BTreeMap<RoleScope, Role>;
@@ -76,6 +81,7 @@ pub(crate) fn decide(
         AccessCommand::CreateOrg { name } => create_org(state, name, context),
         AccessCommand::Scoped { create, roles } => {
             check_roles(state, roles)?;
+            check_share(state, roles, context)?;
             let mut decision = crate::decide(state, create, context)?;
             let holder = match decision.events.first().map(Event::subject) {
                 Some(Subject::Token(id)) => Actor::Token(id),
@@ -155,6 +161,25 @@ fn check_roles(state: &State, roles: &Roles) -> Result<(), Rejection> {
         Some(org) if !state.org_names.contains_key(org) => Err(missing(format!("org {org}"))),
         _ => check_role(*role, ""),
     })
+}
+
+/// Keeps an admin of a part of an org from using up the org's users and tokens. A token counts for at least a day, since
+/// the state never forgets one.
+fn check_share(state: &State, roles: &Roles, context: &Context) -> Result<(), Rejection> {
+    let own: Vec<&RoleScope> = state.roles_of(context.actor).map(|(scope, _)| scope).collect();
+    let governs = |scope| state.has_role(context.actor, &[Role::Owner, Role::Admin], Some(scope));
+    let is_wide = |scope: &RoleScope| scope.org().is_some_and(|org| governs(RoleScope::Org(org.clone())));
+    if context.actor == Actor::System || governs(RoleScope::Cluster) || roles.keys().all(is_wide) {
+        return Ok(());
+    }
+    let is_recent = |id: &TokenId| context.now.since(id.time()) < TOKEN_COUNTS_FOR;
+    let tokens = state.tokens.iter().filter(|(id, token)| token.lives(context.now) || is_recent(id));
+    let people = state.people.values().filter(|person| person.is_present()).map(|person| &person.granted);
+    let is_within =
+        |scope: &RoleScope| *scope != RoleScope::Cluster && own.iter().any(|own| own.contains(scope));
+    let held = people.chain(tokens.map(|(_, token)| &token.granted));
+    let count = held.filter(|granted| granted.roles.keys().any(is_within)).count();
+    at_most("users and recent tokens in your scopes", count + 1, HOLDERS_IN_PART_MAX)
 }
 
 /// Rejects leaving a user or a token with these roles, if an org or the cluster would lose its last owner.

@@ -82,8 +82,8 @@ pub struct State {
     pub envs: OrdMap<EnvId, Arc<Environment>>,
     pub env_names: OrdMap<(AppId, Name), EnvId>,
     pub releases: OrdMap<ReleaseId, Arc<Release>>,
-    /// Registries that may be inside a network: an operator has deployed from them, or a release of them served.
-    pub registries: OrdSet<String>,
+    /// By org, registries that may be inside a network: an operator has deployed from them, or a release of them served.
+    pub registries: OrdSet<(OrgId, String)>,
     pub deploys: OrdMap<DeployId, Arc<Deploy>>,
     pub instances: OrdMap<InstanceId, Arc<Instance>>,
     pub env_instances: OrdSet<(EnvId, InstanceId)>,

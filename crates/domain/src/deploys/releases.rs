@@ -153,11 +153,11 @@ impl State {
             && (!is_operator || earlier.any(|known| known.is_restricted && known.image == *image))
     }
 
-    /// Allows the registry of a release to be inside a private network, for all users.
+    /// Allows the registry of a release to be inside a private network, for all users of its org.
     pub(crate) fn name_registry(&mut self, release: ReleaseId) {
-        let reference = self.releases.get(&release).map(|release| &release.image.reference);
-        if let Some(registry) = reference.and_then(|reference| registry_of(reference)) {
-            self.registries.insert(registry);
+        let Some(release) = self.releases.get(&release) else { return };
+        if let Some(named) = self.org_of(release.env).zip(registry_of(&release.image.reference)) {
+            self.registries.insert(named);
         }
     }
 }

@@ -11,7 +11,7 @@ pub use usage::usage;
 
 use crate::{
     command::Context,
-    decide::{Decision, done, missing},
+    decide::{Decision, done},
     event::{Actor, Envelope, Event},
     plan::spare_host::Demand,
     rejection::Rejection,
@@ -104,9 +104,9 @@ pub(crate) fn decide(
         return Err(QuotaRefusal::NotOperator { of }.into());
     }
     let (holder, old) = (holder_text(state, org, app), state.limits(org, app));
-    if old.is_empty() && app.is_some_and(|app| !state.app_names.contains_key(&(org, app.clone()))) {
-        return Err(missing(holder));
-    }
+    // An app may get its limits before its first deploy, so the summary has to show a misspelled name.
+    let is_unknown = app.is_some_and(|app| !state.app_names.contains_key(&(org, app.clone())));
+    let holder = if is_unknown { format!("{holder}, which does not exist yet") } else { holder };
     let mut new = old.clone();
     for (resource, limit) in &command.limits {
         match limit {

@@ -11,7 +11,7 @@ fn deploy(sim: &mut SimCluster, actor: Actor, app: &str, reference: &str) {
 }
 
 fn named(sim: &SimCluster) -> Vec<&str> {
-    sim.state.registries.iter().map(String::as_str).collect()
+    sim.state.registries.iter().filter(|(org, _)| *org == sim.org).map(|(_, name)| name.as_str()).collect()
 }
 
 #[test]

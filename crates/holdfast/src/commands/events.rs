@@ -10,7 +10,6 @@ use crate::{
 use clap::Args;
 use holdfast_api::{EventRow, EventsQuery, routes};
 use holdfast_types::{EventId, limits};
-use std::collections::BTreeSet;
 
 #[derive(Debug, Args)]
 pub struct EventsArgs {
@@ -35,11 +34,10 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
             EventId::new(head.get().saturating_sub(args.limit as u64))
         }
     };
-    let mut filter = Filter { scope: &context.typed, subjects: BTreeSet::new() };
     if args.follow {
         let open = async |after: &EventId| context.client.event_stream(*after).await;
         let take = |event: EventRow| {
-            if filter.keeps(&event) {
+            if is_in(&context.typed, &event) {
                 print(context.form, &event);
             }
             event.id
@@ -52,7 +50,7 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
         let page = context.read_with(routes::EVENTS, &[], &query).await?;
         let Some(last) = page.events.last() else { break };
         after = last.id;
-        for event in page.events.iter().filter(|event| filter.keeps(event)) {
+        for event in page.events.iter().filter(|event| is_in(&context.typed, event)) {
             left = left.saturating_sub(1);
             print(context.form, event);
         }
@@ -60,24 +58,9 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Selects the events of the typed `--app` and `--env`.
-struct Filter<'a> {
-    scope: &'a TypedScope,
-    /// The subjects of selected events. The server knows the app of a removed instance only by its first event.
-    subjects: BTreeSet<String>,
-}
-
-impl Filter<'_> {
-    fn keeps(&mut self, event: &EventRow) -> bool {
-        let TypedScope { app, env, .. } = self.scope;
-        if app.is_none() && env.is_none() {
-            return true;
-        }
-        if (app.is_none() || *app == event.app) && (env.is_none() || *env == event.env) {
-            self.subjects.insert(event.subject.id.clone());
-        }
-        self.subjects.contains(&event.subject.id)
-    }
+/// Whether an event is of the typed `--app` and `--env`.
+fn is_in(TypedScope { app, env, .. }: &TypedScope, event: &EventRow) -> bool {
+    (app.is_none() || *app == event.app) && (env.is_none() || *env == event.env)
 }
 
 /// One event in one line.

@@ -85,10 +85,10 @@ pub(crate) fn problem(error: &ResolveError) -> Problem {
     Problem::new(code, error.to_string()).with_path("image.ref")
 }
 
-/// Whether a registry may have an internal address: operators allow it by deploying from it.
-pub(crate) fn trust(http: &Http, caller: &Caller, registry: &str) -> Trust {
+/// Whether a registry may have an internal address: operators allow it for an org by deploying from it there.
+pub(crate) fn trust(http: &Http, caller: &Caller, org: OrgId, registry: &str) -> Trust {
     let state = http.core.state();
-    if state.operates_cluster(caller.actor()) || state.registries.contains(registry) {
+    if state.operates_cluster(caller.actor()) || state.registries.contains(&(org, registry.to_owned())) {
         Trust::Trusted
     } else {
         Trust::Untrusted
@@ -103,7 +103,7 @@ pub(crate) async fn resolve(
     reference: &str,
     pinned: Option<Digest>,
 ) -> Result<PinnedImage> {
-    let trust = trust(http, caller, &registry_of(reference).unwrap_or_default());
+    let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
     let login = login(http, caller, org, reference).await?;
     let mut query = ImageQuery { reference: reference.to_owned(), pinned, trust, login };
     if let Some(digest) = query.pinned.clone().filter(|_| http.resolved_images.has(&query)) {

@@ -39,6 +39,10 @@ pub(super) fn change(write: &Write<GrantRequest>, holder: Actor, org: OrgId) -> 
         return Err(refused(Code::InvalidRequest, "name at least one scope").with_path("on"));
     }
     let role = role.map(permissions::from_api);
+    // A change ends the holder's requests everywhere, and a high role hides it from lower admins.
+    if role.is_some() && !caller.oversees(state, Permission::Govern, holder) {
+        caller.must(state, Permission::Govern, &state.org_scope(org).unwrap_or(RoleScope::Cluster))?;
+    }
     for scope in on {
         let old = state.granted(holder).and_then(|granted| granted.roles.get(scope).copied());
         caller.must(state, Permission::Govern, scope)?;

@@ -42,7 +42,7 @@ pub(crate) async fn log_in(write: Write<RegistryLoginRequest>, org: OrgId) -> Re
         return Err(refused(Code::InvalidValue, why));
     }
     let credential = Credential { username: username.clone(), secret };
-    let trust = image_resolver::trust(http, &write.caller, &registry);
+    let trust = image_resolver::trust(http, &write.caller, org, &registry);
     let checked = http.registries.check(&registry, credential, trust).await;
     checked.map_err(|error| image_resolver::problem(&error))?;
     let sealed = http.core.encrypt_password(org, &registry, password.reveal()).await;

@@ -258,3 +258,34 @@ async fn losing_a_role_ends_open_streams() {
     soon("the end of the stream", stream.text()).await.expect("a whole stream");
     assert!(all_events(&api.client(&secret)).await.is_empty());
 }
+
+#[tokio::test]
+async fn admin_of_an_app_cannot_disturb_other_users() {
+    let api = TestServer::with_shop().await;
+    let admin = client_on(&api, TokenRole::Owner, &["app:main/shop"]).await;
+    api.add_user("olga", TokenRole::Operator).await;
+    let grant = GrantRequest { role: Some(TokenRole::Viewer), on: scopes(&["env:main/shop/prod"]) };
+    assert_eq!(code(admin.write(routes::MEMBER_GRANT, &[&"olga"], api.id(), &grant).await), Code::Forbidden);
+    let own =
+        PersonRequest { on: scopes(&["env:main/shop/staging"]), ..user_request("ann", TokenRole::Viewer) };
+    admin.write(routes::MEMBER_ADD, &[], api.id(), &own).await.expect("in its scope");
+    admin.write(routes::MEMBER_GRANT, &[&"ann"], api.id(), &grant).await.expect("it manages this user");
+}
+
+#[tokio::test]
+async fn role_on_namespace_shows_only_what_is_inherited() {
+    let api = TestServer::start().await;
+    let config = "/v1/orgs/main/config";
+    for (path, value) in [("shop", "hidden"), ("shop%2Fstaging", "own")] {
+        post(&api, config, json!({ "path": path.replace("%2F", "/") })).await;
+        let edits = json!([{ "key": "url", "put": { "set": { "value": value } } }]);
+        post(&api, &format!("{config}/{path}/values"), json!({ "edits": edits })).await;
+    }
+    let on = ["namespace:main/shop/staging", "namespace:main/shop/test"];
+    let secret = secret_on(&api, TokenRole::Operator, &on).await;
+    let rows = api.client(&secret).rows(routes::VALUE_EXPLAIN, &[&"main", &"shop/staging", &"url"]).await;
+    let values: Vec<_> = rows.expect("layers").into_iter().map(|row| Some(row.value?.value)).collect();
+    assert_eq!(values, [Some(json!("own")), None]);
+    let create = api.bare("POST", config).bearer_auth(&secret).request_id(api.id());
+    assert_eq!(problem(create.json(&json!({ "path": "shop/test" }))).await.0, 403);
+}

@@ -151,7 +151,10 @@ async fn collect(page: &PageContext, path: &str) -> ApiResult<PageData> {
     let namespace = page.get(&routes::NAMESPACE, &[path], "").await?;
     let (mut parents, mut next) = (Vec::<NamespaceRow>::new(), namespace.inherits.clone());
     while let Some(path) = next.take().filter(|_| parents.len() < limits::CONFIG_INHERITANCE_DEPTH_MAX) {
-        let row = page.get(&routes::NAMESPACE, &[path.as_str()], "").await?;
+        let row = match page.get(&routes::NAMESPACE, &[path.as_str()], "").await {
+            Err(problem) if problem.code == holdfast_api::Code::Forbidden => break,
+            row => row?,
+        };
         next = row.inherits.clone();
         parents.push(row);
     }

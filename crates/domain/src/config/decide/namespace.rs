@@ -51,7 +51,8 @@ pub(super) fn create(state: &State, new: NewNamespace<'_>, context: &Context) ->
         limits::CONFIG_INHERITANCE_DEPTH_MAX as u64,
     )?;
     let has = state.config.usage.get(&org).map_or(0, |usage| usage.namespaces);
-    at_most("namespaces of an org", u64::from(has) + 1, CONFIG_NAMESPACES as u64)?;
+    let count = (u64::from(has), 1, CONFIG_NAMESPACES as u64);
+    super::release::check_share(state, (org, path), "namespaces", count, |_| 1)?;
     check_length("a description", description, limits::CONFIG_DESCRIPTION_BYTES)?;
     check_settings(state, org, settings, writers)?;
     let namespace = NamespaceId::from_parts(context.now, context.random_bits(0));

@@ -11,7 +11,9 @@ use crate::{
     rejection::Rejection,
     state::{Entry, Held, Namespace, State},
 };
-use holdfast_types::{ByteSize, ChangeId, ConfigKey, NamespaceId, Stages, limits};
+use holdfast_types::{
+    ByteSize, ChangeId, ConfigKey, NamespaceId, NamespacePath, OrgId, Stages, limits, quota::share,
+};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Bytes of the values and schemas of all namespaces of an org, what is proposed included.
@@ -184,7 +186,28 @@ pub(super) fn may_release(
 /// Checks that an org has room for this many more bytes.
 pub(super) fn has_room(state: &State, found: &Namespace, more: u64) -> Result<(), Rejection> {
     let used = state.config.usage.get(&found.org).map_or(0, |usage| usage.bytes);
-    at_most("bytes of values and schemas of an org", used + more, CONFIG_ORG_BYTES.bytes())
+    let size = |namespace: &Namespace| namespace.bytes + namespace.schema_bytes();
+    let max = CONFIG_ORG_BYTES.bytes();
+    check_share(state, (found.org, &found.path), "bytes of values and schemas", (used, more, max), size)
+}
+
+/// Checks a limit of an org. Once half is used, the namespaces under one top-level name have a share of it.
+pub(super) fn check_share(
+    state: &State,
+    (org, path): (OrgId, &NamespacePath),
+    what: &str,
+    (used, more, max): (u64, u64, u64),
+    size: impl Fn(&Namespace) -> u64,
+) -> Result<(), Rejection> {
+    at_most(format!("{what} of an org"), used + more, max)?;
+    if more == 0 || used + more <= max / 2 {
+        return Ok(());
+    }
+    let top = |path: &NamespacePath| path.as_str().split('/').next().unwrap_or_default().to_owned();
+    let own = top(path);
+    let all = state.config.paths.iter().filter(|((of, path), _)| *of == org && top(path) == own);
+    let held: u64 = all.filter_map(|(_, id)| state.config.namespaces.get(id)).map(|found| size(found)).sum();
+    at_most(format!("{what} under {own}"), held + more, share(held, max.saturating_sub(used)))
 }
 
 /// Whether a namespace and its org have room for these edits.
@@ -221,9 +244,7 @@ fn fits(
     if bytes > found.bytes {
         at_most(format!("bytes of values of {}", found.path), bytes, policy.bytes)?;
         let proposed = own.and_then(|id| state.config.changes.get(&id)).map_or(0, |change| change.bytes);
-        let used = state.config.usage.get(&found.org).map_or(0, |usage| usage.bytes);
-        let after = used + (bytes - found.bytes) - proposed;
-        at_most("bytes of values and schemas of an org", after, CONFIG_ORG_BYTES.bytes())?;
+        has_room(state, found, (bytes - found.bytes).saturating_sub(proposed))?;
     }
     Ok(())
 }

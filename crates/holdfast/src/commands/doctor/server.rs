@@ -59,8 +59,13 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     }));
     findings.extend(permitted("views", client.rows(routes::VIEWS, &[]).await, |rows| views(&rows)));
     match client.rows(routes::ROUTES, &[&context.org]).await {
-        // The org does not exist yet.
-        Err(error) if error.code() == Some(Code::NotFound) => return findings,
+        Err(error) if error.code() == Some(Code::NotFound) => {
+            findings.push(Finding::skipped(
+                "routes",
+                format!("you have no org {}; name one with --org", context.org),
+            ));
+            return findings;
+        }
         rows => findings.extend(permitted("routes", rows, |rows| app_routes(&rows))),
     }
     let rows = client.rows(routes::CERTIFICATES, &[&context.org]).await;
@@ -111,7 +116,14 @@ fn token(who: &Whoami, now: Timestamp) -> Finding {
     let Some(end) = who.expires.filter(soon) else { return Finding::ok("token", what) };
     let next = match &who.member {
         Some(name) => format!("holdfast login {name} --replace"),
-        None => format!("holdfast tokens create NAME --role {role}"),
+        None => {
+            // A role on the cluster beside one on an org is the default, which needs no flags.
+            let is_default = who.roles.iter().any(|row| row.on == holdfast_types::RoleScope::Cluster)
+                && who.roles.len() > 1;
+            let first = who.roles.iter().find(|row| row.role == who.role).filter(|_| !is_default);
+            let flags = first.map(|row| format!(" {}", row.on.flags())).unwrap_or_default();
+            format!("holdfast tokens create NAME --role {role}{flags}")
+        }
     };
     Finding::attention("token", format!("{what}; it expires in {}", span(end.since(now))), next)
 }

@@ -308,7 +308,7 @@ fn authenticated(
         Some(session_caller) => session_caller?,
         None => authenticate(&http.core.state(), headers, http.core.now())?,
     };
-    http.rate_limiter.take(caller.actor())?;
+    http.rate_limiter.take(caller.share_holder(&http.core.state()))?;
     match operation.access {
         Access::Open => {}
         Access::May(permission) => {

@@ -42,6 +42,10 @@ pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<NamespaceRow>> {
 pub(crate) async fn create(write: Write<NamespaceRequest>, org: OrgId) -> Result<ConfigCommand> {
     let (state, NamespaceRequest { path, inherits, description, settings }) = (&write.state, write.body);
     write.caller.must_reach(state, state.named_namespace_scope(org, &path))?;
+    if let Some(front) = path.front().filter(|_| inherits.is_none()) {
+        let scope = state.named_namespace_scope(org, &front);
+        scope.map_or(Ok(()), |scope| write.caller.must(state, Permission::Read, &scope))?;
+    }
     let inherits =
         inherits.map_or(Ok(Inherits::Front), |from| from_path(state, &write.caller, org, &from))?;
     let (settings, writers) = of_org(state, org, settings)?;

@@ -431,7 +431,14 @@ pub(crate) async fn explain(read: Read<ExplainQuery>, namespace_ref: NamespaceRe
     let (state, key) = (&read.state, key(&read.path["key"])?);
     let client = read.query.client.as_ref().map(ClientId::as_str);
     let seen = state.config.seen(namespace_ref.id, Reader::from(client));
-    let rows = seen.layers(&key).into_iter().filter_map(|(id, layer)| layer_row(state, &key, id, layer));
+    let rows = seen.layers(&key).into_iter().filter_map(|(id, layer)| {
+        let mut row = layer_row(state, &key, id, layer)?;
+        // Of a namespace that the caller may not read, only what is inherited shows.
+        if row.says != LayerSays::Holds && !read.caller.reaches(state, state.namespace_scope(id)) {
+            row.value = None;
+        }
+        Some(row)
+    });
     Ok(Page { rows: rows.collect(), next: None })
 }
 

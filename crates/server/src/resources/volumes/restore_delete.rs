@@ -27,8 +27,10 @@ const HAS_PROVEN_COPY: &str = "volume_has_proven_copy";
 pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeName) -> Result<GuardedAction> {
     let (state, request, VolumeName { env, name, replica, id }) = (&write.state, &write.body, volume);
     let act = format!("volumes restore {}/{}", state.env_label(env.id), replica_name(&name, replica));
-    if request.repository.is_some() {
-        // A node opens it, with the rights of the machine.
+    let is_of_deleted_env = id.and_then(|id| state.volumes.get(id)).is_some_and(|it| it.env != env.id);
+    if request.repository.is_some() || is_of_deleted_env {
+        // A node opens a repository with the rights of the machine. Of a deleted environment it is no longer known who may
+        // pull the image that filled its volumes.
         write.caller.must_reach(state, Some(RoleScope::Cluster))?;
     }
     let from = source(request, write.http.core.cluster_id())?;
