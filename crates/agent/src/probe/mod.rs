@@ -40,6 +40,11 @@ const PROBE_EXEC_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(500);
 const PROBE_NOT_READY_REPORT_DELAY: DurationMs = DurationMs::from_secs(2);
 /// Probes that fail in a row before an instance counts as not ready.
 const PROBE_FAILURES: u32 = 3;
+/// An instance whose health flaps becomes ready again once in this time, so that its reports fit into its part of the
+/// node's share of the log.
+const RECOVERY_INTERVAL: Duration = Duration::from_secs(15);
+/// Recoveries that are not delayed.
+const RECOVERY_BURST: u32 = 5;
 
 /// What follows from the result of a probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +82,8 @@ pub(crate) struct HealthTracker {
     interval: Duration,
     /// `None`: it is never killed.
     grace: Option<Duration>,
+    /// When it has its whole [`RECOVERY_BURST`] again.
+    paid_at: Instant,
 }
 
 impl HealthTracker {
@@ -93,7 +100,7 @@ impl HealthTracker {
         let first = if is_exec { PROBE_EXEC_STARTUP_INTERVAL } else { PROBE_STARTUP_INTERVAL };
         let interval = health.map_or(PROBE_LISTEN_RECHECK_INTERVAL, |health| health.interval);
         let grace = health.map(|health| health.grace.into());
-        Self { state, first: first.into(), interval: interval.into(), grace }
+        Self { state, first: first.into(), interval: interval.into(), grace, paid_at: now }
     }
 
     /// The wait before the next probe.
@@ -117,7 +124,17 @@ impl HealthTracker {
                 *failures = 0;
                 Verdict::Same
             }
+            (State::Unready { since }, Ok(()))
+                if self.paid_at > now + RECOVERY_INTERVAL * (RECOVERY_BURST - 1) =>
+            {
+                // It answers, so it is not killed.
+                *since = now;
+                Verdict::Same
+            }
             (_, Ok(())) => {
+                if matches!(self.state, State::Unready { .. }) {
+                    self.paid_at = self.paid_at.max(now) + RECOVERY_INTERVAL;
+                }
                 self.state = State::Ready { failures: 0 };
                 Verdict::Report(Change::Ready)
             }
@@ -171,6 +188,18 @@ mod tests {
 
     fn bad() -> Result<(), String> {
         Err("refused".into())
+    }
+
+    #[test]
+    fn flapping_instance_stays_unready_for_a_while() {
+        let start = Instant::now();
+        let mut tracker = HealthTracker::new(Some(&health()), true, start);
+        let flaps = (0..100).flat_map(|_| [bad(), bad(), bad(), Ok(())]);
+        let reports = flaps.filter(|result| tracker.record(result.clone(), start) != Verdict::Same).count();
+        assert_eq!(reports, 2 * RECOVERY_BURST as usize + 1);
+        let soon = start + RECOVERY_INTERVAL - Duration::from_secs(1);
+        assert_eq!([Ok(()), bad()].map(|it| tracker.record(it, soon)), [Verdict::Same, Verdict::Same]);
+        assert_eq!(tracker.record(Ok(()), start + RECOVERY_INTERVAL), Verdict::Report(Change::Ready));
     }
 
     #[test]
