@@ -10,8 +10,8 @@ use std::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-/// Log requests that one agent may have waiting.
-const AGENT_PENDING_REQUESTS_MAX: usize = 16;
+/// Asks that one agent may have waiting. Their clients hold streams, so the shares of those apply.
+const AGENT_PENDING_REQUESTS_MAX: usize = super::STREAMS;
 
 /// Open asks, and connected agents.
 #[derive(Default)]

@@ -121,6 +121,7 @@ pub(crate) async fn list(
 ) -> Result<Json<LogList>> {
     let state = http.core.state();
     let env = EnvironmentRef::find(&state, &caller, &path)?.id;
+    let _permit = http.streams.take(&state, &caller)?;
     let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
     let mut silent: BTreeMap<NodeId, Name> = agents.map(|(id, node)| (*id, node.name.clone())).collect();
     let requests = silent.keys().map(|node| rows_of(&http, &stopping, *node, env));

@@ -145,6 +145,9 @@ async fn stream_count_is_limited_apart_from_node_streams() {
     let one = api.owner().event_stream(EventId::ZERO).await.expect("a stream");
     let second = refusal(api.owner().event_stream(EventId::ZERO).await.map(drop));
     assert!(second.code == Code::StreamLimit && second.detail.ends_with("has 1 of 2"), "{second:?}");
+    api.apply(IMAGE).await;
+    let logs = refusal(api.owner().read(routes::ENV_LOGS, SHOP_PROD).await.map(drop));
+    assert_eq!(logs.code, Code::StreamLimit, "a list of logs asks every agent");
     let other = api.client(FOREIGN).event_stream(EventId::ZERO).await.expect("another org has room");
     let third = api.client(VIEWER).event_stream(EventId::ZERO).await.map(drop).expect_err("one too many");
     assert_eq!(third.code(), Some(Code::StreamLimit));
