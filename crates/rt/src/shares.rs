@@ -14,10 +14,9 @@ use std::{
     fmt::{self, Display},
     hash::Hash,
     net::{IpAddr, Ipv6Addr},
-    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
-use tokio::sync::Notify;
+use tokio::sync::watch;
 
 use holdfast_types::quota::SHARE_FACTOR;
 pub use holdfast_types::quota::share;
@@ -31,7 +30,7 @@ struct Pool<K> {
     name: &'static str,
     size: u64,
     usage: Mutex<Usage<K>>,
-    released: Notify,
+    released: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -51,7 +50,7 @@ struct Held {
 #[derive(Debug)]
 pub struct Permit<K: Eq + Hash> {
     pool: Arc<Pool<K>>,
-    holder: K,
+    holders: Vec<K>,
 }
 
 /// A holder has its share of a pool, or the pool is full.
@@ -72,7 +71,7 @@ impl<K: Clone + Eq + Hash + Display> SharedPool<K> {
     /// A pool of `size` slots. `name` says what they are, in the plural: `log readers`.
     pub fn new(name: &'static str, size: usize) -> Self {
         let usage = Mutex::new(Usage { total: 0, holders: HashMap::new() });
-        Self(Arc::new(Pool { name, size: size as u64, usage, released: Notify::new() }))
+        Self(Arc::new(Pool { name, size: size as u64, usage, released: watch::Sender::new(()) }))
     }
 
     /// Takes a slot. A holder that has none may take the last one.
@@ -80,32 +79,62 @@ impl<K: Clone + Eq + Hash + Display> SharedPool<K> {
     /// # Errors
     /// The holder has its share, which is logged with its name, or the pool is full.
     pub fn try_take(&self, holder: K) -> Result<Permit<K>, OverShare> {
-        let Pool { name, size, .. } = *self.0;
-        let mut usage = self.0.usage();
-        let free = size - usage.total;
-        let held = usage.holders.get(&holder).map_or(0, |held| held.slots);
-        if free == 0 || held >= share(held, free).max(1) {
-            if let Some(own) = usage.holders.get_mut(&holder).filter(|own| !own.is_named) {
-                own.is_named = true;
-                tracing::warn!(pool = name, %holder, held, size, "a holder has reached its share of a pool");
-            }
-            return Err(OverShare { pool: name, holder: holder.to_string(), held, size });
-        }
-        usage.total += 1;
-        usage.holders.entry(holder.clone()).or_default().slots += 1;
-        Ok(Permit { pool: Arc::clone(&self.0), holder })
+        self.try_take_nested(&[holder])
     }
 
-    /// Waits until the holder may take a slot. The caller bounds the wait.
-    pub async fn take(&self, holder: K) -> Permit<K> {
+    /// Takes a slot for holders of which each is a part of the one before, such as an org and its app. Each gets a share
+    /// of what the one before may still take.
+    ///
+    /// # Errors
+    /// As [`Self::try_take`]. It names one of `holders`.
+    pub fn try_take_nested(&self, holders: &[K]) -> Result<Permit<K>, OverShare> {
+        let mut usage = self.0.usage();
+        if let Some((holder, over)) = self.at_share(&usage, holders) {
+            if let Some(own) = usage.holders.get_mut(holder).filter(|own| !own.is_named) {
+                own.is_named = true;
+                tracing::warn!("{over}");
+            }
+            return Err(over);
+        }
+        usage.total += 1;
+        for holder in holders {
+            usage.holders.entry(holder.clone()).or_default().slots += 1;
+        }
+        Ok(Permit { pool: Arc::clone(&self.0), holders: holders.to_vec() })
+    }
+
+    /// Waits until [`Self::try_take_nested`] succeeds. The caller bounds the wait.
+    pub async fn take(&self, holders: &[K]) -> Permit<K> {
+        let mut released = self.releases();
         loop {
-            let mut released = pin!(self.0.released.notified());
-            released.as_mut().enable();
-            if let Ok(permit) = self.try_take(holder.clone()) {
+            if let Ok(permit) = self.try_take_nested(holders) {
                 return permit;
             }
-            released.await;
+            released.changed().await.expect("the sender lives in self");
         }
+    }
+
+    /// Changes whenever a slot is freed.
+    pub fn releases(&self) -> watch::Receiver<()> {
+        self.0.released.subscribe()
+    }
+
+    /// Why [`Self::try_take_nested`] would fail now.
+    pub fn refusal(&self, holders: &[K]) -> Option<OverShare> {
+        self.at_share(&self.0.usage(), holders).map(|(_, over)| over)
+    }
+
+    fn at_share<'a>(&self, usage: &Usage<K>, holders: &'a [K]) -> Option<(&'a K, OverShare)> {
+        let Pool { name, size, .. } = *self.0;
+        let mut free = size - usage.total;
+        for holder in holders {
+            let held = usage.holders.get(holder).map_or(0, |held| held.slots);
+            free = free.min(share(held, free).max(1).saturating_sub(held));
+            if free == 0 {
+                return Some((holder, OverShare { pool: name, holder: holder.to_string(), held, size }));
+            }
+        }
+        None
     }
 
     /// The slots that are taken.
@@ -171,20 +200,22 @@ impl<K: Eq + Hash> Drop for Permit<K> {
     fn drop(&mut self) {
         let mut usage = self.pool.usage();
         usage.total -= 1;
-        let own = usage.holders.get_mut(&self.holder).expect("a permit's holder is counted");
-        own.slots -= 1;
-        if own.slots == 0 {
-            usage.holders.remove(&self.holder);
+        for holder in &self.holders {
+            let own = usage.holders.get_mut(holder).expect("a permit's holders are counted");
+            own.slots -= 1;
+            if own.slots == 0 {
+                usage.holders.remove(holder);
+            }
         }
         drop(usage);
-        self.pool.released.notify_waiters();
+        let _nobody_waits = self.pool.released.send(());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+    use std::{pin::pin, time::Duration};
 
     fn take_all(pool: &SharedPool<&'static str>, holder: &'static str) -> Vec<Permit<&'static str>> {
         std::iter::from_fn(|| pool.try_take(holder).ok()).collect()
@@ -204,9 +235,9 @@ mod tests {
     async fn holder_over_its_share_waits_while_others_pass() {
         let pool = SharedPool::new("slots", 4);
         let mut held = take_all(&pool, "greedy");
-        let mut waiting = pin!(pool.take("greedy"));
+        let mut waiting = pin!(pool.take(&["greedy"]));
         assert!(tokio::time::timeout(Duration::from_secs(60), &mut waiting).await.is_err());
-        drop(pool.take("modest").await);
+        drop(pool.take(&["modest"]).await);
         held.pop();
         waiting.await;
     }

@@ -203,7 +203,7 @@ impl Server {
     }
 
     fn admit(&self, tenant: &Tenant) -> Option<Slot> {
-        let over = match self.slots.try_take(tenant) {
+        let over = match self.slots.try_take_nested(tenant.holders()) {
             Ok(slot) => return Some(slot),
             Err(over) => over,
         };

@@ -182,7 +182,7 @@ impl ImageStore {
 
     /// A message if the tenant cannot start to pull this image now.
     pub fn pull_wait(&self, image: &Digest, tenant: &Tenant) -> Option<String> {
-        let over = self.shared.slots.refusal(tenant)?;
+        let over = self.shared.slots.refusal(tenant.holders())?;
         let is_cached = self.shared.state.lock().images.contains_key(image);
         (!is_cached).then(|| format!("waiting to pull its image: {over}"))
     }
@@ -193,7 +193,7 @@ impl ImageStore {
             return Some(pull.clone());
         }
         let tenant = self.tenant.clone().unwrap_or_else(|| Tenant::unknown("host"));
-        let slot = self.shared.slots.try_take(&tenant).ok()?;
+        let slot = self.shared.slots.try_take_nested(tenant.holders()).ok()?;
         let room = self.tenant.as_ref().map(|tenant| Arc::new(Room::new(self.shared.clone(), tenant.app())));
         state.rooms.retain(|room| room.strong_count() > 0);
         state.rooms.extend(room.as_ref().map(Arc::downgrade));

@@ -59,7 +59,7 @@ pub(crate) async fn admit(
         // A list, or a log that does not exist.
         _ => Tenant::unknown(env.map(|env| env.to_string()).unwrap_or_default()),
     };
-    match readers.try_take(&tenant) {
+    match readers.try_take_nested(tenant.holders()) {
         Ok(slot) => (answer(Arc::clone(store), request), Some(slot)),
         Err(over) => {
             let text = Bytes::from(format!("{over}; close one and try again\n"));

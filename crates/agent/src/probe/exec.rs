@@ -59,7 +59,7 @@ pub(crate) async fn run(
     pid_file: &Path,
     limit: Duration,
 ) -> Result<(), String> {
-    let slot = SLOTS.take(tenant).await;
+    let slot = SLOTS.take(tenant.holders()).await;
     let timeouts = Timeouts { start: PROBE_EXEC_OVERHEAD_TIMEOUT, run: limit };
     supervise("the probe", runtime, pid_file, timeouts, Keep::Start, Some(slot)).await
 }

@@ -4,14 +4,16 @@
 //! in has the volume to itself.
 
 use super::{Volume, Volumes};
-use crate::archive::{self, Owners};
+use crate::{
+    archive::{self, Owners},
+    tenant::{Slot, Tenant, TenantPool},
+};
 use futures_util::StreamExt;
 use holdfast_api::{
     NodeClient,
     copy::{self, CopyAsk, Direction, Frame},
 };
-use holdfast_rt::{Permit, SharedPool};
-use holdfast_types::{EnvId, VolumeId};
+use holdfast_types::VolumeId;
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use std::{
@@ -23,18 +25,18 @@ use std::{
 };
 use tokio::sync::mpsc;
 
-/// Copies into or out of volumes that an agent runs at once. One environment gets all but one.
-const VOLUME_COPIES: usize = 4;
+/// Copies into or out of volumes that an agent runs at once. One environment gets three.
+const VOLUME_COPIES: usize = 6;
 
 /// The volumes that are being copied.
 pub(super) struct Copies {
     volumes: Arc<Mutex<BTreeSet<VolumeId>>>,
-    slots: SharedPool<EnvId>,
+    slots: TenantPool,
 }
 
 impl Default for Copies {
     fn default() -> Self {
-        Self { volumes: Arc::default(), slots: SharedPool::new("volume copies", VOLUME_COPIES) }
+        Self { volumes: Arc::default(), slots: TenantPool::new("volume copies", VOLUME_COPIES) }
     }
 }
 
@@ -42,7 +44,7 @@ impl Default for Copies {
 struct Running {
     all: Arc<Mutex<BTreeSet<VolumeId>>>,
     volume: Arc<Volume>,
-    _slot: Permit<EnvId>,
+    _slot: Slot,
 }
 
 impl Drop for Running {
@@ -82,13 +84,9 @@ impl Volumes {
 
     fn begin_copy(&self, id: VolumeId) -> Result<Running, String> {
         let volume = self.get(id).ok_or("its node does not have the volume yet")?;
-        let env = volume.plan.borrow().env;
-        let slot = self.copies.slots.try_take(env).map_err(|over| {
-            format!(
-                "its node runs too many copies, {} of this environment; wait for one to finish",
-                over.held
-            )
-        })?;
+        let tenant = Tenant::of_volume(&volume.plan.borrow());
+        let slot = self.copies.slots.try_take_nested(tenant.holders());
+        let slot = slot.map_err(|over| format!("its node runs {over}; wait for one to finish"))?;
         if self.copies.volumes.lock().insert(id) {
             Ok(Running { all: Arc::clone(&self.copies.volumes), volume, _slot: slot })
         } else {

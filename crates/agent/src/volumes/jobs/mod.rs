@@ -20,9 +20,10 @@ pub(crate) use restore::restore;
 pub(crate) use snapshots::snapshot_before_release;
 
 use super::{Record, RecordError, Volume, blocking, error_text};
-use holdfast_rt::{Clock, Permit, SharedPool, SystemClock};
+use crate::tenant::{Slot, Tenant, TenantPool};
+use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    DurationMs, EnvId, Timestamp,
+    DurationMs, Timestamp,
     volume::{BackupStore, Failure, RepositoryAccess, Task, TaskResult, VolumePlan},
 };
 use schedule::{Job, NOW, Schedule, ScheduleInput};
@@ -48,10 +49,10 @@ const VOLUME_BACKUP_RETRY: (DurationMs, DurationMs) =
     (DurationMs::from_secs(10), DurationMs::from_secs(3600));
 /// How often an agent asks whether the backup store of a volume has changed.
 const VOLUME_STORE_REFRESH: DurationMs = DurationMs::from_secs(60);
-/// Restores that run at the same time on one node. One environment gets all but one.
-const NODE_RESTORES: usize = 3;
+/// Restores that run at the same time on one node. One environment gets two.
+const NODE_RESTORES: usize = 5;
 /// Backups and verifications that have the turn of a node or are next. Others wait for their environment's share of these.
-const NODE_JOB_QUEUE: usize = 4;
+const NODE_JOB_QUEUE: usize = 6;
 /// Between two looks at something that does not announce its changes.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -92,11 +93,11 @@ pub(crate) struct Shared {
 
 /// What the jobs of all volumes share.
 pub(crate) struct Node {
-    queue: SharedPool<EnvId>,
+    queue: TenantPool,
     /// Held during a backup or verification, for at most [`JOB_SLOT_TIMEOUT`].
     turn: Mutex<()>,
     /// Restores do not wait for backups: an app waits for them.
-    restores: SharedPool<EnvId>,
+    restores: TenantPool,
     key: store::Key,
     backups: Counter,
     verifications: Counter,
@@ -132,9 +133,9 @@ impl State {
 impl Default for Node {
     fn default() -> Self {
         Self {
-            queue: SharedPool::new("queued backups and verifications", NODE_JOB_QUEUE),
+            queue: TenantPool::new("queued backups and verifications", NODE_JOB_QUEUE),
             turn: Mutex::default(),
-            restores: SharedPool::new("restores", NODE_RESTORES),
+            restores: TenantPool::new("restores", NODE_RESTORES),
             key: store::Key::default(),
             backups: Counter::default(),
             verifications: Counter::default(),
@@ -144,8 +145,8 @@ impl Default for Node {
 
 impl Node {
     /// Waits for the turn of a backup or verification.
-    async fn take_turn(&self, env: EnvId) -> (Permit<EnvId>, MutexGuard<'_, ()>) {
-        let queued = self.queue.take(env).await;
+    async fn take_turn(&self, tenant: &Tenant) -> (Slot, MutexGuard<'_, ()>) {
+        let queued = self.queue.take(tenant.holders()).await;
         (queued, self.turn.lock().await)
     }
 
@@ -257,8 +258,8 @@ async fn run_job(
     cancel: &CancellationToken,
 ) -> Result<(), RecordError> {
     volume.set_activity(Some("waiting for the backup or verification of another volume".into()));
-    let env = volume.plan.borrow().env;
-    let done = match (cancel.run_until_cancelled(volume.context.jobs.take_turn(env)).await, job) {
+    let tenant = Tenant::of_volume(&volume.plan.borrow());
+    let done = match (cancel.run_until_cancelled(volume.context.jobs.take_turn(&tenant)).await, job) {
         (None, _) => Ok(()),
         (Some(turn), Job::Backup) => in_turn(turn, backup::run(volume, task, cancel)).await,
         (Some(turn), Job::Verify) => in_turn(turn, verify::run(volume, task, cancel)).await,
@@ -410,11 +411,12 @@ mod tests {
 
     #[test]
     fn environment_with_many_jobs_leaves_room_in_the_queue() {
-        let (node, [busy, other]) = (Node::default(), [1, 2].map(EnvId::from_u128));
-        let _running = node.take_turn(busy).now_or_never().expect("the node is idle");
-        let mut waiting: Vec<_> = (0..20).map(|_| Box::pin(node.take_turn(busy))).collect();
+        let node = Node::default();
+        let busy: Vec<Tenant> = (0..20).map(|env| Tenant::new("acme", "hog", env % 5)).collect();
+        let _running = node.take_turn(&busy[0]).now_or_never().expect("the node is idle");
+        let mut waiting: Vec<_> = busy.iter().map(|tenant| Box::pin(node.take_turn(tenant))).collect();
         assert!(waiting.iter_mut().all(|job| job.now_or_never().is_none()));
-        assert_eq!(node.queue.used(), NODE_JOB_QUEUE as u64 - 1);
-        assert!(node.queue.try_take(other).is_ok());
+        assert_eq!(node.queue.used(), 4);
+        assert_eq!(node.queue.refusal(Tenant::new("acme", "shop", "prod").holders()), None);
     }
 }

@@ -1,6 +1,7 @@
 //! Fills a new volume, or a temporary copy, from a backup.
 
 use super::{Failed, backup::Repository, progress};
+use crate::tenant::Tenant;
 use crate::volumes::Volume;
 use holdfast_types::{limits, volume::Backup};
 use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
@@ -22,9 +23,11 @@ pub(crate) async fn restore(
     let _threads = cancel.clone().drop_guard();
     let work = async {
         volume.set_activity(Some("waiting for other restores".into()));
-        let env = volume.plan.borrow().env;
-        let _turn =
-            cancel.run_until_cancelled(volume.context.jobs.restores.take(env)).await.ok_or("cancelled")?;
+        let tenant = Tenant::of_volume(&volume.plan.borrow());
+        let _turn = cancel
+            .run_until_cancelled(volume.context.jobs.restores.take(tenant.holders()))
+            .await
+            .ok_or("cancelled")?;
         volume.set_activity(Some("restoring".into()));
         let repository =
             Repository::open(volume, Some(repository), holdfast_restic::Repository::open, &cancel).await?;
