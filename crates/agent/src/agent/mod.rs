@@ -33,7 +33,7 @@ use crate::{
         journal::{Journal, JournalError},
         plan_store::{OpenError, PlanStore},
     },
-    tenant::Tenant,
+    tenant::{Tenant, TenantPool},
     volumes::{self, Volumes},
 };
 use holdfast_rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
@@ -53,13 +53,13 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::{
-    sync::{Notify, Semaphore, watch},
+    sync::{Notify, watch},
     task::{Id, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
 
 /// Instances an agent starts at once; the others wait their turn.
-pub(crate) const AGENT_STARTS: usize = 4;
+pub(crate) const AGENT_STARTS: usize = 8;
 /// The interval of an agent's full reconciliation, besides those that updates trigger.
 pub(crate) const AGENT_RECONCILE: DurationMs = DurationMs::from_secs(10);
 
@@ -187,7 +187,7 @@ impl Agent {
             secrets,
             journal,
             config_files: ConfigFiles::new(paths.config, config.node, Arc::clone(&link)),
-            starts: Semaphore::new(AGENT_STARTS),
+            starts: TenantPool::new("starting instances", AGENT_STARTS),
             image_too_large: Notify::new(),
             pressure: pressure.subscribe(),
             counts: Counts::default(),

@@ -32,7 +32,7 @@ use crate::{
     },
     secrets::{Secrets, SecretsFile},
     state::journal::Journal,
-    tenant::Tenant,
+    tenant::{Tenant, TenantPool},
     volumes::{Attachment, Volumes},
 };
 use futures_util::future::OptionFuture;
@@ -50,7 +50,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    sync::{Notify, Semaphore, watch},
+    sync::{Notify, watch},
     time::{Instant, sleep},
 };
 
@@ -63,7 +63,7 @@ pub(crate) struct Shared {
     pub(crate) journal: Journal,
     pub(crate) config_files: ConfigFiles,
     /// Limits concurrent starts.
-    pub(crate) starts: Semaphore,
+    pub(crate) starts: TenantPool,
     /// Notified when an image did not fit on the disk: unused images are then evicted.
     pub(crate) image_too_large: Notify,
     /// Why the host takes no new instances.
@@ -448,7 +448,8 @@ impl Supervisor {
             volumes: prepared.volumes.mount().await?,
             access: prepared.volumes.access(),
         };
-        let _turn = shared.starts.acquire().await.expect("the semaphore is never closed");
+        let tenant = Tenant::of(spec);
+        let _turn = shared.starts.take(tenant.holders()).await;
         let endpoint = shared.containers.network.addresses.assign(*id, spec.env_id);
         let address = endpoint.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?.address;
         if let Err(error) = shared.dns.add(Entry::of(spec, Some(address), false)).await {
