@@ -16,6 +16,7 @@ use std::{
     collections::BTreeMap,
     fs, io,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 /// The size of a scratch file system is half of the host's disk, within these bounds.
@@ -32,6 +33,8 @@ pub(crate) struct Shares {
     dir: PathBuf,
     /// The control group that counts the processes of all containers.
     pids_group: Option<PathBuf>,
+    /// This agent has made or adopted a scratch file system, so the host supports them.
+    has_had_scratch: AtomicBool,
     /// By the directory of the container.
     holders: Mutex<BTreeMap<PathBuf, Holder>>,
 }
@@ -57,7 +60,12 @@ struct Holder {
 
 impl Shares {
     pub(crate) fn new(dir: PathBuf, cgroups: &Cgroups) -> Self {
-        Self { dir, pids_group: cgroups.pids_group(), holders: Mutex::default() }
+        Self {
+            dir,
+            pids_group: cgroups.pids_group(),
+            has_had_scratch: AtomicBool::new(false),
+            holders: Mutex::default(),
+        }
     }
 
     /// Makes the scratch space of a container that is about to be created. Returns the specification with the limit of
@@ -77,6 +85,7 @@ impl Shares {
             Err(Error::Io { action, error }) if is_shortage(&error) => {
                 return Err(io::Error::new(error.kind(), format!("cannot {action}: {error}")));
             }
+            Err(error) if self.has_had_scratch.load(Relaxed) => return Err(io::Error::other(error)),
             Err(error) => {
                 tracing::warn!(instance = %id, %error, "this host cannot limit scratch space; it runs without a limit");
                 Scratch::remove(&paths.disk).map_err(io::Error::other)?;
@@ -84,6 +93,7 @@ impl Shares {
                 None
             }
         };
+        self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
         self.holders.lock().insert(paths.dir.clone(), Holder::new(id, spec, scratch, cgroups));
         self.balance();
         let pids = self.holders.lock().get(&paths.dir).and_then(|holder| u32::try_from(holder.pids).ok());
@@ -102,6 +112,7 @@ impl Shares {
             // An earlier version started it, or the host has restarted.
             Ok(None) if !paths.scratch.exists() => {}
             Ok(scratch) => {
+                self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
                 // Zero is no limit that is ever decided, so the next one is written.
                 let holder = Holder { pids: 0, ..Holder::new(id, spec, scratch, cgroups) };
                 self.holders.lock().insert(paths.dir.clone(), holder);
