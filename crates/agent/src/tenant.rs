@@ -8,7 +8,7 @@ use holdfast_types::{plan::InstanceSpec, volume::VolumePlan};
 use std::fmt::Display;
 
 /// An environment as the holder of shares: `org`, `org/app` and `org/app/env`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Tenant([String; 3]);
 
 impl Tenant {

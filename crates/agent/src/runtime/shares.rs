@@ -7,10 +7,11 @@ use super::cgroup::Cgroups;
 use crate::{
     config::InstancePaths,
     host::disk_pressure::{self, Space},
+    tenant::Tenant,
 };
 use holdfast_pool::{Error, Scratch};
 use holdfast_rt::share;
-use holdfast_types::{ByteSize, EnvId, InstanceId, limits, plan::InstanceSpec};
+use holdfast_types::{ByteSize, InstanceId, limits, plan::InstanceSpec};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -41,7 +42,7 @@ pub(crate) struct Shares {
 
 #[derive(Debug)]
 struct Holder {
-    env: EnvId,
+    tenant: Tenant,
     /// For the log: app, environment and id.
     name: String,
     /// `None` if the host cannot make one.
@@ -166,7 +167,7 @@ impl Shares {
         for holder in holders.values_mut() {
             if let Some(own) = holder.scratch.as_ref().and_then(|scratch| scratch.usage().ok()) {
                 written += own.written;
-                usage.push((holder.env, own.used));
+                usage.push((holder.tenant.clone(), own.used));
                 measured.push(holder);
             }
         }
@@ -189,7 +190,7 @@ impl Holder {
     fn new(id: InstanceId, spec: &InstanceSpec, scratch: Option<Scratch>, cgroups: &Cgroups) -> Self {
         let declared_pids = u64::from(spec.pids_limit.unwrap_or(limits::INSTANCE_PIDS));
         Self {
-            env: spec.env_id,
+            tenant: Tenant::of(spec),
             name: format!("{}/{} {id}", spec.app, spec.env),
             scratch,
             pids_group: cgroups.pids_group().map(|all| all.join(id.to_string())),
@@ -222,12 +223,13 @@ fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
             tracing::debug!(%error, "cannot limit the process ids of all instances; retrying");
         }
     }
-    let usage: Vec<(EnvId, u64)> = holders
+    let usage: Vec<(Tenant, u64)> = holders
         .values()
-        .map(|holder| (holder.env, holder.pids_group.as_deref().map_or(0, current)))
+        .map(|holder| (holder.tenant.clone(), holder.pids_group.as_deref().map_or(0, current)))
         .collect();
     let limits = pids_limits(pool.saturating_sub(current(group)), &usage);
-    for ((holder, (_, used)), limit) in holders.values_mut().zip(usage).zip(limits) {
+    let (apps, all) = (by_app(&usage), usage.iter().map(|(_, used)| used).sum::<u64>());
+    for ((holder, &(_, used)), limit) in holders.values_mut().zip(&usage).zip(limits) {
         let limit = limit.min(holder.declared_pids);
         if let Some(own) = holder.pids_group.as_ref().filter(|_| limit != holder.pids) {
             // A container that is not created yet gets the limit from its specification.
@@ -235,46 +237,62 @@ fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
         }
         holder.pids = limit;
         holder.pids_note = (limit < holder.declared_pids && used >= limit).then(|| {
-            format!("its environment has its share of the host's process ids, with {used} in this instance")
+            let envs = &apps[holder.tenant.app()];
+            if envs[&holder.tenant].0 * (apps.len() * envs.len()) as u64 >= all {
+                format!(
+                    "its environment has its share of the host's process ids, with {used} in this instance"
+                )
+            } else {
+                "other environments leave it no more of the host's process ids".to_owned()
+            }
         });
     }
 }
 
-/// What each environment uses, and the number of its containers.
-fn by_env(usage: &[(EnvId, u64)]) -> BTreeMap<EnvId, (u64, u64)> {
-    let mut envs: BTreeMap<EnvId, (u64, u64)> = BTreeMap::new();
-    for (env, used) in usage {
-        let (held, count) = envs.entry(*env).or_default();
+/// For each app: what each of its environments uses, and the number of its containers.
+fn by_app(usage: &[(Tenant, u64)]) -> BTreeMap<&str, BTreeMap<&Tenant, (u64, u64)>> {
+    let mut apps: BTreeMap<&str, BTreeMap<&Tenant, (u64, u64)>> = BTreeMap::new();
+    for (tenant, used) in usage {
+        let (held, count) = apps.entry(tenant.app()).or_default().entry(tenant).or_default();
         *held += used;
         *count += 1;
     }
-    envs
+    apps
+}
+
+/// What a holder may add of what is free.
+fn more(held: u64, free: u64) -> u64 {
+    share(held, free).saturating_sub(held)
 }
 
 /// The limit of each container's scratch space. `room`: what the disk would have free without any.
 ///
 /// Half of the room is shared, and what is free of it is handed out only once: all may use their limits at the same
-/// time. An eighth of what the disk has left is divided evenly, as a minimum that others cannot take.
-fn scratch_limits(room: u64, usage: &[(EnvId, u64)]) -> Vec<u64> {
-    let envs = by_env(usage);
+/// time. An eighth of what the disk has left is a minimum that others cannot take. Both are divided evenly among apps,
+/// and then among their environments.
+fn scratch_limits(room: u64, usage: &[(Tenant, u64)]) -> Vec<u64> {
+    let apps = by_app(usage);
     let all: u64 = usage.iter().map(|(_, used)| used).sum();
     let (free, minimum) = ((room / 2).saturating_sub(all), room.saturating_sub(all) / 8);
-    let env_count = envs.len() as u64;
-    let limit = |(env, used): &(EnvId, u64)| {
-        let (held, count) = envs[env];
-        let more = share(held, free).saturating_sub(held).min(free / env_count);
-        (used + more / count).max(minimum / env_count / count)
+    let limit = |(tenant, used): &(Tenant, u64)| {
+        let envs = &apps[tenant.app()];
+        let ((held, count), parts) = (envs[tenant], (apps.len() * envs.len()) as u64);
+        (used + more(held, free).min(free / parts) / count).max(minimum / parts / count)
     };
     usage.iter().map(limit).collect()
 }
 
-/// The limit of each container's process ids. What is `free` is offered to every environment, so that a burst of threads
-/// need not wait for a higher limit: the group of all containers bounds the sum.
-fn pids_limits(free: u64, usage: &[(EnvId, u64)]) -> Vec<u64> {
-    let envs = by_env(usage);
-    let limit = |(env, used): &(EnvId, u64)| {
-        let (held, count) = envs[env];
-        (used + share(held, free).saturating_sub(held) / count).max(PIDS_MIN)
+/// The limit of each container's process ids. Up to the default limit, what is `free` is offered to every app, so that a
+/// burst of threads need not wait: the group of all containers bounds the sum. Above that it is handed out only once.
+fn pids_limits(free: u64, usage: &[(Tenant, u64)]) -> Vec<u64> {
+    let apps = by_app(usage);
+    let limit = |(tenant, used): &(Tenant, u64)| {
+        let envs = &apps[tenant.app()];
+        let (held, count) = envs[tenant];
+        let of_app = more(envs.values().map(|(held, _)| held).sum(), free);
+        let offered = more(held, of_app) / envs.len() as u64 / count;
+        let at_once = (used + offered).min(u64::from(limits::INSTANCE_PIDS));
+        (used + offered / apps.len() as u64).max(at_once).max(PIDS_MIN)
     };
     usage.iter().map(limit).collect()
 }
@@ -283,12 +301,13 @@ fn pids_limits(free: u64, usage: &[(EnvId, u64)]) -> Vec<u64> {
 mod tests {
     use super::*;
 
-    fn idle(envs: &[u128]) -> Vec<(EnvId, u64)> {
-        envs.iter().map(|env| (EnvId::from_u128(*env), 0)).collect()
+    /// Containers by their environment. The tens are its app.
+    fn idle(envs: &[u32]) -> Vec<(Tenant, u64)> {
+        envs.iter().map(|env| (Tenant::new("acme", env / 10, env), 0)).collect()
     }
 
     /// Lets all containers but the last use their limits, again and again. Returns the sum, and the last one's limit.
-    fn exhaust(mut usage: Vec<(EnvId, u64)>, limits: impl Fn(&[(EnvId, u64)]) -> Vec<u64>) -> (u64, u64) {
+    fn exhaust(mut usage: Vec<(Tenant, u64)>, limits: impl Fn(&[(Tenant, u64)]) -> Vec<u64>) -> (u64, u64) {
         let greedy = usage.len() - 1;
         for _ in 0..100 {
             let next = limits(&usage);
@@ -302,7 +321,8 @@ mod tests {
     #[test]
     fn greedy_environments_leave_scratch_space_for_others() {
         const ROOM: u64 = 100 << 30;
-        for envs in [vec![1, 0], vec![1, 1, 1, 1, 0], (0..20).rev().collect()] {
+        for envs in [vec![1, 0], vec![1, 1, 1, 1, 0], (0..20).rev().collect(), (10..20).chain([0]).collect()]
+        {
             let (taken, left) = exhaust(idle(&envs), |usage| scratch_limits(ROOM, usage));
             assert!((ROOM * 2 / 5..=ROOM * 5 / 8).contains(&taken), "{envs:?}: {taken}");
             assert!(left >= 256 << 20, "{envs:?}: {left}");
@@ -310,11 +330,14 @@ mod tests {
     }
 
     #[test]
-    fn replicas_share_the_process_ids_of_their_environment() {
-        let limits = |usage: &[(EnvId, u64)]| {
-            pids_limits(9000 - usage.iter().map(|(_, used)| used).sum::<u64>(), usage)
+    fn greedy_environments_leave_process_ids_for_others() {
+        const POOL: u64 = 16_384;
+        let limits = |usage: &[(Tenant, u64)]| {
+            pids_limits(POOL - usage.iter().map(|(_, used)| used).sum::<u64>(), usage)
         };
-        assert_eq!(exhaust(idle(&[1, 0]), limits), (8000, 888));
-        assert_eq!(exhaust(idle(&[1, 1, 1, 1, 0]), limits), (8000, 888));
+        for envs in [&[1, 0][..], &[10, 10, 10, 10, 0], &[10, 11, 12, 13, 0], &[10, 20, 0]] {
+            let (taken, left) = exhaust(idle(envs), limits);
+            assert!(taken >= POOL * 3 / 4 && left >= 256, "{envs:?}: {taken}, {left}");
+        }
     }
 }
