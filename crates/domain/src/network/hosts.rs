@@ -1,8 +1,8 @@
 //! The addresses of nodes and servers, which are closed to instances except for the ports of routes.
 //!
 //! Hosts report their addresses, and the leader records what differs from the log. A role that is silent keeps what it
-//! reported last, until its node or member is removed. Reports are not verified, so they can name only single addresses,
-//! and an address of an edge keeps its ports whoever else reports it. The reasons are in
+//! reported last, until its node is revoked or removed, or its member removed. Reports are not verified, so they can name
+//! only single addresses, and no machine opens a port at the interface of another. The reasons are in
 //! docs/decisions/0087-hosts-are-closed.md.
 
 use crate::{
@@ -110,6 +110,10 @@ fn may_begin(state: &State, observed: &Observed, hosts: &[(NodeId, Host)], now: 
 
 /// Updates the recorded addresses of a node with its leases and its endpoint.
 fn of_node(state: &State, observed: &Observed, id: NodeId, node: &Node, mut host: Host) -> Host {
+    // What it has reported may be the addresses of others.
+    if node.is_revoked {
+        return Host::default();
+    }
     let edge = observed.edge(id);
     // The agent's first report then causes a plan: an earlier version has stored its plan without addresses.
     let reporter = if node.roles.contains(&NodeRole::Agent) { observed.agent(id) } else { edge };
@@ -152,20 +156,20 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
         return Vec::new();
     }
     let has_http = http_routes(state).next().is_some();
-    // For each address: whether an edge has it, and the ports of its listeners.
-    let mut open = BTreeMap::<IpAddr, (bool, BTreeSet<u16>)>::new();
+    // For each address, and each machine that reports it: whether an edge has it, and the ports of its listeners.
+    let mut claims = BTreeMap::<IpAddr, BTreeMap<&BTreeSet<IpAddr>, Open>>::new();
     for host in state.network.hosts.values() {
         for address in host.addresses() {
-            let (is_edge, ports) = open.entry(address).or_default();
+            let (is_edge, ports) = claims.entry(address).or_default().entry(&host.own).or_default();
             *is_edge |= host.is_edge();
             ports.extend(host.ports(address, host.tls, 443));
             // Without an HTTP route, another program may have that port.
             ports.extend(host.ports(address, host.http.filter(|_| has_http), 80));
         }
     }
-    let mut groups = BTreeMap::<(bool, BTreeSet<u16>), BTreeSet<IpAddr>>::new();
-    for (address, ports) in open {
-        groups.entry(ports).or_default().insert(address);
+    let mut groups = BTreeMap::<Open, BTreeSet<IpAddr>>::new();
+    for (address, machines) in claims {
+        groups.entry(agreed(address, &machines)).or_default().insert(address);
     }
     let tcp_port = |key: &RouteMatch| match key {
         RouteMatch::Tcp { listen } => Some(*listen),
@@ -179,6 +183,17 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
         HostGroup { addresses, ports }
     });
     groups.collect()
+}
+
+/// Whether an address leads to an edge, and the ports of its listeners.
+type Open = (bool, BTreeSet<u16>);
+
+/// What all machines open that have the address on an interface; without one, what any machine opens. A machine is known
+/// by the addresses of its interfaces.
+fn agreed(address: IpAddr, machines: &BTreeMap<&BTreeSet<IpAddr>, Open>) -> Open {
+    let owners = machines.iter().filter(|(own, _)| own.contains(&address)).map(|(_, open)| open.clone());
+    let of_all = owners.reduce(|a, b| (a.0 && b.0, &a.1 & &b.1));
+    of_all.unwrap_or_else(|| machines.values().fold(Open::default(), |a, b| (a.0 || b.0, &a.1 | &b.1)))
 }
 
 fn http_routes(state: &State) -> impl Iterator<Item = &RouteMatch> {

@@ -98,8 +98,21 @@ fn hosts_are_closed_except_for_listeners_of_edges() {
     assert_eq!(record(&mut sim, &servers), 0, "a silent server keeps its addresses");
     sim.agent_status(agent).ports = listening(2);
     assert_eq!(record(&mut sim, &BTreeMap::new()), 2);
-    assert_eq!(open(&sim, agent, ip(2)), Some(vec![8443]), "no node closes the edge of another");
+    assert_eq!(open(&sim, agent, ip(2)), Some(vec![8443]), "an agent on the machine of the edge");
     assert_eq!(open(&sim, agent, ip(3)), None, "the server was removed");
+}
+
+#[test]
+fn false_addresses_open_nothing_and_go_with_a_revoked_node() {
+    let (mut sim, agent, servers) = cluster();
+    let hostile = sim.add_edge("hostile");
+    let addresses = [ip(1), ip(9)].into();
+    sim.edge_status(hostile).ports = Arc::new(Listening { addresses, ..Listening::clone(&listening(9)) });
+    record(&mut sim, &servers);
+    assert_eq!([1, 9].map(|last| open(&sim, agent, ip(last))), [Some(vec![]), Some(vec![8443])]);
+    sim.revoke_node(hostile);
+    record(&mut sim, &servers);
+    assert_eq!([1, 9].map(|last| open(&sim, agent, ip(last))), [Some(vec![]), None]);
 }
 
 #[test]
