@@ -74,6 +74,8 @@ pub struct Volume {
     pub replaced_by: Option<VolumeId>,
     /// When it was created.
     pub created: Timestamp,
+    /// The format of events at that time.
+    pub format: u32,
     /// The request that created it.
     pub request: Option<RequestId>,
     /// When it was first fenced or deleted.
@@ -375,6 +377,7 @@ impl State {
             is_declared_off,
             replaced_by: None,
             created: envelope.at,
+            format: self.format,
             request: envelope.request,
             ended: None,
             snapshot,

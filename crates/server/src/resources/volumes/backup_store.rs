@@ -35,7 +35,7 @@ const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT", "AWS_ENDPOINT_URL"];
 /// The variables of an access key.
 const ACCESS_KEY: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// The format of events from which on no server gives the org's password to nodes.
-const FORMAT: u32 = 6;
+pub(super) const FORMAT: u32 = 6;
 /// Former passwords of an org that are kept. A restore tries each.
 const FORMER_PASSWORDS: usize = 8;
 

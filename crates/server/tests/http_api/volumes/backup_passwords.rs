@@ -96,7 +96,8 @@ async fn upgrade_replaces_the_password_that_nodes_were_given() {
     assert_eq!(fixture.access(NODE_ONE, data).await, access);
 
     let new = fixture.restore_on_two().await;
-    assert_has(&fixture.access(NODE_TWO, new).await.source_passwords, &["shared"]);
+    let given = fixture.access(NODE_TWO, new).await.source_passwords;
+    assert_eq!(given, [derived(&password, &data.to_string())], "the volume is from after the upgrade");
 }
 
 #[tokio::test]
