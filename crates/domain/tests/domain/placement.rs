@@ -257,7 +257,7 @@ fn spare_host_is_reserved_until_host_loss() {
     assert!(matches!(sim.submit(scale(env, "web", 5)), Err(Rejection::NoSpareHost { .. })));
     let refused =
         sim.apply(app("blog", "1", 1, 64, &Placement::default())).expect_err("it would take the room");
-    assert!(refused.to_string().starts_with("process web of shop/prod keeps room"), "{refused}");
+    assert!(refused.to_string().starts_with("another environment keeps room"), "{refused}");
     sim.machine(b).up = false;
     sim.run(40);
     assert_eq!(hosts(&sim, env), ["a"; 4]);

@@ -5,7 +5,7 @@ use futures_util::StreamExt;
 use holdfast_api::{
     ActDone, ActRequest, Code, ConfirmedBy, EnrolRequest, Explained, JoinTokenRequest, NodeClient, routes,
 };
-use holdfast_domain::NodeHealth;
+use holdfast_domain::{Command, NodeHealth, registries::RegistryCommand};
 use holdfast_types::{
     DurationMs, Generation, InstanceId, limits,
     plan::{Change, NodeRole, Transition},
@@ -36,9 +36,11 @@ async fn shop_on_one() -> (TestServer, InstanceId) {
     api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
     let secrets = serde_json::from_value(json!({ "secrets": { "API_KEY": "first" } })).expect("a request");
     api.write(routes::SECRETS_SET, SHOP_PROD, &secrets).await.expect("set");
-    let login = json!({ "registry": "registry.test", "username": "ci", "password": "first" });
-    let login = serde_json::from_value(login).expect("a request");
-    api.write(routes::REGISTRY_LOGIN, MAIN_ORG, &login).await.expect("logged in");
+    // Not through the API, which would try the login.
+    let (org, registry) = (api.core.state().org_names[&name("main")], "registry.test");
+    let sealed = api.core.encrypt_password(org, registry, "first").await.expect("encrypted");
+    let login = RegistryCommand::LogIn { org, registry: registry.into(), username: "ci".into(), sealed };
+    api.submit(Command::Registry(login)).await;
     let instance = api.place(ONE).await;
     api.renew(NODE_ONE, NodeRole::Agent, Generation::ZERO).await;
     (api, instance)

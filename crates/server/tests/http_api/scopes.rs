@@ -66,7 +66,7 @@ impl Tenant {
             .json(&body)
             .fetch_json()
             .await;
-        post(api, &format!("{env}/secrets"), json!({ "secrets": { "marker": "marker" } })).await;
+        post(api, &format!("{env}/secrets"), json!({ "secrets": { "MARKER": "marker" } })).await;
         let instance = api.place(ONE).await;
         let on = ["env:main/shop/prod"];
         let token = json!({ "name": "marker", "role": "developer", "on": on, "expires_in": "1h" });
@@ -84,6 +84,7 @@ impl Tenant {
         let user = api.core.state().person_names[&name("ann")];
         let markers = vec![
             "marker".to_owned(),
+            "MARKER".to_owned(),
             api.env().to_string(),
             text(&applied["result"]["release"]),
             user.to_string(),
