@@ -74,6 +74,7 @@ fn render(overview: &Overview) -> Markup {
                 }
                 @match &overview.cluster {
                     Ok(status) => (cluster(status)),
+                    Err(problem) if problem.code == Code::Forbidden => {},
                     Err(problem) => (unavailable("Cluster", &problem.detail)),
                 }
             }
@@ -81,6 +82,7 @@ fn render(overview: &Overview) -> Markup {
                 h2 #machines-heading { "Nodes" }
                 @match &overview.nodes {
                     Ok(page) => (nodes(&page.rows)),
+                    Err(problem) if problem.code == Code::Forbidden => p { "Shown to those with a role on the cluster." },
                     Err(problem) => (unavailable("Nodes", &problem.detail)),
                 }
             }

@@ -11,6 +11,9 @@ use clap::Args;
 use holdfast_api::{EventRow, EventsQuery, routes};
 use holdfast_types::{EventId, limits};
 
+/// Events of the log in which the last ones of a scope are looked for.
+const LOOK_BACK: u64 = 100_000;
+
 #[derive(Debug, Args)]
 pub struct EventsArgs {
     /// Only list events after this one
@@ -28,11 +31,7 @@ pub struct EventsArgs {
 pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
     let mut after = match args.after {
         Some(after) => after,
-        None => {
-            let query = EventsQuery { limit: Some(1), ..EventsQuery::default() };
-            let head = context.read_with(routes::EVENTS, &[], &query).await?.head;
-            EventId::new(head.get().saturating_sub(args.limit as u64))
-        }
+        None => before_last(context, args.limit).await?,
     };
     if args.follow {
         let open = async |after: &EventId| context.client.event_stream(*after).await;
@@ -56,6 +55,32 @@ pub async fn run(context: &Context, args: EventsArgs) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// The cursor before the last `count` events that are shown. Those of other scopes lie between them, so it looks further and
+/// further back.
+async fn before_last(context: &Context, count: usize) -> Result<EventId, Failure> {
+    let query = EventsQuery { limit: Some(1), ..EventsQuery::default() };
+    let head = context.read_with(routes::EVENTS, &[], &query).await?.head.get();
+    let (mut start, mut left) = (head, count);
+    while left > 0 && start > 0 && head - start < LOOK_BACK.max(count as u64) {
+        let end = start;
+        start = end.saturating_sub((4 * (head - end)).max(count as u64));
+        let (mut after, mut shown) = (EventId::new(start), Vec::new());
+        while after.get() < end {
+            let query = EventsQuery { after, limit: Some(count.min(limits::PAGE_ROWS)), wait: false };
+            let events = context.read_with(routes::EVENTS, &[], &query).await?.events;
+            let Some(last) = events.last().filter(|last| last.id > after) else { break };
+            after = last.id;
+            let own = events.iter().filter(|event| is_in(&context.typed, event));
+            shown.extend(own.map(|event| event.id.get()).filter(|id| *id <= end));
+        }
+        if let Some(first) = shown.iter().nth_back(left - 1) {
+            return Ok(EventId::new(first - 1));
+        }
+        left -= shown.len();
+    }
+    Ok(EventId::new(start))
 }
 
 /// Whether an event is of the typed `--app` and `--env`.

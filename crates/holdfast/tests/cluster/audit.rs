@@ -52,7 +52,7 @@ fn attempts(cluster: &mut Cluster) -> Vec<(String, &'static str)> {
     let (executed, refused, denied, failed, abandoned) = (id(), id(), id(), id(), id());
     assert_eq!(send(cluster, 1, "/v1/tokens", &executed, &ledger::token()).status, 200);
     let scale = json!({ "process": "web", "replicas": 1, "password": "hunter2" });
-    let path = "/v1/orgs/default/apps/none/envs/prod/scale";
+    let path = "/v1/orgs/main/apps/none/envs/prod/scale";
     let answer = send(cluster, 1, path, &refused, &scale);
     assert!((400..500).contains(&answer.status), "{answer:?}");
     let headers = [("idempotency-key", denied.as_str()), ("authorization", "Bearer hf_guessed")];

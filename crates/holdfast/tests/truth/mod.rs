@@ -608,14 +608,16 @@ fn events_are_filtered_only_by_a_typed_app() {
         json!({ "id": id, "at": 0, "kind": "instance.ready", "version": 1, "actor": "system", "epoch": 1,
             "subject": { "type": "instance", "id": subject, "sequence": id }, "app": app, "data": {} })
     };
-    let events = [event(1, "ins_a", Some("shop")), event(2, "ins_b", Some("blog")), event(3, "ins_a", None)];
+    let of = |id| if id <= 3 { event(id, "ins_a", Some("shop")) } else { event(id, "ins_b", Some("blog")) };
+    let events: Vec<_> = (1..=20).map(of).collect();
     let fake = FakeServer::start(move |request| {
-        let events = if request.line.contains("after=0") { &events[..] } else { &[] };
-        Reaction::Ok(json!({ "events": events, "head": 3 }))
+        let after = (0..=20).rev().find(|after| request.line.contains(&format!("after={after}")));
+        Reaction::Ok(json!({ "events": events[after.unwrap_or(0)..], "head": 20 }))
     });
-    assert_eq!(fake.cli(&["events"]).success().stdout.lines().count(), 3);
-    let of_shop = fake.cli(&["events", "--app", "shop"]).success().stdout;
-    assert!(of_shop.lines().count() == 2 && !of_shop.contains("ins_b"), "{of_shop}");
+    assert_eq!(fake.cli(&["events"]).success().stdout.lines().count(), 20);
+    let of_shop = fake.cli(&["events", "--app", "shop", "--limit", "2"]).success().stdout;
+    let ids: Vec<_> = of_shop.lines().filter_map(|line| line.split_whitespace().next()).collect();
+    assert_eq!(ids, ["2", "3"], "the last two of the app, however old: {of_shop}");
 }
 
 #[test]

@@ -119,7 +119,10 @@ impl Caller {
         let own = || state.roles_of(self.actor()).filter_map(|(scope, _)| scope.org());
         Err(match named.org().filter(|org| has_anywhere() && !own().any(|own| own == *org)) {
             Some(org) => {
-                missing(format_args!("org {org}")).with_hint("holdfast orgs lists yours; name one with --org")
+                let own = own().next().map_or("NAME", Name::as_str);
+                missing(format_args!("org {org}")).with_hint(format!(
+                    "add --org {own}, or set HOLDFAST_ORG={own}; holdfast orgs lists yours"
+                ))
             }
             None => self.refusal(state, permission, scope),
         })
