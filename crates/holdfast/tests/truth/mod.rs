@@ -391,7 +391,8 @@ fn non_interactive_apply_without_yes_sends_nothing() {
     let fake = deploying("succeeded");
     apply(&fake, &[]).fails(5, &["--yes", "  + app = shop"]);
     assert!(fake.writes().is_empty());
-    apply(&fake, &["--plan"]).success().stdout_has(&["  + app = shop"]);
+    let (_dir, path) = manifest();
+    fake.cli(&["apply", "-f", &path, "--plan"]).success().stdout_has(&["  + app = shop"]);
     assert!(fake.writes().is_empty());
 }
 
