@@ -455,7 +455,13 @@ async fn backups_outlive_their_volume_and_its_environment() {
     assert_eq!((rows[0].state, &rows[0].backups), (VolumeState::Deleted, &vec![backup.clone()]));
 
     fixture.api.apply(IMAGE).await;
-    fixture.act(&(DATA.replace("data", &fixture.data.to_string()) + "/restore"), json!({})).await;
+    let (api, restore) = (&fixture.api, DATA.replace("data", &fixture.data.to_string()) + "/restore");
+    let on = vec!["org:main".parse().expect("a scope")];
+    let of_org = holdfast_api::TokenRequest { on, ..token_request(holdfast_api::TokenRole::Owner) };
+    let secret = api.write(routes::TOKEN_CREATE, &[], &of_org).await.expect("made").result.secret;
+    let explain = api.bare("POST", &format!("{restore}?explain")).bearer_auth(secret.expect("a secret"));
+    assert_eq!(problem(explain.request_id(api.id()).json(&json!({}))).await.0, 403, "it needs the cluster");
+    fixture.act(&restore, json!({})).await;
     assert_eq!(fixture.row("data").await.source, Some(backup));
 }
 

@@ -48,6 +48,8 @@ async fn developer_uses_only_operator_deployed_internal_registries() {
     let other = DeployRequest { image: "10.0.0.1:5001/shop:2".into() };
     let refused = developer.write(routes::DEPLOY, SHOP_PROD, api.id(), &other).await;
     assert_eq!(code(refused), Code::Forbidden, "another port");
+    let foreign = api.client(FOREIGN).plan(&name("other"), &shop("10.0.0.1:5000/shop:1")).await;
+    assert!(refusal(foreign).detail.contains("10.0.0.1"), "the owner of another org");
 }
 
 #[tokio::test]

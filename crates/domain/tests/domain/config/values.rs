@@ -507,3 +507,16 @@ fn preconditions_are_checked_when_write_is_decided() {
     assert!(refusal(fixture.write(prod, &edit(Expect::Something))).to_string().ends_with("it has no value"));
     fixture.write(prod, &edit(Expect::Nothing)).expect("there is none");
 }
+
+#[test]
+fn namespaces_under_one_name_leave_room_for_others() {
+    let (mut fixture, _) = Fixture::with_namespaces(["shop", "blog"]);
+    for nth in 0..20 {
+        fixture.namespace(&format!("shop/n{nth}"), Settings::default());
+    }
+    let org = fixture.sim.org;
+    fixture.sim.state.config.usage.get_mut(&org).expect("it has some").namespaces = 9_998;
+    let refused = fixture.namespace_from("shop/test", Inherits::Front, Settings::default());
+    assert!(refused.expect_err("over its share").to_string().contains("namespaces under shop"));
+    fixture.namespace("blog/test", Settings::default());
+}
