@@ -49,7 +49,7 @@ async fn developer_uses_only_operator_deployed_internal_registries() {
     let refused = developer.write(routes::DEPLOY, SHOP_PROD, api.id(), &other).await;
     assert_eq!(code(refused), Code::Forbidden, "another port");
     let foreign = api.client(FOREIGN).plan(&name("other"), &shop("10.0.0.1:5000/shop:1")).await;
-    assert!(refusal(foreign).detail.contains("10.0.0.1"), "the owner of another org");
+    assert!(refusal(foreign).detail.contains("not on the internet"), "the owner of another org");
 }
 
 #[tokio::test]
