@@ -7,7 +7,7 @@ use axum::{
     body::Body,
     http::{Request, header},
 };
-use holdfast_server::{Core, Images, Options, Secret};
+use holdfast_server::{Core, ImageQuery, Images, Options, Secret};
 use holdfast_domain::{Actor, Envelope, Event, Role, codec};
 use http_body_util::BodyExt as _;
 use libfuzzer_sys::fuzz_target;
@@ -76,7 +76,7 @@ async fn written(log: &MemoryLog) {
 
 /// A registry that knows every image.
 fn images() -> Images {
-    Arc::new(|reference: String| {
+    Arc::new(|ImageQuery { reference, .. }| {
         let digest = Digest::from_sha256(sha2::Sha256::digest(reference.as_bytes()).into());
         Box::pin(async move { Ok(PinnedImage { reference, digest }) })
     })
@@ -137,7 +137,7 @@ impl World {
             let opened = Core::open(log, Arc::clone(&clock) as Arc<dyn Clock>, random);
             let (core, driver) = opened.expect("a sound log");
             tokio::spawn(driver.run(stop.clone()));
-            holdfast_server::router(core, Options { images: images(), ..Options::default() })
+            holdfast_server::router(core, Options { images: Some(images()), ..Options::default() })
         });
         Self { runtime, router, clock, random: SimRandom::new(2), stop, routes: routes(), asked: 0 }
     }
