@@ -275,7 +275,7 @@ pub(crate) async fn logout(
     }
 }
 
-/// `POST /org`: the pages of this session show another org of the user.
+/// `POST /org`: selects the org that the console shows to this browser.
 pub(crate) async fn select_org(
     State(console): State<Console>,
     headers: HeaderMap,

@@ -208,7 +208,7 @@ impl<K: Eq + Hash> Drop for Permit<K> {
             }
         }
         drop(usage);
-        let _nobody_waits = self.pool.released.send(());
+        self.pool.released.send_replace(());
     }
 }
 

@@ -269,7 +269,8 @@ impl ConnectionPermit {
         let (mut notified, mut is_registered) = (pin!(self.usage.eviction.notified()), false);
         poll_fn(|context| {
             if !std::mem::replace(&mut is_registered, true) {
-                let _same_as_the_flag = notified.as_mut().poll(context);
+                // Only registers the waker. The flag has the result.
+                let _ = notified.as_mut().poll(context);
             }
             if self.usage.is_evicted() { Poll::Ready(()) } else { Poll::Pending }
         })
