@@ -1,5 +1,6 @@
 //! `holdfast join`, and the checks of external access: `holdfast dns` and `holdfast doctor`.
 
+use crate::support::CliExt as _;
 use crate::{apps::large_tempdir, hosts::multi_host_cluster::MultiHostCluster};
 use holdfast_testkit::{Cli, Hosts, Manifest, Outcome, Process, Traffic, net::Direction};
 use std::{fs, path::Path, process::Command};
@@ -95,6 +96,7 @@ fn printed_join_command_works_and_reports_bad_input() -> Outcome {
     })?;
 
     wait_doctor(&hosts, &["ok         overlay   2 links between hosts, all up"])?;
+    hosts.cli(&["doctor"])?.stdout_has(&["7070: Holdfast serves the API here"]);
     hosts.cut(1, Traffic::Overlay, Direction::Both);
     wait_doctor(&hosts, &["attention  overlay   h0 to h1: "]).map(drop)
 }

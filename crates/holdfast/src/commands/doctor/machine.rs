@@ -152,7 +152,10 @@ fn probe(port: u16) -> Port {
         stream.take(limits::METRICS_REQUEST_BYTES as u64).read_to_end(&mut answer)?;
         Ok(String::from_utf8_lossy(&answer).into_owned())
     };
-    if metrics().is_ok_and(|answer| answer.contains("# HELP holdfast_")) { Port::Ours } else { Port::Foreign }
+    // A server that speaks only TLS answers with a hint that names this option.
+    let is_ours =
+        |answer: String| answer.contains("# HELP holdfast_") || answer.contains("--server https://");
+    if metrics().is_ok_and(is_ours) { Port::Ours } else { Port::Foreign }
 }
 
 #[cfg(test)]
