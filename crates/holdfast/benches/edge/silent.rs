@@ -74,7 +74,12 @@ async fn flood(port: u16, opened: &AtomicUsize, is_over: &AtomicBool) {
     while !is_over.load(Relaxed) {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.bind(SocketAddr::from(([127, 0, 0, 2], 0))).expect("a loopback address");
-        held.extend(socket.connect(SocketAddr::from(([127, 0, 0, 1], port))).await.ok());
+        let stream = match socket.connect(SocketAddr::from(([127, 0, 0, 1], port))).await {
+            // The edge has accepted it, and closed it at once.
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => None,
+            other => Some(other.expect("the flood reaches the edge")),
+        };
+        held.extend(stream);
         if held.len() > HELD {
             held.pop_front();
         }
