@@ -319,6 +319,23 @@ mod tests {
     }
 
     #[test]
+    fn only_a_host_that_never_made_scratch_space_runs_without_it() {
+        let (dir, id) = (tempfile::tempdir().expect("a directory"), InstanceId::from_u128(1));
+        let paths = crate::config::AgentPaths::new(dir.path()).instance(id);
+        // An image that is in the way makes the attempt fail.
+        fs::create_dir_all(paths.disk.join("image")).expect("made");
+        let cgroups = Cgroups::detect("unused".into()).expect("control groups");
+        let shares = Shares { pids_group: None, ..Shares::new(dir.path().to_owned(), &cgroups) };
+        let admit = |has_had_scratch| {
+            shares.has_had_scratch.store(has_had_scratch, Relaxed);
+            shares.admit(id, &crate::fixtures::spec(1), &paths, &cgroups)
+        };
+        admit(true).expect_err("it gets no unlimited space");
+        admit(false).expect("it runs");
+        assert!(shares.notes(&paths)[0].contains("has no limit"));
+    }
+
+    #[test]
     fn greedy_environments_leave_scratch_space_for_others() {
         const ROOM: u64 = 100 << 30;
         for envs in [vec![1, 0], vec![1, 1, 1, 1, 0], (0..20).rev().collect(), (10..20).chain([0]).collect()]

@@ -4,16 +4,17 @@ use crate::{
     certificates::certificate,
     codec::decode_golden,
     http_routes::app,
-    sim_cluster::{SimCluster, kinds, name},
+    sim_cluster::{SimCluster, kinds, name, new_token},
 };
 use holdfast_domain::{
-    Actor, Command, DeployCommand, DeployFailure, Envelope, Event, Ports, Rejection, Role,
+    AccessCommand, Actor, Command, DeployCommand, DeployFailure, Envelope, Event, Ports, Rejection, Role,
+    TokenCommand,
     certificates::{CertificateCommand, CertificateEvent},
     routes::owners::{Grant, GrantCommand, GrantEvent},
     state::Holder,
 };
 use holdfast_types::{
-    EnvId, HostPattern, RouteId,
+    EnvId, HostPattern, RoleScope, RouteId,
     manifest::{EnvLabel, ProxyProtocol, RouteMode},
 };
 use std::sync::Arc;
@@ -184,6 +185,16 @@ fn token(sim: &mut SimCluster, hash: u8, role: Role) -> Actor {
     Actor::Token(sim.create_token(hash, role, None))
 }
 
+/// A token with the role developer on one app.
+fn developer_of(sim: &mut SimCluster, hash: u8, app: &str) -> Actor {
+    let scope = RoleScope::App(sim.state.orgs[&sim.org].name.clone(), name(app));
+    let create = TokenCommand::Create { org: sim.org, role: Role::Developer, token: new_token(hash) };
+    let (create, roles) = (Box::new(Command::Token(create)), [(scope, Role::Developer)].into());
+    let events = sim.ok(Command::Access(AccessCommand::Scoped { create, roles }));
+    let Event::RolesSet { holder, .. } = events[1] else { panic!("{events:?}") };
+    holder
+}
+
 #[test]
 fn certificate_is_replaced_by_uploader_or_operator() {
     let mut sim = sim();
@@ -231,21 +242,22 @@ fn acme_certificate_is_replaced_by_who_routed_it() {
 fn certificates_need_a_deployer_of_the_owner() {
     let mut sim = sim();
     route(&mut sim, "bank", "a.bank.test").expect("free");
-    let (stranger, developer) = (token(&mut sim, 10, Role::Viewer), token(&mut sim, 11, Role::Developer));
+    let (stranger, developer) = (developer_of(&mut sim, 10, "blog"), developer_of(&mut sim, 11, "bank"));
     for name in ["a.bank.test", "*.bank.test", "unrouted.test"] {
         assert_eq!(upload(&mut sim, stranger, &[name]), FORBIDDEN, "{name}");
     }
     let renew = Command::Certificate(CertificateCommand::Renew { org: sim.org, host: host("a.bank.test") });
     assert_eq!(outcome(sim.submit_by(stranger, renew.clone())), FORBIDDEN);
     sim.submit_by(developer, renew).expect("may deploy it");
+    assert_eq!(upload(&mut sim, developer, &["unrouted.test"]), FORBIDDEN);
+    upload(&mut sim, developer, &["a.bank.test"]).expect("its own name");
 }
 
 #[test]
 fn upload_for_one_environment_ends_with_its_name() {
     let mut sim = sim();
     route(&mut sim, "early", "bank.test").expect("free");
-    // Any actor who may not deploy the whole org.
-    let (actor, org) = (token(&mut sim, 10, Role::Viewer), sim.org);
+    let (actor, org) = (developer_of(&mut sim, 10, "early"), sim.org);
     let uploaded =
         CertificateEvent::Uploaded { org, certificate: certificate(1, &["bank.test"], sim.now, 90) };
     let (route, _) = sim.state.routes.iter().next().expect("a route");

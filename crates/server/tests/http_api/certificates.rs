@@ -13,7 +13,7 @@ use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 const SHOP: &str = "shop.example";
 
 /// A certificate that is valid until the beginning of a year; the server's clock is in November 2025.
-fn certificate(host: &str, until: i32) -> CertificateRequest {
+pub fn certificate(host: &str, until: i32) -> CertificateRequest {
     let mut params = CertificateParams::new([host.to_owned()]).expect("a name");
     (params.not_before, params.not_after) = (date_time_ymd(2024, 1, 1), date_time_ymd(until, 1, 1));
     let key = KeyPair::generate().expect("a key");

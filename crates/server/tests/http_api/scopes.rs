@@ -1,13 +1,17 @@
 //! Roles on scopes: what a token of one environment, app or org can reach of another.
 
-use crate::http_api::test_server::*;
+use crate::http_api::{certificates::certificate, test_server::*};
 use holdfast_api::{
     Client, Code, GrantRequest, OrgRequest, PersonChange, PersonRequest, TokenRequest, TokenRole,
     WriteRequest,
-    operation::{Answer, Declared},
+    operation::{Answer, Declared, Reach},
     routes,
 };
-use holdfast_types::RoleScope;
+use holdfast_types::{
+    ByteSize, Generation, RoleScope,
+    plan::{Lease, NodeRole},
+    volume::NodeVolumes,
+};
 use serde_json::{Value, json};
 
 fn scopes(texts: &[&str]) -> Vec<RoleScope> {
@@ -40,7 +44,7 @@ fn manifest(app: &str, env: &str, marker: &str) -> Value {
     json!({ "env": env, "manifest": manifest })
 }
 
-/// The first tenant: `shop/prod`, with a namespace, a token and a user.
+/// The first tenant: `shop/prod`, with a namespace, a volume, a certificate, a token and a user.
 struct Tenant {
     /// The values of path parameters that name its resources, in the order in which they are replaced.
     params: Vec<(&'static str, String)>,
@@ -59,6 +63,8 @@ impl Tenant {
             post(api, &format!("{org}/config/prod/changes"), json!({ "title": "marker", "edits": edits }))
                 .await;
         body["manifest"]["config"] = json!({ "namespaces": ["prod"] });
+        let site = json!({ "mode": "http", "host": "site.test", "process": "web", "port": "http" });
+        body["manifest"]["routes"].as_array_mut().expect("routes").push(site);
         let applied: Value = api
             .bare("POST", &format!("{org}/apply"))
             .bearer_auth(OWNER)
@@ -67,6 +73,13 @@ impl Tenant {
             .fetch_json()
             .await;
         post(api, &format!("{env}/secrets"), json!({ "secrets": { "MARKER": "marker" } })).await;
+        post(api, &format!("{org}/certificates"), json!(certificate("marker.test", 2027))).await;
+        let volumes =
+            Some(NodeVolumes { room: ByteSize::from_mib(1000), unsupported: None, usage: [].into() });
+        let lease = Lease { volumes, ..lease(NodeRole::Agent, Generation::ZERO) };
+        api.node(NODE_ONE).renew(&lease).await.expect("renewed");
+        let volume = json!({ "name": "marker", "size": "100Mi", "node": "one" });
+        let volume = post(api, &format!("{env}/volumes"), volume).await;
         let instance = api.place(ONE).await;
         let on = ["env:main/shop/prod"];
         let token = json!({ "name": "marker", "role": "developer", "on": on, "expires_in": "1h" });
@@ -77,6 +90,7 @@ impl Tenant {
             ("instances/{id}", format!("instances/{instance}")),
             ("requests/{id}", format!("requests/{id}")),
             ("{id}", text(&token["token"])),
+            ("{volume}", text(&volume["volume"])),
             ("{change}", text(&change["change"])),
             ("{deploy}", text(&applied["result"]["deploy"])),
             ("members/{name}", "members/ann".to_owned()),
@@ -100,6 +114,7 @@ impl Tenant {
             ("{env}", "prod"),
             ("{namespace}", "prod"),
             ("{key}", "url"),
+            ("{host}", "site.test"),
         ];
         let params = self.params.iter().map(|(name, value)| (*name, value.as_str())).chain(named);
         let path = params.fold(operation.path.to_owned(), |path, (name, value)| path.replace(name, value));
@@ -109,14 +124,36 @@ impl Tenant {
     }
 }
 
-/// Calls every operation. Returns the paths whose answers contain one of the texts.
+/// A valid request against the tenant, for a write whose handler checks the scope after it has read the body.
+fn intrusion(operation: &Declared) -> Value {
+    let on = ["env:main/shop/prod"];
+    match operation.path.rsplit('/').next().unwrap_or_default() {
+        "apply" => manifest("shop", "prod", "intruder"),
+        "certificates" => json!(certificate("site.test", 2027)),
+        "tokens" => json!({ "name": "intruder", "role": "viewer", "on": on, "expires_in": "1h" }),
+        "members" => json!({ "name": "intruder", "role": "viewer", "on": on }),
+        "roles" => json!({ "role": "viewer", "on": on }),
+        "{name}" => json!({ "role": "viewer" }),
+        "identity" => json!({ "issuer": "https://login.test", "subject": "intruder" }),
+        "config" => json!({ "path": "blog", "inherits": "prod" }),
+        "rollout" => json!({ "stages": "" }),
+        "comment" => json!({ "text": "intruder" }),
+        "approve" => json!({ "revision": 1, "hash": "00".repeat(32) }),
+        "reject" => json!({ "revision": 1, "reason": "intruder" }),
+        _ => json!({}),
+    }
+}
+
+/// Calls every read or every write. Returns those that show the tenant, or that are not refused for their scope.
 async fn leaks(api: &TestServer, tenant: &Tenant, secret: &str, is_read: bool) -> Vec<String> {
     let mut found = Vec::new();
     for operation in routes::ALL.iter().filter(|each| (each.method == "GET") == is_read) {
         let url = tenant.url(operation);
         let mut request = api.bare(operation.method, &url).bearer_auth(secret).request_id(api.id());
-        if operation.path == routes::APPLY.path() {
-            request = request.json(&manifest("shop", "prod", "intruder"));
+        let is_own = ["/v1/whoami", "/v1/logout", "/v1/requests"].iter().any(|path| url.starts_with(path));
+        let is_intrusion = !is_read && operation.reach == Reach::Filtered && !is_own;
+        if is_intrusion && operation.body.is_some() {
+            request = request.json(&intrusion(operation));
         }
         let response = request.fetch().await;
         let status = response.status();
@@ -126,7 +163,10 @@ async fn leaks(api: &TestServer, tenant: &Tenant, secret: &str, is_read: bool) -
         let names_it = is_list && text.contains("prod");
         let is_own_path =
             ["{env}", "{namespace}", "{change}"].iter().any(|name| operation.path.contains(name));
+        // This server has no ACME, so a renewal is a conflict for all.
+        let is_refused = matches!(status.as_u16(), 403 | 404) || status == 409 && url.ends_with("/renew");
         if names_it
+            || is_intrusion && !is_refused
             || is_own_path && status.is_success()
             || tenant.markers.iter().any(|marker| text.contains(marker))
         {
@@ -159,6 +199,7 @@ async fn no_operation_reaches_another_tenant() {
     }
     let after = api.core.state();
     assert!(before.envs == after.envs && before.config == after.config && before.secrets == after.secrets);
+    assert!(before.volumes == after.volumes && before.certificates == after.certificates);
     assert!(before.tokens == after.tokens && before.people == after.people && before.nodes == after.nodes);
 }
 
