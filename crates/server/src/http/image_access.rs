@@ -38,7 +38,7 @@ pub(crate) async fn check_volume(http: &Http, caller: &Caller, env: EnvId, volum
     }
 }
 
-/// The same for the volumes of a manifest whose own image the caller may pull.
+/// The same for those volumes of a manifest that were last deployed from another repository than its own.
 pub(crate) async fn check_manifest(
     http: &Http,
     caller: &Caller,

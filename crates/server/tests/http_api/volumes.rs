@@ -541,6 +541,15 @@ async fn volume_gives_nothing_of_a_closed_image() {
     refused(&format!("{env}/deploy"), json!({ "image": "registry.test/own:2" })).await;
     refused(&format!("{env}/rollback"), json!({ "release": "2" })).await;
 
+    // Also while the source of the earlier release cannot be asked.
+    for image in [IMAGE, CLOSED] {
+        api.write(routes::APPLY, MAIN_ORG, &shop_with(image, mounted.clone())).await.expect("an owner may");
+    }
+    api.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
+    let (_, refusal) = problem(post(&format!("{env}/rollback"), json!({ "release": "5" }))).await;
+    assert!(refusal.detail.contains("able to pull it"), "{refusal:?}");
+    api.registry.off.store(false, std::sync::atomic::Ordering::SeqCst);
+
     api.write(routes::APPLY, MAIN_ORG, &shop_with(IMAGE, mounted)).await.expect("an owner may");
     assert!(post(apply, own).fetch().await.status().is_success());
     // A developer's own image needs no registry.

@@ -112,16 +112,12 @@ pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef)
     let release = write.body.release.map(|text| release(&write.state, &env, &text)).transpose()?;
     let command =
         Command::Deploy(DeployCommand::Rollback { env: env.id, release, ports: ports::now(&write.http) });
-    // A release that is open to the caller must not get volumes that a closed image has had since.
+    // An earlier release must not get volumes that a closed image has had since.
     let (now, actor) = (write.http.core.now(), write.caller.actor());
     let context = Context { now, actor, judged: None, request: None, cause: None, random: 0 };
     let to = holdfast_domain::decide(&write.state, &command, &context).ok().and_then(|it| it.done.release);
-    let (http, caller, to) = (&write.http, &write.caller, to.and_then(|id| write.state.releases.get(&id)));
-    if let Some(to) = to
-        && let Err(closed) = image_access::check_manifest(http, caller, env.id, &to.manifest).await
-        && image_access::check_release(http, caller, env.org, to).await.is_ok()
-    {
-        return Err(closed);
+    if let Some(to) = to.and_then(|id| write.state.releases.get(&id)) {
+        image_access::check_manifest(&write.http, &write.caller, env.id, &to.manifest).await?;
     }
     Ok(command)
 }
