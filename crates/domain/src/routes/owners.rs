@@ -259,6 +259,18 @@ impl State {
         }
     }
 
+    /// The grantee of a wildcard owns it. Once its routes are gone, it keeps nothing of it by grants of its own.
+    fn take_from_grantee(&mut self, envelope: &Envelope, host: &HostPattern, to: &EnvLabel) {
+        let holder = self.host_names.owners.get(host).copied();
+        let Some(grantee) = holder.filter(|env| self.env_label(*env) == to.to_string()) else { return };
+        let routed: BTreeSet<_> = self.routes_of(grantee).filter_map(|(_, it)| it.matches.host()).collect();
+        if !routed.contains(host) {
+            self.end_grants(envelope, grantee, |it| {
+                host.covers(it.host.as_str()) && !routed.contains(&it.host)
+            });
+        }
+    }
+
     pub(crate) fn apply_grant(&mut self, envelope: &Envelope, event: &GrantEvent) {
         let owner = match event {
             GrantEvent::Given(grant) => {
@@ -272,6 +284,7 @@ impl State {
             GrantEvent::Withdrawn { owner, host, app, env } => {
                 let to = EnvLabel { app: app.clone(), env: env.clone() };
                 self.end_grants(envelope, *owner, |grant| grant.is_for(host, &to));
+                self.take_from_grantee(envelope, host, &to);
                 *owner
             }
         };

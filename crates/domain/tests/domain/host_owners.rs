@@ -103,6 +103,20 @@ fn grantee_stays_below_its_path_and_grants_nothing() {
 }
 
 #[test]
+fn grantee_of_a_wildcard_keeps_nothing_after_the_withdrawal() {
+    let mut sim = sim();
+    route(&mut sim, "bank", "a.bank.test").expect("free");
+    grant(&mut sim, "bank", "*.bank.test", "blog").expect("over its own");
+    route(&mut sim, "blog", "*.bank.test").expect("granted");
+    for name in ["*.bank.test", "b.bank.test"] {
+        grant(&mut sim, "blog", name, "third").expect("it owns the wildcard");
+    }
+    withdraw(&mut sim, "bank", "*.bank.test", "blog");
+    route(&mut sim, "bank", "b.bank.test").expect("free again");
+    sim.assert_replays();
+}
+
+#[test]
 fn withdrawn_route_returns_by_no_restart_or_rollback() {
     let mut sim = sim();
     route(&mut sim, "bank", "bank.test").expect("free");
