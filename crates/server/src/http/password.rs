@@ -8,6 +8,8 @@ use argon2::{
     password_hash::{PasswordHasher, SaltString},
 };
 use holdfast_api::{Code, Password};
+use holdfast_domain::Actor;
+use holdfast_rt::{Permit, SharedPool};
 use holdfast_types::limits;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -30,6 +32,8 @@ pub(crate) struct Hashers {
     all: Arc<Semaphore>,
     unknown_devices: Arc<Semaphore>,
     queues: [Arc<Semaphore>; 2],
+    /// Half of the queue of known users, for those who set passwords. The rest stays for logins.
+    changes: SharedPool<Actor>,
 }
 
 /// The two queues.
@@ -44,6 +48,7 @@ pub(crate) struct QueueSlot {
     all: Arc<Semaphore>,
     unknown_devices: Option<Arc<Semaphore>>,
     permit: OwnedSemaphorePermit,
+    share: Option<Permit<Actor>>,
 }
 
 impl Default for Hashers {
@@ -53,6 +58,7 @@ impl Default for Hashers {
             all: of(PASSWORD_HASHERS),
             unknown_devices: of(PASSWORD_HASHERS - 1),
             queues: [of(PASSWORD_HASH_QUEUE_MAX), of(PASSWORD_HASH_QUEUE_MAX)],
+            changes: SharedPool::new("password changes", PASSWORD_HASH_QUEUE_MAX / 2),
         }
     }
 }
@@ -66,20 +72,27 @@ impl Hashers {
         };
         let permit = self.queues[lane as usize].clone().try_acquire_owned().map_err(full)?;
         let unknown_devices = (lane == Lane::Unknown).then(|| self.unknown_devices.clone());
-        Ok(QueueSlot { all: self.all.clone(), unknown_devices, permit })
+        Ok(QueueSlot { all: self.all.clone(), unknown_devices, permit, share: None })
+    }
+
+    /// The same for a user or token that sets a password. Also fails if that has its share.
+    pub(crate) fn reserve_for(&self, holder: Actor) -> Result<QueueSlot> {
+        let share =
+            self.changes.try_take(holder).map_err(|over| refused(Code::Unavailable, over.to_string()))?;
+        Ok(QueueSlot { share: Some(share), ..self.reserve(Lane::Known)? })
     }
 }
 
 impl QueueSlot {
     /// Waits for a hasher and runs `work` on a blocking thread.
     async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-        let Self { all, unknown_devices, permit } = self;
+        let Self { all, unknown_devices, permit, share } = self;
         let mut permits = Vec::with_capacity(2);
         for hashers in unknown_devices.into_iter().chain([all]) {
             permits.push(hashers.acquire_owned().await.expect("the semaphore is never closed"));
         }
         let task = tokio::task::spawn_blocking(move || {
-            let _until_done = (permit, permits);
+            let _until_done = (permit, share, permits);
             work()
         });
         task.await.map_err(|error| refused(Code::Internal, format!("a password was not hashed: {error}")))
@@ -137,16 +150,21 @@ pub(crate) fn acceptable(password: &Password, name: &str) -> Result<()> {
 }
 
 /// The hash of a new password for the user of this name, if one is given.
-pub(crate) async fn new_hash(http: &Http, password: Option<Password>, name: &str) -> Result<Option<String>> {
+pub(crate) async fn new_hash(
+    http: &Http,
+    by: Actor,
+    password: Option<Password>,
+    name: &str,
+) -> Result<Option<String>> {
     let Some(password) = password else { return Ok(None) };
     acceptable(&password, name)?;
-    hash(http, &password).await.map(Some)
+    hash(http, by, &password).await.map(Some)
 }
 
 /// The hash of a new password.
-pub(crate) async fn hash(http: &Http, password: &Password) -> Result<String> {
+pub(crate) async fn hash(http: &Http, by: Actor, password: &Password) -> Result<String> {
     let (password, salt) = (password.clone(), http.core.random().u128().to_le_bytes());
-    http.hashers.reserve(Lane::Known)?.run(move || hashed(password.reveal(), salt)).await
+    http.hashers.reserve_for(by)?.run(move || hashed(password.reveal(), salt)).await
 }
 
 #[cfg(test)]
@@ -167,6 +185,18 @@ mod tests {
         let length = |hash: &PasswordHash<'_>| hash.hash.expect("bytes").len();
         assert_eq!(length(&real), length(&dummy_hash), "both cost the same");
         assert_ne!(hash, hashed("correct horse battery", [8; 16]));
+    }
+
+    #[test]
+    fn password_changes_leave_room_for_others_and_for_logins() {
+        let hashers = Hashers::default();
+        let take_all = |id| -> Vec<_> {
+            let holder = Actor::Token(holdfast_types::TokenId::from_u128(id));
+            std::iter::from_fn(|| hashers.reserve_for(holder).ok()).collect()
+        };
+        let held = [1, 2, 3, 4].map(take_all);
+        assert_eq!(held.each_ref().map(Vec::len), [14, 1, 1, 0]);
+        assert!(hashers.reserve(Lane::Known).is_ok());
     }
 
     #[test]

@@ -83,7 +83,8 @@ pub(crate) async fn create(write: Write<PersonRequest>, (): ()) -> Result<Comman
     let PersonRequest { name, role, on, password } = write.body;
     let role = permissions::from_api(role);
     write.caller.must_be_no_service(&write.state)?;
-    let hash = password::new_hash(&write.http, password, name.as_str()).await?.unwrap_or_default();
+    let by = write.caller.share_holder(&write.state);
+    let hash = password::new_hash(&write.http, by, password, name.as_str()).await?.unwrap_or_default();
     let add = |org| Command::User(UserCommand::Add { org, name, role, hash });
     grants::scoped(&write.state, &write.caller, role, &on, add)
 }
@@ -102,7 +103,8 @@ pub(crate) async fn set(write: Write<PersonChange>, user: UserRef) -> Result<Com
     for (scope, role) in role.map(|role| user.record.with_role(role)).unwrap_or_default() {
         write.caller.must_cover(&write.state, role, &scope)?;
     }
-    let hash = password::new_hash(&write.http, password, user.record.name.as_str()).await?;
+    let by = write.caller.share_holder(&write.state);
+    let hash = password::new_hash(&write.http, by, password, user.record.name.as_str()).await?;
     Ok(Command::User(UserCommand::Set { person: user.id, role, hash }))
 }
 
@@ -137,7 +139,7 @@ pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result
     let (http, PasswordChange { current, password }) = (&write.http, write.body);
     let (id, person) = own(&write.state, &write.caller)?;
     password::acceptable(&password, person.name.as_str())?;
-    let slot = http.hashers.reserve(password::Lane::Known)?;
+    let slot = http.hashers.reserve_for(Actor::Person(id))?;
     // Counted for this user alone: failures of others under the same name do not matter here.
     let attempt = http.logins.begin_again(id)?;
     if !slot.check(&current, Some(person.hash.clone())).await? {
@@ -145,7 +147,7 @@ pub(crate) async fn own_password(write: Write<PasswordChange>, (): ()) -> Result
         return Err(refused(Code::Forbidden, "the current password is wrong"));
     }
     http.logins.forgive(&attempt);
-    let hash = Some(password::hash(http, &password).await?);
+    let hash = Some(password::hash(http, Actor::Person(id), &password).await?);
     // The password that was checked may have been replaced meanwhile.
     if sessions::user_of(&http.core.state(), id, person.password).is_none() {
         return Err(refused(Code::Conflict, "the password was changed meanwhile"));
