@@ -3,7 +3,7 @@
 use crate::{args::Global, context::Context, failure::Failure};
 use clap::Args;
 use holdfast_api::routes;
-use holdfast_types::{NamespacePath, RoleScope};
+use holdfast_types::{Name, NamespacePath, RoleScope};
 
 /// Scopes besides the one of `--org`, `--app` and `--env`.
 #[derive(Debug, Args)]
@@ -25,22 +25,16 @@ impl ScopeArgs {
             return Err(Failure::usage("a role on an environment needs its app", "add --app NAME"));
         }
         if typed.app.is_none() && self.namespace.is_empty() {
+            // HOLDFAST_ORG must not look as if it had limited the role.
+            if typed.org.is_none() && global.org.is_some() && !self.cluster {
+                own_org(context).await?;
+            }
             scopes.extend(typed.org.map(RoleScope::Org));
             return Ok(scopes);
         }
         let org = match typed.org {
             Some(org) => org,
-            None => {
-                context.read(routes::WHOAMI, &[]).await?.org.filter(|own| *own == context.org).ok_or_else(
-                    || {
-                        let what = format!(
-                            "you do not belong to the org {}, so the role's org must be typed",
-                            context.org
-                        );
-                        Failure::usage(what, "add --org NAME")
-                    },
-                )?
-            }
+            None => own_org(context).await?,
         };
         scopes.extend(typed.app.map(|app| match typed.env {
             Some(env) => RoleScope::Env(org.clone(), app, env),
@@ -56,4 +50,13 @@ impl ScopeArgs {
         let hint = "add --org, --app, --app with --env, --namespace or --cluster";
         scopes.ok_or_else(|| Failure::usage("name the scope of the role", hint))
     }
+}
+
+/// The org of the context, if the caller belongs to it.
+async fn own_org(context: &Context) -> Result<Name, Failure> {
+    let own = context.read(routes::WHOAMI, &[]).await?.org.filter(|own| *own == context.org);
+    own.ok_or_else(|| {
+        let what = format!("you do not belong to the org {}, so the role's org must be typed", context.org);
+        Failure::usage(what, "add --org NAME")
+    })
 }
