@@ -15,7 +15,7 @@ pub(crate) fn is_visible(state: &State, caller: Option<&Caller>, decided: &Decid
         return may_read(RoleScope::Cluster);
     }
     state.holder_of(principal) == state.holder_of(caller.actor())
-        || caller.oversees(state, Permission::Read, principal)
+        || caller.oversaw(state, Permission::Read, principal, decided.event)
         || matches!(&decided.verdict, Verdict::Executed(done) if done.env.and_then(|env| state.env_scope(env)).is_some_and(may_read))
 }
 

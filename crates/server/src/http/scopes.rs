@@ -7,13 +7,14 @@ use super::{
     ApiError, Caller, Permission, Principal, Result, missing,
     permissions::{self, PermissionRoles as _},
     refused,
+    request_visibility::principal_org,
 };
 use holdfast_api::{
     Code,
     operation::{Declared, Reach},
 };
 use holdfast_domain::{Actor, Role, State};
-use holdfast_types::{Name, RoleScope};
+use holdfast_types::{EventId, Name, RoleScope};
 use std::str::FromStr;
 
 /// The narrowest scope that a URL path names; the cluster if it names no org.
@@ -87,6 +88,13 @@ impl Caller {
     pub(crate) fn oversees(&self, state: &State, permission: Permission, actor: Actor) -> bool {
         let mut scopes = significant(state, actor).peekable();
         scopes.peek().is_some() && scopes.all(|(scope, _)| self.may(state, permission, scope))
+    }
+
+    /// The same for what an actor did at an event. Before it last lost a role, that may have been anywhere in its org.
+    pub(crate) fn oversaw(&self, state: &State, permission: Permission, actor: Actor, at: EventId) -> bool {
+        let is_since = state.granted(actor).is_some_and(|granted| at >= granted.reduced);
+        self.oversees(state, permission, actor)
+            && (is_since || principal_org(state, actor).is_some_and(|org| self.may(state, permission, &org)))
     }
 
     /// Fails if it may not grant or revoke this role on a scope.

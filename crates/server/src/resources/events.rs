@@ -189,7 +189,7 @@ impl Visibility {
         };
         let within = |subject| may(caller.permission, self.scope_of(subject));
         let of_cluster = || may(Permission::ReadServer, Some(&RoleScope::Cluster));
-        let of_holder = |holder| caller.oversees(state, Permission::ReadAccess, holder);
+        let of_holder = |holder| caller.oversaw(state, Permission::ReadAccess, holder, envelope.id);
         match (&envelope.event, envelope.event.subject()) {
             (Event::RequestDecided { principal, verdict, .. }, _) => {
                 match (changed(verdict), principal_org(state, *principal)) {
@@ -217,12 +217,12 @@ impl Visibility {
     }
 
     /// Whether the caller may see the text of a visible event's verdict, which may name users and tokens.
-    pub(crate) fn has_verdict(&self, event: &Event) -> bool {
-        let Event::RequestDecided { principal, verdict, .. } = event else { return true };
+    pub(crate) fn has_verdict(&self, envelope: &Envelope) -> bool {
+        let Event::RequestDecided { principal, verdict, .. } = &envelope.event else { return true };
         let Self { state, caller, .. } = self;
         changed(verdict).is_some()
             || *principal == caller.actor()
-            || caller.oversees(state, Permission::ReadAccess, *principal)
+            || caller.oversaw(state, Permission::ReadAccess, *principal, envelope.id)
             || caller.may(state, Permission::ReadAccess, &RoleScope::Cluster)
     }
 }
@@ -236,7 +236,7 @@ fn changed(verdict: &Verdict) -> Option<Subject> {
 fn row(visible: &Visibility, envelope: &Envelope) -> EventRow {
     let (kind, id) = subject(envelope.event.subject(), &visible.state.cluster);
     let mut data = data(&envelope.event);
-    if !visible.has_verdict(&envelope.event)
+    if !visible.has_verdict(envelope)
         && let Some(fields) = data.as_object_mut()
     {
         fields.remove("verdict");

@@ -195,6 +195,7 @@ pub(crate) async fn reveal_value(write: Write, namespace_ref: NamespaceRef) -> R
     let not_found = || missing(format_args!("secret {text} of {namespace}"));
     let key: ConfigKey = text.parse().map_err(|_| not_found())?;
     let (from, entry) = state.config.effective(namespace_ref.id, &key).ok_or_else(not_found)?;
+    caller.must_reach(state, state.namespace_scope(from))?;
     let value = entry.value().filter(|value| value.kind == ValueKind::Secret).ok_or_else(not_found)?;
     let opened = write.http.core.decrypt_value(namespace_ref.org, from, &key, value).await;
     tracing::warn!(by=%caller.actor(),%key,%namespace,"revealing a secret of configuration");

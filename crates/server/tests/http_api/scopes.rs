@@ -331,3 +331,59 @@ async fn role_on_namespace_shows_only_what_is_inherited() {
     let create = api.bare("POST", config).bearer_auth(&secret).request_id(api.id());
     assert_eq!(problem(create.json(&json!({ "path": "shop/test" }))).await.0, 403);
 }
+
+#[tokio::test]
+async fn inheritance_gives_no_power_over_another_namespace() {
+    let api = TestServer::with_master_key().await;
+    let config = "/v1/orgs/main/config";
+    for body in [
+        json!({ "path": "shared" }),
+        json!({ "path": "mine", "inherits": "shared" }),
+        json!({ "path": "own" }),
+    ] {
+        post(&api, config, body).await;
+    }
+    let edits = json!([{ "key": "dsn", "put": { "set": { "kind": "secret", "value": "hidden" } } }]);
+    post(&api, &format!("{config}/shared/values"), json!({ "edits": edits })).await;
+    let create = async |on: &[&str]| {
+        let request =
+            TokenRequest { on: scopes(on), ..service_request(TokenRole::Operator, &["secrets:reveal"]) };
+        api.write(routes::TOKEN_CREATE, &[], &request).await.expect("created").result
+    };
+    let (child, parent) = (
+        create(&["namespace:main/mine", "namespace:main/own"]).await,
+        create(&["namespace:main/shared"]).await,
+    );
+    let grant = GrantRequest { role: Some(TokenRole::Viewer), on: scopes(&["namespace:main/shared"]) };
+    api.write(routes::TOKEN_GRANT, &[&child.token.expect("a token")], &grant).await.expect("granted");
+    let schema = json!({ "schema": { "required": [] } });
+    for (caller, path, body, status) in [
+        (&child, "/own/schema", schema.clone(), 200),
+        (&child, "/mine/schema", schema.clone(), 403),
+        (&child, "/own", json!({ "inherits": "mine" }), 403),
+        (&child, "", json!({ "path": "own/new", "inherits": "shared" }), 403),
+        (&child, "/mine/values/dsn/reveal", Value::Null, 403),
+        (&parent, "/shared/values/dsn/reveal", Value::Null, 200),
+        (&parent, "/shared/schema", schema, 403),
+        (&parent, "/shared/delete?explain", json!({}), 403),
+    ] {
+        let request = api.bare("POST", &format!("{config}{path}")).request_id(api.id()).json(&body);
+        let response = request.bearer_auth(caller.secret.as_ref().expect("a secret")).fetch().await;
+        assert_eq!(response.status(), status, "{path}: {:?}", response.text().await);
+    }
+}
+
+#[tokio::test]
+async fn narrowing_roles_does_not_show_the_past_to_an_apps_auditor() {
+    let api = TestServer::start().await;
+    let wide = client_on(&api, TokenRole::Admin, &["org:main", "app:main/shop"]).await;
+    let namespace = serde_json::from_value(json!({ "path": "payroll" })).expect("a request");
+    wide.write(routes::NAMESPACE_CREATE, MAIN_ORG, api.id(), &namespace).await.expect("created");
+    let token = wide.read(routes::WHOAMI, &[]).await.expect("itself").token.expect("a token");
+    let revoke = GrantRequest { role: None, on: scopes(&["org:main"]) };
+    api.write(routes::TOKEN_GRANT, &[&token], &revoke).await.expect("revoked");
+    for (on, is_shown) in [("app:main/shop", false), ("org:main", true)] {
+        let events = all_events(&client_on(&api, TokenRole::Auditor, &[on]).await).await;
+        assert_eq!(json!(events).to_string().contains("created namespace payroll"), is_shown, "{on}");
+    }
+}

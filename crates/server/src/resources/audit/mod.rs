@@ -165,7 +165,7 @@ impl Reader {
         let visible = Visibility::of(&self.http, self.caller).await?;
         let read = tokio::task::spawn_blocking(move || {
             let matches = |envelope: &Envelope, row: &_| {
-                visible.has(envelope) && visible.has_verdict(&envelope.event) && filter.fits(row)
+                visible.has(envelope) && visible.has_verdict(envelope) && filter.fits(row)
             };
             let head = visible.state.head;
             match last {
@@ -381,7 +381,8 @@ fn is_visible(state: &Decided, caller: &Caller, row: &AuditRow) -> bool {
     let actor = || id.parse().map(Actor::Token).or_else(|_| id.parse().map(Actor::Person)).ok();
     caller.may(state, Permission::ReadAccess, &scope)
         || scope == RoleScope::Cluster
-            && actor().is_some_and(|actor| caller.oversees(state, Permission::ReadAccess, actor))
+            && actor()
+                .is_some_and(|actor| caller.oversaw(state, Permission::ReadAccess, actor, row.last_event))
 }
 
 /// An open stream.

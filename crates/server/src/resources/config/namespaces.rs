@@ -65,6 +65,9 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     let NamespaceChange { inherits, description, settings, inherit } = write.body;
     let (settings, writers) = of_org(state, org, settings)?;
     let front = inherit.contains(&SettingName::Inherits).then_some(Inherits::Front);
+    if inherits.is_some() || front.is_some() {
+        must_reach_descendants(state, &write.caller, namespace.id)?;
+    }
     if let Some(path) = front.and(namespace.record.path.front()) {
         from_path(state, &write.caller, org, &path)?;
     }
@@ -79,12 +82,29 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     Ok(ConfigCommand::SetNamespace { namespace: namespace.id, change })
 }
 
-/// A namespace to inherit from. The caller must be able to read it, since its values will show.
+/// A namespace to inherit from.
 fn from_path(state: &Decided, caller: &Caller, org: OrgId, path: &NamespacePath) -> Result<Inherits> {
-    let scope = state.named_namespace_scope(org, path);
-    scope.map_or(Ok(()), |scope| caller.must(state, Permission::Read, &scope))?;
-    let found = state.config.at(org, path);
-    found.map(|(id, _)| Inherits::From(id)).ok_or_else(|| missing(format_args!("namespace {path}")))
+    caller.must_reach(state, state.named_namespace_scope(org, path))?;
+    let (id, _) = state.config.at(org, path).ok_or_else(|| missing(format_args!("namespace {path}")))?;
+    must_reach_ancestors(state, caller, id).map(|()| Inherits::From(id))
+}
+
+/// Fails unless the caller has its permission on all that a namespace inherits from: a schema can refuse their writes.
+pub(super) fn must_reach_ancestors(state: &Decided, caller: &Caller, id: NamespaceId) -> Result<()> {
+    state.config.chain(id).try_for_each(|(id, _)| caller.must_reach(state, state.namespace_scope(id)))
+}
+
+/// The same for all that inherit from it, which are not named: whether a schema fits them tells their values.
+pub(super) fn must_reach_descendants(state: &Decided, caller: &Caller, id: NamespaceId) -> Result<()> {
+    for child in state.config.children_of(id) {
+        if !caller.reaches(state, state.namespace_scope(child)) {
+            let problem =
+                Problem::new(Code::Forbidden, "a namespace outside your scopes inherits from this one");
+            return Err(problem.with_hint("ask an operator of the org to do it").into());
+        }
+        must_reach_descendants(state, caller, child)?;
+    }
+    Ok(())
 }
 
 fn of_org(state: &Decided, org: OrgId, settings: NamespaceSettings) -> Result<(Settings, Option<Reviewers>)> {
@@ -102,6 +122,7 @@ pub(crate) async fn delete(
 ) -> Result<GuardedAction> {
     let state = &write.state;
     let (namespace, shown) = (namespace_ref.id, Content::of_namespace(state, namespace_ref.id));
+    must_reach_descendants(state, &write.caller, namespace)?;
     let dependents = state.config.dependents_of(namespace).take(4).map(NamespacePath::as_str);
     // A child namespace that also inherits from it is found twice.
     let dependents: Vec<&str> = dependents.collect::<BTreeSet<_>>().into_iter().collect();

@@ -1,7 +1,7 @@
 //! The schema of a namespace. One that existing values violate is refused with a list of them, unless the caller
 //! confirms it.
 
-use super::{NamespaceRef, VersionedNamespace, expected_change};
+use super::{NamespaceRef, VersionedNamespace, expected_change, namespaces};
 use crate::http::{
     ActionPreview, Confirm, GuardedAction, Read, Result, Write,
     guarded_action::{bound, proof},
@@ -34,6 +34,8 @@ pub(crate) async fn set(
     VersionedNamespace(namespace_ref): VersionedNamespace,
 ) -> Result<GuardedAction> {
     let (state, schema) = (&write.state, write.body.schema);
+    namespaces::must_reach_ancestors(state, &write.caller, namespace_ref.id)?;
+    namespaces::must_reach_descendants(state, &write.caller, namespace_ref.id)?;
     if exact_json::is_lost(&schema) {
         let detail = format!("the schema cannot be stored exactly: {}", exact_json::LOST);
         return Err(refused(Code::InvalidSchema, detail));
