@@ -296,11 +296,7 @@ fn rollback(
     let find = |deploy: Option<DeployId>| deploy.and_then(|deploy| state.deploys.get(&deploy));
     let serving = find(env.serving).map(|deploy| deploy.release);
     let rolling = find(env.rolling);
-    // A repeated rollback means the one under way, not a rollback of that.
-    let rolling_back =
-        rolling.filter(|deploy| deploy.kind == DeployKind::Rollback).map(|deploy| deploy.release);
-    let previous = || if env.is_unsettled() { rolling_back.or(serving) } else { state.release_before(env) };
-    let Some(release) = to.or_else(previous) else {
+    let Some(release) = to.or_else(|| state.rollback_target(env)) else {
         let what = format!("environment {}", state.env_label(id));
         return Err(conflict(what, "at its first release", "roll back"));
     };

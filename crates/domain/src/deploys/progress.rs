@@ -68,6 +68,15 @@ impl State {
         processes.into_iter().flatten().map(number).collect()
     }
 
+    /// The release of a rollback that names none. A repeated rollback means the one under way, not a rollback of that.
+    pub fn rollback_target(&self, env: &Environment) -> Option<ReleaseId> {
+        if !env.is_unsettled() {
+            return self.release_before(env);
+        }
+        let [rolling, serving] = [env.rolling, env.serving].map(|id| self.deploys.get(&id?));
+        rolling.filter(|deploy| deploy.kind == DeployKind::Rollback).or(serving).map(|deploy| deploy.release)
+    }
+
     /// What an environment may come to run: the deploy under way, and what serves until that has cut over.
     pub(crate) fn demands(&self, env: EnvId) -> Vec<Demand<'_>> {
         let Some(env) = self.envs.get(&env) else { return Vec::new() };
@@ -148,7 +157,8 @@ impl State {
         };
         let before = allowed(self);
         self.step_environment(envelope);
-        if let Event::DeployStarted { env, release, .. } = envelope.event
+        if let Event::DeployStarted { env, release, kind: DeployKind::Apply | DeployKind::Rollback, .. } =
+            envelope.event
             && let Some(known) = self.releases.get(&release).cloned()
         {
             let names = known.manifest.volumes.iter().map(|volume| (volume.name.clone(), release));

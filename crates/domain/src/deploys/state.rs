@@ -124,7 +124,7 @@ pub struct Environment {
     pub promoted: Vec<ReleaseId>,
     /// Instances wanted of each process by what serves. A deploy under way has its own numbers.
     pub scale: BTreeMap<Name, u32>,
-    /// For each volume name: the release of the last deploy that had it.
+    /// For each volume name: the release of the last apply or rollback that had it.
     pub volume_releases: BTreeMap<Name, ReleaseId>,
     /// Failures in a row of instances that were to replace others, and the last one's time.
     pub failed_in_a_row: u32,

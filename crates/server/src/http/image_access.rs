@@ -7,7 +7,7 @@ use super::{Caller, Http, Result, image_resolver};
 use holdfast_api::Code;
 use holdfast_domain::state::Release;
 use holdfast_oci::repository_of;
-use holdfast_types::{EnvId, Name, OrgId, manifest::Manifest};
+use holdfast_types::{Digest, EnvId, Name, OrgId, manifest::Manifest};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Fails unless the caller may pull the image of a release. Its source is asked only if an operator made the release.
@@ -56,6 +56,36 @@ pub(crate) async fn check_manifest(
         check_release(http, caller, org, &release).await?;
     }
     Ok(())
+}
+
+/// Fails if an image that is closed to developers would fill a volume of a developer's release. That release gets the
+/// volume back if the deploy fails.
+pub(crate) async fn check_fallback(
+    http: &Http,
+    env: EnvId,
+    manifest: &Manifest,
+    digest: Option<Digest>,
+) -> Result<()> {
+    let (state, reference) = (http.core.state(), &manifest.image.reference);
+    let (Some(org), Some(env)) = (state.org_of(env), state.envs.get(&env)) else { return Ok(()) };
+    let running = [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
+    let exposed = running
+        .filter(|it| it.is_restricted && repository_of(&it.image.reference) != repository_of(reference))
+        .flat_map(|it| &it.manifest.volumes)
+        .find(|volume| manifest.volumes.iter().any(|own| own.name == volume.name));
+    let Some(volume) = exposed else { return Ok(()) };
+    match image_resolver::resolve_for_developers(http, org, reference, digest).await {
+        Err(error) if error.problem.code != Code::ImageUnavailable => {
+            let detail = format!(
+                "developers may not pull {reference}, and their release would get the volume {} back, with files of \
+                 that image, if this deploy fails",
+                volume.name
+            );
+            let hint = format!("first: holdfast volumes detach {}", volume.name);
+            Err(super::refused(Code::Forbidden, detail).with_hint(hint))
+        }
+        other => other.map(drop),
+    }
 }
 
 fn last_release(http: &Http, env: EnvId, volume: &Name) -> Option<(OrgId, Arc<Release>)> {

@@ -104,15 +104,33 @@ pub(crate) async fn resolve(
     pinned: Option<Digest>,
 ) -> Result<PinnedImage> {
     let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
-    let login = login(http, caller, org, reference).await?;
-    let mut query = ImageQuery { reference: reference.to_owned(), pinned, trust, login };
+    let login = login(http, http.core.state().operates_cluster(caller.actor()), org, reference).await?;
+    ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await
+}
+
+/// The same with the rights that developers have once an operator has deployed the image.
+pub(crate) async fn resolve_for_developers(
+    http: &Http,
+    org: OrgId,
+    reference: &str,
+    pinned: Option<Digest>,
+) -> Result<PinnedImage> {
+    let trust = if login_name(reference).is_some() { Trust::Trusted } else { Trust::Untrusted };
+    let login = login(http, false, org, reference).await?;
+    ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await
+}
+
+async fn ask(http: &Http, mut query: ImageQuery) -> Result<PinnedImage> {
     if let Some(digest) = query.pinned.clone().filter(|_| http.resolved_images.has(&query)) {
         return Ok(PinnedImage { reference: query.reference, digest });
     }
     let resolving = (http.images)(query.clone());
     let Ok(resolved) = tokio::time::timeout(limits::IMAGE_RESOLVE_TIMEOUT.into(), resolving).await else {
-        let detail =
-            format!("{reference}: its source did not answer within {}", limits::IMAGE_RESOLVE_TIMEOUT);
+        let detail = format!(
+            "{}: its source did not answer within {}",
+            query.reference,
+            limits::IMAGE_RESOLVE_TIMEOUT
+        );
         return Err(refused(Code::ImageUnavailable, detail));
     };
     let image = resolved?;
@@ -123,7 +141,7 @@ pub(crate) async fn resolve(
 
 /// The org's login at the registry. Operators without one use the machine's Docker configuration, which is not meant for
 /// other users.
-async fn login(http: &Http, caller: &Caller, org: OrgId, reference: &str) -> Result<Login> {
+async fn login(http: &Http, is_operator: bool, org: OrgId, reference: &str) -> Result<Login> {
     let state = http.core.state();
     let known = login_name(reference).and_then(|name| Some((state.logins.get(org, &name)?, name)));
     Ok(match known {
@@ -131,7 +149,7 @@ async fn login(http: &Http, caller: &Caller, org: OrgId, reference: &str) -> Res
             let opened = http.core.decrypt_login(org, &name, login).await;
             Login::User(opened.map_err(Problem::from)?)
         }
-        None if state.operates_cluster(caller.actor()) => Login::Machine,
+        None if is_operator => Login::Machine,
         None => Login::None,
     })
 }

@@ -529,6 +529,8 @@ async fn volume_gives_nothing_of_a_closed_image() {
     let mounted = json!([{ "name": "data", "process": "web", "path": "/app", "size": "100Mi" }]);
     let own = json!(shop_with("registry.test/own:1", mounted.clone()));
     assert!(post(apply, own.clone()).fetch().await.status().is_success());
+    let exposed = refusal(api.write(routes::APPLY, MAIN_ORG, &shop_with(CLOSED, mounted.clone())).await);
+    assert!(exposed.detail.contains("would get the volume data back"), "{exposed:?}");
 
     api.write(routes::APPLY, MAIN_ORG, &shop_with(CLOSED, json!([]))).await.expect("an owner may");
     refused(&format!("{DATA}/attach"), json!({ "process": "web", "path": "/app" })).await;
@@ -552,6 +554,8 @@ async fn volume_gives_nothing_of_a_closed_image() {
 
     api.write(routes::APPLY, MAIN_ORG, &shop_with(IMAGE, mounted)).await.expect("an owner may");
     assert!(post(apply, own).fetch().await.status().is_success());
+    let (_, back) = problem(post(&format!("{env}/rollback"), json!({ "release": "4" }))).await;
+    assert!(back.detail.contains("would get the volume data back"), "{back:?}");
     // A developer's own image needs no registry.
     api.registry.off.store(true, std::sync::atomic::Ordering::SeqCst);
     assert!(post(&format!("{DATA}/detach"), Value::Null).fetch().await.status().is_success());

@@ -112,7 +112,7 @@ pub(crate) fn check_volumes(http: &Http, org: OrgId, request: &ApplyRequest) -> 
         .map_err(|rejection| submission::would_be_refused(&rejection))
 }
 
-/// Refuses volumes that were last deployed with an image that the caller may not pull.
+/// Refuses volumes that would give developers an image that they may not pull.
 pub(crate) async fn check_volume_images(
     http: &Http,
     caller: &Caller,
@@ -120,6 +120,9 @@ pub(crate) async fn check_volume_images(
     request: &ApplyRequest,
 ) -> Result<()> {
     let Some(env) = existing_id(&http.core.state(), org, request) else { return Ok(()) };
+    if http.core.state().operates_cluster(caller.actor()) {
+        return image_access::check_fallback(http, env, &request.manifest, request.digest.clone()).await;
+    }
     image_access::check_manifest(http, caller, env, &request.manifest).await
 }
 

@@ -16,7 +16,7 @@ use holdfast_api::{
     RollbackRequest, ScaleRequest,
 };
 use holdfast_domain::{
-    Command, Context, DeployCommand, State,
+    Command, DeployCommand, State,
     state::{Environment, InstanceState},
 };
 use holdfast_types::{EnvId, EventId, Name, OrgId, ReleaseId};
@@ -110,16 +110,21 @@ fn check_only_process(state: &State, env: &EnvironmentRef, process: &Name) -> Re
 /// `POST …/rollback`
 pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef) -> Result<Command> {
     let release = write.body.release.map(|text| release(&write.state, &env, &text)).transpose()?;
-    let command =
-        Command::Deploy(DeployCommand::Rollback { env: env.id, release, ports: ports::now(&write.http) });
-    // An earlier release must not get volumes that a closed image has had since.
-    let (now, actor) = (write.http.core.now(), write.caller.actor());
-    let context = Context { now, actor, judged: None, request: None, cause: None, random: 0 };
-    let to = holdfast_domain::decide(&write.state, &command, &context).ok().and_then(|it| it.done.release);
-    if let Some(to) = to.and_then(|id| write.state.releases.get(&id)) {
-        image_access::check_manifest(&write.http, &write.caller, env.id, &to.manifest).await?;
+    let (http, state, ports) = (&write.http, &write.state, ports::now(&write.http));
+    // The release is fixed here, so that the one that is checked is deployed.
+    let to = release.or_else(|| state.rollback_target(&env.record));
+    let Some((id, to)) = to.and_then(|id| Some((id, state.releases.get(&id)?))) else {
+        let detail = format!(
+            "environment {} is at its first release, so it cannot roll back",
+            state.env_label(env.id)
+        );
+        return Err(refused(Code::Conflict, detail));
+    };
+    image_access::check_manifest(http, &write.caller, env.id, &to.manifest).await?;
+    if !to.is_restricted {
+        image_access::check_fallback(http, env.id, &to.manifest, Some(to.image.digest.clone())).await?;
     }
-    Ok(command)
+    Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }))
 }
 
 /// A release of the environment by its id or number.
