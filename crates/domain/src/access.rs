@@ -19,7 +19,7 @@ use holdfast_types::{
     DurationMs, EnvId, EventId, Name, NamespaceId, NamespacePath, OrgId, RoleScope, Timestamp, TokenId,
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The event format that has scopes.
 const FORMAT: u32 = 6;
@@ -41,15 +41,33 @@ pub struct Granted {
     pub roles: Roles,
     /// The last event that took a permission away. What was authorized before it ends.
     pub reduced: EventId,
+    /// The orgs, and the cluster, in which it has lost a role that it could have used.
+    pub former: BTreeSet<RoleScope>,
+    /// The event that created the user or token.
+    created: EventId,
 }
 
 impl Granted {
+    pub(crate) const fn new(roles: Roles, created: EventId) -> Self {
+        Self { roles, reduced: EventId::ZERO, former: BTreeSet::new(), created }
+    }
+
     /// Replaces the roles, and returns the highest.
     pub(crate) fn set(&mut self, roles: Roles, event: EventId) -> Option<Role> {
         let is_kept =
             |(scope, old): (&RoleScope, &Role)| roles.get(scope).is_some_and(|new| new.covers(*old));
         if !self.roles.iter().all(is_kept) {
             self.reduced = event;
+        }
+        // The default roles were never in force if the next event replaces them.
+        if event != self.created.next() {
+            let matters = |(scope, role): &(&RoleScope, &Role)| {
+                **scope != RoleScope::Cluster || Role::OPERATORS.contains(role)
+            };
+            let lost = self.roles.iter().filter(matters).filter(|held| !is_kept(*held));
+            let former =
+                lost.map(|(scope, _)| scope.org().cloned().map_or(RoleScope::Cluster, RoleScope::Org));
+            self.former.extend(former);
         }
         self.roles = roles;
         Role::PEOPLE.into_iter().find(|role| self.roles.values().any(|held| held == role))

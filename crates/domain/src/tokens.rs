@@ -203,7 +203,7 @@ impl State {
         let (created, sequence) = (envelope.at, envelope.sequence);
         let own_org = org.filter(|_| !matches!(holder, Some(Holder::Person(_))));
         let roles = own_org.map(|org| self.default_roles(org, role)).unwrap_or_default();
-        let granted = Granted { roles, ..Granted::default() };
+        let granted = Granted::new(roles, envelope.id);
         let made =
             Token { org, name, role, granted, node, hash, created, expires, holder, dead: false, sequence };
         self.tokens.insert(id, made);

@@ -159,7 +159,7 @@ impl State {
             self.person_names.insert(name.clone(), id);
             let (password, changed, sequence) = (envelope.id, envelope.id, envelope.sequence);
             let (link, removed) = (None, None);
-            let granted = Granted { roles: self.default_roles(org, role), ..Granted::default() };
+            let granted = Granted::new(self.default_roles(org, role), envelope.id);
             let made = Person { org, name, role, granted, hash, password, link, changed, removed, sequence };
             self.people.insert(id, made);
             return;

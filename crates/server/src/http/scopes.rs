@@ -7,7 +7,6 @@ use super::{
     ApiError, Caller, Permission, Principal, Result, missing,
     permissions::{self, PermissionRoles as _},
     refused,
-    request_visibility::principal_org,
 };
 use holdfast_api::{
     Code,
@@ -90,11 +89,11 @@ impl Caller {
         scopes.peek().is_some() && scopes.all(|(scope, _)| self.may(state, permission, scope))
     }
 
-    /// The same for what an actor did at an event. Before it last lost a role, that may have been anywhere in its org.
+    /// The same for what an actor did at an event, when it may have had roles that it has lost since.
     pub(crate) fn oversaw(&self, state: &State, permission: Permission, actor: Actor, at: EventId) -> bool {
-        let is_since = state.granted(actor).is_some_and(|granted| at >= granted.reduced);
-        self.oversees(state, permission, actor)
-            && (is_since || principal_org(state, actor).is_some_and(|org| self.may(state, permission, &org)))
+        let earlier = state.granted(actor).filter(|granted| at <= granted.reduced);
+        let mut former = earlier.into_iter().flat_map(|granted| &granted.former);
+        self.oversees(state, permission, actor) && former.all(|scope| self.may(state, permission, scope))
     }
 
     /// Fails if it may not grant or revoke this role on a scope.

@@ -365,11 +365,23 @@ async fn inheritance_gives_no_power_over_another_namespace() {
         (&child, "/mine/values/dsn/reveal", Value::Null, 403),
         (&parent, "/shared/values/dsn/reveal", Value::Null, 200),
         (&parent, "/shared/schema", schema, 403),
+        (&parent, "/shared", json!({ "settings": { "entries": 1 } }), 403),
+        (&parent, "/shared/stages", json!({}), 403),
         (&parent, "/shared/delete?explain", json!({}), 403),
     ] {
         let request = api.bare("POST", &format!("{config}{path}")).request_id(api.id()).json(&body);
         let response = request.bearer_auth(caller.secret.as_ref().expect("a secret")).fetch().await;
         assert_eq!(response.status(), status, "{path}: {:?}", response.text().await);
+    }
+    let report = json!({ "client": "web-1", "release": 0, "event": 0 });
+    let sent =
+        api.bare("POST", &format!("{config}/mine/clients")).bearer_auth(OWNER).json(&report).fetch().await;
+    assert_eq!(sent.status(), 200, "{:?}", sent.text().await);
+    for (caller, count) in [(api.owner(), 1), (api.client(&parent.secret.expect("a secret")), 0)] {
+        assert_eq!(
+            caller.rows(routes::CONFIG_CLIENTS, &[&"main", &"shared"]).await.expect("rows").len(),
+            count
+        );
     }
 }
 
@@ -386,4 +398,10 @@ async fn narrowing_roles_does_not_show_the_past_to_an_apps_auditor() {
         let events = all_events(&client_on(&api, TokenRole::Auditor, &[on]).await).await;
         assert_eq!(json!(events).to_string().contains("created namespace payroll"), is_shown, "{on}");
     }
+    for role in [Some(TokenRole::Viewer), None] {
+        let grant = GrantRequest { role, on: scopes(&["org:other"]) };
+        api.write(routes::TOKEN_GRANT, &[&token], &grant).await.expect("changed");
+    }
+    let events = all_events(&client_on(&api, TokenRole::Auditor, &["org:main"]).await).await;
+    assert!(!json!(events).to_string().contains("created namespace payroll"), "it was in another org too");
 }

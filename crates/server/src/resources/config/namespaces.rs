@@ -65,9 +65,7 @@ pub(crate) async fn set(write: Write<NamespaceChange>, namespace: NamespaceRef) 
     let NamespaceChange { inherits, description, settings, inherit } = write.body;
     let (settings, writers) = of_org(state, org, settings)?;
     let front = inherit.contains(&SettingName::Inherits).then_some(Inherits::Front);
-    if inherits.is_some() || front.is_some() {
-        must_reach_descendants(state, &write.caller, namespace.id)?;
-    }
+    must_reach_descendants(state, &write.caller, namespace.id)?;
     if let Some(path) = front.and(namespace.record.path.front()) {
         from_path(state, &write.caller, org, &path)?;
     }
@@ -94,7 +92,8 @@ pub(super) fn must_reach_ancestors(state: &Decided, caller: &Caller, id: Namespa
     state.config.chain(id).try_for_each(|(id, _)| caller.must_reach(state, state.namespace_scope(id)))
 }
 
-/// The same for all that inherit from it, which are not named: whether a schema fits them tells their values.
+/// The same for all that inherit from it, which are not named: they get its settings, and whether a schema fits them
+/// tells their values.
 pub(super) fn must_reach_descendants(state: &Decided, caller: &Caller, id: NamespaceId) -> Result<()> {
     for child in state.config.children_of(id) {
         if !caller.reaches(state, state.namespace_scope(child)) {

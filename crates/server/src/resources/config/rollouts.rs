@@ -108,6 +108,7 @@ pub(crate) async fn stages(
     write: Write<StagesRequest>,
     namespace_ref: NamespaceRef,
 ) -> Result<ConfigCommand> {
+    super::namespaces::must_reach_descendants(&write.state, &write.caller, namespace_ref.id)?;
     let (stages, expect) =
         (write.body.stages.map(check_stages).transpose()?, expected_change(&write.precondition));
     Ok(ConfigCommand::SetStages { namespace: namespace_ref.id, stages, expect })
@@ -181,11 +182,11 @@ fn not_recorded(client: &ClientId, why: ReportError) -> ApiError {
 pub(crate) async fn clients(read: Read, namespace_ref: NamespaceRef) -> Result<Page<ClientRow>> {
     let now = read.http.core.heartbeat_time();
     let clients = read.http.core.heartbeats().clients();
-    Ok(read.page(clients.with_recent(now, |fleet| rows(&read.state, fleet, namespace_ref.id, now))))
+    Ok(read.page(clients.with_recent(now, |fleet| rows(&read, fleet, namespace_ref.id, now))))
 }
 
 fn rows(
-    state: &Decided,
+    Read { state, caller, .. }: &Read,
     fleet: &ClientReports,
     id: NamespaceId,
     now: holdfast_types::Timestamp,
@@ -193,7 +194,8 @@ fn rows(
     let (mut rows, mut waiting) = (Vec::new(), vec![id]);
     while let Some(id) = waiting.pop() {
         waiting.extend(state.config.children_of(id));
-        let Some(namespace) = state.config.namespaces.get(&id) else { continue };
+        let is_in_scope = caller.reaches(state, state.namespace_scope(id));
+        let Some(namespace) = state.config.namespaces.get(&id).filter(|_| is_in_scope) else { continue };
         for (client, heartbeat) in fleet.reports.get(&id).into_iter().flatten() {
             let (wanted, _) = state.config.seen(id, Reader::Client(client.as_str())).release();
             let row = ClientRow {
