@@ -101,6 +101,7 @@ impl Cluster {
             app: name(format!("app-{nth}")),
             image: Image { reference: reference.clone() },
             processes: [(name("web"), process)].into(),
+            tasks: Default::default(),
             routes: Vec::new(),
             volumes: Vec::new(),
             secrets: Default::default(),

@@ -72,6 +72,7 @@ fn manifest(app: &Name, number: u32) -> Manifest {
         app: app.clone(),
         image: Image { reference: format!("registry.example/{app}:{number}") },
         processes: [(name("web"), process)].into(),
+        tasks: Default::default(),
         routes: Vec::new(),
         volumes: Vec::new(),
         secrets: Default::default(),

@@ -60,6 +60,7 @@ fn manifest() -> Manifest {
         app: name("app"),
         image: Image { reference: "registry.example/app:1".into() },
         processes: [(name("web"), process)].into(),
+        tasks: Default::default(),
         routes: Vec::new(),
         volumes: Vec::new(),
         secrets: Default::default(),

@@ -9,6 +9,7 @@ mod placement;
 mod route;
 pub mod stored_v1;
 mod string_values;
+mod task;
 mod volume;
 
 pub use check::ValidationError;
@@ -16,6 +17,7 @@ pub use placement::Placement;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
 pub(crate) use string_values::as_text;
 pub use string_values::{EnvLabel, StatusCodes};
+pub use task::{Task, When};
 pub use volume::{BackupPolicy, SnapshotPolicy, Volume};
 
 use crate::{ByteSize, DurationMs, MilliCpu, Name, NamespacePath, SecretKey, StopSignal, limits};
@@ -40,6 +42,9 @@ pub struct Manifest {
     pub image: Image,
     /// Named processes, each with its own replicas.
     pub processes: BTreeMap<Name, Process>,
+    /// Commands that run to their end: at a deploy, on a schedule, or on request.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tasks: BTreeMap<Name, Task>,
     /// Where connections come from.
     #[serde(default)]
     pub routes: Vec<Route>,
@@ -143,6 +148,58 @@ pub struct Process {
     /// On which nodes its instances run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub placement: Placement,
+    /// Its own image, instead of the app's.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub image: Option<String>,
+    /// Processes that a deploy makes ready first. Restarts and boots do not wait for them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub depends_on: BTreeSet<Name>,
+    /// Files that it gets, read-only.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub files: Vec<File>,
+    /// `USER` or `USER:GROUP`, by name or number, instead of the image's.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub user: Option<String>,
+    /// The directory that it starts in, instead of the image's.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub working_dir: Option<String>,
+    /// The host name of its instances.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub hostname: Option<String>,
+    /// More names for it within its environment; they may contain underscores.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub aliases: BTreeSet<String>,
+    /// Directories in memory, with their sizes. What is in them counts against `memory`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tmpfs: BTreeMap<String, ByteSize>,
+    /// More entries of `/etc/hosts`: names with their addresses.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub extra_hosts: BTreeMap<String, std::net::IpAddr>,
+}
+
+/// A file in an instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct File {
+    /// Its absolute path.
+    pub path: String,
+    /// Its text. `${secrets.NAME}` is replaced on the host.
+    pub content: String,
+    /// Whether it can be run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub executable: bool,
+}
+
+impl Manifest {
+    /// What a process or a task runs. The two share their names.
+    pub fn workload(&self, name: &Name) -> Option<&Process> {
+        self.processes.get(name).or_else(|| Some(&self.tasks.get(name)?.process))
+    }
+
+    /// What each process and each task runs.
+    pub fn workloads(&self) -> impl Iterator<Item = (&Name, &Process)> {
+        self.processes.iter().chain(self.tasks.iter().map(|(name, task)| (name, &task.process)))
+    }
 }
 
 fn default_cpu() -> MilliCpu {
@@ -195,6 +252,15 @@ impl Process {
             pids_limit: limits::INSTANCE_PIDS,
             unique: false,
             placement: Placement::default(),
+            image: None,
+            depends_on: BTreeSet::new(),
+            files: Vec::new(),
+            user: None,
+            working_dir: None,
+            hostname: None,
+            aliases: BTreeSet::new(),
+            tmpfs: BTreeMap::new(),
+            extra_hosts: BTreeMap::new(),
         }
     }
 
@@ -340,6 +406,9 @@ pub struct Secrets {
     /// Their names.
     #[serde(default)]
     pub required: BTreeSet<SecretKey>,
+    /// Secrets that get a random value at the first deploy, unless they are set.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub generate: BTreeSet<SecretKey>,
 }
 
 /// Configuration namespaces that are rendered into instances.

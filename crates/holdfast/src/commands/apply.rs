@@ -246,6 +246,7 @@ fn least_manifest(app: Name, reference: String) -> Manifest {
         app,
         image: Image { reference },
         processes: BTreeMap::from([("web".parse().expect("a valid name"), process)]),
+        tasks: Default::default(),
         routes: Vec::new(),
         volumes: Vec::new(),
         secrets: Default::default(),

@@ -224,6 +224,7 @@ fn manifest(app: &str, random: &SimRandom) -> Manifest {
         app: name(app),
         image: Image { reference: format!("registry.test/{app}:{tag}") },
         processes,
+        tasks: Default::default(),
         routes: vec![Route { host, ..Route::new(RouteMode::Tls, name("web"), name("http")) }],
         volumes: Vec::new(),
         secrets: Default::default(),

@@ -7,9 +7,9 @@ use super::{
     Config, DeployPolicy, HealthKind, Image, Manifest, Network, Port, Process, ProxyProtocol, Route,
     RouteMode, Secrets,
 };
-use crate::{ByteSize, DurationMs, HostName, MilliCpu, Name};
+use crate::{ByteSize, DurationMs, HostName, MilliCpu, Name, SecretKey};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Serialize, Deserialize)]
 struct FirstManifest {
@@ -20,7 +20,8 @@ struct FirstManifest {
     routes: Vec<FirstRoute>,
     /// Always empty.
     volumes: Vec<u8>,
-    secrets: Secrets,
+    /// Those that are required.
+    secrets: BTreeSet<SecretKey>,
     config: Config,
     deploy: FirstPolicy,
 }
@@ -112,7 +113,7 @@ fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
         processes: manifest.processes.iter().map(process).collect::<Option<_>>()?,
         routes: manifest.routes.iter().map(route).collect::<Option<_>>()?,
         volumes: manifest.volumes.is_empty().then(Vec::new)?,
-        secrets: manifest.secrets.clone(),
+        secrets: manifest.secrets.required.clone(),
         config: manifest.config.clone(),
         deploy: FirstPolicy { deadline: manifest.deploy.deadline, attempts: manifest.deploy.attempts },
     })
@@ -155,9 +156,10 @@ fn widened(first: FirstManifest) -> Manifest {
         app: first.app,
         image: first.image,
         processes: first.processes.into_iter().map(process).collect(),
+        tasks: BTreeMap::new(),
         routes: first.routes.into_iter().map(route).collect(),
         volumes: Vec::new(),
-        secrets: first.secrets,
+        secrets: Secrets { required: first.secrets, ..Secrets::default() },
         config: first.config,
         deploy: DeployPolicy { deadline, attempts, ..DeployPolicy::default() },
         network: Network::default(),

@@ -184,6 +184,7 @@ pub fn manifest(app: &str, tag: &str, processes: &[(&str, u32, u64)], host: Opti
         app: name(app),
         image: Image { reference: format!("registry.test/{app}:{tag}") },
         processes: processes.iter().map(|(text, count, mib)| (name(text), process(*count, *mib))).collect(),
+        tasks: Default::default(),
         routes: host.map(route).into_iter().collect(),
         volumes: Vec::new(),
         secrets: Default::default(),

@@ -87,6 +87,7 @@ fn flat(manifest: &Manifest, image: &PinnedImage, scale: &BTreeMap<Name, u32>) -
         app: _,
         image: wanted,
         processes,
+        tasks: _,
         routes,
         volumes,
         secrets,
