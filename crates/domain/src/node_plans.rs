@@ -145,7 +145,8 @@ fn specification(
 }
 
 /// Whether an instance of a process under one manifest and image is as good as one under another: all that makes its
-/// [`specification`] is equal. Numbers of instances, placement, policies of deploys and other processes do not matter.
+/// [`specification`] is equal. Numbers of instances, placement, order, aliases, policies of deploys and other processes
+/// do not matter.
 pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &Name) -> bool {
     let (one, other) = (old.manifest, new.manifest);
     let [Some(was), Some(is)] = [one, other].map(|manifest| manifest.processes.get(name)) else {
@@ -155,7 +156,13 @@ pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &N
         && one.config == other.config
         && routed(one, name) == routed(other, name)
         && mounted(one, name) == mounted(other, name)
-        && Process { replicas: is.replicas, placement: is.placement.clone(), ..was.clone() } == *is
+        && Process {
+            replicas: is.replicas,
+            placement: is.placement.clone(),
+            depends_on: is.depends_on.clone(),
+            aliases: is.aliases.clone(),
+            ..was.clone()
+        } == *is
 }
 
 /// What the routes of a release promise of the ports of this process. Of several routes to one port, one that has a

@@ -5,6 +5,7 @@
 
 mod check;
 mod check_volumes;
+mod dependencies;
 mod placement;
 mod route;
 pub mod stored_v1;

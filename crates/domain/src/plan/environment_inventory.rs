@@ -114,6 +114,8 @@ pub(super) struct Group<'a> {
     /// A route leads to old ones that the target's do not answer: it moves, or goes, at cutover, and
     /// until then only the old ones serve it.
     pub(super) held: bool,
+    /// What it waits for before the deploy gives it new instances; see [`Inventory::held_back`].
+    pub(super) held_back: Option<String>,
     /// Live and to stay.
     pub(super) keep: Vec<Replica<'a>>,
     /// Live, serving or able to, and to be replaced.
@@ -262,6 +264,8 @@ impl<'a> Inventory<'a> {
         for (id, instance) in state.instances_of(env_id) {
             inventory.replica(id, instance);
         }
+        let waits: Vec<_> = inventory.groups.keys().map(|name| inventory.held_back(name)).collect();
+        inventory.groups.values_mut().zip(waits).for_each(|(group, wait)| group.held_back = wait);
         Some(inventory)
     }
 
@@ -384,6 +388,9 @@ impl<'a> Inventory<'a> {
     /// How many may be placed now: the missing ones, with a surge of at most one. If old ones must stay until cutover,
     /// all are placed at once. With `recreate` the old ones must be gone first.
     pub(super) fn room(&self, group: &Group<'_>) -> u32 {
+        if group.held_back.is_some() {
+            return 0;
+        }
         if group.has_volumes {
             return self.vacancies(group).len() as u32;
         }
@@ -420,8 +427,10 @@ impl<'a> Inventory<'a> {
     fn is_clear(&self, group: &Group<'_>) -> bool {
         let moves = matches!(self.mode, Mode::Rolling(..)) || self.env.is_unsettled();
         let lingers = |group: &Group<'_>| group.lingering > 0 || !group.old.is_empty();
-        // After a failure a hand-over may wait for long, such as for a lost node.
-        let counts = |group: &&Group<'_>| !group.has_volumes || matches!(self.mode, Mode::Rolling(..));
+        // After a failure a hand-over may wait for long, such as for a lost node. One that is held back may wait for
+        // this process.
+        let is_rolling = matches!(self.mode, Mode::Rolling(..));
+        let counts = |group: &&Group<'_>| !group.has_volumes || (is_rolling && group.held_back.is_none());
         !(lingers(group) || moves && self.groups.values().filter(counts).any(lingers))
     }
 

@@ -210,9 +210,11 @@ pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
     let mut waits: Vec<String> = if inventory.is_cut_over() {
         unfinished(inventory)
     } else {
-        inventory
-            .groups
-            .iter()
+        // The text may be cut, so the cause comes before what waits for it.
+        let mut groups: Vec<_> = inventory.groups.iter().collect();
+        groups.sort_by_key(|(_, group)| group.held_back.is_some());
+        groups
+            .into_iter()
             .filter(|(_, group)| group.declared && !group.is_rolled(inventory.now))
             .map(|(name, group)| {
                 let count = format!("{name}: {} of {} available", group.kept_available(), group.desired);
@@ -308,6 +310,9 @@ fn problems(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Vec<St
 
 /// Why what is missing of a process is not placed.
 pub(super) fn placing_text(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<String> {
+    if group.held_back.is_some() && (group.keep.len() as u32) < group.desired {
+        return group.held_back.clone();
+    }
     if !group.has_volumes
         && (inventory.strategy == Strategy::Recreate || group.unique)
         && !group.old.is_empty()

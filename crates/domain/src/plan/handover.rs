@@ -140,7 +140,7 @@ impl Pass<'_, '_> {
     fn fill(&mut self, name: &Name, group: &Group<'_>, deploy: DeployId) {
         let inventory = self.inventory;
         let Inventory { state, observed, now, env_id: env, .. } = *inventory;
-        if inventory.held_until().is_some() || inventory.awaits_others() {
+        if group.held_back.is_some() || inventory.held_until().is_some() || inventory.awaits_others() {
             return;
         }
         let mut chosen = Vec::new();

@@ -21,6 +21,7 @@
 mod alerts;
 mod config_rollouts;
 mod config_schedule;
+mod dependencies;
 mod drains;
 mod edge_acks;
 mod environment_inventory;

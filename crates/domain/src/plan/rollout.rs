@@ -350,7 +350,8 @@ impl Pass<'_, '_> {
 
     /// Drains all old instances before a new one is placed, unless it could not be placed even then.
     fn clear_old(&mut self, group: &Group<'_>) {
-        if self.round.moves.at_limit(self.inventory, group).is_some() {
+        let waits = group.held_back.is_some() && self.inventory.strategy != Strategy::Recreate;
+        if waits || self.round.moves.at_limit(self.inventory, group).is_some() {
             return;
         }
         let is_blocked = || group.unique && self.inventory.has_unconfirmed(group);

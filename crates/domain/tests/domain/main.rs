@@ -10,6 +10,7 @@ mod clock_correction;
 mod codec;
 mod config;
 mod deletion;
+mod dependencies;
 mod format_2;
 mod host_addresses;
 mod host_owners;

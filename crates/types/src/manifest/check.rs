@@ -63,6 +63,7 @@ impl Manifest {
                 );
             }
         }
+        self.workloads().try_for_each(|(name, _)| self.check_dependencies(name))?;
         self.check_volumes()?;
         if self.secrets.required.len() > limits::SECRETS {
             return invalid("secrets.required", format!("expected at most {} names", limits::SECRETS));
