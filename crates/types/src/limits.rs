@@ -56,6 +56,8 @@ pub const MEMORY_MIN: ByteSize = ByteSize::from_mib(4);
 pub const MEMORY_MAX: ByteSize = ByteSize::from_mib(1 << 20);
 /// The largest manifest as text.
 pub const MANIFEST_BYTES: usize = 256 << 10;
+/// Errors of one manifest that are reported.
+pub const MANIFEST_ERRORS: usize = 20;
 /// The password or token of a registry; some are whole key files.
 pub const REGISTRY_SECRET_BYTES: usize = 16 << 10;
 /// Registry tokens and rate limits that a process caches.

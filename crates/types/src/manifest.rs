@@ -1,7 +1,7 @@
 //! The manifest: what a person declares about an app, after it was read and found sound.
 //!
 //! The text form is TOML (`holdfast.toml`), read strictly by the command line; on the wire and in
-//! the log it is this structure. [`Manifest::check`] holds the rules that need no other state.
+//! the log it is this structure. [`Manifest::errors`] holds the rules that need no other state.
 
 mod check;
 mod check_volumes;
@@ -16,12 +16,13 @@ mod volume;
 pub use check::ValidationError;
 pub use placement::Placement;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
-pub(crate) use string_values::as_text;
 pub use string_values::{EnvLabel, StatusCodes};
+pub(crate) use string_values::{as_text, plain_schema};
 pub use task::{Task, When};
 pub use volume::{BackupPolicy, SnapshotPolicy, Volume};
 
 use crate::{ByteSize, DurationMs, MilliCpu, Name, NamespacePath, SecretKey, StopSignal, limits};
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,10 +33,12 @@ pub const SCHEMA: u32 = 1;
 
 /// A whole manifest. Ordered maps only: equal manifests have equal bytes, so releases are
 /// addressed by their content.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, remote = "Self")]
+#[schemars(rename = "Manifest")]
 pub struct Manifest {
     /// Which shape of manifest this is; [`SCHEMA`].
+    #[serde(default = "default_schema")]
     pub schema: u32,
     /// The app's name.
     pub app: Name,
@@ -90,7 +93,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// Which image to run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Image {
     /// `registry/name:tag`, `registry/name@sha256:…` or `oci:PATH[:tag]` for a local OCI layout.
@@ -99,7 +102,7 @@ pub struct Image {
 }
 
 /// One kind of process of an app.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Process {
     /// What to run instead of the image's entry point and its arguments; absent means the image's own.
@@ -109,6 +112,7 @@ pub struct Process {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
     /// Hard cap on memory.
+    #[serde(default = "default_memory")]
     pub memory: ByteSize,
     /// Soft share of processor time, in cores.
     #[serde(default = "default_cpu")]
@@ -179,7 +183,7 @@ pub struct Process {
 }
 
 /// A file in an instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct File {
     /// Its absolute path.
@@ -201,6 +205,14 @@ impl Manifest {
     pub fn workloads(&self) -> impl Iterator<Item = (&Name, &Process)> {
         self.processes.iter().chain(self.tasks.iter().map(|(name, task)| (name, &task.process)))
     }
+}
+
+fn default_schema() -> u32 {
+    SCHEMA
+}
+
+fn default_memory() -> ByteSize {
+    ByteSize::from_mib(512)
 }
 
 fn default_cpu() -> MilliCpu {
@@ -281,7 +293,7 @@ impl Process {
 }
 
 /// A named port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Port {
     /// What routes and probes call it.
@@ -294,7 +306,7 @@ pub struct Port {
 }
 
 /// How an edge speaks HTTP to a port. Both are without TLS.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum HttpVersion {
     /// HTTP/1.1.
     #[default]
@@ -306,7 +318,7 @@ pub enum HttpVersion {
 }
 
 /// A readiness probe.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Health {
     /// How to ask.
@@ -376,7 +388,7 @@ fn default_grace() -> DurationMs {
 }
 
 /// How a probe asks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum HealthKind {
     /// A connection is accepted.
@@ -390,7 +402,7 @@ pub enum HealthKind {
 }
 
 /// How an HTTP probe connects.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Scheme {
     /// In plain text.
@@ -401,7 +413,7 @@ pub enum Scheme {
 }
 
 /// Secrets a deploy waits for.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Secrets {
     /// Their names.
@@ -413,7 +425,7 @@ pub struct Secrets {
 }
 
 /// Configuration namespaces that are rendered into instances.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// Where they are, in the app's org.
@@ -422,7 +434,7 @@ pub struct Config {
 }
 
 /// How deploys of an app go.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DeployPolicy {
     /// How long a deploy may take before it fails.
@@ -440,7 +452,7 @@ pub struct DeployPolicy {
 }
 
 /// In which order a deploy replaces instances.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Strategy {
     /// New ones first, then the old ones go: requests are always answered.
@@ -481,7 +493,7 @@ fn is_default_stable(value: &DurationMs) -> bool {
 }
 
 /// Who may connect to the instances of an environment, besides those of the environment itself.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Network {
     /// Environments of the same org, as `app/env`.

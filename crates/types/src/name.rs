@@ -84,6 +84,8 @@ macro_rules! checked_text {
             }
         }
 
+        crate::manifest::plain_schema!($name, $what, "string");
+
         impl serde::Serialize for $name {
             fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
                 to.serialize_str(&self.0)

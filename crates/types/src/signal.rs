@@ -74,6 +74,7 @@ impl fmt::Display for StopSignal {
     }
 }
 
+crate::manifest::plain_schema!(StopSignal, "signal", ["string", "integer"]);
 as_text!(StopSignal, "the name or number of a signal, as in \"SIGINT\" or 2");
 
 #[cfg(test)]

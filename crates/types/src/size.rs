@@ -56,6 +56,8 @@ impl fmt::Display for ByteSize {
     }
 }
 
+crate::manifest::plain_schema!(ByteSize, "size", "string");
+
 impl Serialize for ByteSize {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         if to.is_human_readable() { to.collect_str(self) } else { self.0.serialize(to) }
@@ -96,6 +98,8 @@ impl fmt::Display for MilliCpu {
         write!(f, "{}", f64::from(self.0) / 1000.0)
     }
 }
+
+crate::manifest::plain_schema!(MilliCpu, "cores", "number");
 
 impl Serialize for MilliCpu {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {

@@ -110,6 +110,8 @@ impl fmt::Display for DurationMs {
     }
 }
 
+crate::manifest::plain_schema!(DurationMs, "duration", "string");
+
 impl Serialize for DurationMs {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         if to.is_human_readable() { to.collect_str(self) } else { self.0.serialize(to) }

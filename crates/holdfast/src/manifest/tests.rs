@@ -68,7 +68,7 @@ holdfast.toml:11:1: unknown key `replica` in processes.web
 holdfast.toml:3:1: unknown key `owner`
   |
 3 | owner = 5
-  | ^^^^^ expected one of: schema, app, image, processes, routes, volumes, secrets, config, deploy, network
+  | ^^^^^ expected one of: schema, app, image, processes, tasks, routes, volumes, secrets, config, deploy, network
 "#,
     );
     check(
@@ -178,13 +178,13 @@ holdfast.toml:19:8: routes[0].mode: invalid value `tsl`
 #[test]
 fn a_missing_key_is_named_with_an_example() {
     check(
-        "memory = \"256Mi\"\n",
+        "process = \"web\"\n",
         "",
         r#"
-holdfast.toml:7:1: processes.web is missing the required key `memory`
-  |
-7 | [processes.web]
-  | ^^^^^^^^^^^^^^^ add memory = "256Mi"
+holdfast.toml:15:1: routes[0] is missing the required key `process`
+   |
+15 | [[routes]]
+   | ^^^^^^^^^^ add process = "web"
 "#,
     );
 }

@@ -1,13 +1,15 @@
 //! Checks of a manifest that need no other data.
 
 use super::{
-    Health, HealthKind, HttpOptions, Manifest, Process, ProxyProtocol, Route, RouteMode, SCHEMA, Scheme,
+    Health, HealthKind, HttpOptions, Manifest, Process, ProxyProtocol, Route, RouteMode, SCHEMA, Scheme, Task,
 };
 use crate::{DurationMs, Name, NamespacePath, limits};
 use std::collections::BTreeSet;
 
 /// Processes in a manifest.
 const PROCESSES: usize = 16;
+/// Tasks in a manifest.
+const TASKS: usize = 16;
 /// Namespaces of configuration that a manifest names.
 const NAMESPACES: usize = 16;
 /// Ports of a process.
@@ -31,64 +33,117 @@ pub(super) fn invalid(path: impl Into<String>, problem: impl Into<String>) -> Re
     Err(ValidationError { path: path.into(), problem: problem.into() })
 }
 
+/// The broken rules found so far.
+#[derive(Default)]
+pub(super) struct Errors(Vec<ValidationError>);
+
+impl Errors {
+    pub(super) fn add(&mut self, path: impl Into<String>, problem: impl Into<String>) {
+        self.keep(invalid(path, problem));
+    }
+
+    /// Keeps the error of a check that ends at its first one, because its rules build on each other.
+    pub(super) fn keep(&mut self, result: Result<(), ValidationError>) {
+        self.0.extend(result.err());
+    }
+}
+
 impl Manifest {
-    /// Checks every rule that the manifest alone can break.
+    /// Checks that [`Self::errors`] finds nothing.
     ///
     /// # Errors
     /// The first broken rule, with its place.
     pub fn check(&self) -> Result<(), ValidationError> {
+        self.errors().into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// Every rule that the manifest alone breaks.
+    pub fn errors(&self) -> Vec<ValidationError> {
+        let mut errors = Errors::default();
         if self.schema != SCHEMA {
-            return invalid("schema", format!("is {}, and this Holdfast reads schema {SCHEMA}", self.schema));
+            errors.add("schema", format!("is {}, and this Holdfast reads schema {SCHEMA}", self.schema));
         }
         if self.image.reference.is_empty() || self.image.reference.len() > 512 {
-            return invalid("image.ref", "expected 1 to 512 characters");
+            errors.add("image.ref", "expected 1 to 512 characters");
         }
         if self.processes.is_empty() || self.processes.len() > PROCESSES {
-            return invalid("processes", format!("expected 1 to {} processes", PROCESSES));
+            errors.add("processes", format!("expected 1 to {} processes", PROCESSES));
         }
-        self.processes.iter().try_for_each(|(name, process)| process.check(name))?;
-        if self.routes.len() > limits::ROUTES {
-            return invalid("routes", format!("expected at most {} routes", limits::ROUTES));
+        for (name, process) in &self.processes {
+            process.check(&format!("processes.{name}"), &mut errors);
+            process.check_replicas(name, &mut errors);
         }
-        let mut taken = BTreeSet::new();
-        for (index, route) in self.routes.iter().enumerate() {
-            self.check_route(&format!("routes[{index}]"), route)?;
-            if !taken.insert(route.key()) {
-                return invalid(format!("routes[{index}]"), "duplicates an earlier route");
-            }
-            if self.routes[..index].iter().any(|other| other.host == route.host && other.mode != route.mode) {
-                return invalid(
-                    format!("routes[{index}].mode"),
-                    "an earlier route has this host in another mode",
-                );
-            }
-        }
-        self.workloads().try_for_each(|(name, _)| self.check_dependencies(name))?;
-        self.check_volumes()?;
+        self.workloads().for_each(|(name, _)| errors.keep(self.check_dependencies(name)));
+        self.check_task_processes(&mut errors);
+        self.check_routes(&mut errors);
+        errors.keep(self.check_volumes());
         if self.secrets.required.len() > limits::SECRETS {
-            return invalid("secrets.required", format!("expected at most {} names", limits::SECRETS));
+            errors.add("secrets.required", format!("expected at most {} names", limits::SECRETS));
         }
         let named: BTreeSet<&NamespacePath> = self.config.namespaces.iter().collect();
         if named.len() < self.config.namespaces.len() || named.len() > NAMESPACES {
             let problem = format!("expected at most {} namespaces, each once", NAMESPACES);
-            return invalid("config.namespaces", problem);
+            errors.add("config.namespaces", problem);
         }
         if !(1000..=86_400_000).contains(&self.deploy.deadline.as_ms()) {
-            return invalid("deploy.deadline", "expected 1s to 1d");
+            errors.add("deploy.deadline", "expected 1s to 1d");
         }
         if !(1..=100).contains(&self.deploy.attempts) {
-            return invalid("deploy.attempts", "expected 1 to 100");
+            errors.add("deploy.attempts", "expected 1 to 100");
         }
-        if self.deploy.settling() >= self.deploy.deadline {
+        if self.deploy.settling() >= self.deploy.deadline && self.deploy.deadline.as_ms() > 0 {
             let problem =
                 format!("is {}, and the whole deploy may take {}", self.deploy.stable, self.deploy.deadline);
-            return invalid("deploy.stable", problem);
+            errors.add("deploy.stable", problem);
         }
         if self.network.allow_from.len() > ALLOWED_ENVS {
             let problem = format!("expected at most {} environments", ALLOWED_ENVS);
-            return invalid("network.allow_from", problem);
+            errors.add("network.allow_from", problem);
         }
-        Ok(())
+        errors.0
+    }
+
+    /// Checks what tasks share with processes.
+    fn check_task_processes(&self, errors: &mut Errors) {
+        if self.tasks.len() > TASKS {
+            errors.add("tasks", format!("expected at most {TASKS} tasks"));
+        }
+        for (name, Task { process, .. }) in &self.tasks {
+            let path = format!("tasks.{name}");
+            if self.processes.contains_key(name) {
+                errors.add(&path, format!("a process is named {name} too; choose another name"));
+            }
+            let of_processes = [
+                ("replicas", process.replicas != 1),
+                ("ports", !process.ports.is_empty()),
+                ("health", process.health.is_some()),
+                ("unique", process.unique),
+                ("aliases", !process.aliases.is_empty()),
+            ];
+            for (key, _) in of_processes.into_iter().filter(|(_, is_set)| *is_set) {
+                errors.add(format!("{path}.{key}"), format!("only a process has `{key}`; remove it"));
+            }
+            Process { ports: Vec::new(), health: None, ..process.clone() }.check(&path, errors);
+        }
+    }
+
+    fn check_routes(&self, errors: &mut Errors) {
+        if self.routes.len() > limits::ROUTES {
+            return errors.add("routes", format!("expected at most {} routes", limits::ROUTES));
+        }
+        let mut valid: Vec<&Route> = Vec::new();
+        for (index, route) in self.routes.iter().enumerate() {
+            let path = format!("routes[{index}]");
+            if let Err(error) = self.check_route(&path, route) {
+                errors.0.push(error);
+            } else if valid.iter().any(|other| other.key() == route.key()) {
+                errors.add(path, "duplicates an earlier route");
+            } else if valid.iter().any(|other| other.host == route.host && other.mode != route.mode) {
+                errors.add(format!("{path}.mode"), "an earlier route has this host in another mode");
+            } else {
+                valid.push(route);
+            }
+        }
     }
 
     fn check_route(&self, path: &str, route: &Route) -> Result<(), ValidationError> {
@@ -174,26 +229,33 @@ impl HttpOptions {
 }
 
 impl Process {
-    fn check(&self, name: &Name) -> Result<(), ValidationError> {
-        let at = |key: &str| format!("processes.{name}.{key}");
+    fn check_replicas(&self, name: &Name, errors: &mut Errors) {
+        let path = format!("processes.{name}.replicas");
         if !(1..=limits::REPLICAS).contains(&self.replicas) {
-            return invalid(
-                at("replicas"),
+            errors.add(
+                path,
                 format!(
                     "is {}; expected 1 to {} (to stop a process: holdfast scale {name}=0)",
                     self.replicas,
                     limits::REPLICAS
                 ),
             );
+        } else if self.unique && self.replicas > 1 {
+            errors.add(path, "expected 0 or 1, because the process is unique");
         }
+    }
+
+    /// Checks a process or a task; `path` is `processes.NAME` or `tasks.NAME`.
+    fn check(&self, path: &str, errors: &mut Errors) {
+        let at = |key: &str| format!("{path}.{key}");
         if self.memory < limits::MEMORY_MIN || self.memory > limits::MEMORY_MAX {
-            return invalid(
+            errors.add(
                 at("memory"),
                 format!("is {}; expected {} to {}", self.memory, limits::MEMORY_MIN, limits::MEMORY_MAX),
             );
         }
         if self.command.len() + self.args.len() > limits::ARGUMENTS || self.env.len() > limits::ARGUMENTS {
-            return invalid(
+            errors.add(
                 at("command"),
                 format!("expected at most {} arguments and as many variables", limits::ARGUMENTS),
             );
@@ -205,43 +267,34 @@ impl Process {
             ("env", self.env.iter().any(|(key, value)| has_nul(key) || has_nul(value))),
         ];
         if let Some((key, _)) = nul.into_iter().find(|(_, has_one)| *has_one) {
-            return invalid(at(key), "a NUL character cannot be passed to a program");
+            errors.add(at(key), "a NUL character cannot be passed to a program");
         }
         if let Some(key) = self.env.keys().find(|key| key.is_empty() || key.contains('=')) {
-            return invalid(at("env"), format!("{key:?} cannot be the name of a variable"));
+            errors.add(at("env"), format!("{key:?} cannot be the name of a variable"));
         }
         if self.ports.len() > PORTS {
-            return invalid(at("ports"), format!("expected at most {} ports", PORTS));
+            errors.add(at("ports"), format!("expected at most {} ports", PORTS));
         }
         let mut names = BTreeSet::new();
         for (index, port) in self.ports.iter().enumerate() {
-            if port.port == 0 || !names.insert(&port.name) {
-                return invalid(
-                    at(&format!("ports[{index}]")),
-                    "expected a port from 1 to 65535 and a unique name",
-                );
+            if !names.insert(&port.name) || port.port == 0 {
+                errors
+                    .add(at(&format!("ports[{index}]")), "expected a port from 1 to 65535 and a unique name");
             }
         }
         if let Some(health) = &self.health {
-            health.check(&at("health"), &names)?;
+            errors.keep(health.check(&at("health"), &names));
         }
-        self.placement.check(&at("placement"))?;
-        if self.unique && self.replicas > 1 {
-            return invalid(at("replicas"), "expected 0 or 1, because the process is unique");
-        }
+        errors.keep(self.placement.check(&at("placement")));
         if self.stop_grace.as_ms() > 3_600_000 {
-            return invalid(at("stop_grace"), "expected at most 1h");
+            errors.add(at("stop_grace"), "expected at most 1h");
         }
         if self.open_files.is_some_and(|count| !(64..=limits::OPEN_FILES_MAX).contains(&count)) {
-            return invalid(at("open_files"), format!("expected 64 to {}", limits::OPEN_FILES_MAX));
+            errors.add(at("open_files"), format!("expected 64 to {}", limits::OPEN_FILES_MAX));
         }
         if !(limits::INSTANCE_PIDS_MIN..=PIDS_MAX).contains(&self.pids_limit) {
-            return invalid(
-                at("pids_limit"),
-                format!("expected {} to {PIDS_MAX}", limits::INSTANCE_PIDS_MIN),
-            );
+            errors.add(at("pids_limit"), format!("expected {} to {PIDS_MAX}", limits::INSTANCE_PIDS_MIN));
         }
-        Ok(())
     }
 }
 

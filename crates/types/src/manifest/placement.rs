@@ -2,10 +2,11 @@
 
 use super::{ValidationError, is_default};
 use crate::{LabelValue, Labels, Name, limits};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// On which nodes the instances of a process run. Without rules they are spread over zones and hosts.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Placement {
     /// Labels that a node must have, all of them.

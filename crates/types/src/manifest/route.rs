@@ -2,6 +2,7 @@
 
 use super::{Manifest, is_default, is_yes, yes};
 use crate::{ByteSize, DurationMs, HostPattern, Name, PathPrefix, plan::RouteMatch};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// The largest request body, unless a route says otherwise.
@@ -17,7 +18,7 @@ const HTTP_CLIENT_WAIT: DurationMs = DurationMs::from_secs(60);
 const HTTP_STREAM_IDLE: DurationMs = DurationMs::from_secs(3600);
 
 /// A route to a process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
     /// The name that clients ask for; needed for `http` and `tls`. Only `http` takes a wildcard.
@@ -89,7 +90,7 @@ impl Manifest {
 }
 
 /// How connections find a route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RouteMode {
     /// By server name; TLS is passed through.
@@ -101,7 +102,7 @@ pub enum RouteMode {
 }
 
 /// Whether a PROXY protocol header goes before a connection's own bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ProxyProtocol {
     /// No header.
@@ -114,7 +115,7 @@ pub enum ProxyProtocol {
 }
 
 /// Limits and options of an HTTP route. Each edge applies them on its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct HttpOptions {
     /// The largest request body; a larger one gets 413.

@@ -114,6 +114,27 @@ macro_rules! as_text {
 
 pub(crate) use as_text;
 
+/// Gives a type that is written as one value its JSON Schema: what users call it, and its JSON types.
+macro_rules! plain_schema {
+    ($name:ident, $title:literal, $json_type:tt) => {
+        impl schemars::JsonSchema for $name {
+            fn inline_schema() -> bool {
+                true
+            }
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($name).into()
+            }
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                schemars::json_schema!({ "title": $title, "type": $json_type })
+            }
+        }
+    };
+}
+
+pub(crate) use plain_schema;
+
+plain_schema!(EnvLabel, "app/environment", "string");
+plain_schema!(StatusCodes, "status codes", ["string", "integer"]);
 as_text!(EnvLabel, "an environment, as in \"shop/prod\"");
 as_text!(StatusCodes, "status codes, as in 204 or \"200-299,401\"");
 

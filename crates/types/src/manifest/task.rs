@@ -2,10 +2,11 @@
 
 use super::{Process, is_default};
 use crate::DurationMs;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A task. Without `when` and `schedule` it runs only on request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Task {
     /// What runs. A task has no replicas, ports or health check.
@@ -29,7 +30,7 @@ pub struct Task {
 }
 
 /// An event that starts a task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum When {
     /// Once for each release, after what the task depends on is ready, and before the other processes.

@@ -2,10 +2,11 @@
 
 use super::is_default;
 use crate::{ByteSize, DurationMs, Name};
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A volume of a process. Each replica has one of its own.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Volume {
     /// Its name within the environment.
@@ -29,7 +30,7 @@ pub struct Volume {
 }
 
 /// Commands that run in the instance around each snapshot. The file system is frozen for the snapshot in any case.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SnapshotPolicy {
     /// Runs first. If it fails, no snapshot is taken.
@@ -41,7 +42,7 @@ pub struct SnapshotPolicy {
 }
 
 /// When a volume is backed up, and how its backups are verified.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupPolicy {
     /// Between two backups.

@@ -128,9 +128,11 @@ pub(crate) async fn check_volume_images(
 
 /// Validates a manifest by itself, before a registry is asked.
 pub(crate) fn check(manifest: &Manifest) -> Result<()> {
-    manifest.check().map_err(|error| {
-        Problem::new(Code::InvalidManifest, error.to_string()).with_path(error.path.clone())
-    })?;
+    let errors = manifest.errors();
+    if let Some(first) = errors.first() {
+        let all: Vec<String> = errors.iter().take(limits::MANIFEST_ERRORS).map(ToString::to_string).collect();
+        return Err(Problem::new(Code::InvalidManifest, all.join("\n")).with_path(first.path.clone()).into());
+    }
     let size = serde_json::to_vec(manifest).map_or(usize::MAX, |bytes| bytes.len());
     // JSON includes the defaults that a manifest file may omit, so it can be longer.
     if size > 2 * limits::MANIFEST_BYTES {
