@@ -239,10 +239,10 @@ impl Client {
 }
 
 impl NodeClient {
-    /// The server at which a copy waits. Only known ones get the node's credential.
-    fn wire_of(&self, ask: &CopyAsk) -> Result<Wire, ClientError> {
+    /// The server at which an ask waits. Only known ones get the node's credential.
+    pub(crate) fn wire_of(&self, server: Option<&String>) -> Result<Wire, ClientError> {
         let own = self.wire();
-        match &ask.server {
+        match server {
             None => Ok(own),
             Some(server) if self.servers().contains(server) => {
                 Wire::new(server, own.secret, limits::CLIENT_RESPONSE_TIMEOUT.into())
@@ -262,7 +262,7 @@ impl NodeClient {
         ask: &CopyAsk,
         frames: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<(), ClientError> {
-        let wire = self.wire_of(ask)?;
+        let wire = self.wire_of(ask.server.as_ref())?;
         wire.send(upload(&wire, &routes::ASK.filled(&[ask.ask]), frames)).await.map(drop)
     }
 
@@ -274,7 +274,7 @@ impl NodeClient {
         &self,
         ask: &CopyAsk,
     ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
-        let wire = self.wire_of(ask)?;
+        let wire = self.wire_of(ask.server.as_ref())?;
         let answer = wire.send(wire.open(Method::GET, &routes::ASK_INPUT.filled(&[ask.ask])));
         let late = |_| ClientError::Unknown { server: wire.server.clone(), why: "it did not answer".into() };
         Ok(wire.bytes(timeout(limits::CLIENT_RESPONSE_TIMEOUT.into(), answer).await.map_err(late)??))

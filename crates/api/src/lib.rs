@@ -28,6 +28,7 @@ mod dns;
 mod environments;
 mod events;
 pub mod exact_json;
+pub mod exec;
 mod images;
 mod instances;
 pub mod local_socket;

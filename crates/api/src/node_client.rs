@@ -88,7 +88,8 @@ impl NodeClient {
         held: H,
     ) -> Result<impl Stream<Item = Result<NodeMessage, ClientError>> + Send + use<H>, ClientError> {
         let (wire, query) = (self.wire(), NodeStreamQuery::of(held.into(), false));
-        let response = wire.send(wire.stream(routes::AGENT_STREAM.path()).query(&query)).await?;
+        let request = wire.stream(routes::AGENT_STREAM.path()).header(crate::exec::AGENT_HEADER, "1");
+        let response = wire.send(request.query(&query)).await?;
         let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.filter_map(|message| async move {
             let (wire, message) = match message {
@@ -99,6 +100,7 @@ impl NodeClient {
                 "plan" => Some(wire.read(&message.data).map(|plan| NodeMessage::Plan(Box::new(plan)))),
                 "logs" => Some(wire.read(&message.data).map(NodeMessage::Logs)),
                 "copy" => Some(wire.read(&message.data).map(NodeMessage::Copy)),
+                "exec" => Some(wire.read(&message.data).map(NodeMessage::Exec)),
                 // Sent by a newer server.
                 _ => None,
             }

@@ -219,7 +219,7 @@ impl NodeStreamQuery {
     }
 }
 
-/// A message of an agent's stream. As server-sent events: `plan`, `logs` and `copy`, each with JSON data.
+/// A message of an agent's stream. As server-sent events: `plan`, `logs`, `copy` and `exec`, each with JSON data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeMessage {
     /// The whole plan.
@@ -228,6 +228,8 @@ pub enum NodeMessage {
     Logs(LogsAsk),
     /// A request for a copy into or out of a volume.
     Copy(crate::copy::CopyAsk),
+    /// A request to join an exec session.
+    Exec(crate::exec::Ask),
 }
 
 /// The answer to a renewed lease.

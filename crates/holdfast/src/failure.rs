@@ -121,6 +121,11 @@ impl Failure {
         self
     }
 
+    /// Sets the exit code.
+    pub fn with_exit(self, exit: u8) -> Self {
+        Self { exit, ..self }
+    }
+
     /// Sets what to do about it, if that is not known yet.
     pub fn or_hint(self, hint: impl Into<String>) -> Self {
         if self.problem.hint.is_some() { self } else { self.with_hint(hint) }

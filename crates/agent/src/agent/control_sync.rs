@@ -53,6 +53,7 @@ impl Inner {
                             }
                             Ok(NodeMessage::Logs(request)) => self.answer_logs(request, &readers),
                             Ok(NodeMessage::Copy(request)) => self.shared.volumes.copy(request),
+                            Ok(NodeMessage::Exec(_)) => {}
                             Err(error) => {
                                 self.link_failed("plan stream", &error);
                                 break;

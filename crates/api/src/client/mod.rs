@@ -266,7 +266,7 @@ impl Wire {
             (Err(error), _) => return Err(self.failed(&error)),
         };
         let (status, clocks) = (response.status(), self.note_time(&response));
-        if status.is_success() {
+        if status.is_success() || status == StatusCode::SWITCHING_PROTOCOLS {
             let age = response.headers().get(crate::routes::HOLDFAST_AGE).and_then(|age| age.to_str().ok());
             if let Some((aged, age)) = self.aged.as_ref().zip(age) {
                 aged.get_or_init(|| age.to_owned());
@@ -425,6 +425,8 @@ fn builder(pin: Option<Fingerprint>, socket: Option<&PathBuf>) -> Result<reqwest
         .connect_timeout(limits::CLIENT_CONNECT_TIMEOUT.into())
         .tcp_keepalive(Duration::from(limits::STREAM_PING))
         .pool_max_idle_per_host(0)
+        // A proxy may offer HTTP/2, in which a connection cannot switch to WebSocket.
+        .http1_only()
         .redirect(reqwest::redirect::Policy::none())
         .retry(reqwest::retry::never())
         .no_proxy();

@@ -20,11 +20,11 @@ use crate::{
         Access::{May, Node, Open},
         Act, List, One, Operation, Order,
         Permission::{
-            Arrange, Configure, Deploy, Enlarge, Govern, Operate, Own, Read, ReadAccess, ReadLogs,
+            Arrange, Configure, Deploy, Enlarge, Exec, Govern, Operate, Own, Read, ReadAccess, ReadLogs,
             ReadServer, Review,
         },
         Stream, Text, Write, data_plane, get, guarded, list, log, nothing, one, operations, order, post,
-        start, stream, text, write,
+        session, start, stream, text, write,
     },
 };
 use bytes::Bytes;
@@ -172,6 +172,8 @@ operations! {
     LOGS: Text =
         log("/v1/orgs/{org}/instances/{id}/logs", ReadLogs)
             .query(&["tail", "follow", "lines", "previous", "since", "stream", "env", "node"]).filtered();
+    /// Run a command in an instance, or connect to one of its ports
+    EXEC: Operation = session("/v1/orgs/{org}/apps/{app}/envs/{env}/exec", May(Exec));
     /// List nodes
     NODES: List<NodeRow> = list("/v1/nodes", ReadServer).by_leader_first();
     /// List images and their disk usage on nodes
@@ -247,6 +249,8 @@ operations! {
     ASK: Operation<Bytes> = nothing("/v1/node/asks/{ask}", Node).bytes().by_local();
     /// Read the files that a client copies into a volume
     ASK_INPUT: Text = text("/v1/node/asks/{ask}/input", Node, crate::copy::MEDIA);
+    /// Fetch an exec grant, and join its session
+    ASK_SESSION: Operation = session("/v1/node/asks/{ask}/session", Node);
     /// List or stream events
     EVENTS: Stream<EventPage> =
         stream::<_, EventRow>("/v1/events", May(Read)).query(&["after", "limit", "wait"]).filtered();

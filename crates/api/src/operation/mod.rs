@@ -101,11 +101,13 @@ pub enum Permission {
     Arrange,
     /// Review changes of configuration. The namespace names its reviewers, whatever their role is.
     Review,
+    /// Run commands in instances and connect to their ports. It reveals their secrets, files and data.
+    Exec,
 }
 
 impl Permission {
     /// All of them.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Read,
         Self::ReadLogs,
         Self::ReadServer,
@@ -119,6 +121,7 @@ impl Permission {
         Self::Configure,
         Self::Arrange,
         Self::Review,
+        Self::Exec,
     ];
 }
 
@@ -159,6 +162,8 @@ pub enum Answer {
     Text(&'static str),
     /// Text or, if it is followed, server-sent events with base64 data.
     Log,
+    /// A WebSocket with the frames of [`crate::exec`].
+    Session,
     /// Nothing.
     Nothing,
 }
@@ -277,6 +282,10 @@ pub(crate) const fn text(path: &'static str, access: Access, media: &'static str
 
 pub(crate) const fn log(path: &'static str, may: Permission) -> Text {
     Operation::new("GET", path, Access::May(may), Answer::Log).by_local()
+}
+
+pub(crate) const fn session(path: &'static str, access: Access) -> Operation {
+    Operation::new("GET", path, access, Answer::Session).by_local()
 }
 
 pub(crate) const fn write<T: ToSchema>(path: &'static str, may: Permission) -> Write<T> {

@@ -38,6 +38,7 @@ const USES: &[(&[&str], &str)] = &[
     (&[READ, "app env"], "events"),
     (&[READ], "wait ready, wait EVENT"),
     (&[READ, ENV], "status, explain, ps, logs, releases, wait, apply --plan"),
+    (&["server context token json", ENV], "exec, shell, port-forward"),
     (&[WRITE, ENV, WAIT], "apply, deploy, scale, restart, rollback"),
     (&[READ, ORG], "apps, apps list, apps show, routes, routes list, dns, doctor"),
     (&[READ, ENV], "routes grants"),

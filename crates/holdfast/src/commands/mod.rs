@@ -18,6 +18,7 @@ mod dns;
 mod doctor;
 mod environments;
 mod events;
+mod exec;
 mod explain;
 pub mod help;
 mod images;
@@ -92,6 +93,15 @@ pub enum Daily {
     /// Print the logs of instances; control sequences other than colours are escaped on a terminal
     #[command(after_help = example("logs --process web --since 10m --follow"))]
     Logs(logs::LogsArgs),
+    /// Run a command in an instance, and exit with its code
+    #[command(after_help = example("exec db -- pg_dump --username shop"))]
+    Exec(exec::ExecArgs),
+    /// Open a shell in an instance
+    #[command(after_help = example("shell web"))]
+    Shell(exec::ShellArgs),
+    /// Forward a port of this machine to an instance
+    #[command(after_help = example("port-forward db 15432:5432"))]
+    PortForward(exec::port_forward::PortForwardArgs),
     /// Set the number of instances of a process
     #[command(after_help = example("scale web=3"))]
     Scale {
@@ -249,7 +259,8 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::local(format!("cannot start the async runtime: {error}")))?;
-    holdfast_rt::block_on(&runtime, async {
+    let is_attached = matches!(command, Daily::Exec(_) | Daily::Shell(_));
+    let done = holdfast_rt::block_on(&runtime, async {
         let command = match command {
             Daily::Cluster(verb) => match cluster::run_offline(verb, global.form()).await? {
                 Some(verb) => Daily::Cluster(verb),
@@ -258,7 +269,13 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
             command => command,
         };
         with_context(command, &global).await
-    })
+    });
+    if !is_attached {
+        return done;
+    }
+    // A read of standard input cannot be cancelled.
+    runtime.shutdown_background();
+    done.map_err(|failure| failure.with_exit(exec::FAILED))
 }
 
 async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
@@ -286,6 +303,9 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Explain { what } => explain::run(context, what.as_deref()).await,
         Daily::Ps { all } => instances::ps(context, all).await,
         Daily::Logs(args) => logs::run(context, args).await,
+        Daily::Exec(args) => exec::exec(context, args).await,
+        Daily::Shell(args) => exec::shell(context, args).await,
+        Daily::PortForward(args) => exec::port_forward::run(context, args).await,
         Daily::Scale { to: (process, replicas) } => instances::scale(context, process, replicas).await,
         Daily::Restart { process } => instances::restart(context, process).await,
         Daily::Rollback { release, yes } => apply::rollback(context, release, yes).await,

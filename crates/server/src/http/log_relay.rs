@@ -1,7 +1,9 @@
-//! Pairs a client's request for a log or a copy with the upload of the node's agent.
+//! Pairs a client's request for a log, a copy or an exec session with the answer of the node's agent.
 
+use super::{Caller, websocket::Socket};
+use axum::http::HeaderMap;
 use bytes::Bytes;
-use holdfast_api::{LogsAsk, copy::CopyAsk};
+use holdfast_api::{LogsAsk, copy::CopyAsk, exec};
 use holdfast_rt::{OsRandom, Random};
 use holdfast_types::{NodeId, limits};
 use std::{
@@ -13,21 +15,33 @@ use tokio::sync::{mpsc, oneshot};
 /// Asks that one agent may have waiting. Their clients hold streams, so the shares of those apply.
 const AGENT_PENDING_REQUESTS_MAX: usize = super::STREAMS;
 
+/// Why an ask for an exec session was not sent.
+pub(crate) const TOO_OLD: &str = "is of an older version without exec and must be upgraded";
+
 /// Open asks, and connected agents.
 #[derive(Default)]
 pub(crate) struct LogRelay {
     open: Mutex<BTreeMap<u64, Open>>,
-    agents: Mutex<BTreeMap<NodeId, mpsc::Sender<AgentRequest>>>,
+    agents: Mutex<BTreeMap<NodeId, Agent>>,
     /// What clients upload for asks, until the agent fetches it.
     inputs: Mutex<BTreeMap<u64, Input>>,
+    /// Exec sessions that wait for the socket of an agent.
+    sessions: Mutex<BTreeMap<u64, Session>>,
+}
+
+struct Agent {
+    requests: mpsc::Sender<AgentRequest>,
+    has_exec: bool,
 }
 
 type Input = (NodeId, mpsc::Receiver<Bytes>);
+type Session = (NodeId, oneshot::Sender<(Socket, Caller)>);
 
 /// What an agent is asked for.
 pub(crate) enum AgentRequest {
     Logs(LogsAsk),
     Copy(CopyAsk),
+    Exec(exec::Ask),
 }
 
 /// An ask without an answer.
@@ -52,22 +66,27 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl LogRelay {
-    /// Directs the asks for a node to a new stream.
-    pub(crate) fn connect(&self, node: NodeId) -> LogRequests {
+    /// Directs the asks for a node to a new stream, which was requested with these headers.
+    pub(crate) fn connect(&self, node: NodeId, headers: &HeaderMap) -> LogRequests {
         let (sender, receiver) = mpsc::channel(AGENT_PENDING_REQUESTS_MAX);
-        lock(&self.agents).insert(node, sender);
+        lock(&self.agents)
+            .insert(node, Agent { requests: sender, has_exec: headers.contains_key(exec::AGENT_HEADER) });
         LogRequests(receiver)
     }
 
     /// The number of connected agents.
     pub(crate) fn connected(&self) -> usize {
-        lock(&self.agents).values().filter(|agent| !agent.is_closed()).count()
+        lock(&self.agents).values().filter(|agent| !agent.requests.is_closed()).count()
     }
 
     /// Sends an ask to the agent of a node.
     pub(crate) fn send(&self, node: NodeId, request: AgentRequest) -> Result<(), &'static str> {
         let mut agents = lock(&self.agents);
-        match agents.get(&node).map(|agent| agent.try_send(request)) {
+        let is_old = |agent: &Agent| !agent.has_exec && !agent.requests.is_closed();
+        if matches!(request, AgentRequest::Exec(_)) && agents.get(&node).is_some_and(is_old) {
+            return Err(TOO_OLD);
+        }
+        match agents.get(&node).map(|agent| agent.requests.try_send(request)) {
             Some(Ok(())) => Ok(()),
             Some(Err(mpsc::error::TrySendError::Full(_))) => Err("has too many pending requests"),
             Some(Err(mpsc::error::TrySendError::Closed(_))) => {
@@ -120,9 +139,23 @@ impl LogRelay {
 
     /// Removes the pipe of an ask for this node.
     pub(crate) fn take_input(&self, id: u64, node: NodeId) -> Option<mpsc::Receiver<Bytes>> {
-        let mut inputs = lock(&self.inputs);
-        inputs.get(&id).filter(|(of, _)| *of == node)?;
-        inputs.remove(&id).map(|(_, chunks)| chunks)
+        take_own(&self.inputs, id, node)
+    }
+
+    /// Lets the agent of a node join an exec session.
+    pub(crate) fn offer_session(
+        &self,
+        id: u64,
+        node: NodeId,
+    ) -> (oneshot::Receiver<(Socket, Caller)>, RemoveOnDrop<'_, Session>) {
+        let (joined, agent) = oneshot::channel();
+        lock(&self.sessions).insert(id, (node, joined));
+        (agent, RemoveOnDrop(&self.sessions, id))
+    }
+
+    /// Removes an exec session that waits for this node.
+    pub(crate) fn take_session(&self, id: u64, node: NodeId) -> Option<oneshot::Sender<(Socket, Caller)>> {
+        take_own(&self.sessions, id, node)
     }
 
     /// Removes an ask for this node.
@@ -133,6 +166,12 @@ impl LogRelay {
         }
         open.remove(&id)
     }
+}
+
+fn take_own<T>(from: &Mutex<BTreeMap<u64, (NodeId, T)>>, id: u64, node: NodeId) -> Option<T> {
+    let mut all = lock(from);
+    all.get(&id).filter(|(of, _)| *of == node)?;
+    all.remove(&id).map(|(_, taken)| taken)
 }
 
 /// Removes an ask if its client disconnects before the answer begins.

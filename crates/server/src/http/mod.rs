@@ -37,6 +37,7 @@ pub(crate) mod serve;
 pub(crate) mod sessions;
 pub(crate) mod streams;
 pub(crate) mod submission;
+pub(crate) mod websocket;
 pub(crate) mod write;
 mod write_timeout;
 

@@ -65,7 +65,7 @@ fn shapes(operation: &Declared) -> Vec<Shape> {
         Answer::Json(one) | Answer::Page(one) => vec![one],
         Answer::Stream(page, message, other) => [page, message].into_iter().chain(other).collect(),
         Answer::Either(one, other) => vec![one, other],
-        Answer::Text(_) | Answer::Log | Answer::Nothing => Vec::new(),
+        Answer::Text(_) | Answer::Log | Answer::Session | Answer::Nothing => Vec::new(),
     };
     if let Some(Body::Json(body)) = operation.body {
         shapes.push(body);
@@ -106,6 +106,7 @@ fn operation(row: &Declared) -> Operation {
         .response("default", problem());
     operation = match row.answer {
         Answer::Nothing => operation.response("204", Response::new("Done.")),
+        Answer::Session => operation.response("101", Response::new("A WebSocket: see docs/exec.md.")),
         response_kind => operation.response("200", answer(response_kind)),
     };
     let path_params = row.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
@@ -212,7 +213,7 @@ fn answer(response_kind: Answer) -> Response {
             answer.content("text/plain", text).content("text/event-stream", events).build()
         }
         Answer::Text(media) => answer.content(media, Content::new::<RefOr<Schema>>(None)).build(),
-        Answer::Nothing => answer.build(),
+        Answer::Session | Answer::Nothing => answer.build(),
     }
 }
 

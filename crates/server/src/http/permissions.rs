@@ -11,7 +11,7 @@
 
 pub(crate) use crate::roles::to_api;
 use Permission::{
-    Arrange, Configure, Deploy, Enlarge, Govern, Guarded, Operate, Own, Read, ReadAccess, ReadLogs,
+    Arrange, Configure, Deploy, Enlarge, Exec, Govern, Guarded, Operate, Own, Read, ReadAccess, ReadLogs,
     ReadServer, Review,
 };
 pub(crate) use holdfast_api::operation::Permission;
@@ -42,7 +42,7 @@ impl PermissionRoles for Permission {
             ReadLogs => &[Owner, Admin, Operator, Developer, Viewer],
             ReadServer => &[Owner, Admin, Operator, Auditor],
             ReadAccess => &[Owner, Admin, Auditor],
-            Deploy | Configure => &[Owner, Admin, Operator, Developer],
+            Deploy | Configure | Exec => &[Owner, Admin, Operator, Developer],
             Operate | Guarded | Arrange => &Role::OPERATORS,
             Govern => &[Owner, Admin],
             Enlarge => &[Owner],
@@ -149,7 +149,7 @@ mod tests {
     fn roles_have_expected_permissions() {
         let has = |role| Permission::ALL.into_iter().filter(|each| each.is_of(role)).collect::<Vec<_>>();
         assert_eq!(has(Role::Owner), Permission::ALL);
-        assert_eq!(has(Role::Developer), [Read, ReadLogs, Deploy, Own, Configure, Review]);
+        assert_eq!(has(Role::Developer), [Read, ReadLogs, Deploy, Own, Configure, Review, Exec]);
         assert_eq!(has(Role::Viewer), [Read, ReadLogs, Own, Review]);
         assert_eq!(has(Role::Auditor), [Read, ReadServer, ReadAccess, Own, Review]);
         assert_eq!(Permission::Configure.roles(), holdfast_domain::state::WRITERS, "as the domain has it");

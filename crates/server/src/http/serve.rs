@@ -23,7 +23,6 @@ use holdfast_types::{DurationMs, limits, proxy_header};
 use hyper::server::conn::http1;
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
-    server::graceful::{GracefulShutdown, Watcher},
     service::TowerToHyperService,
 };
 use std::{
@@ -105,7 +104,6 @@ pub async fn serve_with(
     router: Router,
     shutdown: CancellationToken,
 ) {
-    let graceful = GracefulShutdown::new();
     let slots = holdfast_rt::ConnectionPool::new("API connections", connection_limit());
     let (connections, cut) = (TaskTracker::new(), CancellationToken::new());
     loop {
@@ -120,8 +118,8 @@ pub async fn serve_with(
                 let Some(permit) = slots.admit(from.into(), None, || true) else { continue };
                 let (transport, router) = (transport.clone(), router.clone());
                 let (cut, stopping) = (cut.clone(), Stopping(shutdown.clone()));
-                let (watcher, usage) = (graceful.watcher(), Arc::clone(permit.usage()));
-                let connection = Connection { transport, router, watcher, stopping, usage };
+                let usage = Arc::clone(permit.usage());
+                let connection = Connection { transport, router, stopping, usage };
                 drop(connections.spawn(async move {
                     tokio::select! {
                         _ = cut.run_until_cancelled_owned(connection.serve(stream)) => {}
@@ -136,13 +134,13 @@ pub async fn serve_with(
         }
     }
     drop(listener);
-    let drained = tokio::time::timeout(limits::SERVER_DRAIN.into(), graceful.shutdown()).await;
+    connections.close();
+    let drained = tokio::time::timeout(limits::SERVER_DRAIN.into(), connections.wait()).await;
     if drained.is_err() {
         tracing::warn!("closing connections still open after {}", limits::SERVER_DRAIN);
     }
     // No connection may outlive the server, since the next server needs its log.
     cut.cancel();
-    connections.close();
     connections.wait().await;
 }
 
@@ -160,7 +158,6 @@ fn connection_limit() -> usize {
 struct Connection {
     transport: Transport,
     router: Router,
-    watcher: Watcher,
     stopping: Stopping,
     usage: Arc<holdfast_rt::ConnectionUsage>,
 }
@@ -213,7 +210,7 @@ impl Connection {
         peer: Option<Peer>,
         encrypted: Option<Encrypted>,
     ) {
-        let (stopping, usage) = (self.stopping, self.usage);
+        let (stopping, usage) = (self.stopping.clone(), self.usage);
         let service = self.router.map_request(move |mut request: hyper::Request<hyper::body::Incoming>| {
             usage.set_spoken();
             request.extensions_mut().insert(stopping.clone());
@@ -226,7 +223,15 @@ impl Connection {
             .timer(TokioTimer::new())
             .header_read_timeout(Duration::from(REQUEST_HEAD_WAIT))
             .serve_connection(TokioIo::new(reader), TowerToHyperService::new(service));
-        if let Err(error) = self.watcher.watch(connection).await {
+        let mut connection = std::pin::pin!(connection.with_upgrades());
+        let ended = tokio::select! {
+            ended = connection.as_mut() => ended,
+            () = self.stopping.stopped() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = ended {
             tracing::debug!(%error,"a connection ended early");
         }
     }

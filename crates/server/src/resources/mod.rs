@@ -2,6 +2,7 @@
 
 mod apply;
 mod apps;
+mod asks;
 mod audit;
 mod backups;
 pub(crate) mod certificates;
@@ -12,6 +13,7 @@ mod deploys;
 mod dns;
 mod environments;
 mod events;
+mod exec;
 mod grants;
 mod images;
 mod instances;
@@ -91,6 +93,7 @@ handlers! {
     CERTIFICATE_DELETE: guarded(certificates::delete),
     ENV_LOGS: custom(logs::list),
     LOGS: custom(logs::logs),
+    EXEC: custom(exec::open),
     NODES: read(nodes::list),
     IMAGES: read(images::list),
     NODE_DRAIN: write(nodes::drain),
@@ -124,6 +127,7 @@ handlers! {
     NODE_BACKUP_STORE: read(volumes::agent_api::backup_store),
     ASK: custom(logs::answer),
     ASK_INPUT: custom(volumes::copy::input),
+    ASK_SESSION: custom(exec::answer),
     VOLUME_COPY_OUT: custom(volumes::copy::out),
     VOLUME_COPY_IN: custom(volumes::copy::into),
     EVENTS: custom(events::events),

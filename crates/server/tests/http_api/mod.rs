@@ -11,6 +11,7 @@ mod config;
 mod config_rollouts;
 mod console;
 mod events;
+mod exec;
 mod fake_oidc_provider;
 mod guarded_actions;
 mod logs;

@@ -11,7 +11,7 @@ use crate::{
 use crate::{
     http::sessions::Peer,
     http::{
-        Http,
+        Caller, Http,
         extract::{is_raw, request_id},
         response::PendingProblem,
     },
@@ -26,6 +26,7 @@ use axum::{
 use bytes::{Bytes, BytesMut};
 use holdfast_api::{
     Code, Outcome, Problem,
+    exec::{self, Grant},
     operation::{Access, Declared},
     routes as at,
 };
@@ -148,7 +149,8 @@ const UNLOGGED: [&str; 7] = [
 
 /// The layer between errors and authorization.
 pub(crate) async fn watch(http: &Http, call: &Call, request: Request, next: Next) -> Response {
-    let Some(operation) = call.operation.filter(|operation| operation.method != "GET") else {
+    let is_watched = |operation: &&Declared| operation.method != "GET" || operation.path == at::EXEC.path();
+    let Some(operation) = call.operation.filter(is_watched) else {
         return authorization::authorize(http, call, request, next).await;
     };
     let attempt = Attempt::default();
@@ -325,6 +327,43 @@ pub(crate) fn source(parts: &Parts) -> Option<String> {
         return Some(source.map_or_else(|| format!("member {by}"), str::to_owned));
     }
     parts.extensions.get::<Peer>().map(|Peer(address)| audit::source(*address))
+}
+
+/// Records the grant of an exec session. Fails if the line is not durable.
+pub(crate) async fn grant(http: &Http, caller: &Caller, parts: &Parts, grant: &Grant) -> Result<(), String> {
+    let (note, _) = of_session(caller, parts, Ended::Executed, grant, Outcome::Executed);
+    // A long body is cut, and then one text.
+    let action = note.request.body.as_ref().and_then(|body| body.get("action"));
+    let action = action.map_or("a long command".to_owned(), ToString::to_string);
+    http.audit.write(&http.core, Note { reason: format!("{}: {action}", grant.instance), ..note }).await
+}
+
+/// Records a request that was refused after its connection had switched to WebSocket.
+pub(crate) async fn refusal(
+    http: &Http,
+    caller: &Caller,
+    parts: &Parts,
+    request: &exec::Request,
+    problem: &Problem,
+) {
+    let Some(kind) = kind(problem) else { return };
+    let (note, secrets) = of_session(caller, parts, kind, request, Outcome::NotExecuted);
+    let reason = audit::scrubbed(problem.detail.clone(), &note.request, &secrets);
+    let note = Note { code: Some(problem.code), reason, ..note };
+    http.audit.record(&http.core, AuditedAttempt { at: http.core.now(), note, flood: None }).await;
+}
+
+/// A line with a frame in the place of the body, and the texts that were removed from it.
+fn of_session(
+    caller: &Caller,
+    parts: &Parts,
+    kind: Ended,
+    frame: &impl serde::Serialize,
+    outcome: Outcome,
+) -> (Note, Vec<String>) {
+    let body = serde_json::to_vec(frame).expect("it is plain data");
+    let (request, secrets) = audit::request(None, parts.method.as_str(), parts.uri.path(), &body, true);
+    (Note { source: source(parts), ..Note::new(kind, caller.actor().to_string(), request, outcome) }, secrets)
 }
 
 /// The request of a guarded action as the journal has it.

@@ -126,7 +126,7 @@ fn event_bytes(state: &State, node: NodeId, command: &Command) -> u64 {
 pub(super) fn admit(http: &Shared, operation: &Declared, caller: Option<&Caller>) -> Result<()> {
     let Some(Actor::Node(node)) = caller.map(Caller::actor) else { return Ok(()) };
     // Users decide how many asks a node answers, also too late. An unknown ask costs no more than a refusal.
-    if ![routes::ASK.path(), routes::ASK_INPUT.path()].contains(&operation.path) {
+    if ![routes::ASK.path(), routes::ASK_INPUT.path(), routes::ASK_SESSION.path()].contains(&operation.path) {
         let cost = DurationMs::from_ms(1000 / REQUESTS_PER_SECOND);
         http.node_shares.charge(node, operation.path, cost, REQUEST_BURST, http.core.steady())?;
     }

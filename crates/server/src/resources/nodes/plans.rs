@@ -13,7 +13,7 @@ use crate::{
 };
 use axum::{
     extract::State,
-    http::StatusCode,
+    http::{HeaderMap, StatusCode},
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
@@ -36,8 +36,9 @@ pub(crate) async fn agent(
     caller: Caller,
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
+    headers: HeaderMap,
 ) -> Result<Response> {
-    answer(http, caller, stopping, query, NodeRole::Agent).await
+    answer(http, caller, stopping, query, NodeRole::Agent, &headers).await
 }
 
 /// `GET /v1/node/edge-stream`
@@ -47,7 +48,7 @@ pub(crate) async fn edge(
     stopping: Stopping,
     Query(query): Query<NodeStreamQuery>,
 ) -> Result<Response> {
-    answer(http, caller, stopping, query, NodeRole::Edge).await
+    answer(http, caller, stopping, query, NodeRole::Edge, &HeaderMap::new()).await
 }
 
 async fn answer(
@@ -56,6 +57,7 @@ async fn answer(
     stopping: Stopping,
     query: NodeStreamQuery,
     role: NodeRole,
+    headers: &HeaderMap,
 ) -> Result<Response> {
     let node = caller.node()?;
     let state = http.core.state();
@@ -81,7 +83,7 @@ async fn answer(
     let permit = http.node_streams.take(node)?;
     // Last, because it ends the older stream of the node.
     let serves_logs = role == NodeRole::Agent && !query.poll;
-    let log_requests = serves_logs.then(|| http.log_relay.connect(node));
+    let log_requests = serves_logs.then(|| http.log_relay.connect(node, headers));
     let (changes, reported) = (http.core.plan_changes(node, role), http.core.heartbeats().changed());
     let feed = Feed {
         http,
@@ -257,6 +259,7 @@ impl Producer for Feed {
                     return Some(match log_request? {
                         AgentRequest::Logs(ask) => streams::message("logs", &self.held.to_string(), &ask),
                         AgentRequest::Copy(ask) => streams::message("copy", &self.held.to_string(), &ask),
+                        AgentRequest::Exec(ask) => streams::message("exec", &self.held.to_string(), &ask),
                     });
                 }
                 () = tokio::time::sleep_until(ping_at) => return Some(streams::ping()),

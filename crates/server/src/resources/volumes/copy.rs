@@ -5,20 +5,15 @@
 //!   client ◀── files, or the outcome ◀── bounded pipe ◀──POST /asks/n───────── agent
 //!   client ─── files for copy-in ──────▶ bounded pipe ───GET /asks/n/input───▶ agent
 //! ```
-//! Servers cannot forward streams. If the agent is connected to another one, that passes the ask on, and the agent comes
-//! to this server with its answer.
 
 use super::VolumeRef;
 use crate::http::{
-    Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
-    StreamPermit, image_access,
-    layers::{audit::Attempt, forwarding},
-    log_relay::AgentRequest,
-    missing, refused, streams,
+    Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit,
+    image_access, log_relay::AgentRequest, missing, refused, streams,
 };
 use crate::{
-    cluster::{Cluster, Forwarded},
-    resources::logs::AGENT_REQUEST_TIMEOUT,
+    cluster::Forwarded,
+    resources::{asks, logs::AGENT_REQUEST_TIMEOUT},
 };
 use axum::{
     body::BodyDataStream,
@@ -27,9 +22,9 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, stream, stream::FuturesUnordered};
+use futures_util::{StreamExt, stream};
 use holdfast_api::{
-    Code, ServerAddress,
+    Code,
     copy::{self, CopyAsk, CopyQuery, Direction, Frame},
 };
 use holdfast_types::{EnvId, Name, NodeId, limits};
@@ -38,9 +33,6 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
-
-/// The header with the number of an ask that one server has another pass on.
-const ASK: &str = "holdfast-ask";
 
 /// A copy that a client has asked for.
 struct Copy {
@@ -150,7 +142,7 @@ impl Copy {
     }
 
     /// Sends the ask to the agent, and waits until it begins to answer.
-    async fn begin(&self, http: &Http, mut parts: Parts) -> Result<mpsc::Receiver<Bytes>> {
+    async fn begin(&self, http: &Http, parts: Parts) -> Result<mpsc::Receiver<Bytes>> {
         let (begun, begins) = oneshot::channel();
         let (pieces, answer) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
         let _withdraw = http.log_relay.register_as(self.ask.ask, self.node, begun, pieces);
@@ -160,9 +152,7 @@ impl Copy {
         };
         let exchange = async {
             if let Err(why) = http.log_relay.send(self.node, AgentRequest::Copy(self.ask.clone())) {
-                let cluster = http.cluster.as_ref().ok_or_else(|| no_answer(why))?;
-                parts.headers.insert(ASK, self.ask.ask.into());
-                broadcast(cluster, parts).await.ok_or_else(|| no_answer(why))?;
+                asks::broadcast(http, self.ask.ask, parts, why).await.map_err(no_answer)?;
             }
             begins.await.map_err(|_| no_answer("gave no answer"))
         };
@@ -173,30 +163,12 @@ impl Copy {
 
     /// Sends the ask of the server `by` to the agent, if that is connected here.
     fn forward_to_agent(self, http: &Http, by: NodeId, parts: &Parts) -> Result<Response> {
-        // That server's journal has the line.
-        Attempt::is_written(parts);
-        let ask = parts.headers.get(ASK).and_then(|ask| ask.to_str().ok()?.parse().ok());
-        let member = http.cluster.as_ref().and_then(|cluster| cluster.log().status().members.remove(&by));
-        let address = member.and_then(|member| member.api.parse::<ServerAddress>().ok());
-        let is_it =
-            |known: &String| known.split('#').next() == address.as_ref().map(|address| address.url.as_str());
-        let server = crate::resources::cluster::api_addresses(http).into_iter().find(is_it);
-        let (Some(ask), Some(_)) = (ask, &server) else {
-            return Err(refused(Code::Unavailable, "agents do not know the address of that server"));
-        };
-        let sent = http.log_relay.send(self.node, AgentRequest::Copy(CopyAsk { ask, server, ..self.ask }));
+        let (ask, server) = asks::received(http, by, parts)?;
+        let sent = http
+            .log_relay
+            .send(self.node, AgentRequest::Copy(CopyAsk { ask, server: Some(server), ..self.ask }));
         sent.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
     }
-}
-
-/// Forwards the head of a request to all other servers; none if no one has passed its ask on.
-async fn broadcast(cluster: &Cluster, parts: Parts) -> Option<()> {
-    let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
-    let others = status.members.keys().filter(|node| **node != status.own);
-    let mut requests: FuturesUnordered<_> =
-        others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();
-    while !requests.next().await?.is_ok_and(|answer| answer.status().is_success()) {}
-    Some(())
 }
 
 async fn last_frame(mut answer: mpsc::Receiver<Bytes>) -> std::result::Result<Frame, String> {

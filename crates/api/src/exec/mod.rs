@@ -1,0 +1,265 @@
+//! Exec sessions: a command in an instance, or a connection to one of its ports.
+//!
+//! A client and an agent each open a WebSocket to one server, which passes their [`Frame`]s on.
+//!
+//! ```text
+//!   client ── Request ──▶ server ── "exec" on the agent's stream ──▶ agent
+//!   client ◀── Grant ──── server ── Grant, on the agent's socket ──▶ agent
+//!   client ◀── Started, Data, Stderr, Eof, and last Exit or Failed ── agent
+//!   client ─── Data, Eof, Resize ───────────────────────────────────▶ agent
+//! ```
+//! The client closes its socket after the last frame. If it does so earlier, the command is killed.
+
+mod session;
+
+pub use session::{Receiver, Sender, split};
+
+use crate::{Client, ClientError, NodeClient, Problem, client::Wire, operation::PathParams, routes};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use futures_util::{SinkExt as _, StreamExt as _};
+use holdfast_types::{InstanceId, Name, limits};
+use reqwest::{Method, StatusCode, Upgraded, header};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
+use tokio_websockets::{ClientBuilder, Limits, Message, ServerBuilder, WebSocketStream};
+
+/// The most bytes of a stream in one frame: what a pipe holds.
+const CHUNK_BYTES: usize = 64 << 10;
+/// The largest frame, which also limits the length of a command.
+const FRAME_BYTES: usize = CHUNK_BYTES + 1;
+/// The header with which an agent says on its stream that it answers an [`Ask`].
+pub const AGENT_HEADER: &str = "holdfast-exec";
+
+/// What a client asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Request {
+    /// The process; by default the only one, or `web`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<Name>,
+    /// The instance; by default a ready one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instance: Option<InstanceId>,
+    /// What to do there.
+    pub action: Action,
+    /// Gives a command a terminal instead of pipes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terminal: Option<Terminal>,
+    /// Only check the request and choose the instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+}
+
+/// What a session does in its instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Action {
+    /// Runs a program with its arguments.
+    Command(Vec<String>),
+    /// Runs the shell of the image.
+    Shell,
+    /// Connects to a TCP port.
+    Port(u16),
+}
+
+/// The terminal of a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terminal {
+    /// Its type, for the variable `TERM`.
+    pub term: String,
+    /// Its size.
+    pub size: Size,
+}
+
+/// The size of a terminal, in characters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Size {
+    /// Its height.
+    pub rows: u16,
+    /// Its width.
+    pub columns: u16,
+}
+
+/// What a server has allowed: one action in one instance.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The instance.
+    pub instance: InstanceId,
+    /// Its process.
+    pub process: Name,
+    /// The user or token whose share of the node the session uses.
+    pub user: String,
+    /// See [`Request::action`].
+    pub action: Action,
+    /// See [`Request::terminal`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub terminal: Option<Terminal>,
+}
+
+/// A request to an agent to fetch a [`Grant`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ask {
+    /// The number to fetch it with, once.
+    pub ask: u64,
+    /// The server that the client is connected to, if it is not the one that sends this.
+    pub server: Option<String>,
+}
+
+/// A message of a session. Bytes of a stream are a binary message, behind one byte for the stream; all else is JSON text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Frame {
+    /// Stream 0: standard input or output, a terminal, or a connection.
+    #[serde(skip)]
+    Data(Bytes),
+    /// Stream 1: standard error.
+    #[serde(skip)]
+    Stderr(Bytes),
+    /// The first frame of a client.
+    Request(Request),
+    /// The first frame of a server, to both ends.
+    Grant(Grant),
+    /// The command runs, or the port has accepted the connection.
+    Started,
+    /// The sender has no more `Data`.
+    Eof,
+    /// The client's terminal has a new size.
+    Resize(Size),
+    /// The receiver has taken one frame, so one more may be sent.
+    Ack,
+    /// The sender is still there.
+    Ping,
+    /// The last frame: the command has ended with this code, or both sides have closed the connection.
+    Exit(u8),
+    /// The last frame: the command cannot be run, and a shell would exit with this code.
+    Unrunnable {
+        /// 127 if it was not found, otherwise 126.
+        code: u8,
+        /// The reason.
+        detail: String,
+    },
+    /// The last frame: the session was refused, or has broken.
+    Failed(Box<Problem>),
+}
+
+impl From<Problem> for Frame {
+    fn from(problem: Problem) -> Self {
+        Self::Failed(Box::new(problem))
+    }
+}
+
+impl Frame {
+    /// It as a message of a WebSocket.
+    pub fn encode(&self) -> Message {
+        match self {
+            Self::Data(bytes) => Message::binary([&[0], &bytes[..]].concat()),
+            Self::Stderr(bytes) => Message::binary([&[1], &bytes[..]].concat()),
+            other => Message::text(serde_json::to_string(other).expect("it is plain data")),
+        }
+    }
+
+    /// The frame in a message; none if there is no valid one.
+    pub fn decode(message: Message) -> Option<Self> {
+        if !message.is_binary() {
+            return serde_json::from_str(message.as_text()?).ok();
+        }
+        let bytes = Bytes::from(message.into_payload());
+        match bytes.first()? {
+            0 => Some(Self::Data(bytes.slice(1..))),
+            1 => Some(Self::Stderr(bytes.slice(1..))),
+            _ => None,
+        }
+    }
+}
+
+fn frame_limit() -> Limits {
+    Limits::default().max_payload_len(Some(FRAME_BYTES))
+}
+
+/// The server's end of a connection that has switched to WebSocket.
+pub fn accept<S: AsyncRead + AsyncWrite + Unpin>(connection: S) -> WebSocketStream<S> {
+    ServerBuilder::new().limits(frame_limit()).serve(connection)
+}
+
+/// One end of a session that a server has granted.
+#[derive(Debug)]
+pub struct Session {
+    /// What was granted.
+    pub grant: Grant,
+    /// To the other end.
+    pub sender: Sender,
+    /// From the other end.
+    pub receiver: Receiver,
+}
+
+impl Wire {
+    async fn websocket(&self, path: &str) -> Result<WebSocketStream<Upgraded>, ClientError> {
+        let mut key = [0; 16];
+        getrandom::fill(&mut key).expect("the system has random numbers");
+        let request = self
+            .open(Method::GET, path)
+            .header(header::CONNECTION, "Upgrade")
+            .header(header::UPGRADE, "websocket")
+            .header(header::SEC_WEBSOCKET_VERSION, "13")
+            .header(header::SEC_WEBSOCKET_KEY, STANDARD.encode(key));
+        let response = timeout(limits::CLIENT_RESPONSE_TIMEOUT.into(), self.send(request)).await;
+        let response = response.map_err(|_| self.lost("it did not answer"))??;
+        let status = response.status();
+        let connection = response.upgrade().await.map_err(|error| self.bad(status, error.to_string()))?;
+        Ok(ClientBuilder::new().limits(frame_limit()).take_over(connection))
+    }
+
+    /// Waits for the server's first frame.
+    async fn granted(&self, mut socket: WebSocketStream<Upgraded>) -> Result<Session, ClientError> {
+        loop {
+            let message = timeout(limits::STREAM_READ_TIMEOUT.into(), socket.next()).await;
+            let Ok(Some(Ok(message))) = message else { return Err(self.lost("it sent no grant")) };
+            match Frame::decode(message) {
+                Some(Frame::Ping) => {}
+                Some(Frame::Grant(grant)) => {
+                    let (sender, receiver) = split(socket);
+                    return Ok(Session { grant, sender, receiver });
+                }
+                Some(Frame::Failed(problem)) => return Err(problem.into()),
+                _ => return Err(self.bad(StatusCode::SWITCHING_PROTOCOLS, "expected a grant".into())),
+            }
+        }
+    }
+
+    fn lost(&self, why: &str) -> ClientError {
+        ClientError::Unknown { server: self.server.clone(), why: why.to_owned() }
+    }
+}
+
+impl Client {
+    /// Opens a session in an environment.
+    ///
+    /// # Errors
+    /// As any call.
+    pub async fn exec(&self, env: PathParams<'_>, request: Request) -> Result<Session, ClientError> {
+        let message = Frame::Request(request).encode();
+        if message.as_payload().len() > CHUNK_BYTES / 2 {
+            let detail = format!("the command is too long (maximum {} bytes)", CHUNK_BYTES / 2);
+            let problem = Problem::new(crate::Code::BodyTooLarge, detail);
+            return Err(Box::new(problem.with_hint("send it as standard input")).into());
+        }
+        let mut socket = self.wire.websocket(&routes::EXEC.filled(env)).await?;
+        socket.send(message).await.map_err(|error| self.wire.lost(&error.to_string()))?;
+        self.wire.granted(socket).await
+    }
+}
+
+impl NodeClient {
+    /// Fetches the grant of an ask, and joins its session.
+    ///
+    /// # Errors
+    /// As any call; *not found* if the client has left.
+    pub async fn answer_exec(&self, ask: &Ask) -> Result<Session, ClientError> {
+        let wire = self.wire_of(ask.server.as_ref())?;
+        wire.granted(wire.websocket(&routes::ASK_SESSION.filled(&[ask.ask])).await?).await
+    }
+}

@@ -1,0 +1,168 @@
+//! One end of a session, with flow control as in SSH.
+//!
+//! An end has at most [`WINDOW`] frames on their way that the other has not taken. So both can always read their sockets:
+//! a slow reader (`| less`) slows down the writer, and silence still means that the other end is gone.
+
+use super::{CHUNK_BYTES, Frame};
+use bytes::{Bytes, BytesMut};
+use futures_util::{SinkExt as _, StreamExt as _};
+use holdfast_types::limits;
+use std::{io, sync::Arc};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
+    sync::{Semaphore, mpsc},
+    time::timeout,
+};
+use tokio_websockets::WebSocketStream;
+
+/// Frames that an end may send before one is acknowledged.
+const WINDOW: usize = 16;
+
+/// Sends frames. They are dropped once the connection has ended.
+#[derive(Clone, Debug)]
+pub struct Sender {
+    frames: mpsc::Sender<Frame>,
+    window: Arc<Semaphore>,
+}
+
+/// Receives frames. Dropping it closes the connection.
+#[derive(Debug)]
+pub struct Receiver {
+    frames: mpsc::Receiver<Frame>,
+    acks: mpsc::Sender<Frame>,
+}
+
+/// Runs a socket in a task of its own.
+pub fn split<S>(socket: WebSocketStream<S>) -> (Sender, Receiver)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    // Own frames, and acknowledgements of those of the other end.
+    let (outgoing, mut to_send) = mpsc::channel::<Frame>(2 * WINDOW);
+    // One more for the last frame of a server.
+    let (received, incoming) = mpsc::channel(WINDOW + 1);
+    let window = Arc::new(Semaphore::new(WINDOW));
+    let sender = Sender { frames: outgoing.clone(), window: Arc::clone(&window) };
+    tokio::spawn(async move {
+        let (mut sink, mut stream) = socket.split();
+        let write = async {
+            while let Some(frame) =
+                timeout(limits::STREAM_PING.into(), to_send.recv()).await.unwrap_or(Some(Frame::Ping))
+                && sink.send(frame.encode()).await.is_ok()
+            {}
+            // What has arrived is still read.
+            std::future::pending::<()>().await;
+        };
+        let read = async {
+            loop {
+                let message = timeout(limits::STREAM_READ_TIMEOUT.into(), stream.next()).await;
+                match Frame::decode(message.ok()??.ok()?)? {
+                    Frame::Ping => {}
+                    Frame::Ack if window.available_permits() < WINDOW => window.add_permits(1),
+                    Frame::Ack => return None::<()>,
+                    frame => received.try_send(frame).ok()?,
+                }
+            }
+        };
+        tokio::select! {
+            () = write => {}
+            _ = read => {}
+            () = received.closed() => {}
+        }
+        window.close();
+    });
+    (sender, Receiver { frames: incoming, acks: outgoing })
+}
+
+impl Sender {
+    /// Sends a frame when the other end has room for it.
+    pub async fn send(&self, frame: Frame) {
+        if let Ok(permit) = self.window.acquire().await {
+            permit.forget();
+            let _connection_has_ended = self.frames.send(frame).await;
+        }
+    }
+
+    /// Sends what a reader has as frames of one stream, up to its end or that of the connection.
+    ///
+    /// # Errors
+    /// Those of the reader.
+    pub async fn copy(&self, mut from: impl AsyncRead + Unpin, stream: fn(Bytes) -> Frame) -> io::Result<()> {
+        loop {
+            let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+            if self.frames.is_closed() || from.read_buf(&mut chunk).await? == 0 {
+                return Ok(());
+            }
+            self.send(stream(chunk.freeze())).await;
+        }
+    }
+
+    /// Waits until the connection has ended.
+    pub async fn closed(&self) {
+        self.frames.closed().await;
+    }
+}
+
+impl Receiver {
+    /// The next frame; none if the connection was closed, has been silent, or the other end has broken the protocol.
+    pub async fn next(&mut self) -> Option<Frame> {
+        let frame = self.frames.recv().await?;
+        let _connection_has_ended = self.acks.send(Frame::Ack).await;
+        Some(frame)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exec::accept;
+    use std::time::Duration;
+    use tokio::io::DuplexStream;
+    use tokio_websockets::ClientBuilder;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn sockets() -> (WebSocketStream<DuplexStream>, WebSocketStream<DuplexStream>) {
+        let (near, far) = tokio::io::duplex(4096);
+        (ClientBuilder::new().take_over(near), accept(far))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn paused_reader_stops_the_writer_and_loses_nothing() {
+        let (near, far) = sockets();
+        let ((sender, _receiver), (_sender, mut receiver)) = (split(near), split(far));
+        let bytes: Vec<u8> = (0..2 * WINDOW * CHUNK_BYTES).map(|index| (index % 251) as u8).collect();
+        let mut copy = std::pin::pin!(async {
+            sender.copy(&bytes[..], Frame::Data).await.expect("it is in memory");
+            sender.send(Frame::Eof).await;
+        });
+        assert!(timeout(HOUR, &mut copy).await.is_err());
+        let mut received = Vec::new();
+        let read = async {
+            while let Some(Frame::Data(chunk)) = receiver.next().await {
+                received.extend_from_slice(&chunk);
+            }
+        };
+        tokio::join!(copy, read);
+        assert!(received == bytes);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_peer_ends_the_session() {
+        let (near, _silent) = sockets();
+        let (sender, mut receiver) = split(near);
+        timeout(HOUR, sender.closed()).await.expect("closed");
+        assert_eq!(receiver.next().await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn peer_that_ignores_the_window_ends_the_session() {
+        let (mut near, far) = sockets();
+        let (_sender, _receiver) = split(far);
+        let mut sent = 0;
+        while near.send(Frame::Data(vec![0; CHUNK_BYTES].into()).encode()).await.is_ok() {
+            sent += 1;
+            assert!(sent <= WINDOW + 2);
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! `exec` and `shell`: a command in an instance, with the streams and the exit code of this one
+//!
+//! So that scripts can tell them from the command's, all failures of Holdfast exit with [`FAILED`].
+
+pub mod port_forward;
+mod terminal;
+
+use crate::{context::Context, failure::Failure, output};
+use clap::Args;
+use holdfast_api::{
+    Code,
+    exec::{Action, Frame, Request, Session},
+};
+use holdfast_types::{InstanceId, Name};
+use std::{io, os::fd::AsFd};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+
+/// The exit code if Holdfast has failed and not the command, as with `docker run` and `timeout`.
+pub const FAILED: u8 = 125;
+/// The exit code of a process that SIGPIPE has ended.
+const BROKEN_PIPE: u8 = 128 + 13;
+
+#[derive(Debug, Args)]
+pub struct ShellArgs {
+    /// The process [default: the only one, or web]
+    process: Option<Name>,
+    /// The instance, as `holdfast ps` lists it [default: a ready one]
+    #[arg(long, value_name = "ID")]
+    instance: Option<InstanceId>,
+    /// Use pipes, although there is a terminal
+    #[arg(long, short = 'T')]
+    no_tty: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct ExecArgs {
+    #[command(flatten)]
+    target: ShellArgs,
+    /// The program and its arguments; no shell interprets them
+    #[arg(last = true, required = true, value_name = "CMD")]
+    command: Vec<String>,
+}
+
+/// Runs `exec`.
+pub async fn exec(context: &Context, ExecArgs { target, command }: ExecArgs) -> Result<(), Failure> {
+    attach(context, target, Action::Command(command)).await
+}
+
+/// Runs `shell`.
+pub async fn shell(context: &Context, target: ShellArgs) -> Result<(), Failure> {
+    attach(context, target, Action::Shell).await
+}
+
+/// Connects the standard streams to a session, and exits with its code.
+async fn attach(context: &Context, target: ShellArgs, action: Action) -> Result<(), Failure> {
+    let ShellArgs { process, instance, no_tty } = target;
+    let terminal = terminal::current().filter(|_| !no_tty);
+    let size = terminal.as_ref().map(|terminal| terminal.size);
+    let request = Request { process, instance, action, terminal, dry_run: false };
+    let mut session = open(context, request).await?;
+    let code = match session.receiver.next().await {
+        Some(Frame::Started) => {
+            let (sender, stdout) = (session.sender.clone(), unbuffered(io::stdout())?);
+            let streams = exchange(session, tokio::io::stdin(), stdout);
+            match size {
+                Some(size) => terminal::in_raw_mode(size, &sender, streams).await?,
+                None => streams.await?,
+            }
+        }
+        last => exit_code(last)?,
+    };
+    std::process::exit(code.into())
+}
+
+async fn open(context: &Context, request: Request) -> Result<Session, Failure> {
+    context.client.exec(&context.environment()?.names(), request).await.map_err(Failure::of_read)
+}
+
+fn unbuffered(stream: impl AsFd) -> Result<tokio::fs::File, Failure> {
+    let stream = stream.as_fd().try_clone_to_owned().map_err(|error| local("write the output", &error))?;
+    Ok(std::fs::File::from(stream).into())
+}
+
+/// Passes the streams of a session that has started, up to its last frame.
+async fn exchange(
+    Session { sender, mut receiver, .. }: Session,
+    input: impl AsyncRead + Unpin,
+    mut output: impl AsyncWrite + Unpin,
+) -> Result<u8, Failure> {
+    let send = async {
+        sender.copy(input, Frame::Data).await.map_err(|error| local("read the input", &error))?;
+        sender.send(Frame::Eof).await;
+        std::future::pending().await
+    };
+    let receive = async {
+        let mut errors = tokio::io::stderr();
+        loop {
+            let written = match receiver.next().await {
+                Some(Frame::Data(bytes)) => write(&mut output, &bytes).await,
+                Some(Frame::Stderr(bytes)) => write(&mut errors, &bytes).await,
+                Some(Frame::Eof) => output.shutdown().await,
+                last => return exit_code(last),
+            };
+            match written {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(BROKEN_PIPE),
+                written => written.map_err(|error| local("write the output", &error))?,
+            }
+        }
+    };
+    tokio::select! {
+        failed = send => failed,
+        code = receive => code,
+    }
+}
+
+async fn write(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    to.write_all(bytes).await?;
+    to.flush().await
+}
+
+/// What the last frame of a session means.
+fn exit_code(last: Option<Frame>) -> Result<u8, Failure> {
+    match last {
+        Some(Frame::Exit(code)) => Ok(code),
+        Some(Frame::Unrunnable { code, detail }) => {
+            output::note(&format!("error: {}", output::plain(&detail)));
+            Ok(code)
+        }
+        Some(Frame::Failed(problem)) => Err(Failure::of_write(problem)),
+        _ => Err(Failure::new(
+            Code::UnknownOutcome,
+            "the connection to the server was lost, which ends the session",
+            "check what the command has done before you repeat it",
+        )),
+    }
+}
+
+fn local(what: &str, error: &io::Error) -> Failure {
+    Failure::local(format!("cannot {what}: {error}"))
+}

@@ -1,0 +1,100 @@
+//! `port-forward`: a port of this machine that leads to one instance. Each connection is a session of its own.
+
+use super::{exchange, exit_code, local, open};
+use crate::{context::Context, failure::Failure, output};
+use clap::Args;
+use futures_util::{StreamExt as _, future::select_all, stream::FuturesUnordered};
+use holdfast_api::{
+    Code,
+    exec::{Action, Frame, Grant, Request},
+};
+use holdfast_types::{InstanceId, Name};
+use serde_json::json;
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr},
+    time::Duration,
+};
+use tokio::net::{TcpListener, TcpStream};
+
+/// Connections that are forwarded at once; further ones wait.
+const CONNECTIONS: usize = 256;
+
+#[derive(Debug, Args)]
+pub struct PortForwardArgs {
+    /// The process
+    process: Name,
+    /// The port in the instance; before it another one for this machine, or 0 for any
+    #[arg(value_name = "[LOCAL:]REMOTE", value_parser = ports)]
+    ports: (u16, u16),
+    /// The instance, as `holdfast ps` lists it [default: a ready one]
+    #[arg(long, value_name = "ID")]
+    instance: Option<InstanceId>,
+}
+
+fn ports(text: &str) -> Result<(u16, u16), &'static str> {
+    let (local, remote) = text.split_once(':').unwrap_or((text, text));
+    let ports = local.parse().ok().zip(remote.parse().ok().filter(|port| *port != 0));
+    ports.ok_or("must be a port, as in 5432, or LOCAL:REMOTE, as in 15432:5432")
+}
+
+/// Forwards connections until it is interrupted, the instance has ended, or the token is no longer valid.
+pub async fn run(context: &Context, args: PortForwardArgs) -> Result<(), Failure> {
+    let PortForwardArgs { process, ports: (port, remote), instance } = args;
+    let action = Action::Port(remote);
+    let request = Request { process: Some(process), instance, action, terminal: None, dry_run: true };
+    let Grant { instance, process, .. } = open(context, request.clone()).await?.grant;
+    let request = Request { instance: Some(instance), dry_run: false, ..request };
+    let (port, listeners) = listen(port).await.map_err(|error| {
+        let hint = format!("choose another local port: holdfast port-forward {process} 0:{remote}");
+        local(&format!("listen on port {port}"), &error).with_hint(hint)
+    })?;
+    let address = format!("{}:{port}", Ipv4Addr::LOCALHOST);
+    context.form.result(&json!({ "address": address, "instance": instance, "port": remote }), || {
+        format!("forwarding {address} to port {remote} of {process} {instance}")
+    });
+    let mut connections = FuturesUnordered::new();
+    loop {
+        let accept = select_all(listeners.iter().map(|listener| Box::pin(listener.accept())));
+        tokio::select! {
+            (accepted, ..) = accept, if connections.len() < CONNECTIONS => {
+                let (stream, _) = accepted.map_err(|error| local("accept a connection", &error))?;
+                connections.push(forward(context, request.clone(), stream));
+            }
+            Some(ended) = connections.next() => {
+                let Err(failure) = ended else { continue };
+                if [Code::NotFound, Code::Conflict, Code::Unauthenticated, Code::Forbidden].contains(&failure.problem.code) {
+                    return Err(failure);
+                }
+                output::note(&format!("warning: {}", output::plain(&failure.problem.detail)));
+            }
+        }
+    }
+}
+
+/// Listens on both addresses of `localhost`, if this machine has IPv6.
+async fn listen(port: u16) -> io::Result<(u16, Vec<TcpListener>)> {
+    let ipv4 = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
+    let port = ipv4.local_addr()?.port();
+    match TcpListener::bind((Ipv6Addr::LOCALHOST, port)).await {
+        // Clients of `localhost` would reach the other program.
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(error),
+        ipv6 => Ok((port, std::iter::once(ipv4).chain(ipv6).collect())),
+    }
+}
+
+async fn forward(context: &Context, request: Request, mut stream: TcpStream) -> Result<(), Failure> {
+    let _best_effort = stream.set_nodelay(true);
+    let (input, output) = stream.split();
+    let forwarded = async {
+        let mut session = open(context, request).await?;
+        match session.receiver.next().await {
+            Some(Frame::Started) => exchange(session, input, output).await,
+            last => exit_code(last),
+        }
+    };
+    forwarded.await.map(drop).inspect_err(|_| {
+        // A reset, so that a stream that was cut does not look complete.
+        let _best_effort = rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO));
+    })
+}

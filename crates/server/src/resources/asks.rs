@@ -1,0 +1,58 @@
+//! Asks for agents that are connected to another server.
+//!
+//! Servers cannot forward streams. So the other server passes the ask on, and the agent comes to this one with its answer.
+
+use crate::http::{
+    Http, RawRequest,
+    layers::{audit::Attempt, forwarding},
+    log_relay::TOO_OLD,
+    refused,
+};
+use axum::http::request::Parts;
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use holdfast_api::{Code, Problem, ServerAddress};
+use holdfast_types::{NodeId, limits};
+
+/// The header with the number of an ask that one server has another pass on.
+const ASK: &str = "holdfast-ask";
+
+/// Forwards the head of a request to all other servers, for an ask that could not be sent here because of `why`. Fails
+/// with what to say of the agent if none has passed the ask on.
+pub(super) async fn broadcast(
+    http: &Http,
+    ask: u64,
+    mut parts: Parts,
+    mut why: &'static str,
+) -> Result<(), &'static str> {
+    let cluster = http.cluster.as_ref().ok_or(why)?;
+    parts.headers.insert(ASK, ask.into());
+    let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
+    let others = status.members.keys().filter(|node| **node != status.own);
+    let mut requests: FuturesUnordered<_> =
+        others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();
+    while let Some(answer) = requests.next().await {
+        let Ok(answer) = answer else { continue };
+        if answer.status().is_success() {
+            return Ok(());
+        }
+        let body = axum::body::to_bytes(answer.into_body(), limits::CLIENT_RESPONSE_BYTES).await;
+        if serde_json::from_slice::<Problem>(&body.unwrap_or_default()).is_ok_and(|it| it.detail == TOO_OLD) {
+            why = TOO_OLD;
+        }
+    }
+    Err(why)
+}
+
+/// The number of the ask that the server `by` has sent with [`broadcast`], and the URL at which agents know that server.
+pub(super) fn received(http: &Http, by: NodeId, parts: &Parts) -> crate::http::Result<(u64, String)> {
+    // That server's journal has the line.
+    Attempt::is_written(parts);
+    let ask = parts.headers.get(ASK).and_then(|ask| ask.to_str().ok()?.parse().ok());
+    let member = http.cluster.as_ref().and_then(|cluster| cluster.log().status().members.remove(&by));
+    let address = member.and_then(|member| member.api.parse::<ServerAddress>().ok());
+    let is_it =
+        |known: &String| known.split('#').next() == address.as_ref().map(|address| address.url.as_str());
+    let server = super::cluster::api_addresses(http).into_iter().find(is_it);
+    ask.zip(server).ok_or_else(|| refused(Code::Unavailable, "agents do not know the address of that server"))
+}
