@@ -78,7 +78,7 @@ async fn written(log: &MemoryLog) {
 fn images() -> Images {
     Arc::new(|ImageQuery { reference, .. }| {
         let digest = Digest::from_sha256(sha2::Sha256::digest(reference.as_bytes()).into());
-        Box::pin(async move { Ok(PinnedImage { reference, digest }) })
+        Box::pin(async move { Ok(PinnedImage { reference, digest }.into()) })
     })
 }
 

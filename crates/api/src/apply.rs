@@ -7,7 +7,7 @@ use holdfast_types::{
 };
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use utoipa::ToSchema;
 
 /// Apply a manifest to an environment. With `?plan=true` nothing is written.
@@ -21,9 +21,19 @@ pub struct ApplyRequest {
     /// Ports to claim although another program listens on them. The route gets each port when that program releases it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub take_ports: BTreeSet<u16>,
-    /// The image digest from a plan. This image is deployed even if its tag has moved since.
+    /// The digest of the app's image, from a plan. This image is deployed even if its tag has moved since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<Digest>,
+    /// The same for processes and tasks with their own image.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub digests: BTreeMap<Name, Digest>,
+}
+
+impl ApplyRequest {
+    /// A request that takes no ports, and deploys what the tags point to now.
+    pub fn new(env: Name, manifest: Manifest) -> Self {
+        Self { env, manifest, take_ports: BTreeSet::new(), digest: None, digests: BTreeMap::new() }
+    }
 }
 
 /// Whether an apply is only planned.
@@ -39,8 +49,11 @@ pub struct PlanQuery {
 pub struct PlanAnswer {
     /// Differences from the current declaration, in manifest order. Empty if there is nothing to do.
     pub changes: Vec<Difference>,
-    /// The image as it would be pinned.
+    /// The app's image as it would be pinned or, if nothing runs that, one of `images`.
     pub image: PinnedImage,
+    /// The image of each process and task, if any has its own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<Name, PinnedImage>,
     /// Whether a release with identical content already exists.
     pub release_exists: bool,
     /// The deploy in progress, if any. If there are no changes, it deploys exactly this content.
@@ -108,6 +121,9 @@ pub struct ResultBody {
     /// The image that the release pins.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<PinnedImage>,
+    /// The image of each process and task, if any has its own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<Name, PinnedImage>,
     /// The deploy to follow.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deploy: Option<DeployId>,

@@ -6,6 +6,7 @@ use holdfast_types::{
     plan::{PinnedImage, Reason},
 };
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// A release.
@@ -15,14 +16,35 @@ pub struct ReleaseRow {
     pub id: ReleaseId,
     /// Its number within its app: 1, 2, 3, …
     pub number: u64,
-    /// The image it pins.
+    /// The app's image or, if nothing runs that, one of `images`.
     pub image: PinnedImage,
+    /// The image of each process and task, if any has its own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub images: BTreeMap<Name, PinnedImage>,
     /// When it was created.
     pub created: Timestamp,
     /// Its lifecycle state.
     pub state: String,
     /// Whether the environment runs it or is deploying it.
     pub current: bool,
+}
+
+impl ReleaseRow {
+    /// Its images, each once.
+    pub fn distinct_images(&self) -> Vec<&PinnedImage> {
+        let mut all = vec![&self.image];
+        for image in self.images.values() {
+            if !all.contains(&image) {
+                all.push(image);
+            }
+        }
+        all
+    }
+
+    /// The references of its images, joined by commas.
+    pub fn references(&self) -> String {
+        self.distinct_images().iter().map(|image| image.reference.as_str()).collect::<Vec<_>>().join(",")
+    }
 }
 
 /// The lifecycle state of a deploy.
@@ -145,6 +167,9 @@ pub struct RollbackRequest {
 pub struct DeployRequest {
     /// The image reference, as in a manifest.
     pub image: String,
+    /// The process or task that gets it; absent means those that run the app's image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<Name>,
 }
 
 impl Listed for ReleaseRow {
@@ -155,7 +180,7 @@ impl Listed for ReleaseRow {
         }),
         ("State", |release, _| Cell::text(&release.state)),
         ("Created", |release, _| Cell::Time(release.created)),
-        ("Image", |release, _| Cell::text(&release.image.reference)),
+        ("Image", |release, _| Cell::text(release.references())),
         ("Digest", |release, _| Cell::id(&release.image.digest)),
         ("Id", |release, _| Cell::id(release.id)),
     ];

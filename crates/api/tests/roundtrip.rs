@@ -57,6 +57,7 @@ impl Seed {
             id: ReleaseId::from_u128(self.bits),
             number: self.n,
             image: self.image(),
+            images: [(self.name.clone(), self.image())].into(),
             created: Timestamp::from_ms(self.n),
             state: self.text.clone(),
             current: self.some,
@@ -135,24 +136,27 @@ proptest! {
     #[test]
     fn apply_output_round_trips(seed in seeds()) {
         let take_ports = if seed.some { [seed.small() as u16].into() } else { Default::default() };
-        same(ApplyRequest { env: seed.name.clone(), manifest: manifest(&seed), take_ports, digest: None });
+        let digests = [(seed.name.clone(), seed.image().digest)].into();
+        same(ApplyRequest { take_ports, digests, ..ApplyRequest::new(seed.name.clone(), manifest(&seed)) });
         same(PlanAnswer {
             changes: vec![Difference {
                 path: seed.text.clone(), before: seed.maybe(seed.text.clone()), after: None,
             }],
+            images: seed.release().images,
             image: seed.image(), release_exists: seed.some, rolling: seed.maybe(DeployId::from_u128(seed.bits)),
             ports_in_use: [seed.small() as u16].into(), warnings: vec![seed.text.clone()],
         });
         same(ScaleRequest { process: seed.name.clone(), replicas: seed.small() });
         same(RestartRequest { process: seed.maybe(seed.name.clone()) });
         same(RollbackRequest { release: seed.maybe(seed.text.clone()) });
-        same(DeployRequest { image: seed.text.clone() });
+        same(DeployRequest { image: seed.text.clone(), process: seed.maybe(seed.name.clone()) });
         same(Receipt {
             request_id: RequestId::from_u128(seed.bits), outcome: Outcome::Executed, event: EventId::new(seed.n),
             events: vec![EventSummary { id: EventId::new(seed.n), kind: seed.text.clone(), subject: seed.text.clone() }],
             result: ResultBody {
                 app: seed.maybe(AppId::from_u128(seed.bits)), env: seed.maybe(EnvId::from_u128(seed.bits)),
                 release: seed.maybe(ReleaseId::from_u128(seed.bits)), release_number: seed.maybe(seed.n),
+                images: seed.release().images,
                 image: seed.maybe(seed.image()), deploy: seed.maybe(DeployId::from_u128(seed.bits)),
                 node: seed.maybe(NodeId::from_u128(seed.bits)), token: seed.maybe(TokenId::from_u128(seed.bits)),
                 secret: seed.maybe(seed.text.clone()), unchanged: seed.maybe(seed.text.clone()),

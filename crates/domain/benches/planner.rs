@@ -116,7 +116,7 @@ impl Cluster {
             org,
             env: name("prod"),
             manifest,
-            image,
+            images: image.into(),
             ports,
         }));
     }

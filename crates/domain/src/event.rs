@@ -368,6 +368,17 @@ pub enum Event {
     Node(NodeEvent),
     /// An event of a grant of a host name. Since format 6.
     Grant(crate::routes::owners::GrantEvent),
+    /// [`Event::ReleaseDeclared`] of format 7: with an image for each process and task, and what these supply.
+    ReleasePinned {
+        release: ReleaseId,
+        env: EnvId,
+        number: u32,
+        #[serde(with = "crate::codec::as_text")]
+        manifest: Box<Manifest>,
+        #[serde(with = "crate::codec::as_text")]
+        images: holdfast_types::image::Pins,
+        content: [u8; 32],
+    },
 }
 
 impl Event {
@@ -375,6 +386,7 @@ impl Event {
     pub const fn version(&self) -> u32 {
         match self {
             Self::ReleaseDeclared { .. } => 2,
+            Self::ReleasePinned { .. } => 3,
             _ => 1,
         }
     }
@@ -451,7 +463,9 @@ impl Event {
             Self::ClockCorrected { .. } => ("clock.corrected", Subject::Cluster),
             Self::PrefixesAssigned { .. } => ("prefixes.assigned", Subject::Cluster),
             Self::FormatRaised { .. } => ("format.raised", Subject::Cluster),
-            Self::ReleaseDeclared { release, .. } => ("release.created", Subject::Release(*release)),
+            Self::ReleaseDeclared { release, .. } | Self::ReleasePinned { release, .. } => {
+                ("release.created", Subject::Release(*release))
+            }
             Self::Node(event) => event.describe(),
             Self::Overlay(event) => event.describe(),
             Self::Scheduler(event) => event.describe(),

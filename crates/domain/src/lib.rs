@@ -71,7 +71,7 @@ pub use command::{Command, Context};
 pub use config::decide::{approvals, author_of, can_approve};
 pub use confirmation::{Confirmation, Confirmed, Content};
 pub use decide::{Decision, Handled, decide, handle};
-pub use deploys::{DeployCommand, DeployFailure, DeployKind};
+pub use deploys::{DeployCommand, DeployFailure, DeployKind, draft::Draft};
 pub use event::{Actor, Envelope, Event, Role, Subject};
 pub use instances::InstanceCommand;
 pub use network::hosts;

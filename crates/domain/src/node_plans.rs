@@ -73,7 +73,8 @@ fn kept_images(state: &State, node: NodeId) -> BTreeSet<Digest> {
         }
         latest
     });
-    promoted.filter_map(|release| Some(state.releases.get(&release)?.image.digest.clone())).collect()
+    let images = promoted.filter_map(|id| state.releases.get(&id)).flat_map(|release| release.images.all());
+    images.map(|image| image.pinned.digest.clone()).collect()
 }
 
 /// Which environments on this node may connect to another there, by that other.
@@ -118,7 +119,7 @@ fn specification(
         env,
         process: instance.process.clone(),
         env_id: instance.env,
-        image: release.image.clone(),
+        image: release.image_of(&instance.process).clone(),
         command: process.command.clone(),
         args: process.args.clone(),
         variables: process.env.clone(),
@@ -140,7 +141,7 @@ fn specification(
         stable: (has_more && has_no_probe).then_some(release.manifest.deploy.settling()),
         routed: if has_more { routed(&release.manifest, &instance.process) } else { BTreeMap::new() },
         volumes,
-        restricted_pull: release.is_restricted,
+        restricted_pull: release.is_restricted(&instance.process),
     }
 }
 
@@ -152,7 +153,7 @@ pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &N
     let [Some(was), Some(is)] = [one, other].map(|manifest| manifest.processes.get(name)) else {
         return false;
     };
-    old.image == new.image
+    old.images.of(name) == new.images.of(name)
         && one.config == other.config
         && routed(one, name) == routed(other, name)
         && mounted(one, name) == mounted(other, name)
@@ -161,6 +162,7 @@ pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &N
             placement: is.placement.clone(),
             depends_on: is.depends_on.clone(),
             aliases: is.aliases.clone(),
+            image: is.image.clone(),
             ..was.clone()
         } == *is
 }
@@ -170,10 +172,11 @@ pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &N
 fn routed(manifest: &Manifest, process: &Name) -> BTreeMap<Name, RoutedPort> {
     let mut ports = BTreeMap::<Name, RoutedPort>::new();
     for route in manifest.routes.iter().filter(|route| route.process == *process) {
-        let port = ports.entry(route.port.clone()).or_default();
+        let Some(name) = &route.port else { continue };
+        let port = ports.entry(name.clone()).or_default();
         match (route.mode, &route.host) {
             (Some(RouteMode::Http), Some(host)) => {
-                let version = version_of(manifest, process, &route.port);
+                let version = version_of(manifest, process, name);
                 port.http.get_or_insert((host.clone(), version));
             }
             (_, host) => port.host = port.host.take().or_else(|| host.as_ref()?.exact()),
@@ -232,16 +235,18 @@ fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<
     let (manifest, own) = (&release.manifest, declared(release, process, route));
     let is_opposite = |other: &manifest::Route| {
         let modes = [other.mode, Some(route.matches.mode())];
-        (&other.process, &other.port) == (process, &route.port)
+        (&other.process, other.port.as_ref()) == (process, Some(&route.port))
             && modes.contains(&Some(RouteMode::Http))
             && modes.contains(&Some(RouteMode::Tls))
     };
     if own.is_none() && manifest.routes.iter().any(is_opposite) {
         return None;
     }
-    let (name, proxy_protocol) =
-        own.map_or((&route.port, route.proxy_protocol), |own| (&own.port, own.proxy_protocol));
-    let port = manifest.processes.get(process)?.port(name)?.port;
+    let declared = manifest.processes.get(process)?;
+    let (name, port, proxy_protocol) = match own {
+        Some(own) => (own.port.as_ref()?, declared.port_number(own.port.as_ref()?)?, own.proxy_protocol),
+        None => (&route.port, declared.port(&route.port)?.port, route.proxy_protocol),
+    };
     Some(BackendProtocol { port, proxy_protocol, version: version_of(manifest, process, name) })
 }
 
@@ -252,7 +257,7 @@ pub(crate) fn routed_ports(state: &State, node: NodeId) -> BTreeMap<InstanceId, 
         let (release, name) = (state.releases.get(&instance.release)?, &instance.process);
         let process = release.manifest.processes.get(name)?;
         let own = release.manifest.routes.iter().filter(|route| route.process == *name);
-        let own = own.filter_map(|route| Some(process.port(&route.port)?.port));
+        let own = own.filter_map(|route| process.port_number(route.port.as_ref()?));
         let current = state.routes_of(instance.env).filter(|(_, route)| route.process == *name);
         let current = current.filter_map(|(_, route)| Some(backend_protocol(release, name, route)?.port));
         Some(own.chain(current).collect())

@@ -35,6 +35,7 @@ impl SubjectScopes {
             }
             Event::ReleaseCreated { env, .. }
             | Event::ReleaseDeclared { env, .. }
+            | Event::ReleasePinned { env, .. }
             | Event::DeployStarted { env, .. }
             | Event::InstanceAllocated { env, .. }
             | Event::RouteRequested { env, .. } => Arc::clone(self.0.get(&Subject::Environment(*env))?),

@@ -10,6 +10,7 @@
 //! - a password is sent only to its registry, and to the token service of that registry over TLS.
 
 mod authorization;
+mod defaults;
 mod digest_check;
 mod docker_config;
 mod error;
@@ -28,7 +29,7 @@ pub use crate::docker_config::{DockerConfig, DockerConfigError};
 pub use crate::manifest::{Descriptor, ImageConfig, ImageManifest, Platform};
 pub use error::{FetchError, ResolveError};
 pub use reference::{LayoutName, Reference, RegistryName, repository_of};
-pub use resolve::{RegistryAccess, resolve};
+pub use resolve::{Found, RegistryAccess, resolve};
 pub use settings::{Settings, SettingsError};
 pub use shared_state::{Login, Registries};
 pub use source::{Source, Trust};

@@ -3,13 +3,13 @@
 //! The result is never an index. So all agents run the same image.
 
 use crate::{
-    Descriptor, FetchError, Login, Platform, Registries, ResolveError, Source, Trust,
+    Descriptor, FetchError, Login, Platform, Registries, ResolveError, Source, Trust, defaults,
     digest_check::digest_of,
     manifest::{Document, choose},
     shared_state::now,
     source::Backend,
 };
-use holdfast_types::{Digest, limits, plan::PinnedImage};
+use holdfast_types::{Digest, image::ResolvedImage, limits, plan::PinnedImage};
 use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -32,6 +32,25 @@ pub struct RegistryAccess<'a> {
     pub login: Login,
 }
 
+/// An image that exists.
+pub struct Found {
+    /// Its reference and digest.
+    pub pinned: PinnedImage,
+    source: Source,
+    config: Descriptor,
+}
+
+impl Found {
+    /// Fetches its configuration.
+    ///
+    /// # Errors
+    /// See [`ResolveError`].
+    pub async fn with_defaults(self) -> Result<ResolvedImage, ResolveError> {
+        let config = self.source.document(&self.config).await?;
+        Ok(ResolvedImage { pinned: self.pinned, defaults: defaults::parse(&config) })
+    }
+}
+
 /// Returns the digest of the image manifest for `platform`. The manifest is fetched and checked. If `pinned` is given, that
 /// image is checked and used, even if the tag has changed.
 ///
@@ -42,7 +61,7 @@ pub async fn resolve(
     pinned: Option<Digest>,
     platform: &Platform,
     access: RegistryAccess<'_>,
-) -> Result<PinnedImage, ResolveError> {
+) -> Result<Found, ResolveError> {
     let source = Source::new(reference, access.registries, access.trust, access.login)?;
     let end = Instant::now() + Duration::from(limits::IMAGE_RESOLVE_TIMEOUT);
     let (mut pauses, mut may_wait) = (PAUSES.into_iter(), true);
@@ -60,23 +79,35 @@ pub async fn resolve(
         };
         match pause.filter(|pause| Instant::now() + *pause < end) {
             Some(pause) => sleep(pause).await,
-            None => return Ok(PinnedImage { reference: reference.to_owned(), digest: found? }),
+            None => {
+                let (digest, config) = found?;
+                return Ok(Found {
+                    pinned: PinnedImage { reference: reference.to_owned(), digest },
+                    source,
+                    config,
+                });
+            }
         }
     }
 }
 
-async fn find(source: &Source, pinned: Option<&Digest>, platform: &Platform) -> Result<Digest, FetchError> {
+/// The digest of the image manifest, and where its configuration is.
+async fn find(
+    source: &Source,
+    pinned: Option<&Digest>,
+    platform: &Platform,
+) -> Result<(Digest, Descriptor), FetchError> {
     match pinned {
-        Some(digest) => source.manifest(digest).await.map(|_| digest.clone()),
+        Some(digest) => source.manifest(digest).await.map(|(manifest, _)| (digest.clone(), manifest.config)),
         None => pin(source, platform).await,
     }
 }
 
-async fn pin(source: &Source, platform: &Platform) -> Result<Digest, FetchError> {
+async fn pin(source: &Source, platform: &Platform) -> Result<(Digest, Descriptor), FetchError> {
     let (mut digest, mut bytes) = first(source).await?;
     for _ in 0..INDEX_DEPTH {
         match source.parse(digest.as_str(), &bytes)? {
-            Document::Manifest(_) => return Ok(digest),
+            Document::Manifest(manifest) => return Ok((digest, manifest.config)),
             Document::Index(entries) => {
                 let entry = choose(&entries, platform).ok_or_else(|| {
                     let others = entries.iter().filter_map(|entry| entry.platform.as_ref());

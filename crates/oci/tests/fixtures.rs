@@ -20,7 +20,7 @@ pub async fn digest_of(
     login: Login,
 ) -> Result<Digest, FetchError> {
     let access = RegistryAccess { registries, trust, login };
-    let pinned = resolve(reference, None, &Platform::host(), access).await?;
+    let pinned = resolve(reference, None, &Platform::host(), access).await?.pinned;
     assert_eq!(pinned.reference, reference);
     Ok(pinned.digest)
 }

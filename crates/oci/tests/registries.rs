@@ -199,7 +199,7 @@ async fn a_resolved_digest_is_deployed_although_its_tag_moves() {
     assert_eq!(pinned(&reference, &registries, Login::None).await.expect("there"), newer);
     let again = async |digest: Digest| {
         let access = RegistryAccess { registries: &registries, trust: Trust::Trusted, login: Login::None };
-        resolve(&reference, Some(digest), &Platform::host(), access).await.map(|pinned| pinned.digest)
+        resolve(&reference, Some(digest), &Platform::host(), access).await.map(|found| found.pinned.digest)
     };
     assert_eq!(again(shown.clone()).await.expect("still there"), shown);
     let gone = again(digest(b"never pushed")).await.expect_err("not there");

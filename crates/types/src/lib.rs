@@ -10,6 +10,7 @@ pub mod cookie;
 mod counter;
 pub mod hex;
 mod id;
+pub mod image;
 mod label;
 pub mod limits;
 pub mod manifest;

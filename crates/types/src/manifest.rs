@@ -6,6 +6,7 @@
 mod check;
 mod check_volumes;
 mod dependencies;
+mod images;
 mod placement;
 mod route;
 pub mod stored_v1;
@@ -42,7 +43,8 @@ pub struct Manifest {
     pub schema: u32,
     /// The app's name.
     pub app: Name,
-    /// The image to run.
+    /// The image of processes and tasks that name none of their own.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub image: Image,
     /// Named processes, each with its own replicas.
     pub processes: BTreeMap<Name, Process>,
@@ -93,7 +95,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 /// Which image to run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Image {
     /// `registry/name:tag`, `registry/name@sha256:…` or `oci:PATH[:tag]` for a local OCI layout.
@@ -280,6 +282,11 @@ impl Process {
     /// The port with this name.
     pub fn port(&self, name: &Name) -> Option<&Port> {
         self.ports.iter().find(|port| port.name == *name)
+    }
+
+    /// The number of the port with this name, or the number that the name is.
+    pub fn port_number(&self, name: &Name) -> Option<u16> {
+        self.port(name).map(|port| port.port).or_else(|| name.as_str().parse().ok().filter(|port| *port > 0))
     }
 
     /// Whether a port says that it speaks HTTP, or is checked by plain HTTP.

@@ -55,7 +55,7 @@ pub(crate) async fn show(page: PageContext, Path((app, env)): Path<(String, Stri
         let status = &data.status;
         let releases = data.releases.rows.iter().filter(|release| !release.current);
         let releases =
-            releases.map(|row| (row.number, format!("release {}: {}", row.number, row.image.reference)));
+            releases.map(|row| (row.number, format!("release {}: {}", row.number, row.references())));
         let image = status.release.as_ref().map_or("", |release| release.image.reference.as_str());
         let forms = Forms::default()
             .hidden("app", &status.app)
@@ -98,12 +98,7 @@ fn render(data: &Environment) -> Markup {
                     ("Since event", &|line| line.since_event.map_or_else(|| or_dash(None::<u8>), event_link)),
                 ]))
             }
-            @if let Some(release) = &status.release {
-                dl {
-                    dt { "Release" } dd { (release.number) ", " (release.image.reference) }
-                    dt { "Digest" } dd { span .id { (release.image.digest) } }
-                }
-            }
+            @if let Some(release) = &status.release { (release_list(release)) }
         }
         (list("processes", "Processes", &status.processes, now))
         (table("instances", "Instances", "none", data.instances.rows.iter().filter(running), &[
@@ -136,9 +131,26 @@ fn render(data: &Environment) -> Markup {
             ("Release", &|release| html! { (release.number) @if release.current { " (current)" } }),
             ("State", &|release| html! { (release.state) }),
             ("Created", &|release| time(release.created, now)),
-            ("Image", &|release| html! { (release.image.reference) }),
-            ("Digest", &|release| html! { span .id { (release.image.digest) } }),
+            ("Image", &|release| html! { @for image in release.distinct_images() { div { (image.reference) } } }),
+            ("Digest", &|release| html! { @for image in release.distinct_images() { div .id { (image.digest) } } }),
         ]))
+    }
+}
+
+/// A release with its images.
+fn release_list(release: &ReleaseRow) -> Markup {
+    html! {
+        dl {
+            @if release.images.is_empty() {
+                dt { "Release" } dd { (release.number) ", " (release.image.reference) }
+                dt { "Digest" } dd { span .id { (release.image.digest) } }
+            } @else {
+                dt { "Release" } dd { (release.number) }
+            }
+            @for (name, image) in &release.images {
+                dt { "Image of " (name) } dd { (image.reference) " " span .id { (image.digest) } }
+            }
+        }
     }
 }
 

@@ -4,7 +4,12 @@
 //! new release changes or drops of existing routes happens at cutover, when its instances serve:
 //! until then the old ones answer as before.
 
-use super::{DeployCommand, DeployFailure, DeployKind, releases::ReleaseSpec, requirements};
+use super::{
+    DeployCommand, DeployFailure, DeployKind,
+    draft::{self, Draft},
+    releases::NewRelease,
+    requirements,
+};
 use crate::{
     codec::as_text,
     command::Context,
@@ -22,9 +27,10 @@ use crate::{
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
 use holdfast_types::{
-    AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits,
+    AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId,
+    image::Pins,
+    limits,
     manifest::{Manifest, Process, stored_v1},
-    plan::PinnedImage,
 };
 use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
@@ -36,10 +42,9 @@ pub(crate) fn decide(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     match command {
-        DeployCommand::Apply { org, env, manifest, image, ports } => {
-            let manifest = &state.with_ceilings(*org, env, manifest);
-            let spec = ReleaseSpec { manifest, image };
-            apply(state, ApplyRequest { org: *org, env_name: env, spec, ports }, context)
+        DeployCommand::Apply { org, env, manifest, images, ports } => {
+            let draft = &state.draft(*org, env, manifest, images)?;
+            apply(state, ApplyRequest { org: *org, env_name: env, draft, ports }, context)
         }
         DeployCommand::Scale { env, process, replicas } => scale(state, *env, process, *replicas),
         DeployCommand::Restart { env, ports } => restart(state, *env, ports, context),
@@ -81,33 +86,35 @@ fn resolve_target(
     Ok(Target { app: app_id, env: env_id, events })
 }
 
-/// The address of a release: SHA-256 over its manifest, in the first form that can say it, and its image's digest. So
+/// The address of a release: SHA-256 over its manifest, in the first form that can say it, and its images' digests. So
 /// what was declared before there was another form keeps its address.
-pub(crate) fn content(manifest: &Manifest, image: &PinnedImage) -> [u8; 32] {
+pub(crate) fn content(manifest: &Manifest, images: &Pins) -> [u8; 32] {
     #[derive(serde::Serialize)]
     struct First<'a>(#[serde(with = "stored_v1")] &'a Manifest, &'a holdfast_types::Digest);
     #[derive(serde::Serialize)]
     struct AsText<'a>(#[serde(with = "as_text")] &'a Manifest, &'a holdfast_types::Digest);
+    let image = images.main();
     let bytes = if stored_v1::fits(manifest) {
         postcard::to_allocvec(&First(manifest, &image.digest))
     } else {
         postcard::to_allocvec(&AsText(manifest, &image.digest))
     };
-    Sha256::digest(bytes.expect("a manifest has no type that postcard refuses")).into()
-}
-
-/// The identity of a release to create.
-struct NewRelease {
-    release: ReleaseId,
-    env: EnvId,
-    number: u32,
-    content: [u8; 32],
+    let mut hash = Sha256::new_with_prefix(bytes.expect("a manifest has no type that postcard refuses"));
+    images.all().skip(1).for_each(|own| hash.update(own.pinned.digest.as_str()));
+    hash.finalize().into()
 }
 
 /// The event that writes a release down, in the newest format that every member reads.
-fn created(state: &State, new: NewRelease, spec: ReleaseSpec<'_>) -> Result<Event, Rejection> {
-    let NewRelease { release, env, number, content } = new;
-    let ReleaseSpec { manifest, image } = spec;
+fn created(state: &State, release: ReleaseId, new: NewRelease, draft: &Draft) -> Result<Event, Rejection> {
+    let NewRelease { env, number, content } = new;
+    let Draft { declared: manifest, images, .. } = draft;
+    if state.format >= draft::FORMAT {
+        let (manifest, images) = (Box::new(manifest.clone()), images.clone());
+        return Ok(Event::ReleasePinned { release, env, number, manifest, images, content });
+    }
+    if !images.is_single() || draft.manifest != *manifest {
+        return Err(Rejection::NotUpgraded);
+    }
     if state.format < 4 && !manifest.network.ipv4 {
         return Err(Rejection::NotUpgraded);
     }
@@ -121,7 +128,7 @@ fn created(state: &State, new: NewRelease, spec: ReleaseSpec<'_>) -> Result<Even
     if state.format < crate::volumes::FORMAT && !manifest.volumes.is_empty() {
         return Err(Rejection::NotUpgraded);
     }
-    let (manifest, image) = (Box::new(manifest.clone()), image.clone());
+    let (manifest, image) = (Box::new(manifest.clone()), images.main().clone());
     match (state.format >= 2, stored_v1::fits(&manifest)) {
         (true, _) => Ok(Event::ReleaseDeclared { release, env, number, manifest, image, content }),
         (false, true) => Ok(Event::ReleaseCreated { release, env, number, manifest, image, content }),
@@ -133,22 +140,21 @@ fn created(state: &State, new: NewRelease, spec: ReleaseSpec<'_>) -> Result<Even
 struct ApplyRequest<'a> {
     org: OrgId,
     env_name: &'a Name,
-    spec: ReleaseSpec<'a>,
+    draft: &'a Draft,
     ports: &'a Ports,
 }
 
 /// Brings an environment to a manifest.
 fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<Decision, Rejection> {
-    let ApplyRequest { org, env_name, spec, ports } = request;
-    let ReleaseSpec { manifest, image } = spec;
-    manifest.check()?;
+    let ApplyRequest { org, env_name, draft, ports } = request;
+    let manifest = &draft.manifest;
     requirements::config(state, org, manifest, context.actor)?;
     requirements::store(state, org, manifest)?;
     let Target { app, env, mut events } = resolve_target(state, org, &manifest.app, env_name, context)?;
     let existing = state.envs.get(&env);
     let counts = state.replicas(existing.map(Arc::as_ref), manifest);
     spare_host::check(state, env, Demand { manifest, counts })?;
-    let content = content(manifest, image);
+    let content = content(&draft.declared, &draft.images);
     let is_same = |id: &ReleaseId| state.releases.get(id).is_some_and(|known| known.content == content);
     let same = existing.and_then(|found| found.releases.iter().rev().copied().find(is_same));
     let release = same.unwrap_or_else(|| ReleaseId::from_parts(context.now, context.random_bits(2)));
@@ -157,7 +163,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
         None => existing.map_or(0, |found| found.releases.len() as u32) + 1,
     };
     if same.is_none() {
-        events.push(created(state, NewRelease { release, env, number, content }, spec)?);
+        events.push(created(state, release, NewRelease { env, number, content }, draft)?);
         events.push(Event::ReleaseAvailable { release });
     }
     let routes = RouteRequest { org, env, env_name, manifest, ports, kind: DeployKind::Apply };
@@ -193,7 +199,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
         });
     }
     if let Some(found) = existing {
-        requirements::room(state, env, found, spec, DeployKind::Apply)?;
+        requirements::room(state, env, found, draft.spec(), DeployKind::Apply)?;
     }
     let deploy = start(state, env, release, manifest, DeployKind::Apply, &mut events, context);
     events.extend(schedule(state, env, manifest, deploy));

@@ -1,6 +1,7 @@
 //! Deploys: apply, scale, restart, roll back, and the releases they bring out.
 
 pub(crate) mod decide;
+pub(crate) mod draft;
 mod progress;
 pub(crate) mod releases;
 pub(crate) mod requirements;
@@ -9,9 +10,7 @@ pub(crate) mod view;
 
 use crate::routes::ports::Ports;
 use holdfast_types::{
-    DeployId, EnvId, Name, OrgId, ReleaseId, RouteId,
-    manifest::Manifest,
-    plan::{PinnedImage, Reason},
+    DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, image::Pins, manifest::Manifest, plan::Reason,
 };
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +73,7 @@ impl DeployFailure {
 #[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum DeployCommand {
     /// Brings an environment to a manifest; creates app and environment if they are new.
-    Apply { org: OrgId, env: Name, manifest: Box<Manifest>, image: PinnedImage, ports: Ports },
+    Apply { org: OrgId, env: Name, manifest: Box<Manifest>, images: Pins, ports: Ports },
     /// Sets the number of instances of one process.
     Scale { env: EnvId, process: Name, replicas: u32 },
     /// Replaces all instances by new ones of the same release.

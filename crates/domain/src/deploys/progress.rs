@@ -195,7 +195,7 @@ impl State {
                 };
                 self.deploys.insert(*deploy, Arc::new(made));
                 if self.operates_cluster(envelope.actor) {
-                    self.name_registry(*release);
+                    self.name_registries(*release);
                 }
                 let mut forgotten = None;
                 self.with_env(*env, envelope, |env| {

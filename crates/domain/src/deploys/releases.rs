@@ -7,6 +7,7 @@ use crate::{
 };
 use holdfast_types::{
     DurationMs, EnvId, Name, ReleaseId, Timestamp,
+    image::Pins,
     manifest::{self, Manifest},
     plan::{Defaults, PinnedImage, registry_of},
 };
@@ -39,23 +40,27 @@ pub(crate) const TRANSITIONS: &[(ReleaseState, ReleaseState)] = &[
     (ReleaseState::RolledBack, ReleaseState::Promoted),
 ];
 
-/// One canonical manifest with its image pinned.
+/// One canonical manifest with its images pinned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Release {
     /// Whose it is.
     pub env: EnvId,
     /// 1, 2, 3, … within the environment.
     pub number: u32,
-    /// What was declared.
+    /// What runs: the declared manifest, with what its images supply.
     #[serde(with = "as_text")]
     pub manifest: Box<Manifest>,
+    /// The declared manifest, if that differs.
+    #[serde(with = "as_text")]
+    pub(crate) declared: Option<Box<Manifest>>,
     /// The defaults for what the manifest leaves out.
     pub defaults: Defaults,
-    /// What runs.
-    pub image: PinnedImage,
-    /// Whether nodes pull the image with the rights of the org's developers: its author does not operate the cluster.
-    pub is_restricted: bool,
-    /// SHA-256 of manifest and image: equal content is one release.
+    /// The image of each process and task.
+    #[serde(with = "as_text")]
+    pub images: Pins,
+    /// The images that nodes pull with the rights of the org's developers: no operator of the cluster chose them.
+    pub restricted: Vec<PinnedImage>,
+    /// SHA-256 of manifest and images: equal content is one release.
     pub content: [u8; 32],
     /// Where it is in its life.
     pub state: ReleaseState,
@@ -65,16 +70,32 @@ pub struct Release {
     pub sequence: u64,
 }
 
-/// What a release runs: a manifest and its pinned image.
+/// What a release runs: a manifest and its pinned images.
 #[derive(Clone, Copy)]
 pub(crate) struct ReleaseSpec<'a> {
     pub(crate) manifest: &'a Manifest,
-    pub(crate) image: &'a PinnedImage,
+    pub(crate) images: &'a Pins,
 }
 
 impl Release {
     pub(crate) fn spec(&self) -> ReleaseSpec<'_> {
-        ReleaseSpec { manifest: &self.manifest, image: &self.image }
+        ReleaseSpec { manifest: &self.manifest, images: &self.images }
+    }
+
+    /// The manifest as it was applied. Changed releases start from this one, since another image may supply other
+    /// defaults.
+    pub fn declared(&self) -> &Manifest {
+        self.declared.as_ref().unwrap_or(&self.manifest)
+    }
+
+    /// The image of a process or task.
+    pub fn image_of(&self, workload: &Name) -> &PinnedImage {
+        self.images.of(workload)
+    }
+
+    /// Whether nodes pull the image of a process or task with the rights of the org's developers.
+    pub fn is_restricted(&self, workload: &Name) -> bool {
+        self.restricted.contains(self.image_of(workload))
     }
 
     /// How long an instance of a process must have been ready before a deploy relies on it. One without ports or a
@@ -97,6 +118,13 @@ impl Release {
     }
 }
 
+/// The identity of a new release.
+pub(super) struct NewRelease {
+    pub(super) env: EnvId,
+    pub(super) number: u32,
+    pub(super) content: [u8; 32],
+}
+
 /// Promoted releases an environment remembers the order of.
 const PROMOTED_KEPT: usize = 64;
 
@@ -105,22 +133,16 @@ impl State {
         let to = match envelope.event.clone() {
             Event::ReleaseCreated { env, number, manifest, image, content, .. }
             | Event::ReleaseDeclared { env, number, manifest, image, content, .. } => {
-                let is_first = matches!(envelope.event, Event::ReleaseCreated { .. });
-                let is_restricted = self.restricts(envelope.actor, env, &image);
-                let made = Release {
-                    env,
-                    number,
+                return self.add_release(
+                    envelope,
+                    id,
+                    NewRelease { env, number, content },
                     manifest,
-                    defaults: if is_first { Defaults::First } else { Defaults::Second },
-                    image,
-                    is_restricted,
-                    content,
-                    state: ReleaseState::Created,
-                    created: envelope.at,
-                    sequence: envelope.sequence,
-                };
-                self.releases.insert(id, Arc::new(made));
-                return self.with_env(env, envelope, |env| env.releases.push(id));
+                    image.into(),
+                );
+            }
+            Event::ReleasePinned { env, number, manifest, images, content, .. } => {
+                return self.add_release(envelope, id, NewRelease { env, number, content }, manifest, images);
             }
             Event::ReleaseAvailable { .. } => ReleaseState::Available,
             Event::ReleasePromoted { .. } => ReleaseState::Promoted,
@@ -133,7 +155,7 @@ impl State {
         release.sequence = envelope.sequence;
         if to == ReleaseState::Promoted {
             let env = release.env;
-            self.name_registry(id);
+            self.name_registries(id);
             self.with_env(env, envelope, |env| {
                 env.promoted.push(id);
                 if env.promoted.len() > PROMOTED_KEPT {
@@ -143,20 +165,56 @@ impl State {
         }
     }
 
-    /// Whether a new release is restricted. An operator who keeps a developer's image, to attach a volume for example,
-    /// does not vouch for it. Releases before format 6 run from the cache as they did.
-    fn restricts(&self, actor: Actor, env: EnvId, image: &PinnedImage) -> bool {
-        let is_operator = actor == Actor::System || self.operates_cluster(actor);
-        let earlier = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
-        let mut earlier = earlier.filter_map(|id| self.releases.get(id));
-        self.format >= 6
-            && (!is_operator || earlier.any(|known| known.is_restricted && known.image == *image))
+    fn add_release(
+        &mut self,
+        envelope: &Envelope,
+        id: ReleaseId,
+        new: NewRelease,
+        declared: Box<Manifest>,
+        images: Pins,
+    ) {
+        let NewRelease { env, number, content } = new;
+        let (manifest, declared) = match declared.with_image_defaults(&images) {
+            Ok(completed) if completed != *declared => (Box::new(completed), Some(declared)),
+            _ => (declared, None),
+        };
+        let is_first = matches!(envelope.event, Event::ReleaseCreated { .. });
+        let made = Release {
+            env,
+            number,
+            manifest,
+            declared,
+            defaults: if is_first { Defaults::First } else { Defaults::Second },
+            restricted: self.restricted_images(envelope.actor, env, &images),
+            images,
+            content,
+            state: ReleaseState::Created,
+            created: envelope.at,
+            sequence: envelope.sequence,
+        };
+        self.releases.insert(id, Arc::new(made));
+        self.with_env(env, envelope, |env| env.releases.push(id));
     }
 
-    /// Allows the registry of a release to be inside a private network, for all users of its org.
-    pub(crate) fn name_registry(&mut self, release: ReleaseId) {
+    /// The images of a new release that are restricted. An operator who keeps a developer's image, to attach a volume
+    /// for example, does not vouch for it. Releases before format 6 run from the cache as they did.
+    pub fn restricted_images(&self, author: Actor, env: EnvId, images: &Pins) -> Vec<PinnedImage> {
+        let is_operator = author == Actor::System || self.operates_cluster(author);
+        let earlier = || {
+            let ids = self.envs.get(&env).into_iter().flat_map(|env| &env.releases);
+            ids.filter_map(|id| self.releases.get(id))
+        };
+        let is_restricted = |image: &&PinnedImage| {
+            self.format >= 6 && (!is_operator || earlier().any(|known| known.restricted.contains(image)))
+        };
+        images.all().map(|image| &image.pinned).filter(is_restricted).cloned().collect()
+    }
+
+    /// Allows the registries of a release to be inside a private network, for all users of its org.
+    pub(crate) fn name_registries(&mut self, release: ReleaseId) {
         let Some(release) = self.releases.get(&release) else { return };
-        if let Some(named) = self.org_of(release.env).zip(registry_of(&release.image.reference)) {
+        let org = self.org_of(release.env);
+        for named in release.images.all().filter_map(|image| org.zip(registry_of(&image.pinned.reference))) {
             self.registries.insert(named);
         }
     }

@@ -205,7 +205,7 @@ impl State {
         let mut exposure = known.map_or_else(first, |known| Exposure::clone(known));
         (exposure.release, exposure.secrets) = (instance.release, exposure.secrets.max(instance.secrets));
         exposure.namespaces.extend(release.manifest.config.namespaces.iter().cloned());
-        exposure.registries.extend(login_name(&release.image.reference));
+        exposure.registries.extend(login_name(&release.image_of(&instance.process).reference));
         self.node_access.exposures.insert(key, Arc::new(exposure));
     }
 }

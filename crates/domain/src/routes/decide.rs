@@ -36,7 +36,8 @@ pub(crate) fn new_routes(
     let RouteRequest { org, env, env_name, manifest, ports, kind } = request;
     let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
     let mut events = Vec::new();
-    for (index, (declared, key)) in manifest.routes.iter().filter_map(|r| Some((r, r.key()?))).enumerate() {
+    for (index, declared) in manifest.routes.iter().enumerate() {
+        let Some((key, port)) = declared.key().zip(declared.port.clone()) else { continue };
         if state.route_keys.get(&key).and_then(|id| state.routes.get(id)).is_some_and(|own| own.env == env) {
             continue;
         }
@@ -67,7 +68,7 @@ pub(crate) fn new_routes(
             env,
             matches: key,
             process: declared.process.clone(),
-            port: declared.port.clone(),
+            port,
             proxy_protocol: declared.proxy_protocol,
         });
         events.push(Event::RouteValidated { route });
@@ -100,7 +101,9 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
         manifest.routes.iter().filter_map(|route| Some((route.key()?, route))).collect();
     let mut events = Vec::new();
     for (route, current) in state.routes_of(env) {
-        let Some(Declared { process, port, proxy_protocol, http, .. }) = wanted.get(&current.matches) else {
+        let Some(Declared { process, port: Some(port), proxy_protocol, http, .. }) =
+            wanted.get(&current.matches)
+        else {
             events.push(Event::RouteRemoved { route });
             continue;
         };

@@ -443,6 +443,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::certificates::events_of_console());
     events.extend(crate::host_owners::events());
     events.extend(crate::host_addresses::events());
+    events.extend(crate::images::events());
     events
 }
 
@@ -464,7 +465,7 @@ fn envelopes() -> Vec<Envelope> {
         .collect()
 }
 
-const VARIANTS: usize = 67;
+const VARIANTS: usize = 68;
 /// The number of variants at the start of format 1.
 const BEGAN_WITH: usize = 33;
 
@@ -484,12 +485,12 @@ fn every_variant_round_trips() {
 fn variant_kinds_are_unique() {
     let kinds: BTreeSet<&str> = every_event().iter().map(Event::kind).collect();
     // Instance changes, backup notes, and configuration, webhook and secret events each have their own kind.
-    // Releases have one kind in both formats.
+    // Releases have one kind in all formats.
     let of_certificates =
         crate::certificates::events().len() + crate::certificates::events_of_console().len();
     assert_eq!(
         kinds.len(),
-        VARIANTS - 7
+        VARIANTS - 8
             + of_certificates
             + (crate::overlay::events().len() - 1)
             + crate::host_addresses::events().len()

@@ -15,6 +15,7 @@ mod format_2;
 mod host_addresses;
 mod host_owners;
 mod http_routes;
+mod images;
 mod members;
 mod network;
 mod network_grants;

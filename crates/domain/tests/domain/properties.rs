@@ -66,7 +66,7 @@ fn act() -> impl Strategy<Value = Act> {
 /// Tag 5 can never run, tag 4 dies at its memory limit; all others run.
 fn fate(state: &State, id: InstanceId) -> Change {
     let release = &state.releases[&state.instances[&id].release];
-    match release.image.reference.as_bytes().last() {
+    match release.images.main().reference.as_bytes().last() {
         Some(b'5') => Change::Failed { reason: Reason::CommandInvalid, detail: "no such file".into() },
         Some(b'4') => crashed(Reason::OomKilled),
         _ => Change::Ready,

@@ -2,7 +2,7 @@
 
 use crate::{
     codec::decode_golden,
-    sim_cluster::{SimCluster, apply_command, assert_refused, crashed, image, manifest, name, scale},
+    sim_cluster::{SimCluster, apply_command, assert_refused, crashed, manifest, name, pins, scale},
 };
 use holdfast_domain::{
     Actor, Command, DeployCommand, Event, NodeCommand, Ports, Rejection, Role,
@@ -50,8 +50,8 @@ fn web(app: &str, tag: &str, replicas: u32, mib: u64) -> Manifest {
 }
 
 fn apply_in(org: OrgId, env: &str, manifest: Manifest, ports: Ports) -> Command {
-    let (env, image) = (name(env), image(&manifest.image.reference));
-    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), image, ports })
+    let (env, images) = (name(env), pins(&manifest));
+    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
 }
 
 fn restart(env: EnvId) -> Command {

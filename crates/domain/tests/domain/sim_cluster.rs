@@ -427,7 +427,10 @@ impl SimCluster {
                     .find(|own| own.host == route.matches.host() && own.process == instance.process);
                 let Some(declared) = declared else { continue };
                 let ports = &own.processes[&instance.process].ports;
-                let port = ports.iter().find(|port| port.name == declared.port).expect("a valid manifest");
+                let port = ports
+                    .iter()
+                    .find(|port| Some(&port.name) == declared.port.as_ref())
+                    .expect("a valid manifest");
                 assert_eq!(backend.address.port(), port.port, "{id}");
                 let proxy_protocol = backend.proxy_protocol.unwrap_or(route.proxy_protocol);
                 assert_eq!(proxy_protocol, declared.proxy_protocol, "{id}");

@@ -111,7 +111,9 @@ impl Runner {
 
     fn learn(&mut self, event: &Event) {
         match event {
-            Event::ReleaseCreated { release, .. } | Event::ReleaseDeclared { release, .. } => {
+            Event::ReleaseCreated { release, .. }
+            | Event::ReleaseDeclared { release, .. }
+            | Event::ReleasePinned { release, .. } => {
                 drop(self.call(release, "release"));
             }
             Event::DeployStarted { deploy, .. } => drop(self.call(deploy, "deploy")),
@@ -467,7 +469,9 @@ fn change(words: &[&str]) -> Change {
 fn render(event: &Event) -> String {
     let kind = event.kind();
     match event {
-        Event::ReleaseCreated { release, number, .. } | Event::ReleaseDeclared { release, number, .. } => {
+        Event::ReleaseCreated { release, number, .. }
+        | Event::ReleaseDeclared { release, number, .. }
+        | Event::ReleasePinned { release, number, .. } => {
             format!("{kind} {release} number {number}")
         }
         Event::ReleaseAvailable { release }

@@ -43,6 +43,9 @@ pub struct DeployArgs {
     /// The image: registry/name:tag, registry/name@sha256:… or oci:PATH:tag
     #[arg(long, value_name = "REF")]
     pub image: String,
+    /// The process or task that gets it [default: those without an image of their own]
+    #[arg(long, value_name = "NAME")]
+    pub process: Option<Name>,
     #[command(flatten)]
     pub yes: YesArgs,
 }
@@ -76,10 +79,14 @@ async fn apply_manifest(
 ) -> Result<(), Failure> {
     let env =
         EnvironmentName { org: context.org.clone(), app: manifest.app.clone(), env: context.env.clone() };
-    let mut request = ApplyRequest { env: env.env.clone(), manifest, take_ports, digest: None };
+    let mut request = ApplyRequest { take_ports, ..ApplyRequest::new(env.env.clone(), manifest) };
     let plan = context.client.plan(&env.org, &request).await;
-    let plan =
-        plan.map_err(|error| with_import(Failure::of_read(error), &request.manifest.image.reference))?;
+    let plan = plan.map_err(|error| {
+        let (failure, manifest) = (Failure::of_read(error), &request.manifest);
+        let failed =
+            manifest.images().find(|(name, _)| failure.problem.path == Some(manifest.image_path(*name)));
+        with_import(failure, failed.map_or(&manifest.image.reference, |(_, reference)| reference))
+    })?;
     // With JSON standard error has only problems; `--plan` includes the warnings.
     for warning in plan.warnings.iter().filter(|_| context.form.is_text()) {
         output::note(&format!("warning: {warning}"));
@@ -104,8 +111,9 @@ async fn apply_manifest(
         }
         confirm(yes, &format!("apply to {env}?"))?;
     }
-    // Deploy the digest that was shown, even if the tag has moved.
-    request.digest = Some(plan.image.digest.clone());
+    // Deploy the digests that were shown, even if a tag has moved.
+    request.digest = Some(plan.image.digest);
+    request.digests = plan.images.into_iter().map(|(name, image)| (name, image.digest)).collect();
     let done = context.write(routes::APPLY, &[&env.org], &request).await?;
     write_progress::finish(context, Some(&env), done).await
 }
@@ -220,32 +228,33 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
         Err(error) => return Err(Failure::of_read(error)),
     };
     let Some(before) = before else {
-        let manifest = least_manifest(env.app, image);
+        let manifest = least_manifest(env.app, args.process, image);
         return apply_manifest(context, manifest, BTreeSet::new(), ApplyMode::Apply(args.yes)).await;
     };
     if context.form.is_text() {
+        let own = args.process.as_ref().and_then(|name| before.images.get(name));
         let change = Difference {
-            path: "image.ref".to_owned(),
-            before: Some(before.image.reference),
+            path: args.process.as_ref().map_or("image.ref".to_owned(), |name| format!("image of {name}")),
+            before: Some(own.unwrap_or(&before.image).reference.clone()),
             after: Some(image.clone()),
         };
         difference(&env, &[change], output::note);
     }
     confirm(args.yes, &format!("deploy to {env}?"))?;
-    let request = DeployRequest { image };
+    let request = DeployRequest { image, process: args.process };
     let done = context.write(routes::DEPLOY, &env.names(), &request).await;
     let done = done.map_err(|failure| with_import(failure, &request.image))?;
     write_progress::finish(context, Some(&env), done).await
 }
 
 /// One process with the image's own command and no way in.
-fn least_manifest(app: Name, reference: String) -> Manifest {
+fn least_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest {
     let process = Process::new(ByteSize::from_mib(256));
     Manifest {
         schema: SCHEMA,
         app,
         image: Image { reference },
-        processes: BTreeMap::from([("web".parse().expect("a valid name"), process)]),
+        processes: BTreeMap::from([(name.unwrap_or_else(|| "web".parse().expect("a valid name")), process)]),
         tasks: Default::default(),
         routes: Vec::new(),
         volumes: Vec::new(),
@@ -274,7 +283,7 @@ mod tests {
 
     #[test]
     fn minimal_manifest_is_valid() {
-        let manifest = least_manifest("shop".parse().expect("valid"), "registry.example/shop:1".into());
+        let manifest = least_manifest("shop".parse().expect("valid"), None, "registry.example/shop:1".into());
         assert_eq!(manifest.check(), Ok(()));
     }
 }

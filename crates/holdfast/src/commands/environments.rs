@@ -46,10 +46,15 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
 fn print_status(status: &EnvStatus, now: Timestamp) {
     output::line(&format!("{}/{} in {}, as of event {}", status.app, status.env, status.org, status.event));
     if let Some(release) = &status.release {
-        output::line(&format!(
-            "release {}  {}  {}",
-            release.number, release.image.reference, release.image.digest
-        ));
+        let (number, main) = (release.number, &release.image);
+        if release.images.is_empty() {
+            output::line(&format!("release {number}  {}  {}", main.reference, main.digest));
+        } else {
+            output::line(&format!("release {number}"));
+        }
+        for (name, image) in &release.images {
+            output::line(&format!("  {name}  {}  {}", image.reference, image.digest));
+        }
     }
     if let Some(deploy) = &status.deploy {
         let since = ago(deploy.ended.unwrap_or(deploy.started), now);

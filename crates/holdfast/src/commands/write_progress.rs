@@ -154,8 +154,10 @@ fn outcome_text(done: &Done<'_>) -> String {
     let result = &receipt.result;
     lines.extend(result.unchanged.as_ref().map(|why| format!("unchanged  {why}")));
     if let Some(release) = result.release_number {
-        let image = result.image.as_ref().map_or(String::new(), |image| format!("  {}", image.digest));
+        let image = result.image.as_ref().filter(|_| result.images.is_empty());
+        let image = image.map_or(String::new(), |image| format!("  {}", image.digest));
         lines.push(format!("release {release}{image}"));
+        lines.extend(result.images.iter().map(|(name, image)| format!("  {name}  {}", image.digest)));
     }
     let in_stages = if receipt.events.iter().any(|event| event.kind == "rollout.begun") {
         ", which goes out in stages"

@@ -50,6 +50,9 @@ pub fn read(path: Option<&Path>) -> Result<Manifest, ManifestError> {
     })?;
     let mut manifest = parse(&name, &text)?;
     manifest.image.reference = absolute_reference(&manifest.image.reference, files::parent(path));
+    for image in manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()) {
+        *image = absolute_reference(image, files::parent(path));
+    }
     Ok(manifest)
 }
 

@@ -12,10 +12,13 @@ pub fn parse(name: &str, text: &str) -> Result<Manifest, ManifestError> {
     let refused = |error: ValidationError| ManifestError::invalid(name, text, &spans, &error);
     manifest.check().map_err(refused)?;
     // The path of an OCI layout is made absolute only later.
-    if let Err(error) =
-        absolute_reference(&manifest.image.reference, Path::new("/")).parse::<holdfast_oci::Reference>()
-    {
-        return Err(refused(ValidationError { path: "image.ref".to_owned(), problem: error.why.to_owned() }));
+    for (name, reference) in manifest.images() {
+        if let Err(error) = absolute_reference(reference, Path::new("/")).parse::<holdfast_oci::Reference>() {
+            return Err(refused(ValidationError {
+                path: manifest.image_path(name),
+                problem: error.why.to_owned(),
+            }));
+        }
     }
     Ok(manifest)
 }

@@ -88,19 +88,11 @@ fn master_key_rotates_online_and_any_leader_can_decrypt() {
     wait_reported(&cluster, &ALL, false);
 }
 
-/// An image with only a manifest; it is never run.
+/// An image without layers; it is never run.
 fn image(cluster: &Cluster) -> String {
-    let config = format!("sha256:{}", "0".repeat(64));
-    let manifest = format!(
-        r#"{{"schemaVersion":2,"config":{{"mediaType":"application/vnd.oci.image.config.v1+json","digest":"{config}","size":2}},"layers":[]}}"#
-    );
-    let hash = "d9714a233747428fc87dbb2171effb30b9294d9f749eb34bb74da3dc0bb5cb48";
-    let index = json!({ "schemaVersion": 2, "manifests": [{ "digest": format!("sha256:{hash}"), "size": manifest.len() }] });
-    let layout = cluster.dir().join("layout");
-    fs::create_dir_all(layout.join("blobs/sha256")).expect("made");
-    fs::write(layout.join("blobs/sha256").join(hash), manifest).expect("written");
-    fs::write(layout.join("index.json"), index.to_string()).expect("written");
-    format!("oci:{}", layout.display())
+    let path = cluster.dir().join("layout");
+    holdfast_testkit::oci::Layout::new(path.clone()).image("1", &[]);
+    format!("oci:{}:1", path.display())
 }
 
 /// If a node's server lacks the master key, the leader decrypts the secrets for it.

@@ -260,7 +260,7 @@ fn declared(app: &str, image: &str, memory: &str) -> ApplyRequest {
         "schema": 1, "app": app, "image": { "ref": image }, "processes": { "web": { "memory": memory } },
     });
     let manifest = serde_json::from_value(manifest).expect("a manifest");
-    ApplyRequest { env: name("prod"), manifest, take_ports: Default::default(), digest: None }
+    ApplyRequest::new(name("prod"), manifest)
 }
 
 /// The request for a user's token or, with scopes, a service principal's.
@@ -290,7 +290,7 @@ async fn call(client: &Client, trial: Trial, image: &str, prepared: &str) -> Res
             .await
             .map(gone),
         Verb::Deploy => client
-            .write(routes::DEPLOY, params, id, &DeployRequest { image: image.to_owned() })
+            .write(routes::DEPLOY, params, id, &DeployRequest { image: image.to_owned(), process: None })
             .await
             .map(gone),
         Verb::CreateToken => client.write(routes::TOKEN_CREATE, &[], id, &token(None)).await.map(gone),

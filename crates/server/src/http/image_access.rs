@@ -1,26 +1,38 @@
 //! Keeps an image from users who may not pull it, where a request does not name it.
 //!
-//! An empty volume is filled from the image, files in it may be run there, and `backup.verify` runs in the image that had
-//! it last. So a volume is as closed as the image that it was last deployed with.
+//! An empty volume is filled from an image, files in it may be run there, and `backup.verify` runs in the image that had
+//! it last. So a volume is as closed as the images that it was last deployed with.
 
 use super::{Caller, Http, Result, image_resolver};
 use holdfast_api::Code;
 use holdfast_domain::state::Release;
 use holdfast_oci::repository_of;
-use holdfast_types::{Digest, EnvId, Name, OrgId, manifest::Manifest};
-use std::{collections::BTreeMap, sync::Arc};
+use holdfast_types::{EnvId, Name, OrgId, image::Pins, manifest::Manifest, plan::PinnedImage};
+use std::{collections::BTreeSet, sync::Arc};
 
-/// Fails unless the caller may pull the image of a release. Its source is asked only if an operator made the release.
+/// Fails unless the caller may pull all images of a release.
 pub(crate) async fn check_release(http: &Http, caller: &Caller, org: OrgId, release: &Release) -> Result<()> {
-    if release.is_restricted || http.core.state().operates_cluster(caller.actor()) {
+    check_images(http, caller, org, release, release.images.all().map(|it| &it.pinned).collect()).await
+}
+
+/// Fails unless the caller may pull these images of a release. Sources are asked only for those that an operator pinned.
+pub(crate) async fn check_images(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    release: &Release,
+    mut images: BTreeSet<&PinnedImage>,
+) -> Result<()> {
+    if http.core.state().operates_cluster(caller.actor()) {
         return Ok(());
     }
-    let (reference, digest) = (&release.image.reference, Some(release.image.digest.clone()));
-    let Err(mut error) = image_resolver::resolve(http, caller, org, reference, digest).await else {
+    images.retain(|image| !release.restricted.contains(image));
+    let wanted = images.into_iter().map(|image| (image.reference.clone(), Some(image.digest.clone())));
+    let Err((_, mut error)) = image_resolver::resolve_all(http, caller, org, wanted.collect()).await else {
         return Ok(());
     };
     let detail = format!(
-        "this could expose the image of release {}, so you must be able to pull it: {}",
+        "this could expose an image of release {}, so you must be able to pull it: {}",
         release.number, error.problem.detail
     );
     if error.problem.code == Code::ImageUnavailable {
@@ -30,62 +42,84 @@ pub(crate) async fn check_release(http: &Http, caller: &Caller, org: OrgId, rele
     Err(super::refused(Code::Forbidden, detail).with_hint("ask an owner, admin or operator to do it"))
 }
 
-/// Fails unless the caller may pull the image that a volume was last deployed with.
+/// Fails unless the caller may pull the images that a volume was last deployed with.
 pub(crate) async fn check_volume(http: &Http, caller: &Caller, env: EnvId, volume: &Name) -> Result<()> {
-    match last_release(http, env, volume) {
-        Some((org, release)) => check_release(http, caller, org, &release).await,
-        None => Ok(()),
-    }
+    let Some((org, last)) = last_release(http, env, volume) else { return Ok(()) };
+    check_images(http, caller, org, &last, mounting(&last.manifest, &last.images, volume)).await
 }
 
-/// The same for those volumes of a manifest that were last deployed from another repository than its own.
+/// The same for the volumes of a manifest, where it gives them to an image of another repository.
 pub(crate) async fn check_manifest(
     http: &Http,
     caller: &Caller,
     env: EnvId,
     manifest: &Manifest,
+    images: &Pins,
 ) -> Result<()> {
-    let (own, mut others) = (repository_of(&manifest.image.reference), BTreeMap::new());
     for volume in &manifest.volumes {
-        let last = last_release(http, env, &volume.name);
-        if let Some((org, release)) = last.filter(|(_, it)| repository_of(&it.image.reference) != own) {
-            others.insert(release.number, (org, release));
-        }
-    }
-    for (org, release) in others.into_values() {
-        check_release(http, caller, org, &release).await?;
+        let Some((org, last)) = last_release(http, env, &volume.name) else { continue };
+        let next = mounting(manifest, images, &volume.name);
+        let mut exposed = mounting(&last.manifest, &last.images, &volume.name);
+        exposed.retain(|image| next.iter().any(|other| is_other_repository(image, other)));
+        check_images(http, caller, org, &last, exposed).await?;
     }
     Ok(())
 }
 
-/// Fails if an image that is closed to developers would fill a volume of a developer's release. That release gets the
-/// volume back if the deploy fails.
+/// Fails if an image that is closed to developers would fill a volume that a developer's image gets: by sharing it, or
+/// in the release that gets it back if the deploy fails. `restricted`: those of `images` that are developers'.
 pub(crate) async fn check_fallback(
     http: &Http,
     env: EnvId,
     manifest: &Manifest,
-    digest: Option<Digest>,
+    images: &Pins,
+    restricted: &[PinnedImage],
 ) -> Result<()> {
-    let (state, reference) = (http.core.state(), &manifest.image.reference);
+    let state = http.core.state();
     let (Some(org), Some(env)) = (state.org_of(env), state.envs.get(&env)) else { return Ok(()) };
-    let running = [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
-    let exposed = running
-        .filter(|it| it.is_restricted && repository_of(&it.image.reference) != repository_of(reference))
-        .flat_map(|it| &it.manifest.volumes)
-        .find(|volume| manifest.volumes.iter().any(|own| own.name == volume.name));
-    let Some(volume) = exposed else { return Ok(()) };
-    match image_resolver::resolve_for_developers(http, org, reference, digest).await {
-        Err(error) if error.problem.code != Code::ImageUnavailable => {
-            let detail = format!(
-                "developers may not pull {reference}, and their release would get the volume {} back, with files of \
-                 that image, if this deploy fails",
-                volume.name
-            );
-            let hint = format!("first: holdfast volumes detach {}", volume.name);
-            Err(super::refused(Code::Forbidden, detail).with_hint(hint))
+    for volume in &manifest.volumes {
+        let name = &volume.name;
+        let (shared, filling): (Vec<_>, Vec<_>) =
+            mounting(manifest, images, name).into_iter().partition(|image| restricted.contains(image));
+        let mut running = Vec::new();
+        for release in [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy)) {
+            let all = mounting(&release.manifest, &release.images, name);
+            running.extend(all.into_iter().filter(|image| release.restricted.contains(image)));
         }
-        other => other.map(drop),
+        for image in filling {
+            let has_other = |images: &[&PinnedImage]| images.iter().any(|it| is_other_repository(image, it));
+            let (why, hint) = if has_other(&shared) {
+                let why =
+                    format!("an image of theirs would share the volume {name}, with files of that image");
+                (why, "do not share the volume, or use images that developers may pull".to_owned())
+            } else if has_other(&running) {
+                let why = format!(
+                    "their release would get the volume {name} back, with files of that image, if this deploy fails"
+                );
+                (why, format!("first: holdfast volumes detach {name}"))
+            } else {
+                continue;
+            };
+            match image_resolver::resolve_for_developers(http, org, image).await {
+                Err(error) if error.problem.code != Code::ImageUnavailable => {
+                    let detail = format!("developers may not pull {}, and {why}", image.reference);
+                    return Err(super::refused(Code::Forbidden, detail).with_hint(hint));
+                }
+                other => other?,
+            }
+        }
     }
+    Ok(())
+}
+
+/// The images of the processes and tasks that mount a volume.
+fn mounting<'a>(manifest: &Manifest, images: &'a Pins, volume: &Name) -> BTreeSet<&'a PinnedImage> {
+    let mounts = |name: &&Name| manifest.volumes_of(name).any(|mounted| mounted.name == *volume);
+    manifest.workloads().map(|(name, _)| name).filter(mounts).map(|name| images.of(name)).collect()
+}
+
+fn is_other_repository(one: &PinnedImage, other: &PinnedImage) -> bool {
+    repository_of(&one.reference) != repository_of(&other.reference)
 }
 
 fn last_release(http: &Http, env: EnvId, volume: &Name) -> Option<(OrgId, Arc<Release>)> {

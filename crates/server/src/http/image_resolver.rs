@@ -1,22 +1,27 @@
 //! Resolves image references to digests before a deploy is decided.
 
-use crate::http::{Caller, Http, Result, refused};
-use futures_util::future::BoxFuture;
+use crate::http::{ApiError, Caller, Http, Result, refused};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use holdfast_api::{Code, Problem};
 use holdfast_oci::{Login, Registries, RegistryAccess, ResolveError, Trust};
 use holdfast_types::{
-    Digest, DurationMs, OrgId, limits,
+    Digest, DurationMs, Name, OrgId,
+    image::{Pins, ResolvedImage},
+    limits,
+    manifest::Manifest,
     plan::{PinnedImage, registry_of},
     registry::login_name,
 };
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 /// How long an image is assumed to exist after a registry confirmed it.
 const IMAGE_EXISTS_CACHE_TTL: DurationMs = DurationMs::from_secs(600);
+/// Images of one request that are resolved at a time.
+const CONCURRENT_QUERIES: usize = 8;
 
 /// A query to a registry or an OCI layout.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,26 +37,27 @@ pub struct ImageQuery {
 }
 
 /// A pending query.
-pub type Resolving = BoxFuture<'static, std::result::Result<PinnedImage, Problem>>;
+pub type Resolving = BoxFuture<'static, std::result::Result<ResolvedImage, Problem>>;
 
 /// Resolves image references. Tests replace it.
 pub type Images = Arc<dyn Fn(ImageQuery) -> Resolving + Send + Sync>;
 
 /// Recently resolved digests by login, so that an apply does not repeat the query of its plan.
 #[derive(Default)]
-pub(crate) struct ResolvedImages(Mutex<BTreeMap<ImageQuery, Instant>>);
+pub(crate) struct ResolvedImages(Mutex<BTreeMap<ImageQuery, (Instant, Arc<ResolvedImage>)>>);
 
 impl ResolvedImages {
-    fn has(&self, query: &ImageQuery) -> bool {
+    fn get(&self, query: &ImageQuery) -> Option<Arc<ResolvedImage>> {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.get(query).is_some_and(|at| at.elapsed() < Duration::from(IMAGE_EXISTS_CACHE_TTL))
+        let (at, image) = seen.get(query)?;
+        (at.elapsed() < Duration::from(IMAGE_EXISTS_CACHE_TTL)).then(|| image.clone())
     }
 
-    fn add(&self, query: ImageQuery) {
+    fn add(&self, query: ImageQuery, image: Arc<ResolvedImage>) {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        seen.retain(|_, at| at.elapsed() < Duration::from(IMAGE_EXISTS_CACHE_TTL));
+        seen.retain(|_, (at, _)| at.elapsed() < Duration::from(IMAGE_EXISTS_CACHE_TTL));
         if seen.len() < limits::REGISTRY_TOKENS {
-            seen.insert(query, Instant::now());
+            seen.insert(query, (Instant::now(), image));
         }
     }
 }
@@ -64,7 +70,7 @@ pub(crate) fn from_registries(registries: Registries) -> Images {
             let access = RegistryAccess { registries: &registries, trust, login };
             let found =
                 holdfast_oci::resolve(&reference, pinned, &holdfast_oci::Platform::host(), access).await;
-            found.map_err(|error| problem(&error))
+            found.map_err(|error| problem(&error))?.with_defaults().await.map_err(|error| problem(&error))
         })
     })
 }
@@ -95,6 +101,47 @@ pub(crate) fn trust(http: &Http, caller: &Caller, org: OrgId, registry: &str) ->
     }
 }
 
+/// A reference, and the digest that it must have.
+type Wanted = (String, Option<Digest>);
+
+/// Pins the images of a manifest. `shown` gives the digest that a plan showed for one of [`Manifest::images`].
+pub(crate) async fn pin(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    manifest: &Manifest,
+    shown: impl Fn(Option<&Name>) -> Option<Digest>,
+) -> Result<Pins> {
+    let wanted = |name: Option<&Name>, reference: &str| (reference.to_owned(), shown(name));
+    let all = manifest.images().map(|(name, reference)| wanted(name, reference)).collect();
+    let found = resolve_all(http, caller, org, all).await.map_err(|(failed, mut error)| {
+        let first = manifest.images().find(|(name, reference)| wanted(*name, reference) == failed);
+        if let Some((Some(name), _)) = first {
+            let path = manifest.image_path(Some(name));
+            error.problem.detail = format!("{path}: {}", error.problem.detail);
+            error.problem.path = Some(path);
+        }
+        error
+    })?;
+    Ok(Pins::new(manifest, |name, reference| found[&wanted(name, reference)].clone()))
+}
+
+/// Resolves references concurrently. The error is that of the first one that fails.
+pub(crate) async fn resolve_all(
+    http: &Http,
+    caller: &Caller,
+    org: OrgId,
+    all: BTreeSet<Wanted>,
+) -> std::result::Result<BTreeMap<Wanted, Arc<ResolvedImage>>, (Wanted, ApiError)> {
+    let one = |wanted: Wanted| async move {
+        match resolve(http, caller, org, &wanted.0, wanted.1.clone()).await {
+            Ok(image) => Ok((wanted, image)),
+            Err(error) => Err((wanted, error)),
+        }
+    };
+    stream::iter(all).map(one).buffered(CONCURRENT_QUERIES).try_collect().await
+}
+
 /// Resolves a reference within [`limits::IMAGE_RESOLVE_TIMEOUT`].
 pub(crate) async fn resolve(
     http: &Http,
@@ -102,27 +149,23 @@ pub(crate) async fn resolve(
     org: OrgId,
     reference: &str,
     pinned: Option<Digest>,
-) -> Result<PinnedImage> {
+) -> Result<Arc<ResolvedImage>> {
     let trust = trust(http, caller, org, &registry_of(reference).unwrap_or_default());
     let login = login(http, http.core.state().operates_cluster(caller.actor()), org, reference).await?;
     ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await
 }
 
-/// The same with the rights that developers have once an operator has deployed the image.
-pub(crate) async fn resolve_for_developers(
-    http: &Http,
-    org: OrgId,
-    reference: &str,
-    pinned: Option<Digest>,
-) -> Result<PinnedImage> {
-    let trust = if login_name(reference).is_some() { Trust::Trusted } else { Trust::Untrusted };
-    let login = login(http, false, org, reference).await?;
-    ask(http, ImageQuery { reference: reference.to_owned(), pinned, trust, login }).await
+/// Fails unless an image resolves with the rights that developers have once an operator has deployed it.
+pub(crate) async fn resolve_for_developers(http: &Http, org: OrgId, image: &PinnedImage) -> Result<()> {
+    let PinnedImage { reference, digest } = image.clone();
+    let trust = if login_name(&reference).is_some() { Trust::Trusted } else { Trust::Untrusted };
+    let login = login(http, false, org, &reference).await?;
+    ask(http, ImageQuery { reference, pinned: Some(digest), trust, login }).await.map(drop)
 }
 
-async fn ask(http: &Http, mut query: ImageQuery) -> Result<PinnedImage> {
-    if let Some(digest) = query.pinned.clone().filter(|_| http.resolved_images.has(&query)) {
-        return Ok(PinnedImage { reference: query.reference, digest });
+async fn ask(http: &Http, mut query: ImageQuery) -> Result<Arc<ResolvedImage>> {
+    if let Some(image) = http.resolved_images.get(&query) {
+        return Ok(image);
     }
     let resolving = (http.images)(query.clone());
     let Ok(resolved) = tokio::time::timeout(limits::IMAGE_RESOLVE_TIMEOUT.into(), resolving).await else {
@@ -133,9 +176,9 @@ async fn ask(http: &Http, mut query: ImageQuery) -> Result<PinnedImage> {
         );
         return Err(refused(Code::ImageUnavailable, detail));
     };
-    let image = resolved?;
-    query.pinned = Some(image.digest.clone());
-    http.resolved_images.add(query);
+    let image = Arc::new(resolved?);
+    query.pinned = Some(image.pinned.digest.clone());
+    http.resolved_images.add(query, image.clone());
     Ok(image)
 }
 

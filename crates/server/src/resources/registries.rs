@@ -66,7 +66,7 @@ pub(crate) async fn of_node(
     let (node, state) = (caller.node()?, http.core.state());
     let is_from_there = |instance: &holdfast_domain::state::Instance| {
         let release = state.releases.get(&instance.release);
-        let name = release.and_then(|release| login_name(&release.image.reference));
+        let name = release.and_then(|release| login_name(&release.image_of(&instance.process).reference));
         instance.env == env && instance.holds_memory() && name.as_deref() == Some(registry.as_str())
     };
     let org =

@@ -30,7 +30,8 @@ pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<Rel
     Some(ReleaseRow {
         id,
         number: u64::from(release.number),
-        image: release.image.clone(),
+        image: release.images.main().clone(),
+        images: release.images.by_workload(&release.manifest),
         created: release.created,
         state: state_name.to_owned(),
         current: target == Some(id),

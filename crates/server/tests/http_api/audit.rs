@@ -55,7 +55,7 @@ async fn every_attempt_is_recorded_once_with_outcome() {
     scale(&api.client("hf_unknown"), api.id(), 2).await.expect_err("an unknown token");
     scale(&api.client(EXPIRED), api.id(), 2).await.expect_err("expired");
     api.registry.off.store(true, Ordering::SeqCst);
-    let deploy = DeployRequest { image: "registry.test/shop:2".into() };
+    let deploy = DeployRequest { image: "registry.test/shop:2".into(), process: None };
     api.owner().write(routes::DEPLOY, SHOP_PROD, failed, &deploy).await.expect_err("the registry is gone");
     api.registry.off.store(false, Ordering::SeqCst);
     let silent = api.registry.silent.clone().lock_owned().await;

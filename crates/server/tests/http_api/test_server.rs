@@ -115,7 +115,7 @@ fn images(registry: Arc<Registry>) -> Images {
             }
             let _spoken = silent.lock().await;
             let found = pinned(&reference);
-            Ok(PinnedImage { digest: shown.unwrap_or(found.digest), ..found })
+            Ok(PinnedImage { digest: shown.unwrap_or(found.digest), ..found }.into())
         })
     })
 }
@@ -527,7 +527,7 @@ pub fn shop(image: &str) -> ApplyRequest {
         "routes": [{ "host": "shop.test", "process": "web", "port": "http" }],
     });
     let manifest = serde_json::from_value(manifest).expect("a manifest");
-    ApplyRequest { env: name("prod"), manifest, take_ports: BTreeSet::new(), digest: None }
+    ApplyRequest::new(name("prod"), manifest)
 }
 
 pub struct Token {

@@ -314,7 +314,7 @@ async fn attach_and_detach_deploy_pinned_image_and_show_downtime() {
 
     let detached = fixture.write(routes::VOLUME_DETACH, Value::Null).await.expect("detached").result;
     let release = &fixture.api.core.state().releases[&detached.release.expect("a release")];
-    assert_eq!((release.manifest.volumes.len(), &release.image), (0, &pinned(IMAGE)));
+    assert_eq!((release.manifest.volumes.len(), release.images.main()), (0, &pinned(IMAGE)));
     assert!(detached.deploy.is_some());
     assert_eq!(fixture.row("data").await.id, fixture.data, "nothing is deleted");
 }

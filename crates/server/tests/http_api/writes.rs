@@ -45,7 +45,7 @@ async fn developer_uses_only_operator_deployed_internal_registries() {
     assert_eq!(code(planned), Code::Forbidden, "a plan is refused too");
     apply(&api.owner(), "10.0.0.1:5000/shop:1").await.expect("an owner may");
     apply(&developer, "10.0.0.1:5000/shop:2").await.expect("named");
-    let other = DeployRequest { image: "10.0.0.1:5001/shop:2".into() };
+    let other = DeployRequest { image: "10.0.0.1:5001/shop:2".into(), process: None };
     let refused = developer.write(routes::DEPLOY, SHOP_PROD, api.id(), &other).await;
     assert_eq!(code(refused), Code::Forbidden, "another port");
     let foreign = api.client(FOREIGN).plan(&name("other"), &shop("10.0.0.1:5000/shop:1")).await;
@@ -413,7 +413,7 @@ async fn if_match_rejects_stale_writes() {
 #[tokio::test]
 async fn rollback_deploy_and_restart_share_the_write_path() {
     let api = TestServer::with_shop().await;
-    let second = DeployRequest { image: "registry.test/shop:2".into() };
+    let second = DeployRequest { image: "registry.test/shop:2".into(), process: None };
     let second = api.write(routes::DEPLOY, SHOP_PROD, &second).await.expect("deployed");
     assert_eq!(second.result.release_number, Some(2));
     assert_eq!(second.result.image.expect("pinned"), pinned("registry.test/shop:2"));

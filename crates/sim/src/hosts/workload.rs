@@ -144,7 +144,7 @@ impl World {
                 let mut releases = [state.envs[&env].serving, state.envs[&env].rolling]
                     .into_iter()
                     .filter_map(|it| state.release_of(it));
-                let is_broken = releases.any(|release| release.image.reference.ends_with(BROKEN));
+                let is_broken = releases.any(|release| release.images.main().reference.ends_with(BROKEN));
                 let replicas = if is_broken { 0 } else { random.below(3) as u32 };
                 let scale = DeployCommand::Scale { env, process: name("web"), replicas };
                 (format!("scale web={replicas}"), scale)
@@ -188,7 +188,7 @@ impl World {
             org: *state.orgs.keys().next().expect("the log has begun"),
             env: name("prod"),
             manifest: Box::new(manifest),
-            image: PinnedImage { reference, digest: Digest::from_sha256(digest) },
+            images: PinnedImage { reference, digest: Digest::from_sha256(digest) }.into(),
             ports: Ports::known(state, &self.control.observed),
         };
         (what, Command::Deploy(apply))

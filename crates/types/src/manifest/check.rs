@@ -63,9 +63,7 @@ impl Manifest {
         if self.schema != SCHEMA {
             errors.add("schema", format!("is {}, and this Holdfast reads schema {SCHEMA}", self.schema));
         }
-        if self.image.reference.is_empty() || self.image.reference.len() > 512 {
-            errors.add("image.ref", "expected 1 to 512 characters");
-        }
+        errors.keep(self.check_images());
         if self.processes.is_empty() || self.processes.len() > PROCESSES {
             errors.add("processes", format!("expected 1 to {} processes", PROCESSES));
         }
@@ -154,7 +152,7 @@ impl Manifest {
                 format!("no process {:?}; available: {}", route.process, known.join(", ")),
             );
         };
-        if !process.ports.iter().any(|port| port.name == route.port) {
+        if let Some(port) = route.port.as_ref().filter(|port| process.port_number(port).is_none()) {
             let known: Vec<&str> = process.ports.iter().map(|port| port.name.as_str()).collect();
             let known = if known.is_empty() {
                 "it has none".to_owned()
@@ -163,7 +161,7 @@ impl Manifest {
             };
             return invalid(
                 format!("{path}.port"),
-                format!("process {:?} has no port {:?}; {known}", route.process, route.port),
+                format!("process {:?} has no port {port:?}; {known}", route.process),
             );
         }
         route.check(path)

@@ -3,7 +3,7 @@
 use super::{Manifest, is_default, is_yes, yes};
 use crate::{ByteSize, DurationMs, HostPattern, Name, PathPrefix, plan::RouteMatch};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// The largest request body, unless a route says otherwise.
 const HTTP_BODY: ByteSize = ByteSize::from_mib(100);
@@ -29,8 +29,11 @@ pub struct Route {
     pub path: PathPrefix,
     /// The process that answers.
     pub process: Name,
-    /// The process's port.
-    pub port: Name,
+    /// The name or number of its port; absent means the process's only port, else the only TCP port that its image
+    /// exposes.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "name_or_number")]
+    #[schemars(extend("type" = ["string", "integer"]))]
+    pub port: Option<Name>,
     /// How connections find the route. Reading a manifest fills in the default: see [`Manifest::default_mode`].
     #[serde(default)]
     pub mode: Option<RouteMode>,
@@ -45,6 +48,18 @@ pub struct Route {
     pub http: HttpOptions,
 }
 
+/// Reads `"http"`, or `8080` as the name `"8080"`.
+fn name_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Name>, D::Error> {
+    match serde_json::Value::deserialize(from)? {
+        serde_json::Value::Null => Ok(None),
+        serde_json::Value::String(name) => name.parse().map(Some).map_err(de::Error::custom),
+        other => match other.to_string().parse::<std::num::NonZeroU16>() {
+            Ok(number) => number.to_string().parse().map(Some).map_err(de::Error::custom),
+            Err(_) => Err(de::Error::custom("expected the name of a port, or a number from 1 to 65535")),
+        },
+    }
+}
+
 impl Route {
     /// A route with nothing else declared.
     pub fn new(mode: RouteMode, process: Name, port: Name) -> Self {
@@ -52,7 +67,7 @@ impl Route {
             host: None,
             path: PathPrefix::default(),
             process,
-            port,
+            port: Some(port),
             mode: Some(mode),
             listen: None,
             proxy_protocol: ProxyProtocol::Off,
@@ -81,7 +96,7 @@ impl Manifest {
     /// The mode of a route that names none: `http` if its port says that it speaks HTTP, or is checked by plain HTTP.
     pub fn default_mode(&self, route: &Route) -> RouteMode {
         let process = self.processes.get(&route.process);
-        if process.is_some_and(|process| process.speaks_http(&route.port)) {
+        if process.zip(route.port.as_ref()).is_none_or(|(process, port)| process.speaks_http(port)) {
             RouteMode::Http
         } else {
             RouteMode::Tls

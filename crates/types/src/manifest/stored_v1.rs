@@ -74,7 +74,7 @@ fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
         Some(FirstRoute {
             host: route.host.as_ref().and_then(|host| host.exact()),
             process: route.process.clone(),
-            port: route.port.clone(),
+            port: route.port.clone()?,
             mode: route.mode.filter(|mode| *mode != RouteMode::Http)?,
             listen: route.listen,
             proxy_protocol: Some(route.proxy_protocol).filter(|version| *version != ProxyProtocol::V1)?,

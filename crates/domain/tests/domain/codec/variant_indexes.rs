@@ -73,5 +73,6 @@ pub const fn variant_index(event: &Event) -> usize {
         Event::QuotaSet { .. } => 64,
         Event::Node(_) => 65,
         Event::Grant(_) => 66,
+        Event::ReleasePinned { .. } => 67,
     }
 }

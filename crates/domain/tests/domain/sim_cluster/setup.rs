@@ -140,8 +140,8 @@ pub fn confirmed(reason: &str) -> Confirmed {
 }
 
 pub fn apply_command(org: OrgId, manifest: Manifest, ports: Ports) -> Command {
-    let (env, image) = (name("prod"), image(&manifest.image.reference));
-    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), image, ports })
+    let (env, images) = (name("prod"), pins(&manifest));
+    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
 }
 
 pub fn scale(env: EnvId, process: &str, replicas: u32) -> Command {
@@ -160,6 +160,10 @@ pub fn kinds(events: &[Event]) -> Vec<&'static str> {
 pub fn assert_refused<T: Debug>(result: Result<T, Rejection>, expected: &str) {
     let message = result.expect_err("refused").to_string();
     assert!(message.contains(expected), "{message}");
+}
+
+pub fn pins(manifest: &Manifest) -> holdfast_types::image::Pins {
+    holdfast_types::image::Pins::new(manifest, |_, reference| std::sync::Arc::new(image(reference).into()))
 }
 
 pub fn image(reference: &str) -> PinnedImage {
@@ -204,7 +208,7 @@ pub fn with_port(mut manifest: Manifest, port: &str, number: u16, proxy_protocol
         process.ports = vec![Port { name: name(port), port: number, protocol: None }];
     }
     for route in &mut manifest.routes {
-        (route.port, route.proxy_protocol) = (name(port), proxy_protocol);
+        (route.port, route.proxy_protocol) = (Some(name(port)), proxy_protocol);
     }
     manifest
 }

@@ -7,8 +7,9 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     Name,
+    image::Pins,
     manifest::{Health, HealthKind, HttpOptions, Manifest, Placement, Process, Route, RouteMode, Volume},
-    plan::{PinnedImage, RouteMatch},
+    plan::RouteMatch,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,11 +24,11 @@ pub(crate) fn changes(
     state: &State,
     env: Option<&Environment>,
     manifest: &Manifest,
-    image: &PinnedImage,
+    images: &Pins,
 ) -> Vec<Difference> {
     let now = env.and_then(|env| Some((target(state, env)?, target_scale(state, env))));
-    let before = now.map(|(release, scale)| flat(&release.manifest, &release.image, &scale));
-    let after = flat(manifest, image, &state.replicas(env, manifest));
+    let before = now.map(|(release, scale)| flat(&release.manifest, &release.images, &scale));
+    let after = flat(manifest, images, &state.replicas(env, manifest));
     let mut changes = compare(&before.unwrap_or_default(), &after);
     // Applying the previous manifest after a failed deploy starts a new deploy, since instances of the failed one may still
     // exist.
@@ -80,12 +81,12 @@ fn compare(before: &Flat, after: &Flat) -> Vec<Difference> {
     changes
 }
 
-fn flat(manifest: &Manifest, image: &PinnedImage, scale: &BTreeMap<Name, u32>) -> Flat {
+fn flat(manifest: &Manifest, images: &Pins, scale: &BTreeMap<Name, u32>) -> Flat {
     // Every field is named, so that a new one cannot be forgotten.
     let Manifest {
         schema: _,
         app: _,
-        image: wanted,
+        image: _,
         processes,
         tasks: _,
         routes,
@@ -97,8 +98,11 @@ fn flat(manifest: &Manifest, image: &PinnedImage, scale: &BTreeMap<Name, u32>) -
     } = manifest;
     let mut leaves = Flat::new();
     let mut put = |path: String, value: String| leaves.push((path, value));
-    put("image.ref".into(), wanted.reference.clone());
-    put("image.digest".into(), image.digest.to_string());
+    for (name, reference) in manifest.images() {
+        let path = manifest.image_path(name);
+        put(path.clone(), reference.to_owned());
+        put(format!("{}.digest", path.trim_end_matches(".ref")), images.get(name).pinned.digest.to_string());
+    }
     for (name, process) in processes {
         let replicas = scale.get(name).copied().unwrap_or(process.replicas);
         flat_process(&format!("processes.{name}"), process, replicas, &mut put);
@@ -238,7 +242,7 @@ fn variant_name(value: &impl serde::Serialize) -> String {
 fn flat_route(route: &Route, put: &mut impl FnMut(String, String)) {
     let at = format!("routes.{}", entry(route));
     put(format!("{at}.process"), route.process.to_string());
-    put(format!("{at}.port"), route.port.to_string());
+    put(format!("{at}.port"), route.port.as_ref().map(Name::to_string).unwrap_or_default());
     if route.mode != Some(RouteMode::Http) {
         return put(format!("{at}.proxy_protocol"), variant_name(&route.proxy_protocol));
     }
@@ -287,7 +291,7 @@ pub(crate) fn warnings(
     state: &State,
     env: Option<&Environment>,
     manifest: &Manifest,
-    image: &PinnedImage,
+    images: &Pins,
 ) -> Vec<String> {
     let mut warnings = placement_warnings(state, env, manifest);
     if !state.nodes.values().any(|node| node.takes_instances()) {
@@ -295,10 +299,12 @@ pub(crate) fn warnings(
     }
     let Some(env) = env else { return warnings };
     let Some(now) = target(state, env) else { return warnings };
-    if now.manifest.image.reference == manifest.image.reference && now.image.digest != image.digest {
+    let pairs = manifest.workloads().map(|(name, _)| (now.image_of(name), images.of(name)));
+    let moved = pairs.filter(|(old, new)| old.reference == new.reference && old.digest != new.digest);
+    for reference in moved.map(|(old, _)| &old.reference).collect::<BTreeSet<_>>() {
         warnings.push(format!(
-            "{} resolves to a different image than it did for release {}",
-            manifest.image.reference, now.number
+            "{reference} resolves to a different image than it did for release {}",
+            now.number
         ));
     }
     for name in now.manifest.processes.keys().filter(|name| !manifest.processes.contains_key(*name)) {

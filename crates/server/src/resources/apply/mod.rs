@@ -11,9 +11,10 @@ use axum::{
 };
 use holdfast_api::{ApplyRequest, Code, PlanAnswer, PlanQuery, Problem};
 use holdfast_domain::{
-    Command, Context, DeployCommand, Ports, State as Decided, routes::ports::PortRefusal, state::Environment,
+    Command, Context, DeployCommand, Draft, Ports, State as Decided, routes::ports::PortRefusal,
+    state::Environment,
 };
-use holdfast_types::{EnvId, OrgId, limits, manifest::Manifest, plan::PinnedImage};
+use holdfast_types::{EnvId, Name, OrgId, image::Pins, limits, manifest::Manifest};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// `POST …/apply`: with `?plan=true` nothing is written, and no request id is needed.
@@ -38,32 +39,32 @@ pub(crate) async fn apply(
         let version = existing(&http.core.state(), org, &request).map(|env| env.changed);
         submission.precondition.check(version)?;
         check_volumes(&http, org, &request)?;
-        let reference = request.manifest.image.reference.as_str();
-        let image = image_resolver::resolve(&http, &caller, org, reference, request.digest.clone()).await?;
-        check_volume_images(&http, &caller, org, &request).await?;
-        Ok(command(&http, org, request, image).await)
+        let shown =
+            |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
+        let images = image_resolver::pin(&http, &caller, org, &request.manifest, shown).await?;
+        check_volume_images(&http, &caller, org, &request, &images).await?;
+        Ok(command(&http, org, request, images).await)
     });
     Ok(receipt.await?.into_response())
 }
 
-/// The command that applies a manifest with this image.
-pub(crate) async fn command(http: &Http, org: OrgId, request: ApplyRequest, image: PinnedImage) -> Command {
-    let ApplyRequest { env, manifest, take_ports, digest: _ } = request;
+/// The command that applies a manifest with these images.
+pub(crate) async fn command(http: &Http, org: OrgId, request: ApplyRequest, images: Pins) -> Command {
+    let ApplyRequest { env, manifest, take_ports, .. } = request;
     let ports = Ports { confirmed: take_ports, ..ports::for_manifest(http, &manifest).await.1 };
-    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), image, ports })
+    Command::Deploy(DeployCommand::Apply { org, env, manifest: Box::new(manifest), images, ports })
 }
 
 async fn plan(
     http: &Http,
     caller: &Caller,
     org: OrgId,
-    mut request: ApplyRequest,
+    request: ApplyRequest,
 ) -> Result<Versioned<PlanAnswer>> {
     check(&request.manifest)?;
-    request.manifest = http.core.state().with_ceilings(org, &request.env, &request.manifest);
     check_volumes(http, org, &request)?;
-    let image = image_resolver::resolve(http, caller, org, &request.manifest.image.reference, None).await?;
-    check_volume_images(http, caller, org, &request).await?;
+    let images = image_resolver::pin(http, caller, org, &request.manifest, |_| None).await?;
+    check_volume_images(http, caller, org, &request, &images).await?;
     let (state, ports) = ports::for_manifest(http, &request.manifest).await;
     let mut ports = Ports { confirmed: request.take_ports.clone(), ..ports };
     let refusals = ports.refusals(&state, caller.actor(), &request.manifest);
@@ -74,23 +75,27 @@ async fn plan(
     let (ports_in_use, port_warnings): (BTreeSet<_>, Vec<_>) = unconfirmed.unzip();
     ports.confirmed.extend(&ports_in_use);
     let (env, manifest) = (request.env.clone(), Box::new(request.manifest.clone()));
-    let apply = DeployCommand::Apply { org, env, manifest, image: image.clone(), ports };
+    let apply = DeployCommand::Apply { org, env, manifest, images: images.clone(), ports };
     check_decision(http, caller, &Command::Deploy(apply))?;
+    let draft = state.draft(org, &request.env, &request.manifest, &images);
+    let Draft { declared, manifest, images } = draft.map_err(|error| submission::would_be_refused(&error))?;
     let env = existing(&state, org, &request).map(Arc::as_ref);
     let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
-    let mut same = releases.filter(|release| *release.manifest == request.manifest);
-    let release_exists = same.any(|release| release.image.digest == image.digest);
-    let changes = diff::changes(&state, env, &request.manifest, &image);
+    let mut same = releases.filter(|release| *release.declared() == declared);
+    let release_exists =
+        same.any(|release| manifest.workloads().all(|(name, _)| release.image_of(name) == images.of(name)));
+    let changes = diff::changes(&state, env, &manifest, &images);
     let rolling = env.and_then(|env| env.rolling);
-    let mut warnings = diff::warnings(&state, env, &request.manifest, &image);
+    let mut warnings = diff::warnings(&state, env, &manifest, &images);
     let (env_id, observed) = (existing_id(&state, org, &request), http.core.heartbeats().snapshot());
-    warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &request.manifest, &image));
+    warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images));
     // Applying what is being rolled out starts no second deploy.
     if rolling.is_some() && !changes.is_empty() {
         warnings.push("a deploy is in progress: this one supersedes it".to_owned());
     }
     warnings.extend(port_warnings);
-    let answer = PlanAnswer { changes, image, release_exists, rolling, ports_in_use, warnings };
+    let (image, images) = (images.main().clone(), images.by_workload(&manifest));
+    let answer = PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, warnings };
     Ok(Versioned::new(state.head, answer))
 }
 
@@ -118,12 +123,15 @@ pub(crate) async fn check_volume_images(
     caller: &Caller,
     org: OrgId,
     request: &ApplyRequest,
+    images: &Pins,
 ) -> Result<()> {
-    let Some(env) = existing_id(&http.core.state(), org, request) else { return Ok(()) };
-    if http.core.state().operates_cluster(caller.actor()) {
-        return image_access::check_fallback(http, env, &request.manifest, request.digest.clone()).await;
+    let state = http.core.state();
+    let Some(env) = existing_id(&state, org, request) else { return Ok(()) };
+    if state.operates_cluster(caller.actor()) {
+        let restricted = state.restricted_images(caller.actor(), env, images);
+        return image_access::check_fallback(http, env, &request.manifest, images, &restricted).await;
     }
-    image_access::check_manifest(http, caller, env, &request.manifest).await
+    image_access::check_manifest(http, caller, env, &request.manifest, images).await
 }
 
 /// Validates a manifest by itself, before a registry is asked.

@@ -19,7 +19,7 @@ use holdfast_domain::{
     Command, DeployCommand, State,
     state::{Environment, InstanceState},
 };
-use holdfast_types::{EnvId, EventId, Name, OrgId, ReleaseId};
+use holdfast_types::{EnvId, EventId, Name, OrgId, ReleaseId, image::Pins, manifest::Manifest};
 use std::sync::Arc;
 
 /// An environment that a path names.
@@ -120,10 +120,8 @@ pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef)
         );
         return Err(refused(Code::Conflict, detail));
     };
-    image_access::check_manifest(http, &write.caller, env.id, &to.manifest).await?;
-    if !to.is_restricted {
-        image_access::check_fallback(http, env.id, &to.manifest, Some(to.image.digest.clone())).await?;
-    }
+    image_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images).await?;
+    image_access::check_fallback(http, env.id, &to.manifest, &to.images, &to.restricted).await?;
     Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }))
 }
 
@@ -140,26 +138,49 @@ fn release(state: &State, env: &EnvironmentRef, text: &str) -> Result<ReleaseId>
     })
 }
 
-/// `POST …/deploy`
+/// `POST …/deploy`: the current manifest with one other image. The current scale and all other pins are kept.
 pub(crate) async fn deploy(write: Write<DeployRequest>, env: EnvironmentRef) -> Result<Command> {
-    let DeployRequest { image } = write.body;
-    let pinned = image_resolver::resolve(&write.http, &write.caller, env.org, &image, None).await?;
+    let (http, caller, DeployRequest { image, process }) = (&write.http, &write.caller, write.body);
+    let resolved = image_resolver::resolve(http, caller, env.org, &image, None).await?;
     // The environment may have changed while the registry was asked.
-    let state = write.http.core.state();
-    let env = EnvironmentRef::find(&state, &write.caller, &write.path)?;
-    let request = with_image(&state, &env, image)?;
-    apply::check_volume_images(&write.http, &write.caller, env.org, &request).await?;
-    Ok(apply::command(&write.http, env.org, request, pinned).await)
-}
-
-/// The current manifest with another image. The current scale is kept.
-fn with_image(state: &State, env: &EnvironmentRef, image: String) -> Result<ApplyRequest> {
-    let Some(release) = diff::target(state, &env.record) else {
+    let state = http.core.state();
+    let env = EnvironmentRef::find(&state, caller, &write.path)?;
+    let Some(release) = diff::target(&state, &env.record) else {
         let detail = format!("{}/{} has no release yet", env.app, env.record.name);
         return Err(refused(Code::Conflict, detail).with_hint("holdfast apply"));
     };
-    let mut manifest = (*release.manifest).clone();
-    manifest.image.reference = image;
+    let (process, mut kept) = (process.as_ref(), std::collections::BTreeSet::new());
+    let manifest = with_image(release.declared().clone(), process, image)?;
+    let images = Pins::new(&manifest, |name, _| {
+        if name == process {
+            return resolved.clone();
+        }
+        kept.insert(&release.images.get(name).pinned);
+        release.images.get(name).clone()
+    });
+    image_access::check_images(http, caller, env.org, release, kept).await?;
+    let request = ApplyRequest::new(env.record.name.clone(), manifest);
+    apply::check_volume_images(http, caller, env.org, &request, &images).await?;
+    Ok(apply::command(http, env.org, request, images).await)
+}
+
+/// A manifest with another image for one process or task, or for the app.
+fn with_image(mut manifest: Manifest, process: Option<&Name>, image: String) -> Result<Manifest> {
+    let names = manifest.workloads().map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+    match process {
+        Some(process) => {
+            let Some((_, workload)) = manifest.workloads_mut().find(|(name, _)| *name == process) else {
+                let detail = format!("no process or task {process} in this environment; available: {names}");
+                return Err(refused(Code::NoSuchProcess, detail));
+            };
+            workload.image = Some(image);
+        }
+        None if manifest.runs_app_image() => manifest.image.reference = image,
+        None => {
+            let refusal = refused(Code::InvalidRequest, format!("each process has its own image: {names}"));
+            return Err(refusal.with_hint("name one: holdfast deploy --image REF --process NAME"));
+        }
+    }
     apply::check(&manifest)?;
-    Ok(ApplyRequest { env: env.record.name.clone(), manifest, take_ports: Default::default(), digest: None })
+    Ok(manifest)
 }

@@ -148,7 +148,7 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     let (VolumeAttachRequest { process, path }, name) = (write.body, &record.name);
     check_holds_name(state, Some(id), record.replica)?;
     let release = current_release(state, &env)?;
-    let mut manifest = (*release.manifest).clone();
+    let mut manifest = release.declared().clone();
     if !manifest.processes.contains_key(&process) {
         return Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment")));
     }
@@ -171,8 +171,8 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
     let request = changed(&env, manifest)?;
     apply::check_volumes(&write.http, env.org, &request)?;
     image_access::check_release(&write.http, &write.caller, env.org, release).await?;
-    apply::check_volume_images(&write.http, &write.caller, env.org, &request).await?;
-    Ok(apply::command(&write.http, env.org, request, release.image.clone()).await)
+    apply::check_volume_images(&write.http, &write.caller, env.org, &request, &release.images).await?;
+    Ok(apply::command(&write.http, env.org, request, release.images.clone()).await)
 }
 
 /// `POST …/volumes/{volume}/detach`: deploys the current manifest without the volume's entry.
@@ -180,13 +180,13 @@ pub(crate) async fn detach(write: Write, volume: VolumeName) -> Result<Command> 
     let (state, VolumeName { env, name, replica, id }) = (&write.state, volume);
     check_holds_name(state, id, replica)?;
     let release = current_release(state, &env)?;
-    let mut manifest = (*release.manifest).clone();
+    let mut manifest = release.declared().clone();
     manifest.volumes.retain(|declared| declared.name != name);
-    if manifest == *release.manifest && state.volumes.named(env.id, &name, replica).is_none() {
+    if manifest == *release.declared() && state.volumes.named(env.id, &name, replica).is_none() {
         return Err(no_volume(&env, &write.path));
     }
     image_access::check_release(&write.http, &write.caller, env.org, release).await?;
-    Ok(apply::command(&write.http, env.org, changed(&env, manifest)?, release.image.clone()).await)
+    Ok(apply::command(&write.http, env.org, changed(&env, manifest)?, release.images.clone()).await)
 }
 
 /// A manifest names a volume for all replicas, and means the volume that has the name now.
@@ -218,8 +218,8 @@ fn current_release<'a>(state: &'a State, env: &EnvironmentRef) -> Result<&'a Rel
     })
 }
 
-/// The request to apply a changed manifest. Its image stays pinned, so a tag that has moved changes nothing.
+/// The request to apply a changed manifest. Its images stay pinned, so a tag that has moved changes nothing.
 fn changed(env: &EnvironmentRef, manifest: Manifest) -> Result<ApplyRequest> {
     apply::check(&manifest)?;
-    Ok(ApplyRequest { env: env.record.name.clone(), manifest, take_ports: Default::default(), digest: None })
+    Ok(ApplyRequest::new(env.record.name.clone(), manifest))
 }

@@ -5,8 +5,8 @@ use crate::{resources::ADOPT_LISTED_NAMES_MAX, resources::apply::diff};
 use holdfast_domain::{State, plan::Observed, state::Release};
 use holdfast_types::{
     EnvId, Name, NodeId,
+    image::Pins,
     manifest::{self, Manifest, Process},
-    plan::PinnedImage,
     volume::DesiredVolume,
 };
 
@@ -16,7 +16,7 @@ pub(crate) fn of_apply(
     observed: &Observed,
     id: Option<EnvId>,
     manifest: &Manifest,
-    image: &PinnedImage,
+    images: &Pins,
 ) -> Vec<String> {
     let env = id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
     let (now, replicas) = (env.and_then(|env| diff::target(state, env)), state.replicas(env, manifest));
@@ -62,7 +62,7 @@ pub(crate) fn of_apply(
             "volume {name} is detached; this deletes nothing (holdfast volumes delete {name})"
         ));
     }
-    let stopping = manifest.processes.keys().filter(|process| stops_first(now, manifest, image, process));
+    let stopping = manifest.processes.keys().filter(|process| stops_first(now, manifest, images, process));
     warnings.extend(stopping.map(|process| {
         format!(
             "{process} is down for a moment: with a volume, the old instance stops before the new one starts"
@@ -76,15 +76,19 @@ fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Vol
 }
 
 /// Whether the instances of a process are replaced by ones that need the same volume.
-fn stops_first(now: &Release, manifest: &Manifest, image: &PinnedImage, process: &Name) -> bool {
+fn stops_first(now: &Release, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
     let runs = |manifest: &Manifest| {
         let mounts =
             manifest.volumes_of(process).map(|it| (it.name.clone(), it.path.clone(), it.owner.clone()));
-        let one = manifest.processes.get(process).map(|process| Process { replicas: 1, ..process.clone() });
+        let one = manifest.processes.get(process).map(|process| Process {
+            replicas: 1,
+            image: None,
+            ..process.clone()
+        });
         (one, mounts.collect::<std::collections::BTreeSet<_>>())
     };
     let is_kept = manifest.volumes_of(process).any(|volume| declared(&now.manifest, &volume.name).is_some());
-    is_kept && (now.image.digest != image.digest || runs(&now.manifest) != runs(manifest))
+    is_kept && (now.image_of(process) != images.of(process) || runs(&now.manifest) != runs(manifest))
 }
 
 /// The volumes on a node that the log does not know. One of them may have the data of a volume that is created empty.

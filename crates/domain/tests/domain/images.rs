@@ -1,0 +1,199 @@
+//! An image per process, and what images supply.
+
+use crate::{
+    codec::decode_golden,
+    sim_cluster::{SimCluster, apply_command, assert_refused, image, manifest, name},
+};
+use holdfast_domain::{
+    Actor, Command, DeployCommand, Event, Ports, Role,
+    node_plans::{edge_plan, node_plan},
+};
+use holdfast_types::{
+    EnvId, InstanceId, NodeId, ReleaseId,
+    image::{ImageDefaults, Pins, ResolvedImage},
+    manifest::{Health, HealthKind, Manifest},
+    plan::{Desired, InstanceSpec},
+};
+use std::sync::Arc;
+
+const DB: &str = "db.test/postgres:17";
+
+/// `web` with the app's image and a route, and `db` with its own.
+fn stack(tag: &str) -> Manifest {
+    let mut stack = manifest("shop", tag, &[("web", 1, 64), ("db", 1, 64)], Some("shop.test"));
+    stack.processes.get_mut("db").expect("declared").image = Some(DB.into());
+    stack
+}
+
+fn defaults(ports: &[u16]) -> ImageDefaults {
+    let health = Health { command: vec!["/bin/check".into()], ..Health::new(HealthKind::Exec, None) };
+    ImageDefaults {
+        ports: ports.iter().copied().collect(),
+        volumes: ["/data".into()].into(),
+        health: Some(health),
+    }
+}
+
+fn pins_with(manifest: &Manifest, defaults: &ImageDefaults) -> Pins {
+    Pins::new(manifest, |_, it| Arc::new(ResolvedImage { pinned: image(it), defaults: defaults.clone() }))
+}
+
+fn apply_with(sim: &SimCluster, manifest: &Manifest, defaults: &ImageDefaults) -> Command {
+    let (images, manifest) = (pins_with(manifest, defaults), Box::new(manifest.clone()));
+    Command::Deploy(DeployCommand::Apply {
+        org: sim.org,
+        env: name("prod"),
+        manifest,
+        images,
+        ports: Ports::default(),
+    })
+}
+
+fn deploy(sim: &mut SimCluster, manifest: &Manifest, defaults: &ImageDefaults) {
+    sim.submit_by(Actor::System, apply_with(sim, manifest, defaults)).expect("applied");
+    sim.run(20);
+}
+
+fn running(sim: &SimCluster, node: NodeId, process: &str) -> (InstanceId, InstanceSpec) {
+    let mut all = node_plan(&sim.state, "test", node).expect("a plan").instances.into_iter();
+    let found = all.find(|(_, it)| it.desired == Desired::Running && it.spec.process.as_str() == process);
+    found.map(|(id, planned)| (id, planned.spec)).expect("it runs")
+}
+
+fn cluster() -> (SimCluster, NodeId) {
+    let mut sim = SimCluster::new();
+    let node = sim.add_host("one", 4096);
+    (sim, node)
+}
+
+pub fn events() -> Vec<Event> {
+    let (release, env, manifest) = (ReleaseId::from_u128(5), EnvId::from_u128(4), Box::new(stack("1")));
+    let images = pins_with(&manifest, &defaults(&[80]));
+    vec![Event::ReleasePinned { release, env, number: 3, manifest, images, content: [9; 32] }]
+}
+
+#[test]
+fn decodes_release_with_several_images() {
+    decode_golden("events-v7-images", &events());
+}
+
+#[test]
+fn new_image_replaces_only_its_processes() {
+    let (mut sim, node) = cluster();
+    deploy(&mut sim, &stack("1"), &ImageDefaults::default());
+    let (web, db) = (running(&sim, node, "web"), running(&sim, node, "db"));
+    assert_eq!((&web.1.image, &db.1.image), (&image("registry.test/shop:1"), &image(DB)));
+
+    deploy(&mut sim, &stack("2"), &ImageDefaults::default());
+    let web = running(&sim, node, "web");
+    assert_eq!((&web.1.image, running(&sim, node, "db")), (&image("registry.test/shop:2"), db));
+    assert_eq!(node_plan(&sim.state, "test", node).expect("a plan").kept_images.len(), 3);
+    assert!(sim.state.registries.contains(&(sim.org, "db.test".into())));
+
+    // Where an image is written does not matter.
+    let mut moved = stack("2");
+    moved.processes.get_mut("web").expect("declared").image =
+        Some(std::mem::take(&mut moved.image.reference));
+    deploy(&mut sim, &moved, &ImageDefaults::default());
+    assert_eq!(running(&sim, node, "web"), web);
+}
+
+#[test]
+fn moved_tag_of_one_process_is_a_new_release() {
+    let (mut sim, node) = cluster();
+    deploy(&mut sim, &stack("1"), &ImageDefaults::default());
+    let (mut command, moved) =
+        (apply_with(&sim, &stack("1"), &ImageDefaults::default()), image("moved").digest);
+    let Command::Deploy(DeployCommand::Apply { manifest, images, .. }) = &mut command else {
+        panic!("an apply")
+    };
+    *images = Pins::new(manifest, |name, reference| {
+        let mut pinned = image(reference);
+        pinned.digest = name.map_or(pinned.digest, |_| moved.clone());
+        Arc::new(pinned.into())
+    });
+    sim.submit_by(Actor::System, command).expect("applied");
+    sim.run(20);
+    assert_eq!(running(&sim, node, "db").1.image.digest, moved);
+}
+
+#[test]
+fn each_image_is_pulled_with_the_rights_of_who_chose_it() {
+    let (mut sim, node) = cluster();
+    let developer = Actor::Token(sim.create_token(10, Role::Developer, None));
+    let alone = manifest("shop", "1", &[("web", 1, 32)], None);
+    sim.submit_by(developer, apply_command(sim.org, alone, Ports::default())).expect("applied");
+    deploy(&mut sim, &stack("1"), &ImageDefaults::default());
+    assert_eq!(["web", "db"].map(|name| running(&sim, node, name).1.restricted_pull), [true, false]);
+}
+
+#[test]
+fn older_servers_get_one_image_and_named_ports() {
+    let (mut sim, node) = cluster();
+    sim.state.format = 6;
+    let mut plain = manifest("shop", "1", &[("web", 1, 64)], Some("shop.test"));
+    let mut portless = plain.clone();
+    portless.routes[0].port = None;
+    for new in [stack("1"), portless] {
+        assert_refused(sim.submit_by(Actor::System, apply_with(&sim, &new, &defaults(&[]))), "upgrade");
+    }
+    deploy(&mut sim, &plain, &defaults(&[]));
+    let web = running(&sim, node, "web");
+    assert_eq!(web.1.health, None);
+
+    // After the upgrade the check comes with the next image, and restarts nothing before.
+    sim.state.format = 7;
+    plain.deploy.attempts += 1;
+    deploy(&mut sim, &plain, &defaults(&[]));
+    assert_eq!(running(&sim, node, "web"), web);
+    plain.image.reference.push('1');
+    deploy(&mut sim, &plain, &defaults(&[]));
+    assert_eq!(running(&sim, node, "web").1.health, defaults(&[]).health);
+}
+
+#[test]
+fn healthcheck_needs_the_images_own_command() {
+    let health = |change: fn(&mut holdfast_types::manifest::Process)| {
+        let mut stack = stack("1");
+        change(stack.processes.get_mut("db").expect("declared"));
+        let completed = stack.with_image_defaults(&pins_with(&stack, &defaults(&[]))).expect("complete");
+        completed.processes["db"].health.as_ref().map(|health| health.kind)
+    };
+    assert_eq!(health(|_| {}), Some(HealthKind::Exec));
+    assert_eq!(health(|db| db.command = vec!["sh".into()]), None);
+    assert_eq!(health(|db| db.args = vec!["worker".into()]), None);
+    assert_eq!(
+        health(|db| db.health = Some(Health::new(HealthKind::Tcp, Some(name("http"))))),
+        Some(HealthKind::Tcp)
+    );
+}
+
+#[test]
+fn route_takes_the_only_declared_or_exposed_port() {
+    let (mut sim, node) = cluster();
+    // The port that edges connect to, and those that readiness waits for.
+    let ports = |sim: &mut SimCluster, manifest: &Manifest, exposed: &[u16]| {
+        deploy(sim, manifest, &ImageDefaults { health: None, ..defaults(exposed) });
+        let route = edge_plan(&sim.state, "test").routes.into_values().next().expect("a route");
+        (route.backends[0].address.port(), Vec::from_iter(running(sim, node, "web").1.ports.into_values()))
+    };
+    let mut shop = stack("1");
+    shop.routes[0].port = None;
+    assert_eq!(ports(&mut sim, &shop, &[80]), (8080, vec![8080]));
+    shop.routes[0].port = Some(name("8080"));
+    assert_eq!(ports(&mut sim, &shop, &[80]), (8080, vec![8080]));
+
+    shop.processes.get_mut("web").expect("declared").ports.clear();
+    shop.routes[0].port = Some(name("3000"));
+    assert_eq!(ports(&mut sim, &shop, &[80]), (3000, vec![3000]));
+    shop.routes[0].port = None;
+    assert_eq!(ports(&mut sim, &shop, &[80]), (80, vec![]));
+    shop.image.reference.push('1');
+    assert_eq!(ports(&mut sim, &shop, &[81]), (81, vec![]));
+
+    let several = sim.submit_by(Actor::System, apply_with(&sim, &shop, &defaults(&[80, 443])));
+    assert_refused(
+        several,
+        "routes[0].port: set the port of web, by name or number: it declares none, and its image exposes 80, 443",
+    );
+}

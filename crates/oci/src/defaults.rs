@@ -1,0 +1,137 @@
+//! Reads `EXPOSE`, `VOLUME` and `HEALTHCHECK` from an image's configuration. The result goes into the log, so it is
+//! bounded; what exceeds a bound or is malformed is ignored.
+
+use holdfast_types::{
+    DurationMs,
+    image::ImageDefaults,
+    manifest::{Health, HealthKind},
+};
+use serde::{Deserialize, de::IgnoredAny};
+use std::collections::BTreeMap;
+
+/// Exposed ports that are recorded.
+const PORTS: usize = 16;
+/// Volumes that are recorded.
+const VOLUMES: usize = 8;
+/// Bytes of the path of a volume.
+const PATH_BYTES: usize = 255;
+/// Bytes of the command of a health check.
+const COMMAND_BYTES: usize = 2048;
+/// Docker's default for the interval and the timeout of a health check.
+const DEFAULT_WAIT_MS: u64 = 30_000;
+/// Docker's default for its retries.
+const DEFAULT_RETRIES: u32 = 3;
+/// The most retries that are used.
+const RETRIES_MAX: u32 = 100;
+/// The longest interval, timeout and start period that are used.
+const WAIT_MS_MAX: u64 = 3_600_000;
+
+#[derive(Default, Deserialize)]
+struct Document {
+    config: Option<Config>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Config {
+    exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
+    volumes: Option<BTreeMap<String, IgnoredAny>>,
+    healthcheck: Option<Healthcheck>,
+    shell: Option<Vec<String>>,
+}
+
+/// Times are in nanoseconds. Zero means the default.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Healthcheck {
+    test: Option<Vec<String>>,
+    interval: u64,
+    timeout: u64,
+    start_period: u64,
+    retries: u32,
+}
+
+/// The defaults in a configuration. Agents report one that cannot be run.
+pub(crate) fn parse(bytes: &[u8]) -> ImageDefaults {
+    let config = serde_json::from_slice::<Document>(bytes).unwrap_or_default().config.unwrap_or_default();
+    let keys = |map: Option<BTreeMap<String, IgnoredAny>>| map.unwrap_or_default().into_keys();
+    let tcp = |port: String| port.trim_end_matches("/tcp").parse::<u16>().ok().filter(|port| *port > 0);
+    let is_path =
+        |path: &String| path.starts_with('/') && path.len() <= PATH_BYTES && !path.contains(char::is_control);
+    ImageDefaults {
+        ports: keys(config.exposed_ports).filter_map(tcp).take(PORTS).collect(),
+        volumes: keys(config.volumes).filter(is_path).take(VOLUMES).collect(),
+        health: config.healthcheck.and_then(|check| health(&check, config.shell)),
+    }
+}
+
+fn health(check: &Healthcheck, shell: Option<Vec<String>>) -> Option<Health> {
+    let (kind, words) = check.test.as_ref()?.split_first().filter(|(_, words)| !words.is_empty())?;
+    let mut command = match kind.as_str() {
+        "CMD" => Vec::new(),
+        "CMD-SHELL" => {
+            shell.filter(|it| !it.is_empty()).unwrap_or_else(|| vec!["/bin/sh".into(), "-c".into()])
+        }
+        _ => return None,
+    };
+    command.extend_from_slice(words);
+    let bytes: usize = command.iter().map(|word| word.len() + 1).sum();
+    if bytes > COMMAND_BYTES || command.iter().any(|word| word.contains('\0')) {
+        return None;
+    }
+    let ms = |ns: u64| (ns / 1_000_000).min(WAIT_MS_MAX);
+    // Each check starts a process, so an image cannot ask for more than one a second.
+    let wait = |ns: u64| if ns == 0 { DEFAULT_WAIT_MS } else { ms(ns).max(1000) };
+    let retries = if check.retries == 0 { DEFAULT_RETRIES } else { check.retries.min(RETRIES_MAX) };
+    let default = Health::new(HealthKind::Exec, None);
+    // Docker gives up after this long. Agents check a starting instance more often, so no deploy waits for an interval.
+    let grace = DurationMs::from_ms(ms(check.start_period) + u64::from(retries) * wait(check.interval));
+    Some(Health {
+        command,
+        interval: DurationMs::from_ms(wait(check.interval)),
+        timeout: DurationMs::from_ms(wait(check.timeout)),
+        grace: grace.max(default.grace),
+        ..default
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn defaults(config: Value) -> ImageDefaults {
+        parse(json!({ "config": config }).to_string().as_bytes())
+    }
+
+    #[test]
+    fn records_tcp_ports_and_volumes_within_bounds() {
+        let found = defaults(json!({
+            "ExposedPorts": { "80/tcp": {}, "443": {}, "53/udp": {}, "x": {} },
+            "Volumes": { "/data": {}, "relative": {}, "/two\nlines": {} },
+        }));
+        assert_eq!((found.ports, found.volumes), ([80, 443].into(), ["/data".to_owned()].into()));
+        let many: BTreeMap<String, Value> = (1..100).map(|port| (port.to_string(), json!({}))).collect();
+        assert_eq!(defaults(json!({ "ExposedPorts": many })).ports.len(), PORTS);
+        assert_eq!(defaults(json!({ "Volumes": null, "Healthcheck": 5 })), ImageDefaults::default());
+    }
+
+    #[test]
+    fn healthcheck_becomes_an_exec_check() {
+        let health = |check: Value| defaults(json!({ "Healthcheck": check })).health;
+        let seconds = |it: &Health| [it.interval, it.timeout, it.grace].map(|time| time.as_ms() / 1000);
+        let plain = health(json!({ "Test": ["CMD", "check", "-q"] })).expect("a check");
+        assert_eq!((plain.command.join(" "), seconds(&plain)), ("check -q".to_owned(), [30, 30, 90]));
+
+        let second = 1_000_000_000u64;
+        let timed = json!({ "Test": ["CMD-SHELL", "a || b"], "Interval": 5 * second, "Timeout": 2 * second,
+            "StartPeriod": 60 * second, "Retries": 10 });
+        let timed = health(timed).expect("a check");
+        assert_eq!(timed.command, ["/bin/sh", "-c", "a || b"]);
+        assert_eq!(seconds(&timed), [5, 2, 110]);
+
+        for test in [json!(["NONE"]), json!([]), json!(["CMD"]), json!(["CMD", "x".repeat(COMMAND_BYTES)])] {
+            assert_eq!(health(json!({ "Test": test })), None);
+        }
+    }
+}

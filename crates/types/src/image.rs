@@ -1,0 +1,104 @@
+//! The images of a release: each pinned to a digest, with the little that Holdfast uses of its configuration.
+
+use crate::{
+    Name,
+    manifest::{Health, Manifest},
+    plan::PinnedImage,
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+/// What an image's configuration says about running it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ImageDefaults {
+    /// The TCP ports of `EXPOSE`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ports: BTreeSet<u16>,
+    /// The paths of `VOLUME`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub volumes: BTreeSet<String>,
+    /// Its `HEALTHCHECK`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<Health>,
+}
+
+/// An image as its registry had it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResolvedImage {
+    /// Its reference and digest.
+    pub pinned: PinnedImage,
+    /// Empty in releases before event format 7.
+    pub defaults: ImageDefaults,
+}
+
+impl From<PinnedImage> for ResolvedImage {
+    fn from(pinned: PinnedImage) -> Self {
+        Self { pinned, defaults: ImageDefaults::default() }
+    }
+}
+
+/// The image of each process and task of a manifest.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pins {
+    /// The app's image or, if nothing runs that, the first of `own`.
+    main: Arc<ResolvedImage>,
+    /// Of the processes and tasks that name their own.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    own: BTreeMap<Name, Arc<ResolvedImage>>,
+}
+
+impl From<PinnedImage> for Pins {
+    /// For a manifest in which everything runs the app's image.
+    fn from(pinned: PinnedImage) -> Self {
+        Self { main: Arc::new(pinned.into()), own: BTreeMap::new() }
+    }
+}
+
+impl Pins {
+    /// Asks `pin` for each of [`Manifest::images`].
+    pub fn new(manifest: &Manifest, mut pin: impl FnMut(Option<&Name>, &str) -> Arc<ResolvedImage>) -> Self {
+        let own =
+            manifest.images().filter_map(|(name, reference)| Some((name?.clone(), pin(name, reference))));
+        let own: BTreeMap<_, _> = own.collect();
+        let main = match own.values().next() {
+            Some(first) if !manifest.runs_app_image() => first.clone(),
+            _ => pin(None, &manifest.image.reference),
+        };
+        Self { main, own }
+    }
+
+    /// The image of a process or task or, without a name, the one that stands for the release.
+    pub fn get(&self, workload: Option<&Name>) -> &Arc<ResolvedImage> {
+        workload.and_then(|name| self.own.get(name)).unwrap_or(&self.main)
+    }
+
+    /// What a process or task runs.
+    pub fn of(&self, workload: &Name) -> &PinnedImage {
+        &self.get(Some(workload)).pinned
+    }
+
+    /// The image that stands for the release where only one is shown: the app's, if anything runs that.
+    pub fn main(&self) -> &PinnedImage {
+        &self.main.pinned
+    }
+
+    /// Whether everything runs the app's image.
+    pub fn is_single(&self) -> bool {
+        self.own.is_empty()
+    }
+
+    /// All images; one may come more than once.
+    pub fn all(&self) -> impl Iterator<Item = &ResolvedImage> {
+        std::iter::once(&self.main).chain(self.own.values()).map(Arc::as_ref)
+    }
+
+    /// The image of each process and task; empty if all run the app's.
+    pub fn by_workload(&self, manifest: &Manifest) -> BTreeMap<Name, PinnedImage> {
+        let names = manifest.workloads().map(|(name, _)| name).filter(|_| !self.is_single());
+        names.map(|name| (name.clone(), self.of(name).clone())).collect()
+    }
+}
