@@ -154,6 +154,9 @@ pub struct ResultBody {
     /// Why nothing changed, if the write had no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchanged: Option<String>,
+    /// Consequences that the user may not expect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl Client {

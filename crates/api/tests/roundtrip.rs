@@ -156,7 +156,7 @@ proptest! {
             result: ResultBody {
                 app: seed.maybe(AppId::from_u128(seed.bits)), env: seed.maybe(EnvId::from_u128(seed.bits)),
                 release: seed.maybe(ReleaseId::from_u128(seed.bits)), release_number: seed.maybe(seed.n),
-                images: seed.release().images,
+                images: seed.release().images, warnings: vec![seed.text.clone()],
                 image: seed.maybe(seed.image()), deploy: seed.maybe(DeployId::from_u128(seed.bits)),
                 node: seed.maybe(NodeId::from_u128(seed.bits)), token: seed.maybe(TokenId::from_u128(seed.bits)),
                 secret: seed.maybe(seed.text.clone()), unchanged: seed.maybe(seed.text.clone()),

@@ -22,6 +22,7 @@ pub(crate) async fn receipt(
     let mut result = result(&state, &done);
     let configured = of_config(&caused, &mut result);
     of_volume(&caused, &mut result);
+    result.warnings = caused.iter().filter_map(|envelope| warning(&state, &envelope.event)).collect();
     let is_token =
         |summary: &EventSummary| ["token.created", "token.issued"].contains(&summary.kind.as_str());
     if events.iter().all(|summary| summary.kind == DECIDED) {
@@ -132,6 +133,11 @@ fn of_volume(caused: &[Envelope], result: &mut ResultBody) {
             result.task = Some(number);
         }
     }
+}
+
+fn warning(state: &State, event: &Event) -> Option<String> {
+    let Event::ScaleSet { env, process, replicas } = event else { return None };
+    state.release_of(state.envs.get(env)?.target())?.manifest.scale_warning(process, *replicas)
 }
 
 fn result(state: &State, done: &Done) -> ResultBody {

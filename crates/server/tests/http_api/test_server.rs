@@ -22,6 +22,7 @@ use holdfast_server::{
 use holdfast_types::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, Name, NamespaceId,
     NodeId, OrgId, RequestId, Timestamp, TokenId,
+    image::ResolvedImage,
     plan::{Capacity, Lease, NodePlan, NodeRole, PinnedImage},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -90,7 +91,7 @@ impl Drop for TestServer {
 }
 
 /// A registry that has every image until it is switched off. References starting with `10.` are private, and the
-/// layout `oci:/closed` is for operators.
+/// layout `oci:/closed` is for operators. Images of PostgreSQL declare a `VOLUME`.
 #[derive(Default)]
 pub struct Registry {
     pub off: AtomicBool,
@@ -115,7 +116,12 @@ fn images(registry: Arc<Registry>) -> Images {
             }
             let _spoken = silent.lock().await;
             let found = pinned(&reference);
-            Ok(PinnedImage { digest: shown.unwrap_or(found.digest), ..found }.into())
+            let mut image =
+                ResolvedImage::from(PinnedImage { digest: shown.unwrap_or(found.digest), ..found });
+            if reference.contains("postgres") {
+                image.defaults.volumes.insert("/var/lib/postgresql".into());
+            }
+            Ok(image)
         })
     })
 }

@@ -5,7 +5,7 @@ use crate::{
     Name,
     image::{ImageDefaults, Pins},
 };
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 /// Bytes of an image reference.
 const REFERENCE_BYTES: usize = 512;
@@ -87,16 +87,32 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// The paths that the image of a process declares with `VOLUME`, and that are neither in a volume nor in a `tmpfs`.
-    pub fn unkept_paths<'a>(
-        &'a self,
-        process: &'a Name,
-        images: &'a Pins,
-    ) -> impl Iterator<Item = &'a String> {
-        images.get(Some(process)).defaults.volumes.iter().filter(move |path| {
-            let tmpfs = self.processes.get(process).into_iter().flat_map(|process| process.tmpfs.keys());
-            let mut mounts = self.volumes_of(process).map(|volume| &volume.path).chain(tmpfs);
-            !mounts.any(|mount| Path::new(path).starts_with(mount))
+    /// Where it loses or splits data with these images and instance counts.
+    pub fn data_warnings(&self, images: &Pins, replicas: &BTreeMap<Name, u32>) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for (name, process) in &self.processes {
+            let mounts = || self.volumes_of(name).map(|volume| &volume.path).chain(process.tmpfs.keys());
+            let is_lost = |path: &&String| !mounts().any(|mount| Path::new(path).starts_with(mount));
+            warnings.extend(images.get(Some(name)).defaults.volumes.iter().filter(is_lost).map(|path| {
+                format!(
+                    "the image of {name} keeps data in {path} (VOLUME), which is lost when an instance ends: mount a \
+                     volume there, or a tmpfs if it may be lost"
+                )
+            }));
+            warnings.extend(replicas.get(name).and_then(|count| self.scale_warning(name, *count)));
+        }
+        warnings
+    }
+
+    /// The warning for several instances of a process with volumes.
+    pub fn scale_warning(&self, process: &Name, replicas: u32) -> Option<String> {
+        let names: Vec<&str> = self.volumes_of(process).map(|volume| volume.name.as_str()).collect();
+        (replicas > 1 && !names.is_empty()).then(|| {
+            format!(
+                "each of the {replicas} instances of {process} has its own volume {}: a new one starts empty, and \
+                 none sees the files of another",
+                names.join(", ")
+            )
         })
     }
 }

@@ -61,13 +61,16 @@ fn differences(snapshot: &Snapshot, env: &EnvironmentRef) -> Vec<plan::Differenc
     lines
 }
 
-/// What agents report about its instances, without repetitions.
+/// Warnings about its data, then what agents report about its instances, without repetitions.
 fn notes(Snapshot { state, observed, .. }: &Snapshot, env: &EnvironmentRef) -> Vec<String> {
     let all = state.instances_of(env.id).flat_map(|(id, instance)| {
         instances::notes(observed, id, instance).iter().map(|note| format!("{}: {note}", instance.process))
     });
     let all: BTreeSet<String> = all.collect();
-    all.into_iter().take(STATUS_NOTES).collect()
+    let warnings = diff::target(state, &env.record)
+        .into_iter()
+        .flat_map(|release| release.manifest.data_warnings(&release.images, &state.wanted(&env.record)));
+    warnings.take(STATUS_NOTES).chain(all.into_iter().take(STATUS_NOTES)).collect()
 }
 
 fn sentence(line: &plan::Difference) -> String {

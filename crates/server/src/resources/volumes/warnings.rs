@@ -52,6 +52,7 @@ pub(crate) fn of_apply(
             _ => {}
         }
     }
+    warnings.extend(manifest.data_warnings(images, &replicas));
     if creates {
         warnings.extend(unknown(state, observed));
     }
