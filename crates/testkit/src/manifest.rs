@@ -35,6 +35,7 @@ health = {{ type = "http", port = "http", path = "/ready", interval = "200ms", t
 host = "{host}"
 process = "web"
 port = "https"
+mode = "tls"
 
 [[routes]]
 process = "web"

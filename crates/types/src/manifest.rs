@@ -24,7 +24,7 @@ pub use volume::{BackupPolicy, SnapshotPolicy, Volume};
 
 use crate::{ByteSize, DurationMs, MilliCpu, Name, NamespacePath, SecretKey, StopSignal, limits};
 use schemars::JsonSchema;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often instances of a deploy may fail before the deploy does.
@@ -35,8 +35,7 @@ pub const SCHEMA: u32 = 1;
 /// A whole manifest. Ordered maps only: equal manifests have equal bytes, so releases are
 /// addressed by their content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, remote = "Self")]
-#[schemars(rename = "Manifest")]
+#[serde(deny_unknown_fields)]
 pub struct Manifest {
     /// Which shape of manifest this is; [`SCHEMA`].
     #[serde(default = "default_schema")]
@@ -69,24 +68,6 @@ pub struct Manifest {
     /// Who else may connect to its instances.
     #[serde(default, skip_serializing_if = "is_default")]
     pub network: Network,
-}
-
-impl Serialize for Manifest {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        Self::serialize(self, to)
-    }
-}
-
-impl<'de> Deserialize<'de> for Manifest {
-    /// Fills in the modes of routes, so that a stored release keeps its modes if a default changes.
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        let mut manifest = Self::deserialize(from)?;
-        for index in 0..manifest.routes.len() {
-            let default = manifest.default_mode(&manifest.routes[index]);
-            manifest.routes[index].mode.get_or_insert(default);
-        }
-        Ok(manifest)
-    }
 }
 
 /// What is left out where it says nothing, so that a reader of an earlier release understands the rest.
@@ -288,15 +269,6 @@ impl Process {
     pub fn port_number(&self, name: &Name) -> Option<u16> {
         self.port(name).map(|port| port.port).or_else(|| name.as_str().parse().ok().filter(|port| *port > 0))
     }
-
-    /// Whether a port says that it speaks HTTP, or is checked by plain HTTP.
-    pub fn speaks_http(&self, port: &Name) -> bool {
-        let is_plain_http = |health: &Health| {
-            (health.kind, health.scheme, health.port.as_ref()) == (HealthKind::Http, Scheme::Http, Some(port))
-        };
-        self.port(port).is_some_and(|port| port.protocol.is_some())
-            || self.health.as_ref().is_some_and(is_plain_http)
-    }
 }
 
 /// A named port.
@@ -307,7 +279,7 @@ pub struct Port {
     pub name: Name,
     /// Where the process listens.
     pub port: u16,
-    /// What it speaks, if that is HTTP. Routes to such a port are `http` routes by default.
+    /// The version of HTTP that edges speak to it; absent means HTTP/1.1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<HttpVersion>,
 }

@@ -42,7 +42,7 @@ impl Https {
     }
 }
 
-/// The manifest's HTTP route. The port has an HTTP health check, so `mode` can be omitted.
+/// The manifest's HTTP route.
 pub(super) fn route() -> String {
     format!("\n[[routes]]\nhost = \"{HOST}\"\nprocess = \"web\"\nport = \"http\"\n")
 }

@@ -3,9 +3,9 @@
 use super::releases::ReleaseSpec;
 use crate::{rejection::Rejection, state::State};
 use holdfast_types::{
-    Name, OrgId,
+    EnvId, Name, OrgId,
     image::{Pins, ResolvedImage},
-    manifest::Manifest,
+    manifest::{Manifest, Route, RouteMode},
 };
 use std::sync::Arc;
 
@@ -21,6 +21,8 @@ pub struct Draft {
     pub manifest: Manifest,
     /// Its images.
     pub images: Pins,
+    /// What the user should write down.
+    pub warnings: Vec<String>,
 }
 
 impl Draft {
@@ -41,11 +43,13 @@ impl State {
         manifest: &Manifest,
         images: &Pins,
     ) -> Result<Draft, Rejection> {
-        let declared = self.with_ceilings(org, env, manifest);
-        declared.check()?;
+        let mut declared = self.with_ceilings(org, env, manifest);
         let app = self.app_names.get(&(org, declared.app.clone()));
-        let env = app.and_then(|app| self.envs.get(self.env_names.get(&(*app, env.clone()))?));
-        let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| self.releases.get(id));
+        let env = app.and_then(|app| self.env_names.get(&(*app, env.clone()))).copied();
+        let warnings = declared.routes.iter_mut().filter_map(|route| self.fill_mode(env, route)).collect();
+        declared.check()?;
+        let ids = env.and_then(|id| self.envs.get(&id)).into_iter().flat_map(|env| &env.releases);
+        let releases = ids.filter_map(|id| self.releases.get(id));
         let earlier = releases.flat_map(|release| release.images.all());
         let unchecked: Vec<_> = earlier.filter(|it| it.defaults.health.is_none()).collect();
         let images = Pins::new(&declared, |name, _| {
@@ -57,6 +61,21 @@ impl State {
             }
             Arc::new(image)
         });
-        Ok(Draft { manifest: declared.with_image_defaults(&images)?, declared, images })
+        Ok(Draft { manifest: declared.with_image_defaults(&images)?, declared, images, warnings })
+    }
+
+    /// Gives a route without a mode the default one. That was `tls` once, so a route that is deployed as `tls` stays so,
+    /// with a warning.
+    fn fill_mode(&self, env: Option<EnvId>, route: &mut Route) -> Option<String> {
+        let could_be_tls = route.mode.is_none() && route.path.is_root() && route.http == Default::default();
+        let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key().filter(|_| could_be_tls);
+        let deployed = key.and_then(|key| self.routes.get(self.route_keys.get(&key)?));
+        let stays = deployed.filter(|deployed| Some(deployed.env) == env && route.mode() == RouteMode::Http);
+        route.mode = Some(if stays.is_some() { RouteMode::Tls } else { route.mode() });
+        Some(format!(
+            "the route {} stays tls, as it is deployed, but the default is http: write mode = \"tls\" to keep it, or \
+             mode = \"http\" to change it",
+            stays?.matches
+        ))
     }
 }

@@ -11,7 +11,7 @@ use holdfast_domain::{
 use holdfast_types::{
     EnvId, InstanceId, NodeId, ReleaseId,
     image::{ImageDefaults, Pins, ResolvedImage},
-    manifest::{Health, HealthKind, Manifest},
+    manifest::{Health, HealthKind, Manifest, ProxyProtocol, RouteMode},
     plan::{Desired, InstanceSpec},
 };
 use std::sync::Arc;
@@ -196,4 +196,29 @@ fn route_takes_the_only_declared_or_exposed_port() {
         several,
         "routes[0].port: set the port of web, by name or number: it declares none, and its image exposes 80, 443",
     );
+}
+
+#[test]
+fn route_is_http_by_default_unless_deployed_as_tls() {
+    let (mut sim, _) = cluster();
+    let mut shop = stack("1");
+    shop.routes[0].mode = None;
+    let drafted = |sim: &SimCluster, env: &str, manifest: &Manifest| {
+        let draft = sim.state.draft(sim.org, &name(env), manifest, &pins_with(manifest, &defaults(&[])));
+        draft
+            .map(|draft| (draft.declared.routes[0].mode.expect("filled"), draft.warnings.len()))
+            .expect("valid")
+    };
+    assert_eq!(drafted(&sim, "prod", &shop), (RouteMode::Http, 0));
+
+    deploy(&mut sim, &stack("1"), &defaults(&[]));
+    assert_eq!(drafted(&sim, "prod", &shop), (RouteMode::Tls, 1));
+    assert_eq!(drafted(&sim, "staging", &shop), (RouteMode::Http, 0));
+    deploy(&mut sim, &shop, &defaults(&[]));
+    assert_eq!(sim.state.releases.len(), 1, "the same release");
+
+    shop.routes[0].proxy_protocol = ProxyProtocol::V2;
+    assert_eq!(drafted(&sim, "staging", &shop), (RouteMode::Tls, 0));
+    (shop.routes[0].host, shop.routes[0].listen) = (None, Some(20_000));
+    assert_eq!(drafted(&sim, "prod", &shop), (RouteMode::Tcp, 0));
 }

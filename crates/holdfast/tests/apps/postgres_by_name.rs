@@ -13,7 +13,7 @@ pub fn two_databases_share_the_port(platform: &Platform, layout: &Path) -> Outco
             app = "{app}"
             image.ref = "oci:{}:postgres"
             deploy.stable = "1s"
-            routes = [{{ host = "{app}.db.test", process = "db", port = "postgres" }}]
+            routes = [{{ host = "{app}.db.test", process = "db", port = "postgres", mode = "tls" }}]
             [processes.db]
             memory = "512Mi"
             ports = [{{ name = "postgres", port = 5432 }}]

@@ -184,7 +184,7 @@ fn follower_name_is_reserved_until_renamed() {
         app = "shop"
         image.ref = "oci:{}:1"
         processes.web = {{ memory = "32Mi", command = ["true"], ports = [{{ name = "tls", port = 443 }}] }}
-        routes = [{{ host = "two.corp.test", process = "web", port = "tls" }}]"#,
+        routes = [{{ host = "two.corp.test", process = "web", port = "tls", mode = "tls" }}]"#,
         image.display()
     );
     std::fs::write(&manifest, text).expect("written");

@@ -39,7 +39,7 @@ fn manifest(app: &str, env: &str, marker: &str) -> Value {
     let manifest = json!({
         "schema": 1, "app": app, "image": { "ref": format!("registry.test/{marker}:1") },
         "processes": { "web": { "memory": "64Mi", "env": { "NOTE": marker }, "ports": [{ "name": "http", "port": 80 }] } },
-        "routes": [{ "host": format!("{marker}.test"), "process": "web", "port": "http" }],
+        "routes": [{ "host": format!("{marker}.test"), "process": "web", "port": "http", "mode": "tls" }],
     });
     json!({ "env": env, "manifest": manifest })
 }

@@ -530,7 +530,7 @@ pub fn shop(image: &str) -> ApplyRequest {
                 "health": { "type": "tcp", "port": "http" },
             }
         },
-        "routes": [{ "host": "shop.test", "process": "web", "port": "http" }],
+        "routes": [{ "host": "shop.test", "process": "web", "port": "http", "mode": "tls" }],
     });
     let manifest = serde_json::from_value(manifest).expect("a manifest");
     ApplyRequest::new(name("prod"), manifest)

@@ -136,7 +136,7 @@ impl Manifest {
                 errors.0.push(error);
             } else if valid.iter().any(|other| other.key() == route.key()) {
                 errors.add(path, "duplicates an earlier route");
-            } else if valid.iter().any(|other| other.host == route.host && other.mode != route.mode) {
+            } else if valid.iter().any(|other| other.host == route.host && other.mode() != route.mode()) {
                 errors.add(format!("{path}.mode"), "an earlier route has this host in another mode");
             } else {
                 valid.push(route);
@@ -171,7 +171,7 @@ impl Manifest {
 impl Route {
     fn check(&self, path: &str) -> Result<(), ValidationError> {
         let at = |key: &str| format!("{path}.{key}");
-        let Some(mode) = self.mode else { return invalid(at("mode"), "expected http, tls or tcp") };
+        let mode = self.mode();
         match (mode, &self.host, self.listen) {
             (RouteMode::Tcp, _, None | Some(0)) => {
                 return invalid(at("listen"), "a tcp route needs the port to listen on");

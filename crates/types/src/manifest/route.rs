@@ -34,7 +34,8 @@ pub struct Route {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "name_or_number")]
     #[schemars(extend("type" = ["string", "integer"]))]
     pub port: Option<Name>,
-    /// How connections find the route. Reading a manifest fills in the default: see [`Manifest::default_mode`].
+    /// How connections find the route. Absent means `tcp` with `listen`, `tls` with `proxy_protocol` or if it is
+    /// deployed so, else `http`.
     #[serde(default)]
     pub mode: Option<RouteMode>,
     /// For `tcp`: the port that edges listen on.
@@ -75,9 +76,18 @@ impl Route {
         }
     }
 
+    /// Its mode, or the default. Releases store the mode of every route.
+    pub fn mode(&self) -> RouteMode {
+        self.mode.unwrap_or(match (&self.host, self.listen) {
+            (None, Some(_)) => RouteMode::Tcp,
+            _ if self.proxy_protocol != ProxyProtocol::Off => RouteMode::Tls,
+            _ => RouteMode::Http,
+        })
+    }
+
     /// What edges listen for; `None` if the route lacks what its mode needs.
     pub fn key(&self) -> Option<RouteMatch> {
-        Some(match self.mode? {
+        Some(match self.mode() {
             RouteMode::Tls => RouteMatch::Tls { host: self.host.as_ref()?.exact()? },
             RouteMode::Tcp => RouteMatch::Tcp { listen: self.listen? },
             RouteMode::Http => RouteMatch::Http { host: self.host.clone()?, path: self.path.clone() },
@@ -89,18 +99,8 @@ impl Manifest {
     /// Whether it has an HTTP route, or a port that names its protocol.
     pub fn has_http(&self) -> bool {
         let mut ports = self.processes.values().flat_map(|process| &process.ports);
-        self.routes.iter().any(|route| route.mode == Some(RouteMode::Http))
+        self.routes.iter().any(|route| route.mode() == RouteMode::Http)
             || ports.any(|port| port.protocol.is_some())
-    }
-
-    /// The mode of a route that names none: `http` if its port says that it speaks HTTP, or is checked by plain HTTP.
-    pub fn default_mode(&self, route: &Route) -> RouteMode {
-        let process = self.processes.get(&route.process);
-        if process.zip(route.port.as_ref()).is_none_or(|(process, port)| process.speaks_http(port)) {
-            RouteMode::Http
-        } else {
-            RouteMode::Tls
-        }
     }
 }
 

@@ -11,12 +11,12 @@ use holdfast_testkit::{
 use serde_json::Value;
 use std::{fs, net::TcpListener, path::Path, process::Command, thread, time::Instant};
 
-/// The routes of an app; `HOST` stands for its host. Their mode follows from their ports.
+/// The routes of an app; `HOST` stands for its host.
 const HTTP: &str = r#"
     { host = "HOST", process = "web", port = "http", http = { access_log = true } },
     { host = "HOST", path = "/socket", process = "web", port = "socket" },
     { host = "HOST", path = "/shop.Shop", process = "web", port = "rpc" },"#;
-const PASSTHROUGH: &str = r#"{ host = "HOST", process = "web", port = "http" }"#;
+const PASSTHROUGH: &str = r#"{ host = "HOST", process = "web", port = "http", mode = "tls" }"#;
 /// Routes whose mode does not match the protocol of their port.
 const WRONG: &str = r#"
     { host = "a.HOST", process = "web", port = "other", mode = "http" },

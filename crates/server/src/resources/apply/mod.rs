@@ -78,7 +78,8 @@ async fn plan(
     let apply = DeployCommand::Apply { org, env, manifest, images: images.clone(), ports };
     check_decision(http, caller, &Command::Deploy(apply))?;
     let draft = state.draft(org, &request.env, &request.manifest, &images);
-    let Draft { declared, manifest, images } = draft.map_err(|error| submission::would_be_refused(&error))?;
+    let Draft { declared, manifest, images, mut warnings } =
+        draft.map_err(|error| submission::would_be_refused(&error))?;
     let env = existing(&state, org, &request).map(Arc::as_ref);
     let releases = env.iter().flat_map(|env| &env.releases).filter_map(|id| state.releases.get(id));
     let mut same = releases.filter(|release| *release.declared() == declared);
@@ -86,7 +87,7 @@ async fn plan(
         same.any(|release| manifest.workloads().all(|(name, _)| release.image_of(name) == images.of(name)));
     let changes = diff::changes(&state, env, &manifest, &images);
     let rolling = env.and_then(|env| env.rolling);
-    let mut warnings = diff::warnings(&state, env, &manifest, &images);
+    warnings.extend(diff::warnings(&state, env, &manifest, &images));
     let (env_id, observed) = (existing_id(&state, org, &request), http.core.heartbeats().snapshot());
     warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images));
     // Applying what is being rolled out starts no second deploy.
