@@ -1,6 +1,9 @@
 //! Releases and deploys.
 
-use crate::pagination::{Cell, Column, Listed};
+use crate::{
+    Difference,
+    pagination::{Cell, Column, Listed},
+};
 use holdfast_types::{
     DeployId, DurationMs, InstanceId, Name, ReleaseId, Timestamp,
     plan::{PinnedImage, Reason},
@@ -23,13 +26,24 @@ pub struct ReleaseRow {
     pub images: BTreeMap<Name, PinnedImage>,
     /// When it was created.
     pub created: Timestamp,
+    /// The user or token that created it.
+    #[serde(default)]
+    pub author: String,
     /// Its lifecycle state.
     pub state: String,
+    /// Why a deploy of it has failed, if one has since it last served.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
     /// Whether the environment runs it or is deploying it.
     pub current: bool,
 }
 
 impl ReleaseRow {
+    /// Its state, or `failed`.
+    pub fn state_text(&self) -> &str {
+        if self.failure.is_some() { "failed" } else { &self.state }
+    }
+
     /// Its images, each once.
     pub fn distinct_images(&self) -> Vec<&PinnedImage> {
         let mut all = vec![&self.image];
@@ -161,6 +175,25 @@ pub struct RollbackRequest {
     pub release: Option<String>,
 }
 
+/// The release of a planned rollback.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RollbackQuery {
+    /// As `release` of [`RollbackRequest`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+}
+
+/// What a rollback would do.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RollbackPlan {
+    /// The release that it deploys.
+    pub release: ReleaseRow,
+    /// Differences from the current declaration.
+    pub changes: Vec<Difference>,
+    /// Warnings to show before asking for confirmation.
+    pub warnings: Vec<String>,
+}
+
 /// Deploy another image with the current manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -178,8 +211,9 @@ impl Listed for ReleaseRow {
         ("Release", |release, _| {
             Cell::text(format!("{}{}", release.number, if release.current { "*" } else { "" }))
         }),
-        ("State", |release, _| Cell::text(&release.state)),
+        ("State", |release, _| Cell::text(release.state_text())),
         ("Created", |release, _| Cell::Time(release.created)),
+        ("By", |release, _| Cell::text(&release.author)),
         ("Image", |release, _| Cell::text(release.references())),
         ("Digest", |release, _| Cell::id(&release.image.digest)),
         ("Id", |release, _| Cell::id(release.id)),

@@ -94,8 +94,8 @@ pub use config::values::{
 pub use config::watch::{AGE_UNKNOWN, ConfigNews, ConfigNewsPage, WatchQuery};
 pub use confirmation::{ActRequest, ConfirmedBy, Explained, Override, Proof, UnknownConfirmedBy};
 pub use deploys::{
-    DeployRequest, DeployRow, DeployState, FailedInstance, ReleaseRow, RestartRequest, RollbackRequest,
-    ScaleRequest,
+    DeployRequest, DeployRow, DeployState, FailedInstance, ReleaseRow, RestartRequest, RollbackPlan,
+    RollbackQuery, RollbackRequest, ScaleRequest,
 };
 pub use dns::{DnsEdge, DnsName, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};

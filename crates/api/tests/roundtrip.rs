@@ -59,7 +59,9 @@ impl Seed {
             image: self.image(),
             images: [(self.name.clone(), self.image())].into(),
             created: Timestamp::from_ms(self.n),
+            author: self.text.clone(),
             state: self.text.clone(),
+            failure: self.maybe(self.text.clone()),
             current: self.some,
         }
     }

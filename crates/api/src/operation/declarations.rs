@@ -76,6 +76,9 @@ operations! {
     SCALE: Write<ScaleRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/scale", Deploy);
     /// Restart instances
     RESTART: Write<RestartRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/restart", Deploy);
+    /// Show what a rollback would change
+    ROLLBACK_PLAN: One<crate::RollbackPlan> =
+        get("/v1/orgs/{org}/apps/{app}/envs/{env}/rollback", May(Deploy)).query(&["target", "at_least"]);
     /// Roll back to an earlier release
     ROLLBACK: Write<RollbackRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/rollback", Deploy);
     /// Deploy another image

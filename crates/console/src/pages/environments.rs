@@ -30,9 +30,12 @@ pub(crate) static ACTIONS: &[Action] = &[
         .note("Deploys an earlier release. The number of instances stays as it is.")
         .fields(&[Field::new("release", "Release", Kind::Choice(&[("", "the previous one that worked")]))]),
     Action::new("deploy", "Deploy an image", &routes::DEPLOY)
-        .command("deploy --image {image} --app {app} --env {env}")
+        .command("deploy --image {image} --process {process} --app {app} --env {env}")
         .note("Deploys it with the current manifest. A tag is resolved to its digest.")
-        .fields(&[Field::new("image", "Image", Kind::Text)]),
+        .fields(&[
+            Field::new("image", "Image", Kind::Text),
+            Field::new("process", "Process", Kind::Choice(&[("", "those with the app's image")])),
+        ]),
     Action::new("delete-env", "Delete an environment", &routes::ENV_DELETE)
         .command("envs delete {env} --app {app} --reason {reason}")
         .note("Deletes its instances, routes and secrets too.")
@@ -129,7 +132,8 @@ fn render(data: &Environment) -> Markup {
         ]))
         (table("releases", "Releases, newest first", "none", &data.releases.rows, &[
             ("Release", &|release| html! { (release.number) @if release.current { " (current)" } }),
-            ("State", &|release| html! { (release.state) }),
+            ("State", &|release| html! { (release.state_text()) }),
+            ("By", &|release| html! { (release.author) }),
             ("Created", &|release| time(release.created, now)),
             ("Image", &|release| html! { @for image in release.distinct_images() { div { (image.reference) } } }),
             ("Digest", &|release| html! { @for image in release.distinct_images() { div .id { (image.digest) } } }),

@@ -265,6 +265,13 @@ impl State {
     fn note_failure(&mut self, id: DeployId, failure: &DeployFailure) {
         if let Some(deploy) = self.deploys.get_mut(&id) {
             Arc::make_mut(deploy).failure = Some(failure.clone());
+            let release = self.releases.get_mut(&deploy.release);
+            let is_own = !matches!(failure, DeployFailure::Superseded { .. } | DeployFailure::Deleted);
+            if let Some(release) =
+                release.filter(|it| is_own && it.state != crate::state::ReleaseState::Promoted)
+            {
+                Arc::make_mut(release).failure = Some(failure.clone());
+            }
         }
     }
 

@@ -1,5 +1,6 @@
 //! Releases: `created → available → promoted → superseded | rolled back`, and back to promoted.
 
+use super::DeployFailure;
 use crate::{
     codec::as_text,
     event::{Actor, Envelope, Event},
@@ -64,6 +65,10 @@ pub struct Release {
     pub content: [u8; 32],
     /// Where it is in its life.
     pub state: ReleaseState,
+    /// Who created it.
+    pub author: Actor,
+    /// Why a deploy of it has failed, if one has since it last served.
+    pub failure: Option<DeployFailure>,
     /// When it was created.
     pub created: Timestamp,
     /// Events so far.
@@ -155,6 +160,7 @@ impl State {
         release.sequence = envelope.sequence;
         if to == ReleaseState::Promoted {
             let env = release.env;
+            release.failure = None;
             self.name_registries(id);
             self.with_env(env, envelope, |env| {
                 env.promoted.push(id);
@@ -189,6 +195,8 @@ impl State {
             images,
             content,
             state: ReleaseState::Created,
+            author: envelope.actor,
+            failure: None,
             created: envelope.at,
             sequence: envelope.sequence,
         };

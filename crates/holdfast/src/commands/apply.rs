@@ -10,8 +10,8 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{
-    ApplyRequest, ClientError, Code, DeployRequest, DeployRow, Difference, PlanAnswer, RollbackRequest,
-    routes,
+    ApplyRequest, ClientError, Code, DeployRequest, DeployRow, Difference, PlanAnswer, ReleaseRow,
+    RollbackPlan, RollbackQuery, RollbackRequest, routes,
 };
 use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
 use holdfast_types::{ByteSize, EventId, Name};
@@ -268,13 +268,40 @@ fn least_manifest(app: Name, name: Option<Name>, reference: String) -> Manifest 
 /// Goes back to an earlier release. A release that is named needs no further question.
 pub async fn rollback(context: &Context, release: Option<String>, yes: YesArgs) -> Result<(), Failure> {
     let env = context.environment()?;
-    if release.is_none() {
-        // An implicit target needs confirmation; a named one does not.
-        confirm(yes, &format!("roll {env} back to the last release that worked?"))?;
+    let query = RollbackQuery { target: release.clone() };
+    let plan = match context.client.read_with(routes::ROLLBACK_PLAN, &env.names(), &query).await {
+        // A named request is always sent, so that the log has its outcome.
+        Err(ClientError::Problem(problem)) if problem.code == Code::Conflict && !context.names_request() => {
+            return Err(Failure::of_read(ClientError::Problem(problem)));
+        }
+        // An older server has no plans. Other errors come again with the rollback.
+        plan => plan.ok(),
+    };
+    if let Some(plan) = plan.as_ref().filter(|_| context.form.is_text()) {
+        show_rollback(&env, plan);
     }
-    let request = RollbackRequest { release };
+    if release.is_none() {
+        let to = plan.as_ref().map(|plan| format!("release {}", plan.release.number));
+        confirm(
+            yes,
+            &format!("roll {env} back to {}?", to.as_deref().unwrap_or("the last release that worked")),
+        )?;
+    }
+    // Deploy the release that was shown. A named request must have the same body when it is repeated.
+    let shown = plan.filter(|_| !context.names_request()).map(|plan| plan.release.id.to_string());
+    let request = RollbackRequest { release: release.or(shown) };
     let done = context.write(routes::ROLLBACK, &env.names(), &request).await?;
     write_progress::finish(context, Some(&env), done).await
+}
+
+fn show_rollback(env: &EnvironmentName, RollbackPlan { release, changes, warnings }: &RollbackPlan) {
+    let ReleaseRow { number, created, author, failure, .. } = release;
+    output::note(&output::plain(&format!("release {number}, created {created} by {author}")));
+    let failed = failure.iter().map(|failure| format!("a deploy of release {number} has failed: {failure}"));
+    for warning in failed.chain(warnings.iter().cloned()) {
+        output::note(&output::plain(&format!("warning: {warning}")));
+    }
+    difference(env, changes, output::note);
 }
 
 #[cfg(test)]

@@ -57,6 +57,7 @@ handlers! {
     ENV_DELETE: guarded(apps::delete::environment),
     SCALE: write(environments::scale),
     RESTART: write(environments::restart),
+    ROLLBACK_PLAN: read(environments::rollback_plan),
     ROLLBACK: write(environments::rollback),
     DEPLOY: write(environments::deploy),
     RELEASES: read(releases::list),

@@ -1,10 +1,10 @@
 //! Releases of an environment.
 
-use super::environments::EnvironmentRef;
+use super::{environments::EnvironmentRef, secrets::name_of};
 use crate::http::{Order, Read, Result, page};
 use holdfast_api::{Page, ReleaseRow};
 use holdfast_domain::{
-    State,
+    DeployFailure, State,
     state::{Environment, ReleaseState},
 };
 use holdfast_types::ReleaseId;
@@ -33,7 +33,9 @@ pub(crate) fn row(state: &State, env: &Environment, id: ReleaseId) -> Option<Rel
         image: release.images.main().clone(),
         images: release.images.by_workload(&release.manifest),
         created: release.created,
+        author: name_of(state, release.author),
         state: state_name.to_owned(),
+        failure: release.failure.as_ref().map(DeployFailure::description),
         current: target == Some(id),
     })
 }

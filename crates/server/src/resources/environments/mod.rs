@@ -6,18 +6,20 @@ use super::{
     apply::{self, diff},
     apps::AppRef,
     deploys::{self, Snapshot},
+    releases,
     routes::ports,
+    volumes,
 };
 use crate::http::{
     Caller, FromPath, PathParams, Read, Result, Write, image_access, image_resolver, missing, refused,
 };
 use holdfast_api::{
     ApplyRequest, Code, DeployRequest, EnvRow, EnvStatus, Explanation, Page, Problem, RestartRequest,
-    RollbackRequest, ScaleRequest,
+    RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest,
 };
 use holdfast_domain::{
     Command, DeployCommand, State,
-    state::{Environment, InstanceState},
+    state::{Environment, InstanceState, Release},
 };
 use holdfast_types::{EnvId, EventId, Name, OrgId, ReleaseId, image::Pins, manifest::Manifest};
 use std::sync::Arc;
@@ -107,19 +109,41 @@ fn check_only_process(state: &State, env: &EnvironmentRef, process: &Name) -> Re
     }
 }
 
+/// `GET …/rollback`
+pub(crate) async fn rollback_plan(read: Read<RollbackQuery>, env: EnvironmentRef) -> Result<RollbackPlan> {
+    let state = &read.state;
+    let (id, to) = rollback_target(state, &env, read.query.target.as_deref())?;
+    let observed = read.http.core.heartbeats().snapshot();
+    Ok(RollbackPlan {
+        release: releases::row(state, &env.record, id)
+            .ok_or_else(|| missing(format_args!("release {id}")))?,
+        changes: diff::changes(state, Some(&env.record), &to.manifest, &to.images),
+        warnings: volumes::warnings::of_apply(state, &observed, Some(env.id), &to.manifest, &to.images),
+    })
+}
+
+/// The release that a rollback deploys.
+fn rollback_target<'a>(
+    state: &'a State,
+    env: &EnvironmentRef,
+    named: Option<&str>,
+) -> Result<(ReleaseId, &'a Release)> {
+    let named = named.map(|text| release(state, env, text)).transpose()?;
+    let to = named.or_else(|| state.rollback_target(&env.record));
+    to.and_then(|id| Some((id, state.releases.get(&id)?.as_ref()))).ok_or_else(|| {
+        let label = state.env_label(env.id);
+        refused(
+            Code::Conflict,
+            format!("environment {label} is at its first release, so it cannot roll back"),
+        )
+    })
+}
+
 /// `POST …/rollback`
 pub(crate) async fn rollback(write: Write<RollbackRequest>, env: EnvironmentRef) -> Result<Command> {
-    let release = write.body.release.map(|text| release(&write.state, &env, &text)).transpose()?;
-    let (http, state, ports) = (&write.http, &write.state, ports::now(&write.http));
+    let (http, ports) = (&write.http, ports::now(&write.http));
     // The release is fixed here, so that the one that is checked is deployed.
-    let to = release.or_else(|| state.rollback_target(&env.record));
-    let Some((id, to)) = to.and_then(|id| Some((id, state.releases.get(&id)?))) else {
-        let detail = format!(
-            "environment {} is at its first release, so it cannot roll back",
-            state.env_label(env.id)
-        );
-        return Err(refused(Code::Conflict, detail));
-    };
+    let (id, to) = rollback_target(&write.state, &env, write.body.release.as_deref())?;
     image_access::check_manifest(http, &write.caller, env.id, &to.manifest, &to.images).await?;
     image_access::check_fallback(http, env.id, &to.manifest, &to.images, &to.restricted).await?;
     Ok(Command::Deploy(DeployCommand::Rollback { env: env.id, release: Some(id), ports }))
