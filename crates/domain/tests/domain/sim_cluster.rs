@@ -426,12 +426,9 @@ impl SimCluster {
                     .iter()
                     .find(|own| own.host == route.matches.host() && own.process == instance.process);
                 let Some(declared) = declared else { continue };
-                let ports = &own.processes[&instance.process].ports;
-                let port = ports
-                    .iter()
-                    .find(|port| Some(&port.name) == declared.port.as_ref())
-                    .expect("a valid manifest");
-                assert_eq!(backend.address.port(), port.port, "{id}");
+                let port =
+                    declared.port.as_ref().and_then(|it| own.processes[&instance.process].port_number(it));
+                assert_eq!(Some(backend.address.port()), port, "{id}");
                 let proxy_protocol = backend.proxy_protocol.unwrap_or(route.proxy_protocol);
                 assert_eq!(proxy_protocol, declared.proxy_protocol, "{id}");
             }

@@ -9,6 +9,7 @@ mod config;
 mod deletion;
 mod dns_and_relay;
 mod egress;
+mod images;
 mod logs;
 mod secrets;
 

@@ -1,6 +1,7 @@
 //! Volumes: their lifecycle through the API, previews of guarded actions, and access to store secrets.
 
 mod backup_passwords;
+mod images;
 
 use crate::http_api::test_server::*;
 use holdfast_api::{

@@ -1,0 +1,98 @@
+//! Releases with several images: their pins, who may use them, and warnings about their data.
+
+use super::*;
+use holdfast_api::{DeployRequest, RollbackQuery, ScaleRequest};
+
+const CLOSED: &str = "oci:/closed:1";
+const POSTGRES: &str = "registry.test/postgres:18";
+
+/// `shop` with a process `db` of this image, and these volumes.
+fn stack(db: &str, volumes: Value) -> ApplyRequest {
+    let mut request = shop_with(IMAGE, volumes);
+    let process = serde_json::from_value(json!({ "image": db, "memory": "64Mi" })).expect("a process");
+    request.manifest.processes.insert(name("db"), process);
+    request
+}
+
+fn data(process: &str, path: &str) -> Value {
+    json!([{ "name": "data", "process": process, "path": path, "size": "100Mi" }])
+}
+
+fn deploy(image: &str, process: Option<&str>) -> DeployRequest {
+    DeployRequest { image: image.into(), process: process.map(name) }
+}
+
+#[tokio::test]
+async fn deploy_changes_one_pin_and_keeps_the_others() {
+    let api = TestServer::start().await;
+    let mut request = stack(POSTGRES, json!([]));
+    let plan = api.owner().plan(&name("main"), &request).await.expect("planned");
+    assert_eq!(plan.images, [(name("db"), pinned(POSTGRES)), (name("web"), pinned(IMAGE))].into());
+    // The tag has moved since this digest was shown.
+    let shown = pinned("earlier").digest;
+    request.digests.insert(name("db"), shown.clone());
+    api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+
+    let deployed = async |body| api.write(routes::DEPLOY, SHOP_PROD, &body).await.map(|it| it.result.images);
+    let images = deployed(deploy("registry.test/shop:2", None)).await.expect("deployed");
+    assert_eq!((&images["web"], &images["db"].digest), (&pinned("registry.test/shop:2"), &shown));
+    let images = deployed(deploy(POSTGRES, Some("web"))).await.expect("deployed");
+    assert_eq!((&images["web"], &images["db"].digest), (&pinned(POSTGRES), &shown));
+    assert!(refusal(deployed(deploy(IMAGE, None)).await).detail.contains("its own image: db, web"));
+    assert_eq!(code(deployed(deploy(IMAGE, Some("wbe"))).await), Code::NoSuchProcess);
+
+    let query = RollbackQuery { target: Some("2".into()) };
+    let plan = api.owner().read_with(routes::ROLLBACK_PLAN, SHOP_PROD, &query).await.expect("planned");
+    assert_eq!((plan.release.number, plan.release.author.as_str()), (2, "owner"));
+    assert!(plan.changes.iter().any(|it| it.path == "processes.web.image" && it.after.is_none()), "{plan:?}");
+}
+
+#[tokio::test]
+async fn developer_gets_no_closed_image_of_another_process() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report_data(ready()).await;
+    let api = &fixture.api;
+    let developer = api.client_with(TokenRole::Developer).await;
+    let apply = async |request| developer.write(routes::APPLY, MAIN_ORG, api.id(), &request).await;
+    let named = refusal(apply(stack(CLOSED, json!([]))).await);
+    assert_eq!((named.code, named.path.as_deref()), (Code::Forbidden, Some("processes.db.image")));
+
+    api.write(routes::APPLY, MAIN_ORG, &stack(CLOSED, data("db", "/data"))).await.expect("an owner may");
+    let own = "registry.test/own:1";
+    let mut refusals = vec![refusal(apply(stack(own, data("web", "/data"))).await)];
+    for process in [None, Some("db")] {
+        refusals
+            .push(refusal(developer.write(routes::DEPLOY, SHOP_PROD, api.id(), &deploy(own, process)).await));
+    }
+    assert!(refusals.iter().all(|it| it.detail.contains("able to pull it")), "{refusals:?}");
+
+    // A volume is as closed as the images that mount it, not as the others of its release.
+    api.write(routes::APPLY, MAIN_ORG, &stack(CLOSED, data("web", "/data"))).await.expect("an owner may");
+    apply(stack(own, data("db", "/data"))).await.expect("an open volume");
+    let exposed = refusal(api.write(routes::DEPLOY, SHOP_PROD, &deploy(CLOSED, Some("db"))).await);
+    assert!(exposed.detail.contains("would get the volume data back"), "{exposed:?}");
+    api.write(routes::DEPLOY, SHOP_PROD, &deploy(CLOSED, None)).await.expect("web has no volume");
+}
+
+#[tokio::test]
+async fn warns_of_data_outside_volumes_and_of_split_data() {
+    let fixture = VolumeFixture::start().await;
+    fixture.report_data(ready()).await;
+    let api = &fixture.api;
+    let has = |lines: &[String], text: &str| lines.iter().any(|line| line.contains(text));
+    let (lost, split) =
+        ("db keeps data in /var/lib/postgresql (VOLUME)", "instances of db has its own volume data");
+    for (path, is_lost) in
+        [("/var/lib", false), ("/var/lib/postgresql", false), ("/var/lib/postgresql/data", true)]
+    {
+        let plan =
+            api.owner().plan(&name("main"), &stack(POSTGRES, data("db", path))).await.expect("planned");
+        assert_eq!(has(&plan.warnings, lost), is_lost, "{path}: {:?}", plan.warnings);
+    }
+    api.write(routes::APPLY, MAIN_ORG, &stack(POSTGRES, data("db", "/data"))).await.expect("applied");
+    let scale = ScaleRequest { process: name("db"), replicas: 2 };
+    let scaled = api.write(routes::SCALE, SHOP_PROD, &scale).await.expect("scaled");
+    assert!(has(&scaled.result.warnings, split), "{scaled:?}");
+    let notes = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status").notes;
+    assert!(has(&notes, lost) && has(&notes, split), "{notes:?}");
+}
