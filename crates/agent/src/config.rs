@@ -122,11 +122,6 @@ impl AgentPaths {
         InstancePaths::new(self.instances.join(id.to_string()))
     }
 
-    /// The paths of a container that runs a single command.
-    pub(crate) fn one_off(&self, id: InstanceId) -> InstancePaths {
-        InstancePaths::new(self.one_offs.join(id.to_string()))
-    }
-
     /// The directory of a helper process.
     pub(crate) fn helper(&self, role: &str) -> PathBuf {
         self.runtime.with_file_name(role)

@@ -112,7 +112,7 @@ fn specification(
 ) -> InstanceSpec {
     let EnvNames { org, app, env } = names;
     let has_more = release.defaults != Defaults::First;
-    let has_no_probe = process.health.is_none() && process.ports.is_empty();
+    let has_no_probe = process.probe().is_none() && process.ports.is_empty();
     InstanceSpec {
         org,
         app,
@@ -127,7 +127,7 @@ fn specification(
         cpu: process.cpu,
         address: instance.address,
         ports: process.ports.iter().map(|port| (port.name.clone(), port.port)).collect(),
-        health: process.health.clone(),
+        health: process.probe().cloned(),
         stop_grace: process.stop_grace,
         secrets: instance.secrets,
         config: release.manifest.config.namespaces.clone(),

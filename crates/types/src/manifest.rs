@@ -269,6 +269,11 @@ impl Process {
     pub fn port_number(&self, name: &Name) -> Option<u16> {
         self.port(name).map(|port| port.port).or_else(|| name.as_str().parse().ok().filter(|port| *port > 0))
     }
+
+    /// The probe that it declares.
+    pub fn probe(&self) -> Option<&Health> {
+        self.health.as_ref().filter(|health| health.kind != HealthKind::None)
+    }
 }
 
 /// A named port.
@@ -333,6 +338,10 @@ pub struct Health {
     /// How long a fresh instance may take to become ready.
     #[serde(default = "default_grace")]
     pub grace: DurationMs,
+    /// As in Docker: an instance is not ready after so many failures in a row, `interval` apart, and a fresh one has that
+    /// long beyond `grace`. Absent means three failures in quick succession.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retries: Option<u32>,
 }
 
 impl Health {
@@ -350,6 +359,7 @@ impl Health {
             interval: default_interval(),
             timeout: default_timeout(),
             grace: default_grace(),
+            retries: None,
         }
     }
 }
@@ -378,6 +388,8 @@ pub enum HealthKind {
     Tls,
     /// A program in the instance ends with 0.
     Exec,
+    /// There is no probe, and the image's `HEALTHCHECK` is not used.
+    None,
 }
 
 /// How an HTTP probe connects.

@@ -113,7 +113,7 @@ impl Inner {
             Ok(Some(plan)) => {
                 tracing::info!(generation = %plan.generation, instances = plan.instances.len(), "plan stored");
                 self.shared.journal.report_to(&plan, SystemClock.now());
-                self.shared.containers.network.allow(Policy::of(&plan)).await;
+                self.shared.network.allow(Policy::of(&plan)).await;
                 self.plan.send_replace(Some(plan));
                 self.renew_lease.notify_one();
             }
@@ -134,7 +134,7 @@ impl Inner {
     fn answer_logs(self: &Arc<Self>, request: LogsAsk, readers: &TenantPool) {
         let (own, readers) = (Arc::clone(self), readers.clone());
         tokio::spawn(async move {
-            let (text, slot) = logs::admit(&own.shared.containers.logs, &readers, request).await;
+            let (text, slot) = logs::admit(&own.shared.logs, &readers, request).await;
             if let Err(error) = own.link.answer_logs(request.ask, text).await {
                 own.link_failed("logs", &error);
             }

@@ -6,7 +6,6 @@ use crate::{
     host::disk_pressure,
     image::Evict,
     network::firewall::{AddressMonitor, RulesetMonitor},
-    runtime::scratch,
 };
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
@@ -54,7 +53,7 @@ impl Inner {
         let entry = |(id, planned): (&InstanceId, &InstancePlan)| {
             let is_ready =
                 planned.desired == Desired::Running && shared.journal.last(*id) == Some(Change::Ready);
-            let endpoint = shared.containers.network.addresses.of(*id);
+            let endpoint = shared.network.addresses.of(*id);
             Entry::of(&planned.spec, endpoint.map(|endpoint| endpoint.address), is_ready)
         };
         let local = plan.iter().flat_map(|plan| &plan.instances).map(entry);
@@ -73,7 +72,7 @@ impl Inner {
             tracing::warn!(%error, every = %AGENT_RECONCILE, "cannot watch firewall rules; polling instead");
         }
         loop {
-            self.shared.containers.network.enforce_firewall(self.link.servers()).await;
+            self.shared.network.enforce_firewall(self.link.servers()).await;
             sleep(Duration::from(FIREWALL_CHECK_MIN_INTERVAL)).await;
             let removed = async {
                 match &monitor {
@@ -88,8 +87,8 @@ impl Inner {
     /// Moves the limits of scratch space and process ids.
     pub(super) async fn balance_shares(self: Arc<Self>) {
         loop {
-            let containers = Arc::clone(&self.shared.containers);
-            if let Err(error) = tokio::task::spawn_blocking(move || containers.shares.balance()).await {
+            let runtime = Arc::clone(&self.shared.runtime);
+            if let Err(error) = tokio::task::spawn_blocking(move || runtime.balance()).await {
                 tracing::error!(%error, "moving the limits of instances failed");
             }
             sleep(Duration::from(BALANCE_INTERVAL)).await;
@@ -118,10 +117,8 @@ impl Inner {
             let all: Vec<_> =
                 self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
             for (id, status) in all.into_iter().filter(|(_, status)| status.lock().is_running) {
-                let own = self.shared.containers.paths(id);
-                let [before, _] = own.scratch_before;
-                let dir = if before.exists() { before } else { own.scratch };
-                match tokio::task::spawn_blocking(move || scratch::lost_at_restart(&dir)).await {
+                let runtime = Arc::clone(&self.shared.runtime);
+                match tokio::task::spawn_blocking(move || runtime.lost_at_restart(id)).await {
                     Ok(lost) => status.lock().lost_at_restart = lost,
                     Err(error) => tracing::error!(%error, "checking the scratch layer of an instance failed"),
                 }
@@ -165,7 +162,7 @@ impl Inner {
 
     /// Keeps an eighth of the usual amount of logs of deleted instances.
     async fn evict_logs(&self) {
-        let logs = Arc::clone(&self.shared.containers.logs);
+        let logs = Arc::clone(&self.shared.logs);
         if let Err(error) = tokio::task::spawn_blocking(move || logs.evict(SystemClock.now(), 8)).await {
             tracing::error!(%error, "removing old logs failed");
         }
@@ -178,7 +175,7 @@ impl Inner {
             in_use.extend(plan.kept_images.iter().cloned());
         }
         let supervised: Vec<InstanceId> = self.supervised.lock().keys().copied().collect();
-        let started = supervised.into_iter().filter_map(|id| self.shared.containers.started_with(id));
+        let started = supervised.into_iter().filter_map(|id| self.shared.started_with(id));
         in_use.extend(started.map(|run| run.spec.image.digest));
         let images = self.shared.images.clone();
         match tokio::task::spawn_blocking(move || images.evict_unused(&in_use, extent)).await {

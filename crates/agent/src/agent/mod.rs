@@ -14,7 +14,7 @@ use crate::{
     host::{
         disk_pressure,
         disk_reserve::Reserve,
-        preflight::{self, PreflightError},
+        preflight::{self, PreflightError, Tools},
     },
     image::ImageStore,
     instance::{
@@ -24,10 +24,10 @@ use crate::{
     },
     logs::{self, Delivery},
     metrics::{self, Metrics},
-    network::{Policy, ipam::RangeError, relay::RelaySupervisor},
+    network::{Network, Policy, ipam::RangeError, relay::RelaySupervisor},
     overlay::SilentHosts,
     process::helper::Helper,
-    runtime::{cgroup::Cgroups, container::Containers},
+    runtime::{Containers, Runtimes, Started},
     secrets::Secrets,
     state::{
         journal::{Journal, JournalError},
@@ -151,14 +151,10 @@ impl Agent {
         // Checked before anything is created: a user who is not root gets only that error.
         let tools = preflight::check(&config.data_dir)?;
         let paths = AgentPaths::new(&config.data_dir);
-        let cgroups = detect_cgroups(&paths)?;
+        let containers = Containers::new(tools.clone(), paths.clone())?;
         let reserve = Reserve::new(&config.data_dir);
         let disk = reserve.back(disk);
-        disk.create_dir(&config.data_dir)?;
-        let holder = format!("agent {} pid {}", config.node, std::process::id());
-        let lock = disk.lock(&paths.lock, &holder).map_err(|error| {
-            if error.is_locked() { StartError::Locked(config.data_dir.clone()) } else { error.into() }
-        })?;
+        let lock = lock_data_dir(disk.as_ref(), &config, &paths)?;
         let images = ImageStore::open(&paths.images, config.registries.clone())?;
         make_dirs(disk.as_ref(), &paths)?;
         let plans = PlanStore::open(Arc::clone(&disk), &config.data_dir, config.node, &config.cluster)?;
@@ -169,24 +165,27 @@ impl Agent {
         plan.iter().for_each(|plan| journal.report_to(plan, SystemClock.now()));
         let metrics = bind_metrics(config.metrics).await?;
         let pressure = watch::Sender::new(None);
-        let policy = plan.as_deref().map(Policy::of).unwrap_or_default();
-        let containers =
-            Containers::open(tools.clone(), paths.clone(), cgroups, &config, policy, link.servers()).await?;
-        let containers = Arc::new(containers);
-        let deps = VolumeDeps { containers: &containers, images: &images, secrets: &secrets };
+        let network = open_network(&tools, &paths, &config, plan.as_deref()).await?;
+        network.enforce_firewall(link.servers()).await;
+        let runtimes = containers.open().await;
+        let deps = VolumeDeps { runtimes: runtimes.clone(), images: &images, secrets: &secrets };
         let volumes = open_volumes(&config, disk, Arc::clone(&link), deps, plan.clone()).await;
         let helper =
             |role| Some(Helper { role, directory: paths.helper(role), program: config.program.clone()? });
         let shared = Shared {
-            dns: ResolverSupervisor::new(helper("resolver"), containers.network.addresses.gateway()),
-            relay: RelaySupervisor::new(helper("relay"), tools),
+            dns: ResolverSupervisor::new(helper("resolver"), network.addresses.gateway()),
+            relay: RelaySupervisor::new(helper("relay"), tools.clone()),
             changed: Notify::new(),
-            containers,
+            runtime: runtimes.instances,
+            network,
+            logs: Arc::new(logs::Store::new(paths.clone())),
+            tools,
             volumes,
             images,
             secrets,
             journal,
-            config_files: ConfigFiles::new(paths.config, config.node, Arc::clone(&link)),
+            config_files: ConfigFiles::new(paths.config.clone(), config.node, Arc::clone(&link)),
+            paths,
             starts: TenantPool::new("starting instances", AGENT_STARTS),
             image_too_large: Notify::new(),
             pressure: pressure.subscribe(),
@@ -237,7 +236,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).watch_addresses());
         tasks.spawn(Arc::clone(&inner).check_scratch());
         tasks.spawn(Arc::clone(&inner).balance_shares());
-        let logs = &shared.containers.logs;
+        let logs = &shared.logs;
         tasks.spawn(logs::rotate(Arc::clone(logs)));
         tasks.spawn(logs::compress_and_evict(Arc::clone(logs)));
         tasks.spawn(logs::receive_access(Arc::clone(logs), inner.plan.subscribe()));
@@ -258,7 +257,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).follow_plans());
         tasks.spawn(Arc::clone(&inner).reconcile());
         let (plans, files) = (inner.plan.subscribe(), Arc::clone(&shared));
-        tasks.spawn(async move { files.config_files.run(plans, &files.containers).await });
+        tasks.spawn(async move { files.config_files.run(plans, &files.paths).await });
         if let Some(metrics) = self.metrics {
             let shown = Arc::clone(&inner);
             tasks.spawn(metrics.serve(move || shown.metrics()));
@@ -270,7 +269,10 @@ impl Agent {
             ended = tasks.join_next() => panic!("a task of the agent ended: {ended:?}"),
         }
         tasks.shutdown().await;
-        if shared.containers.clean_up().await {
+        shared.volumes.context.one_offs.remove_all().await;
+        shared.runtime.clean_up();
+        if shared.paths.on_disk().is_ok_and(|instances| instances.is_empty()) {
+            shared.network.remove().await;
             shared.dns.stop();
             shared.relay.stop();
         }
@@ -279,6 +281,19 @@ impl Agent {
             tracing::warn!(%error, "the last reports cannot be stored");
         }
     }
+}
+
+/// Creates the data directory, and keeps other agents out of it.
+fn lock_data_dir(
+    disk: &dyn Disk,
+    config: &Config,
+    paths: &AgentPaths,
+) -> Result<Box<dyn DiskLock>, StartError> {
+    disk.create_dir(&config.data_dir)?;
+    let holder = format!("agent {} pid {}", config.node, std::process::id());
+    disk.lock(&paths.lock, &holder).map_err(|error| {
+        if error.is_locked() { StartError::Locked(config.data_dir.clone()) } else { error.into() }
+    })
 }
 
 async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<Metrics>, StartError> {
@@ -291,12 +306,12 @@ async fn bind_metrics(address: Option<SocketAddr>) -> Result<Option<Metrics>, St
 
 /// The parts of the agent that volume jobs use.
 struct VolumeDeps<'a> {
-    containers: &'a Arc<Containers>,
+    runtimes: Runtimes,
     images: &'a ImageStore,
     secrets: &'a Arc<Secrets>,
 }
 
-/// Opens the pool and the records of the planned volumes. The containers are open already, which has removed those that
+/// Opens the pool and the records of the planned volumes. The runtimes are open already, which has removed the one-offs that
 /// held temporary copies in the pool.
 async fn open_volumes(
     config: &Config,
@@ -305,7 +320,7 @@ async fn open_volumes(
     deps: VolumeDeps<'_>,
     plan: Option<Arc<NodePlan>>,
 ) -> Arc<Volumes> {
-    let (containers, secrets) = (Arc::clone(deps.containers), Arc::clone(deps.secrets));
+    let (Runtimes { instances: runtime, one_offs }, secrets) = (deps.runtimes, Arc::clone(deps.secrets));
     let images = deps.images.clone();
     let (node, paths) = (config.node, AgentPaths::new(&config.data_dir));
     let open = move || {
@@ -315,7 +330,8 @@ async fn open_volumes(
             disk,
             paths,
             link,
-            containers,
+            runtime,
+            one_offs,
             images,
             secrets,
             plans: watch::Sender::new(plan),
@@ -326,17 +342,16 @@ async fn open_volumes(
     Arc::new(volumes::blocking(open).await)
 }
 
-/// Detects and logs which limits this machine supports.
-fn detect_cgroups(paths: &AgentPaths) -> Result<Cgroups, PreflightError> {
-    let cgroups = Cgroups::detect(paths.name.clone())?;
-    let features = cgroups.features();
-    tracing::info!(abilities = ?features, "control groups");
-    if !features.swap {
-        tracing::warn!(
-            "this kernel cannot limit swap (boot with swapaccount=1); instances may swap beyond their memory limit"
-        );
-    }
-    Ok(cgroups)
+/// Assigns an address range, in which the instances that already exist keep their addresses.
+async fn open_network(
+    tools: &Tools,
+    paths: &AgentPaths,
+    config: &Config,
+    plan: Option<&NodePlan>,
+) -> Result<Network, RangeError> {
+    let env = |id| Some((id, Started::read(&paths.instance(id))?.spec.env_id));
+    let known: Vec<_> = paths.on_disk().unwrap_or_default().into_iter().filter_map(env).collect();
+    Network::open(tools, paths, config, &known, plan.map(Policy::of).unwrap_or_default()).await
 }
 
 /// Creates the directories of the agent, accessible to their owner only; also those of earlier versions. Instances can
@@ -377,7 +392,7 @@ impl Inner {
         let note = |(id, status): (InstanceId, Arc<Mutex<InstanceStatus>>)| {
             let spec = plan.as_ref().and_then(|plan| Some(&plan.instances.get(&id)?.spec));
             // A refused connection may be why it does not run.
-            let mut notes = shared.containers.network.notes(id);
+            let mut notes = shared.network.notes(id);
             if !status.lock().is_running {
                 notes.extend(spec.and_then(|spec| {
                     let digest = &spec.image.digest;
@@ -388,8 +403,8 @@ impl Inner {
                 }));
                 return (!notes.is_empty()).then_some((id, notes));
             }
-            let kills = shared.containers.oom_kills(id);
-            notes.extend(shared.containers.shares.notes(&shared.containers.paths(id)));
+            let kills = shared.runtime.usage(id).oom_kills;
+            notes.extend(shared.runtime.limit_notes(id));
             let mut status = status.lock();
             shared.counts.worker_oom_kills.fetch_add(status.update_oom_kills(kills), Ordering::Relaxed);
             notes.extend(status.notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
@@ -410,7 +425,7 @@ impl Inner {
     }
 
     fn metrics(&self) -> String {
-        let (shared, network) = (&self.shared, &self.shared.containers.network);
+        let (shared, network) = (&self.shared, &self.shared.network);
         let gauges = metrics::Gauges {
             running: self.running().len(),
             supervised: self.supervised.lock().len(),
@@ -437,13 +452,13 @@ impl Inner {
         let mut plans = self.plan.subscribe();
         let mut tasks: JoinSet<()> = JoinSet::new();
         let mut owners: HashMap<Id, InstanceId> = HashMap::new();
-        let mut containers = self.list_containers().await;
-        if containers.values().all(Option::is_none) {
+        let mut listed = self.list_instances().await;
+        if !listed.values().any(|is_running| *is_running) {
             self.await_current_plan().await;
         }
         loop {
             let desired = plans.borrow_and_update().clone();
-            match self.observe(&containers) {
+            match self.observe(&listed) {
                 Err(error) => {
                     tracing::error!(%error, "cannot list instance directories; making no changes")
                 }
@@ -457,7 +472,7 @@ impl Inner {
                 }
             }
             // From now on the supervisors know which instances run.
-            containers.clear();
+            listed.clear();
             if let Some(plan) = &desired {
                 let supervised = self.supervised.lock();
                 let kept: BTreeSet<InstanceId> =
@@ -469,53 +484,53 @@ impl Inner {
             tokio::select! {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
                 ended = tasks.join_next_with_id(), if !tasks.is_empty() => {
-                    containers = self.supervisor_ended(ended.expect("there are tasks"), &mut owners).await;
+                    listed = self.supervisor_ended(ended.expect("there are tasks"), &mut owners).await;
                 }
                 () = tokio::time::sleep(Duration::from(AGENT_RECONCILE)) => {}
             }
         }
     }
 
-    /// Removes an ended supervisor. If it panicked, its instance may still run: then all containers are listed again.
+    /// Removes an ended supervisor. If it panicked, its instance may still run: then all instances are listed again.
     async fn supervisor_ended(
         &self,
         ended: Result<(Id, ()), tokio::task::JoinError>,
         owners: &mut HashMap<Id, InstanceId>,
-    ) -> BTreeMap<InstanceId, Option<i32>> {
+    ) -> BTreeMap<InstanceId, bool> {
         let task = ended.as_ref().map_or_else(tokio::task::JoinError::id, |(task, ())| *task);
         if let Some(id) = owners.remove(&task) {
             self.supervised.lock().remove(&id);
             if let Err(error) = ended {
                 tracing::error!(instance = %id, %error, "instance supervisor failed; restarting it");
-                return self.list_containers().await;
+                return self.list_instances().await;
             }
         }
         BTreeMap::new()
     }
 
-    async fn list_containers(&self) -> BTreeMap<InstanceId, Option<i32>> {
+    async fn list_instances(&self) -> BTreeMap<InstanceId, bool> {
         let mut backoff = Backoff::restart();
         loop {
-            match self.shared.containers.list().await {
+            match self.shared.runtime.list().await {
                 Ok(found) => return found,
                 Err(error) => {
-                    tracing::error!(%error, "cannot list containers; making no changes")
+                    tracing::error!(%error, "cannot list instances; making no changes")
                 }
             }
             tokio::time::sleep(backoff.next_wait()).await;
         }
     }
 
-    fn observe(&self, containers: &BTreeMap<InstanceId, Option<i32>>) -> std::io::Result<Observed> {
-        let files = self.shared.containers.on_disk()?;
+    fn observe(&self, listed: &BTreeMap<InstanceId, bool>) -> std::io::Result<Observed> {
+        let files = self.shared.paths.on_disk()?;
         let (supervised, plan) = (self.supervised.lock(), self.plan.borrow());
         let planned = plan.iter().flat_map(|plan| plan.instances.keys());
         let ids: BTreeSet<InstanceId> =
-            supervised.keys().chain(containers.keys()).chain(&files).chain(planned).copied().collect();
+            supervised.keys().chain(listed.keys()).chain(&files).chain(planned).copied().collect();
         let state = |id: InstanceId| {
-            let presence = match containers.get(&id) {
-                Some(Some(pid)) => Presence::Running { pid: *pid },
-                Some(None) => Presence::Remains,
+            let presence = match listed.get(&id) {
+                Some(true) => Presence::Running,
+                Some(false) => Presence::Remains,
                 None if files.contains(&id) => Presence::Remains,
                 None => Presence::Absent,
             };

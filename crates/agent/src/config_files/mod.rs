@@ -12,11 +12,9 @@ mod tree;
 
 use crate::{
     agent::AGENT_RECONCILE,
+    config::AgentPaths,
     control_link::ControlLink,
-    runtime::{
-        container::{Containers, StartError},
-        rootfs,
-    },
+    runtime::{StartError, Started, rootfs},
 };
 use holdfast_client::{Client, Config, Platform, Settings, Source};
 use holdfast_types::{
@@ -36,9 +34,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
-
-/// The mount point in instances.
-pub(crate) const FILES: &str = "/run/config";
 
 /// The directory that is mounted into an instance, if it uses configuration.
 pub(crate) fn mount_source(dir: &Path, spec: &InstanceSpec) -> Option<PathBuf> {
@@ -118,14 +113,10 @@ impl ConfigFiles {
     }
 
     /// Follows all configuration that the current plan names.
-    pub(crate) async fn run(
-        &self,
-        mut plans: watch::Receiver<Option<Arc<NodePlan>>>,
-        containers: &Arc<Containers>,
-    ) {
+    pub(crate) async fn run(&self, mut plans: watch::Receiver<Option<Arc<NodePlan>>>, paths: &AgentPaths) {
         loop {
             let plan = plans.borrow_and_update().clone();
-            self.apply(plan.as_deref(), containers).await;
+            self.apply(plan.as_deref(), paths).await;
             loop {
                 match timeout(AGENT_RECONCILE.into(), plans.changed()).await {
                     Ok(Ok(())) => break,
@@ -142,17 +133,21 @@ impl ConfigFiles {
     }
 
     /// Follows the namespaces of a plan. Stops following those that neither the plan nor an existing instance uses.
-    async fn apply(&self, plan: Option<&NodePlan>, containers: &Arc<Containers>) {
+    async fn apply(&self, plan: Option<&NodePlan>, paths: &AgentPaths) {
         let planned = plan.into_iter().flat_map(|plan| plan.instances.values().map(|planned| &planned.spec));
         let mut used: Vec<InstanceSpec> = planned.filter(|spec| !spec.config.is_empty()).cloned().collect();
         let mut state = self.state.lock().await;
         for spec in &used {
             drop(self.follow_set(&mut state, spec).await);
         }
-        let containers = Arc::clone(containers);
+        let paths = paths.clone();
         let existing = holdfast_rt::blocking(move || {
-            let ids = containers.on_disk().ok()?;
-            Some(ids.iter().filter_map(|id| Some(containers.started_with(*id)?.spec)).collect::<Vec<_>>())
+            let ids = paths.on_disk().ok()?;
+            Some(
+                ids.iter()
+                    .filter_map(|id| Some(Started::read(&paths.instance(*id))?.spec))
+                    .collect::<Vec<_>>(),
+            )
         });
         // Without a list of existing instances nothing is removed.
         let Ok(Some(existing)) = existing.await else { return };

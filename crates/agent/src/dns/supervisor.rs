@@ -9,8 +9,8 @@ use super::{
 use crate::{
     agent::AGENT_RECONCILE,
     instance::supervisor::add_one,
+    process::Process,
     process::helper::{Helper, is_same_program},
-    runtime::conmon::Process,
     tenant::Tenant,
 };
 use holdfast_rt::Backoff;

@@ -37,7 +37,7 @@ pub(crate) enum Presence {
     /// Files, or a run that has ended.
     Remains,
     /// A process.
-    Running { pid: i32 },
+    Running,
 }
 
 /// What a supervisor is to achieve.
@@ -101,7 +101,7 @@ mod tests {
         [(InstanceId::from_u128(id), state)].into()
     }
 
-    const RUNNING: Presence = Presence::Running { pid: 7 };
+    const RUNNING: Presence = Presence::Running;
 
     #[test]
     fn no_plan_means_no_action() {

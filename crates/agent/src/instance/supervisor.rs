@@ -16,20 +16,19 @@
 
 use super::{
     reconciler::{Goal, Presence},
+    resources::Inputs,
     status::{InstanceStatus, UncleanStops},
 };
 use crate::{
+    config::AgentPaths,
     config_files::ConfigFiles,
-    dns::{Entry, ResolverSupervisor},
+    dns::ResolverSupervisor,
+    host::preflight::Tools,
     image::{Access as ImageAccess, ImageStore, UnpackedImage},
-    network::relay::RelaySupervisor,
+    logs::Store,
+    network::{Network, relay::RelaySupervisor},
     probe::Prober,
-    runtime::{
-        bind_mounts::Access,
-        conmon::Process,
-        container::{Containers, Created, Parts, StartError, Stop},
-        exit_reason::{self, Exit},
-    },
+    runtime::{Created, Exit, Runtime, StartError, bind_mounts::Access},
     secrets::{Secrets, SecretsFile},
     state::journal::Journal,
     tenant::{Tenant, TenantPool},
@@ -38,7 +37,7 @@ use crate::{
 use futures_util::future::OptionFuture;
 use holdfast_rt::{Backoff, Clock, SystemClock};
 use holdfast_types::{
-    InstanceId, StopSignal, limits,
+    InstanceId, limits,
     plan::{Change, InstanceSpec, Reason},
 };
 use parking_lot::Mutex;
@@ -56,7 +55,12 @@ use tokio::{
 
 /// Shared by all supervisors of an agent.
 pub(crate) struct Shared {
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) network: Network,
+    /// Output of the instances.
+    pub(crate) logs: Arc<Store>,
+    pub(crate) paths: AgentPaths,
+    pub(crate) tools: Tools,
     pub(crate) images: ImageStore,
     pub(crate) secrets: Arc<Secrets>,
     pub(crate) volumes: Arc<Volumes>,
@@ -116,7 +120,6 @@ pub(crate) struct Supervisor {
 
 /// One run of an instance.
 struct Run {
-    process: Process,
     /// `None` if it was adopted and what it was started with is lost.
     volumes: Option<Attachment>,
     /// Holding the image keeps it from being evicted.
@@ -142,15 +145,15 @@ impl Supervisor {
     /// Pursues the goal until that is *stop* and the instance is removed.
     pub(crate) async fn run(mut self, presence: Presence) {
         let mut backoff = Backoff::restart();
-        let mut run = self.adopt(presence, &mut backoff).await.map(|process| {
-            let started = self.shared.containers.started_with(self.id);
+        let mut run = self.adopt(presence, &mut backoff).await.then(|| {
+            let started = self.shared.started_with(self.id);
             let volumes = started.map(|started| self.shared.volumes.adopt(self.id, &started.spec));
-            Run { process, volumes, _image: None }
+            Run { volumes, _image: None }
         });
         loop {
             let goal = self.goal.borrow_and_update().clone();
             let Goal::Run(spec) = goal else { break };
-            if let (Some(_), Some(started)) = (&run, self.shared.containers.started_with(self.id))
+            if let (Some(_), Some(started)) = (&run, self.shared.started_with(self.id))
                 && (InstanceSpec { restricted_pull: spec.restricted_pull, ..started.spec }) != *spec
             {
                 tracing::info!(instance = %self.id, "instance spec changed; restarting it");
@@ -168,13 +171,13 @@ impl Supervisor {
                     }
                 },
             };
-            self.running(self.shared.containers.notes(self.id));
+            self.running(self.shared.runtime.start_notes(self.id));
             let began = Instant::now();
             match self.watch(&spec, &active, is_adopted).await {
                 Watched::GoalChanged => run = Some(active),
                 Watched::Revoked(why) => {
                     self.stop(Some(active)).await;
-                    self.shared.containers.discard(self.id).await;
+                    self.shared.discard(self.id).await;
                     if !self.has_new_goal() {
                         self.waits(why);
                     }
@@ -183,7 +186,7 @@ impl Supervisor {
                     drop(active.volumes);
                     self.ended();
                     self.crashed(exit);
-                    self.shared.containers.discard(self.id).await;
+                    self.shared.discard(self.id).await;
                     if began.elapsed() >= Duration::from(limits::RESTART_BACKOFF_RESET) {
                         backoff.reset();
                     }
@@ -194,7 +197,7 @@ impl Supervisor {
         self.stop(run).await;
         self.report(Change::Stopped);
         let mut backoff = Backoff::restart();
-        while let Err(error) = self.shared.containers.collect(self.id).await {
+        while let Err(error) = self.shared.collect(self.id).await {
             tracing::warn!(instance = %self.id, %error, "cannot remove it completely; retrying");
             sleep(backoff.next_wait()).await;
         }
@@ -231,13 +234,13 @@ impl Supervisor {
         self.shared.relay.forget(self.id);
     }
 
-    fn crashed(&self, Exit { reason, detail }: Exit) {
+    fn crashed(&self, Exit { reason, detail, .. }: Exit) {
         tracing::warn!(instance = %self.id, %reason, detail, "instance ended");
         add_one(&self.shared.counts.crashes);
         if reason == Reason::OomKilled {
             add_one(&self.shared.counts.oom_kills);
         }
-        self.shared.containers.logs.ended(self.id, &detail, SystemClock.now());
+        self.shared.logs.ended(self.id, &detail, SystemClock.now());
         self.shared.journal.note_crash(self.id, SystemClock.now(), reason, detail);
         self.shared.changed.notify_one();
     }
@@ -255,33 +258,33 @@ impl Supervisor {
         )
     }
 
-    /// Takes over a running instance, or reports how it ended while no agent ran.
-    async fn adopt(&self, presence: Presence, backoff: &mut Backoff) -> Option<Process> {
-        let containers = &self.shared.containers;
+    /// Takes over a running instance, or reports how it ended while no agent ran. Returns whether it runs.
+    async fn adopt(&self, presence: Presence, backoff: &mut Backoff) -> bool {
+        let runtime = &self.shared.runtime;
         let was_running = self.was_running();
         let is_wanted = matches!(&*self.goal.borrow(), Goal::Run(_));
         match presence {
-            Presence::Absent => return None,
-            Presence::Running { pid } => match containers.adopt(self.id, pid).await {
-                Ok(process) => {
-                    tracing::info!(instance = %self.id, pid, "adopted");
+            Presence::Absent => return false,
+            Presence::Running => match self.shared.adopt(self.id).await {
+                Ok(()) => {
+                    tracing::info!(instance = %self.id, "adopted");
                     add_one(&self.shared.counts.adoptions);
                     // The previous agent has counted these.
-                    self.status.lock().update_oom_kills(containers.oom_kills(self.id));
+                    self.status.lock().update_oom_kills(runtime.usage(self.id).oom_kills);
                     self.running(Vec::new());
                     // The previous agent may have died before it reported the start.
                     if !was_running && is_wanted {
                         self.report(Change::Booting);
                     }
-                    return Some(process);
+                    return true;
                 }
-                Err(error) => tracing::info!(instance = %self.id, pid, %error, "ended before it was adopted"),
+                Err(error) => tracing::info!(instance = %self.id, %error, "ended before it was adopted"),
             },
             Presence::Remains => {}
         }
         if was_running && is_wanted {
-            if containers.has_exit_status(self.id) {
-                let exit = containers.exit(self.id, None, 0).await;
+            if runtime.has_exit_code(self.id) {
+                let exit = runtime.exit(self.id, 0).await;
                 self.crashed(exit);
                 self.pause(backoff.next_wait()).await;
             } else {
@@ -290,10 +293,10 @@ impl Supervisor {
                 } else {
                     "it had ended when the agent started"
                 };
-                self.crashed(Exit { reason: Reason::Killed, detail: detail.into() });
+                self.crashed(Exit { reason: Reason::Killed, detail: detail.into(), code: None });
             }
         }
-        None
+        false
     }
 
     /// Waits, but not longer than until the goal changes.
@@ -329,7 +332,7 @@ impl Supervisor {
             };
             let started = match prepared {
                 Err(error) => Err(error),
-                Ok(prepared) => self.start_container(spec, prepared).await,
+                Ok(prepared) => self.start_run(spec, prepared).await,
             };
             let shared = &self.shared;
             let error = match started {
@@ -384,47 +387,46 @@ impl Supervisor {
         Ok(Prepared { image, secrets, volumes })
     }
 
-    /// Creates the container, and starts its program when the instance is the writer of its volumes. `None` if the goal
+    /// Creates the instance, and starts its program when it is the writer of its volumes. `None` if the goal
     /// has changed during that wait. The other steps are not cancelled: they are short, and half a start is of no use.
-    async fn start_container(
+    async fn start_run(
         &self,
         spec: &Arc<InstanceSpec>,
         mut prepared: Prepared,
     ) -> Result<Option<Run>, StartError> {
-        let containers = &self.shared.containers;
+        let shared = &self.shared;
         if !spec.volumes.is_empty() {
             // Processes of an earlier run count as writers.
-            containers.discard(self.id).await;
+            shared.discard(self.id).await;
         }
         let access = prepared.volumes.try_take();
-        let mut created = self.create(spec, &mut prepared).await?;
+        let created = self.create(spec, &mut prepared).await?;
         if access == Access::Waiting {
-            match self.wait_for_volumes(&created, &mut prepared.volumes).await {
+            match self.wait_for_volumes(&mut prepared.volumes).await {
                 Some(Ok(())) => {}
                 ended => {
-                    containers.discard(self.id).await;
+                    shared.discard(self.id).await;
                     return ended.transpose().map(|_| None);
                 }
             }
             if !created.is_complete || prepared.volumes.is_outdated() {
-                containers.discard(self.id).await;
-                created = self.create(spec, &mut prepared).await?;
+                shared.discard(self.id).await;
+                self.create(spec, &mut prepared).await?;
             }
         }
-        if let Err(error) = prepared.volumes.begin().await {
-            containers.discard(self.id).await;
+        let started = async {
+            prepared.volumes.begin().await?;
+            shared.runtime.start(self.id, spec).await
+        };
+        if let Err(error) = started.await {
+            shared.discard(self.id).await;
             return Err(error);
         }
-        let process = containers.run(self.id, spec, created.process).await?;
-        Ok(Some(Run { process, volumes: Some(prepared.volumes), _image: Some(prepared.image) }))
+        Ok(Some(Run { volumes: Some(prepared.volumes), _image: Some(prepared.image) }))
     }
 
     /// Waits until the instance is the writer of its volumes. `None` if the goal changes first.
-    async fn wait_for_volumes(
-        &self,
-        created: &Created,
-        volumes: &mut Attachment,
-    ) -> Option<Result<(), StartError>> {
+    async fn wait_for_volumes(&self, volumes: &mut Attachment) -> Option<Result<(), StartError>> {
         if volumes.try_take() == Access::Writer {
             return Some(Ok(()));
         }
@@ -434,14 +436,14 @@ impl Supervisor {
         tokio::select! {
             biased;
             () = self.goal_changed() => None,
-            () = created.process.ended() => Some(Err(ended())),
+            () = self.shared.runtime.wait(self.id) => Some(Err(ended())),
             taken = volumes.take() => Some(taken),
         }
     }
 
     async fn create(&self, spec: &Arc<InstanceSpec>, prepared: &mut Prepared) -> Result<Created, StartError> {
         let Self { shared, id, .. } = self;
-        let parts = Parts {
+        let inputs = Inputs {
             spec: Arc::clone(spec),
             image: Arc::clone(&prepared.image),
             secrets: prepared.secrets.clone(),
@@ -450,22 +452,17 @@ impl Supervisor {
         };
         let tenant = Tenant::of(spec);
         let _turn = shared.starts.take(tenant.holders()).await;
-        let endpoint = shared.containers.network.addresses.assign(*id, spec.env_id);
-        let address = endpoint.map_err(|error| StartError::new(Reason::NetworkFailed, &error))?.address;
-        if let Err(error) = shared.dns.add(Entry::of(spec, Some(address), false)).await {
-            tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
-        }
-        shared.containers.create(*id, parts).await
+        shared.create(*id, inputs).await
     }
 
     /// Probes the instance until it ends or the goal changes.
     async fn watch(&self, spec: &InstanceSpec, run: &Run, is_adopted: bool) -> Watched {
-        let Run { process, volumes, .. } = run;
+        let volumes = &run.volumes;
         let was_ready = is_adopted && self.last_report() == Some(Change::Ready);
         let Self { shared, status, id, .. } = self;
-        let Ok(prober) = Prober::of(shared, *id, spec, status, process.pid()) else {
-            process.ended().await;
-            return self.exit(process).await;
+        let Ok(prober) = Prober::of(shared, *id, spec, status) else {
+            shared.runtime.wait(*id).await;
+            return self.exit().await;
         };
         let ready = || volumes.iter().for_each(Attachment::ready);
         if was_ready {
@@ -479,46 +476,31 @@ impl Supervisor {
         };
         let revoked = OptionFuture::from(volumes.as_ref().map(Attachment::revoked));
         let exit = tokio::select! {
-            () = process.ended() => return self.exit(process).await,
+            () = shared.runtime.wait(*id) => return self.exit().await,
             () = self.goal_changed() => return Watched::GoalChanged,
             Some(why) = revoked => return Watched::Revoked(why),
             exit = prober.run(was_ready, report) => exit,
         };
-        process.signal(StopSignal::KILL);
-        process.ended().await;
+        shared.runtime.kill(*id).await;
         Watched::Ended(exit)
     }
 
-    async fn exit(&self, process: &Process) -> Watched {
+    async fn exit(&self) -> Watched {
         let survived = self.status.lock().oom_kills;
-        Watched::Ended(self.shared.containers.exit(self.id, Some(process), survived).await)
+        Watched::Ended(self.shared.runtime.exit(self.id, survived).await)
     }
 
     /// Stops a running instance: sends its stop signal, and kills it after the grace period.
     async fn stop(&self, run: Option<Run>) {
-        let Some(Run { process, volumes, _image }) = run else { return };
-        let containers = &self.shared.containers;
-        let Stop { signal, grace, programs } = containers.stop_settings(self.id, process.pid());
-        let survivors = containers.survivors(self.id, process.pid());
+        let Some(Run { volumes, _image }) = run else { return };
         volumes.iter().for_each(Attachment::stopping);
-        process.signal(signal);
-        let stopped_in_time = tokio::time::timeout(Duration::from(grace), process.ended()).await.is_ok();
-        if !stopped_in_time {
-            process.signal(StopSignal::KILL);
-            process.ended().await;
-        }
+        let problem = self.shared.runtime.stop(self.id).await;
         drop(volumes);
         self.ended();
-        let survivors = survivors.get().map_or_else(|| process.survivors(), Vec::as_slice);
-        let problem = if stopped_in_time {
-            exit_reason::cut_off(&programs, survivors, signal)
-        } else {
-            Some(exit_reason::killed_after_grace(&programs, signal, grace))
-        };
         if let Some(problem) = &problem {
             tracing::warn!(instance = %self.id, "it {problem}");
         }
-        if let Some(started) = containers.started_with(self.id) {
+        if let Some(started) = self.shared.started_with(self.id) {
             self.shared.unclean_stops.note(&started.spec, problem);
         }
     }

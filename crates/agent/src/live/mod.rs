@@ -469,7 +469,7 @@ impl Drop for Host {
             }
             if let Some(spec) = std::fs::read(&own.spec)
                 .ok()
-                .and_then(|text| serde_json::from_slice::<crate::runtime::container::Started>(&text).ok())
+                .and_then(|text| serde_json::from_slice::<crate::runtime::Started>(&text).ok())
             {
                 run("ip", &["-6", "route", "del", "unreachable", &format!("{}/128", spec.spec.address)]);
             }

@@ -23,7 +23,7 @@ use super::{INSTANCE_LOG_RETAINED_BYTES, LOG_ROTATE_BYTES};
 use crate::{
     config::{AgentPaths, InstancePaths},
     logs::deliver::LOG_SIZE_CHECK_INTERVAL,
-    runtime::container::Started,
+    runtime::Started,
 };
 use holdfast_types::{ByteSize, DurationMs, EnvId, InstanceId, Name, Timestamp, plan::InstanceSpec};
 use parking_lot::Mutex;

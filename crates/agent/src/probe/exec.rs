@@ -1,35 +1,25 @@
-//! Runs a probe or another command of the app in a container, with the user and environment of its process.
-//!
-//! `runc exec` starts it in a new process group, which is killed as a whole after the timeout.
+//! Runs a probe or another command of the app in its instance, with a timeout, and keeps a part of its output.
 
 use crate::{
     process::command::AGENT_COMMAND_TIMEOUT,
+    runtime::{Execution, Streams},
     tenant::{Slot, Tenant, TenantPool},
 };
 use holdfast_types::{DurationMs, limits};
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal, kill_process_group};
 use std::{
+    io,
     os::fd::OwnedFd,
-    path::{Path, PathBuf},
-    process::Stdio,
     sync::{Arc, LazyLock},
     time::Duration,
 };
-use tokio::{
-    io::AsyncReadExt,
-    net::unix::pipe,
-    process::{Child, Command},
-    time::{sleep, timeout},
-};
+use tokio::{io::AsyncReadExt, net::unix::pipe, time::timeout};
 
 /// `exec` probes that an agent starts at once; the others wait their turn. A program that has started holds no slot: it
 /// runs within the limits of its instance, which has one probe at a time.
 const PROBE_EXECS: usize = 8;
 /// How long the runtime may take around an `exec` probe, besides the probe's own bound.
 const PROBE_EXEC_OVERHEAD_TIMEOUT: DurationMs = DurationMs::from_secs(5);
-/// Between checks whether the runtime has started the program.
-const START_CHECK: Duration = Duration::from_millis(5);
 /// How long to wait for the end of the output after the program has ended.
 const OUTPUT_WAIT: Duration = Duration::from_millis(50);
 
@@ -49,103 +39,59 @@ struct Timeouts {
     run: Duration,
 }
 
-/// Runs a probe with this command of the runtime, which writes the process id into `pid_file`.
+/// Runs a probe. `start` starts it with the given streams.
 ///
 /// # Errors
 /// The program could not be started, has failed, or did not end in time. The message has the start of its output.
-pub(crate) async fn run(
+pub(crate) async fn run<F: Future<Output = io::Result<Box<dyn Execution>>>>(
     tenant: &Tenant,
-    runtime: Command,
-    pid_file: &Path,
+    start: impl FnOnce(Streams) -> F,
     limit: Duration,
 ) -> Result<(), String> {
     let slot = SLOTS.take(tenant.holders()).await;
     let timeouts = Timeouts { start: PROBE_EXEC_OVERHEAD_TIMEOUT, run: limit };
-    supervise("the probe", runtime, pid_file, timeouts, Keep::Start, Some(slot)).await
+    supervise("the probe", start, timeouts, Keep::Start, Some(slot)).await
 }
 
 /// The same for another command, called `name` in errors. These have the end of its output, where the cause usually is.
-pub(crate) async fn run_command(
+pub(crate) async fn run_command<F: Future<Output = io::Result<Box<dyn Execution>>>>(
     name: &str,
-    runtime: Command,
-    pid_file: &Path,
+    start: impl FnOnce(Streams) -> F,
     limit: DurationMs,
 ) -> Result<(), String> {
     let timeouts = Timeouts { start: AGENT_COMMAND_TIMEOUT, run: limit.into() };
-    supervise(name, runtime, pid_file, timeouts, Keep::End, None).await
+    supervise(name, start, timeouts, Keep::End, None).await
 }
 
-async fn supervise(
+async fn supervise<F>(
     name: &str,
-    mut runtime: Command,
-    pid_file: &Path,
+    start: impl FnOnce(Streams) -> F,
     timeouts: Timeouts,
     keep: Keep,
     start_slot: Option<Slot>,
-) -> Result<(), String> {
+) -> Result<(), String>
+where
+    F: Future<Output = io::Result<Box<dyn Execution>>>,
+{
     let Timeouts { start: start_limit, run: limit } = timeouts;
-    let broken = |error: std::io::Error| format!("{name} could not be started: {error}");
-    let _ = std::fs::remove_file(pid_file);
-    // A runtime that was killed while it wrote that file has left this one, and the next would refuse to run.
-    let unfinished = format!(".{}", pid_file.file_name().unwrap_or_default().display());
-    let _ = std::fs::remove_file(pid_file.with_file_name(unfinished));
-    let (reader, writer) = std::io::pipe().map_err(broken)?;
-    let output = Output::collect(OwnedFd::from(reader), keep).map_err(broken)?;
-    runtime.stdin(Stdio::null()).kill_on_drop(true);
-    runtime.stdout(writer.try_clone().map_err(broken)?).stderr(writer);
-    let child = runtime.spawn().map_err(broken)?;
-    drop(runtime);
-    let mut running = Running { child, pid_file: pid_file.to_owned() };
+    let broken = |error: io::Error| format!("{name} could not be started: {error}");
+    let (reader, writer) = io::pipe().map_err(broken)?;
+    let output = Output::collect(reader.into(), keep).map_err(broken)?;
+    let stdout = writer.try_clone().map_err(broken)?.into();
     // The timeout of the probe does not include the start, which can be slow on a busy host.
-    let started = async {
-        loop {
-            match running.child.try_wait() {
-                Ok(None) if running.program().is_none() => sleep(START_CHECK).await,
-                _ => return,
-            }
-        }
-    };
-    if timeout(Duration::from(start_limit), started).await.is_err() {
-        return Err(format!("the runtime has not started {name} within {start_limit}"));
-    }
+    let started =
+        timeout(start_limit.into(), start(Streams::Pipes { stdin: None, stdout, stderr: writer.into() }))
+            .await;
+    let started = started.map_err(|_| format!("the runtime has not started {name} within {start_limit}"))?;
+    let mut execution = started.map_err(broken)?;
     drop(start_slot);
-    match timeout(limit, running.child.wait()).await {
-        Err(_) => {
-            running.kill();
-            Err(format!("{name} did not end within {limit:?} and was killed{}", output.end().await))
-        }
+    let ended = timeout(limit, execution.wait()).await;
+    drop(execution);
+    match ended {
+        Err(_) => Err(format!("{name} did not end within {limit:?} and was killed{}", output.end().await)),
         Ok(Err(error)) => Err(broken(error)),
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => {
-            let code = status.code().map_or_else(|| status.to_string(), |code| format!("exit status {code}"));
-            Err(format!("{name} ended with {code}{}", output.end().await))
-        }
-    }
-}
-
-/// A running probe. It is killed when this is dropped.
-struct Running {
-    child: Child,
-    pid_file: PathBuf,
-}
-
-impl Running {
-    fn program(&self) -> Option<Pid> {
-        let pid = std::fs::read_to_string(&self.pid_file).ok()?.trim().parse().ok()?;
-        Pid::from_raw(pid).filter(|pid| pid.as_raw_nonzero().get() > 1)
-    }
-
-    /// Kills it if the runtime still waits for it, because only then its process id cannot be reused.
-    fn kill(&mut self) {
-        if let (Ok(None), Some(program)) = (self.child.try_wait(), self.program()) {
-            let _ = kill_process_group(program, Signal::KILL);
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.kill();
+        Ok(Ok(code)) if code.is_success() => Ok(()),
+        Ok(Ok(code)) => Err(format!("{name} ended with {code}{}", output.end().await)),
     }
 }
 
@@ -153,7 +99,7 @@ impl Drop for Running {
 struct Output(Arc<Mutex<Vec<u8>>>, tokio::task::JoinHandle<()>);
 
 impl Output {
-    fn collect(reader: OwnedFd, keep: Keep) -> std::io::Result<Self> {
+    fn collect(reader: OwnedFd, keep: Keep) -> io::Result<Self> {
         let mut reader = pipe::Receiver::from_owned_fd(reader)?;
         let collected = Arc::new(Mutex::new(Vec::new()));
         let text = Arc::clone(&collected);
@@ -193,33 +139,32 @@ impl Drop for Output {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tenant::tests::take_all;
+    use crate::{runtime::ExitCode, tenant::tests::take_all};
+    use futures_util::FutureExt as _;
 
-    const LONG: Duration = Duration::from_secs(3600);
-    const PATIENCE: Duration = Duration::from_secs(60);
+    /// A program that runs for this long.
+    struct Sleep(Duration);
 
-    /// Probes with a shell in the place of the runtime.
-    async fn probe(app: &str, pid_file: PathBuf, program: &str) -> Result<(), String> {
-        let mut runtime = Command::new("sh");
-        runtime.args(["-c", &format!("echo $$ > \"$0\"; exec {program}")]).arg(&pid_file).process_group(0);
-        run(&Tenant::new("probes", app, "prod"), runtime, &pid_file, LONG).await
+    #[async_trait::async_trait]
+    impl Execution for Sleep {
+        async fn wait(&mut self) -> io::Result<ExitCode> {
+            tokio::time::sleep(self.0).await;
+            Ok(ExitCode(0))
+        }
     }
 
-    #[tokio::test]
+    async fn probe(app: &str, seconds: u64) -> Result<(), String> {
+        let program: Box<dyn Execution> = Box::new(Sleep(Duration::from_secs(seconds)));
+        run(&Tenant::new("probes", app, "prod"), |_| async { Ok(program) }, Duration::from_secs(7200)).await
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn slow_probes_hold_up_no_others() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let files: Vec<_> = (0..=PROBE_EXECS).map(|number| dir.path().join(number.to_string())).collect();
-        let slow = files.iter().map(|file| probe("slow", file.clone(), "sleep 3600"));
-        let quick = async {
-            while !files.iter().all(|file| file.exists()) {
-                sleep(START_CHECK).await;
-            }
-            let _starting = take_all(&SLOTS, &Tenant::new("probes", "slow", "prod"));
-            probe("quick", dir.path().join("quick"), "true").await
-        };
-        tokio::select! {
-            ended = futures_util::future::join_all(slow) => panic!("{ended:?}"),
-            result = timeout(PATIENCE, quick) => assert_eq!(result, Ok(Ok(()))),
-        }
+        let mut slow =
+            Box::pin(futures_util::future::join_all((0..=PROBE_EXECS).map(|_| probe("slow", 3600))));
+        assert_eq!(slow.as_mut().now_or_never(), None);
+        assert_eq!(SLOTS.used(), 0, "programs that have started hold no slots");
+        let _starting = take_all(&SLOTS, &Tenant::new("probes", "slow", "prod"));
+        assert_eq!(timeout(Duration::from_secs(60), probe("quick", 0)).await, Ok(Ok(())));
     }
 }

@@ -14,17 +14,13 @@
 
 pub(crate) mod exec;
 mod http;
-mod listening_ports;
-mod namespace;
 mod prober;
 mod protocol;
 mod tls;
 
-pub(crate) use listening_ports::InstanceAddresses;
-pub(crate) use namespace::Namespace;
 pub(crate) use prober::Prober;
 
-use crate::runtime::exit_reason::Exit;
+use crate::runtime::Exit;
 use crate::{dns::PROBE_STARTUP_INTERVAL, network::relay::PROBE_LISTEN_RECHECK_INTERVAL};
 use holdfast_types::{
     DurationMs,
@@ -38,7 +34,7 @@ use tokio::time::Instant;
 const PROBE_EXEC_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// After this long an agent reports why an instance is not ready yet; then after twice as long, and so on.
 const PROBE_NOT_READY_REPORT_DELAY: DurationMs = DurationMs::from_secs(2);
-/// Probes that fail in a row before an instance counts as not ready.
+/// Probes that fail in a row before an instance counts as not ready, unless its probe declares `retries`.
 const PROBE_FAILURES: u32 = 3;
 /// An instance whose health flaps becomes ready again once in this time, so that its reports fit into its part of the
 /// node's share of the log.
@@ -82,6 +78,8 @@ pub(crate) struct HealthTracker {
     interval: Duration,
     /// `None`: it is never killed.
     grace: Option<Duration>,
+    /// As declared. Then failures are an interval apart, as in Docker.
+    retries: Option<u32>,
     /// When it has its whole [`RECOVERY_BURST`] again.
     paid_at: Instant,
 }
@@ -100,7 +98,8 @@ impl HealthTracker {
         let first = if is_exec { PROBE_EXEC_STARTUP_INTERVAL } else { PROBE_STARTUP_INTERVAL };
         let interval = health.map_or(PROBE_LISTEN_RECHECK_INTERVAL, |health| health.interval);
         let grace = health.map(|health| health.grace.into());
-        Self { state, first: first.into(), interval: interval.into(), grace, paid_at: now }
+        let retries = health.and_then(|health| health.retries);
+        Self { state, first: first.into(), interval: interval.into(), grace, retries, paid_at: now }
     }
 
     /// The wait before the next probe.
@@ -110,7 +109,7 @@ impl HealthTracker {
             State::Waiting { since, .. } => {
                 (now.duration_since(since) / 50).max(self.first).min(self.interval)
             }
-            State::Ready { failures: 0 } => self.interval,
+            State::Ready { failures } if failures == 0 || self.retries.is_some() => self.interval,
             // After a failure it is probed sooner, so that its traffic stops, or returns, quickly.
             State::Ready { .. } | State::Unready { .. } => (self.first * 4).min(self.interval),
         }
@@ -118,7 +117,7 @@ impl HealthTracker {
 
     /// Records the result of a probe; `Err` is the reason of a failure.
     pub(crate) fn record(&mut self, result: Result<(), String>, now: Instant) -> Verdict {
-        let kill = |reason, detail| Verdict::Kill(Exit { reason, detail });
+        let kill = |reason, detail| Verdict::Kill(Exit { reason, detail, code: None });
         match (&mut self.state, result) {
             (State::Ready { failures }, Ok(())) => {
                 *failures = 0;
@@ -140,7 +139,7 @@ impl HealthTracker {
             }
             (State::Ready { failures }, Err(detail)) => {
                 *failures += 1;
-                if *failures < PROBE_FAILURES {
+                if *failures < self.retries.unwrap_or(PROBE_FAILURES) {
                     return Verdict::Same;
                 }
                 self.state = State::Unready { since: now };
@@ -148,7 +147,9 @@ impl HealthTracker {
             }
             (State::Waiting { since, report_after, reported }, Err(detail)) => {
                 let waited = now.duration_since(*since);
-                if let Some(grace) = self.grace.filter(|grace| waited >= *grace) {
+                let retrying = self.interval.saturating_mul(self.retries.unwrap_or(0));
+                let limit = self.grace.map(|grace| grace.saturating_add(retrying));
+                if let Some(grace) = limit.filter(|limit| waited >= *limit) {
                     return kill(Reason::HealthTimeout, format!("not ready within {grace:?}: {detail}"));
                 }
                 if waited < *report_after || *reported == detail {
@@ -219,6 +220,22 @@ mod tests {
         );
         assert_eq!(tracker.record(bad(), start), Verdict::Same, "reported once");
         assert_eq!(tracker.record(Ok(()), start), Verdict::Report(Change::Ready));
+    }
+
+    #[test]
+    fn declared_retries_are_an_interval_apart_and_extend_the_start() {
+        let (start, health) = (Instant::now(), Health { retries: Some(6), ..health() });
+        let mut tracker = HealthTracker::new(Some(&health), true, start);
+        for _ in 0..5 {
+            assert_eq!(
+                (tracker.record(bad(), start), tracker.pause(start)),
+                (Verdict::Same, Duration::from_secs(5))
+            );
+        }
+        assert!(matches!(tracker.record(bad(), start), Verdict::Report(Change::Unready { .. })));
+        let mut tracker = HealthTracker::new(Some(&health), false, start);
+        assert_eq!(tracker.record(bad(), start + Duration::from_secs(39)), late("refused"));
+        assert!(matches!(tracker.record(bad(), start + Duration::from_secs(40)), Verdict::Kill(_)));
     }
 
     #[test]

@@ -3,8 +3,6 @@
 use super::{
     HealthTracker, PROBE_NOT_READY_REPORT_DELAY, Verdict, exec,
     http::{self, Request},
-    listening_ports::{InstanceAddresses, Ports},
-    namespace::Namespace,
     protocol::{self, Protocol},
     tls,
 };
@@ -13,7 +11,7 @@ use crate::{
     network::relay::RELAY_CONNECT,
     network::relay::Target,
     process::command::detail,
-    runtime::exit_reason::Exit,
+    runtime::{Exec, Exit, InstanceAddresses, Namespace, Ports, Transport},
     tenant::Tenant,
 };
 use holdfast_types::{
@@ -44,8 +42,6 @@ pub(crate) struct Prober<'a> {
     pub(crate) id: InstanceId,
     status: &'a Mutex<InstanceStatus>,
     pub(crate) spec: &'a InstanceSpec,
-    /// Its first process. The supervisor holds it, so that the id is not reused.
-    pid: i32,
     namespace: Namespace,
     own: InstanceAddresses,
     started: Instant,
@@ -59,19 +55,17 @@ impl<'a> Prober<'a> {
         id: InstanceId,
         spec: &'a InstanceSpec,
         status: &'a Mutex<InstanceStatus>,
-        pid: i32,
     ) -> io::Result<Self> {
         let own = InstanceAddresses {
             ipv6: spec.address,
-            ipv4: shared.containers.network.addresses.of(id).map(|endpoint| endpoint.address),
+            ipv4: shared.network.addresses.of(id).map(|endpoint| endpoint.address),
         };
         Ok(Self {
             shared,
             id,
             status,
             spec,
-            pid,
-            namespace: Namespace::of(pid)?,
+            namespace: shared.runtime.namespace(id)?,
             own,
             started: Instant::now(),
         })
@@ -229,20 +223,29 @@ impl<'a> Prober<'a> {
     }
 
     fn tcp_ports(&self) -> Result<Ports, String> {
-        Ports::of_tcp(self.pid, self.own).map_err(|error| format!("its ports cannot be read: {error}"))
+        self.ports(Transport::Tcp)
+    }
+
+    fn ports(&self, transport: Transport) -> Result<Ports, String> {
+        let ports = self.shared.runtime.listening(self.id, self.own, transport);
+        ports.map_err(|error| format!("its ports cannot be read: {error}"))
     }
 
     /// Checks that all declared ports are open.
     fn listens(&self) -> Result<(), String> {
-        let ports = Ports::of_all(self.pid, self.own);
-        let ports = ports.map_err(|error| format!("its ports cannot be read: {error}"))?;
+        let ports = self.ports(Transport::TcpAndUdp)?;
         self.spec.ports.values().try_for_each(|port| ports.address_of(*port).map(drop))
     }
 
     /// Makes all ports available on IPv6, which edges use.
     async fn relay(&self) -> Result<(), String> {
         let ports = self.tcp_ports()?.by_ipv4_only(self.spec.ports.values().copied());
-        let target = Target { id: self.id, pid: self.pid, namespace: self.namespace.clone(), own: self.own };
+        let target = Target {
+            id: self.id,
+            pid: self.namespace.pid(),
+            namespace: self.namespace.clone(),
+            own: self.own,
+        };
         self.shared.relay.forward(&target, ports).await
     }
 
@@ -251,8 +254,9 @@ impl<'a> Prober<'a> {
         let Some(health) = &self.spec.health else { return self.listens() };
         let limit = Duration::from(health.timeout);
         if health.kind == HealthKind::Exec {
-            let (runtime, pid_file) = self.shared.containers.exec(self.id, "exec", &health.command);
-            return exec::run(&Tenant::of(self.spec), runtime, &pid_file, limit).await;
+            let exec = |streams| Exec { name: "exec", command: &health.command, streams };
+            let start = |streams| self.shared.runtime.exec(self.id, exec(streams));
+            return exec::run(&Tenant::of(self.spec), start, limit).await;
         }
         let Some((_, port)) = self.probed_port() else { return Err("the probe has no port".into()) };
         let ports = self.tcp_ports()?;
@@ -293,14 +297,14 @@ impl<'a> Prober<'a> {
                 let _ = handshake(stream).await?.shutdown().await;
                 Ok(())
             }
-            (HealthKind::Tcp | HealthKind::Exec, _) => Ok(()),
+            (HealthKind::Tcp | HealthKind::Exec | HealthKind::None, _) => Ok(()),
         }
     }
 
     /// Connects from the instance's own address, and sends the PROXY header of its route like an edge.
     async fn connect(&self, target: SocketAddr, routed: Option<&RoutedPort>) -> Result<TcpStream, String> {
         let failed = |error: io::Error| format!("connect to {target}: {error}");
-        let mut stream = self.namespace.connect(target).await.map_err(failed)?;
+        let mut stream = self.shared.runtime.connect(self.id, target).await.map_err(failed)?;
         let from = stream.local_addr().map_err(failed)?;
         // With addresses, because some servers refuse the LOCAL command.
         let header = match routed.map_or(ProxyProtocol::Off, |port| port.proxy_protocol) {

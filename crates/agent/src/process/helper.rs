@@ -3,8 +3,8 @@
 //! Each has a directory below `/run` with its process id. A later agent finds the process there, takes it over, and
 //! replaces it if it runs another release.
 
-use super::detached;
-use crate::{agent::AGENT_RECONCILE, runtime::conmon::Process};
+use super::{Process, detached};
+use crate::agent::AGENT_RECONCILE;
 use holdfast_types::StopSignal;
 use std::{
     fs::{File, Permissions},

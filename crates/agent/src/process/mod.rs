@@ -3,3 +3,6 @@
 pub(crate) mod command;
 pub(crate) mod detached;
 pub(crate) mod helper;
+mod pidfd;
+
+pub(crate) use pidfd::Process;

@@ -5,11 +5,10 @@
 //! with content is never filled, and its mode is never changed: PostgreSQL sets 0700 once and insists on it.
 
 use super::{
-    container::StartError,
-    rootfs,
+    CONFIG_DIR, StartError, rootfs,
     user::{self, Identity},
 };
-use crate::{config_files, secrets};
+use crate::secrets;
 use holdfast_types::{plan::Reason, volume::Mount};
 use rustix::{
     fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, Timespec, Timestamps},
@@ -32,16 +31,8 @@ const UNFINISHED: &str = "data.new";
 const OPEN_ATTEMPTS: usize = 100;
 
 /// Where the runtime mounts other things. The rest of its mounts are below these.
-const OTHER_MOUNTS: [&str; 8] = [
-    "/proc",
-    "/dev",
-    "/sys",
-    "/etc/hosts",
-    "/etc/hostname",
-    "/etc/resolv.conf",
-    secrets::FILES,
-    config_files::FILES,
-];
+const OTHER_MOUNTS: [&str; 8] =
+    ["/proc", "/dev", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf", secrets::FILES, CONFIG_DIR];
 
 /// A directory of the host, and where an instance has it.
 #[derive(Clone, Debug)]

@@ -6,10 +6,11 @@
 //! so that both always agree. `runc` translates the specification's limits for either.
 
 use crate::host::preflight::PreflightError;
-use holdfast_types::InstanceId;
+use holdfast_types::{ByteSize, InstanceId};
 use std::{
     io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 /// The control groups of this agent's instances.
@@ -102,12 +103,36 @@ impl Cgroups {
         format!("/{}/{id}", self.parent)
     }
 
+    /// A file of an instance's group; empty if there is none.
+    fn read(&self, id: InstanceId, controller: &str, file: &str) -> String {
+        let root = if self.is_unified { self.root_of("memory") } else { self.root_of(controller) };
+        let path = root.map(|root| root.join(&self.parent).join(id.to_string()).join(file));
+        path.and_then(|path| std::fs::read_to_string(path).ok()).unwrap_or_default()
+    }
+
     /// Processes of this instance that the kernel killed at the memory limit in this run. 0 once the group is removed.
     pub(crate) fn oom_kills(&self, id: InstanceId) -> u64 {
         let file = if self.is_unified { "memory.events" } else { "memory.oom_control" };
-        let path = |root: &Path| root.join(&self.parent).join(id.to_string()).join(file);
-        let text = self.root_of("memory").and_then(|root| std::fs::read_to_string(path(root)).ok());
-        text.map_or(0, |text| oom_kill_count(&text))
+        counter(&self.read(id, "memory", file), "oom_kill")
+    }
+
+    /// The memory of an instance, without inactive cached files.
+    pub(crate) fn memory(&self, id: InstanceId) -> ByteSize {
+        let (file, cached) = if self.is_unified {
+            ("memory.current", "inactive_file")
+        } else {
+            ("memory.usage_in_bytes", "total_inactive_file")
+        };
+        let all: u64 = self.read(id, "memory", file).trim().parse().unwrap_or(0);
+        ByteSize::from_bytes(all.saturating_sub(counter(&self.read(id, "memory", "memory.stat"), cached)))
+    }
+
+    /// The processor time of an instance in this run.
+    pub(crate) fn cpu_time(&self, id: InstanceId) -> Duration {
+        if self.is_unified {
+            return Duration::from_micros(counter(&self.read(id, "cpu", "cpu.stat"), "usage_usec"));
+        }
+        Duration::from_nanos(self.read(id, "cpuacct", "cpuacct.usage").trim().parse().unwrap_or(0))
     }
 
     /// The processes of this instance, from the first hierarchy that has its group.
@@ -184,8 +209,9 @@ pub(crate) fn roots() -> Vec<PathBuf> {
     hierarchies(&mounts).into_iter().filter(accepts_processes).map(|found| found.root).collect()
 }
 
-fn oom_kill_count(text: &str) -> u64 {
-    let line = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
+/// The number in the line `NAME NUMBER` of a file; 0 if there is none.
+fn counter(text: &str, name: &str) -> u64 {
+    let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
 }
 
@@ -228,8 +254,8 @@ mod tests {
 
     #[test]
     fn oom_kills_are_read_in_both_versions() {
-        assert_eq!(oom_kill_count("oom_kill_disable 0\nunder_oom 0\noom_kill 2\n"), 2);
-        assert_eq!(oom_kill_count("low 0\nhigh 0\nmax 3\noom 1\noom_kill 1\noom_group_kill 0\n"), 1);
-        assert_eq!(oom_kill_count(""), 0);
+        assert_eq!(counter("oom_kill_disable 0\nunder_oom 0\noom_kill 2\n", "oom_kill"), 2);
+        assert_eq!(counter("low 0\nhigh 0\nmax 3\noom 1\noom_kill 1\noom_group_kill 0\n", "oom_kill"), 1);
+        assert_eq!(counter("", "oom_kill"), 0);
     }
 }

@@ -9,32 +9,23 @@
 //!                    conmon ◀── output, exit status
 //! ```
 
-use super::orphans::Survivors;
+use super::ExitCode;
 use crate::{
     config::{AgentPaths, InstancePaths},
     host::preflight::Tools,
     process::command::AGENT_COMMAND_TIMEOUT,
     process::{command::detail, detached},
 };
-use holdfast_types::{ByteSize, DurationMs};
-use holdfast_types::{InstanceId, StopSignal};
-use rustix::process::{Pid, PidfdFlags, Signal};
+use holdfast_types::{ByteSize, InstanceId};
+use rustix::process::Pid;
 use serde::Deserialize;
 use std::{
     io,
     os::fd::{AsRawFd, OwnedFd},
     process::Stdio,
-    time::{Duration, Instant},
+    time::Duration,
 };
-use tokio::{
-    io::{AsyncReadExt, unix::AsyncFd},
-    net::unix::pipe,
-};
-
-/// The size at which the monitor rotates a log file without being told by an agent.
-const LOG_FORCE_ROTATE_BYTES: ByteSize = ByteSize::from_mib(256);
-/// How long after its start an instance is watched for daemonizing.
-pub(super) const DAEMONIZE_DETECTION_WINDOW: DurationMs = DurationMs::from_secs(30);
+use tokio::{io::AsyncReadExt, net::unix::pipe};
 
 /// The runtime did not create the instance.
 #[derive(Debug, thiserror::Error)]
@@ -55,11 +46,17 @@ struct Created {
     message: String,
 }
 
-/// Creates the container of a prepared bundle. Its first process waits until the container is started.
-pub(crate) async fn create(tools: &Tools, paths: &AgentPaths, id: InstanceId) -> Result<i32, CreateError> {
+/// Creates the container of a prepared bundle. Its first process waits until the container is started. At `log_limit`
+/// the monitor begins a new log file without being told.
+pub(crate) async fn create(
+    tools: &Tools,
+    paths: &AgentPaths,
+    id: InstanceId,
+    log_limit: ByteSize,
+) -> Result<i32, CreateError> {
     let broken = |error: io::Error| CreateError::Monitor(error.to_string());
     let (reader, writer) = io::pipe().map_err(broken)?;
-    let mut child = spawn(tools, paths, id, OwnedFd::from(writer)).map_err(broken)?;
+    let mut child = spawn(tools, paths, id, log_limit, OwnedFd::from(writer)).map_err(broken)?;
     // Reaps the monitor, which ends with its instance.
     let waiting = tokio::spawn(async move { child.wait().await });
     let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader)).map_err(broken)?;
@@ -94,12 +91,13 @@ fn spawn(
     tools: &Tools,
     paths: &AgentPaths,
     id: InstanceId,
+    log_limit: ByteSize,
     pipe: OwnedFd,
 ) -> io::Result<tokio::process::Child> {
     let own = paths.instance(id);
     let bundle = &own.bundle;
     let name = id.to_string();
-    let max_size = LOG_FORCE_ROTATE_BYTES.bytes().to_string();
+    let max_size = log_limit.bytes().to_string();
     let number = pipe.as_raw_fd();
     let mut command = detached::command(&tools.conmon);
     command
@@ -139,71 +137,6 @@ fn spawn(
     child
 }
 
-/// The first process of a running instance. Its id is not reused while this exists.
-#[derive(Debug)]
-pub(crate) struct Process {
-    pid: i32,
-    handle: AsyncFd<OwnedFd>,
-    /// When it was started; `None` if it was adopted.
-    started: Option<Instant>,
-    survivors: Survivors,
-}
-
-impl Process {
-    /// Opens a process.
-    ///
-    /// # Errors
-    /// It has ended.
-    pub(crate) fn hold(pid: i32) -> io::Result<Self> {
-        let known = Pid::from_raw(pid).ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
-        let handle = rustix::process::pidfd_open(known, PidfdFlags::NONBLOCK)?;
-        Ok(Self { pid, ..Self::from_pidfd(handle)? })
-    }
-
-    /// Uses a pidfd that another process has opened. The process id is unknown.
-    pub(crate) fn from_pidfd(handle: OwnedFd) -> io::Result<Self> {
-        // SAFETY: the descriptor is owned by the `AsyncFd` and stays open as long as that is registered.
-        let handle = unsafe { AsyncFd::register_with_interest(handle, tokio::io::Interest::READABLE)? };
-        Ok(Self { pid: 0, handle, started: None, survivors: Survivors::default() })
-    }
-
-    /// Notes that it was started now.
-    pub(crate) fn watched(self, survivors: Survivors) -> Self {
-        Self { started: Some(Instant::now()), survivors, ..self }
-    }
-
-    /// Whether it was started recently. Then its configuration may be the reason if it ends.
-    pub(crate) fn is_young(&self) -> bool {
-        self.started.is_some_and(|start| start.elapsed() < Duration::from(DAEMONIZE_DETECTION_WINDOW))
-    }
-
-    /// The names of processes that still ran when it ended, if that was shortly after its start.
-    pub(crate) fn survivors(&self) -> &[String] {
-        self.survivors.get().map(Vec::as_slice).unwrap_or_default()
-    }
-
-    /// Its process id.
-    pub(crate) fn pid(&self) -> i32 {
-        self.pid
-    }
-
-    /// Waits until it has ended.
-    pub(crate) async fn ended(&self) {
-        // A pidfd is readable after its process has ended. An error means that the event loop is shutting down.
-        if self.handle.readable().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-
-    /// Sends it a signal, if it still runs.
-    pub(crate) fn signal(&self, signal: StopSignal) {
-        // SAFETY: a `StopSignal` is never one that the C library reserves.
-        let signal = unsafe { Signal::from_raw_unchecked(signal.number()) };
-        // This fails if it has ended.
-        let _ = rustix::process::pidfd_send_signal(self.handle.get_ref(), signal);
-    }
-}
-
 /// The monitor of an instance, from the instance's first process.
 pub(crate) fn of(pid: i32) -> Option<Pid> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
@@ -214,14 +147,14 @@ pub(crate) fn of(pid: i32) -> Option<Pid> {
 
 /// Waits up to a second for the exit status, which the monitor writes after the instance has ended. `None` if the monitor
 /// was killed too.
-pub(crate) async fn exit_status(own: &InstancePaths) -> Option<i32> {
+pub(crate) async fn exit_code(own: &InstancePaths) -> Option<ExitCode> {
     let path = &own.exit;
     let mut waited = Duration::ZERO;
     let pause = Duration::from_millis(10);
     while waited < Duration::from_secs(1) {
         let text = std::fs::read_to_string(path).unwrap_or_default();
         if let Ok(status) = text.trim().parse() {
-            return Some(status);
+            return Some(ExitCode(status));
         }
         tokio::time::sleep(pause).await;
         waited += pause;

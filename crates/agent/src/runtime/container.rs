@@ -1,141 +1,103 @@
-//! The container driver: carries out what supervisors decide.
+//! The runtime of containers: made by `runc` under a `conmon` monitor.
 //!
-//! Every operation can be repeated and cleans up after an interrupted one: a start first removes everything that is
-//! left of the previous run.
+//! ```text
+//!  images ──▶ rootfs ─┐
+//!  spec, seccomp ─────┼──▶ container ──▶ monitor (conmon) ──▶ runc
+//!  cgroup ────────────┘
+//! ```
 
 use super::{
-    bind_mounts::{self, Access, Bind},
+    Created, Exec, Execution, Exit, InstanceAddresses, Namespace, Parts, Ports, Runtime, Runtimes,
+    StartError, Started, Transport, Usage, bind_mounts,
     cgroup::Cgroups,
-    conmon::{self, CreateError, Process},
+    conmon::{self, CreateError},
     daemon_hints,
-    exit_reason::{self, Exit, Run},
-    orphans, program_check, rootfs,
+    exec::RuncExec,
+    exit_reason::{self, Run},
+    one_off::OneOffs,
+    orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
+    program_check, rootfs, scratch,
     shares::Shares,
     spec::{self, SpecInput},
     user,
 };
 use crate::{
-    config::{AgentPaths, Config, InstancePaths},
-    config_files,
-    host::preflight::Tools,
-    image::{ImageError, UnpackedImage},
-    logs::Store,
-    network::{
-        Network, Policy,
-        ipam::{Endpoint, RangeError},
-        veth,
-    },
-    process::command::AGENT_COMMAND_TIMEOUT,
+    config::AgentPaths,
+    host::preflight::{PreflightError, Tools},
+    image::UnpackedImage,
     process::{
-        command::{self, ToolError, detail},
+        Process,
+        command::{self, AGENT_COMMAND_TIMEOUT, ToolError},
         detached,
     },
-    secrets::SecretsFile,
 };
-use holdfast_rt::{Clock, SystemClock};
+use async_trait::async_trait;
 use holdfast_types::{
-    DurationMs, InstanceId, StopSignal, VolumeId, limits,
+    ByteSize, DurationMs, InstanceId, StopSignal, VolumeId, limits,
     plan::{Defaults, InstanceSpec, Reason},
 };
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::{
     collections::BTreeMap,
     io,
+    net::SocketAddr,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
 };
+use tokio::net::TcpStream;
 
-/// An instance could not be started.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{reason}: {detail}")]
-pub(crate) struct StartError {
-    /// The reported reason.
-    pub(crate) reason: Reason,
-    /// More for users.
-    pub(crate) detail: String,
+/// The size at which the monitor rotates a log file without being told by an agent.
+const LOG_FORCE_ROTATE_BYTES: ByteSize = ByteSize::from_mib(256);
+/// The same for one-off commands, of which only the last lines are used.
+const ONE_OFF_LOG_BYTES: ByteSize = ByteSize::from_mib(4);
+/// The name of the control group of one-off commands, and of the directory with their state of `runc`.
+const ONE_OFFS: &str = "one-offs";
+
+/// Runs instances as containers.
+#[derive(Clone, Debug)]
+pub(crate) struct Containers {
+    tools: Tools,
+    paths: AgentPaths,
+    cgroups: Cgroups,
+    /// The limits of scratch space and process ids.
+    shares: Arc<Shares>,
+    /// The containers that were created or adopted, until they are removed.
+    containers: Arc<Mutex<BTreeMap<InstanceId, Arc<Container>>>>,
+    /// The highest limit of open files that a process of an instance can get.
+    max_open_files: u64,
+    log_limit: ByteSize,
 }
 
-impl StartError {
-    pub(crate) fn new(reason: Reason, text: &dyn std::fmt::Display) -> Self {
-        Self { reason, detail: detail(&text.to_string()) }
-    }
-
-    fn io(what: &str, error: &io::Error) -> Self {
-        let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        let reason = if full { Reason::DiskFull } else { Reason::RuntimeFailed };
-        Self::new(reason, &format!("{what}: {error}"))
-    }
-
-    /// Whether a retry cannot help.
-    pub(crate) fn is_final(&self) -> bool {
-        matches!(self.reason, Reason::CommandInvalid | Reason::ImageInvalid | Reason::ImageNotFound)
-    }
+#[derive(Debug)]
+struct Container {
+    /// Its first process.
+    process: Process,
+    /// When its program was started, and what outlived that. Not set if it was adopted.
+    started: OnceLock<(Instant, Survivors)>,
 }
 
-impl From<ImageError> for StartError {
-    fn from(error: ImageError) -> Self {
-        Self::new(error.reason(), &error)
+impl Container {
+    /// Whether it was started recently. Then its configuration may be the reason if it ends.
+    fn is_young(&self) -> bool {
+        self.started.get().is_some_and(|(at, _)| at.elapsed() < Duration::from(DAEMONIZE_DETECTION_WINDOW))
     }
-}
 
-/// What a run was started with, stored beside it: a later agent needs it to stop the instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Started {
-    pub(crate) spec: InstanceSpec,
-    pub(crate) stop_signal: Option<String>,
-    /// The entry point of the image, if the manifest's command replaced it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) replaced: Vec<String>,
-}
-
-impl Started {
-    /// Reads it; `None` if there is none.
-    pub(crate) fn read(paths: &InstancePaths) -> Option<Self> {
-        serde_json::from_slice(&std::fs::read(&paths.spec).ok()?).ok()
+    /// The names of processes that still ran when the first one ended, if that was shortly after its start.
+    fn survivors(&self) -> &[String] {
+        self.started.get().and_then(|(_, survivors)| survivors.get()).map(Vec::as_slice).unwrap_or_default()
     }
 }
 
 /// How to stop a running instance.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stop {
-    pub(crate) signal: StopSignal,
-    pub(crate) grace: DurationMs,
+struct Stop {
+    signal: StopSignal,
+    grace: DurationMs,
     /// Names of its program: the executable, and the script if that is an interpreter.
-    pub(crate) programs: Vec<String>,
-}
-
-/// What a container is made of.
-pub(crate) struct Parts {
-    pub(crate) spec: Arc<InstanceSpec>,
-    pub(crate) image: Arc<UnpackedImage>,
-    pub(crate) secrets: Option<SecretsFile>,
-    pub(crate) volumes: Vec<Bind>,
-    pub(crate) access: Access,
-}
-
-/// A container whose program is not started yet.
-pub(crate) struct Created {
-    pub(crate) process: Process,
-    /// False if it lacks a volume that only the writer may prepare. It only proves that the instance can be created.
-    pub(crate) is_complete: bool,
-}
-
-/// The driver.
-#[derive(Debug)]
-pub(crate) struct Containers {
-    pub(super) tools: Tools,
-    pub(super) paths: AgentPaths,
-    pub(super) cgroups: Cgroups,
-    pub(crate) network: Network,
-    /// The limits of scratch space and process ids.
-    pub(crate) shares: Shares,
-    /// Output of the instances.
-    pub(crate) logs: Arc<Store>,
-    /// The highest limit of open files that a process of an instance can get.
-    pub(super) max_open_files: u64,
+    programs: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -146,38 +108,52 @@ struct Listed {
 }
 
 impl Containers {
-    /// Assigns an address range, and loads the firewall for instances that already run.
+    /// Detects and logs which limits this machine supports. Changes nothing.
     ///
     /// # Errors
-    /// There is no address range for instances.
-    pub(crate) async fn open(
-        tools: Tools,
-        paths: AgentPaths,
-        cgroups: Cgroups,
-        config: &Config,
-        policy: Policy,
-        servers: Vec<String>,
-    ) -> Result<Self, RangeError> {
-        let env = |id| Some((id, Started::read(&paths.instance(id))?.spec.env_id));
-        let known: Vec<_> = paths.on_disk().unwrap_or_default().into_iter().filter_map(env).collect();
-        let network = Network::open(&tools, &paths, config, &known, policy).await?;
-        network.enforce_firewall(servers).await;
-        let logs = Arc::new(Store::new(paths.clone()));
-        let shares = Shares::new(paths.instances.clone(), &cgroups);
-        for (id, _) in &known {
-            let own = paths.instance(*id);
-            if let Some(started) = Started::read(&own) {
-                shares.adopt(*id, &started.spec, &own, &cgroups);
-            }
+    /// It cannot limit memory.
+    pub(crate) fn new(tools: Tools, paths: AgentPaths) -> Result<Self, PreflightError> {
+        let cgroups = Cgroups::detect(paths.name.clone())?;
+        let features = cgroups.features();
+        tracing::info!(abilities = ?features, "control groups");
+        if !features.swap {
+            tracing::warn!(
+                "this kernel cannot limit swap (boot with swapaccount=1); instances may swap beyond their memory limit"
+            );
         }
-        let containers =
-            Self { tools, paths, cgroups, network, shares, logs, max_open_files: max_open_files() };
-        containers.remove_one_offs().await;
-        Ok(containers)
+        Ok(Self {
+            shares: Arc::new(Shares::new(paths.instances.clone(), &cgroups)),
+            tools,
+            paths,
+            cgroups,
+            containers: Arc::default(),
+            max_open_files: max_open_files(),
+            log_limit: LOG_FORCE_ROTATE_BYTES,
+        })
     }
 
-    pub(crate) fn paths(&self, id: InstanceId) -> InstancePaths {
-        self.paths.instance(id)
+    /// Takes over the limits of instances that already run, and removes the one-off commands of an earlier agent.
+    pub(crate) async fn open(self) -> Runtimes {
+        for id in self.paths.on_disk().unwrap_or_default() {
+            if let Some(started) = self.started_with(id) {
+                self.shares.adopt(id, &started.spec, &self.paths.instance(id), &self.cgroups);
+            }
+        }
+        let paths = AgentPaths {
+            instances: self.paths.one_offs.clone(),
+            runtime: self.paths.runtime.with_file_name(ONE_OFFS),
+            ..self.paths.clone()
+        };
+        let apart = Self {
+            paths: paths.clone(),
+            cgroups: self.cgroups.below(ONE_OFFS),
+            containers: Arc::default(),
+            log_limit: ONE_OFF_LOG_BYTES,
+            ..self.clone()
+        };
+        let one_offs = OneOffs { runtime: Arc::new(apart), paths };
+        one_offs.remove_all().await;
+        Runtimes { instances: Arc::new(self), one_offs }
     }
 
     async fn runc(&self, args: &[&str]) -> Result<String, ToolError> {
@@ -185,161 +161,34 @@ impl Containers {
         command::run(&self.tools.runc, &[&["--root", &*root][..], args].concat(), "").await
     }
 
-    /// A command that runs a program in an instance and waits for it, and the file that gets the program's process id.
-    /// Programs that run at the same time have different names.
-    pub(crate) fn exec(
-        &self,
-        id: InstanceId,
-        name: &str,
-        program: &[String],
-    ) -> (tokio::process::Command, PathBuf) {
-        let pid_file = self.exec_pid_file(id, name);
-        let mut command = tokio::process::Command::new(&self.tools.runc);
-        command.arg("--root").arg(&self.paths.runtime).args(["exec", "--pid-file"]).arg(&pid_file);
-        command.arg(id.to_string()).args(program);
-        (command, pid_file)
+    fn get(&self, id: InstanceId) -> io::Result<Arc<Container>> {
+        let found = self.containers.lock().get(&id).cloned();
+        found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the instance is not running"))
     }
 
-    fn exec_pid_file(&self, id: InstanceId, name: &str) -> PathBuf {
-        self.paths(id).bundle.join(format!("{name}.pid"))
+    fn insert(&self, id: InstanceId, process: Process) {
+        self.containers.lock().insert(id, Arc::new(Container { process, started: OnceLock::new() }));
     }
 
-    /// Whether the program that was last run under this name still runs, whichever agent started it.
-    pub(crate) fn is_exec_running(&self, id: InstanceId, name: &str) -> bool {
-        let text = std::fs::read_to_string(self.exec_pid_file(id, name)).unwrap_or_default();
-        text.trim().parse().is_ok_and(|pid| self.cgroups.processes(id).contains(&pid))
+    fn started_with(&self, id: InstanceId) -> Option<Started> {
+        Started::read(&self.paths.instance(id))
     }
 
-    /// Whether an instance has processes, also before it is adopted.
-    pub(crate) fn has_processes(&self, id: InstanceId) -> bool {
-        !self.cgroups.processes(id).is_empty()
-    }
-
-    /// All containers, with the process id of those that run.
-    ///
-    /// # Errors
-    /// `runc` did not list them. The caller must not assume that there are none.
-    pub(crate) async fn list(&self) -> Result<BTreeMap<InstanceId, Option<i32>>, ToolError> {
-        let text = self.runc(&["list", "--format", "json"]).await?;
-        let listed: Option<Vec<Listed>> =
-            serde_json::from_str(&text).map_err(|error| ToolError::new("runc list", &error))?;
-        let mut found = BTreeMap::new();
-        for row in listed.unwrap_or_default() {
-            let Ok(id) = row.id.parse() else { continue };
-            // A container in state "created" was never started. It counts as ended and is removed.
-            let runs = row.status == "running" || row.status == "paused";
-            found.insert(id, (runs && self.cgroups.holds(id, row.pid)).then_some(row.pid));
-        }
-        // The control group finds processes whose runtime state was lost.
-        for id in self.cgroups.populated() {
-            found.entry(id).or_insert(None);
-        }
-        Ok(found)
-    }
-
-    /// Instances that have a directory.
-    pub(crate) fn on_disk(&self) -> io::Result<Vec<InstanceId>> {
-        self.paths.on_disk()
-    }
-
-    /// What the last run of an instance was started with.
-    pub(crate) fn started_with(&self, id: InstanceId) -> Option<Started> {
-        Started::read(&self.paths(id))
-    }
-
-    /// Creates the container of an instance and connects it to the network. [`Containers::run`] starts its program.
-    ///
-    /// # Errors
-    /// It was not created. Only its log is left.
-    pub(crate) async fn create(
-        self: &Arc<Self>,
-        id: InstanceId,
-        parts: Parts,
-    ) -> Result<Created, StartError> {
-        self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
-        let created = self.try_create(id, parts).await;
-        if created.is_err() {
-            self.discard(id).await;
-        }
-        created
-    }
-
-    /// Starts the program of a created container. From now on it counts as a writer of its volumes.
-    ///
-    /// # Errors
-    /// It was not started. Only its log is left.
-    pub(crate) async fn run(
-        &self,
-        id: InstanceId,
-        spec: &InstanceSpec,
-        process: Process,
-    ) -> Result<Process, StartError> {
-        let run = async {
-            for mount in &spec.volumes {
-                let marked = std::fs::write(self.writer_mark(id, mount.volume), "");
-                marked.map_err(|error| StartError::io("its files", &error))?;
-            }
-            let survivors = self.survivors(id, process.pid());
-            let started = self.runc(&["start", &id.to_string()]).await;
-            started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error.output))?;
-            Ok(process.watched(survivors))
-        };
-        let started = run.await;
-        if started.is_err() {
-            self.discard(id).await;
-        }
-        started
-    }
-
-    /// Removes a container that is of no use. If that fails, the next start or the collection does it.
-    pub(crate) async fn discard(&self, id: InstanceId) {
-        if let Err(error) = self.remove(id).await {
-            tracing::warn!(instance = %id, %error, "cannot clean up after its last run; retried later");
-        }
+    /// The file with the process id of its first process, or of a command with this name.
+    fn pid_file(&self, id: InstanceId, command: Option<&str>) -> PathBuf {
+        self.paths.instance(id).bundle.join(command.map_or("pid".into(), |name| format!("{name}.pid")))
     }
 
     /// A file that exists from before the program of an instance starts with a volume until its processes are gone.
     fn writer_mark(&self, id: InstanceId, volume: VolumeId) -> PathBuf {
-        self.paths(id).bundle.join(format!("writes-{volume}"))
-    }
-
-    /// Whether an instance that was started with this volume has processes, whichever agent started it and whatever
-    /// the runtime knows of it. True also if that cannot be found out.
-    pub(crate) fn has_writer(&self, volume: VolumeId) -> bool {
-        let is_writer = |id: InstanceId| {
-            self.writer_mark(id, volume).try_exists().unwrap_or(true) && !self.cgroups.is_empty(id)
-        };
-        self.on_disk().map_or(true, |all| all.into_iter().any(is_writer))
-    }
-
-    async fn try_create(self: &Arc<Self>, id: InstanceId, parts: Parts) -> Result<Created, StartError> {
-        let no_network = |error: &dyn std::fmt::Display| StartError::new(Reason::NetworkFailed, error);
-        let (own, spec) = (Arc::clone(self), Arc::clone(&parts.spec));
-        let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(|error| no_network(&error))?;
-        let prepared = tokio::task::spawn_blocking(move || own.prepare(id, parts, endpoint)).await;
-        let is_complete =
-            prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
-        let pid = conmon::create(&self.tools, &self.paths, id).await.map_err(|error| {
-            let reason = match &error {
-                CreateError::Refused(text) if text.contains("exec: ") || text.contains("executable file") => {
-                    Reason::CommandInvalid
-                }
-                _ => Reason::RuntimeFailed,
-            };
-            StartError::new(reason, &error)
-        })?;
-        let process = Process::hold(pid).map_err(|error| StartError::io("its process", &error))?;
-        // The container has its own mount of them now.
-        rootfs::unmount(&self.paths(id).secrets).map_err(|error| secrets_failed(&error))?;
-        self.network.connect(id, pid, spec.address, endpoint).await.map_err(|error| no_network(&error))?;
-        Ok(Created { process, is_complete })
+        self.paths.instance(id).bundle.join(format!("writes-{volume}"))
     }
 
     /// Writes the files of a run and mounts its root file system. Returns [`Created::is_complete`]. Blocks on the disk.
-    fn prepare(&self, id: InstanceId, parts: Parts, endpoint: Endpoint) -> Result<bool, StartError> {
-        let Parts { spec, image, secrets, volumes, access } = parts;
+    fn prepare(&self, id: InstanceId, parts: Parts) -> Result<bool, StartError> {
+        let Parts { spec, image, secrets, config, volumes, access, network, on_prepared } = parts;
         let (spec, image) = (&*spec, &*image);
-        let own = self.paths(id);
+        let own = self.paths.instance(id);
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
         let limited = made
             .and_then(|()| self.shares.admit(id, spec, &own, &self.cgroups))
@@ -359,26 +208,18 @@ impl Containers {
             volumes: &volumes,
             cgroup: self.cgroups.path(id),
             features: self.cgroups.features(),
-            config: config_files::mount_source(&self.paths.config, spec),
+            config,
             init: self.needs_init(id, spec, image)?.then_some(&self.tools.init),
             max_open_files: self.max_open_files,
         };
         let config = spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
-        let name = spec::host_name(id, spec);
-        let hosts = format!(
-            "127.0.0.1 localhost\n::1 localhost ip6-localhost\n{} {name}\n{} {name}\n",
-            spec.address, endpoint.address
-        );
         let written = || -> io::Result<()> {
             let bundle = &own.bundle;
             rootfs::remove_tree(bundle)?;
             std::fs::DirBuilder::new().mode(0o700).create(bundle)?;
-            std::fs::write(bundle.join("hosts"), hosts)?;
-            // One nameserver: the C library waits 5 s for a first one that does not answer. No search domains: they
-            // differ from host to host.
-            let resolver = format!("nameserver {}\n", self.network.addresses.gateway());
-            std::fs::write(bundle.join("resolv.conf"), resolver)?;
-            std::fs::write(bundle.join("hostname"), format!("{name}\n"))?;
+            for (name, text) in spec::etc_files(id, spec, network) {
+                std::fs::write(bundle.join(name), text)?;
+            }
             std::fs::write(bundle.join("config.json"), config.to_string())?;
             let started = Started {
                 spec: spec.clone(),
@@ -386,8 +227,7 @@ impl Containers {
                 replaced: replaced(spec, image).to_vec(),
             };
             std::fs::write(&own.spec, serde_json::to_vec(&started)?)?;
-            std::fs::write(&own.endpoint, serde_json::to_vec(&endpoint)?)?;
-            self.logs.begin(id, spec, SystemClock.now())
+            on_prepared(&own)
         };
         written().map_err(|error| StartError::io("its files", &error))?;
         let written = secrets.map_or(Ok(()), |secrets| secrets.write(&own, &identity));
@@ -412,82 +252,21 @@ impl Containers {
         let env = spec::environment(id, spec, &image.config);
         let path = env.get("PATH").map_or("", String::as_str);
         let cwd = Path::new(spec::working_dir(&image.config));
-        program_check::check(&self.paths(id).root, &command[0], cwd, path).map_err(|error| {
+        program_check::check(&self.paths.instance(id).root, &command[0], cwd, path).map_err(|error| {
             let hint = exit_reason::replaces(replaced(spec, image)).unwrap_or_default();
             invalid(&format!("{error}{hint}"))
         })?;
         Ok(true)
     }
 
-    /// Takes over an instance that already runs.
-    ///
-    /// # Errors
-    /// It has ended.
-    pub(crate) async fn adopt(&self, id: InstanceId, pid: i32) -> io::Result<Process> {
-        let process = Process::hold(pid)?;
-        // Checked after the process is held: from then on its id cannot be reused.
-        if !self.cgroups.holds(id, pid) {
-            return Err(io::ErrorKind::NotFound.into());
-        }
-        if let Some(monitor) = conmon::of(pid) {
-            detached::release(monitor);
-        }
-        if !self.paths(id).endpoint.exists()
-            && let Err(error) = self.connect_ipv4(id, pid).await
-        {
-            tracing::warn!(instance = %id, %error, "started by an earlier version; it has no IPv4 address");
-        }
-        Ok(process)
-    }
-
-    /// Adds IPv4 to a running instance that an earlier version started without it.
-    async fn connect_ipv4(&self, id: InstanceId, pid: i32) -> Result<(), ToolError> {
-        let (Some(started), Some(endpoint)) = (self.started_with(id), self.network.addresses.of(id)) else {
-            return Ok(());
-        };
-        self.network.connect_ipv4(id, pid, started.spec.address, endpoint).await?;
-        let text = serde_json::to_vec(&endpoint).expect("it is plain data");
-        std::fs::write(self.paths(id).endpoint, text).map_err(|error| ToolError::new("its address", &error))
-    }
-
-    /// How an instance ended, once its process has. Call it before [`Containers::remove`].
-    /// `survived`: the number of out-of-memory kills that were counted while it ran.
-    pub(crate) async fn exit(&self, id: InstanceId, process: Option<&Process>, survived: u64) -> Exit {
-        let status = conmon::exit_status(&self.paths(id)).await;
-        let oom_kills = self.cgroups.oom_kills(id);
-        let started = self.started_with(id).filter(|_| process.is_some_and(Process::is_young));
-        let replaced = started.as_ref().map(|run| run.replaced.as_slice()).unwrap_or_default();
-        let survivors = process.map(Process::survivors).unwrap_or_default();
-        exit_reason::classify(Run { status, oom_kills, survived, survivors, replaced })
-    }
-
     /// Records for a while which processes still run when the first process ends.
-    pub(crate) fn survivors(&self, id: InstanceId, pid: i32) -> orphans::Survivors {
+    fn watch_survivors(&self, id: InstanceId, pid: i32) -> Survivors {
         let cgroups = self.cgroups.clone();
         orphans::watch(pid, move || cgroups.processes(id))
     }
 
-    /// Processes of this instance that the kernel killed at the memory limit in this run.
-    pub(crate) fn oom_kills(&self, id: InstanceId) -> u64 {
-        self.cgroups.oom_kills(id)
-    }
-
-    /// Notes for users about a running instance, from what it was started with.
-    pub(crate) fn notes(&self, id: InstanceId) -> Vec<String> {
-        let Some(run) = self.started_with(id) else { return Vec::new() };
-        let mut notes = exit_reason::notes(&run.spec, run.stop_signal.as_deref(), self.max_open_files);
-        if run.spec.init && !self.tools.init.exists() {
-            notes.push(
-                "no init process to reap zombies: run apt-get install -y tini and restart the \
-                 instance"
-                    .into(),
-            );
-        }
-        notes
-    }
-
     /// How to stop a running instance: with the signal of its manifest, of its image, or of its program, in this order.
-    pub(crate) fn stop_settings(&self, id: InstanceId, pid: i32) -> Stop {
+    fn stop_settings(&self, id: InstanceId, pid: i32) -> Stop {
         let Some(Started { spec, stop_signal, .. }) = self.started_with(id) else {
             return Stop { signal: StopSignal::TERM, grace: limits::STOP_GRACE, programs: Vec::new() };
         };
@@ -501,17 +280,118 @@ impl Containers {
             .unwrap_or(StopSignal::TERM);
         Stop { signal, grace: spec.stop_grace, programs }
     }
+}
 
-    /// Whether the monitor has written an exit status.
-    pub(crate) fn has_exit_status(&self, id: InstanceId) -> bool {
-        self.paths(id).exit.exists()
+#[async_trait]
+impl Runtime for Containers {
+    async fn list(&self) -> Result<BTreeMap<InstanceId, bool>, ToolError> {
+        let text = self.runc(&["list", "--format", "json"]).await?;
+        let listed: Option<Vec<Listed>> =
+            serde_json::from_str(&text).map_err(|error| ToolError::new("runc list", &error))?;
+        let mut found = BTreeMap::new();
+        for row in listed.unwrap_or_default() {
+            let Ok(id) = row.id.parse() else { continue };
+            // A container in state "created" was never started. It counts as ended and is removed.
+            let runs = row.status == "running" || row.status == "paused";
+            found.insert(id, runs && self.cgroups.holds(id, row.pid));
+        }
+        // The control group finds processes whose runtime state was lost.
+        for id in self.cgroups.populated() {
+            found.entry(id).or_insert(false);
+        }
+        Ok(found)
     }
 
-    /// Ends an instance and removes everything of its last run except the log.
-    ///
-    /// # Errors
-    /// Something could not be removed. Retry.
-    pub(crate) async fn remove(&self, id: InstanceId) -> Result<(), ToolError> {
+    async fn create(&self, id: InstanceId, parts: Parts) -> Result<Created, StartError> {
+        self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
+        let own = self.clone();
+        let prepared = tokio::task::spawn_blocking(move || own.prepare(id, parts)).await;
+        let is_complete =
+            prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
+        let pid = conmon::create(&self.tools, &self.paths, id, self.log_limit).await.map_err(|error| {
+            let reason = match &error {
+                CreateError::Refused(text) if text.contains("exec: ") || text.contains("executable file") => {
+                    Reason::CommandInvalid
+                }
+                _ => Reason::RuntimeFailed,
+            };
+            StartError::new(reason, &error)
+        })?;
+        self.insert(id, Process::hold(pid).map_err(|error| StartError::io("its process", &error))?);
+        // The container has its own mount of them now.
+        rootfs::unmount(&self.paths.instance(id).secrets).map_err(|error| secrets_failed(&error))?;
+        Ok(Created { is_complete })
+    }
+
+    async fn start(&self, id: InstanceId, spec: &InstanceSpec) -> Result<(), StartError> {
+        let container = self.get(id).map_err(|error| StartError::io("its process", &error))?;
+        for mount in &spec.volumes {
+            let marked = std::fs::write(self.writer_mark(id, mount.volume), "");
+            marked.map_err(|error| StartError::io("its files", &error))?;
+        }
+        let survivors = self.watch_survivors(id, container.process.pid());
+        let started = self.runc(&["start", &id.to_string()]).await;
+        started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error.output))?;
+        container.started.get_or_init(|| (Instant::now(), survivors));
+        Ok(())
+    }
+
+    fn adopt(&self, id: InstanceId) -> io::Result<()> {
+        let pid = read_pid(&self.pid_file(id, None)).ok_or(io::ErrorKind::NotFound)?;
+        let process = Process::hold(pid)?;
+        // Checked after the process is held: its id may have been reused before.
+        if !self.cgroups.holds(id, pid) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        if let Some(monitor) = conmon::of(pid) {
+            detached::release(monitor);
+        }
+        self.insert(id, process);
+        Ok(())
+    }
+
+    async fn wait(&self, id: InstanceId) {
+        if let Ok(container) = self.get(id) {
+            container.process.ended().await;
+        }
+    }
+
+    async fn stop(&self, id: InstanceId) -> Option<String> {
+        let container = self.get(id).ok()?;
+        let process = &container.process;
+        let Stop { signal, grace, programs } = self.stop_settings(id, process.pid());
+        let survivors = self.watch_survivors(id, process.pid());
+        process.signal(signal);
+        if tokio::time::timeout(Duration::from(grace), process.ended()).await.is_err() {
+            self.kill(id).await;
+            return Some(exit_reason::killed_after_grace(&programs, signal, grace));
+        }
+        let survivors = survivors.get().map_or_else(|| container.survivors(), Vec::as_slice);
+        exit_reason::cut_off(&programs, survivors, signal)
+    }
+
+    async fn kill(&self, id: InstanceId) {
+        if let Ok(container) = self.get(id) {
+            container.process.signal(StopSignal::KILL);
+            container.process.ended().await;
+        }
+    }
+
+    fn has_exit_code(&self, id: InstanceId) -> bool {
+        self.paths.instance(id).exit.exists()
+    }
+
+    async fn exit(&self, id: InstanceId, survived: u64) -> Exit {
+        let code = conmon::exit_code(&self.paths.instance(id)).await;
+        let (oom_kills, container) = (self.cgroups.oom_kills(id), self.get(id).ok());
+        let started = self.started_with(id).filter(|_| container.as_deref().is_some_and(Container::is_young));
+        let replaced = started.as_ref().map(|run| run.replaced.as_slice()).unwrap_or_default();
+        let survivors = container.as_deref().map(Container::survivors).unwrap_or_default();
+        exit_reason::classify(Run { code, oom_kills, survived, survivors, replaced })
+    }
+
+    async fn remove(&self, id: InstanceId) -> Result<(), ToolError> {
+        self.containers.lock().remove(&id);
         let name = id.to_string();
         let state = self.paths.runtime.join(&name);
         if state.exists()
@@ -523,8 +403,7 @@ impl Containers {
         // runc cannot remove a damaged state, for example after a power cut.
         rootfs::remove_tree(&state).map_err(|error| ToolError::new("runtime state", &error))?;
         self.cgroups.remove(id).map_err(|error| ToolError::new("control group", &error))?;
-        veth::disconnect(&self.tools, id).await?;
-        let own = self.paths(id);
+        let own = self.paths.instance(id);
         rootfs::unmount(&own.secrets).map_err(|error| ToolError::new("secrets", &error))?;
         rootfs::unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
         self.shares.release(&own).await.map_err(|error| ToolError::new("scratch space", &error))?;
@@ -532,40 +411,111 @@ impl Containers {
         rootfs::remove_trees(left).await.map_err(|error| ToolError::new("scratch layer", &error))
     }
 
-    /// Removes the control group and the network of this agent if it has no instances. Returns whether it has none.
-    pub(crate) async fn clean_up(&self) -> bool {
-        self.remove_one_offs().await;
-        self.cgroups.remove_parent();
-        let is_empty = self.on_disk().is_ok_and(|instances| instances.is_empty());
-        if is_empty {
-            self.network.remove().await;
-        }
-        is_empty
+    async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>> {
+        let pid_file = self.pid_file(id, Some(exec.name));
+        let mut runc = tokio::process::Command::new(&self.tools.runc);
+        runc.arg("--root").arg(&self.paths.runtime).args(["exec", "--pid-file"]).arg(&pid_file);
+        runc.arg(id.to_string()).args(exec.command);
+        Ok(Box::new(RuncExec::start(runc, pid_file, exec.streams).await?))
     }
 
-    /// Removes an instance completely. Its output is archived.
-    ///
-    /// # Errors
-    /// Something could not be removed. Retry.
-    pub(crate) async fn collect(&self, id: InstanceId) -> Result<(), ToolError> {
-        self.remove(id).await?;
-        if let Some(started) = self.started_with(id) {
-            veth::remove_route(&self.tools, started.spec.address).await;
+    fn is_exec_running(&self, id: InstanceId, name: &str) -> bool {
+        read_pid(&self.pid_file(id, Some(name))).is_some_and(|pid| self.cgroups.processes(id).contains(&pid))
+    }
+
+    fn namespace(&self, id: InstanceId) -> io::Result<Namespace> {
+        let container = self.get(id)?;
+        let namespace = Namespace::of(container.process.pid())?;
+        // Checked after it is opened: the id of a process that has ended may be that of another.
+        if container.process.has_ended() { Err(io::ErrorKind::NotFound.into()) } else { Ok(namespace) }
+    }
+
+    async fn connect(&self, id: InstanceId, to: SocketAddr) -> io::Result<TcpStream> {
+        self.namespace(id)?.connect(to).await
+    }
+
+    fn listening(&self, id: InstanceId, own: InstanceAddresses, transport: Transport) -> io::Result<Ports> {
+        let pid = self.get(id)?.process.pid();
+        match transport {
+            Transport::Tcp => Ports::of_tcp(pid, own),
+            Transport::TcpAndUdp => Ports::of_all(pid, own),
         }
-        let logs = Arc::clone(&self.logs);
-        let archived = tokio::task::spawn_blocking(move || logs.archive(id, SystemClock.now())).await;
-        if let Ok(Err(error)) = archived {
-            tracing::warn!(instance = %id, %error, "its output cannot be archived");
+    }
+
+    fn usage(&self, id: InstanceId) -> Usage {
+        let (received, sent) =
+            self.get(id).map(|container| traffic(container.process.pid())).unwrap_or_default();
+        Usage {
+            memory: self.cgroups.memory(id),
+            cpu_time: self.cgroups.cpu_time(id),
+            received,
+            sent,
+            scratch: scratch::used(&self.paths.instance(id).disk),
+            oom_kills: self.cgroups.oom_kills(id),
         }
-        let removed = rootfs::remove_trees(vec![self.paths(id).dir]).await;
-        removed.map_err(|error| ToolError::new("instance directory", &error))?;
-        self.network.addresses.release(id);
-        Ok(())
+    }
+
+    fn has_processes(&self, id: InstanceId) -> bool {
+        !self.cgroups.processes(id).is_empty()
+    }
+
+    fn has_writer(&self, volume: VolumeId) -> bool {
+        let is_writer = |id: InstanceId| {
+            self.writer_mark(id, volume).try_exists().unwrap_or(true) && !self.cgroups.is_empty(id)
+        };
+        self.paths.on_disk().map_or(true, |all| all.into_iter().any(is_writer))
+    }
+
+    fn start_notes(&self, id: InstanceId) -> Vec<String> {
+        let Some(run) = self.started_with(id) else { return Vec::new() };
+        let mut notes = exit_reason::notes(&run.spec, run.stop_signal.as_deref(), self.max_open_files);
+        if run.spec.init && !self.tools.init.exists() {
+            notes.push(
+                "no init process to reap zombies: run apt-get install -y tini and restart the \
+                 instance"
+                    .into(),
+            );
+        }
+        notes
+    }
+
+    fn limit_notes(&self, id: InstanceId) -> Vec<String> {
+        self.shares.notes(&self.paths.instance(id))
+    }
+
+    fn lost_at_restart(&self, id: InstanceId) -> Option<String> {
+        let own = self.paths.instance(id);
+        let [before, _] = &own.scratch_before;
+        scratch::lost_at_restart(if before.exists() { before } else { &own.scratch })
+    }
+
+    fn balance(&self) {
+        self.shares.balance();
+    }
+
+    fn clean_up(&self) {
+        self.cgroups.remove_parent();
     }
 }
 
+fn read_pid(file: &Path) -> Option<i32> {
+    std::fs::read_to_string(file).ok()?.trim().parse().ok()
+}
+
+/// What the network namespace of a process has received and sent, without loopback.
+fn traffic(pid: i32) -> (ByteSize, ByteSize) {
+    let table = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
+    let column = |index: usize| {
+        let rows =
+            table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
+        let counts = rows.filter_map(|(_, row)| row.split_whitespace().nth(index)?.parse::<u64>().ok());
+        ByteSize::from_bytes(counts.sum())
+    };
+    (column(0), column(8))
+}
+
 /// Kills all processes of the control group and waits until it is empty, for a limited time.
-pub(super) async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
+async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
     let kill = async {
         loop {
             let left = cgroups.processes(id);

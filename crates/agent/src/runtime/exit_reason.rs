@@ -11,13 +11,36 @@ use holdfast_types::{
 pub(crate) struct Exit {
     pub(crate) reason: Reason,
     pub(crate) detail: String,
+    /// `None` if it is not known.
+    pub(crate) code: Option<ExitCode>,
+}
+
+/// The exit code of a program, as a shell reports it: 128 plus the signal if it was killed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ExitCode(pub(crate) i32);
+
+impl ExitCode {
+    pub(crate) fn is_success(self) -> bool {
+        self.0 == 0
+    }
+
+    /// The signal that killed the program.
+    pub(crate) fn signal(self) -> Option<i32> {
+        (129..=128 + 64).contains(&self.0).then(|| self.0 - 128)
+    }
+}
+
+impl std::fmt::Display for ExitCode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "exit status {}", self.0)
+    }
 }
 
 /// The facts about a run that has ended.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Run<'a> {
-    /// The exit status; 128 plus the signal if it was killed. `None` if the monitor was killed too.
-    pub(crate) status: Option<i32>,
+    /// `None` if the monitor was killed too.
+    pub(crate) code: Option<ExitCode>,
     /// The number of processes that the kernel killed at the memory limit.
     pub(crate) oom_kills: u64,
     /// How many of them were counted while the instance still ran.
@@ -30,31 +53,24 @@ pub(crate) struct Run<'a> {
 
 /// Determines the reason. Out-of-memory kills are known from the kernel's counter, not guessed from the signal.
 pub(crate) fn classify(run: Run<'_>) -> Exit {
-    let Run { status, oom_kills, survived, survivors, replaced } = run;
+    let Run { code, oom_kills, survived, survivors, replaced } = run;
+    let (signal, is_success) = (code.and_then(ExitCode::signal), code.is_some_and(ExitCode::is_success));
     // An earlier kill of a worker is not the reason.
-    let is_recent = oom_kills > survived || status == Some(128 + 9);
-    if oom_kills > 0 && is_recent && status != Some(0) {
-        let detail = match status {
-            Some(status) => format!("killed at its memory cap ({oom_kills} times); exit status {status}"),
-            None => format!("killed at its memory cap ({oom_kills} times)"),
-        };
-        return Exit { reason: Reason::OomKilled, detail };
-    }
-    match status {
-        None => Exit {
-            reason: Reason::Killed,
-            detail: "killed together with its monitor; exit status unknown".into(),
-        },
-        Some(status) if (129..=128 + 64).contains(&status) => {
-            Exit { reason: Reason::Killed, detail: format!("killed by signal {}", status - 128) }
+    let is_oom = oom_kills > 0 && (oom_kills > survived || signal == Some(9)) && !is_success;
+    let (reason, detail) = match (code, signal) {
+        _ if is_oom => {
+            let code = code.map(|code| format!("; {code}")).unwrap_or_default();
+            (Reason::OomKilled, format!("killed at its memory cap ({oom_kills} times){code}"))
         }
-        Some(0) if !survivors.is_empty() => Exit { reason: Reason::Exited, detail: in_background(survivors) },
-        Some(status) => {
-            let hint = if status == 0 { None } else { replaces(replaced) };
-            let detail = format!("exit status {status}{}", hint.unwrap_or_default());
-            Exit { reason: Reason::Exited, detail }
+        (None, _) => (Reason::Killed, "killed together with its monitor; exit status unknown".into()),
+        (_, Some(signal)) => (Reason::Killed, format!("killed by signal {signal}")),
+        _ if is_success && !survivors.is_empty() => (Reason::Exited, in_background(survivors)),
+        (Some(code), None) => {
+            let hint = replaces(replaced).filter(|_| !is_success);
+            (Reason::Exited, format!("{code}{}", hint.unwrap_or_default()))
         }
-    }
+    };
+    Exit { reason, detail, code }
 }
 
 fn in_background(survivors: &[String]) -> String {
@@ -123,21 +139,24 @@ mod tests {
     use super::*;
 
     fn of(status: Option<i32>, oom_kills: u64) -> Exit {
-        classify(Run { status, oom_kills, ..Run::default() })
+        classify(Run { code: status.map(ExitCode), oom_kills, ..Run::default() })
     }
 
     #[test]
     fn an_exit_is_explained_by_the_kernels_oom_counter() {
         assert_eq!(of(Some(137), 1).reason, Reason::OomKilled);
         assert_eq!(of(Some(137), 0).reason, Reason::Killed);
-        assert_eq!(of(Some(3), 0), Exit { reason: Reason::Exited, detail: "exit status 3".into() });
+        assert_eq!(
+            of(Some(3), 0),
+            Exit { reason: Reason::Exited, detail: "exit status 3".into(), code: Some(ExitCode(3)) }
+        );
         assert_eq!(of(None, 0).reason, Reason::Killed);
         assert_eq!(
             of(Some(0), 1).reason,
             Reason::Exited,
             "a child died, the instance went on and ended well"
         );
-        let later = Run { status: Some(1), oom_kills: 2, survived: 2, ..Run::default() };
+        let later = Run { code: Some(ExitCode(1)), oom_kills: 2, survived: 2, ..Run::default() };
         assert_eq!(classify(later).reason, Reason::Exited, "it had survived the death of its workers");
         assert_eq!(classify(Run { survived: 1, ..later }).reason, Reason::OomKilled);
     }
@@ -145,19 +164,19 @@ mod tests {
     #[test]
     fn a_daemonized_program_gets_a_hint_to_run_in_the_foreground() {
         let survivors = ["nginx".to_owned(), "nginx".to_owned()];
-        let run = Run { status: Some(0), survivors: &survivors, ..Run::default() };
+        let run = Run { code: Some(ExitCode(0)), survivors: &survivors, ..Run::default() };
         let detail = classify(run).detail;
         assert!(detail.contains("while nginx kept running") && detail.contains("daemon off"), "{detail}");
-        assert_eq!(classify(Run { status: Some(1), ..run }).detail, "exit status 1");
+        assert_eq!(classify(Run { code: Some(ExitCode(1)), ..run }).detail, "exit status 1");
         assert_eq!(of(Some(0), 0).detail, "exit status 0");
     }
 
     #[test]
     fn a_failed_run_names_the_replaced_entry_point() {
         let replaced = ["pg-entry.sh".to_owned()];
-        let run = Run { status: Some(2), replaced: &replaced, ..Run::default() };
+        let run = Run { code: Some(ExitCode(2)), replaced: &replaced, ..Run::default() };
         assert!(classify(run).detail.contains("entry point (pg-entry.sh): to give it arguments, use args"));
-        assert_eq!(classify(Run { status: Some(0), ..run }).detail, "exit status 0");
+        assert_eq!(classify(Run { code: Some(ExitCode(0)), ..run }).detail, "exit status 0");
     }
 
     #[test]

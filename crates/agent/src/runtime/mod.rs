@@ -1,23 +1,303 @@
-//! Containers: made by `runc` under a `conmon` monitor, from an image, a specification and control groups.
+//! What runs instances. The rest of the agent knows only the [`Runtime`] trait.
 //!
 //! ```text
-//!  images ──▶ rootfs ─┐
-//!  spec, seccomp ─────┼──▶ container ──▶ monitor (conmon) ──▶ runc
-//!  cgroup ────────────┘
+//!  create ──▶ start ──▶ wait, stop or kill ──▶ exit ──▶ remove
+//!                 adopt ──┘ (a later agent)
 //! ```
+//! A runtime gets all that an instance is made of as [`Parts`]. It does not connect networks, keep logs or fetch anything:
+//! the supervisor does that around it. Instances keep running when the agent ends.
+//!
+//! [`Containers`] is the implementation with `runc` and `conmon`.
 
 pub(crate) mod bind_mounts;
 pub(crate) mod cgroup;
-pub(crate) mod conmon;
-pub(crate) mod container;
+mod conmon;
+mod container;
 mod daemon_hints;
-pub(crate) mod exit_reason;
+mod exec;
+mod exit_reason;
+mod listening_ports;
+mod namespace;
 pub(crate) mod one_off;
 mod orphans;
 mod program_check;
 pub(crate) mod rootfs;
-pub(crate) mod scratch;
+mod scratch;
 mod seccomp;
 mod shares;
 mod spec;
 pub(crate) mod user;
+
+pub(crate) use container::Containers;
+pub(crate) use exit_reason::{Exit, ExitCode};
+pub(crate) use listening_ports::{InstanceAddresses, Ports};
+pub(crate) use namespace::Namespace;
+
+use crate::{
+    config::InstancePaths,
+    image::{ImageError, UnpackedImage},
+    process::command::{ToolError, detail},
+    secrets::SecretsFile,
+};
+use async_trait::async_trait;
+use bind_mounts::{Access, Bind};
+use holdfast_types::{
+    ByteSize, InstanceId, VolumeId,
+    plan::{InstanceSpec, Reason},
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    os::fd::OwnedFd,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+use tokio::net::TcpStream;
+
+/// Where an instance has its configuration files.
+const CONFIG_DIR: &str = "/run/config";
+
+/// Runs instances. Every operation can be repeated, and cleans up after an interrupted one.
+#[async_trait]
+pub(crate) trait Runtime: Send + Sync {
+    /// All instances that it has, whichever agent started them, and whether each runs.
+    ///
+    /// # Errors
+    /// They are not known. The caller must not assume that there are none.
+    async fn list(&self) -> Result<BTreeMap<InstanceId, bool>, ToolError>;
+
+    /// Removes what is left of the previous run, and creates an instance whose program is not started yet. Its output
+    /// goes to [`InstancePaths::log`].
+    ///
+    /// # Errors
+    /// It was not created. Call [`Runtime::remove`].
+    async fn create(&self, id: InstanceId, parts: Parts) -> Result<Created, StartError>;
+
+    /// Starts the program of a created instance. From now on it counts as a writer of its volumes.
+    ///
+    /// # Errors
+    /// It was not started. Call [`Runtime::remove`].
+    async fn start(&self, id: InstanceId, spec: &InstanceSpec) -> Result<(), StartError>;
+
+    /// Takes over an instance that is listed as running.
+    ///
+    /// # Errors
+    /// It has ended.
+    fn adopt(&self, id: InstanceId) -> io::Result<()>;
+
+    /// Waits until a created or adopted instance has ended. Returns at once for any other.
+    async fn wait(&self, id: InstanceId);
+
+    /// Sends an instance its stop signal, kills it after its grace period, and waits until it has ended. Returns a
+    /// message for users if it did not stop cleanly.
+    async fn stop(&self, id: InstanceId) -> Option<String>;
+
+    /// Kills an instance, and waits until it has ended.
+    async fn kill(&self, id: InstanceId);
+
+    /// Whether the exit code of the last run is stored. It stays until [`Runtime::remove`], also if no agent runs.
+    fn has_exit_code(&self, id: InstanceId) -> bool;
+
+    /// How an instance has ended. `survived`: the number of out-of-memory kills that were counted while it ran.
+    async fn exit(&self, id: InstanceId, survived: u64) -> Exit;
+
+    /// Ends an instance and removes everything of its last run except the log and [`Started`].
+    ///
+    /// # Errors
+    /// Something could not be removed. Retry.
+    async fn remove(&self, id: InstanceId) -> Result<(), ToolError>;
+
+    /// Runs a command in an instance, with the user, variables and working directory of its program. Returns when the
+    /// command has started or has failed to; the latter shows in its exit code and output.
+    ///
+    /// # Errors
+    /// The runtime could not try it.
+    async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>>;
+
+    /// Whether the command that was last run under this name still runs, whichever agent started it.
+    fn is_exec_running(&self, id: InstanceId, name: &str) -> bool;
+
+    /// The network namespace of a created or adopted instance, in which it gets its interface.
+    ///
+    /// # Errors
+    /// It has ended.
+    fn namespace(&self, id: InstanceId) -> io::Result<Namespace>;
+
+    /// Opens a connection from inside an instance: localhost is that of the instance.
+    ///
+    /// # Errors
+    /// It has ended, or the connection fails.
+    async fn connect(&self, id: InstanceId, to: SocketAddr) -> io::Result<TcpStream>;
+
+    /// The ports on which an instance with these addresses listens.
+    ///
+    /// # Errors
+    /// It has ended.
+    fn listening(&self, id: InstanceId, own: InstanceAddresses, transport: Transport) -> io::Result<Ports>;
+
+    /// What the current run of an instance uses. Cheap. What cannot be measured is zero.
+    fn usage(&self, id: InstanceId) -> Usage;
+
+    /// Whether an instance has processes, also before it is adopted.
+    fn has_processes(&self, id: InstanceId) -> bool;
+
+    /// Whether an instance that was started with this volume has processes, whichever agent started it. True also if
+    /// that cannot be found out.
+    fn has_writer(&self, volume: VolumeId) -> bool;
+
+    /// Notes for users about how an instance was started. They do not change while it runs.
+    fn start_notes(&self, id: InstanceId) -> Vec<String>;
+
+    /// Notes for users about the limits that an instance has reached.
+    fn limit_notes(&self, id: InstanceId) -> Vec<String>;
+
+    /// A note for users about data that a restart of an instance would delete. Blocks on the disk.
+    fn lost_at_restart(&self, id: InstanceId) -> Option<String>;
+
+    /// Moves the limits of scratch space and process ids as their usage changes. Blocks.
+    fn balance(&self);
+
+    /// Gives back what it holds on the host, unless instances use that.
+    fn clean_up(&self);
+}
+
+/// The runtimes of an agent. They share the host's resources, and neither sees the instances of the other.
+#[derive(Clone)]
+pub(crate) struct Runtimes {
+    /// For the instances of the plan.
+    pub(crate) instances: Arc<dyn Runtime>,
+    /// For single commands of the agent.
+    pub(crate) one_offs: one_off::OneOffs,
+}
+
+/// What an instance is made of.
+pub(crate) struct Parts {
+    pub(crate) spec: Arc<InstanceSpec>,
+    pub(crate) image: Arc<UnpackedImage>,
+    pub(crate) secrets: Option<SecretsFile>,
+    /// The directory with its configuration files.
+    pub(crate) config: Option<PathBuf>,
+    pub(crate) volumes: Vec<Bind>,
+    pub(crate) access: Access,
+    /// `None`: it will have only its loopback interface.
+    pub(crate) network: Option<NetworkSettings>,
+    /// Called when the directory of the instance is prepared, before any output.
+    pub(crate) on_prepared: AddFiles,
+}
+
+/// Adds files of the caller to the directory of an instance. May block.
+pub(crate) type AddFiles = Box<dyn FnOnce(&InstancePaths) -> io::Result<()> + Send>;
+
+/// What an instance must know of its network, besides the address in its specification.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NetworkSettings {
+    pub(crate) ipv4: Ipv4Addr,
+    pub(crate) nameserver: Ipv4Addr,
+}
+
+/// An instance whose program is not started yet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Created {
+    /// False if it lacks a volume that only the writer may prepare. It only proves that the instance can be created.
+    pub(crate) is_complete: bool,
+}
+
+/// A command for a running instance.
+pub(crate) struct Exec<'a> {
+    /// Differs between commands that run in one instance at the same time. Usable as the name of a file.
+    pub(crate) name: &'a str,
+    pub(crate) command: &'a [String],
+    pub(crate) streams: Streams,
+}
+
+/// The standard streams of a command.
+pub(crate) enum Streams {
+    /// Its ends of pipes. Without `stdin` its input is empty.
+    Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
+}
+
+/// A command in an instance. If it still runs when this is dropped, it is killed with its process group.
+#[async_trait]
+pub(crate) trait Execution: Send {
+    /// Waits until it has ended. Can be cancelled and called again.
+    ///
+    /// # Errors
+    /// Its end cannot be observed.
+    async fn wait(&mut self) -> io::Result<ExitCode>;
+}
+
+/// Which ports are listed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Tcp,
+    TcpAndUdp,
+}
+
+/// What one run of an instance uses. Counters begin at zero with each run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage {
+    /// Without cached files that the kernel drops first, as `docker stats` counts.
+    pub(crate) memory: ByteSize,
+    pub(crate) cpu_time: Duration,
+    /// From the network, without loopback.
+    pub(crate) received: ByteSize,
+    /// To the network, without loopback.
+    pub(crate) sent: ByteSize,
+    /// What it has written over its image.
+    pub(crate) scratch: ByteSize,
+    /// Processes that the kernel has killed at its memory limit.
+    pub(crate) oom_kills: u64,
+}
+
+/// An instance could not be started.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}: {detail}")]
+pub(crate) struct StartError {
+    /// The reported reason.
+    pub(crate) reason: Reason,
+    /// More for users.
+    pub(crate) detail: String,
+}
+
+impl StartError {
+    pub(crate) fn new(reason: Reason, text: &dyn std::fmt::Display) -> Self {
+        Self { reason, detail: detail(&text.to_string()) }
+    }
+
+    fn io(what: &str, error: &io::Error) -> Self {
+        let full = matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        let reason = if full { Reason::DiskFull } else { Reason::RuntimeFailed };
+        Self::new(reason, &format!("{what}: {error}"))
+    }
+
+    /// Whether a retry cannot help.
+    pub(crate) fn is_final(&self) -> bool {
+        matches!(self.reason, Reason::CommandInvalid | Reason::ImageInvalid | Reason::ImageNotFound)
+    }
+}
+
+impl From<ImageError> for StartError {
+    fn from(error: ImageError) -> Self {
+        Self::new(error.reason(), &error)
+    }
+}
+
+/// What a run was started with. The runtime stores it in the directory of the instance, for later agents.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Started {
+    pub(crate) spec: InstanceSpec,
+    stop_signal: Option<String>,
+    /// The entry point of the image, if the manifest's command replaced it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    replaced: Vec<String>,
+}
+
+impl Started {
+    /// Reads it; `None` if there is none.
+    pub(crate) fn read(paths: &InstancePaths) -> Option<Self> {
+        serde_json::from_slice(&std::fs::read(&paths.spec).ok()?).ok()
+    }
+}

@@ -1,33 +1,23 @@
-//! Containers that run one command in an app's image and are then removed, such as the check of a restored backup.
+//! Instances that run one command in an app's image and are then removed, such as the check of a restored backup.
 //!
-//! They are confined like instances, and have no network but their own loopback. Their files, runtime state and control
-//! groups are apart from those of instances, so nothing takes them for one. They have no monitor: what an agent leaves
-//! behind, the next one removes.
+//! They are confined like others, and have no network but their own loopback. They have a runtime of their own, so nothing
+//! takes them for instances of the plan. What an agent leaves behind, the next one removes.
 
 use super::{
-    bind_mounts::Bind,
-    cgroup::Cgroups,
-    container::{self, Containers},
-    program_check, rootfs,
-    spec::{self, SpecInput},
-    user,
+    Exit, Parts, Runtime,
+    bind_mounts::{Access, Bind},
+    rootfs,
 };
-use crate::{config_files, image::UnpackedImage, probe::exec, process::command, secrets::SecretsFile};
-use holdfast_types::{DurationMs, InstanceId, plan::InstanceSpec};
-use std::{
-    error::Error,
-    fs, io,
-    net::Ipv6Addr,
-    os::unix::fs::DirBuilderExt,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use crate::{config::AgentPaths, image::UnpackedImage, process::command::ToolError, secrets::SecretsFile};
+use holdfast_types::{DurationMs, InstanceId, limits, plan::InstanceSpec, volume::Mount};
+use std::{net::Ipv6Addr, path::PathBuf, sync::Arc};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// The name of their control group and of the directory with their runtime state.
-const NAME: &str = "one-offs";
+/// The end of a command's output that an error has.
+const OUTPUT_BYTES: usize = limits::VOLUME_ERROR_BYTES * 2 / 3;
 
-/// A command and its container.
+/// A command and its instance.
 pub(crate) struct OneOff {
     /// Differs from those of others that run at the same time.
     pub(crate) id: InstanceId,
@@ -37,6 +27,8 @@ pub(crate) struct OneOff {
     pub(crate) spec: InstanceSpec,
     pub(crate) image: Arc<UnpackedImage>,
     pub(crate) secrets: Option<SecretsFile>,
+    /// The directory with its configuration files.
+    pub(crate) config: Option<PathBuf>,
     /// The directory that is mounted as that volume.
     pub(crate) data: PathBuf,
     pub(crate) limit: DurationMs,
@@ -51,113 +43,77 @@ pub(crate) enum OneOffError {
     Failed(String),
 }
 
-impl Containers {
-    /// Runs a command in a new container, and removes that.
-    pub(crate) async fn run_one_off(
-        self: &Arc<Self>,
-        one_off: OneOff,
-        cancel: &CancellationToken,
-    ) -> Result<(), OneOffError> {
-        let not_run = |error: &dyn std::fmt::Display| OneOffError::NotRun(error.to_string());
+/// Runs one-off commands.
+#[derive(Clone)]
+pub(crate) struct OneOffs {
+    pub(super) runtime: Arc<dyn Runtime>,
+    /// Those of that runtime.
+    pub(super) paths: AgentPaths,
+}
+
+impl OneOffs {
+    /// Runs a command in a new instance, and removes that.
+    pub(crate) async fn run(&self, one_off: OneOff, cancel: &CancellationToken) -> Result<(), OneOffError> {
         // The image is not evicted while it is held.
-        let (id, name, limit, _image) = (one_off.id, one_off.name, one_off.limit, Arc::clone(&one_off.image));
-        self.remove_one_off(id).await.map_err(|error| not_run(&error))?;
-        let run = async {
-            let own = Arc::clone(self);
-            let prepared = tokio::task::spawn_blocking(move || own.prepare_one_off(one_off)).await;
-            prepared.map_err(|error| not_run(&error))?.map_err(|error| not_run(&error))?;
-            let bundle = self.paths.one_off(id).bundle;
-            let pid_file = bundle.join("pid");
-            let mut runc = tokio::process::Command::new(&self.tools.runc);
-            runc.arg("--root").arg(self.one_off_state()).args(["run", "--bundle"]).arg(&bundle);
-            runc.arg("--pid-file").arg(&pid_file).arg(id.to_string());
-            match cancel.run_until_cancelled(exec::run_command(name, runc, &pid_file, limit)).await {
-                None => Err(not_run(&"cancelled")),
-                Some(Err(why)) if pid_file.exists() => Err(OneOffError::Failed(why)),
-                Some(ended) => ended.map_err(OneOffError::NotRun),
-            }
-        };
-        let ended = run.await;
-        if let Err(error) = self.remove_one_off(id).await {
-            tracing::warn!(%error, "cannot remove the container of {name}; retried before the next run");
+        let (id, name, _image) = (one_off.id, one_off.name, Arc::clone(&one_off.image));
+        self.remove(id).await.map_err(|error| OneOffError::NotRun(error.to_string()))?;
+        let ended = self.run_to_end(one_off, cancel).await;
+        if let Err(error) = self.remove(id).await {
+            tracing::warn!(%error, "cannot remove the instance of {name}; retried before the next run");
         }
         ended
     }
 
     /// Ends and removes all of them.
-    pub(super) async fn remove_one_offs(&self) {
-        let names = fs::read_dir(&self.paths.one_offs).into_iter().flatten().flatten();
-        let ids: Vec<InstanceId> =
-            names.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
-        for id in ids {
-            if let Err(error) = self.remove_one_off(id).await {
-                tracing::warn!(%id, %error, "cannot remove the container of a verification");
+    pub(crate) async fn remove_all(&self) {
+        for id in self.paths.on_disk().unwrap_or_default() {
+            if let Err(error) = self.remove(id).await {
+                tracing::warn!(%id, %error, "cannot remove the instance of a verification");
             }
         }
     }
 
-    fn one_off_state(&self) -> PathBuf {
-        self.paths.runtime.with_file_name(NAME)
-    }
-
-    fn one_off_cgroups(&self) -> Cgroups {
-        self.cgroups.below(NAME)
-    }
-
-    /// Writes the files of the container and mounts its root file system. Blocks on the disk.
-    fn prepare_one_off(&self, one_off: OneOff) -> Result<(), Box<dyn Error + Send + Sync>> {
-        let OneOff { id, spec, image, secrets, data, .. } = one_off;
-        let (own, spec) = (self.paths.one_off(id), InstanceSpec { address: Ipv6Addr::LOCALHOST, ..spec });
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.bundle)?;
-        let spec = self.shares.admit(id, &spec, &own, &self.one_off_cgroups())?;
-        rootfs::mount(&own, &image.layers)?;
-        let identity = user::resolve(&own.root, &image.config.user)?;
-        let (program, env) =
-            (spec::command(&spec, &image.config)?, spec::environment(id, &spec, &image.config));
-        let cwd = Path::new(spec::working_dir(&image.config));
-        let bind =
-            |mount: &holdfast_types::volume::Mount| Bind { source: data.clone(), mount: mount.clone() };
-        let volumes: Vec<Bind> = spec.volumes.iter().map(bind).collect();
-        program_check::check(&own.root, &program[0], cwd, env.get("PATH").map_or("", String::as_str))?;
-        let input = SpecInput {
-            id,
-            spec: &spec,
-            image: &image.config,
-            identity: &identity,
-            root: &own.root,
-            files: &own.bundle,
-            secrets: secrets.is_some().then_some(&own.secrets),
-            config: config_files::mount_source(&self.paths.config, &spec).filter(|dir| dir.exists()),
-            volumes: &volumes,
-            cgroup: self.one_off_cgroups().path(id),
-            features: self.cgroups.features(),
-            init: self.tools.init.exists().then_some(&self.tools.init),
-            max_open_files: self.max_open_files,
+    async fn run_to_end(&self, one_off: OneOff, cancel: &CancellationToken) -> Result<(), OneOffError> {
+        let OneOff { id, name, spec, image, secrets, config, data, limit } = one_off;
+        let spec = Arc::new(InstanceSpec { address: Ipv6Addr::LOCALHOST, init: true, ..spec });
+        let bind = |mount: &Mount| Bind { source: data.clone(), mount: mount.clone() };
+        let parts = Parts {
+            volumes: spec.volumes.iter().map(bind).collect(),
+            spec: Arc::clone(&spec),
+            image,
+            secrets,
+            config,
+            access: Access::Writer,
+            network: None,
+            on_prepared: Box::new(|_| Ok(())),
         };
-        let name = spec::host_name(id, &spec);
-        fs::write(own.bundle.join("hosts"), format!("127.0.0.1 localhost {name}\n::1 localhost {name}\n"))?;
-        fs::write(own.bundle.join("hostname"), format!("{name}\n"))?;
-        fs::write(own.bundle.join("resolv.conf"), "")?;
-        fs::write(own.bundle.join("config.json"), spec::render(&input)?.to_string())?;
-        Ok(secrets.map_or(Ok(()), |secrets| secrets.write(&own, &identity))?)
+        self.runtime.create(id, parts).await.map_err(|error| OneOffError::NotRun(error.detail))?;
+        self.runtime.start(id, &spec).await.map_err(|error| OneOffError::NotRun(error.detail))?;
+        let ended = cancel.run_until_cancelled(timeout(limit.into(), self.runtime.wait(id))).await;
+        let ended = ended.ok_or_else(|| OneOffError::NotRun("cancelled".into()))?;
+        self.runtime.kill(id).await;
+        let how = match (ended, self.runtime.exit(id, 0).await) {
+            (Err(_), _) => format!("did not end within {limit} and was killed"),
+            (Ok(()), Exit { code: Some(code), .. }) if code.is_success() => return Ok(()),
+            (Ok(()), Exit { code: Some(code), .. }) => format!("ended with {code}"),
+            (Ok(()), Exit { code: None, detail, .. }) => return Err(OneOffError::NotRun(detail)),
+        };
+        let log = tokio::fs::read(self.paths.instance(id).log).await.unwrap_or_default();
+        Err(OneOffError::Failed(format!("{name} {how}{}", last_output(&String::from_utf8_lossy(&log)))))
     }
 
-    async fn remove_one_off(&self, id: InstanceId) -> io::Result<()> {
-        let (own, cgroups, name) = (self.paths.one_off(id), self.one_off_cgroups(), id.to_string());
-        let root = self.one_off_state();
-        if root.join(&name).exists() {
-            let args = ["--root", &root.to_string_lossy(), "delete", "--force", &name];
-            if let Err(error) = command::run(&self.tools.runc, &args, "").await {
-                tracing::debug!(%id, %error, "runc delete");
-            }
-        }
-        container::kill_processes(&cgroups, id).await;
-        rootfs::remove_tree(&root.join(&name))?;
-        cgroups.remove(id)?;
-        cgroups.remove_parent();
-        rootfs::unmount(&own.secrets)?;
-        rootfs::unmount(&own.root)?;
-        self.shares.release(&own).await?;
-        rootfs::remove_trees(vec![own.dir]).await
+    async fn remove(&self, id: InstanceId) -> Result<(), ToolError> {
+        self.runtime.remove(id).await?;
+        self.runtime.clean_up();
+        let removed = rootfs::remove_trees(vec![self.paths.instance(id).dir]).await;
+        removed.map_err(|error| ToolError::new("its directory", &error))
     }
+}
+
+/// The end of a log, as the end of a message. Each record begins with its time, stream and tag.
+fn last_output(log: &str) -> String {
+    let lines: Vec<&str> = log.lines().filter_map(|record| record.splitn(4, ' ').nth(3)).collect();
+    let text = lines.join("\n");
+    let end = text[text.ceil_char_boundary(text.len().saturating_sub(OUTPUT_BYTES))..].trim();
+    if end.is_empty() { String::new() } else { format!(": {}", end.replace('\n', "; ")) }
 }

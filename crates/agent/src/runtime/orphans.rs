@@ -5,12 +5,15 @@
 //! process 1 is stopped for a moment when it exits (`PTRACE_O_TRACEEXIT` of `ptrace(2)`), but only shortly after its start.
 //! If tracing is not permitted, this information is missing. If the agent ends, the kernel detaches the process.
 
-use crate::runtime::conmon::DAEMONIZE_DETECTION_WINDOW;
+use holdfast_types::DurationMs;
 use std::{
     io,
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
+
+/// How long after its start an instance is watched for daemonizing.
+pub(super) const DAEMONIZE_DETECTION_WINDOW: DurationMs = DurationMs::from_secs(30);
 
 /// The names of these processes, set when the first one has ended. Not set if there were none.
 pub(crate) type Survivors = Arc<OnceLock<Vec<String>>>;

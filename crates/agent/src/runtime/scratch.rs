@@ -14,6 +14,15 @@ const SCRATCH_REPORT_MIN_BYTES: ByteSize = ByteSize::from_bytes(16 << 10);
 /// Directories with temporary files.
 const TEMPORARY: [&str; 7] = ["tmp", "run", "dev", "var/tmp", "var/run", "var/cache", "var/log"];
 
+/// What the scratch file system at `disk` holds; zero if none is mounted there.
+pub(crate) fn used(disk: &Path) -> ByteSize {
+    let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
+    let space = rustix::fs::statvfs(disk).ok().filter(|_| device(disk) != disk.parent().and_then(device));
+    ByteSize::from_bytes(
+        space.map_or(0, |space| space.f_blocks.saturating_sub(space.f_bfree) * space.f_frsize),
+    )
+}
+
 /// A message about data that a restart would delete, and where most of it is; `None` if there is little. Blocks on the disk,
 /// and checks at most [`SCRATCH_FILES`] files.
 pub(crate) fn lost_at_restart(scratch: &Path) -> Option<String> {

@@ -4,8 +4,10 @@
 //! masked kernel paths. Resource limits use the names of cgroup version 1, which `runc` translates for version 2. Process
 //! limits never exceed those that the agent can set, because the start would fail.
 
-use super::{bind_mounts::Bind, cgroup::CgroupFeatures, seccomp, user::Identity};
-use crate::{config_files, image::ImageConfig, secrets};
+use super::{
+    CONFIG_DIR, NetworkSettings, bind_mounts::Bind, cgroup::CgroupFeatures, seccomp, user::Identity,
+};
+use crate::{image::ImageConfig, secrets};
 use holdfast_types::{
     ByteSize, InstanceId, limits,
     plan::{Defaults, InstanceSpec},
@@ -13,6 +15,7 @@ use holdfast_types::{
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
@@ -80,6 +83,22 @@ pub(crate) fn host_name(id: InstanceId, spec: &InstanceSpec) -> String {
     let id = id.to_string().to_ascii_lowercase();
     let process: String = spec.process.as_str().chars().take(48).collect();
     format!("{}-{}", process.trim_end_matches('-'), &id[id.len() - 8..])
+}
+
+/// The files of an instance in `/etc`, by name.
+pub(crate) fn etc_files(
+    id: InstanceId,
+    spec: &InstanceSpec,
+    network: Option<NetworkSettings>,
+) -> [(&'static str, String); 3] {
+    let name = host_name(id, spec);
+    let ipv4 = network.map_or(Ipv4Addr::LOCALHOST, |network| network.ipv4);
+    let hosts =
+        format!("127.0.0.1 localhost\n::1 localhost ip6-localhost\n{} {name}\n{ipv4} {name}\n", spec.address);
+    // One nameserver: the C library waits 5 s for a first one that does not answer. No search domains: they differ from
+    // host to host.
+    let resolver = network.map(|network| format!("nameserver {}\n", network.nameserver));
+    [("hosts", hosts), ("hostname", format!("{name}\n")), ("resolv.conf", resolver.unwrap_or_default())]
 }
 
 /// The command line, with the rules of Kubernetes: `command` replaces the image's entry point and arguments, `args` only
@@ -239,7 +258,7 @@ fn mounts(input: &SpecInput<'_>) -> Value {
                         "options": ["nosuid", "noexec", "nodev", "relatime", "ro"]});
     let limits = (input.spec.defaults != Defaults::First).then_some(limits);
     let secrets = input.secrets.iter().map(|source| given(secrets::FILES, source));
-    let config = input.config.iter().map(|source| given(config_files::FILES, source));
+    let config = input.config.iter().map(|source| given(CONFIG_DIR, source));
     // Instances with earlier defaults use the file of their image.
     let names = (input.spec.defaults != Defaults::First).then(|| bind("resolv.conf"));
     let init = input.init.iter().map(|source| {

@@ -16,7 +16,7 @@ use crate::volumes::REGISTRY_LOGIN_FETCH_TIMEOUT;
 use encrypted_cache::SealedStore;
 pub(crate) use file::{FILES, SecretsFile};
 
-use crate::{config::AgentPaths, control_link::ControlLink, runtime::container::StartError};
+use crate::{config::AgentPaths, control_link::ControlLink, runtime::StartError};
 use holdfast_rt::{Disk, DiskError, OsRandom};
 use holdfast_types::{
     EnvId, InstanceId, NodeId,

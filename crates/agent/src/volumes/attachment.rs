@@ -16,8 +16,8 @@ use super::{
     volume::{Claim, Holder, Volume, inode},
 };
 use crate::runtime::{
+    StartError,
     bind_mounts::{Access, Bind},
-    container::StartError,
 };
 use futures_util::{FutureExt, future::select_all};
 use holdfast_rt::{Clock, SystemClock};

@@ -19,9 +19,7 @@ pub(crate) use attachment::Attachment;
 pub(crate) use record::{Record, RecordError, Writer};
 pub(crate) use volume::{Context, Volume};
 
-use crate::{
-    agent::AGENT_RECONCILE, runtime::container::StartError, volumes::attachment::VOLUME_CHECK_INTERVAL,
-};
+use crate::{agent::AGENT_RECONCILE, runtime::StartError, volumes::attachment::VOLUME_CHECK_INTERVAL};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, VolumeId, limits,

@@ -9,7 +9,7 @@ use crate::{
     config::AgentPaths,
     control_link::ControlLink,
     image::ImageStore,
-    runtime::container::{Containers, StartError},
+    runtime::{Runtime, StartError, one_off::OneOffs},
     secrets::Secrets,
 };
 use holdfast_rt::{Clock, Disk, SystemClock};
@@ -33,7 +33,8 @@ pub(crate) struct Context {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) paths: AgentPaths,
     pub(crate) link: Arc<dyn ControlLink>,
-    pub(crate) containers: Arc<Containers>,
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) one_offs: OneOffs,
     pub(crate) images: ImageStore,
     pub(crate) secrets: Arc<Secrets>,
     /// The stored plan of the node.
@@ -232,7 +233,7 @@ impl Volume {
 
     /// Whether a process has it on this machine, also one that no task of this agent knows.
     pub(super) fn has_processes(&self) -> bool {
-        self.context.containers.has_writer(self.id)
+        self.context.runtime.has_writer(self.id)
     }
 
     pub(super) fn load(&self) -> Load {

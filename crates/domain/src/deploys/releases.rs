@@ -107,7 +107,8 @@ impl Release {
     /// check has already run that long when it becomes ready.
     pub fn settling(&self, process: &Name) -> DurationMs {
         let policy = &self.manifest.deploy;
-        let has_no_probe = |process: &manifest::Process| process.health.is_none() && process.ports.is_empty();
+        let has_no_probe =
+            |process: &manifest::Process| process.probe().is_none() && process.ports.is_empty();
         match self.defaults {
             Defaults::Second if self.manifest.processes.get(process).is_some_and(has_no_probe) => {
                 DurationMs::from_ms(0)

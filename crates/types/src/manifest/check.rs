@@ -16,6 +16,8 @@ const NAMESPACES: usize = 16;
 const PORTS: usize = 16;
 /// The highest such limit in a manifest: the maximum of 64-bit Linux.
 const PIDS_MAX: u32 = 4_194_304;
+/// Failures in a row that a probe may allow.
+const HEALTH_RETRIES_MAX: u32 = 1000;
 /// Environments that one environment can grant access to.
 const ALLOWED_ENVS: usize = 64;
 
@@ -299,6 +301,17 @@ impl Process {
 impl Health {
     fn check(&self, path: &str, ports: &BTreeSet<&Name>) -> Result<(), ValidationError> {
         let at = |key: &str| format!("{path}.{key}");
+        if self.kind == HealthKind::None {
+            let is_bare = *self == Self::new(HealthKind::None, None);
+            return if is_bare {
+                Ok(())
+            } else {
+                invalid(path, "type = \"none\" has no other keys; remove them")
+            };
+        }
+        if self.retries.is_some_and(|retries| !(1..=HEALTH_RETRIES_MAX).contains(&retries)) {
+            return invalid(at("retries"), format!("expected 1 to {HEALTH_RETRIES_MAX}"));
+        }
         match (&self.port, self.kind) {
             (Some(_), HealthKind::Exec) => {
                 return invalid(at("port"), "an exec probe has no port; remove it");

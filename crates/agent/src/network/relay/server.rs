@@ -1,7 +1,7 @@
 //! The process of the relay: `holdfast relay DIRECTORY`. Standard input is its control socket.
 
 use super::{NO, RELAY_CONNECT, Request, YES};
-use crate::{process::helper, runtime::conmon::Process};
+use crate::{process::Process, process::helper};
 use holdfast_types::{DurationMs, InstanceId};
 use parking_lot::Mutex;
 use rustix::net::{

@@ -5,9 +5,9 @@ use crate::{
     dns::RESOLVER_UPSTREAM_TIMEOUT,
     host::preflight::Tools,
     instance::supervisor::add_one,
-    probe::{InstanceAddresses, Namespace},
+    process::Process,
     process::helper::{Helper, is_same_program},
-    runtime::conmon::Process,
+    runtime::{InstanceAddresses, Namespace},
 };
 use holdfast_types::InstanceId;
 use parking_lot::Mutex;

@@ -6,6 +6,7 @@
 use super::{Failed, POLL, VOLUME_STORE_REFRESH, blocking, finish, millis, open_tasks, retention};
 use crate::{
     probe::exec,
+    runtime::Exec,
     volumes::{Record, Volume},
 };
 use holdfast_rt::{Backoff, Clock, SystemClock};
@@ -106,7 +107,7 @@ pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<TakenSnapsho
 /// The instance whose process has the volume, also if this agent has not adopted it yet.
 pub(super) fn writer(volume: &Volume) -> Option<InstanceId> {
     let last = volume.record().writer.as_ref()?.id;
-    (volume.has_processes() && volume.context.containers.has_processes(last)).then_some(last)
+    (volume.has_processes() && volume.context.runtime.has_processes(last)).then_some(last)
 }
 
 /// Does the next task or expiry. Returns whether there was one.
@@ -233,15 +234,15 @@ async fn with_commands(
 
 /// Runs one of the app's commands. It does not count as failed if the instance has ended meanwhile.
 async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[String]) -> Result<(), Failed> {
-    let containers = &volume.context.containers;
+    let runtime = &volume.context.runtime;
     if words.is_empty() {
         return Ok(());
     }
-    let (runtime, pid_file) = containers.exec(writer, &volume.id.to_string(), words);
-    let name = format!("the command `snapshot.{name}`");
-    let ended = exec::run_command(&name, runtime, &pid_file, SNAPSHOT_COMMAND_TIMEOUT).await;
-    let _ = std::fs::remove_file(pid_file);
-    ended.or_else(|error| if containers.has_processes(writer) { Err(error.into()) } else { Ok(()) })
+    let exec_name = volume.id.to_string();
+    let start = |streams| runtime.exec(writer, Exec { name: &exec_name, command: words, streams });
+    let ended =
+        exec::run_command(&format!("the command `snapshot.{name}`"), start, SNAPSHOT_COMMAND_TIMEOUT).await;
+    ended.or_else(|error| if runtime.has_processes(writer) { Err(error.into()) } else { Ok(()) })
 }
 
 /// Runs the `after` command that a previous agent did not get to.
@@ -249,7 +250,7 @@ async fn run_pending_after(volume: &Arc<Volume>) {
     let Some((writer, words)) = volume.record().jobs.snapshots.owed.clone() else { return };
     // That agent's `before` command may still run, and must not end last.
     let ended = async {
-        while volume.context.containers.is_exec_running(writer, &volume.id.to_string()) {
+        while volume.context.runtime.is_exec_running(writer, &volume.id.to_string()) {
             sleep(POLL).await;
         }
     };

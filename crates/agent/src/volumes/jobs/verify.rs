@@ -10,6 +10,7 @@ use super::{
     restore::{fill, short},
 };
 use crate::{
+    config_files,
     runtime::one_off::{OneOff, OneOffError},
     volumes::{Record, RecordError, Volume, Writer},
 };
@@ -217,13 +218,14 @@ async fn run_command(
     let one_off = OneOff {
         id: InstanceId::from_u128(volume.id.as_u128()),
         name: "the command `backup.verify`",
+        config: config_files::mount_source(&context.paths.config, &spec).filter(|dir| dir.exists()),
         spec: InstanceSpec { command, args: Vec::new(), ..spec },
         image: image.map_err(|error| not_run(&error))?,
         secrets,
         data,
         limit: VERIFY_COMMAND_TIMEOUT,
     };
-    match (context.containers.run_one_off(one_off, cancel).await, missing) {
+    match (context.one_offs.run(one_off, cancel).await, missing) {
         (Err(OneOffError::Failed(why)), Some(missing)) => {
             Err(not_run(&format!("{missing}; without them {why}")))
         }

@@ -207,8 +207,20 @@ fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manif
 }
 
 fn flat_health(at: &str, health: &Health, put: &mut impl FnMut(String, String)) {
-    let Health { kind, port, path, host, headers, scheme, status, command, interval, timeout, grace } =
-        health;
+    let Health {
+        kind,
+        port,
+        path,
+        host,
+        headers,
+        scheme,
+        status,
+        command,
+        interval,
+        timeout,
+        grace,
+        retries,
+    } = health;
     put(format!("{at}.type"), variant_name(kind));
     let texts =
         [("port", port.as_ref().map(Name::to_string)), ("path", path.clone()), ("host", host.clone())];
@@ -230,6 +242,9 @@ fn flat_health(at: &str, health: &Health, put: &mut impl FnMut(String, String)) 
     put(format!("{at}.interval"), interval.to_string());
     put(format!("{at}.timeout"), timeout.to_string());
     put(format!("{at}.grace"), grace.to_string());
+    if let Some(retries) = retries {
+        put(format!("{at}.retries"), retries.to_string());
+    }
 }
 
 /// The name of a value in a manifest.

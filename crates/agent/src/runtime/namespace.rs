@@ -24,7 +24,10 @@ const PROBE_SOCKETS: usize = 256;
 
 /// The network namespace of a process. It exists as long as this value.
 #[derive(Clone, Debug)]
-pub(crate) struct Namespace(Arc<File>);
+pub(crate) struct Namespace {
+    file: Arc<File>,
+    pid: i32,
+}
 
 struct Request {
     namespace: Namespace,
@@ -37,8 +40,13 @@ impl Namespace {
     ///
     /// # Errors
     /// The process has ended.
-    pub(crate) fn of(pid: i32) -> io::Result<Self> {
-        Ok(Self(Arc::new(File::open(format!("/proc/{pid}/ns/net"))?)))
+    pub(super) fn of(pid: i32) -> io::Result<Self> {
+        Ok(Self { file: Arc::new(File::open(format!("/proc/{pid}/ns/net"))?), pid })
+    }
+
+    /// A process of the host that is in it until the instance ends. Tools name a namespace that way.
+    pub(crate) fn pid(&self) -> i32 {
+        self.pid
     }
 
     /// Creates a TCP socket for connecting to this address.
@@ -83,7 +91,7 @@ fn creator() -> io::Result<&'static mpsc::Sender<Request>> {
 
 fn create(home: &File, namespace: &Namespace, family: AddressFamily) -> io::Result<OwnedFd> {
     let enter = |file: &File| move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network));
-    enter(&namespace.0)?;
+    enter(&namespace.file)?;
     let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None);
     // As long as a thread is in the namespace, it exists, and its addresses are in use.
     enter(home)?;

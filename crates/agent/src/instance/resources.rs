@@ -1,0 +1,135 @@
+//! Gives an instance its network, log and configuration files around the runtime, and takes them back.
+
+use super::supervisor::Shared;
+use crate::{
+    config::InstancePaths,
+    config_files,
+    dns::Entry,
+    image::UnpackedImage,
+    network::{ipam::Endpoint, veth},
+    process::command::ToolError,
+    runtime::{
+        Created, NetworkSettings, Parts, StartError, Started,
+        bind_mounts::{Access, Bind},
+        rootfs,
+    },
+    secrets::SecretsFile,
+};
+use holdfast_rt::{Clock, SystemClock};
+use holdfast_types::{
+    InstanceId,
+    plan::{InstanceSpec, Reason},
+};
+use std::{io, sync::Arc};
+
+/// What a supervisor has fetched for an instance.
+pub(super) struct Inputs {
+    pub(super) spec: Arc<InstanceSpec>,
+    pub(super) image: Arc<UnpackedImage>,
+    pub(super) secrets: Option<SecretsFile>,
+    pub(super) volumes: Vec<Bind>,
+    pub(super) access: Access,
+}
+
+impl Shared {
+    /// What the last run of an instance was started with.
+    pub(crate) fn started_with(&self, id: InstanceId) -> Option<Started> {
+        Started::read(&self.paths.instance(id))
+    }
+
+    /// Creates an instance and connects it to the network. After an error only its log is left.
+    pub(super) async fn create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
+        let created = self.try_create(id, inputs).await;
+        if created.is_err() {
+            self.discard(id).await;
+        }
+        created
+    }
+
+    async fn try_create(&self, id: InstanceId, inputs: Inputs) -> Result<Created, StartError> {
+        let no_network = |error: &dyn std::fmt::Display| StartError::new(Reason::NetworkFailed, error);
+        let Inputs { spec, image, secrets, volumes, access } = inputs;
+        let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(|error| no_network(&error))?;
+        if let Err(error) = self.dns.add(Entry::of(&spec, Some(endpoint.address), false)).await {
+            tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
+        }
+        let (logs, logged) = (Arc::clone(&self.logs), Arc::clone(&spec));
+        let parts = Parts {
+            config: config_files::mount_source(&self.paths.config, &spec),
+            spec: Arc::clone(&spec),
+            image,
+            secrets,
+            volumes,
+            access,
+            network: Some(NetworkSettings {
+                ipv4: endpoint.address,
+                nameserver: self.network.addresses.gateway(),
+            }),
+            on_prepared: Box::new(move |own| {
+                store_endpoint(own, endpoint)?;
+                logs.begin(id, &logged, SystemClock.now())
+            }),
+        };
+        let created = self.runtime.create(id, parts).await?;
+        let namespace = self.runtime.namespace(id).map_err(|error| no_network(&error))?;
+        veth::disconnect(&self.tools, id).await.map_err(|error| no_network(&error))?;
+        let connected = self.network.connect(id, namespace.pid(), spec.address, endpoint).await;
+        connected.map_err(|error| no_network(&error))?;
+        Ok(created)
+    }
+
+    /// Takes over an instance that already runs. Fails if it has ended.
+    pub(super) async fn adopt(&self, id: InstanceId) -> io::Result<()> {
+        self.runtime.adopt(id)?;
+        if !self.paths.instance(id).endpoint.exists()
+            && let Err(error) = self.connect_ipv4(id).await
+        {
+            tracing::warn!(instance = %id, %error, "started by an earlier version; it has no IPv4 address");
+        }
+        Ok(())
+    }
+
+    /// Adds IPv4 to a running instance that an earlier version started without it.
+    async fn connect_ipv4(&self, id: InstanceId) -> Result<(), ToolError> {
+        let (Some(started), Some(endpoint)) = (self.started_with(id), self.network.addresses.of(id)) else {
+            return Ok(());
+        };
+        let failed = |error: io::Error| ToolError::new("its address", &error);
+        let namespace = self.runtime.namespace(id).map_err(failed)?;
+        self.network.connect_ipv4(id, namespace.pid(), started.spec.address, endpoint).await?;
+        store_endpoint(&self.paths.instance(id), endpoint).map_err(failed)
+    }
+
+    /// Removes a run that is of no use. If that fails, the next start or the collection does it.
+    pub(super) async fn discard(&self, id: InstanceId) {
+        if let Err(error) = self.remove_run(id).await {
+            tracing::warn!(instance = %id, %error, "cannot clean up after its last run; retried later");
+        }
+    }
+
+    async fn remove_run(&self, id: InstanceId) -> Result<(), ToolError> {
+        self.runtime.remove(id).await?;
+        veth::disconnect(&self.tools, id).await
+    }
+
+    /// Removes an instance completely, and archives its output. Retry after an error.
+    pub(super) async fn collect(&self, id: InstanceId) -> Result<(), ToolError> {
+        self.remove_run(id).await?;
+        if let Some(started) = self.started_with(id) {
+            veth::remove_route(&self.tools, started.spec.address).await;
+        }
+        let logs = Arc::clone(&self.logs);
+        let archived = tokio::task::spawn_blocking(move || logs.archive(id, SystemClock.now())).await;
+        if let Ok(Err(error)) = archived {
+            tracing::warn!(instance = %id, %error, "its output cannot be archived");
+        }
+        let removed = rootfs::remove_trees(vec![self.paths.instance(id).dir]).await;
+        removed.map_err(|error| ToolError::new("instance directory", &error))?;
+        self.network.addresses.release(id);
+        Ok(())
+    }
+}
+
+fn store_endpoint(own: &InstancePaths, endpoint: Endpoint) -> io::Result<()> {
+    std::fs::write(&own.endpoint, serde_json::to_vec(&endpoint)?)
+}
