@@ -4,6 +4,7 @@
 //! the log it is this structure. [`Manifest::errors`] holds the rules that need no other state.
 
 mod check;
+mod check_runtime;
 mod check_volumes;
 mod dependencies;
 mod images;

@@ -149,6 +149,21 @@ pub struct InstanceSpec {
     /// The size of `/dev/shm`, if declared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shm: Option<ByteSize>,
+    /// `USER` or `USER:GROUP`, instead of the image's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// The directory that it starts in, instead of the image's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub working_dir: Option<String>,
+    /// Its host name, if declared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
+    /// Directories in memory, with their sizes.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tmpfs: BTreeMap<String, ByteSize>,
+    /// More entries of `/etc/hosts`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub extra_hosts: BTreeMap<String, std::net::IpAddr>,
     /// Files that one of its processes may have open, if declared.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,

@@ -1,4 +1,4 @@
-//! One instance: start, isolation, limits, stop.
+//! One instance: start, limits, restarts, and what is reported.
 
 use super::*;
 
@@ -16,32 +16,6 @@ async fn instance_starts_serves_on_own_address_and_reports() {
     assert!(!exists(&host.paths().instance(id).dir), "nothing of it is left");
     assert!(!exists(Path::new(&format!("/sys/class/net/{}", crate::network::veth::host_end(id)))));
     assert!(fetch(&app, "/").await.is_err());
-}
-
-#[tokio::test]
-async fn an_instance_is_confined() {
-    let text = "echo caps $(grep CapEff /proc/self/status); grep NoNewPrivs /proc/self/status; \
-                grep -w Seccomp: /proc/self/status; touch /scratch && echo scratch is writable; \
-                mount -t tmpfs none /tmp || echo no mounts; mknod /dev/disk b 8 0 || echo no devices; touch /proc/sys/x || echo proc is read-only; \
-                cat /proc/kcore | head -c 1 || true; ip addr show dev eth0; exec sleep 1000";
-    let (mut host, mut app) = (Host::new(), script(text));
-    app.spec.stop_grace = DurationMs::from_ms(100);
-    host.start_instances(&[&app]).await;
-    let output = host.wait_output(app.id, &format!("{}/128", app.spec.address)).await;
-    for wanted in [
-        "NoNewPrivs:\t1",
-        "Seccomp:\t2",
-        "scratch is writable",
-        "no mounts",
-        "no devices",
-        "proc is read-only",
-    ] {
-        assert!(output.contains(wanted), "{wanted:?} is not in:\n{output}");
-    }
-    // chown, dac_override, fowner, fsetid, kill, setgid, setuid, setpcap, net_bind_service,
-    // sys_chroot, audit_write, setfcap; the usual set is ...a80425fb, net_raw is bit 13 and mknod bit 27.
-    assert!(output.contains("CapEff: 00000000a00405fb"), "{output}");
-    assert!(!exists(&host.dir.path().join("image/scratch")), "the image itself is untouched");
 }
 
 #[tokio::test]
@@ -70,26 +44,6 @@ async fn crashed_instance_restarts_with_backoff() {
     assert!(waits[0] >= 250 && waits[1] >= 500 && waits[2] >= 1000, "{waits:?}");
     let sequences: Vec<u64> = reports.iter().map(|report| report.sequence).collect();
     assert_eq!(sequences, (1..=sequences.len() as u64).collect::<Vec<_>>(), "each once, in order");
-}
-
-#[tokio::test]
-async fn stop_is_graceful_then_forced() {
-    let mut host = Host::new();
-    let graceful = script("echo up; trap 'echo bye; sleep 0.3; exit 0' TERM; while :; do sleep 0.05; done");
-    let mut stuck = script("trap '' TERM; echo up; while :; do sleep 0.05; done");
-    stuck.spec.stop_grace = DurationMs::from_ms(500);
-    host.start_agent().await;
-    host.control.declare(&[&graceful, &stuck]);
-    host.wait_output(graceful.id, "up").await;
-    host.wait_output(stuck.id, "up").await;
-    let log = std::fs::File::open(&host.paths().instance(graceful.id).log).expect("a log");
-    let began = Instant::now();
-    host.control.declare(&[&graceful.stopped(), &stuck.stopped()]);
-    host.control.wait_collected(graceful.id).await;
-    host.control.wait_collected(stuck.id).await;
-    assert!(began.elapsed() >= Duration::from_millis(500), "SIGKILL waits for the grace period");
-    let output = std::io::read_to_string(log).expect("text");
-    assert!(output.contains("bye"), "SIGTERM comes first: {output}");
 }
 
 #[tokio::test]

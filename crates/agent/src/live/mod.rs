@@ -13,6 +13,7 @@ macro_rules! eventually {
 }
 
 mod config;
+mod conformance;
 mod disk;
 mod firewall;
 mod instance;

@@ -9,7 +9,10 @@ use super::{
     user::{self, Identity},
 };
 use crate::secrets;
-use holdfast_types::{plan::Reason, volume::Mount};
+use holdfast_types::{
+    plan::{InstanceSpec, Reason},
+    volume::Mount,
+};
 use rustix::{
     fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, Timespec, Timestamps},
     io::Errno,
@@ -58,10 +61,11 @@ pub(crate) fn prepare(
     binds: Vec<Bind>,
     access: Access,
     root: &Path,
+    spec: &InstanceSpec,
     user: &Identity,
 ) -> Result<Vec<Bind>, StartError> {
     let mut prepared = Vec::new();
-    let is_disjoint = access == Access::Writer || are_disjoint(&binds, root);
+    let is_disjoint = access == Access::Writer || are_disjoint(&binds, root, spec);
     for bind in binds {
         let path = &bind.mount.path;
         let invalid =
@@ -75,7 +79,8 @@ pub(crate) fn prepare(
         let content = open_in(root, path, OFlags::DIRECTORY, ResolveFlags::empty()).map_err(|error| {
             invalid(&format!("the path is not a directory in the image ({error}); choose another path"))
         })?;
-        let top = VolumeRoot { dir: &bind.source, content, owner, user };
+        let top =
+            VolumeRoot { dir: &bind.source, content, owner, user, is_user_declared: spec.user.is_some() };
         if top.prepare(access).map_err(|error| unavailable(path, &error))? && is_disjoint {
             prepared.push(bind);
         }
@@ -85,11 +90,11 @@ pub(crate) fn prepare(
 
 /// Whether no mount of the container can lie in a volume. Otherwise the runtime, as root, would work in directories that
 /// the volume's writer changes at the same time.
-fn are_disjoint(binds: &[Bind], root: &Path) -> bool {
+fn are_disjoint(binds: &[Bind], root: &Path, spec: &InstanceSpec) -> bool {
+    let others = || OTHER_MOUNTS.iter().copied().chain(spec.tmpfs.keys().map(String::as_str));
     let is_plain = |path: &str| open_in(root, path, OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_ok();
     binds.iter().map(|bind| &bind.mount.path).all(|path| {
-        is_plain(path)
-            && OTHER_MOUNTS.iter().all(|other| is_plain(other) && !Path::new(other).starts_with(path))
+        is_plain(path) && others().all(|other| is_plain(other) && !Path::new(other).starts_with(path))
     })
 }
 
@@ -124,8 +129,10 @@ struct VolumeRoot<'a> {
     content: Option<OwnedFd>,
     /// The owner in the manifest.
     owner: Option<Identity>,
-    /// The user of the image.
+    /// The user of the instance.
     user: &'a Identity,
+    /// Whether the manifest names that user. Then the owner of the image's directory is of no use.
+    is_user_declared: bool,
 }
 
 impl VolumeRoot<'_> {
@@ -137,7 +144,7 @@ impl VolumeRoot<'_> {
         }
         let content =
             self.content.as_ref().map(|dir| PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())));
-        let of_image = content.as_ref().map(fs::metadata).transpose()?;
+        let of_image = content.as_ref().filter(|_| !self.is_user_declared).map(fs::metadata).transpose()?;
         let declared = self.owner.as_ref().map(|owner| (owner.uid, owner.gid));
         let usual = of_image.map_or((self.user.uid, self.user.gid), |dir| (dir.uid(), dir.gid()));
         let current = (found.uid(), found.gid());
@@ -250,7 +257,8 @@ mod tests {
                 Mount { volume: VolumeId::from_u128(1), path: path.into(), owner: owner.map(Into::into) };
             let binds = vec![Bind { source: self.at("volume/data"), mount }];
             let user = Identity { uid: 1000, gid: 1000, groups: Vec::new() };
-            prepare(binds, access, &self.at("image"), &user).map(|prepared| !prepared.is_empty())
+            prepare(binds, access, &self.at("image"), &crate::fixtures::spec(1), &user)
+                .map(|prepared| !prepared.is_empty())
         }
 
         fn owner_and_mode(&self, path: &str) -> (u32, u32, u32) {

@@ -150,7 +150,7 @@ pub(crate) fn of(pid: i32) -> Option<Pid> {
 pub(crate) async fn exit_code(own: &InstancePaths) -> Option<ExitCode> {
     let path = &own.exit;
     let mut waited = Duration::ZERO;
-    let pause = Duration::from_millis(10);
+    let pause = Duration::from_millis(2);
     while waited < Duration::from_secs(1) {
         let text = std::fs::read_to_string(path).unwrap_or_default();
         if let Ok(status) = text.trim().parse() {

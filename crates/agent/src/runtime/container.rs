@@ -194,9 +194,8 @@ impl Containers {
             .and_then(|()| self.shares.admit(id, spec, &own, &self.cgroups))
             .map_err(|error| StartError::io("its root", &error))?;
         rootfs::mount(&own, &image.layers).map_err(|error| StartError::io("its root", &error))?;
-        let identity = user::resolve(&own.root, &image.config.user)
-            .map_err(|error| StartError::new(Reason::ImageInvalid, &error))?;
-        let volumes = bind_mounts::prepare(volumes, access, &own.root, &identity)?;
+        let identity = user::of_instance(&own.root, spec, &image.config)?;
+        let volumes = bind_mounts::prepare(volumes, access, &own.root, spec, &identity)?;
         let input = SpecInput {
             id,
             spec: &limited,
@@ -251,7 +250,7 @@ impl Containers {
         }
         let env = spec::environment(id, spec, &image.config);
         let path = env.get("PATH").map_or("", String::as_str);
-        let cwd = Path::new(spec::working_dir(&image.config));
+        let cwd = Path::new(spec::working_dir(spec, &image.config));
         program_check::check(&self.paths.instance(id).root, &command[0], cwd, path).map_err(|error| {
             let hint = exit_reason::replaces(replaced(spec, image)).unwrap_or_default();
             invalid(&format!("{error}{hint}"))

@@ -7,7 +7,7 @@
 //! A runtime gets all that an instance is made of as [`Parts`]. It does not connect networks, keep logs or fetch anything:
 //! the supervisor does that around it. Instances keep running when the agent ends.
 //!
-//! [`Containers`] is the implementation with `runc` and `conmon`.
+//! [`Containers`] is the implementation with `runc` and `conmon`. `live/conformance.rs` tests what each must do.
 
 pub(crate) mod bind_mounts;
 pub(crate) mod cgroup;

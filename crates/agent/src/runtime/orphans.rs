@@ -8,7 +8,10 @@
 use holdfast_types::DurationMs;
 use std::{
     io,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        mpsc::{RecvTimeoutError, SyncSender},
+    },
     time::{Duration, Instant},
 };
 
@@ -24,8 +27,7 @@ pub(crate) fn watch(pid: i32, others: impl Fn() -> Vec<i32> + Send + 'static) ->
     let names = Arc::clone(&found);
     let (ready, attached) = std::sync::mpsc::sync_channel(1);
     // All calls about a traced process must come from one thread.
-    let thread = std::thread::Builder::new().name("survivors".into()).stack_size(256 << 10);
-    let spawned = thread.spawn(move || {
+    let spawned = thread().spawn(move || {
         let attached = call(libc::PTRACE_SEIZE, pid, libc::PTRACE_O_TRACEEXIT);
         let _ = ready.send(());
         let traced = attached.and_then(|()| {
@@ -65,21 +67,20 @@ fn call(request: libc::c_uint, pid: i32, data: i32) -> io::Result<()> {
 /// Calls `on_exit` while the process exits, if that happens within [`DAEMONIZE_DETECTION_WINDOW`].
 fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
     let until = Instant::now() + Duration::from(DAEMONIZE_DETECTION_WINDOW);
+    // `waitpid` has no timeout, so another thread calls it.
+    let (sender, events) = std::sync::mpsc::sync_channel(1);
+    thread().spawn(move || send_events(pid, &sender))?;
     let mut is_interrupted = false;
     loop {
-        let mut status = 0;
-        // SAFETY: `status` outlives the call.
-        match unsafe { libc::waitpid(pid, &raw mut status, libc::__WALL | libc::WNOHANG) } {
-            -1 => return Err(io::Error::last_os_error()),
-            0 => {
-                if !is_interrupted && Instant::now() >= until {
-                    call(libc::PTRACE_INTERRUPT, pid, 0)?;
-                    is_interrupted = true;
-                }
-                std::thread::sleep(Duration::from_millis(5));
+        let left =
+            if is_interrupted { Duration::MAX } else { until.saturating_duration_since(Instant::now()) };
+        match events.recv_timeout(left) {
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            Err(RecvTimeoutError::Timeout) => {
+                call(libc::PTRACE_INTERRUPT, pid, 0)?;
+                is_interrupted = true;
             }
-            _ if !libc::WIFSTOPPED(status) => return Ok(()),
-            _ => match status >> 16 {
+            Ok(status) => match status >> 16 {
                 libc::PTRACE_EVENT_EXIT => {
                     on_exit();
                     return call(libc::PTRACE_DETACH, pid, 0);
@@ -90,4 +91,22 @@ fn trace(pid: i32, on_exit: impl FnOnce()) -> io::Result<()> {
             },
         }
     }
+}
+
+/// Sends the status of each stop of a traced process, up to the first that is not for a signal.
+fn send_events(pid: i32, events: &SyncSender<i32>) {
+    let mut status = 0;
+    loop {
+        // SAFETY: `status` outlives the call.
+        match unsafe { libc::waitpid(pid, &raw mut status, libc::__WALL) } {
+            -1 if io::Error::last_os_error().kind() == io::ErrorKind::Interrupted => {}
+            -1 => return,
+            _ if !libc::WIFSTOPPED(status) || events.send(status).is_err() || status >> 16 != 0 => return,
+            _ => {}
+        }
+    }
+}
+
+fn thread() -> std::thread::Builder {
+    std::thread::Builder::new().name("survivors".into()).stack_size(256 << 10)
 }

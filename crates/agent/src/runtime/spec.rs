@@ -78,8 +78,11 @@ const MASKED: [&str; 11] = [
 
 const READ_ONLY: [&str; 5] = ["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
-/// The host name of an instance: its process and the end of its id.
-pub(crate) fn host_name(id: InstanceId, spec: &InstanceSpec) -> String {
+/// The host name of an instance: as declared, else its process and the end of its id.
+fn host_name(id: InstanceId, spec: &InstanceSpec) -> String {
+    if let Some(declared) = &spec.hostname {
+        return declared.clone();
+    }
     let id = id.to_string().to_ascii_lowercase();
     let process: String = spec.process.as_str().chars().take(48).collect();
     format!("{}-{}", process.trim_end_matches('-'), &id[id.len() - 8..])
@@ -93,8 +96,10 @@ pub(crate) fn etc_files(
 ) -> [(&'static str, String); 3] {
     let name = host_name(id, spec);
     let ipv4 = network.map_or(Ipv4Addr::LOCALHOST, |network| network.ipv4);
-    let hosts =
-        format!("127.0.0.1 localhost\n::1 localhost ip6-localhost\n{} {name}\n{ipv4} {name}\n", spec.address);
+    let extra: String =
+        spec.extra_hosts.iter().map(|(name, address)| format!("{address} {name}\n")).collect();
+    let own = format!("{} {name}\n{ipv4} {name}\n", spec.address);
+    let hosts = format!("127.0.0.1 localhost\n::1 localhost ip6-localhost\n{extra}{own}");
     // One nameserver: the C library waits 5 s for a first one that does not answer. No search domains: they differ from
     // host to host.
     let resolver = network.map(|network| format!("nameserver {}\n", network.nameserver));
@@ -129,8 +134,9 @@ pub(crate) fn is_init(program: &str) -> bool {
 }
 
 /// The working directory of an instance.
-pub(crate) fn working_dir(image: &ImageConfig) -> &str {
-    if image.working_dir.starts_with('/') { &image.working_dir } else { "/" }
+pub(crate) fn working_dir<'a>(spec: &'a InstanceSpec, image: &'a ImageConfig) -> &'a str {
+    let dir = spec.working_dir.as_ref().unwrap_or(&image.working_dir);
+    if dir.starts_with('/') { dir } else { "/" }
 }
 
 /// The soft and hard limits of open files; `None` to inherit those of the agent. Some programs allocate memory for the
@@ -212,7 +218,7 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
         "user": {"uid": uid, "gid": gid, "additionalGids": groups},
         "args": args,
         "env": env,
-        "cwd": working_dir(input.image),
+        "cwd": working_dir(input.spec, input.image),
         "noNewPrivileges": true,
         "capabilities": {"bounding": CAPABILITIES, "permitted": capabilities, "effective": capabilities},
     });
@@ -268,9 +274,17 @@ fn mounts(input: &SpecInput<'_>) -> Value {
         json!({"destination": bind.mount.path, "type": "bind", "source": bind.source,
                "options": ["bind", "rw", "nosuid", "nodev"]})
     });
+    // Its user owns it: `runc` gives it the mode of the image's directory, if there is one.
+    let Identity { uid, gid, .. } = input.identity;
+    let tmpfs = input.spec.tmpfs.iter().map(|(at, size)| {
+        json!({"destination": at, "type": "tmpfs", "source": "tmpfs", "options":
+               ["nosuid", "nodev", format!("size={}", size.bytes()), format!("uid={uid}"), format!("gid={gid}")]})
+    });
+    let mut declared: Vec<Value> = tmpfs.chain(volumes).collect();
+    // First, and the outer before the inner, so that no mount hides another.
+    declared.sort_by_key(|mount| mount["destination"].as_str().map(str::len));
     let list = all.as_array_mut().expect("it was made as one");
-    // First, so that a volume hides none of the others.
-    list.splice(..0, volumes);
+    list.splice(..0, declared);
     list.extend(limits.into_iter().chain(secrets).chain(config).chain(init).chain(names));
     all
 }

@@ -2,6 +2,9 @@
 //!
 //! The files are opened inside the image's root, so that links cannot lead to files of the host.
 
+use super::StartError;
+use crate::image::ImageConfig;
+use holdfast_types::plan::{InstanceSpec, Reason};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use std::{io::Read, path::Path};
 
@@ -15,7 +18,7 @@ pub(crate) struct Identity {
 
 /// The user or group does not exist in the image.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the image is configured to run as {user:?}, which is not in its {file}")]
+#[error("{user:?} is not in the image's {file}")]
 pub(crate) struct UnknownUser {
     user: String,
     file: &'static str,
@@ -23,6 +26,21 @@ pub(crate) struct UnknownUser {
 
 /// The part of a passwd or group file that is read.
 const FILE_BYTES: u64 = 1 << 20;
+
+/// The user of an instance whose image has this root: that of its manifest, else that of the image.
+pub(super) fn of_instance(
+    root: &Path,
+    spec: &InstanceSpec,
+    image: &ImageConfig,
+) -> Result<Identity, StartError> {
+    resolve(root, spec.user.as_ref().unwrap_or(&image.user)).map_err(|error| {
+        let text = match spec.user {
+            Some(_) => format!("user = {error}; use a name that it has, or numbers, as in \"1000:1000\""),
+            None => format!("the image's USER {error}; set `user` in the manifest"),
+        };
+        StartError::new(Reason::ImageInvalid, &text)
+    })
+}
 
 /// Resolves a user in the image with this root.
 pub(crate) fn resolve(root: &Path, user: &str) -> Result<Identity, UnknownUser> {

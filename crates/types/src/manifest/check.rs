@@ -77,6 +77,7 @@ impl Manifest {
         self.check_task_processes(&mut errors);
         self.check_routes(&mut errors);
         errors.keep(self.check_volumes());
+        self.check_tmpfs_over_volumes(&mut errors);
         if self.secrets.required.len() > limits::SECRETS {
             errors.add("secrets.required", format!("expected at most {} names", limits::SECRETS));
         }
@@ -286,6 +287,7 @@ impl Process {
             errors.keep(health.check(&at("health"), &names));
         }
         errors.keep(self.placement.check(&at("placement")));
+        self.check_runtime(path, errors);
         if self.stop_grace.as_ms() > 3_600_000 {
             errors.add(at("stop_grace"), "expected at most 1h");
         }

@@ -6,7 +6,7 @@ use crate::{ByteSize, DurationMs, Name, limits};
 /// The shortest time between two scheduled backups or verifications.
 const VOLUME_BACKUP_INTERVAL_MIN: DurationMs = DurationMs::from_secs(1);
 /// What Holdfast mounts in instances. A volume may be neither in one of these nor above it.
-const RESERVED: [&str; 8] = [
+pub(super) const RESERVED: [&str; 8] = [
     "/proc",
     "/sys",
     "/dev",

@@ -1,0 +1,335 @@
+//! What every [`Runtime`] must do. The cases use only the trait; an implementation adds one line at the end.
+
+use super::*;
+use crate::{
+    host::preflight,
+    image::ImageStore,
+    runtime::{
+        Containers, Exec, Execution, ExitCode, InstanceAddresses, Parts, Runtime, StartError, Streams,
+        Transport,
+        bind_mounts::{Access, Bind},
+    },
+};
+use futures_util::{FutureExt as _, future::BoxFuture};
+use holdfast_types::{plan::Defaults, volume::Mount};
+use std::{
+    io::{self, Write as _},
+    net::{Ipv4Addr, Ipv6Addr},
+    os::unix::fs::MetadataExt as _,
+};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+/// Opens a runtime, as an agent does when it starts.
+type Open = fn(AgentPaths) -> BoxFuture<'static, Arc<dyn Runtime>>;
+
+/// A runtime without an agent.
+struct Fixture {
+    runtime: Arc<dyn Runtime>,
+    open: Open,
+    images: ImageStore,
+    host: Host,
+}
+
+impl Fixture {
+    async fn new(open: Open) -> Self {
+        let host = Host::new();
+        let etc = host.dir.path().join("image/etc");
+        std::fs::create_dir(&etc).expect("a directory");
+        std::fs::write(etc.join("passwd"), "root:x:0:0::/:/bin/sh\nweb:x:70:71::/:/bin/sh\n")
+            .expect("written");
+        host.add_image();
+        let images = ImageStore::open(&host.paths().images, holdfast_egress::Policy::default());
+        Self { runtime: open(host.paths()).await, open, images: images.expect("opened"), host }
+    }
+
+    async fn restart_agent(&mut self) {
+        self.runtime = (self.open)(self.host.paths()).await;
+    }
+
+    /// The directory of all volumes.
+    fn volume(&self) -> PathBuf {
+        self.host.dir.path().join("volume/data")
+    }
+
+    async fn create(&self, app: &Instance) -> Result<(), StartError> {
+        std::fs::create_dir_all(self.volume()).expect("a directory");
+        let bind = |mount: &Mount| Bind { source: self.volume(), mount: mount.clone() };
+        let parts = Parts {
+            spec: Arc::new(app.spec.clone()),
+            image: self.images.ensure(&app.spec.image).await.expect("it is cached"),
+            secrets: None,
+            config: None,
+            volumes: app.spec.volumes.iter().map(bind).collect(),
+            access: Access::Writer,
+            network: None,
+            on_prepared: Box::new(|_| Ok(())),
+        };
+        self.runtime.create(app.id, parts).await.map(drop)
+    }
+
+    async fn start(&self, app: &Instance) -> InstanceId {
+        self.create(app).await.expect("created");
+        self.runtime.start(app.id, &app.spec).await.expect("started");
+        app.id
+    }
+
+    /// Starts a script with this input. Returns it with the readers of its stdout and stderr.
+    async fn spawn(
+        &self,
+        id: InstanceId,
+        script: &str,
+        input: &[u8],
+    ) -> (Box<dyn Execution>, [io::PipeReader; 2]) {
+        let [(stdin, mut writer), (out, stdout), (err, stderr)] =
+            [(); 3].map(|()| io::pipe().expect("a pipe"));
+        writer.write_all(input).expect("it fits in the pipe");
+        let streams =
+            Streams::Pipes { stdin: Some(stdin.into()), stdout: stdout.into(), stderr: stderr.into() };
+        let command = ["/bin/sh", "-c", script].map(str::to_owned);
+        let started = self.runtime.exec(id, Exec { name: "test", command: &command, streams }).await;
+        (started.expect("started"), [out, err])
+    }
+
+    /// The output of a script that must succeed.
+    async fn output(&self, id: InstanceId, script: &str) -> String {
+        let (mut execution, streams) = self.spawn(id, script, b"").await;
+        let code = execution.wait().await.expect("it ends");
+        let [out, err] = streams.map(|stream| io::read_to_string(stream).expect("text"));
+        assert!(code.is_success(), "{script}: {code}: {out}{err}");
+        out
+    }
+}
+
+/// An instance with the present defaults.
+fn app(text: &str) -> Instance {
+    let mut app = script(text);
+    (app.spec.defaults, app.spec.init) = (Defaults::Second, true);
+    app
+}
+
+fn with_volume(mut app: Instance) -> Instance {
+    app.spec.volumes = vec![
+        serde_json::from_value(serde_json::json!({"volume": VolumeId::from_u128(1), "path": "/data"}))
+            .expect("a mount"),
+    ];
+    app
+}
+
+async fn runs_from_start_to_exit_and_leaves_nothing(fixture: Fixture) {
+    let (runtime, volume) = (&fixture.runtime, VolumeId::from_u128(1));
+    let app =
+        with_volume(app("echo up; while [ ! -e /data/end ]; do sleep 0.01; done; echo last >&2; exit 3"));
+    fixture.create(&app).await.expect("created");
+    assert_eq!(runtime.list().await, Ok([(app.id, false)].into()));
+    assert!(!runtime.has_writer(volume), "its program has not started");
+    runtime.start(app.id, &app.spec).await.expect("started");
+    assert_eq!(runtime.list().await, Ok([(app.id, true)].into()));
+    assert!(runtime.has_writer(volume) && runtime.has_processes(app.id) && !runtime.has_exit_code(app.id));
+    assert_eq!(runtime.wait(app.id).now_or_never(), None);
+
+    std::fs::write(fixture.volume().join("end"), "").expect("written");
+    runtime.wait(app.id).await;
+    let exit = runtime.exit(app.id, 0).await;
+    assert_eq!((exit.reason, exit.code), (Reason::Exited, Some(ExitCode(3))));
+    let log = std::fs::read_to_string(fixture.host.paths().instance(app.id).log).expect("a log");
+    assert!(log.contains("stdout F up") && log.contains("stderr F last"), "complete at the exit: {log}");
+    assert!(!runtime.has_writer(volume));
+    for _ in 0..2 {
+        runtime.remove(app.id).await.expect("removed");
+    }
+    assert_eq!(runtime.list().await, Ok([].into()));
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("proc is mounted");
+    assert!(!mounts.contains(&app.id.to_string()), "{mounts}");
+}
+
+async fn instances_and_exit_codes_outlive_the_agent(mut fixture: Fixture) {
+    let running = fixture.start(&app("exec sleep 1000")).await;
+    let ended =
+        fixture.start(&with_volume(app("while [ ! -e /data/end ]; do sleep 0.01; done; exit 7"))).await;
+    fixture.restart_agent().await;
+    let runtime = &fixture.runtime;
+    assert!(runtime.has_writer(VolumeId::from_u128(1)), "also before it is adopted");
+    std::fs::write(fixture.volume().join("end"), "").expect("written");
+    wait_until("its exit code is stored", || runtime.has_exit_code(ended)).await;
+    assert_eq!(runtime.list().await, Ok([(running, true), (ended, false)].into()));
+    assert!(runtime.adopt(ended).is_err());
+    assert_eq!(runtime.exit(ended, 0).await.code, Some(ExitCode(7)));
+
+    runtime.adopt(running).expect("it runs");
+    assert_eq!(runtime.wait(running).now_or_never(), None);
+    runtime.kill(running).await;
+    let exit = runtime.exit(running, 0).await;
+    assert_eq!((exit.reason, exit.code.and_then(ExitCode::signal)), (Reason::Killed, Some(9)));
+}
+
+async fn stop_is_graceful_then_forced(fixture: Fixture) {
+    let mut graceful = app("trap 'sleep 0.2; exit 5' TERM; echo up; while :; do sleep 0.02; done");
+    graceful.spec.stop_grace = DurationMs::from_secs(20);
+    let mut stuck = app("trap '' TERM; echo up; while :; do sleep 0.02; done");
+    stuck.spec.stop_grace = DurationMs::from_ms(500);
+    for app in [&graceful, &stuck] {
+        fixture.host.wait_output(fixture.start(app).await, "up").await;
+    }
+    fixture.runtime.stop(graceful.id).await;
+    assert_eq!(fixture.runtime.exit(graceful.id, 0).await.code, Some(ExitCode(5)));
+    let began = Instant::now();
+    let problem = fixture.runtime.stop(stuck.id).await.expect("it did not stop cleanly");
+    assert!(problem.contains("after SIGTERM and was killed"), "{problem}");
+    assert!(began.elapsed() >= Duration::from_millis(500) && !fixture.runtime.has_processes(stuck.id));
+}
+
+async fn an_instance_is_confined(fixture: Fixture) {
+    let text = "echo caps $(grep CapEff /proc/self/status); grep NoNewPrivs /proc/self/status; \
+                grep -w Seccomp: /proc/self/status; touch /scratch && echo scratch is writable; \
+                mount -t tmpfs none /tmp || echo no mounts; mknod /dev/disk b 8 0 || echo no devices; \
+                touch /proc/sys/x || echo proc is read-only; echo end";
+    let id = fixture.start(&app(&format!("{text}; exec sleep 1000"))).await;
+    // chown, dac_override, fowner, fsetid, kill, setgid, setuid, setpcap, net_bind_service,
+    // sys_chroot, audit_write, setfcap; the usual set is ...a80425fb, net_raw is bit 13 and mknod bit 27.
+    let kernel = ["CapEff: 00000000a00405fb", "NoNewPrivs:\t1", "Seccomp:\t2"];
+    let files = ["scratch is writable", "no mounts", "no devices", "proc is read-only"];
+    for output in [fixture.host.wait_output(id, "F end").await, fixture.output(id, text).await] {
+        for wanted in kernel.into_iter().chain(files) {
+            assert!(output.contains(wanted), "{wanted:?} is not in:\n{output}");
+        }
+    }
+    assert!(!exists(&fixture.host.dir.path().join("image/scratch")), "the image itself is untouched");
+}
+
+async fn an_instance_is_killed_at_its_memory_limit(fixture: Fixture) {
+    let mut app = app("exec tail -c 400m /dev/zero");
+    app.spec.memory = ByteSize::from_mib(16);
+    fixture.runtime.wait(fixture.start(&app).await).await;
+    assert_eq!(fixture.runtime.exit(app.id, 0).await.reason, Reason::OomKilled);
+}
+
+async fn what_the_image_lacks_is_a_final_error(fixture: Fixture) {
+    let mut stranger = app("true");
+    stranger.spec.user = Some("mysql".into());
+    let mut with_init = command(&["/no/such/program"]);
+    with_init.spec.init = true;
+    let cases = [
+        (command(&["/no/such/program"]), "/no/such/program"),
+        (with_init, "/no/such/program"),
+        (stranger, "user = \"mysql\" is not in the image's /etc/passwd"),
+    ];
+    for (app, text) in cases {
+        let error = fixture.create(&app).await.expect_err("refused");
+        assert!(error.is_final() && error.detail.contains(text), "{error}");
+        fixture.runtime.remove(app.id).await.expect("removed");
+    }
+    assert_eq!(fixture.runtime.list().await, Ok([].into()));
+}
+
+async fn exec_has_streams_and_exit_code_and_dies_on_drop(fixture: Fixture) {
+    let id = fixture.start(&app("exec sleep 1000")).await;
+    let input: Vec<u8> = (0..=255).collect();
+    let (mut execution, [mut out, err]) = fixture.spawn(id, "cat; echo oh >&2; exit 4", &input).await;
+    assert_eq!(execution.wait().await.expect("it ends"), ExitCode(4));
+    drop(execution);
+    let mut output = Vec::new();
+    io::Read::read_to_end(&mut out, &mut output).expect("read");
+    assert_eq!((output, io::read_to_string(err).expect("text")), (input, "oh\n".into()));
+
+    let (execution, [mut out, _err]) = fixture.spawn(id, "sleep 999 & echo; sleep 998", b"").await;
+    io::Read::read_exact(&mut out, &mut [0]).expect("it has a child");
+    assert!(fixture.runtime.is_exec_running(id, "test"));
+    drop(execution);
+    eventually!(
+        "it ends with its child",
+        !fixture.output(id, "cat /proc/*/cmdline; true").await.contains("99")
+    );
+    assert!(!fixture.runtime.is_exec_running(id, "test") && fixture.runtime.has_processes(id));
+}
+
+async fn ports_are_listed_and_reached_from_inside(fixture: Fixture) {
+    let serve = "echo hello > /tmp/index.html; httpd -p 127.0.0.1:81 -h /tmp; exec httpd -f -p 80 -h /tmp";
+    let (runtime, id) = (&fixture.runtime, fixture.start(&app(serve)).await);
+    let own = InstanceAddresses { ipv6: Ipv6Addr::LOCALHOST, ipv4: None };
+    let ports = || runtime.listening(id, own, Transport::Tcp).expect("it runs");
+    wait_until("it listens", || ports().address_of(80).is_ok()).await;
+    assert!(ports().address_of(81).is_err_and(|why| why.contains("only on localhost")));
+    let mut stream = runtime.connect(id, (Ipv4Addr::LOCALHOST, 81).into()).await.expect("connected");
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.expect("sent");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.expect("received");
+    assert!(response.ends_with("hello\n"), "{response}");
+    assert!(runtime.connect(id, (Ipv4Addr::LOCALHOST, 82).into()).await.is_err());
+    assert_eq!(runtime.usage(id).sent, ByteSize::default(), "loopback does not count");
+    runtime.kill(id).await;
+    assert!(runtime.connect(id, (Ipv4Addr::LOCALHOST, 81).into()).await.is_err());
+}
+
+async fn usage_is_measured(fixture: Fixture) {
+    let (runtime, id) = (&fixture.runtime, fixture.start(&app("exec sleep 1000")).await);
+    let before = runtime.usage(id);
+    fixture
+        .output(id, "head -c 8388608 /dev/zero > /dev/shm/held; head -c 524288 /dev/zero > /written")
+        .await;
+    let after = runtime.usage(id);
+    assert!((8 << 20..32 << 20).contains(&after.memory.bytes()), "{after:?}");
+    assert!((512 << 10..1 << 20).contains(&(after.scratch.bytes() - before.scratch.bytes())), "{after:?}");
+    assert!(after.cpu_time > before.cpu_time && after.oom_kills == 0, "{after:?}");
+    // Interfaces announce themselves when they come up.
+    let pair = "link add eth0 type veth peer name eth1\nlink set eth0 up\nlink set eth1 up\n";
+    let tools = preflight::check(&fixture.host.data()).expect("the tools are installed");
+    tools.ip_in_namespace(runtime.namespace(id).expect("it runs").pid(), pair).await.expect("connected");
+    wait_until("traffic counts", || runtime.usage(id).sent.min(runtime.usage(id).received).bytes() > 0).await;
+}
+
+async fn program_and_exec_get_the_declared_settings(fixture: Fixture) {
+    let text = "echo $(id -u):$(id -g) $(pwd) $HOSTNAME $(cat /etc/hostname /proc/sys/kernel/hostname)";
+    let mut app = with_volume(app(&format!("{text}; exec sleep 1000")));
+    app.spec.user = Some("web".into());
+    app.spec.working_dir = Some("/srv/shop".into());
+    app.spec.hostname = Some("mail.shop".into());
+    app.spec.extra_hosts = [("legacy".into(), [192, 0, 2, 7].into())].into();
+    std::fs::create_dir(fixture.host.dir.path().join("image/run")).expect("a directory of root");
+    app.spec.tmpfs = ["/run", "/data/cache"].map(|path| (path.into(), ByteSize::from_mib(1))).into();
+    let id = fixture.start(&app).await;
+    let expected = "70:71 /srv/shop mail.shop mail.shop mail.shop\n";
+    fixture.host.wait_output(id, expected).await;
+    assert_eq!(fixture.output(id, text).await, expected);
+    assert_eq!(fixture.output(id, "grep legacy /etc/hosts").await, "192.0.2.7 legacy\n");
+    fixture
+        .output(id, "touch /run/a /data/b /data/cache/c && ! head -c 2097152 /dev/zero > /run/large")
+        .await;
+    assert_eq!(std::fs::metadata(fixture.volume()).expect("it exists").uid(), 70);
+    assert!(exists(&fixture.volume().join("b")) && !exists(&fixture.volume().join("cache/c")));
+}
+
+/// A module with a test for each case.
+macro_rules! conformance {
+    ($name:ident, $open:expr) => {
+        conformance!(
+            $name,
+            $open,
+            runs_from_start_to_exit_and_leaves_nothing,
+            instances_and_exit_codes_outlive_the_agent,
+            stop_is_graceful_then_forced,
+            an_instance_is_confined,
+            an_instance_is_killed_at_its_memory_limit,
+            what_the_image_lacks_is_a_final_error,
+            exec_has_streams_and_exit_code_and_dies_on_drop,
+            ports_are_listed_and_reached_from_inside,
+            usage_is_measured,
+            program_and_exec_get_the_declared_settings
+        );
+    };
+    ($name:ident, $open:expr, $($case:ident),+) => {
+        mod $name {
+            $(#[tokio::test]
+            async fn $case() {
+                super::$case(super::Fixture::new($open).await).await;
+            })+
+        }
+    };
+}
+
+fn open_containers(paths: AgentPaths) -> BoxFuture<'static, Arc<dyn Runtime>> {
+    let tools = preflight::check(&paths.instances).expect("the tools are installed");
+    let containers = Containers::new(tools, paths).expect("control groups");
+    containers.open().map(|runtimes| runtimes.instances).boxed()
+}
+
+conformance!(containers, super::open_containers);

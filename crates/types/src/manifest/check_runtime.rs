@@ -1,0 +1,145 @@
+//! Checks of what a process changes of its image and surroundings: user, directories and host names.
+
+use super::{Manifest, Process, Volume, check::Errors, check_volumes::RESERVED};
+use crate::{ByteSize, limits};
+use std::path::Path;
+
+/// Bytes of a host name, as Linux allows.
+const HOSTNAME_BYTES: usize = 64;
+/// Bytes of a name in `/etc/hosts`, as DNS allows.
+const DOMAIN_BYTES: usize = 253;
+/// Entries of `extra_hosts`.
+const EXTRA_HOSTS: usize = 64;
+/// Entries of `tmpfs`.
+const TMPFS_MOUNTS: usize = 16;
+/// The smallest tmpfs: one page. To the kernel, zero means no limit.
+const TMPFS_MIN: ByteSize = ByteSize::from_bytes(4 << 10);
+/// Bytes of a directory's path.
+const PATH_BYTES: usize = 255;
+
+impl Manifest {
+    /// Refuses a tmpfs at the path of a volume: what is written there would be lost.
+    pub(super) fn check_tmpfs_over_volumes(&self, errors: &mut Errors) {
+        for (name, process) in self.workloads() {
+            let kind = if self.processes.contains_key(name) { "processes" } else { "tasks" };
+            for volume in self.volumes_of(name).filter(|volume| process.tmpfs.contains_key(&volume.path)) {
+                let problem =
+                    format!("{:?} would hide the volume {}; remove one of them", volume.path, volume.name);
+                errors.add(format!("{kind}.{name}.tmpfs"), problem);
+            }
+        }
+    }
+}
+
+impl Process {
+    /// Checks `user`, `working_dir`, `hostname`, `extra_hosts` and `tmpfs`.
+    pub(super) fn check_runtime(&self, path: &str, errors: &mut Errors) {
+        let at = |key: &str| format!("{path}.{key}");
+        if let Some(problem) = self.user.as_deref().and_then(Volume::owner_problem) {
+            errors.add(at("user"), problem);
+        }
+        if self.working_dir.as_deref().is_some_and(|dir| !is_directory(dir)) {
+            errors.add(
+                at("working_dir"),
+                format!("expected an absolute path of at most {PATH_BYTES} bytes, as in \"/app\""),
+            );
+        }
+        let expected = |bytes| format!("expected at most {bytes} letters, digits, -, _ and dots");
+        if self.hostname.as_deref().is_some_and(|name| !is_host_name(name, HOSTNAME_BYTES)) {
+            errors.add(at("hostname"), expected(HOSTNAME_BYTES));
+        }
+        for name in self.extra_hosts.keys().filter(|name| !is_host_name(name, DOMAIN_BYTES)) {
+            errors.add(at("extra_hosts"), format!("{name:?} is not a host name; {}", expected(DOMAIN_BYTES)));
+        }
+        for (key, count, max) in
+            [("extra_hosts", self.extra_hosts.len(), EXTRA_HOSTS), ("tmpfs", self.tmpfs.len(), TMPFS_MOUNTS)]
+        {
+            if count > max {
+                errors.add(at(key), format!("expected at most {max} entries"));
+            }
+        }
+        for (dir, size) in &self.tmpfs {
+            if let Some(problem) = tmpfs_problem(dir, *size) {
+                errors.add(at("tmpfs"), format!("{dir:?}: {problem}"));
+            }
+        }
+    }
+}
+
+fn tmpfs_problem(dir: &str, size: ByteSize) -> Option<String> {
+    if !is_directory(dir) || dir[1..].split('/').any(|part| matches!(part, "" | "." | "..")) {
+        return Some("expected an absolute path without ., .., // or a trailing /, as in \"/tmp\"".into());
+    }
+    if dir == "/dev/shm" {
+        return Some("it is a tmpfs already; set its size with `shm`".into());
+    }
+    // One above these is fine: they are mounted later.
+    if let Some(taken) = RESERVED.into_iter().find(|taken| Path::new(dir).starts_with(taken)) {
+        return Some(format!("Holdfast mounts {taken} in instances; choose a path beside it"));
+    }
+    let is_valid = (TMPFS_MIN..=limits::MEMORY_MAX).contains(&size);
+    (!is_valid).then(|| format!("expected a size from {TMPFS_MIN} to {}", limits::MEMORY_MAX))
+}
+
+fn is_directory(path: &str) -> bool {
+    path.starts_with('/') && path.len() <= PATH_BYTES && !path.contains(char::is_control)
+}
+
+fn is_host_name(name: &str, max_bytes: usize) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    name.len() <= max_bytes && name.split('.').all(|label| !label.is_empty() && label.bytes().all(is_allowed))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::manifest::Manifest;
+    use serde_json::{Value, json};
+
+    /// The errors of a manifest whose process has this key, each with its path.
+    fn errors(key: &str, value: Value) -> String {
+        let manifest = json!({
+            "schema": 1, "app": "shop", "image": {"ref": "shop:1"},
+            "processes": {"web": {"memory": "64Mi", key: value}},
+            "volumes": [{"name": "data", "process": "web", "path": "/data", "size": "1Gi"}],
+        });
+        let manifest: Manifest = serde_json::from_str(&manifest.to_string()).expect("a manifest");
+        manifest.errors().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn accepts_usual_users_directories_and_names() {
+        let cases = [
+            ("user", json!("1000:www-data")),
+            ("working_dir", json!("/")),
+            ("hostname", json!("mail_1.shop.example")),
+            ("extra_hosts", json!({"legacy.example": "192.0.2.7", "six": "2001:db8::1"})),
+            ("tmpfs", json!({"/run": "8Mi", "/data/cache": "1Mi"})),
+            ("health", json!({"type": "none"})),
+            ("health", json!({"type": "exec", "command": ["true"], "retries": 10})),
+        ];
+        for (key, value) in cases {
+            assert_eq!(errors(key, value), "");
+        }
+    }
+
+    #[test]
+    fn rejects_bad_users_directories_and_names() {
+        let cases = [
+            ("user", json!(""), "USER:GROUP"),
+            ("working_dir", json!("app"), "absolute"),
+            ("hostname", json!("two words"), "letters"),
+            ("extra_hosts", json!({"": "192.0.2.7"}), "not a host name"),
+            ("tmpfs", json!({"/": "1Mi"}), "absolute"),
+            ("tmpfs", json!({"/run/secrets": "1Mi"}), "Holdfast mounts"),
+            ("tmpfs", json!({"/dev/shm": "1Mi"}), "`shm`"),
+            ("tmpfs", json!({"/tmp": "1Ki"}), "from 4Ki"),
+            ("tmpfs", json!({"/data": "1Mi"}), "would hide"),
+            ("health", json!({"type": "none", "grace": "1m"}), "no other keys"),
+            ("health", json!({"type": "exec", "command": ["true"], "retries": 0}), "expected 1 to"),
+        ];
+        for (key, value, text) in cases {
+            let found = errors(key, value);
+            assert!(found.starts_with(&format!("processes.web.{key}")) && found.contains(text), "{found}");
+        }
+    }
+}
