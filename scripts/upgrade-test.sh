@@ -5,6 +5,7 @@
 # 1. Three servers are stopped and started with the new program one by one while a client writes configuration.
 #    Every acknowledged write must be on every server afterwards.
 # 2. One machine is upgraded, and started again, while an app serves. The app's processes must stay the same.
+#    One of them listens on 0.0.0.0 only: the relay of earlier programs must end, and the app still answer.
 # 3. Three hosts are upgraded one by one under load: upgrade-hosts-test.sh. The old program must have `join`.
 # As root: it works in a network namespace of its own. NEW=path: another present program than target/debug/holdfast.
 set -euo pipefail
@@ -112,20 +113,31 @@ memory = "64Mi"
 replicas = 2
 ports = [{ name = "http", port = 8080 }]
 health = { type = "tcp", port = "http" }
+[processes.ipv4]
+memory = "64Mi"
+command = ["httpd", "-f", "-p", "0.0.0.0:8080"]
+ports = [{ name = "http", port = 8080 }]
+[[routes]]
+mode = "tcp"
+listen = 18081
+process = "ipv4"
+port = "http"
 [[routes]]
 mode = "tcp"
 listen = 18080
 process = "web"
 port = "http"
 TOML
-processes() { pgrep -f 'httpd -f -p 8080' | sort | tr '\n' ' '; }
+processes() { pgrep -f 'httpd -f -p (0.0.0.0:)?8080' | sort | tr '\n' ' '; }
 stopped() { [ -z "$(processes)" ]; }
 up() { # PROGRAM
     "$1" up --data-dir data --listen 127.0.0.1:7070 >>up.log 2>&1 &
     pids=($!)
     until_true curl -sf http://127.0.0.1:7070/health/ready
 }
-serves() { [ "$(curl -s -o /dev/null -w '%{http_code}' http://127.0.0.1:18080/)" = 404 ]; }
+answers() { [ "$(curl -s -o /dev/null -w '%{http_code}' "http://127.0.0.1:$1/")" = 404 ]; }
+serves() { answers 18080 && answers 18081; }
+no_relay() { ! pgrep --ns $$ --nslist net -f ' relay /run/'; }
 up "$OLD"
 until_true "$OLD" whoami
 "$OLD" apply -y >>app.log 2>&1
@@ -138,12 +150,15 @@ for program in "$NEW" "$NEW"; do
     up "$program"
     until_true serves
     [ "$(processes)" = "$before" ] && [ "$serves_meanwhile" = "$before" ] || fail "instances were restarted: $before, then $(processes)"
+    until_true no_relay
+    serves || fail "the app on 0.0.0.0 does not answer without the relay"
 done
 sed -i 's/^replicas/env = { RELEASE = "2" }\nreplicas/' holdfast.toml
 "$NEW" apply -y >>app.log 2>&1
 until_true serves
 [ "$(processes)" != "$before" ] || fail "a new release has no new instances"
 "$NEW" scale web=0 >>app.log 2>&1
+"$NEW" scale ipv4=0 >>app.log 2>&1
 until_true stopped
 app=
 echo "one machine: upgraded and restarted; the instances kept running"

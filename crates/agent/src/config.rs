@@ -38,8 +38,7 @@ pub struct Config {
     pub registries: Registries,
     /// External receivers of the output of instances.
     pub logs_to: Vec<Receiver>,
-    /// The program with the roles `resolver` and `relay`. `None`: instances resolve no names, and apps that listen on
-    /// IPv4 only are not reachable by IPv6.
+    /// The program with the role `resolver`. `None`: instances resolve no names.
     pub program: Option<PathBuf>,
 }
 
@@ -137,6 +136,8 @@ pub(crate) struct InstancePaths {
     pub(crate) spec: PathBuf,
     /// Its IPv4 address and interface group.
     pub(crate) endpoint: PathBuf,
+    /// The ports on which it listens with IPv4 only.
+    pub(crate) ipv4_only: PathBuf,
     /// The OCI bundle of the current run, and files of `conmon`.
     pub(crate) bundle: PathBuf,
     /// The exit status, written by `conmon`.
@@ -169,6 +170,7 @@ impl InstancePaths {
         Self {
             spec: dir.join("spec.json"),
             endpoint: dir.join("endpoint"),
+            ipv4_only: dir.join("ipv4-only"),
             exit: bundle.join("exit"),
             bundle,
             root: dir.join("root"),

@@ -69,6 +69,7 @@ pub(crate) fn plan(generation: u64, numbers: &[u128]) -> NodePlan {
         allowed: BTreeMap::new(),
         kept_images: BTreeSet::new(),
         remote: Default::default(),
+        services: Default::default(),
         volumes: Default::default(),
     }
 }

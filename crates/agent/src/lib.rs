@@ -45,7 +45,6 @@ pub use network::{
     firewall::is_firewalled,
     host_firewall_check::{OutboundStatus, check_outbound},
     ipam::{RangeError, address_overlap, host_networks},
-    relay::relay,
 };
 pub use overlay::{Overlay, OverlayConfig, SilentHosts};
 pub use state::{journal::JournalError, plan_store::OpenError};

@@ -28,7 +28,6 @@ pub(crate) struct Gauges {
     pub(crate) pulls: Pulls,
     pub(crate) resolver: dns::Status,
     pub(crate) resolver_restarts: u64,
-    pub(crate) relay_restarts: u64,
     pub(crate) volumes: Vec<Condition>,
     /// Counters, with name and help.
     pub(crate) volume_jobs: Vec<(&'static str, &'static str, u64)>,
@@ -78,8 +77,6 @@ pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery
     }
     let help = "Restarts of the DNS resolver after it exited.";
     page.counter("resolver_restarts_total", help, gauges.resolver_restarts);
-    let help = "Restarts of the relay for IPv4-only instances; each drops their connections.";
-    page.counter("relay_restarts_total", help, gauges.relay_restarts);
     if let Some(Space { free, total }) = gauges.space {
         page.gauge("disk_free_bytes", "Free space of the data directory's file system.", free);
         page.gauge("disk_size_bytes", "Size of the data directory's file system.", total);

@@ -44,6 +44,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
     let Held { cluster, epoch, generation, .. } = name(state, identity, generation);
     let mut allowed = allowed(state, id);
     let remote = crate::network::remote::remote(state, id, &mut allowed);
+    let services = crate::network::services::services(state, id, &mut allowed);
     let kept_images = kept_images(state, id);
     let adoption = state.adoption();
     let volumes = planned(state, id);
@@ -57,6 +58,7 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
         allowed,
         kept_images,
         remote,
+        services,
         volumes,
     })
 }

@@ -193,7 +193,7 @@ fn remove_state(id: &str) {
     }
 }
 
-/// Kills an agent's resolver and relay, which outlive it and would block the next agent's ports.
+/// Kills an agent's resolver, which outlives it and would block the next agent's ports.
 fn end_helpers(runtime: &Path) {
     for helper in fs::read_dir(runtime).into_iter().flatten().flatten().map(|entry| entry.path()) {
         let pid =

@@ -8,6 +8,7 @@ mod check_runtime;
 mod check_volumes;
 mod dependencies;
 mod images;
+mod names;
 mod placement;
 mod route;
 pub mod stored_v1;

@@ -208,13 +208,16 @@ pub struct RemoteEnv {
 /// An instance on another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteInstance {
+    /// Its id. Older servers name none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<InstanceId>,
     /// Its process.
     pub process: Name,
     /// Its IPv6 address.
     pub address: Ipv6Addr,
     /// Its address in the IPv4 prefix of its node, if that has one.
     pub ipv4: Option<Ipv4Addr>,
-    /// Whether its name resolves to it.
+    /// Whether the service address of its process leads to it.
     pub ready: bool,
 }
 
@@ -223,6 +226,37 @@ impl RemoteInstance {
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
         [IpAddr::V6(self.address)].into_iter().chain(self.ipv4.map(IpAddr::V4))
     }
+}
+
+/// The part of a node's plan about service addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Services {
+    /// The names of the environments on this node, and of those that admit them. For any other, as in plans of older
+    /// servers, the process of each instance is a name.
+    pub envs: BTreeMap<EnvId, EnvServices>,
+    /// Instances of this node that are to get no new connections.
+    pub draining: BTreeSet<InstanceId>,
+}
+
+/// The names of one environment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnvServices {
+    /// The org's name.
+    pub org: Name,
+    /// The app's name.
+    pub app: Name,
+    /// The environment's name.
+    pub env: Name,
+    /// The process that each name or alias leads to, also if it has no instances. Tasks have no names.
+    pub names: BTreeMap<String, Name>,
+}
+
+/// The name of a single instance: that of its process and the end of its id, at most 63 characters.
+pub fn instance_name(id: InstanceId, process: &Name) -> String {
+    let id = id.to_string().to_ascii_lowercase();
+    let process: String = process.as_str().chars().take(48).collect();
+    format!("{}-{}", process.trim_end_matches('-'), &id[id.len() - 8..])
 }
 
 #[cfg(test)]

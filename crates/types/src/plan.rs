@@ -8,7 +8,7 @@ use crate::manifest::{Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
     MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, StopSignal, Timestamp, VolumeId,
-    network::Remote,
+    network::{Remote, Services},
     plan_lineage::{Adoption, Held},
     registry::split_registry,
     volume::{Mount, NodeVolumes, VolumePlan},
@@ -47,6 +47,9 @@ pub struct NodePlan {
     /// Instances and edges on other nodes.
     #[serde(default, skip_serializing_if = "Remote::is_empty")]
     pub remote: Remote,
+    /// The names of processes.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub services: Services,
     /// The volumes on the node.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<VolumeId, VolumePlan>,
@@ -539,6 +542,8 @@ pub enum NodeRole {
 pub const LOST_AT_RESTART: &str = "a restart or a deploy loses what it has written";
 /// The prefix of the note that an instance has tried to connect to a host or to cloud metadata.
 pub const CONNECTIONS_REFUSED: &str = "the firewall has refused its connections to";
+/// The prefix of the note that an instance has tried to connect to an environment that does not admit it.
+pub const CONNECTIONS_NOT_ALLOWED: &str = "allow_from does not admit its connections to";
 /// The prefix of the note that connections were refused because the host's conntrack table was short.
 pub const CONNECTIONS_LIMITED: &str = "its environment has exceeded its share of tracked connections";
 
@@ -563,7 +568,7 @@ pub struct Lease {
     /// signal. At most [`crate::limits::INSTANCE_NOTES`] lines for each. Agents only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub notes: BTreeMap<InstanceId, Vec<String>>,
-    /// Instances no longer in the plan that connections are still open to. Edges only.
+    /// Instances no longer in the plan that connections are still open to: by an edge, or through a service address.
     #[serde(default)]
     pub draining: Vec<InstanceId>,
     /// Ports of its machine that are listened on. Nodes of older versions name none.

@@ -1,9 +1,7 @@
 //! Communication with the control plane: plans and log requests come in, leases and reports go out.
 
 use super::Inner;
-use crate::{
-    instance::supervisor::add_one, logs, network::Policy, state::plan_store::Refusal, tenant::TenantPool,
-};
+use crate::{instance::supervisor::add_one, logs, state::plan_store::Refusal, tenant::TenantPool};
 use futures_util::StreamExt;
 use holdfast_api::{LogsAsk, NodeMessage};
 use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
@@ -113,7 +111,7 @@ impl Inner {
             Ok(Some(plan)) => {
                 tracing::info!(generation = %plan.generation, instances = plan.instances.len(), "plan stored");
                 self.shared.journal.report_to(&plan, SystemClock.now());
-                self.shared.network.allow(Policy::of(&plan)).await;
+                self.shared.network.follow(Arc::clone(&plan)).await;
                 self.plan.send_replace(Some(plan));
                 self.renew_lease.notify_one();
             }
@@ -190,7 +188,7 @@ impl Inner {
             pressure: *self.pressure.borrow(),
             running: self.running(),
             notes: self.notes(),
-            draining: Vec::new(),
+            draining: self.shared.network.draining().into_iter().collect(),
             ports: Listening {
                 own,
                 certified: self.certified(),

@@ -2,18 +2,16 @@
 
 use super::{AGENT_RECONCILE, Inner};
 use crate::{
-    dns::{Entry, Table},
     host::disk_pressure,
     image::Evict,
     network::firewall::{AddressMonitor, RulesetMonitor},
+    process::helper::Helper,
 };
 use holdfast_rt::{Clock, SystemClock};
-use holdfast_types::{
-    Digest, DurationMs, InstanceId, limits,
-    plan::{Change, Desired, InstancePlan},
-};
+use holdfast_types::{Digest, DurationMs, InstanceId, limits};
 use std::{
     collections::BTreeSet,
+    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -27,42 +25,64 @@ const BALANCE_INTERVAL: DurationMs = DurationMs::from_ms(250);
 const IMAGE_GC_INTERVAL: DurationMs = DurationMs::from_secs(600);
 /// The minimum interval between firewall checks, however often rules are removed on the host.
 const FIREWALL_CHECK_MIN_INTERVAL: DurationMs = DurationMs::from_ms(500);
+/// The first interval at which connections to draining instances are looked for. It grows while they stay open.
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the relay of an earlier version still accepts connections that were on their way.
+const RELAY_STOP_DELAY: DurationMs = DurationMs::from_secs(2);
 
 impl Inner {
-    /// Sends the instances and their readiness to the resolver after each change.
-    pub(super) async fn update_dns(self: Arc<Self>) {
-        let mut reconciled = self.is_reconciled.subscribe();
-        // Until then the resolver's data from the previous agent is more accurate.
-        reconciled.wait_for(|done| *done).await.expect("the sender lives in self");
+    /// Sends the instances and their readiness to the resolver and the firewall after each change.
+    pub(super) async fn update_services(self: Arc<Self>) {
         let (mut plans, mut silent) = (self.plan.subscribe(), self.silent_hosts.subscribe());
+        let (network, mut draining, mut pause) =
+            (&self.shared.network, BTreeSet::new(), DRAIN_CHECK_INTERVAL);
         loop {
             plans.mark_unchanged();
             self.update_dns_table();
+            network.update().await;
+            if std::mem::replace(&mut draining, network.draining()) != draining {
+                self.renew_lease.notify_one();
+                pause = DRAIN_CHECK_INTERVAL;
+            }
+            pause = if draining.is_empty() {
+                AGENT_RECONCILE.into()
+            } else {
+                pause.mul_f32(1.5).min(AGENT_RECONCILE.into())
+            };
             tokio::select! {
                 changed = plans.changed() => changed.expect("the sender lives in self"),
                 changed = silent.changed() => changed.expect("the sender lives in self"),
                 () = self.shared.changed.notified() => {}
-                () = sleep(Duration::from(AGENT_RECONCILE)) => {}
+                () = sleep(pause) => {}
             }
         }
     }
 
-    /// Writes the instances of the plan and their readiness to the table of the resolver.
+    /// Writes the services and instances of the plan, and their readiness, to the table of the resolver.
     pub(super) fn update_dns_table(&self) {
-        let (shared, plan) = (&self.shared, self.plan.borrow().clone());
-        let entry = |(id, planned): (&InstanceId, &InstancePlan)| {
-            let is_ready =
-                planned.desired == Desired::Running && shared.journal.last(*id) == Some(Change::Ready);
-            let endpoint = shared.network.addresses.of(*id);
-            Entry::of(&planned.spec, endpoint.map(|endpoint| endpoint.address), is_ready)
+        let shared = &self.shared;
+        let table = || {
+            shared.network.observe(&shared.journal, self.silent_hosts.borrow().clone());
+            shared.network.table()
         };
-        let local = plan.iter().flat_map(|plan| &plan.instances).map(entry);
-        let remote = plan.iter().flat_map(|plan| plan.remote.envs.values()).flat_map(Entry::of_remote);
-        let table =
-            || Table { instances: local.chain(remote).collect() }.avoiding(&self.silent_hosts.borrow());
         if let Err(error) = shared.dns.update(table) {
             tracing::error!(%error, "cannot update the DNS resolver; retrying");
         }
+    }
+
+    /// Stops the relay through which earlier versions reached IPv4-only apps, once new connections no longer go there.
+    /// It ends with its last connection.
+    pub(super) async fn stop_old_relay(self: Arc<Self>) {
+        let relay =
+            Helper { role: "relay", directory: self.shared.paths.helper("relay"), program: PathBuf::new() };
+        while relay.directory.exists() {
+            let is_translated = self.shared.network.is_translated();
+            sleep(RELAY_STOP_DELAY.into()).await;
+            if is_translated {
+                relay.stop();
+            }
+        }
+        std::future::pending().await
     }
 
     /// Restores the firewall rules as soon as another program removes them.

@@ -24,7 +24,7 @@ use crate::{
     },
     logs::{self, Delivery},
     metrics::{self, Metrics},
-    network::{Network, Policy, ipam::RangeError, relay::RelaySupervisor},
+    network::{Network, ipam::RangeError},
     overlay::SilentHosts,
     process::helper::Helper,
     runtime::{Containers, Runtimes, Started},
@@ -44,6 +44,7 @@ use holdfast_types::{
 };
 use parking_lot::Mutex;
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet, HashMap},
     fs::Permissions,
     net::SocketAddr,
@@ -165,7 +166,8 @@ impl Agent {
         plan.iter().for_each(|plan| journal.report_to(plan, SystemClock.now()));
         let metrics = bind_metrics(config.metrics).await?;
         let pressure = watch::Sender::new(None);
-        let network = open_network(&tools, &paths, &config, plan.as_deref()).await?;
+        let network = open_network(&tools, &paths, &config, plan.clone()).await?;
+        network.observe(&journal, BTreeSet::new());
         network.enforce_firewall(link.servers()).await;
         let runtimes = containers.open().await;
         let deps = VolumeDeps { runtimes: runtimes.clone(), images: &images, secrets: &secrets };
@@ -174,7 +176,6 @@ impl Agent {
             |role| Some(Helper { role, directory: paths.helper(role), program: config.program.clone()? });
         let shared = Shared {
             dns: ResolverSupervisor::new(helper("resolver"), network.addresses.gateway()),
-            relay: RelaySupervisor::new(helper("relay"), tools.clone()),
             changed: Notify::new(),
             runtime: runtimes.instances,
             network,
@@ -245,9 +246,12 @@ impl Agent {
         for delivery in &inner.deliveries {
             tasks.spawn(logs::deliver(Arc::clone(logs), offsets.clone(), Arc::clone(delivery)));
         }
-        tasks.spawn(Arc::clone(&inner).update_dns());
+        tasks.spawn(Arc::clone(&inner).update_services());
         let helpers = Arc::clone(&shared);
-        tasks.spawn(async move { tokio::join!(helpers.dns.run(), helpers.relay.run()).0 });
+        // The table of an earlier version has no services.
+        inner.update_dns_table();
+        tasks.spawn(async move { helpers.dns.run().await });
+        tasks.spawn(Arc::clone(&inner).stop_old_relay());
         tasks.spawn(Arc::clone(&inner).store_reports());
         tasks.spawn(Arc::clone(&inner).send_reports());
         tasks.spawn(Arc::clone(&shared.volumes).run());
@@ -274,7 +278,6 @@ impl Agent {
         if shared.paths.on_disk().is_ok_and(|instances| instances.is_empty()) {
             shared.network.remove().await;
             shared.dns.stop();
-            shared.relay.stop();
         }
         // The next agent sends these.
         if let Err(error) = shared.journal.store() {
@@ -347,11 +350,11 @@ async fn open_network(
     tools: &Tools,
     paths: &AgentPaths,
     config: &Config,
-    plan: Option<&NodePlan>,
+    plan: Option<Arc<NodePlan>>,
 ) -> Result<Network, RangeError> {
     let env = |id| Some((id, Started::read(&paths.instance(id))?.spec.env_id));
     let known: Vec<_> = paths.on_disk().unwrap_or_default().into_iter().filter_map(env).collect();
-    Network::open(tools, paths, config, &known, plan.map(Policy::of).unwrap_or_default()).await
+    Network::open(tools, paths, config, &known, plan).await
 }
 
 /// Creates the directories of the agent, accessible to their owner only; also those of earlier versions. Instances can
@@ -388,11 +391,11 @@ impl Inner {
         let supervised: Vec<_> =
             self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
         let (shared, plan) = (&self.shared, self.plan.borrow().clone());
-        let dns = shared.dns.status();
+        let (dns, table) = (shared.dns.status(), OnceCell::new());
         let note = |(id, status): (InstanceId, Arc<Mutex<InstanceStatus>>)| {
             let spec = plan.as_ref().and_then(|plan| Some(&plan.instances.get(&id)?.spec));
             // A refused connection may be why it does not run.
-            let mut notes = shared.network.notes(id);
+            let mut notes = shared.network.notes(id, &table);
             if !status.lock().is_running {
                 notes.extend(spec.and_then(|spec| {
                     let digest = &spec.image.digest;
@@ -442,7 +445,6 @@ impl Inner {
             volume_room: shared.volumes.measured().room,
             resolver: shared.dns.status(),
             resolver_restarts: shared.dns.restarts.load(Ordering::Relaxed),
-            relay_restarts: shared.relay.restarts.load(Ordering::Relaxed),
         };
         metrics::render(&shared.counts, gauges, &self.deliveries)
     }

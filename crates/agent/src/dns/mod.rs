@@ -4,7 +4,7 @@
 //!  instance ──▶ gateway:53 ──▶ resolver ──▶ the nameservers of the host
 //!                                 ▲
 //!                 table.json      │ reloads
-//!  agent ────────────────────────▶┘ (addresses and readiness of all instances)
+//!  agent ────────────────────────▶┘ (services, and all instances with their readiness)
 //! ```
 //!
 //! The resolver is a separate process that keeps running when the agent ends. The agent has a copy of its two sockets: if
@@ -21,7 +21,7 @@ mod table;
 mod tests;
 
 pub(crate) use supervisor::{ResolverSupervisor, Status};
-pub(crate) use table::{Entry, Table};
+pub(crate) use table::{Entry, SERVICE_RANGES, Table};
 
 pub use server::run as resolve;
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use simple_dns::RCODE;
 use std::{
     io,
-    net::{IpAddr, SocketAddr, TcpListener, UdpSocket},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
     sync::{
@@ -284,7 +284,10 @@ impl Server {
 /// answer, also for edges, which connect from the host's own addresses.
 fn is_local(address: IpAddr, own: IpAddr) -> bool {
     match address {
-        IpAddr::V4(_) => address == own,
+        // The address before the gateway is that of translated IPv6 clients.
+        IpAddr::V4(address) => {
+            [0, 1].iter().any(|step| own == Ipv4Addr::from_bits(address.to_bits().wrapping_add(*step)))
+        }
         IpAddr::V6(address) => address.is_unicast_link_local() || address.is_unique_local(),
     }
 }

@@ -1,6 +1,10 @@
 //! The resolver with real nameservers: dnsmasq, on loopback addresses that no other test uses.
 
-use super::{Status, Table, server::Server, table::tests::entry};
+use super::{
+    Status, Table,
+    server::Server,
+    table::tests::{entry, table_of},
+};
 use crate::tenant::tests::take_all;
 use holdfast_testkit::Process;
 use simple_dns::{
@@ -40,9 +44,7 @@ impl TestResolver {
         let server = Server::new(udp.into(), tcp.into(), table, resolv_conf).expect("sockets");
         let resolver = Self { dir, address, from: own(2), server: Arc::new(server) };
         resolver.write("resolv.conf", "");
-        resolver.set_table(&Table {
-            instances: vec![entry("acme/shop/prod/web", &[&resolver.from.to_string()], true)],
-        });
+        resolver.set_table(&table_of(vec![entry("acme/shop/prod/web", &[&resolver.from.to_string()], true)]));
         tokio::spawn(Arc::clone(&resolver.server).serve());
         resolver
     }
@@ -166,16 +168,17 @@ async fn instance_names_are_internal_and_follow_the_agent() {
     let resolver = TestResolver::new();
     let web = entry("acme/shop/prod/web", &[&resolver.from.to_string(), "fd00::1"], true);
     let db = entry("acme/shop/prod/db", &["fd00::2", "10.9.0.2"], true);
-    resolver.set_table(&Table { instances: vec![web.clone(), db.clone()] });
-    let both = [question("DB.internal", TYPE::A), question("db.internal", TYPE::AAAA)];
+    resolver.set_table(&table_of(vec![web.clone(), db.clone()]));
+    let both = [question("all.DB.internal", TYPE::A), question("all.db.internal", TYPE::AAAA)];
     let both = resolver.query_by_tcp(&both).await;
     let found: Vec<String> = both.iter().flat_map(addresses).collect();
     assert_eq!(found, ["10.9.0.2", "fd00::2"]);
     let name = resolver.query("2.0.9.10.in-addr.arpa", TYPE::PTR).await;
     assert!(matches!(&name.answers[0].rdata, RData::PTR(name) if name.0.to_string() == "db.internal"));
 
-    resolver.set_table(&Table { instances: vec![web, super::Entry { is_ready: false, ..db }] });
-    let gone = resolver.query("db.internal", TYPE::AAAA).await;
+    resolver.set_table(&table_of(vec![web, super::Entry { is_ready: false, ..db }]));
+    assert_eq!(resolver.query("db", TYPE::A).await.answers.len(), 1, "its service address stays");
+    let gone = resolver.query("all.db.internal", TYPE::AAAA).await;
     assert_eq!((gone.rcode(), gone.answers.len()), (RCODE::NoError, 0));
     assert_eq!(resolver.query("x.internal", TYPE::A).await.rcode(), RCODE::NameError);
     let unknown_client = resolver.query_from(own(3), &question("web.internal", TYPE::AAAA)).await;
@@ -189,7 +192,7 @@ async fn environment_at_its_share_is_refused_and_named_while_others_resolve() {
     resolver.write("resolv.conf", &format!("nameserver {}\n", own(14)));
     let shop = entry("acme/shop/prod/web", &[&resolver.from.to_string()], true);
     let hog = entry("acme/hog/prod/web", &[&own(4).to_string()], true);
-    resolver.set_table(&Table { instances: vec![shop.clone(), hog.clone()] });
+    resolver.set_table(&table_of(vec![shop.clone(), hog.clone()]));
     let far = question("far.test", TYPE::A);
 
     let held = take_all(&resolver.server.slots, &hog.tenant());

@@ -50,7 +50,7 @@ impl Shared {
         let no_network = |error: &dyn std::fmt::Display| StartError::new(Reason::NetworkFailed, error);
         let Inputs { spec, image, secrets, volumes, access } = inputs;
         let endpoint = self.network.addresses.assign(id, spec.env_id).map_err(|error| no_network(&error))?;
-        if let Err(error) = self.dns.add(Entry::of(&spec, Some(endpoint.address), false)).await {
+        if let Err(error) = self.dns.add(Entry::of(id, &spec, Some(endpoint.address), false)).await {
             tracing::error!(instance = %id, %error, "names may not resolve for this instance at first");
         }
         let (logs, logged) = (Arc::clone(&self.logs), Arc::clone(&spec));

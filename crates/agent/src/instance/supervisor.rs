@@ -26,7 +26,7 @@ use crate::{
     host::preflight::Tools,
     image::{Access as ImageAccess, ImageStore, UnpackedImage},
     logs::Store,
-    network::{Network, relay::RelaySupervisor},
+    network::Network,
     probe::Prober,
     runtime::{Created, Exit, Runtime, StartError, bind_mounts::Access},
     secrets::{Secrets, SecretsFile},
@@ -75,7 +75,6 @@ pub(crate) struct Shared {
     pub(crate) counts: Counts,
     pub(crate) unclean_stops: UncleanStops,
     pub(crate) dns: ResolverSupervisor,
-    pub(crate) relay: RelaySupervisor,
     /// Notified when the state of an instance has changed.
     pub(crate) changed: Notify,
 }
@@ -231,7 +230,6 @@ impl Supervisor {
 
     fn ended(&self) {
         *self.status.lock() = InstanceStatus::default();
-        self.shared.relay.forget(self.id);
     }
 
     fn crashed(&self, Exit { reason, detail, .. }: Exit) {
@@ -460,10 +458,7 @@ impl Supervisor {
         let volumes = &run.volumes;
         let was_ready = is_adopted && self.last_report() == Some(Change::Ready);
         let Self { shared, status, id, .. } = self;
-        let Ok(prober) = Prober::of(shared, *id, spec, status) else {
-            shared.runtime.wait(*id).await;
-            return self.exit().await;
-        };
+        let prober = Prober::of(shared, *id, spec, status);
         let ready = || volumes.iter().for_each(Attachment::ready);
         if was_ready {
             ready();

@@ -24,6 +24,7 @@ mod processes;
 mod recovery;
 mod registry;
 mod secrets;
+mod services;
 mod volume_jobs;
 mod volumes;
 

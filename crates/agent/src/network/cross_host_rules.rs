@@ -84,7 +84,7 @@ impl RemoteAccess {
   chain to_remote {{
     iifgroup . ip6 daddr @reachable6 accept
     iifgroup . ip daddr @reachable4 accept
-    {REFUSE}
+    goto denied
   }}
   chain from_remote {{
     oifgroup . ip6 saddr @admitted6 goto admit

@@ -4,7 +4,7 @@
 //! that its host can reach. It cannot connect to other instances, to the control plane, to the metadata services of clouds,
 //! which have credentials of the host, or to any host except for its resolver and edges (`host_rules.rs`). Operators
 //! can open further services. From outside only edges can connect to instances. The same holds across hosts
-//! (`cross_host_rules.rs`).
+//! (`cross_host_rules.rs`), and through service addresses (`services.rs`).
 //!
 //! The host's interfaces of all instances of an environment are in one interface group, and the rules refer to groups. So
 //! the rules change with environments and permissions, not with instances. Agents on the same machine do not affect each
@@ -19,6 +19,7 @@ use super::{
     host_rules,
     ipam::{AddressPool, GROUPS},
     refusals::{self, Refusals},
+    services::{self, Elements},
     veth,
 };
 use crate::{
@@ -39,7 +40,10 @@ use std::{
     ops::RangeInclusive,
     os::fd::OwnedFd,
     path::Path,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
@@ -51,7 +55,7 @@ pub(super) const TO_HOST: &str = "tcp flags & (syn | ack) != syn accept
 /// Rejects instead of dropping, so that a connection fails immediately with *permission denied*.
 pub(super) const REFUSE: &str = "counter reject with icmpx type admin-prohibited";
 /// Drops packets with a forged source address.
-const ANTI_SPOOFING: &str = "fib saddr . iif oif missing counter drop";
+pub(super) const ANTI_SPOOFING: &str = "fib saddr . iif oif missing counter drop";
 
 /// The chain for forwarded packets.
 const FORWARDED: &str = "past_host";
@@ -67,11 +71,18 @@ pub(crate) struct Access {
     pub(crate) hosts: Vec<HostGroup>,
     /// Instances and edges on other hosts.
     pub(crate) remote: RemoteAccess,
+    /// Where service addresses lead.
+    pub(crate) services: Elements,
 }
 
-/// The content of a table in parts: the firewall itself, the record of refusals, and the shares of tracked connections.
-/// Each needs those before it. The last two are left out if the kernel or `nft` lacks a feature.
-type Rules = [String; 3];
+/// The content of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Rules {
+    /// The firewall itself, the record of refusals, and the shares of tracked connections. Each needs those before it.
+    /// The last two are left out if the kernel or `nft` lacks a feature.
+    parts: [String; 3],
+    services: Elements,
+}
 
 /// The firewall of one agent.
 #[derive(Debug)]
@@ -88,7 +99,7 @@ pub(crate) struct Firewall {
     /// Locked while rules are loaded.
     update: tokio::sync::Mutex<()>,
     /// The rules in force, or why there are none.
-    loaded: Mutex<Result<Loaded, ToolError>>,
+    loaded: Mutex<Result<Arc<Loaded>, ToolError>>,
     /// As of the last listing of the table.
     refusals: Mutex<Refusals>,
     /// Whether an error about forwarding was logged.
@@ -132,14 +143,19 @@ impl Firewall {
         self.refusals.lock().notes(interface)
     }
 
-    fn last(&self) -> Result<Loaded, ToolError> {
+    /// The addresses in other environments that the instance with this interface was not allowed to connect to.
+    pub(super) fn denied(&self, interface: &str) -> BTreeSet<SocketAddr> {
+        self.refusals.lock().denied.get(interface).cloned().unwrap_or_default()
+    }
+
+    fn last(&self) -> Result<Arc<Loaded>, ToolError> {
         self.loaded.lock().clone()
     }
 
     /// Loads the rules if they have changed. `access` is read under the lock, so that older rules never replace newer ones.
     pub(crate) async fn apply(&self, access: impl FnOnce() -> Access) -> Result<(), ToolError> {
         let _update = self.update.lock().await;
-        let rules = self.rules(&access());
+        let rules = self.rules(access());
         let before = self.last()?;
         self.note(self.replace(&before, &rules).await);
         self.in_force()
@@ -149,7 +165,7 @@ impl Firewall {
     /// groups, because an earlier version may have connected them without one.
     pub(crate) async fn enforce(&self, instances: &[(InstanceId, u32)], access: impl FnOnce() -> Access) {
         let _update = self.update.lock().await;
-        let (before, rules) = (self.last(), self.rules(&access()));
+        let (before, rules) = (self.last(), self.rules(access()));
         let intact = match &before {
             Ok(loaded) => (self.list().await.as_ref() == Ok(&loaded.listed)).then_some(loaded),
             Err(_) => None,
@@ -192,18 +208,19 @@ impl Firewall {
     }
 
     fn note(&self, now: Result<Loaded, ToolError>) {
-        *self.loaded.lock() = now;
+        *self.loaded.lock() = now.map(Arc::new);
     }
 
     /// Makes a new table, with as many parts of the rules as this host supports.
     async fn load(&self, rules: &Rules, instances: &[(InstanceId, u32)]) -> Result<Loaded, ToolError> {
         let clear = format!("table inet {0}\ndelete table inet {0}\n", self.table);
-        let mut loaded = self.run(&clear, rules, rules.len()).await;
+        let elements = rules.services.commands(&self.table, &Elements::default());
+        let mut loaded = self.run(&clear, rules, rules.parts.len(), &elements).await;
         for (parts, lacks) in
             [(2, "limit tracked connections"), (1, "limit tracked or record refused connections")]
         {
             let Some(error) = loaded.as_ref().err().cloned() else { break };
-            loaded = self.run(&clear, rules, parts).await;
+            loaded = self.run(&clear, rules, parts, &elements).await;
             if loaded.is_ok() {
                 tracing::warn!(%error, "nftables lacks a feature; the firewall does not {lacks}");
             }
@@ -219,26 +236,44 @@ impl Firewall {
         if before.rules == *rules {
             return Ok(before.clone());
         }
+        let elements = rules.services.commands(&self.table, &before.rules.services);
+        if before.rules.parts == rules.parts {
+            return match command::run(&self.tools.nft, &["-f", "-"], &elements).await {
+                Ok(_) => {
+                    Ok(Loaded { rules: rules.clone(), parts: before.parts, listed: before.listed.clone() })
+                }
+                Err(_) => self.load(rules, &[]).await,
+            };
+        }
         let mut clear = format!("flush table inet {}\n", self.table);
-        for line in rules[0].lines() {
+        for line in rules.parts[0].lines() {
             let mut words = line.split_whitespace();
-            if let (Some(kind @ ("set" | "map")), Some(name)) = (words.next(), words.next()) {
+            if let (Some(kind @ ("set" | "map")), Some(name)) = (words.next(), words.next())
+                && !name.starts_with(services::SETS)
+            {
                 clear += &format!("flush {kind} inet {} {name}\n", self.table);
             }
         }
-        match self.run(&clear, rules, before.parts).await {
+        match self.run(&clear, rules, before.parts, &elements).await {
             Ok(loaded) => Ok(loaded),
             Err(_) => self.load(rules, &[]).await,
         }
     }
 
-    /// Runs `clear` and adds the first `parts` of the rules, in one transaction.
-    async fn run(&self, clear: &str, rules: &Rules, parts: usize) -> Result<Loaded, ToolError> {
-        let blocks: Vec<String> = rules[..parts]
+    /// Runs `clear`, adds the first `parts` of the rules and runs `elements`, in one transaction.
+    async fn run(
+        &self,
+        clear: &str,
+        rules: &Rules,
+        parts: usize,
+        elements: &str,
+    ) -> Result<Loaded, ToolError> {
+        let blocks: Vec<String> = rules.parts[..parts]
             .iter()
             .map(|part| format!("table inet {} {{\n  {part}\n}}\n", self.table))
             .collect();
-        command::run(&self.tools.nft, &["-f", "-"], &(clear.to_owned() + &blocks.concat())).await?;
+        command::run(&self.tools.nft, &["-f", "-"], &(clear.to_owned() + &blocks.concat() + elements))
+            .await?;
         Ok(Loaded { rules: rules.clone(), parts, listed: self.list().await? })
     }
 
@@ -267,31 +302,35 @@ impl Firewall {
         }
     }
 
-    fn rules(&self, access: &Access) -> Rules {
+    fn rules(&self, access: Access) -> Rules {
+        let older = self.older.map(|group| format!("{group}, ")).unwrap_or_default();
+        let ours = format!("{{ {older}{}-{} }}", self.groups.start(), self.groups.end());
         let pairs = access.pairs.iter().map(|(from, to)| format!("{from} . {to}"));
         let firewall = [
             declare("set allowed", "devgroup . devgroup", pairs),
             access.remote.rules(&self.edges),
             host_rules::rules(&access.hosts, &self.services, &access.servers),
-            self.chains(),
+            access.services.rules(&ours),
+            self.chains(&ours),
         ];
         let shares = conntrack_shares::table_size().map(conntrack_shares::rules);
-        [firewall.join("\n"), refusals::RULES.to_owned(), shares.unwrap_or_default()]
+        let parts = [firewall.join("\n"), refusals::rules(), shares.unwrap_or_default()];
+        Rules { parts, services: access.services }
     }
 
     /// The chains that do not change with plans. The empty ones are for the other parts of the rules.
-    fn chains(&self) -> String {
-        let Self { gateway, groups, .. } = self;
-        let older = self.older.map(|group| format!("{group}, ")).unwrap_or_default();
-        let ours = format!("{{ {older}{}-{} }}", groups.start(), groups.end());
+    fn chains(&self, ours: &str) -> String {
+        let gateway = self.gateway;
         let (edges, direct) = self.rules_for_edges();
         let others: String =
             Family::ALL.into_iter().filter(|family| family.is_only_for_holdfast()).map(drop_others).collect();
         format!(
-            "chain record {{ }}
+            "chain record_closed {{ }}
+  chain record_denied {{ }}
   chain share_iif {{ }}
   chain share_oif {{ }}
-  chain closed {{ jump record; {REFUSE}; }}
+  chain closed {{ jump record_closed; {REFUSE}; }}
+  chain denied {{ jump record_denied; {REFUSE}; }}
   chain to_host {{
     type filter hook input priority filter - 10; policy accept;
     iifgroup {ours} jump from_instance
@@ -326,6 +365,7 @@ impl Firewall {
   }}
   chain arriving {{
     tcp flags syn tcp option maxseg size set rt mtu
+    tcp flags syn jump clamp
     ct state established,related accept
     iifgroup >= {GROUPS} jump from_remote
     iifname \"{OVERLAY}*\" jump from_remote
@@ -335,6 +375,7 @@ impl Firewall {
   }}
   chain masked {{
     type nat hook postrouting priority srcnat; policy accept;
+    jump set_source
     {direct}
     oifname \"{OVERLAY}*\" snat ip to ip saddr map @to_overlay
     oifname \"{OVERLAY}*\" accept

@@ -411,6 +411,11 @@ impl AddressPool {
         gateway_of(self.range)
     }
 
+    /// The address that apps see for IPv6 clients whose packets are translated: the one before the gateway.
+    pub(super) fn translated_client(&self) -> Ipv4Addr {
+        self.range.network()
+    }
+
     /// The address of an instance, if it has one.
     pub(crate) fn of(&self, id: InstanceId) -> Option<Endpoint> {
         self.assigned.lock().get(&id).map(|(_, endpoint)| *endpoint)

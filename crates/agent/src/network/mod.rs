@@ -1,5 +1,6 @@
-//! The network of instances: interfaces and addresses, the firewall, and the relay for IPv4-only apps.
+//! The network of instances: interfaces and addresses, the firewall, service addresses, and IPv6 for IPv4-only apps.
 
+mod conntrack;
 pub(crate) mod conntrack_shares;
 pub(crate) mod cross_host_rules;
 pub(crate) mod firewall;
@@ -7,46 +8,51 @@ mod forwarding;
 pub(crate) mod host_firewall_check;
 mod host_rules;
 pub(crate) mod ipam;
+mod nat64;
+mod netlink;
 mod refusals;
-pub(crate) mod relay;
+mod services;
 pub(crate) mod veth;
 
 use crate::{
     config::{AgentPaths, Config},
+    dns::{Entry, SERVICE_RANGES, Table},
     host::preflight::Tools,
     process::command::ToolError,
+    state::journal::Journal,
 };
 use cross_host_rules::RemoteAccess;
 use firewall::{Access, Firewall};
-use holdfast_types::{EnvId, InstanceId, network::Remote, plan::NodePlan};
+use holdfast_types::{
+    EnvId, InstanceId,
+    plan::{Change, Desired, InstancePlan, NodePlan},
+};
 use ipam::{AddressPool, Endpoint, RangeError};
+use nat64::Translation;
 use parking_lot::Mutex;
+use services::Elements;
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
-    net::Ipv6Addr,
+    io,
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    sync::Arc,
 };
 use veth::{InterfaceConfig, NetworkError};
 
 /// For each environment, the others that may connect to it.
 pub(crate) type AllowedEnvs = BTreeMap<EnvId, BTreeSet<EnvId>>;
 
-/// What a plan says about connections.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Policy {
-    allowed: AllowedEnvs,
-    remote: Remote,
-    /// What edges on other hosts may connect to.
-    routed: BTreeSet<(Ipv6Addr, u16)>,
-}
-
-impl Policy {
-    pub(crate) fn of(plan: &NodePlan) -> Self {
-        Self {
-            allowed: plan.allowed.clone(),
-            remote: plan.remote.clone(),
-            routed: cross_host_rules::routed(plan),
-        }
-    }
+/// What decides where connections may go.
+#[derive(Debug, Default)]
+struct Policy {
+    plan: Option<Arc<NodePlan>>,
+    /// The instances of this host that pass their probes.
+    ready: BTreeSet<InstanceId>,
+    /// The hosts that do not answer.
+    silent: BTreeSet<Ipv6Addr>,
+    /// The ports on which instances listen with IPv4 only. Also stored with each, for the next agent.
+    ipv4_only: BTreeMap<InstanceId, BTreeSet<u16>>,
 }
 
 /// The network of all instances of one agent.
@@ -55,7 +61,11 @@ pub(crate) struct Network {
     pub(crate) addresses: AddressPool,
     firewall: Firewall,
     tools: Tools,
+    paths: AgentPaths,
     policy: Mutex<Policy>,
+    /// The addresses of instances that connections to service addresses may lead to. Locked during an update.
+    used: tokio::sync::Mutex<BTreeSet<IpAddr>>,
+    draining: Mutex<BTreeSet<InstanceId>>,
     /// URLs of the control plane's servers.
     servers: Mutex<Vec<String>>,
 }
@@ -70,12 +80,16 @@ impl Network {
         paths: &AgentPaths,
         config: &Config,
         instances: &[(InstanceId, EnvId)],
-        policy: Policy,
+        plan: Option<Arc<NodePlan>>,
     ) -> Result<Self, RangeError> {
         let addresses = AddressPool::open(tools, paths, config.instance_range, instances).await?;
         let firewall = Firewall::new(tools.clone(), paths, config, &addresses);
-        let (policy, servers) = (Mutex::new(policy), Mutex::default());
-        Ok(Self { addresses, firewall, tools: tools.clone(), policy, servers })
+        let stored =
+            |id: InstanceId| serde_json::from_slice(&std::fs::read(paths.instance(id).ipv4_only).ok()?).ok();
+        let ipv4_only = instances.iter().filter_map(|(id, _)| Some((*id, stored(*id)?))).collect();
+        let policy = Mutex::new(Policy { plan, ipv4_only, ..Policy::default() });
+        let (tools, paths, (used, draining, servers)) = (tools.clone(), paths.clone(), Default::default());
+        Ok(Self { addresses, firewall, tools, paths, policy, used, draining, servers })
     }
 
     /// Checks the firewall and the addresses, and repairs the firewall. Instances cannot connect to these servers.
@@ -85,26 +99,148 @@ impl Network {
         self.addresses.check_overlap(&self.tools).await;
     }
 
-    /// Applies which environments may connect to which.
-    pub(crate) async fn allow(&self, policy: Policy) {
-        *self.policy.lock() = policy;
+    /// Puts a plan into effect.
+    pub(crate) async fn follow(&self, plan: Arc<NodePlan>) {
+        self.policy.lock().plan = Some(plan);
+        self.update().await;
+    }
+
+    /// Notes which instances are ready and which hosts are silent, for the next [`Network::update`].
+    pub(crate) fn observe(&self, journal: &Journal, silent: BTreeSet<Ipv6Addr>) {
+        let mut policy = self.policy.lock();
+        let planned = policy.plan.iter().flat_map(|plan| plan.instances.keys().copied());
+        policy.ready = planned.filter(|id| journal.last(*id) == Some(Change::Ready)).collect();
+        policy.silent = silent;
+    }
+
+    /// Updates the firewall, and looks for connections to instances that are no longer ready.
+    pub(crate) async fn update(&self) {
+        let mut used = self.used.lock().await;
+        let table = self.table();
         if let Err(error) = self.firewall.apply(|| self.access()).await {
-            tracing::error!(%error, "cannot update which environments may connect to each other");
+            return tracing::error!(%error, "cannot update the firewall and the service addresses");
         }
+        let ready = table.instances.iter().filter(|entry| entry.is_ready);
+        let ready: BTreeSet<IpAddr> = ready.flat_map(|entry| &entry.addresses).copied().collect();
+        let mut open = &*used - &ready;
+        if !open.is_empty() {
+            let swept = tokio::task::spawn_blocking(move || conntrack::sweep(&open)).await;
+            open = swept.expect("reading connections does not panic").unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot list tracked connections; draining does not wait for them");
+                BTreeSet::new()
+            });
+        }
+        *self.draining.lock() = open.iter().filter_map(|address| table.at(*address)?.id).collect();
+        *used = &ready | &open;
+    }
+
+    /// The instances that were no longer ready at the last update, and still had connections through a service address.
+    pub(crate) fn draining(&self) -> BTreeSet<InstanceId> {
+        self.draining.lock().clone()
+    }
+
+    /// The instances and services of the plan.
+    pub(crate) fn table(&self) -> Table {
+        self.table_of(&self.policy.lock())
+    }
+
+    fn table_of(&self, policy: &Policy) -> Table {
+        let Some(plan) = &policy.plan else { return Table::default() };
+        let entry = |(id, planned): (&InstanceId, &InstancePlan)| {
+            let is_wanted = planned.desired == Desired::Running && !plan.services.draining.contains(id);
+            let ipv4 = self.addresses.of(*id).map(|endpoint| endpoint.address);
+            Entry::of(*id, &planned.spec, ipv4, is_wanted && policy.ready.contains(id))
+        };
+        Table::of(plan, plan.instances.iter().map(entry)).avoiding(&policy.silent)
     }
 
     fn access(&self) -> Access {
-        let policy = self.policy.lock();
-        let pairs = self.addresses.pairs(&policy.allowed);
-        let remote =
-            RemoteAccess::of(&policy.remote, &policy.allowed, &policy.routed, &self.addresses.assigned());
         let servers = self.servers.lock().iter().filter_map(|url| firewall::socket_of(url)).collect();
-        Access { pairs, servers, hosts: policy.remote.hosts.clone(), remote }
+        let (mut policy, local) = (self.policy.lock(), self.addresses.assigned());
+        policy.ipv4_only.retain(|id, _| local.contains_key(id));
+        let Some(plan) = &policy.plan else {
+            return Access { pairs: self.addresses.pairs(&AllowedEnvs::new()), servers, ..Access::default() };
+        };
+        let mut services = Elements::of(&self.table_of(&policy), &plan.allowed, &local);
+        for (id, ports) in &policy.ipv4_only {
+            let Some(to) = plan.instances.get(id).and_then(|it| self.translation(*id, it.spec.address))
+            else {
+                continue;
+            };
+            ports.iter().for_each(|port| services.translate(to.ipv6, *port, to.source()));
+        }
+        let remote = RemoteAccess::of(&plan.remote, &plan.allowed, &cross_host_rules::routed(plan), &local);
+        let (pairs, hosts) = (self.addresses.pairs(&plan.allowed), plan.remote.hosts.clone());
+        Access { pairs, servers, hosts, remote, services }
     }
 
-    /// Notes on the connections of an instance that the firewall had refused at the last check.
-    pub(crate) fn notes(&self, id: InstanceId) -> Vec<String> {
-        self.firewall.notes(&veth::host_end(id))
+    fn translation(&self, id: InstanceId, ipv6: Ipv6Addr) -> Option<Translation> {
+        Some(Translation {
+            ipv6,
+            ipv4: self.addresses.of(id)?.address,
+            client: self.addresses.translated_client(),
+        })
+    }
+
+    /// Translates IPv6 to IPv4 for exactly these ports of a running instance.
+    ///
+    /// # Errors
+    /// The kernel refuses the filters or the rules.
+    pub(crate) async fn translate(
+        &self,
+        id: InstanceId,
+        ipv6: Ipv6Addr,
+        ports: &BTreeSet<u16>,
+    ) -> io::Result<()> {
+        if !ports.is_empty() {
+            let translation = self.translation(id, ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
+            tokio::task::spawn_blocking(move || translation.attach(&veth::host_end(id))).await??;
+        }
+        let before = self.policy.lock().ipv4_only.insert(id, ports.clone()).unwrap_or_default();
+        if before != *ports {
+            // Without the file, the next agent translates them after its first probe.
+            let _ = std::fs::write(self.paths.instance(id).ipv4_only, serde_json::to_vec(ports)?);
+            self.firewall.apply(|| self.access()).await.map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    /// Whether all ready instances can be reached over IPv6.
+    pub(crate) fn is_translated(&self) -> bool {
+        let policy = self.policy.lock();
+        self.is_firewalled() && policy.ready.iter().all(|id| policy.ipv4_only.contains_key(id))
+    }
+
+    /// Notes on the connections of an instance that the firewall had refused at the last check. `table` is made once
+    /// for all instances, if any needs it.
+    pub(crate) fn notes(&self, id: InstanceId, table: &OnceCell<Table>) -> Vec<String> {
+        let interface = veth::host_end(id);
+        let (denied, mut notes) = (self.firewall.denied(&interface), self.firewall.notes(&interface));
+        if !denied.is_empty() {
+            notes.extend(self.not_allowed(id, table.get_or_init(|| self.table()), denied));
+        }
+        notes
+    }
+
+    /// The note on those refused connections that a grant would open.
+    fn not_allowed(&self, id: InstanceId, table: &Table, denied: BTreeSet<SocketAddr>) -> Option<String> {
+        let plan = self.policy.lock().plan.clone()?;
+        let own = plan.instances.get(&id)?.spec.env_id;
+        let is_open = |env| env == own || plan.allowed.get(&env).is_some_and(|from| from.contains(&own));
+        let needs_grant = |to: &SocketAddr| {
+            let path = table.at(to.ip()).map(Entry::path);
+            let mut services = table.services.iter();
+            match services.find(|one| one.addresses.contains(&to.ip()) || Some(one.path()) == path) {
+                Some(service) => !is_open(service.env_id),
+                // No grant opens a process that is gone, or another host's own address.
+                None => {
+                    !SERVICE_RANGES.iter().any(|range| range.contains(to.ip()))
+                        && !matches!(to.ip(), IpAddr::V6(address) if address.to_bits() as u64 == 1)
+                }
+            }
+        };
+        let denied: Vec<SocketAddr> = denied.into_iter().filter(needs_grant).collect();
+        refusals::not_allowed(table, table.instances.iter().find(|entry| entry.id == Some(id))?, &denied)
     }
 
     /// Whether the firewall was in force at the last check.

@@ -1,6 +1,8 @@
 //! What the firewall has refused. The kernel collects it in sets, and the agent turns those into notes on instances.
 
-use holdfast_types::plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED};
+use super::services;
+use crate::dns::{Entry, Table};
+use holdfast_types::plan::{CONNECTIONS_LIMITED, CONNECTIONS_NOT_ALLOWED, CONNECTIONS_REFUSED};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -9,35 +11,50 @@ use std::{
 /// Destinations in one note.
 const NAMED_MAX: usize = 4;
 
-/// The sets, and the rules of the chain `record`. An instance adds only a few destinations a minute, so one that scans
-/// does not hide the others.
-pub(super) const RULES: &str = "set limited { type ifname; flags dynamic; timeout 1h; size 4096; }
-  set recorded { type ifname; flags dynamic; timeout 1h; size 4096; }
-  set refused4 { type ifname . ipv4_addr . inet_service; flags dynamic; timeout 1h; size 4096; }
-  set refused6 { type ifname . ipv6_addr . inet_service; flags dynamic; timeout 1h; size 4096; }
-  chain record {
-    meta l4proto != { tcp, udp } return
-    meta l4proto { tcp, udp } iifname . ct original ip daddr . ct original proto-dst @refused4 return
-    meta l4proto { tcp, udp } iifname . ct original ip6 daddr . ct original proto-dst @refused6 return
-    update @recorded { iifname limit rate over 1/minute burst 16 packets } return
-    meta l4proto { tcp, udp } meta nfproto ipv4 add @refused4 { iifname . ct original ip daddr . ct original proto-dst }
-    meta l4proto { tcp, udp } meta nfproto ipv6 add @refused6 { iifname . ct original ip6 daddr . ct original proto-dst }
-  }";
+/// The sets, and the rules of the chains `record_closed` and `record_denied`. An instance adds only a few destinations a
+/// minute, so one that scans does not hide the others.
+pub(super) fn rules() -> String {
+    const KEPT: &str = "flags dynamic; timeout 1h; size 4096;";
+    const PORTS: &str = "meta l4proto { tcp, udp }";
+    let [to4, to6] =
+        ["ip", "ip6"].map(|ip| format!("iifname . ct original {ip} daddr . ct original proto-dst"));
+    let record = |kind: &str| {
+        format!(
+            "set {kind}4 {{ type ifname . ipv4_addr . inet_service; {KEPT} }}
+  set {kind}6 {{ type ifname . ipv6_addr . inet_service; {KEPT} }}
+  chain record_{kind} {{
+    meta l4proto != {{ tcp, udp }} return
+    {PORTS} {to4} @{kind}4 return
+    {PORTS} {to6} @{kind}6 return
+    update @recorded {{ iifname limit rate over 1/minute burst 16 packets }} return
+    {PORTS} meta nfproto ipv4 add @{kind}4 {{ {to4} }}
+    {PORTS} meta nfproto ipv6 add @{kind}6 {{ {to6} }}
+  }}\n"
+        )
+    };
+    let by_interface = ["limited", "recorded"].map(|name| format!("set {name} {{ type ifname; {KEPT} }}\n"));
+    by_interface.concat() + &record("closed") + &record("denied")
+}
 
 /// The refusals of the last hour, by the host's interface of each instance.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     /// Addresses of hosts and of cloud metadata.
     closed: BTreeMap<String, BTreeSet<SocketAddr>>,
+    /// Addresses in other environments.
+    pub(super) denied: BTreeMap<String, BTreeSet<SocketAddr>>,
     /// Where connections were over the share of their environment.
     limited: BTreeSet<String>,
 }
 
 impl Refusals {
-    /// Splits the output of `nft --stateless list table` into the part that traffic does not change, and the refusals.
+    /// Splits the output of `nft --stateless list table` into the part that neither traffic nor readiness changes, and the refusals.
     pub(super) fn split(listing: &str) -> (String, Self) {
         let (mut fixed, mut refusals) = (String::new(), Self::default());
         for block in listing.split("\n\n") {
+            if block.lines().any(|line| line.ends_with('{') && line.contains(services::SETS)) {
+                continue;
+            }
             if !block.contains("flags dynamic") {
                 fixed += block;
                 continue;
@@ -51,7 +68,12 @@ impl Refusals {
                     [interface, address, port] => {
                         let to = address.parse().ok().zip(port.parse().ok());
                         let to = to.map(|(address, port)| SocketAddr::new(address, port));
-                        refusals.closed.entry(interface.to_owned()).or_default().extend(to);
+                        let all = if block.contains("set denied") {
+                            &mut refusals.denied
+                        } else {
+                            &mut refusals.closed
+                        };
+                        all.entry(interface.to_owned()).or_default().extend(to);
                     }
                     _ => {}
                 }
@@ -81,6 +103,22 @@ impl Refusals {
     }
 }
 
+/// The note for an instance whose connections to these addresses of other environments were refused. It has only the
+/// names that the instance can look up itself.
+pub(super) fn not_allowed(table: &Table, client: &Entry, denied: &[SocketAddr]) -> Option<String> {
+    let name = |to: &SocketAddr| match table.name_of(client, to.ip()) {
+        Some(name) => format!("{name}:{}", to.port()),
+        None => to.to_string(),
+    };
+    let names: BTreeSet<String> = denied.iter().map(name).collect();
+    let (first, Entry { app, env, .. }) = (names.first()?, client);
+    let more = if names.len() > 1 { " and more" } else { "" };
+    Some(format!(
+        "{CONNECTIONS_NOT_ALLOWED} {first}{more}; an app of this org opens itself with allow_from = [\"{app}/{env}\"] \
+         below [network]"
+    ))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,7 +129,7 @@ mod tests {
             let set = |name: &str, elements: &str| {
                 format!("\tset {name} {{\n\t\tflags dynamic,timeout\n\t\ttimeout 1h\n{elements}\t}}\n\n")
             };
-            let sets = set("limited", limited) + &set("refused6", refused);
+            let sets = set("limited", limited) + &set("closed6", refused);
             format!("table inet t {{\n\tset edges {{\n\t}}\n\n{sets}\tchain closed {{\n\t}}\n}}\n")
         };
         let refused =

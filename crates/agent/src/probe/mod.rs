@@ -20,8 +20,8 @@ mod tls;
 
 pub(crate) use prober::Prober;
 
+use crate::dns::PROBE_STARTUP_INTERVAL;
 use crate::runtime::Exit;
-use crate::{dns::PROBE_STARTUP_INTERVAL, network::relay::PROBE_LISTEN_RECHECK_INTERVAL};
 use holdfast_types::{
     DurationMs,
     manifest::{Health, HealthKind},
@@ -30,6 +30,8 @@ use holdfast_types::{
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The interval for checking that an instance without a probe still listens.
+const PROBE_LISTEN_RECHECK_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// The interval of `exec` probes of an instance that has not answered yet: each costs some 30 ms of processor time.
 const PROBE_EXEC_STARTUP_INTERVAL: DurationMs = DurationMs::from_ms(500);
 /// After this long an agent reports why an instance is not ready yet; then after twice as long, and so on.

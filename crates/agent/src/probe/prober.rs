@@ -8,10 +8,8 @@ use super::{
 };
 use crate::{
     instance::{status::InstanceStatus, supervisor::Shared},
-    network::relay::RELAY_CONNECT,
-    network::relay::Target,
     process::command::detail,
-    runtime::{Exec, Exit, InstanceAddresses, Namespace, Ports, Transport},
+    runtime::{Exec, Exit, InstanceAddresses, Ports, Transport},
     tenant::Tenant,
 };
 use holdfast_types::{
@@ -21,7 +19,7 @@ use holdfast_types::{
     proxy_header,
 };
 use parking_lot::Mutex;
-use std::{io, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, io, net::SocketAddr, time::Duration};
 use tokio::{
     io::AsyncWriteExt,
     net::TcpStream,
@@ -29,6 +27,11 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
+/// How long a port may take to show that it speaks a protocol.
+const ROUTE_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(5);
+/// Ports that are translated to IPv4 without being declared: at most so many, and none that a client's socket may have.
+const UNDECLARED_PORTS_MAX: usize = 16;
+const FIRST_EPHEMERAL_PORT: u16 = 32768;
 /// The interval for rechecking a port that did not speak its route's protocol.
 const ROUTE_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// That time doubles, up to this.
@@ -42,33 +45,22 @@ pub(crate) struct Prober<'a> {
     pub(crate) id: InstanceId,
     status: &'a Mutex<InstanceStatus>,
     pub(crate) spec: &'a InstanceSpec,
-    namespace: Namespace,
     own: InstanceAddresses,
     started: Instant,
 }
 
 impl<'a> Prober<'a> {
-    /// # Errors
-    /// The instance has ended.
     pub(crate) fn of(
         shared: &'a Shared,
         id: InstanceId,
         spec: &'a InstanceSpec,
         status: &'a Mutex<InstanceStatus>,
-    ) -> io::Result<Self> {
+    ) -> Self {
         let own = InstanceAddresses {
             ipv6: spec.address,
             ipv4: shared.network.addresses.of(id).map(|endpoint| endpoint.address),
         };
-        Ok(Self {
-            shared,
-            id,
-            status,
-            spec,
-            namespace: shared.runtime.namespace(id)?,
-            own,
-            started: Instant::now(),
-        })
+        Self { shared, id, status, spec, own, started: Instant::now() }
     }
 
     /// Probes until the instance has to be killed, and returns the reason. Once it is ready its routes are checked too.
@@ -136,7 +128,7 @@ impl<'a> Prober<'a> {
     /// The first of these protocols that a port speaks.
     async fn protocol_of(&self, port: u16, routed: &RoutedPort, tried: &[Protocol]) -> Option<Protocol> {
         for one in tried {
-            if timeout(RELAY_CONNECT.into(), self.speaks(port, routed, *one)).await == Ok(Some(true)) {
+            if timeout(ROUTE_CHECK_TIMEOUT.into(), self.speaks(port, routed, *one)).await == Ok(Some(true)) {
                 return Some(if *one == Protocol::PostgresTls { Protocol::Tls } else { *one });
             }
         }
@@ -175,17 +167,26 @@ impl<'a> Prober<'a> {
             if let (Some(stable), false) = (self.spec.stable, was_ready) {
                 sleep(stable.into()).await;
             }
+            if let Err(why) = self.translate(&mut None).await {
+                tracing::warn!(instance = %self.id, "{why}");
+            }
             report(Change::Ready);
             return std::future::pending().await;
         }
         let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
-        let mut next = Instant::now();
+        let (mut next, mut translated, mut has_all_ports) = (Instant::now(), None, false);
         loop {
             self.wait(next).await;
             let result = match self.probe_once().await {
-                Ok(()) => self.relay().await,
-                failed => failed,
+                Ok(()) if !has_all_ports => self.translate(&mut translated).await.or_else(|why| {
+                    tracing::warn!(instance = %self.id, "{why}");
+                    // The relay of an earlier version still serves one that was adopted.
+                    if was_ready { Ok(true) } else { Err(why) }
+                }),
+                result => result.map(|()| true),
             };
+            has_all_ports = result == Ok(true);
+            let result = result.map(drop);
             if result.is_err() {
                 crate::instance::supervisor::add_one(&self.shared.counts.probe_failures);
             }
@@ -237,16 +238,22 @@ impl<'a> Prober<'a> {
         self.spec.ports.values().try_for_each(|port| ports.address_of(*port).map(drop))
     }
 
-    /// Makes all ports available on IPv6, which edges use.
-    async fn relay(&self) -> Result<(), String> {
-        let ports = self.tcp_ports()?.by_ipv4_only(self.spec.ports.values().copied());
-        let target = Target {
-            id: self.id,
-            pid: self.namespace.pid(),
-            namespace: self.namespace.clone(),
-            own: self.own,
-        };
-        self.shared.relay.forward(&target, ports).await
+    /// Makes the open ports available on IPv6, which edges use, unless they are the `translated` ones. Returns whether
+    /// all declared ports are open.
+    async fn translate(&self, translated: &mut Option<BTreeSet<u16>>) -> Result<bool, String> {
+        let (ports, declared) = (self.ports(Transport::TcpAndUdp)?, self.spec.ports.values().copied());
+        let others = ports.open().filter(|port| *port < FIRST_EPHEMERAL_PORT).take(UNDECLARED_PORTS_MAX);
+        let wanted = ports.by_ipv4_only(declared.clone().chain(others));
+        if translated.as_ref() != Some(&wanted) {
+            let done = self.shared.network.translate(self.id, self.spec.address, &wanted).await;
+            done.map_err(|error| {
+                format!(
+                    "IPv6 cannot be translated for its IPv4-only ports: {error}; let the app listen on [::]"
+                )
+            })?;
+            *translated = Some(wanted);
+        }
+        Ok(declared.into_iter().all(|port| ports.address_of(port).is_ok()))
     }
 
     /// Runs the probe once, with its timeout.

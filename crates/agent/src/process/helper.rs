@@ -1,4 +1,4 @@
-//! Helper processes: roles of this program that run beside the agent and outlive it (the resolver and the relay).
+//! Helper processes: roles of this program that run beside the agent and outlive it, such as the resolver.
 //!
 //! Each has a directory below `/run` with its process id. A later agent finds the process there, takes it over, and
 //! replaces it if it runs another release.

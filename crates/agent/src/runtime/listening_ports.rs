@@ -109,8 +109,7 @@ impl Ports {
     }
 
     fn others(&self) -> String {
-        let open = self.all.iter().filter(|(_, reach)| reach.ipv4 || reach.ipv6);
-        let open: Vec<String> = open.map(|(port, _)| port.to_string()).take(5).collect();
+        let open: Vec<String> = self.open().map(|port| port.to_string()).take(5).collect();
         match open.as_slice() {
             [] => String::new(),
             [one] => format!("; the app listens on port {one}"),
@@ -121,6 +120,11 @@ impl Ports {
     /// Whether connections to this port wait to be accepted by the app.
     pub(crate) fn has_backlog(&self, port: u16) -> bool {
         self.all.get(&port).is_some_and(|reach| reach.has_backlog)
+    }
+
+    /// The ports that others can connect to.
+    pub(crate) fn open(&self) -> impl Iterator<Item = u16> {
+        self.all.iter().filter(|(_, reach)| reach.ipv4 || reach.ipv6).map(|(port, _)| *port)
     }
 
     /// Those of these ports that are open only for IPv4.

@@ -83,9 +83,7 @@ fn host_name(id: InstanceId, spec: &InstanceSpec) -> String {
     if let Some(declared) = &spec.hostname {
         return declared.clone();
     }
-    let id = id.to_string().to_ascii_lowercase();
-    let process: String = spec.process.as_str().chars().take(48).collect();
-    format!("{}-{}", process.trim_end_matches('-'), &id[id.len() - 8..])
+    holdfast_types::network::instance_name(id, &spec.process)
 }
 
 /// The files of an instance in `/etc`, by name.

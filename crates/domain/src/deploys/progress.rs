@@ -156,7 +156,11 @@ impl State {
             Some(state.allows(env?).into_iter().cloned().collect())
         };
         let before = allowed(self);
+        let names = env.map(|env| self.service_names(env));
         self.step_environment(envelope);
+        if let Some(env) = env.filter(|env| Some(self.service_names(*env)) != names) {
+            self.touch_services(envelope, &self.callers(env));
+        }
         if let Event::DeployStarted { env, release, kind: DeployKind::Apply | DeployKind::Rollback, .. } =
             envelope.event
             && let Some(known) = self.releases.get(&release).cloned()

@@ -5,6 +5,7 @@
 pub mod hosts;
 pub(crate) mod prefixes;
 pub(crate) mod remote;
+pub(crate) mod services;
 
 use holdfast_types::{
     EnvId, Generation, Name, NodeId, OrgId,

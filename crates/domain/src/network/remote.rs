@@ -41,7 +41,7 @@ impl State {
     }
 
     /// The environments with instances on a node.
-    fn envs_on(&self, node: NodeId) -> impl Iterator<Item = EnvId> {
+    pub(super) fn envs_on(&self, node: NodeId) -> impl Iterator<Item = EnvId> {
         self.network.hosted.range((node, FIRST)..=(node, LAST)).map(|((_, env), _)| *env)
     }
 
@@ -51,12 +51,12 @@ impl State {
     }
 
     /// The environments that this one admits.
-    fn clients(&self, env: EnvId) -> Vec<EnvId> {
+    pub(super) fn clients(&self, env: EnvId) -> Vec<EnvId> {
         self.allows(env).into_iter().filter_map(|label| self.env_of(self.org_of(env)?, label)).collect()
     }
 
     /// The environments that admit this one.
-    fn targets(&self, id: EnvId) -> Vec<EnvId> {
+    pub(super) fn targets(&self, id: EnvId) -> Vec<EnvId> {
         let label = || -> Option<(OrgId, Name, Name)> {
             let env = self.envs.get(&id).filter(|_| !self.is_deleted(id))?;
             let app = self.apps.get(&env.app)?;
@@ -133,12 +133,14 @@ impl State {
             };
             if let Some(client) = self.env_of(org, label) {
                 self.touch_relation(envelope, env, client);
+                self.touch_services(envelope, &[client]);
             }
         }
     }
 
     /// Ends the relations of an environment that is about to be deleted.
     pub(crate) fn end_relations(&mut self, envelope: &Envelope, env: EnvId) {
+        self.touch_services(envelope, &[env]);
         for target in self.targets(env) {
             self.touch_relation(envelope, env, target);
         }
@@ -204,7 +206,8 @@ fn remote_env(state: &State, id: EnvId, here: NodeId) -> Option<RemoteEnv> {
     let instances: Vec<RemoteInstance> = state
         .instances_of(id)
         .filter(|(_, instance)| instance.node != here)
-        .map(|(_, instance)| RemoteInstance {
+        .map(|(id, instance)| RemoteInstance {
+            id: Some(id),
             process: instance.process.clone(),
             address: instance.address,
             ipv4: state

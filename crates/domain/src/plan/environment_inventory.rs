@@ -3,6 +3,7 @@
 
 use super::{
     Observed, backoff,
+    caller_acks::Caller,
     edge_acks::Edges,
     liveness::{is_offline, move_hold},
     placement::{Fleet, Unplaced},
@@ -19,6 +20,7 @@ use holdfast_types::{
     plan::RouteMatch,
 };
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -188,6 +190,8 @@ pub(super) struct Inventory<'a> {
     pub(super) release: Option<&'a Arc<Release>>,
     pub(super) strategy: Strategy,
     pub(super) edges: Arc<Edges>,
+    /// Found when an instance drains.
+    pub(super) callers: OnceCell<Vec<Caller>>,
     /// Instances that break a placement rule of the target.
     pub(super) misplaced: BTreeSet<InstanceId>,
     pub(super) groups: BTreeMap<Name, Group<'a>>,
@@ -257,6 +261,7 @@ impl<'a> Inventory<'a> {
             release,
             strategy,
             edges,
+            callers: OnceCell::new(),
             misplaced,
             groups,
             routes,

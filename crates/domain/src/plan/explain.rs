@@ -18,7 +18,9 @@ use crate::{
     state::{Crash, Deploy, DeployState, InstanceState, NodeState, RouteState, State},
 };
 use holdfast_types::{
-    DeployId, EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits, manifest::Strategy, plan::NodeRole,
+    DeployId, EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits,
+    manifest::Strategy,
+    plan::{CONNECTIONS_NOT_ALLOWED, NodeRole},
 };
 use std::collections::BTreeMap;
 
@@ -69,7 +71,24 @@ pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -
     route_lines(&inventory, &mut lines);
     node_lines(&inventory, &mut lines);
     lines.extend(spare_host_lines(&inventory));
+    lines.extend(refusal_lines(&inventory));
     lines
+}
+
+/// For each process, connections to other environments that the firewall has refused.
+fn refusal_lines(inventory: &Inventory<'_>) -> impl Iterator<Item = Difference> {
+    let refused = inventory.state.instances_of(inventory.env_id).filter_map(|(id, instance)| {
+        let notes = inventory.observed.agent(instance.node)?.notes.get(&id)?;
+        Some((&instance.process, notes.iter().find(|note| note.starts_with(CONNECTIONS_NOT_ALLOWED))?))
+    });
+    refused.collect::<BTreeMap<_, _>>().into_iter().map(move |(process, note)| Difference {
+        severity: Severity::Info,
+        subject: format!("connections of {process}"),
+        desired: "allowed".to_owned(),
+        actual: "refused".to_owned(),
+        why: note.replace(char::is_control, " "),
+        since: inventory.env.changed,
+    })
 }
 
 fn deploy_line(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
@@ -377,11 +396,12 @@ pub(super) fn replica_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> 
                 None => text.push_str(&format!(": {}", behind.join(", "))),
             }
         }
-        InstanceState::Draining if inventory.edges.holds(replica.id) => {
+        InstanceState::Draining if inventory.is_connected(replica.id) => {
             text.push_str(": connections are still open")
         }
         InstanceState::Draining => {
-            let behind = inventory.edges.behind(instance.routed);
+            let behind =
+                [inventory.edges.behind(instance.routed), inventory.callers_behind(instance)].concat();
             if !behind.is_empty() {
                 text.push_str(&format!(": {}", behind.join(", ")));
             }

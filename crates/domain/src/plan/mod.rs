@@ -19,6 +19,7 @@
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
+mod caller_acks;
 mod config_rollouts;
 mod config_schedule;
 mod dependencies;

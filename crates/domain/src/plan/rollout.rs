@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  place what is missing (one more than wanted at most) ─▶ ready, every edge knows
-//!      ─▶ the first one stable ─▶ drain an old one ─▶ every edge let go ─▶ released ─▶ (the agent stops it)
+//!      ─▶ the first one stable ─▶ drain an old one ─▶ edges and callers let go ─▶ released ─▶ (the agent stops it)
 //! ```
 //! An instance is stable when it has been ready for the manifest's stable time. No old instance stops before the first
 //! new one is stable, and the deploy succeeds only when all are. With the strategy `recreate` nothing is placed until
@@ -128,21 +128,23 @@ impl Pass<'_, '_> {
         for replica in inventory.groups.values().flat_map(|group| &group.draining) {
             let (id, instance) = (replica.id, replica.instance);
             // An instance that was never ready was in no edge's plan.
-            let unused = !instance.was_ready || inventory.edges.acknowledged(instance.routed);
-            let gone = unused && !inventory.edges.holds(id);
+            let unrouted = !instance.was_ready || inventory.edges.acknowledged(instance.routed);
+            let unused = unrouted && inventory.callers_behind(instance).is_empty();
+            let gone = unused && !inventory.is_connected(id);
             let wait = match unused {
                 true if inventory.state.is_awaited(id) => DurationMs::from_ms(0),
                 true => inventory.open_wait(instance),
                 false => limits::DRAIN_WAIT,
             };
             // If all edges seem dead at once, they may still route to it from a stored plan.
-            let may_force = unused || !inventory.edges.is_suspicious();
+            let may_force = unrouted || !inventory.edges.is_suspicious();
             let forced =
                 !gone && may_force && inventory.now >= drain_end(inventory.observed, instance.since, wait);
             if gone || forced {
                 let why = match (forced, unused) {
                     (false, _) => "no edge routes to it any more".to_owned(),
                     (true, true) => format!("connections to it were still open after {wait}"),
+                    (true, false) if unrouted => format!("its callers did not release it within {wait}"),
                     (true, false) => format!("edges did not release it within {wait}"),
                 };
                 self.push(
@@ -489,6 +491,9 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
         let waits = [inventory.open_wait(replica.instance), limits::DRAIN_WAIT];
         waits.map(|wait| drain_end(observed, replica.instance.since, wait))
     }));
+    if inventory.groups.values().any(|group| !group.draining.is_empty()) {
+        times.extend(inventory.callers().iter().map(|caller| caller.expiry));
+    }
     if !times.is_empty() {
         let silent = edge_nodes(state, observed).map(|(_, _, expiry)| expiry);
         times.extend(silent);

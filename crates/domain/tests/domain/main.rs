@@ -31,6 +31,7 @@ mod registries;
 mod requests;
 mod roles;
 mod secrets;
+mod services;
 mod sim_cluster;
 mod transcripts;
 mod users;

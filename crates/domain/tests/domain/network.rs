@@ -126,7 +126,7 @@ fn plan(state: &State, node: NodeId) -> NodePlan {
 /// Replays the log. A plan that changes must get a new generation, and other nodes cause one only if it
 /// changes.
 pub fn assert_generations_follow_content(sim: &SimCluster) {
-    let content = |plan: NodePlan| (plan.instances, plan.allowed, plan.remote);
+    let content = |plan: NodePlan| (plan.instances, plan.allowed, plan.remote, plan.services);
     let mut state = State::default();
     for envelope in &sim.log {
         let before = state.clone();

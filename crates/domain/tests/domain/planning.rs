@@ -161,6 +161,9 @@ fn silent_edge_does_not_count_as_acknowledged() {
     };
     let (id, released) = draining(&sim).expect("one too many");
     assert!(!released, "the edge still has the plan before");
+    for agent in sim.state.nodes.clone().keys().filter(|node| **node != edge) {
+        sim.lease(*agent);
+    }
     // A server that has just started has no lease from the edge: partial_view_removes_nothing.
     sim.observed.nodes.remove(&edge);
     sim.observed.since = sim.now;

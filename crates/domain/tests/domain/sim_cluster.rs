@@ -181,7 +181,9 @@ impl SimCluster {
         let seen =
             RoleStatus { last: self.now, generation: machine.generation, ports, ..RoleStatus::default() };
         let has = |role| machine.roles.contains(&role).then(|| seen.clone());
-        let seen = NodeStatus { agent: has(NodeRole::Agent), edge: has(NodeRole::Edge), apart: None };
+        let generation = self.state.plan_generation(id).unwrap_or_default();
+        let agent = has(NodeRole::Agent).map(|seen| RoleStatus { generation, ..seen });
+        let seen = NodeStatus { agent, edge: has(NodeRole::Edge), apart: None };
         self.observed.nodes.insert(id, seen);
     }
 

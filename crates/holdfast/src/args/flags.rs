@@ -24,7 +24,7 @@ const ENV: &str = "org app env";
 /// another mode of it. A command whose subcommand is optional is listed without it too.
 const USES: &[(&[&str], &str)] = &[
     (&[], "help, completion, manual"),
-    (&[LOCAL], "server, resolver, relay"),
+    (&[LOCAL], "server, resolver"),
     (&[LOCAL, "server"], "agent, edge"),
     (&[LOCAL, "context token timeout"], "up"),
     (&[LOCAL, "server token timeout"], "join"),

@@ -50,12 +50,6 @@ pub enum Role {
         /// The directory that the agent has prepared
         directory: PathBuf,
     },
-    /// Relay IPv6 connections to instances that listen on IPv4 only; started by the agent
-    #[command(hide = true)]
-    Relay {
-        /// The directory that the agent has prepared
-        directory: PathBuf,
-    },
 }
 
 /// Runs a role until it is stopped. `command_line` is the parsed command line with all its subcommands.
@@ -81,6 +75,5 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         Role::Agent(args) => holdfast_rt::block_on(&process::runtime()?, agent::run(args, global)),
         Role::Edge(args) => holdfast_rt::block_on(&process::edge_runtime()?, edge::run(args, global)),
         Role::Resolver { directory } => helper(holdfast_agent::resolve(&directory)),
-        Role::Relay { directory } => helper(holdfast_agent::relay(&directory)),
     }
 }

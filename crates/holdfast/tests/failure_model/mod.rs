@@ -7,7 +7,7 @@
 mod adopt;
 mod config;
 mod deletion;
-mod dns_and_relay;
+mod dns_and_nat64;
 mod egress;
 mod images;
 mod logs;

@@ -6,9 +6,10 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::{
     collections::BTreeSet,
     fs,
-    io::ErrorKind,
+    io::{self, ErrorKind, Read, Write},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     os::fd::AsFd,
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -50,6 +51,17 @@ impl Instance {
     fn connect(self, to: impl Into<SocketAddr>, timeout: Duration) -> Result<(), ErrorKind> {
         let to = to.into();
         self.inside(|| TcpStream::connect_timeout(&to, timeout)).map(drop).map_err(|error| error.kind())
+    }
+
+    /// Makes a request to the demo app.
+    pub fn get(self, to: IpAddr) -> io::Result<()> {
+        let mut stream =
+            self.inside(|| TcpStream::connect_timeout(&(to, HTTP).into(), Duration::from_secs(5)))?;
+        let mut response = String::new();
+        stream.set_read_timeout(Some(Hosts::TIMEOUT))?;
+        stream.write_all(b"GET /ready HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n")?;
+        stream.read_to_string(&mut response)?;
+        if response.contains(" 200 ") { Ok(()) } else { Err(io::Error::other(response)) }
     }
 
     /// Resolves a name with the instance's resolver.
@@ -99,7 +111,7 @@ health = {{ type = "http", port = "http", path = "/ready", interval = "500ms", t
     hosts.deploy(&manifest)
 }
 
-/// Pauses the server, the agents and the edges. Resolvers, relays and tunnels keep running.
+/// Pauses the server, the agents and the edges. Resolvers and tunnels keep running.
 fn freeze_roles(hosts: &Hosts) {
     let mut agents = 0;
     for process in (0..2).flat_map(|index| hosts.host(index).processes()) {
@@ -111,6 +123,37 @@ fn freeze_roles(hosts: &Hosts) {
         }
     }
     assert_eq!(agents, 2);
+}
+
+/// Replaces the instance of `db` while its callers use addresses that they have resolved once.
+fn assert_deploy_fails_no_request(hosts: &Hosts, callers: [Instance; 2]) -> Outcome {
+    let resolve = |from: Instance| [A, AAAA].map(|kind| from.resolve("my_db.db.internal", kind).pop_first());
+    let get_all =
+        |to: [IpAddr; 2]| callers.iter().try_for_each(|from| to.iter().try_for_each(|to| from.get(*to)));
+    let service = hosts.wait("the service to answer", || {
+        let [ipv4, ipv6] = resolve(callers[0]);
+        Some([ipv4?, ipv6?]).filter(|to| get_all(*to).is_ok())
+    })?;
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                get_all(service).expect("no request fails");
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        });
+        let replaced = hosts.run(&["restart", "--app", "db"]).and_then(|_| {
+            hosts.wait("the old instance to be gone", || {
+                (hosts.instances("db").ok()?.len() == 1).then_some(())
+            })
+        });
+        is_done.store(true, Ordering::Relaxed);
+        load.join().expect("no request failed");
+        replaced
+    })?;
+    assert_eq!(callers.map(resolve), [service.map(Some); 2]);
+    get_all(service).expect("the new instance answers");
+    Ok(())
 }
 
 /// A host that uses a part of the IPv4 range cannot join.
@@ -172,32 +215,38 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
     hosts.start(1)?;
     hosts.wait_ready(1)?;
     deploy(hosts, "shop", "replicas = 2\nplacement = { one_per_host = true }")?;
-    let grant = "placement = { require = { disk = \"ssd\" } }\n[network]\nallow_from = [\"shop/prod\"]";
+    let grant = "aliases = [\"my_db\"]\nplacement = { require = { disk = \"ssd\" } }\n[network]\nallow_from = [\"shop/prod\"]";
     deploy(hosts, "db", grant)?;
     assert_overlap_is_refused(hosts)?;
     let (blog, shop) = (Instance::find(hosts, "blog", 0)?, Instance::find(hosts, "shop", 0)?);
-    let (far_shop, db) = (Instance::find(hosts, "shop", 1)?, Instance::find(hosts, "db", 1)?);
+    let far_shop = Instance::find(hosts, "shop", 1)?;
+    assert_deploy_fails_no_request(hosts, [shop, far_shop])?;
+    let db = Instance::find(hosts, "db", 1)?;
     assert_eq!(db.address.segments()[..3], [0xfd77, 0, 0]);
     let _old = db.inside(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, IPV4_ONLY))).expect("a listener");
     let both = BTreeSet::from([shop.address.into(), far_shop.address.into()]);
-    hosts.wait("names of remote instances, and the relay", || {
-        let is_named = [shop, far_shop].iter().all(|one| one.resolve("web.internal", AAAA) == both);
-        let is_relayed = shop.connect((db.address, IPV4_ONLY), Duration::from_secs(2)).is_ok();
-        (is_named && is_relayed && !shop.resolve("web.db.internal", A).is_empty()).then_some(())
+    hosts.wait("names of remote instances, and NAT64", || {
+        let is_named = [shop, far_shop].iter().all(|one| one.resolve("all.web.internal", AAAA) == both);
+        let is_translated = shop.connect((db.address, IPV4_ONLY), Duration::from_secs(2)).is_ok();
+        (is_named && is_translated && !shop.resolve("all.web.db.internal", A).is_empty()).then_some(())
     })?;
     assert_hosts_are_closed(hosts, blog, db)?;
 
     freeze_roles(hosts);
-    assert_eq!(shop.resolve("web.db.internal", AAAA), [db.address.into()].into());
-    let ipv4 = shop.resolve("web.db.internal", A).pop_first().expect("an address");
+    assert_eq!(shop.resolve("all.web.db.internal", AAAA), [db.address.into()].into());
+    let ipv4 = shop.resolve("all.web.db.internal", A).pop_first().expect("an address");
     assert!(ipv4.to_string().starts_with("10.91.4."), "{ipv4}");
     let of_db =
         [IpAddr::V6(db.address), ipv4].map(|ip| [HTTP, IPV4_ONLY].map(|port| SocketAddr::new(ip, port)));
-    let of_shop = [A, AAAA].into_iter().flat_map(|kind| far_shop.resolve("web.internal", kind));
+    let of_shop = [A, AAAA].into_iter().flat_map(|kind| far_shop.resolve("all.web.internal", kind));
     let of_shop: Vec<_> = of_shop.map(|ip| (far_shop, SocketAddr::new(ip, HTTP))).collect();
     assert_eq!(of_shop.len(), 4);
     for (from, to) in of_db.as_flattened().iter().map(|to| (shop, *to)).chain(of_shop) {
         assert_eq!(from.connect(to, Hosts::TIMEOUT), Ok(()), "to {to}");
+    }
+    for to in [A, AAAA].into_iter().flat_map(|kind| shop.resolve("web.db.internal", kind)) {
+        assert_eq!(shop.connect((to, IPV4_ONLY), Hosts::TIMEOUT), Ok(()), "to {to}");
+        assert!(blog.connect((to, HTTP), Hosts::TIMEOUT).is_err(), "to {to}");
     }
     let service = hosts.host(1).inside(|| TcpListener::bind("[::]:0")).expect("a service of the host");
     let host = Ipv6Addr::from_bits(db.address.to_bits() >> 64 << 64 | 1);

@@ -78,7 +78,7 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
     let wait_named = |hosts: usize| {
         let wanted: BTreeSet<IpAddr> = instances[..hosts].iter().map(|one| one.address.into()).collect();
         fixture.hosts.wait(&format!("the internal name to lead to {wanted:?}"), || {
-            (instances[0].resolve("web.internal", AAAA) == wanted).then_some(())
+            (instances[0].resolve("all.web.internal", AAAA) == wanted).then_some(())
         })
     };
     for direction in [Direction::In, Direction::Out, Direction::Both] {
@@ -91,6 +91,9 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
         assert_none_failed(&tally, &format!("cut {direction:?}"));
         assert_eq!(tally.answers_from(&behind), 0, "the cut has no effect");
         wait_named(2)?;
+        let service = instances[0].resolve("web", AAAA).pop_first().expect("a service address");
+        let answers = || (0..30).all(|_| instances[0].get(service).is_ok());
+        fixture.hosts.wait("the service address to avoid the host", || answers().then_some(()))?;
         if direction == Direction::Both {
             fixture.hosts.wait("the cause to be named", || {
                 page.output("look", &fixture.hosts, &vars).contains("UDP").then_some(())

@@ -1,4 +1,4 @@
-//! DNS and the relay for IPv4-only apps are separate processes, so they keep working while the agent is down.
+//! DNS is a separate process, and the kernel translates for IPv4-only apps, so both work while the agent is down.
 
 use super::wait;
 use holdfast_testkit::{Debian, Platform, Role, free_ports, program};
