@@ -50,6 +50,7 @@ pub(crate) fn spec(number: u128) -> InstanceSpec {
         routed: BTreeMap::new(),
         volumes: Vec::new(),
         restricted_pull: false,
+        run: None,
     }
 }
 

@@ -2,8 +2,8 @@
 
 use crate::{Client, ClientError, Outcome, routes};
 use holdfast_types::{
-    AppId, ChangeId, DeployId, Digest, EnvId, EventId, Name, NamespaceId, NodeId, ReleaseId, RequestId,
-    TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
+    AppId, ChangeId, DeployId, Digest, EnvId, EventId, InstanceId, Name, NamespaceId, NodeId, ReleaseId,
+    RequestId, TokenId, VolumeId, manifest::Manifest, plan::PinnedImage,
 };
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -151,6 +151,9 @@ pub struct ResultBody {
     /// The number of the volume's task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<u64>,
+    /// The run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<InstanceId>,
     /// Why nothing changed, if the write had no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unchanged: Option<String>,

@@ -49,6 +49,7 @@ mod server_address;
 pub mod shell;
 mod sse;
 mod system;
+mod tasks;
 mod tokens;
 mod users;
 mod volumes;
@@ -122,6 +123,7 @@ pub use secrets::{
 pub use server_address::{Fingerprint, PINNED_PROTOCOL, ServerAddress};
 pub use sse::{SseError, SseMessage, SseParser};
 pub use system::{Live, Ready, RebuildAnswer, Version, ViewRow, Whoami};
+pub use tasks::{RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow};
 pub use tokens::{OwnTokenRequest, TokenRequest, TokenRole, TokenRow};
 pub use users::{
     LoginAnswer, LoginRequest, Password, PasswordChange, PersonChange, PersonIdentity, PersonRequest,

@@ -201,6 +201,8 @@ codes! {
     DeployFailed = "deploy_failed", 409, 1, "The deploy failed";
     /// Command line only: the request was executed, and what a node was to do with a volume failed.
     VolumeFailed = "volume_failed", 409, 1, "The volume operation failed";
+    /// Command line only: the request was executed, and the run that it started did not succeed.
+    RunFailed = "run_failed", 409, 1, "The run did not succeed";
     /// Command line only: the request was executed, but did not finish before the timeout.
     StillGoing = "still_going", 504, 7, "Not finished yet";
     /// Command line only: a role cannot start on this machine.
@@ -211,9 +213,11 @@ impl Code {
     /// What a problem of this code says about the outcome, unless it is known better.
     pub const fn outcome(self) -> Outcome {
         match self {
-            Self::NotVisibleYet | Self::DeployFailed | Self::VolumeFailed | Self::StillGoing => {
-                Outcome::Executed
-            }
+            Self::NotVisibleYet
+            | Self::DeployFailed
+            | Self::VolumeFailed
+            | Self::RunFailed
+            | Self::StillGoing => Outcome::Executed,
             Self::UnknownOutcome | Self::Internal => Outcome::Unknown,
             _ => Outcome::NotExecuted,
         }

@@ -165,6 +165,7 @@ proptest! {
                 namespace: seed.maybe(NamespaceId::from_u128(seed.bits)),
                 change: seed.maybe(ChangeId::from_u128(seed.bits)), config_release: seed.maybe(seed.small()),
                 volume: seed.maybe(holdfast_types::VolumeId::from_u128(seed.bits)), task: seed.maybe(seed.n),
+                run: seed.maybe(holdfast_types::InstanceId::from_u128(seed.bits)),
             },
         });
         same(ResultBody::default());

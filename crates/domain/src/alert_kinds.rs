@@ -31,6 +31,12 @@ pub enum Alert {
     VolumeDamaged,
     /// The node of a volume is offline.
     VolumeNodeLost,
+    /// The last scheduled run of a task failed. Since format 7, as are those below; each is raised for one task.
+    TaskFailed,
+    /// An instant of a schedule got no run.
+    TaskMissed,
+    /// The outcome of a scheduled run is unknown.
+    TaskUnknown,
 }
 
 impl Alert {
@@ -49,6 +55,9 @@ impl Alert {
             Self::VolumeFull => "volume.nearly_full",
             Self::VolumeDamaged => "volume.damaged",
             Self::VolumeNodeLost => "volume.node_lost",
+            Self::TaskFailed => "task.failed",
+            Self::TaskMissed => "task.missed",
+            Self::TaskUnknown => "task.unknown",
         }
     }
 }

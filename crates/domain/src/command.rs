@@ -27,6 +27,7 @@ pub enum Command {
     Quota(crate::quotas::QuotaCommand),
     Registry(RegistryCommand),
     Request(RequestCommand),
+    Run(crate::runs::RunCommand),
     Scheduler(SchedulerCommand),
     Secrets(SecretsCommand),
     Token(TokenCommand),

@@ -173,6 +173,7 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
         Command::Quota(command) => crate::quotas::decide(state, command, context),
         Command::Registry(command) => registries::decide(state, command),
         Command::Request(command) => requests::decide(state, command, context),
+        Command::Run(command) => crate::runs::decide::decide(state, command, context),
         Command::Scheduler(command) => node_loss::decide(state, command),
         Command::Secrets(command) => secrets::decide(state, command, context),
         Command::Token(command) => tokens::decide(state, command, context),

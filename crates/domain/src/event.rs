@@ -379,6 +379,8 @@ pub enum Event {
         images: holdfast_types::image::Pins,
         content: [u8; 32],
     },
+    /// An event of a run, or the alert of a task. Since format 7.
+    Run(crate::runs::RunEvent),
 }
 
 impl Event {
@@ -472,6 +474,7 @@ impl Event {
             Self::Volume(event) => event.describe(),
             Self::RolesSet { holder, .. } => ("roles.set", holder.subject()),
             Self::Grant(event) => event.describe(),
+            Self::Run(event) => event.describe(),
             Self::Certificate(event) => (event.kind(), event.subject()),
             Self::Registry(event) => (event.kind(), Subject::Org(event.org())),
         }
@@ -489,5 +492,6 @@ const fn kind_of(change: &Change) -> &'static str {
         Change::Failed { .. } => "instance.failed",
         Change::Stopped => "instance.stopped",
         Change::Collected => "instance.collected",
+        Change::Ended(_) => "run.ended",
     }
 }

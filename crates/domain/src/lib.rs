@@ -13,7 +13,7 @@
 //! # Resources
 //! Each resource has a file, or a folder if it is long, with its commands, events, decisions and state:
 //! `access`, `apps`, `backups`, `certificates`, `cluster`, `config`, `deploys`, `instances`, `node_loss`, `nodes`, `quotas`,
-//! `registries`, `requests`, `routes`, `secrets`, `tokens`, `users`, `volumes`, `webhooks`.
+//! `registries`, `requests`, `routes`, `runs`, `secrets`, `tokens`, `users`, `volumes`, `webhooks`.
 //!
 //! To add one, copy `registries.rs`, the smallest, and name it in five places:
 //! - `lib.rs`: the module and its public types
@@ -53,6 +53,7 @@ pub mod registries;
 mod rejection;
 mod requests;
 pub mod routes;
+pub mod runs;
 mod scope_view;
 pub mod secrets;
 pub mod state;

@@ -150,7 +150,7 @@ impl State {
 
     /// Whether an instance was declared `unique` by its own release.
     pub fn is_unique(&self, instance: &Instance) -> bool {
-        Self::declares_unique(self.releases.get(&instance.release), &instance.process)
+        !instance.is_run && Self::declares_unique(self.releases.get(&instance.release), &instance.process)
     }
 
     /// Whether an instance may run now, or start when its node returns.
@@ -169,9 +169,8 @@ impl State {
         let mut releases = self.envs.get(&env)?.releases.iter();
         releases.find(|id| Self::declares_unique(self.releases.get(*id), process))?;
         let is_unique = Self::declares_unique(Some(release), process);
-        let others = self
-            .instances_of(env)
-            .filter(|(id, other)| other.process == *process && !self.is_fenced_off(*id));
+        let others =
+            self.replicas_of(env).filter(|(id, other)| other.process == *process && !self.is_fenced_off(*id));
         let blockers =
             others.filter(|(_, other)| self.may_run(other) && (is_unique || self.is_unique(other)));
         // One on an offline node takes longest.
@@ -188,8 +187,10 @@ impl State {
                 self.scheduler.offline.remove(node);
                 self.scheduler.lost.remove(node);
             }
-            Event::InstanceAllocated { env, process, .. } if !self.scheduler.offline.is_empty() => {
-                let own = self.instances_of(*env).filter(|(_, it)| it.process == *process && it.is_live());
+            Event::InstanceAllocated { instance, env, process, .. }
+                if !self.scheduler.offline.is_empty() && self.runs.get(*instance).is_none() =>
+            {
+                let own = self.replicas_of(*env).filter(|(_, it)| it.process == *process && it.is_live());
                 let loss = own.filter_map(|(_, it)| self.scheduler.offline.get(&it.node).copied()).max();
                 if let Some(offline) = loss {
                     self.scheduler.count_move(*env, offline, envelope.at);

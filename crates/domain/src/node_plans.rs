@@ -29,15 +29,16 @@ pub fn node_plan(state: &State, identity: &str, id: NodeId) -> Option<NodePlan> 
     let mut instances = BTreeMap::new();
     for (instance_id, instance) in state.instances_on(id) {
         let Some(release) = state.releases.get(&instance.release) else { continue };
-        let Some(process) = release.manifest.processes.get(&instance.process) else { continue };
+        let Some(process) = release.manifest.workload(&instance.process) else { continue };
         let Some(env) = state.envs.get(&instance.env) else { continue };
         let Some(app) = state.apps.get(&env.app) else { continue };
         let Some(org) = state.orgs.get(&app.org) else { continue };
         let gone =
             instance.released || matches!(instance.state, InstanceState::Failed | InstanceState::Stopped);
         let names = EnvNames { org: org.name.clone(), app: app.name.clone(), env: env.name.clone() };
-        let spec =
+        let mut spec =
             specification(names, instance, release, process, mounts(state, instance_id, &release.manifest));
+        state.runs.get(instance_id).into_iter().for_each(|run| run.specify(&mut spec));
         let desired = if gone { Desired::Stopped } else { Desired::Running };
         instances.insert(instance_id, InstancePlan { desired, spec });
     }
@@ -149,6 +150,7 @@ fn specification(
         routed: if has_more { routed(&release.manifest, &instance.process) } else { BTreeMap::new() },
         volumes,
         restricted_pull: release.is_restricted(&instance.process),
+        run: None,
     }
 }
 
@@ -262,7 +264,7 @@ fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<
 pub(crate) fn routed_ports(state: &State, node: NodeId) -> BTreeMap<InstanceId, BTreeSet<u16>> {
     let ports = |instance: &Instance| -> Option<BTreeSet<u16>> {
         let (release, name) = (state.releases.get(&instance.release)?, &instance.process);
-        let process = release.manifest.processes.get(name)?;
+        let process = release.manifest.processes.get(name).filter(|_| !instance.is_run)?;
         let own = release.manifest.routes.iter().filter(|route| route.process == *name);
         let own = own.filter_map(|route| process.port_number(route.port.as_ref()?));
         let current = state.routes_of(instance.env).filter(|(_, route)| route.process == *name);

@@ -93,6 +93,8 @@ pub enum Rejection {
     #[error(transparent)]
     Range(#[from] crate::RangeRefusal),
     #[error(transparent)]
+    Run(#[from] crate::runs::RunRefusal),
+    #[error(transparent)]
     Volume(#[from] crate::volumes::VolumeRefusal),
 }
 
@@ -111,6 +113,7 @@ impl Rejection {
             | Self::NoRoomBeside { .. }
             | Self::NoSpareHost { .. }
             | Self::Range(_)
+            | Self::Run(_)
             | Self::LastOwner
             | Self::Begun
             | Self::EdgeNotUpgraded { .. }

@@ -4,6 +4,7 @@
 use crate::{
     config::ConfigEvent,
     event::{Event, Subject},
+    runs::{NewRun, RunEvent},
 };
 use holdfast_types::RoleScope;
 use imbl::OrdMap;
@@ -38,6 +39,10 @@ impl SubjectScopes {
             | Event::ReleasePinned { env, .. }
             | Event::DeployStarted { env, .. }
             | Event::InstanceAllocated { env, .. }
+            | Event::Run(
+                RunEvent::Created { new: NewRun { env, .. }, .. }
+                | RunEvent::Missed { new: NewRun { env, .. }, .. },
+            )
             | Event::RouteRequested { env, .. } => Arc::clone(self.0.get(&Subject::Environment(*env))?),
             _ => return None,
         };

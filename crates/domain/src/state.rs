@@ -117,6 +117,7 @@ pub struct State {
     pub certificates: Certificates,
     pub scheduler: Scheduler,
     pub volumes: Volumes,
+    pub runs: crate::runs::Runs,
     /// The limits of orgs, and of apps by name: deleting an app does not lift them.
     pub quotas: OrdMap<(OrgId, Option<Name>), holdfast_types::quota::Amounts>,
     pub overlay: crate::overlay::Overlay,
@@ -145,8 +146,10 @@ impl State {
             Event::Certificate(event) => self.apply_certificate(envelope, event),
             Event::Grant(event) => self.apply_grant(envelope, event),
             Event::Volume(event) => self.apply_volume(envelope, event),
+            Event::Run(event) => self.apply_run(envelope, event),
             event => self.apply_to(event.subject(), envelope),
         }
+        self.follow_runs(envelope);
         self.follow_volumes(envelope);
         self.apply_overlay(envelope);
     }
@@ -212,7 +215,9 @@ impl State {
             Subject::Environment(id) => self.envs.get(&id).map(|env| env.sequence),
             Subject::Release(id) => self.releases.get(&id).map(|release| release.sequence),
             Subject::Deploy(id) => self.deploys.get(&id).map(|deploy| deploy.sequence),
-            Subject::Instance(id) => self.instances.get(&id).map(|instance| instance.sequence),
+            Subject::Instance(id) => {
+                self.runs.get(id).map(|run| run.sequence).or_else(|| Some(self.instances.get(&id)?.sequence))
+            }
             Subject::Route(id) => self.routes.get(&id).map(|route| route.sequence),
             Subject::Node(id) => self.nodes.get(&id).map(|node| node.sequence),
             Subject::Member(id) => self.members.get(&id).map(|member| member.sequence),
@@ -232,6 +237,11 @@ impl State {
     pub fn instances_of(&self, env: EnvId) -> impl Iterator<Item = (InstanceId, &Arc<Instance>)> {
         let range = (env, InstanceId::from_u128(0))..=(env, InstanceId::from_u128(u128::MAX));
         self.env_instances.range(range).filter_map(|(_, id)| Some((*id, self.instances.get(id)?)))
+    }
+
+    /// Those of them that are replicas of processes, and not runs.
+    pub fn replicas_of(&self, env: EnvId) -> impl Iterator<Item = (InstanceId, &Arc<Instance>)> {
+        self.instances_of(env).filter(|(_, instance)| !instance.is_run)
     }
 
     /// The instances placed on a node, in order of id.

@@ -22,6 +22,7 @@ use crate::{
     node_loss::SchedulerEvent,
     nodes::NodeHealth,
     rejection::Rejection,
+    runs::RunEvent,
     secrets::Sealed,
     state::State,
     volumes::VolumeEvent,
@@ -64,7 +65,7 @@ pub enum ChannelKind {
 }
 
 /// What a notification channel can report.
-pub const ALERTS: [&str; 16] = [
+pub const ALERTS: [&str; 19] = [
     "deploy.failed",
     "backup.failed",
     "node.offline",
@@ -81,6 +82,9 @@ pub const ALERTS: [&str; 16] = [
     Alert::VolumeFull.name(),
     Alert::VolumeDamaged.name(),
     Alert::VolumeNodeLost.name(),
+    Alert::TaskFailed.name(),
+    Alert::TaskMissed.name(),
+    Alert::TaskUnknown.name(),
 ];
 
 /// An event that was sent often enough.
@@ -386,7 +390,8 @@ impl State {
         let (alert, org) = match &envelope.event {
             Event::DeployFailed {
                 deploy,
-                failure: DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. },
+                failure:
+                    DeployFailure::Attempts { .. } | DeployFailure::Deadline { .. } | DeployFailure::Task { .. },
             } => ("deploy.failed", self.deploys.get(deploy).and_then(|deploy| self.org_of(deploy.env))),
             Event::Certificate(CertificateEvent::Aged { org, age, serves: Some(_), .. })
                 if *age != Age::Valid =>
@@ -396,6 +401,7 @@ impl State {
             Event::Volume(VolumeEvent::AlertRaised { volume, alert, .. }) => {
                 (alert.name(), self.volumes.get(*volume).map(|volume| volume.org))
             }
+            Event::Run(RunEvent::AlertRaised { env, alert, .. }) => (alert.name(), self.org_of(*env)),
             // Nodes and backups serve all orgs.
             Event::NodeHealthChanged { health: NodeHealth::Offline, .. } => ("node.offline", None),
             Event::Scheduler(SchedulerEvent::AlertRaised { alert, .. }) => (alert.name(), None),
@@ -553,7 +559,7 @@ fn create_channel(
         let why = "must be some of deploy.failed, backup.failed, node.offline, certificate.expiring, edge.down, \
                    overlay.partition, drain.stuck, scheduler.suspicion, scheduler.move_limit, scheduler.restarted, \
                    disk.pressure, volume.backup_failed, volume.unproven, volume.nearly_full, volume.damaged, \
-                   volume.node_lost";
+                   volume.node_lost, task.failed, task.missed, task.unknown";
         return Err(Rejection::Invalid { what: "the channel's event list".to_owned(), why });
     }
     let webhook = WebhookId::from_parts(context.now, context.random_bits(0));

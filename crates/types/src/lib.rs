@@ -26,6 +26,7 @@ pub mod registry;
 mod role_scope;
 mod rollout_stages;
 mod route;
+pub mod run;
 pub mod secret_file;
 mod signal;
 mod size;

@@ -11,6 +11,7 @@ use crate::{
     network::{Remote, Services},
     plan_lineage::{Adoption, Held},
     registry::split_registry,
+    run::{RunEnd, RunSpec},
     volume::{Mount, NodeVolumes, VolumePlan},
 };
 use serde::{Deserialize, Serialize};
@@ -186,6 +187,9 @@ pub struct InstanceSpec {
     /// restarts nothing: an older agent does not store it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restricted_pull: bool,
+    /// Present if it is a run: its exit is its result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run: Option<RunSpec>,
 }
 
 /// Which defaults a release was declared under. They are named by the release of Holdfast that began with them.
@@ -443,6 +447,8 @@ pub enum Change {
     Stopped,
     /// Nothing of it is left on the node.
     Collected,
+    /// The program of a run has ended, or it cannot be known whether it has run. Since format 7.
+    Ended(RunEnd),
 }
 
 /// The closed set of reasons why an instance is not running.

@@ -94,6 +94,19 @@ operations! {
     /// List instances
     INSTANCES: List<InstanceRow> =
         list("/v1/orgs/{org}/apps/{app}/envs/{env}/instances", Read).by_leader_first();
+    /// List tasks with their next and last runs
+    TASKS: List<crate::TaskRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/tasks", Read).by_leader_first();
+    /// List runs, newest first
+    RUNS: List<crate::RunRow> = list("/v1/orgs/{org}/apps/{app}/envs/{env}/runs", Read).by_leader_first();
+    /// Start a run of a task, or of another command
+    RUN_START: Write<crate::RunRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/runs", Deploy);
+    /// Get a run
+    RUN: One<crate::RunRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/runs/{run}").by_leader_first();
+    /// Stop a run
+    RUN_STOP: Order = order("/v1/orgs/{org}/apps/{app}/envs/{env}/runs/{run}/stop", Deploy);
+    /// Confirm how an unknown run ended
+    RUN_CONFIRM: Write<crate::RunConfirmRequest> =
+        write("/v1/orgs/{org}/apps/{app}/envs/{env}/runs/{run}/confirm", Deploy);
     /// Explain the state of an environment
     EXPLAIN: One<Explanation> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/explain").by_leader_first();
     /// List secret names and the version that each instance has

@@ -29,7 +29,8 @@ pub(crate) static ACTIONS: &[Action] = &[
             Field::new("alerts", "Alerts", Kind::Words).initial(
                 "deploy.failed backup.failed node.offline certificate.expiring edge.down overlay.partition \
                      drain.stuck scheduler.suspicion scheduler.move_limit scheduler.restarted disk.pressure \
-                     volume.backup_failed volume.unproven volume.nearly_full volume.damaged volume.node_lost",
+                     volume.backup_failed volume.unproven volume.nearly_full volume.damaged volume.node_lost \
+                     task.failed task.missed task.unknown",
             ),
         ]),
     Action::new("test-channel", "Send a test notification", &routes::CHANNEL_TEST)

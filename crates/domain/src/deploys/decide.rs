@@ -23,6 +23,7 @@ use crate::{
         decide::{RouteRequest, changed_routes, new_routes},
         ports::Ports,
     },
+    runs::migration,
     secrets::decide::schedule,
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
@@ -201,6 +202,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     if let Some(found) = existing {
         requirements::room(state, env, found, draft.spec(), DeployKind::Apply)?;
     }
+    migration::check(state, env, (release, manifest), DeployKind::Apply)?;
     let deploy = start(state, env, release, manifest, DeployKind::Apply, &mut events, context);
     events.extend(schedule(state, env, manifest, deploy));
     let summary = format!("deploying release {number} of {}{confirmed}{scaled}", manifest.app);
@@ -349,6 +351,7 @@ fn redeploy(
     let mut events = new_routes(state, routes, context)?;
     Tenant { org, app: env.app, env: id }.check(state, &events, ports.range, context.actor)?;
     requirements::room(state, id, env, known.spec(), kind)?;
+    migration::check(state, id, (release, &known.manifest), kind)?;
     let unknown = known.manifest.processes.iter().filter(|(name, _)| !env.scale.contains_key(*name));
     for (name, process) in unknown.filter(|_| state.format < 2) {
         events.push(Event::ScaleSet { env: id, process: name.clone(), replicas: process.replicas });

@@ -10,7 +10,11 @@ pub(crate) mod view;
 
 use crate::routes::ports::Ports;
 use holdfast_types::{
-    DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, image::Pins, manifest::Manifest, plan::Reason,
+    DeployId, EnvId, InstanceId, Name, OrgId, ReleaseId, RouteId,
+    image::Pins,
+    manifest::Manifest,
+    plan::Reason,
+    run::{Outcome, RunEnd},
 };
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +55,15 @@ pub enum DeployFailure {
     },
     /// Its environment was deleted.
     Deleted,
+    /// A task with `when = "deploy"` did not succeed. Since format 7.
+    Task {
+        /// Which one.
+        task: Name,
+        /// Its run. Its output says more.
+        run: InstanceId,
+        /// How that ended.
+        end: RunEnd,
+    },
 }
 
 impl DeployFailure {
@@ -64,6 +77,12 @@ impl DeployFailure {
             Self::Deadline { waiting } => format!("it timed out: {waiting}"),
             Self::Superseded { by } => format!("superseded by deploy {by}"),
             Self::Deleted => "its environment was deleted".to_owned(),
+            Self::Task { task, run, end } if end.outcome == Outcome::Unknown => format!(
+                "the outcome of task {task} is unknown: {}; check what it did, and confirm that with holdfast tasks \
+                 confirm {run} failed|succeeded",
+                end.detail
+            ),
+            Self::Task { task, run, end } => format!("task {task} failed: {} (run {run})", end.detail),
         }
     }
 }

@@ -29,7 +29,7 @@ pub(crate) fn room(
     }
     // What drains is gone soon, and so is what a deploy leaves behind that is replaced itself.
     let serves = |found: &Instance| env.serving.is_some_and(|serving| state.is_as_of(found, serving));
-    let remains = |found: &Instance| found.is_live() && (found.env != id || serves(found));
+    let remains = |found: &Instance| found.is_live() && !found.is_run && (found.env != id || serves(found));
     for (name, process) in &manifest.processes {
         let wanted = process.memory.bytes();
         let is_allowed = |node: &Node| node.takes_instances() && process.placement.allows(&node.labels);

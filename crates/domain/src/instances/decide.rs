@@ -14,7 +14,9 @@ use crate::{
     state::{Instance, InstanceState, Release, State},
 };
 use holdfast_types::{
-    DeployId, EnvId, InstanceId, Name, NodeId, ReleaseId, RouteId, manifest::Strategy, plan::Transition,
+    DeployId, EnvId, InstanceId, Name, NodeId, ReleaseId, RouteId,
+    manifest::Strategy,
+    plan::{Change, Transition},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -105,11 +107,10 @@ fn allocate(
     env: EnvId,
     process: &Name,
     deploy: DeployId,
-    node_id: NodeId,
+    node: NodeId,
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let (release_id, release) = target(state, env, process, deploy)?;
-    let wanted = &release.manifest.processes[process];
     if release.manifest.volumes_of(process).next().is_some() {
         return Err(conflict(format!("process {process}"), "declared with volumes", "run without them"));
     }
@@ -117,6 +118,26 @@ fn allocate(
         let is = format!("unique and instance {blocker} may still run");
         return Err(conflict(format!("process {process}"), is, "get another instance"));
     }
+    let instance = InstanceId::from_parts(context.now, context.random_bits(0));
+    let placement = Placement { instance, env, process, release: release_id, deploy, node };
+    Ok(done(place(state, placement)?, "placed"))
+}
+
+/// A new instance of a process or a task, and its node.
+pub(crate) struct Placement<'a> {
+    pub(crate) instance: InstanceId,
+    pub(crate) env: EnvId,
+    pub(crate) process: &'a Name,
+    pub(crate) release: ReleaseId,
+    pub(crate) deploy: DeployId,
+    pub(crate) node: NodeId,
+}
+
+/// The events that place an instance, if its node can take it.
+pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event>, Rejection> {
+    let Placement { instance, env, process, release, deploy, node: node_id } = placement;
+    let wanted = state.releases.get(&release).and_then(|release| release.manifest.workload(process));
+    let wanted = wanted.ok_or_else(|| missing(format!("process {process}")))?;
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
     if !node.takes_instances() {
         return Err(conflict(format!("node {}", node.name), "not active", "take instances"));
@@ -132,17 +153,8 @@ fn allocate(
         let node_name = node.name.to_string();
         return Err(Rejection::NoMemory { node: node_name, free: node.free(), wanted: wanted.memory });
     }
-    let instance = InstanceId::from_parts(context.now, context.random_bits(0));
-    let allocated = Event::InstanceAllocated {
-        instance,
-        env,
-        process: process.clone(),
-        release: release_id,
-        deploy,
-        node: node_id,
-        address: address_of(node.prefix, instance),
-    };
-    Ok(done(vec![allocated], "placed"))
+    let (process, address) = (process.clone(), address_of(node.prefix, instance));
+    Ok(vec![Event::InstanceAllocated { instance, env, process, release, deploy, node: node_id, address }])
 }
 
 /// The node's /64 and the random low half of the instance's id: no table, no collision to speak of.
@@ -270,7 +282,9 @@ fn report(state: &State, node: NodeId, transitions: &[Transition]) -> Decision {
         else {
             continue;
         };
-        if !state.can_record(&transition.change) {
+        if !state.can_record(&transition.change)
+            || (matches!(transition.change, Change::Ended(_)) && !instance.is_run)
+        {
             continue;
         }
         let last = newest.entry(transition.instance).or_insert(instance.report);

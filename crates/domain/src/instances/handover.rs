@@ -85,7 +85,7 @@ impl ReplicaSlot<'_> {
                 && self.manifest.volumes_of(self.process).any(|it| it.name == volume.name)
         };
         let mut blockers = Vec::new();
-        for (id, other) in state.instances_of(self.env) {
+        for (id, other) in state.replicas_of(self.env) {
             let is_blocker = state.volumes.of_instance(id).any(|(_, volume)| is_own(volume))
                 || (other.process == *self.process
                     && (is_unique || state.is_unique(other) || state.replica_of(id) == Some(self.replica)));
@@ -111,7 +111,7 @@ impl ReplicaSlot<'_> {
     pub(crate) fn predecessors(self, state: &State, blockers: &[InstanceId], node: NodeId) -> Predecessors {
         let mut awaited = blockers.to_vec();
         if !blockers.iter().any(|id| state.instances[id].is_live()) {
-            let bare = state.instances_of(self.env).filter(|(id, other)| {
+            let bare = state.replicas_of(self.env).filter(|(id, other)| {
                 other.process == *self.process
                     && other.is_live()
                     && state.replica_of(*id).is_none()

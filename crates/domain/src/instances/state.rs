@@ -99,6 +99,8 @@ pub struct Instance {
     pub env: EnvId,
     /// The process it is a copy of.
     pub process: Name,
+    /// Whether it is a [run](crate::runs), and no replica. A run is never ready.
+    pub is_run: bool,
     /// What it runs.
     pub release: ReleaseId,
     /// The deploy that wanted it.
@@ -186,7 +188,9 @@ impl State {
                 if let Some(instance) = self.instances.get_mut(&id).map(Arc::make_mut) {
                     instance.report = *report;
                 }
-                self.apply_change(envelope, id, change);
+                if self.runs.get(id).is_none() || self.apply_run_change(envelope, id, change) {
+                    self.apply_change(envelope, id, change);
+                }
             }
             Event::InstanceDraining { .. } => self.step_instance(envelope, id, Draining),
             Event::InstanceReleased { .. } => {
@@ -213,11 +217,12 @@ impl State {
         else {
             return;
         };
-        let wanted = self.releases.get(&release).and_then(|release| release.manifest.processes.get(&process));
+        let wanted = self.releases.get(&release).and_then(|release| release.manifest.workload(&process));
         let (memory, cpu) = wanted.map_or_else(Default::default, |process| (process.memory, process.cpu));
         let made = Instance {
             env,
             process,
+            is_run: self.runs.get(instance).is_some(),
             release,
             deploy,
             node,
@@ -303,6 +308,7 @@ impl State {
                 self.step_instance(envelope, id, Failed);
             }
             Change::Stopped => self.stop_instance(envelope, id),
+            Change::Ended(_) => {}
             Change::Collected => {
                 self.stop_instance(envelope, id);
                 self.forget_instance(envelope, id);
@@ -359,7 +365,7 @@ impl State {
         }
     }
 
-    fn stop_instance(&mut self, envelope: &Envelope, id: InstanceId) {
+    pub(crate) fn stop_instance(&mut self, envelope: &Envelope, id: InstanceId) {
         let Some(found) = self.instances.get(&id) else { return };
         if !found.holds_memory() {
             return;
@@ -375,6 +381,7 @@ impl State {
 
     pub(crate) fn forget_instance(&mut self, envelope: &Envelope, id: InstanceId) {
         if let Some(gone) = self.instances.remove(&id) {
+            self.lose_run(envelope, id);
             self.env_instances.remove(&(gone.env, id));
             self.node_instances.remove(&(gone.node, id));
             self.follow_instance(envelope, id);

@@ -7,25 +7,43 @@ use super::environment_inventory::{Group, Inventory, Mode};
 use holdfast_types::{DeployId, Name};
 
 impl Inventory<'_> {
+    /// Notes in each group what it waits for.
+    pub(super) fn hold_back(&mut self) {
+        let wait = |name| self.held_back(name).map(|wait| (wait, self.awaited_task(name).is_some()));
+        let waits: Vec<_> = self.groups.keys().map(wait).collect();
+        for (group, wait) in self.groups.values_mut().zip(waits) {
+            group.awaits_task = matches!(wait, Some((_, true)));
+            group.held_back = wait.map(|(wait, _)| wait);
+        }
+    }
+
     /// What a process waits for before the deploy gives it new instances; none if it does not wait.
     pub(super) fn held_back(&self, name: &Name) -> Option<String> {
         let Mode::Rolling(deploy, _) = self.mode else { return None };
         if self.is_cut_over() {
             return None;
         }
-        let awaited = self.pending_dependency(name).filter(|_| !self.is_unchanged(name, deploy))?;
-        Some(format!("waits until {awaited} is deployed and ready (depends_on)"))
+        let wait = match self.awaited_task(name) {
+            Some(task) => format!("waits until task {task} has succeeded"),
+            None => {
+                format!("waits until {} is deployed and ready (depends_on)", self.pending_dependency(name)?)
+            }
+        };
+        (!self.is_unchanged(name, deploy)).then_some(wait)
     }
 
-    /// The first process that a process or a task depends on, and that is not deployed and ready.
+    /// The first process or task that another depends on, and that is not deployed and ready, or has not succeeded.
     pub(super) fn pending_dependency(&self, name: &Name) -> Option<&Name> {
         let mut dependencies = self.release?.manifest.dependencies(name).into_iter();
-        dependencies.find(|other| self.groups.get(*other).is_some_and(|group| !group.is_deployed()))
+        dependencies.find(|other| match self.process(other) {
+            Some(_) => self.groups.get(*other).is_some_and(|group| !group.is_deployed()),
+            None => self.migrations().iter().any(|(task, _)| task == other),
+        })
     }
 
     /// Whether a deploy leaves the instances of a process as they are. More of them are then no part of the deploy.
     fn is_unchanged(&self, name: &Name, deploy: DeployId) -> bool {
-        let own = self.state.instances_of(self.env_id).map(|(_, instance)| instance);
+        let own = self.state.replicas_of(self.env_id).map(|(_, instance)| instance);
         let mut earlier =
             own.filter(|it| it.process == *name && it.is_live() && it.deploy != deploy).peekable();
         earlier.peek().is_some() && earlier.all(|instance| self.state.is_as_of(instance, deploy))

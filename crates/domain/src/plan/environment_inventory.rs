@@ -118,6 +118,8 @@ pub(super) struct Group<'a> {
     pub(super) held: bool,
     /// What it waits for before the deploy gives it new instances; see [`Inventory::held_back`].
     pub(super) held_back: Option<String>,
+    /// It is held back by a task. Whatever the strategy, its instances stay as they are.
+    pub(super) awaits_task: bool,
     /// Live and to stay.
     pub(super) keep: Vec<Replica<'a>>,
     /// Live, serving or able to, and to be replaced.
@@ -266,11 +268,10 @@ impl<'a> Inventory<'a> {
             groups,
             routes,
         };
-        for (id, instance) in state.instances_of(env_id) {
+        for (id, instance) in state.replicas_of(env_id) {
             inventory.replica(id, instance);
         }
-        let waits: Vec<_> = inventory.groups.keys().map(|name| inventory.held_back(name)).collect();
-        inventory.groups.values_mut().zip(waits).for_each(|(group, wait)| group.held_back = wait);
+        inventory.hold_back();
         Some(inventory)
     }
 
@@ -415,7 +416,7 @@ impl<'a> Inventory<'a> {
     /// Whether an instance of the same process as the old ones may run on an offline node.
     pub(super) fn has_unconfirmed(&self, group: &Group<'_>) -> bool {
         let process = group.old.first().map(|replica| &replica.instance.process);
-        let mut own = self.state.instances_of(self.env_id).filter(|(_, it)| Some(&it.process) == process);
+        let mut own = self.state.replicas_of(self.env_id).filter(|(_, it)| Some(&it.process) == process);
         own.any(|(_, instance)| self.state.may_run(instance) && !self.lingers(instance))
     }
 
@@ -435,7 +436,9 @@ impl<'a> Inventory<'a> {
         // After a failure a hand-over may wait for long, such as for a lost node. One that is held back may wait for
         // this process.
         let is_rolling = matches!(self.mode, Mode::Rolling(..));
-        let counts = |group: &&Group<'_>| !group.has_volumes || (is_rolling && group.held_back.is_none());
+        let counts = |group: &&Group<'_>| {
+            !group.awaits_task && (!group.has_volumes || (is_rolling && group.held_back.is_none()))
+        };
         !(lingers(group) || moves && self.groups.values().filter(counts).any(lingers))
     }
 
@@ -443,6 +446,7 @@ impl<'a> Inventory<'a> {
     pub(super) fn is_rolled(&self) -> bool {
         self.groups.values().filter(|group| group.declared).all(|group| group.is_rolled(self.now))
             && self.uncertified().is_none()
+            && self.migrations().is_empty()
     }
 
     /// Why what is missing would find no place even if what it replaces were gone; `None` if it would.
@@ -452,16 +456,15 @@ impl<'a> Inventory<'a> {
         let mut fleet = Fleet::new(self.state, self.observed, self.now);
         // Processes with volumes take over their own memory.
         let is_plain = |process: &Name| self.groups.get(process).is_none_or(|group| !group.has_volumes);
-        let going = self
-            .state
-            .instances_of(self.env_id)
-            .filter(|(id, it)| !kept.contains(id) && is_plain(&it.process));
+        let going = self.state.replicas_of(self.env_id).filter(|(id, it)| {
+            !kept.contains(id) && is_plain(&it.process) && !self.groups[&it.process].awaits_task
+        });
         going.filter(|(_, found)| found.holds_memory()).for_each(|(_, found)| fleet.give_back(found));
         let missing = |group: &Group<'_>| group.desired.saturating_sub(group.keep.len() as u32);
         let mut asks = self
             .groups
             .iter()
-            .filter(|(name, _)| is_plain(name))
+            .filter(|(name, group)| is_plain(name) && !group.awaits_task)
             .filter_map(|(name, group)| ask(self, name, missing(group)));
         asks.find_map(|ask| fleet.place(self.state, &ask).unplaced)
     }

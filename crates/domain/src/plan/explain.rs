@@ -111,7 +111,8 @@ fn deploy_line(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
         (state, _) => {
             let tries = format!("{} of {} attempts failed", deploy.failures, deploy.attempts);
             let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
-            let text = format!("{}; {tries}; gives up in {left}s", waiting(inventory));
+            let end = if inventory.is_migrating() { String::new() } else { format!("; gives up in {left}s") };
+            let text = format!("{}; {tries}{end}", waiting(inventory));
             (format!("{state:?}").to_lowercase(), text)
         }
     };
@@ -140,7 +141,7 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let bundle = inventory.state.secrets.bundles.get(&inventory.env_id)?;
     let newest = bundle.newest();
     let mut counts = BTreeMap::<Option<u32>, usize>::new();
-    let live = inventory.state.instances_of(inventory.env_id).filter(|(_, instance)| instance.is_live());
+    let live = inventory.state.replicas_of(inventory.env_id).filter(|(_, instance)| instance.is_live());
     live.for_each(|(_, instance)| *counts.entry(instance.secrets).or_default() += 1);
     if counts.keys().all(|version| *version == Some(newest)) {
         return None;
@@ -177,7 +178,7 @@ fn failure_text(failure: &DeployFailure) -> String {
         DeployFailure::Attempts { reason, detail } => format!("instances failed: {reason}: {detail}"),
         DeployFailure::Deadline { waiting } => format!("timed out: {waiting}"),
         DeployFailure::Superseded { by } => format!("superseded by deploy {by}"),
-        DeployFailure::Deleted => "its environment was deleted".to_owned(),
+        DeployFailure::Deleted | DeployFailure::Task { .. } => failure.description(),
     }
 }
 
@@ -242,6 +243,7 @@ pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
             })
             .collect()
     };
+    waits.splice(..0, inventory.migration_text());
     if let Some(host) = inventory.uncertified() {
         waits.push(format!("a certificate for {host}, whose tls route serves until then (holdfast certs)"));
     }

@@ -32,8 +32,9 @@ impl<'a> Inventory<'a> {
 
     /// Whether instances with volumes wait, because with `recreate` the old ones of other processes stop first.
     pub(super) fn awaits_others(&self) -> bool {
-        let lingers =
-            |group: &Group<'_>| !group.has_volumes && (group.lingering > 0 || !group.old.is_empty());
+        let lingers = |group: &Group<'_>| {
+            !group.has_volumes && !group.awaits_task && (group.lingering > 0 || !group.old.is_empty())
+        };
         self.strategy == Strategy::Recreate
             && matches!(self.mode, Mode::Rolling(..))
             && self.groups.values().any(lingers)

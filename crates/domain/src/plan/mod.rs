@@ -33,6 +33,7 @@ mod handover;
 mod liveness;
 pub mod placement;
 mod rollout;
+mod runs;
 pub(crate) mod spare_host;
 mod spread;
 mod volume_placement;
@@ -48,6 +49,7 @@ pub use explain::{Difference, Severity, explain, rollback_hint, serves};
 pub use explain_placement::{Candidate, candidates};
 pub use liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
+pub use runs::run_wait;
 pub use volume_placement::check_volumes;
 
 use crate::{command::Command, observed::fresh};

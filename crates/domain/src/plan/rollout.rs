@@ -63,10 +63,12 @@ impl Round {
         pass.activate_routes();
         pass.withdraw_failed();
         pass.end_waiting();
+        pass.reconcile_runs();
         if pass.end_failed_deploy() {
             return pass.bounded();
         }
         pass.start_rolling();
+        pass.migrate();
         pass.grow_volume();
         for (name, group) in &inventory.groups {
             pass.reconcile(name, group);
@@ -210,6 +212,7 @@ impl Pass<'_, '_> {
             DeployFailure::Deadline { waiting } => format!("it timed out: {waiting}"),
             DeployFailure::Superseded { by } => format!("superseded by deploy {by}"),
             DeployFailure::Deleted => "its environment is deleted".to_owned(),
+            DeployFailure::Task { .. } => failure.description(),
         };
         self.push(
             Command::Deploy(DeployCommand::Fail { deploy: id, failure }),
@@ -243,6 +246,9 @@ impl Pass<'_, '_> {
             Mode::Idle => return self.lose_left_over(group),
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
         };
+        if group.awaits_task {
+            return;
+        }
         if group.has_volumes {
             return self.reconcile_volumes(name, group, target);
         }
@@ -456,8 +462,10 @@ fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailur
         let (reason, detail) = last.unwrap_or((Reason::RuntimeFailed, String::new()));
         return Some(DeployFailure::Attempts { reason, detail });
     }
-    (inventory.now >= deploy.deadline && !inventory.is_rolled())
-        .then(|| DeployFailure::Deadline { waiting: super::explain::waiting(inventory) })
+    inventory.migration_failure().or_else(|| {
+        (inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_migrating())
+            .then(|| DeployFailure::Deadline { waiting: super::explain::waiting(inventory) })
+    })
 }
 
 /// When a draining instance is stopped even if edges still use it.
@@ -498,7 +506,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
         let silent = edge_nodes(state, observed).map(|(_, _, expiry)| expiry);
         times.extend(silent);
     }
-    times.into_iter().filter(|time| *time > now).min()
+    times.into_iter().chain(inventory.run_wakes()).filter(|time| *time > now).min()
 }
 
 /// The prefix and the tail of an instance's id, for people; the parts between are mostly alike.

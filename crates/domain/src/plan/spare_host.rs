@@ -104,7 +104,7 @@ pub(super) fn shortfalls(
 
 /// Leaves running instances where they are, as far as they are wanted and allowed there.
 fn keep_running(state: &State, fleet: &mut Fleet, ask: &mut Ask) {
-    for (_, instance) in state.instances_of(ask.env) {
+    for (_, instance) in state.replicas_of(ask.env) {
         let is_wanted = ask.count > 0 && instance.is_live() && instance.process == ask.process;
         let Some(index) = fleet.find(instance.node).filter(|_| is_wanted) else { continue };
         let is_doubled = ask.rules.one_per_host && ask.kept.contains(&instance.node);

@@ -21,7 +21,7 @@ impl State {
             if stays || (rules.require.is_empty() && !rules.one_per_host) {
                 continue;
             }
-            let live = self.instances_of(env).filter(|(_, found)| found.is_live() && found.process == *name);
+            let live = self.replicas_of(env).filter(|(_, found)| found.is_live() && found.process == *name);
             let mut best_first: Vec<_> = live.collect();
             best_first.sort_by_cached_key(|(_, found)| {
                 let is_ready = found.state == InstanceState::Ready;

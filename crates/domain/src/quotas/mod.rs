@@ -2,7 +2,7 @@
 //!
 //! Quotas bound what is declared. `check` sees the events of every command, applies them to a copy of the state, and
 //! compares the two, so no way to ask for more can miss it. Planners declare nothing, so they are never refused: a
-//! rolling deploy, a move and a hand-over work at the quota.
+//! rolling deploy, a move and a hand-over work at the quota. Runs of tasks count while they last.
 
 pub(crate) mod shares;
 mod usage;
@@ -15,6 +15,7 @@ use crate::{
     event::{Actor, Envelope, Event},
     plan::spare_host::Demand,
     rejection::Rejection,
+    runs::{NewRun, RunEvent},
     state::State,
     volumes::VolumeEvent,
 };
@@ -162,6 +163,7 @@ fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
     match event {
         Event::DeployStarted { env, .. }
         | Event::ScaleSet { env, .. }
+        | Event::Run(RunEvent::Created { new: NewRun { env, .. }, .. })
         | Event::Volume(VolumeEvent::Created { env, .. }) => Some(*env),
         Event::Volume(VolumeEvent::RestoreStarted { restore, .. }) => Some(restore.env),
         Event::Volume(
@@ -187,12 +189,12 @@ fn applied(state: &State, events: &[Event], context: &Context) -> State {
 fn above_ceiling(states: [&State; 2], env: EnvId, resource: Resource, limit: u64) -> Option<(Name, u64)> {
     let [old, new] = states.map(|state| state.demands(env));
     let of = |demand: &Demand<'_>, name: &Name| {
-        let process = demand.manifest.processes.get(name)?;
+        let process = demand.manifest.workload(name)?;
         let declared = if resource == Resource::Cpu { process.cpu.get() } else { process.pids_limit };
-        Some((u64::from(declared), *demand.counts.get(name)?))
+        Some((u64::from(declared), demand.counts.get(name).copied().unwrap_or(1)))
     };
     for demand in &new {
-        for name in demand.counts.keys() {
+        for (name, _) in demand.manifest.workloads() {
             let Some((declared, count)) = of(demand, name) else { continue };
             let mut earlier = old.iter().filter_map(|old| of(old, name));
             if declared > limit && !earlier.any(|(had, instances)| had >= declared && instances >= count) {
@@ -229,8 +231,9 @@ impl State {
             ceiling.unwrap_or(default).max(present.unwrap_or(0)).min(default)
         };
         let (default, mut manifest) = (Process::new(ByteSize::default()), manifest.clone());
-        for (name, process) in &mut manifest.processes {
-            let present = release.and_then(|release| release.manifest.processes.get(name));
+        let tasks = manifest.tasks.iter_mut().map(|(name, task)| (name, &mut task.process));
+        for (name, process) in manifest.processes.iter_mut().chain(tasks) {
+            let present = release.and_then(|release| release.manifest.workload(name));
             if process.cpu == default.cpu {
                 let cpu = lowered(Resource::Cpu, default.cpu.get(), present.map(|it| it.cpu.get()));
                 process.cpu = MilliCpu::new(cpu);

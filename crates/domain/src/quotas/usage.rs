@@ -75,11 +75,18 @@ fn of_env(state: &State, id: EnvId, env: &Environment, resource: Resource) -> Us
         }
         held += cost(instance.memory);
         // Ready instances of a failed deploy keep running.
-        if instance.is_live() && env.is_unsettled() && Some(instance.deploy) != env.rolling {
+        if instance.is_live()
+            && !instance.is_run
+            && env.is_unsettled()
+            && Some(instance.deploy) != env.rolling
+        {
             left += cost(instance.memory);
         }
     }
-    Usage { declared, counted: declared.max(left), held }
+    // Runs count from their creation to their end.
+    let runs = state.runs.of(id).filter(|(_, run)| run.end.is_none());
+    let runs: u64 = runs.filter_map(|(_, run)| Some(cost(state.workload_of(run)?.memory))).sum();
+    Usage { declared: declared + runs, counted: declared.max(left) + runs, held }
 }
 
 /// Volumes count from when a deploy declares them until they are deleted. A snapshot that a user took counts as much as

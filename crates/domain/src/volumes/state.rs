@@ -249,6 +249,7 @@ impl State {
     pub fn is_raised(&self, alert: Alert) -> bool {
         self.scheduler.alerts.contains_key(&alert)
             || self.volumes.all.values().any(|volume| volume.alerts.contains_key(&alert))
+            || self.runs.is_raised(alert)
     }
 
     /// Applies an event of volumes. The plan of a node gets a new generation only if it changes.

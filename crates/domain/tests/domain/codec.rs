@@ -442,6 +442,7 @@ fn every_event() -> Vec<Event> {
     events.extend(crate::node_access::events());
     events.extend(crate::certificates::events_of_console());
     events.extend(crate::host_owners::events());
+    events.extend(crate::runs::events());
     events.extend(crate::host_addresses::events());
     events.extend(crate::images::events());
     events
@@ -465,7 +466,7 @@ fn envelopes() -> Vec<Envelope> {
         .collect()
 }
 
-const VARIANTS: usize = 68;
+const VARIANTS: usize = 69;
 /// The number of variants at the start of format 1.
 const BEGAN_WITH: usize = 33;
 
@@ -503,6 +504,8 @@ fn variant_kinds_are_unique() {
             + (crate::node_access::events().len() - 1)
             + (crate::node_loss::events().len() - 1)
             + (crate::host_owners::events().len() - 1)
+            // Of the events of runs, alerts and the failure of a deploy have kinds that others have.
+            + (crate::runs::events().len() - 4)
             // Alerts of volumes have the two kinds that all alerts have.
             + (crate::volumes::event_encoding::events().len() - 3)
     );

@@ -30,6 +30,7 @@ mod quotas;
 mod registries;
 mod requests;
 mod roles;
+mod runs;
 mod secrets;
 mod services;
 mod sim_cluster;

@@ -247,7 +247,7 @@ impl SimCluster {
             Change::Preparing => Life::Preparing,
             Change::Ready => Life::Ready,
             Change::Failed { .. } => Life::Failed,
-            Change::Stopped | Change::Collected => Life::Stopped,
+            Change::Stopped | Change::Collected | Change::Ended(_) => Life::Stopped,
             _ => Life::Booting,
         };
         let machine = self.machines.get_mut(&node).expect("a simulated node");
@@ -394,6 +394,9 @@ impl SimCluster {
             assert!(sum <= node.capacity.memory.bytes(), "memory_is_never_oversubscribed on {}", node.name);
         }
         match envelope.event {
+            // Runs are no replicas.
+            Event::InstanceDraining { instance } | Event::InstanceAllocated { instance, .. }
+                if before.runs.get(instance).is_some() => {}
             // An instance with volumes stops before its successor starts.
             Event::InstanceDraining { instance }
                 if before.replica_of(instance).is_none()

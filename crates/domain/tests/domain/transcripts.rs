@@ -493,6 +493,7 @@ fn render(event: &Event) -> String {
             }
             DeployFailure::Superseded { by } => format!("{kind} {deploy}: superseded by {by}"),
             DeployFailure::Deleted => format!("{kind} {deploy}: deleted"),
+            DeployFailure::Task { task, .. } => format!("{kind} {deploy}: task {task} failed"),
         },
         Event::ScaleSet { process, replicas, .. } => format!("{kind} {process} to {replicas}"),
         Event::InstanceAllocated { instance, deploy, node, .. } => {

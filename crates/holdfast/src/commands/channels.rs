@@ -30,7 +30,7 @@ pub enum ChannelsVerb {
 }
 
 /// What a channel can report.
-const ALERTS: [&str; 16] = [
+const ALERTS: [&str; 19] = [
     "deploy.failed",
     "backup.failed",
     "node.offline",
@@ -47,6 +47,9 @@ const ALERTS: [&str; 16] = [
     "volume.nearly_full",
     "volume.damaged",
     "volume.node_lost",
+    "task.failed",
+    "task.missed",
+    "task.unknown",
 ];
 
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -62,7 +62,7 @@ struct Row<'a> {
     partial: bool,
 }
 
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct LogsArgs {
     /// The instance [default: all that exist, or the last one]
     pub instance: Option<InstanceId>,
@@ -192,8 +192,13 @@ pub async fn last_lines(
 
 /// Prints the last output of the release's instance that failed last. Best effort.
 pub async fn show_failed(context: &Context, env: &EnvironmentName, release: u64) {
+    show_last(context, env, |row| row.release == Some(release) && has_failed(row)).await;
+}
+
+/// Prints the last output of the selected instance that ended last. Best effort.
+pub async fn show_last(context: &Context, env: &EnvironmentName, is_selected: impl Fn(&LogRow) -> bool) {
     let Ok(list) = context.client.read(routes::ENV_LOGS, &env.names()).await else { return };
-    let rows = list.rows.iter().filter(|row| row.release == Some(release) && has_failed(row));
+    let rows = list.rows.iter().filter(|row| is_selected(row));
     let Some(row) = rows.max_by_key(|row| row.ended) else { return };
     let lines = last_lines(context, env, row, FAILED_LINES).await.unwrap_or_default();
     let suffix = if lines.is_empty() { " It printed nothing." } else { " Its last output:" };
@@ -201,9 +206,9 @@ pub async fn show_failed(context: &Context, env: &EnvironmentName, release: u64)
     lines.iter().for_each(|line| output::note(&format!("  | {line}")));
 }
 
-/// Whether its last run ended without being stopped.
+/// Whether its last run ended without being stopped, and was no task that succeeded.
 fn has_failed(row: &LogRow) -> bool {
-    row.ended.is_some() && row.how.as_deref() != Some("stopped")
+    row.ended.is_some() && !matches!(row.how.as_deref(), Some("stopped" | "succeeded"))
 }
 
 /// How the last run of an instance ended.

@@ -36,6 +36,7 @@ mod requests;
 mod role_scopes;
 mod route_grants;
 mod secrets;
+mod tasks;
 mod tokens;
 mod users;
 mod version;
@@ -123,6 +124,9 @@ pub enum Daily {
         #[command(flatten)]
         yes: YesArgs,
     },
+    /// List tasks and their runs; start, stop or confirm a run
+    #[command(after_help = example("tasks start report"))]
+    Tasks(OptionalVerb<tasks::TasksVerb>),
     /// List releases
     #[command(after_help = example("releases --app shop --env prod"))]
     Releases,
@@ -310,6 +314,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Restart { process } => instances::restart(context, process).await,
         Daily::Rollback { release, yes } => apply::rollback(context, release, yes).await,
         Daily::Releases => context.list(routes::RELEASES, &context.environment()?.names()).await,
+        Daily::Tasks(OptionalVerb { verb }) => tasks::run(context, verb).await,
         Daily::Events(args) => events::run(context, args).await,
         Daily::Audit(args) => audit::run(context, args).await,
         Daily::Wait { what } => wait::run(context, &what).await,

@@ -15,6 +15,7 @@ pub const fn lists(command: &Daily) -> &'static str {
         Daily::Nodes(_) => "holdfast nodes list",
         Daily::Routes(_) => "holdfast routes list",
         Daily::Volumes(_) => "holdfast volumes list",
+        Daily::Tasks(_) => "holdfast tasks list",
         Daily::Orgs(_) => "holdfast orgs list",
         Daily::Tokens(_) => "holdfast tokens list",
         Daily::Users(_) => "holdfast users list",

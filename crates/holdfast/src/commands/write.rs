@@ -141,6 +141,7 @@ async fn recovered(by: &Client, state: RequestState, since: Instant) -> Executed
             "namespace" => result.namespace = subject.parse().ok(),
             "change" => result.change = subject.parse().ok(),
             "volume" => result.volume = subject.parse().ok(),
+            "instance" if event.kind == "run.created" => result.run = subject.parse().ok(),
             "token" => result.token = subject.parse().ok(),
             _ => {}
         }

@@ -167,6 +167,7 @@ fn outcome_text(done: &Done<'_>) -> String {
     lines.extend(result.config_release.map(|release| format!("config release {release}{in_stages}")));
     lines.extend(result.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.extend(result.change.map(|change| format!("change {change}")));
+    lines.extend(result.run.map(|run| format!("run {run}")));
     lines.extend(result.secret.clone());
     match (done.deploy, result.deploy) {
         (Some(deploy), _) => {

@@ -91,7 +91,7 @@ impl EnvironmentName {
     }
 
     /// The flags that select this environment.
-    fn flags(&self) -> String {
+    pub fn flags(&self) -> String {
         let org =
             if self.org.as_str() == DEFAULT_ORG { String::new() } else { format!(" --org {}", self.org) };
         format!("{org} --app {} --env {}", self.app, self.env)

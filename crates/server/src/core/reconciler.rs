@@ -256,10 +256,11 @@ fn timer(period: Duration) -> Interval {
 /// Whether new heartbeats could change the plan of an environment.
 fn is_in_progress(state: &State, id: EnvId) -> bool {
     state.envs.get(&id).is_some_and(|env| env.rolling.is_some())
+        || state.runs.of(id).any(|(_, run)| run.is_pending())
         || state.routes_of(id).any(|(_, route)| route.state != RouteState::Active)
         || state.instances_of(id).any(|(_, instance)| !instance.is_live())
         || state.envs.get(&id).is_some_and(|env| {
-            let live = state.instances_of(id).filter(|(_, instance)| instance.is_live()).count();
+            let live = state.replicas_of(id).filter(|(_, instance)| instance.is_live()).count();
             live as u64 != state.wanted(env).values().map(|count| u64::from(*count)).sum::<u64>()
         })
         || state

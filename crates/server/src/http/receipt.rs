@@ -2,7 +2,7 @@
 
 use super::{Executed, Http, Versioned};
 use holdfast_api::{EventSummary, Outcome, Receipt, ResultBody};
-use holdfast_domain::{Done, Envelope, Event, State, Subject, volumes::VolumeEvent};
+use holdfast_domain::{Done, Envelope, Event, State, Subject, runs::RunEvent, volumes::VolumeEvent};
 use holdfast_types::{EventId, RequestId, limits};
 
 /// The type of the event that every request causes, whatever else it does.
@@ -23,6 +23,10 @@ pub(crate) async fn receipt(
     let configured = of_config(&caused, &mut result);
     of_volume(&caused, &mut result);
     result.warnings = caused.iter().filter_map(|envelope| warning(&state, &envelope.event)).collect();
+    result.run = caused.iter().find_map(|envelope| match envelope.event {
+        Event::Run(RunEvent::Created { run, .. }) => Some(run),
+        _ => None,
+    });
     let is_token =
         |summary: &EventSummary| ["token.created", "token.issued"].contains(&summary.kind.as_str());
     if events.iter().all(|summary| summary.kind == DECIDED) {

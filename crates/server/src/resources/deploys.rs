@@ -6,6 +6,7 @@ use holdfast_api::{DeployRow, FailedInstance, Page};
 use holdfast_domain::{
     DeployFailure, DeployKind, State,
     plan::{self, Observed},
+    runs::Cause,
     state::{Deploy, DeployState, Instance, InstanceState},
     view::DeployHistory,
 };
@@ -166,14 +167,25 @@ fn handovers(state: &State, id: DeployId, deploy: &Deploy) -> impl Iterator<Item
     handed.take(STATUS_NOTES)
 }
 
+/// The runs of the tasks that a deploy has waited for.
+fn migrations(state: &State, deploy: &Deploy) -> impl Iterator<Item = String> {
+    let own = state.runs.of(deploy.env).filter(|(_, run)| {
+        (run.of.cause, run.of.release) == (Cause::Deploy, deploy.release)
+            && run.ended.is_none_or(|(at, _)| at >= deploy.started)
+            && deploy.ended.is_none_or(|at| run.created <= at)
+    });
+    own.map(|(id, run)| format!("task {} ({id}): {}", run.of.name, super::tasks::state_of(run)))
+}
+
 /// What has happened and what comes next.
 fn steps(state: &State, id: DeployId, deploy: &Deploy) -> Vec<String> {
-    let of_env: Vec<&Arc<Instance>> = state.instances_of(deploy.env).map(|(_, instance)| instance).collect();
+    let of_env: Vec<&Arc<Instance>> = state.replicas_of(deploy.env).map(|(_, instance)| instance).collect();
     let new = of_env.iter().filter(|instance| instance.is_live() && state.is_as_of(instance, id));
     let ready = new.clone().filter(|instance| instance.state == InstanceState::Ready).count();
     let wanted: u32 = deploy.scale.values().sum();
     let draining = of_env.iter().filter(|instance| instance.state == InstanceState::Draining).count();
     let mut steps = vec![format!("decided at {}", deploy.started)];
+    steps.extend(migrations(state, deploy));
     if deploy.state >= DeployState::Rolling {
         steps.push(format!("{ready} of {wanted} instances are ready, {} placed", new.count()));
     }

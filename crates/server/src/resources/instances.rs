@@ -58,7 +58,10 @@ fn row(state: &State, observed: &Observed, id: InstanceId, instance: &Instance) 
         process: instance.process.clone(),
         release: state.releases.get(&instance.release).map_or(0, |release| u64::from(release.number)),
         node: state.nodes.get(&instance.node)?.name.clone(),
-        state: state_name(instance.state).to_owned(),
+        state: match state.runs.get(id).filter(|_| instance.is_live()) {
+            Some(run) => super::tasks::state_of(run).to_string(),
+            None => state_name(instance.state).to_owned(),
+        },
         reason,
         detail: detail.filter(|text| !text.is_empty()),
         restarts: instance.restarts,

@@ -29,6 +29,7 @@ mod routes;
 mod secrets;
 mod sessions;
 mod system;
+mod tasks;
 mod tokens;
 mod users;
 mod volumes;
@@ -64,6 +65,12 @@ handlers! {
     DEPLOYS: read(deploys::list),
     DEPLOY_ONE: read(deploys::show),
     INSTANCES: read(instances::list),
+    TASKS: read(tasks::list),
+    RUNS: read(tasks::runs),
+    RUN_START: write(tasks::start),
+    RUN: read(tasks::show),
+    RUN_STOP: write(tasks::stop),
+    RUN_CONFIRM: write(tasks::confirm),
     EXPLAIN: read(environments::explain),
     SECRETS: read(secrets::list),
     SECRETS_SET: write(secrets::set),

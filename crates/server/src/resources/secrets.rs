@@ -44,7 +44,7 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatu
         required: required(name),
     };
     let current = bundle.and_then(|bundle| bundle.current());
-    let instances = state.instances_of(env).filter(|(_, instance)| instance.holds_memory());
+    let instances = state.replicas_of(env).filter(|(_, instance)| instance.holds_memory());
     let missing = rolling.map(|deploy| state.missing_secrets(deploy)).unwrap_or_default();
     let carries = rolling.is_some_and(|deploy| deploy.secrets == Some(version));
     Ok(SecretsStatus {
@@ -86,7 +86,7 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
     let versions = state.secrets.bundles.get(&env.id).into_iter().flat_map(|bundle| &bundle.versions);
     let rows = versions.map(|(number, version)| {
         let set = version.values.iter().filter(|(_, value)| value.since == *number);
-        let running = state.instances_of(env.id).filter(|(_, instance)| instance.holds_memory());
+        let running = state.replicas_of(env.id).filter(|(_, instance)| instance.holds_memory());
         let row = SecretsVersionRow {
             version: *number,
             by: name_of(state, version.by),

@@ -164,6 +164,7 @@ fn text(core: &Core, event: &Event) -> (&'static str, String) {
             ("node.offline", format!("Node {name} is offline: it does not renew its lease"))
         }
         Event::Scheduler(SchedulerEvent::AlertRaised { alert, text })
+        | Event::Run(holdfast_domain::runs::RunEvent::AlertRaised { alert, text, .. })
         | Event::Volume(holdfast_domain::volumes::VolumeEvent::AlertRaised { alert, text, .. }) => {
             (alert.name(), format!("Cluster {}: {text}", state.cluster))
         }

@@ -76,6 +76,7 @@ impl Manifest {
         self.workloads().for_each(|(name, _)| errors.keep(self.check_dependencies(name)));
         self.check_task_processes(&mut errors);
         self.check_aliases(&mut errors);
+        self.tasks.iter().for_each(|(name, task)| task.check(name, &mut errors));
         self.check_routes(&mut errors);
         errors.keep(self.check_volumes());
         self.check_tmpfs_over_volumes(&mut errors);

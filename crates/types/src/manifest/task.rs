@@ -1,9 +1,15 @@
 //! `[tasks.NAME]`: commands that run to their end.
 
-use super::{Process, is_default};
-use crate::DurationMs;
+use super::{Process, Schedule, check::Errors, is_default, schedule};
+use crate::{DurationMs, Name, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::ops::RangeInclusive;
+
+/// The most retries of a task.
+const RETRIES_MAX: u32 = 9;
+/// The longest cron expression.
+const SCHEDULE_BYTES: usize = 256;
 
 /// A task. Without `when` and `schedule` it runs only on request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -21,12 +27,104 @@ pub struct Task {
     /// The IANA time zone of the schedule; absent means UTC.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timezone: Option<String>,
-    /// How long a run may take.
+    /// How long a run may take before it is stopped and fails; absent means an hour.
     #[serde(default, skip_serializing_if = "is_default")]
     pub timeout: Option<DurationMs>,
-    /// How often a failed run is repeated.
+    /// How often a failed run of a deploy or a schedule is repeated. An unknown one never is.
     #[serde(default, skip_serializing_if = "is_default")]
     pub retries: u32,
+    /// Whether a run may start while an earlier one has not ended. Otherwise that instant is missed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub overlap: bool,
+    /// How late a run may still start, as after an outage or a wait for room; absent means an hour.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub start_within: Option<DurationMs>,
+}
+
+impl Task {
+    /// The default of `timeout`.
+    pub const TIMEOUT: DurationMs = DurationMs::from_secs(3600);
+    /// The timeouts that a run may have.
+    pub const TIMEOUTS: RangeInclusive<DurationMs> =
+        DurationMs::from_secs(1)..=DurationMs::from_secs(7 * 86_400);
+    /// The default of `start_within`.
+    pub const START_WITHIN: DurationMs = DurationMs::from_secs(3600);
+
+    /// A task that runs on request, with nothing else declared.
+    pub const fn new(process: Process) -> Self {
+        Self {
+            process,
+            when: None,
+            schedule: None,
+            timezone: None,
+            timeout: None,
+            retries: 0,
+            overlap: false,
+            start_within: None,
+        }
+    }
+
+    /// How long a run may take.
+    pub fn timeout(&self) -> DurationMs {
+        self.timeout.unwrap_or(Self::TIMEOUT)
+    }
+
+    /// How late a run may still start.
+    pub fn start_within(&self) -> DurationMs {
+        self.start_within.unwrap_or(Self::START_WITHIN)
+    }
+
+    /// Its schedule, if it has a valid one.
+    pub fn parsed_schedule(&self) -> Option<Schedule> {
+        let cron = schedule::cron(self.schedule.as_deref()?).ok()?;
+        Some(Schedule::new(cron, schedule::zone(self.timezone.as_deref())?))
+    }
+
+    /// Checks all but its process.
+    pub(super) fn check(&self, name: &Name, errors: &mut Errors) {
+        let (is_scheduled, is_deployed) = (self.schedule.is_some(), self.when.is_some());
+        let is_unknown = schedule::zone(self.timezone.as_deref()).is_none();
+        let lateness = DurationMs::from_secs(60)..=DurationMs::from_secs(86_400);
+        let rules = [
+            (
+                "when",
+                is_scheduled && is_deployed,
+                "a task has `when` or `schedule`; declare two tasks for both",
+            ),
+            (
+                "timezone",
+                self.timezone.is_some() && !is_scheduled,
+                "only a schedule has a time zone; remove it",
+            ),
+            ("timezone", is_unknown, "unknown time zone; expected an IANA name, as in \"Europe/Berlin\""),
+            ("timeout", !Self::TIMEOUTS.contains(&self.timeout()), "expected 1s to 7d"),
+            ("retries", self.retries > RETRIES_MAX, &format!("expected at most {RETRIES_MAX}")),
+            ("overlap", self.overlap && is_deployed, "runs of a deploy never overlap; remove it"),
+            ("start_within", !lateness.contains(&self.start_within()), "expected 1m to 1d"),
+        ];
+        for (key, _, problem) in rules.into_iter().filter(|(_, is_broken, _)| *is_broken) {
+            errors.add(format!("tasks.{name}.{key}"), problem);
+        }
+        if let Some(problem) = self.schedule.as_deref().and_then(problem_of) {
+            errors.add(format!("tasks.{name}.schedule"), problem);
+        }
+    }
+}
+
+/// What is wrong with a cron expression.
+fn problem_of(expression: &str) -> Option<String> {
+    if expression.len() > SCHEDULE_BYTES {
+        return Some(format!("expected at most {SCHEDULE_BYTES} characters"));
+    }
+    let expected = "expected minute, hour, day of month, month and day of week, as in \"30 2 * * *\"";
+    match schedule::cron(expression) {
+        Err(error) => Some(format!("{expected}: {error}")),
+        // Without a year, what has fired once fires again.
+        Ok(cron) => Schedule::new(cron, jiff::tz::TimeZone::UTC)
+            .next(Timestamp::ZERO)
+            .is_none()
+            .then(|| format!("{expression:?} never fires: there is no such day")),
+    }
 }
 
 /// An event that starts a task.

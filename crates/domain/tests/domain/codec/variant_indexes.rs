@@ -74,5 +74,6 @@ pub const fn variant_index(event: &Event) -> usize {
         Event::Node(_) => 65,
         Event::Grant(_) => 66,
         Event::ReleasePinned { .. } => 67,
+        Event::Run(_) => 68,
     }
 }

@@ -89,7 +89,7 @@ fn processes(
 ) -> Vec<ProcessStatus> {
     let (release, wanted) = (diff::target(state, &env.record), state.wanted(&env.record));
     let acknowledged = acknowledged(observed);
-    let instances: Vec<(InstanceId, &Arc<Instance>)> = state.instances_of(env.id).collect();
+    let instances: Vec<(InstanceId, &Arc<Instance>)> = state.replicas_of(env.id).collect();
     let mut names: BTreeSet<&Name> =
         release.iter().flat_map(|release| release.manifest.processes.keys()).collect();
     names.extend(instances.iter().map(|(_, instance)| &instance.process));

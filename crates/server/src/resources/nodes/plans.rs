@@ -129,7 +129,7 @@ pub(crate) fn newest(state: &Decided, node: NodeId, role: NodeRole) -> Option<Ge
 }
 
 enum Plan {
-    Node(NodePlan),
+    Node(Box<NodePlan>),
     Edge(EdgePlan),
 }
 
@@ -177,7 +177,7 @@ impl Feed {
         }
         let identity = self.http.core.cluster_id();
         let plan = match self.role {
-            NodeRole::Agent => Plan::Node(node_plans::node_plan(&state, &identity, self.node)?),
+            NodeRole::Agent => Plan::Node(Box::new(node_plans::node_plan(&state, &identity, self.node)?)),
             NodeRole::Edge => Plan::Edge(node_plans::edge_plan_of(&state, &identity, self.node)),
         };
         self.held = newest;

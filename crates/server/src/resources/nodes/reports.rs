@@ -11,6 +11,7 @@ use holdfast_domain::{Command, InstanceCommand};
 use holdfast_types::{
     HostPattern, InstanceId, NodeId, limits,
     plan::{Change, Lease, NodeRole, Transition},
+    run::RunEnd,
 };
 use std::collections::BTreeMap;
 
@@ -113,7 +114,8 @@ fn shorten(transition: &mut Transition) {
         Change::Waiting { detail, .. }
         | Change::Unready { detail }
         | Change::Crashed { detail, .. }
-        | Change::Failed { detail, .. } => {
+        | Change::Failed { detail, .. }
+        | Change::Ended(RunEnd { detail, .. }) => {
             if let Some((end, _)) = detail.char_indices().nth(limits::DETAIL_CHARS) {
                 detail.truncate(end);
             }

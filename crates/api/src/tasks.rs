@@ -1,0 +1,142 @@
+//! Tasks and their runs.
+
+use crate::pagination::{Cell, Column, Listed};
+use holdfast_types::{DurationMs, InstanceId, Name, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A task of an environment.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TaskRow {
+    /// Its name.
+    pub name: Name,
+    /// What starts it: `deploy`, `request`, or its schedule with the time zone.
+    pub trigger: String,
+    /// The next instant of its schedule.
+    pub next: Option<Timestamp>,
+    /// Its newest run.
+    pub last: Option<RunRow>,
+    /// The name of its raised alert.
+    pub alert: Option<String>,
+}
+
+/// The lifecycle state of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RunState {
+    /// It waits for a node.
+    Pending,
+    /// Its node prepares it.
+    Starting,
+    /// Its program runs.
+    Running,
+    /// Its program exited with 0.
+    Succeeded,
+    /// Its program ended in another way, or was never started.
+    Failed,
+    /// Its program may have run. Its host may still tell how it ended.
+    Unknown,
+    /// Its scheduled instant has passed without it.
+    Missed,
+}
+
+impl RunState {
+    /// Whether the run has a verdict.
+    pub const fn has_ended(self) -> bool {
+        !matches!(self, Self::Pending | Self::Starting | Self::Running)
+    }
+}
+
+impl std::fmt::Display for RunState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// A run of a task, or of another command in the workload of a task or a process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RunRow {
+    /// Its id, which is also that of its instance and its log.
+    pub id: InstanceId,
+    /// The task or the process.
+    pub name: Name,
+    /// Why it exists: `deploy`, `schedule` or `request`.
+    pub cause: String,
+    /// The instant of its schedule.
+    pub instant: Option<Timestamp>,
+    /// 1, or more for a retry.
+    pub attempt: u32,
+    /// The number of its release.
+    pub release: u64,
+    /// What runs instead of the declared command.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub command: Vec<String>,
+    /// The name of its node, once it is placed.
+    pub node: Option<Name>,
+    /// Its lifecycle state.
+    pub state: RunState,
+    /// The exit status of its program; 128 plus the signal if it was killed.
+    pub exit_code: Option<i32>,
+    /// How it ended, or what it waits for.
+    pub detail: Option<String>,
+    /// When it was created.
+    pub created: Timestamp,
+    /// When its start was reported.
+    pub started: Option<Timestamp>,
+    /// When it got its verdict.
+    pub ended: Option<Timestamp>,
+}
+
+/// Start a run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RunRequest {
+    /// A task or, with `command`, a process.
+    pub name: Name,
+    /// What to run instead of the declared command and the image's entry point.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub command: Vec<String>,
+    /// How long it may run; absent means the task's timeout, or an hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<DurationMs>,
+}
+
+/// Confirm how an unknown run ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RunConfirmRequest {
+    /// `failed` or `succeeded`. The next apply runs a failed task of a deploy again.
+    pub outcome: RunState,
+}
+
+impl Listed for TaskRow {
+    const EMPTY: &'static str = "no tasks";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Task", |task, _| Cell::text(&task.name)),
+        ("When", |task, _| Cell::text(&task.trigger)),
+        ("Next", |task, _| task.next.map_or(Cell::None, Cell::Time)),
+        ("Last run", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::id(run.id))),
+        ("State", |task, _| Cell::maybe(task.last.as_ref().map(|run| run.state))),
+        ("Created", |task, _| task.last.as_ref().map_or(Cell::None, |run| Cell::Ago(run.created))),
+        ("Alert", |task, _| Cell::maybe(task.alert.as_ref())),
+        ("Why", |task, _| Cell::maybe(task.last.as_ref().and_then(|run| run.detail.as_ref()))),
+    ];
+}
+
+impl Listed for RunRow {
+    const EMPTY: &'static str = "no runs";
+    const COLUMNS: &'static [Column<Self>] = &[
+        ("Run", |run, _| Cell::id(run.id)),
+        ("Task", |run, _| Cell::text(format!("{} {}", run.name, run.command.join(" ")).trim_end())),
+        ("Cause", |run, _| match run.attempt {
+            1 => Cell::text(&run.cause),
+            attempt => Cell::text(format!("{}, attempt {attempt}", run.cause)),
+        }),
+        ("Release", |run, _| Cell::text(run.release)),
+        ("Node", |run, _| Cell::maybe(run.node.as_ref())),
+        ("State", |run, _| Cell::text(run.state)),
+        ("Created", |run, _| Cell::Ago(run.created)),
+        ("Took", |run, now| Cell::maybe(run.started.map(|at| run.ended.unwrap_or(now).since(at).roughly()))),
+        ("Why", |run, _| Cell::maybe(run.detail.as_ref())),
+    ];
+}

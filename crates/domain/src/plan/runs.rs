@@ -1,0 +1,211 @@
+//! Runs in the rollout planner: it creates those of deploys and schedules, places each once, and notices silent hosts.
+//! It never moves one: a drain waits for it, which its timeout bounds.
+
+use super::{
+    Observed, PLACEMENT_RETRY, backoff,
+    environment_inventory::{Inventory, Mode},
+    liveness::is_offline,
+    placement::{Ask, Fleet},
+    rollout::Pass,
+};
+use crate::{
+    command::Command,
+    deploys::DeployFailure,
+    runs::{Cause, Run, RunCommand, migration::Migration},
+    state::State,
+};
+use holdfast_types::{DurationMs, InstanceId, Name, NodeId, Timestamp, limits, run::Outcome};
+
+/// How long a run that a user asked for waits for a node.
+const REQUEST_PLACEMENT_WAIT: DurationMs = DurationMs::from_secs(60);
+/// How long after its timeout and its stop grace the end of a run must have been reported.
+const END_REPORT_WAIT: DurationMs = DurationMs::from_secs(60);
+
+impl<'a> Inventory<'a> {
+    /// The tasks that the deploy under way waits for.
+    pub(super) fn migrations(&self) -> Vec<(&'a Name, Migration<'a>)> {
+        let (Mode::Rolling(_, deploy), Some(release)) = (self.mode, self.release) else { return Vec::new() };
+        let tasks = self.state.unmigrated(self.env_id, deploy.release, &release.manifest).into_iter();
+        tasks.map(|task| (task, self.state.migration(self.env_id, deploy.release, task))).collect()
+    }
+
+    /// The task that a process waits for. All do, but those that a task of the deploy needs and that do not need it.
+    pub(super) fn awaited_task(&self, process: &Name) -> Option<&'a Name> {
+        let (pending, manifest) = (self.migrations(), &self.release?.manifest);
+        let mut pending = pending.iter().map(|(task, _)| *task);
+        if pending.clone().any(|task| manifest.dependencies(task).contains(&process)) {
+            return pending.find(|task| manifest.dependencies(process).contains(task));
+        }
+        pending.next()
+    }
+
+    /// Why the deploy under way fails, if a task is the reason.
+    pub(super) fn migration_failure(&self) -> Option<DeployFailure> {
+        self.migrations().into_iter().find_map(|(_, migration)| match migration {
+            Migration::Failed(id, run) => {
+                Some(DeployFailure::Task { task: run.of.name.clone(), run: id, end: run.end.clone()? })
+            }
+            Migration::Due { .. } | Migration::Waits(..) => None,
+        })
+    }
+
+    /// Whether a migration runs. The deadline of a deploy does not pass meanwhile.
+    pub(super) fn is_migrating(&self) -> bool {
+        let mut runs = self.state.runs.of(self.env_id);
+        runs.any(|(_, run)| run.started.is_some() && run.end.is_none() && self.state.is_migration(run))
+    }
+
+    /// What the deploy under way waits for of its tasks, in words.
+    pub(super) fn migration_text(&self) -> Option<String> {
+        let (task, migration) = self.next_migration().or_else(|| self.migrations().into_iter().next())?;
+        let (Migration::Waits(id, run) | Migration::Failed(id, run)) = migration else {
+            let awaited = self.pending_dependency(task).map(|other| format!(" when {other} is ready"));
+            return Some(format!("task {task} starts{}", awaited.unwrap_or_default()));
+        };
+        let what = match (&run.end, run_wait(self.state, self.observed, self.now, id)) {
+            (Some(end), _) if end.outcome == Outcome::Unknown => format!("is unknown: {}", end.detail),
+            (Some(end), _) => format!("failed: {}", end.detail),
+            (None, Some(why)) => format!("waits: {why}"),
+            (None, None) if run.started.is_some() => "runs".to_owned(),
+            (None, None) => "starts".to_owned(),
+        };
+        Some(format!("task {} ({id}) {what}", run.of.name))
+    }
+
+    /// The first task of the deploy whose dependencies are ready.
+    fn next_migration(&self) -> Option<(&'a Name, Migration<'a>)> {
+        self.migrations().into_iter().find(|(task, _)| self.pending_dependency(task).is_none())
+    }
+
+    /// When time alone changes something about runs.
+    pub(super) fn run_wakes(&self) -> Vec<Timestamp> {
+        let Self { state, env_id, now, .. } = *self;
+        let instants = state.scheduled(env_id).filter_map(|(task, _)| state.next_instant(env_id, task));
+        let is_waiting = state.runs.of(env_id).any(|(_, run)| run.end.is_none());
+        instants.chain(is_waiting.then(|| now.plus(PLACEMENT_RETRY))).collect()
+    }
+
+    /// Why a run that is placed has to stop at once.
+    fn eviction(&self, id: InstanceId) -> Option<&'static str> {
+        let instance = self.state.instances.get(&id).filter(|instance| instance.is_live())?;
+        let reasons = [
+            (self.state.is_deleted(self.env_id), "its environment is deleted"),
+            (self.state.is_disabled(instance.node), "its node is disabled"),
+            (self.state.scheduler.is_lost(instance.node), "its node is confirmed as lost"),
+        ];
+        reasons.into_iter().find_map(|(holds, why)| holds.then_some(why))
+    }
+
+    /// Why the end of a run that is placed cannot be known for now.
+    fn silence(&self, run: &Run) -> Option<String> {
+        let Self { state, observed, now, .. } = *self;
+        let id = run.node.filter(|_| run.end.is_none())?;
+        let (node, agent) = (state.nodes.get(&id)?, observed.agent(id));
+        let grace = state.workload_of(run)?.stop_grace;
+        let due = run.started.map(|at| at.plus(run.of.timeout).plus(grace).max(observed.since));
+        let what = if is_offline(observed, id, node, now) {
+            "is offline"
+        } else if now >= observed.expiry(agent).max(observed.last(agent).plus(limits::LEASE_OFFLINE)) {
+            "has a silent agent"
+        } else if due.is_some_and(|due| now >= due.plus(END_REPORT_WAIT)) {
+            "has not reported its end"
+        } else {
+            return None;
+        };
+        Some(format!("node {} {what}", node.name))
+    }
+
+    /// Why a run that has not started must not start any more.
+    fn expiry(&self, id: InstanceId, run: &Run) -> Option<String> {
+        if self.state.target_of(run).is_none() {
+            let why =
+                if run.of.cause == Cause::Deploy { "its deploy has ended" } else { "it is not declared" };
+            return Some(why.to_owned());
+        }
+        let wait = match run.of.cause {
+            Cause::Request if run.is_pending() => run.of.start_within.min(REQUEST_PLACEMENT_WAIT),
+            _ => run.of.start_within,
+        };
+        (self.now >= run.created.plus(wait)).then(|| {
+            let why = run_wait(self.state, self.observed, self.now, id).map(|why| format!(": {why}"));
+            format!("gave up after {}{}", wait.roughly(), why.unwrap_or_default())
+        })
+    }
+}
+
+impl Pass<'_, '_> {
+    pub(super) fn reconcile_runs(&mut self) {
+        let inventory = self.inventory;
+        let Inventory { state, env_id: env, now, .. } = *inventory;
+        for task in state.stale_alerts(env) {
+            self.push_run(RunCommand::Alert { env, task: task.clone() }, "its last verdict has changed");
+        }
+        for (id, run) in state.runs.of(env) {
+            if let Some(why) = inventory.eviction(id) {
+                self.push_run(RunCommand::Stop { run: id, why: why.to_owned() }, why);
+            } else if let Some(why) = inventory.silence(run) {
+                self.push_run(RunCommand::Lose { run: id, why: why.clone() }, why);
+            } else if let Some(why) = run.may_start().then(|| inventory.expiry(id, run)).flatten() {
+                self.push_run(RunCommand::Withdraw { run: id, why: why.clone() }, why);
+            } else if run.is_pending() {
+                let fleet =
+                    self.round.fleet.get_or_insert_with(|| Fleet::new(state, inventory.observed, now));
+                if let Ok(node) = choose_node(state, fleet, now, id, run) {
+                    self.push_run(RunCommand::Place { run: id, node }, format!("{} is to run", run.of.name));
+                }
+            }
+        }
+        for (task, _) in state.scheduled(env) {
+            if state.retry_due(env, task).is_some() || state.due(env, task, now).is_some() {
+                self.push_run(RunCommand::Schedule { env, task: task.clone() }, "it is due");
+            }
+        }
+    }
+
+    /// Creates the next run of the deploy under way.
+    pub(super) fn migrate(&mut self) {
+        if let Mode::Rolling(deploy, _) = self.inventory.mode
+            && let Some((task, Migration::Due { .. })) = self.inventory.next_migration()
+        {
+            self.push_run(RunCommand::Migrate { deploy, task: task.clone() }, "its dependencies are ready");
+        }
+    }
+
+    fn push_run(&mut self, command: RunCommand, why: impl Into<String>) {
+        self.push(Command::Run(command), self.inventory.env.changed, why);
+    }
+}
+
+/// The node for a pending run, or why there is none now.
+fn choose_node(
+    state: &State,
+    fleet: &mut Fleet,
+    now: Timestamp,
+    id: InstanceId,
+    run: &Run,
+) -> Result<NodeId, String> {
+    // The first retry waits a second.
+    let earliest = run.created.plus(backoff(run.of.attempt + 1));
+    if run.of.attempt > 1 && now < earliest {
+        return Err(format!("attempt {} starts at {earliest}", run.of.attempt));
+    }
+    if let Some((other, blocker)) = state.blocking_run(id, run) {
+        let offline =
+            blocker.node.filter(|node| !state.is_reachable(*node)).map(|node| state.node_name(node));
+        let hint = offline.map(|node| format!("; if {node} is off: holdfast nodes confirm-lost {node}"));
+        return Err(format!("run {other} of {} has not ended{}", blocker.of.name, hint.unwrap_or_default()));
+    }
+    let release = state.target_of(run).and_then(|(_, release)| state.releases.get(&release));
+    let workload = release.and_then(|it| it.manifest.workload(&run.of.name)).ok_or("it is not declared")?;
+    let placed = fleet.place(state, &Ask::new(run.of.env, &run.of.name, workload, 1));
+    placed.nodes.first().copied().ok_or_else(|| placed.unplaced.map(|it| it.to_string()).unwrap_or_default())
+}
+
+/// What keeps a run from starting; none if nothing does, or it has started.
+pub fn run_wait(state: &State, observed: &Observed, now: Timestamp, id: InstanceId) -> Option<String> {
+    let run = state.runs.get(id).filter(|run| run.started.is_none() && run.end.is_none())?;
+    match state.instances.get(&id) {
+        Some(instance) => instance.reason.as_ref().map(|(reason, detail)| format!("{reason}: {detail}")),
+        None => choose_node(state, &mut Fleet::new(state, observed, now), now, id, run).err(),
+    }
+}

@@ -1,0 +1,277 @@
+//! Decisions about runs.
+
+use super::{
+    Cause, FORMAT, NewRun, Run, RunCommand, RunEvent, RunRefusal, migration::Migration, schedule::Due,
+};
+use crate::{
+    command::Context,
+    decide::{Decision, at_most, conflict, done, missing},
+    deploys::decide::find_env,
+    event::Event,
+    instances::decide::{Placement, place},
+    quotas,
+    rejection::Rejection,
+    state::{InstanceState, State},
+};
+use holdfast_types::{
+    DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId, limits,
+    manifest::Task,
+    run::{Outcome, RunEnd},
+};
+
+/// Runs of one environment that wait or run at once, besides that of a deploy.
+const OPEN_RUNS_MAX: usize = 32;
+/// Bytes of the command of a run.
+const COMMAND_BYTES: usize = 16 << 10;
+
+/// Decides a command about runs.
+pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> Result<Decision, Rejection> {
+    if state.format < FORMAT {
+        return Err(Rejection::NotUpgraded);
+    }
+    let events = match command {
+        RunCommand::Start { env, name, command, timeout } => {
+            return start(state, *env, name, (command, *timeout), context);
+        }
+        RunCommand::Stop { run, why } => return stop(state, *run, why),
+        RunCommand::Confirm { run, outcome } => return confirm(state, *run, *outcome),
+        RunCommand::Migrate { deploy, task } => migrate(state, *deploy, task, context)?,
+        RunCommand::Schedule { env, task } => schedule(state, *env, task, context)?,
+        RunCommand::Place { run, node } => place_run(state, *run, *node)?,
+        RunCommand::Withdraw { run, why } => {
+            Vec::from_iter(find(state, *run)?.may_start().then(|| withdrawn(*run, why)))
+        }
+        RunCommand::Lose { run, why } => {
+            let judged = RunEvent::Judged { run: *run, end: RunEnd::new(Outcome::Unknown, why) };
+            Vec::from_iter(find(state, *run)?.end.is_none().then_some(Event::Run(judged)))
+        }
+        RunCommand::Alert { env, task } => alert(state, *env, task),
+    };
+    Ok(done(events, "noted"))
+}
+
+impl State {
+    /// The deploy whose release and secrets a run gets now. If nothing has served yet, a request gets those that were
+    /// tried last, so that a user can find out why they failed.
+    pub fn deploy_for(&self, env: EnvId, cause: Cause) -> Option<DeployId> {
+        let env = self.envs.get(&env)?;
+        match cause {
+            Cause::Deploy => self.placed_for(env).filter(|id| env.rolling == Some(*id)),
+            Cause::Schedule(_) => env.serving,
+            Cause::Request => env.serving.or(env.latest),
+        }
+    }
+
+    /// The deploy and the release that a run would be placed for; none if it is no longer wanted.
+    pub(crate) fn target_of(&self, run: &Run) -> Option<(DeployId, ReleaseId)> {
+        let NewRun { env, name, cause, command, .. } = &run.of;
+        let deploy = self.deploy_for(*env, *cause)?;
+        let release = self.deploys.get(&deploy)?.release;
+        let manifest = &self.releases.get(&release)?.manifest;
+        let is_wanted = match cause {
+            Cause::Deploy => release == run.of.release,
+            Cause::Schedule(_) => manifest.tasks.get(name).is_some_and(|task| task.schedule.is_some()),
+            Cause::Request if command.is_empty() => manifest.tasks.contains_key(name),
+            Cause::Request => manifest.workload(name).is_some(),
+        };
+        is_wanted.then_some((deploy, release))
+    }
+
+    /// The run that has to end before this one is placed: an earlier one that waits, or any that may be running.
+    pub(crate) fn blocking_run(&self, id: InstanceId, run: &Run) -> Option<(InstanceId, &Run)> {
+        let overlaps = self.task_of(run)?.overlap;
+        let excludes = |other: &Run| {
+            (self.is_migration(run) && self.is_migration(other))
+                || (!overlaps && other.of.name == run.of.name && other.of.command.is_empty())
+        };
+        let earlier = self.runs.of(run.of.env).take_while(|(other, _)| *other != id);
+        let placed = self.runs.of(run.of.env).filter(|(other, it)| *other != id && it.node.is_some());
+        placed.chain(earlier).find(|(other, it)| excludes(it) && self.is_open(*other, it))
+    }
+
+    /// Rejects another run of an environment, which is that of this task if it has one.
+    fn check_open_runs(&self, env: EnvId, name: &Name, task: Option<&Task>) -> Result<(), Rejection> {
+        let open = || self.runs.of(env).filter(|(id, run)| self.is_open(*id, run));
+        let same = open().find(|(_, run)| run.of.name == *name && run.of.command.is_empty());
+        if let Some((run, _)) = same.filter(|_| task.is_some_and(|task| !task.overlap)) {
+            return Err(RunRefusal::Overlap { task: name.clone(), run }.into());
+        }
+        at_most("runs of one environment at a time", open().count() + 1, OPEN_RUNS_MAX)
+    }
+}
+
+fn find(state: &State, id: InstanceId) -> Result<&Run, Rejection> {
+    state.runs.get(id).ok_or_else(|| missing(format!("run {id}")))
+}
+
+fn withdrawn(run: InstanceId, why: &str) -> Event {
+    Event::Run(RunEvent::Withdrawn { run, why: why.chars().take(limits::DETAIL_CHARS).collect() })
+}
+
+/// The first attempt at a task or a process, as the release that serves this cause declares it.
+fn first<'a>(
+    state: &'a State,
+    env: EnvId,
+    name: &Name,
+    cause: Cause,
+) -> Result<(NewRun, Option<&'a Task>), Rejection> {
+    find_env(state, env)?;
+    let deploy = state.deploy_for(env, cause).and_then(|id| state.deploys.get(&id));
+    let Some(release) = deploy.map(|deploy| deploy.release) else {
+        return Err(conflict(
+            format!("environment {}", state.env_label(env)),
+            "not deployed yet",
+            "run this",
+        ));
+    };
+    let manifest = &state.releases[&release].manifest;
+    if manifest.workload(name).is_none() {
+        let known: Vec<&str> = manifest.workloads().map(|(name, _)| name.as_str()).collect();
+        return Err(missing(format!("a task or process {name} (there are: {})", known.join(", "))));
+    }
+    let task = manifest.tasks.get(name);
+    let timeout = task.map_or(Task::TIMEOUT, Task::timeout);
+    let start_within = task.map_or(Task::START_WITHIN, Task::start_within);
+    let (name, command) = (name.clone(), Vec::new());
+    Ok((NewRun { env, name, release, cause, attempt: 1, command, timeout, start_within }, task))
+}
+
+/// The events of a run that the platform creates. One that a quota forbids fails, so that users learn of it.
+fn create(state: &State, new: NewRun, context: &Context) -> Vec<Event> {
+    let run = InstanceId::from_parts(context.now, context.random_bits(0));
+    let mut events = vec![Event::Run(RunEvent::Created { run, new })];
+    if let Err(refusal) = quotas::check(state, &events, context) {
+        events.push(withdrawn(run, &refusal.to_string()));
+    }
+    events
+}
+
+fn start(
+    state: &State,
+    env: EnvId,
+    name: &Name,
+    (command, timeout): (&[String], Option<DurationMs>),
+    context: &Context,
+) -> Result<Decision, Rejection> {
+    let (new, task) = first(state, env, name, Cause::Request)?;
+    if task.is_none() && command.is_empty() {
+        return Err(RunRefusal::NoCommand { name: name.clone() }.into());
+    }
+    at_most("arguments of a command", command.len(), limits::ARGUMENTS)?;
+    at_most("bytes of a command", command.iter().map(String::len).sum(), COMMAND_BYTES)?;
+    if command.iter().any(|word| word.contains('\0')) {
+        return Err(Rejection::Invalid { what: "the command".to_owned(), why: "contains a NUL character" });
+    }
+    if timeout.is_some_and(|timeout| !Task::TIMEOUTS.contains(&timeout)) {
+        return Err(Rejection::Invalid { what: "the timeout".to_owned(), why: "must be 1s to 7d" });
+    }
+    state.check_open_runs(env, name, task.filter(|_| command.is_empty()))?;
+    let new = NewRun { command: command.to_vec(), timeout: timeout.unwrap_or(new.timeout), ..new };
+    let run = InstanceId::from_parts(context.now, context.random_bits(0));
+    let decision = done(vec![Event::Run(RunEvent::Created { run, new })], format!("started {name} as {run}"));
+    Ok(decision.with_env(state.envs[&env].app, env))
+}
+
+/// The events that end a run at once. None if nothing of it waits or runs.
+fn stopping(state: &State, id: InstanceId, run: &Run, why: &str) -> Vec<Event> {
+    let is_placed =
+        state.instances.get(&id).is_some_and(|it| it.may_go(InstanceState::Draining) && !it.released);
+    let mut events = Vec::from_iter((is_placed || run.is_pending()).then(|| withdrawn(id, why)));
+    if is_placed {
+        events.push(Event::InstanceDraining { instance: id });
+        events.push(Event::InstanceReleased { instance: id, forced: false });
+    }
+    events
+}
+
+fn stop(state: &State, id: InstanceId, why: &str) -> Result<Decision, Rejection> {
+    let run = find(state, id)?;
+    let events = stopping(state, id, run, why);
+    let summary =
+        format!("run {id} {}", if events.is_empty() { "has ended or is stopping" } else { "stops" });
+    Ok(done(events, summary).with_env(state.envs[&run.of.env].app, run.of.env))
+}
+
+fn confirm(state: &State, id: InstanceId, outcome: Outcome) -> Result<Decision, Rejection> {
+    let (run, why) = (find(state, id)?, "confirmed by a user");
+    if run.outcome() != Some(Outcome::Unknown) {
+        return Err(conflict(format!("run {id}"), "not unknown", "be confirmed"));
+    }
+    if !matches!(outcome, Outcome::Succeeded | Outcome::Failed) {
+        return Err(Rejection::Invalid {
+            what: "the outcome".to_owned(),
+            why: "must be failed or succeeded",
+        });
+    }
+    let mut events = stopping(state, id, run, why);
+    if events.is_empty() {
+        events.push(withdrawn(id, why));
+    }
+    events.push(Event::Run(RunEvent::Judged { run: id, end: RunEnd::new(outcome, why) }));
+    Ok(done(events, format!("confirmed run {id}")).with_env(state.envs[&run.of.env].app, run.of.env))
+}
+
+fn migrate(state: &State, deploy: DeployId, task: &Name, context: &Context) -> Result<Vec<Event>, Rejection> {
+    let obsolete = || conflict(format!("deploy {deploy}"), format!("not waiting for {task}"), "run it");
+    let env = state.deploys.get(&deploy).ok_or_else(obsolete)?.env;
+    if state.deploy_for(env, Cause::Deploy) != Some(deploy) {
+        return Err(obsolete());
+    }
+    let (new, _) = first(state, env, task, Cause::Deploy)?;
+    let is_needed =
+        state.unmigrated(env, new.release, &state.releases[&new.release].manifest).contains(&task);
+    match state.migration(env, new.release, task) {
+        Migration::Due { attempt } if is_needed => Ok(create(state, NewRun { attempt, ..new }, context)),
+        _ => Err(obsolete()),
+    }
+}
+
+fn schedule(state: &State, env: EnvId, name: &Name, context: &Context) -> Result<Vec<Event>, Rejection> {
+    let at = |instant| first(state, env, name, Cause::Schedule(instant));
+    if let Some(failed) = state.retry_due(env, name) {
+        let (new, _) = at(context.now)?;
+        return Ok(create(
+            state,
+            NewRun { cause: failed.of.cause, attempt: failed.of.attempt + 1, ..new },
+            context,
+        ));
+    }
+    let Some(Due { missed, instant }) = state.due(env, name, context.now) else { return Ok(Vec::new()) };
+    let miss = |nth, new, through, why| {
+        let run = InstanceId::from_parts(context.now, context.random_bits(nth));
+        Event::Run(RunEvent::Missed { run, new, through, why })
+    };
+    let mut events = Vec::new();
+    if let Some((first, through)) = missed {
+        let why = format!("no server could start it from {first} to {through}");
+        events.push(miss(1, at(first)?.0, through, why));
+    }
+    if let Some(instant) = instant {
+        let (new, task) = at(instant)?;
+        let left = instant.plus(new.start_within).since(context.now);
+        match state.check_open_runs(env, name, task) {
+            Ok(()) => events.extend(create(state, NewRun { start_within: left, ..new }, context)),
+            Err(refusal) => events.push(miss(2, new, instant, refusal.to_string())),
+        }
+    }
+    Ok(events)
+}
+
+fn place_run(state: &State, id: InstanceId, node: NodeId) -> Result<Vec<Event>, Rejection> {
+    let run = find(state, id)?;
+    let target = state.target_of(run).filter(|_| run.is_pending() && state.blocking_run(id, run).is_none());
+    let Some((deploy, release)) = target else {
+        return Err(conflict(format!("run {id}"), "not waiting for a node", "be placed"));
+    };
+    place(state, Placement { instance: id, env: run.of.env, process: &run.of.name, release, deploy, node })
+}
+
+fn alert(state: &State, env: EnvId, task: &Name) -> Vec<Event> {
+    let (raised, task) = (state.runs.alert(env, task), task.clone());
+    let event = match state.finding(env, &task) {
+        Some((alert, text)) if raised != Some(alert) => RunEvent::AlertRaised { env, task, alert, text },
+        None if raised.is_some() => RunEvent::AlertCleared { env, task },
+        _ => return Vec::new(),
+    };
+    vec![Event::Run(event)]
+}

@@ -1,0 +1,76 @@
+//! Tasks with `when = "deploy"`: a release serves only after each of them has succeeded for it.
+//!
+//! The duty belongs to the release, not to one deploy. So a restart or new secrets that supersede a deploy wait for the
+//! same run, and only an apply lets a failed one run again.
+
+use super::{Cause, Run, RunRefusal};
+use crate::{deploys::DeployKind, state::State};
+use holdfast_types::{
+    EnvId, InstanceId, Name, ReleaseId,
+    manifest::{Manifest, When},
+    run::Outcome,
+};
+
+/// What a deploy does about a task that has not succeeded for its release.
+pub(crate) enum Migration<'a> {
+    /// It creates a run.
+    Due { attempt: u32 },
+    /// It waits for this run, which may be of another task or release.
+    Waits(InstanceId, &'a Run),
+    /// It fails because of this run.
+    Failed(InstanceId, &'a Run),
+}
+
+impl Run {
+    /// Whether it is the run of a deploy, and no other may follow before its host or a user tells how it ended.
+    pub(crate) fn is_unconfirmed(&self) -> bool {
+        self.of.cause == Cause::Deploy && self.outcome() == Some(Outcome::Unknown)
+    }
+}
+
+impl State {
+    /// The tasks that have to succeed before a release of this manifest serves.
+    pub fn unmigrated<'a>(&self, env: EnvId, release: ReleaseId, manifest: &'a Manifest) -> Vec<&'a Name> {
+        let history = self.runs.envs.get(&env);
+        let is_done = |name: &Name| history.is_some_and(|it| it.migrated.contains(&(release, name.clone())));
+        let tasks = manifest.tasks.iter().filter(|(_, task)| task.when == Some(When::Deploy));
+        tasks.map(|(name, _)| name).filter(|name| !is_done(name)).collect()
+    }
+
+    /// The next step for one of [`Self::unmigrated`].
+    pub(crate) fn migration(&self, env: EnvId, release: ReleaseId, task: &Name) -> Migration<'_> {
+        let runs = || self.runs.of(env).filter(|(_, run)| run.of.cause == Cause::Deploy);
+        if let Some((id, run)) = runs().find(|(_, run)| run.end.is_none() || run.is_unconfirmed()) {
+            return if self.is_open(id, run) {
+                Migration::Waits(id, run)
+            } else {
+                Migration::Failed(id, run)
+            };
+        }
+        match runs().rfind(|(_, run)| run.of.release == release && run.of.name == *task && !run.is_replaced) {
+            None => Migration::Due { attempt: 1 },
+            Some((_, run)) if self.may_retry(run) => Migration::Due { attempt: run.of.attempt + 1 },
+            Some((id, run)) => Migration::Failed(id, run),
+        }
+    }
+}
+
+/// Rejects a deploy that would need a run which it may not start.
+pub(crate) fn check(
+    state: &State,
+    env: EnvId,
+    (release, manifest): (ReleaseId, &Manifest),
+    kind: DeployKind,
+) -> Result<(), RunRefusal> {
+    let Some(task) = state.unmigrated(env, release, manifest).first().copied() else { return Ok(()) };
+    match (kind, state.runs.of(env).find(|(_, run)| run.is_unconfirmed())) {
+        (DeployKind::Apply, Some((id, run))) => {
+            Err(RunRefusal::Unconfirmed { task: run.of.name.clone(), run: id })
+        }
+        (DeployKind::Rollback, _) => {
+            let release = state.releases.get(&release).map_or(0, |release| release.number);
+            Err(RunRefusal::Unmigrated { task: task.clone(), release })
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,151 @@
+//! Runs of tasks: instances whose exit is their result.
+//!
+//! ```text
+//!   pending ─▶ placed ─▶ started ─▶ succeeded | failed | unknown
+//!      └─────────┴─▶ withdrawn ─▶ failed                   └─▶ succeeded | failed, when its host or a user tells
+//! ```
+//! A run has the id of its instance, and is placed once. A run that is withdrawn must not start any more; if it has
+//! started already, it goes on. So no decision that races with a start interrupts a program.
+//!
+//! Invariant `task_starts_once`: a cause (a release, a scheduled instant, a request) gets another run only after a
+//! failure, and then only by `retries` or a new apply. The agent starts a run at most once. No two migrations (runs of
+//! tasks with `when = "deploy"`) of an environment run at once, nor two runs of a task without `overlap`.
+
+pub(crate) mod decide;
+pub(crate) mod migration;
+pub(crate) mod schedule;
+mod state;
+
+pub use state::{RUNS_KEPT, Run, Runs};
+
+use crate::{alert_kinds::Alert, event::Subject};
+use holdfast_types::{
+    DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId, Timestamp,
+    run::{Outcome, RunEnd},
+};
+use serde::{Deserialize, Serialize};
+
+/// The first event format with [`RunEvent`].
+pub(crate) const FORMAT: u32 = 7;
+
+/// Why a run exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    /// Its release is deployed.
+    Deploy,
+    /// This instant of its schedule has come.
+    Schedule(Timestamp),
+    /// A user asked for it.
+    Request,
+}
+
+/// What a run is created with. Stored as text, so it may get new fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewRun {
+    /// Its environment.
+    pub env: EnvId,
+    /// The task, or the process whose workload it runs.
+    pub name: Name,
+    /// The release. A run that waits for a node gets the one that serves when it is placed.
+    pub release: ReleaseId,
+    /// Why it exists.
+    pub cause: Cause,
+    /// 1, or more for a retry.
+    pub attempt: u32,
+    /// What runs instead of the declared command; empty if that runs.
+    pub command: Vec<String>,
+    /// How long its program may run.
+    pub timeout: DurationMs,
+    /// How long after its creation it may still start.
+    pub start_within: DurationMs,
+}
+
+/// Events of runs. Stored: see [`crate::Event`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types; variants say what happened")]
+pub enum RunEvent {
+    /// It waits for a node.
+    Created {
+        run: InstanceId,
+        #[serde(with = "crate::codec::as_text")]
+        new: NewRun,
+    },
+    /// The instants from that of its cause until `through` get no run.
+    Missed {
+        run: InstanceId,
+        #[serde(with = "crate::codec::as_text")]
+        new: NewRun,
+        through: Timestamp,
+        why: String,
+    },
+    /// It must not start any more, and is not retried.
+    Withdrawn { run: InstanceId, why: String },
+    /// A verdict that is not its agent's: its host is silent, or a user has confirmed how it ended.
+    Judged { run: InstanceId, end: RunEnd },
+    /// The last scheduled run of a task went wrong.
+    AlertRaised { env: EnvId, task: Name, alert: Alert, text: String },
+    /// The task has succeeded since, or has no schedule any more.
+    AlertCleared { env: EnvId, task: Name },
+}
+
+impl RunEvent {
+    /// Its stable name, and its aggregate.
+    pub(crate) const fn describe(&self) -> (&'static str, Subject) {
+        match self {
+            Self::Created { run, .. } => ("run.created", Subject::Instance(*run)),
+            Self::Missed { run, .. } => ("run.missed", Subject::Instance(*run)),
+            Self::Withdrawn { run, .. } => ("run.withdrawn", Subject::Instance(*run)),
+            Self::Judged { run, .. } => ("run.judged", Subject::Instance(*run)),
+            Self::AlertRaised { env, .. } => ("alert.raised", Subject::Environment(*env)),
+            Self::AlertCleared { env, .. } => ("alert.cleared", Subject::Environment(*env)),
+        }
+    }
+}
+
+/// Commands about runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
+pub enum RunCommand {
+    /// Runs a task or, with a command, the workload of a task or a process.
+    Start { env: EnvId, name: Name, command: Vec<String>, timeout: Option<DurationMs> },
+    /// Withdraws a run, and stops its program.
+    Stop { run: InstanceId, why: String },
+    /// A user has found out how an unknown run ended.
+    Confirm { run: InstanceId, outcome: Outcome },
+
+    // From the rollout planner.
+    /// Creates the run of a task that the deploy waits for.
+    Migrate { deploy: DeployId, task: Name },
+    /// Records the instants of a task that have come, or retries its last scheduled run.
+    Schedule { env: EnvId, task: Name },
+    /// Places a run on a node.
+    Place { run: InstanceId, node: NodeId },
+    /// It must not start any more.
+    Withdraw { run: InstanceId, why: String },
+    /// Its host is silent: it is unknown until the host tells.
+    Lose { run: InstanceId, why: String },
+    /// Raises or clears the alert of a task.
+    Alert { env: EnvId, task: Name },
+}
+
+/// The rule that forbids a command about runs, or a deploy.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the text of each variant says what its fields are")]
+pub enum RunRefusal {
+    #[error("{name} is a process, not a task; to run it once, give it a command")]
+    NoCommand { name: Name },
+    #[error(
+        "task {task} does not overlap, and its run {run} has not ended; wait, or: holdfast tasks stop {run}"
+    )]
+    Overlap { task: Name, run: InstanceId },
+    #[error(
+        "the outcome of task {task} in an earlier deploy is unknown; check what it did, confirm that with holdfast tasks confirm {run} failed|succeeded, and apply again"
+    )]
+    Unconfirmed { task: Name, run: InstanceId },
+    #[error(
+        "task {task} has not succeeded for release {release}, and a rollback does not run it; use holdfast apply"
+    )]
+    Unmigrated { task: Name, release: u32 },
+}

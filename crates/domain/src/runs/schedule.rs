@@ -1,0 +1,163 @@
+//! Schedules: which instants have come, and the alerts about them.
+//!
+//! Every instant is recorded in the log, as a run or as missed, and the next one is searched from that record. Of
+//! several that have come, only the latest runs, and only within the task's `start_within`.
+
+use super::{Cause, Run, Runs};
+use crate::{alert_kinds::Alert, state::State};
+use holdfast_types::{
+    DeployId, EnvId, InstanceId, Name, Timestamp,
+    manifest::{Schedule, Task},
+    run::Outcome,
+};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    iter,
+};
+
+/// How far one schedule is recorded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Cursor {
+    /// The expression and the time zone.
+    declared: (Option<String>, Option<String>),
+    /// No instant up to this one gets another run.
+    through: Timestamp,
+    /// Later instants that ran while the log's time was ahead.
+    ahead: BTreeSet<Timestamp>,
+}
+
+impl Cursor {
+    /// The instants after a time that have no run.
+    fn instants(&self, schedule: &Schedule, after: Timestamp) -> impl Iterator<Item = Timestamp> {
+        let all = iter::successors(schedule.next(after), |instant| schedule.next(*instant));
+        all.filter(|instant| !self.ahead.contains(instant))
+    }
+}
+
+/// The instants of a task that have come and are not recorded.
+pub(crate) struct Due {
+    /// The first one that is too late, and the time until which all are.
+    pub(crate) missed: Option<(Timestamp, Timestamp)>,
+    /// The one to run.
+    pub(crate) instant: Option<Timestamp>,
+}
+
+impl Runs {
+    pub(super) fn advance(&mut self, env: EnvId, task: &Name, through: Timestamp) {
+        if let Some(cursor) = self.history(env).cursors.get_mut(task) {
+            cursor.through = cursor.through.max(through);
+            cursor.ahead.retain(|instant| *instant > through);
+        }
+    }
+
+    fn schedules(&self) -> Vec<(EnvId, Name)> {
+        self.envs.iter().flat_map(|(env, it)| it.cursors.keys().map(|task| (*env, task.clone()))).collect()
+    }
+
+    /// Lets no instant until this time run.
+    pub(super) fn skip_to(&mut self, time: Timestamp) {
+        self.schedules().iter().for_each(|(env, task)| self.advance(*env, task, time));
+    }
+
+    /// Continues schedules from a corrected time. Instants that ran too early do not run again.
+    pub(super) fn set_back(&mut self, to: Timestamp) {
+        for (env, task) in self.schedules() {
+            let early = self.of(env).filter_map(|(_, run)| match run.of.cause {
+                Cause::Schedule(_) if run.outcome() == Some(Outcome::Missed) => None,
+                Cause::Schedule(instant) if run.of.name == task => Some(instant),
+                _ => None,
+            });
+            let early: Vec<Timestamp> = early.filter(|instant| *instant > to).collect();
+            let cursor = self.history(env).cursors.get_mut(&task).expect("it was just found");
+            cursor.through = cursor.through.min(to);
+            cursor.ahead.extend(early);
+        }
+    }
+}
+
+impl State {
+    /// The tasks of the serving release that have a schedule.
+    pub(crate) fn scheduled(&self, env: EnvId) -> impl Iterator<Item = (&Name, &Task)> {
+        let release = self.envs.get(&env).and_then(|env| self.release_of(env.serving));
+        release.into_iter().flat_map(|it| &it.manifest.tasks).filter(|(_, task)| task.schedule.is_some())
+    }
+
+    fn cursor(&self, env: EnvId, name: &Name) -> Option<(&Task, Schedule, &Cursor)> {
+        let (_, task) = self.scheduled(env).find(|(other, _)| *other == name)?;
+        Some((task, task.parsed_schedule()?, self.runs.envs.get(&env)?.cursors.get(name)?))
+    }
+
+    /// The first instant of a task that is not recorded.
+    pub fn next_instant(&self, env: EnvId, task: &Name) -> Option<Timestamp> {
+        let (_, schedule, cursor) = self.cursor(env, task)?;
+        cursor.instants(&schedule, cursor.through).next()
+    }
+
+    /// What has to be recorded of a schedule; none if nothing.
+    pub(crate) fn due(&self, env: EnvId, task: &Name, now: Timestamp) -> Option<Due> {
+        let (task, schedule, cursor) = self.cursor(env, task)?;
+        let first = cursor.instants(&schedule, cursor.through).next().filter(|first| *first <= now)?;
+        // The search is bounded by `start_within`, however long the pause was.
+        let (mut through, mut instant) = (cursor.through.max(now.minus(task.start_within())), None);
+        for next in cursor.instants(&schedule, through).take_while(|next| *next <= now) {
+            through = instant.replace(next).unwrap_or(through);
+        }
+        Some(Due { missed: (first <= through).then_some((first, through)), instant })
+    }
+
+    /// The scheduled run of a task that gets another attempt now.
+    pub(crate) fn retry_due(&self, env: EnvId, task: &Name) -> Option<&Run> {
+        let mut runs = self.runs.of(env).map(|(_, run)| run).filter(|run| run.of.name == *task);
+        runs.rfind(|run| matches!(run.of.cause, Cause::Schedule(_)) && self.may_retry(run))
+    }
+
+    /// Begins the schedules of a deploy that has succeeded. One that is unchanged goes on where it was.
+    pub(super) fn take_schedules(&mut self, deploy: DeployId, at: Timestamp) {
+        let Some(env) = self.deploys.get(&deploy).map(|deploy| deploy.env) else { return };
+        let old = self.runs.envs.get(&env).map(|history| &history.cursors);
+        let cursor = |(name, task): (&Name, &Task)| {
+            let mut cursor = old.and_then(|old| old.get(name)).cloned().unwrap_or_default();
+            let declared = (task.schedule.clone(), task.timezone.clone());
+            if cursor.declared != declared {
+                (cursor.declared, cursor.through) = (declared, cursor.through.max(at));
+            }
+            (name.clone(), cursor)
+        };
+        let cursors: BTreeMap<Name, Cursor> = self.scheduled(env).map(cursor).collect();
+        if old.is_some() || !cursors.is_empty() {
+            self.runs.history(env).cursors = cursors;
+        }
+    }
+
+    /// The tasks whose alert differs from [`Self::finding`].
+    pub(crate) fn stale_alerts(&self, env: EnvId) -> BTreeSet<&Name> {
+        let Some(history) = self.runs.envs.get(&env) else { return BTreeSet::new() };
+        let is_stale =
+            |task: &&Name| self.finding(env, task).map(|(alert, _)| alert) != self.runs.alert(env, task);
+        history.cursors.keys().chain(history.alerts.keys()).filter(is_stale).collect()
+    }
+
+    /// The alert that a task deserves: for the last verdict on an instant, unless the task has succeeded since.
+    pub(super) fn finding(&self, env: EnvId, task: &Name) -> Option<(Alert, String)> {
+        self.scheduled(env).find(|(name, _)| *name == task)?;
+        let own = || self.runs.of(env).filter(|(_, run)| run.of.name == *task && run.of.command.is_empty());
+        let is_retried = |run: &Run| {
+            let is_next = |other: &Run| other.of.cause == run.of.cause && other.of.attempt > run.of.attempt;
+            self.may_retry(run) || own().any(|(_, other)| is_next(other))
+        };
+        let counts = |(_, run): &(InstanceId, &Run)| {
+            run.outcome() == Some(Outcome::Succeeded)
+                || (matches!(run.of.cause, Cause::Schedule(_)) && !is_retried(run))
+        };
+        let (id, run) = own().filter(counts).max_by_key(|(_, run)| run.ended.map(|(_, event)| event))?;
+        let end = run.end.as_ref()?;
+        let (alert, what) = match end.outcome {
+            Outcome::Succeeded => return None,
+            Outcome::Failed => (Alert::TaskFailed, "failed"),
+            Outcome::Unknown => (Alert::TaskUnknown, "has an unknown outcome"),
+            Outcome::Missed => (Alert::TaskMissed, "was missed"),
+        };
+        Some((alert, format!("task {task} of {} {what}: {} (run {id})", self.env_label(env), end.detail)))
+    }
+}

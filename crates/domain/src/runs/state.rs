@@ -1,0 +1,356 @@
+//! The runs of each environment, and what events do to them.
+
+use super::{Cause, NewRun, RunEvent, schedule::Cursor};
+use crate::{
+    alert_kinds::Alert,
+    deploys::DeployKind,
+    event::{Envelope, Event, Subject},
+    state::State,
+};
+use holdfast_types::{
+    EnvId, EventId, InstanceId, Name, NodeId, ReleaseId, Timestamp,
+    manifest::{Process, Task, When},
+    plan::{Change, InstanceSpec},
+    run::{Outcome, RunEnd, RunSpec},
+};
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Ended runs that are kept of one task or process, for each kind of cause.
+pub const RUNS_KEPT: usize = 10;
+/// Ended runs that are kept of one environment.
+const ENV_RUNS_KEPT: usize = 200;
+
+/// One run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// What it runs, and why.
+    #[serde(with = "crate::codec::as_text")]
+    pub of: NewRun,
+    /// When it was created.
+    pub created: Timestamp,
+    /// Where it was placed.
+    pub node: Option<NodeId>,
+    /// When its start was reported.
+    pub started: Option<Timestamp>,
+    /// Why it must not start any more.
+    pub withdrawn: Option<String>,
+    /// How it ended.
+    pub end: Option<RunEnd>,
+    /// When it got that verdict, and by which event.
+    pub ended: Option<(Timestamp, EventId)>,
+    /// A later run or a new apply has taken its place: it is not retried, and fails no deploy.
+    pub(super) is_replaced: bool,
+    /// Events so far.
+    pub sequence: u64,
+}
+
+impl Run {
+    /// Its verdict, if it has one.
+    pub fn outcome(&self) -> Option<Outcome> {
+        self.end.as_ref().map(|end| end.outcome)
+    }
+
+    /// Whether it waits for a node.
+    pub const fn is_pending(&self) -> bool {
+        self.node.is_none() && self.end.is_none()
+    }
+
+    /// Whether its program may still be started.
+    pub const fn may_start(&self) -> bool {
+        self.started.is_none() && self.withdrawn.is_none() && self.end.is_none()
+    }
+
+    /// Whether both are of one name, and have the same kind of cause.
+    fn is_like(&self, other: &NewRun) -> bool {
+        let kind = |run: &NewRun| std::mem::discriminant(&run.cause);
+        self.of.name == other.name && kind(&self.of) == kind(other)
+    }
+
+    /// Turns the specification of its workload into its own. It serves nothing.
+    pub(crate) fn specify(&self, spec: &mut InstanceSpec) {
+        spec.run = Some(RunSpec { timeout: self.of.timeout, may_start: self.may_start() });
+        (spec.ports, spec.routed, spec.health, spec.stable) = Default::default();
+        if !self.of.command.is_empty() {
+            (spec.command, spec.args) = (self.of.command.clone(), Vec::new());
+        }
+    }
+}
+
+/// What is remembered of the tasks of one environment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct History {
+    /// Its runs, oldest first.
+    runs: Vec<InstanceId>,
+    /// The tasks with `when = "deploy"` that have succeeded, by release.
+    pub(super) migrated: OrdSet<(ReleaseId, Name)>,
+    /// How far each schedule of the serving release is recorded.
+    pub(super) cursors: BTreeMap<Name, Cursor>,
+    /// The raised alert of each task.
+    pub(super) alerts: BTreeMap<Name, Alert>,
+}
+
+/// All runs that have not ended, and the latest that have.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Runs {
+    all: OrdMap<InstanceId, Arc<Run>>,
+    pub(super) envs: OrdMap<EnvId, Arc<History>>,
+}
+
+impl Runs {
+    /// A run by its id, which is that of its instance.
+    pub fn get(&self, id: InstanceId) -> Option<&Run> {
+        self.all.get(&id).map(Arc::as_ref)
+    }
+
+    /// The runs of an environment, oldest first.
+    pub fn of(&self, env: EnvId) -> impl DoubleEndedIterator<Item = (InstanceId, &Run)> {
+        let ids = self.envs.get(&env).into_iter().flat_map(|history| &history.runs);
+        ids.filter_map(|id| Some((*id, self.get(*id)?)))
+    }
+
+    /// The raised alert of a task.
+    pub fn alert(&self, env: EnvId, task: &Name) -> Option<Alert> {
+        self.envs.get(&env)?.alerts.get(task).copied()
+    }
+
+    /// Whether a task of any environment has this alert.
+    pub(crate) fn is_raised(&self, alert: Alert) -> bool {
+        self.envs.values().any(|history| history.alerts.values().any(|raised| *raised == alert))
+    }
+
+    pub(crate) fn forget_env(&mut self, env: EnvId) {
+        for id in self.envs.remove(&env).iter().flat_map(|history| &history.runs) {
+            self.all.remove(id);
+        }
+    }
+
+    fn edit(&mut self, id: InstanceId) -> Option<&mut Run> {
+        self.all.get_mut(&id).map(Arc::make_mut)
+    }
+
+    pub(super) fn history(&mut self, env: EnvId) -> &mut History {
+        Arc::make_mut(self.envs.entry(env).or_default())
+    }
+
+    fn replace(&mut self, env: EnvId, is_replaced: impl Fn(&Run) -> bool) {
+        let ids = self.of(env).filter(|(_, run)| !run.is_replaced && is_replaced(run));
+        for id in ids.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.edit(id).expect("it was just found").is_replaced = true;
+        }
+    }
+}
+
+impl State {
+    /// What a run's release declares under its name.
+    pub fn workload_of(&self, run: &Run) -> Option<&Process> {
+        self.releases.get(&run.of.release)?.manifest.workload(&run.of.name)
+    }
+
+    /// The task of a run; none if it runs another command.
+    pub(crate) fn task_of(&self, run: &Run) -> Option<&Task> {
+        let release = self.releases.get(&run.of.release).filter(|_| run.of.command.is_empty())?;
+        release.manifest.tasks.get(&run.of.name)
+    }
+
+    /// Whether a run is of a task with `when = "deploy"`, whatever its cause.
+    pub(crate) fn is_migration(&self, run: &Run) -> bool {
+        self.task_of(run).is_some_and(|task| task.when == Some(When::Deploy))
+    }
+
+    /// Whether the program of a run may be running now, or start later.
+    pub fn is_open(&self, id: InstanceId, run: &Run) -> bool {
+        run.is_pending() || self.instances.get(&id).is_some_and(|instance| self.may_run(instance))
+    }
+
+    /// Whether a run has failed, and its task asks for another attempt.
+    pub(crate) fn may_retry(&self, run: &Run) -> bool {
+        run.outcome() == Some(Outcome::Failed)
+            && run.of.cause != Cause::Request
+            && run.withdrawn.is_none()
+            && !run.is_replaced
+            && self.task_of(run).is_some_and(|task| run.of.attempt <= task.retries)
+    }
+
+    pub(crate) fn apply_run(&mut self, envelope: &Envelope, event: &RunEvent) {
+        match event {
+            RunEvent::Created { run, new } => {
+                self.runs.replace(new.env, |earlier| earlier.is_like(new));
+                self.add_run(envelope, *run, new);
+                if let (Cause::Schedule(instant), 1) = (new.cause, new.attempt) {
+                    self.runs.advance(new.env, &new.name, instant);
+                }
+            }
+            RunEvent::Missed { run, new, through, why } => {
+                self.add_run(envelope, *run, new);
+                self.runs.advance(new.env, &new.name, *through);
+                self.end_run(envelope, *run, RunEnd::new(Outcome::Missed, why));
+            }
+            RunEvent::Withdrawn { run: id, why } => {
+                let Some(run) = self.runs.edit(*id) else { return };
+                run.withdrawn = Some(why.clone());
+                if run.is_pending() {
+                    self.end_run(envelope, *id, RunEnd::new(Outcome::Failed, format!("not started: {why}")));
+                }
+                self.touch_run(envelope, *id);
+            }
+            RunEvent::Judged { run, end } => self.end_run(envelope, *run, end.clone()),
+            RunEvent::AlertRaised { env, task, alert, .. } => {
+                self.runs.history(*env).alerts.insert(task.clone(), *alert);
+                self.with_env(*env, envelope, |env| env.sequence = envelope.sequence);
+            }
+            RunEvent::AlertCleared { env, task } => {
+                self.runs.history(*env).alerts.remove(task);
+                self.with_env(*env, envelope, |env| env.sequence = envelope.sequence);
+            }
+        }
+    }
+
+    /// Notes what another event means to runs. Called after the event is applied.
+    pub(crate) fn follow_runs(&mut self, envelope: &Envelope) {
+        if let Subject::Instance(id) = envelope.event.subject()
+            && let Some(run) = self.runs.edit(id)
+        {
+            run.sequence = envelope.sequence;
+            if let Event::InstanceAllocated { node, release, .. } = envelope.event {
+                (run.node, run.of.release) = (Some(node), release);
+            }
+        }
+        match envelope.event {
+            Event::DeployStarted { env, kind: DeployKind::Apply, .. } => {
+                let has_failed =
+                    |run: &Run| run.of.cause == Cause::Deploy && run.outcome() == Some(Outcome::Failed);
+                self.runs.replace(env, has_failed);
+            }
+            Event::DeploySucceeded { deploy } => self.take_schedules(deploy, envelope.at),
+            Event::ClockCorrected { to, .. } => self.correct_runs(to),
+            Event::ClusterAdopted { .. } => self.doubt_runs(envelope),
+            _ => {}
+        }
+    }
+
+    /// Applies a report about a run. Returns whether it also counts as one about any instance: a run is never ready.
+    pub(crate) fn apply_run_change(&mut self, envelope: &Envelope, id: InstanceId, change: &Change) -> bool {
+        let has_stopped = self.instances.get(&id).is_none_or(|instance| !instance.holds_memory());
+        let Some(run) = self.runs.edit(id).filter(|_| !has_stopped) else {
+            return *change == Change::Collected;
+        };
+        let end = match change {
+            Change::Preparing | Change::Waiting { .. } => return true,
+            Change::Ready | Change::Unready { .. } | Change::Crashed { .. } => return false,
+            Change::Booting => {
+                run.started.get_or_insert(envelope.at);
+                self.touch_run(envelope, id);
+                return true;
+            }
+            Change::Ended(end) => end.clone(),
+            Change::Failed { reason, detail } => {
+                RunEnd::new(Outcome::Failed, format!("not started: {reason}: {detail}"))
+            }
+            Change::Stopped | Change::Collected if run.started.is_some() => {
+                RunEnd::new(Outcome::Unknown, "its node does not know how it ended")
+            }
+            Change::Stopped | Change::Collected => {
+                let why = run.withdrawn.as_deref().unwrap_or("its node was silent");
+                RunEnd::new(Outcome::Failed, format!("not started: {why}"))
+            }
+        };
+        self.end_run(envelope, id, end);
+        self.stop_instance(envelope, id);
+        *change == Change::Collected
+    }
+
+    /// Notes that the instance of a run is forgotten. If its node was removed, nothing will tell how it ended.
+    pub(crate) fn lose_run(&mut self, envelope: &Envelope, id: InstanceId) {
+        if self.runs.get(id).is_some_and(|run| run.end.is_none()) {
+            self.end_run(envelope, id, RunEnd::new(Outcome::Unknown, "its node was removed"));
+        }
+    }
+
+    fn add_run(&mut self, envelope: &Envelope, id: InstanceId, new: &NewRun) {
+        let run = Run {
+            of: new.clone(),
+            created: envelope.at,
+            node: None,
+            started: None,
+            withdrawn: None,
+            end: None,
+            ended: None,
+            is_replaced: false,
+            sequence: envelope.sequence,
+        };
+        self.prune_runs(new);
+        self.runs.all.insert(id, Arc::new(run));
+        self.runs.history(new.env).runs.push(id);
+        self.touch_env(new.env, envelope);
+    }
+
+    /// Forgets the oldest runs to make room for a new one. An unknown migration stays until it is confirmed.
+    fn prune_runs(&mut self, new: &NewRun) {
+        let (mut alike, mut all, mut gone) = (1, 1, Vec::new());
+        for (id, run) in self.runs.of(new.env).rev() {
+            if run.end.is_none() || run.is_unconfirmed() || self.instances.contains_key(&id) {
+                continue;
+            }
+            alike += usize::from(run.is_like(new));
+            all += 1;
+            if all > ENV_RUNS_KEPT || (alike > RUNS_KEPT && run.is_like(new)) {
+                gone.push(id);
+            }
+        }
+        gone.iter().for_each(|id| drop(self.runs.all.remove(id)));
+        self.runs.history(new.env).runs.retain(|id| !gone.contains(id));
+    }
+
+    /// Gives a run its verdict. One that is unknown replaces none that is known.
+    fn end_run(&mut self, envelope: &Envelope, id: InstanceId, end: RunEnd) {
+        let Some(before) = self.runs.all.get(&id).cloned() else { return };
+        if end.outcome == Outcome::Unknown && before.outcome().is_some_and(|it| it != Outcome::Unknown) {
+            return;
+        }
+        let NewRun { env, name, release, cause, .. } = &before.of;
+        if (*cause, end.outcome) == (Cause::Deploy, Outcome::Succeeded) {
+            self.runs.history(*env).migrated.insert((*release, name.clone()));
+        }
+        // A migration has its own timeout, so its time does not count against the deadline of a deploy.
+        if let Some(started) = before.started.filter(|_| before.end.is_none() && self.is_migration(&before))
+            && let Some(deploy) = self.envs.get(env).and_then(|env| self.deploys.get_mut(&env.rolling?))
+        {
+            let deploy = Arc::make_mut(deploy);
+            deploy.deadline = deploy.deadline.plus(envelope.at.since(started.max(deploy.started)));
+        }
+        let run = self.runs.edit(id).expect("it was just found");
+        (run.end, run.ended) = (Some(end), Some((envelope.at, envelope.id)));
+        self.touch_run(envelope, id);
+    }
+
+    fn touch_run(&mut self, envelope: &Envelope, id: InstanceId) {
+        let Some((env, node)) = self.runs.get(id).map(|run| (run.of.env, run.node)) else { return };
+        self.touch_env(env, envelope);
+        if let Some(node) = node.filter(|_| self.instances.contains_key(&id)) {
+            self.touch_node(envelope, node);
+        }
+    }
+
+    /// Measures waits that began after the corrected time from that time.
+    fn correct_runs(&mut self, to: Timestamp) {
+        let late = self.runs.all.iter().filter(|(_, run)| run.created.max(run.started.unwrap_or(to)) > to);
+        for id in late.filter(|(_, run)| run.end.is_none()).map(|(id, _)| *id).collect::<Vec<_>>() {
+            let run = self.runs.edit(id).expect("it was just found");
+            (run.created, run.started) = (run.created.min(to), run.started.min(Some(to)));
+        }
+        self.runs.set_back(to);
+    }
+
+    /// After a restore, the log that was lost may have started every open run, and any instant until now.
+    fn doubt_runs(&mut self, envelope: &Envelope) {
+        let open = self.runs.all.iter().filter(|(id, run)| run.end.is_none() || self.is_open(**id, run));
+        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
+            let why = "the log was restored, and it may have run before that";
+            self.end_run(envelope, id, RunEnd::new(Outcome::Unknown, why));
+            self.runs.edit(id).expect("it was just found").started.get_or_insert(envelope.at);
+        }
+        self.runs.skip_to(envelope.at);
+    }
+}

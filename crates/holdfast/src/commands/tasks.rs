@@ -1,0 +1,167 @@
+//! `holdfast tasks`: tasks and their runs.
+
+use super::{WAIT_DEFAULT, logs, write::Executed, write_progress};
+use crate::{
+    context::{Context, EnvironmentName},
+    failure::Failure,
+    output::{self, Progress},
+};
+use clap::{Subcommand, ValueEnum};
+use holdfast_api::{Code, Outcome, Problem, RunConfirmRequest, RunRequest, RunRow, RunState, routes};
+use holdfast_types::{EventId, InstanceId, Name, limits};
+use tokio::time::Instant;
+
+#[derive(Debug, Subcommand)]
+pub enum TasksVerb {
+    /// List tasks with their next and last runs
+    List,
+    /// List the latest runs
+    Runs {
+        /// Only those of this task or process
+        task: Option<Name>,
+    },
+    /// Print the output of a run
+    Logs {
+        /// A run (ins_…), or a task for its last run
+        run: String,
+        /// Print new lines as they arrive
+        #[arg(long, short)]
+        follow: bool,
+    },
+    /// Run a task now, and wait for its end
+    Start {
+        /// The task
+        task: Name,
+    },
+    /// Stop a run; it fails, and is not retried
+    Stop {
+        /// A run (ins_…), or a task for its last run that has not ended
+        run: String,
+    },
+    /// Confirm how an unknown run ended, after checking what it did
+    Confirm {
+        /// The run
+        run: InstanceId,
+        /// How it ended
+        outcome: Verdict,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Verdict {
+    /// The next apply runs the task of a deploy again
+    Failed,
+    /// Its release does not run it again
+    Succeeded,
+}
+
+/// Runs `tasks`.
+pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failure> {
+    let env = context.environment()?;
+    let done = match verb.unwrap_or(TasksVerb::List) {
+        TasksVerb::List => return context.list(routes::TASKS, &env.names()).await,
+        TasksVerb::Runs { task } => {
+            let mut rows = context.rows(routes::RUNS, &env.names()).await?;
+            rows.retain(|row| task.as_ref().is_none_or(|task| *task == row.name));
+            output::rows(context.form, &rows, context.client.time());
+            return Ok(());
+        }
+        TasksVerb::Logs { run, follow } => {
+            let id = find(context, &env, &run, "has started", |row| row.started.is_some()).await?;
+            let args =
+                logs::LogsArgs { instance: Some(id), tail: Some(u32::MAX), follow, ..Default::default() };
+            return logs::run(context, args).await;
+        }
+        TasksVerb::Start { task } => {
+            let request = RunRequest { name: task, command: Vec::new(), timeout: None };
+            return finish(context, &env, context.write(routes::RUN_START, &env.names(), &request).await?)
+                .await;
+        }
+        TasksVerb::Stop { run } => {
+            let is_open = |row: &RunRow| !row.state.has_ended() || row.state == RunState::Unknown;
+            let id = find(context, &env, &run, "has not ended", is_open).await?;
+            context.write(routes::RUN_STOP, &[&env.org, &env.app, &env.env, &id], &()).await?
+        }
+        TasksVerb::Confirm { run, outcome } => {
+            let outcome = match outcome {
+                Verdict::Failed => RunState::Failed,
+                Verdict::Succeeded => RunState::Succeeded,
+            };
+            let request = RunConfirmRequest { outcome };
+            context.write(routes::RUN_CONFIRM, &[&env.org, &env.app, &env.env, &run], &request).await?
+        }
+    };
+    write_progress::print_receipt(context, done).await
+}
+
+/// The run with this id, or the newest run of this task that fits.
+async fn find(
+    context: &Context,
+    env: &EnvironmentName,
+    text: &str,
+    that: &str,
+    fits: impl Fn(&RunRow) -> bool,
+) -> Result<InstanceId, Failure> {
+    if let Ok(id) = text.parse() {
+        return Ok(id);
+    }
+    let rows = context.rows(routes::RUNS, &env.names()).await?;
+    let found = rows.iter().find(|row| row.name.as_str() == text && fits(row)).map(|row| row.id);
+    found.ok_or_else(|| {
+        Failure::new(Code::NotFound, format!("{env} has no run of {text} that {that}"), runs(env))
+    })
+}
+
+fn runs(env: &EnvironmentName) -> String {
+    format!("holdfast tasks runs{}", env.flags())
+}
+
+/// Waits for the run that a write started, unless `--no-wait` was given, and fails unless it succeeds.
+async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Result<(), Failure> {
+    let Some(id) = done.receipt.result.run.filter(|_| context.wait) else {
+        write_progress::print_receipt(context, done).await?;
+        let what = "its run could not be read".to_owned();
+        return if context.wait { Err(executed(Code::StillGoing, what, runs(env))) } else { Ok(()) };
+    };
+    let row = until(context, env, id, done.receipt.event, |row| row.state.has_ended()).await?;
+    context.form.result(&row, || format!("run {id} of {}  {}", row.name, row.state));
+    if row.state == RunState::Succeeded {
+        return Ok(());
+    }
+    if context.form.is_text() {
+        logs::show_last(context, env, |log| log.instance == id).await;
+    }
+    let what = format!("run {id} of {}: {}: {}", row.name, row.state, row.detail.unwrap_or_default());
+    Err(executed(Code::RunFailed, what, format!("holdfast tasks logs {id}{}", env.flags())))
+}
+
+/// Reads a run until it is as wanted.
+pub async fn until(
+    context: &Context,
+    env: &EnvironmentName,
+    id: InstanceId,
+    at_least: EventId,
+    is_reached: impl Fn(&RunRow) -> bool,
+) -> Result<RunRow, Failure> {
+    let (deadline, client) = (context.deadline(WAIT_DEFAULT), context.client.clone().at_least(at_least));
+    let mut progress = Progress::new(context.form);
+    let poll = async || client.read(routes::RUN, &[&env.org, &env.app, &env.env, &id]).await;
+    let why = loop {
+        let row = match write_progress::retry_until(&poll, deadline, &mut progress).await {
+            Ok(row) if is_reached(&row) => return Ok(row),
+            Ok(row) => row,
+            Err(error) => break error.map_or("no answer".to_owned(), |error| error.to_string()),
+        };
+        let state = row.detail.map_or(row.state.to_string(), |detail| format!("{}: {detail}", row.state));
+        if Instant::now() + limits::WAIT_POLL.into() > deadline {
+            break state;
+        }
+        progress.show(&state);
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    };
+    Err(executed(Code::StillGoing, format!("timed out waiting for run {id}: {why}"), runs(env)))
+}
+
+fn executed(code: Code, what: String, next: String) -> Failure {
+    Problem::new(code, what).with_outcome(Outcome::Executed).with_hint(next).into()
+}

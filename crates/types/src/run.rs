@@ -1,0 +1,45 @@
+//! Runs: instances whose exit is their result.
+
+use crate::DurationMs;
+use serde::{Deserialize, Serialize};
+
+/// What makes an instance a run. Its agent starts it at most once, and never again when it has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunSpec {
+    /// How long its program may run before the agent stops it.
+    pub timeout: DurationMs,
+    /// False when it has started, or is no longer wanted. That does not stop a program that runs.
+    pub may_start: bool,
+}
+
+/// The verdict on a run. Stored: a new one is added at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    /// Its program exited with 0 by itself.
+    Succeeded,
+    /// Its program ended in another way, or was never started.
+    Failed,
+    /// Its program may have run, and its end is not known.
+    Unknown,
+    /// Its scheduled instant has passed without it.
+    Missed,
+}
+
+/// How a run ended. Stored in events: its shape must not change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunEnd {
+    /// The verdict.
+    pub outcome: Outcome,
+    /// The exit status of its program, if that is known; 128 plus the signal if it was killed.
+    pub code: Option<i32>,
+    /// Details for users.
+    pub detail: String,
+}
+
+impl RunEnd {
+    /// An end without an exit status.
+    pub fn new(outcome: Outcome, detail: impl Into<String>) -> Self {
+        Self { outcome, code: None, detail: detail.into() }
+    }
+}
