@@ -4,7 +4,7 @@ use holdfast_sim::{
     hosts::{Mistake, Round, Tally, hosts_round},
     invariants::{
         converges, memory_is_never_oversubscribed, one_writer, partial_view_removes_nothing,
-        route_is_never_crossed, unique_runs_once,
+        route_is_never_crossed, task_starts_once, unique_runs_once,
     },
 };
 
@@ -53,6 +53,11 @@ fn detects_new_leader_treating_unknown_nodes_as_down() {
 #[test]
 fn detects_unconfirmed_unique_instance_replacement() {
     noticed(Mistake::OfflineIsLost, unique_runs_once::NAME);
+}
+
+#[test]
+fn detects_unknown_run_being_retried() {
+    noticed(Mistake::UnknownIsFailed, task_starts_once::NAME);
 }
 
 #[test]

@@ -2,17 +2,19 @@
 //! mistakes.
 
 use super::{Mistake, Tally, machine::Machine};
-use crate::invariants::partial_view_removes_nothing::Heard;
+use crate::invariants::{partial_view_removes_nothing::Heard, task_starts_once::Starts};
 use holdfast_domain::{
     Actor, Alert, Command, Confirmation, Confirmed, Content, Context, Envelope, Event, InstanceCommand,
     NodeHealth, PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, State,
     plan::{self, Observed, RoleStatus, Step},
+    runs::{RunCommand, RunEvent},
     volumes::VolumeEvent,
 };
 use holdfast_rt::{Random, SimRandom};
 use holdfast_types::{
     DurationMs, Epoch, Generation, InstanceId, NodeId, Timestamp, VolumeId,
     plan::{Change, NodeRole, Transition},
+    run::{Outcome, RunEnd},
 };
 use std::{collections::BTreeSet, fmt::Display, net::Ipv6Addr, sync::Arc};
 
@@ -34,6 +36,7 @@ pub(super) struct Control {
     pub written_off: BTreeSet<InstanceId>,
     /// Nodes that were ever offline.
     pub were_offline: BTreeSet<NodeId>,
+    pub starts: Starts,
     pub mistake: Option<Mistake>,
     pub timeline: Vec<String>,
     pub tally: Tally,
@@ -54,6 +57,7 @@ impl Control {
             declared_off: BTreeSet::new(),
             written_off: BTreeSet::new(),
             were_offline: BTreeSet::new(),
+            starts: Starts::default(),
             mistake,
             timeline: vec![format!("leases last {lease}")],
             tally: Tally::default(),
@@ -117,6 +121,10 @@ impl Control {
         }
         self.tally.handovers +=
             u64::from(matches!(command, Command::Instance(InstanceCommand::HandOver { .. })));
+        if let Command::Run(RunCommand::Confirm { run, outcome }) = command {
+            self.tally.runs_confirmed += 1;
+            self.starts.confirmed.insert(*run, *outcome);
+        }
         events.iter().for_each(|event| self.inject_mistake(event));
         Ok(events)
     }
@@ -143,7 +151,11 @@ impl Control {
         match event {
             Event::InstanceAllocated { instance, process, release, .. } => {
                 tally.instances_placed += 1;
-                if self.state.releases[release].manifest.processes[process].unique {
+                self.starts.place(&self.state, *instance);
+                if let Some(run) = self.state.runs.get(*instance) {
+                    tally.runs_placed += 1;
+                    tally.runs_retried += u64::from(run.of.attempt > 1);
+                } else if self.state.releases[release].manifest.processes[process].unique {
                     tally.unique_placed += 1;
                     self.unique.insert(*instance);
                 }
@@ -172,7 +184,13 @@ impl Control {
             Event::DeployFailed { .. } => tally.deploys_failed += 1,
             Event::EnvironmentDeleted { .. } => tally.deletions += 1,
             Event::NodeDraining { .. } => tally.drains += 1,
-            Event::Scheduler(SchedulerEvent::LossConfirmed { .. }) => tally.losses_confirmed += 1,
+            Event::Scheduler(SchedulerEvent::LossConfirmed { node, .. }) => {
+                tally.losses_confirmed += 1;
+                self.starts.written_off.extend(self.state.instances_on(*node).map(|(id, _)| id));
+            }
+            Event::Run(RunEvent::Judged { end, .. }) => {
+                tally.runs_unknown += u64::from(end.outcome == Outcome::Unknown);
+            }
             Event::Scheduler(SchedulerEvent::AlertRaised { alert: Alert::Suspicion, .. }) => {
                 tally.suspicions += 1;
             }
@@ -185,6 +203,13 @@ impl Control {
         let is_free =
             |address: &Ipv6Addr| self.state.instances_on(node).all(|(_, it)| it.address != *address);
         (2..).map(|low| Ipv6Addr::from_bits(prefix | low)).find(is_free).expect("a /64 is large")
+    }
+
+    /// A report that the agent of an instance has not sent.
+    fn false_report(&self, instance: InstanceId, change: Change) -> Command {
+        let found = &self.state.instances[&instance];
+        let transitions = vec![Transition { instance, sequence: found.report + 1, at: self.now, change }];
+        Command::Instance(InstanceCommand::Report { node: found.node, transitions })
     }
 
     /// Injects the deliberate bugs that are triggered by an event.
@@ -208,10 +233,12 @@ impl Control {
                 return;
             }
             (Some(Mistake::FreedWhenReleased), &Event::InstanceReleased { instance, .. }) => {
-                let found = &self.state.instances[&instance];
-                let (sequence, change) = (found.report + 1, Change::Stopped);
-                let transitions = vec![Transition { instance, sequence, at: self.now, change }];
-                Command::Instance(InstanceCommand::Report { node: found.node, transitions })
+                self.false_report(instance, Change::Stopped)
+            }
+            (Some(Mistake::UnknownIsFailed), Event::Run(RunEvent::Judged { run, end }))
+                if end.outcome == Outcome::Unknown =>
+            {
+                self.false_report(*run, Change::Ended(RunEnd::new(Outcome::Failed, "")))
             }
             _ => return,
         };

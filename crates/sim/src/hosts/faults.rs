@@ -99,15 +99,14 @@ impl World {
     }
 
     /// Confirms the loss of a dead machine if the cluster may be waiting for that: it has an edge, an
-    /// instance with volumes, or a process that is or may become unique. Everything else must be replaced
+    /// instance with volumes, a run, or a process that is or may become unique. Everything else must be replaced
     /// automatically.
     pub(super) fn confirm_if_needed(&mut self, index: usize) {
         let (machine, control) = (&self.machines[index], &mut self.control);
         let is_needed = machine.roles.contains(&NodeRole::Edge)
-            || control
-                .state
-                .instances_on(machine.id)
-                .any(|(id, found)| found.process.as_str() == "db" || control.state.replica_of(id).is_some());
+            || control.state.instances_on(machine.id).any(|(id, found)| {
+                found.process.as_str() == "db" || found.is_run || control.state.replica_of(id).is_some()
+            });
         if is_needed && control.has_leader() && !control.confirmed.contains(&machine.id) {
             let command = control.confirm_lost(machine.id);
             if control.submit(&command).is_ok() {

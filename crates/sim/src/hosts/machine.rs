@@ -5,6 +5,7 @@ use holdfast_rt::SimRandom;
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, NodeId, Timestamp, VolumeId,
     plan::{Change, Desired, EdgePlan, InstanceSpec, NodePlan, NodeRole, Reason, Transition},
+    run::Outcome,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +35,8 @@ pub(crate) struct Machine {
     pub processes: BTreeMap<InstanceId, Process>,
     /// Its volumes.
     pub disks: BTreeMap<VolumeId, Disk>,
+    /// The runs that it has started or given up, and how each has really ended. They survive a loss of power.
+    pub runs: BTreeMap<InstanceId, Option<Outcome>>,
     /// The last reported wait reason of each instance.
     waits: BTreeMap<InstanceId, Reason>,
     /// Reports that are not acknowledged. Like the two fields below, they survive a loss of power.
@@ -62,9 +65,17 @@ pub(crate) struct Process {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    Booting { until: Timestamp },
+    Booting {
+        until: Timestamp,
+    },
     Ready,
-    Stopping { until: Timestamp },
+    /// The program of a run, which exits by itself.
+    Running {
+        until: Timestamp,
+    },
+    Stopping {
+        until: Timestamp,
+    },
 }
 
 impl Machine {
@@ -82,6 +93,7 @@ impl Machine {
             routes: EdgePlan::default(),
             processes: BTreeMap::new(),
             disks: BTreeMap::new(),
+            runs: BTreeMap::new(),
             waits: BTreeMap::new(),
             outbox: Vec::new(),
             sequences: BTreeMap::new(),
@@ -116,6 +128,7 @@ impl Machine {
     /// Brings each instance one step closer to the stored plan. Returns those that it started.
     pub(super) fn supervise(&mut self, now: Timestamp, random: &SimRandom) -> Vec<InstanceId> {
         self.reconcile_volumes(random);
+        self.end_runs(now, random);
         let Some(plan) = &self.plan else { return Vec::new() };
         let (mut started, mut changes) = (Vec::new(), Vec::new());
         for (id, wanted) in &plan.instances {
@@ -124,6 +137,9 @@ impl Machine {
             }
             if wanted.desired == Desired::Stopped {
                 changes.extend([(*id, Change::Stopped), (*id, Change::Collected)]);
+                continue;
+            }
+            if self.runs.contains_key(id) {
                 continue;
             }
             if let Some(reason) = self.volume_wait(*id, &wanted.spec) {
@@ -135,7 +151,12 @@ impl Machine {
                 }
                 continue;
             }
-            let stage = Stage::Booting { until: random_time_within(now, 3, random) };
+            let stage = if let Some(run) = wanted.spec.run {
+                self.runs.insert(*id, None);
+                Stage::Running { until: random_time_within(now, 15, random).min(now.plus(run.timeout)) }
+            } else {
+                Stage::Booting { until: random_time_within(now, 3, random) }
+            };
             self.processes.insert(*id, Process { spec: wanted.spec.clone(), stage });
             changes.extend([(*id, Change::Preparing), (*id, Change::Booting)]);
             started.push(*id);
@@ -147,7 +168,7 @@ impl Machine {
                     changes.extend([(*id, Change::Stopped), (*id, Change::Collected)]);
                     return false;
                 }
-                Stage::Stopping { .. } => {}
+                Stage::Stopping { .. } | Stage::Running { .. } => {}
                 _ if !is_wanted => {
                     process.stage = Stage::Stopping { until: random_time_within(now, 8, random) }
                 }
@@ -169,7 +190,7 @@ impl Machine {
         started
     }
 
-    fn report(&mut self, instance: InstanceId, change: Change, now: Timestamp) {
+    pub(super) fn report(&mut self, instance: InstanceId, change: Change, now: Timestamp) {
         if change == Change::Collected {
             self.collected.insert(instance);
         }

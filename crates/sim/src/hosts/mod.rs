@@ -15,6 +15,7 @@
 mod control;
 mod faults;
 pub(crate) mod machine;
+mod tasks;
 mod volumes;
 mod workload;
 mod world;
@@ -48,6 +49,8 @@ pub enum Mistake {
     RestoredWhenOffline,
     /// An unused volume is deleted when its node goes offline, and later recreated empty.
     RecreatedWhenOffline,
+    /// A run whose host is silent is treated as failed, and so it is retried.
+    UnknownIsFailed,
 }
 
 tally! {
@@ -85,6 +88,13 @@ tally! {
     volumes_fenced,
     /// Of these, on a node that was declared off.
     volumes_fenced_off,
+    runs_placed,
+    /// Of these, after a failure for the same cause.
+    runs_retried,
+    /// Runs whose host went silent.
+    runs_unknown,
+    /// Unknown runs that an operator has confirmed.
+    runs_confirmed,
     /// Steps that were refused because the state had changed since they were planned.
     steps_refused,
     events,

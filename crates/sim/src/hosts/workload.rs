@@ -2,6 +2,7 @@
 
 use super::{
     machine::{BROKEN, Machine},
+    tasks::declare_tasks,
     volumes::declare,
     world::World,
 };
@@ -82,6 +83,7 @@ impl World {
     /// One command of an operator.
     pub(super) fn operate(&mut self) {
         let chosen = match self.random.below(if self.has_volumes { 13 } else { 10 }) {
+            _ if self.has_tasks && self.random.percent(30) => self.operate_task(),
             0..3 => pick(APPS, &self.random).map(|app| self.apply(app)),
             3..5 => self.change_environment(),
             5..7 => self.change_node(),
@@ -165,6 +167,9 @@ impl World {
         // An environment with volumes cannot be deleted, so one app has none.
         if self.has_volumes && app != APPS[0] {
             declare(&mut manifest, &self.random);
+        }
+        if self.has_tasks {
+            declare_tasks(&mut manifest, &self.random);
         }
         let reference = manifest.image.reference.clone();
         let mut digest = [0; 32];

@@ -33,6 +33,8 @@ pub(super) struct World {
     pub random: SimRandom,
     /// Whether apps of this round have volumes.
     pub has_volumes: bool,
+    /// Whether they have tasks.
+    pub has_tasks: bool,
     /// Steps that were planned and are decided only after the next reports and commands.
     pub pending: Vec<Step>,
 }
@@ -44,6 +46,7 @@ impl World {
             control: Control::new(&random, mistake),
             machines: Vec::new(),
             has_volumes: random.percent(60),
+            has_tasks: random.percent(50),
             random,
             pending: Vec::new(),
         }
@@ -175,6 +178,7 @@ impl World {
         for id in machine.supervise(now, &self.random) {
             let is_stale = self.control.state.instances.get(&id).is_none_or(|found| !found.is_live());
             self.control.tally.stale_starts += u64::from(is_stale);
+            self.control.starts.check(&self.machines, id)?;
         }
         for role in [NodeRole::Agent, NodeRole::Edge] {
             let link = self.machines[index].links.get(&role).copied();

@@ -20,6 +20,7 @@ pub mod partial_view_removes_nothing;
 pub mod promotion_is_atomic;
 pub mod request_runs_once;
 pub mod route_is_never_crossed;
+pub mod task_starts_once;
 pub mod time_is_of_a_majority;
 pub mod unique_runs_once;
 pub mod views_are_folds;

@@ -19,7 +19,8 @@ pub(crate) fn check(
 ) -> Result<(), Violation> {
     let mut seen = BTreeMap::new();
     for machine in machines {
-        for (id, process) in machine.processes.iter().filter(|(id, _)| !written_off.contains(id)) {
+        let replicas = machine.processes.iter().filter(|(_, process)| process.spec.run.is_none());
+        for (id, process) in replicas.filter(|(id, _)| !written_off.contains(id)) {
             let (env, name) = (process.spec.env_id, &process.spec.process);
             if let Some((other, host)) = seen.insert((env, name), (id, &machine.name))
                 && (unique.contains(id) || unique.contains(other))
