@@ -35,7 +35,7 @@ pub trait Clock: Send + Sync + std::fmt::Debug {
 static AHEAD: LazyLock<u64> = LazyLock::new(|| SystemClock.now().as_ms().saturating_sub(since_boot()));
 
 /// Milliseconds since boot, including suspends.
-fn since_boot() -> u64 {
+pub fn since_boot() -> u64 {
     let time = clock_gettime(ClockId::Boottime);
     time.tv_sec.unsigned_abs() * 1000 + time.tv_nsec.unsigned_abs() / 1_000_000
 }

@@ -29,7 +29,7 @@ pub use crate::failpoint::Failpoint;
 pub use crate::precise_timer::PreciseTimer;
 pub use atomic_replace::replace_file;
 pub use backoff::{Backoff, jittered};
-pub use clock::{Clock, SimClock, SystemClock};
+pub use clock::{Clock, SimClock, SystemClock, since_boot};
 pub use disk::{Disk, DiskError, DiskFile, DiskLock, Operation, if_exists};
 pub use interfaces::host_addresses;
 pub use random::{OsRandom, Random, SimRandom};

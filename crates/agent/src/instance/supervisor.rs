@@ -13,6 +13,10 @@
 //!
 //! It needs no control plane. It reports to the journal. What it must know after a restart of the agent is in the
 //! journal and on the machine.
+//!
+//! A run of a task shares the start and the collection, and is never started again: see [`once`].
+
+mod once;
 
 use super::{
     reconciler::{Goal, Presence},
@@ -39,6 +43,7 @@ use holdfast_rt::{Backoff, Clock, SystemClock};
 use holdfast_types::{
     InstanceId, limits,
     plan::{Change, InstanceSpec, Reason},
+    run::{Outcome, RunEnd},
 };
 use parking_lot::Mutex;
 use std::{
@@ -143,6 +148,10 @@ enum Watched {
 impl Supervisor {
     /// Pursues the goal until that is *stop* and the instance is removed.
     pub(crate) async fn run(mut self, presence: Presence) {
+        if self.is_once() {
+            self.run_once(presence).await;
+            return self.remove().await;
+        }
         let mut backoff = Backoff::restart();
         let mut run = self.adopt(presence, &mut backoff).await.then(|| {
             let started = self.shared.started_with(self.id);
@@ -194,6 +203,11 @@ impl Supervisor {
             }
         }
         self.stop(run).await;
+        self.remove().await;
+    }
+
+    /// Removes an instance that has stopped.
+    async fn remove(&self) {
         self.report(Change::Stopped);
         let mut backoff = Backoff::restart();
         while let Err(error) = self.shared.collect(self.id).await {
@@ -346,6 +360,10 @@ impl Supervisor {
                 Err(error) => error,
             };
             add_one(&shared.counts.start_failures);
+            if self.is_marked() {
+                self.end(RunEnd::new(Outcome::Unknown, format!("its start failed: {error}"))).await;
+                return Started::Failed;
+            }
             let is_final = error.is_final();
             let StartError { reason, detail } = error;
             if is_final {
@@ -414,6 +432,7 @@ impl Supervisor {
         }
         let started = async {
             prepared.volumes.begin().await?;
+            self.mark_start(spec).await?;
             shared.runtime.start(self.id, spec).await
         };
         if let Err(error) = started.await {
