@@ -13,6 +13,7 @@ mod restore;
 mod roles;
 mod runbooks;
 mod support;
+mod tasks;
 mod truth;
 mod up;
 mod volumes;
