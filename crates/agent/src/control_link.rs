@@ -42,7 +42,7 @@ pub trait ControlLink: Send + Sync + 'static {
     /// Answers a request for logs. Ends with the text, or when the reader has left.
     async fn answer_logs(&self, request: u64, text: BoxStream<'static, Bytes>) -> Result<(), ClientError>;
 
-    /// The client for copies into and out of volumes; none if there are no servers.
+    /// The client for copies into and out of volumes, and for exec sessions; none if there are no servers.
     fn copies(&self) -> Option<holdfast_api::NodeClient> {
         None
     }

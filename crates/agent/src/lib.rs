@@ -13,6 +13,7 @@ mod config;
 mod config_files;
 mod control_link;
 mod dns;
+mod exec_sessions;
 #[cfg(test)]
 mod fixtures;
 mod host;

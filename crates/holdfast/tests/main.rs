@@ -4,6 +4,7 @@ mod apps;
 mod browser;
 mod cluster;
 mod config;
+mod exec;
 mod failure_model;
 mod hints;
 mod hosts;

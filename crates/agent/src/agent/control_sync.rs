@@ -1,9 +1,12 @@
 //! Communication with the control plane: plans and log requests come in, leases and reports go out.
 
 use super::Inner;
-use crate::{instance::supervisor::add_one, logs, state::plan_store::Refusal, tenant::TenantPool};
+use crate::{
+    exec_sessions::Sessions, instance::supervisor::add_one, logs, state::plan_store::Refusal,
+    tenant::TenantPool,
+};
 use futures_util::StreamExt;
-use holdfast_api::{LogsAsk, NodeMessage};
+use holdfast_api::{LogsAsk, NodeMessage, exec::Ask};
 use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
 use holdfast_types::{
     DurationMs, VolumeId, limits,
@@ -30,6 +33,7 @@ impl Inner {
     pub(super) async fn follow_plans(self: Arc<Self>) {
         let mut backoff = Backoff::link();
         let readers = TenantPool::new("log readers on this node", LOG_READERS);
+        let sessions = Sessions::default();
         'open: loop {
             let opened = tokio::select! {
                 opened = self.link.stream(self.held()) => opened,
@@ -51,7 +55,7 @@ impl Inner {
                             }
                             Ok(NodeMessage::Logs(request)) => self.answer_logs(request, &readers),
                             Ok(NodeMessage::Copy(request)) => self.shared.volumes.copy(request),
-                            Ok(NodeMessage::Exec(_)) => {}
+                            Ok(NodeMessage::Exec(ask)) => self.answer_exec(ask, &sessions),
                             Err(error) => {
                                 self.link_failed("plan stream", &error);
                                 break;
@@ -137,6 +141,17 @@ impl Inner {
                 own.link_failed("logs", &error);
             }
             drop(slot);
+        });
+    }
+
+    fn answer_exec(self: &Arc<Self>, ask: Ask, sessions: &Sessions) {
+        let Some(client) = self.link.copies() else { return };
+        let (own, sessions) = (Arc::clone(self), sessions.clone());
+        tokio::spawn(async move {
+            match client.answer_exec(&ask).await {
+                Ok(session) => sessions.serve(&own.shared, session).await,
+                Err(error) => tracing::warn!(%error, "cannot join an exec session"),
+            }
         });
     }
 

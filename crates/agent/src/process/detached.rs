@@ -60,7 +60,7 @@ fn groups() -> Vec<File> {
 }
 
 /// Detaches a new process from the agent. Called between fork and exec.
-fn detach() -> io::Result<()> {
+pub(crate) fn detach() -> io::Result<()> {
     rustix::process::setsid()?;
     for signal in 1..=libc::SIGRTMAX() {
         // SAFETY: the default action needs no handler. This fails for numbers that the C library reserves.

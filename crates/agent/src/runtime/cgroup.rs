@@ -5,8 +5,9 @@
 //! holds none of the controllers used here (the hybrid layout). The test is the one `runc` makes,
 //! so that both always agree. `runc` translates the specification's limits for either.
 
-use crate::host::preflight::PreflightError;
+use crate::{host::preflight::PreflightError, process::command::AGENT_COMMAND_TIMEOUT};
 use holdfast_types::{ByteSize, InstanceId};
+use rustix::process::{Pid, Signal};
 use std::{
     io,
     path::{Path, PathBuf},
@@ -144,6 +145,30 @@ impl Cgroups {
         list.unwrap_or_default()
     }
 
+    /// The directory of a group below that of an instance, and its name for `runc exec --cgroup`. It has no limits of its
+    /// own, and only tells which processes belong together.
+    ///
+    /// # Errors
+    /// This machine has no hierarchy for that.
+    pub(crate) fn subgroup(&self, id: InstanceId, name: &str) -> io::Result<(PathBuf, String)> {
+        let controllers: &[&str] = if self.is_unified { &["memory"] } else { &["pids", "freezer"] };
+        let found = controllers.iter().find_map(|controller| Some((controller, self.root_of(controller)?)));
+        let (controller, root) =
+            found.ok_or_else(|| io::Error::other("this host has no control group for process ids"))?;
+        let argument = if self.is_unified { name.to_owned() } else { format!("{controller}:{name}") };
+        Ok((root.join(&self.parent).join(id.to_string()).join(name), argument))
+    }
+
+    /// The directories of the groups below that of an instance.
+    pub(crate) fn subgroups(&self, id: InstanceId) -> Vec<PathBuf> {
+        let entries =
+            self.subgroup(id, "").and_then(|(dir, _)| std::fs::read_dir(dir)).into_iter().flatten().flatten();
+        entries
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
+            .map(|entry| entry.path())
+            .collect()
+    }
+
     /// Whether an instance has no processes. False also if that cannot be found out.
     pub(crate) fn is_empty(&self, id: InstanceId) -> bool {
         self.groups(id).all(|dir| match std::fs::read(dir.join("cgroup.procs")) {
@@ -198,6 +223,31 @@ impl Cgroups {
             let _ = std::fs::remove_dir(parent);
         }
     }
+}
+
+/// Kills the processes that a group lists.
+pub(crate) fn kill_all(pids: impl IntoIterator<Item = i32>) {
+    // Zero stands for a process of another namespace; kill(0) would signal our own group.
+    for pid in pids.into_iter().filter(|pid| *pid > 1).filter_map(Pid::from_raw) {
+        let _ = rustix::process::kill_process(pid, Signal::KILL);
+    }
+}
+
+/// Kills the processes of the group in this directory.
+pub(crate) fn kill(group: &Path) {
+    let list = std::fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+    kill_all(list.lines().filter_map(|line| line.parse().ok()));
+}
+
+/// Kills the processes of a group until it can be removed, for a limited time. After that none can join it.
+pub(crate) async fn destroy(group: PathBuf) {
+    let destroy = async {
+        while std::fs::remove_dir(&group).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
+            kill(&group);
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let _ = tokio::time::timeout(AGENT_COMMAND_TIMEOUT.into(), destroy).await;
 }
 
 /// The roots of all hierarchies in which a process can get its own group. A new `cpuset` group accepts no processes.

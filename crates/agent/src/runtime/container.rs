@@ -8,8 +8,8 @@
 
 use super::{
     Created, Exec, Execution, Exit, InstanceAddresses, Namespace, Parts, Ports, Runtime, Runtimes,
-    StartError, Started, Transport, Usage, bind_mounts,
-    cgroup::Cgroups,
+    StartError, Started, Streams, Transport, Usage, bind_mounts,
+    cgroup::{self, Cgroups},
     conmon::{self, CreateError},
     daemon_hints,
     exec::RuncExec,
@@ -17,6 +17,7 @@ use super::{
     one_off::OneOffs,
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
     program_check, rootfs, scratch,
+    session::{self, Session},
     shares::Shares,
     spec::{self, SpecInput},
     user,
@@ -37,7 +38,6 @@ use holdfast_types::{
     plan::{Defaults, InstanceSpec, Reason},
 };
 use parking_lot::Mutex;
-use rustix::process::{Pid, Signal};
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,
@@ -45,6 +45,7 @@ use std::{
     net::SocketAddr,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
+    process::Stdio,
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
@@ -345,6 +346,10 @@ impl Runtime for Containers {
         if let Some(monitor) = conmon::of(pid) {
             detached::release(monitor);
         }
+        // The clients of an earlier agent are gone.
+        for group in self.cgroups.subgroups(id) {
+            tokio::spawn(cgroup::destroy(group));
+        }
         self.insert(id, process);
         Ok(())
     }
@@ -398,6 +403,7 @@ impl Runtime for Containers {
         {
             tracing::debug!(instance = %id, %error, "runc delete");
         }
+        futures_util::future::join_all(self.cgroups.subgroups(id).into_iter().map(cgroup::destroy)).await;
         kill_processes(&self.cgroups, id).await;
         // runc cannot remove a damaged state, for example after a power cut.
         rootfs::remove_tree(&state).map_err(|error| ToolError::new("runtime state", &error))?;
@@ -411,11 +417,28 @@ impl Runtime for Containers {
     }
 
     async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>> {
-        let pid_file = self.pid_file(id, Some(exec.name));
+        let Exec { name, command, streams } = exec;
         let mut runc = tokio::process::Command::new(&self.tools.runc);
-        runc.arg("--root").arg(&self.paths.runtime).args(["exec", "--pid-file"]).arg(&pid_file);
-        runc.arg(id.to_string()).args(exec.command);
-        Ok(Box::new(RuncExec::start(runc, pid_file, exec.streams).await?))
+        runc.arg("--root").arg(&self.paths.runtime).arg("exec");
+        match streams {
+            Streams::Pipes { stdin, stdout, stderr } => {
+                let pid_file = self.pid_file(id, Some(name));
+                runc.arg("--pid-file").arg(&pid_file).arg(id.to_string()).args(command);
+                runc.stdin(stdin.map_or_else(Stdio::null, Stdio::from)).stdout(stdout).stderr(stderr);
+                Ok(Box::new(RuncExec::start(runc, pid_file).await?))
+            }
+            Streams::Session(terminal) => {
+                let (container, bundle) = (self.get(id)?, self.paths.instance(id).bundle);
+                let root = PathBuf::from(format!("/proc/{}/root", container.process.pid()));
+                let (dir, words) = (bundle.clone(), command.to_vec());
+                let process = move || session::process(&dir, &root, &words, terminal.as_ref());
+                let process = tokio::task::spawn_blocking(process).await??;
+                let (group, argument) = self.cgroups.subgroup(id, name)?;
+                runc.args(["--cgroup", &argument]);
+                let end = session::in_group(group)?;
+                Ok(Box::new(Session::start(runc, &id.to_string(), &bundle, &process, end).await?))
+            }
+        }
     }
 
     fn is_exec_running(&self, id: InstanceId, name: &str) -> bool {
@@ -521,10 +544,7 @@ async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
             if left.is_empty() {
                 return;
             }
-            // Zero stands for a process of another namespace; kill(0) would signal our own group.
-            for pid in left.into_iter().filter(|pid| *pid > 1).filter_map(Pid::from_raw) {
-                let _ = rustix::process::kill_process(pid, Signal::KILL);
-            }
+            cgroup::kill_all(left);
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

@@ -2,10 +2,10 @@
 //!
 //! `runc exec` starts one in a new process group, writes its process id into a file, and waits for it.
 
-use super::{Execution, ExitCode, Streams};
+use super::{Execution, ExitCode};
 use async_trait::async_trait;
 use rustix::process::{Pid, Signal, kill_process_group};
-use std::{io, os::unix::process::ExitStatusExt as _, path::PathBuf, process::Stdio, time::Duration};
+use std::{io, os::unix::process::ExitStatusExt as _, path::PathBuf, time::Duration};
 use tokio::process::{Child, Command};
 
 /// Between checks whether `runc` has started the program.
@@ -19,13 +19,11 @@ pub(super) struct RuncExec {
 
 impl RuncExec {
     /// Runs `runc`, and waits until it has written `pid_file` or has ended.
-    pub(super) async fn start(mut runc: Command, pid_file: PathBuf, streams: Streams) -> io::Result<Self> {
+    pub(super) async fn start(mut runc: Command, pid_file: PathBuf) -> io::Result<Self> {
         let _ = std::fs::remove_file(&pid_file);
         // A `runc` that was killed while it wrote that file has left this one, and the next would refuse to run.
         let unfinished = format!(".{}", pid_file.file_name().unwrap_or_default().display());
         let _ = std::fs::remove_file(pid_file.with_file_name(unfinished));
-        let Streams::Pipes { stdin, stdout, stderr } = streams;
-        runc.stdin(stdin.map_or_else(Stdio::null, Stdio::from)).stdout(stdout).stderr(stderr);
         let mut exec = Self { runc: runc.kill_on_drop(true).spawn()?, pid_file };
         // Closes this process's copies of the streams.
         drop(runc);

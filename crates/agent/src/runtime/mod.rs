@@ -24,6 +24,7 @@ mod program_check;
 pub(crate) mod rootfs;
 mod scratch;
 mod seccomp;
+mod session;
 mod shares;
 mod spec;
 pub(crate) mod user;
@@ -32,6 +33,7 @@ pub(crate) use container::Containers;
 pub(crate) use exit_reason::{Exit, ExitCode};
 pub(crate) use listening_ports::{InstanceAddresses, Ports};
 pub(crate) use namespace::Namespace;
+pub(crate) use program_check::Unrunnable;
 
 use crate::{
     config::InstancePaths,
@@ -41,6 +43,7 @@ use crate::{
 };
 use async_trait::async_trait;
 use bind_mounts::{Access, Bind};
+use holdfast_api::exec::Terminal;
 use holdfast_types::{
     ByteSize, InstanceId, VolumeId,
     plan::{InstanceSpec, Reason},
@@ -55,7 +58,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, unix::pipe};
 
 /// Where an instance has its configuration files.
 const CONFIG_DIR: &str = "/run/config";
@@ -114,7 +117,7 @@ pub(crate) trait Runtime: Send + Sync {
     /// command has started or has failed to; the latter shows in its exit code and output.
     ///
     /// # Errors
-    /// The runtime could not try it.
+    /// The runtime could not try it. For a session: it has not started; the error may hold an [`Unrunnable`].
     async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>>;
 
     /// Whether the command that was last run under this name still runs, whichever agent started it.
@@ -217,6 +220,20 @@ pub(crate) struct Exec<'a> {
 pub(crate) enum Streams {
     /// Its ends of pipes. Without `stdin` its input is empty.
     Pipes { stdin: Option<OwnedFd>, stdout: OwnedFd, stderr: OwnedFd },
+    /// Those of a user's session, with a terminal or pipes: see [`Execution::take_streams`]. All processes that the
+    /// command has started end with it, with its [`Execution`], or when another agent adopts the instance. At the memory
+    /// limit they are killed first.
+    Session(Option<Terminal>),
+}
+
+/// The caller's ends of the streams of a session.
+pub(crate) struct SessionStreams {
+    pub(crate) input: pipe::Sender,
+    pub(crate) output: pipe::Receiver,
+    /// `None` with a terminal.
+    pub(crate) errors: Option<pipe::Receiver>,
+    /// For setting its size.
+    pub(crate) terminal: Option<OwnedFd>,
 }
 
 /// A command in an instance. If it still runs when this is dropped, it is killed with its process group.
@@ -227,6 +244,11 @@ pub(crate) trait Execution: Send {
     /// # Errors
     /// Its end cannot be observed.
     async fn wait(&mut self) -> io::Result<ExitCode>;
+
+    /// The streams of a session, once.
+    fn take_streams(&mut self) -> Option<SessionStreams> {
+        None
+    }
 }
 
 /// Which ports are listed.

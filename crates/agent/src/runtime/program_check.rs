@@ -44,6 +44,13 @@ pub(crate) enum Unrunnable {
     OtherProcessor { program: String, built: String, host: &'static str },
 }
 
+impl Unrunnable {
+    /// What a shell exits with for such a program.
+    pub(crate) fn exit_code(&self) -> u8 {
+        if matches!(self, Self::Missing { .. } | Self::NotInPath { .. }) { 127 } else { 126 }
+    }
+}
+
 /// Looks up a program in the root file system of an instance, and checks that it can be started.
 pub(crate) fn check(root: &Path, program: &str, cwd: &Path, path: &str) -> Result<(), Unrunnable> {
     let program = program.to_owned();

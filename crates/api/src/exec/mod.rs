@@ -28,7 +28,7 @@ use tokio::{
 use tokio_websockets::{ClientBuilder, Limits, Message, ServerBuilder, WebSocketStream};
 
 /// The most bytes of a stream in one frame: what a pipe holds.
-const CHUNK_BYTES: usize = 64 << 10;
+pub const CHUNK_BYTES: usize = 64 << 10;
 /// The largest frame, which also limits the length of a command.
 const FRAME_BYTES: usize = CHUNK_BYTES + 1;
 /// The header with which an agent says on its stream that it answers an [`Ask`].

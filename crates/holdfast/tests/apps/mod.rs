@@ -32,44 +32,48 @@ fn manifest_of(app: &str) -> String {
     wanted.next().unwrap_or_else(|| panic!("docs/apps.md has no manifest of {app}")).to_owned()
 }
 
-/// The manifest with the image and the port of this run.
-fn local_manifest(app: &str, layout: &Path, port: u16) -> String {
+/// The manifest with the image of this run.
+fn local_manifest(app: &str, layout: &Path) -> String {
     let replaced = |line: &str| match line.split_once(" = ") {
         Some(("ref", _)) => format!("ref = \"oci:{}:{app}\"", layout.display()),
-        Some(("listen", _)) => format!("listen = {port}"),
         _ => line.to_owned(),
     };
     // Shorten the stability period: ten seconds per deploy would add no coverage.
     manifest_of(app).lines().map(replaced).collect::<Vec<_>>().join("\n") + "\n[deploy]\nstable = \"1s\"\n"
 }
 
-/// Sends the request of a recipe until the expected response comes.
-fn wait_response(recipe: &Recipe, port: u16) -> Outcome {
-    wait_for(&format!("an answer of {}", recipe.app), TIMEOUT, || {
+/// Sends the request of a recipe through `port-forward` until the expected response comes.
+fn wait_response(platform: &Platform, recipe: &Recipe, process: &str, port: u16) -> Outcome {
+    let mut holdfast = platform.program(program());
+    holdfast.args(["--app", recipe.app]);
+    let (mut forward, port) = crate::exec::port_forward(holdfast, process, port);
+    let answered = wait_for(&format!("an answer of {}", recipe.app), TIMEOUT, || {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
         stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
         stream.write_all(recipe.request).ok()?;
         let mut response = [0; 128];
         let length = stream.read(&mut response).ok()?;
         response[..length].windows(recipe.response.len()).any(|part| part == recipe.response).then_some(())
-    })
+    });
+    forward.kill().and_then(|()| forward.wait()).expect("it is killed");
+    answered
 }
 
 fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome {
     let app = recipe.app;
     recipe.image.build(layout, app)?;
-    // This port has been free since before the edge began checking for ports in use.
-    let port = platform.tcp_port();
-    let manifest = local_manifest(app, layout, port);
-    platform.apply(&manifest)?.executed()?;
-    wait_response(recipe, port)?;
-    platform.cli(&["restart", "--app", app])?.executed()?;
-    wait_response(recipe, port)?;
+    let manifest = local_manifest(app, layout);
     let process = manifest.lines().find_map(|line| line.strip_prefix("[processes.")?.strip_suffix(']'));
     let process = process.expect("a manifest has a process");
+    let port = manifest.split_once(", port = ").and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+    let port = port.expect("a process has a port");
+    platform.apply(&manifest)?.executed()?;
+    wait_response(platform, recipe, process, port)?;
+    platform.cli(&["restart", "--app", app])?.executed()?;
+    wait_response(platform, recipe, process, port)?;
     let other = manifest.replacen("\nmemory = ", "\nenv = { TRY = \"2\" }\nmemory = ", 1);
     platform.apply(&other)?.executed()?;
-    wait_response(recipe, port)?;
+    wait_response(platform, recipe, process, port)?;
     let instance = platform.running().pop().expect("it runs").instance;
     let stopped = Instant::now();
     platform.cli(&["scale", &format!("{process}=0"), "--app", app])?.executed()?;

@@ -13,7 +13,7 @@ mod idempotency;
 mod logs;
 mod loopback_cluster;
 mod oci_layouts;
-mod prompt;
+pub mod prompt;
 mod proxy;
 mod scheduler;
 mod shop;

@@ -7,6 +7,7 @@ use holdfast_testkit::cluster::ledger::new_request_id;
 use holdfast_testkit::cluster::{TIMEOUT, wait_output, wait_until};
 use holdfast_testkit::{kill, wait_for};
 use holdfast_types::RequestId;
+use rustix::termios;
 use std::{
     fs::File,
     io::{Read as _, Write as _},
@@ -68,7 +69,20 @@ impl Terminal {
         Self { child, keys, shown, screen }
     }
 
-    fn shows(&self, words: &str) {
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub fn is_raw(&self) -> bool {
+        !termios::tcgetattr(&self.keys).expect("a terminal").local_modes.contains(termios::LocalModes::ICANON)
+    }
+
+    pub fn resize(&self, rows: u16, columns: u16) {
+        let size = termios::Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
+        termios::tcsetwinsize(&self.keys, size).expect("a terminal");
+    }
+
+    pub fn shows(&self, words: &str) {
         wait_for(words, TIMEOUT, || self.shown().contains(words).then_some(()))
             .unwrap_or_else(|error| panic!("{error}: {}", self.shown()));
     }
@@ -77,7 +91,7 @@ impl Terminal {
         self.shown.lock().expect("no panic").clone()
     }
 
-    fn types(&mut self, keys: &str) {
+    pub fn types(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).expect("a terminal takes keys");
     }
 

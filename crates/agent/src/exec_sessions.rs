@@ -1,0 +1,280 @@
+//! Exec sessions: runs the command of a grant, or connects to its port, and passes the streams. See [`holdfast_api::exec`].
+
+use crate::{
+    instance::supervisor::Shared,
+    process::command::AGENT_COMMAND_TIMEOUT,
+    runtime::{Exec, Execution, SessionStreams, Started, Streams, Unrunnable},
+    tenant::{Slot, Tenant, TenantPool},
+};
+use bytes::{Bytes, BytesMut};
+use futures_util::future::OptionFuture;
+use holdfast_api::{
+    Code, Problem,
+    exec::{Action, CHUNK_BYTES, Frame, Grant, Receiver, Sender, Session},
+};
+use holdfast_rt::{OsRandom, OverShare, Random as _};
+use holdfast_types::{DurationMs, plan::InstanceSpec};
+use rustix::termios::{Winsize, tcsetwinsize};
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    os::fd::OwnedFd,
+    time::Duration,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpStream, unix::pipe},
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+/// Commands that an agent runs for users at once.
+const COMMANDS: usize = 64;
+/// Connections that an agent forwards at once.
+const CONNECTIONS: usize = 256;
+/// How long a port may take to accept a connection.
+const CONNECT_TIMEOUT: DurationMs = DurationMs::from_secs(5);
+/// How long to wait for the end of the output after a command has ended. It may have given its streams to the app.
+const OUTPUT_WAIT: Duration = Duration::from_millis(200);
+/// The shells that are tried, in this order.
+const SHELLS: [&str; 3] = ["bash", "sh", "/bin/sh"];
+
+/// The sessions of an agent. Orgs, apps and environments have shares, and users within those.
+#[derive(Clone)]
+pub(crate) struct Sessions {
+    commands: TenantPool,
+    connections: TenantPool,
+}
+
+impl Default for Sessions {
+    fn default() -> Self {
+        Self {
+            commands: TenantPool::new("exec commands on this node", COMMANDS),
+            connections: TenantPool::new("forwarded connections on this node", CONNECTIONS),
+        }
+    }
+}
+
+impl Sessions {
+    /// Serves a session until its client has left.
+    pub(crate) async fn serve(&self, shared: &Shared, Session { grant, sender, mut receiver }: Session) {
+        let mut slot = None;
+        let work = async {
+            let not_running =
+                || Problem::new(Code::Conflict, format!("instance {} is not running", grant.instance));
+            let started = Started::read(&shared.paths.instance(grant.instance));
+            let Some(Started { spec, .. }) = started.filter(|_| shared.runtime.has_processes(grant.instance))
+            else {
+                return not_running().into();
+            };
+            match self.take(&grant, &spec) {
+                Ok(taken) => slot = Some(taken),
+                Err(over) => {
+                    return Problem::new(Code::StreamLimit, over.to_string()).with_hint("close one").into();
+                }
+            }
+            let ended = match &grant.action {
+                Action::Port(port) => forward(shared, &grant, &spec, *port, (&sender, &mut receiver)).await,
+                _ => match start(shared, &grant, &spec).await {
+                    Ok(execution) => run(execution, &sender, &mut receiver).await,
+                    Err(error) => return not_started(&grant, &error),
+                },
+            };
+            ended.unwrap_or_else(|error| Problem::new(Code::Unavailable, error.to_string()).into())
+        };
+        tokio::select! {
+            last = work => sender.send(last).await,
+            () = sender.closed() => return,
+        }
+        // Closing first could discard what the client has not read.
+        sender.closed().await;
+        drop(slot);
+    }
+
+    fn take(&self, grant: &Grant, spec: &InstanceSpec) -> Result<Slot, OverShare> {
+        let mut holders = Tenant::of(spec).holders().to_vec();
+        holders.push(format!("{} in {}/{}/{}", grant.user, spec.org, spec.app, spec.env));
+        let pool = if matches!(grant.action, Action::Port(_)) { &self.connections } else { &self.commands };
+        pool.try_take_nested(&holders)
+    }
+}
+
+async fn start(shared: &Shared, grant: &Grant, spec: &InstanceSpec) -> io::Result<Box<dyn Execution>> {
+    let tenant = Tenant::of(spec);
+    let commands = match &grant.action {
+        Action::Command(command) => vec![command.clone()],
+        _ => SHELLS.map(|shell| vec![shell.to_owned()]).into(),
+    };
+    let started = async {
+        let _turn = shared.starts.take(tenant.holders()).await;
+        let mut started = Err(io::ErrorKind::NotFound.into());
+        for command in &commands {
+            let name = format!("exec-{:x}", OsRandom.u128());
+            let streams = Streams::Session(grant.terminal.clone());
+            started = shared.runtime.exec(grant.instance, Exec { name: &name, command, streams }).await;
+            if !started.as_ref().is_err_and(|error| unrunnable(error).is_some()) {
+                break;
+            }
+        }
+        started
+    };
+    timeout(AGENT_COMMAND_TIMEOUT.into(), started).await?
+}
+
+fn unrunnable(error: &io::Error) -> Option<&Unrunnable> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// The last frame for a command that was not started.
+fn not_started(grant: &Grant, error: &io::Error) -> Frame {
+    match unrunnable(error) {
+        Some(_) if grant.action == Action::Shell => {
+            let process = &grant.process;
+            let detail = format!(
+                "the image of {process} has no shell (bash or sh); run one of its programs: holdfast exec {process} -- CMD"
+            );
+            Frame::Unrunnable { code: 127, detail }
+        }
+        Some(why) => Frame::Unrunnable { code: why.exit_code(), detail: why.to_string() },
+        None => Problem::new(Code::Unavailable, format!("the command was not started: {error}")).into(),
+    }
+}
+
+/// Passes the streams of a command until it has ended and all of its output is sent.
+async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Receiver) -> io::Result<Frame> {
+    let SessionStreams { input, output, errors, terminal } =
+        started.take_streams().ok_or(io::ErrorKind::Unsupported)?;
+    let mut input = Some(input);
+    // Dropped before `input`: a command whose client has vanished is killed, and does not see the end of its input.
+    let mut execution = started;
+    sender.send(Frame::Started).await;
+    let (exited, hung_up) = (CancellationToken::new(), CancellationToken::new());
+    let exit = async {
+        let code = execution.wait().await;
+        exited.cancel();
+        code
+    };
+    let output = async {
+        send_output(output, Frame::Data, sender, &exited).await;
+        // Writes to a terminal that no process has open would spin.
+        terminal.iter().for_each(|_| hung_up.cancel());
+    };
+    let errors = OptionFuture::from(errors.map(|errors| send_output(errors, Frame::Stderr, sender, &exited)));
+    let feed = async {
+        hung_up.run_until_cancelled(feed(&mut input, terminal.as_ref(), receiver)).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        (code, ..) = futures_util::future::join3(exit, output, errors) => Ok(Frame::Exit(code?.0 as u8)),
+        never = feed => never,
+    }
+}
+
+async fn send_output(
+    mut from: pipe::Receiver,
+    stream: fn(Bytes) -> Frame,
+    sender: &Sender,
+    exited: &CancellationToken,
+) {
+    loop {
+        let mut chunk = BytesMut::with_capacity(CHUNK_BYTES);
+        let late = async {
+            exited.cancelled().await;
+            sleep(OUTPUT_WAIT).await;
+        };
+        let read = tokio::select! {
+            biased;
+            read = from.read_buf(&mut chunk) => read,
+            () = late => return,
+        };
+        // A terminal ends with an error.
+        let Ok(1..) = read else { return };
+        sender.send(stream(chunk.freeze())).await;
+    }
+}
+
+/// Passes the client's frames to a command. Input that the command does not want any more is dropped.
+async fn feed(input: &mut Option<pipe::Sender>, terminal: Option<&OwnedFd>, receiver: &mut Receiver) {
+    while let Some(frame) = receiver.next().await {
+        match (frame, input.as_mut(), terminal) {
+            (Frame::Data(bytes), Some(input), _) => drop(input.write_all(&bytes).await),
+            (Frame::Eof, ..) => *input = None,
+            (Frame::Resize(size), _, Some(terminal)) => {
+                let size = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
+                let _command_has_ended = tcsetwinsize(terminal, size);
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Passes a connection until both sides have closed it.
+async fn forward(
+    shared: &Shared,
+    grant: &Grant,
+    spec: &InstanceSpec,
+    port: u16,
+    (sender, receiver): (&Sender, &mut Receiver),
+) -> io::Result<Frame> {
+    let failed = |error: io::Error| {
+        io::Error::other(format!("port {port} of {} {}: {error}", grant.process, grant.instance))
+    };
+    let connected = timeout(CONNECT_TIMEOUT.into(), connect(shared, grant, spec, port)).await;
+    let mut stream = connected.unwrap_or_else(|late| Err(late.into())).map_err(failed)?;
+    stream.set_nodelay(true)?;
+    // A reset, unless all has gone well: a stream that was cut must not look complete.
+    rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
+    sender.send(Frame::Started).await;
+    let (from_app, mut to_app) = stream.split();
+    let output = async {
+        sender.copy(from_app, Frame::Data).await?;
+        sender.send(Frame::Eof).await;
+        Ok(())
+    };
+    let input = async {
+        // If the app has closed the connection, what it has sent is still delivered.
+        loop {
+            match receiver.next().await {
+                Some(Frame::Data(bytes)) if to_app.write_all(&bytes).await.is_ok() => {}
+                Some(_) => break,
+                None => return Err(io::Error::from(io::ErrorKind::ConnectionAborted)),
+            }
+        }
+        let _app_has_closed = to_app.shutdown().await;
+        Ok(())
+    };
+    tokio::try_join!(output, input).map_err(failed)?;
+    rustix::net::sockopt::set_socket_linger(&stream, None)?;
+    Ok(Frame::Exit(0))
+}
+
+/// Connects to the first address of the instance that has a listener on this port.
+async fn connect(shared: &Shared, grant: &Grant, spec: &InstanceSpec, port: u16) -> io::Result<TcpStream> {
+    let ipv4 = shared.network.addresses.of(grant.instance).map(|endpoint| endpoint.address.into());
+    let others = [IpAddr::from(Ipv6Addr::LOCALHOST), spec.address.into()].into_iter().chain(ipv4);
+    let mut connected = shared.runtime.connect(grant.instance, (Ipv4Addr::LOCALHOST, port).into()).await;
+    for address in others {
+        if connected.is_err() {
+            connected = shared.runtime.connect(grant.instance, (address, port).into()).await.or(connected);
+        }
+    }
+    connected
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_types::InstanceId;
+
+    #[test]
+    fn user_at_its_share_leaves_room_for_others() {
+        let (sessions, spec) = (Sessions::default(), crate::fixtures::spec(5));
+        let take = |user: &str, action| {
+            let (instance, process) = (InstanceId::from_u128(1), spec.process.clone());
+            sessions.take(&Grant { instance, process, user: user.into(), action, terminal: None }, &spec)
+        };
+        let _held: Vec<_> = std::iter::from_fn(|| take("ann", Action::Shell).ok()).collect();
+        assert!(take("ann", Action::Shell).expect_err("at its share").holder.starts_with("ann in "));
+        assert!(take("bob", Action::Shell).is_ok() && take("ann", Action::Port(80)).is_ok());
+    }
+}

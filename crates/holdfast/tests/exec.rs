@@ -1,0 +1,273 @@
+//! `exec`, `shell` and `port-forward` with real containers.
+
+use crate::{
+    operators::prompt::Terminal,
+    support::{CliExt as _, PROGRAM, eventually, find_word, new_platform, run, temp_dir, wait_until},
+};
+use holdfast_testkit::{
+    Cli, Platform, Process, Programs, Role, clear_host,
+    cluster::{Cluster, STABLE_LEADER, wait_output},
+    kill,
+};
+use std::{
+    fs,
+    io::{BufRead as _, BufReader, Read as _, Write as _},
+    net::{Shutdown, TcpStream},
+    path::Path,
+    process::{Child, Command, Stdio},
+};
+
+/// The exit code of Holdfast's own failures.
+const FAILED: i32 = 125;
+
+/// Builds an image with BusyBox. The app serves `/etc` on localhost only, and counts the bytes of connections to 7000.
+fn manifest(dir: &Path) -> String {
+    let files = [("/entry.sh", "#!/bin/sh\nexport ENTERED=yes\nexec \"$@\"\n", 0o755)];
+    let image = Programs {
+        programs: &["/bin/true"],
+        files: &files,
+        config: &["--config.entrypoint=/entry.sh"],
+        data: &[],
+    };
+    image.build(&dir.join("image"), "tools").expect("an image");
+    format!(
+        r#"schema = 1
+        app = "shop"
+        image.ref = "oci:{}/image:tools"
+        deploy.stable = "200ms"
+        [processes.web]
+        memory = "64Mi"
+        args = ["sh", "-c", "httpd -p 127.0.0.1:8080 -h /etc; exec nc -ll -p 7000 -e wc -c"]
+        env.GREETING = "hello""#,
+        dir.display()
+    )
+}
+
+struct Fixture {
+    platform: Platform,
+    _dir: tempfile::TempDir,
+}
+
+impl Fixture {
+    fn start() -> Self {
+        let dir = temp_dir();
+        let mut platform = new_platform(dir.path());
+        platform.start_server().and_then(|()| platform.start_agent()).expect("it starts");
+        platform.apply(&manifest(dir.path())).expect("it runs").success();
+        Self { platform, _dir: dir }
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = self.platform.program(PROGRAM);
+        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    }
+
+    fn cli(&self, arguments: &[&str], input: &str) -> Cli {
+        Cli::run(&mut self.command(arguments), input).expect("it runs")
+    }
+
+    /// Starts a command whose child has left its session, and waits until that runs.
+    fn start_sleeping(&self, verb: &str) -> Child {
+        let child = self.command(&[verb, "--", "sh", "-c", "setsid sleep 7777 & wait"]).spawn();
+        wait_until("the command", is_sleeping);
+        child.expect("it starts")
+    }
+
+    /// The most memory that server and agent have had.
+    fn peak_kib(&mut self) -> [u64; 2] {
+        [Role::Server, Role::Agent].map(|role| peak_kib(self.platform.process(role).expect("it runs").pid()))
+    }
+}
+
+fn peak_kib(pid: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"));
+    peak.expect("a line").trim().parse().expect("a number")
+}
+
+fn is_sleeping() -> bool {
+    let mut all = fs::read_dir("/proc").expect("listed").flatten();
+    all.any(|entry| fs::read(entry.path().join("cmdline")).is_ok_and(|line| line == b"sleep\x007777\0"))
+}
+
+/// Starts `port-forward` on a free port, and returns that.
+pub fn port_forward(mut holdfast: Command, process: &str, port: u16) -> (Child, u16) {
+    holdfast.args(["port-forward", process, &format!("0:{port}")]).stdout(Stdio::piped());
+    let (mut child, mut line) = (holdfast.spawn().expect("it starts"), String::new());
+    BufReader::new(child.stdout.take().expect("a pipe")).read_line(&mut line).expect("a line");
+    let port = find_word(&line, "127.0.0.1:").rsplit(':').next().and_then(|port| port.parse().ok());
+    (child, port.expect("a port"))
+}
+
+/// Sends `HOLDFAST_EXEC_MB` megabytes through `cat`, and compares what comes back.
+fn assert_round_trip(mut cat: Command) {
+    let megabytes = std::env::var("HOLDFAST_EXEC_MB").map_or(24, |text| text.parse().expect("a number"));
+    let noise: Vec<u8> =
+        (0..1_u32 << 20).map(|index| (index.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
+    let block = |number: u32| [format!("stream-marker {number}\r\n").as_bytes(), &noise].concat();
+    let mut child = cat.spawn().expect("it starts");
+    let (mut input, mut output) = (child.stdin.take().expect("a pipe"), child.stdout.take().expect("a pipe"));
+    std::thread::scope(|scope| {
+        scope.spawn(move || (0..megabytes).try_for_each(|number| input.write_all(&block(number))));
+        for expected in (0..megabytes).map(block) {
+            let mut read = vec![0; expected.len()];
+            output.read_exact(&mut read).expect("more output");
+            assert!(read == expected);
+        }
+        assert_eq!(output.read(&mut [0]).expect("the end"), 0);
+    });
+    assert!(child.wait().expect("it ends").success());
+}
+
+#[test]
+fn streams_are_exact_and_exit_codes_are_a_shells() {
+    let mut fixture = Fixture::start();
+    let before = fixture.peak_kib();
+    assert_round_trip(fixture.command(&["exec", "--", "cat"]));
+    let after = fixture.peak_kib();
+    assert!(
+        before.iter().zip(after).all(|(before, after)| after < before + (32 << 10)),
+        "{before:?} {after:?}"
+    );
+    for role in [Role::Server, Role::Agent] {
+        run(Command::new("grep").args(["-rlD", "skip", "stream-marker"]).arg(fixture.platform.data(role)))
+            .exits(1);
+    }
+
+    let sh = |script: &str| fixture.cli(&["exec", "web", "--", "sh", "-c", script], "");
+    let output =
+        sh("echo $GREETING $(cat /proc/self/oom_score_adj); echo oh >&2; test -t 0 || exit 255").exits(255);
+    assert_eq!((output.stdout.as_str(), output.stderr.as_str()), ("hello 1000\n", "oh\n"));
+    sh("kill -TERM $$").exits(128 + 15);
+    sh("sleep 7777 & echo started").exits(0).stdout_has(&["started"]);
+    wait_until("the end of the background process", || !is_sleeping());
+    fixture.cli(&["exec", "--", "psql"], "").fails(127, &["\"psql\" is not in the image's PATH"]);
+    fixture.cli(&["exec", "--", "/etc/hosts"], "").fails(126, &["not an executable"]);
+    fixture.cli(&["exec", "db", "--", "true"], "").fails(FAILED, &["no process db", "web"]);
+    fixture.cli(&["shell"], "exit 3\n").exits(3);
+    fixture.platform.run(&["audit"]).stdout_has(&["kill -TERM"]);
+
+    let token = fixture.platform.create_token("blog", "owner", &["--app", "blog"]);
+    fixture.cli(&["--token", &token, "exec", "--", "true"], "").fails(FAILED, &["requires the role"]);
+    sh("rm /bin/sh").exits(0);
+    fixture.cli(&["shell"], "").fails(127, &["has no shell"]);
+}
+
+#[test]
+fn shell_has_a_terminal_that_follows_resizes() {
+    let fixture = Fixture::start();
+    let shell = || {
+        let mut command = fixture.command(&["shell"]);
+        command.env("TERM", "vt220");
+        let mut terminal = Terminal::of(command);
+        terminal.types("echo is-$TERM $(stty size)\n");
+        terminal.shows("is-vt220 24 80\r\n");
+        terminal
+    };
+    let mut terminal = shell();
+    assert!(terminal.is_raw());
+    terminal.resize(50, 132);
+    terminal.types(
+        "until [ \"$(stty size)\" = '50 132' ]; do usleep 10000; done; echo re$((1+1))sized; sleep 7777\n",
+    );
+    terminal.shows("re2sized");
+    wait_until("the command", is_sleeping);
+    terminal.types("\x03");
+    wait_until("Ctrl-C to end the command", || !is_sleeping());
+    terminal.types("exit 4\n");
+    wait_until("the terminal to be restored", || !terminal.is_raw());
+    assert_eq!(terminal.ended().0, 4);
+
+    let terminal = shell();
+    kill(terminal.pid(), libc::SIGTERM);
+    wait_until("the terminal to be restored", || !terminal.is_raw());
+    assert_eq!(terminal.ended().0, 128 + 15);
+}
+
+#[test]
+fn command_ends_with_its_client_server_or_agent() {
+    let mut fixture = Fixture::start();
+    let app = fixture.platform.running()[0].main();
+    let mut client = fixture.start_sleeping("exec");
+    client.kill().and_then(|()| client.wait()).expect("killed");
+    wait_until("the end of the command", || !is_sleeping());
+
+    let client = fixture.start_sleeping("exec");
+    fixture.platform.kill_hard(Role::Agent);
+    wait_output(client).fails(FAILED, &["connection to the agent"]);
+    fixture.platform.start_agent().expect("it starts");
+    wait_until("the next agent to end the command", || !is_sleeping());
+    wait_until("the agent to answer", || fixture.cli(&["exec", "--", "true"], "").code == 0);
+
+    let client = fixture.start_sleeping("exec");
+    fixture.platform.kill_hard(Role::Server);
+    wait_output(client).fails(FAILED, &["connection to the server"]);
+    wait_until("the end of the command", || !is_sleeping());
+    assert!(app.runs());
+}
+
+#[test]
+fn port_forward_reaches_localhost_and_passes_half_close() {
+    let fixture = Fixture::start();
+    let exchange = |port: u16, request: &[u8]| {
+        let (mut stream, mut response) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
+        stream.write_all(request).and_then(|()| stream.shutdown(Shutdown::Write))?;
+        stream.read_to_string(&mut response).map(|_| response)
+    };
+    let [(mut web, http), (mut count, counter), (closed, nothing)] =
+        [8080, 7000, 9].map(|port| port_forward(fixture.command(&[]), "web", port));
+    assert!(exchange(http, b"GET /hosts HTTP/1.0\r\n\r\n").expect("a response").contains("localhost"));
+    let idle: Vec<_> = (0..20).map(|_| TcpStream::connect(("127.0.0.1", http)).expect("connected")).collect();
+    assert_eq!(exchange(counter, &vec![7; 5_000_000]).expect("a response"), "5000000\n");
+    for mut stream in idle.into_iter().rev() {
+        stream.write_all(b"GET /hosts HTTP/1.0\r\n\r\n").expect("sent");
+        assert!(std::io::read_to_string(stream).expect("a response").contains("localhost"));
+    }
+    exchange(nothing, b"").expect_err("it is reset");
+    for child in [&mut web, &mut count] {
+        child.kill().and_then(|()| child.wait()).expect("killed");
+    }
+    fixture.platform.run(&["restart"]);
+    wait_until("the end of the instance", || fixture.platform.running().len() == 1);
+    exchange(nothing, b"").expect_err("it is reset");
+    let output = wait_output(closed);
+    assert!(output.code != 0 && output.stderr.contains("Connection refused"), "{output:?}");
+}
+
+#[test]
+fn exec_works_through_every_server() {
+    const HOST: usize = 3;
+    let mut cluster = Cluster::machines(HOST + 1);
+    cluster.listen_externally();
+    cluster.form(HOST, STABLE_LEADER);
+    let created = cluster.run_json(0, &["nodes", "join-token", "--json"]);
+    let secret = created["result"]["secret"].as_str().expect("a secret");
+    let mut agent = cluster.program(HOST, PROGRAM);
+    agent.args([
+        "agent",
+        "--name",
+        "host",
+        "--join-token",
+        secret,
+        "--server",
+        &cluster.api(0),
+        "--data-dir",
+    ]);
+    let agent =
+        Process::start(cluster.dir(), "agent", agent.arg(cluster.dir().join("agent"))).expect("an agent");
+    fs::write(cluster.dir().join("holdfast.toml"), manifest(cluster.dir())).expect("written");
+    let pin = secret.rsplit_once('.').expect("a fingerprint").1;
+    let servers: Vec<String> = (0..HOST).map(|index| format!("{}#{pin}", cluster.api(index))).collect();
+    eventually("the node", || {
+        cluster.run(0, &["nodes", "--server", &servers[0]]).stdout.contains("host").then_some(())
+    });
+    cluster.run(0, &["apply", "--yes", "--server", &servers[0]]);
+    cluster.wait_replicated();
+    for server in &servers {
+        let mut exec = cluster.command(HOST, &["exec", "--server", server, "--", "wc", "-c"]);
+        assert_eq!(Cli::run(&mut exec, "four").expect("it runs").exits(0).stdout, "4\n");
+    }
+    agent.kill_hard();
+    clear_host(cluster.dir()).expect("cleared");
+}
