@@ -9,6 +9,7 @@
 
 use crate::{
     command::{Command, Context},
+    compat::Feature,
     decide::{Decision, at_most, check_user_unchanged, done, missing},
     event::{Actor, Event, Role, Subject},
     rejection::Rejection,
@@ -21,8 +22,6 @@ use holdfast_types::{
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The event format that has scopes.
-const FORMAT: u32 = 6;
 /// Orgs of a cluster.
 const ORGS_MAX: usize = 500;
 /// Scopes on which one user or token has a role: enough for every org.
@@ -92,9 +91,7 @@ pub(crate) fn decide(
     command: &AccessCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    if state.format < FORMAT {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Scopes)?;
     match command {
         AccessCommand::CreateOrg { name } => create_org(state, name, context),
         AccessCommand::Scoped { create, roles } => {

@@ -10,6 +10,7 @@ use crate::{
     cluster::decide::confirm,
     codec::as_text,
     command::Context,
+    compat::Feature,
     confirmation::Confirmed,
     decide::{Decision, at_most, conflict, done, missing},
     event::{Actor, Envelope, Event, Subject},
@@ -184,9 +185,7 @@ pub(crate) fn decide(
     command: &CertificateCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    if state.format < 4 {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Certificates)?;
     match command {
         CertificateCommand::Upload { org, certificate } => upload(state, context.actor, *org, certificate),
         CertificateCommand::Renew { org, host } => renew(state, context.actor, *org, host),
@@ -201,7 +200,9 @@ pub(crate) fn decide(
             decision.done.summary = format!("deleted certificate {fingerprint}");
             Ok(decision)
         }
-        CertificateCommand::Record(CertificateEvent::ConsoleNamed { .. }) if state.format < 6 => {
+        CertificateCommand::Record(CertificateEvent::ConsoleNamed { .. })
+            if !state.supports(Feature::ConsoleHost) =>
+        {
             Err(Rejection::NotUpgraded)
         }
         CertificateCommand::Record(event) => Ok(record(state, event)),

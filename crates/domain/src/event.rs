@@ -179,7 +179,7 @@ pub enum Event {
         release: ReleaseId,
         env: EnvId,
         number: u32,
-        #[serde(with = "holdfast_types::manifest::stored_v1")]
+        #[serde(with = "holdfast_types::compat::manifest_v1")]
         manifest: Box<Manifest>,
         image: PinnedImage,
         content: [u8; 32],

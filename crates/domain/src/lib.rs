@@ -23,8 +23,8 @@
 //! - `state.rs`: a field of [`State`], which changes the version of snapshots in the server, and a row in
 //!   [`State::apply`]
 //!
-//! Servers that are not upgraded yet cannot read new events: raise [`holdfast_types::limits::EVENT_FORMAT`], and reject the
-//! commands with [`Rejection::NotUpgraded`] while [`State::format`] is lower.
+//! Servers that are not upgraded yet cannot read new events: raise [`holdfast_types::limits::EVENT_FORMAT`], add a
+//! [`Feature`], and begin its decisions with [`State::require`].
 
 mod access;
 mod alert_kinds;
@@ -35,6 +35,7 @@ pub mod certificates;
 mod cluster;
 pub mod codec;
 mod command;
+mod compat;
 pub mod config;
 mod confirmation;
 mod decide;
@@ -69,6 +70,7 @@ pub use apps::{AppCommand, decide::deletion_events};
 pub use backups::{BackupNote, BackupStep};
 pub use cluster::{ClusterCommand, NewMember, Spent};
 pub use command::{Command, Context};
+pub use compat::Feature;
 pub use config::decide::{approvals, author_of, can_approve};
 pub use confirmation::{Confirmation, Confirmed, Content};
 pub use decide::{Decision, Handled, decide, handle};

@@ -11,6 +11,7 @@
 
 use crate::{
     alert_kinds::{Alert, Raised},
+    compat::Feature,
     confirmation::{Confirmed, Content},
     decide::{Decision, conflict, done, missing},
     event::{Envelope, Event, Subject},
@@ -218,15 +219,15 @@ impl State {
 
 /// Decides a command of the scheduler.
 pub(crate) fn decide(state: &State, command: &SchedulerCommand) -> Result<Decision, Rejection> {
-    if state.format < 4 {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Scheduler)?;
     let is_raised = |alert| state.scheduler.alerts.contains_key(alert);
     let event = match command {
         SchedulerCommand::ConfirmLost { node, shown, confirmed } => {
             return confirm_lost(state, *node, shown, confirmed);
         }
-        SchedulerCommand::Raise { alert, .. } if *alert >= Alert::DiskPressure && state.format < 5 => {
+        SchedulerCommand::Raise { alert, .. }
+            if *alert >= Alert::DiskPressure && !state.supports(Feature::DiskAlerts) =>
+        {
             return Err(Rejection::NotUpgraded);
         }
         SchedulerCommand::Raise { alert, text } if !is_raised(alert) => {

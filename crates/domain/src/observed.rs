@@ -64,6 +64,8 @@ pub struct RoleStatus {
     pub ports: Arc<Listening>,
     /// Its room for volumes and their usage; `None` if its agent knows no volumes.
     pub volumes: Option<Arc<NodeVolumes>>,
+    /// The format that it reads, if that is older than this server's.
+    pub old_format: Option<u32>,
 }
 
 impl NodeStatus {

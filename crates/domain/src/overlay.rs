@@ -6,9 +6,9 @@
 //! A disabled node has no peers, and is no peer of any other.
 
 use crate::{
+    compat::Feature,
     decide::{Decision, conflict, done, missing},
     event::{Envelope, Event, Subject},
-    nodes::access::FORMAT,
     rejection::Rejection,
     state::{Node, NodeState, State},
 };
@@ -79,9 +79,7 @@ impl Overlay {
 pub(crate) fn decide(state: &State, command: &OverlayCommand) -> Result<Decision, Rejection> {
     let (OverlayCommand::Announce { node, .. } | OverlayCommand::RotateKey { node }) = *command;
     let name = &state.nodes.get(&node).ok_or_else(|| missing(format!("node {node}")))?.name;
-    if state.format < 4 {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Overlay)?;
     let members = &state.overlay.members;
     let (event, summary) = match (command, members.get(&node)) {
         (OverlayCommand::Announce { announcement, .. }, Some(old)) if old.announcement == *announcement => {
@@ -125,7 +123,7 @@ pub fn generation(state: &State) -> Generation {
 /// Whether a node is in the plans of others. Servers of earlier formats keep disabled nodes in them, and all servers must
 /// make the same plans.
 pub fn is_peer(state: &State, node: &Node) -> bool {
-    node.state != NodeState::Disabled || state.format < FORMAT
+    node.state != NodeState::Disabled || !state.supports(Feature::NodeAccess)
 }
 
 /// The overlay plan of a node. `cluster` is the identity of the log.
@@ -171,7 +169,8 @@ impl State {
             }
             Event::NodeRemoved { node, .. } => drop(self.overlay.members.remove(node)),
             Event::NodeEnrolled { .. } | Event::PrefixesAssigned { .. } => {}
-            Event::NodeDisabled { .. } | Event::NodeActivated { .. } if self.format >= FORMAT => {}
+            Event::NodeDisabled { .. } | Event::NodeActivated { .. }
+                if self.supports(Feature::NodeAccess) => {}
             Event::FormatRaised { .. } if self.nodes.values().any(|node| !is_peer(self, node)) => {}
             _ => return,
         }

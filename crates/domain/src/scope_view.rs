@@ -2,6 +2,7 @@
 //! only those with a role there may read them.
 
 use crate::{
+    compat,
     config::ConfigEvent,
     event::{Event, Subject},
     runs::{NewRun, RunEvent},
@@ -34,17 +35,14 @@ impl SubjectScopes {
             Event::Config(ConfigEvent::NamespaceCreated { org: id, path, .. }) => {
                 RoleScope::Namespace(org(*id)?, path.clone()).into()
             }
-            Event::ReleaseCreated { env, .. }
-            | Event::ReleaseDeclared { env, .. }
-            | Event::ReleasePinned { env, .. }
-            | Event::DeployStarted { env, .. }
+            Event::DeployStarted { env, .. }
             | Event::InstanceAllocated { env, .. }
             | Event::Run(
                 RunEvent::Created { new: NewRun { env, .. }, .. }
                 | RunEvent::Missed { new: NewRun { env, .. }, .. },
             )
             | Event::RouteRequested { env, .. } => Arc::clone(self.0.get(&Subject::Environment(*env))?),
-            _ => return None,
+            _ => Arc::clone(self.0.get(&Subject::Environment(compat::created_release_env(event)?))?),
         };
         self.0.insert(event.subject(), scope);
         Some(())

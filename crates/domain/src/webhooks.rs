@@ -14,6 +14,7 @@ use crate::{
     certificates::{Age, CertificateEvent, NO_ORG},
     cluster::decide::confirm,
     command::Context,
+    compat::Feature,
     config::{ConfigEvent, Who, decide::author_of},
     confirmation::Confirmed,
     decide::{Decision, at_most, done, missing},
@@ -547,9 +548,7 @@ fn create_channel(
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let NewWebhook { org, name, url } = new;
-    if state.format < 3 {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Channels)?;
     let is_taken = state.webhooks.channels.contains_key(&(org, name.clone()));
     check_new(state, new, "notification channel", is_taken)?;
     if alerts.is_empty()

@@ -353,5 +353,6 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         },
         images: None,
         volumes: None,
+        format: None,
     }
 }

@@ -12,7 +12,7 @@ mod names;
 mod placement;
 mod route;
 mod schedule;
-pub mod stored_v1;
+pub mod schema;
 mod string_values;
 mod task;
 mod volume;
@@ -41,7 +41,7 @@ pub const SCHEMA: u32 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// Which shape of manifest this is; [`SCHEMA`].
+    /// Which shape of manifest this is.
     #[serde(default = "default_schema")]
     pub schema: u32,
     /// The app's name.
@@ -124,15 +124,17 @@ pub struct Process {
     pub stop_signal: Option<StopSignal>,
     /// Whether a small init is process 1, which reaps orphans and forwards signals. Off for images that bring their own.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
+    #[schemars(!skip_serializing_if)]
     pub init: bool,
-    /// The size of `/dev/shm`; absent means half of the memory cap, and `SHM` at the least.
+    /// The size of `/dev/shm`; absent means half of the memory cap, and 64Mi at the least.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shm: Option<ByteSize>,
-    /// Files that one of its processes may have open; absent means the default of `OPEN_FILES`.
+    /// Files that one of its processes may have open; absent means the node's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_files: Option<u64>,
     /// Processes and threads in one instance.
     #[serde(default = "default_pids", skip_serializing_if = "is_default_pids")]
+    #[schemars(!skip_serializing_if)]
     pub pids_limit: u32,
     /// Never two instances at once: the next starts only when the last one is known to have stopped.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -326,9 +328,11 @@ pub struct Health {
     pub headers: BTreeMap<String, String>,
     /// For `http`: whether the request goes over TLS. Certificates are not checked.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
     pub scheme: Scheme,
     /// For `http`: the status codes that mean *ready*.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
     pub status: StatusCodes,
     /// For `exec`: a program in the instance that ends with 0 if it is ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -411,7 +415,7 @@ pub enum Scheme {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Secrets {
-    /// Their names.
+    /// Secrets that a deploy waits for.
     #[serde(default)]
     pub required: BTreeSet<SecretKey>,
     /// Secrets that get a random value at the first deploy, unless they are set.
@@ -440,9 +444,11 @@ pub struct DeployPolicy {
     pub attempts: u32,
     /// How long new instances must stay healthy before the deploy relies on them.
     #[serde(default = "default_stable", skip_serializing_if = "is_default_stable")]
+    #[schemars(!skip_serializing_if)]
     pub stable: DurationMs,
     /// In which order old and new instances go and come.
     #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(!skip_serializing_if)]
     pub strategy: Strategy,
 }
 
@@ -496,6 +502,7 @@ pub struct Network {
     pub allow_from: BTreeSet<EnvLabel>,
     /// Whether the hosts of its routes should have A records, for clients without IPv6.
     #[serde(default = "yes", skip_serializing_if = "is_yes")]
+    #[schemars(!skip_serializing_if)]
     pub ipv4: bool,
 }
 

@@ -586,6 +586,10 @@ pub struct Lease {
     /// Room for volumes, and their usage. Agents only; one that does not send it knows no volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<NodeVolumes>,
+    /// The newest format of manifests whose instances it can run. Agents only; absent means
+    /// [`crate::compat::UNSTATED_FORMAT`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub format: Option<u32>,
 }
 
 /// The images on a node.

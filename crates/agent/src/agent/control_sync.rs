@@ -212,6 +212,7 @@ impl Inner {
             },
             images,
             volumes: Some(self.shared.volumes.measured()),
+            format: Some(holdfast_types::limits::EVENT_FORMAT),
         }
     }
 

@@ -4,15 +4,10 @@
 //! new release changes or drops of existing routes happens at cutover, when its instances serve:
 //! until then the old ones answer as before.
 
-use super::{
-    DeployCommand, DeployFailure, DeployKind,
-    draft::{self, Draft},
-    releases::NewRelease,
-    requirements,
-};
+use super::{DeployCommand, DeployFailure, DeployKind, draft::Draft, requirements};
 use crate::{
-    codec::as_text,
     command::Context,
+    compat::{self, Feature, NewRelease},
     decide::{Decision, at_most, conflict, done, missing},
     event::{Actor, Event},
     plan::spare_host::{self, Demand},
@@ -28,12 +23,9 @@ use crate::{
     state::{Deploy, DeployState, Environment, ReleaseState, RouteState, State},
 };
 use holdfast_types::{
-    AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId,
-    image::Pins,
-    limits,
-    manifest::{Manifest, Process, stored_v1},
+    AppId, DeployId, EnvId, Name, OrgId, ReleaseId, RouteId, limits,
+    manifest::{Manifest, Process},
 };
-use sha2::{Digest as _, Sha256};
 use std::sync::Arc;
 
 /// Decides a command about deploys.
@@ -87,56 +79,6 @@ fn resolve_target(
     Ok(Target { app: app_id, env: env_id, events })
 }
 
-/// The address of a release: SHA-256 over its manifest, in the first form that can say it, and its images' digests. So
-/// what was declared before there was another form keeps its address.
-pub(crate) fn content(manifest: &Manifest, images: &Pins) -> [u8; 32] {
-    #[derive(serde::Serialize)]
-    struct First<'a>(#[serde(with = "stored_v1")] &'a Manifest, &'a holdfast_types::Digest);
-    #[derive(serde::Serialize)]
-    struct AsText<'a>(#[serde(with = "as_text")] &'a Manifest, &'a holdfast_types::Digest);
-    let image = images.main();
-    let bytes = if stored_v1::fits(manifest) {
-        postcard::to_allocvec(&First(manifest, &image.digest))
-    } else {
-        postcard::to_allocvec(&AsText(manifest, &image.digest))
-    };
-    let mut hash = Sha256::new_with_prefix(bytes.expect("a manifest has no type that postcard refuses"));
-    images.all().skip(1).for_each(|own| hash.update(own.pinned.digest.as_str()));
-    hash.finalize().into()
-}
-
-/// The event that writes a release down, in the newest format that every member reads.
-fn created(state: &State, release: ReleaseId, new: NewRelease, draft: &Draft) -> Result<Event, Rejection> {
-    let NewRelease { env, number, content } = new;
-    let Draft { declared: manifest, images, .. } = draft;
-    if state.format >= draft::FORMAT {
-        let (manifest, images) = (Box::new(manifest.clone()), images.clone());
-        return Ok(Event::ReleasePinned { release, env, number, manifest, images, content });
-    }
-    if !images.is_single() || draft.manifest != *manifest {
-        return Err(Rejection::NotUpgraded);
-    }
-    if state.format < 4 && !manifest.network.ipv4 {
-        return Err(Rejection::NotUpgraded);
-    }
-    let has_rules = |process: &Process| process.placement != Default::default();
-    if state.format < 4 && (manifest.has_http() || manifest.processes.values().any(has_rules)) {
-        return Err(Rejection::NotUpgraded);
-    }
-    if state.format < 4 && manifest.processes.values().any(|process| process.unique) {
-        return Err(Rejection::NotUpgraded);
-    }
-    if state.format < crate::volumes::FORMAT && !manifest.volumes.is_empty() {
-        return Err(Rejection::NotUpgraded);
-    }
-    let (manifest, image) = (Box::new(manifest.clone()), images.main().clone());
-    match (state.format >= 2, stored_v1::fits(&manifest)) {
-        (true, _) => Ok(Event::ReleaseDeclared { release, env, number, manifest, image, content }),
-        (false, true) => Ok(Event::ReleaseCreated { release, env, number, manifest, image, content }),
-        (false, false) => Err(Rejection::NotUpgraded),
-    }
-}
-
 /// A manifest to deploy to an environment, which is created if needed.
 struct ApplyRequest<'a> {
     org: OrgId,
@@ -155,7 +97,7 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     let existing = state.envs.get(&env);
     let counts = state.replicas(existing.map(Arc::as_ref), manifest);
     spare_host::check(state, env, Demand { manifest, counts })?;
-    let content = content(&draft.declared, &draft.images);
+    let content = compat::release_content(&draft.declared, &draft.images);
     let is_same = |id: &ReleaseId| state.releases.get(id).is_some_and(|known| known.content == content);
     let same = existing.and_then(|found| found.releases.iter().rev().copied().find(is_same));
     let release = same.unwrap_or_else(|| ReleaseId::from_parts(context.now, context.random_bits(2)));
@@ -164,14 +106,14 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
         None => existing.map_or(0, |found| found.releases.len() as u32) + 1,
     };
     if same.is_none() {
-        events.push(created(state, release, NewRelease { env, number, content }, draft)?);
+        events.push(compat::release_event(state, release, NewRelease { env, number, content }, draft)?);
         events.push(Event::ReleaseAvailable { release });
     }
     let routes = RouteRequest { org, env, env_name, manifest, ports, kind: DeployKind::Apply };
     events.extend(new_routes(state, routes, context)?);
     Tenant { org, app, env }.check(state, &events, ports.range, context.actor)?;
     let confirmed = ports.confirmed_by(&events);
-    let scaled = if state.format >= 2 {
+    let scaled = if state.supports(Feature::DeployScale) {
         scaled(state, existing, manifest)
     } else {
         // A server of before would not know the numbers that a deploy begins with.
@@ -353,7 +295,7 @@ fn redeploy(
     requirements::room(state, id, env, known.spec(), kind)?;
     migration::check(state, id, (release, &known.manifest), kind)?;
     let unknown = known.manifest.processes.iter().filter(|(name, _)| !env.scale.contains_key(*name));
-    for (name, process) in unknown.filter(|_| state.format < 2) {
+    for (name, process) in unknown.filter(|_| !state.supports(Feature::DeployScale)) {
         events.push(Event::ScaleSet { env: id, process: name.clone(), replicas: process.replicas });
     }
     let deploy = start(state, id, release, &known.manifest, kind, &mut events, context);

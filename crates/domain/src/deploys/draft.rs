@@ -1,16 +1,13 @@
 //! The release that an apply asks for: its manifest, completed by the environment and the images.
 
 use super::releases::ReleaseSpec;
-use crate::{rejection::Rejection, state::State};
+use crate::{compat::Feature, rejection::Rejection, state::State};
 use holdfast_types::{
     EnvId, Name, OrgId,
     image::{Pins, ResolvedImage},
     manifest::{Manifest, Route, RouteMode},
 };
 use std::sync::Arc;
-
-/// The first format of events with an image per process, and with what images supply.
-pub(crate) const FORMAT: u32 = 7;
 
 /// A release before it is decided.
 #[derive(Clone, Debug)]
@@ -56,7 +53,9 @@ impl State {
             let mut image = ResolvedImage::clone(images.get(name));
             // An image that was deployed before its check was read stays without it: else a change to one process
             // would replace the others.
-            if self.format < FORMAT || unchecked.iter().any(|it| it.pinned.digest == image.pinned.digest) {
+            if !self.supports(Feature::ImageDefaults)
+                || unchecked.iter().any(|it| it.pinned.digest == image.pinned.digest)
+            {
                 image.defaults.health = None;
             }
             Arc::new(image)

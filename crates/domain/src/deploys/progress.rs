@@ -1,7 +1,10 @@
 //! Progress of deploys: what their events change, how many instances are wanted, and which instances stay.
 
 use super::{DeployFailure, DeployKind};
-use crate::state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State};
+use crate::{
+    compat::Feature,
+    state::{Deploy, DeployState, Environment, Failure, Instance, InstanceState, Release, State},
+};
 use crate::{
     event::{Envelope, Event},
     node_plans::has_same_spec,
@@ -130,7 +133,7 @@ impl State {
     /// The numbers that a deploy begins with. Until format 2 they were written as events of their own.
     fn first_scale(&self, env: EnvId, release: ReleaseId) -> BTreeMap<Name, u32> {
         let env = self.envs.get(&env).map(Arc::as_ref);
-        match self.releases.get(&release).filter(|_| self.format >= 2) {
+        match self.releases.get(&release).filter(|_| self.supports(Feature::DeployScale)) {
             Some(release) => self.replicas(env, &release.manifest),
             None => env.map(|env| env.scale.clone()).unwrap_or_default(),
         }

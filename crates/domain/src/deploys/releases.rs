@@ -3,6 +3,7 @@
 use super::DeployFailure;
 use crate::{
     codec::as_text,
+    compat::{self, CreatedRelease, Feature, NewRelease},
     event::{Actor, Envelope, Event},
     state::State,
 };
@@ -124,32 +125,15 @@ impl Release {
     }
 }
 
-/// The identity of a new release.
-pub(super) struct NewRelease {
-    pub(super) env: EnvId,
-    pub(super) number: u32,
-    pub(super) content: [u8; 32],
-}
-
 /// Promoted releases an environment remembers the order of.
 const PROMOTED_KEPT: usize = 64;
 
 impl State {
     pub(crate) fn apply_release(&mut self, envelope: &Envelope, id: ReleaseId) {
-        let to = match envelope.event.clone() {
-            Event::ReleaseCreated { env, number, manifest, image, content, .. }
-            | Event::ReleaseDeclared { env, number, manifest, image, content, .. } => {
-                return self.add_release(
-                    envelope,
-                    id,
-                    NewRelease { env, number, content },
-                    manifest,
-                    image.into(),
-                );
-            }
-            Event::ReleasePinned { env, number, manifest, images, content, .. } => {
-                return self.add_release(envelope, id, NewRelease { env, number, content }, manifest, images);
-            }
+        if let Some(created) = compat::created_release(&envelope.event) {
+            return self.add_release(envelope, id, created);
+        }
+        let to = match envelope.event {
             Event::ReleaseAvailable { .. } => ReleaseState::Available,
             Event::ReleasePromoted { .. } => ReleaseState::Promoted,
             Event::ReleaseSuperseded { .. } => ReleaseState::Superseded,
@@ -172,26 +156,18 @@ impl State {
         }
     }
 
-    fn add_release(
-        &mut self,
-        envelope: &Envelope,
-        id: ReleaseId,
-        new: NewRelease,
-        declared: Box<Manifest>,
-        images: Pins,
-    ) {
-        let NewRelease { env, number, content } = new;
+    fn add_release(&mut self, envelope: &Envelope, id: ReleaseId, created: CreatedRelease) {
+        let CreatedRelease { new: NewRelease { env, number, content }, declared, images, defaults } = created;
         let (manifest, declared) = match declared.with_image_defaults(&images) {
             Ok(completed) if completed != *declared => (Box::new(completed), Some(declared)),
             _ => (declared, None),
         };
-        let is_first = matches!(envelope.event, Event::ReleaseCreated { .. });
         let made = Release {
             env,
             number,
             manifest,
             declared,
-            defaults: if is_first { Defaults::First } else { Defaults::Second },
+            defaults,
             restricted: self.restricted_images(envelope.actor, env, &images),
             images,
             content,
@@ -214,7 +190,8 @@ impl State {
             ids.filter_map(|id| self.releases.get(id))
         };
         let is_restricted = |image: &&PinnedImage| {
-            self.format >= 6 && (!is_operator || earlier().any(|known| known.restricted.contains(image)))
+            self.supports(Feature::RestrictedImages)
+                && (!is_operator || earlier().any(|known| known.restricted.contains(image)))
         };
         images.all().map(|image| &image.pinned).filter(is_restricted).cloned().collect()
     }

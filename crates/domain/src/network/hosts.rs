@@ -6,6 +6,7 @@
 //! docs/decisions/0087-hosts-are-closed.md.
 
 use crate::{
+    compat::Feature,
     decide::{Decision, at_most, done},
     event::{Envelope, Event},
     observed::Observed,
@@ -24,8 +25,6 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-/// The first event format with [`OverlayEvent::AddressesChanged`].
-pub const FORMAT: u32 = 6;
 /// Hosts in one event.
 pub const CHANGES_MAX: usize = 64;
 
@@ -86,7 +85,9 @@ pub fn changes(
     });
     let of_servers: Vec<(NodeId, Host)> = of_servers.collect();
     wanted.extend(of_servers);
-    if state.format < FORMAT || (recorded.is_empty() && !may_begin(state, observed, &wanted, now)) {
+    if !state.supports(Feature::HostAddresses)
+        || (recorded.is_empty() && !may_begin(state, observed, &wanted, now))
+    {
         return Vec::new();
     }
     let gone = recorded.keys().filter(|id| !state.nodes.contains_key(*id) && !servers.contains_key(*id));
@@ -142,9 +143,7 @@ fn routable<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> BTreeSet<IpA
 
 /// Records the result of [`changes`].
 pub(crate) fn record(state: &State, hosts: &[(NodeId, Option<Host>)]) -> Result<Decision, Rejection> {
-    if state.format < FORMAT {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::HostAddresses)?;
     at_most("hosts in one event", hosts.len(), CHANGES_MAX)?;
     let event = Event::Overlay(OverlayEvent::AddressesChanged { hosts: hosts.to_vec() });
     Ok(done(vec![event], format!("recorded the addresses of {} hosts", hosts.len())))

@@ -2,6 +2,7 @@
 
 use crate::{
     command::Context,
+    compat::Feature,
     event::{Envelope, Event},
     rejection::Rejection,
     state::{Instance, Node, State},
@@ -19,8 +20,6 @@ use std::{
 
 /// The addresses for instances in an IPv4 prefix: all but the first and the last.
 const HOST_NUMBERS: u16 = (1 << (32 - NODE_IPV4_BITS)) - 2;
-/// The first event format with [`Event::PrefixesAssigned`].
-const FORMAT: u32 = 4;
 
 /// What an enrolment needs to assign prefixes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -93,7 +92,7 @@ pub(crate) fn assign(
     let (configured, recorded) = (addressing.ranges, state.network.ranges);
     let mut ranges =
         Ranges { ipv4: configured.ipv4.or(recorded.ipv4), ipv6: configured.ipv6.or(recorded.ipv6) };
-    let may_record = state.format >= FORMAT;
+    let may_record = state.supports(Feature::Prefixes);
     let agents = state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent));
     let new = roles.contains(&NodeRole::Agent).then_some((id, None));
     let agents: Vec<_> = agents.map(|(id, node)| (*id, node.ipv4)).chain(new).collect();

@@ -5,6 +5,7 @@
 //! the size of an environment. [`State::plan_generation`] collects the marks.
 
 use crate::{
+    compat::Feature,
     event::Envelope,
     state::{InstanceState, State},
 };
@@ -147,7 +148,7 @@ impl State {
         let before: BTreeSet<EnvLabel> = self.allows(env).into_iter().cloned().collect();
         self.change_grants(envelope, env, &before, &BTreeSet::new());
         // Grants within one node end too. Servers of earlier formats do not count that as a new plan.
-        if self.format >= 5 && !before.is_empty() {
+        if self.supports(Feature::LocalGrantPlans) && !before.is_empty() {
             let nodes: BTreeSet<NodeId> = self.instances_of(env).map(|(_, instance)| instance.node).collect();
             nodes.into_iter().for_each(|node| self.touch_node(envelope, node));
         }

@@ -6,6 +6,7 @@
 use super::{NodeHealth, decide::find};
 use crate::{
     command::Context,
+    compat::Feature,
     confirmation::Confirmed,
     decide::{Decision, at_most, done},
     event::{Envelope, Event, Role, Subject},
@@ -20,9 +21,6 @@ use holdfast_types::{
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeSet, sync::Arc};
-
-/// The first event format with [`NodeEvent`].
-pub(crate) const FORMAT: u32 = 6;
 
 /// Events about the access of nodes. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,9 +123,7 @@ pub(super) fn create_limited_join(
     fixed: &JoinLimits,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    if state.format < FORMAT {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::NodeAccess)?;
     at_most("labels of a node", fixed.labels.as_ref().map_or(0, Labels::len), limits::NODE_LABELS)?;
     let mut decision = create(None, Role::Join, new, context);
     let token = decision.done.token.expect("a new token is named in its decision");
@@ -139,9 +135,7 @@ pub(super) fn create_limited_join(
 pub(super) fn revoke(state: &State, id: NodeId, confirmed: &Confirmed) -> Result<Decision, Rejection> {
     let node = find(state, id)?;
     confirmed.check()?;
-    if state.format < FORMAT {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::NodeAccess)?;
     if node.is_revoked {
         return Ok(done(Vec::new(), "already revoked").with_node(id));
     }

@@ -3,6 +3,7 @@
 use super::{NodeCommand, NodeHealth, access};
 use crate::{
     command::Context,
+    compat::Feature,
     confirmation::{Confirmed, Content},
     decide::{Decision, at_most, conflict, done, missing},
     event::{Event, Role},
@@ -102,9 +103,7 @@ fn configured(state: &State, node: NodeId, labels: Labels, drain_parallel: u32) 
     if drain_parallel == 0 {
         return Err(Rejection::Invalid { what: "the drain limit".to_owned(), why: "must be at least 1" });
     }
-    if state.format < 4 {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::NodeLabels)?;
     Ok(Event::NodeConfigured { node, labels, drain_parallel })
 }
 

@@ -1,7 +1,7 @@
 //! Where instances go.
 //!
-//! Hard rules exclude a node: memory (`memory_is_never_oversubscribed`), required labels, and one per host. The other
-//! nodes are ordered by:
+//! Hard rules exclude a node: memory (`memory_is_never_oversubscribed`), required labels, one per host, and an agent that
+//! is too old for the process. The other nodes are ordered by:
 //!
 //! 1. the most preferred labels
 //! 2. the fewest instances of the process in the node's zone, then on the node
@@ -20,7 +20,9 @@ use crate::{
     state::{Instance, Node, State},
 };
 use holdfast_types::{
-    ByteSize, EnvId, LabelValue, MilliCpu, Name, NodeId, Timestamp, ZONE_LABEL, labels_text,
+    ByteSize, EnvId, LabelValue, MilliCpu, Name, NodeId, Timestamp, ZONE_LABEL,
+    compat::Need,
+    labels_text,
     manifest::{Placement, Process},
     plan::NodeRole,
 };
@@ -48,6 +50,8 @@ pub struct Ask {
     pub rules: Placement,
     /// The node of each instance of the process that stays.
     pub kept: Vec<NodeId>,
+    /// What the agent must read.
+    pub need: Need,
     /// How many.
     pub count: u32,
 }
@@ -56,7 +60,16 @@ impl Ask {
     /// Asks for instances of a process that has none.
     pub fn new(env: EnvId, name: &Name, process: &Process, count: u32) -> Self {
         let (memory, cpu, rules) = (process.memory, process.cpu, process.placement.clone());
-        Self { env, process: name.clone(), memory, cpu, rules, kept: Vec::new(), count }
+        Self {
+            env,
+            process: name.clone(),
+            memory,
+            cpu,
+            rules,
+            kept: Vec::new(),
+            need: Need::default(),
+            count,
+        }
     }
 }
 
@@ -109,6 +122,7 @@ pub(super) struct Slot {
     pub(super) node: Arc<Node>,
     /// Free memory in bytes.
     pub(super) free: u64,
+    old_format: Option<u32>,
     zone: usize,
     cpu_used: u64,
     /// The free share of processor time in thousandths, negative when more was promised than there is.
@@ -129,7 +143,9 @@ impl Slot {
 
     /// The hard rule that forbids another instance here, beside `kept` of its process.
     pub(super) fn obstacle(&self, ask: &Ask, kept: u32) -> Option<Obstacle> {
-        if !ask.rules.require.is_empty() && !ask.rules.allows(&self.node.labels) {
+        if !ask.need.is_met_by(self.old_format) {
+            Some(Obstacle::OldAgent)
+        } else if !ask.rules.require.is_empty() && !ask.rules.allows(&self.node.labels) {
             Some(Obstacle::Labels)
         } else if ask.rules.one_per_host && kept > 0 {
             Some(Obstacle::OnePerHost)
@@ -141,6 +157,7 @@ impl Slot {
     /// The same in words, to follow the node's name.
     fn obstacle_text(&self, ask: &Ask, kept: u32) -> Option<String> {
         Some(match self.obstacle(ask, kept)? {
+            Obstacle::OldAgent => old_agent(&ask.need),
             Obstacle::Labels => {
                 format!("lacks the required {}", labels_text(ask.rules.missing_required(&self.node.labels)))
             }
@@ -156,8 +173,14 @@ impl Slot {
     }
 }
 
+/// Why a node cannot run what has this need, to follow its name.
+pub(super) fn old_agent(need: &Need) -> String {
+    format!("needs an upgrade of its agent for {}", need.path)
+}
+
 /// A hard rule.
 pub(super) enum Obstacle {
+    OldAgent,
     Labels,
     OnePerHost,
     Memory,
@@ -223,7 +246,9 @@ impl Fleet {
                 _ if !fresh(agent, now) => "has not reported recently".to_owned(),
                 Some(pressure) => format!("is short of resources ({pressure})"),
                 None => {
-                    fleet.add(*id, node).set(node.free().bytes(), u64::from(node.cpu_used.get()));
+                    let slot = fleet.add(*id, node);
+                    slot.old_format = agent.and_then(|seen| seen.old_format);
+                    slot.set(node.free().bytes(), u64::from(node.cpu_used.get()));
                     continue;
                 }
             };
@@ -244,7 +269,15 @@ impl Fleet {
     fn add(&mut self, id: NodeId, node: &Arc<Node>) -> &mut Slot {
         let next = self.zones.len();
         let zone = *self.zones.entry(node.labels.get(ZONE_LABEL).cloned()).or_insert(next);
-        self.slots.push(Slot { id, node: Arc::clone(node), free: 0, zone, cpu_used: 0, share: 0 });
+        self.slots.push(Slot {
+            id,
+            node: Arc::clone(node),
+            free: 0,
+            old_format: None,
+            zone,
+            cpu_used: 0,
+            share: 0,
+        });
         self.slots.last_mut().expect("one was just added")
     }
 

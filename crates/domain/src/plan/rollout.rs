@@ -453,7 +453,8 @@ pub(super) fn unfinished(inventory: &Inventory<'_>) -> Vec<String> {
 /// The first instance of `count` to be placed of a process of the target.
 pub(super) fn ask(inventory: &Inventory<'_>, name: &Name, count: u32) -> Option<Ask> {
     let kept = inventory.groups.get(name)?.keep.iter().map(|replica| replica.instance.node).collect();
-    Some(Ask { kept, ..Ask::new(inventory.env_id, name, inventory.process(name)?, count) })
+    let need = inventory.release?.manifest.agent_need(name);
+    Some(Ask { kept, need, ..Ask::new(inventory.env_id, name, inventory.process(name)?, count) })
 }
 
 fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailure> {

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     command::Command,
+    compat::Feature,
     deploys::DeployFailure,
     runs::{Cause, Run, RunCommand, migration::Migration},
     state::State,
@@ -197,7 +198,9 @@ fn choose_node(
     }
     let release = state.target_of(run).and_then(|(_, release)| state.releases.get(&release));
     let workload = release.and_then(|it| it.manifest.workload(&run.of.name)).ok_or("it is not declared")?;
-    let placed = fleet.place(state, &Ask::new(run.of.env, &run.of.name, workload, 1));
+    let mut need = release.map(|it| it.manifest.agent_need(&run.of.name)).unwrap_or_default();
+    need.raise(Feature::Runs.format(), "runs");
+    let placed = fleet.place(state, &Ask { need, ..Ask::new(run.of.env, &run.of.name, workload, 1) });
     placed.nodes.first().copied().ok_or_else(|| placed.unplaced.map(|it| it.to_string()).unwrap_or_default())
 }
 

@@ -7,7 +7,7 @@ use super::{
     ALERT_LISTED_NODES_MAX, Observed,
     environment_inventory::Inventory,
     fresh,
-    placement::{Ask, Fleet, Unplaced},
+    placement::{Ask, Fleet, Unplaced, old_agent},
 };
 use crate::{
     instances::handover::{ReplicaSlot, VolumeAffinity, check_node},
@@ -16,8 +16,8 @@ use crate::{
     volumes::{Rooms, VolumeRefusal, decide::may_create},
 };
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, limits, manifest::Manifest, plan::NodeRole,
-    volume::Condition,
+    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, compat::Need, limits, manifest::Manifest,
+    plan::NodeRole, volume::Condition,
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -61,12 +61,13 @@ impl VolumePlacer {
         if affinity.missing.bytes() > 0 {
             may_create(state, replica_slot.env, limits::VOLUME_MIN).map_err(text)?;
         }
+        let need = replica_slot.manifest.agent_need(replica_slot.process);
         if let Some(node) = affinity.node {
             let bound =
                 |why| format!("it runs only on the node of volume {}: {why}", volumes[0].1.short_name());
             check_node(state, replica_slot, &affinity, node).map_err(text).map_err(bound)?;
             let blockers = replica_slot.blockers(state).map_err(text)?;
-            check_agent(inventory, node, &blockers).map_err(bound)?;
+            check_agent(inventory, node, &blockers, &need).map_err(bound)?;
             let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
             return self.reserve_on(state, fleet, pending, node).map_err(bound);
         }
@@ -84,7 +85,7 @@ impl VolumePlacer {
             1,
         );
         // What it needs of memory depends on the node, where it may take over from a predecessor.
-        let ask = Ask { kept: kept.into_values().collect(), memory: ByteSize::default(), ..ask };
+        let ask = Ask { kept: kept.into_values().collect(), memory: ByteSize::default(), need, ..ask };
         let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
         let mut reasons = Vec::new();
         for (node, excluded) in fleet.verdicts(state, &ask) {
@@ -137,11 +138,19 @@ impl VolumePlacer {
     }
 }
 
-/// Rejects a silent agent, and one under pressure unless the replica is down: it can run nowhere else.
-fn check_agent(inventory: &Inventory<'_>, node: NodeId, blockers: &[InstanceId]) -> Result<(), String> {
+/// Rejects a silent or too old agent, and one under pressure unless the replica is down: it can run nowhere else.
+fn check_agent(
+    inventory: &Inventory<'_>,
+    node: NodeId,
+    blockers: &[InstanceId],
+    need: &Need,
+) -> Result<(), String> {
     let (agent, name) = (inventory.observed.agent(node), inventory.state.node_name(node));
     match agent.and_then(|seen| seen.pressure) {
         _ if !fresh(agent, inventory.now) => Err(format!("{name} has not reported recently")),
+        _ if !need.is_met_by(agent.and_then(|seen| seen.old_format)) => {
+            Err(format!("{name} {}", old_agent(need)))
+        }
         Some(pressure) if blockers.iter().any(|id| inventory.state.instances[id].is_live()) => {
             Err(format!("{name} is short of resources ({pressure})"))
         }

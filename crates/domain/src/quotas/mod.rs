@@ -11,6 +11,7 @@ pub use usage::usage;
 
 use crate::{
     command::Context,
+    compat::Feature,
     decide::{Decision, done},
     event::{Actor, Envelope, Event},
     plan::spare_host::Demand,
@@ -27,8 +28,6 @@ use holdfast_types::{
 };
 use std::collections::BTreeMap;
 
-/// The first event format with [`Event::QuotaSet`].
-const FORMAT: u32 = 6;
 /// No deploy starts while instances hold more than this many times a quota. Twice is one whole deploy whose old
 /// instances still stop.
 const HELD_FACTOR: u64 = 2;
@@ -94,9 +93,7 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     let (org, app, actor) = (command.org, command.app.as_ref(), context.actor);
     state.has_org(org)?;
-    if state.format < FORMAT {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Quotas)?;
     let (is_operator, of) = match app {
         Some(_) => (state.operates_org(actor, org), "the whole org"),
         None => (state.operates_cluster(actor), "the cluster"),

@@ -7,6 +7,7 @@
 //! removes only the routes that needed one.
 
 use crate::{
+    compat::Feature,
     decide::{Decision, at_most, done, missing},
     deploys::decide::find_env,
     event::{Envelope, Event, Subject},
@@ -144,9 +145,7 @@ impl HostNames {
 
 /// Decides a command about grants.
 pub(crate) fn decide(state: &State, command: &GrantCommand) -> Result<Decision, Rejection> {
-    if state.format < 6 {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::HostGrants)?;
     match command {
         GrantCommand::Give(grant) => give(state, grant),
         GrantCommand::Withdraw { owner, host, to } => withdraw(state, *owner, host, to),

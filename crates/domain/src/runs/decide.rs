@@ -1,10 +1,9 @@
 //! Decisions about runs.
 
-use super::{
-    Cause, FORMAT, NewRun, Run, RunCommand, RunEvent, RunRefusal, migration::Migration, schedule::Due,
-};
+use super::{Cause, NewRun, Run, RunCommand, RunEvent, RunRefusal, migration::Migration, schedule::Due};
 use crate::{
     command::Context,
+    compat::Feature,
     decide::{Decision, at_most, conflict, done, missing},
     deploys::decide::find_env,
     event::Event,
@@ -26,9 +25,7 @@ const COMMAND_BYTES: usize = 16 << 10;
 
 /// Decides a command about runs.
 pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> Result<Decision, Rejection> {
-    if state.format < FORMAT {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Runs)?;
     let events = match command {
         RunCommand::Start { env, name, command, timeout } => {
             return start(state, *env, name, (command, *timeout), context);

@@ -25,9 +25,6 @@ use holdfast_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// The first event format with [`RunEvent`].
-pub(crate) const FORMAT: u32 = 7;
-
 /// Why a run exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -1,8 +1,9 @@
 //! Decisions about volumes.
 
-use super::{FORMAT, Loss, Rooms, Volume, VolumeCommand, VolumeEvent, VolumeRefusal, replica_name, report};
+use super::{Loss, Rooms, Volume, VolumeCommand, VolumeEvent, VolumeRefusal, replica_name, report};
 use crate::{
     command::Context,
+    compat::Feature,
     confirmation::{Confirmed, Content},
     decide::{Decision, at_most, conflict, done, missing},
     deploys::decide::find_env,
@@ -27,9 +28,7 @@ pub(crate) fn decide(
     command: &VolumeCommand,
     context: &Context,
 ) -> Result<Decision, Rejection> {
-    if state.format < FORMAT {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Volumes)?;
     match command {
         VolumeCommand::Create { env, name, replica, size, node, rooms } => {
             let new = NewVolume { env: *env, name, replica: *replica, size: *size, node: *node };
@@ -97,9 +96,7 @@ fn check_size(size: ByteSize) -> Result<(), Rejection> {
 
 /// Rejects one more volume of this size in an environment, wherever it would be.
 pub(crate) fn may_create(state: &State, env: EnvId, size: ByteSize) -> Result<(), Rejection> {
-    if state.format < FORMAT {
-        return Err(Rejection::NotUpgraded);
-    }
+    state.require(Feature::Volumes)?;
     find_env(state, env)?;
     check_size(size)?;
     let kept = state.volumes.of_env(env).filter(|(_, volume)| volume.desired != DesiredVolume::Deleted);

@@ -36,9 +36,6 @@ use holdfast_types::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The format of events from which on there are volumes.
-pub const FORMAT: u32 = 5;
-
 /// Events of volumes. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

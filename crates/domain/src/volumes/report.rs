@@ -1,7 +1,8 @@
 //! Reports of agents: each is whole, and only its differences from what the log knows become events.
 
-use super::{FORMAT, Volume, VolumeChange, VolumeEvent};
+use super::{Volume, VolumeChange, VolumeEvent};
 use crate::{
+    compat::Feature,
     decide::{Decision, at_most, done},
     event::Event,
     rejection::Rejection,
@@ -177,7 +178,8 @@ impl State {
             Change::Waiting { reason, .. }
             | Change::Crashed { reason, .. }
             | Change::Failed { reason, .. } => {
-                self.format >= FORMAT || !matches!(reason, VolumeInUse | VolumeUnavailable | VolumeDamaged)
+                self.supports(Feature::Volumes)
+                    || !matches!(reason, VolumeInUse | VolumeUnavailable | VolumeDamaged)
             }
             _ => true,
         }

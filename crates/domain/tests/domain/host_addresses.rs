@@ -86,7 +86,7 @@ fn cluster() -> (SimCluster, NodeId, BTreeMap<NodeId, Host>) {
 #[test]
 fn hosts_are_closed_except_for_listeners_of_edges() {
     let (mut sim, agent, mut servers) = cluster();
-    let format = std::mem::replace(&mut sim.state.format, hosts::FORMAT - 1);
+    let format = std::mem::replace(&mut sim.state.format, 5);
     assert_eq!(record(&mut sim, &servers), 0);
     sim.state.format = format;
     assert_eq!([record(&mut sim, &servers), record(&mut sim, &servers)], [3, 0]);

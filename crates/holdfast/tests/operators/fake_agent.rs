@@ -70,6 +70,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         ports: Default::default(),
         images: None,
         volumes,
+        format: Some(holdfast_types::limits::EVENT_FORMAT),
     };
     loop {
         let _again_soon = agent.renew(&lease).await;

@@ -315,6 +315,7 @@ impl Heartbeats {
                 draining: lease.draining.iter().take(LEASE_INSTANCES_MAX).copied().collect(),
                 ports: Arc::new(limit_ports(&lease.ports)),
                 volumes: lease.volumes.as_ref().map(|all| Arc::new(limit_volumes(all, node, log_ref.state))),
+                old_format: lease.old_format(),
             };
             let slot: &mut NodeStatus = known.observed.nodes.entry(node).or_default();
             let slot = match lease.role {
@@ -323,8 +324,8 @@ impl Heartbeats {
             };
             // Planners do not use ports and notes, and one that lacks room for a volume tries again by itself.
             let changed = slot.as_ref().is_none_or(|old| {
-                (old.generation, old.pressure, &old.running, &old.draining)
-                    != (fresh.generation, fresh.pressure, &fresh.running, &fresh.draining)
+                (old.generation, old.pressure, old.old_format, &old.running, &old.draining)
+                    != (fresh.generation, fresh.pressure, fresh.old_format, &fresh.running, &fresh.draining)
             });
             *slot = Some(fresh);
             changed || was_recorded != is_recorded

@@ -568,6 +568,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         ports: Default::default(),
         images: None,
         volumes: None,
+        format: Some(holdfast_types::limits::EVENT_FORMAT),
     }
 }
 

@@ -145,6 +145,7 @@ pub struct HttpOptions {
     pub idle_timeout: DurationMs,
     /// Whether plain HTTP is redirected to HTTPS. If not, the app serves both.
     #[serde(skip_serializing_if = "is_yes", default = "yes")]
+    #[schemars(!skip_serializing_if)]
     pub redirect: bool,
     /// The `max-age` of `Strict-Transport-Security`; absent means that the edge sets no such header.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -19,7 +19,7 @@ use holdfast_api::{
     Problem, SecretText,
 };
 use holdfast_domain::{
-    Command, Rejection, State,
+    Command, Feature, Rejection, State,
     volumes::{Volume, VolumeCommand},
 };
 use holdfast_types::{NodeId, OrgId, hex, limits};
@@ -34,12 +34,10 @@ const ENCRYPTION_CONTEXT: &str = "backup store of volumes";
 const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT", "AWS_ENDPOINT_URL"];
 /// The variables of an access key.
 const ACCESS_KEY: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-/// The format of events from which on no server gives the org's password to nodes.
-pub(super) const FORMAT: u32 = 6;
 /// Former passwords of an org that are kept. A restore tries each.
 const FORMER_PASSWORDS: usize = 8;
 
-/// A store with its secrets. Sealed as JSON; before [`FORMAT`] with only the first three fields.
+/// A store with its secrets. Sealed as JSON; before [`Feature::BackupPasswords`] with only the first three fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Store {
@@ -49,7 +47,7 @@ pub(super) struct Store {
     variables: BTreeMap<String, String>,
     /// How often the password has changed. `None` while servers may give it to nodes.
     pub(super) generation: Option<u32>,
-    /// The password that nodes were given before [`FORMAT`]. It opens the repositories of that time.
+    /// The password that nodes were given before [`Feature::BackupPasswords`]. It opens the repositories of that time.
     pub(super) shared_password: Option<String>,
     /// Passwords since then, newest first.
     pub(super) former_passwords: Vec<String>,
@@ -160,7 +158,7 @@ pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Optio
     // The error of the parser could quote a secret.
     let mut store: Store = serde_json::from_str(&text)
         .map_err(|_| refused(Code::Internal, "the backup store cannot be read"))?;
-    if store.generation.is_none() && state.format >= FORMAT {
+    if store.generation.is_none() && state.supports(Feature::BackupPasswords) {
         // Derived, so that every server has the same one at once, also after a restore of the log.
         let key = http.core.derive_key("backup store", &org.to_string()).await.map_err(Problem::from)?;
         let shared = std::mem::replace(&mut store.password, format!("hf_{}", hex::encode(key)));
@@ -171,7 +169,7 @@ pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Optio
 
 async fn command(http: &Http, org: OrgId, store: &Store) -> Result<Command> {
     // An older server that leads would give the password to nodes.
-    if store.generation.is_none() || http.core.state().format < FORMAT {
+    if store.generation.is_none() || !http.core.state().supports(Feature::BackupPasswords) {
         return Err(would_be_refused(&Rejection::NotUpgraded));
     }
     let text = serde_json::to_string(store).expect("a store is plain data");

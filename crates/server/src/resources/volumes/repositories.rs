@@ -3,16 +3,13 @@
 //! Invariant `backup_password_has_one_node`: new backups go to a repository whose password only the volume's node was
 //! given. All of it follows from the state, so nothing is stored for a repository.
 
-use super::{
-    backup_store::{FORMAT, Store},
-    to_api::node_name,
-};
+use super::{backup_store::Store, to_api::node_name};
 use crate::{
     http::{Result, refused},
     resources::ADOPT_LISTED_NAMES_MAX,
 };
 use holdfast_api::{Code, VolumeProblem};
-use holdfast_domain::{State, volumes::Volume};
+use holdfast_domain::{Feature, State, volumes::Volume};
 use holdfast_types::{
     NodeId, OrgId, VolumeId, hex,
     volume::{Destination, Origin, RepositoryAccess, RepositoryName},
@@ -89,7 +86,8 @@ async fn source_passwords(state: &State, store: &Store, volume: &Volume) -> Resu
         }
     }
     // A later volume has no such repository, whatever its node reports.
-    let is_old = |id| state.volumes.get(id).is_none_or(|owner| owner.format < FORMAT);
+    let is_old =
+        |id| state.volumes.get(id).is_none_or(|owner| owner.format < Feature::BackupPasswords.format());
     if name.is_none_or(|name| name.generation == 0 && is_old(name.volume)) {
         passwords.extend(store.shared_password.clone());
     }

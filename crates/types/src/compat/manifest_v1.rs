@@ -1,10 +1,10 @@
 //! The stored form of a manifest in events of format 1.
 //!
 //! Its shape never changes: the stored form has no names, only places. What it does not know is at its default. The
-//! types that it shares with [`super::Manifest`] must not change either; one that has to gets a copy here first.
+//! types that it shares with [`Manifest`] must not change either; one that has to gets a copy here first.
 
-use super::{
-    Config, DeployPolicy, HealthKind, Image, Manifest, Network, Port, Process, ProxyProtocol, Route,
+use crate::manifest::{
+    Config, DeployPolicy, Health, HealthKind, Image, Manifest, Network, Port, Process, ProxyProtocol, Route,
     RouteMode, Secrets,
 };
 use crate::{ByteSize, DurationMs, HostName, MilliCpu, Name, SecretKey};
@@ -80,7 +80,7 @@ fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
             proxy_protocol: Some(route.proxy_protocol).filter(|version| *version != ProxyProtocol::V1)?,
         })
     };
-    let health = |health: &super::Health| {
+    let health = |health: &Health| {
         Some(FirstHealth {
             kind: Some(health.kind).filter(|kind| matches!(kind, HealthKind::Tcp | HealthKind::Http))?,
             port: health.port.clone()?,
@@ -120,12 +120,12 @@ fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
 }
 
 fn widened(first: FirstManifest) -> Manifest {
-    let health = |health: FirstHealth| super::Health {
+    let health = |health: FirstHealth| Health {
         path: health.path,
         interval: health.interval,
         timeout: health.timeout,
         grace: health.grace,
-        ..super::Health::new(health.kind, Some(health.port))
+        ..Health::new(health.kind, Some(health.port))
     };
     let process = |(name, process): (Name, FirstProcess)| {
         let wide = Process {
