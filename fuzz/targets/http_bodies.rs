@@ -90,7 +90,7 @@ struct Route {
 }
 
 fn routes() -> Vec<Route> {
-    let document = serde_json::to_value(holdfast_server::openapi()).expect("a document");
+    let document = holdfast_server::openapi();
     let paths = document["paths"].as_object().expect("paths");
     let mut routes = Vec::new();
     for (path, methods) in paths {

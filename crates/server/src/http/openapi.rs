@@ -36,7 +36,17 @@ pub(crate) async fn show() -> impl IntoResponse {
 }
 
 /// The OpenAPI document.
-pub fn openapi() -> utoipa::openapi::OpenApi {
+pub fn openapi() -> serde_json::Value {
+    let mut document = serde_json::to_value(declared()).expect("an OpenAPI document is JSON");
+    let schemas = &mut document["components"]["schemas"];
+    schemas["Manifest"] = holdfast_types::manifest::schema::json_schema();
+    schemas["ApplyRequest"]["properties"]["manifest"] =
+        serde_json::json!({ "$ref": "#/components/schemas/Manifest" });
+    document
+}
+
+/// The document without the manifest, whose schema comes from another library.
+fn declared() -> utoipa::openapi::OpenApi {
     let mut document = Others::openapi();
     document.info.title = "Holdfast".to_owned();
     document.info.version = env!("CARGO_PKG_VERSION").to_owned();
@@ -224,7 +234,7 @@ mod tests {
 
     #[test]
     fn spec_lists_exactly_the_served_paths() {
-        let contract = openapi();
+        let contract = declared();
         let described: BTreeSet<&str> = contract.paths.paths.keys().map(String::as_str).collect();
         let mounted: BTreeSet<&str> = routes::ALL.iter().map(|each| each.path).collect();
         assert_eq!(described, mounted);
@@ -232,7 +242,7 @@ mod tests {
 
     #[test]
     fn every_referenced_schema_is_defined() {
-        let json = serde_json::to_value(openapi()).expect("a contract");
+        let json = openapi();
         let mut named = BTreeSet::new();
         collect(&json, &mut named);
         assert!(named.contains("#/components/schemas/Receipt"), "{named:?}");

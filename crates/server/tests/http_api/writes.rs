@@ -361,7 +361,7 @@ async fn plan_detects_secret_or_namespace_change_and_missing_secret() {
     next.manifest.config.namespaces.push("shop".parse().expect("a namespace"));
     let plan = api.owner().plan(&name("main"), &next).await.expect("a plan");
     let shown: Vec<_> = plan.changes.iter().map(|change| change.path.as_str()).collect();
-    assert_eq!(shown, ["secrets.API_KEY", "config.shop"]);
+    assert_eq!(shown, ["secrets.required", "config.namespaces"]);
     next.manifest.config.namespaces.clear();
     let receipt = api.write(routes::APPLY, MAIN_ORG, &next).await.expect("applied");
     let deploy = receipt.result.deploy.expect("a deploy");

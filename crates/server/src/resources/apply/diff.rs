@@ -1,14 +1,16 @@
 //! What a manifest would change in an environment: a flat list in the order of the manifest.
 
+use super::leaves::{self, Flat};
 use holdfast_api::Difference;
 use holdfast_domain::{
     State,
+    plan::Observed,
     state::{Environment, Release},
 };
 use holdfast_types::{
     Name,
     image::Pins,
-    manifest::{Health, HealthKind, HttpOptions, Manifest, Placement, Process, Route, RouteMode, Volume},
+    manifest::{Manifest, Process, Route},
     plan::RouteMatch,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,9 +51,6 @@ fn target_scale(state: &State, env: &Environment) -> BTreeMap<Name, u32> {
     rolling.map_or_else(|| state.wanted(env), |deploy| deploy.scale.clone())
 }
 
-/// Paths with their values, in order.
-type Flat = Vec<(String, String)>;
-
 /// Removed paths are listed after the last remaining path before them.
 fn compare(before: &Flat, after: &Flat) -> Vec<Difference> {
     let old: BTreeMap<&String, &String> = before.iter().map(|(path, value)| (path, value)).collect();
@@ -81,109 +80,54 @@ fn compare(before: &Flat, after: &Flat) -> Vec<Difference> {
     changes
 }
 
+/// The values of a manifest, with the digests of its images and the replicas that will run.
 fn flat(manifest: &Manifest, images: &Pins, scale: &BTreeMap<Name, u32>) -> Flat {
-    // Every field is named, so that a new one cannot be forgotten.
-    let Manifest {
-        schema: _,
-        app: _,
-        image: _,
-        processes,
-        tasks: _,
-        routes,
-        volumes,
-        secrets,
-        config,
-        deploy,
-        network,
-    } = manifest;
-    let mut leaves = Flat::new();
-    let mut put = |path: String, value: String| leaves.push((path, value));
-    for (name, reference) in manifest.images() {
+    let mut scaled = manifest.clone();
+    for (name, process) in &mut scaled.processes {
+        process.replicas = scale.get(name).copied().unwrap_or(process.replicas);
+    }
+    let mut leaves = leaves::of(&scaled);
+    for (name, _) in manifest.images() {
         let path = manifest.image_path(name);
-        put(path.clone(), reference.to_owned());
-        put(format!("{}.digest", path.trim_end_matches(".ref")), images.get(name).pinned.digest.to_string());
-    }
-    for (name, process) in processes {
-        let replicas = scale.get(name).copied().unwrap_or(process.replicas);
-        flat_process(&format!("processes.{name}"), process, replicas, &mut put);
-    }
-    for route in routes {
-        flat_route(route, &mut put);
-    }
-    for volume in volumes {
-        flat_volume(volume, &mut put);
-    }
-    for name in &secrets.required {
-        put(format!("secrets.{name}"), "required".into());
-    }
-    for namespace in &config.namespaces {
-        put(format!("config.{namespace}"), "in /run/config".into());
-    }
-    put("deploy.deadline".into(), deploy.deadline.to_string());
-    put("deploy.attempts".into(), deploy.attempts.to_string());
-    put("deploy.stable".into(), deploy.stable.to_string());
-    put("deploy.strategy".into(), variant_name(&deploy.strategy));
-    if !network.ipv4 {
-        put("network.ipv4".into(), "false".into());
-    }
-    for env in &network.allow_from {
-        put(format!("network.allow_from.{env}"), "may connect".into());
+        let index = leaves.iter().position(|(known, _)| *known == path).map_or(0, |index| index + 1);
+        let digest = images.get(name).pinned.digest.to_string();
+        leaves.insert(index, (format!("{}.digest", path.trim_end_matches(".ref")), digest));
     }
     leaves
 }
 
-fn flat_process(at: &str, process: &Process, replicas: u32, put: &mut impl FnMut(String, String)) {
-    let Process { command, args, memory, cpu, replicas: _, ports, health, env, stop_grace, .. } = process;
-    let Process { stop_signal, init, shm, open_files, pids_limit, .. } = process;
-    if !command.is_empty() {
-        put(format!("{at}.command"), command.join(" "));
+/// What differs between two manifests that would run alike: replicas that were scaled to the new number already, a
+/// default that is written down, or the order of a list. Unequal manifests always have a difference.
+pub(crate) fn declared_changes(before: &Manifest, after: &Manifest) -> Vec<Difference> {
+    let changes = compare(&leaves::of(before), &leaves::of(after));
+    if !changes.is_empty() || before == after {
+        return changes;
     }
-    if !args.is_empty() {
-        put(format!("{at}.args"), args.join(" "));
-    }
-    put(format!("{at}.memory"), memory.to_string());
-    put(format!("{at}.cpu"), cpu.to_string());
-    put(format!("{at}.replicas"), replicas.to_string());
-    for port in ports {
-        put(format!("{at}.ports.{}", port.name), port.port.to_string());
-        if let Some(protocol) = port.protocol {
-            put(format!("{at}.ports.{}.protocol", port.name), variant_name(&protocol));
-        }
-    }
-    if let Some(health) = health {
-        flat_health(&format!("{at}.health"), health, put);
-    }
-    for (key, value) in env {
-        put(format!("{at}.env.{key}"), value.clone());
-    }
-    put(format!("{at}.stop_grace"), stop_grace.to_string());
-    if let Some(signal) = stop_signal {
-        put(format!("{at}.stop_signal"), signal.to_string());
-    }
-    put(format!("{at}.init"), init.to_string());
-    if let Some(size) = shm {
-        put(format!("{at}.shm"), size.to_string());
-    }
-    if let Some(count) = open_files {
-        put(format!("{at}.open_files"), count.to_string());
-    }
-    put(format!("{at}.pids_limit"), pids_limit.to_string());
-    flat_placement(&format!("{at}.placement"), &process.placement, put);
-    if process.unique {
-        put(format!("{at}.unique"), true.to_string());
-    }
+    vec![Difference {
+        path: "manifest".into(),
+        before: None,
+        after: Some("the same in another order".into()),
+    }]
 }
 
-fn flat_placement(at: &str, placement: &Placement, put: &mut impl FnMut(String, String)) {
-    let Placement { require, prefer, one_per_host, spare_host } = placement;
-    for (key, labels) in [("require", require), ("prefer", prefer)] {
-        labels.iter().for_each(|(name, value)| put(format!("{at}.{key}.{name}"), value.to_string()));
-    }
-    for (key, is_set) in [("one_per_host", one_per_host), ("spare_host", spare_host)] {
-        if *is_set {
-            put(format!("{at}.{key}"), is_set.to_string());
-        }
-    }
+/// Processes and tasks that some agents are too old for.
+pub(crate) fn agent_warnings(state: &State, observed: &Observed, manifest: &Manifest) -> Vec<String> {
+    let old = observed
+        .nodes
+        .iter()
+        .filter_map(|(id, seen)| Some((state.nodes.get(id)?, seen.agent.as_ref()?.old_format?)));
+    let old: Vec<_> = old.collect();
+    let warning = |(name, _): (&Name, &Process)| {
+        let need = manifest.agent_need(name);
+        let mut nodes = old.iter().filter(|(_, format)| *format < need.format);
+        let (first, more) = (&nodes.next()?.0.name, nodes.count());
+        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+        Some(format!(
+            "{} needs a newer agent: {name} is not placed on node {first}{more} until you upgrade it",
+            need.path
+        ))
+    };
+    manifest.workloads().filter_map(warning).collect()
 }
 
 /// Rules that too few of the present nodes satisfy.
@@ -204,93 +148,6 @@ fn placement_warnings(state: &State, env: Option<&Environment>, manifest: &Manif
         }
     };
     manifest.processes.iter().filter_map(warning).collect()
-}
-
-fn flat_health(at: &str, health: &Health, put: &mut impl FnMut(String, String)) {
-    let Health {
-        kind,
-        port,
-        path,
-        host,
-        headers,
-        scheme,
-        status,
-        command,
-        interval,
-        timeout,
-        grace,
-        retries,
-    } = health;
-    put(format!("{at}.type"), variant_name(kind));
-    let texts =
-        [("port", port.as_ref().map(Name::to_string)), ("path", path.clone()), ("host", host.clone())];
-    for (key, text) in texts {
-        if let Some(text) = text {
-            put(format!("{at}.{key}"), text);
-        }
-    }
-    for (name, value) in headers {
-        put(format!("{at}.headers.{name}"), value.clone());
-    }
-    if *kind == HealthKind::Http {
-        put(format!("{at}.scheme"), variant_name(scheme));
-        put(format!("{at}.status"), status.to_string());
-    }
-    if !command.is_empty() {
-        put(format!("{at}.command"), command.join(" "));
-    }
-    put(format!("{at}.interval"), interval.to_string());
-    put(format!("{at}.timeout"), timeout.to_string());
-    put(format!("{at}.grace"), grace.to_string());
-    if let Some(retries) = retries {
-        put(format!("{at}.retries"), retries.to_string());
-    }
-}
-
-/// The name of a value in a manifest.
-fn variant_name(value: &impl serde::Serialize) -> String {
-    let value = serde_json::to_value(value).unwrap_or_default();
-    value.as_str().unwrap_or_default().to_owned()
-}
-
-/// A route is identified by its host or port, not by its position.
-fn flat_route(route: &Route, put: &mut impl FnMut(String, String)) {
-    let at = format!("routes.{}", entry(route));
-    put(format!("{at}.process"), route.process.to_string());
-    put(format!("{at}.port"), route.port.as_ref().map(Name::to_string).unwrap_or_default());
-    if route.mode != Some(RouteMode::Http) {
-        return put(format!("{at}.proxy_protocol"), variant_name(&route.proxy_protocol));
-    }
-    put(format!("{at}.mode"), variant_name(&route.mode));
-    let options = |http| serde_json::to_value(http).unwrap_or_default();
-    let (declared, default) = (options(route.http), options(HttpOptions::default()));
-    for (key, value) in
-        declared.as_object().into_iter().flatten().filter(|(key, value)| default[key] != **value)
-    {
-        put(format!("{at}.http.{key}"), value.as_str().map_or_else(|| value.to_string(), str::to_owned));
-    }
-}
-
-fn flat_volume(volume: &Volume, put: &mut impl FnMut(String, String)) {
-    let Volume { name, process, path, size, backup, owner, snapshot } = volume;
-    let backup = backup.as_ref();
-    let command = |words: &[String]| (!words.is_empty()).then(|| words.join(" "));
-    let fields = [
-        ("process", Some(process.to_string())),
-        ("path", Some(path.clone())),
-        ("size", Some(size.to_string())),
-        ("owner", owner.clone()),
-        ("snapshot.before", command(&snapshot.before)),
-        ("snapshot.after", command(&snapshot.after)),
-        ("backup.every", backup.map(|backup| backup.every.to_string())),
-        ("backup.keep", backup.map(|backup| backup.keep.to_string())),
-        ("backup.verify_every", backup.and_then(|backup| Some(backup.verify_every?.to_string()))),
-        ("backup.verify", backup.and_then(|backup| command(&backup.verify))),
-        ("backup.rate", backup.and_then(|backup| Some(backup.rate?.to_string()))),
-    ];
-    for (key, value) in fields {
-        value.into_iter().for_each(|value| put(format!("volumes.{name}.{key}"), value));
-    }
 }
 
 fn entry(route: &Route) -> String {
@@ -369,5 +226,21 @@ mod tests {
         assert!(shown("a=1 b=2", "a=1 b=2").is_empty());
         assert_eq!(shown("", "b=1 a=2"), ["b:>1", "a:>2"]);
         assert_eq!(shown("a=1 x=9 b=2 y=8", "a=1 b=3 c=4"), ["x:9>", "b:2>3", "c:>4", "y:8>"]);
+    }
+
+    #[test]
+    fn unequal_manifests_always_have_a_difference() {
+        let with = |keys: &str| -> Manifest {
+            toml::from_str(&format!("app = 'shop'\nimage.ref = 'shop:1'\n[processes.web]\n{keys}"))
+                .expect(keys)
+        };
+        let [one, two] = ["{ name = 'a', port = 1 }", "{ name = 'b', port = 2 }"];
+        let (ports, swapped) = (format!("ports = [{one}, {two}]"), format!("ports = [{two}, {one}]"));
+        let all =
+            ["", "replicas = 2", "args = ['a b']", "args = ['a', 'b']", "user = 'app'", &ports, &swapped]
+                .map(with);
+        for (before, after) in all.iter().flat_map(|before| all.iter().map(move |after| (before, after))) {
+            assert_eq!(declared_changes(before, after).is_empty(), before == after, "{before:?}\n{after:?}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Plan and apply: what a manifest would change, and changing it.
 
 pub(crate) mod diff;
+mod leaves;
 
 use super::{routes::ports, volumes};
 use crate::http::{Caller, Http, Path, Query, RawRequest, Result, Versioned, refused, submission, write};
@@ -85,7 +86,10 @@ async fn plan(
     let mut same = releases.filter(|release| *release.declared() == declared);
     let release_exists =
         same.any(|release| manifest.workloads().all(|(name, _)| release.image_of(name) == images.of(name)));
-    let changes = diff::changes(&state, env, &manifest, &images);
+    let mut changes = diff::changes(&state, env, &manifest, &images);
+    if let Some(now) = env.and_then(|env| diff::target(&state, env)).filter(|_| changes.is_empty()) {
+        changes = diff::declared_changes(now.declared(), &declared);
+    }
     let rolling = env.and_then(|env| env.rolling);
     warnings.extend(diff::warnings(&state, env, &manifest, &images));
     let (env_id, observed) = (existing_id(&state, org, &request), http.core.heartbeats().snapshot());
@@ -95,6 +99,7 @@ async fn plan(
         warnings.push("a deploy is in progress: this one supersedes it".to_owned());
     }
     warnings.extend(port_warnings);
+    warnings.extend(diff::agent_warnings(&state, &observed, &manifest));
     let (image, images) = (images.main().clone(), images.by_workload(&manifest));
     let answer = PlanAnswer { changes, image, images, release_exists, rolling, ports_in_use, warnings };
     Ok(Versioned::new(state.head, answer))

@@ -1,0 +1,108 @@
+//! A manifest as a flat list of paths and values. It is made from the serialized manifest, so it has every field.
+
+use holdfast_types::{hex, manifest::Manifest};
+use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
+use toml::{Table, Value};
+
+/// A longer text is shown by its size and hash.
+const SHOWN_BYTES_MAX: usize = 512;
+/// The keys that identify an element of a list. Of the first row whose first key it has, all count.
+const IDENTITIES: [&[&str]; 5] = [&["name"], &["listen"], &["host", "path"], &["process", "path"], &["path"]];
+
+/// Paths with their values, in the order of the manifest's type.
+pub(super) type Flat = Vec<(String, String)>;
+
+/// All values of a manifest but the name of its app and its schema.
+pub(super) fn of(manifest: &Manifest) -> Flat {
+    let mut leaves = Flat::new();
+    // Unlike JSON's, a table of TOML keeps its order. What it cannot hold is in no valid manifest.
+    for (key, value) in Table::try_from(manifest).unwrap_or_default() {
+        if !["schema", "app"].contains(&key.as_str()) {
+            add(key, value, &mut leaves);
+        }
+    }
+    leaves
+}
+
+fn add(path: String, value: Value, leaves: &mut Flat) {
+    match value {
+        Value::Table(table) => {
+            table.into_iter().for_each(|(key, one)| add(format!("{path}.{key}"), one, leaves))
+        }
+        Value::Array(all) if all.iter().all(Value::is_table) => {
+            let mut taken = BTreeSet::new();
+            for (index, mut one) in all.into_iter().enumerate() {
+                let mut id = one.as_table_mut().map(take_identity).unwrap_or_default();
+                if id.is_empty() || !taken.insert(id.clone()) {
+                    id = format!("{id}[{index}]");
+                }
+                let (path, count) = (format!("{path}.{id}"), leaves.len());
+                add(path.clone(), one, leaves);
+                if leaves.len() == count {
+                    leaves.push((path, "declared".to_owned()));
+                }
+            }
+        }
+        Value::String(text)
+            if path.ends_with(".content") || text.contains('\n') || text.len() > SHOWN_BYTES_MAX =>
+        {
+            leaves.push((
+                path,
+                format!("{} bytes, sha256:{}", text.len(), hex::encode(&Sha256::digest(&text)[..8])),
+            ));
+        }
+        other => leaves.push((path, shown(other))),
+    }
+}
+
+/// Removes the keys that identify an element, and returns their values.
+fn take_identity(element: &mut Table) -> String {
+    let keys = IDENTITIES.into_iter().find(|keys| element.contains_key(keys[0])).unwrap_or_default();
+    keys.iter().filter_map(|key| element.remove(*key)).map(shown).collect()
+}
+
+fn shown(value: Value) -> String {
+    match value {
+        Value::String(text) => text,
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_keyed_and_files_are_brief() {
+        let manifest: Manifest = toml::from_str(
+            r#"app = "shop"
+            image.ref = "shop:1"
+            processes.web.command = ["sh", "-c", "a b"]
+            processes.web.ports = [{ name = "http", port = 80 }]
+            processes.web.files = [{ path = "/etc/a.ini", content = "a=1" }]
+            tasks.report.schedule = "0 2 * * *"
+            routes = [
+                { host = "shop.example", path = "/api", process = "web", port = "http", mode = "http" },
+                { listen = 2222, process = "web", port = "http", mode = "tcp" },
+            ]"#,
+        )
+        .expect("a manifest");
+        let lines: Vec<String> =
+            of(&manifest).iter().map(|(path, value)| format!("{path} = {value}")).collect();
+        let mut rest = lines.iter();
+        for start in [
+            "image.ref = shop:1",
+            r#"processes.web.command = ["sh", "-c", "a b"]"#,
+            "processes.web.memory = 512Mi",
+            "processes.web.ports.http.port = 80",
+            "processes.web.files./etc/a.ini.content = 3 bytes, sha256:",
+            "tasks.report.schedule = 0 2 * * *",
+            "routes.shop.example/api.process = web",
+            "routes.2222.mode = tcp",
+            "deploy.attempts = 3",
+        ] {
+            assert!(rest.any(|line| line.starts_with(start)), "{start}: {lines:#?}");
+        }
+    }
+}
