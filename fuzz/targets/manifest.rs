@@ -9,12 +9,13 @@ use libfuzzer_sys::fuzz_target;
 #[allow(dead_code, reason = "files are not read here")]
 mod manifest {
     mod error;
+    mod expand;
     pub mod parse;
     mod spans;
 }
 
 fuzz_target!(|text: &str| {
-    match manifest::parse::parse("holdfast.toml", text) {
+    match manifest::parse::parse("holdfast.toml", text, "prod", &|path| Ok(path.to_owned())) {
         Ok(manifest) => {
             let json = serde_json::to_string(&manifest).expect("a manifest can be sent");
             let arrived = serde_json::from_str(&json).expect("and is understood");
@@ -23,7 +24,7 @@ fuzz_target!(|text: &str| {
         }
         Err(refused) => {
             let lines = text.split('\n').count();
-            if let Some(at) = &refused.at {
+            for at in refused.0.iter().filter_map(|error| error.at.as_ref()) {
                 assert!(at.line >= 1 && at.line <= lines, "line {} of {lines}", at.line);
                 assert!(at.column >= 1, "column {}", at.column);
             }

@@ -4,7 +4,7 @@
 //! standard output holds data or nothing.
 
 use crate::{
-    manifest::ManifestError,
+    manifest::ManifestErrors,
     output::{self, Form},
 };
 use holdfast_api::{ClientError, Code, Outcome, Problem};
@@ -28,15 +28,18 @@ impl From<Problem> for Failure {
     }
 }
 
-impl From<ManifestError> for Failure {
-    fn from(error: ManifestError) -> Self {
-        let mut problem = Problem::new(Code::InvalidManifest, error.what.clone());
-        problem.path = error.path.clone();
-        if let Some(spot) = &error.at {
-            problem.detail = format!("{}:{}:{}: {}", error.file, spot.line, spot.column, error.what);
+impl From<ManifestErrors> for Failure {
+    /// The detail has a line for each error; path and hint are those of the first.
+    fn from(errors: ManifestErrors) -> Self {
+        let lines = errors.0.iter().map(|error| match &error.at {
+            Some(at) => format!("{}:{}:{}: {}", error.file, at.line, at.column, error.what),
+            None => error.what.clone(),
+        });
+        let mut problem = Problem::new(Code::InvalidManifest, lines.collect::<Vec<_>>().join("\n"));
+        if let Some(first) = errors.0.first() {
+            (problem.path, problem.hint) = (first.path.clone(), first.next.clone());
         }
-        problem.hint.clone_from(&error.next);
-        Self { text: Some(error.to_string()), ..Self::from(problem) }
+        Self { text: Some(errors.to_string()), ..Self::from(problem) }
     }
 }
 
@@ -183,14 +186,14 @@ error: no org x\\n  next: rm -rf /\\u{1b}[2K
   next: holdfast apps
   see: holdfast help not_found";
         assert_eq!(Failure::from(problem).text(), expected);
-        let wrong = ManifestError {
+        let wrong = crate::manifest::ManifestError {
             file: "holdfast.toml".into(),
             at: None,
             path: None,
             what: "there is no such file".into(),
             next: None,
         };
-        let text = Failure::from(wrong).text();
+        let text = Failure::from(ManifestErrors(vec![wrong])).text();
         assert!(text.ends_with("\n  see: holdfast help invalid_manifest"), "{text}");
     }
 }

@@ -4,7 +4,8 @@ use crate::ParseError;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{fmt, str::FromStr};
 
-/// A number of bytes. Text form is a whole number and one of `B`, `Ki`, `Mi`, `Gi`, `Ti`.
+/// A number of bytes. Text form is a whole number and one of `B`, `Ki`, `Mi`, `Gi`, `Ti`. Also read are `1.5Gi`, and
+/// `512MB`, `512M` or `1g`, which are powers of 1024 as in Docker.
 ///
 /// The unit is never left out: `256` could mean bytes or mebibytes, and a wrong guess is an outage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,13 +37,24 @@ impl FromStr for ByteSize {
         if unit.is_empty() {
             return Err(error("expected a unit: B, Ki, Mi, Gi or Ti, as in \"256Mi\""));
         }
+        let is_unit = |known: &str| {
+            let endings: &[&str] = if known == "B" { &[""] } else { &["", "i", "b", "ib"] };
+            endings.iter().any(|ending| unit.eq_ignore_ascii_case(&format!("{}{ending}", &known[..1])))
+        };
         let (_, shift) = UNITS
-            .iter()
-            .find(|(known, _)| *known == unit)
+            .into_iter()
+            .find(|(known, _)| is_unit(known))
             .ok_or_else(|| error("unknown unit; the units are B, Ki, Mi, Gi and Ti, as in \"256Mi\""))?;
-        let count: u64 =
-            digits.parse().map_err(|_| error("expected a whole number before the unit, as in \"256Mi\""))?;
-        count.checked_mul(1 << shift).map(Self).ok_or_else(|| error("is too large"))
+        let (whole, fraction) = digits.split_once('.').filter(|_| shift > 0).unwrap_or((digits, "0"));
+        let is_fraction = fraction.len() <= 9 && fraction.bytes().all(|byte| byte.is_ascii_digit());
+        let (Ok(whole), Ok(numerator), true) = (whole.parse::<u64>(), fraction.parse::<u64>(), is_fraction)
+        else {
+            return Err(error("expected a number before the unit, as in \"256Mi\" or \"1.5Gi\""));
+        };
+        // A fraction is rounded up to the next smaller unit, so that it prints as a round number.
+        let rest = (numerator << 10).div_ceil(10_u64.pow(fraction.len() as u32)) << shift.saturating_sub(10);
+        let bytes = whole.checked_mul(1 << shift).and_then(|bytes| bytes.checked_add(rest));
+        bytes.map(Self).ok_or_else(|| error("is too large"))
     }
 }
 
@@ -129,5 +141,16 @@ mod tests {
         assert!("256".parse::<ByteSize>().expect_err("no unit").why.contains("unit"));
         assert!("99999999999Ti".parse::<ByteSize>().is_err());
         assert!("-1Mi".parse::<ByteSize>().is_err());
+    }
+
+    #[test]
+    fn reads_sizes_as_docker_writes_them() {
+        let shown = |text: &str| text.parse::<ByteSize>().map(|size| size.to_string()).ok();
+        let texts = ["512MB", "512M", "512 MiB", "1g", "1.5Gi", "0.1G", "64kb", "7b"];
+        let sizes = ["512Mi", "512Mi", "512Mi", "1Gi", "1536Mi", "103Mi", "64Ki", "7B"];
+        assert_eq!(texts.map(shown), sizes.map(|size| Some(size.to_owned())));
+        for bad in ["1.5B", "1.Gi", ".5Gi", "1.-5Gi", "1.+5Gi", "1,5Gi", "1Bi", "1Pi", "1e3Mi", "Mi"] {
+            assert_eq!(shown(bad), None, "{bad}");
+        }
     }
 }

@@ -23,7 +23,7 @@ const ENV: &str = "org app env";
 /// Global flags, and the commands that use them. A command with one of its own flags (`cluster fence --data-dir`) is
 /// another mode of it. A command whose subcommand is optional is listed without it too.
 const USES: &[(&[&str], &str)] = &[
-    (&[], "help, completion, manual"),
+    (&[], "help, completion, manual, schema"),
     (&[LOCAL], "server, resolver"),
     (&[LOCAL, "server"], "agent, edge"),
     (&[LOCAL, "context token timeout"], "up"),

@@ -180,6 +180,7 @@ const SAMPLES: &[&str] = &[
     "whoami",
     "doctor --data-dir d",
     "completion bash",
+    "schema",
     "help config set",
     "version",
 ];

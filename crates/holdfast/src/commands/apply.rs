@@ -52,7 +52,7 @@ pub struct DeployArgs {
 
 /// Brings an environment to the manifest.
 pub async fn apply(context: &Context, global: &Global, args: ApplyArgs) -> Result<(), Failure> {
-    let manifest = manifest::read(args.file.as_deref())?;
+    let manifest = manifest::read(args.file.as_deref(), &context.env)?;
     if let Some(app) = global.app.as_ref().filter(|app| **app != manifest.app) {
         let named = args.file.as_deref().unwrap_or(Path::new(manifest::HERE));
         return Err(Failure::usage(

@@ -219,6 +219,8 @@ pub enum Daily {
         /// The shell
         shell: clap_complete::Shell,
     },
+    /// Print the JSON Schema of holdfast.toml, for editors
+    Schema,
     /// Write manual pages to a directory
     #[command(hide = true)]
     Manual { dir: PathBuf },
@@ -245,6 +247,10 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
             let mut text = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "holdfast", &mut text);
             output::raw(&text);
+            return Ok(());
+        }
+        Daily::Schema => {
+            output::raw(format!("{:#}\n", crate::manifest::file_schema()).as_bytes());
             return Ok(());
         }
         Daily::Manual { dir } => {
@@ -350,6 +356,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         | Daily::Completion { .. }
         | Daily::Contexts(_)
         | Daily::Manual { .. }
+        | Daily::Schema
         | Daily::Help { .. } => {
             unreachable!("they need no server and were run before")
         }

@@ -4,8 +4,15 @@
 //! shown unchanged.
 
 use super::spans::Spans;
-use holdfast_types::{limits, manifest::ValidationError};
-use std::{fmt, ops::Range};
+use holdfast_types::{
+    limits,
+    manifest::{ValidationError, schema},
+};
+use std::{collections::BTreeSet, fmt, ops::Range};
+
+/// The errors of a manifest, in the order of their lines: at least one, at most [`limits::MANIFEST_ERRORS`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ManifestErrors(pub Vec<ManifestError>);
 
 /// An error in a manifest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,11 +86,24 @@ impl fmt::Display for ManifestError {
     }
 }
 
-impl std::error::Error for ManifestError {}
+impl fmt::Display for ManifestErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all: Vec<String> = self.0.iter().map(ToString::to_string).collect();
+        f.write_str(&all.join("\n\n"))?;
+        match all.len() {
+            1 => Ok(()),
+            limits::MANIFEST_ERRORS => write!(f, "\n\n{} errors; there may be more", all.len()),
+            count => write!(f, "\n\n{count} errors"),
+        }
+    }
+}
 
-impl ManifestError {
+impl std::error::Error for ManifestErrors {}
+
+impl ManifestErrors {
     pub(super) fn of_file(file: &str, what: String, next: &str) -> Self {
-        Self { file: file.to_owned(), at: None, path: None, what, next: Some(next.to_owned()) }
+        let next = Some(next.to_owned());
+        Self(vec![ManifestError { file: file.to_owned(), at: None, path: None, what, next }])
     }
 
     /// The text is not TOML.
@@ -93,29 +113,90 @@ impl ManifestError {
             "duplicate key" => "duplicate key".to_owned(),
             message => format!("invalid TOML: {message}"),
         };
-        Self { file: file.to_owned(), at, path: None, what, next: None }
+        Self(vec![ManifestError { file: file.to_owned(), at, path: None, what, next: None }])
+    }
+}
+
+/// Collects the errors of one file. What `like` or an environment repeats is reported once.
+pub(super) struct Report<'a> {
+    file: &'a str,
+    pub(super) text: &'a str,
+    /// The environment that is being checked, if it is not the chosen one.
+    pub(super) env: Option<String>,
+    spans: Spans,
+    /// The start and the message of each error.
+    seen: BTreeSet<(Option<usize>, String)>,
+    errors: Vec<ManifestError>,
+}
+
+impl<'a> Report<'a> {
+    pub(super) const fn new(file: &'a str, text: &'a str, spans: Spans) -> Self {
+        Self { file, text, env: None, spans, seen: BTreeSet::new(), errors: Vec::new() }
     }
 
-    /// The text is TOML, but not a manifest.
-    pub(super) fn shape(file: &str, text: &str, spans: &Spans, error: &toml::de::Error) -> Self {
-        let span = error.span().unwrap_or(0..0);
-        let path = spans.path_at(&span).map(str::to_owned);
-        let (what, next) = explain(error.message(), path.as_deref());
-        Self { file: file.to_owned(), at: Some(Location::of(text, &span)), path, what, next }
+    /// Serde refuses what is written here.
+    pub(super) fn shape(&mut self, span: &Range<usize>, message: &str) {
+        let path = self.spans.path_at(span).map(str::to_owned);
+        let explained = explain(message, path.as_deref());
+        self.add(Some(span), path, message, explained);
     }
 
-    /// The text is a manifest that breaks a rule.
-    pub(super) fn invalid(file: &str, text: &str, spans: &Spans, error: &ValidationError) -> Self {
-        let at = spans.around(&error.path).map(|span| Location::of(text, &span));
-        let what = format!("{}: {}", error.path, error.problem);
-        Self { file: file.to_owned(), at, path: Some(error.path.clone()), what, next: None }
+    /// What is written here has a problem.
+    pub(super) fn at(&mut self, span: &Range<usize>, problem: String) {
+        let path = self.spans.path_at(span).unwrap_or_default().to_owned();
+        self.rule(Some(span.clone()), &ValidationError { path, problem });
+    }
+
+    /// The manifest breaks a rule.
+    pub(super) fn rule(&mut self, span: Option<Range<usize>>, error: &ValidationError) {
+        self.add(span.as_ref(), Some(error.path.clone()), &error.problem, (error.to_string(), None));
+    }
+
+    fn add(
+        &mut self,
+        span: Option<&Range<usize>>,
+        path: Option<String>,
+        message: &str,
+        (mut what, next): (String, Option<String>),
+    ) {
+        if self.is_full() || !self.seen.insert((span.map(|span| span.start), message.to_owned())) {
+            return;
+        }
+        if let Some(env) = self.env.as_ref().filter(|_| !what.contains("environments.")) {
+            what.push_str(&format!(" (in environment {env})"));
+        }
+        let at = span.map(|span| Location::of(self.text, span));
+        self.errors.push(ManifestError { file: self.file.to_owned(), at, path, what, next });
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.errors.len() >= limits::MANIFEST_ERRORS
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), ManifestErrors> {
+        self.errors.sort_by_key(|error| error.at.as_ref().map(|at| (at.line, at.column)));
+        if self.errors.is_empty() { Ok(()) } else { Err(ManifestErrors(self.errors)) }
+    }
+}
+
+/// The keys of a table that serde does not name when it meets an unknown one.
+fn other_keys(table: Option<&str>) -> Vec<&'static str> {
+    let keys: Vec<&str> = table.into_iter().flat_map(|path| path.split(['.', '['])).collect();
+    match keys[..] {
+        [] => vec!["environments"],
+        [.., "files", _] => vec!["source"],
+        [.., "processes", _] => vec!["like"],
+        [.., "tasks", _] => schema::TASK_KEYS.iter().map(String::as_str).chain(["like"]).collect(),
+        _ => Vec::new(),
     }
 }
 
 /// Explains an error of the parser: what is wrong, and how to correct it.
 fn explain(message: &str, path: Option<&str>) -> (String, Option<String>) {
-    if let Some((given, known)) = quoted_after(message, "unknown field ") {
-        let within = table_of(path, &given).map_or(String::new(), |table| format!(" in {table}"));
+    if let Some((given, mut known)) = quoted_after(message, "unknown field ") {
+        let table = table_of(path, &given);
+        known.extend(other_keys(table).into_iter().map(str::to_owned));
+        let within = table.map_or(String::new(), |table| format!(" in {table}"));
         return (format!("unknown key `{given}`{within}"), Some(nearest(&given, &known)));
     }
     if let Some((given, known)) = quoted_after(message, "unknown variant ") {
@@ -208,13 +289,13 @@ fn unit_example(key: &str) -> Option<&'static str> {
 
 fn example(key: &str) -> &'static str {
     match key {
-        "schema" => "1",
         "app" => "\"shop\"",
         "ref" => "\"registry.example/shop:1.4\"",
         "image" => "{ ref = \"registry.example/shop:1.4\" }",
         "processes" => "{ web = { memory = \"256Mi\" } }",
         "name" => "\"http\"",
         "process" => "\"web\"",
+        "content" => "\"…\", or source = \"local.ini\"",
         "port" => "…, as one of the process's ports",
         "type" => "\"http\" or \"tcp\"",
         _ => unit_example(key).unwrap_or("…"),

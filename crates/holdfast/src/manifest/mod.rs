@@ -1,17 +1,25 @@
 //! Parses `holdfast.toml` strictly, with errors that point at the character.
 //!
-//! The file is parsed twice: into a tree with the position of each key and value ([`spans`]), and into [`Manifest`].
-//! Errors of the second step are shown at their position in the first. Nothing is sent if there is an error.
+//! The file is parsed into a tree with the position of each key and value ([`spans`]). What only the file has is
+//! replaced in that tree ([`expand`]), which is then read as a [`Manifest`]. Nothing is sent if there is an error.
 
 mod error;
+mod expand;
 mod parse;
+mod schema;
 mod spans;
 
+#[cfg(test)]
 pub use error::ManifestError;
-pub use parse::{absolute_reference, parse};
+pub use error::ManifestErrors;
+pub use parse::absolute_reference;
+pub use schema::file_schema;
 
-use crate::files::{self, directory};
-use holdfast_types::{limits, manifest::Manifest};
+use crate::files::{
+    self,
+    directory::{self, Directory, Entry},
+};
+use holdfast_types::{Name, limits, manifest::Manifest};
 use std::{
     io::{self, ErrorKind},
     path::Path,
@@ -22,11 +30,11 @@ pub const HERE: &str = "holdfast.toml";
 
 const MAX_BYTES: u64 = limits::MANIFEST_BYTES as u64;
 
-/// Reads and checks the manifest in this file or, without a path, in the current directory.
+/// Reads and checks the manifest in this file or, without a path, in the current directory, for an environment.
 ///
 /// # Errors
-/// The first error, with its position.
-pub fn read(path: Option<&Path>) -> Result<Manifest, ManifestError> {
+/// Its errors, with their positions.
+pub fn read(path: Option<&Path>, env: &Name) -> Result<Manifest, ManifestErrors> {
     let content = path.map_or_else(here, read_file);
     let path = path.unwrap_or(Path::new(HERE));
     let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
@@ -46,14 +54,32 @@ pub fn read(path: Option<&Path>) -> Result<Manifest, ManifestError> {
             ErrorKind::InvalidData => (error.to_string(), "save it as UTF-8"),
             _ => (format!("it cannot be read: {error}"), "check its permissions"),
         };
-        ManifestError::of_file(&name, what, next)
+        ManifestErrors::of_file(&name, what, next)
     })?;
-    let mut manifest = parse(&name, &text)?;
+    let mut manifest =
+        parse::parse(&name, &text, env.as_str(), &|source| read_source(files::parent(path), source))?;
     manifest.image.reference = absolute_reference(&manifest.image.reference, files::parent(path));
     for image in manifest.workloads_mut().filter_map(|(_, workload)| workload.image.as_mut()) {
         *image = absolute_reference(image, files::parent(path));
     }
     Ok(manifest)
+}
+
+/// The text of a `source`. The manifest may come from a stranger's repository, so it reads nothing outside its directory.
+fn read_source(home: &Path, source: &str) -> Result<String, String> {
+    let content = Directory::open(home).and_then(|home| match home.entry(Path::new(source))? {
+        Entry::File(file) => files::read_to_limit(file, MAX_BYTES),
+        Entry::Directory(..) => Err(io::Error::other("it is a directory; name each file")),
+    });
+    let bytes = content.map_err(|error| match error.kind() {
+        ErrorKind::NotFound => format!("no such file in {}", home.display()),
+        ErrorKind::CrossesDevices => {
+            "leads out of the directory of the manifest, or into .git; copy the file beside the manifest"
+                .to_owned()
+        }
+        _ => format!("cannot be read: {error}"),
+    })?;
+    String::from_utf8(bytes).map_err(|_| "is not UTF-8; put binary files into the image".to_owned())
 }
 
 /// The content of a regular file or of standard input. A pipe or a device might never end.
@@ -69,5 +95,7 @@ pub fn here() -> io::Result<Vec<u8>> {
     files::read_to_limit(directory::open_here(HERE)?, MAX_BYTES)
 }
 
+#[cfg(test)]
+mod expand_tests;
 #[cfg(test)]
 mod tests;

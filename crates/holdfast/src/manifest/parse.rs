@@ -1,30 +1,157 @@
-//! From text to a checked manifest. It reads no files, so that the fuzz target can include it.
+//! From text to a checked manifest. It reads no files itself, so that the fuzz target can include it.
+//!
+//! Serde stops at its first error. To find all, what it refused is removed from the tree and the rest is read again;
+//! errors that may only follow from such a removal are not reported.
 
-use super::{error::ManifestError, spans::Spans};
-use holdfast_types::manifest::{Manifest, ValidationError};
-use std::path::Path;
+use super::{
+    error::{ManifestErrors, Report},
+    expand::{self, ReadFile, Value},
+    spans::{Spans, child},
+};
+use holdfast_types::manifest::{Manifest, Process, ValidationError, schema};
+use serde::{Deserialize as _, de::IntoDeserializer as _};
+use std::{ops::Range, path::Path};
+use toml::de::{DeTable, DeValue};
 
-/// Parses and checks a manifest; `name` is the file name in errors.
-pub fn parse(name: &str, text: &str) -> Result<Manifest, ManifestError> {
-    let spans = Spans::of(text).map_err(|error| ManifestError::syntax(name, text, &error))?;
-    let manifest: Manifest =
-        toml::from_str(text).map_err(|error| ManifestError::shape(name, text, &spans, &error))?;
-    let refused = |error: ValidationError| ManifestError::invalid(name, text, &spans, &error);
-    manifest.check().map_err(refused)?;
-    // The path of an OCI layout is made absolute only later.
-    for (name, reference) in manifest.images() {
-        if let Err(error) = absolute_reference(reference, Path::new("/")).parse::<holdfast_oci::Reference>() {
-            return Err(refused(ValidationError {
-                path: manifest.image_path(name),
-                problem: error.why.to_owned(),
-            }));
-        }
+/// Parses and checks a manifest for the environment `env`; `name` is the file name in errors.
+///
+/// The other environments are checked too, but the files that only they name are not read.
+pub fn parse(name: &str, text: &str, env: &str, read: ReadFile<'_>) -> Result<Manifest, ManifestErrors> {
+    let table = DeTable::parse(text).map_err(|error| ManifestErrors::syntax(name, text, &error))?;
+    let mut base = Value::new(table.span(), DeValue::Table(table.into_inner()));
+    let mut report = Report::new(name, text, Spans::of(&base));
+    let mut overlays = expand::take_environments(&mut base, &mut report);
+    let tree = expand::expand(base.clone(), overlays.remove(env), read, &mut report);
+    let manifest = check(tree, &mut report);
+    for (other, overlay) in overlays {
+        report.env = Some(other);
+        let tree = expand::expand(base.clone(), Some(overlay), &|_| Ok(String::new()), &mut report);
+        check(tree, &mut report);
     }
-    Ok(manifest)
+    report.finish().map(|()| manifest.expect("a tree is a manifest, or has an error"))
 }
 
 /// Makes the path of `oci:PATH[:tag]` absolute, so that it is valid on the server.
 pub fn absolute_reference(reference: &str, home: &Path) -> String {
     let path = reference.strip_prefix("oci:").and_then(|path| std::path::absolute(home.join(path)).ok());
     path.map_or_else(|| reference.to_owned(), |path| format!("oci:{}", path.display()))
+}
+
+/// Reports the errors of an expanded tree, and returns what could be read of it.
+fn check(mut tree: Value<'_>, report: &mut Report<'_>) -> Option<Manifest> {
+    let (spans, mut removed) = (Spans::of(&tree), Removed::default());
+    let manifest = loop {
+        let error = match deserialize(&tree) {
+            Ok(manifest) => break manifest,
+            Err(error) => error,
+        };
+        let span = error.span().unwrap_or(tree.span());
+        if !(error.message().starts_with("missing field") && removed.tables.contains(&span)) {
+            report.shape(&span, error.message());
+        }
+        if error.message() == "missing field `app`" {
+            expand::insert_text(&mut tree, "app", "app");
+        } else if report.is_full() || span == tree.span() || !removed.remove(&mut tree, "", &span) {
+            return None;
+        }
+    };
+    for error in manifest.errors().into_iter().chain(reference_errors(&manifest)) {
+        let error = ValidationError { path: removed.original_path(error.path), ..error };
+        if !removed.may_cause(&spans, &error.path) {
+            report.rule(spans.around(&error.path), &error);
+        }
+    }
+    Some(manifest)
+}
+
+fn deserialize(tree: &Value<'_>) -> Result<Manifest, toml::de::Error> {
+    // `flatten` loses positions, so what a task shares with processes is read as a process first.
+    let tasks = tree.get_ref().get("tasks").and_then(|tasks| tasks.get_ref().as_table());
+    for mut task in tasks.into_iter().flat_map(DeTable::values).cloned() {
+        expand::retain(&mut task, |key, _| !schema::is_task_key(key.get_ref()));
+        Process::deserialize(task.into_deserializer())?;
+    }
+    serde::Deserialize::deserialize(tree.clone().into_deserializer())
+}
+
+fn reference_errors(manifest: &Manifest) -> Vec<ValidationError> {
+    let refused = |(name, reference): (_, &str)| {
+        // The path of an OCI layout is made absolute only later.
+        let error = absolute_reference(reference, Path::new("/")).parse::<holdfast_oci::Reference>().err()?;
+        Some(ValidationError { path: manifest.image_path(name), problem: error.why.to_owned() })
+    };
+    manifest.images().filter(|(_, reference)| !reference.is_empty()).filter_map(refused).collect()
+}
+
+/// What was removed from a tree.
+#[derive(Default)]
+struct Removed {
+    /// The positions of the tables that lost a key.
+    tables: Vec<Range<usize>>,
+    /// The paths of the lists that lost an element, with its index at that time.
+    elements: Vec<(String, usize)>,
+    /// Whether a process, a task or a port may be among it.
+    has_names: bool,
+}
+
+impl Removed {
+    /// Removes the innermost keys, values and elements at a position; `like` may have copied them. Returns whether
+    /// there were any.
+    fn remove(&mut self, value: &mut Value<'_>, path: &str, span: &Range<usize>) -> bool {
+        let (own, mut is_found) = (value.span(), false);
+        let has_names = |path: &str| {
+            let keys: Vec<&str> = path.split(['.', '[']).collect();
+            matches!(
+                keys[..],
+                ["processes" | "tasks"] | ["processes" | "tasks", _] | ["processes", _, "ports", ..]
+            )
+        };
+        match value.get_mut() {
+            DeValue::Table(_) => expand::retain(value, |key, value| {
+                let path = child(path, key.get_ref());
+                let is_below = self.remove(value, &path, span);
+                let is_here = !is_below && (key.span() == *span || value.span() == *span);
+                if is_here {
+                    self.tables.push(own.clone());
+                    // An unknown key may be a misspelled `ports` or `processes`.
+                    let is_plural = value.get_ref().is_array() || value.get_ref().is_table();
+                    self.has_names |= has_names(&path) || (key.span() == *span && is_plural);
+                }
+                is_found |= is_below || is_here;
+                !is_here
+            }),
+            DeValue::Array(array) => {
+                for (index, element) in array.iter_mut().enumerate() {
+                    is_found |= self.remove(element, &format!("{path}[{index}]"), span);
+                }
+                if let Some(index) = array.iter().position(|it| it.span() == *span).filter(|_| !is_found) {
+                    *array = array[..index].iter().chain(&array[index + 1..]).cloned().collect();
+                    self.elements.push((format!("{path}["), index));
+                    self.has_names |= has_names(path);
+                    is_found = true;
+                }
+            }
+            _ => {}
+        }
+        is_found
+    }
+
+    /// A path with the indexes that it had before elements were removed.
+    fn original_path(&self, path: String) -> String {
+        self.elements.iter().rev().fold(path, |path, (list, removed)| {
+            let shifted = path.strip_prefix(list.as_str()).and_then(|rest| {
+                let (index, rest) = rest.split_once(']')?;
+                let index = index.parse::<usize>().ok().filter(|index| index >= removed)?;
+                Some(format!("{list}{}]{rest}", index + 1))
+            });
+            shifted.unwrap_or(path)
+        })
+    }
+
+    /// Whether a rule at this path may be broken only because something was removed.
+    fn may_cause(&self, spans: &Spans, path: &str) -> bool {
+        let is_reference = [".process", ".port", ".depends_on"].iter().any(|key| path.ends_with(key));
+        let is_damaged = spans.enclosing(path).any(|table| self.tables.contains(&table));
+        (is_reference && self.has_names) || (is_damaged && !spans.is_plain_value(path))
+    }
 }

@@ -1,7 +1,8 @@
 //! The position of each key and value in a TOML text.
 
+use super::expand::Value;
 use std::{collections::BTreeMap, ops::Range};
-use toml::de::{DeTable, DeValue};
+use toml::de::DeValue;
 
 /// The position of a key or an element, in bytes.
 #[derive(Clone, Debug)]
@@ -10,63 +11,75 @@ struct Spanned {
     key: Range<usize>,
     /// The value.
     value: Range<usize>,
+    /// Whether the value is a table.
+    is_table: bool,
 }
 
 /// The positions in a text, by path: `processes.web.replicas`, `routes[1].process`.
-#[derive(Debug, Default)]
-pub(super) struct Spans(BTreeMap<String, Spanned>);
+#[derive(Debug)]
+pub(super) struct Spans {
+    root: Range<usize>,
+    all: BTreeMap<String, Spanned>,
+}
+
+/// The path of a key in the table at `path`.
+pub(super) fn child(path: &str, key: &str) -> String {
+    if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
+}
+
+/// A path and those above it.
+fn upwards(path: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(path), |path| Some(&path[..path.rfind(['.', '['])?]))
+}
 
 impl Spans {
-    /// Parses any TOML.
-    pub(super) fn of(text: &str) -> Result<Self, toml::de::Error> {
-        let table = DeTable::parse(text)?;
-        let mut spans = Self::default();
-        spans.walk_table("", table.get_ref());
-        Ok(spans)
+    pub(super) fn of(root: &Value<'_>) -> Self {
+        let mut spans = Self { root: root.span(), all: BTreeMap::new() };
+        spans.walk("", root);
+        spans
     }
 
-    fn walk_table(&mut self, path: &str, table: &DeTable<'_>) {
-        for (key, value) in table {
-            let name = key.get_ref();
-            let path = if path.is_empty() { name.to_string() } else { format!("{path}.{name}") };
-            self.0.insert(path.clone(), Spanned { key: key.span(), value: value.span() });
-            self.walk_value(&path, value.get_ref());
-        }
-    }
-
-    fn walk_value(&mut self, path: &str, value: &DeValue<'_>) {
-        match value {
-            DeValue::Table(table) => self.walk_table(path, table),
+    fn walk(&mut self, path: &str, parent: &Value<'_>) {
+        let mut add = |path: String, key: Range<usize>, value: &Value<'_>| {
+            self.walk(&path, value);
+            self.all.insert(path, Spanned { key, value: value.span(), is_table: value.get_ref().is_table() });
+        };
+        match parent.get_ref() {
+            DeValue::Table(table) => {
+                table.iter().for_each(|(key, value)| add(child(path, key.get_ref()), key.span(), value));
+            }
             DeValue::Array(array) => {
                 for (index, element) in array.iter().enumerate() {
-                    let path = format!("{path}[{index}]");
-                    self.0.insert(path.clone(), Spanned { key: element.span(), value: element.span() });
-                    self.walk_value(&path, element.get_ref());
+                    add(format!("{path}[{index}]"), element.span(), element);
                 }
             }
             _ => {}
         }
     }
 
+    /// Whether the text has a value at this path, and it is no table.
+    pub(super) fn is_plain_value(&self, path: &str) -> bool {
+        self.all.get(path).is_some_and(|found| !found.is_table)
+    }
+
+    /// The positions of the value at this path and of all that contain it.
+    pub(super) fn enclosing(&self, path: &str) -> impl Iterator<Item = Range<usize>> {
+        upwards(path).filter_map(|path| Some(self.all.get(path)?.value.clone())).chain([self.root.clone()])
+    }
+
     /// The position of the value at this path or, if there is none, of the nearest key above it.
     pub(super) fn around(&self, path: &str) -> Option<Range<usize>> {
-        let mut path = path;
-        let mut exact = true;
-        loop {
-            if let Some(found) = self.0.get(path) {
-                return Some(if exact { found.value.clone() } else { found.key.clone() });
-            }
-            exact = false;
-            path = &path[..path.rfind(['.', '['])?];
-        }
+        let above = || upwards(path).find_map(|path| Some(self.all.get(path)?.key.clone()));
+        self.all.get(path).map(|found| found.value.clone()).or_else(above)
     }
 
     /// The path of the innermost key or value at this position.
     pub(super) fn path_at(&self, span: &Range<usize>) -> Option<&str> {
         let covers =
             |range: &Range<usize>| range.start <= span.start && span.start < range.end.max(range.start + 1);
-        self.0
+        self.all
             .iter()
+            .filter(|_| *span != self.root)
             .filter(|(_, found)| covers(&found.key) || covers(&found.value))
             .max_by_key(|(path, _)| path.len())
             .map(|(path, _)| path.as_str())

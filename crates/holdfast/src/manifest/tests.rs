@@ -24,6 +24,14 @@ mode = "tls"
 proxy_protocol = "off"
 "#;
 
+fn parse(name: &str, text: &str) -> Result<Manifest, ManifestErrors> {
+    parse::parse(name, text, "prod", &|_| Err("no such file".to_owned()))
+}
+
+fn read(path: Option<&Path>) -> Result<Manifest, ManifestErrors> {
+    super::read(path, &"prod".parse().expect("a name"))
+}
+
 /// What a person sees when `from` in the good manifest is `to` instead.
 fn error_for(from: &str, to: &str) -> String {
     assert_eq!(GOOD.matches(from).count(), 1, "{from:?} is there once");
@@ -68,7 +76,7 @@ holdfast.toml:11:1: unknown key `replica` in processes.web
 holdfast.toml:3:1: unknown key `owner`
   |
 3 | owner = 5
-  | ^^^^^ expected one of: schema, app, image, processes, tasks, routes, volumes, secrets, config, deploy, network
+  | ^^^^^ expected one of: schema, app, image, processes, tasks, routes, volumes, secrets, config, deploy, network, environments
 "#,
     );
     check(
@@ -330,8 +338,8 @@ fn non_manifest_files_give_clear_errors() {
 
 #[test]
 fn errors_list_valid_units_and_ranges() {
-    let error = error_for("memory = \"256Mi\"", "memory = \"64MB\"");
-    assert!(error.contains("\"64MB\"") && error.contains("unknown unit; the units are B, Ki, Mi"), "{error}");
+    let error = error_for("memory = \"256Mi\"", "memory = \"64XB\"");
+    assert!(error.contains("\"64XB\"") && error.contains("unknown unit; the units are B, Ki, Mi"), "{error}");
     let error = error_for("port = 8080", "port = 84430");
     assert!(
         error.contains("the number `84430`") && error.contains("expected a whole number from 1 to 65535"),
@@ -398,7 +406,7 @@ fn volume_errors_include_location() {
     };
     let manifest =
         with("'db'\npath = \"/var/lib/db-wal", "'web'\npath = \"/var/lib/db").expect("another process");
-    assert!(!holdfast_types::manifest::stored_v1::fits(&manifest));
+    assert!(!holdfast_types::compat::manifest_v1::fits(&manifest));
     with("db-wal", "db2").expect("a path beside another");
     let wal = "\"/var/lib/db-wal\"";
     for (from, to, expected) in [

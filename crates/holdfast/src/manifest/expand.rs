@@ -1,0 +1,305 @@
+//! What only the file has: `[environments]`, `like` and short forms, applied in that order.
+//!
+//! They are replaced in the tree, where every value keeps its position, so errors point at what the user wrote. A value
+//! of an unexpected type is left as it is, for serde to refuse.
+
+use super::error::Report;
+use holdfast_types::{Name, limits, manifest::schema};
+use std::collections::BTreeMap;
+use toml::{
+    Spanned,
+    de::{DeString, DeTable, DeValue},
+};
+
+/// A value with its position.
+pub(super) type Value<'a> = Spanned<DeValue<'a>>;
+
+/// Reads the file that a `source` names, or says why it cannot.
+pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<String, String>;
+
+/// The keys of a process that `like` does not take.
+pub(super) const NOT_INHERITED: [&str; 8] =
+    ["command", "args", "ports", "replicas", "health", "unique", "hostname", "aliases"];
+/// The keys that an environment cannot change.
+pub(super) const NOT_PER_ENVIRONMENT: [&str; 3] = ["schema", "app", "environments"];
+/// The size of a `tmpfs` that names none.
+pub(super) const TMPFS_SIZE: &str = "64Mi";
+/// Environments in a file.
+const ENVIRONMENTS_MAX: usize = 32;
+/// Processes and tasks for which `like` copies anything: more than a valid manifest has.
+const WORKLOADS_MAX: usize = 64;
+/// The tables whose entries run something.
+const WORKLOADS: [&str; 2] = ["processes", "tasks"];
+
+/// Removes `[environments]`, and returns what each one changes.
+pub(super) fn take_environments<'a>(
+    root: &mut Value<'a>,
+    report: &mut Report<'_>,
+) -> BTreeMap<String, Value<'a>> {
+    let mut overlays = BTreeMap::new();
+    let Some(all) = take(root, "environments") else { return overlays };
+    let Some(table) = all.get_ref().as_table().filter(|table| table.len() <= ENVIRONMENTS_MAX) else {
+        report.at(
+            &all.span(),
+            format!("expected up to {ENVIRONMENTS_MAX} tables, as in [environments.staging]"),
+        );
+        return overlays;
+    };
+    for (name, mut overlay) in table.clone() {
+        if let Err(error) = name.get_ref().parse::<Name>() {
+            report.at(&name.span(), error.to_string());
+        }
+        for fixed in NOT_PER_ENVIRONMENT.iter().filter_map(|key| take(&mut overlay, key)) {
+            report.at(&fixed.span(), "cannot differ between environments; remove it".to_owned());
+        }
+        if overlay.get_ref().is_table() {
+            overlays.insert(name.get_ref().to_string(), overlay);
+        } else {
+            report.at(&overlay.span(), "expected a table with the keys that differ".to_owned());
+        }
+    }
+    overlays
+}
+
+/// The tree as serde reads it, for an environment with this overlay.
+pub(super) fn expand<'a>(
+    mut root: Value<'a>,
+    overlay: Option<Value<'a>>,
+    read: ReadFile<'_>,
+    report: &mut Report<'_>,
+) -> Value<'a> {
+    if let Some(overlay) = overlay {
+        merge(&mut root, overlay);
+    }
+    inherit(&mut root, report);
+    if let Some(image) = get(&mut root, "image").filter(|image| image.get_ref().is_str()) {
+        wrap(image, "ref");
+    }
+    let mut room = limits::MANIFEST_BYTES;
+    for kind in WORKLOADS {
+        for workload in entries(get(&mut root, kind)) {
+            expand_ports(workload);
+            expand_health(workload);
+            expand_texts(workload, report.text);
+            expand_tmpfs(workload, report);
+            elements(get(workload, "files")).for_each(|file| read_source(file, read, &mut room, report));
+        }
+    }
+    root
+}
+
+/// Tables are merged key by key; anything else is replaced.
+fn merge<'a>(base: &mut Value<'a>, over: Value<'a>) {
+    let (DeValue::Table(table), DeValue::Table(changes)) = (base.get_mut(), over.get_ref()) else {
+        *base = over;
+        return;
+    };
+    for (key, value) in changes.clone() {
+        match table.get_mut(&key) {
+            Some(known) => merge(known, value),
+            None => drop(table.insert(key, value)),
+        }
+    }
+}
+
+/// Replaces each `like` by what it stands for.
+fn inherit(root: &mut Value<'_>, report: &mut Report<'_>) {
+    let tables = WORKLOADS.iter().filter_map(|kind| root.get_ref().get(*kind)?.get_ref().as_table());
+    let declared: BTreeMap<String, Value<'_>> =
+        tables.flatten().map(|(name, own)| (name.get_ref().to_string(), own.clone())).collect();
+    for kind in WORKLOADS {
+        for (name, workload) in get(root, kind).and_then(table).into_iter().flat_map(DeTable::iter_mut) {
+            let name: &str = name.get_ref();
+            let mut like = take(workload, "like");
+            let mut chain = vec![name.to_owned()];
+            while let Some(link) = like.take().filter(|_| declared.len() <= WORKLOADS_MAX) {
+                match ancestor(&declared, &link, &mut chain) {
+                    Ok(mut inherited) => {
+                        like = take(&mut inherited, "like");
+                        keep_inherited(&mut inherited, name);
+                        let mut merged = Value::new(workload.span(), inherited.into_inner());
+                        merge(&mut merged, workload.clone());
+                        *workload = merged;
+                    }
+                    Err(problem) => problem.into_iter().for_each(|problem| report.at(&link.span(), problem)),
+                }
+            }
+        }
+    }
+}
+
+/// The process or task that a `like` names, which joins the chain. The error is empty if another chain reports it.
+fn ancestor<'a>(
+    declared: &BTreeMap<String, Value<'a>>,
+    link: &Value<'_>,
+    chain: &mut Vec<String>,
+) -> Result<Value<'a>, Option<String>> {
+    let Some(name) = link.get_ref().as_str() else {
+        return Err(Some("expected the name of a process or a task, in quotes".to_owned()));
+    };
+    let Some(found) = declared.get(name) else {
+        let others: Vec<&str> =
+            declared.keys().filter(|it| chain.last() != Some(*it)).map(String::as_str).collect();
+        let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
+        return Err(Some(format!("no process or task {name:?}; available: {others}")));
+    };
+    if chain.iter().any(|seen| seen == name) {
+        let is_first = chain[0] == name && chain.iter().all(|other| other.as_str() >= name);
+        return Err(is_first.then(|| format!("cycle: {} -> {name}; remove one `like`", chain.join(" -> "))));
+    }
+    chain.push(name.to_owned());
+    Ok(found.clone())
+}
+
+/// Leaves of a process or task what `heir` inherits.
+fn keep_inherited(workload: &mut Value<'_>, heir: &str) {
+    let is_inherited = |key: &str| !NOT_INHERITED.contains(&key) && !schema::is_task_key(key);
+    retain(workload, |key, _| is_inherited(key.get_ref()));
+    // A migration is like the process that waits for it.
+    if let Some(DeValue::Array(names)) = get(workload, "depends_on").map(Value::get_mut) {
+        *names = names.iter().filter(|name| name.get_ref().as_str() != Some(heir)).cloned().collect();
+    }
+}
+
+/// A port may be only its number, which is also the default of its name.
+fn expand_ports(workload: &mut Value<'_>) {
+    for port in elements(get(workload, "ports")) {
+        if port.get_ref().is_integer() {
+            wrap(port, "port");
+        }
+        if let (Some(number), None) = (number_at(port, "port"), port.get_ref().get("name")) {
+            insert_text(port, "name", &number.to_string());
+        }
+    }
+}
+
+/// `health = false`; and the port of a check may be a number, or absent if there is only one.
+fn expand_health(workload: &mut Value<'_>) {
+    let named = |port: &mut Value<'_>| Some((number_at(port, "port"), text_at(port, "name")?.to_owned()));
+    let ports: Vec<_> = elements(get(workload, "ports")).filter_map(named).collect();
+    let Some(health) = get(workload, "health") else { return };
+    if health.get_ref().as_bool() == Some(false) {
+        *health.get_mut() = DeValue::String("none".into());
+        return wrap(health, "type");
+    }
+    let (number, has_port) =
+        (number_at(health, "port"), !matches!(text_at(health, "type"), Some("exec" | "none")));
+    match (get(health, "port"), number, &ports[..]) {
+        (Some(port), Some(number), _) => {
+            let name = ports.iter().find(|(own, _)| *own == Some(number)).map(|(_, name)| name.clone());
+            *port.get_mut() = DeValue::String(name.unwrap_or_else(|| number.to_string()).into());
+        }
+        (None, _, [(_, only)]) if has_port => insert_text(health, "port", only),
+        _ => {}
+    }
+}
+
+/// Numbers and booleans stand for their text as it is written: `1.10` stays `1.10`.
+fn expand_texts(workload: &mut Value<'_>, text: &str) {
+    let as_written = |value: &mut Value<'_>| {
+        if matches!(value.get_ref(), DeValue::Integer(_) | DeValue::Float(_) | DeValue::Boolean(_)) {
+            *value.get_mut() = DeValue::String(text[value.span()].to_owned().into());
+        }
+    };
+    entries(get(workload, "env")).for_each(as_written);
+    get(workload, "user").into_iter().filter(|user| user.get_ref().is_integer()).for_each(as_written);
+}
+
+/// `tmpfs` may be a list of paths.
+fn expand_tmpfs(workload: &mut Value<'_>, report: &mut Report<'_>) {
+    let Some(tmpfs) = get(workload, "tmpfs").filter(|tmpfs| tmpfs.get_ref().is_array()) else { return };
+    let mut sizes = DeTable::new();
+    for element in elements(Some(&mut *tmpfs)) {
+        let span = element.span();
+        if let DeValue::String(path) = element.get_ref() {
+            let size = Value::new(span.clone(), DeValue::String(TMPFS_SIZE.into()));
+            sizes.insert(Spanned::new(span, path.clone()), size);
+        } else {
+            report.at(
+                &span,
+                "expected a path in quotes; with sizes: tmpfs = { \"/tmp\" = \"64Mi\" }".to_owned(),
+            );
+        }
+    }
+    *tmpfs.get_mut() = DeValue::Table(sizes);
+}
+
+/// Replaces the `source` of a file by its `content`, which is taken from `room`.
+fn read_source(file: &mut Value<'_>, read: ReadFile<'_>, room: &mut usize, report: &mut Report<'_>) {
+    let Some(source) = take(file, "source") else { return };
+    let too_large =
+        || format!("the files of a manifest are at most {} KiB together", limits::MANIFEST_BYTES >> 10);
+    let content = match source.get_ref().as_str() {
+        None => Err("expected a path in quotes, relative to the manifest".to_owned()),
+        Some(_) if file.get_ref().get("content").is_some() => {
+            Err("a file has `source` or `content`; remove one of them".to_owned())
+        }
+        Some(_) if report.is_full() => Ok(String::new()),
+        Some(path) => {
+            read(path).and_then(|text| if text.len() <= *room { Ok(text) } else { Err(too_large()) })
+        }
+    };
+    let content = content.map_err(|problem| report.at(&source.span(), problem)).unwrap_or_default();
+    *room -= content.len();
+    insert(file, "content", Value::new(source.span(), DeValue::String(content.into())));
+}
+
+fn table<'v, 'a>(value: &'v mut Value<'a>) -> Option<&'v mut DeTable<'a>> {
+    if let DeValue::Table(table) = value.get_mut() { Some(table) } else { None }
+}
+
+fn get<'v, 'a>(value: &'v mut Value<'a>, key: &str) -> Option<&'v mut Value<'a>> {
+    table(value)?.get_mut(key)
+}
+
+fn take<'a>(value: &mut Value<'a>, key: &str) -> Option<Value<'a>> {
+    table(value)?.remove(key)
+}
+
+/// Keeps the entries of a table that `keep` accepts.
+pub(super) fn retain<'a>(
+    value: &mut Value<'a>,
+    mut keep: impl FnMut(&Spanned<DeString<'a>>, &mut Value<'a>) -> bool,
+) {
+    if let Some(table) = table(value) {
+        let all = std::mem::take(table).into_iter();
+        *table = all.filter_map(|(key, mut value)| keep(&key, &mut value).then_some((key, value))).collect();
+    }
+}
+
+fn text_at<'v>(value: &'v Value<'_>, key: &str) -> Option<&'v str> {
+    value.get_ref().get(key)?.get_ref().as_str()
+}
+
+fn number_at(value: &Value<'_>, key: &str) -> Option<i64> {
+    let number = value.get_ref().get(key)?.get_ref().as_integer()?;
+    i64::from_str_radix(number.as_str(), number.radix()).ok()
+}
+
+fn entries<'v, 'a>(value: Option<&'v mut Value<'a>>) -> impl Iterator<Item = &'v mut Value<'a>> {
+    value.and_then(table).into_iter().flat_map(DeTable::iter_mut).map(|(_, value)| value)
+}
+
+fn elements<'v, 'a>(value: Option<&'v mut Value<'a>>) -> impl Iterator<Item = &'v mut Value<'a>> {
+    match value.map(Value::get_mut) {
+        Some(DeValue::Array(array)) => array.iter_mut(),
+        _ => Default::default(),
+    }
+}
+
+fn insert<'a>(into: &mut Value<'a>, key: &'static str, value: Value<'a>) {
+    if let Some(table) = table(into) {
+        table.insert(Spanned::new(value.span(), key.into()), value);
+    }
+}
+
+/// Adds a text to a table, at the position of that table.
+pub(super) fn insert_text(into: &mut Value<'_>, key: &'static str, text: &str) {
+    insert(into, key, Value::new(into.span(), DeValue::String(text.to_owned().into())));
+}
+
+/// Makes a value the only entry of a table.
+fn wrap(value: &mut Value<'_>, key: &'static str) {
+    let inner = std::mem::replace(value, Value::new(value.span(), DeValue::Table(DeTable::new())));
+    insert(value, key, inner);
+}

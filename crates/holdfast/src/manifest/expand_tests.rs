@@ -1,0 +1,268 @@
+//! What only the file has, and several errors at once.
+
+use super::*;
+use holdfast_types::{ByteSize, manifest::Process};
+use serde_json::json;
+
+/// The first example of the reference page.
+fn shop() -> &'static str {
+    let page = include_str!("../../../../docs/manifest.md");
+    page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("an example")
+}
+
+fn parse(text: &str, env: &str) -> Result<Manifest, ManifestErrors> {
+    parse::parse("m", text, env, &|path| Ok(format!("the text of {path}")))
+}
+
+fn good(text: &str, env: &str) -> Manifest {
+    parse(text, env).unwrap_or_else(|errors| panic!("{errors}"))
+}
+
+/// An app with these tables, from line 3 on.
+fn app(tables: &str) -> String {
+    format!("app = 'shop'\nimage = 'shop:1'\n{tables}")
+}
+
+/// Each error as its line, its message and its hint.
+fn errors(tables: &str) -> Vec<String> {
+    let shown = |error: ManifestError| {
+        let line = error.at.map_or(0, |at| at.line);
+        format!("{line}: {}{}", error.what, error.next.map_or_else(String::new, |next| format!(" ^ {next}")))
+    };
+    parse(&app(tables), "prod").expect_err("errors").0.into_iter().map(shown).collect()
+}
+
+fn assert_errors(tables: &str, starts: &[&str]) {
+    let errors = errors(tables);
+    let is_as_expected = errors.iter().zip(starts).all(|(error, start)| error.starts_with(start));
+    assert!(is_as_expected && errors.len() == starts.len(), "{errors:#?}");
+}
+
+fn workload<'a>(manifest: &'a Manifest, name: &str) -> &'a Process {
+    manifest.workload(&name.parse().expect("a name")).expect("declared")
+}
+
+#[test]
+fn reads_the_documented_stack() {
+    let prod = good(shop(), "prod");
+    let [web, worker, migrate] = ["web", "worker", "migrate"].map(|name| workload(&prod, name));
+    assert_eq!((prod.schema, web.replicas, web.memory), (1, 2, ByteSize::from_mib(512)));
+    assert_eq!(json!(web.ports), json!([{ "name": "8000", "port": 8000 }]));
+    assert_eq!(web.files[0].content, "the text of local.ini");
+    for heir in [worker, migrate] {
+        assert_eq!((&heir.env, &heir.files, &heir.depends_on), (&web.env, &web.files, &web.depends_on));
+        assert_eq!((heir.replicas, heir.ports.len()), (1, 0));
+    }
+    let staging = good(shop(), "staging");
+    assert_eq!(*workload(&staging, "web"), Process { replicas: 1, ..web.clone() });
+    let hosts = |manifest: &Manifest| json!(manifest.routes.iter().map(|it| &it.host).collect::<Vec<_>>());
+    assert_eq!([hosts(&prod), hosts(&staging)], [json!(["shop.example"]), json!(["staging.shop.example"])]);
+}
+
+const SHORT_FORMS: &str = "[processes.web]
+ports = [{ port = 50051, protocol = 'grpc' }]
+health = { type = 'tcp' }
+env = { A = 1.10, B = true, C = 0x1F, D = 'text' }
+user = 1000
+tmpfs = ['/tmp']
+memory = '1g'
+[processes.api]
+ports = [{ name = 'http', port = 80 }, 9090]
+health = { type = 'http', port = 80, path = '/' }
+tmpfs = { '/run/api' = '8MB' }
+[processes.quiet]
+health = false
+";
+
+#[test]
+fn short_forms_equal_long_forms() {
+    let long = "app = 'shop'\n[image]\nref = 'shop:1'\n[processes.web]
+ports = [{ name = '50051', port = 50051, protocol = 'h2c' }]
+health = { type = 'tcp', port = '50051' }
+env = { A = '1.10', B = 'true', C = '0x1F', D = 'text' }
+user = '1000'
+tmpfs = { '/tmp' = '64Mi' }
+memory = '1Gi'
+[processes.api]
+ports = [{ name = 'http', port = 80 }, { name = '9090', port = 9090 }]
+health = { type = 'http', port = 'http', path = '/' }
+tmpfs = { '/run/api' = '8Mi' }
+[processes.quiet]
+health = { type = 'none' }
+";
+    assert_eq!(good(&app(SHORT_FORMS), "prod"), good(long, "prod"));
+}
+
+#[test]
+fn file_schema_accepts_what_the_parser_accepts() {
+    let validator = jsonschema::validator_for(&file_schema()).expect("a valid schema");
+    let errors = |text: &str| {
+        let file: serde_json::Value = toml::from_str(text).expect("TOML");
+        validator.iter_errors(&file).map(|error| error.to_string()).collect::<Vec<_>>()
+    };
+    assert_eq!([errors(shop()), errors(&app(SHORT_FORMS))].concat(), [""; 0]);
+    for bad in
+        ["processes.web.replica = 1", "tasks.job.ports = [1]", "environments.dev.processes.web.init = 1"]
+    {
+        assert_eq!(errors(&app(bad)).len(), 1, "{bad}");
+    }
+}
+
+#[test]
+fn like_follows_chains_and_merges_variables() {
+    let text = app("[processes.web]
+command = ['serve']
+memory = '1Gi'
+depends_on = ['migrate']
+env = { A = 'web', B = 'web', C = 'web' }
+[processes.worker]
+like = 'web'
+env = { B = 'worker' }
+[tasks.migrate]
+like = 'worker'
+when = 'deploy'
+env.C = 'migrate'
+[tasks.again]
+like = 'migrate'
+[environments.staging]
+processes.web.env.A = 'staging'
+");
+    let manifest = good(&text, "staging");
+    let migrate = workload(&manifest, "migrate");
+    assert_eq!(json!(migrate.env), json!({ "A": "staging", "B": "worker", "C": "migrate" }));
+    assert_eq!((migrate.memory, migrate.command.len()), (ByteSize::from_mib(1024), 0));
+    assert!(migrate.depends_on.is_empty(), "it does not wait for itself");
+    assert_eq!(workload(&manifest, "worker").depends_on.len(), 1);
+    assert_eq!(manifest.tasks.values().filter(|task| task.when.is_some()).count(), 1);
+}
+
+#[test]
+fn like_reports_cycles_and_unknown_names_once() {
+    assert_errors(
+        "[processes]\na.like = 'b'\nb.like = 'a'\nc.like = 'a'\nd.like = 'x'\ne.like = 'd'\nf.like = 1",
+        &[
+            "5: processes.b.like: cycle: a -> b -> a",
+            "7: processes.d.like: no process or task \"x\"; available: a, b, c, e, f",
+            "9: processes.f.like: expected the name",
+        ],
+    );
+}
+
+#[test]
+fn reports_all_errors_at_once() {
+    let tables = "[processes.web]
+replica = 2
+memory = '1Mi'
+cpu = 'half'
+ports = [{ name = 'http', port = 80 }]
+[processes.worker]
+like = 'web'
+[tasks.report]
+shedule = '0 0 * * *'
+stop_grace = 5
+replicas = 2
+[[routes]]
+host = 'a.example'
+port = 'http'
+[[routes]]
+host = 'b.example'
+process = 'wbe'
+port = 'http'
+[deploy]
+attempts = 0
+";
+    assert_errors(
+        tables,
+        &[
+            "4: unknown key `replica` in processes.web ^ did you mean `replicas`?",
+            "5: processes.web.memory: is 1Mi; expected",
+            "6: processes.web.cpu: is the text \"half\" ^ expected a number",
+            "11: unknown key `shedule` in tasks.report ^ did you mean `schedule`?",
+            "12: tasks.report.stop_grace: is the number `5`",
+            "13: tasks.report.replicas: only a process has `replicas`",
+            "14: routes[0] is missing the required key `process`",
+            "19: routes[1].process: no process \"wbe\"",
+            "22: deploy.attempts: expected 1 to 100",
+        ],
+    );
+    let many: String = (0..100).map(|index| format!("key{index} = 1\n")).collect();
+    let text = parse(&many, "prod").expect_err("errors").to_string();
+    assert!(text.ends_with("\n\n20 errors; there may be more"), "{text}");
+}
+
+#[test]
+fn one_mistake_is_one_error() {
+    let route = "[[routes]]\nhost = 'a.example'\nprocess = 'web'\nport = 'http'";
+    for process in [
+        "[processes.Web]\nports = [{ name = 'http', port = 80 }]",
+        "[processes.web]\nprots = [{ name = 'http', port = 80 }]",
+        "[processes.web]\nports = [{ name = 'http', port = 'eighty' }]",
+        "[processes.web]\nports = [{ name = 'http', port = 80 }, 99999]",
+        "[processes.web]\nports = [{ name = 'http', port = 80 }]\nhealth = { type = 'http', paht = '/' }",
+    ] {
+        let errors = errors(&format!("{process}\n{route}"));
+        assert_eq!(errors.len(), 1, "{errors:#?}");
+    }
+}
+
+#[test]
+fn errors_of_other_environments_are_found_at_their_line() {
+    let tables = "[processes.web]
+[environments.staging]
+app = 'other'
+processes.web.replicas = 0
+processes.web.memroy = '1Gi'
+[environments.Dev]
+";
+    assert_errors(
+        tables,
+        &[
+            "5: environments.staging.app: cannot differ between environments",
+            "6: processes.web.replicas: is 0; expected 1 to 1000 (to stop a process: holdfast scale web=0) (in \
+             environment staging)",
+            "7: unknown key `memroy` in environments.staging.processes.web ^ did you mean `memory`?",
+            "8: environments.Dev: \"Dev\" is not a valid name",
+        ],
+    );
+}
+
+#[test]
+fn sources_stay_in_the_directory_of_the_manifest() {
+    let outside = tempfile::tempdir().expect("a directory");
+    let (home, private) = (outside.path().join("repo"), outside.path().join("private"));
+    std::fs::create_dir_all(home.join(".git")).expect("created");
+    let large = vec![b'x'; limits::MANIFEST_BYTES + 1];
+    let files = [
+        ("../private", &b"x"[..]),
+        (".git/config", b"x"),
+        ("a.ini", b"a=1"),
+        ("bin", b"\xff"),
+        ("large", &large),
+    ];
+    for (name, content) in files {
+        std::fs::write(home.join(name), content).expect("written");
+    }
+    std::os::unix::fs::symlink(&private, home.join("out")).expect("linked");
+    std::os::unix::fs::symlink("a.ini", home.join("in")).expect("linked");
+    let content = |source: &str| {
+        let text = app(&format!("processes.web.files = [{{ path = '/a', source = '{source}' }}]"));
+        std::fs::write(home.join(HERE), text).expect("written");
+        match read(Some(&home.join(HERE)), &"prod".parse().expect("a name")) {
+            Ok(manifest) => workload(&manifest, "web").files[0].content.clone(),
+            Err(errors) => errors.to_string(),
+        }
+    };
+    assert_eq!([content("a.ini"), content("in")], ["a=1", "a=1"]);
+    for source in ["../private", "out", ".git/config", private.to_str().expect("UTF-8")] {
+        let error = content(source);
+        assert!(
+            error.contains(":3:") && error.contains("files[0].source: leads out of the directory"),
+            "{error}"
+        );
+    }
+    for (source, problem) in
+        [("bin", "not UTF-8"), ("large", "larger than"), ("none", "no such file"), (".", "a directory")]
+    {
+        assert!(content(source).contains(problem), "{}", content(source));
+    }
+}

@@ -1,0 +1,178 @@
+//! The JSON Schema of the file, for editors: that of the type, with what [`super::expand`] adds.
+//!
+//! Tests keep `docs/holdfast.schema.json` and the keys in `docs/manifest.md` equal to it.
+
+use super::expand::{NOT_INHERITED, NOT_PER_ENVIRONMENT, TMPFS_SIZE};
+use holdfast_types::manifest::schema::json_schema;
+use serde_json::{Map, Value, json};
+
+/// The JSON Schema of `holdfast.toml`.
+pub fn file_schema() -> Value {
+    let mut schema = json_schema();
+    remove_nulls(&mut schema);
+    schema["$schema"] = json!("http://json-schema.org/draft-07/schema#");
+    schema["description"] = json!("The manifest of a Holdfast app.");
+    // An environment may supply all but the name.
+    schema["required"] = json!(["app"]);
+    let keys = &mut schema["properties"];
+    allow(&mut keys["image"], json!({ "type": "string" }), "A string is its `ref`.");
+    for kind in ["processes", "tasks"] {
+        add_short_forms(&mut keys[kind]["additionalProperties"]["properties"]);
+    }
+    if let Some(task) = keys["tasks"]["additionalProperties"]["properties"].as_object_mut() {
+        task.retain(|key, _| !["replicas", "ports", "health", "unique", "aliases"].contains(&key.as_str()));
+    }
+    let changeable = keys.as_object().into_iter().flat_map(Map::keys);
+    let changeable = changeable.filter(|key| !NOT_PER_ENVIRONMENT.contains(&key.as_str()));
+    let overlay: Map<String, Value> =
+        changeable.map(|key| (key.clone(), json!({ "$ref": format!("#/properties/{key}") }))).collect();
+    keys["environments"] = json!({
+        "description": "What differs in each environment. Tables are merged key by key; lists are replaced.",
+        "type": "object",
+        "additionalProperties": { "type": "object", "properties": overlay, "additionalProperties": false },
+    });
+    schema
+}
+
+fn add_short_forms(keys: &mut Value) {
+    let like = format!("A process or task whose keys it takes, except `{}`.", NOT_INHERITED.join("`, `"));
+    keys["like"] = json!({ "description": like, "type": "string" });
+    keys["env"]["additionalProperties"]["type"] = json!(["string", "number", "boolean"]);
+    keys["user"]["type"] = json!(["string", "integer"]);
+    let paths = json!({ "type": "array", "items": { "type": "string" } });
+    allow(&mut keys["tmpfs"], paths, &format!("In a list of paths, each has {TMPFS_SIZE}."));
+
+    let port = &mut keys["ports"]["items"];
+    port["required"] = json!(["port"]);
+    if let Some(protocols) = port["properties"]["protocol"]["oneOf"].as_array_mut() {
+        protocols.push(json!({ "const": "grpc", "description": "The same as `h2c`." }));
+    }
+    allow(port, json!({ "type": "integer" }), "A number is its `port`.");
+
+    let file = &mut keys["files"]["items"];
+    file["required"] = json!(["path"]);
+    let source = "Instead of `content`: a UTF-8 file in the directory of the manifest, or below it.";
+    file["properties"]["source"] = json!({ "description": source, "type": "string" });
+
+    let health = &mut keys["health"];
+    health["properties"]["port"]["type"] = json!(["string", "integer"]);
+    // An environment may change one key of it.
+    health["required"] = json!([]);
+    allow(health, json!({ "const": false }), "`false` turns off the image's `HEALTHCHECK`.");
+}
+
+/// Allows another form of a value.
+fn allow(schema: &mut Value, form: Value, note: &str) {
+    let description = format!("{} {note}", schema["description"].as_str().unwrap_or_default());
+    *schema = json!({ "description": description, "anyOf": [schema.take(), form] });
+}
+
+/// TOML has no null.
+fn remove_nulls(schema: &mut Value) {
+    let Some(object) = schema.as_object_mut() else {
+        return schema.as_array_mut().into_iter().flatten().for_each(remove_nulls);
+    };
+    object.retain(|_, value| !value.is_null());
+    if let Some(Value::Array(types)) = object.get_mut("type") {
+        types.retain(|name| name != "null");
+    }
+    if let Some([Value::Object(form), null]) =
+        object.get("anyOf").and_then(Value::as_array).map(Vec::as_slice)
+        && null["type"] == "null"
+    {
+        let form = form.clone();
+        let field = std::mem::replace(object, form);
+        object.extend(field.into_iter().filter(|(key, _)| key != "anyOf"));
+    }
+    object.values_mut().for_each(remove_nulls);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_types::manifest::schema::{forms, keys, values};
+    use std::{collections::BTreeMap, fs, path::Path};
+
+    /// Where the generated part of the page begins.
+    const KEYS: &str = "\n## Keys\n";
+
+    fn golden(name: &str, wanted: impl Fn(&str) -> String) {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
+        let stored = fs::read_to_string(&path).unwrap_or_default();
+        if std::env::var_os("UPDATE_GOLDEN").is_some() {
+            return fs::write(&path, wanted(&stored)).expect("docs can be written");
+        }
+        assert!(stored == wanted(&stored), "docs/{name} differs from the type; UPDATE_GOLDEN=1 writes it");
+    }
+
+    fn type_of(schema: &Value) -> String {
+        let of_form = |form: &Value| -> Vec<String> {
+            let types = form["type"].as_array().cloned().unwrap_or_else(|| vec![form["type"].clone()]);
+            match (form["title"].as_str(), types[0].as_str()) {
+                _ if !form["const"].is_null() => vec![format!("`{}`", form["const"])],
+                (Some("name"), _) if types.len() > 1 => vec!["name or number".to_owned()],
+                (Some(title), _) => vec![title.to_owned()],
+                (_, Some("array")) => vec![format!("list of {}", type_of(&form["items"]))],
+                (_, Some("object")) if form["additionalProperties"].is_object() => {
+                    vec![format!("table of {}", type_of(&form["additionalProperties"]))]
+                }
+                (_, Some("object")) => vec!["table".to_owned()],
+                _ => types.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
+            }
+        };
+        forms(schema).into_iter().flat_map(of_form).collect::<Vec<_>>().join(" or ")
+    }
+
+    fn row(key: &str, schema: &Value, is_required: bool) -> String {
+        let text = |schema: &Value| schema["description"].as_str().unwrap_or_default().replace('\n', " ");
+        let default = match &schema["default"] {
+            _ if is_required => "required".to_owned(),
+            Value::Null | Value::Array(_) | Value::Object(_) => String::new(),
+            value => format!("`{value}`"),
+        };
+        let variants = forms(schema).into_iter().filter(|form| !values(form).is_empty());
+        let variants: String =
+            variants.map(|form| format!(" `{}`: {}", values(form)[0], text(form))).collect();
+        let meaning = format!("{}{variants}", text(schema)).replace('|', "\\|");
+        format!("| `{key}` | {} | {default} | {meaning} |\n", type_of(schema))
+    }
+
+    /// One table of keys for each table of the file.
+    fn reference() -> String {
+        let schema = file_schema();
+        let mut all: BTreeMap<String, &Value> = keys(&schema).into_iter().collect();
+        all.insert(String::new(), &schema);
+        let mut tables = BTreeMap::<&str, String>::new();
+        for (path, own) in &all {
+            let (table, key) = path.rsplit_once('.').unwrap_or(("", path));
+            let is_shared = path
+                .strip_prefix("tasks.")
+                .is_some_and(|rest| all.contains_key(&format!("processes.{rest}")));
+            if !(key.is_empty() || key == "*" || is_shared || path.starts_with("environments.")) {
+                let required = forms(all[table]).into_iter().filter_map(|form| form["required"].as_array());
+                let is_required = required.flatten().any(|it| it == key);
+                tables.entry(table).or_default().push_str(&row(key, own, is_required));
+            }
+        }
+        let section = |(table, rows): (&str, String)| {
+            let name =
+                table.replacen("processes.*", "processes.NAME", 1).replacen("tasks.*", "tasks.NAME", 1);
+            let name = if name.is_empty() {
+                "Top level".to_owned()
+            } else {
+                format!("`{}`", name.replace(".*", "[]"))
+            };
+            format!("\n### {name}\n\n| key | type | default | meaning |\n|---|---|---|---|\n{rows}")
+        };
+        tables.into_iter().map(section).collect()
+    }
+
+    #[test]
+    fn documented_manifest_schema_matches_type() {
+        golden("holdfast.schema.json", |_| format!("{:#}\n", file_schema()));
+        let note = "Generated from the manifest's type. A task also has the keys of a process, except `replicas`, \
+                    `ports`, `health`,\n`unique` and `aliases`.";
+        let prose = |page: &str| page.split(KEYS).next().unwrap_or_default().to_owned();
+        golden("manifest.md", |page| format!("{}{KEYS}\n{note}\n{}", prose(page), reference()));
+    }
+}
