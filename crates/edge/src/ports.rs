@@ -6,23 +6,8 @@
 
 use holdfast_types::{HostName, limits};
 use parking_lot::Mutex;
-use socket2::{Socket, Type};
-use std::{
-    collections::BTreeSet,
-    fs::File,
-    io::{self, BufRead, BufReader, Read},
-};
+use std::collections::BTreeSet;
 use tokio::sync::watch;
-
-/// The kernel's lists of TCP sockets.
-const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
-/// The state of a listening socket (`TCP_LISTEN`).
-const LISTENING: u8 = 10;
-/// `SOCK_DIAG_BY_FAMILY` of sock_diag(7).
-const BY_FAMILY: u16 = 20;
-/// The sizes of `nlmsghdr` and of `inet_diag_req_v2`.
-const HEADER: usize = 16;
-const QUERY: usize = 56;
 
 /// What Holdfast itself uses, and no route gets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,76 +80,14 @@ impl Ports {
 
 /// The ports that any program on this machine listens on.
 fn listening() -> BTreeSet<u16> {
-    from_netlink().unwrap_or_else(|_| from_proc())
-}
-
-/// Asks the kernel for listening sockets only, as `ss -lt` does; see sock_diag(7).
-fn from_netlink() -> io::Result<BTreeSet<u16>> {
-    let kind = Type::DGRAM.nonblocking();
-    let mut socket = Socket::new(libc::AF_NETLINK.into(), kind, Some(libc::NETLINK_SOCK_DIAG.into()))?;
-    // The kernel's datagrams are no longer than this.
-    let (mut ports, mut buffer) = (BTreeSet::new(), vec![0; 32 << 10]);
-    for family in [libc::AF_INET, libc::AF_INET6] {
-        let mut query = [0; HEADER + QUERY];
-        query[..4].copy_from_slice(&((HEADER + QUERY) as u32).to_ne_bytes());
-        query[4..6].copy_from_slice(&BY_FAMILY.to_ne_bytes());
-        query[6..8].copy_from_slice(&((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
-        query[HEADER..HEADER + 2].copy_from_slice(&[family as u8, libc::IPPROTO_TCP as u8]);
-        query[HEADER + 4..HEADER + 8].copy_from_slice(&(1u32 << LISTENING).to_ne_bytes());
-        socket.send(&query)?;
-        loop {
-            let length = socket.read(&mut buffer)?;
-            if add_ports(&buffer[..length], &mut ports)? {
-                break;
-            }
-        }
-    }
-    Ok(ports)
-}
-
-/// Adds the ports in one datagram of the answer. Returns whether it was the last one.
-fn add_ports(mut datagram: &[u8], ports: &mut BTreeSet<u16>) -> io::Result<bool> {
-    while let Some((header, body)) = datagram.split_first_chunk::<HEADER>() {
-        let length = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
-        match (u16::from_ne_bytes([header[4], header[5]]), body) {
-            (BY_FAMILY, [_, _, _, _, high, low, ..]) => ports.insert(u16::from_be_bytes([*high, *low])),
-            (kind, [0, 0, 0, 0, ..]) if i32::from(kind) == libc::NLMSG_DONE => return Ok(true),
-            _ => return Err(io::ErrorKind::Unsupported.into()),
-        };
-        datagram = datagram.get(length.max(HEADER).next_multiple_of(4)..).unwrap_or_default();
-    }
-    Ok(false)
-}
-
-/// For kernels without `tcp_diag`. Listeners come first, but to find the next socket the kernel walks its whole table of
-/// connections, which takes milliseconds.
-fn from_proc() -> BTreeSet<u16> {
-    let tables = TABLES.iter().filter_map(|table| File::open(table).ok());
-    let lines =
-        tables.flat_map(|table| BufReader::new(table).lines().skip(1).map_while(|line| port(&line.ok()?)));
-    lines.collect()
-}
-
-/// The port of a line, if the socket is listening.
-fn port(line: &str) -> Option<u16> {
-    let mut fields = line.split_ascii_whitespace().skip(1);
-    let (local, state) = (fields.next()?, fields.nth(1)?);
-    let (_, port) = local.rsplit_once(':')?;
-    (u8::from_str_radix(state, 16) == Ok(LISTENING)).then(|| u16::from_str_radix(port, 16).ok())?
+    let all = holdfast_rt::listeners(None, holdfast_rt::Transport::Tcp).unwrap_or_default();
+    all.iter().map(|listener| listener.local.port()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::net::{TcpListener, TcpStream};
-
-    #[test]
-    fn netlink_and_proc_both_list_a_listener() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let port = listener.local_addr().expect("bound").port();
-        assert!(from_netlink().expect("tcp_diag").contains(&port));
-        assert!(from_proc().contains(&port));
-    }
 
     #[test]
     fn only_listeners_of_other_programs_are_listed() {
