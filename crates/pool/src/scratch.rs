@@ -111,9 +111,14 @@ impl Scratch {
         Ok(Self { at: at.to_owned(), root, image, reserved })
     }
 
+    /// The bytes that count towards its limit.
+    pub fn used(&self) -> Result<u64, Error> {
+        used(&self.root).context("inspect", &self.at)
+    }
+
     /// Measures it.
     pub fn usage(&self) -> Result<ScratchUsage, Error> {
-        let used = used(&self.root).context("inspect", &self.at)?;
+        let used = self.used()?;
         let allocated = self.image.metadata().context("inspect the image under", &self.at)?.blocks() * 512;
         Ok(ScratchUsage { used, written: allocated.min(used) })
     }

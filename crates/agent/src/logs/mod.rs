@@ -149,8 +149,9 @@ pub(crate) async fn compress_and_evict(store: Arc<Store>) {
         let is_due = evicted.is_none_or(|at| at.elapsed() >= Duration::from(LOG_EVICTION_INTERVAL));
         let store = Arc::clone(&store);
         let work = tokio::task::spawn_blocking(move || {
-            store.compress();
+            store.compress_rotated();
             if is_due {
+                store.compress();
                 store.evict(SystemClock.now(), 1);
             }
         });

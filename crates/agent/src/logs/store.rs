@@ -161,11 +161,13 @@ pub(crate) struct Store {
     current: Mutex<BTreeMap<InstanceId, u64>>,
     /// Locked while files are compressed, which can take long. The other lock is not held then.
     compression: Mutex<()>,
+    /// Instances that may have a file to compress.
+    rotated: Mutex<BTreeSet<InstanceId>>,
 }
 
 impl Store {
     pub(crate) fn new(paths: AgentPaths) -> Self {
-        Self { paths, current: Mutex::default(), compression: Mutex::default() }
+        Self { paths, current: Mutex::default(), compression: Mutex::default(), rotated: Mutex::default() }
     }
 
     /// Prepares the log file for a new run, and records the run.
@@ -218,6 +220,7 @@ impl Store {
             // In this order: for readers, a numbered file that is not the current one has ended.
             fs::rename(&own.log_next, &own.log)?;
             fs::hard_link(&own.log, own.logs.join(format!("{number:08}")))?;
+            self.rotated.lock().insert(id);
         }
         let written = OpenOptions::new().append(true).open(&own.log)?.write_all(records);
         // Nothing may follow half a record.
@@ -243,12 +246,20 @@ impl Store {
             Self::adopt(&own)?;
             current.insert(id, log.ino());
         }
+        self.rotated.lock().insert(id);
         Ok(is_large && reopen(&own) || !is_known)
     }
 
     /// Compresses files that the monitors do not write any more, and deletes the oldest.
     pub(crate) fn compress(&self) {
-        for id in self.present() {
+        self.rotated.lock().extend(self.present());
+        self.compress_rotated();
+    }
+
+    /// The same for instances whose log was rotated since the last time.
+    pub(crate) fn compress_rotated(&self) {
+        let rotated = std::mem::take(&mut *self.rotated.lock());
+        for id in rotated {
             let own = self.paths.instance(id);
             let _held = self.compression.lock();
             for own in [own.clone(), access_paths(own)] {

@@ -18,6 +18,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::{Duration, Instant},
 };
 
 /// The size of a scratch file system is half of the host's disk, within these bounds.
@@ -26,6 +27,8 @@ const SCRATCH_MIB: (u64, u64) = (1 << 10, 64 << 10);
 const SCRATCH_FULL_BYTES: u64 = 4 << 20;
 /// A share of process ids is never lower: the runtime needs some to start a container.
 const PIDS_MIN: u64 = 32;
+/// Limits are moved at least this often, also if the usage looks the same.
+const BALANCE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The containers of a host and their limits.
 #[derive(Debug)]
@@ -38,6 +41,8 @@ pub(crate) struct Shares {
     has_had_scratch: AtomicBool,
     /// By the directory of the container.
     holders: Mutex<BTreeMap<PathBuf, Holder>>,
+    /// The usage for which the limits were moved last, and when.
+    balanced: Mutex<Option<(Vec<u64>, Instant)>>,
 }
 
 #[derive(Debug)]
@@ -66,6 +71,7 @@ impl Shares {
             pids_group: cgroups.pids_group(),
             has_had_scratch: AtomicBool::new(false),
             holders: Mutex::default(),
+            balanced: Mutex::default(),
         }
     }
 
@@ -96,7 +102,7 @@ impl Shares {
         };
         self.has_had_scratch.fetch_or(scratch.is_some(), Relaxed);
         self.holders.lock().insert(paths.dir.clone(), Holder::new(id, spec, scratch, cgroups));
-        self.balance();
+        self.move_limits();
         let pids = self.holders.lock().get(&paths.dir).and_then(|holder| u32::try_from(holder.pids).ok());
         Ok(InstanceSpec { pids_limit: pids, ..spec.clone() })
     }
@@ -144,8 +150,22 @@ impl Shares {
         holder.scratch_note.iter().chain(&holder.pids_note).cloned().chain(unlimited).collect()
     }
 
-    /// Measures all containers and moves their limits. Blocks.
+    /// Moves the limits if the usage has changed. On an idle host this is one system call for each container. Blocks.
     pub(crate) fn balance(&self) {
+        let scratch = |holder: &Holder| holder.scratch.as_ref().and_then(|scratch| scratch.used().ok());
+        let mut usage: Vec<u64> = self.holders.lock().values().filter_map(scratch).collect();
+        // Logs and other programs change the free space a little all the time.
+        usage.extend(disk_pressure::space(&self.dir).map(|space| space.free >> 24));
+        usage.extend(self.pids_group.as_ref().and_then(|group| number(&group.join("pids.current"))));
+        let mut balanced = self.balanced.lock();
+        if balanced.as_ref().is_none_or(|(last, at)| *last != usage || at.elapsed() > BALANCE_INTERVAL_MAX) {
+            *balanced = Some((usage, Instant::now()));
+            self.move_limits();
+        }
+    }
+
+    /// Measures all containers and moves their limits.
+    fn move_limits(&self) {
         let mut holders = self.holders.lock();
         if holders.is_empty() {
             return;
@@ -209,9 +229,12 @@ fn is_shortage(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(ENOSPC | EDQUOT | ENOMEM | EAGAIN | EMFILE | ENFILE | EIO))
 }
 
+fn number(path: &Path) -> Option<u64> {
+    fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
 /// Gives all containers together half of the host's process ids, and each its part of that.
 fn balance_pids(group: &Path, holders: &mut BTreeMap<PathBuf, Holder>) {
-    let number = |path: &Path| -> Option<u64> { fs::read_to_string(path).ok()?.trim().parse().ok() };
     let current = |group: &Path| number(&group.join("pids.current")).unwrap_or(0);
     let of_host = ["pid_max", "threads-max"].map(|name| number(&Path::new("/proc/sys/kernel").join(name)));
     let Some(pool) = of_host.into_iter().flatten().min().map(|all| all / 2) else { return };
