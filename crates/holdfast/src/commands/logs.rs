@@ -41,7 +41,7 @@ struct Source {
 enum Mark {
     /// None: there is only one log.
     None,
-    /// The instance.
+    /// The process and the instance.
     Instance,
 }
 
@@ -388,7 +388,8 @@ fn print_json(source: &Source, line: &LogLine) {
 fn text(source: &Source, line: &LogLine, mark: Mark, timestamps: bool) -> Vec<u8> {
     let mut text = Vec::new();
     if mark == Mark::Instance {
-        text.extend_from_slice(format!("{} | ", source.instance).as_bytes());
+        let process = source.process.as_ref().map_or(String::new(), |process| format!("{process} "));
+        text.extend_from_slice(format!("{process}{} | ", source.instance).as_bytes());
     }
     if timestamps && line.at > 0 {
         text.extend_from_slice(format!("{} ", time(line.at)).as_bytes());
