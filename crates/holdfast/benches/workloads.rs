@@ -1,0 +1,249 @@
+//! A real host with its firewall and many instances: CPU at rest, the time to deploy 20 apps at once, the cost of a
+//! request to an app on `0.0.0.0`, service addresses, `exec` and `run`. CPU is that of all of Holdfast's processes.
+//! Writes `workloads.json`. An argument selects the rows whose names contain it.
+//!
+//! With `HOLDFAST_BEFORE=PROGRAM`, the first two are also measured with that older build.
+
+#[allow(dead_code, reason = "shared with the benchmark of the edge")]
+#[path = "edge/loads.rs"]
+mod loads;
+
+use holdfast_testkit::{Authority, Cli, Platform, Process, Programs, Target, free_ports, get_blocking};
+use loads::Load;
+use serde_json::{Map, Value, json};
+use std::{
+    fs,
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::Command,
+    time::{Duration, Instant},
+};
+
+const APPS: usize = 20;
+const ROUNDS: usize = 5;
+/// Commands that are timed of each program.
+const COMMANDS: usize = 21;
+/// How long a host is left alone before its CPU at rest is measured, and how long that takes.
+const SETTLE: Duration = Duration::from_secs(10);
+const REST: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const SITE: &str = "site.test";
+
+const NGINX: &str = "daemon off; master_process off; user root; pid /tmp/pid; events {}
+    http { access_log off; keepalive_requests 100000000; server { listen 0.0.0.0:8080; return 200 ok; } }";
+
+/// What `edge/loads.rs` needs.
+mod proxies {
+    pub const HOST: &str = "localhost";
+
+    pub fn pinned(program: &str, _: bool) -> std::process::Command {
+        std::process::Command::new(program)
+    }
+}
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    (values[values.len() / 2] * 1000.0).round() / 1000.0
+}
+
+/// The CPU seconds of all processes whose name begins so, with their ended children.
+fn cpu_seconds(names: &[&str]) -> f64 {
+    let ticks = |entry: fs::DirEntry| {
+        entry.file_name().to_str()?.parse::<u32>().ok()?;
+        let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
+        let (name, fields) = stat.split_once(" (")?.1.rsplit_once(") ")?;
+        let ticks = fields.split(' ').skip(11).take(4).filter_map(|ticks| ticks.parse::<f64>().ok());
+        names.iter().any(|own| name.starts_with(own)).then(|| ticks.sum::<f64>())
+    };
+    fs::read_dir("/proc").expect("Linux").flatten().filter_map(ticks).sum::<f64>() / 100.0
+}
+
+fn holdfast_cpu_seconds() -> f64 {
+    // Helpers are started as `/proc/self/exe`.
+    cpu_seconds(&["holdfast", "exe", "conmon"])
+}
+
+fn host(program: &Path, dir: &Path) -> Platform {
+    let mut platform = Platform::new(program, dir).expect("a platform");
+    platform.run_agent_with(&["--memory", "64Gi", "--cpu", "64"]);
+    platform.start().expect("server, agent and edge");
+    platform
+}
+
+/// In the words that older builds read too.
+fn manifest(app: &str, image: &str, replicas: usize) -> String {
+    format!(
+        r#"schema = 1
+        app = "{app}"
+        image.ref = "{image}"
+        deploy = {{ stable = "100ms", deadline = "20m" }}
+        [processes.web]
+        memory = "32Mi"
+        replicas = {replicas}
+        ports = [{{ name = "http", port = 8080, protocol = "http" }}]
+        health = {{ type = "http", port = "http", path = "/", grace = "10m" }}
+        "#
+    )
+}
+
+/// Deploys [`APPS`] apps at once. Returns the seconds until all are ready, and then the cores that Holdfast uses at rest.
+fn density(program: &Path, dir: &Path, image: &str, instances: usize) -> [f64; 2] {
+    let mut platform = host(program, dir);
+    let began = Instant::now();
+    std::thread::scope(|scope| {
+        for app in 0..APPS {
+            let (platform, text) = (&platform, manifest(&format!("app{app}"), image, instances / APPS));
+            scope.spawn(move || {
+                platform.run_with_input(&["apply", "-f", "-", "--yes", "--timeout", "20m"], &text)
+            });
+        }
+    });
+    let deployed = began.elapsed();
+    assert_eq!(platform.running().len(), instances);
+    std::thread::sleep(SETTLE);
+    let before = holdfast_cpu_seconds();
+    std::thread::sleep(REST);
+    let cores = (holdfast_cpu_seconds() - before) / REST.as_secs_f64();
+    platform.stop().expect("it stops");
+    [deployed.as_secs_f64(), cores].map(|figure| median(vec![figure]))
+}
+
+/// The IPv4 address of the instance.
+fn address(platform: &Platform) -> String {
+    let output = platform.run(&["exec", "--app", "site", "web", "--", "hostname", "-i"]).stdout;
+    output.split_whitespace().find(|word| word.contains('.')).expect("an address").to_owned()
+}
+
+/// CPU for an HTTPS request, beside HAProxy before the same instance.
+fn requests(platform: &Platform, dir: &Path, authority: &Authority) -> Value {
+    let [port] = free_ports().expect("a port");
+    let both = ["cert.pem", "key.pem"].map(|name| fs::read_to_string(dir.join(name)).expect("a file"));
+    fs::write(dir.join("both.pem"), both.concat()).expect("a file");
+    let config = format!(
+        "defaults\n timeout connect 2s\n timeout client 75s\n timeout server 75s\nlisten https\n mode http\n \
+         bind 127.0.0.1:{port} ssl crt both.pem\n http-reuse always\n option forwardfor\n server app {}:8080\n",
+        address(platform)
+    );
+    fs::write(dir.join("haproxy.cfg"), config).expect("a file");
+    let mut haproxy = Command::new("/usr/sbin/haproxy");
+    haproxy.args(["-db", "-f", "haproxy.cfg"]).current_dir(dir);
+    let mut haproxy = Process::start(dir, "haproxy", &mut haproxy).expect("HAProxy starts");
+    let ports = [platform.tls_port(), port];
+    for port in ports {
+        let target = Target::tls(port, SITE, authority.der()).expect("a client");
+        let answer = || get_blocking(&target, "/", TIMEOUT).ok().filter(|answer| answer.status == 200);
+        haproxy.wait_until("an answer", TIMEOUT, answer).expect("it serves");
+    }
+    let ratio = |_| {
+        let cpu = || [holdfast_cpu_seconds(), cpu_seconds(&["haproxy"])];
+        let load = |port| Load::h2load(&["--h1"], &format!("https://{SITE}:{port}/"));
+        let (before, done, after) = (cpu(), loads::in_turns(ports.into_iter().map(load)), cpu());
+        let [own, peer] = [0, 1].map(|nth| (after[nth] - before[nth]) / done[nth].0);
+        own / peer
+    };
+    json!({ "ratio to HAProxy": median((0..ROUNDS).map(ratio).collect()) })
+}
+
+/// Requests per second from another instance through the service address, beside the instance's own address.
+fn service_address(platform: &Platform) -> Value {
+    let rate = |host: &str| {
+        let url = format!("http://{host}:8080/");
+        let output =
+            platform.run(&["exec", "--app", "site", "client", "--", "wrk", "-t1", "-c32", "-d1", &url]);
+        let rate =
+            output.stdout.split_once("Requests/sec:").and_then(|(_, rest)| rest.split_whitespace().next());
+        rate.and_then(|rate| rate.parse::<f64>().ok()).expect(&output.stdout)
+    };
+    let own = address(platform);
+    json!({ "ratio to its own address": median((0..COMMANDS).map(|_| rate("web") / rate(&own)).collect()) })
+}
+
+/// Milliseconds of `exec` and `run`, beside Podman's.
+fn commands(platform: &Platform, dir: &Path, image: &str) -> Value {
+    let podman = |arguments: &[&str]| {
+        let mut command = Command::new("podman");
+        command.arg("--root").arg(dir.join("storage")).arg("--runroot").arg(dir.join("state"));
+        command.args(["--storage-driver", "overlay", "--cgroup-manager", "cgroupfs"]).args(arguments);
+        Cli::run(&mut command, "").expect("podman starts").success().stdout
+    };
+    // Higher limits are rejected on machines where root's hard limits are low.
+    let run = ["run", "--ulimit", "nofile=10000:10000", "--ulimit", "nproc=10000:10000"];
+    let id = podman(&["pull", "--quiet", image]);
+    podman(&[&run[..], &["--detach", "--name", "site", id.trim()]].concat());
+    let compare = |verb: &str, peer: &[&str]| {
+        let timed = |command: &dyn Fn()| {
+            let began = Instant::now();
+            command();
+            began.elapsed().as_secs_f64() * 1000.0
+        };
+        let own = || drop(platform.run(&[verb, "--app", "site", "web", "--", "true"]));
+        let (own, peer) = (0..COMMANDS).map(|_| (timed(&own), timed(&|| drop(podman(peer))))).unzip();
+        let (own, peer) = (median(own), median(peer));
+        json!({ "ms": own, "podman ms": peer, "ratio": median(vec![own / peer]) })
+    };
+    let exec = compare("exec", &["exec", "site", "true"]);
+    let run = compare("run", &[&run[..], &["--rm", id.trim(), "true"]].concat());
+    podman(&["rm", "--force", "--time", "0", "site"]);
+    json!({ "exec": exec, "run": run })
+}
+
+fn main() {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    // Do nothing under `cargo test --benches`.
+    if !arguments.iter().any(|argument| argument == "--bench") {
+        return;
+    }
+    // In namespaces of its own, where `/proc` shows no other Holdfast.
+    if std::os::unix::process::parent_id() != 1 {
+        let mut isolated = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/isolate.sh"));
+        panic!("{}", isolated.arg(std::env::current_exe().expect("a program")).args(arguments).exec());
+    }
+    let is_asked = |name: &str| arguments.iter().all(|part| part == "--bench" || name.contains(part));
+    let (folder, program) = (tempfile::tempdir().expect("a directory"), holdfast_testkit::program());
+    let (dir, mut report) = (folder.path(), Map::new());
+    let files = [
+        ("/nginx.conf", NGINX, 0o644),
+        ("/var/lib/nginx/.keep", "", 0o644),
+        ("/etc/passwd", "root:x:0:0::/:\n", 0o644),
+        ("/etc/group", "root:x:0:\n", 0o644),
+    ];
+    let config = ["nginx", "-e", "stderr", "-c", "/nginx.conf"].map(|word| format!("--config.cmd={word}"));
+    let config: Vec<&str> = config.iter().map(String::as_str).collect();
+    let programs = Programs {
+        programs: &["/usr/sbin/nginx", "/usr/bin/wrk"],
+        data: &[],
+        files: &files,
+        config: &config,
+    };
+    programs.build(&dir.join("image"), "1").expect("an image");
+    let image = format!("oci:{}/image:1", dir.display());
+    let before = std::env::var_os("HOLDFAST_BEFORE").map(PathBuf::from);
+    let runs = [
+        ("100 instances", Some(&program), 100),
+        ("100 instances before", before.as_ref(), 100),
+        ("500 instances", Some(&program), 500),
+    ];
+    for (nth, (name, program, instances)) in runs.into_iter().enumerate() {
+        if let Some(program) = program.filter(|_| is_asked(name)) {
+            let [seconds, cores] = density(program, &dir.join(nth.to_string()), &image, instances);
+            report.insert(name.into(), json!({ "seconds to deploy": seconds, "cores at rest": cores }));
+        }
+    }
+    if ["https requests", "service address", "commands"].into_iter().any(is_asked) {
+        let (mut platform, authority) = (host(&program, &dir.join("site")), Authority::new().expect("a CA"));
+        authority.write_leaf(&[SITE], dir).expect("a certificate");
+        let [cert, key] = ["cert.pem", "key.pem"].map(|name| dir.join(name).display().to_string());
+        platform.run(&["certs", "upload", "--cert", &cert, "--key", &key]);
+        let more = format!(
+            "[processes.client]\ncommand = [\"sleep\", \"1d\"]\n[[routes]]\nhost = \"{SITE}\"\nprocess = \"web\"\n"
+        );
+        platform.run_with_input(&["apply", "-f", "-", "--yes"], &(manifest("site", &image, 1) + &more));
+        let mut add =
+            |name: &str, row: &dyn Fn() -> Value| report.extend(is_asked(name).then(|| (name.into(), row())));
+        add("https requests", &|| requests(&platform, dir, &authority));
+        add("service address", &|| service_address(&platform));
+        add("commands", &|| commands(&platform, dir, &image));
+        platform.stop().expect("it stops");
+    }
+    holdfast_testkit::bench::report("workloads", &report.into());
+}
