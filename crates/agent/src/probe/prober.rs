@@ -234,8 +234,12 @@ impl<'a> Prober<'a> {
 
     /// Checks that all declared ports are open.
     fn listens(&self) -> Result<(), String> {
-        let ports = self.ports(Transport::TcpAndUdp)?;
-        self.spec.ports.values().try_for_each(|port| ports.address_of(*port).map(drop))
+        let check = |transport| {
+            let ports = self.ports(transport)?;
+            self.spec.ports.values().try_for_each(|port| ports.address_of(*port).map(drop))
+        };
+        // Listing UDP sockets costs more, and few apps have any.
+        check(Transport::Tcp).or_else(|_| check(Transport::TcpAndUdp))
     }
 
     /// Makes the open ports available on IPv6, which edges use, unless they are the `translated` ones. Returns whether

@@ -1,8 +1,9 @@
 //! The ports on which an instance listens, from the tables of the kernel. This needs no connections to the app.
 
+use holdfast_rt::{Transport, listeners};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{self, BufRead, BufReader},
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
@@ -31,11 +32,6 @@ pub(crate) struct Ports {
     all: BTreeMap<u16, Reach>,
 }
 
-/// The state of listening TCP sockets (`TCP_LISTEN` in `tcp_states.h`).
-const LISTENING: &str = "0A";
-/// The state of UDP sockets that are not connected.
-const UNCONNECTED: &str = "07";
-
 impl Ports {
     /// Reads the TCP ports.
     ///
@@ -43,9 +39,9 @@ impl Ports {
     /// The process has ended.
     pub(crate) fn of_tcp(pid: i32, own: InstanceAddresses) -> io::Result<Self> {
         let mut ports = Self { own, all: BTreeMap::new() };
-        for table in ["tcp", "tcp6"] {
-            ports.read(&format!("/proc/{pid}/net/{table}"), LISTENING)?;
-        }
+        listeners(Some(pid), Transport::Tcp)?
+            .iter()
+            .for_each(|found| ports.add(found.local, found.has_backlog));
         Ok(ports)
     }
 
@@ -55,29 +51,8 @@ impl Ports {
     /// The process has ended.
     pub(crate) fn of_all(pid: i32, own: InstanceAddresses) -> io::Result<Self> {
         let mut ports = Self::of_tcp(pid, own)?;
-        for table in ["udp", "udp6"] {
-            ports.read(&format!("/proc/{pid}/net/{table}"), UNCONNECTED)?;
-        }
+        listeners(Some(pid), Transport::Udp)?.iter().for_each(|found| ports.add(found.local, false));
         Ok(ports)
-    }
-
-    fn read(&mut self, table: &str, state: &str) -> io::Result<()> {
-        let file = match std::fs::File::open(table) {
-            // The kernel has no IPv6.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && table.ends_with('6') => return Ok(()),
-            file => file?,
-        };
-        for line in BufReader::new(file).lines().skip(1) {
-            let line = line?;
-            let Some(row) = Row::parse(&line) else { continue };
-            if row.state == state {
-                self.add(row.local, row.has_backlog && state == LISTENING);
-            } else if state == LISTENING {
-                // Listening sockets come first, and there may be thousands of others.
-                break;
-            }
-        }
-        Ok(())
     }
 
     fn add(&mut self, local: SocketAddr, has_backlog: bool) {
@@ -134,40 +109,6 @@ impl Ports {
     }
 }
 
-/// A row in a socket table of the kernel.
-struct Row<'a> {
-    local: SocketAddr,
-    state: &'a str,
-    has_backlog: bool,
-}
-
-impl<'a> Row<'a> {
-    /// Parses `0: 00000000:1F90 00000000:0000 0A 00000000:00000002 …`: number, local and remote address, state, and the
-    /// lengths of both queues. For listening sockets the second one is the number of waiting connections.
-    fn parse(line: &'a str) -> Option<Self> {
-        let mut words = line.split_ascii_whitespace().skip(1);
-        let (ip, port) = words.next()?.split_once(':')?;
-        let state = words.nth(1)?;
-        let (_, waiting) = words.next()?.split_once(':')?;
-        let port = u16::from_str_radix(port, 16).ok()?;
-        let local = SocketAddr::new(address(ip)?, port);
-        Some(Self { local, state, has_backlog: waiting.bytes().any(|byte| byte != b'0') })
-    }
-}
-
-/// Parses an address: groups of four bytes, each in the byte order of this machine.
-fn address(text: &str) -> Option<IpAddr> {
-    let four = |at: usize| Some(u32::from_str_radix(text.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-    match text.len() {
-        8 => Some(IpAddr::from(four(0)?)),
-        32 => {
-            let bytes = [four(0)?, four(8)?, four(16)?, four(24)?].concat();
-            Some(IpAddr::from(<[u8; 16]>::try_from(bytes).expect("four times four")))
-        }
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -212,14 +153,5 @@ mod tests {
         assert!(!Ports::of_tcp(pid(), own()).expect("it lives").has_backlog(at.port()));
         let _waits = std::net::TcpStream::connect(at).expect("the kernel takes it");
         assert!(Ports::of_tcp(pid(), own()).expect("it lives").has_backlog(at.port()));
-    }
-
-    #[test]
-    fn parses_kernel_address_format() {
-        assert_eq!(address("0100007F"), Some("127.0.0.1".parse().expect("an address")));
-        let mapped = address("0000000000000000FFFF00000100007F").expect("an address");
-        assert_eq!(mapped.to_canonical(), "127.0.0.1".parse::<IpAddr>().expect("an address"));
-        assert_eq!(address("0100007"), None);
-        assert!(Row::parse("  sl  local_address rem_address   st").is_none());
     }
 }
