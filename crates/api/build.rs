@@ -50,6 +50,7 @@ const OBJECTS: &[&str] = &[
     "Failure",
     "Handover",
     "Held",
+    "InstanceUsage",
     "Manifest",
     "PinnedImage",
     "Snapshot",

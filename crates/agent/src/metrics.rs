@@ -2,7 +2,7 @@
 
 use crate::{dns, host::disk_pressure::Space, image::Pulls, instance::supervisor::Counts, logs::Delivery};
 use holdfast_rt::{Backoff, Clock, SystemClock, metrics::Page};
-use holdfast_types::{ByteSize, Timestamp, volume::Condition};
+use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, volume::Condition};
 use std::{
     net::SocketAddr,
     sync::{
@@ -32,6 +32,8 @@ pub(crate) struct Gauges {
     /// Counters, with name and help.
     pub(crate) volume_jobs: Vec<(&'static str, &'static str, u64)>,
     pub(crate) volume_room: ByteSize,
+    /// Running instances, with their org, app, environment and process.
+    pub(crate) usage: Vec<(InstanceId, [Name; 4], InstanceUsage)>,
 }
 
 /// The metrics of the agent.
@@ -83,9 +85,30 @@ pub(crate) fn render(counts: &Counts, gauges: Gauges, deliveries: &[Arc<Delivery
     }
     let help = "Seconds since the last control plane response, or since startup if there was none.";
     page.gauge("control_age_seconds", help, format_args!("{:.3}", gauges.control_silent.as_secs_f64()));
+    usage(&mut page, &gauges);
     volumes(&mut page, &gauges);
     logs(&mut page, deliveries);
     page.into_text()
+}
+
+/// The metrics of each running instance. Prometheus itself sets the label `instance`.
+fn usage(page: &mut Page, gauges: &Gauges) {
+    let mut add = |name: &str, help, value: fn(&InstanceUsage) -> f64| {
+        page.head(name, if name.ends_with("_total") { "counter" } else { "gauge" }, help);
+        for (id, names, usage) in &gauges.usage {
+            let ([org, app, env, process], id) = (names.each_ref().map(Name::as_str), id.to_string());
+            let labels = [("org", org), ("app", app), ("env", env), ("process", process), ("id", &id)];
+            page.line(name, &labels, value(usage));
+        }
+    };
+    add("instance_memory_bytes", "Memory of an instance, without inactive cache.", |of| {
+        of.memory_bytes as f64
+    });
+    add("instance_memory_limit_bytes", "Its memory limit.", |of| of.memory_limit_bytes as f64);
+    add("instance_cpu_seconds_total", "Its CPU time.", |of| of.cpu_ms as f64 / 1000.0);
+    add("instance_received_bytes_total", "What it has received.", |of| of.received_bytes as f64);
+    add("instance_sent_bytes_total", "What it has sent.", |of| of.sent_bytes as f64);
+    add("instance_scratch_bytes", "What it has written over its image.", |of| of.scratch_bytes as f64);
 }
 
 /// The metrics of volumes. Servers have those of each single one.

@@ -1,7 +1,7 @@
 //! Instances.
 
 use crate::pagination::{Cell, Column, Listed};
-use holdfast_types::{InstanceId, Name, Timestamp, plan::Reason};
+use holdfast_types::{InstanceId, InstanceUsage, Name, Timestamp, plan::Reason};
 use serde::{Deserialize, Serialize};
 use std::net::Ipv6Addr;
 use utoipa::ToSchema;
@@ -39,6 +39,9 @@ pub struct InstanceRow {
     /// Notes on the running instance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// What it uses, measured within the last seconds. Absent unless it runs on a node that is online.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<InstanceUsage>,
 }
 
 impl Listed for InstanceRow {
@@ -50,6 +53,8 @@ impl Listed for InstanceRow {
         ("Node", |instance, _| Cell::text(&instance.node)),
         ("State", |instance, _| Cell::text(&instance.state)),
         ("Restarts", |instance, _| Cell::text(instance.restarts)),
+        ("CPU", |instance, _| Cell::maybe(instance.usage.map(|usage| percent(usage.cpu_millicores, 1000)))),
+        ("Memory", |instance, _| Cell::maybe(instance.usage.map(|usage| measured_size(usage.memory_bytes)))),
         ("Since", |instance, _| Cell::Ago(instance.since)),
         ("Address", |instance, _| Cell::id(instance.address)),
         ("Why", |instance, _| match (&instance.reason, &instance.detail) {
@@ -59,4 +64,18 @@ impl Listed for InstanceRow {
             (None, None) => Cell::text(instance.notes.join("; ")),
         }),
     ];
+}
+
+/// A part of a whole, as in `12.5%`.
+pub fn percent(part: u64, whole: u64) -> String {
+    format!("{:.1}%", part as f64 * 100.0 / whole.max(1) as f64)
+}
+
+/// A measured size with one decimal, as in `1.5Gi`.
+pub fn measured_size(bytes: u64) -> String {
+    let unit =
+        [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)].into_iter().find(|(_, shift)| bytes >> shift > 0);
+    unit.map_or(format!("{bytes}B"), |(unit, shift)| {
+        format!("{:.1}{unit}", bytes as f64 / (1u64 << shift) as f64)
+    })
 }

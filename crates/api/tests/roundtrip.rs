@@ -194,6 +194,7 @@ proptest! {
             volumes: Vec::new(), event: EventId::new(seed.n),
         });
         same(InstanceRow {
+            usage: seed.maybe(holdfast_types::InstanceUsage::default()),
             id: InstanceId::from_u128(seed.bits), app: seed.name.clone(), env: seed.name.clone(),
             process: seed.name.clone(), release: seed.n, node: seed.name.clone(), state: seed.text.clone(),
             reason: seed.maybe(Reason::OomKilled), detail: seed.maybe(seed.text.clone()), restarts: seed.small(),

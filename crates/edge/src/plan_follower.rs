@@ -342,6 +342,7 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         held: Some(shared.active.table().name.clone()),
         pressure: None,
         running: Vec::new(),
+        usage: Default::default(),
         notes: BTreeMap::new(),
         draining: shared.active.draining(),
         ports: Listening {

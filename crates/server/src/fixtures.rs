@@ -70,6 +70,7 @@ pub(crate) fn empty_lease(role: NodeRole) -> Lease {
         held: None,
         pressure: None,
         running: Vec::new(),
+        usage: Default::default(),
         notes: BTreeMap::new(),
         draining: Vec::new(),
         ports: Listening::default(),

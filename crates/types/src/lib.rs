@@ -32,6 +32,7 @@ pub mod secret_file;
 mod signal;
 mod size;
 mod time;
+mod usage;
 pub mod volume;
 
 pub use config::{ClientId, ConfigKey, LONG_NUMBER, NamespacePath, ValueKind, json_numbers, long_numbers};
@@ -49,3 +50,4 @@ pub use route::{HostPattern, PathPrefix};
 pub use signal::StopSignal;
 pub use size::{ByteSize, MilliCpu};
 pub use time::{DurationMs, Timestamp, with_dates};
+pub use usage::InstanceUsage;

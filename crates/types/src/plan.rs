@@ -574,6 +574,9 @@ pub struct Lease {
     /// signal. At most [`crate::limits::INSTANCE_NOTES`] lines for each. Agents only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub notes: BTreeMap<InstanceId, Vec<String>>,
+    /// What running instances use. Agents only.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub usage: BTreeMap<InstanceId, crate::InstanceUsage>,
     /// Instances no longer in the plan that connections are still open to: by an edge, or through a service address.
     #[serde(default)]
     pub draining: Vec<InstanceId>,

@@ -203,6 +203,7 @@ impl Inner {
             pressure: *self.pressure.borrow(),
             running: self.running(),
             notes: self.notes(),
+            usage: self.usage(),
             draining: self.shared.network.draining().into_iter().collect(),
             ports: Listening {
                 own,

@@ -12,7 +12,7 @@ use holdfast_types::{Digest, DurationMs, InstanceId, limits};
 use std::{
     collections::BTreeSet,
     path::PathBuf,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 use tokio::time::{sleep, timeout};
@@ -21,6 +21,8 @@ use tokio::time::{sleep, timeout};
 const SCRATCH_SCAN_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// The interval at which the limits of scratch space and process ids follow their usage.
 const BALANCE_INTERVAL: DurationMs = DurationMs::from_ms(250);
+/// The interval at which the usage of instances is measured.
+const USAGE_INTERVAL: DurationMs = DurationMs::from_secs(4);
 /// The interval of image cleanup while a host has enough space.
 const IMAGE_GC_INTERVAL: DurationMs = DurationMs::from_secs(600);
 /// The minimum interval between firewall checks, however often rules are removed on the host.
@@ -112,6 +114,32 @@ impl Inner {
                 tracing::error!(%error, "moving the limits of instances failed");
             }
             sleep(Duration::from(BALANCE_INTERVAL)).await;
+        }
+    }
+
+    /// Measures what running instances use, and counts new out-of-memory kills.
+    pub(super) async fn measure_usage(self: Arc<Self>) {
+        loop {
+            sleep(USAGE_INTERVAL.into()).await;
+            let own = Arc::clone(&self);
+            let measure = move || {
+                let plan = own.plan.borrow().clone();
+                for (id, planned) in plan.iter().flat_map(|plan| &plan.instances) {
+                    let status = own.supervised.lock().get(id).map(|one| Arc::clone(&one.status));
+                    let Some(status) = status else { continue };
+                    // Locked meanwhile, so that the figures of one run never reach the status of the next.
+                    let mut status = status.lock();
+                    if status.is_running {
+                        let usage = own.shared.runtime.usage(*id);
+                        let kills = status.update_oom_kills(usage.oom_kills);
+                        own.shared.counts.worker_oom_kills.fetch_add(kills, Relaxed);
+                        status.update_usage(usage, planned.spec.memory, Instant::now());
+                    }
+                }
+            };
+            if let Err(error) = tokio::task::spawn_blocking(measure).await {
+                tracing::error!(%error, "measuring the usage of instances failed");
+            }
         }
     }
 

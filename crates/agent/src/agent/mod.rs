@@ -38,7 +38,7 @@ use crate::{
 };
 use holdfast_rt::{Backoff, Clock, Disk, DiskError, DiskLock, SystemClock};
 use holdfast_types::{
-    DurationMs, Generation, HostPattern, InstanceId, limits,
+    DurationMs, Generation, HostPattern, InstanceId, InstanceUsage, limits,
     plan::{Change, NodePlan, Reason},
     plan_lineage::Held,
 };
@@ -236,6 +236,7 @@ impl Agent {
         tasks.spawn(Arc::clone(&inner).enforce_firewall());
         tasks.spawn(Arc::clone(&inner).watch_addresses());
         tasks.spawn(Arc::clone(&inner).check_scratch());
+        tasks.spawn(Arc::clone(&inner).measure_usage());
         tasks.spawn(Arc::clone(&inner).balance_shares());
         let logs = &shared.logs;
         tasks.spawn(logs::rotate(Arc::clone(logs)));
@@ -377,6 +378,11 @@ impl Inner {
         all.iter().filter(|(_, one)| one.status.lock().is_running).map(|(id, _)| *id).collect()
     }
 
+    fn usage(&self) -> BTreeMap<InstanceId, InstanceUsage> {
+        let all = self.supervised.lock();
+        all.iter().filter_map(|(id, one)| Some((*id, one.status.lock().usage?.0))).collect()
+    }
+
     /// Other hosts that the certificates of instances are for.
     fn certified(&self) -> BTreeSet<(InstanceId, HostPattern)> {
         let all = self.supervised.lock();
@@ -386,7 +392,7 @@ impl Inner {
         names.take(limits::NODE_CERTIFICATE_NAMES).collect()
     }
 
-    /// Notes for users about instances that run or are starting. Also counts new out-of-memory kills.
+    /// Notes for users about instances that run or are starting.
     fn notes(&self) -> BTreeMap<InstanceId, Vec<String>> {
         let supervised: Vec<_> =
             self.supervised.lock().iter().map(|(id, one)| (*id, Arc::clone(&one.status))).collect();
@@ -406,11 +412,8 @@ impl Inner {
                 }));
                 return (!notes.is_empty()).then_some((id, notes));
             }
-            let kills = shared.runtime.usage(id).oom_kills;
             notes.extend(shared.runtime.limit_notes(id));
-            let mut status = status.lock();
-            shared.counts.worker_oom_kills.fetch_add(status.update_oom_kills(kills), Ordering::Relaxed);
-            notes.extend(status.notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
+            notes.extend(status.lock().notes(spec.and_then(|spec| shared.unclean_stops.of(spec))));
             notes.extend(dns.error.clone().or_else(|| dns.note(&Tenant::of(spec?))));
             (!notes.is_empty()).then_some((id, notes))
         };
@@ -429,7 +432,14 @@ impl Inner {
 
     fn metrics(&self) -> String {
         let (shared, network) = (&self.shared, &self.shared.network);
+        let plan = self.plan.borrow().clone();
+        let named = |(id, usage)| {
+            let spec = &plan.as_ref()?.instances.get(&id)?.spec;
+            let names = [&spec.org, &spec.app, &spec.env, &spec.process].map(Clone::clone);
+            Some((id, names, usage))
+        };
         let gauges = metrics::Gauges {
+            usage: self.usage().into_iter().filter_map(named).collect(),
             running: self.running().len(),
             supervised: self.supervised.lock().len(),
             generation: self.generation().get(),

@@ -1,8 +1,12 @@
 //! The status of running instances, which is reported with the lease.
 
-use holdfast_types::{EnvId, HostPattern, Name, limits, plan::InstanceSpec};
+use crate::runtime::Usage;
+use holdfast_types::{ByteSize, EnvId, HostPattern, InstanceUsage, Name, limits, plan::InstanceSpec};
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 /// Processes for which an agent remembers an unclean last stop.
 const UNCLEAN_STOPS_MAX: usize = 1024;
@@ -21,9 +25,29 @@ pub(crate) struct InstanceStatus {
     pub(crate) certified: BTreeSet<HostPattern>,
     /// Data that a restart would lose.
     pub(crate) lost_at_restart: Option<String>,
+    /// What it uses, and when that was measured.
+    pub(crate) usage: Option<(InstanceUsage, Instant)>,
 }
 
 impl InstanceStatus {
+    /// Records a measurement. The first one has no rate of CPU.
+    pub(crate) fn update_usage(&mut self, usage: Usage, memory_limit: ByteSize, now: Instant) {
+        let cpu_ms = usage.cpu_time.as_millis() as u64;
+        let rate = |(last, at): (InstanceUsage, Instant)| {
+            cpu_ms.saturating_sub(last.cpu_ms) * 1000 / ((now - at).as_millis() as u64).max(1)
+        };
+        let usage = InstanceUsage {
+            memory_bytes: usage.memory.bytes(),
+            memory_limit_bytes: memory_limit.bytes(),
+            cpu_millicores: self.usage.map_or(0, rate),
+            cpu_ms,
+            received_bytes: usage.received.bytes(),
+            sent_bytes: usage.sent.bytes(),
+            scratch_bytes: usage.scratch.bytes(),
+        };
+        self.usage = Some((usage, now));
+    }
+
     /// Updates the number of out-of-memory kills. Returns how many are new.
     pub(crate) fn update_oom_kills(&mut self, count: u64) -> u64 {
         let new = count.saturating_sub(self.oom_kills);
@@ -80,6 +104,17 @@ mod tests {
         let notes = status.notes(Some("was slow".into()));
         assert_eq!(notes[0], "3 processes were killed at its memory cap; the instance survived");
         assert_eq!(notes[1..], ["the previous instance was slow", "a note"]);
+    }
+
+    #[test]
+    fn cpu_rate_is_between_the_last_two_measurements() {
+        let (mut status, began) = (InstanceStatus::default(), Instant::now());
+        let mut rate = |cpu_seconds, at| {
+            let usage = Usage { cpu_time: std::time::Duration::from_secs(cpu_seconds), ..Usage::default() };
+            status.update_usage(usage, ByteSize::from_mib(1), began + std::time::Duration::from_secs(at));
+            status.usage.expect("measured").0.cpu_millicores
+        };
+        assert_eq!([rate(100, 0), rate(106, 4), rate(107, 8)], [0, 1500, 250]);
     }
 
     #[test]

@@ -113,6 +113,8 @@ fn render(data: &Environment) -> Markup {
             ("Node", &|instance| html! { (instance.node) }),
             ("State", &|instance| html! { (instance.state) }),
             ("Restarts", &|instance| html! { (instance.restarts) }),
+            ("CPU", &|instance| html! { @if let Some(usage) = instance.usage { (holdfast_api::percent(usage.cpu_millicores, 1000)) } }),
+            ("Memory", &|instance| html! { @if let Some(usage) = instance.usage { (holdfast_api::measured_size(usage.memory_bytes)) } }),
             ("Since", &|instance| time(instance.since, now)),
             ("Reason", &|instance| html! { (reason(instance)) }),
         ]))

@@ -37,7 +37,7 @@ const USES: &[(&[&str], &str)] = &[
     (&[LOCAL], "audit verify --data-dir, log verify, log cat, log export"),
     (&[READ, "app env"], "events"),
     (&[READ], "wait ready, wait EVENT"),
-    (&[READ, ENV], "status, explain, ps, logs, releases, wait, apply --plan"),
+    (&[READ, ENV], "status, explain, ps, top, logs, releases, wait, apply --plan"),
     (&["server context token json", ENV], "exec, shell, port-forward"),
     (&[WRITE, ENV, WAIT], "apply, deploy, scale, restart, rollback"),
     (&[READ, ORG], "apps, apps list, apps show, routes, routes list, dns, doctor"),

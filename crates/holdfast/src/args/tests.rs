@@ -36,6 +36,7 @@ const SAMPLES: &[&str] = &[
     "status",
     "explain web",
     "ps --all",
+    "top",
     "logs ins_01JD0000000000000000000002 --process web -n 5 --follow",
     "exec web --no-tty -- ls -l",
     "shell --instance ins_01JD0000000000000000000002",

@@ -1,8 +1,8 @@
-//! `ps`, `scale` and `restart`
+//! `ps`, `top`, `scale` and `restart`
 
 use super::{apply::confirm, write_progress};
 use crate::{args::YesArgs, context::Context, failure::Failure, output};
-use holdfast_api::{InstanceRow, RestartRequest, ScaleRequest, routes};
+use holdfast_api::{InstanceRow, RestartRequest, ScaleRequest, measured_size, percent, routes};
 use holdfast_types::{Name, plan::LOST_AT_RESTART};
 use std::io::IsTerminal as _;
 
@@ -11,6 +11,32 @@ pub async fn ps(context: &Context, all: bool) -> Result<(), Failure> {
     let mut rows = context.rows(routes::INSTANCES, &context.environment()?.names()).await?;
     rows.retain(|row| all || is_present(row));
     output::rows(context.form, &rows, context.client.time());
+    Ok(())
+}
+
+/// Lists what running instances use, the largest in memory first.
+pub async fn top(context: &Context) -> Result<(), Failure> {
+    let mut rows = context.rows(routes::INSTANCES, &context.environment()?.names()).await?;
+    rows.retain(|row| row.usage.is_some() || row.state == "ready");
+    rows.sort_by_key(|row| std::cmp::Reverse(row.usage.map(|usage| usage.memory_bytes)));
+    let cells = |row: &InstanceRow| {
+        let figures = row.usage.map(|usage| {
+            [
+                percent(usage.cpu_millicores, 1000),
+                measured_size(usage.memory_bytes),
+                percent(usage.memory_bytes, usage.memory_limit_bytes),
+                measured_size(usage.received_bytes),
+                measured_size(usage.sent_bytes),
+                measured_size(usage.scratch_bytes),
+            ]
+        });
+        let names = [row.id.to_string(), row.process.to_string(), row.node.to_string()];
+        names.into_iter().chain(figures.unwrap_or_else(|| ["-"; 6].map(String::from))).collect()
+    };
+    let headings =
+        ["INSTANCE", "PROCESS", "NODE", "CPU", "MEMORY", "OF LIMIT", "RECEIVED", "SENT", "SCRATCH"];
+    let table: Vec<Vec<String>> = rows.iter().map(cells).collect();
+    context.form.print(&rows, || output::table(&headings, &table, "no running instances"));
     Ok(())
 }
 

@@ -91,6 +91,9 @@ pub enum Daily {
         #[arg(long, short)]
         all: bool,
     },
+    /// Show what instances use: CPU, memory, network and scratch space
+    #[command(after_help = example("top --app shop"))]
+    Top,
     /// Print the logs of instances; control sequences other than colours are escaped on a terminal
     #[command(after_help = example("logs --process web --since 10m --follow"))]
     Logs(logs::LogsArgs),
@@ -312,6 +315,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Status => environments::status(context).await,
         Daily::Explain { what } => explain::run(context, what.as_deref()).await,
         Daily::Ps { all } => instances::ps(context, all).await,
+        Daily::Top => instances::top(context).await,
         Daily::Logs(args) => logs::run(context, args).await,
         Daily::Exec(args) => exec::exec(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,

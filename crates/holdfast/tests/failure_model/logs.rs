@@ -1,8 +1,8 @@
-//! Following logs across releases.
+//! Following logs across releases, and the usage of instances.
 
 use super::{DeployedApp, wait};
-use holdfast_testkit::Process;
-use std::fs;
+use holdfast_testkit::{Process, Role, get_plain};
+use std::{fs, time::Duration};
 
 #[test]
 fn log_follow_continues_across_releases() {
@@ -15,5 +15,29 @@ fn log_follow_continues_across_releases() {
     wait_printed("demo-app v1 serves");
     app.deploy("v2");
     wait_printed("demo-app v2 serves");
+    app.platform.stop().expect("a clean shutdown");
+}
+
+#[test]
+fn top_logs_and_metrics_name_each_instance() {
+    let mut app = DeployedApp::serving();
+    let rows = wait("the usage of all instances", || {
+        let rows = app.platform.json(&["top", "--app", "demo"]).as_array()?.clone();
+        (rows.len() == 2 && rows.iter().all(|row| row["usage"].is_object())).then_some(rows)
+    });
+    let (id, usage) = (rows[0]["id"].as_str().expect("an id"), &rows[0]["usage"]);
+    let [memory, limit] = ["memory_bytes", "memory_limit_bytes"].map(|key| usage[key].as_u64().expect(key));
+    assert!((64 << 10..limit).contains(&memory), "{usage}");
+    let table = app.platform.run(&["top", "--app", "demo"]).stdout;
+    assert!(table.lines().any(|line| line.starts_with(id) && line.contains('%')), "{table}");
+    let logs = app.platform.run(&["logs", "--app", "demo"]).stdout;
+    assert!(logs.contains(&format!("web {id} | ")), "{logs}");
+    let address = app.platform.metrics_address(Role::Agent);
+    let page = get_plain(&address, "/metrics", Duration::from_secs(10)).expect("metrics").body;
+    let page = String::from_utf8_lossy(&page);
+    assert!(
+        page.contains(&format!("app=\"demo\",env=\"prod\",process=\"web\",id=\"{id}\"}} {limit}\n")),
+        "{page}"
+    );
     app.platform.stop().expect("a clean shutdown");
 }

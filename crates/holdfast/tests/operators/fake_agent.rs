@@ -65,6 +65,7 @@ async fn renew_lease(agent: NodeClient, volumes: Option<NodeVolumes>) {
         held: None,
         pressure: None,
         running: Vec::new(),
+        usage: Default::default(),
         notes: Default::default(),
         draining: Vec::new(),
         ports: Default::default(),

@@ -19,7 +19,8 @@ use holdfast_domain::{
     state::{ForeignReason, PlanOrigin},
 };
 use holdfast_types::{
-    DurationMs, EventId, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
+    DurationMs, EventId, Generation, HostName, InstanceId, InstanceUsage, NodeId, PortRange, Timestamp,
+    limits,
     plan::{HttpListeners, Lease, Listening, NodeRole, StoredImages},
     plan_lineage::Held,
     volume::{NodeVolumes, Usage},
@@ -65,6 +66,8 @@ struct Known {
     adopting: BTreeSet<(NodeId, NodeRole)>,
     /// Disk usage of images by node.
     images: BTreeMap<NodeId, Arc<StoredImages>>,
+    /// What instances use, by node.
+    usage: BTreeMap<NodeId, BTreeMap<InstanceId, InstanceUsage>>,
     /// The state of tunnels by node.
     tunnels: BTreeMap<NodeId, holdfast_api::OverlayReport>,
     /// Wall-clock and monotonic time of the last check for clock jumps.
@@ -195,6 +198,7 @@ impl Heartbeats {
             foreign: BTreeMap::new(),
             adopting: BTreeSet::new(),
             images: BTreeMap::new(),
+            usage: BTreeMap::new(),
             tunnels: BTreeMap::new(),
             last_clock: None,
         });
@@ -208,6 +212,7 @@ impl Heartbeats {
         (known.observed.since, known.observed.nodes, known.last_clock) = (now, BTreeMap::new(), None);
         known.observed.resumed = now;
         known.images.clear();
+        known.usage.clear();
         known.tunnels.clear();
         drop(known);
         self.clients.reset(now);
@@ -220,6 +225,7 @@ impl Heartbeats {
             let mut known = self.known.lock();
             known.observed.nodes.remove(id);
             known.images.remove(id);
+            known.usage.remove(id);
             known.tunnels.remove(id);
             known.foreign.retain(|(node, _), _| node != id);
         }
@@ -296,6 +302,10 @@ impl Heartbeats {
                 images.images.truncate(limits::IMAGES_REPORTED_MAX);
                 known.images.insert(node, Arc::new(images));
             }
+            if lease.role == NodeRole::Agent {
+                let usage = lease.usage.iter().take(LEASE_INSTANCES_MAX);
+                known.usage.insert(node, usage.map(|(id, usage)| (*id, *usage)).collect());
+            }
             let was_recorded = known.foreign.contains_key(&(node, lease.role));
             known.record_plan(node, lease.role, &lease.held.clone().unwrap_or_else(unnamed), log_ref);
             let is_recorded = known.foreign.contains_key(&(node, lease.role));
@@ -333,6 +343,11 @@ impl Heartbeats {
         if changed {
             self.changed.send_modify(|count| *count += 1);
         }
+    }
+
+    /// What an instance uses, by the last lease of its node.
+    pub fn usage(&self, node: NodeId, instance: InstanceId) -> Option<InstanceUsage> {
+        self.known.lock().usage.get(&node)?.get(&instance).copied()
     }
 
     /// Disk usage of images by node.

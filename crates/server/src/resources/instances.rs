@@ -4,7 +4,7 @@ use super::environments::EnvironmentRef;
 use crate::http::{Read, Result};
 use holdfast_api::{InstanceRow, Page};
 use holdfast_domain::{
-    State,
+    NodeHealth, State,
     plan::Observed,
     state::{Instance, InstanceState},
 };
@@ -19,9 +19,8 @@ pub(super) const ACTION_LISTED_INSTANCES_MAX: usize = 64;
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<Page<InstanceRow>> {
     let observed = read.http.core.heartbeats().snapshot();
     let all = read.state.instances_of(env.id);
-    Ok(read.page(
-        all.filter_map(|(id, instance)| Some((id.to_string(), row(&read.state, &observed, id, instance)?))),
-    ))
+    Ok(read
+        .page(all.filter_map(|(id, instance)| Some((id.to_string(), row(&read, &observed, id, instance)?)))))
 }
 
 pub(crate) const fn state_name(state: InstanceState) -> &'static str {
@@ -42,7 +41,9 @@ pub(crate) fn notes<'a>(observed: &'a Observed, id: InstanceId, instance: &Insta
     agent.and_then(|agent| agent.notes.get(&id)).map(Vec::as_slice).unwrap_or_default()
 }
 
-fn row(state: &State, observed: &Observed, id: InstanceId, instance: &Instance) -> Option<InstanceRow> {
+fn row(read: &Read, observed: &Observed, id: InstanceId, instance: &Instance) -> Option<InstanceRow> {
+    let (state, heartbeats) = (&read.state, read.http.core.heartbeats());
+    let node = state.nodes.get(&instance.node)?;
     let env = state.envs.get(&instance.env)?;
     let app = state.apps.get(&env.app)?;
     let (reason, detail) = match &instance.reason {
@@ -57,7 +58,7 @@ fn row(state: &State, observed: &Observed, id: InstanceId, instance: &Instance) 
         env: env.name.clone(),
         process: instance.process.clone(),
         release: state.releases.get(&instance.release).map_or(0, |release| u64::from(release.number)),
-        node: state.nodes.get(&instance.node)?.name.clone(),
+        node: node.name.clone(),
         state: match state.runs.get(id).filter(|_| instance.is_live()) {
             Some(run) => super::tasks::state_of(run).to_string(),
             None => state_name(instance.state).to_owned(),
@@ -69,6 +70,7 @@ fn row(state: &State, observed: &Observed, id: InstanceId, instance: &Instance) 
         since: instance.since,
         secrets: instance.secrets,
         notes: notes(observed, id, instance).to_vec(),
+        usage: heartbeats.usage(instance.node, id).filter(|_| node.health != NodeHealth::Offline),
     })
 }
 

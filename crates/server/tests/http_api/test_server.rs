@@ -563,6 +563,7 @@ pub fn lease(role: NodeRole, generation: Generation) -> Lease {
         held: None,
         pressure: None,
         running: Vec::new(),
+        usage: Default::default(),
         notes: Default::default(),
         draining: Vec::new(),
         ports: Default::default(),

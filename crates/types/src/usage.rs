@@ -1,0 +1,23 @@
+//! What running instances use, as their agents measure it.
+
+use serde::{Deserialize, Serialize};
+
+/// What one instance uses. Counters begin at zero with each start of its process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct InstanceUsage {
+    /// Without cached files that the kernel drops first, as `docker stats` counts.
+    pub memory_bytes: u64,
+    /// Its limit.
+    pub memory_limit_bytes: u64,
+    /// Thousandths of a core, between the last two measurements.
+    pub cpu_millicores: u64,
+    /// CPU time so far.
+    pub cpu_ms: u64,
+    /// From the network so far, without loopback.
+    pub received_bytes: u64,
+    /// To the network so far, without loopback.
+    pub sent_bytes: u64,
+    /// What it has written over its image.
+    pub scratch_bytes: u64,
+}
