@@ -32,6 +32,8 @@ pub(crate) fn spec(number: u128) -> InstanceSpec {
         health: None,
         stop_grace: DurationMs::from_secs(1),
         secrets: None,
+        secret_names: Default::default(),
+        files: Vec::new(),
         config: Vec::new(),
         args: Vec::new(),
         defaults: Defaults::First,

@@ -103,7 +103,7 @@ pub struct SecretsInstance {
     pub node: Name,
     /// Its lifecycle state.
     pub state: String,
-    /// The version; absent if it was placed before there was one.
+    /// The newest version that gives it the secrets that it has; absent if it was placed before there was one.
     pub version: Option<u32>,
 }
 

@@ -63,6 +63,8 @@ pub enum Feature {
     Services,
     /// Runs of tasks and commands.
     Runs,
+    /// `${secrets.NAME}` in a manifest is a reference.
+    SecretReferences,
 }
 
 impl Feature {
@@ -81,7 +83,7 @@ impl Feature {
             | Self::ConsoleHost
             | Self::RestrictedImages
             | Self::BackupPasswords => 6,
-            Self::ImageDefaults | Self::Services | Self::Runs => STACKS_FORMAT,
+            Self::ImageDefaults | Self::Services | Self::Runs | Self::SecretReferences => STACKS_FORMAT,
         }
     }
 }
@@ -114,6 +116,18 @@ pub(crate) struct CreatedRelease {
     pub(crate) declared: Box<Manifest>,
     pub(crate) images: Pins,
     pub(crate) defaults: Defaults,
+}
+
+impl CreatedRelease {
+    /// Before there were references to secrets, text that looks like one was literal. It is escaped, and the release
+    /// loses its address, which the same text has today with another meaning.
+    pub(crate) fn with_literal_text(mut self, state: &State) -> Self {
+        if !state.supports(Feature::SecretReferences) && self.declared.has_reference_syntax() {
+            self.declared.escape_references();
+            self.new.content = [0; 32];
+        }
+        self
+    }
 }
 
 /// The release that an event creates, in the present shape.

@@ -114,6 +114,7 @@ fn specification(
     volumes: Vec<Mount>,
 ) -> InstanceSpec {
     let EnvNames { org, app, env } = names;
+    let (process, secret_names) = (process.for_node(), release.secrets_of(&instance.process));
     let has_more = release.defaults != Defaults::First;
     let has_no_probe = process.probe().is_none() && process.ports.is_empty();
     InstanceSpec {
@@ -132,7 +133,9 @@ fn specification(
         ports: process.ports.iter().map(|port| (port.name.clone(), port.port)).collect(),
         health: process.probe().cloned(),
         stop_grace: process.stop_grace,
-        secrets: instance.secrets,
+        secrets: instance.secrets.filter(|_| secret_names.is_none_or(|names| !names.is_empty())),
+        secret_names: secret_names.cloned().unwrap_or_default(),
+        files: process.files.clone(),
         config: release.manifest.config.namespaces.clone(),
         defaults: release.defaults,
         release: has_more.then_some(release.number),

@@ -29,6 +29,7 @@ mod rollout_stages;
 mod route;
 pub mod run;
 pub mod secret_file;
+pub mod secret_reference;
 mod signal;
 mod size;
 mod time;

@@ -4,6 +4,7 @@
 //! the log it is this structure. [`Manifest::errors`] holds the rules that need no other state.
 
 mod check;
+mod check_files;
 mod check_runtime;
 mod check_volumes;
 mod dependencies;
@@ -13,6 +14,7 @@ mod placement;
 mod route;
 mod schedule;
 pub mod schema;
+mod secrets;
 mod string_values;
 mod task;
 mod volume;
@@ -113,7 +115,7 @@ pub struct Process {
     /// How to tell that an instance is ready.
     #[serde(default)]
     pub health: Option<Health>,
-    /// Plain environment variables; never secrets.
+    /// Environment variables. `${secrets.NAME}` is replaced on the host, as in `command`, `args` and `files`.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
     /// Between the signal to stop and SIGKILL.
@@ -418,7 +420,7 @@ pub struct Secrets {
     /// Secrets that a deploy waits for.
     #[serde(default)]
     pub required: BTreeSet<SecretKey>,
-    /// Secrets that get a random value at the first deploy, unless they are set.
+    /// Secrets that get a random value at the first apply that names them, unless they are set.
     #[serde(default, skip_serializing_if = "is_default")]
     pub generate: BTreeSet<SecretKey>,
 }

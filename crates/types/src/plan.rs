@@ -4,10 +4,10 @@
 //! It carries the [`Generation`] it was made at; an agent or edge never goes back to a lower
 //! one (`generation_never_falls`).
 
-use crate::manifest::{Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, is_default};
+use crate::manifest::{File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, is_default};
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
-    MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, StopSignal, Timestamp, VolumeId,
+    MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
     network::{Remote, Services},
     plan_lineage::{Adoption, Held},
     registry::split_registry,
@@ -116,7 +116,7 @@ pub struct InstanceSpec {
     /// Its arguments; empty means the image's own if the entry point is too, else none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub args: Vec<String>,
-    /// Plain environment variables. Never secrets.
+    /// Environment variables. Never values of secrets.
     pub variables: BTreeMap<String, String>,
     /// The hard memory cap, swap included.
     pub memory: ByteSize,
@@ -133,6 +133,13 @@ pub struct InstanceSpec {
     /// The version of its environment's secrets that it is given in a file; never the secrets themselves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<u32>,
+    /// If there are any, it gets only these secrets, and its command, arguments, variables, files and check are read by
+    /// [`crate::secret_reference`]. Otherwise they are literal.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub secret_names: BTreeSet<SecretKey>,
+    /// Files that it gets, read-only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<File>,
     /// Namespaces of the org whose values it finds below `/run/config`. None in plans of versions that had
     /// no configuration.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -5,6 +5,7 @@
 //! /run/secrets/platform.env`, and `.env` parsers read it too.
 
 use crate::SecretKey;
+use std::collections::BTreeMap;
 
 /// Where instances find it.
 pub const PATH: &str = "/run/secrets/platform.env";
@@ -19,6 +20,24 @@ pub fn render<'a>(secrets: impl IntoIterator<Item = (&'a SecretKey, &'a str)>) -
         text.push_str("'\n");
     }
     text
+}
+
+/// Reads what [`render`] wrote.
+pub fn parse(mut text: &str) -> Option<BTreeMap<SecretKey, String>> {
+    let mut secrets = BTreeMap::new();
+    while !text.is_empty() {
+        let (name, rest) = text.split_once("='")?;
+        let (start, mut rest) = rest.split_once('\'')?;
+        let mut value = start.to_owned();
+        while let Some(quoted) = rest.strip_prefix(r"\''") {
+            let (part, after) = quoted.split_once('\'')?;
+            value.extend(["'", part]);
+            rest = after;
+        }
+        secrets.insert(name.parse().ok()?, value);
+        text = rest.strip_prefix('\n')?;
+    }
+    Some(secrets)
 }
 
 #[cfg(test)]
@@ -66,6 +85,7 @@ mod tests {
         );
         assert_eq!(rendered(), golden);
         assert_eq!(render([]), "");
+        assert_eq!(parse(golden), Some(odd().into_iter().collect()));
     }
 
     #[test]

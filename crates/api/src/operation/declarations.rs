@@ -111,7 +111,7 @@ operations! {
     EXPLAIN: One<Explanation> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/explain").by_leader_first();
     /// List secret names and the version that each instance has
     SECRETS: One<SecretsStatus> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets");
-    /// Set and unset secrets atomically
+    /// Set and unset secrets atomically; app and environment are created if they are new
     SECRETS_SET: Write<SecretsRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/secrets", Deploy);
     /// List versions of the secrets, newest first
     SECRETS_VERSIONS: List<SecretsVersionRow> =

@@ -51,17 +51,18 @@ pub(crate) fn decide(
 }
 
 /// The app and environment of an apply, and the events that create them if they are new.
-struct Target {
-    app: AppId,
-    env: EnvId,
-    events: Vec<Event>,
+pub(crate) struct Target {
+    pub(crate) app: AppId,
+    pub(crate) env: EnvId,
+    pub(crate) events: Vec<Event>,
 }
 
-fn resolve_target(
+/// A new environment gets the id `new_env`.
+pub(crate) fn resolve_target(
     state: &State,
     org: OrgId,
-    app: &Name,
-    env: &Name,
+    (app, env): (&Name, &Name),
+    new_env: EnvId,
     context: &Context,
 ) -> Result<Target, Rejection> {
     state.has_org(org)?;
@@ -72,9 +73,8 @@ fn resolve_target(
         id
     });
     let env_id = state.env_names.get(&(app_id, env.clone())).copied().unwrap_or_else(|| {
-        let id = EnvId::from_parts(context.now, context.random_bits(1));
-        events.push(Event::EnvironmentCreated { env: id, app: app_id, name: env.clone() });
-        id
+        events.push(Event::EnvironmentCreated { env: new_env, app: app_id, name: env.clone() });
+        new_env
     });
     Ok(Target { app: app_id, env: env_id, events })
 }
@@ -93,7 +93,10 @@ fn apply(state: &State, request: ApplyRequest<'_>, context: &Context) -> Result<
     let manifest = &draft.manifest;
     requirements::config(state, org, manifest, context.actor)?;
     requirements::store(state, org, manifest)?;
-    let Target { app, env, mut events } = resolve_target(state, org, &manifest.app, env_name, context)?;
+    let (names, new_env) =
+        ((&manifest.app, env_name), EnvId::from_parts(context.now, context.random_bits(1)));
+    let Target { app, env, mut events } = resolve_target(state, org, names, new_env, context)?;
+    requirements::secrets(state, env, env_name, manifest)?;
     let existing = state.envs.get(&env);
     let counts = state.replicas(existing.map(Arc::as_ref), manifest);
     spare_host::check(state, env, Demand { manifest, counts })?;

@@ -115,7 +115,7 @@ impl State {
         };
         instance.deploy == id
             || (!restarts
-                && instance.secrets == deploy.secrets
+                && self.has_secrets_of(instance, deploy.release, deploy.secrets)
                 && (instance.release == deploy.release || alike()))
     }
 

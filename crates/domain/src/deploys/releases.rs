@@ -8,13 +8,16 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    DurationMs, EnvId, Name, ReleaseId, Timestamp,
+    DurationMs, EnvId, Name, ReleaseId, SecretKey, Timestamp,
     image::Pins,
     manifest::{self, Manifest},
     plan::{Defaults, PinnedImage, registry_of},
 };
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Where a release is in its life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -55,6 +58,8 @@ pub struct Release {
     /// The declared manifest, if that differs.
     #[serde(with = "as_text")]
     pub(crate) declared: Option<Box<Manifest>>,
+    /// [`Manifest::secret_names`], which planners need for each instance.
+    pub secret_names: BTreeMap<Name, BTreeSet<SecretKey>>,
     /// The defaults for what the manifest leaves out.
     pub defaults: Defaults,
     /// The image of each process and task.
@@ -157,7 +162,8 @@ impl State {
     }
 
     fn add_release(&mut self, envelope: &Envelope, id: ReleaseId, created: CreatedRelease) {
-        let CreatedRelease { new: NewRelease { env, number, content }, declared, images, defaults } = created;
+        let CreatedRelease { new, declared, images, defaults } = created.with_literal_text(self);
+        let NewRelease { env, number, content } = new;
         let (manifest, declared) = match declared.with_image_defaults(&images) {
             Ok(completed) if completed != *declared => (Box::new(completed), Some(declared)),
             _ => (declared, None),
@@ -165,6 +171,7 @@ impl State {
         let made = Release {
             env,
             number,
+            secret_names: manifest.secret_names(),
             manifest,
             declared,
             defaults,

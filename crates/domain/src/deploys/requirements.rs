@@ -1,4 +1,4 @@
-//! Checks before a deploy: memory, a store for backups, and namespaces of configuration.
+//! Checks before a deploy: memory, a store for backups, secrets, and namespaces of configuration.
 
 use super::{DeployKind, releases::ReleaseSpec};
 use crate::{
@@ -8,8 +8,9 @@ use crate::{
     state::{Environment, Instance, Node, State},
 };
 use holdfast_types::{
-    EnvId, InstanceId, NamespacePath, NodeId, OrgId,
-    manifest::{Manifest, Strategy, ValidationError},
+    EnvId, InstanceId, Name, NamespacePath, NodeId, OrgId, SecretKey,
+    manifest::{Manifest, Secrets, Strategy, ValidationError},
+    secret_reference,
 };
 use std::sync::Arc;
 
@@ -70,6 +71,29 @@ pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<()
     let problem =
         "this org has no backup store: set one with holdfast volumes store set, or leave backup out";
     Err(ValidationError { path: format!("volumes[{index}].backup"), problem: problem.to_owned() }.into())
+}
+
+/// Rejects a reference to a secret that is not set, unless the manifest generates it or has the deploy wait for it.
+pub(crate) fn secrets(
+    state: &State,
+    env: EnvId,
+    env_name: &Name,
+    manifest: &Manifest,
+) -> Result<(), Rejection> {
+    let Secrets { required, generate } = &manifest.secrets;
+    let mut unknown = &(&manifest.needed_secrets() - required) - generate;
+    unknown.retain(|name| !state.has_secret(Some(env), name));
+    let first =
+        |(path, text)| Some((path, secret_reference::names(text).find(|name| unknown.contains(name))?));
+    let Some((path, name)) = manifest.templates().find_map(first) else { return Ok(()) };
+    let names: Vec<&str> = unknown.iter().map(SecretKey::as_str).collect();
+    let problem = format!(
+        "the secret {name} is not set: holdfast secrets set {} --app {} --env {env_name}; for a random value, add it to \
+         secrets.generate",
+        names.join(" "),
+        manifest.app
+    );
+    Err(ValidationError { path, problem }.into())
 }
 
 /// Whether the org has every namespace of configuration that a manifest names, and its author may read it.

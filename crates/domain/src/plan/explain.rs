@@ -142,7 +142,7 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
     let newest = bundle.newest();
     let mut counts = BTreeMap::<Option<u32>, usize>::new();
     let live = inventory.state.replicas_of(inventory.env_id).filter(|(_, instance)| instance.is_live());
-    live.for_each(|(_, instance)| *counts.entry(instance.secrets).or_default() += 1);
+    live.for_each(|(_, instance)| *counts.entry(inventory.state.secrets_version(instance)).or_default() += 1);
     if counts.keys().all(|version| *version == Some(newest)) {
         return None;
     }

@@ -172,7 +172,7 @@ fn charged_env(state: &State, event: &Event) -> Option<EnvId> {
 }
 
 /// The state as it would be after these events. The copy shares all that they do not change.
-fn applied(state: &State, events: &[Event], context: &Context) -> State {
+pub(crate) fn applied(state: &State, events: &[Event], context: &Context) -> State {
     let mut after = state.clone();
     for event in events.iter().cloned() {
         let (id, sequence) = (after.head.next(), after.next_sequence(event.subject()));

@@ -32,8 +32,7 @@ impl Tenant {
         range: PortRange,
         actor: Actor,
     ) -> Result<(), QuotaRefusal> {
-        let new_envs = events.iter().filter(|event| matches!(event, Event::EnvironmentCreated { .. }));
-        self.take(state, ("environments", ENVIRONMENTS_MAX), state.envs.keys().copied(), new_envs.count())?;
+        self.check_environments(state, events)?;
         let new_routes = events.iter().filter_map(|event| match event {
             Event::RouteRequested { matches, .. } => Some(matches),
             _ => None,
@@ -48,6 +47,12 @@ impl Tenant {
         let ports = state.routes.values().filter(|route| in_range(&route.matches)).map(|route| route.env);
         let new_ports = new_routes.filter(|key| in_range(key)).count();
         self.take(state, ("ports of the route range", range.size()), ports, new_ports)
+    }
+
+    /// Rejects events that create more than its share of environments.
+    pub(crate) fn check_environments(self, state: &State, events: &[Event]) -> Result<(), QuotaRefusal> {
+        let new_envs = events.iter().filter(|event| matches!(event, Event::EnvironmentCreated { .. }));
+        self.take(state, ("environments", ENVIRONMENTS_MAX), state.envs.keys().copied(), new_envs.count())
     }
 
     /// Rejects `more` units of a pool with this name and size. `taken` has the environment of each unit in use.

@@ -74,6 +74,12 @@ impl Run {
         (spec.ports, spec.routed, spec.health, spec.stable) = Default::default();
         if !self.of.command.is_empty() {
             (spec.command, spec.args) = (self.of.command.clone(), Vec::new());
+            // A user's command is literal.
+            if !spec.secret_names.is_empty() {
+                spec.command
+                    .iter_mut()
+                    .for_each(|word| *word = holdfast_types::secret_reference::escape(word));
+            }
         }
     }
 }

@@ -3,16 +3,17 @@
 //! `secrets_stay_home`: a bundle is changed with what was sealed for the very next version of that very
 //! environment, or it is not changed.
 
-use super::{KeyName, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped, listed};
+use super::{KeyName, Preparation, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped, listed};
 use crate::{
     command::Context,
     config::SECRET_SEAL_OVERHEAD_BYTES,
     decide::{Decision, at_most, done, missing},
     deploys::{
         DeployKind,
-        decide::{find_env, start},
+        decide::{self as deploys, Target, find_env, resolve_target, start},
     },
     event::{Actor, Event},
+    quotas::{applied, shares::Tenant},
     rejection::Rejection,
     requests::Done,
     state::{Bundle, Release, State},
@@ -31,8 +32,11 @@ pub(crate) fn decide(
 ) -> Result<Decision, Rejection> {
     match command {
         SecretsCommand::Change { env, base, key, set, unset } => {
-            change(state, *env, SecretsUpdate { base: *base, key: key.as_ref(), set, unset }, context)
+            let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset };
+            let (names, events) = next_version(state, *env, update)?;
+            Ok(carried(state, *env, base + 1, &names, events, context))
         }
+        SecretsCommand::Prepare(preparation) => prepare(state, preparation, context),
         SecretsCommand::Carry { env, base } => carry(state, *env, *base, context),
         SecretsCommand::RollBack { env, to } => roll_back(state, *env, *to, context),
         SecretsCommand::Reveal { env, version, name } => reveal(state, *env, *version, name),
@@ -53,12 +57,12 @@ struct SecretsUpdate<'a> {
     unset: &'a BTreeSet<SecretKey>,
 }
 
-fn change(
+/// The names in the next version, and the events that make it.
+fn next_version(
     state: &State,
     env: EnvId,
     update: SecretsUpdate<'_>,
-    context: &Context,
-) -> Result<Decision, Rejection> {
+) -> Result<(BTreeSet<SecretKey>, Vec<Event>), Rejection> {
     let SecretsUpdate { base, key, set, unset } = update;
     find_env(state, env)?;
     let bundle = state.secrets.bundles.get(&env);
@@ -89,7 +93,31 @@ fn change(
         .collect();
     let (set, unset) = (set.clone(), unset.clone());
     events.push(secrets_event(SecretEvent::VersionMade { env, version, set, unset, back_to: None }));
-    Ok(carried(state, env, version, &names, events, context))
+    Ok((names, events))
+}
+
+fn prepare(state: &State, preparation: &Preparation, context: &Context) -> Result<Decision, Rejection> {
+    let Preparation { org, app, name, env, base, key, set, apply } = preparation;
+    let target = resolve_target(state, *org, (app, name), *env, context)?;
+    if target.env != *env || (state.envs.contains_key(env) && state.is_deleted(*env)) {
+        return Err(SecretRefusal::Replaced { env: format!("{app}/{name}") }.into());
+    }
+    let Target { app, env, mut events } = target;
+    Tenant { org: *org, app, env }.check_environments(state, &events)?;
+    let update = SecretsUpdate { base: *base, key: key.as_ref(), set, unset: &BTreeSet::new() };
+    let (names, made) = next_version(&applied(state, &events, context), env, update)?;
+    events.extend(made);
+    let state = &applied(state, &events, context);
+    if let Some(apply) = apply {
+        let decision = deploys::decide(state, apply, context)?;
+        let starts_deploy = decision.events.iter().any(|event| matches!(event, Event::DeployStarted { .. }));
+        events.extend(decision.events);
+        // Otherwise a deploy of this release already waits for them.
+        if starts_deploy {
+            return Ok(Decision { events, done: decision.done });
+        }
+    }
+    Ok(carried(state, env, base + 1, &names, events, context))
 }
 
 /// Rolls the newest version out to instances that lack it. Usually there are none.
@@ -129,7 +157,7 @@ fn check_required(state: &State, env: EnvId, names: &BTreeSet<SecretKey>) -> Res
     let found = find_env(state, env)?;
     let release = state.placed_for(found).and_then(|id| release_of(state, id));
     let Some((_, release)) = release else { return Ok(()) };
-    let lost: Vec<SecretKey> = release.manifest.secrets.required.difference(names).cloned().collect();
+    let lost: Vec<SecretKey> = release.manifest.needed_secrets().difference(names).cloned().collect();
     if lost.is_empty() {
         return Ok(());
     }
@@ -157,10 +185,10 @@ fn carried(
     let runs = found.and_then(|found| state.placed_for(found)).and_then(|id| release_of(state, id));
     let (deploy, outcome) = match (waiting, runs) {
         (Some(waiting), _) => {
-            let lacks = release_of(state, waiting)
-                .map(|(_, release)| release.manifest.secrets.required.difference(names).collect::<Vec<_>>());
+            let lacks =
+                release_of(state, waiting).map(|(_, release)| &release.manifest.needed_secrets() - names);
             match lacks.filter(|lacks| !lacks.is_empty()) {
-                Some(lacks) => (None, format!("a deploy still waits for {}", listed(lacks))),
+                Some(lacks) => (None, format!("a deploy still waits for {}", listed(&lacks))),
                 None => {
                     events.push(scheduled(waiting));
                     (Some(waiting), "the waiting deploy continues".to_owned())
@@ -185,7 +213,7 @@ fn carried(
 pub(crate) fn schedule(state: &State, env: EnvId, manifest: &Manifest, deploy: DeployId) -> Option<Event> {
     let bundle = state.secrets.bundles.get(&env)?;
     let current = bundle.current()?;
-    let complete = manifest.secrets.required.iter().all(|name| current.values.contains_key(name));
+    let complete = manifest.needed_secrets().iter().all(|name| current.values.contains_key(name));
     let version = bundle.newest();
     complete.then(|| secrets_event(SecretEvent::RolloutScheduled { env, version, deploy }))
 }

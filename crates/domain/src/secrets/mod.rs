@@ -9,13 +9,14 @@
 //! wrapped by a master key that is in no log.
 //!
 //! A version is carried by a deploy: every instance that the deploy places has that version, so a rotation
-//! is a rollout like any other.
+//! is a rollout like any other. In a release with references an instance gets only the secrets that its process names,
+//! and stays as long as those are the same.
 
 pub(crate) mod decide;
 pub(crate) mod state;
 
-use crate::{bytes, event::Subject};
-use holdfast_types::{DeployId, EnvId, SecretKey, hex};
+use crate::{DeployCommand, bytes, event::Subject};
+use holdfast_types::{DeployId, EnvId, Name, OrgId, SecretKey, hex};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -158,6 +159,8 @@ pub enum SecretsCommand {
         set: BTreeMap<SecretKey, Sealed>,
         unset: BTreeSet<SecretKey>,
     },
+    /// Sets secrets ahead of a deploy.
+    Prepare(Box<Preparation>),
     /// The values are those of `base` already: no version is made, and a stopped rollout of it continues.
     Carry { env: EnvId, base: u32 },
     /// The next version, with what an earlier one had: the named one, else the one before.
@@ -170,6 +173,28 @@ pub enum SecretsCommand {
     Wrap { env: Option<EnvId>, was: KeyName, key: Wrapped },
 }
 
+/// Secrets for an environment that is created if it is new, and the apply that they were generated for. All of it
+/// happens, or nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Preparation {
+    /// The org of the app.
+    pub org: OrgId,
+    /// The name of the app.
+    pub app: Name,
+    /// The name of the environment.
+    pub name: Name,
+    /// The id that the values are sealed for. A new environment gets it.
+    pub env: EnvId,
+    /// The values are sealed for the version after this one.
+    pub base: u32,
+    /// A new data key, which an environment's first secrets come with.
+    pub key: Option<Wrapped>,
+    /// The values.
+    pub set: BTreeMap<SecretKey, Sealed>,
+    /// Decided with the new version in place.
+    pub apply: Option<DeployCommand>,
+}
+
 /// The rule that forbids a command about secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the text of each variant says what its fields are")]
@@ -180,13 +205,15 @@ pub enum SecretRefusal {
     Required { env: String, release: u32, names: Vec<SecretKey> },
     #[error("{env} has no earlier version of its secrets; to remove some, use holdfast secrets unset")]
     NoEarlier { env: String },
+    #[error("another request has just created or deleted {env}; try again")]
+    Replaced { env: String },
 }
 
 impl SecretRefusal {
     /// The problem code on the wire.
     pub const fn code(&self) -> &'static str {
         match self {
-            Self::Moved { .. } => "version_conflict",
+            Self::Moved { .. } | Self::Replaced { .. } => "version_conflict",
             Self::Required { .. } | Self::NoEarlier { .. } => "conflict",
         }
     }

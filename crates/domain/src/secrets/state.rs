@@ -2,8 +2,8 @@
 
 use super::{Sealed, SecretEvent, Wrapped};
 use crate::event::{Actor, Envelope};
-use crate::state::{Deploy, DeployState, Environment, State};
-use holdfast_types::{DeployId, EnvId, EventId, SecretKey, Timestamp};
+use crate::state::{Deploy, DeployState, Environment, Instance, Release, State};
+use holdfast_types::{DeployId, EnvId, EventId, Name, ReleaseId, SecretKey, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::{
@@ -63,6 +63,13 @@ impl Bundle {
     pub fn current(&self) -> Option<&Arc<BundleVersion>> {
         self.versions.last_key_value().map(|(_, version)| version)
     }
+
+    /// The last value of a secret that a rollback removed, as opposed to one that was unset.
+    pub fn rolled_back(&self, name: &SecretKey) -> Option<&SecretValue> {
+        let (last, value) =
+            self.versions.iter().rev().find_map(|(number, it)| Some((number, it.values.get(name)?)))?;
+        self.versions.get(&(last + 1))?.back_to.map(|_| value)
+    }
 }
 
 /// All secrets.
@@ -82,6 +89,24 @@ impl Secrets {
     }
 }
 
+impl Release {
+    /// The secrets that a process or task gets; `None` means all, in a release without references.
+    pub fn secrets_of(&self, process: &Name) -> Option<&BTreeSet<SecretKey>> {
+        static NONE: BTreeSet<SecretKey> = BTreeSet::new();
+        (!self.secret_names.is_empty()).then(|| self.secret_names.get(process).unwrap_or(&NONE))
+    }
+}
+
+/// What an instance gets of the secrets of its environment.
+#[derive(PartialEq, Eq)]
+enum Given<'a> {
+    Nothing,
+    /// All of this version.
+    All(u32),
+    /// These, each as the version with this number set it.
+    Named(Vec<(&'a SecretKey, Option<u32>)>),
+}
+
 /// A version to add: changes to the current one, or to version `back_to`.
 struct NewVersion<'a> {
     number: u32,
@@ -96,16 +121,15 @@ impl State {
     pub fn missing_secrets(&self, deploy: &Deploy) -> BTreeSet<SecretKey> {
         let release = self.releases.get(&deploy.release).filter(|_| self.awaits_secrets(deploy));
         let Some(release) = release else { return BTreeSet::new() };
-        let there = self.secrets.bundles.get(&deploy.env).and_then(|bundle| bundle.current());
-        let has = |name: &&SecretKey| there.is_some_and(|version| version.values.contains_key(*name));
-        release.manifest.secrets.required.iter().filter(|name| !has(name)).cloned().collect()
+        let needed = release.manifest.needed_secrets().into_iter();
+        needed.filter(|name| !self.has_secret(Some(deploy.env), name)).collect()
     }
 
     /// Whether nothing is placed for a deploy yet because secrets are missing that it requires.
     pub fn awaits_secrets(&self, deploy: &Deploy) -> bool {
         let requires = || {
             let release = self.releases.get(&deploy.release);
-            release.is_some_and(|release| !release.manifest.secrets.required.is_empty())
+            release.is_some_and(|release| !release.manifest.needed_secrets().is_empty())
         };
         deploy.state == DeployState::Started && deploy.secrets.is_none() && requires()
     }
@@ -115,6 +139,46 @@ impl State {
     pub fn placed_for(&self, env: &Environment) -> Option<DeployId> {
         let waits = |id: &DeployId| self.deploys.get(id).is_some_and(|deploy| self.awaits_secrets(deploy));
         env.rolling.filter(|id| !waits(id)).or(env.serving)
+    }
+
+    /// Whether an instance has the secrets that its process gets in this release, with this version.
+    pub(crate) fn has_secrets_of(
+        &self,
+        instance: &Instance,
+        release: ReleaseId,
+        version: Option<u32>,
+    ) -> bool {
+        let given = |release: ReleaseId, version: Option<u32>| {
+            let names = self.releases.get(&release).and_then(|release| release.secrets_of(&instance.process));
+            match (version, names) {
+                (Some(version), None) => Given::All(version),
+                (Some(version), Some(names)) if !names.is_empty() => {
+                    let found =
+                        self.secrets.bundles.get(&instance.env).and_then(|it| it.versions.get(&version));
+                    Given::Named(
+                        names
+                            .iter()
+                            .map(|name| (name, found.and_then(|it| Some(it.values.get(name)?.since))))
+                            .collect(),
+                    )
+                }
+                _ => Given::Nothing,
+            }
+        };
+        (instance.release, instance.secrets) == (release, version)
+            || given(instance.release, instance.secrets) == given(release, version)
+    }
+
+    /// The version of an instance for users: the newest, unless that would give it other secrets.
+    pub fn secrets_version(&self, instance: &Instance) -> Option<u32> {
+        let newest = self.secrets.bundles.get(&instance.env).map(|bundle| bundle.newest());
+        if self.has_secrets_of(instance, instance.release, newest) { newest } else { instance.secrets }
+    }
+
+    /// Whether an environment, if it exists, has a secret now.
+    pub fn has_secret(&self, env: Option<EnvId>, name: &SecretKey) -> bool {
+        let current = env.and_then(|env| self.secrets.bundles.get(&env)?.current());
+        current.is_some_and(|current| current.values.contains_key(name))
     }
 
     pub(crate) fn apply_secrets(&mut self, envelope: &Envelope, event: &SecretEvent) {

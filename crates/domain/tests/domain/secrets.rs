@@ -1,16 +1,17 @@
 //! Secrets: deploys that wait for them, versions that roll out like deploys, and isolation between
 //! environments.
 
-use crate::sim_cluster::{SimCluster, assert_refused, crashed, manifest, name};
+use crate::sim_cluster::{SimCluster, apply_command, assert_refused, crashed, manifest, name};
 use holdfast_domain::{
-    Command, DeployFailure, Event, Rejection, State, node_plans, plan,
-    secrets::{KeyName, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped},
+    Command, DeployFailure, Event, Ports, Rejection, State, node_plans, plan,
+    secrets::{KeyName, Preparation, Sealed, SecretEvent, SecretRefusal, SecretsCommand, Wrapped},
     state::{DeployState, InstanceState},
 };
 use holdfast_types::{
-    DeployId, DurationMs, EnvId, SecretKey, limits,
-    manifest::Manifest,
-    plan::{Change, Reason},
+    DeployId, DurationMs, EnvId, InstanceId, SecretKey, limits,
+    manifest::{File, Manifest},
+    plan::{Change, InstanceSpec, Reason},
+    secret_reference,
 };
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
@@ -279,9 +280,150 @@ fn old_versions_are_pruned_unless_in_use() {
     assert!(!sim.state.secrets.bundles.contains_key(&env), "they go with their environment");
 }
 
+fn set_variable(manifest: &mut Manifest, process: &str, text: &str) {
+    manifest.processes.get_mut(&name(process)).expect("a process").env.insert("URL".into(), text.into());
+}
+
+/// `web` names `A`, `db` has `B` in a file, and `cache` names nothing.
+fn referring() -> Manifest {
+    let mut manifest = manifest("shop", "1", &[("web", 1, 64), ("db", 1, 64), ("cache", 1, 64)], None);
+    set_variable(&mut manifest, "web", "db://${secrets.A|url}@db");
+    set_variable(&mut manifest, "cache", "$${secrets.A}");
+    let file = File { path: "/run/secrets/b".into(), content: "${secrets.B}".into(), executable: false };
+    manifest.processes.get_mut(&name("db")).expect("a process").files.push(file);
+    manifest
+}
+
+/// The live instance of each process, as its node gets it.
+fn planned(sim: &SimCluster) -> BTreeMap<String, (InstanceId, InstanceSpec)> {
+    let plans = sim.state.nodes.keys().filter_map(|node| node_plans::node_plan(&sim.state, "test", *node));
+    let live = plans.flat_map(|plan| plan.instances).filter(|(id, _)| sim.state.instances[id].is_live());
+    live.map(|(id, planned)| (planned.spec.process.to_string(), (id, planned.spec))).collect()
+}
+
+/// The processes that get another instance after a change.
+fn replaced_by(sim: &mut SimCluster, change: impl FnOnce(&mut SimCluster)) -> Vec<String> {
+    let before = planned(sim);
+    change(sim);
+    sim.run(60);
+    let after = planned(sim);
+    assert_eq!(sim.explain(sim.env("shop", "prod")), []);
+    after.into_iter().filter(|(name, now)| before.get(name) != Some(now)).map(|(name, _)| name).collect()
+}
+
+/// Sets the first secrets of `shop/prod`, which gets this id.
+fn preparation(sim: &SimCluster, env: EnvId, names: &[&str], apply: Option<Manifest>) -> Command {
+    let Command::Secrets(SecretsCommand::Change { base, key, set, .. }) = change(&sim.state, env, names, &[])
+    else {
+        unreachable!("it makes no other")
+    };
+    let apply = apply.map(|manifest| match apply_command(sim.org, manifest, Ports::default()) {
+        Command::Deploy(apply) => apply,
+        other => unreachable!("{other:?}"),
+    });
+    let (org, app, name) = (sim.org, name("shop"), name("prod"));
+    Command::Secrets(SecretsCommand::Prepare(Box::new(Preparation {
+        org,
+        app,
+        name,
+        env,
+        base,
+        key,
+        set,
+        apply,
+    })))
+}
+
+#[test]
+fn process_gets_and_follows_only_the_secrets_it_names() {
+    let (mut sim, env) = (machines(), EnvId::from_u128(7));
+    sim.ok(preparation(&sim, env, &["A", "B", "C"], None));
+    assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(referring()))), ["cache", "db", "web"]);
+    let all = planned(&sim);
+    let (web, cache) = (&all["web"].1, &all["cache"].1);
+    assert_eq!((web.secrets, &web.secret_names), (Some(1), &[key("A")].into()));
+    assert_eq!(web.variables["URL"], "db://${secrets.A|url}@db");
+    assert_eq!((cache.secrets, cache.variables["URL"].as_str()), (None, "${secrets.A}"));
+
+    assert_eq!(replaced_by(&mut sim, |sim| drop(set(sim, env, &["C"]))), [""; 0]);
+    assert_eq!(replaced_by(&mut sim, |sim| drop(set(sim, env, &["A"]))), ["web"]);
+    assert_eq!(replaced_by(&mut sim, |sim| drop(set(sim, env, &["B"]))), ["db"]);
+    assert_eq!(replaced_by(&mut sim, |sim| drop(sim.ok(roll_back(env, None)))), ["db"]);
+    let mut edited = referring();
+    edited.processes.get_mut(&name("db")).expect("a process").files[0].content.push('\n');
+    assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(edited))), ["db"]);
+    let without = change(&sim.state, env, &[], &["A"]);
+    assert_refused(sim.submit(without), "requires A");
+    sim.assert_replays();
+}
+
+#[test]
+fn first_reference_takes_the_other_secrets_away() {
+    let (mut sim, env) = (machines(), EnvId::from_u128(7));
+    sim.ok(preparation(&sim, env, &["A", "B"], None));
+    let mut plain = referring();
+    plain.escape_references();
+    set_variable(&mut plain, "cache", "$${secrets.A}");
+    replaced_by(&mut sim, |sim| drop(sim.apply(plain)));
+    assert_eq!(planned(&sim)["cache"].1.secrets, Some(1));
+    assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(referring()))), ["cache", "db", "web"]);
+}
+
+#[test]
+fn unknown_secret_is_refused_with_the_command_to_set_it() {
+    let (mut sim, _) = applied(&[]);
+    let hint =
+        "processes.db.files[0]: the secret B is not set: holdfast secrets set A B --app shop --env prod";
+    assert_refused(sim.apply(referring()), hint);
+    let mut waiting = referring();
+    waiting.secrets.required = [key("A"), key("B")].into();
+    sim.apply(waiting).expect("it waits for what it requires");
+}
+
+#[test]
+fn generated_secrets_and_their_apply_are_one_decision() {
+    let (mut sim, env) = (machines(), EnvId::from_u128(7));
+    let mut generating = referring();
+    generating.secrets.generate = [key("A")].into();
+    assert_refused(sim.submit(preparation(&sim, env, &["A"], Some(generating.clone()))), "B is not set");
+    assert!(sim.state.envs.is_empty() && sim.state.secrets.bundles.is_empty());
+    generating.secrets.generate.insert(key("B"));
+    let racing =
+        [7, 8].map(|id| preparation(&sim, EnvId::from_u128(id), &["A", "B"], Some(generating.clone())));
+    sim.ok(racing[0].clone());
+    for late in racing {
+        assert_eq!(sim.submit(late).expect_err("another was quicker").code(), "version_conflict");
+    }
+    sim.run(30);
+    assert_eq!((planned(&sim).len(), sim.state.secrets.bundles[&env].newest()), (3, 1));
+}
+
+#[test]
+fn release_from_before_references_keeps_their_text() {
+    let mut sim = machines();
+    let mut old = manifest("shop", "1", &[("web", 1, 64)], None);
+    set_variable(&mut old, "web", "${secrets.A} $${secrets.b");
+    let env = EnvId::from_u128(7);
+    sim.ok(preparation(&sim, env, &["A"], None));
+    // The events of this apply, as a server of format 6 wrote them.
+    let mut writer = machines();
+    writer.state = sim.state.clone();
+    let events = writer.ok(apply_command(sim.org, old.clone(), Ports::default()));
+    sim.state.format = 6;
+    assert_eq!(sim.apply(old.clone()).expect_err("not every server reads them"), Rejection::NotUpgraded);
+    for event in events {
+        sim.state.apply(&sim.envelope(event));
+    }
+    sim.state.format = 7;
+    sim.run(30);
+    let spec = planned(&sim)["web"].1.clone();
+    assert_eq!((&spec.variables, spec.secret_names.len()), (&old.processes[&name("web")].env, 0));
+    assert_eq!(replaced_by(&mut sim, |sim| drop(sim.apply(old))), ["web"], "now it is a reference");
+}
+
 #[derive(Clone, Debug)]
 enum Act {
-    Apply { app: usize, requires: Vec<usize> },
+    Apply { app: usize, requires: Vec<usize>, refers: Option<usize> },
     Set { app: usize, names: Vec<usize> },
     Unset { app: usize, name: usize },
     Back { app: usize, to: Option<u32> },
@@ -294,8 +436,8 @@ const NAMES: [&str; 3] = ["A", "B", "C"];
 fn act() -> impl Strategy<Value = Act> {
     let some = prop::collection::vec(0..NAMES.len(), 1..3);
     prop_oneof![
-        2 => (0..2usize, prop::collection::vec(0..NAMES.len(), 0..3))
-            .prop_map(|(app, requires)| Act::Apply { app, requires }),
+        2 => (0..2usize, prop::collection::vec(0..NAMES.len(), 0..3), prop::option::of(0..NAMES.len()))
+            .prop_map(|(app, requires, refers)| Act::Apply { app, requires, refers }),
         3 => (0..2usize, some).prop_map(|(app, names)| Act::Set { app, names }),
         1 => (0..2usize, 0..NAMES.len()).prop_map(|(app, name)| Act::Unset { app, name }),
         1 => (0..2usize, prop::option::of(1..6u32)).prop_map(|(app, to)| Act::Back { app, to }),
@@ -329,6 +471,9 @@ fn at_home(sim: &SimCluster) {
                 }
             };
             assert!(required.is_subset(&has), "{required:?} of {has:?}");
+            let named = planned.spec.variables.values().flat_map(|text| secret_reference::names(text));
+            assert_eq!(planned.spec.secret_names, named.collect(), "it gets what it names, and no more");
+            assert!(planned.spec.secret_names.is_subset(&has));
         }
     }
 }
@@ -346,13 +491,17 @@ proptest! {
             };
             let named = |all: &[usize]| all.iter().map(|nth| NAMES[*nth]).collect::<Vec<_>>();
             match act {
-                Act::Apply { app, requires } => {
+                Act::Apply { app, requires, refers } => {
                     let tag = tags.entry(app).or_default();
                     *tag += 1;
                     let host = format!("{}.example", APPS[app]);
                     let mut wanted =
                         manifest(APPS[app], &tag.to_string(), &[("web", 1, 64)], Some(&host));
                     wanted.secrets.required = named(&requires).into_iter().map(key).collect();
+                    if let Some(name) = refers.map(|nth| NAMES[nth]) {
+                        wanted.secrets.required.insert(key(name));
+                        set_variable(&mut wanted, "web", &format!("${{secrets.{name}}}"));
+                    }
                     sim.apply(wanted).expect("accepted");
                 }
                 Act::Set { app, names } => {

@@ -140,6 +140,12 @@ pub async fn shown(context: &Context, done: write::Executed) -> Result<(), Failu
 async fn change(context: &Context, env: &EnvironmentName, request: SecretsRequest) -> Result<(), Failure> {
     let done = context.write(routes::SECRETS_SET, &env.names(), &request).await?;
     let event = done.receipt.event;
+    // A misspelled name must not go unnoticed.
+    if done.receipt.events.iter().any(|event| event.kind == "environment.created") {
+        context
+            .form
+            .note(&format!("created {env}, which has no release yet; its first apply will use the secrets"));
+    }
     write_progress::finish(context, Some(env), done).await?;
     // Best effort: which secrets are still missing.
     if context.form.is_text()

@@ -13,17 +13,17 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use holdfast_api::{
-    Code, KeyRotated, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow, SecretText,
-    SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
+    Code, Difference, KeyRotated, NodeSecrets, NodeSecretsQuery, Page, Problem, RevealRequest, SecretRow,
+    SecretText, SecretsInstance, SecretsRequest, SecretsRollbackRequest, SecretsStatus, SecretsVersionRow,
 };
 use holdfast_domain::{
-    Actor, Command, State as Decided,
+    Actor, Command, DeployCommand, State as Decided,
     config::ConfigCommand,
-    secrets::{SecretsCommand, Wrapped},
-    state::{Bundle, Holder, SecretValue},
+    secrets::{Preparation, Sealed, SecretsCommand, Wrapped},
+    state::{Holder, SecretValue},
 };
-use holdfast_types::{ConfigKey, EnvId, OrgId, SecretKey, ValueKind, limits};
-use std::collections::BTreeMap;
+use holdfast_types::{ConfigKey, EnvId, Name, OrgId, SecretKey, ValueKind, limits, manifest::Manifest};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// `GET …/secrets`, without values.
 pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatus> {
@@ -33,15 +33,14 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatu
     let rolling = found.and_then(|found| state.deploys.get(&found.rolling?));
     let target = found.and_then(|found| state.deploys.get(&found.target()?));
     let release = target.and_then(|target| state.releases.get(&target.release));
-    let required =
-        |name: &SecretKey| release.is_some_and(|release| release.manifest.secrets.required.contains(name));
+    let required = release.map(|release| release.manifest.needed_secrets()).unwrap_or_default();
     let version = bundle.map_or(0, |bundle| bundle.newest());
     let row = |(name, value): (&SecretKey, &SecretValue)| SecretRow {
         name: name.clone(),
         version: value.since,
         by: name_of(state, value.by),
         at: value.at,
-        required: required(name),
+        required: required.contains(name),
     };
     let current = bundle.and_then(|bundle| bundle.current());
     let instances = state.replicas_of(env).filter(|(_, instance)| instance.holds_memory());
@@ -59,7 +58,7 @@ pub(crate) async fn list(read: Read, env: EnvironmentRef) -> Result<SecretsStatu
                     process: instance.process.clone(),
                     node: state.nodes.get(&instance.node)?.name.clone(),
                     state: instances::state_name(instance.state).to_owned(),
-                    version: instance.secrets,
+                    version: state.secrets_version(instance),
                 })
             })
             .collect(),
@@ -94,7 +93,9 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
             names: version.values.keys().cloned().collect(),
             set: set.map(|(name, _)| name.clone()).collect(),
             back_to: version.back_to,
-            instances: running.filter(|(_, instance)| instance.secrets == Some(*number)).count() as u32,
+            instances: running
+                .filter(|(_, instance)| state.secrets_version(instance) == Some(*number))
+                .count() as u32,
         };
         (format!("{number:010}"), row)
     });
@@ -102,45 +103,170 @@ pub(crate) async fn versions(read: Read, env: EnvironmentRef) -> Result<Page<Sec
 }
 
 /// `POST …/secrets`: the values are encrypted for the next version. Values that do not change are left out, so that
-/// setting all secrets again starts no rollout.
-pub(crate) async fn set(write: Write<SecretsRequest>, _: EnvironmentRef) -> Result<Prepared> {
+/// setting all secrets again starts no rollout. App and environment are created if they are new.
+pub(crate) async fn set(write: Write<SecretsRequest>, org: OrgId) -> Result<Prepared> {
     let (http, SecretsRequest { mut secrets, unset }) = (write.http, write.body);
     secrets.iter().try_for_each(|(name, value)| check(name, value))?;
     // One at a time: of two writes that encrypt for the same version, one would be refused.
-    let keyring = http.core.keyring().map_err(Problem::from)?;
-    let lock = keyring.lock().await;
-    let state = http.core.state();
-    let EnvironmentRef { id: env, org, .. } = EnvironmentRef::find(&state, &write.caller, &write.path)?;
-    let (bundle, has_values) = (state.secrets.bundles.get(&env), !secrets.is_empty());
-    let (base, key, new) = match bundle {
-        Some(bundle) => (bundle.newest(), opened(&http, env, &bundle.key).await?, None),
-        None => {
-            let made = keyring.new_data_key(http.core.random(), Some(env)).await;
-            let (key, wrapped) = made.map_err(Problem::from)?;
-            (0, key, Some(wrapped))
-        }
-    };
-    if let Some(current) = bundle.and_then(|bundle| bundle.current()) {
+    let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
+    let (state, has_values) = (http.core.state(), !secrets.is_empty());
+    let found = EnvironmentRef::find(&state, &write.caller, &write.path);
+    let names = write.path["app"].parse().ok().zip(write.path["env"].parse().ok());
+    if let (Err(_), Some((app, name))) = (&found, names.filter(|_| has_values && unset.is_empty())) {
+        write.precondition.check(None)?;
+        let next = NextVersion::open(&http, &state, org, None).await?;
+        let preparation = next.preparation(&http, (app, name), secrets, None);
+        return Ok((preparation, lock).into());
+    }
+    let EnvironmentRef { id: env, record, .. } = found?;
+    write.precondition.check(Some(record.changed))?;
+    let next = NextVersion::open(&http, &state, org, Some(env)).await?;
+    if let Some(current) = state.secrets.bundles.get(&env).and_then(|bundle| bundle.current()) {
         secrets.retain(|name, value| {
-            let text = current.values.get(name).and_then(|known| {
-                key.open(&AssociatedData::Secret { org, env, version: known.since, name }, &known.sealed).ok()
-            });
+            let text = current.values.get(name).and_then(|known| next.decrypt(name, known).ok());
             // A name that is both set and unset is set.
-            unset.contains(name) || text.as_deref() != Some(value.reveal())
+            unset.contains(name) || text.as_ref() != Some(value)
         });
     }
-    let seal = |(name, value): (SecretKey, SecretText)| {
-        let aad = AssociatedData::Secret { org, env, version: base + 1, name: &name };
-        let sealed = key.seal(http.core.random(), &aad, value.reveal());
-        (name, sealed)
-    };
-    let set: BTreeMap<_, _> = secrets.into_iter().map(seal).collect();
+    let (set, base) = (next.encrypt(&http, secrets), next.base);
     let command = if has_values && set.is_empty() && unset.is_empty() {
         SecretsCommand::Carry { env, base }
     } else {
-        SecretsCommand::Change { env, base, key: new, set, unset }
+        SecretsCommand::Change { env, base, key: next.new_key, set, unset }
     };
     Ok((Command::Secrets(command), lock).into())
+}
+
+/// Adds values to an apply for the secrets that its manifest generates and its environment lacks.
+pub(crate) async fn with_generated(http: &Http, command: Command) -> Result<Prepared> {
+    let Command::Deploy(apply @ DeployCommand::Apply { org, env: name, manifest, .. }) = &command else {
+        return Ok(command.into());
+    };
+    let lacking = |state: &Decided| {
+        let app = state.app_names.get(&(*org, manifest.app.clone()));
+        let env = app.and_then(|app| state.env_names.get(&(*app, name.clone()))).copied();
+        (env, manifest.secrets.generate.iter().filter(|it| !state.has_secret(env, it)).collect::<Vec<_>>())
+    };
+    if lacking(&http.core.state()).1.is_empty() {
+        return Ok(command.into());
+    }
+    // Another apply may have generated them while this one waited.
+    let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
+    let state = http.core.state();
+    let (env, names) = lacking(&state);
+    if names.is_empty() {
+        return Ok(command.into());
+    }
+    let next = NextVersion::open(http, &state, *org, env).await?;
+    let random = || format!("{:032x}{:032x}", http.core.random().u128(), http.core.random().u128());
+    let mut values = BTreeMap::new();
+    for name in names {
+        // A database may have been initialized with the earlier value.
+        let earlier = state.secrets.bundles.get(&next.env).and_then(|bundle| bundle.rolled_back(name));
+        let value = earlier.map(|known| next.decrypt(name, known)).transpose()?;
+        values.insert(name.clone(), value.unwrap_or_else(|| SecretText::new(random())));
+    }
+    let names = (manifest.app.clone(), name.clone());
+    Ok((next.preparation(http, names, values, Some(apply.clone())), lock).into())
+}
+
+/// What the plan of an apply says about secrets: those that it generates, and those that no instance would get.
+pub(crate) fn plan(
+    state: &Decided,
+    env: Option<EnvId>,
+    manifest: &Manifest,
+) -> (Vec<Difference>, Option<String>) {
+    let generated = manifest.secrets.generate.iter().filter(|name| !state.has_secret(env, name));
+    let after = Some("(generated)".to_owned());
+    let change = |name| Difference { path: format!("secrets.{name}"), before: None, after: after.clone() };
+    let named: BTreeSet<SecretKey> = manifest.secret_names().into_values().flatten().collect();
+    let mut expected = manifest.needed_secrets();
+    // Until now its instances get all secrets.
+    let release = env.and_then(|env| state.release_of(state.envs.get(&env)?.serving));
+    if release.is_some_and(|release| release.secret_names.is_empty()) {
+        let current = env.and_then(|env| state.secrets.bundles.get(&env)?.current());
+        expected.extend(current.iter().flat_map(|current| current.values.keys().cloned()));
+    }
+    let unused: Vec<&str> = expected.difference(&named).map(SecretKey::as_str).collect();
+    let warning = (!named.is_empty() && !unused.is_empty()).then(|| {
+        format!(
+            "no instance gets {}: in a manifest with references, each process gets only the secrets that it names",
+            unused.join(", ")
+        )
+    });
+    (generated.map(change).collect(), warning)
+}
+
+/// What encrypts the next version of an environment's secrets. The keyring must be locked.
+struct NextVersion {
+    org: OrgId,
+    env: EnvId,
+    /// The newest version so far.
+    base: u32,
+    key: DataKey,
+    /// The same key, if the log does not have it yet.
+    new_key: Option<Wrapped>,
+}
+
+impl NextVersion {
+    /// Without `env` it is for a new environment, and chooses its id.
+    async fn open(http: &Http, state: &Decided, org: OrgId, env: Option<EnvId>) -> Result<Self> {
+        let env = env.unwrap_or_else(|| EnvId::from_parts(http.core.now(), http.core.random().u128()));
+        if let Some(bundle) = state.secrets.bundles.get(&env) {
+            let key = opened(http, env, &bundle.key).await?;
+            return Ok(Self { org, env, base: bundle.newest(), key, new_key: None });
+        }
+        let made =
+            http.core.keyring().map_err(Problem::from)?.new_data_key(http.core.random(), Some(env)).await;
+        let (key, wrapped) = made.map_err(Problem::from)?;
+        Ok(Self { org, env, base: 0, key, new_key: Some(wrapped) })
+    }
+
+    fn decrypt(&self, name: &SecretKey, value: &SecretValue) -> Result<SecretText> {
+        decrypt(&self.key, (self.org, self.env), name, value)
+    }
+
+    fn encrypt(&self, http: &Http, values: BTreeMap<SecretKey, SecretText>) -> BTreeMap<SecretKey, Sealed> {
+        let seal = |(name, value): (SecretKey, SecretText)| {
+            let aad =
+                AssociatedData::Secret { org: self.org, env: self.env, version: self.base + 1, name: &name };
+            let sealed = self.key.seal(http.core.random(), &aad, value.reveal());
+            (name, sealed)
+        };
+        values.into_iter().map(seal).collect()
+    }
+
+    /// The command that sets these values in the environment of this app and name, before an apply if there is one.
+    fn preparation(
+        self,
+        http: &Http,
+        (app, name): (Name, Name),
+        values: BTreeMap<SecretKey, SecretText>,
+        apply: Option<DeployCommand>,
+    ) -> Command {
+        let set = self.encrypt(http, values);
+        let Self { org, env, base, new_key: key, .. } = self;
+        Command::Secrets(SecretsCommand::Prepare(Box::new(Preparation {
+            org,
+            app,
+            name,
+            env,
+            base,
+            key,
+            set,
+            apply,
+        })))
+    }
+}
+
+fn decrypt(
+    key: &DataKey,
+    (org, env): (OrgId, EnvId),
+    name: &SecretKey,
+    value: &SecretValue,
+) -> Result<SecretText> {
+    let aad = AssociatedData::Secret { org, env, version: value.since, name };
+    Ok(SecretText::new(key.open(&aad, &value.sealed).map_err(Problem::from)?))
 }
 
 /// Checks that a value can be in the file that instances read.
@@ -211,7 +337,7 @@ pub(crate) async fn rotate_key(State(http): State<Http>) -> Result<Json<KeyRotat
     Ok(Json(KeyRotated { master_key: done.by.to_string(), keys, anew, lacking }))
 }
 
-/// `GET /v1/node/secrets`: the secrets of an instance that runs on the calling node. If this server lacks the master
+/// `GET /v1/node/secrets`: the secrets that instances on the calling node get. If this server lacks the master
 /// key, the leader is asked.
 pub(crate) async fn of_node(
     State(http): State<Http>,
@@ -221,32 +347,21 @@ pub(crate) async fn of_node(
 ) -> Result<Response> {
     let (node, state) = (caller.node()?, http.core.state());
     let not_found = || missing(format_args!("version {version} of the secrets of {env}, on this node,"));
-    let here = state.instances_on(node).any(|(_, instance)| {
-        instance.env == env && instance.secrets == Some(version) && instance.holds_memory()
-    });
-    let bundle = state.secrets.bundles.get(&env).filter(|_| here).ok_or_else(not_found)?;
+    let here = state.instances_on(node).map(|(_, instance)| instance);
+    let here = here.filter(|it| it.env == env && it.secrets == Some(version) && it.holds_memory());
+    let named: Vec<_> =
+        here.filter_map(|it| Some(state.releases.get(&it.release)?.secrets_of(&it.process))).collect();
+    let bundle = state.secrets.bundles.get(&env).filter(|_| !named.is_empty()).ok_or_else(not_found)?;
     let org = state.org_of(env).ok_or_else(not_found)?;
     let key = match opened(&http, env, &bundle.key).await {
         Ok(key) => key,
         Err(closed) => return forwarding::instead(&http, &request).await.ok_or(closed),
     };
-    let secrets = delivered(&key, bundle, org, env, version)?.ok_or_else(not_found)?;
+    let mut secrets = BTreeMap::new();
+    for (name, value) in &bundle.versions.get(&version).ok_or_else(not_found)?.values {
+        if named.iter().any(|names| names.is_none_or(|names| names.contains(name))) {
+            secrets.insert(name.clone(), decrypt(&key, (org, env), name, value)?);
+        }
+    }
     Ok(Versioned::new(state.head, NodeSecrets { secrets }).into_response())
-}
-
-/// All values of one version.
-fn delivered(
-    key: &DataKey,
-    bundle: &Bundle,
-    org: OrgId,
-    env: EnvId,
-    version: u32,
-) -> Result<Option<BTreeMap<SecretKey, SecretText>>> {
-    let Some(found) = bundle.versions.get(&version) else { return Ok(None) };
-    let open = |(name, value): (&SecretKey, &SecretValue)| -> Result<(SecretKey, SecretText)> {
-        let aad = AssociatedData::Secret { org, env, version: value.since, name };
-        let text = key.open(&aad, &value.sealed).map_err(Problem::from)?;
-        Ok((name.clone(), SecretText::new(text)))
-    };
-    found.values.iter().map(open).collect::<Result<_>>().map(Some)
 }

@@ -6,9 +6,9 @@ use crate::http_api::{
     test_server::*,
 };
 use holdfast_api::{
-    ActRequest, AuditQuery, ChangeEdit, Client, ClientError, Code, DraftRequest, EditBody, EventsQuery,
-    Problem, PutBody, Receipt, RevealRequest, SearchQuery, SecretText, SecretsRequest,
-    SecretsRollbackRequest, TokenRole, ValueQuery, ValuesQuery, routes,
+    ActRequest, ApplyRequest, AuditQuery, ChangeEdit, Client, ClientError, Code, DraftRequest, EditBody,
+    EventsQuery, Problem, PutBody, Receipt, RevealRequest, SearchQuery, SecretText, SecretsRequest,
+    SecretsRollbackRequest, TokenRequest, TokenRole, ValueQuery, ValuesQuery, routes,
 };
 use holdfast_domain::{Actor, Command, DeployCommand, Role, UserCommand, secrets::SecretsCommand};
 use holdfast_log::Log as _;
@@ -140,6 +140,72 @@ async fn node_gets_only_secrets_of_its_instances() {
     let path = format!("{}?env={env}&version=1", routes::NODE_SECRETS.path());
     let (status, _) = problem(api.bare("GET", &path).bearer_auth(OWNER)).await;
     assert_eq!(status, 403, "not even an owner");
+}
+
+/// The manifest of `shop`, with a generated password in a variable.
+fn generating() -> ApplyRequest {
+    let mut request = shop(IMAGE);
+    request.manifest.secrets.generate = [key("PASSWORD")].into();
+    let web = request.manifest.processes.get_mut(&name("web")).expect("a process");
+    web.env.insert("URL".into(), "db://${secrets.PASSWORD|url}@db".into());
+    request
+}
+
+async fn password(api: &TestServer, reader: &Client) -> String {
+    let request = RevealRequest { name: key("PASSWORD") };
+    let receipt = reader.write(routes::SECRETS_REVEAL, SHOP_PROD, api.id(), &request).await;
+    receipt.expect("shown").result.secret.expect("a value")
+}
+
+#[tokio::test]
+async fn secret_is_generated_once_and_reaches_only_its_node() {
+    let (api, request) = (TestServer::with_master_key().await, generating());
+    let is_planned = async || {
+        let plan = api.owner().plan(&name("main"), &request).await.expect("a plan");
+        plan.changes
+            .iter()
+            .any(|it| it.path == "secrets.PASSWORD" && it.after.as_deref() == Some("(generated)"))
+    };
+    assert!(is_planned().await && api.core.state().secrets.bundles.is_empty());
+    let apply = async || api.write(routes::APPLY, MAIN_ORG, &request).await.expect("applied");
+    tokio::join!(apply(), apply());
+    assert_eq!(api.core.state().secrets.bundles[&api.env()].newest(), 1);
+    assert!(!is_planned().await);
+    let reader = service(&api, &["secrets:reveal"]).await;
+    let first = password(&api, &reader).await;
+    assert!(first.len() == 64 && first.bytes().all(|byte| byte.is_ascii_hexdigit()));
+
+    // A rollback to before it existed does not make another.
+    api.apply(IMAGE).await;
+    let back = SecretsRollbackRequest { version: Some(0) };
+    api.write(routes::SECRETS_ROLLBACK, SHOP_PROD, &back).await.expect("back");
+    apply().await;
+    assert_eq!(password(&api, &reader).await, first);
+
+    set(&api, &[("OTHER", VALUE)]).await.expect("set");
+    api.place(ONE).await;
+    let given = api.node(NODE_ONE).secrets(api.env(), 4).await.expect("given").secrets;
+    assert_eq!(given, [(key("PASSWORD"), SecretText::new(&first))].into());
+    assert!(!everything(&api).await.contains(&first));
+}
+
+#[tokio::test]
+async fn secrets_are_set_before_the_app_exists() {
+    let api = TestServer::with_master_key().await;
+    let unset = SecretsRequest { unset: [key("A")].into(), ..SecretsRequest::default() };
+    assert_eq!(code(api.write(routes::SECRETS_SET, SHOP_PROD, &unset).await), Code::NotFound);
+    let on = vec!["env:main/shop/prod".parse().expect("a scope")];
+    let request = TokenRequest { on, ..service_request(TokenRole::Developer, &["secrets:reveal"]) };
+    let made = api.write(routes::TOKEN_CREATE, &[], &request).await.expect("made");
+    let (scoped, values) = (api.client(&made.result.secret.expect("shown")), setting(&[("PASSWORD", VALUE)]));
+    let outside = scoped.write(routes::SECRETS_SET, &[&"main", &"shop", &"test"], api.id(), &values).await;
+    assert_eq!((code(outside), api.core.state().apps.len()), (Code::Forbidden, 0));
+
+    scoped.write(routes::SECRETS_SET, SHOP_PROD, api.id(), &values).await.expect("set");
+    scoped.read(routes::ENV, SHOP_PROD).await.expect("it has a status without a release");
+    scoped.read(routes::EXPLAIN, SHOP_PROD).await.expect("and an explanation");
+    api.write(routes::APPLY, MAIN_ORG, &generating()).await.expect("applied");
+    assert_eq!(password(&api, &scoped).await, VALUE, "a value is never replaced");
 }
 
 #[tokio::test]

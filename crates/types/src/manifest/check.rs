@@ -80,9 +80,8 @@ impl Manifest {
         self.check_routes(&mut errors);
         errors.keep(self.check_volumes());
         self.check_tmpfs_over_volumes(&mut errors);
-        if self.secrets.required.len() > limits::SECRETS {
-            errors.add("secrets.required", format!("expected at most {} names", limits::SECRETS));
-        }
+        self.check_files(&mut errors);
+        self.check_secrets(&mut errors);
         let named: BTreeSet<&NamespacePath> = self.config.namespaces.iter().collect();
         if named.len() < self.config.namespaces.len() || named.len() > NAMESPACES {
             let problem = format!("expected at most {} namespaces, each once", NAMESPACES);

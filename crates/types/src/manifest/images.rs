@@ -4,6 +4,7 @@ use super::{Manifest, Port, Process, ValidationError, check::invalid};
 use crate::{
     Name,
     image::{ImageDefaults, Pins},
+    secret_reference,
 };
 use std::{collections::BTreeMap, path::Path};
 
@@ -27,8 +28,7 @@ impl Manifest {
     pub fn image_path(&self, workload: Option<&Name>) -> String {
         match workload {
             None => "image.ref".to_owned(),
-            Some(name) if self.processes.contains_key(name) => format!("processes.{name}.image"),
-            Some(name) => format!("tasks.{name}.image"),
+            Some(name) => format!("{}.image", self.workload_path(name)),
         }
     }
 
@@ -62,6 +62,9 @@ impl Manifest {
         for (name, process) in &mut manifest.processes {
             if process.health.is_none() && process.command.is_empty() && process.args.is_empty() {
                 process.health = images.get(Some(name)).defaults.health.clone();
+                // An image cannot ask for secrets.
+                let words = process.health.iter_mut().flat_map(|health| &mut health.command);
+                words.for_each(|word| *word = secret_reference::escape(word));
             }
         }
         for (index, route) in manifest.routes.iter_mut().enumerate() {

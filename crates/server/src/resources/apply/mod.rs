@@ -3,7 +3,7 @@
 pub(crate) mod diff;
 mod leaves;
 
-use super::{routes::ports, volumes};
+use super::{routes::ports, secrets, volumes};
 use crate::http::{Caller, Http, Path, Query, RawRequest, Result, Versioned, refused, submission, write};
 use crate::http::{image_access, image_resolver};
 use axum::{
@@ -44,7 +44,7 @@ pub(crate) async fn apply(
             |name: Option<&Name>| name.map_or(request.digest.as_ref(), |it| request.digests.get(it)).cloned();
         let images = image_resolver::pin(&http, &caller, org, &request.manifest, shown).await?;
         check_volume_images(&http, &caller, org, &request, &images).await?;
-        Ok(command(&http, org, request, images).await)
+        secrets::with_generated(&http, command(&http, org, request, images).await).await
     });
     Ok(receipt.await?.into_response())
 }
@@ -94,6 +94,9 @@ async fn plan(
     warnings.extend(diff::warnings(&state, env, &manifest, &images));
     let (env_id, observed) = (existing_id(&state, org, &request), http.core.heartbeats().snapshot());
     warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images));
+    let (generated, unused) = secrets::plan(&state, env_id, &manifest);
+    changes.extend(generated);
+    warnings.extend(unused);
     // Applying what is being rolled out starts no second deploy.
     if rolling.is_some() && !changes.is_empty() {
         warnings.push("a deploy is in progress: this one supersedes it".to_owned());
