@@ -144,7 +144,7 @@ pub(crate) struct InstancePaths {
     pub(crate) exit: PathBuf,
     /// Mount point of the root file system.
     pub(crate) root: PathBuf,
-    /// Mount point of its secrets until the container exists.
+    /// Mount point of the tmpfs with its secrets and files; see `runtime/files.rs`.
     pub(crate) secrets: PathBuf,
     /// Mount point of its scratch file system; a plain directory on a host that cannot make one.
     pub(crate) disk: PathBuf,

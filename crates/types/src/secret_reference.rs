@@ -89,7 +89,8 @@ pub fn redact(output: &str, values: &Values) -> String {
     let mut forms = Vec::new();
     for (name, value) in values {
         // Messages join the lines of an output.
-        let all = filters.map(|filter| filter.apply(value)).into_iter().chain(value.lines().map(str::to_owned));
+        let all =
+            filters.map(|filter| filter.apply(value)).into_iter().chain(value.lines().map(str::to_owned));
         forms.extend(all.filter(|form| form.len() >= REDACTED_BYTES_MIN).map(|form| (form, name)));
     }
     // One value may contain another.

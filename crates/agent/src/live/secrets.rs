@@ -2,6 +2,7 @@
 
 use super::*;
 use holdfast_api::SecretText;
+use holdfast_types::{manifest::File, plan::Defaults};
 
 const VALUE: &str = "correct horse 'battery' staple";
 
@@ -53,7 +54,7 @@ async fn secrets_are_in_memory_and_survive_power_loss_offline() {
     let log = host.wait_output(id, "read-only").await;
     assert!(log.contains(&format!("value {VALUE}")), "{log}");
     assert!(log.contains("444 0 0") && log.contains("tmpfs"), "{log}");
-    assert!(!exists(&host.paths().instance(id).secrets.join("platform.env")), "only the instance has it");
+    assert!(!exists(&host.paths().instance(id).secrets.join("files")), "only the instance has it");
     // The log of this instance contains it, because the instance prints it.
     let own = host.paths().instance(id);
     let leaks = files_containing(host.dir.path(), "correct horse");
@@ -66,6 +67,70 @@ async fn secrets_are_in_memory_and_survive_power_loss_offline() {
     host.start_agent().await;
     host.wait_output(id, "read-only").await;
     assert!(std::fs::read_to_string(&own.log).expect("a log").contains(VALUE), "from the copy on this node");
+}
+
+/// Runs a script from its files as user 1000, with a secret in an argument, a variable and a file. Its check compares
+/// its own argument with the variable, and prints it until there is a file `/tmp/go`.
+fn referring() -> Instance {
+    let run = "#!/bin/sh\n\
+               test \"$1\" = \"$(cat /run/secrets/key)\" && test \"$1\" = \"$KEY\" && echo \"same ${#1}\"\n\
+               test \"$URL\" = \"$(printf 'db://correct%%20horse%%20%%27battery%%27%%20staple')\" && echo encoded\n\
+               stat -c '%a %u' /run/secrets/key; grep -c = /run/secrets/platform.env; stat -f -c %T \"$0\"\n\
+               chmod 700 \"$0\" 2>/dev/null || echo \"$LITERAL read-only\"; exec sleep 1000\n";
+    let mut app = command(&["/opt/new/run", "${secrets.API_KEY}"]);
+    let variables = [
+        ("KEY", "${secrets.API_KEY}"),
+        ("URL", "db://${secrets.API_KEY|url}"),
+        ("LITERAL", "$${secrets.API_KEY}"),
+    ];
+    app.spec.variables = variables.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+    app.spec.files = vec![
+        File { path: "/opt/new/run".into(), content: run.into(), executable: true },
+        File { path: "/run/secrets/key".into(), content: "${secrets.API_KEY}".into(), executable: false },
+    ];
+    let check = "test \"$0\" = \"$KEY\" && test -e /tmp/go || { echo \"not yet $0\"; exit 1; }";
+    app.spec.health = Some(Health {
+        command: ["/bin/sh", "-c", check, "${secrets.API_KEY}"].map(String::from).into(),
+        interval: DurationMs::from_ms(100),
+        timeout: DurationMs::from_secs(5),
+        grace: DurationMs::from_secs(60),
+        ..Health::new(HealthKind::Exec, None)
+    });
+    (app.spec.secrets, app.spec.secret_names) = (Some(3), ["API_KEY".parse().expect("a name")].into());
+    (app.spec.defaults, app.spec.init, app.spec.user) = (Defaults::Second, true, Some("1000:1000".into()));
+    app
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn references_reach_program_and_check_but_no_disk() {
+    let (mut host, app) = (Host::new(), referring());
+    let (id, own) = (app.id, host.paths().instance(app.id));
+    host.control.set_secret(3, VALUE);
+    let other = ("OTHER".parse().expect("a name"), SecretText::new("of another process"));
+    host.control.secrets.lock().get_mut(&3).expect("just set").secrets.extend([other]);
+    host.control.declare(&[&app]);
+    host.start_agent().await;
+    let log = host.wait_output(id, "read-only").await;
+    for wanted in ["same 30", "encoded", "400 1000", " F 1\n", "tmpfs", "${secrets.API_KEY} read-only"] {
+        assert!(log.contains(wanted), "{wanted}: {log}");
+    }
+    let is_redacted = |change: &Change| matches!(change, Change::Waiting { detail, .. } if detail.ends_with("not yet ${secrets.API_KEY}"));
+    host.control.wait_for(id, "the output of its check", is_redacted).await;
+
+    // The next agent runs the check, and after a power cut the program, without a server.
+    host.kill_agent().await;
+    host.start_agent().await;
+    std::fs::write(own.root.join("tmp/go"), "").expect("its root is mounted");
+    host.control.wait_ready(id).await;
+    for (dir, text) in [(host.dir.path(), "correct horse"), (&*host.paths().runtime, "correct")] {
+        assert_eq!(files_containing(dir, text), Vec::<PathBuf>::new());
+    }
+    host.cut_power(id);
+    host.kill_agent().await;
+    host.control.is_gone.store(true, Ordering::Relaxed);
+    std::fs::write(&own.log, "").expect("a fresh log");
+    host.start_agent().await;
+    assert!(host.wait_output(id, "read-only").await.contains("same 30"));
 }
 
 /// Row I2 of the failure model, on one host.

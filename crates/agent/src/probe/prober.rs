@@ -265,9 +265,13 @@ impl<'a> Prober<'a> {
         let Some(health) = &self.spec.health else { return self.listens() };
         let limit = Duration::from(health.timeout);
         if health.kind == HealthKind::Exec {
-            let exec = |streams| Exec { name: "exec", command: &health.command, streams };
+            let secrets = &self.shared.secrets;
+            let command =
+                secrets.expand(self.id, self.spec, &health.command).await.map_err(|error| error.detail)?;
+            let exec = |streams| Exec { name: "exec", command: &command, streams };
             let start = |streams| self.shared.runtime.exec(self.id, exec(streams));
-            return exec::run(&Tenant::of(self.spec), start, limit).await;
+            let Err(error) = exec::run(&Tenant::of(self.spec), start, limit).await else { return Ok(()) };
+            return Err(secrets.redact(self.id, self.spec, error).await);
         }
         let Some((_, port)) = self.probed_port() else { return Err("the probe has no port".into()) };
         let ports = self.tcp_ports()?;

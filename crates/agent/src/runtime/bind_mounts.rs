@@ -110,7 +110,12 @@ fn unavailable(path: &str, error: &io::Error) -> StartError {
 }
 
 /// Opens a path of the image, if it exists. Links cannot lead out of the image.
-fn open_in(root: &Path, path: &str, kind: OFlags, how: ResolveFlags) -> io::Result<Option<OwnedFd>> {
+pub(super) fn open_in(
+    root: &Path,
+    path: &str,
+    kind: OFlags,
+    how: ResolveFlags,
+) -> io::Result<Option<OwnedFd>> {
     let flags = OFlags::PATH | OFlags::CLOEXEC | kind;
     let root = rustix::fs::open(root, flags, Mode::empty())?;
     let open = || rustix::fs::openat2(&root, path, flags, Mode::empty(), how | ResolveFlags::IN_ROOT);

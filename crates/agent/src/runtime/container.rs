@@ -14,6 +14,7 @@ use super::{
     daemon_hints,
     exec::RuncExec,
     exit_reason::{self, Run},
+    files,
     one_off::OneOffs,
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
     program_check, rootfs, scratch,
@@ -31,6 +32,7 @@ use crate::{
         command::{self, AGENT_COMMAND_TIMEOUT, ToolError},
         detached,
     },
+    secrets::{self, SecretsFile},
 };
 use async_trait::async_trait;
 use holdfast_types::{
@@ -191,12 +193,14 @@ impl Containers {
         let (spec, image) = (&*spec, &*image);
         let own = self.paths.instance(id);
         let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&own.dir);
-        let limited = made
+        let mut limited = made
             .and_then(|()| self.shares.admit(id, spec, &own, &self.cgroups))
             .map_err(|error| StartError::io("its root", &error))?;
         rootfs::mount(&own, &image.layers).map_err(|error| StartError::io("its root", &error))?;
         let identity = user::of_instance(&own.root, spec, &image.config)?;
         let volumes = bind_mounts::prepare(volumes, access, &own.root, spec, &identity)?;
+        expand(&mut limited, image, secrets.as_ref())?;
+        let staged = files::prepare(&own, &limited, secrets.as_ref(), &identity)?;
         let input = SpecInput {
             id,
             spec: &limited,
@@ -204,7 +208,8 @@ impl Containers {
             identity: &identity,
             root: &own.root,
             files: &own.bundle,
-            secrets: secrets.is_some().then_some(&own.secrets),
+            secrets: secrets.is_some().then(|| files::source(&own, secrets::FILES)),
+            staged: &staged,
             volumes: &volumes,
             cgroup: self.cgroups.path(id),
             features: self.cgroups.features(),
@@ -220,7 +225,7 @@ impl Containers {
             for (name, text) in spec::etc_files(id, spec, network) {
                 std::fs::write(bundle.join(name), text)?;
             }
-            std::fs::write(bundle.join("config.json"), config.to_string())?;
+            files::write_config(&own, spec, &config.to_string())?;
             let started = Started {
                 spec: spec.clone(),
                 stop_signal: image.config.stop_signal.clone(),
@@ -230,8 +235,6 @@ impl Containers {
             on_prepared(&own)
         };
         written().map_err(|error| StartError::io("its files", &error))?;
-        let written = secrets.map_or(Ok(()), |secrets| secrets.write(&own, &identity));
-        written.map_err(|error| secrets_failed(&error))?;
         Ok(volumes.len() == spec.volumes.len())
     }
 
@@ -304,7 +307,7 @@ impl Runtime for Containers {
 
     async fn create(&self, id: InstanceId, parts: Parts) -> Result<Created, StartError> {
         self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
-        let own = self.clone();
+        let (own, has_references) = (self.clone(), !parts.spec.secret_names.is_empty());
         let prepared = tokio::task::spawn_blocking(move || own.prepare(id, parts)).await;
         let is_complete =
             prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
@@ -318,8 +321,10 @@ impl Runtime for Containers {
             StartError::new(reason, &error)
         })?;
         self.insert(id, Process::hold(pid).map_err(|error| StartError::io("its process", &error))?);
-        // The container has its own mount of them now.
-        rootfs::unmount(&self.paths.instance(id).secrets).map_err(|error| secrets_failed(&error))?;
+        // The container has its own mounts of the files now, but `runc exec` needs `config.json`.
+        if !has_references {
+            rootfs::unmount(&self.paths.instance(id).secrets).map_err(|error| files::failed(&error))?;
+        }
         Ok(Created { is_complete })
     }
 
@@ -551,8 +556,28 @@ async fn kill_processes(cgroups: &Cgroups, id: InstanceId) {
     let _ = tokio::time::timeout(AGENT_COMMAND_TIMEOUT.into(), kill).await;
 }
 
-fn secrets_failed(error: &io::Error) -> StartError {
-    StartError::new(Reason::SecretsInjectionFailed, &format!("the secrets file cannot be provided: {error}"))
+/// Puts the values of its secrets into a specification.
+fn expand(
+    spec: &mut InstanceSpec,
+    image: &UnpackedImage,
+    secrets: Option<&SecretsFile>,
+) -> Result<(), StartError> {
+    let Some(secrets) = secrets else {
+        return if spec.secret_names.is_empty() {
+            Ok(())
+        } else {
+            Err(files::failed(&"the secrets are missing"))
+        };
+    };
+    let program =
+        |spec: &InstanceSpec| spec::command(spec, &image.config).ok().map(|mut all| all.swap_remove(0));
+    let declared = program(spec);
+    secrets.expand(spec).map_err(|error| files::failed(&error))?;
+    // Errors of the runtime name the program.
+    if program(spec) != declared {
+        return Err(StartError::new(Reason::CommandInvalid, &"the name of the program cannot hold a secret"));
+    }
+    Ok(())
 }
 
 /// The entry point of the image, if the command of the manifest replaces it.

@@ -16,6 +16,7 @@ mod container;
 mod daemon_hints;
 mod exec;
 mod exit_reason;
+mod files;
 mod listening_ports;
 mod namespace;
 pub(crate) mod one_off;

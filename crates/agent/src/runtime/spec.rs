@@ -5,7 +5,8 @@
 //! limits never exceed those that the agent can set, because the start would fail.
 
 use super::{
-    CONFIG_DIR, NetworkSettings, bind_mounts::Bind, cgroup::CgroupFeatures, seccomp, user::Identity,
+    CONFIG_DIR, NetworkSettings, bind_mounts::Bind, cgroup::CgroupFeatures, files::Staged, seccomp,
+    user::Identity,
 };
 use crate::{image::ImageConfig, secrets};
 use holdfast_types::{
@@ -42,7 +43,9 @@ pub(crate) struct SpecInput<'a> {
     /// The directory with `hosts`, `hostname` and `resolv.conf`.
     pub(crate) files: &'a Path,
     /// The directory with its secrets, if it has any.
-    pub(crate) secrets: Option<&'a PathBuf>,
+    pub(crate) secrets: Option<PathBuf>,
+    /// The files of its manifest.
+    pub(super) staged: &'a [Staged],
     /// The directory with its configuration, if it has any.
     pub(crate) config: Option<PathBuf>,
     pub(crate) volumes: &'a [Bind],
@@ -284,6 +287,11 @@ fn mounts(input: &SpecInput<'_>) -> Value {
     let list = all.as_array_mut().expect("it was made as one");
     list.splice(..0, declared);
     list.extend(limits.into_iter().chain(secrets).chain(config).chain(init).chain(names));
+    list.extend(input.staged.iter().map(|file| {
+        let exec = if file.is_executable { "exec" } else { "noexec" };
+        json!({"destination": file.path, "type": "bind", "source": file.source,
+               "options": ["bind", "ro", "nosuid", "nodev", exec]})
+    }));
     all
 }
 
@@ -332,6 +340,7 @@ mod tests {
             root: Path::new("/r"),
             files: Path::new("/f"),
             secrets: None,
+            staged: &[],
             cgroup: "/p/i".into(),
             features,
             config: None,

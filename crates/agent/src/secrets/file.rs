@@ -1,29 +1,20 @@
-//! The secrets file of an instance, on a tmpfs.
-//!
-//! The tmpfs is mounted next to the instance's files and bound into its container. Then it is unmounted on the host, so it
-//! exists only in the container and ends with it.
+//! The secrets of one instance, and what they make of the references in its specification.
 
-use crate::{
-    config::InstancePaths,
-    runtime::{rootfs, user::Identity},
+use holdfast_types::{
+    plan::InstanceSpec,
+    secret_file,
+    secret_reference::{self, ExpandError, Values},
 };
-use rustix::{io::Errno, mount::MountFlags};
-use std::{
-    ffi::CStr,
-    fmt,
-    fs::{self, OpenOptions, Permissions},
-    io::{self, Write as _},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, chown},
-};
+use std::fmt;
 
 /// The directory of the secrets in an instance.
 pub(crate) const FILES: &str = "/run/secrets";
-/// The name of the file.
-const FILE: &str = "platform.env";
+/// Bytes of all values that replace references, in an instance or in a command.
+const EXPANDED_BYTES: usize = 2 << 20;
 
-/// The content of the file, hidden in debug output.
+/// The content of the secrets file, hidden in debug output.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct SecretsFile(String);
+pub(crate) struct SecretsFile(pub(super) Values);
 
 impl fmt::Debug for SecretsFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -32,32 +23,29 @@ impl fmt::Debug for SecretsFile {
 }
 
 impl SecretsFile {
-    pub(super) fn new(text: String) -> Self {
-        Self(text)
+    pub(crate) fn text(&self) -> String {
+        secret_file::render(self.0.iter().map(|(name, value)| (name, value.as_str())))
     }
 
-    /// Mounts the tmpfs and writes the file, readable for this user. Blocks.
-    pub(crate) fn write(&self, paths: &InstancePaths, to: &Identity) -> io::Result<()> {
-        rootfs::unmount(&paths.secrets)?;
-        let dir = &paths.secrets;
-        fs::create_dir_all(dir)?;
-        mount(dir)?;
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o400).open(dir.join(FILE))?;
-        file.write_all(self.0.as_bytes())?;
-        if to.uid == 0 {
-            // Most servers that start as root switch to another user.
-            file.set_permissions(Permissions::from_mode(0o444))?;
+    /// Puts values in the place of references. The result must not be stored on a disk, or logged.
+    pub(crate) fn expand(&self, spec: &mut InstanceSpec) -> Result<(), ExpandError> {
+        if spec.secret_names.is_empty() {
+            return Ok(());
         }
-        chown(dir.join(FILE), Some(to.uid), Some(to.gid))
+        let files = spec.files.iter_mut().map(|file| &mut file.content);
+        self.expand_texts(
+            spec.command.iter_mut().chain(&mut spec.args).chain(spec.variables.values_mut()).chain(files),
+        )
     }
-}
 
-/// Mounts a tmpfs, without swap if the kernel supports that.
-fn mount(dir: &std::path::Path) -> io::Result<()> {
-    const OPTIONS: [&CStr; 2] = [c"size=8m,mode=755,noswap", c"size=8m,mode=755"];
-    let flags = MountFlags::NODEV | MountFlags::NOSUID | MountFlags::NOEXEC;
-    match rustix::mount::mount("tmpfs", dir, "tmpfs", flags, OPTIONS[0]) {
-        Err(Errno::INVAL) => Ok(rustix::mount::mount("tmpfs", dir, "tmpfs", flags, OPTIONS[1])?),
-        mounted => Ok(mounted?),
+    pub(super) fn expand_texts<'a>(
+        &self,
+        texts: impl Iterator<Item = &'a mut String>,
+    ) -> Result<(), ExpandError> {
+        let mut room = EXPANDED_BYTES;
+        for text in texts {
+            *text = secret_reference::expand(text, &self.0, &mut room)?;
+        }
+        Ok(())
     }
 }

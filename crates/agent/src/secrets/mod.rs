@@ -1,9 +1,9 @@
-//! Secrets of instances: fetched from the control plane, stored encrypted, and provided as a file.
+//! Secrets of instances: fetched from the control plane, stored encrypted, and provided in memory.
 //!
 //! ```text
-//!   control plane ──▶ sealed/ (encrypted copies and their key) ──▶ tmpfs ──▶ /run/secrets
+//!   control plane ──▶ sealed/ (encrypted copies and their key) ──▶ tmpfs ──▶ variables, arguments, files
 //! ```
-//! Plans contain only the version of the secrets. A copy is kept as long as its instance, so that it can start without a
+//! Plans contain only references and a version. A copy is kept as long as its instance, so that it can start without a
 //! server. If secrets are missing, the instance waits with *secrets_injection_failed*, and the start is retried.
 //!
 //! Logins for pulling images are stored in the same way. They are requested for each pull, so that a new password is used
@@ -13,7 +13,7 @@ mod encrypted_cache;
 mod file;
 
 use crate::volumes::REGISTRY_LOGIN_FETCH_TIMEOUT;
-use encrypted_cache::SealedStore;
+use encrypted_cache::{SealedError, SealedStore};
 pub(crate) use file::{FILES, SecretsFile};
 
 use crate::{config::AgentPaths, control_link::ControlLink, runtime::StartError};
@@ -22,7 +22,7 @@ use holdfast_types::{
     EnvId, InstanceId, NodeId,
     plan::{InstanceSpec, NodePlan, Reason},
     registry::{Credential, login_name},
-    secret_file,
+    secret_file, secret_reference,
 };
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -82,10 +82,8 @@ impl Secrets {
         spec: &InstanceSpec,
     ) -> Result<Option<SecretsFile>, StartError> {
         let Some(id) = SecretsId::of(id, spec) else { return Ok(None) };
-        let copies = Arc::clone(&self.copies);
-        let found = blocking(move || copies.get(id)).await?;
-        let why = match found {
-            Ok(Some(text)) => return Ok(Some(SecretsFile::new(text))),
+        let why = match self.stored(id).await? {
+            Ok(Some(secrets)) => return Ok(Some(secrets)),
             Ok(None) => None,
             Err(error) => {
                 tracing::warn!(env = %id.env, version = id.version, %error, "cannot open the copy of secrets");
@@ -96,12 +94,50 @@ impl Secrets {
             let before = why.map_or(String::new(), |why| format!("{why}; "));
             failed(&format!("{before}version {} of the secrets cannot be fetched: {error}", id.version))
         })?;
-        let text = secret_file::render(fetched.secrets.iter().map(|(name, value)| (name, value.reveal())));
-        let (copies, copy) = (Arc::clone(&self.copies), text.clone());
+        // The answer also has those of other instances on this node.
+        let own = fetched.secrets.into_iter();
+        let own = own.filter(|(name, _)| spec.secret_names.is_empty() || spec.secret_names.contains(name));
+        let secrets = SecretsFile(own.map(|(name, value)| (name, value.reveal().to_owned())).collect());
+        let (copies, copy) = (Arc::clone(&self.copies), secrets.text());
         let stored = blocking(move || copies.put(id, &copy, &OsRandom)).await?;
         // Without a copy the instance could not restart when no server answers.
         stored.map_err(|error| failed(&format!("the secrets cannot be stored: {error}")))?;
-        Ok(Some(SecretsFile::new(text)))
+        Ok(Some(secrets))
+    }
+
+    /// A command of an instance's specification, with values in the place of its references.
+    ///
+    /// # Errors
+    /// It has references, and the secrets are not available.
+    pub(crate) async fn expand(
+        &self,
+        id: InstanceId,
+        spec: &InstanceSpec,
+        command: &[String],
+    ) -> Result<Vec<String>, StartError> {
+        let mut command = command.to_vec();
+        if !spec.secret_names.is_empty()
+            && command.iter().any(|word| secret_reference::is_special(word))
+            && let Some(secrets) = self.ensure(id, spec).await?
+        {
+            secrets.expand_texts(command.iter_mut()).map_err(|error| failed(&error))?;
+        }
+        Ok(command)
+    }
+
+    /// A message with output of an instance, with references in the place of its secrets: messages go into events.
+    pub(crate) async fn redact(&self, id: InstanceId, spec: &InstanceSpec, message: String) -> String {
+        let Some(id) = SecretsId::of(id, spec) else { return message };
+        match self.stored(id).await {
+            Ok(Ok(Some(secrets))) => secret_reference::redact(&message, &secrets.0),
+            _ => message,
+        }
+    }
+
+    async fn stored(&self, id: SecretsId) -> Result<Result<Option<SecretsFile>, SealedError>, StartError> {
+        let copies = Arc::clone(&self.copies);
+        let parse = |text: String| secret_file::parse(&text).map(SecretsFile).ok_or(SealedError::Damaged);
+        blocking(move || copies.get(id)?.map(parse).transpose()).await
     }
 
     /// The login for an instance's image, if its org has one. If no server answers, the last one is used.

@@ -49,6 +49,34 @@ impl DeployedApp {
         self.apply(&format!("{manifest}\n{tables}"), &["--no-wait"]).success();
     }
 
+    /// Applies a manifest with the secret in a variable and a file, and a generated one in another variable. Returns the
+    /// generated value.
+    fn refer_to_secrets(&self) -> String {
+        let keys = "env = { URL = 'db://${secrets.API_KEY|url}@db', SALT = '${secrets.SALT}' }\n\
+                    files = [{ path = '/etc/demo/key', content = '${secrets.API_KEY}' }]\nreplicas = ";
+        let manifest = self.manifest(&self.image("v1"), 2).replacen("replicas = ", keys, 1);
+        let tables = "[secrets]\ngenerate = [\"SALT\"]\n\n[config]\nnamespaces = [\"shop\"]\n";
+        let applied = self.apply(&format!("{manifest}\n{tables}"), &[]);
+        assert!(applied.code == 0 && applied.stderr.contains("secrets.SALT = (generated)"), "{applied:?}");
+        assert!(applied.stderr.contains("db://${secrets.API_KEY|url}@db"), "{applied:?}");
+        self.wait_references(SECRETS[0])
+    }
+
+    /// Waits until both instances have this value in their variable and their file. Returns their generated value.
+    fn wait_references(&self, value: &str) -> String {
+        let salt = |running: &Running| {
+            let read = |file: &str| fs::read_to_string(format!("/proc/{}/{file}", running.main().pid)).ok();
+            let (variables, file) = (read("environ")?, read("root/etc/demo/key")?);
+            let variable = |name: &str| variables.split('\0').find_map(|pair| pair.strip_prefix(name));
+            let has_value = file == value && variable("URL=")? == format!("db://{value}@db");
+            variable("SALT=").filter(|_| has_value).map(str::to_owned)
+        };
+        wait("both instances to have their references replaced", || {
+            let running = self.platform.running();
+            running.iter().map(salt).collect::<Option<Vec<_>>>().filter(|_| are_two(&running))?.pop()
+        })
+    }
+
     /// Waits until both instances have this value of the secret.
     #[track_caller]
     pub(super) fn wait_secret(&self, value: &str) {
@@ -204,6 +232,7 @@ fn assert_outputs_are_clean(app: &DeployedApp, forms: &[Vec<u8>]) {
         &["secrets", "history", "--json", "--app", "demo"],
         &["explain", "--json", "--app", "demo"],
         &["ps", "--all", "--json", "--app", "demo"],
+        &["releases", "--json", "--app", "demo"],
         &["config", "list", "shop"],
         &["config", "explain", "shop", "db/password", "--json"],
         &["config", "history", "shop", "db/password", "--json"],
@@ -280,9 +309,9 @@ impl DeployedApp {
 const SECRETS: [&str; 3] = ["kz7Q-first-VALUE-x81", "kz7Q-second-VALUE-x82", "kz7Q-third-VALUE-x83"];
 const CONFIGURED: [&str; 3] = ["kz7Q-config-one-x84", "kz7Q-config-two-x85", "kz7Q-config-draft-x86"];
 
-/// Sets, deploys, rotates, rolls back, reveals and backs up secrets, including rejected requests. Then cuts
-/// the power and restarts everything.
-fn run_lifecycle(app: &mut DeployedApp) {
+/// Sets, deploys, rotates, rolls back, reveals and backs up secrets, including rejected requests, and refers to
+/// them. Then cuts the power and restarts everything. Returns a generated value.
+fn run_lifecycle(app: &mut DeployedApp) -> String {
     CONFIGURED[..2].iter().for_each(|value| app.configure("set", value));
     app.configure("draft", CONFIGURED[2]);
     app.require_secret();
@@ -297,7 +326,8 @@ fn run_lifecycle(app: &mut DeployedApp) {
     app.platform.run(&["secrets", "rollback", "--app", "demo"]);
     app.wait_secret(SECRETS[0]);
     // Rejected requests are audited too.
-    let unknown = app.cli(&["secrets", "set", &format!("API_KEY={}", SECRETS[2]), "--app", "nothing"]);
+    let unknown =
+        app.cli(&["secrets", "set", &format!("API_KEY={}", SECRETS[2]), "--org", "nothing", "--app", "demo"]);
     assert_ne!(unknown.code, 0, "{unknown:?}");
     for hidden in
         [&["secrets", "show", "API_KEY", "--app", "demo"][..], &["config", "get", "shop", "db/password"]]
@@ -308,13 +338,15 @@ fn run_lifecycle(app: &mut DeployedApp) {
     // Only the caller that reveals them sees them.
     let token = app.reveal_token();
     assert_eq!(reveal(app, &token), [SECRETS[0], CONFIGURED[1]]);
+    let generated = app.refer_to_secrets();
     app.platform.run(&["cluster", "snapshot"]);
     app.platform.run(&["cluster", "backup"]);
     wait("a backup", || fs::read_dir(app.backups()).ok()?.next().map(drop));
     app.reboot_without_server();
-    app.wait_secret(SECRETS[0]);
+    assert_eq!(app.wait_references(SECRETS[0]), generated);
     app.platform.start_server().expect("the server, later");
     app.wait_converged();
+    generated
 }
 
 /// `secrets_stay_home`: after a full lifecycle, no file, event, log line, metric, diff, webhook message or
@@ -322,8 +354,9 @@ fn run_lifecycle(app: &mut DeployedApp) {
 #[test]
 fn secrets_never_leak_during_full_run() {
     let (mut app, receiver) = DeployedApp::with_backups_and_webhook();
-    run_lifecycle(&mut app);
-    let forms: Vec<Vec<u8>> = SECRETS.iter().chain(&CONFIGURED).flat_map(|value| forms(value)).collect();
+    let generated = run_lifecycle(&mut app);
+    let values = SECRETS.into_iter().chain(CONFIGURED).chain([generated.as_str()]);
+    let forms: Vec<Vec<u8>> = values.flat_map(forms).collect();
     assert_outputs_are_clean(&app, &forms);
     wait_until("the webhook to receive two writes and a draft", || receiver.messages().len() >= 3);
     let messages = serde_json::to_vec(&receiver.messages()).expect("JSON");

@@ -6,7 +6,7 @@
 use super::{Failed, POLL, VOLUME_STORE_REFRESH, blocking, finish, millis, open_tasks, retention};
 use crate::{
     probe::exec,
-    runtime::Exec,
+    runtime::{Exec, Started},
     volumes::{Record, Volume},
 };
 use holdfast_rt::{Backoff, Clock, SystemClock};
@@ -242,7 +242,11 @@ async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[Strin
     let start = |streams| runtime.exec(writer, Exec { name: &exec_name, command: words, streams });
     let ended =
         exec::run_command(&format!("the command `snapshot.{name}`"), start, SNAPSHOT_COMMAND_TIMEOUT).await;
-    ended.or_else(|error| if runtime.has_processes(writer) { Err(error.into()) } else { Ok(()) })
+    let Some(mut error) = ended.err().filter(|_| runtime.has_processes(writer)) else { return Ok(()) };
+    if let Some(run) = Started::read(&volume.context.paths.instance(writer)) {
+        error = volume.context.secrets.redact(writer, &run.spec, error).await;
+    }
+    Err(error.into())
 }
 
 /// Runs the `after` command that a previous agent did not get to.

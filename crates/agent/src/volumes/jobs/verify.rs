@@ -18,6 +18,7 @@ use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
     DurationMs, InstanceId, Timestamp,
     plan::InstanceSpec,
+    secret_reference::escape,
     volume::{Backup, BackupStore, Proof, TaskResult},
 };
 use std::{path::PathBuf, sync::Arc, time::Instant};
@@ -214,12 +215,18 @@ async fn run_command(
     // Secrets are kept only for instances in the plan. The command may not need them.
     let (secrets, missing) =
         secrets.map_or_else(|error| (None, Some(error.detail)), |secrets| (secrets, None));
+    // The command is literal. Without secrets, references in variables and files stay as they are.
+    if secrets.is_none() {
+        spec.secret_names.clear();
+    }
+    let has_references = !spec.secret_names.is_empty();
+    let command = command.into_iter().map(|word| if has_references { escape(&word) } else { word }).collect();
     spec.volumes.retain(|mount| mount.volume == volume.id);
     let one_off = OneOff {
         id: InstanceId::from_u128(volume.id.as_u128()),
         name: "the command `backup.verify`",
         config: config_files::mount_source(&context.paths.config, &spec).filter(|dir| dir.exists()),
-        spec: InstanceSpec { command, args: Vec::new(), ..spec },
+        spec: InstanceSpec { command, args: Vec::new(), ..spec.clone() },
         image: image.map_err(|error| not_run(&error))?,
         secrets,
         data,
@@ -228,6 +235,9 @@ async fn run_command(
     match (context.one_offs.run(one_off, cancel).await, missing) {
         (Err(OneOffError::Failed(why)), Some(missing)) => {
             Err(not_run(&format!("{missing}; without them {why}")))
+        }
+        (Err(OneOffError::Failed(why)), None) => {
+            Err(OneOffError::Failed(context.secrets.redact(id, &spec, why).await))
         }
         (ended, _) => ended,
     }

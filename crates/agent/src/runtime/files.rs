@@ -1,0 +1,203 @@
+//! What an instance has in memory: its secrets file, the `files` of its manifest, and a `config.json` with secrets.
+//!
+//! They are on a tmpfs beside its other files, and bound read-only into the container. The host keeps that mounted only for
+//! `config.json`, from which `runc exec` reads the variables. Otherwise it exists only in the container, and ends with it.
+
+use super::{StartError, bind_mounts::open_in, user::Identity};
+use crate::{config::InstancePaths, secrets::SecretsFile};
+use holdfast_types::{
+    manifest::File,
+    plan::{InstanceSpec, Reason},
+    secret_file,
+};
+use rustix::{
+    fs::{OFlags, ResolveFlags},
+    io::Errno,
+    mount::MountFlags,
+};
+use std::{
+    ffi::CStr,
+    fs::{self, Permissions},
+    io::{self, ErrorKind, Write as _},
+    os::{
+        fd::AsRawFd as _,
+        unix::fs::{PermissionsExt as _, fchown, symlink},
+    },
+    path::{Path, PathBuf},
+};
+
+/// A file of the manifest, ready to be bound.
+pub(super) struct Staged {
+    pub(super) source: PathBuf,
+    /// Its path in the container, without links.
+    pub(super) path: String,
+    pub(super) is_executable: bool,
+}
+
+/// Mounts the tmpfs if it is needed, and writes the files. The image must be mounted. Blocks.
+///
+/// # Errors
+/// The image has no place for a file, or it cannot be written.
+pub(super) fn prepare(
+    own: &InstancePaths,
+    spec: &InstanceSpec,
+    secrets: Option<&SecretsFile>,
+    user: &Identity,
+) -> Result<Vec<Staged>, StartError> {
+    if secrets.is_none() && spec.files.is_empty() {
+        return Ok(Vec::new());
+    }
+    mount(&own.secrets).map_err(|error| failed(&error))?;
+    if let Some(secrets) = secrets {
+        let file = File { path: secret_file::PATH.into(), content: secrets.text(), executable: false };
+        write(&source(own, &file.path), &file, user).map_err(|error| failed(&error))?;
+    }
+    let stage = |file: &File| {
+        let staged = mount_point(&own.root, spec, file).and_then(|path| {
+            let source = source(own, &path);
+            write(&source, file, user).map(|()| Staged { source, path, is_executable: file.executable })
+        });
+        staged.map_err(|error| {
+            let what = format!("the file {}", file.path);
+            match error.kind() {
+                ErrorKind::InvalidInput => StartError::new(Reason::ImageInvalid, &format!("{what}: {error}")),
+                ErrorKind::NotADirectory | ErrorKind::IsADirectory | ErrorKind::AlreadyExists => {
+                    let text =
+                        format!("{what}: the image has no place for it ({error}); choose another path");
+                    StartError::new(Reason::ImageInvalid, &text)
+                }
+                _ => StartError::io(&what, &error),
+            }
+        })
+    };
+    spec.files.iter().map(stage).collect()
+}
+
+/// Where the tmpfs has what the container gets at this path. So a file below `/run/secrets` is also in that directory,
+/// which is read-only when the runtime looks for its mount point.
+pub(super) fn source(own: &InstancePaths, path: &str) -> PathBuf {
+    own.secrets.join("files").join(path.trim_start_matches('/'))
+}
+
+/// Writes `config.json`. If it has secrets, the bundle has only a link to it.
+pub(super) fn write_config(own: &InstancePaths, spec: &InstanceSpec, text: &str) -> io::Result<()> {
+    let [in_bundle, in_memory] = [&own.bundle, &own.secrets].map(|dir| dir.join("config.json"));
+    if spec.secret_names.is_empty() {
+        return fs::write(in_bundle, text);
+    }
+    fs::write(&in_memory, text)?;
+    symlink(std::path::absolute(in_memory)?, in_bundle)
+}
+
+pub(super) fn failed(error: &dyn std::fmt::Display) -> StartError {
+    StartError::new(
+        Reason::SecretsInjectionFailed,
+        &format!("its secrets and files cannot be provided: {error}"),
+    )
+}
+
+/// Mounts a tmpfs, without swap if the kernel supports that.
+fn mount(dir: &Path) -> io::Result<()> {
+    const OPTIONS: [&CStr; 2] = [c"size=8m,mode=700,noswap", c"size=8m,mode=700"];
+    let flags = MountFlags::NODEV | MountFlags::NOSUID;
+    fs::create_dir_all(dir)?;
+    match rustix::mount::mount("tmpfs", dir, "tmpfs", flags, OPTIONS[0]) {
+        Err(Errno::INVAL) => Ok(rustix::mount::mount("tmpfs", dir, "tmpfs", flags, OPTIONS[1])?),
+        mounted => Ok(mounted?),
+    }
+}
+
+fn write(to: &Path, file: &File, user: &Identity) -> io::Result<()> {
+    for dir in to.ancestors().skip(1).take_while(|dir| !dir.exists()).collect::<Vec<_>>().into_iter().rev() {
+        make_dir(dir)?;
+    }
+    let mut made = fs::File::create_new(to)?;
+    made.write_all(file.content.as_bytes())?;
+    fchown(&made, Some(user.uid), Some(user.gid))?;
+    // Most servers that start as root switch to another user.
+    let readers = if user.uid == 0 { 0o777 } else { 0o700 };
+    made.set_permissions(Permissions::from_mode(mode(file) & readers))
+}
+
+fn mode(file: &File) -> u32 {
+    if file.executable { 0o555 } else { 0o444 }
+}
+
+fn make_dir(dir: &Path) -> io::Result<()> {
+    fs::create_dir(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(0o755))
+}
+
+/// Makes an empty file for a file to be bound over, and returns its path in the container. Links to directories are
+/// followed within the image, as the program will follow them. A link at the path itself is replaced.
+fn mount_point(root: &Path, spec: &InstanceSpec, file: &File) -> io::Result<String> {
+    let invalid = |why: String| io::Error::new(ErrorKind::InvalidInput, why);
+    File::path_problem(&file.path).map_or(Ok(()), |problem| Err(invalid(problem)))?;
+    let (parent, name) = file.path.rsplit_once('/').expect("the path is absolute");
+    let top = directory(root, "/")?.ok_or(ErrorKind::NotFound)?;
+    let (mut dir, mut declared) = (top.clone(), String::new());
+    for part in parent.split('/').skip(1) {
+        declared.extend(["/", part]);
+        dir = match directory(root, &declared)? {
+            Some(found) => found,
+            None => make_dir(&dir.join(part)).map(|()| dir.join(part))?,
+        };
+    }
+    let target = dir.join(name);
+    let path = target.strip_prefix(&top).ok().and_then(Path::to_str).ok_or(ErrorKind::NotADirectory)?;
+    let path = format!("/{path}");
+    let mut problem = File::path_problem(&path);
+    for volume in &spec.volumes {
+        if directory(root, &volume.path)?.is_some_and(|dir| target.starts_with(dir)) {
+            problem = Some("that is in a volume; choose a path beside it".to_owned());
+        }
+    }
+    if let Some(problem) = problem {
+        return Err(invalid(format!("a link in the image leads to {path}: {problem}")));
+    }
+    match fs::remove_file(&target) {
+        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    // With its mode, for the check of the program.
+    fs::File::create_new(&target)?.set_permissions(Permissions::from_mode(mode(file)))?;
+    Ok(path)
+}
+
+/// The path on the host, without links, of a directory of the image. No process changes the image yet.
+fn directory(root: &Path, path: &str) -> io::Result<Option<PathBuf>> {
+    let dir = open_in(root, path, OFlags::DIRECTORY, ResolveFlags::empty())?;
+    dir.map(|dir| fs::read_link(format!("/proc/self/fd/{}", dir.as_raw_fd()))).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_point_stays_in_the_image() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (root, host) = (dir.path().join("image"), dir.path().join("host"));
+        for made in [root.join("run"), root.join("proc"), host.clone()] {
+            fs::create_dir_all(made).expect("made");
+        }
+        fs::write(root.join("zone"), "of the image").expect("written");
+        for (link, to) in [("var", "/run"), ("localtime", "/zone"), ("kernel", "/proc")] {
+            symlink(to, root.join(link)).expect("a link");
+        }
+        symlink(&host, root.join("out")).expect("a link");
+        let at = |path: &str| {
+            let file = File { path: path.into(), content: String::new(), executable: false };
+            mount_point(&root, &crate::fixtures::spec(1), &file).map_err(|error| error.kind())
+        };
+        assert_eq!(at("/var/new/a"), Ok("/run/new/a".to_owned()));
+        assert!(root.join("run/new/a").is_file());
+        assert_eq!(at("/localtime"), Ok("/localtime".to_owned()));
+        assert_eq!(fs::read_to_string(root.join("zone")).expect("read"), "of the image");
+        assert_eq!(at("/kernel/a"), Err(ErrorKind::InvalidInput));
+        assert_eq!(at("/out/a"), Err(ErrorKind::AlreadyExists));
+        assert_eq!(at("/zone/a"), Err(ErrorKind::NotADirectory));
+        assert_eq!(at("/var/new"), Err(ErrorKind::IsADirectory));
+        assert_eq!(fs::read_dir(host).expect("listed").count(), 0);
+    }
+}
