@@ -71,7 +71,7 @@ fn run_lifecycle(platform: &Platform, recipe: &Recipe, layout: &Path) -> Outcome
     wait_response(platform, recipe, process, port)?;
     platform.cli(&["restart", "--app", app])?.executed()?;
     wait_response(platform, recipe, process, port)?;
-    let other = manifest.replacen("\nmemory = ", "\nenv = { TRY = \"2\" }\nmemory = ", 1);
+    let other = manifest.replacen("\nmemory = ", "\nenv.TRY = \"2\"\nmemory = ", 1);
     platform.apply(&other)?.executed()?;
     wait_response(platform, recipe, process, port)?;
     let instance = platform.running().pop().expect("it runs").instance;

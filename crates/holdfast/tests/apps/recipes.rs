@@ -128,8 +128,8 @@ pub const RECIPES: &[Recipe] = &[
     recipe(
         "mosquitto",
         &["mosquitto"],
-        &[("/etc/mosquitto/mosquitto.conf", "listener 1883\nallow_anonymous true\n", 0o644)],
-        &["--config.cmd=mosquitto", "--config.cmd=-c", "--config.cmd=/etc/mosquitto/mosquitto.conf"],
+        &[],
+        &["--config.cmd=mosquitto", "--config.cmd=-c", "--config.cmd=/mosquitto/config/mosquitto.conf"],
         MQTT_CONNECT,
         &[0x20, 2, 0, 0],
     ),
