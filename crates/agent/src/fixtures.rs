@@ -86,6 +86,7 @@ pub(crate) fn volume_plan() -> VolumePlan {
         size: ByteSize::from_mib(16),
         origin: Some(Origin::Empty),
         writer: None,
+        sharers: Vec::new(),
         snapshot: Default::default(),
         backup: None,
         tasks: BTreeMap::new(),

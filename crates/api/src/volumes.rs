@@ -158,8 +158,12 @@ pub struct VolumeAttachment {
     pub process: Name,
     /// The path in its instance.
     pub path: String,
-    /// The instance that has it, if one does.
+    /// The instance that has it to itself, if one does.
     pub instance: Option<InstanceId>,
+    /// All mounts of a shared volume; `process` and `path` are those of the first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<Object>)]
+    pub mounts: Vec<holdfast_types::manifest::VolumeMount>,
 }
 
 /// Something that is wrong with a volume or a backup store.
@@ -391,10 +395,20 @@ impl VolumeRow {
             Some(at) => format!("{} a day; full on {:.10}", rounded_size(growth), at.to_string()),
             None => format!("{} a day", rounded_size(growth)),
         });
-        let attached = self.attachment.as_ref().map(|VolumeAttachment { process, path, instance }| {
-            let instance = instance.map_or(String::new(), |instance| format!(" ({instance})"));
-            format!("{path} in {process}{instance}")
-        });
+        let attached =
+            self.attachment.as_ref().map(|VolumeAttachment { process, path, instance, mounts }| {
+                if !mounts.is_empty() {
+                    let each = mounts.iter().map(|mount| {
+                        let subdir =
+                            mount.subdir.as_ref().map_or(String::new(), |subdir| format!("{subdir} at "));
+                        let access = if mount.read_only { " (read-only)" } else { "" };
+                        format!("{subdir}{} in {}{access}", mount.path, mount.process)
+                    });
+                    return format!("shared: {}", each.collect::<Vec<_>>().join(", "));
+                }
+                let instance = instance.map_or(String::new(), |instance| format!(" ({instance})"));
+                format!("{path} in {process}{instance}")
+            });
         let policy = self.policy.as_ref().map_or("not scheduled".to_owned(), |policy| {
             format!(
                 "every {}, {} kept, verified every {}",

@@ -26,7 +26,7 @@ pub use schedule::Schedule;
 pub use string_values::{EnvLabel, StatusCodes};
 pub(crate) use string_values::{as_text, plain_schema};
 pub use task::{Task, When};
-pub use volume::{BackupPolicy, SnapshotPolicy, Volume};
+pub use volume::{BackupPolicy, SnapshotPolicy, Volume, VolumeMount};
 
 use crate::{ByteSize, DurationMs, MilliCpu, Name, NamespacePath, SecretKey, StopSignal, limits};
 use schemars::JsonSchema;

@@ -20,6 +20,32 @@ pub struct Mount {
     pub path: String,
     /// Who owns its top directory: `USER` or `USER:GROUP`, as numbers or as names of the image.
     pub owner: Option<String>,
+    /// Set if other instances may have the volume at the same time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sharing: Option<Sharing>,
+}
+
+impl Mount {
+    /// A volume that the instance has to itself, with the usual owner.
+    pub fn new(volume: VolumeId, path: &str) -> Self {
+        Self { volume, path: path.to_owned(), owner: None, sharing: None }
+    }
+
+    /// Whether two instances must not run at once with these mounts.
+    pub fn excludes(&self, other: &Self) -> bool {
+        self.volume == other.volume && (self.sharing.is_none() || other.sharing.is_none())
+    }
+}
+
+/// How an instance mounts a shared volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sharing {
+    /// It cannot write there.
+    pub read_only: bool,
+    /// The directory that it gets, relative to the top of the volume.
+    pub subdir: Option<String>,
+    /// This is the first mount in the manifest: snapshot commands and `backup.verify` run in its process.
+    pub is_first: bool,
 }
 
 /// One volume in the plan of its node. A volume that is missing from a plan is left alone.
@@ -37,12 +63,22 @@ pub struct VolumePlan {
     pub origin: Option<Origin>,
     /// The one instance that may start with it, when no process of another has it any more.
     pub writer: Option<InstanceId>,
+    /// Without a writer: the instances that may start with it together, when no process of a writer has it any more.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sharers: Vec<InstanceId>,
     /// How snapshots are made consistent.
     pub snapshot: SnapshotPolicy,
     /// When it is backed up and verified.
     pub backup: Option<BackupPolicy>,
     /// Requested actions without a result yet, by their numbers, which rise from 1.
     pub tasks: BTreeMap<u64, Task>,
+}
+
+impl VolumePlan {
+    /// Whether it names an instance as its writer, or as one that shares it.
+    pub fn admits(&self, instance: InstanceId) -> bool {
+        self.writer == Some(instance) || self.sharers.contains(&instance)
+    }
 }
 
 /// What is wanted of a volume.

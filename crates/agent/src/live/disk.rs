@@ -16,8 +16,7 @@ async fn fm_j1_full_disk_blocks_only_new_instances_and_recovers() {
     std::fs::write(&ballast, vec![1; room as usize - (1 << 20)]).expect("written");
     host.control.wait_lease("the disk is full", |lease| lease.pressure == Some(Reason::DiskFull)).await;
     let mut with_volume = web();
-    with_volume.spec.volumes =
-        vec![Mount { volume: VolumeId::from_u128(1), path: "/data".into(), owner: None }];
+    with_volume.spec.volumes = vec![Mount::new(VolumeId::from_u128(1), "/data")];
     host.control.declare(&[&old, &new, &with_volume]);
     // It is accepted, because it can run nowhere else.
     host.control.wait_blocked(with_volume.id, Reason::VolumeUnavailable).await;

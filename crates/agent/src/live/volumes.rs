@@ -16,7 +16,7 @@ pub(super) fn writer(name: &str, release: u32) -> Instance {
         "echo +{name} >> /data/log; busybox sync /data/log /data; while :; do sleep 1000 & wait; done"
     );
     let mut app = script(&format!("trap '{stop}; exit' TERM; {run}"));
-    app.spec.volumes = vec![Mount { volume: VOLUME, path: "/data".into(), owner: None }];
+    app.spec.volumes = vec![Mount::new(VOLUME, "/data")];
     (app.spec.release, app.spec.stop_grace) = (Some(release), DurationMs::from_secs(60));
     app
 }

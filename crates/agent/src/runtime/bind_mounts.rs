@@ -258,8 +258,7 @@ mod tests {
 
         /// Whether the volume is prepared for an image whose user is 1000.
         fn prepare(&self, path: &str, owner: Option<&str>, access: Access) -> Result<bool, StartError> {
-            let mount =
-                Mount { volume: VolumeId::from_u128(1), path: path.into(), owner: owner.map(Into::into) };
+            let mount = Mount { owner: owner.map(Into::into), ..Mount::new(VolumeId::from_u128(1), path) };
             let binds = vec![Bind { source: self.at("volume/data"), mount }];
             let user = Identity { uid: 1000, gid: 1000, groups: Vec::new() };
             prepare(binds, access, &self.at("image"), &crate::fixtures::spec(1), &user)

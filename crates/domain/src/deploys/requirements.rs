@@ -3,6 +3,7 @@
 use super::{DeployKind, releases::ReleaseSpec};
 use crate::{
     event::{Actor, Role},
+    instances::sharing::Sharer,
     node_plans::has_same_spec,
     rejection::Rejection,
     state::{Environment, Instance, Node, State},
@@ -34,7 +35,11 @@ pub(crate) fn room(
     for (name, process) in &manifest.processes {
         let wanted = process.memory.bytes();
         let is_allowed = |node: &Node| node.takes_instances() && process.placement.allows(&node.labels);
-        let nodes = || state.nodes.iter().filter(|(_, node)| is_allowed(node));
+        let required =
+            Sharer { env: id, manifest, name }.volumes(state).first().map(|(_, volume)| volume.node);
+        let nodes = || {
+            state.nodes.iter().filter(|(at, node)| required.map_or_else(|| is_allowed(node), |it| it == **at))
+        };
         let stops_first = process.unique || manifest.volumes_of(name).next().is_some();
         if stops_first || nodes().any(|(_, node)| node.free() >= process.memory) {
             continue;

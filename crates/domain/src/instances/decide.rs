@@ -3,6 +3,7 @@
 use super::{
     InstanceCommand,
     handover::{self, Allocation, ReplicaSlot},
+    sharing::Sharer,
 };
 use crate::{
     command::Context,
@@ -136,13 +137,15 @@ pub(crate) struct Placement<'a> {
 /// The events that place an instance, if its node can take it.
 pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event>, Rejection> {
     let Placement { instance, env, process, release, deploy, node: node_id } = placement;
-    let wanted = state.releases.get(&release).and_then(|release| release.manifest.workload(process));
-    let wanted = wanted.ok_or_else(|| missing(format!("process {process}")))?;
+    let manifest = &state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?.manifest;
+    let wanted = manifest.workload(process).ok_or_else(|| missing(format!("process {process}")))?;
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
-    if !node.takes_instances() {
+    let sharer = Sharer { env, manifest, name: process };
+    let mut events = sharer.attach(state, instance, node_id)?;
+    if events.is_empty() && !node.takes_instances() {
         return Err(conflict(format!("node {}", node.name), "not active", "take instances"));
     }
-    if !wanted.placement.allows(&node.labels) {
+    if events.is_empty() && !wanted.placement.allows(&node.labels) {
         return Err(conflict(
             format!("node {}", node.name),
             "without a required label",
@@ -154,7 +157,8 @@ pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event
         return Err(Rejection::NoMemory { node: node_name, free: node.free(), wanted: wanted.memory });
     }
     let (process, address) = (process.clone(), address_of(node.prefix, instance));
-    Ok(vec![Event::InstanceAllocated { instance, env, process, release, deploy, node: node_id, address }])
+    events.push(Event::InstanceAllocated { instance, env, process, release, deploy, node: node_id, address });
+    Ok(events)
 }
 
 /// The node's /64 and the random low half of the instance's id: no table, no collision to speak of.

@@ -3,9 +3,10 @@
 //! ```text
 //!   placed beside its predecessors ─▶ prepared (`VolumeInUse`) ─▶ they are released ─▶ it is the writer ─▶ it starts
 //! ```
-//! An instance never runs beside a predecessor. If the two share a volume, the agent sees to that; otherwise the plan
+//! An instance never runs beside a predecessor. If the two need the same volume, the agent sees to that; otherwise the plan
 //! names no writer until the predecessor has stopped. So the node is charged only for the larger of the two.
 
+use super::sharing::Sharer;
 use crate::{
     command::Context,
     decide::{Decision, conflict, done, missing},
@@ -16,7 +17,9 @@ use crate::{
     volumes::{self, VolumeEvent, VolumeRefusal},
 };
 use holdfast_types::{
-    ByteSize, DeployId, EnvId, InstanceId, Name, NodeId, VolumeId, limits, manifest::Manifest, plan::Reason,
+    ByteSize, DeployId, EnvId, InstanceId, Name, NodeId, VolumeId, limits,
+    manifest::{Manifest, Placement},
+    plan::Reason,
     volume::Condition,
 };
 use serde::{Deserialize, Serialize};
@@ -48,62 +51,46 @@ pub(crate) struct VolumeAffinity {
     pub(crate) missing: ByteSize,
 }
 
-impl ReplicaSlot<'_> {
+impl<'a> ReplicaSlot<'a> {
     /// Those of its volumes that exist.
     pub(crate) fn volumes(self, state: &State) -> Vec<(VolumeId, &Arc<volumes::Volume>)> {
         let declared = self.manifest.volumes_of(self.process);
         declared.filter_map(|it| state.volumes.named(self.env, &it.name, self.replica)).collect()
     }
 
+    /// The placement rules of its process.
+    pub(crate) fn rules(self) -> &'a Placement {
+        &self.manifest.processes[self.process].placement
+    }
+
+    /// The same process as a user of shared volumes.
+    pub(crate) fn sharer(self) -> Sharer<'a> {
+        Sharer { env: self.env, manifest: self.manifest, name: self.process }
+    }
+
     /// Where it has to run. Rejects volumes that are on different nodes.
     pub(crate) fn affinity(self, state: &State) -> Result<VolumeAffinity, Rejection> {
-        let existing = self.volumes(state);
-        let first = existing.first().map(|(_, volume)| *volume);
-        if let Some(first) = first
-            && let Some((_, other)) = existing.iter().find(|(_, other)| other.node != first.node)
-        {
-            let (here, there) = (state.node_name(first.node), state.node_name(other.node));
-            let (one, volume) = (first.short_name(), other.short_name());
-            let is = format!("is on {there}, and {} also mounts {one}, which is on {here}", self.process);
-            let instead = format!(
-                "bring them to one node: holdfast volumes restore {volume} --to {here}, or restore {one} --to {there}"
-            );
-            return Err(VolumeRefusal::Busy { volume, is, instead }.into());
-        }
+        let existing = [self.volumes(state), self.sharer().volumes(state)].concat();
+        let node = common_node(state, self.process.as_str(), &existing)?;
         let declared = self.manifest.volumes_of(self.process);
         let absent = declared.filter(|it| existing.iter().all(|(_, volume)| volume.name != it.name));
-        let missing = ByteSize::from_bytes(absent.map(|it| it.size.bytes()).sum());
-        Ok(VolumeAffinity { node: first.map(|volume| volume.node), missing })
+        Ok(VolumeAffinity { node, missing: ByteSize::from_bytes(absent.map(|it| it.size.bytes()).sum()) })
     }
 
     /// The instances that have one of its volumes or one that a restore replaced, are of the same replica, or must not
-    /// run beside it because of `unique`. Rejects one that may run on an offline node.
+    /// run beside it because of `unique` or a shared volume. Rejects one that may run on an offline node.
     pub(crate) fn blockers(self, state: &State) -> Result<Vec<InstanceId>, Rejection> {
         let is_unique = self.manifest.processes[self.process].unique;
         let is_own = |volume: &volumes::Volume| {
             volume.replica == self.replica
                 && self.manifest.volumes_of(self.process).any(|it| it.name == volume.name)
         };
-        let mut blockers = Vec::new();
-        for (id, other) in state.replicas_of(self.env) {
-            let is_blocker = state.volumes.of_instance(id).any(|(_, volume)| is_own(volume))
-                || (other.process == *self.process
-                    && (is_unique || state.is_unique(other) || state.replica_of(id) == Some(self.replica)));
-            if !is_blocker || !state.may_run(other) || state.is_fenced_off(id) {
-                continue;
-            }
-            if !state.is_reachable(other.node) {
-                let node = state.node_name(other.node);
-                let cannot = "be replaced; if the host is off, confirm that with holdfast nodes confirm-lost";
-                return Err(conflict(
-                    format!("instance {id}"),
-                    format!("on the offline node {node}"),
-                    cannot,
-                ));
-            }
-            blockers.push(id);
-        }
-        Ok(blockers)
+        blockers(state, self.env, |id, other| {
+            state.volumes.of_instance(id).any(|(_, volume)| is_own(volume))
+                || self.sharer().conflicts_with(state, id)
+                || (other.process == *self.process && !other.is_run
+                    && (is_unique || state.is_unique(other) || state.replica_of(id) == Some(self.replica)))
+        })
     }
 
     /// The predecessors of an instance on this node: the rivals, or else an instance from before the process had
@@ -134,10 +121,51 @@ impl ReplicaSlot<'_> {
     }
 }
 
+/// The node of volumes that `user` mounts together; none if there are none. Rejects volumes on different nodes.
+pub(crate) fn common_node(
+    state: &State,
+    user: &str,
+    volumes: &[(VolumeId, &Arc<volumes::Volume>)],
+) -> Result<Option<NodeId>, Rejection> {
+    let Some((_, first)) = volumes.first() else { return Ok(None) };
+    let Some((_, other)) = volumes.iter().find(|(_, other)| other.node != first.node) else {
+        return Ok(Some(first.node));
+    };
+    let (here, there) = (state.node_name(first.node), state.node_name(other.node));
+    let (one, volume) = (first.short_name(), other.short_name());
+    let is = format!("is on {there}, and {user} also mounts {one}, which is on {here}");
+    let instead = format!(
+        "bring them to one node: holdfast volumes restore {volume} --to {here}, or restore {one} --to {there}"
+    );
+    Err(VolumeRefusal::Busy { volume, is, instead }.into())
+}
+
+/// The instances of an environment that `blocks` names and that may run. Rejects one on an offline node.
+pub(super) fn blockers(
+    state: &State,
+    env: EnvId,
+    blocks: impl Fn(InstanceId, &Instance) -> bool,
+) -> Result<Vec<InstanceId>, Rejection> {
+    let mut blockers = Vec::new();
+    for (id, other) in state.instances_of(env) {
+        if !blocks(id, other) || !state.may_run(other) || state.is_fenced_off(id) {
+            continue;
+        }
+        if !state.is_reachable(other.node) {
+            let node = state.node_name(other.node);
+            let cannot = "be replaced; if the host is off, confirm that with holdfast nodes confirm-lost";
+            return Err(conflict(format!("instance {id}"), format!("on the offline node {node}"), cannot));
+        }
+        blockers.push(id);
+    }
+    Ok(blockers)
+}
+
 impl State {
-    /// The replica whose volumes an instance has; none for an instance without volumes.
+    /// The replica whose volumes an instance has to itself; none for an instance without such volumes.
     pub fn replica_of(&self, instance: InstanceId) -> Option<u32> {
-        self.volumes.of_instance(instance).next().map(|(_, volume)| volume.replica)
+        let mut own = self.volumes.of_instance(instance).filter(|(_, volume)| !self.shares(instance, volume));
+        own.next().map(|(_, volume)| volume.replica)
     }
 
     /// What an instance's node is charged for it: its limit, less what it takes over from a predecessor.
@@ -183,8 +211,11 @@ impl State {
     /// Whether a plan may name an instance as a writer.
     pub(crate) fn may_start(&self, id: InstanceId) -> bool {
         self.awaited(id).all(|(other, found)| {
-            let shares = self.volumes.of_instance(id).any(|(_, volume)| volume.instances.contains(&other));
-            shares && (found.released || found.state == InstanceState::Failed)
+            // The agent keeps the two apart only if one of them has a volume of both to itself.
+            let are_exclusive = self.volumes.of_instance(id).any(|(_, volume)| {
+                volume.instances.contains(&other) && !(self.shares(id, volume) && self.shares(other, volume))
+            });
+            are_exclusive && (found.released || found.state == InstanceState::Failed)
         })
     }
 
@@ -235,7 +266,7 @@ impl State {
 /// Rejects a node for an instance. Volumes that exist outweigh placement rules and a drain: it can run nowhere else.
 pub(crate) fn check_node(
     state: &State,
-    replica_slot: ReplicaSlot<'_>,
+    rules: &Placement,
     affinity: &VolumeAffinity,
     id: NodeId,
 ) -> Result<(), Rejection> {
@@ -246,11 +277,7 @@ pub(crate) fn check_node(
         (_, NodeState::Disabled) => "disabled",
         (Some(_), NodeState::Draining) if affinity.missing.bytes() == 0 => return Ok(()),
         _ if !node.takes_instances() => "not active",
-        (None, _)
-            if !replica_slot.manifest.processes[replica_slot.process].placement.allows(&node.labels) =>
-        {
-            "without a required label"
-        }
+        (None, _) if !rules.allows(&node.labels) => "without a required label",
         _ => return Ok(()),
     };
     Err(conflict(format!("node {}", node.name), is, "take this instance"))
@@ -272,7 +299,8 @@ pub(super) fn allocate(
 ) -> Result<Vec<Event>, Rejection> {
     let Allocation { instance, deploy, node } = allocation;
     let ReplicaSlot { env, manifest, process, replica } = replica_slot;
-    check_node(state, replica_slot, &replica_slot.affinity(state)?, node)?;
+    replica_slot.sharer().node(state)?;
+    check_node(state, replica_slot.rules(), &replica_slot.affinity(state)?, node)?;
     let blockers = replica_slot.blockers(state)?;
     let is_duplicate = |id: &&InstanceId| {
         let other = &state.instances[*id];
@@ -305,6 +333,8 @@ pub(super) fn allocate(
         events.push(VolumeEvent::Attached { volume, instance });
         last = Some(volume);
     }
+    let shared = replica_slot.sharer().volumes(state).into_iter();
+    events.extend(shared.map(|(volume, _)| VolumeEvent::Attached { volume, instance }));
     let queued = last.filter(|_| !predecessors.awaited.is_empty());
     events.extend(queued.map(|volume| VolumeEvent::Queued { volume, instance, predecessors }));
     Ok(events.into_iter().map(Event::Volume).collect())
@@ -324,6 +354,8 @@ pub(crate) fn obstacle(state: &State, id: InstanceId, instance: &Instance) -> Op
     if !matches!(instance.reason, Some((Reason::VolumeInUse, _))) {
         return Some("it is not prepared".to_owned());
     }
+    // What has only shared volumes is no replica, and is rolled as any other instance.
+    state.replica_of(id)?;
     let is_ready = |found: &Instance| found.state == InstanceState::Ready;
     state.awaited(id).find(|(_, other)| is_ready(other))?;
     let own =

@@ -2,6 +2,7 @@
 
 pub(crate) mod decide;
 pub(crate) mod handover;
+pub(crate) mod sharing;
 pub(crate) mod state;
 
 use holdfast_types::{DeployId, EnvId, InstanceId, Name, NodeId, plan::Transition};

@@ -6,13 +6,14 @@ use super::{
     caller_acks::Caller,
     edge_acks::Edges,
     liveness::{is_offline, move_hold},
-    placement::{Fleet, Unplaced},
+    placement::{Ask, Fleet, Placed, Unplaced},
     rollout::ask,
 };
 use crate::{
     node_plans::served_routes,
     nodes::NodeHealth,
     state::{Deploy, DeployState, Environment, Instance, InstanceState, NodeState, Release, State},
+    volumes::plans::mounted,
 };
 use holdfast_types::{
     DeployId, DurationMs, EnvId, HostPattern, InstanceId, Name, ReleaseId, RouteId, Timestamp,
@@ -109,8 +110,10 @@ pub(super) struct Group<'a> {
     pub(super) max: u32,
     /// The target's manifest has this process.
     pub(super) declared: bool,
-    /// The target gives it volumes.
+    /// The target gives each replica volumes of its own.
     pub(super) has_volumes: bool,
+    /// The target gives it shared volumes.
+    pub(super) shares_volumes: bool,
     /// The routes through which the target's instances are reached.
     pub(super) routes: BTreeSet<RouteId>,
     /// A route leads to old ones that the target's do not answer: it moves, or goes, at cutover, and
@@ -236,6 +239,8 @@ impl<'a> Inventory<'a> {
             group.declared = true;
             group.has_volumes =
                 release.is_some_and(|release| release.manifest.volumes_of(name).next().is_some());
+            group.shares_volumes =
+                release.is_some_and(|release| release.manifest.shared_volumes_of(name).next().is_some());
             group.blocker = release.and_then(|release| state.blocking_instance(env_id, release, name));
             group.unique = process.unique || group.blocker.is_some();
             group.desired = wanted.get(name).copied().unwrap_or(process.replicas);
@@ -284,7 +289,8 @@ impl<'a> Inventory<'a> {
         let index = release
             .filter(|release| !release.manifest.volumes.is_empty())
             .and_then(|_| self.state.replica_of(id));
-        let leaving = index.is_none() && (self.is_leaving(instance) || self.misplaced.contains(&id));
+        let leaving =
+            (self.is_leaving(instance) || self.misplaced.contains(&id)) && !self.state.has_volumes(id);
         let useless = self.is_useless(instance);
         let target = match self.mode {
             Mode::Idle => None,
@@ -303,13 +309,17 @@ impl<'a> Inventory<'a> {
         // An unresponsive instance stays only if it belongs to the serving release, since it may recover.
         let is_viable = instance.state == InstanceState::Ready || self.is_wanted(instance);
         let fits = is_viable && target.is_some_and(|id| self.state.is_as_of(instance, id));
+        let manifests = release.zip(self.release).map(|(own, target)| (&own.manifest, &target.manifest));
+        let has_same_mounts =
+            || manifests.is_none_or(|(own, target)| mounted(own, process) == mounted(target, process));
         let group = self.groups.entry(instance.process.clone()).or_default();
         let recreate = recreate || group.unique || group.has_volumes || (index.is_some() && target.is_some());
         // An instance of a failed deploy that serves is kept until the next deploy.
         let serves_on = !rolling
             && !recreate
             && instance.state == InstanceState::Ready
-            && group.routes.is_subset(&routes);
+            && group.routes.is_subset(&routes)
+            && (fits || has_same_mounts());
         let is_held = rolling && group.declared && !routes.is_subset(&group.routes);
         let replica = Replica { id, instance, index, available, stable, routes };
         let list = match instance.state {
@@ -339,6 +349,15 @@ impl<'a> Inventory<'a> {
     /// A process as the target declares it.
     pub(super) fn process(&self, name: &Name) -> Option<&'a Process> {
         self.release?.manifest.processes.get(name)
+    }
+
+    /// Places instances of a process of the target that has no volumes of its own.
+    pub(super) fn place(&self, fleet: &mut Fleet, ask: &Ask) -> Placed {
+        fleet.place_workload(
+            self.state,
+            &self.release.expect("the target declares the process").manifest,
+            ask,
+        )
     }
 
     /// It may still run while it goes. What was on a lost node cannot be waited for.
@@ -466,7 +485,7 @@ impl<'a> Inventory<'a> {
             .iter()
             .filter(|(name, group)| is_plain(name) && !group.awaits_task)
             .filter_map(|(name, group)| ask(self, name, missing(group)));
-        asks.find_map(|ask| fleet.place(self.state, &ask).unplaced)
+        asks.find_map(|ask| self.place(&mut fleet, &ask).unplaced)
     }
 
     /// How long connections to a draining instance may stay open before it is stopped. A longer stop grace indicates

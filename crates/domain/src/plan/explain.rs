@@ -244,6 +244,9 @@ pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
             .collect()
     };
     waits.splice(..0, inventory.migration_text());
+    if let Some((name, why)) = inventory.unplaced_shared_volume() {
+        waits.insert(0, format!("volume {name} cannot be created: {why}"));
+    }
     if let Some(host) = inventory.uncertified() {
         waits.push(format!("a certificate for {host}, whose tls route serves until then (holdfast certs)"));
     }
@@ -309,13 +312,12 @@ fn problems(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Vec<St
     if let Some(text) = placing_text(inventory, name, group) {
         texts.push(text);
     }
-    if group.has_volumes {
-        texts.extend(hand_over_text(inventory, group));
-    } else {
+    texts.extend(hand_over_text(inventory, group));
+    if !group.has_volumes {
         texts.extend(blocker_text(inventory, group));
         texts.extend(moving_text(inventory, name, group));
     }
-    if group.has_volumes && !group.stranded.is_empty() {
+    if (group.has_volumes || group.shares_volumes) && !group.stranded.is_empty() {
         texts.push(format!(
             "{} on offline nodes with their volumes, and not started elsewhere",
             group.stranded.len()
@@ -352,7 +354,7 @@ pub(super) fn placing_text(inventory: &Inventory<'_>, name: &Name, group: &Group
         return explain_volumes::placing_text(inventory, name, group);
     }
     let mut fleet = Fleet::new(inventory.state, inventory.observed, inventory.now);
-    let placed = fleet.place(inventory.state, &ask(inventory, name, inventory.room(group))?);
+    let placed = inventory.place(&mut fleet, &ask(inventory, name, inventory.room(group))?);
     let unplaced = placed.unplaced?;
     let is_cramped = inventory.strategy == Strategy::Rolling
         && !group.old.is_empty()

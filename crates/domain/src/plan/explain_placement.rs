@@ -42,14 +42,17 @@ pub fn candidates(state: &State, env: EnvId, observed: &Observed, now: Timestamp
         for ((id, obstacle), choice) in verdicts.into_iter().take(limits::EXPLAINED_NODES) {
             let node = &state.nodes[&id];
             let mut why = matched(state, node, &ask);
-            if group.has_volumes && running.contains_key(&id) {
+            if (group.has_volumes || group.shares_volumes) && running.contains_key(&id) {
                 why.push("has the volumes of its instances".to_owned());
             }
+            let lacks_volumes = group.shares_volumes && !running.is_empty() && !running.contains_key(&id);
+            let obstacle =
+                obstacle.or_else(|| lacks_volumes.then(|| "does not have its shared volumes".to_owned()));
             why.push(obstacle.unwrap_or_else(|| {
                 let cpu = format!("{} of {} CPU allocated", node.cpu_used, node.capacity.cpu);
                 format!("choice {choice} for another instance: {} free, {cpu}", node.free())
             }));
-            let instances = running.remove(&id).unwrap_or_default();
+            let instances = running.get(&id).cloned().unwrap_or_default();
             rows.push(Candidate {
                 process: name.clone(),
                 node: node.name.clone(),

@@ -47,10 +47,14 @@ pub(super) fn hand_over_text(inventory: &Inventory<'_>, group: &Group<'_>) -> Op
 /// Why instances of a process stay on a draining node.
 pub(super) fn staying_text(inventory: &Inventory<'_>, group: &Group<'_>, node: NodeId) -> Option<String> {
     let mut here = group.keep.iter().chain(&group.old).filter(|it| it.instance.node == node);
-    let stays = here.find(|it| inventory.state.is_pinned(it.id, it.instance))?;
-    let name = inventory.state.volumes.of_instance(stays.id).next()?.1.short_name();
+    let state = inventory.state;
+    let stays = here.find(|it| {
+        state.is_pinned(it.id, it.instance) || (group.shares_volumes && state.has_volumes(it.id))
+    })?;
+    let name = state.volumes.of_instance(stays.id).next()?.1.short_name();
+    let users = if group.shares_volumes { "all that share it" } else { "it" };
     Some(format!(
-        "it stays, because volume {name} is on this node; to move it, scale it to 0, run holdfast volumes backup \
+        "it stays, because volume {name} is on this node; to move it, scale {users} to 0, run holdfast volumes backup \
          {name}, then holdfast volumes restore {name} --backup latest --to NODE"
     ))
 }
@@ -71,15 +75,24 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
 
 /// The volumes of wanted replicas that cannot be used, or do not have their size.
 pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
-    let mut lines = Vec::new();
+    let unplaced = inventory.unplaced_shared_volume().map(|(name, why)| Difference {
+        severity: Severity::Problem,
+        subject: format!("volume {name}"),
+        desired: "ready".to_owned(),
+        actual: "not created".to_owned(),
+        why,
+        since: inventory.env.changed,
+    });
+    let mut lines = Vec::from_iter(unplaced);
     for declared in inventory.release.iter().flat_map(|release| &release.manifest.volumes) {
-        for replica in 0..inventory.groups.get(&declared.process).map_or(0, |group| group.desired) {
+        let Some((process, _)) = declared.users().next() else { continue };
+        for replica in 0..declared.count(&inventory.state.wanted(inventory.env)) {
             let Some((id, volume)) = inventory.state.volumes.named(inventory.env_id, &declared.name, replica)
             else {
                 continue;
             };
             let size = declared.size.max(volume.size);
-            let trouble = unusable(inventory.state, id, volume, &declared.process);
+            let trouble = unusable(inventory.state, id, volume, process);
             let trouble = trouble.map(|(actual, why)| ("ready".to_owned(), actual.to_owned(), why));
             let small =
                 || Some((size.to_string(), volume.report.size.to_string(), small(inventory, volume, size)?));

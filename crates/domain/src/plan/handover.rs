@@ -45,6 +45,9 @@ impl<'a> Inventory<'a> {
         if let Some(why) = obstacle(self.state, next.id, next.instance) {
             return Some(why);
         }
+        if !group.has_volumes {
+            return Some("the other instances that share its volumes are not prepared".to_owned());
+        }
         if self.awaits_others() {
             return Some("old instances of other processes stop first (recreate)".to_owned());
         }
@@ -59,7 +62,7 @@ impl<'a> Inventory<'a> {
     pub(super) fn undersized(&self) -> Vec<(VolumeId, &'a Volume, ByteSize)> {
         let declared = self.release.into_iter().flat_map(|release| &release.manifest.volumes);
         let each = declared.flat_map(|declared| {
-            let replicas = 0..self.groups.get(&declared.process).map_or(0, |group| group.desired);
+            let replicas = 0..declared.count(&self.state.wanted(self.env));
             let own =
                 replicas.filter_map(|replica| self.state.volumes.named(self.env_id, &declared.name, replica));
             own.map(|(id, volume)| (id, volume.as_ref(), declared.size))

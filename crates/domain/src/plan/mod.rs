@@ -15,7 +15,8 @@
 //!   desired count unchanged. With `recreate` no old instance runs beside a new one, except on lost nodes.
 //! - an instance on an offline node is given up only when enough others are available. A `unique` one is replaced only
 //!   when it is known to have stopped.
-//! - an instance with volumes runs only on their node, and is replaced only by a hand-over, which stops it first.
+//! - an instance with volumes runs only on their node. One that has a volume to itself is replaced only by a hand-over,
+//!   which stops it first.
 //! - bounded: one pass returns at most [`PLAN_STEPS`] steps.
 
 mod alerts;
@@ -34,6 +35,7 @@ mod liveness;
 pub mod placement;
 mod rollout;
 mod runs;
+mod shared_volumes;
 pub(crate) mod spare_host;
 mod spread;
 mod volume_placement;

@@ -17,7 +17,7 @@
 use super::{Observed, fresh};
 use crate::{
     nodes::NodeHealth,
-    state::{Instance, Node, State},
+    state::{Instance, Node, NodeState, State},
 };
 use holdfast_types::{
     ByteSize, EnvId, LabelValue, MilliCpu, Name, NodeId, Timestamp, ZONE_LABEL,
@@ -230,6 +230,8 @@ pub struct Fleet {
     zones: BTreeMap<Option<LabelValue>, usize>,
     /// Agents that take nothing, with their names and why.
     refusals: BTreeMap<NodeId, (Name, String)>,
+    /// The free memory of those among them that still take instances whose volumes they have.
+    reserve: BTreeMap<NodeId, u64>,
 }
 
 impl Fleet {
@@ -253,6 +255,10 @@ impl Fleet {
                 }
             };
             fleet.refusals.insert(*id, (node.name.clone(), refusal));
+            if node.health == NodeHealth::Reachable && node.state != NodeState::Disabled && fresh(agent, now)
+            {
+                fleet.reserve.insert(*id, node.free().bytes());
+            }
         }
         fleet
     }
@@ -288,6 +294,7 @@ impl Fleet {
 
     /// Reckons as if an instance were gone.
     pub(super) fn give_back(&mut self, gone: &Instance) {
+        self.reserve.entry(gone.node).and_modify(|free| *free += gone.memory.bytes());
         let Some(index) = self.find(gone.node) else { return };
         let slot = &mut self.slots[index];
         slot.set(slot.free + gone.memory.bytes(), slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())));
@@ -316,6 +323,31 @@ impl Fleet {
             offers.extend(zone.offer());
         }
         Placed { unplaced: (nodes.len() < ask.count as usize).then(|| self.unplaced(ask, &tallies)), nodes }
+    }
+
+    /// Places instances that can run on one node only, whatever their rules say, also if it drains or is under pressure.
+    /// Returns the node for each that fits, and why the others do not.
+    pub(super) fn place_on(
+        &mut self,
+        state: &State,
+        ask: &Ask,
+        node: NodeId,
+    ) -> (Vec<NodeId>, Option<String>) {
+        let (name, slot, memory) = (state.node_name(node), self.find(node), ask.memory.bytes());
+        let Some(free) = slot.map(|index| self.slots[index].free).or(self.reserve.get(&node).copied()) else {
+            let why = self.refusals.get(&node).map_or("has no agent", |(_, why)| why.as_str());
+            return (Vec::new(), Some(format!("{name} {why}")));
+        };
+        let count = u64::from(ask.count).min(free / memory.max(1));
+        let left = free - count * memory;
+        match slot {
+            Some(index) => (0..count).for_each(|_| self.slots[index].take(ask)),
+            None => drop(self.reserve.insert(node, left)),
+        }
+        let why = || {
+            format!("{name} has {} of memory left and {} is required", ByteSize::from_bytes(left), ask.memory)
+        };
+        (vec![node; count as usize], (count < u64::from(ask.count)).then(why))
     }
 
     /// None if a hard rule excludes the node.

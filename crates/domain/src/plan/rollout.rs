@@ -70,6 +70,10 @@ impl Round {
         pass.start_rolling();
         pass.migrate();
         pass.grow_volume();
+        pass.create_shared_volume();
+        if pass.hand_over_to_sharers() {
+            return pass.bounded();
+        }
         for (name, group) in &inventory.groups {
             pass.reconcile(name, group);
         }
@@ -340,7 +344,7 @@ impl Pass<'_, '_> {
             .round
             .fleet
             .get_or_insert_with(|| Fleet::new(inventory.state, inventory.observed, inventory.now));
-        let Placed { nodes, .. } = fleet.place(inventory.state, &ask);
+        let Placed { nodes, .. } = inventory.place(fleet, &ask);
         if nodes.len() > missing as usize {
             self.round.moves.begin(inventory, group);
         }
@@ -487,10 +491,12 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     if inventory.groups.values().any(|group| inventory.room(group) > 0) {
         times.extend(inventory.held_until());
     }
-    let lacks_node = |group: &Group<'_>| group.has_volumes && inventory.room(group) > 0;
+    let lacks_node =
+        |group: &Group<'_>| (group.has_volumes || group.shares_volumes) && inventory.room(group) > 0;
     if !inventory.misplaced.is_empty()
         || inventory.groups.values().any(lacks_node)
         || !inventory.undersized().is_empty()
+        || inventory.missing_shared_volume().is_some()
     {
         // Room that another environment frees or a lease tells, or an edge's acknowledgement, is no event of this one.
         times.push(now.plus(PLACEMENT_RETRY));

@@ -197,10 +197,12 @@ fn choose_node(
         return Err(format!("run {other} of {} has not ended{}", blocker.of.name, hint.unwrap_or_default()));
     }
     let release = state.target_of(run).and_then(|(_, release)| state.releases.get(&release));
-    let workload = release.and_then(|it| it.manifest.workload(&run.of.name)).ok_or("it is not declared")?;
-    let mut need = release.map(|it| it.manifest.agent_need(&run.of.name)).unwrap_or_default();
+    let manifest = &release.ok_or("it is not declared")?.manifest;
+    let workload = manifest.workload(&run.of.name).ok_or("it is not declared")?;
+    let mut need = manifest.agent_need(&run.of.name);
     need.raise(Feature::Runs.format(), "runs");
-    let placed = fleet.place(state, &Ask { need, ..Ask::new(run.of.env, &run.of.name, workload, 1) });
+    let ask = Ask { need, ..Ask::new(run.of.env, &run.of.name, workload, 1) };
+    let placed = fleet.place_workload(state, manifest, &ask);
     placed.nodes.first().copied().ok_or_else(|| placed.unplaced.map(|it| it.to_string()).unwrap_or_default())
 }
 

@@ -8,6 +8,7 @@ use super::{
     environment_inventory::Inventory,
     fresh,
     placement::{Ask, Fleet, Unplaced, old_agent},
+    shared_volumes::Colocation,
 };
 use crate::{
     instances::handover::{ReplicaSlot, VolumeAffinity, check_node},
@@ -16,10 +17,15 @@ use crate::{
     volumes::{Rooms, VolumeRefusal, decide::may_create},
 };
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, compat::Need, limits, manifest::Manifest,
-    plan::NodeRole, volume::Condition,
+    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, compat::Need, limits,
+    manifest::{self, Manifest, Placement},
+    plan::NodeRole,
+    volume::Condition,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// The room for volumes on each node. Placing takes from it.
 pub(super) struct VolumePlacer {
@@ -51,7 +57,8 @@ impl VolumePlacer {
     ) -> Result<NodeId, String> {
         let (state, text) = (inventory.state, |rejection: Rejection| rejection.to_string());
         let affinity = replica_slot.affinity(state).map_err(text)?;
-        let volumes = replica_slot.volumes(state);
+        replica_slot.sharer().node(state).map_err(text)?;
+        let volumes = [replica_slot.volumes(state), replica_slot.sharer().volumes(state)].concat();
         if let Some((_, it)) = volumes
             .iter()
             .find(|(_, it)| matches!(it.report.condition, Condition::Damaged(_) | Condition::Deleted))
@@ -65,7 +72,7 @@ impl VolumePlacer {
         if let Some(node) = affinity.node {
             let bound =
                 |why| format!("it runs only on the node of volume {}: {why}", volumes[0].1.short_name());
-            check_node(state, replica_slot, &affinity, node).map_err(text).map_err(bound)?;
+            check_node(state, replica_slot.rules(), &affinity, node).map_err(text).map_err(bound)?;
             let blockers = replica_slot.blockers(state).map_err(text)?;
             check_agent(inventory, node, &blockers, &need).map_err(bound)?;
             let pending = PendingReplica { replica_slot, affinity: &affinity, blockers: &blockers };
@@ -127,7 +134,7 @@ impl VolumePlacer {
     }
 
     /// Takes room for new volumes. Without any, it only rejects an agent that cannot mount volumes.
-    fn reserve(&mut self, state: &State, node: NodeId, size: ByteSize) -> Result<(), Rejection> {
+    pub(super) fn reserve(&mut self, state: &State, node: NodeId, size: ByteSize) -> Result<(), Rejection> {
         if size.bytes() == 0 {
             return self.rooms.fits(state, node, size).map(drop);
         }
@@ -176,50 +183,57 @@ pub fn check_volumes(
     let env = env.unwrap_or(EnvId::from_u128(0));
     let counts = state.replicas(state.envs.get(&env).map(Arc::as_ref), manifest);
     let mut placer = VolumePlacer::new(observed);
-    for (process, count) in counts.iter().filter(|(name, _)| manifest.volumes_of(name).next().is_some()) {
+    for declared in &manifest.volumes {
+        (0..declared.count(&counts))
+            .try_for_each(|replica| placer.check_size(state, observed, env, declared, replica))?;
+    }
+    let mut colocated = BTreeSet::new();
+    for declared in manifest.volumes.iter().filter(|it| it.is_shared()) {
+        if declared.users().all(|(user, _)| !colocated.contains(user)) {
+            let users = Colocation::of(env, manifest, declared);
+            placer.check_room(state, observed, users.affinity(state, &counts)?, &users.ask().rules)?;
+            colocated.extend(users.users);
+        }
+    }
+    let has_own = |name: &Name| manifest.volumes_of(name).next().is_some() && !colocated.contains(name);
+    for (process, count) in counts.iter().filter(|(name, _)| has_own(name)) {
         for replica in 0..*count {
             let replica_slot = ReplicaSlot { env, manifest, process, replica };
-            placer.check_sizes(state, observed, replica_slot)?;
-            placer.check_room(state, observed, replica_slot)?;
+            placer.check_room(state, observed, replica_slot.affinity(state)?, replica_slot.rules())?;
         }
     }
     Ok(())
 }
 
 impl VolumePlacer {
-    fn check_sizes(
+    fn check_size(
         &mut self,
         state: &State,
         observed: &Observed,
-        replica_slot: ReplicaSlot<'_>,
+        env: EnvId,
+        declared: &manifest::Volume,
+        replica: u32,
     ) -> Result<(), Rejection> {
-        for declared in replica_slot.manifest.volumes_of(replica_slot.process) {
-            let is_new = state
-                .declared_volume(replica_slot.env, &declared.name)
-                .is_none_or(|it| it.size != declared.size);
-            let found = state
-                .volumes
-                .named(replica_slot.env, &declared.name, replica_slot.replica)
-                .filter(|_| is_new);
-            let Some((id, volume)) = found else { continue };
-            let Some(seen) = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()) else {
-                continue;
-            };
-            let (used, wanted) = (seen.usage.get(&id).map(|usage| usage.used), declared.size);
-            if used.is_some_and(|used| used > wanted) {
-                return Err(VolumeRefusal::Smaller {
-                    volume: volume.short_name(),
-                    size: volume.size,
-                    used,
-                    wanted,
-                }
-                .into());
+        let is_new = state.declared_volume(env, &declared.name).is_none_or(|it| it.size != declared.size);
+        let found = state.volumes.named(env, &declared.name, replica).filter(|_| is_new);
+        let Some((id, volume)) = found else { return Ok(()) };
+        let Some(seen) = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()) else {
+            return Ok(());
+        };
+        let (used, wanted) = (seen.usage.get(&id).map(|usage| usage.used), declared.size);
+        if used.is_some_and(|used| used > wanted) {
+            return Err(VolumeRefusal::Smaller {
+                volume: volume.short_name(),
+                size: volume.size,
+                used,
+                wanted,
             }
-            if wanted > volume.size {
-                let promised = self.promised.entry(volume.node).or_default();
-                *promised += wanted.bytes() - volume.size.bytes();
-                self.rooms.fits(state, volume.node, ByteSize::from_bytes(*promised))?;
-            }
+            .into());
+        }
+        if wanted > volume.size {
+            let promised = self.promised.entry(volume.node).or_default();
+            *promised += wanted.bytes() - volume.size.bytes();
+            self.rooms.fits(state, volume.node, ByteSize::from_bytes(*promised))?;
         }
         Ok(())
     }
@@ -228,10 +242,10 @@ impl VolumePlacer {
         &mut self,
         state: &State,
         observed: &Observed,
-        replica_slot: ReplicaSlot<'_>,
+        affinity: VolumeAffinity,
+        rules: &Placement,
     ) -> Result<(), Rejection> {
-        let VolumeAffinity { node: required_node, missing } = replica_slot.affinity(state)?;
-        let rules = &replica_slot.manifest.processes[replica_slot.process].placement;
+        let VolumeAffinity { node: required_node, missing } = affinity;
         let nodes = state.nodes.iter().filter(|(id, node)| match required_node {
             Some(required_node) => required_node == **id,
             None => node.roles.contains(&NodeRole::Agent) && rules.allows(&node.labels),

@@ -95,7 +95,7 @@ fn volume_space(state: &State, env: EnvId) -> Usage {
     let mut planned = BTreeMap::<(&Name, u32), u64>::new();
     for Demand { manifest, counts } in state.demands(env) {
         for volume in &manifest.volumes {
-            for replica in 0..counts.get(&volume.process).copied().unwrap_or(0) {
+            for replica in 0..volume.count(&counts) {
                 let size = planned.entry((&volume.name, replica)).or_default();
                 *size = volume.size.bytes().max(*size);
             }

@@ -239,8 +239,7 @@ fn attached_to<'a>(state: &'a State, volume: &Volume) -> Option<&'a Name> {
     let declared = deploys.find_map(|(deploy, scale)| {
         let declared = state.release_of(deploy)?.manifest.volumes.iter().find(|it| it.name == volume.name)?;
         let scale = scale.or_else(|| Some(&state.deploys.get(&deploy?)?.scale))?;
-        (scale.get(&declared.process).is_some_and(|count| volume.replica < *count))
-            .then_some(&declared.process)
+        declared.users().next().map(|(user, _)| user).filter(|_| volume.replica < declared.count(scale))
     });
     // An instance that is told to stop on an offline node stops before its agent removes the volume.
     let runs = |id: &InstanceId| {

@@ -8,7 +8,8 @@
 //! A restore makes a new volume. The old one keeps the name and its writer until the new one is ready, so a restore
 //! that fails changes nothing. All events are of format 5.
 //!
-//! Invariant `one_writer`: a plan names one writer of a volume at most, and none of a fenced one.
+//! Invariant `one_writer`: a plan names one writer of a volume at most, or else instances that all declare it as shared;
+//! and none for a fenced one.
 
 pub(crate) mod alerts;
 mod capacity;

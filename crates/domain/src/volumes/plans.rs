@@ -4,7 +4,7 @@ use crate::state::State;
 use holdfast_types::{
     InstanceId, Name, NodeId, VolumeId,
     manifest::Manifest,
-    volume::{DesiredVolume, Mount, Origin, VolumePlan},
+    volume::{DesiredVolume, Mount, Origin, Sharing, VolumePlan},
 };
 use std::collections::BTreeMap;
 
@@ -21,6 +21,7 @@ impl State {
             size: volume.size,
             origin: origin.cloned(),
             writer: volume.writer,
+            sharers: volume.sharers.clone(),
             snapshot: volume.snapshot.clone(),
             backup: volume.backup.clone().filter(|_| is_active),
             tasks: volume.tasks.clone(),
@@ -35,20 +36,29 @@ pub(crate) fn planned(state: &State, node: NodeId) -> BTreeMap<VolumeId, VolumeP
 
 /// The volumes of an instance, where its own release mounts them, in order of path.
 pub(crate) fn mounts(state: &State, instance: InstanceId, manifest: &Manifest) -> Vec<Mount> {
-    let own = state.volumes.of_instance(instance).filter_map(|(id, volume)| {
-        let declared = manifest.volumes.iter().find(|declared| declared.name == volume.name)?;
-        Some(Mount { volume: id, path: declared.path.clone(), owner: declared.owner.clone() })
+    let Some(found) = state.instances.get(&instance) else { return Vec::new() };
+    let own = mounted(manifest, &found.process).into_iter().filter_map(|(path, (name, owner, sharing))| {
+        let (volume, _) = state.volumes.of_instance(instance).find(|(_, volume)| volume.name == *name)?;
+        Some(Mount { volume, path: path.to_owned(), owner: owner.map(str::to_owned), sharing })
     });
-    let mut mounts: Vec<Mount> = own.collect();
-    mounts.sort_by(|one, other| one.path.cmp(&other.path));
-    mounts
+    own.collect()
 }
 
-/// What a running instance of a process depends on: the path and owner of each volume, but no size or policy.
-pub(crate) fn mounted<'a>(
-    manifest: &'a Manifest,
-    process: &Name,
-) -> BTreeMap<&'a Name, (&'a str, Option<&'a str>)> {
-    let own = manifest.volumes.iter().filter(|volume| volume.process == *process);
-    own.map(|volume| (&volume.name, (volume.path.as_str(), volume.owner.as_deref()))).collect()
+/// The name and the owner of a volume, and how it is shared.
+type Mounted<'a> = (&'a Name, Option<&'a str>, Option<Sharing>);
+
+/// What a running instance of a process or a task depends on: the volume at each path, but no size or policy.
+pub(crate) fn mounted<'a>(manifest: &'a Manifest, process: &Name) -> BTreeMap<&'a str, Mounted<'a>> {
+    let mut all = BTreeMap::new();
+    for volume in &manifest.volumes {
+        for (nth, (_, path)) in volume.users().enumerate().filter(|(_, (user, _))| *user == process) {
+            let sharing = volume.mounts.get(nth).map(|mount| Sharing {
+                read_only: mount.read_only,
+                subdir: mount.subdir.clone(),
+                is_first: nth == 0,
+            });
+            all.insert(path, (&volume.name, volume.owner.as_deref(), sharing));
+        }
+    }
+    all
 }

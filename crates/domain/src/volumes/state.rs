@@ -62,6 +62,8 @@ pub struct Volume {
     pub instances: Vec<InstanceId>,
     /// The one of them that may run.
     pub(super) writer: Option<InstanceId>,
+    /// Or those of them that share it and may run.
+    pub sharers: Vec<InstanceId>,
     /// When its last instance stopped.
     pub detached: Option<Timestamp>,
     /// Since when its node is offline.
@@ -270,7 +272,7 @@ impl State {
         if volume.is_gone() {
             self.volumes.by_node.remove(&(node, id));
         }
-        self.choose_writer(id);
+        self.choose_writers(id);
         if self.volume_plan(id) != before {
             self.touch_node(envelope, node);
         }
@@ -372,6 +374,7 @@ impl State {
             asked: BTreeMap::new(),
             instances: Vec::new(),
             writer: None,
+            sharers: Vec::new(),
             detached: None,
             offline: None,
             replaces,
@@ -404,8 +407,9 @@ impl State {
         }
     }
 
-    fn choose_writer(&mut self, id: VolumeId) {
-        let Some(volume) = self.volumes.get(id) else { return };
+    /// Decides which instances may run with a volume. Returns whether that has changed.
+    fn choose_writers(&mut self, id: VolumeId) -> bool {
+        let Some(volume) = self.volumes.get(id) else { return false };
         let instance = |id: &InstanceId| self.instances.get(id);
         let keeps = |id: &InstanceId| {
             instance(id)
@@ -415,13 +419,16 @@ impl State {
         let writer = volume
             .writer
             .filter(keeps)
-            .or_else(|| next().filter(|id| self.may_start(*id)))
+            .or_else(|| next().filter(|id| !self.shares(*id, volume) && self.may_start(*id)))
             .filter(|_| volume.is_current());
-        if writer != volume.writer
-            && let Some(volume) = self.volumes.edit(id)
-        {
-            volume.writer = writer;
+        let may_share = |id: &InstanceId| keeps(id) && self.shares(*id, volume) && self.may_start(*id);
+        let sharers = volume.instances.iter().copied().filter(|_| volume.is_current() && writer.is_none());
+        let sharers: Vec<InstanceId> = sharers.filter(may_share).collect();
+        let is_changed = (writer, &sharers) != (volume.writer, &volume.sharers);
+        if is_changed && let Some(volume) = self.volumes.edit(id) {
+            (volume.writer, volume.sharers) = (writer, sharers);
         }
+        is_changed
     }
 
     /// Notes what another event means to volumes. Called after the event is applied.
@@ -463,7 +470,6 @@ impl State {
     pub(crate) fn follow_instance(&mut self, envelope: &Envelope, instance: InstanceId) {
         let has_stopped = self.instances.get(&instance).is_none_or(|it| !it.holds_memory());
         for id in ids(self.volumes.of_instance(instance)) {
-            let before = self.writer(id);
             if has_stopped && let Some(volume) = self.volumes.edit(id) {
                 volume.instances.retain(|other| *other != instance);
                 volume.detached = volume.instances.is_empty().then(|| volume.detached.unwrap_or(envelope.at));
@@ -471,8 +477,9 @@ impl State {
             if !self.instances.contains_key(&instance) {
                 self.volumes.by_instance.remove(&(instance, id));
             }
-            self.choose_writer(id);
-            if let Some(node) = self.volumes.get(id).filter(|it| it.writer != before).map(|it| it.node) {
+            if self.choose_writers(id)
+                && let Some(node) = self.volumes.get(id).map(|it| it.node)
+            {
                 self.touch_node(envelope, node);
             }
         }

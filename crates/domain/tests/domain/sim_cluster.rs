@@ -216,11 +216,7 @@ impl SimCluster {
                 let machine = self.machines.get_mut(&id).expect("listed");
                 let (sequence, life) = machine.reports.entry(*instance).or_insert((0, Life::Fresh));
                 let waits = wanted.desired == Desired::Running
-                    && wanted
-                        .spec
-                        .volumes
-                        .iter()
-                        .any(|it| plan.volumes[&it.volume].writer != Some(*instance));
+                    && wanted.spec.volumes.iter().any(|it| !plan.volumes[&it.volume].admits(*instance));
                 let queued = Change::Waiting { reason: Reason::VolumeInUse, detail: String::new() };
                 let step = match *life {
                     Life::Preparing if waits => Some((queued, Life::Queued)),
@@ -397,6 +393,9 @@ impl SimCluster {
             // Runs are no replicas.
             Event::InstanceDraining { instance } | Event::InstanceAllocated { instance, .. }
                 if before.runs.get(instance).is_some() => {}
+            // A restore stops all that have the fenced volume.
+            Event::InstanceDraining { instance }
+                if before.volumes.of_instance(instance).any(|(_, volume)| !volume.is_current()) => {}
             // An instance with volumes stops before its successor starts.
             Event::InstanceDraining { instance }
                 if before.replica_of(instance).is_none()

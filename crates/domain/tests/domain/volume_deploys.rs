@@ -1,5 +1,7 @@
 //! Deploys of processes with volumes: placement, hand-overs, failures, lost nodes.
 
+mod shared;
+
 use crate::sim_cluster::{SimCluster, assert_refused, crashed, decision, manifest, name, scale};
 use holdfast_domain::{
     Command, Content, DeployCommand, InstanceCommand, NodeCommand, PARTIAL_VIEW_REMOVES_NOTHING, Ports,
@@ -24,8 +26,7 @@ const fn mib(count: u64) -> ByteSize {
 }
 
 fn volume(text: &str, size: u64) -> Volume {
-    let (name, process, path) = (name(text), name("db"), format!("/{text}"));
-    Volume { name, process, path, size: mib(size), backup: None, owner: None, snapshot: Default::default() }
+    Volume::new(name(text), name("db"), format!("/{text}"), mib(size))
 }
 
 /// A routed process with the volume `data` that takes most of a node's memory. The image `broken` crashes,
@@ -132,12 +133,9 @@ impl Fixture {
         for (id, wanted) in wanted {
             let (found, image) = (&self.sim.state.instances[id], &wanted.spec.image.reference);
             let is_held =
-                |volume| self.running.values().flat_map(|(_, it)| &it.volumes).any(|it| it.volume == volume);
-            let waits = wanted
-                .spec
-                .volumes
-                .iter()
-                .any(|it| plan.volumes[&it.volume].writer != Some(*id) || is_held(it.volume));
+                |mount| self.running.values().flat_map(|(_, it)| &it.volumes).any(|it| it.excludes(mount));
+            let waits =
+                wanted.spec.volumes.iter().any(|it| !plan.volumes[&it.volume].admits(*id) || is_held(it));
             let waiting = |reason| Change::Waiting { reason, detail: String::new() };
             let change = match found.state {
                 InstanceState::Allocated => Change::Preparing,

@@ -59,13 +59,8 @@ fn bare() -> Manifest {
 fn database() -> Manifest {
     let every = DurationMs::from_secs(3600);
     let data = manifest::Volume {
-        name: name("data"),
-        process: name("db"),
-        path: "/data".into(),
-        size: mib(64),
         backup: Some(BackupPolicy { every, keep: 3, verify_every: None, verify: Vec::new(), rate: None }),
-        owner: None,
-        snapshot: Default::default(),
+        ..manifest::Volume::new(name("data"), name("db"), "/data".into(), mib(64))
     };
     Manifest { volumes: vec![data], ..bare() }
 }
@@ -233,7 +228,7 @@ fn path_change_restarts_process_but_size_or_policy_do_not() {
     fixture.deploy(next.clone());
     let planned = fixture.plan(fixture.home).volumes[&fixture.data].clone();
     assert_eq!((planned.writer, planned.size, planned.backup), (writer, mib(128), None));
-    next.volumes[0].path = "/var/data".into();
+    next.volumes[0].path = Some("/var/data".into());
     fixture.deploy(next);
     assert!(fixture.sim.state.writer(fixture.data).is_some_and(|new| Some(new) != writer));
 }

@@ -412,7 +412,7 @@ fn volume_errors_include_location() {
     for (from, to, expected) in [
         ("'db'", "'bd'", "36:11: volumes[1].process: no process \"bd\"; available: db, web"),
         ("\"wal\"", "\"data\"", "35:8: volumes[1].name: an earlier volume is named data"),
-        ("\"wal\"\nprocess = 'db'", "\"data\"\nprocess = 'web'", "process db mounts data already"),
+        ("\"wal\"\nprocess = 'db'", "\"data\"\nprocess = 'web'", "or share it"),
         ("db-wal", "db/wal", "37:8: volumes[1].path: volume data is at /var/lib/db, and one volume cannot"),
         (wal, "'/var'", "volume data is at /var/lib/db"),
         (wal, "'/var/lib/db'", "volume data is at /var/lib/db"),

@@ -20,7 +20,7 @@ fn rejects_invalid_manifests_sizes_and_deletions() -> Outcome {
     };
 
     assert_refused(&with("inner", "db", "/data/inner")?, &["one volume cannot be in another"]);
-    assert_refused(&with("data", "job", "/data")?, &["a volume has one writer"]);
+    assert_refused(&with("data", "job", "/data")?, &["or share it"]);
     cluster.hosts.wait("the volume's usage to be reported", || {
         cluster.run(&["volumes", "list"]).ok().filter(|listed| listed.contains(" MiB ("))
     })?;

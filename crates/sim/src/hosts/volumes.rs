@@ -52,17 +52,17 @@ impl Machine {
         }
     }
 
-    /// Why an instance cannot start yet. Trusts the plan's `writer`, even for a fenced volume.
+    /// Why an instance cannot start yet. Trusts the plan's writers, even for a fenced volume.
     pub(super) fn volume_wait(&self, id: InstanceId, spec: &InstanceSpec) -> Option<Reason> {
         let planned = &self.plan.as_ref()?.volumes;
         let is_held =
-            |volume| self.processes.values().flat_map(|it| &it.spec.volumes).any(|it| it.volume == volume);
-        let mut volumes = spec.volumes.iter().map(|mount| mount.volume);
-        if volumes.clone().any(|volume| !self.disks.contains_key(&volume)) {
+            |mount| self.processes.values().flat_map(|it| &it.spec.volumes).any(|it| it.excludes(mount));
+        if spec.volumes.iter().any(|mount| !self.disks.contains_key(&mount.volume)) {
             return Some(Reason::VolumeUnavailable);
         }
-        volumes
-            .any(|volume| planned[&volume].writer != Some(id) || is_held(volume))
+        spec.volumes
+            .iter()
+            .any(|mount| !planned[&mount.volume].admits(id) || is_held(mount))
             .then_some(Reason::VolumeInUse)
     }
 
@@ -88,19 +88,24 @@ impl Machine {
     }
 }
 
-/// Adds up to two volumes to a manifest. Their presence, size and process vary between releases.
+/// Adds up to two volumes to a manifest. Their presence, size, process and sharing vary between releases.
 pub(super) fn declare(manifest: &mut Manifest, random: &SimRandom) {
     for (text, percent) in [("data", 80), ("wal", 25)] {
         let is_db = manifest.processes.contains_key("db") && random.percent(70);
-        manifest.volumes.extend(random.percent(percent).then(|| manifest::Volume {
-            name: name(text),
-            process: name(if is_db { "db" } else { "web" }),
-            path: format!("/{text}"),
-            size: ByteSize::from_mib(64 * (1 + random.below(2))),
-            backup: None,
-            owner: None,
-            snapshot: Default::default(),
-        }));
+        let (process, path) = (name(if is_db { "db" } else { "web" }), format!("/{text}"));
+        let size = ByteSize::from_mib(64 * (1 + random.below(2)));
+        let mut volume = manifest::Volume::new(name(text), process, path.clone(), size);
+        if random.percent(30) {
+            (volume.process, volume.path) = (None, None);
+            for (name, process) in
+                manifest.processes.iter_mut().filter(|(name, _)| is_db || name.as_str() == "web")
+            {
+                (process.placement.one_per_host, process.placement.spare_host) = (false, false);
+                let (process, path) = (name.clone(), path.clone());
+                volume.mounts.push(manifest::VolumeMount { process, path, read_only: false, subdir: None });
+            }
+        }
+        manifest.volumes.extend(random.percent(percent).then_some(volume));
     }
 }
 
@@ -158,12 +163,20 @@ impl World {
         if !self.control.has_leader() {
             return;
         }
+        // Shared volumes may tie all volumes of an environment to one host, which needs memory for a rolling deploy too.
+        let is_shared = |volume: &Volume| {
+            let env = &state.envs[&volume.env];
+            let releases =
+                [env.serving, env.rolling].into_iter().filter_map(|deploy| state.release_of(deploy));
+            releases.flat_map(|release| &release.manifest.volumes).any(manifest::Volume::is_shared)
+        };
         let mut replicas = BTreeMap::<_, Vec<_>>::new();
         for (id, volume) in &state.volumes.all {
             if volume.is_pending && Some(volume.node) == dead {
                 self.control.delete_volume(*id);
             } else if volume.is_current() {
-                replicas.entry((volume.env, volume.replica)).or_default().push((*id, volume));
+                let replica = if is_shared(volume) { 0 } else { volume.replica };
+                replicas.entry((volume.env, replica)).or_default().push((*id, volume));
             }
         }
         for volumes in replicas.into_values() {
@@ -172,7 +185,9 @@ impl World {
                     self.machines.iter().find(|machine| machine.id == it.node).expect("none is removed");
                 let is_full =
                     state.nodes[&it.node].free().min(room(&state, it.node, &machine.room())) < LARGEST;
-                Some(it.node) == dead || it.node != volumes[0].1.node || (is_full && it.instances.is_empty())
+                Some(it.node) == dead
+                    || it.node != volumes[0].1.node
+                    || (is_full && (it.instances.is_empty() || is_shared(it)))
             };
             if !volumes.iter().any(is_stuck) {
                 continue;

@@ -185,6 +185,8 @@ impl World {
                 ];
                 let rules =
                     rules.into_iter().chain(manifest.volumes_of(name).map(|it| (it.name.as_str(), true)));
+                let rules = rules
+                    .chain(manifest.shared_volumes_of(name).map(|it| (it.mounts[0].path.as_str(), true)));
                 format!(" {name}={replicas}{:?}", Vec::from_iter(rules.filter(|it| it.1).map(|it| it.0)))
             });
         let what =
@@ -219,6 +221,8 @@ fn manifest(app: &str, random: &SimRandom) -> Manifest {
             name("db"),
             Process { replicas: 1, unique: random.percent(85), ..Process::new(memory()) },
         );
+        let web = processes.get_mut("web").expect("it was just declared");
+        web.depends_on.extend(random.percent(30).then(|| name("db")));
     }
     let host = Some(format!("{app}.test").parse().expect("a host name"));
     let clients = APPS.iter().filter(|other| **other != app && random.percent(30));

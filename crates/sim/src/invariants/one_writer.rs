@@ -1,4 +1,5 @@
-//! `one_writer`: of all volumes that ever had one name, at most one is written to, by one process.
+//! `one_writer`: of all volumes that ever had one name, at most one is written to: by one process, or by
+//! processes that all declare it as shared.
 //!
 //! - A host never starts a writer of a volume that its plan has fenced.
 //! - A volume is created empty once per name; later volumes of that name come only from restores.
@@ -34,8 +35,12 @@ pub(crate) fn check(machines: &[Machine], written_off: &BTreeSet<InstanceId>) ->
                 if disk.is_fenced && !matches!(process.stage, Stage::Stopping { .. }) {
                     return broken(format!("{id} writes to {} on {host}, which is fenced", disk.label));
                 }
-                let namesake = (!written_off.contains(id)).then(|| by_name.insert(&disk.label, (id, host)));
-                if let Some((other, there)) = by_id.insert(mount.volume, (id, host)).or(namesake.flatten()) {
+                let user = (id, host, mount);
+                let namesake = (!written_off.contains(id)).then(|| by_name.insert(&disk.label, user));
+                let mut others = by_id.insert(mount.volume, user).into_iter().chain(namesake.flatten());
+                if let Some((other, there, _)) =
+                    others.find(|(.., it)| it.volume != mount.volume || it.excludes(mount))
+                {
                     return broken(format!("{other} on {there} and {id} on {host} write to {}", disk.label));
                 }
             }

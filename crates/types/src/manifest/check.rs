@@ -78,7 +78,7 @@ impl Manifest {
         self.check_aliases(&mut errors);
         self.tasks.iter().for_each(|(name, task)| task.check(name, &mut errors));
         self.check_routes(&mut errors);
-        errors.keep(self.check_volumes());
+        self.check_volumes(&mut errors);
         self.check_tmpfs_over_volumes(&mut errors);
         self.check_files(&mut errors);
         self.check_secrets(&mut errors);

@@ -1,7 +1,11 @@
 //! Checks of `[[volumes]]`.
 
-use super::{BackupPolicy, Manifest, ValidationError, Volume, check::invalid};
+use super::{
+    BackupPolicy, Manifest, SnapshotPolicy, ValidationError, Volume,
+    check::{Errors, invalid},
+};
 use crate::{ByteSize, DurationMs, Name, limits};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The shortest time between two scheduled backups or verifications.
 const VOLUME_BACKUP_INTERVAL_MIN: DurationMs = DurationMs::from_secs(1);
@@ -26,49 +30,97 @@ const INTERVAL_MAX: DurationMs = DurationMs::from_secs(366 * 86_400);
 const RATE_MIN: ByteSize = ByteSize::from_bytes(64 << 10);
 
 impl Manifest {
-    /// The volumes that a process mounts.
+    /// The volumes that each replica of a process has to itself.
     pub fn volumes_of<'a>(&'a self, process: &'a Name) -> impl Iterator<Item = &'a Volume> {
-        self.volumes.iter().filter(move |volume| volume.process == *process)
+        self.volumes.iter().filter(move |volume| volume.process.as_ref() == Some(process))
     }
 
-    pub(super) fn check_volumes(&self) -> Result<(), ValidationError> {
+    /// The shared volumes that a process or a task mounts.
+    pub fn shared_volumes_of<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a Volume> {
+        self.volumes.iter().filter(move |volume| volume.mounts.iter().any(|mount| mount.process == *name))
+    }
+
+    /// The paths at which a process or a task has volumes of either kind.
+    pub fn volume_paths<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a str> {
+        self.volumes
+            .iter()
+            .flat_map(Volume::users)
+            .filter(move |(user, _)| *user == name)
+            .map(|(_, path)| path)
+    }
+
+    pub(super) fn check_volumes(&self, errors: &mut Errors) {
+        let (mut names, mut mounted) = (BTreeSet::new(), BTreeMap::<&Name, Vec<(&Name, &str)>>::new());
         for (index, volume) in self.volumes.iter().enumerate() {
-            let at = |key: &str| format!("volumes[{index}].{key}");
-            if !self.processes.contains_key(&volume.process) {
-                let known: Vec<&str> = self.processes.keys().map(Name::as_str).collect();
-                let problem = format!("no process {:?}; available: {}", volume.process, known.join(", "));
-                return invalid(at("process"), problem);
-            }
-            volume.check(&format!("volumes[{index}]"))?;
-            let earlier = &self.volumes[..index];
-            if let Some(other) = earlier.iter().find(|other| other.name == volume.name) {
-                let (name, process) = (&other.name, &other.process);
-                let problem = if *process == volume.process {
-                    format!("an earlier volume is named {name}; choose another name")
-                } else {
-                    format!(
-                        "process {process} mounts {name} already, and a volume has one writer; give process {} a \
-                         volume with another name",
-                        volume.process
-                    )
-                };
-                return invalid(at("name"), problem);
-            }
-            let mut own = earlier.iter().filter(|other| other.process == volume.process);
-            if own.clone().count() >= limits::PROCESS_VOLUMES {
-                let problem = format!("a process has at most {} volumes", limits::PROCESS_VOLUMES);
-                return invalid(at("process"), problem);
-            }
-            if let Some(other) = own.find(|other| Volume::overlap(&other.path, &volume.path)) {
-                let (name, path) = (&other.name, &other.path);
+            let at = format!("volumes[{index}]");
+            errors.keep(volume.check_users(&at).and_then(|()| volume.check(&at)));
+            if !names.insert(&volume.name) {
                 let problem = format!(
-                    "volume {name} is at {path}, and one volume cannot be in another; choose a path beside it"
+                    "an earlier volume is named {}; choose another name, or share it: declare it once, with mounts = \
+                     [{{ process = \"…\", path = \"…\" }}, …] instead of process and path",
+                    volume.name
                 );
-                return invalid(at("path"), problem);
+                errors.add(format!("{at}.name"), problem);
+            }
+            let has_commands = volume.snapshot != SnapshotPolicy::default();
+            if has_commands
+                && volume.mounts.first().is_some_and(|first| self.tasks.contains_key(&first.process))
+            {
+                let problem = "snapshot commands run in the first of the mounts; put a process first";
+                errors.add(format!("{at}.mounts[0].process"), problem);
+            }
+            for (nth, (user, path)) in volume.users().enumerate() {
+                let at = if volume.process.is_some() { at.clone() } else { format!("{at}.mounts[{nth}]") };
+                let earlier = mounted.entry(user).or_default();
+                errors.keep(self.check_user(&at, volume, user).and_then(|()| check_path(&at, path, earlier)));
+                if earlier.len() < limits::PROCESS_VOLUMES {
+                    earlier.push((&volume.name, path));
+                }
             }
         }
-        Ok(())
     }
+
+    fn check_user(&self, at: &str, volume: &Volume, user: &Name) -> Result<(), ValidationError> {
+        let problem = match self.workload(user) {
+            None => {
+                let known = self.workloads().map(|(name, _)| name);
+                let known = known.filter(|name| volume.is_shared() || self.processes.contains_key(*name));
+                format!(
+                    "no process {user:?}; available: {}",
+                    known.map(Name::as_str).collect::<Vec<_>>().join(", ")
+                )
+            }
+            Some(_) if !volume.is_shared() && !self.processes.contains_key(user) => {
+                format!(
+                    "{user} is a task, which mounts only shared volumes; use mounts instead of process and path"
+                )
+            }
+            Some(it) if volume.is_shared() && (it.placement.one_per_host || it.placement.spare_host) => {
+                format!(
+                    "all instances of {user} run on the node of this volume; remove its one_per_host and spare_host"
+                )
+            }
+            Some(_) => return Ok(()),
+        };
+        invalid(format!("{at}.process"), problem)
+    }
+}
+
+/// Checks the path of a mount. `earlier` has the other volumes of its process, with their paths.
+fn check_path(at: &str, path: &str, earlier: &[(&Name, &str)]) -> Result<(), ValidationError> {
+    if earlier.len() >= limits::PROCESS_VOLUMES {
+        return invalid(
+            format!("{at}.process"),
+            format!("a process has at most {} volumes", limits::PROCESS_VOLUMES),
+        );
+    }
+    let problem = Volume::path_problem(path).or_else(|| {
+        let (name, path) = earlier.iter().find(|(_, other)| Volume::overlap(other, path))?;
+        Some(format!(
+            "volume {name} is at {path}, and one volume cannot be in another; choose a path beside it"
+        ))
+    });
+    problem.map_or(Ok(()), |problem| invalid(format!("{at}.path"), problem))
 }
 
 impl Volume {
@@ -117,11 +169,33 @@ impl Volume {
         (!owner.splitn(2, ':').all(is_valid)).then(|| problem.to_owned())
     }
 
+    fn check_users(&self, path: &str) -> Result<(), ValidationError> {
+        match (&self.process, &self.path, self.is_shared()) {
+            (Some(_), Some(_), false) | (None, None, true) => {}
+            (_, _, true) => {
+                return invalid(format!("{path}.mounts"), "expected either mounts, or process and path");
+            }
+            (_, _, false) => {
+                return invalid(path, "expected process and path, or mounts for a shared volume");
+            }
+        }
+        let is_clean = |subdir: &String| {
+            let mut parts = subdir.split('/');
+            subdir.len() <= PATH_BYTES
+                && !subdir.contains(char::is_control)
+                && parts.all(|part| !matches!(part, "" | "." | ".."))
+        };
+        let Some(nth) = self.mounts.iter().position(|mount| !mount.subdir.iter().all(is_clean)) else {
+            return Ok(());
+        };
+        let problem = format!(
+            "expected a relative path without . or .., of at most {PATH_BYTES} bytes, as in \"static\""
+        );
+        invalid(format!("{path}.mounts[{nth}].subdir"), problem)
+    }
+
     fn check(&self, path: &str) -> Result<(), ValidationError> {
         let at = |key: &str| format!("{path}.{key}");
-        if let Some(problem) = Self::path_problem(&self.path) {
-            return invalid(at("path"), problem);
-        }
         if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&self.size) {
             let problem =
                 format!("is {}; expected {} to {}", self.size, limits::VOLUME_MIN, limits::VOLUME_MAX);

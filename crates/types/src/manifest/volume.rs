@@ -4,17 +4,24 @@ use super::is_default;
 use crate::{ByteSize, DurationMs, Name};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
-/// A volume of a process. Each replica has one of its own.
+/// A volume. With `process` and `path` each replica of that process has one of its own; with `mounts` it is shared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Volume {
     /// Its name within the environment.
     pub name: Name,
-    /// The process that mounts it.
-    pub process: Name,
-    /// Where it is mounted.
-    pub path: String,
+    /// The process that has it to itself.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub process: Option<Name>,
+    /// Where that process mounts it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub path: Option<String>,
+    /// The processes and tasks that share it, with all their replicas. They run on its node. Snapshot commands and
+    /// `backup.verify` run in the first one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mounts: Vec<VolumeMount>,
     /// Its size. A volume that is larger already stays so.
     pub size: ByteSize,
     /// When it is backed up.
@@ -27,6 +34,46 @@ pub struct Volume {
     /// How its snapshots are made consistent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub snapshot: SnapshotPolicy,
+}
+
+/// A shared volume in a process or a task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeMount {
+    /// The process or the task.
+    pub process: Name,
+    /// Where it is mounted.
+    pub path: String,
+    /// Whether it can only be read there.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub read_only: bool,
+    /// The directory of the volume that is mounted instead of all of it. It is created if it is missing.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub subdir: Option<String>,
+}
+
+impl Volume {
+    /// A volume that a process has to itself, with nothing else declared.
+    pub fn new(name: Name, process: Name, path: String, size: ByteSize) -> Self {
+        let (process, path, snapshot) = (Some(process), Some(path), SnapshotPolicy::default());
+        Self { name, process, path, mounts: Vec::new(), size, backup: None, owner: None, snapshot }
+    }
+
+    /// Whether several instances may have it at once.
+    pub fn is_shared(&self) -> bool {
+        !self.mounts.is_empty()
+    }
+
+    /// Each process and task that mounts it, with the path.
+    pub fn users(&self) -> impl Iterator<Item = (&Name, &str)> {
+        let own = self.process.as_ref().zip(self.path.as_deref());
+        own.into_iter().chain(self.mounts.iter().map(|mount| (&mount.process, mount.path.as_str())))
+    }
+
+    /// How many volumes it stands for with these numbers of replicas.
+    pub fn count(&self, replicas: &BTreeMap<Name, u32>) -> u32 {
+        self.process.as_ref().map_or(1, |process| replicas.get(process).copied().unwrap_or(0))
+    }
 }
 
 /// Commands that run in the instance around each snapshot. The file system is frozen for the snapshot in any case.

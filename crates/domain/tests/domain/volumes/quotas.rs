@@ -38,7 +38,7 @@ fn hand_over_and_one_restore_work_at_the_quota() {
         set(&mut fixture.sim, resource, limit);
     }
     let mut next = database();
-    next.volumes[0].path = "/var/data".into();
+    next.volumes[0].path = Some("/var/data".into());
     fixture.deploy(next);
     fixture.prove(1);
     let (old, other) = (fixture.data, fixture.other);

@@ -31,7 +31,7 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
     let movable = || {
         state
             .instances_on(id)
-            .filter(|(id, it)| !it.is_run && state.volumes.of_instance(*id).next().is_none())
+            .filter(|(id, it)| !it.is_run && !state.has_volumes(*id))
     };
     let running = || movable().map(|(_, instance)| instance).filter(|instance| instance.holds_memory());
     let unique =

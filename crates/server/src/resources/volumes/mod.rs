@@ -153,19 +153,18 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
         return Err(refused(Code::NoSuchProcess, format!("no process {process} in this environment")));
     }
     match manifest.volumes.iter().find(|declared| declared.name == *name) {
-        Some(declared) if declared.process == process && declared.path == path => {}
+        Some(declared) if declared.users().any(|user| user == (&process, &path)) => {}
         Some(declared) => {
-            let detail = format!("volume {name} is attached to {} at {}", declared.process, declared.path);
-            return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast volumes detach {name}")));
+            let users: Vec<_> = declared.users().map(|(user, path)| format!("{user} at {path}")).collect();
+            let detail = format!("volume {name} is attached to {}", users.join(", "));
+            let hint = format!("holdfast volumes detach {name}; or share it, with mounts in the manifest");
+            return Err(refused(Code::Conflict, detail).with_hint(hint));
         }
         None => manifest.volumes.push(manifest::Volume {
-            name: name.clone(),
             owner: last_owner(state, &env, name, &process),
-            process,
-            path,
-            size: record.size,
             backup: record.backup.clone(),
             snapshot: record.snapshot.clone(),
+            ..manifest::Volume::new(name.clone(), process, path, record.size)
         }),
     }
     let request = changed(&env, manifest)?;
@@ -206,7 +205,10 @@ fn last_owner(state: &State, env: &EnvironmentRef, name: &Name, process: &Name) 
     let releases = env.record.releases.iter().filter_map(|id| state.releases.get(id));
     let declared = releases.filter_map(|release| {
         let mut volumes = release.manifest.volumes.iter();
-        Some((release.number, volumes.find(|it| it.name == *name && it.process == *process)?))
+        Some((
+            release.number,
+            volumes.find(|it| it.name == *name && it.users().any(|(user, _)| user == process))?,
+        ))
     });
     declared.max_by_key(|(number, _)| *number)?.1.owner.clone()
 }

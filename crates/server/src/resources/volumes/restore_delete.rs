@@ -106,14 +106,21 @@ fn restoring(state: &State, planned: &Restoration) -> ActionPreview {
     shown
 }
 
-/// What a restore means for the process that mounts the volume.
+/// What a restore means for the processes that mount the volume.
 fn for_process(state: &State, new: &Restored, node: &str) -> Option<String> {
-    let process_of = |name| Some(&state.declared_volume(new.env, name)?.process);
-    let process = process_of(&new.name)?;
-    let own =
-        state.volumes.of_env(new.env).map(|(_, it)| it).filter(|it| {
-            it.is_current() && it.replica == new.replica && process_of(&it.name) == Some(process)
-        });
+    let declared = |name| state.declared_volume(new.env, name);
+    let users: std::collections::BTreeSet<&str> =
+        declared(&new.name)?.users().map(|(user, _)| user.as_str()).collect();
+    let is_shared = declared(&new.name)?.is_shared();
+    let own = state.volumes.of_env(new.env).map(|(_, it)| it).filter(|it| {
+        it.is_current()
+            && declared(&it.name).is_some_and(|other| {
+                let is_beside = is_shared || other.is_shared() || it.replica == new.replica;
+                is_beside && other.users().any(|(user, _)| users.contains(user.as_str()))
+            })
+    });
+    let process = users.iter().copied().collect::<Vec<_>>().join(", ");
+    let process = if is_shared { format!("each of {process}") } else { process };
     let apart = own.filter(|it| it.name != new.name && it.node != new.node);
     let apart: Vec<String> = apart.map(|it| it.short_name()).collect();
     Some(if apart.is_empty() {

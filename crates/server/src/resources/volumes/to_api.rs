@@ -52,7 +52,12 @@ pub(crate) fn state_of(state: &State, volume: &Volume) -> VolumeState {
         (_, Condition::Creating) if volume.origin == Origin::Empty => VolumeState::Creating,
         (_, Condition::Creating) => VolumeState::Restoring,
         _ if !volume.instances.is_empty() => VolumeState::InUse,
-        _ if state.declared_volume(volume.env, &volume.name).is_some() => VolumeState::Attached,
+        _ if state
+            .declared_volume(volume.env, &volume.name)
+            .is_some_and(|it| volume.replica == 0 || !it.is_shared()) =>
+        {
+            VolumeState::Attached
+        }
         _ => VolumeState::Detached,
     }
 }
@@ -85,7 +90,9 @@ impl Rows<'_> {
         let newest = report.backups.last();
         let newest_proven = report.backups.iter().rfind(|backup| backup.proof.is_some());
         let backups = newest_proven.filter(|_| newest_proven != newest).into_iter().chain(newest);
-        let declared = state.declared_volume(volume.env, &volume.name).filter(|_| volume.is_current());
+        let declared = state
+            .declared_volume(volume.env, &volume.name)
+            .filter(|it| volume.is_current() && (volume.replica == 0 || !it.is_shared()));
         Some(VolumeRow {
             id,
             name: volume.short_name(),
@@ -100,10 +107,14 @@ impl Rows<'_> {
             free: usage.map(|usage| usage.free),
             growth_per_day: usage.and_then(|usage| usage.growth_per_day),
             full_at: usage.and_then(|usage| full_at(usage, self.now)),
-            attachment: declared.map(|declared| VolumeAttachment {
-                process: declared.process.clone(),
-                path: declared.path.clone(),
-                instance: state.writer(id),
+            attachment: declared.and_then(|declared| {
+                let ((process, path), instance) = (declared.users().next()?, state.writer(id));
+                Some(VolumeAttachment {
+                    process: process.clone(),
+                    path: path.to_owned(),
+                    instance,
+                    mounts: declared.mounts.clone(),
+                })
             }),
             activity: usage.and_then(|usage| usage.activity.clone()),
             policy: volume.backup.clone(),

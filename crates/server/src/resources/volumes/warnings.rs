@@ -22,8 +22,9 @@ pub(crate) fn of_apply(
     let (now, replicas) = (env.and_then(|env| diff::target(state, env)), state.replicas(env, manifest));
     let before = |name: &Name| now.and_then(|now| declared(&now.manifest, name));
     let (mut warnings, mut creates) = (Vec::new(), false);
-    for manifest::Volume { name, process, size, backup, .. } in &manifest.volumes {
-        let wanted = replicas.get(process).copied().unwrap_or(0);
+    for volume @ manifest::Volume { name, size, backup, .. } in &manifest.volumes {
+        let wanted = volume.count(&replicas);
+        warnings.extend(before(name).and_then(|before| sharing_change(before, volume)));
         let existing = (0..wanted).filter_map(|replica| Some(state.volumes.named(id?, name, replica)?.1));
         let sizes: Vec<_> = existing.map(|volume| volume.size).collect();
         creates |= sizes.len() < wanted as usize;
@@ -74,6 +75,21 @@ pub(crate) fn of_apply(
 
 fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Volume> {
     manifest.volumes.iter().find(|volume| volume.name == *name)
+}
+
+/// What it means that a volume becomes shared, or ceases to be.
+fn sharing_change(before: &manifest::Volume, volume: &manifest::Volume) -> Option<String> {
+    let name = &volume.name;
+    match (&before.process, &volume.process) {
+        (Some(process), None) => Some(format!(
+            "volume {name} becomes shared: its writer in {process} stops before the others get it, and the volumes of \
+             further replicas are detached and kept"
+        )),
+        (None, Some(process)) => Some(format!(
+            "volume {name} is no longer shared: all that mount it stop before the first replica of {process} gets it"
+        )),
+        _ => None,
+    }
 }
 
 /// Whether the instances of a process are replaced by ones that need the same volume.
