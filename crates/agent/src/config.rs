@@ -146,6 +146,8 @@ pub(crate) struct InstancePaths {
     pub(crate) root: PathBuf,
     /// Mount point of the tmpfs with its secrets and files; see `runtime/files.rs`.
     pub(crate) secrets: PathBuf,
+    /// Has the mount points of subdirectories of shared volumes until the container exists.
+    pub(crate) subdirs: PathBuf,
     /// Mount point of its scratch file system; a plain directory on a host that cannot make one.
     pub(crate) disk: PathBuf,
     /// Files that the current run has written over its image.
@@ -175,6 +177,7 @@ impl InstancePaths {
             bundle,
             root: dir.join("root"),
             secrets: dir.join("secrets"),
+            subdirs: dir.join("subdirs"),
             disk: dir.join("disk"),
             scratch: dir.join("disk/scratch"),
             scratch_work: dir.join("disk/scratch.work"),

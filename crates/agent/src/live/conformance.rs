@@ -124,6 +124,7 @@ async fn runs_from_start_to_exit_and_leaves_nothing(fixture: Fixture) {
     assert!(!runtime.has_writer(volume), "its program has not started");
     runtime.start(app.id, &app.spec).await.expect("started");
     assert_eq!(runtime.list().await, Ok([(app.id, true)].into()));
+    assert!(runtime.has_exclusive_writer(volume));
     assert!(runtime.has_writer(volume) && runtime.has_processes(app.id) && !runtime.has_exit_code(app.id));
     assert_eq!(runtime.wait(app.id).now_or_never(), None);
 

@@ -4,6 +4,8 @@
 //! the volume's directory and takes its place by one rename, so a crash leaves the volume empty or filled. A volume
 //! with content is never filled, and its mode is never changed: PostgreSQL sets 0700 once and insists on it.
 
+pub(super) mod shared;
+
 use super::{
     CONFIG_DIR, StartError, rootfs,
     user::{self, Identity},
@@ -47,7 +49,7 @@ pub(crate) struct Bind {
 /// Whether an instance may change its volumes yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It is their writer.
+    /// It is their writer, or one of those that share them.
     Writer,
     /// Another one may have them.
     Waiting,
@@ -67,21 +69,8 @@ pub(crate) fn prepare(
     let mut prepared = Vec::new();
     let is_disjoint = access == Access::Writer || are_disjoint(&binds, root, spec);
     for bind in binds {
-        let path = &bind.mount.path;
-        let invalid =
-            |why: &str| StartError::new(Reason::ImageInvalid, &format!("the volume at {path}: {why}"));
-        let owner = bind.mount.owner.as_ref().map(|owner| {
-            user::resolve(root, owner).map_err(|_| {
-                invalid(&format!("its owner {owner:?} is not a user or group of the image; use numbers"))
-            })
-        });
-        let owner = owner.transpose()?;
-        let content = open_in(root, path, OFlags::DIRECTORY, ResolveFlags::empty()).map_err(|error| {
-            invalid(&format!("the path is not a directory in the image ({error}); choose another path"))
-        })?;
-        let top =
-            VolumeRoot { dir: &bind.source, content, owner, user, is_user_declared: spec.user.is_some() };
-        if top.prepare(access).map_err(|error| unavailable(path, &error))? && is_disjoint {
+        let top = VolumeRoot::of(&bind, root, spec, user)?;
+        if top.prepare(access).map_err(|error| unavailable(&bind.mount.path, &error))? && is_disjoint {
             prepared.push(bind);
         }
     }
@@ -140,18 +129,46 @@ struct VolumeRoot<'a> {
     is_user_declared: bool,
 }
 
-impl VolumeRoot<'_> {
+impl<'a> VolumeRoot<'a> {
+    /// Looks up the owner and the path of a volume in the image that is mounted at `root`.
+    fn of(bind: &'a Bind, root: &Path, spec: &InstanceSpec, user: &'a Identity) -> Result<Self, StartError> {
+        let path = &bind.mount.path;
+        let invalid =
+            |why: &str| StartError::new(Reason::ImageInvalid, &format!("the volume at {path}: {why}"));
+        let owner = bind.mount.owner.as_ref().map(|owner| {
+            user::resolve(root, owner).map_err(|_| {
+                invalid(&format!("its owner {owner:?} is not a user or group of the image; use numbers"))
+            })
+        });
+        let owner = owner.transpose()?;
+        let content = open_in(root, path, OFlags::DIRECTORY, ResolveFlags::empty()).map_err(|error| {
+            invalid(&format!("the path is not a directory in the image ({error}); choose another path"))
+        })?;
+        Ok(Self { dir: &bind.source, content, owner, user, is_user_declared: spec.user.is_some() })
+    }
+
+    fn content_path(&self) -> Option<PathBuf> {
+        self.content.as_ref().map(|dir| PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())))
+    }
+
+    fn declared_owner(&self) -> Option<(u32, u32)> {
+        self.owner.as_ref().map(|owner| (owner.uid, owner.gid))
+    }
+
+    /// The owner of a new volume for which the manifest names none.
+    fn usual_owner(&self) -> io::Result<(u32, u32)> {
+        let of_image =
+            self.content_path().filter(|_| !self.is_user_declared).map(fs::metadata).transpose()?;
+        Ok(of_image.map_or((self.user.uid, self.user.gid), |dir| (dir.uid(), dir.gid())))
+    }
+
     /// Returns false if it needs a change that this instance may not make yet.
     fn prepare(&self, access: Access) -> io::Result<bool> {
         let found = fs::symlink_metadata(self.dir)?;
         if !found.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        let content =
-            self.content.as_ref().map(|dir| PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())));
-        let of_image = content.as_ref().filter(|_| !self.is_user_declared).map(fs::metadata).transpose()?;
-        let declared = self.owner.as_ref().map(|owner| (owner.uid, owner.gid));
-        let usual = of_image.map_or((self.user.uid, self.user.gid), |dir| (dir.uid(), dir.gid()));
+        let (content, declared, usual) = (self.content_path(), self.declared_owner(), self.usual_owner()?);
         let current = (found.uid(), found.gid());
         let is_empty = fs::read_dir(self.dir)?.next().is_none();
         // Content that was copied in before the first start is in a directory of root.
@@ -237,21 +254,21 @@ mod tests {
     use holdfast_types::VolumeId;
 
     /// An image and an empty volume.
-    struct BindFixture(tempfile::TempDir);
+    pub(super) struct BindFixture(tempfile::TempDir);
 
     impl BindFixture {
-        fn new() -> Self {
+        pub(super) fn new() -> Self {
             let fixture = Self(tempfile::tempdir().expect("a directory"));
             fixture.write("image/etc/passwd", "postgres:x:70:71::/:/bin/sh\n");
             fs::create_dir_all(fixture.at("volume/data")).expect("made");
             fixture
         }
 
-        fn at(&self, path: &str) -> PathBuf {
+        pub(super) fn at(&self, path: &str) -> PathBuf {
             self.0.path().join(path)
         }
 
-        fn write(&self, path: &str, text: &str) {
+        pub(super) fn write(&self, path: &str, text: &str) {
             fs::create_dir_all(self.at(path).parent().expect("a directory")).expect("made");
             fs::write(self.at(path), text).expect("written");
         }
@@ -265,12 +282,12 @@ mod tests {
                 .map(|prepared| !prepared.is_empty())
         }
 
-        fn owner_and_mode(&self, path: &str) -> (u32, u32, u32) {
+        pub(super) fn owner_and_mode(&self, path: &str) -> (u32, u32, u32) {
             let found = fs::symlink_metadata(self.at(path)).expect("it exists");
             (found.uid(), found.gid(), found.mode() & 0o7777)
         }
 
-        fn names(&self, path: &str) -> Vec<String> {
+        pub(super) fn names(&self, path: &str) -> Vec<String> {
             holdfast_rt::Disk::list(&holdfast_rt::RealDisk, &self.at(path)).expect("listed")
         }
     }

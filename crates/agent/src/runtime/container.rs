@@ -187,6 +187,21 @@ impl Containers {
         self.paths.instance(id).bundle.join(format!("writes-{volume}"))
     }
 
+    /// A file beside that one if the instance shares the volume.
+    fn sharer_mark(&self, id: InstanceId, volume: VolumeId) -> PathBuf {
+        self.paths.instance(id).bundle.join(format!("shares-{volume}"))
+    }
+
+    /// Whether an instance that `counts` was started with this volume and has processes, or that is not known.
+    fn has_writer_that(&self, volume: VolumeId, counts: impl Fn(InstanceId) -> bool) -> bool {
+        let is_writer = |id: InstanceId| {
+            self.writer_mark(id, volume).try_exists().unwrap_or(true)
+                && counts(id)
+                && !self.cgroups.is_empty(id)
+        };
+        self.paths.on_disk().map_or(true, |all| all.into_iter().any(is_writer))
+    }
+
     /// Writes the files of a run and mounts its root file system. Returns [`Created::is_complete`]. Blocks on the disk.
     fn prepare(&self, id: InstanceId, parts: Parts) -> Result<bool, StartError> {
         let Parts { spec, image, secrets, config, volumes, access, network, on_prepared } = parts;
@@ -198,7 +213,10 @@ impl Containers {
             .map_err(|error| StartError::io("its root", &error))?;
         rootfs::mount(&own, &image.layers).map_err(|error| StartError::io("its root", &error))?;
         let identity = user::of_instance(&own.root, spec, &image.config)?;
-        let volumes = bind_mounts::prepare(volumes, access, &own.root, spec, &identity)?;
+        let (shared, exclusive): (Vec<_>, Vec<_>) =
+            volumes.into_iter().partition(|it| it.mount.sharing.is_some());
+        let mut volumes = bind_mounts::prepare(exclusive, access, &own.root, spec, &identity)?;
+        volumes.extend(bind_mounts::shared::prepare(shared, access, &own, spec, &identity)?);
         expand(&mut limited, image, secrets.as_ref())?;
         let staged = files::prepare(&own, &limited, secrets.as_ref(), &identity)?;
         let input = SpecInput {
@@ -325,13 +343,17 @@ impl Runtime for Containers {
         if !has_references {
             rootfs::unmount(&self.paths.instance(id).secrets).map_err(|error| files::failed(&error))?;
         }
+        let unmounted = bind_mounts::shared::unmount_subdirs(&self.paths.instance(id));
+        unmounted.map_err(|error| StartError::io("its volumes", &error))?;
         Ok(Created { is_complete })
     }
 
     async fn start(&self, id: InstanceId, spec: &InstanceSpec) -> Result<(), StartError> {
         let container = self.get(id).map_err(|error| StartError::io("its process", &error))?;
         for mount in &spec.volumes {
-            let marked = std::fs::write(self.writer_mark(id, mount.volume), "");
+            let shares = mount.sharing.is_some().then(|| self.sharer_mark(id, mount.volume));
+            let mut marks = shares.into_iter().chain([self.writer_mark(id, mount.volume)]);
+            let marked = marks.try_for_each(|mark| std::fs::write(mark, ""));
             marked.map_err(|error| StartError::io("its files", &error))?;
         }
         let survivors = self.watch_survivors(id, container.process.pid());
@@ -415,6 +437,7 @@ impl Runtime for Containers {
         self.cgroups.remove(id).map_err(|error| ToolError::new("control group", &error))?;
         let own = self.paths.instance(id);
         rootfs::unmount(&own.secrets).map_err(|error| ToolError::new("secrets", &error))?;
+        bind_mounts::shared::unmount_subdirs(&own).map_err(|error| ToolError::new("volumes", &error))?;
         rootfs::unmount(&own.root).map_err(|error| ToolError::new("unmount", &error))?;
         self.shares.release(&own).await.map_err(|error| ToolError::new("scratch space", &error))?;
         let left = own.scratch_before.into_iter().chain([own.root, own.bundle]).collect();
@@ -487,10 +510,11 @@ impl Runtime for Containers {
     }
 
     fn has_writer(&self, volume: VolumeId) -> bool {
-        let is_writer = |id: InstanceId| {
-            self.writer_mark(id, volume).try_exists().unwrap_or(true) && !self.cgroups.is_empty(id)
-        };
-        self.paths.on_disk().map_or(true, |all| all.into_iter().any(is_writer))
+        self.has_writer_that(volume, |_| true)
+    }
+
+    fn has_exclusive_writer(&self, volume: VolumeId) -> bool {
+        self.has_writer_that(volume, |id| !self.sharer_mark(id, volume).exists())
     }
 
     fn start_notes(&self, id: InstanceId) -> Vec<String> {

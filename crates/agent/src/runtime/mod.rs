@@ -152,6 +152,9 @@ pub(crate) trait Runtime: Send + Sync {
     /// that cannot be found out.
     fn has_writer(&self, volume: VolumeId) -> bool;
 
+    /// The same, without instances that share the volume.
+    fn has_exclusive_writer(&self, volume: VolumeId) -> bool;
+
     /// Notes for users about how an instance was started. They do not change while it runs.
     fn start_notes(&self, id: InstanceId) -> Vec<String>;
 

@@ -272,8 +272,9 @@ fn mounts(input: &SpecInput<'_>) -> Value {
         json!({"destination": INIT, "type": "bind", "source": source, "options": ["bind", "ro", "nosuid", "nodev"]})
     });
     let volumes = input.volumes.iter().map(|bind| {
+        let access = if bind.mount.sharing.as_ref().is_some_and(|it| it.read_only) { "ro" } else { "rw" };
         json!({"destination": bind.mount.path, "type": "bind", "source": bind.source,
-               "options": ["bind", "rw", "nosuid", "nodev"]})
+               "options": ["bind", access, "nosuid", "nodev"]})
     });
     // Its user owns it: `runc` gives it the mode of the image's directory, if there is one.
     let Identity { uid, gid, .. } = input.identity;

@@ -7,7 +7,8 @@
 //! ```
 //! `one_writer`: the program of an instance starts only with the exclusive claim of each of its volumes. It gets that
 //! when the plan names it, no task of this agent has the claim, and no earlier writer has a process on the machine. The
-//! last condition needs no memory, so it also holds for instances that an earlier agent started.
+//! last condition needs no memory, so it also holds for instances that an earlier agent started. Instances that share a
+//! volume count as one writer together.
 
 use super::{
     jobs,
@@ -22,7 +23,7 @@ use crate::runtime::{
 use futures_util::{FutureExt, future::select_all};
 use holdfast_rt::{Clock, SystemClock};
 use holdfast_types::{
-    DurationMs, InstanceId,
+    DurationMs, InstanceId, VolumeId,
     plan::{InstanceSpec, Reason},
     volume::{Condition, Handover},
 };
@@ -49,7 +50,12 @@ pub(crate) struct Attachment {
 impl Attachment {
     pub(super) fn new(id: InstanceId, spec: &InstanceSpec, volumes: &[Arc<Volume>]) -> Self {
         let writer = Writer { id, spec: spec.clone() };
-        Self { writer, claims: volumes.iter().map(Volume::claim).collect(), bound: Vec::new() }
+        let mut claims: Vec<Claim> = volumes.iter().map(Volume::claim).collect();
+        for claim in &mut claims {
+            claim.is_shared =
+                spec.volumes.iter().any(|it| it.volume == claim.volume.id && it.sharing.is_some());
+        }
+        Self { writer, claims, bound: Vec::new() }
     }
 
     fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
@@ -82,18 +88,16 @@ impl Attachment {
 
     /// Whether the instance is the writer of all its volumes.
     pub(crate) fn access(&self) -> Access {
-        if self.claims.iter().all(Claim::is_exclusive) { Access::Writer } else { Access::Waiting }
+        if self.claims.iter().all(Claim::is_held) { Access::Writer } else { Access::Waiting }
     }
 
     /// Makes the instance the writer of all its volumes, or of none.
     pub(crate) fn try_take(&mut self) -> Access {
         let id = self.writer.id;
         // Looked at first: giving back a part wakes all that wait, this instance too.
-        let is_free = |volume: &Arc<Volume>| volume.is_offered_to(id) && !volume.has_processes();
-        if self.volumes().all(is_free)
-            && !self.claims.iter_mut().all(|claim| claim.make_exclusive(Holder::Starting))
-        {
-            self.claims.iter_mut().for_each(Claim::share);
+        let is_free = |claim: &Claim| claim.is_offered_to(id) && !claim.has_rivals();
+        if self.claims.iter().all(is_free) && !self.claims.iter_mut().all(Claim::hold) {
+            self.claims.iter_mut().for_each(Claim::release);
         }
         self.access()
     }
@@ -112,7 +116,7 @@ impl Attachment {
                 return Ok(());
             }
             // Nothing announces the end of processes that no supervisor holds.
-            let is_next = self.volumes().all(|volume| volume.is_offered_to(self.writer.id));
+            let is_next = self.claims.iter().all(|claim| claim.is_offered_to(self.writer.id));
             changes.next(if is_next { VOLUME_WRITER_POLL_INTERVAL } else { VOLUME_CHECK_INTERVAL }).await;
         }
     }
@@ -163,17 +167,19 @@ impl Attachment {
     /// A volume cannot be used any more. A full pool or disk does not keep the instance from starting.
     pub(crate) async fn begin(&self) -> Result<(), StartError> {
         assert_eq!(self.access(), Access::Writer, "one_writer");
-        for volume in self.volumes() {
-            let previous = volume.record().writer.as_ref().map(|writer| writer.spec.release);
+        for Claim { volume, is_shared, .. } in &self.claims {
+            // Others may be writing to a shared volume, so a snapshot would not be from before this release.
+            let previous =
+                volume.record().writer.as_ref().map(|writer| writer.spec.release).filter(|_| !is_shared);
             if let (Some(previous), Some(release)) = (previous, self.writer.spec.release)
                 && Some(release) > previous
                 && let Err(error) = jobs::snapshot_before_release(volume, release).await
             {
                 tracing::warn!(volume = %volume.id, release, error, "the release starts without a snapshot");
             }
-            let writer = self.writer.clone();
+            let writer = runs_commands(&self.writer.spec, volume.id).then(|| self.writer.clone());
             let stored = volume.update(|record| {
-                record.writer = Some(writer);
+                record.writer = writer.or_else(|| record.writer.take());
                 record.jobs.mark_used(SystemClock.now());
             });
             if let Err(error) = stored.await {
@@ -185,6 +191,14 @@ impl Attachment {
 
     /// The instance is ready. That ends a hand-over.
     pub(crate) fn ready(&self) {
+        for volume in self.volumes().filter(|volume| runs_commands(&self.writer.spec, volume.id)) {
+            volume.state.send_if_modified(|state| {
+                if let Some(Holder::Shared { is_ready, .. }) = &mut state.holder {
+                    *is_ready = true;
+                }
+                false
+            });
+        }
         for Claim { volume, .. } in self.claims.iter().filter(|claim| claim.is_exclusive()) {
             let mut since = None;
             volume.state.send_if_modified(|state| {
@@ -224,6 +238,11 @@ impl Attachment {
         }
         select_all(self.volumes().map(|volume| volume.revoked().boxed())).await.0
     }
+}
+
+/// Whether the snapshot commands and `backup.verify` of a volume run in the process of an instance.
+pub(super) fn runs_commands(spec: &InstanceSpec, volume: VolumeId) -> bool {
+    spec.volumes.iter().any(|it| it.volume == volume && it.sharing.as_ref().is_none_or(|it| it.is_first))
 }
 
 fn is_too_small(volume: &Volume) -> bool {

@@ -238,6 +238,7 @@ impl Lifecycle<'_> {
 /// Why a volume is smaller than planned until it is idle.
 pub(super) fn waits_to_grow(size: ByteSize) -> String {
     format!(
-        "this node cannot grow a volume that is in use; it grows to {size} at the next deploy or `holdfast restart`"
+        "this node cannot grow a volume that is in use; it grows to {size} at the next deploy or `holdfast restart`, or, \
+         if it is shared, when its processes are scaled to 0 for a moment"
     )
 }

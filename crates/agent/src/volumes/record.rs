@@ -22,7 +22,7 @@ pub(crate) struct Record {
     pub(crate) report: VolumeReport,
     /// It was replaced by a restore. No plan takes that back.
     pub(crate) is_fenced: bool,
-    /// The instance that has it, or had it last.
+    /// The instance that has it, or had it last. Of a shared volume: the last of the process that runs its commands.
     pub(crate) writer: Option<Writer>,
     /// Its usage at earlier times.
     pub(crate) samples: Samples,

@@ -64,7 +64,7 @@ pub(crate) struct Volume {
 pub(super) struct State {
     /// It is not in the plan any more, and is left alone.
     pub(super) is_unplanned: bool,
-    /// The number of its [`Claim`]s, exclusive or not. It is not unmounted while there are any.
+    /// The number of its [`Claim`]s, held or not. It is not unmounted while there are any.
     claims: usize,
     /// The one that may write.
     pub(super) holder: Option<Holder>,
@@ -76,7 +76,7 @@ pub(super) struct State {
     pub(super) handed_over: Option<Instant>,
 }
 
-/// Who has the exclusive claim of a volume.
+/// Who may write to a volume.
 #[derive(Clone, Debug)]
 pub(super) enum Holder {
     /// Files are copied into or out of it.
@@ -85,13 +85,21 @@ pub(super) enum Holder {
     Starting,
     /// An instance that has become ready.
     Ready,
+    /// Instances that share it.
+    Shared {
+        /// How many of their claims are held.
+        claims: usize,
+        /// An instance of the process that runs its snapshot commands has become ready.
+        is_ready: bool,
+    },
 }
 
-/// A claim of a volume: it stays mounted until this is dropped. While the claim is exclusive, nothing else starts to
-/// write.
+/// A claim of a volume: it stays mounted until this is dropped. While the claim is held, nothing else starts to write,
+/// unless both claims are shared.
 pub(crate) struct Claim {
     pub(super) volume: Arc<Volume>,
-    is_exclusive: bool,
+    pub(super) is_shared: bool,
+    is_held: bool,
 }
 
 impl Volume {
@@ -133,7 +141,7 @@ impl Volume {
 
     /// Whether the instance that runs with it has become ready.
     pub(crate) fn is_writer_ready(&self) -> bool {
-        matches!(self.state.borrow().holder, Some(Holder::Ready))
+        matches!(self.state.borrow().holder, Some(Holder::Ready | Holder::Shared { is_ready: true, .. }))
     }
 
     /// Shows what is done with it, until the next call.
@@ -151,7 +159,7 @@ impl Volume {
     /// Mounts it for a copy. The error says, for users, why it cannot be had now.
     pub(crate) async fn claim_for_copy(self: &Arc<Self>) -> Result<Claim, String> {
         let mut claim = self.claim();
-        if !claim.make_exclusive(Holder::Copy) {
+        if !claim.take_if(Holder::Copy, |claim| !claim.has_rivals()) {
             return Err(
                 "the volume is in use by an instance or another copy; scale its process to 0 or detach it \
                  first"
@@ -163,13 +171,13 @@ impl Volume {
         used.map(|()| claim).map_err(|error| error.to_string())
     }
 
-    /// A claim that is not exclusive.
+    /// A claim that is not held.
     pub(super) fn claim(self: &Arc<Self>) -> Claim {
         self.state.send_if_modified(|state| {
             state.claims += 1;
             false
         });
-        Claim { volume: Arc::clone(self), is_exclusive: false }
+        Claim { volume: Arc::clone(self), is_shared: false, is_held: false }
     }
 
     /// Why nothing may start to write to it now, with or without a claim.
@@ -222,13 +230,6 @@ impl Volume {
 
     pub(super) fn error(&self, reason: Reason, text: &str) -> StartError {
         StartError::new(reason, &format!("volume {} {text}", self.plan.borrow().label))
-    }
-
-    /// Whether the plan names this instance as its writer, and no claim is exclusive.
-    pub(super) fn is_offered_to(&self, id: InstanceId) -> bool {
-        let is_named = self.plan.borrow().writer == Some(id);
-        let state = self.state.borrow();
-        is_named && state.holder.is_none() && !state.is_unplanned
     }
 
     /// Whether a process has it on this machine, also one that no task of this agent knows.
@@ -325,8 +326,13 @@ impl Claim {
         self.volume.revoked().await;
     }
 
+    /// Whether it may write: alone, or with the others that share the volume.
+    pub(super) fn is_held(&self) -> bool {
+        self.is_held
+    }
+
     pub(super) fn is_exclusive(&self) -> bool {
-        self.is_exclusive
+        self.is_held && !self.is_shared
     }
 
     /// Mounts the volume, unless it is mounted.
@@ -334,37 +340,66 @@ impl Claim {
         self.volume.on_thread(Volume::mount).await
     }
 
-    /// Makes the claim exclusive, if no other claim is and no process has the volume.
-    pub(super) fn make_exclusive(&mut self, holder: Holder) -> bool {
-        self.take_if(holder, |volume| !volume.has_processes())
+    /// Whether the plan names this instance for this kind of claim, and no other claim is in its way.
+    pub(super) fn is_offered_to(&self, id: InstanceId) -> bool {
+        let is_named = {
+            let plan = self.volume.plan.borrow();
+            plan.admits(id) && plan.writer.is_none() == self.is_shared
+        };
+        let state = self.volume.state.borrow();
+        let is_free =
+            state.holder.as_ref().is_none_or(|it| self.is_shared && matches!(it, Holder::Shared { .. }));
+        is_named && is_free && !state.is_unplanned
     }
 
-    /// Makes the claim exclusive for an instance that runs with the volume already.
+    /// Whether a process on this machine has the volume, beside which this claim must not write.
+    pub(super) fn has_rivals(&self) -> bool {
+        let Volume { id, context, .. } = &*self.volume;
+        if self.is_shared { context.runtime.has_exclusive_writer(*id) } else { self.volume.has_processes() }
+    }
+
+    /// Lets an instance write, if no other claim and no process is in its way.
+    pub(super) fn hold(&mut self) -> bool {
+        self.take_if(Holder::Starting, |claim| !claim.has_rivals())
+    }
+
+    /// Holds the claim for an instance that runs with the volume already.
     pub(super) fn adopt(&mut self) {
         self.take_if(Holder::Starting, |_| true);
     }
 
-    fn take_if(&mut self, holder: Holder, is_free: impl FnOnce(&Volume) -> bool) -> bool {
+    fn take_if(&mut self, exclusive: Holder, is_free: impl FnOnce(&Self) -> bool) -> bool {
+        let mut is_held = self.is_held;
         self.volume.state.send_if_modified(|state| {
-            if state.holder.is_none() && is_free(&self.volume) {
-                (state.holder, self.is_exclusive) = (Some(holder), true);
+            if is_held {
+                return false;
+            }
+            if let (true, Some(Holder::Shared { claims, .. })) = (self.is_shared, &mut state.holder) {
+                (*claims, is_held) = (*claims + 1, true);
+            } else if state.holder.is_none() && is_free(self) {
+                let shared = Holder::Shared { claims: 1, is_ready: false };
+                (state.holder, is_held) = (Some(if self.is_shared { shared } else { exclusive }), true);
             }
             false
         });
-        self.is_exclusive
+        self.is_held = is_held;
+        is_held
     }
 
     /// Lets another one write.
-    pub(super) fn share(&mut self) {
-        if std::mem::take(&mut self.is_exclusive) {
-            self.volume.state.send_modify(|state| state.holder = None);
+    pub(super) fn release(&mut self) {
+        if std::mem::take(&mut self.is_held) {
+            self.volume.state.send_modify(|state| match &mut state.holder {
+                Some(Holder::Shared { claims, .. }) if *claims > 1 => *claims -= 1,
+                holder => *holder = None,
+            });
         }
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.share();
+        self.release();
         self.volume.state.send_if_modified(|state| {
             state.claims -= 1;
             state.claims == 0

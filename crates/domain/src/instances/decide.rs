@@ -137,7 +137,8 @@ pub(crate) struct Placement<'a> {
 /// The events that place an instance, if its node can take it.
 pub(crate) fn place(state: &State, placement: Placement<'_>) -> Result<Vec<Event>, Rejection> {
     let Placement { instance, env, process, release, deploy, node: node_id } = placement;
-    let manifest = &state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?.manifest;
+    let manifest =
+        &state.releases.get(&release).ok_or_else(|| missing(format!("release {release}")))?.manifest;
     let wanted = manifest.workload(process).ok_or_else(|| missing(format!("process {process}")))?;
     let node = state.nodes.get(&node_id).ok_or_else(|| missing(format!("node {node_id}")))?;
     let sharer = Sharer { env, manifest, name: process };

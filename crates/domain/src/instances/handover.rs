@@ -88,7 +88,8 @@ impl<'a> ReplicaSlot<'a> {
         blockers(state, self.env, |id, other| {
             state.volumes.of_instance(id).any(|(_, volume)| is_own(volume))
                 || self.sharer().conflicts_with(state, id)
-                || (other.process == *self.process && !other.is_run
+                || (other.process == *self.process
+                    && !other.is_run
                     && (is_unique || state.is_unique(other) || state.replica_of(id) == Some(self.replica)))
         })
     }

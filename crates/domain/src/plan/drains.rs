@@ -113,9 +113,7 @@ fn sources(inventory: &Inventory<'_>, group: &Group<'_>) -> BTreeSet<NodeId> {
 fn moves_in_progress(state: &State, node: NodeId) -> u32 {
     let is_reachable = |id| state.nodes.get(&id).is_some_and(|node| node.health == NodeHealth::Reachable);
     let mut moving = BTreeSet::new();
-    for (_, instance) in
-        state.instances_on(node).filter(|(id, it)| !it.is_run && !state.has_volumes(*id))
-    {
+    for (_, instance) in state.instances_on(node).filter(|(id, it)| !it.is_run && !state.has_volumes(*id)) {
         let Some(env) = state.envs.get(&instance.env).filter(|env| env.rolling.is_none()) else { continue };
         let has_replacement = || {
             let own = state.replicas_of(instance.env).filter(|(_, it)| it.process == instance.process);

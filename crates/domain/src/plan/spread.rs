@@ -17,7 +17,7 @@ impl State {
         let Some((target, release)) = target.zip(self.release_of(target)) else { return misplaced };
         for (name, process) in &release.manifest.processes {
             let rules = &process.placement;
-            let stays = release.manifest.volume_paths(name).next().is_some();
+            let stays = release.manifest.mounts_of(name).next().is_some();
             if stays || (rules.require.is_empty() && !rules.one_per_host) {
                 continue;
             }

@@ -17,7 +17,9 @@ use crate::{
     volumes::{Rooms, VolumeRefusal, decide::may_create},
 };
 use holdfast_types::{
-    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, compat::Need, limits,
+    ByteSize, EnvId, InstanceId, Name, NodeId, OrgId,
+    compat::Need,
+    limits,
     manifest::{self, Manifest, Placement},
     plan::NodeRole,
     volume::Condition,

@@ -12,3 +12,4 @@ mod host_loss;
 mod invalid_input;
 mod recipes;
 mod restic;
+mod sharing;

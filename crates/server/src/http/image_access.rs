@@ -114,7 +114,7 @@ pub(crate) async fn check_fallback(
 
 /// The images of the processes and tasks that mount a volume.
 fn mounting<'a>(manifest: &Manifest, images: &'a Pins, volume: &Name) -> BTreeSet<&'a PinnedImage> {
-    let mounts = |name: &&Name| manifest.volumes_of(name).any(|mounted| mounted.name == *volume);
+    let mounts = |name: &&Name| manifest.mounts_of(name).any(|(mounted, _)| mounted.name == *volume);
     manifest.workloads().map(|(name, _)| name).filter(mounts).map(|name| images.of(name)).collect()
 }
 

@@ -29,11 +29,8 @@ impl Manifest {
                     Some(format!("an earlier file is at {}; choose another path", earlier.path))
                 });
                 let problem = problem.or_else(|| {
-                    let volume = self.volumes_of(name).find(|volume| overlaps(&volume.path))?;
-                    Some(format!(
-                        "a volume is at {}, and a file cannot be in one; choose a path beside it",
-                        volume.path
-                    ))
+                    let (_, at) = self.mounts_of(name).find(|(_, at)| overlaps(at))?;
+                    Some(format!("a volume is at {at}, and a file cannot be in one; choose a path beside it"))
                 });
                 if let Some(problem) = problem {
                     errors.add(format!("{path}[{index}].path"), problem);

@@ -22,9 +22,15 @@ impl Manifest {
     pub(super) fn check_tmpfs_over_volumes(&self, errors: &mut Errors) {
         for (name, process) in self.workloads() {
             let kind = if self.processes.contains_key(name) { "processes" } else { "tasks" };
-            for volume in self.volumes_of(name).filter(|volume| process.tmpfs.contains_key(&volume.path)) {
-                let problem =
-                    format!("{:?} would hide the volume {}; remove one of them", volume.path, volume.name);
+            for (volume, path) in self.mounts_of(name) {
+                let is_inside = |tmpfs: &String| tmpfs.len() > path.len() && Volume::overlap(tmpfs, path);
+                let problem = if process.tmpfs.contains_key(path) {
+                    format!("{path:?} would hide the volume {}; remove one of them", volume.name)
+                } else if volume.is_shared() && process.tmpfs.keys().any(is_inside) {
+                    format!("the shared volume {} is at {path}, and a tmpfs cannot be in it", volume.name)
+                } else {
+                    continue;
+                };
                 errors.add(format!("{kind}.{name}.tmpfs"), problem);
             }
         }

@@ -40,13 +40,11 @@ impl Manifest {
         self.volumes.iter().filter(move |volume| volume.mounts.iter().any(|mount| mount.process == *name))
     }
 
-    /// The paths at which a process or a task has volumes of either kind.
-    pub fn volume_paths<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = &'a str> {
-        self.volumes
-            .iter()
-            .flat_map(Volume::users)
-            .filter(move |(user, _)| *user == name)
-            .map(|(_, path)| path)
+    /// The volumes of either kind that a process or a task mounts, each with its path there.
+    pub fn mounts_of<'a>(&'a self, name: &'a Name) -> impl Iterator<Item = (&'a Volume, &'a str)> {
+        self.volumes.iter().flat_map(move |volume| {
+            volume.users().filter(move |(user, _)| *user == name).map(move |(_, path)| (volume, path))
+        })
     }
 
     pub(super) fn check_volumes(&self, errors: &mut Errors) {

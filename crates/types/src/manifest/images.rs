@@ -94,7 +94,8 @@ impl Manifest {
     pub fn data_warnings(&self, images: &Pins, replicas: &BTreeMap<Name, u32>) -> Vec<String> {
         let mut warnings = Vec::new();
         for (name, process) in &self.processes {
-            let mounts = || self.volumes_of(name).map(|volume| &volume.path).chain(process.tmpfs.keys());
+            let mounts =
+                || self.mounts_of(name).map(|(_, path)| path).chain(process.tmpfs.keys().map(String::as_str));
             let is_lost = |path: &&String| !mounts().any(|mount| Path::new(path).starts_with(mount));
             warnings.extend(images.get(Some(name)).defaults.volumes.iter().filter(is_lost).map(|path| {
                 format!(

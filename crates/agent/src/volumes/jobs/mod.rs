@@ -352,7 +352,8 @@ impl Planner {
         let has_commands = !plan.snapshot.before.is_empty() || !plan.snapshot.after.is_empty();
         let is_first = volume.record().report.backups.is_empty();
         let is_starting = !volume.is_writer_ready()
-            && (snapshots::writer(volume).is_some() || is_first && plan.writer.is_some());
+            && (snapshots::writer(volume).is_some()
+                || is_first && (plan.writer.is_some() || !plan.sharers.is_empty()));
         let limit = Duration::from(VOLUME_BACKUP_WRITER_WAIT);
         (has_commands || is_first)
             && is_starting

@@ -7,7 +7,7 @@ use super::{Failed, POLL, VOLUME_STORE_REFRESH, blocking, finish, millis, open_t
 use crate::{
     probe::exec,
     runtime::{Exec, Started},
-    volumes::{Record, Volume},
+    volumes::{Record, Volume, attachment::runs_commands},
 };
 use holdfast_rt::{Backoff, Clock, SystemClock};
 use holdfast_types::{
@@ -104,10 +104,20 @@ pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<TakenSnapsho
     with_commands(volume, holdfast_pool::Snapshot::Backup).await
 }
 
-/// The instance whose process has the volume, also if this agent has not adopted it yet.
+/// The instance whose process has the volume, also if this agent has not adopted it yet. Of those that share it, the
+/// oldest that is to run its commands.
 pub(super) fn writer(volume: &Volume) -> Option<InstanceId> {
+    let (sharers, plan) = (volume.plan.borrow().sharers.clone(), volume.context.plans.borrow().clone());
+    let is_chosen = |id: &InstanceId| {
+        let planned = plan.as_ref().and_then(|plan| plan.instances.get(id));
+        planned.is_some_and(|it| runs_commands(&it.spec, volume.id))
+            && volume.context.runtime.has_processes(*id)
+    };
+    if !volume.context.runtime.has_exclusive_writer(volume.id) {
+        return sharers.into_iter().find(is_chosen);
+    }
     let last = volume.record().writer.as_ref()?.id;
-    (volume.has_processes() && volume.context.runtime.has_processes(last)).then_some(last)
+    volume.context.runtime.has_processes(last).then_some(last)
 }
 
 /// Does the next task or expiry. Returns whether there was one.

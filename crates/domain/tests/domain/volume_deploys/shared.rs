@@ -1,8 +1,11 @@
 //! Shared volumes: placement, rolling deploys, changes of kind, restores and lost nodes.
 
 use super::*;
-use holdfast_domain::volumes::deletion;
-use holdfast_types::manifest::VolumeMount;
+use holdfast_domain::{runs::RunCommand, volumes::deletion};
+use holdfast_types::{
+    manifest::{Process, Task, VolumeMount, When},
+    run::{Outcome, RunEnd},
+};
 
 fn shared(text: &str, users: &[&str]) -> Volume {
     let mount = |user: &&str| VolumeMount {
@@ -158,6 +161,27 @@ fn restored_volume_is_not_shared_while_the_old_one_may_be_written() {
     fixture.sim.machine(node).up = true;
     fixture.seconds(10);
     assert_eq!(fixture.sharers(), ["web", "web", "worker"]);
+}
+
+#[test]
+fn runs_mount_only_shared_volumes_that_name_them() {
+    let mut app = app("1", vec![shared("data", &["worker", "job"]), volume("wal", 100)]);
+    app.tasks.insert(name("job"), Task { when: Some(When::Deploy), ..Task::new(Process::new(mib(64))) });
+    let mut fixture = Fixture::new(3);
+    fixture.sim.apply(app).expect("accepted");
+    fixture.seconds(8);
+    assert_eq!(fixture.sharers(), ["job"]);
+    let run = *fixture.running.keys().next().expect("it runs");
+    fixture.sim.report(run, Change::Ended(RunEnd::new(Outcome::Succeeded, "")));
+    assert_eq!((fixture.finish(), fixture.sharers()), (DeployState::Succeeded, vec!["worker"]));
+    for process in ["db", "worker"] {
+        let (env, command) = (fixture.env(), vec!["sh".to_owned()]);
+        fixture.sim.ok(Command::Run(RunCommand::Start { env, name: name(process), command, timeout: None }));
+    }
+    fixture.seconds(5);
+    let runs = fixture.running.values().map(|(_, spec)| spec).filter(|spec| spec.run.is_some());
+    let mounts: BTreeMap<_, _> = runs.map(|spec| (spec.process.as_str(), spec.volumes.len())).collect();
+    assert_eq!(mounts, BTreeMap::from([("db", 0), ("worker", 1)]));
 }
 
 #[test]

@@ -28,11 +28,7 @@ fn explain(state: &State, id: NodeId, node: &Node, content: &Content) -> Result<
         let detail = format!("node {name} is not offline: its lease has not expired");
         return Err(refused(Code::Conflict, detail).with_hint(format!("holdfast nodes drain {name}")));
     }
-    let movable = || {
-        state
-            .instances_on(id)
-            .filter(|(id, it)| !it.is_run && !state.has_volumes(*id))
-    };
+    let movable = || state.instances_on(id).filter(|(id, it)| !it.is_run && !state.has_volumes(*id));
     let running = || movable().map(|(_, instance)| instance).filter(|instance| instance.holds_memory());
     let unique =
         running().filter(|instance| state.is_unique(instance)).take(ADOPT_LISTED_NAMES_MAX).map(|instance| {

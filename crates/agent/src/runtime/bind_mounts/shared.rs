@@ -1,0 +1,331 @@
+//! Shared volumes in a container. Other instances change them at the same time, and may put links anywhere in them.
+//!
+//! So nothing in one is reached by a path: directories are opened one by one without following links, the runtime gets
+//! a subdirectory as a mount of its descriptor, and no other mount may lie in the volume. No directory is replaced
+//! either, since others may have it mounted: what the image has is moved into it.
+//!
+//! The result does not depend on whether a reader or a writer starts first. A directory belongs to root until a writer
+//! that is not root mounts it.
+
+use super::{Access, Bind, OTHER_MOUNTS, UNFINISHED, VolumeRoot, copy_tree, unavailable};
+use crate::{
+    config::InstancePaths,
+    runtime::{StartError, rootfs, user::Identity},
+    secrets,
+};
+use holdfast_types::{
+    plan::{InstanceSpec, Reason},
+    volume::Sharing,
+};
+use rustix::{
+    fs::{CWD, Dir, FlockOperation, Mode, OFlags, RenameFlags},
+    io::Errno,
+    path::Arg,
+};
+use std::{
+    ffi::OsString,
+    fs::{self, File, Permissions},
+    io,
+    os::{
+        fd::{AsFd, AsRawFd},
+        unix::fs::{MetadataExt, PermissionsExt, fchown},
+    },
+    path::{Path, PathBuf},
+};
+
+/// The owner of a directory that no writer has mounted.
+const ROOT: (u32, u32) = (0, 0);
+/// With more directories than this a volume counts as filled, also without files.
+const EMPTY_DIRS_MAX: usize = 64;
+/// Steps of the resolution of one path in an image.
+const PATH_STEPS_MAX: usize = 256;
+
+/// Prepares the shared volumes of an instance whose image is mounted, and returns those that are prepared. Call
+/// [`unmount_subdirs`] when the container has them. Blocks.
+///
+/// # Errors
+/// The manifest does not fit the image, or a volume cannot be written.
+pub(crate) fn prepare(
+    binds: Vec<Bind>,
+    access: Access,
+    paths: &InstancePaths,
+    spec: &InstanceSpec,
+    user: &Identity,
+) -> Result<Vec<Bind>, StartError> {
+    if !binds.is_empty() {
+        check_apart(&paths.root, spec).map_err(|why| StartError::new(Reason::ImageInvalid, &why))?;
+    }
+    let mut prepared = Vec::new();
+    for (index, mut bind) in binds.into_iter().enumerate() {
+        let Some(sharing) = bind.mount.sharing.clone() else { continue };
+        // A reader changes no owner, so its image need not know that user.
+        bind.mount.owner.take_if(|_| sharing.read_only);
+        let top = VolumeRoot::of(&bind, &paths.root, spec, user)?;
+        if access == Access::Waiting {
+            continue;
+        }
+        let source = top.prepare_shared(&sharing).and_then(|dir| match sharing.subdir {
+            Some(_) => mount_dir(&dir, paths.subdirs.join(index.to_string())),
+            None => Ok(bind.source.clone()),
+        });
+        let source = source.map_err(|error| unavailable(&bind.mount.path, &error))?;
+        prepared.push(Bind { source, ..bind });
+    }
+    Ok(prepared)
+}
+
+/// Removes the mounts of subdirectories from the directory of an instance. Until then that must not be deleted.
+pub(crate) fn unmount_subdirs(paths: &InstancePaths) -> io::Result<()> {
+    let entries = match fs::read_dir(&paths.subdirs) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let path = entry?.path();
+        rootfs::unmount(&path)?;
+        fs::remove_dir(path)?;
+    }
+    Ok(())
+}
+
+fn mount_dir(dir: &File, at: PathBuf) -> io::Result<PathBuf> {
+    fs::create_dir_all(&at)?;
+    rustix::mount::mount_bind(format!("/proc/self/fd/{}", dir.as_raw_fd()), &at)?;
+    Ok(at)
+}
+
+impl VolumeRoot<'_> {
+    /// Opens the directory to mount, and makes it if it is missing. A writer gives it its owner, and fills it from the
+    /// image if it has no files.
+    fn prepare_shared(&self, sharing: &Sharing) -> io::Result<File> {
+        let lock = File::open(self.dir.parent().expect("it is in the volume's file system"))?;
+        rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
+        let (mut dir, mut is_new) = (open_dir(CWD, self.dir)?, false);
+        for name in sharing.subdir.iter().flat_map(|subdir| subdir.split('/')) {
+            (dir, is_new) = make_dir(&dir, name)?;
+        }
+        if sharing.read_only {
+            return Ok(dir);
+        }
+        let (content, current) = (self.content_path(), owner_of(&dir)?);
+        let is_unowned = is_new || current == ROOT;
+        let (uid, gid) =
+            self.declared_owner().unwrap_or(if is_unowned { self.usual_owner()? } else { current });
+        if let Some(below) = dirs_without_files(&dir)? {
+            for other in below.iter().filter(|other| owner_of(other).is_ok_and(|owner| owner == ROOT)) {
+                fchown(other, Some(uid), Some(gid))?;
+            }
+            if let Some(content) = content {
+                let new = self.dir.with_file_name(UNFINISHED);
+                let filled = fill(&content, &new, &dir);
+                rootfs::remove_tree(&new).and(filled)?;
+                if is_unowned {
+                    dir.set_permissions(fs::metadata(content)?.permissions())?;
+                }
+            }
+        }
+        if (uid, gid) != current {
+            fchown(&dir, Some(uid), Some(gid))?;
+        }
+        Ok(dir)
+    }
+}
+
+fn open_dir(parent: impl AsFd, name: impl Arg) -> rustix::io::Result<File> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    rustix::fs::openat(parent, name, flags, Mode::empty()).map(File::from)
+}
+
+fn owner_of(dir: &File) -> io::Result<(u32, u32)> {
+    dir.metadata().map(|found| (found.uid(), found.gid()))
+}
+
+/// Opens a directory in another, and says whether it had to be made. A new one has the owner of its parent.
+fn make_dir(parent: &File, name: &str) -> io::Result<(File, bool)> {
+    if matches!(name, "" | "." | "..") {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let is_new = match rustix::fs::mkdirat(parent, name, Mode::RWXU) {
+        Err(Errno::EXIST) => false,
+        made => made.map(|()| true)?,
+    };
+    let dir = open_dir(parent, name).map_err(|error| match error {
+        Errno::NOTDIR | Errno::LOOP => io::Error::other(format!("{name} in its subdir is a file or a link")),
+        error => error.into(),
+    })?;
+    if is_new {
+        let (uid, gid) = owner_of(parent)?;
+        fchown(&dir, Some(uid), Some(gid))?;
+        dir.set_permissions(Permissions::from_mode(0o755))?;
+    }
+    Ok((dir, is_new))
+}
+
+/// A directory and all below it, if there is nothing else in them.
+fn dirs_without_files(top: &File) -> io::Result<Option<Vec<File>>> {
+    let (mut pending, mut found) = (vec![top.try_clone()?], Vec::new());
+    while let Some(dir) = pending.pop() {
+        for entry in Dir::read_from(&dir)? {
+            let entry = entry?;
+            if matches!(entry.file_name().to_bytes(), b"." | b"..") {
+                continue;
+            }
+            match open_dir(&dir, entry.file_name()) {
+                Ok(below) if pending.len() + found.len() < EMPTY_DIRS_MAX => pending.push(below),
+                _ => return Ok(None),
+            }
+        }
+        found.push(dir);
+    }
+    Ok(Some(found))
+}
+
+/// Copies a directory of the image to `new`, which no instance sees, and moves into `to` what that does not have.
+fn fill(content: &Path, new: &Path, to: &File) -> io::Result<()> {
+    rootfs::remove_tree(new)?;
+    fs::create_dir(new)?;
+    copy_tree(content, new)?;
+    rustix::fs::syncfs(to)?;
+    let mut pending = vec![(new.to_owned(), to.try_clone()?)];
+    while let Some((from, to)) = pending.pop() {
+        for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
+            let (path, name) = (entry.path(), entry.file_name());
+            match rustix::fs::renameat_with(CWD, &path, &to, &name, RenameFlags::NOREPLACE) {
+                Err(Errno::EXIST) if entry.file_type()?.is_dir() => {
+                    pending.extend(open_dir(&to, &name).ok().map(|below| (path, below)));
+                }
+                Ok(()) | Err(Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// How a path resolves in an image.
+#[derive(Default)]
+struct Resolved {
+    /// Each path on the way.
+    passed: Vec<PathBuf>,
+    /// Those of them that are links.
+    links: Vec<PathBuf>,
+    end: PathBuf,
+}
+
+/// Follows links as the runtime does, within `root`. What does not exist is taken as it is written.
+fn resolve(root: &Path, path: &str) -> Result<Resolved, String> {
+    let parts = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
+    let (mut rest, mut resolved) = (parts(path.as_ref()), Resolved::default());
+    for _ in 0..PATH_STEPS_MAX {
+        let Some(part) = rest.pop() else { return Ok(resolved) };
+        match part.to_str() {
+            Some("/") => resolved.end.clear(),
+            Some(".") => {}
+            Some("..") => drop(resolved.end.pop()),
+            _ => {
+                resolved.end.push(part);
+                resolved.passed.push(resolved.end.clone());
+                if let Ok(target) = fs::read_link(root.join(&resolved.end)) {
+                    resolved.links.push(resolved.end.clone());
+                    resolved.end.pop();
+                    rest.extend(parts(&target));
+                }
+            }
+        }
+    }
+    Err(format!("{path} leads through too many links in the image; choose another path"))
+}
+
+/// Rejects mounts of which one leads through another, unless that is a `tmpfs` that hides no link on the way. The
+/// runtime, as root, could be led into a shared volume there.
+fn check_apart(root: &Path, spec: &InstanceSpec) -> Result<(), String> {
+    let volumes = spec.volumes.iter().map(|mount| mount.path.as_str());
+    // Files beside the secrets are in that mount.
+    let files = spec
+        .files
+        .iter()
+        .map(|file| file.path.as_str())
+        .filter(|it| !Path::new(it).starts_with(secrets::FILES));
+    let paths = volumes.chain(files).chain(OTHER_MOUNTS).chain(spec.tmpfs.keys().map(String::as_str));
+    let all = paths.map(|path| Ok((path, resolve(root, path)?))).collect::<Result<Vec<_>, String>>()?;
+    for (path, Resolved { passed, links, .. }) in &all {
+        for (outer, Resolved { end, .. }) in &all {
+            let on_the_way = if spec.tmpfs.contains_key(*outer) { links } else { passed };
+            if on_the_way.iter().any(|step| step.starts_with(end) && (step != end || path != outer)) {
+                return Err(format!(
+                    "{path} lies in {outer}, and with a shared volume no mount may lie in another; choose a path beside it"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::tests::BindFixture, *};
+    use holdfast_types::{VolumeId, volume::Mount};
+    use std::os::unix::fs::symlink;
+
+    /// Prepares the volume at `/data` for a user.
+    fn mount(fixture: &BindFixture, uid: u32, read_only: bool, subdir: Option<&str>) -> io::Result<File> {
+        let bind =
+            Bind { source: fixture.at("volume/data"), mount: Mount::new(VolumeId::from_u128(1), "/data") };
+        let spec = InstanceSpec { user: Some(uid.to_string()), ..crate::fixtures::spec(1) };
+        let user = Identity { uid, gid: uid, groups: Vec::new() };
+        let top = VolumeRoot::of(&bind, &fixture.at("image"), &spec, &user).expect("the image fits");
+        top.prepare_shared(&Sharing { read_only, subdir: subdir.map(Into::into), is_first: false })
+    }
+
+    #[test]
+    fn writer_fills_and_owns_what_a_reader_has_mounted_first() {
+        let fixture = BindFixture::new();
+        fixture.write("image/data/static/css/main", "of the image");
+        let read = mount(&fixture, 33, true, Some("static")).expect("made");
+        assert!(fixture.names("volume/data/static").is_empty());
+        mount(&fixture, 1000, false, None).expect("prepared");
+        assert_eq!(
+            (owner_of(&read).expect("open"), fixture.names("volume")),
+            ((1000, 1000), vec!["data".into()])
+        );
+        assert!(open_dir(&read, "css").is_ok(), "the reader's directory was not replaced");
+        for other in [0, 2000] {
+            mount(&fixture, other, false, None).expect("prepared");
+            assert_eq!(fixture.owner_and_mode("volume/data").0, 1000);
+        }
+        mount(&fixture, 2000, false, Some("jobs/done")).expect("made");
+        assert_eq!(
+            ["volume/data/jobs", "volume/data/jobs/done"].map(|at| fixture.owner_and_mode(at).0),
+            [1000, 2000]
+        );
+    }
+
+    #[test]
+    fn subdir_follows_no_link() {
+        let fixture = BindFixture::new();
+        fixture.write("host/private", "of the host");
+        symlink(fixture.at("host"), fixture.at("volume/data/out")).expect("a link");
+        for subdir in ["out", "out/new", ".."] {
+            assert!(mount(&fixture, 1000, false, Some(subdir)).is_err(), "{subdir}");
+        }
+        assert_eq!((fixture.names("host"), fixture.owner_and_mode("host").0), (vec!["private".into()], 0));
+    }
+
+    #[test]
+    fn rejects_mount_in_shared_volume_but_allows_other_links() {
+        let fixture = BindFixture::new();
+        fixture.write("image/var/lib/file", "");
+        symlink("../run", fixture.at("image/var/run")).expect("a link");
+        let check = |path: &str, tmpfs: &str| {
+            let mut spec = crate::fixtures::spec(1);
+            spec.volumes = vec![Mount::new(VolumeId::from_u128(1), path)];
+            spec.tmpfs.insert(tmpfs.into(), holdfast_types::ByteSize::from_mib(1));
+            check_apart(&fixture.at("image"), &spec)
+        };
+        assert_eq!(check("/var/run/db", "/run"), Ok(()));
+        assert!(
+            check("/var/run/db", "/run/db/cache").expect_err("nested").starts_with("/run/db/cache lies in")
+        );
+        assert!(check("/var/run", "/tmp").expect_err("nested").starts_with("/run/secrets lies in"));
+    }
+}
