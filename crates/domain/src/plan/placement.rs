@@ -130,6 +130,10 @@ pub(super) struct Slot {
 }
 
 impl Slot {
+    fn new(id: NodeId, node: &Arc<Node>, zone: usize) -> Self {
+        Self { id, node: Arc::clone(node), free: 0, old_format: None, zone, cpu_used: 0, share: 0 }
+    }
+
     fn set(&mut self, free: u64, cpu_used: u64) {
         let cpu = i64::from(self.node.capacity.cpu.get());
         (self.free, self.cpu_used, self.share) =
@@ -230,8 +234,8 @@ pub struct Fleet {
     zones: BTreeMap<Option<LabelValue>, usize>,
     /// Agents that take nothing, with their names and why.
     refusals: BTreeMap<NodeId, (Name, String)>,
-    /// The free memory of those among them that still take instances whose volumes they have.
-    reserve: BTreeMap<NodeId, u64>,
+    /// Those among them that still take instances whose volumes they have.
+    bound_only: BTreeMap<NodeId, Slot>,
 }
 
 impl Fleet {
@@ -257,7 +261,9 @@ impl Fleet {
             fleet.refusals.insert(*id, (node.name.clone(), refusal));
             if node.health == NodeHealth::Reachable && node.state != NodeState::Disabled && fresh(agent, now)
             {
-                fleet.reserve.insert(*id, node.free().bytes());
+                let mut slot = Slot::new(*id, node, 0);
+                (slot.free, slot.old_format) = (node.free().bytes(), agent.and_then(|seen| seen.old_format));
+                fleet.bound_only.insert(*id, slot);
             }
         }
         fleet
@@ -275,15 +281,7 @@ impl Fleet {
     fn add(&mut self, id: NodeId, node: &Arc<Node>) -> &mut Slot {
         let next = self.zones.len();
         let zone = *self.zones.entry(node.labels.get(ZONE_LABEL).cloned()).or_insert(next);
-        self.slots.push(Slot {
-            id,
-            node: Arc::clone(node),
-            free: 0,
-            old_format: None,
-            zone,
-            cpu_used: 0,
-            share: 0,
-        });
+        self.slots.push(Slot::new(id, node, zone));
         self.slots.last_mut().expect("one was just added")
     }
 
@@ -292,11 +290,17 @@ impl Fleet {
         self.slots.binary_search_by_key(&node, |slot| slot.id).ok()
     }
 
+    /// The slot of a node, also if it takes only instances whose volumes it has.
+    fn any_slot(&mut self, node: NodeId) -> Option<&mut Slot> {
+        match self.find(node) {
+            Some(index) => Some(&mut self.slots[index]),
+            None => self.bound_only.get_mut(&node),
+        }
+    }
+
     /// Reckons as if an instance were gone.
     pub(super) fn give_back(&mut self, gone: &Instance) {
-        self.reserve.entry(gone.node).and_modify(|free| *free += gone.memory.bytes());
-        let Some(index) = self.find(gone.node) else { return };
-        let slot = &mut self.slots[index];
+        let Some(slot) = self.any_slot(gone.node) else { return };
         slot.set(slot.free + gone.memory.bytes(), slot.cpu_used.saturating_sub(u64::from(gone.cpu.get())));
     }
 
@@ -333,21 +337,20 @@ impl Fleet {
         ask: &Ask,
         node: NodeId,
     ) -> (Vec<NodeId>, Option<String>) {
-        let (name, slot, memory) = (state.node_name(node), self.find(node), ask.memory.bytes());
-        let Some(free) = slot.map(|index| self.slots[index].free).or(self.reserve.get(&node).copied()) else {
+        let (name, ask) = (state.node_name(node), Ask { rules: Placement::default(), ..ask.clone() });
+        let Some(slot) = self.any_slot(node) else {
             let why = self.refusals.get(&node).map_or("has no agent", |(_, why)| why.as_str());
             return (Vec::new(), Some(format!("{name} {why}")));
         };
-        let count = u64::from(ask.count).min(free / memory.max(1));
-        let left = free - count * memory;
-        match slot {
-            Some(index) => (0..count).for_each(|_| self.slots[index].take(ask)),
-            None => drop(self.reserve.insert(node, left)),
+        let mut nodes = Vec::new();
+        while nodes.len() < ask.count as usize {
+            if let Some(why) = slot.obstacle_text(&ask, 0) {
+                return (nodes, Some(format!("{name} {why}")));
+            }
+            slot.take(&ask);
+            nodes.push(node);
         }
-        let why = || {
-            format!("{name} has {} of memory left and {} is required", ByteSize::from_bytes(left), ask.memory)
-        };
-        (vec![node; count as usize], (count < u64::from(ask.count)).then(why))
+        (nodes, None)
     }
 
     /// None if a hard rule excludes the node.

@@ -102,7 +102,7 @@ impl Manifest {
             .into_iter()
             .for_each(|keys| keys.retain(|key, _| !NOT_FOR_AGENTS.contains(&&**key)));
         need.add("processes.*", &path, &process);
-        for volume in self.volumes_of(name) {
+        for (volume, _) in self.mounts_of(name) {
             need.add("volumes.*", &format!("volumes.{}", volume.name), &json(volume));
         }
         need
