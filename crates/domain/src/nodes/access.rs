@@ -180,14 +180,18 @@ impl State {
     /// Notes what the node of a new instance may fetch for it.
     pub(crate) fn note_exposure(&mut self, instance: &Instance) {
         let key = (instance.node, instance.env);
-        let known = self.node_access.exposures.get(&key);
-        if known.is_some_and(|known| known.release == instance.release && known.secrets >= instance.secrets) {
-            return;
-        }
         let (Some(org), Some(release)) = (self.org_of(instance.env), self.releases.get(&instance.release))
         else {
             return;
         };
+        let registry = login_name(&release.image_of(&instance.process).reference);
+        let known = self.node_access.exposures.get(&key);
+        if known.is_some_and(|known| {
+            (known.release == instance.release && known.secrets >= instance.secrets)
+                && registry.iter().all(|registry| known.registries.contains(registry))
+        }) {
+            return;
+        }
         let first = || Exposure {
             org,
             label: self.env_label(instance.env),
@@ -199,7 +203,7 @@ impl State {
         let mut exposure = known.map_or_else(first, |known| Exposure::clone(known));
         (exposure.release, exposure.secrets) = (instance.release, exposure.secrets.max(instance.secrets));
         exposure.namespaces.extend(release.manifest.config.namespaces.iter().cloned());
-        exposure.registries.extend(login_name(&release.image_of(&instance.process).reference));
+        exposure.registries.extend(registry);
         self.node_access.exposures.insert(key, Arc::new(exposure));
     }
 }

@@ -89,6 +89,8 @@ fn new_image_replaces_only_its_processes() {
     assert_eq!((&web.1.image, running(&sim, node, "db")), (&image("registry.test/shop:2"), db));
     assert_eq!(node_plan(&sim.state, "test", node).expect("a plan").kept_images.len(), 3);
     assert!(sim.state.registries.contains(&(sim.org, "db.test".into())));
+    let (_, exposure) = sim.state.node_access.exposures(node).next().expect("one environment");
+    assert_eq!(Vec::from_iter(&exposure.registries), ["db.test", "registry.test"]);
 
     // Where an image is written does not matter.
     let mut moved = stack("2");
@@ -160,6 +162,7 @@ fn healthcheck_needs_the_images_own_command() {
         completed.processes["db"].health.as_ref().map(|health| health.kind)
     };
     assert_eq!(health(|_| {}), Some(HealthKind::Exec));
+    assert_eq!(health(|db| db.health = Some(Health::new(HealthKind::None, None))), Some(HealthKind::None));
     assert_eq!(health(|db| db.command = vec!["sh".into()]), None);
     assert_eq!(health(|db| db.args = vec!["worker".into()]), None);
     assert_eq!(
