@@ -82,15 +82,19 @@ fn health(check: &Healthcheck, shell: Option<Vec<String>>) -> Option<Health> {
     let ms = |ns: u64| (ns / 1_000_000).min(WAIT_MS_MAX);
     // Each check starts a process, so an image cannot ask for more than one a second.
     let wait = |ns: u64| if ns == 0 { DEFAULT_WAIT_MS } else { ms(ns).max(1000) };
-    let retries = if check.retries == 0 { DEFAULT_RETRIES } else { check.retries.min(RETRIES_MAX) };
+    // The default is also that of agents, and older ones know no other.
+    let retries = Some(check.retries.min(RETRIES_MAX)).filter(|count| ![0, DEFAULT_RETRIES].contains(count));
     let default = Health::new(HealthKind::Exec, None);
-    // Docker gives up after this long. Agents check a starting instance more often, so no deploy waits for an interval.
-    let grace = DurationMs::from_ms(ms(check.start_period) + u64::from(retries) * wait(check.interval));
+    // Docker gives up after the start period and the retries; agents add those that are declared. They check a starting
+    // instance more often, so no deploy waits for an interval.
+    let retrying = if retries.is_some() { 0 } else { u64::from(DEFAULT_RETRIES) * wait(check.interval) };
+    let grace = DurationMs::from_ms(ms(check.start_period) + retrying);
     Some(Health {
         command,
         interval: DurationMs::from_ms(wait(check.interval)),
         timeout: DurationMs::from_ms(wait(check.timeout)),
         grace: grace.max(default.grace),
+        retries,
         ..default
     })
 }
@@ -128,7 +132,7 @@ mod tests {
             "StartPeriod": 60 * second, "Retries": 10 });
         let timed = health(timed).expect("a check");
         assert_eq!(timed.command, ["/bin/sh", "-c", "a || b"]);
-        assert_eq!(seconds(&timed), [5, 2, 110]);
+        assert_eq!((seconds(&timed), timed.retries), ([5, 2, 60], Some(10)));
 
         for test in [json!(["NONE"]), json!([]), json!(["CMD"]), json!(["CMD", "x".repeat(COMMAND_BYTES)])] {
             assert_eq!(health(json!({ "Test": test })), None);

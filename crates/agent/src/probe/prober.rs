@@ -13,7 +13,7 @@ use crate::{
     tenant::Tenant,
 };
 use holdfast_types::{
-    DurationMs, InstanceId,
+    DurationMs, InstanceId, Name,
     manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, Scheme},
     plan::{Change, Defaults, InstanceSpec, RoutedPort},
     proxy_header,
@@ -32,6 +32,8 @@ const ROUTE_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// Ports that are translated to IPv4 without being declared: at most so many, and none that a client's socket may have.
 const UNDECLARED_PORTS_MAX: usize = 16;
 const FIRST_EPHEMERAL_PORT: u16 = 32768;
+/// The interval for checking whether a ready instance has opened the rest of its ports.
+const LATE_PORT_INTERVAL: DurationMs = DurationMs::from_secs(1);
 /// The interval for rechecking a port that did not speak its route's protocol.
 const ROUTE_CHECK_INTERVAL: DurationMs = DurationMs::from_secs(60);
 /// That time doubles, up to this.
@@ -91,7 +93,7 @@ impl<'a> Prober<'a> {
     async fn check_routes(&self) {
         let mut unproven = Vec::new();
         for (name, routed) in &self.spec.routed {
-            let Some(port) = self.spec.ports.get(name).copied() else { continue };
+            let Some(port) = self.port(name) else { continue };
             unproven.extend(routed.host.as_ref().map(|host| (host.as_str(), port, routed, Protocol::Tls)));
             let is_probed = self.probed_port().is_some_and(|(health, probed)| {
                 (health.kind, health.scheme, probed) == (HealthKind::Http, Scheme::Http, port)
@@ -167,10 +169,17 @@ impl<'a> Prober<'a> {
             if let (Some(stable), false) = (self.spec.stable, was_ready) {
                 sleep(stable.into()).await;
             }
-            if let Err(why) = self.translate(&mut None).await {
+            let mut translated = None;
+            let mut result = self.translate(&mut translated).await;
+            report(Change::Ready);
+            // Readiness does not wait for a port that only a route names.
+            while result == Ok(false) {
+                sleep(LATE_PORT_INTERVAL.into()).await;
+                result = self.translate(&mut translated).await;
+            }
+            if let Err(why) = result {
                 tracing::warn!(instance = %self.id, "{why}");
             }
-            report(Change::Ready);
             return std::future::pending().await;
         }
         let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
@@ -218,6 +227,11 @@ impl<'a> Prober<'a> {
         }
     }
 
+    /// A port by its name. One that only the image exposes is named by its number.
+    fn port(&self, name: &Name) -> Option<u16> {
+        self.spec.ports.get(name).copied().or_else(|| name.as_str().parse().ok())
+    }
+
     fn probed_port(&self) -> Option<(&Health, u16)> {
         let health = self.spec.health.as_ref()?;
         Some((health, *self.spec.ports.get(health.port.as_ref()?)?))
@@ -243,9 +257,11 @@ impl<'a> Prober<'a> {
     }
 
     /// Makes the open ports available on IPv6, which edges use, unless they are the `translated` ones. Returns whether
-    /// all declared ports are open.
+    /// all declared and routed ports are open.
     async fn translate(&self, translated: &mut Option<BTreeSet<u16>>) -> Result<bool, String> {
-        let (ports, declared) = (self.ports(Transport::TcpAndUdp)?, self.spec.ports.values().copied());
+        let routed = self.spec.routed.keys().filter_map(|name| self.port(name));
+        let (ports, declared) =
+            (self.ports(Transport::TcpAndUdp)?, self.spec.ports.values().copied().chain(routed));
         let others = ports.open().filter(|port| *port < FIRST_EPHEMERAL_PORT).take(UNDECLARED_PORTS_MAX);
         let wanted = ports.by_ipv4_only(declared.clone().chain(others));
         if translated.as_ref() != Some(&wanted) {

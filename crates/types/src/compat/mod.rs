@@ -102,6 +102,12 @@ impl Manifest {
             .into_iter()
             .for_each(|keys| keys.retain(|key, _| !NOT_FOR_AGENTS.contains(&&**key)));
         need.add("processes.*", &path, &process);
+        // Older agents relay only declared ports to an app on IPv4.
+        let mut routed =
+            self.routes.iter().filter(|route| route.process == *name).flat_map(|route| &route.port);
+        if routed.any(|port| self.workload(name).is_some_and(|it| it.port(port).is_none())) {
+            need.raise(STACKS_FORMAT, &format!("a route to a port that is not in {path}.ports"));
+        }
         for (volume, _) in self.mounts_of(name) {
             need.add("volumes.*", &format!("volumes.{}", volume.name), &json(volume));
         }
