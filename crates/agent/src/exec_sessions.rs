@@ -103,6 +103,7 @@ async fn start(shared: &Shared, grant: &Grant, spec: &InstanceSpec) -> io::Resul
     let tenant = Tenant::of(spec);
     let commands = match &grant.action {
         Action::Command(command) => vec![command.clone()],
+        Action::Attach => vec![Vec::new()],
         _ => SHELLS.map(|shell| vec![shell.to_owned()]).into(),
     };
     let started = async {
@@ -112,7 +113,7 @@ async fn start(shared: &Shared, grant: &Grant, spec: &InstanceSpec) -> io::Resul
             let name = format!("exec-{:x}", OsRandom.u128());
             let streams = Streams::Session(grant.terminal.clone());
             started = shared.runtime.exec(grant.instance, Exec { name: &name, command, streams }).await;
-            if !started.as_ref().is_err_and(|error| unrunnable(error).is_some()) {
+            if !started.as_ref().is_err_and(|error| Unrunnable::of(error).is_some()) {
                 break;
             }
         }
@@ -121,13 +122,9 @@ async fn start(shared: &Shared, grant: &Grant, spec: &InstanceSpec) -> io::Resul
     timeout(AGENT_COMMAND_TIMEOUT.into(), started).await?
 }
 
-fn unrunnable(error: &io::Error) -> Option<&Unrunnable> {
-    error.get_ref()?.downcast_ref()
-}
-
 /// The last frame for a command that was not started.
 fn not_started(grant: &Grant, error: &io::Error) -> Frame {
-    match unrunnable(error) {
+    match Unrunnable::of(error) {
         Some(_) if grant.action == Action::Shell => {
             let process = &grant.process;
             let detail = format!(

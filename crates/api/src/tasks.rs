@@ -91,14 +91,18 @@ pub struct RunRow {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RunRequest {
-    /// A task or, with `command`, a process.
-    pub name: Name,
-    /// What to run instead of the declared command and the image's entry point.
+    /// A task or, with `command`, a process; absent means the only process, or `web`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<Name>,
+    /// What to run instead of the declared command. It needs the permission for exec.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
     /// How long it may run; absent means the task's timeout, or an hour.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<DurationMs>,
+    /// Its program waits for an exec session that attaches to it, and its output goes there instead of to its log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub attached: bool,
 }
 
 /// Confirm how an unknown run ended.

@@ -6,6 +6,7 @@
 use crate::{failure::Failure, output::Form};
 use std::sync::{
     Mutex, MutexGuard, Once, PoisonError,
+    atomic::{AtomicBool, Ordering},
     mpsc::{SyncSender, sync_channel},
 };
 use tokio::signal::unix::{SignalKind, signal};
@@ -15,6 +16,7 @@ static NOW: Mutex<Option<(Failure, Form)>> = Mutex::new(None);
 /// The exit code of a process that Ctrl-C has ended, by the convention of shells.
 const INTERRUPTED: i32 = 128 + 2;
 static HANDLER: Once = Once::new();
+static IS_LEFT: AtomicBool = AtomicBool::new(false);
 
 fn now() -> MutexGuard<'static, Option<(Failure, Form)>> {
     NOW.lock().unwrap_or_else(PoisonError::into_inner)
@@ -36,6 +38,11 @@ pub fn clear_failure() {
     *now() = None;
 }
 
+/// From now on the caller handles these signals, because it has to clean up.
+pub fn leave_to_caller() {
+    IS_LEFT.store(true, Ordering::Relaxed);
+}
+
 fn handle(ready: SyncSender<()>) {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
     runtime.block_on(async {
@@ -50,6 +57,9 @@ fn handle(ready: SyncSender<()>) {
             _ = term.recv() => {}
         }
     });
+    if IS_LEFT.load(Ordering::Relaxed) {
+        return;
+    }
     // Locked until the exit: what the command finds out from now on comes too late.
     let now = now();
     let Some((failure, form)) = now.as_ref() else { std::process::exit(INTERRUPTED) };

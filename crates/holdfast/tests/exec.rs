@@ -1,4 +1,4 @@
-//! `exec`, `shell` and `port-forward` with real containers.
+//! `exec`, `shell`, `run` and `port-forward` with real containers.
 
 use crate::{
     operators::prompt::Terminal,
@@ -194,8 +194,13 @@ fn command_ends_with_its_client_server_or_agent() {
     wait_until("the end of the command", || !is_sleeping());
 
     let client = fixture.start_sleeping("exec");
+    let mut run =
+        fixture.command(&["run", "--", "sh", "-c", "echo; exec sleep 7777"]).spawn().expect("it starts");
+    run.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("a line");
     fixture.platform.kill_hard(Role::Agent);
-    wait_output(client).fails(FAILED, &["connection to the agent"]);
+    for client in [client, run] {
+        wait_output(client).fails(FAILED, &["connection to the agent"]);
+    }
     fixture.platform.start_agent().expect("it starts");
     wait_until("the next agent to end the command", || !is_sleeping());
     wait_until("the agent to answer", || fixture.cli(&["exec", "--", "true"], "").code == 0);
@@ -233,6 +238,33 @@ fn port_forward_reaches_localhost_and_passes_half_close() {
     exchange(nothing, b"").expect_err("it is reset");
     let output = wait_output(closed);
     assert!(output.code != 0 && output.stderr.contains("Connection refused"), "{output:?}");
+}
+
+#[test]
+fn run_has_a_new_instance_and_the_result_of_its_command() {
+    let fixture = Fixture::start();
+    let ends_as = |state: &str, detail: &str| {
+        let newest = || Some(fixture.platform.json(&["tasks", "runs"]).get(0)?.clone());
+        let row = eventually("the end of the run", || newest().filter(|row| !row["ended"].is_null()));
+        assert!(row["state"] == state && row["detail"].to_string().contains(detail), "{row}");
+    };
+    fixture.platform.run(&["exec", "--", "touch", "/mark"]);
+    let output = fixture.cli(&["run", "--", "sh", "-c", "echo $GREETING $ENTERED; ls /mark; exit 7"], "");
+    assert_eq!(output.fails(7, &["No such file"]).stdout, "hello yes\n");
+    ends_as("failed", "7");
+    assert_round_trip(fixture.command(&["run", "web", "--", "cat"]));
+    ends_as("succeeded", "");
+    let (code, shown) = Terminal::of(fixture.command(&["run", "--", "stty", "size"])).ended();
+    assert!(code == 0 && shown.ends_with("24 80\r\n"), "{shown}");
+
+    let mut client = fixture.start_sleeping("run");
+    client.kill().and_then(|()| client.wait()).expect("killed");
+    ends_as("failed", "its client has left");
+    assert!(!is_sleeping());
+
+    let id = fixture.platform.run(&["run", "--detach", "--", "echo", "in the log"]).stdout;
+    ends_as("succeeded", "");
+    fixture.platform.run(&["tasks", "logs", id.trim()]).stdout_has(&["in the log"]);
 }
 
 #[test]

@@ -10,6 +10,9 @@ pub struct RunSpec {
     pub timeout: DurationMs,
     /// False when it has started, or is no longer wanted. That does not stop a program that runs.
     pub may_start: bool,
+    /// Its program is started by an exec session, has the streams of that, and ends with it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub attached: bool,
 }
 
 /// The verdict on a run. Stored: a new one is added at the end.

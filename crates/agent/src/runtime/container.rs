@@ -7,8 +7,8 @@
 //! ```
 
 use super::{
-    Created, Exec, Execution, Exit, InstanceAddresses, Namespace, Parts, Ports, Runtime, Runtimes,
-    StartError, Started, Streams, Transport, Usage, bind_mounts,
+    Created, Exec, Execution, Exit, ExitCode, InstanceAddresses, Namespace, Parts, Ports, Runtime, Runtimes,
+    StartError, Started, Streams, Transport, Unrunnable, Usage, bind_mounts,
     cgroup::{self, Cgroups},
     conmon::{self, CreateError},
     daemon_hints,
@@ -18,7 +18,7 @@ use super::{
     one_off::OneOffs,
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
     program_check, rootfs, scratch,
-    session::{self, Session},
+    session::{self, Attached, Session},
     shares::Shares,
     spec::{self, SpecInput},
     user,
@@ -81,6 +81,8 @@ struct Container {
     process: Process,
     /// When its program was started, and what outlived that. Not set if it was adopted.
     started: OnceLock<(Instant, Survivors)>,
+    /// Set instead of that for an attached run.
+    attached: OnceLock<Arc<Attached>>,
 }
 
 impl Container {
@@ -170,7 +172,9 @@ impl Containers {
     }
 
     fn insert(&self, id: InstanceId, process: Process) {
-        self.containers.lock().insert(id, Arc::new(Container { process, started: OnceLock::new() }));
+        self.containers
+            .lock()
+            .insert(id, Arc::new(Container { process, started: OnceLock::new(), attached: OnceLock::new() }));
     }
 
     fn started_with(&self, id: InstanceId) -> Option<Started> {
@@ -270,6 +274,10 @@ impl Containers {
         if !spec.init || spec::is_init(&command[0]) || !self.tools.init.exists() {
             return Ok(false);
         }
+        // Its session checks it, and tells the client.
+        if is_attached(spec) {
+            return Ok(true);
+        }
         let env = spec::environment(id, spec, &image.config);
         let path = env.get("PATH").map_or("", String::as_str);
         let cwd = Path::new(spec::working_dir(spec, &image.config));
@@ -356,6 +364,12 @@ impl Runtime for Containers {
             let marked = marks.try_for_each(|mark| std::fs::write(mark, ""));
             marked.map_err(|error| StartError::io("its files", &error))?;
         }
+        if is_attached(spec) {
+            let first =
+                container.process.try_clone().map_err(|error| StartError::io("its process", &error))?;
+            container.attached.get_or_init(|| Attached::new(first));
+            return Ok(());
+        }
         let survivors = self.watch_survivors(id, container.process.pid());
         let started = self.runc(&["start", &id.to_string()]).await;
         started.map_err(|error| StartError::new(Reason::RuntimeFailed, &error.output))?;
@@ -368,6 +382,11 @@ impl Runtime for Containers {
         let process = Process::hold(pid)?;
         // Checked after the process is held: its id may have been reused before.
         if !self.cgroups.holds(id, pid) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        // It ends with its client, whose connection went to an earlier agent.
+        if self.started_with(id).is_some_and(|run| is_attached(&run.spec)) {
+            process.signal(StopSignal::KILL);
             return Err(io::ErrorKind::NotFound.into());
         }
         if let Some(monitor) = conmon::of(pid) {
@@ -413,8 +432,24 @@ impl Runtime for Containers {
     }
 
     async fn exit(&self, id: InstanceId, survived: u64) -> Exit {
-        let code = conmon::exit_code(&self.paths.instance(id)).await;
+        let mut code = conmon::exit_code(&self.paths.instance(id)).await;
         let (oom_kills, container) = (self.cgroups.oom_kills(id), self.get(id).ok());
+        if self.started_with(id).is_some_and(|run| is_attached(&run.spec)) {
+            // The monitor has the code of the first process, which is not the program.
+            match container.as_ref().and_then(|it| it.attached.get()).map(|it| it.result.get().copied()) {
+                Some(Some(None)) => {
+                    return Exit { reason: Reason::Killed, detail: "its client has left".into(), code };
+                }
+                Some(result) => code = result.flatten().or(Some(ExitCode(128 + StopSignal::KILL.number()))),
+                None => {
+                    return Exit {
+                        reason: Reason::Killed,
+                        detail: "it ended with its agent".into(),
+                        code: None,
+                    };
+                }
+            }
+        }
         let started = self.started_with(id).filter(|_| container.as_deref().is_some_and(Container::is_young));
         let replaced = started.as_ref().map(|run| run.replaced.as_slice()).unwrap_or_default();
         let survivors = container.as_deref().map(Container::survivors).unwrap_or_default();
@@ -460,10 +495,18 @@ impl Runtime for Containers {
                 let root = PathBuf::from(format!("/proc/{}/root", container.process.pid()));
                 let (dir, words) = (bundle.clone(), command.to_vec());
                 let process = move || session::process(&dir, &root, &words, terminal.as_ref());
-                let process = tokio::task::spawn_blocking(process).await??;
-                let (group, argument) = self.cgroups.subgroup(id, name)?;
-                runc.args(["--cgroup", &argument]);
-                let end = session::in_group(group)?;
+                let process = tokio::task::spawn_blocking(process).await?;
+                let end = if command.is_empty() {
+                    let end = container.attached.get().cloned().and_then(Attached::take);
+                    end.ok_or_else(|| io::Error::other("the run has another client, or has ended"))?
+                } else {
+                    let (group, argument) = self.cgroups.subgroup(id, name)?;
+                    runc.args(["--cgroup", &argument]);
+                    session::in_group(group)?
+                };
+                let code =
+                    |error: &io::Error| Unrunnable::of(error).map(|why| ExitCode(why.exit_code().into()));
+                let process = process.inspect_err(|error| end(code(error)))?;
                 Ok(Box::new(Session::start(runc, &id.to_string(), &bundle, &process, end).await?))
             }
         }
@@ -547,6 +590,10 @@ impl Runtime for Containers {
     fn clean_up(&self) {
         self.cgroups.remove_parent();
     }
+}
+
+fn is_attached(spec: &InstanceSpec) -> bool {
+    spec.run.is_some_and(|run| run.attached)
 }
 
 fn read_pid(file: &Path) -> Option<i32> {

@@ -216,6 +216,8 @@ pub(crate) struct Created {
 pub(crate) struct Exec<'a> {
     /// Differs between commands that run in one instance at the same time. Usable as the name of a file.
     pub(crate) name: &'a str,
+    /// Empty, for a session, means the program of an attached run, which [`Runtime::start`] has left to it. The instance
+    /// ends with that, and has its exit code.
     pub(crate) command: &'a [String],
     pub(crate) streams: Streams,
 }

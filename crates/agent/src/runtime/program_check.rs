@@ -45,6 +45,11 @@ pub(crate) enum Unrunnable {
 }
 
 impl Unrunnable {
+    /// The one that an error holds.
+    pub(crate) fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
     /// What a shell exits with for such a program.
     pub(crate) fn exit_code(&self) -> u8 {
         if matches!(self, Self::Missing { .. } | Self::NotInPath { .. }) { 127 } else { 126 }

@@ -13,9 +13,10 @@ use super::{
     program_check::{self, Unrunnable},
     spec,
 };
-use crate::process::{command::detail, detached};
+use crate::process::{Process, command::detail, detached};
 use async_trait::async_trait;
 use holdfast_api::exec::Terminal;
+use holdfast_types::{DurationMs, StopSignal};
 use rustix::{
     fs::{MemfdFlags, Mode, OFlags},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags},
@@ -31,12 +32,51 @@ use std::{
     },
     path::{Path, PathBuf},
     process::Stdio,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 use tokio::{
     io::AsyncReadExt as _,
     net::unix::pipe,
     process::{Child, Command},
 };
+
+/// How long the container of an attached run waits for its session.
+const ATTACH_TIMEOUT: DurationMs = DurationMs::from_secs(30);
+
+/// The container of an attached run. It stays created: a session runs its program beside the waiting first process.
+#[derive(Debug)]
+pub(super) struct Attached {
+    first: Process,
+    is_taken: AtomicBool,
+    /// Set when it has ended: the exit code of the program, or none if that had no client.
+    pub(super) result: OnceLock<Option<ExitCode>>,
+}
+
+impl Attached {
+    /// Takes the first process of a container, which is killed unless a session comes in time.
+    pub(super) fn new(first: Process) -> Arc<Self> {
+        let attached = Arc::new(Self { first, is_taken: AtomicBool::new(false), result: OnceLock::new() });
+        let waiting = Arc::clone(&attached);
+        tokio::spawn(async move {
+            let _ended_or_late = tokio::time::timeout(ATTACH_TIMEOUT.into(), waiting.first.ended()).await;
+            waiting.take().into_iter().for_each(|end| end(None));
+        });
+        attached
+    }
+
+    /// What ends the container, for the first caller only.
+    pub(super) fn take(self: Arc<Self>) -> Option<End> {
+        let is_first = !self.is_taken.swap(true, Ordering::Relaxed);
+        let end = move |code| {
+            self.result.get_or_init(|| code);
+            self.first.signal(StopSignal::KILL);
+        };
+        if is_first { Some(Box::new(end)) } else { None }
+    }
+}
 
 /// Ends all processes of a session. It gets the exit code of the command, if that has ended.
 pub(super) type End = Box<dyn Fn(Option<ExitCode>) + Send + Sync>;
@@ -61,16 +101,21 @@ pub(super) fn process(
     let mut config: Value = serde_json::from_slice(&std::fs::read(bundle.join("config.json"))?)?;
     let mut process = config["process"].take();
     let mut env: Vec<String> = serde_json::from_value(process["env"].take())?;
-    if let Some(program) = command.first() {
-        let path = env.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
-        let cwd = Path::new(process["cwd"].as_str().unwrap_or("/"));
-        // `runc` exits with 255 for all of these, like a command that has failed.
-        program_check::check(root, program, cwd, path).map_err(io::Error::other)?;
-        process["args"] = json!(command);
-    } else if let Some(args) = process["args"].as_array_mut().filter(|args| args[0] == spec::INIT) {
+    let mut args: Vec<String> = serde_json::from_value(process["args"].take())?;
+    let mut program = args.first().cloned().unwrap_or_default();
+    if let Some(first) = command.first() {
+        (program, args) = (first.clone(), command.to_vec());
+    } else if program == spec::INIT {
         // It is not process 1 here, so it has to ask for orphans.
-        args.insert(1, json!("-s"));
+        program = args.get(2).cloned().unwrap_or_default();
+        args.insert(1, "-s".to_owned());
     }
+    let path = env.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
+    // `runc` exits with 255 for all of these, like a command that has failed.
+    let checked =
+        program_check::check(root, &program, Path::new(process["cwd"].as_str().unwrap_or("/")), path);
+    checked.map_err(io::Error::other)?;
+    process["args"] = json!(args);
     if let Some(Terminal { term, size }) = terminal {
         env.retain(|pair| !pair.starts_with("TERM="));
         env.push(format!("TERM={term}"));

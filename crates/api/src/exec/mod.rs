@@ -62,6 +62,8 @@ pub enum Action {
     Command(Vec<String>),
     /// Runs the shell of the image.
     Shell,
+    /// Starts the program of the run that [`Request::instance`] names, once that is prepared.
+    Attach,
     /// Connects to a TCP port.
     Port(u16),
 }

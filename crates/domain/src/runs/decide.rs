@@ -27,8 +27,8 @@ const COMMAND_BYTES: usize = 16 << 10;
 pub(crate) fn decide(state: &State, command: &RunCommand, context: &Context) -> Result<Decision, Rejection> {
     state.require(Feature::Runs)?;
     let events = match command {
-        RunCommand::Start { env, name, command, timeout } => {
-            return start(state, *env, name, (command, *timeout), context);
+        RunCommand::Start { env, name, command, timeout, attached } => {
+            return start(state, *env, name, (command, *timeout, *attached), context);
         }
         RunCommand::Stop { run, why } => return stop(state, *run, why),
         RunCommand::Confirm { run, outcome } => return confirm(state, *run, *outcome),
@@ -130,7 +130,10 @@ fn first<'a>(
     let timeout = task.map_or(Task::TIMEOUT, Task::timeout);
     let start_within = task.map_or(Task::START_WITHIN, Task::start_within);
     let (name, command) = (name.clone(), Vec::new());
-    Ok((NewRun { env, name, release, cause, attempt: 1, command, timeout, start_within }, task))
+    Ok((
+        NewRun { env, name, release, cause, attempt: 1, command, attached: false, timeout, start_within },
+        task,
+    ))
 }
 
 /// The events of a run that the platform creates. One that a quota forbids fails, so that users learn of it.
@@ -147,7 +150,7 @@ fn start(
     state: &State,
     env: EnvId,
     name: &Name,
-    (command, timeout): (&[String], Option<DurationMs>),
+    (command, timeout, attached): (&[String], Option<DurationMs>, bool),
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let (new, task) = first(state, env, name, Cause::Request)?;
@@ -163,7 +166,7 @@ fn start(
         return Err(Rejection::Invalid { what: "the timeout".to_owned(), why: "must be 1s to 7d" });
     }
     state.check_open_runs(env, name, task.filter(|_| command.is_empty()))?;
-    let new = NewRun { command: command.to_vec(), timeout: timeout.unwrap_or(new.timeout), ..new };
+    let new = NewRun { command: command.to_vec(), attached, timeout: timeout.unwrap_or(new.timeout), ..new };
     let run = InstanceId::from_parts(context.now, context.random_bits(0));
     let decision = done(vec![Event::Run(RunEvent::Created { run, new })], format!("started {name} as {run}"));
     Ok(decision.with_env(state.envs[&env].app, env))

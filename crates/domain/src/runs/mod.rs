@@ -52,6 +52,9 @@ pub struct NewRun {
     pub attempt: u32,
     /// What runs instead of the declared command; empty if that runs.
     pub command: Vec<String>,
+    /// See [`holdfast_types::run::RunSpec::attached`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub attached: bool,
     /// How long its program may run.
     pub timeout: DurationMs,
     /// How long after its creation it may still start.
@@ -106,7 +109,7 @@ impl RunEvent {
 #[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum RunCommand {
     /// Runs a task or, with a command, the workload of a task or a process.
-    Start { env: EnvId, name: Name, command: Vec<String>, timeout: Option<DurationMs> },
+    Start { env: EnvId, name: Name, command: Vec<String>, timeout: Option<DurationMs>, attached: bool },
     /// Withdraws a run, and stops its program.
     Stop { run: InstanceId, why: String },
     /// A user has found out how an unknown run ended.

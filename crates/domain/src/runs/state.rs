@@ -70,16 +70,21 @@ impl Run {
 
     /// Turns the specification of its workload into its own. It serves nothing.
     pub(crate) fn specify(&self, spec: &mut InstanceSpec) {
-        spec.run = Some(RunSpec { timeout: self.of.timeout, may_start: self.may_start() });
+        spec.run = Some(RunSpec {
+            timeout: self.of.timeout,
+            may_start: self.may_start(),
+            attached: self.of.attached,
+        });
         (spec.ports, spec.routed, spec.health, spec.stable) = Default::default();
         if !self.of.command.is_empty() {
-            (spec.command, spec.args) = (self.of.command.clone(), Vec::new());
+            let mut words = self.of.command.clone();
             // A user's command is literal.
             if !spec.secret_names.is_empty() {
-                spec.command
-                    .iter_mut()
-                    .for_each(|word| *word = holdfast_types::secret_reference::escape(word));
+                words.iter_mut().for_each(|word| *word = holdfast_types::secret_reference::escape(word));
             }
+            // Behind the image's entry point, unless the workload has replaced that.
+            (spec.command, spec.args) =
+                if spec.command.is_empty() { (Vec::new(), words) } else { (words, Vec::new()) };
         }
     }
 }

@@ -98,7 +98,13 @@ impl Fixture {
 
     fn start(&self, task: &str, command: &[&str]) -> Command {
         let command = command.iter().map(|word| (*word).to_owned()).collect();
-        Command::Run(RunCommand::Start { env: self.env, name: name(task), command, timeout: None })
+        Command::Run(RunCommand::Start {
+            env: self.env,
+            name: name(task),
+            command,
+            timeout: None,
+            attached: false,
+        })
     }
 
     /// Lets this long pass without a server.
@@ -321,7 +327,7 @@ fn run_of_a_process_is_no_replica_and_is_not_moved() {
     let (run, node) = (it.last(), it.sim.node_named("one"));
     let plan = node_plans::node_plan(&it.sim.state, "test", node).expect("a plan");
     let spec = &plan.instances[&run].spec;
-    assert_eq!((spec.command.join(" "), spec.ports.len()), ("date".to_owned(), 0));
+    assert_eq!((spec.args.join(" "), spec.ports.len()), ("date".to_owned(), 0));
     assert_eq!((it.replicas().len(), it.sim.state.nodes[&node].used), (2, ByteSize::from_mib(192)));
     it.sim.add_agent("two", 1024);
     it.sim.ok(Command::Node(holdfast_domain::NodeCommand::Drain { node }));
@@ -372,6 +378,7 @@ pub fn events() -> Vec<Event> {
         cause: Cause::Schedule(at),
         attempt: 1,
         command: vec!["date".to_owned()],
+        attached: false,
         timeout: MINUTE,
         start_within: MINUTE,
     };

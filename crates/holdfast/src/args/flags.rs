@@ -39,6 +39,7 @@ const USES: &[(&[&str], &str)] = &[
     (&[READ], "wait ready, wait EVENT"),
     (&[READ, ENV], "status, explain, ps, top, logs, releases, wait, apply --plan"),
     (&["server context token json", ENV], "exec, shell, port-forward"),
+    (&[WRITE, ENV], "run"),
     (&[WRITE, ENV, WAIT], "apply, deploy, scale, restart, rollback"),
     (&[READ, ORG], "apps, apps list, apps show, routes, routes list, dns, doctor"),
     (&[READ, ENV], "tasks, tasks list, tasks runs, tasks logs"),

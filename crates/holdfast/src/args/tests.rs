@@ -40,6 +40,7 @@ const SAMPLES: &[&str] = &[
     "logs ins_01JD0000000000000000000002 --process web -n 5 --follow",
     "exec web --no-tty -- ls -l",
     "shell --instance ins_01JD0000000000000000000002",
+    "run web --detach -- date",
     "port-forward db 15432:5432",
     "scale web=3",
     "restart web",

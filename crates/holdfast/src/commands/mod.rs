@@ -103,6 +103,9 @@ pub enum Daily {
     /// Open a shell in an instance
     #[command(after_help = example("shell web"))]
     Shell(exec::ShellArgs),
+    /// Run a command in a new instance, and exit with its code
+    #[command(after_help = example("run web -- python manage.py createsuperuser"))]
+    Run(exec::RunArgs),
     /// Forward a port of this machine to an instance
     #[command(after_help = example("port-forward db 15432:5432"))]
     PortForward(exec::port_forward::PortForwardArgs),
@@ -272,7 +275,8 @@ pub fn run(command: Daily, global: Global) -> Result<(), Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::local(format!("cannot start the async runtime: {error}")))?;
-    let is_attached = matches!(command, Daily::Exec(_) | Daily::Shell(_));
+    let is_attached =
+        matches!(command, Daily::Exec(_) | Daily::Shell(_) | Daily::Run(exec::RunArgs { detach: false, .. }));
     let done = holdfast_rt::block_on(&runtime, async {
         let command = match command {
             Daily::Cluster(verb) => match cluster::run_offline(verb, global.form()).await? {
@@ -318,6 +322,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Top => instances::top(context).await,
         Daily::Logs(args) => logs::run(context, args).await,
         Daily::Exec(args) => exec::exec(context, args).await,
+        Daily::Run(args) => exec::run(context, args).await,
         Daily::Shell(args) => exec::shell(context, args).await,
         Daily::PortForward(args) => exec::port_forward::run(context, args).await,
         Daily::Scale { to: (process, replicas) } => instances::scale(context, process, replicas).await,

@@ -24,7 +24,7 @@ pub const fn lists(command: &Daily) -> &'static str {
         Daily::Cluster(_) => "holdfast cluster status",
         Daily::Config(_) => "holdfast config list",
         Daily::Views(_) => "holdfast views list",
-        Daily::Exec(_) | Daily::Shell(_) | Daily::PortForward(_) => "holdfast ps",
+        Daily::Exec(_) | Daily::Shell(_) | Daily::Run(_) | Daily::PortForward(_) => "holdfast ps",
         Daily::Requests(_) => "holdfast events",
         _ => APPS,
     }

@@ -73,7 +73,8 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
             return logs::run(context, args).await;
         }
         TasksVerb::Start { task } => {
-            let request = RunRequest { name: task, command: Vec::new(), timeout: None };
+            let request =
+                RunRequest { name: Some(task), command: Vec::new(), timeout: None, attached: false };
             return finish(context, &env, context.write(routes::RUN_START, &env.names(), &request).await?)
                 .await;
         }

@@ -26,11 +26,12 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     NodeHealth, State as Decided,
+    runs::Run,
     state::{Instance, InstanceState, Release},
 };
 use holdfast_types::{DurationMs, InstanceId, Name, NodeId, OrgId, limits};
 use std::sync::Arc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_websockets::Message;
 
 /// How long a client has to read why its session has ended.
@@ -171,6 +172,9 @@ impl Session {
         if words.iter().chain(terminal.iter().map(|it| &it.term)).any(|word| word.contains('\0')) {
             return Err(refused(Code::InvalidRequest, "the command contains a NUL character"));
         }
+        if action == Action::Attach {
+            self.await_run(request.instance.ok_or_else(|| missing("the run"))?).await?;
+        }
         let state = self.http.core.state();
         let (id, instance) = choose(&state, &self.env, request)?;
         if !matches!(action, Action::Port(_)) {
@@ -179,6 +183,34 @@ impl Session {
         }
         let (process, user) = (instance.process.clone(), self.caller.share_holder(&state).to_string());
         Ok((Grant { instance: id, process, user, action, terminal }, instance.node))
+    }
+
+    /// Waits until the instance of a run is prepared. The planner ends a run that takes too long for that.
+    async fn await_run(&self, id: InstanceId) -> Result<()> {
+        let (mut applied, deadline) =
+            (self.http.core.applied(), Instant::now() + AGENT_REQUEST_TIMEOUT.into());
+        loop {
+            let run = self.http.core.state().runs.get(id).filter(|run| run.of.env == self.env.id).cloned();
+            match &run {
+                Some(Run { end: Some(end), .. }) => {
+                    let error = refused(Code::Conflict, format!("run {id} has ended: {}", end.detail));
+                    return Err(error.with_hint("holdfast tasks runs"));
+                }
+                Some(run) if !run.of.attached => {
+                    return Err(refused(Code::Conflict, format!("run {id} is detached")));
+                }
+                Some(run) if run.started.is_some() => return Ok(()),
+                _ => {}
+            }
+            let changed = match run {
+                Some(_) => Ok(applied.changed().await),
+                // This server may not have the event of a new run yet.
+                None => timeout_at(deadline, applied.changed()).await,
+            };
+            if !matches!(changed, Ok(Ok(()))) {
+                return Err(missing(format_args!("run {id}")));
+            }
+        }
     }
 
     /// Sends an ask to the agent of a node, and waits for its socket.
@@ -236,7 +268,8 @@ fn choose<'a>(
         return if runs(instance) { Ok((id, instance)) } else { Err(refused(Code::Conflict, detail())) };
     }
     let process = process_of(state, env, request.process.as_ref())?;
-    let running = all.filter(|(_, instance)| instance.process == process && runs(instance));
+    let running =
+        all.filter(|(_, instance)| instance.process == process && !instance.is_run && runs(instance));
     let best = running.max_by_key(|(_, instance)| {
         let is_online =
             state.nodes.get(&instance.node).is_some_and(|node| node.health != NodeHealth::Offline);
@@ -247,7 +280,7 @@ fn choose<'a>(
 
 /// The process with this name; without one, the only process or `web`.
 pub(super) fn process_of(state: &Decided, env: &EnvironmentRef, name: Option<&Name>) -> Result<Name> {
-    let releases = [env.record.serving, env.record.rolling].into_iter().filter_map(|it| state.release_of(it));
+    let releases = [env.record.serving, env.record.latest].into_iter().filter_map(|it| state.release_of(it));
     let all: std::collections::BTreeSet<&Name> =
         releases.flat_map(|it| it.manifest.processes.keys()).collect();
     let is_it = |other: &Name| name.map_or(all.len() == 1 || other.as_str() == "web", |name| name == other);

@@ -1,7 +1,7 @@
 //! Tasks of an environment, and their runs.
 
-use super::environments::EnvironmentRef;
-use crate::http::{Caller, FromPath, Order, PathParams, Read, Result, Write, missing, page};
+use super::{environments::EnvironmentRef, exec};
+use crate::http::{Caller, FromPath, Order, PathParams, Permission, Read, Result, Write, missing, page};
 use holdfast_api::{Page, RunConfirmRequest, RunRequest, RunRow, RunState, TaskRow};
 use holdfast_domain::{
     Command, State, plan,
@@ -61,8 +61,18 @@ pub(crate) async fn show(read: Read, run: RunRef) -> Result<RunRow> {
 
 /// `POST …/runs`
 pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Result<Command> {
-    let RunRequest { name, command, timeout } = write.body;
-    Ok(Command::Run(RunCommand::Start { env: env.id, name, command, timeout }))
+    let (state, RunRequest { name, command, timeout, attached }) = (&write.state, write.body);
+    let name = name.map_or_else(|| exec::process_of(state, &env, None), Ok)?;
+    if attached || !command.is_empty() {
+        let caller = Caller { permission: Permission::Exec, ..write.caller };
+        caller.must_reach(state, state.env_scope(env.id))?;
+        // It gets the release that serves when it is placed.
+        for deploy in [state.deploy_for(env.id, Cause::Request), env.record.rolling] {
+            let Some(release) = state.release_of(deploy) else { continue };
+            exec::check_files(&write.http, &caller, env.org, release).await?;
+        }
+    }
+    Ok(Command::Run(RunCommand::Start { env: env.id, name, command, timeout, attached }))
 }
 
 /// `POST …/runs/{run}/stop`

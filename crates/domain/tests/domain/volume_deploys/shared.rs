@@ -176,7 +176,13 @@ fn runs_mount_only_shared_volumes_that_name_them() {
     assert_eq!((fixture.finish(), fixture.sharers()), (DeployState::Succeeded, vec!["worker"]));
     for process in ["db", "worker"] {
         let (env, command) = (fixture.env(), vec!["sh".to_owned()]);
-        fixture.sim.ok(Command::Run(RunCommand::Start { env, name: name(process), command, timeout: None }));
+        fixture.sim.ok(Command::Run(RunCommand::Start {
+            env,
+            name: name(process),
+            command,
+            timeout: None,
+            attached: false,
+        }));
     }
     fixture.seconds(5);
     let runs = fixture.running.values().map(|(_, spec)| spec).filter(|spec| spec.run.is_some());

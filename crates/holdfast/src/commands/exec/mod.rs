@@ -1,17 +1,18 @@
-//! `exec` and `shell`: a command in an instance, with the streams and the exit code of this one
+//! `exec`, `shell` and `run`: a command in an instance, with the streams and the exit code of this one
 //!
 //! So that scripts can tell them from the command's, all failures of Holdfast exit with [`FAILED`].
 
 pub mod port_forward;
 mod terminal;
 
-use crate::{context::Context, failure::Failure, output};
+use crate::{context::Context, failure::Failure, interrupt, output};
 use clap::Args;
 use holdfast_api::{
-    Code,
+    Code, RunRequest,
     exec::{Action, Frame, Request, Session},
+    routes,
 };
-use holdfast_types::{InstanceId, Name};
+use holdfast_types::{DurationMs, InstanceId, Name};
 use std::{io, os::fd::AsFd};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 
@@ -19,6 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 pub const FAILED: u8 = 125;
 /// The exit code of a process that SIGPIPE has ended.
 const BROKEN_PIPE: u8 = 128 + 13;
+/// How long an attached run may take without `--timeout`. It ends with its client anyway.
+const ATTACHED_TIMEOUT: DurationMs = DurationMs::from_secs(24 * 3600);
 
 #[derive(Debug, Args)]
 pub struct ShellArgs {
@@ -39,6 +42,42 @@ pub struct ExecArgs {
     /// The program and its arguments; no shell interprets them
     #[arg(last = true, required = true, value_name = "CMD")]
     command: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct RunArgs {
+    /// The process or task whose image, variables and limits it gets [default: the only process, or web]
+    process: Option<Name>,
+    /// Print the id of the run and return; its output goes to its log
+    #[arg(long, short)]
+    pub detach: bool,
+    /// Use pipes, although there is a terminal
+    #[arg(long, short = 'T', conflicts_with = "detach")]
+    no_tty: bool,
+    /// The program and its arguments; they are given to the entry point of the image, unless the process has a `command`
+    #[arg(last = true, required = true, value_name = "CMD")]
+    command: Vec<String>,
+}
+
+/// Runs `run`.
+pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
+    let (env, RunArgs { process, detach, no_tty, command }) = (context.environment()?, args);
+    let timeout = context.timeout.or((!detach).then_some(ATTACHED_TIMEOUT));
+    let request = RunRequest { name: process, command, timeout, attached: !detach };
+    let done = context.write(routes::RUN_START, &env.names(), &request).await?;
+    let Some(run) = done.receipt.result.run else {
+        return Err(Failure::new(
+            Code::StillGoing,
+            "the id of the run could not be read",
+            "holdfast tasks runs",
+        ));
+    };
+    if detach {
+        context.form.result(&done.receipt, || run.to_string());
+        return Ok(());
+    }
+    interrupt::clear_failure();
+    attach(context, ShellArgs { process: None, instance: Some(run), no_tty }, Action::Attach).await
 }
 
 /// Runs `exec`.

@@ -38,6 +38,7 @@ pub async fn in_raw_mode(
             async move { signal.recv().await.map_or(super::FAILED, |()| 128 + number as u8) },
         ));
     }
+    crate::interrupt::leave_to_caller();
     let _raw = RawMode::enter().map_err(|error| local("set up the terminal", &error))?;
     let resize = async {
         loop {
