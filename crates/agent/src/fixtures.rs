@@ -3,57 +3,23 @@
 use holdfast_api::{ConfigNews, ConfigNewsPage, ValueRow};
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, Epoch, EventId, Generation, InstanceId, MilliCpu, NodeId, ValueKind,
-    plan::{Defaults, Desired, InstancePlan, InstanceSpec, NodePlan, PinnedImage},
+    plan::{Desired, InstancePlan, InstanceSpec, NodePlan},
     volume::{DesiredVolume, Origin, VolumePlan},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const NODE: NodeId = NodeId::from_u128(77);
 
-/// A specification of a shell that sleeps, with its own address.
+/// A specification of a shell that sleeps, with its own address. It is read from JSON, so that a new field has its default.
 pub(crate) fn spec(number: u128) -> InstanceSpec {
-    let name = |text: &str| text.parse().expect("a name");
-    InstanceSpec {
-        org: name("acme"),
-        app: name("shop"),
-        env: name("prod"),
-        process: name("web"),
-        env_id: EnvId::from_u128(1),
-        image: PinnedImage {
-            reference: "oci:/nowhere".into(),
-            digest: format!("sha256:{}", "a".repeat(64)).parse().expect("a digest"),
-        },
-        command: vec!["/bin/sleep".into(), "1000".into()],
-        variables: BTreeMap::new(),
-        memory: ByteSize::from_mib(32),
-        cpu: MilliCpu::new(100),
-        address: std::net::Ipv6Addr::from(0xfd00_0000_0000_0000_0000_0000_0000_1000 + number),
-        ports: BTreeMap::new(),
-        health: None,
-        stop_grace: DurationMs::from_secs(1),
-        secrets: None,
-        secret_names: Default::default(),
-        files: Vec::new(),
-        config: Vec::new(),
-        args: Vec::new(),
-        defaults: Defaults::First,
-        release: None,
-        stop_signal: None,
-        init: false,
-        shm: None,
-        user: None,
-        working_dir: None,
-        hostname: None,
-        tmpfs: BTreeMap::new(),
-        extra_hosts: BTreeMap::new(),
-        open_files: None,
-        pids_limit: None,
-        stable: None,
-        routed: BTreeMap::new(),
-        volumes: Vec::new(),
-        restricted_pull: false,
-        run: None,
-    }
+    let required = serde_json::json!({
+        "org": "acme", "app": "shop", "env": "prod", "process": "web", "env_id": EnvId::from_u128(1),
+        "image": {"reference": "oci:/nowhere", "digest": format!("sha256:{}", "a".repeat(64))},
+        "command": ["/bin/sleep", "1000"], "variables": {}, "ports": {},
+        "memory": ByteSize::from_mib(32), "cpu": MilliCpu::new(100), "stop_grace": DurationMs::from_secs(1),
+        "address": std::net::Ipv6Addr::from(0xfd00_0000_0000_0000_0000_0000_0000_1000 + number),
+    });
+    serde_json::from_str(&required.to_string()).expect("a specification")
 }
 
 /// A plan of running instances with these numbers.

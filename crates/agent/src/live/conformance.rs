@@ -108,10 +108,7 @@ fn app(text: &str) -> Instance {
 }
 
 fn with_volume(mut app: Instance) -> Instance {
-    app.spec.volumes = vec![
-        serde_json::from_value(serde_json::json!({"volume": VolumeId::from_u128(1), "path": "/data"}))
-            .expect("a mount"),
-    ];
+    app.spec.volumes = vec![Mount::new(VolumeId::from_u128(1), "/data")];
     app
 }
 
