@@ -191,6 +191,13 @@ attempts = 0
 }
 
 #[test]
+fn too_many_processes_are_not_checked_further() {
+    let chain: String =
+        (0..2000).map(|index| format!("p{index}.depends_on = ['p{}']\n", index + 1)).collect();
+    assert_errors(&format!("[processes]\n{chain}"), &["3: processes: expected 1 to 16 processes"]);
+}
+
+#[test]
 fn one_mistake_is_one_error() {
     let route = "[[routes]]\nhost = 'a.example'\nprocess = 'web'\nport = 'http'";
     for process in [

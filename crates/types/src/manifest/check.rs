@@ -65,10 +65,17 @@ impl Manifest {
         if self.schema != SCHEMA {
             errors.add("schema", format!("is {}, and this Holdfast reads schema {SCHEMA}", self.schema));
         }
-        errors.keep(self.check_images());
         if self.processes.is_empty() || self.processes.len() > PROCESSES {
             errors.add("processes", format!("expected 1 to {} processes", PROCESSES));
         }
+        if self.tasks.len() > TASKS {
+            errors.add("tasks", format!("expected at most {TASKS} tasks"));
+        }
+        // These two limits bound the work and the depth of the other checks.
+        if self.processes.len() > PROCESSES || self.tasks.len() > TASKS {
+            return errors.0;
+        }
+        errors.keep(self.check_images());
         for (name, process) in &self.processes {
             process.check(&format!("processes.{name}"), &mut errors);
             process.check_replicas(name, &mut errors);
@@ -107,9 +114,6 @@ impl Manifest {
 
     /// Checks what tasks share with processes.
     fn check_task_processes(&self, errors: &mut Errors) {
-        if self.tasks.len() > TASKS {
-            errors.add("tasks", format!("expected at most {TASKS} tasks"));
-        }
         for (name, Task { process, .. }) in &self.tasks {
             let path = format!("tasks.{name}");
             if self.processes.contains_key(name) {
@@ -285,7 +289,7 @@ impl Process {
             }
         }
         if let Some(health) = &self.health {
-            errors.keep(health.check(&at("health"), &names));
+            health.check(&at("health"), &names, errors);
         }
         errors.keep(self.placement.check(&at("placement")));
         self.check_runtime(path, errors);
@@ -302,35 +306,33 @@ impl Process {
 }
 
 impl Health {
-    fn check(&self, path: &str, ports: &BTreeSet<&Name>) -> Result<(), ValidationError> {
+    fn check(&self, path: &str, ports: &BTreeSet<&Name>, errors: &mut Errors) {
         let at = |key: &str| format!("{path}.{key}");
         if self.kind == HealthKind::None {
-            let is_bare = *self == Self::new(HealthKind::None, None);
-            return if is_bare {
-                Ok(())
-            } else {
-                invalid(path, "type = \"none\" has no other keys; remove them")
-            };
+            if *self != Self::new(HealthKind::None, None) {
+                errors.add(path, "type = \"none\" has no other keys; remove them");
+            }
+            return;
         }
         if self.retries.is_some_and(|retries| !(1..=HEALTH_RETRIES_MAX).contains(&retries)) {
-            return invalid(at("retries"), format!("expected 1 to {HEALTH_RETRIES_MAX}"));
+            errors.add(at("retries"), format!("expected 1 to {HEALTH_RETRIES_MAX}"));
         }
         match (&self.port, self.kind) {
             (Some(_), HealthKind::Exec) => {
-                return invalid(at("port"), "an exec probe has no port; remove it");
+                errors.add(at("port"), "an exec probe has no port; remove it");
             }
             (None, HealthKind::Exec) => {}
-            (None, _) => return invalid(path, "expected the name of the port to probe: port = \"http\""),
+            (None, _) => errors.add(path, "expected the name of the port to probe: port = \"http\""),
             (Some(port), _) if !ports.contains(port) => {
-                return invalid(at("port"), format!("the process has no port {port:?}"));
+                errors.add(at("port"), format!("the process has no port {port:?}"));
             }
             (Some(_), _) => {}
         }
         let is_http = self.kind == HealthKind::Http;
         match (&self.path, is_http) {
             (Some(path), true) if path.starts_with('/') && !path.contains(char::is_whitespace) => {}
-            (_, true) => return invalid(at("path"), "an http probe needs a path that begins with /"),
-            (Some(_), false) => return invalid(at("path"), "only an http probe has a path"),
+            (_, true) => errors.add(at("path"), "an http probe needs a path that begins with /"),
+            (Some(_), false) => errors.add(at("path"), "only an http probe has a path"),
             (None, false) => {}
         }
         let http_only = [
@@ -339,29 +341,28 @@ impl Health {
             ("scheme", self.scheme != Scheme::Http),
             ("status", self.status != Default::default()),
         ];
-        if let Some((key, _)) = http_only.into_iter().find(|(_, is_set)| *is_set && !is_http) {
-            return invalid(at(key), format!("only an http probe has a {key}"));
+        for (key, _) in http_only.into_iter().filter(|(_, is_set)| *is_set && !is_http) {
+            errors.add(at(key), format!("only an http probe has a {key}"));
         }
         if let Some((name, _)) = self.headers.iter().find(|(name, value)| !is_header(name, value)) {
-            return invalid(at(&format!("headers.{name}")), "cannot be sent as an HTTP header");
+            errors.add(at(&format!("headers.{name}")), "cannot be sent as an HTTP header");
         }
         if self.host.as_deref().is_some_and(|host| host.is_empty() || !is_header("host", host)) {
-            return invalid(at("host"), "expected a host name with an optional port");
+            errors.add(at("host"), "expected a host name with an optional port");
         }
         match (self.command.is_empty(), self.kind == HealthKind::Exec) {
             (true, true) => {
-                return invalid(path, "an exec probe needs the program to run: command = [\"/bin/check\"]");
+                errors.add(path, "an exec probe needs the program to run: command = [\"/bin/check\"]");
             }
-            (false, false) => return invalid(at("command"), "only an exec probe has a command"),
+            (false, false) => errors.add(at("command"), "only an exec probe has a command"),
             _ => {}
         }
         if self.interval.as_ms() < 100 || self.timeout.as_ms() < 10 {
-            return invalid(path, "expected an interval of at least 100ms and a timeout of at least 10ms");
+            errors.add(path, "expected an interval of at least 100ms and a timeout of at least 10ms");
         }
         if self.grace.as_ms() == 0 {
-            return invalid(at("grace"), "expected the time allowed to become ready, as in \"10s\"");
+            errors.add(at("grace"), "expected the time allowed to become ready, as in \"10s\"");
         }
-        Ok(())
     }
 }
 

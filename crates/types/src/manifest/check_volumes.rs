@@ -51,7 +51,8 @@ impl Manifest {
         let (mut names, mut mounted) = (BTreeSet::new(), BTreeMap::<&Name, Vec<(&Name, &str)>>::new());
         for (index, volume) in self.volumes.iter().enumerate() {
             let at = format!("volumes[{index}]");
-            errors.keep(volume.check_users(&at).and_then(|()| volume.check(&at)));
+            errors.keep(volume.check_users(&at));
+            volume.check(&at, errors);
             if !names.insert(&volume.name) {
                 let problem = format!(
                     "an earlier volume is named {}; choose another name, or share it: declare it once, with mounts = \
@@ -192,43 +193,39 @@ impl Volume {
         invalid(format!("{path}.mounts[{nth}].subdir"), problem)
     }
 
-    fn check(&self, path: &str) -> Result<(), ValidationError> {
+    fn check(&self, path: &str, errors: &mut Errors) {
         let at = |key: &str| format!("{path}.{key}");
         if !(limits::VOLUME_MIN..=limits::VOLUME_MAX).contains(&self.size) {
             let problem =
                 format!("is {}; expected {} to {}", self.size, limits::VOLUME_MIN, limits::VOLUME_MAX);
-            return invalid(at("size"), problem);
+            errors.add(at("size"), problem);
         }
         if let Some(problem) = self.owner.as_deref().and_then(Self::owner_problem) {
-            return invalid(at("owner"), problem);
+            errors.add(at("owner"), problem);
         }
-        check_command(at("snapshot.before"), &self.snapshot.before)?;
-        check_command(at("snapshot.after"), &self.snapshot.after)?;
-        self.backup.as_ref().map_or(Ok(()), |policy| policy.check(&at("backup")))
+        errors.keep(check_command(at("snapshot.before"), &self.snapshot.before));
+        errors.keep(check_command(at("snapshot.after"), &self.snapshot.after));
+        if let Some(policy) = &self.backup {
+            policy.check(&at("backup"), errors);
+        }
     }
 }
 
 impl BackupPolicy {
-    fn check(&self, path: &str) -> Result<(), ValidationError> {
+    fn check(&self, path: &str, errors: &mut Errors) {
         let at = |key: &str| format!("{path}.{key}");
-        for (key, interval) in [("every", self.every), ("verify_every", self.verify_interval())] {
-            if !(VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&interval) {
-                return invalid(
-                    at(key),
-                    format!("expected {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN),
-                );
+        for (key, interval) in [("every", Some(self.every)), ("verify_every", self.verify_every)] {
+            if interval.is_some_and(|it| !(VOLUME_BACKUP_INTERVAL_MIN..=INTERVAL_MAX).contains(&it)) {
+                errors.add(at(key), format!("expected {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN));
             }
         }
         if !(1..=limits::VOLUME_BACKUPS).contains(&self.keep) {
-            return invalid(
-                at("keep"),
-                format!("is {}; expected 1 to {}", self.keep, limits::VOLUME_BACKUPS),
-            );
+            errors.add(at("keep"), format!("is {}; expected 1 to {}", self.keep, limits::VOLUME_BACKUPS));
         }
         if self.rate.is_some_and(|rate| rate < RATE_MIN) {
-            return invalid(at("rate"), format!("expected at least {RATE_MIN}; leave it out for no limit"));
+            errors.add(at("rate"), format!("expected at least {RATE_MIN}; leave it out for no limit"));
         }
-        check_command(at("verify"), &self.verify)
+        errors.keep(check_command(at("verify"), &self.verify));
     }
 }
 
