@@ -21,10 +21,10 @@ setup: ## install what the tests need and is missing, check the Rust toolchain
 build: ## the program and the demo, in target/debug
 	$(CARGO) build --workspace --bin holdfast --bin demo-run --bin demo-app
 
-demo: ## deploy, break and repair everything on this machine; HOSTS=3: on three hosts; figures in target/demo/summary.json
-	@scripts/setup.sh demo
+demo: ## deploy, break and repair everything on this machine; HOSTS=3: on three hosts; APP=stack: Django with PostgreSQL; figures in target/demo/summary.json
+	@scripts/setup.sh demo $(APP)
 	@$(MAKE) --no-print-directory build
-	$(ROOT) target/debug/demo-run $(if $(HOSTS),--hosts=$(HOSTS))
+	$(ROOT) target/debug/demo-run $(if $(HOSTS),--hosts=$(HOSTS)) $(if $(APP),--app=$(APP))
 
 check: ## before each commit: format, lints, and the tests of changed crates that need no root (ONLY=text: those with it in their name)
 	@scripts/setup.sh check

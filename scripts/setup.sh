@@ -7,6 +7,9 @@ set -euo pipefail
 purpose=${1:-tests}
 packages=(runc conmon tini docker-registry skopeo umoci busybox-static nftables iproute2 e2fsprogs btrfs-progs postgresql
     redis-server pebble wireguard-go wireguard-tools)
+if [ "$purpose" != demo ] || [ "${2:-}" = stack ]; then
+    packages+=(python3-django python3-celery python3-psycopg2 python3-redis gunicorn)
+fi
 if [ "$purpose" != demo ]; then
     packages+=(wrk prometheus etcd-server chromium chromium-headless-shell chromium-driver python3-venv python3-yaml
         python3-dotenv curl openssl faketime logrotate mosquitto postfix rsyslog podman dnsmasq-base haproxy

@@ -3,10 +3,11 @@
 //! Its files are in `target/demo`, and it uses free loopback ports. At the end it stops everything, also
 //! after an error or Ctrl-C, unless it was started with `--keep`. Leftovers of a killed run are removed by
 //! the next one. `DEMO_OUTAGE_S` extends the outage of the server. With `--hosts=3` it runs three hosts in
-//! network namespaces instead.
+//! network namespaces instead, and with `--app=stack` the app of `examples/stack`. `DEMO_DIR` names another directory.
 
 mod many_hosts;
 mod scenario;
+mod stack;
 mod summary;
 mod volumes;
 
@@ -25,12 +26,17 @@ const OUTAGE_S: u64 = 20;
 fn main() -> ExitCode {
     interrupt_on_signals();
     let keep = std::env::args().skip(1).any(|argument| argument == "--keep");
-    let hosts = std::env::args().find_map(|argument| argument.strip_prefix("--hosts=").map(str::to_owned));
-    let result = match (hosts.as_deref(), keep) {
-        (None | Some("1"), _) => run(keep),
-        (Some("3"), false) => run_on_hosts(),
-        (Some("3"), true) => Err(Failure("--keep works only with one host".into())),
-        (Some(other), _) => Err(Failure(format!("the demo runs on 1 or 3 hosts, not on {other}"))),
+    let option = |name| std::env::args().find_map(|argument| argument.strip_prefix(name).map(str::to_owned));
+    let result = match (option("--app=").as_deref(), option("--hosts=").as_deref().unwrap_or("1")) {
+        (None, "1") => run(keep),
+        _ if keep => Err(Failure("--keep works only with the plain demo on one host".into())),
+        (None, "3") => run_on_hosts(),
+        (Some("stack"), "1") => run_stack(1),
+        (Some("stack"), "3") => run_stack(3),
+        (None | Some("stack"), other) => {
+            Err(Failure(format!("the demo runs on 1 or 3 hosts, not on {other}")))
+        }
+        (Some(other), _) => Err(Failure(format!("there is no app {other}; try APP=stack"))),
     };
     match result {
         Ok(violations) if violations.is_empty() => {
@@ -73,6 +79,15 @@ fn run_on_hosts() -> Outcome<Vec<String>> {
     result.map(|()| scenario.summary.violations())
 }
 
+fn run_stack(hosts: usize) -> Outcome<Vec<String>> {
+    let (start, mut summary) = (Instant::now(), Summary::default());
+    let (binary, dir) = paths()?;
+    clear(&dir)?;
+    let result = stack::run(&binary, &dir, hosts, &mut summary);
+    summary.finish(&dir, start.elapsed())?;
+    result.map(|()| summary.failed_phases())
+}
+
 fn finish(mut scenario: Scenario, keep: bool, dir: &Path) -> Outcome<Vec<String>> {
     let summary: Summary = std::mem::take(&mut scenario.summary);
     if keep {
@@ -93,7 +108,7 @@ fn paths() -> Outcome<(PathBuf, PathBuf)> {
     }
     let target = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target");
     let target = target.canonicalize().map_err(|error| Failure::new("find the target directory", error))?;
-    Ok((binary, target.join("demo")))
+    Ok((binary, std::env::var_os("DEMO_DIR").map_or_else(|| target.join("demo"), PathBuf::from)))
 }
 
 /// Stops the processes of an earlier run and empties the directory.

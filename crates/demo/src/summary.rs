@@ -153,14 +153,15 @@ impl Summary {
         self.phases.iter().map(|phase| phase.requests).sum()
     }
 
+    /// The phases that have failed, with their results.
+    pub fn failed_phases(&self) -> Vec<String> {
+        let failed = self.phases.iter().filter(|phase| !phase.passed());
+        failed.map(|phase| format!("{}: {}", phase.name, phase.result())).collect()
+    }
+
     /// The failed expectations.
     pub fn violations(&self) -> Vec<String> {
-        let mut violations: Vec<String> = self
-            .phases
-            .iter()
-            .filter(|phase| !phase.passed())
-            .map(|phase| format!("{}: {}", phase.name, phase.result()))
-            .collect();
+        let mut violations = self.failed_phases();
         let min = if self.join_ms.is_some() { MIN_REQUESTS_WITH_HOSTS } else { MIN_REQUESTS };
         if self.requests() < min {
             violations.push(format!("only {} requests in all; wanted {min}", self.requests()));
@@ -193,9 +194,10 @@ impl Summary {
             );
         }
         println!("{:<44} {:>9}", "all", self.requests());
-        println!("first answer on every route after apply      {} ms", self.ready_ms);
-        println!("every route again after the power cut        {} ms", self.cold_start_ms);
+        let measured = |ms: u64| (ms > 0).then_some(ms);
         for (what, ms) in [
+            ("first answer on every route after apply", measured(self.ready_ms)),
+            ("every route again after the power cut", measured(self.cold_start_ms)),
             ("a published value in every running instance", self.config_seen_ms),
             ("a host is ready after join", self.join_ms),
             ("full strength after the death of a host", self.full_strength_ms),
@@ -208,7 +210,9 @@ impl Summary {
         if let Some(lost) = self.numbers_lost {
             println!("numbers lost with a host, as explained       {lost}");
         }
-        println!("rebuilt views equal                          {}", self.fingerprints_equal);
+        if self.fingerprints_equal {
+            println!("rebuilt views equal                          true");
+        }
         println!("total                                        {:.1} s", total.as_secs_f64());
     }
 }

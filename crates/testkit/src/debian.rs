@@ -68,6 +68,13 @@ impl Debian<'_> {
             }
         }
         files.extend(GENERATED.map(str::to_owned));
+        // Python compiles its modules when they are installed; without that, each start takes seconds.
+        let caches: Vec<String> = files.iter().map(|dir| format!("{dir}/__pycache__")).collect();
+        for (cache, entries) in
+            caches.into_iter().filter_map(|cache| Some((cache.clone(), fs::read_dir(cache).ok()?)))
+        {
+            files.extend(entries.flatten().map(|entry| entry.path().display().to_string()).chain([cache]));
+        }
         let mut list = String::new();
         for path in files.iter().filter(|path| fs::symlink_metadata(path).is_ok()) {
             writeln!(list, ".{path}").expect("writing to a string cannot fail");

@@ -63,13 +63,17 @@ impl Scenario {
     pub(super) fn deploy_database(&self, layout: &Path) -> Outcome {
         let receipt = self.platform.apply(&database(layout)?)?.executed()?;
         println!("{}", indent(&receipt.stdout));
-        Ok(())
+        println!("   $ holdfast exec --app store -- redis-cli get migrations");
+        let count = self.platform.cli(&["exec", "--app", "store", "--", "redis-cli", "get", "migrations"])?;
+        let count = count.executed()?.stdout;
+        println!("{}", indent(&count));
+        if count == "1\n" { Ok(()) } else { Err(Failure("the task should have run once".into())) }
     }
 }
 
 /// Builds the image of the database, and returns its manifest.
 pub fn database(layout: &Path) -> Outcome<String> {
-    heading("deploy redis, as Debian packages it, as another app");
+    heading("deploy redis, as Debian packages it, as another app, with a task that runs once");
     let settings = ["--config.cmd", "redis-server", "--config.user", "redis"];
     Debian { packages: &["redis-server"], files: &[], config: &settings }.build(layout, "redis")?;
     Ok(format!(
@@ -83,6 +87,12 @@ ref = "oci:{}:redis"
 memory = "64Mi"
 args = ["redis-server", "--protected-mode", "no", "--save", ""]
 ports = [{{ name = "redis", port = 6379 }}]
+
+[tasks.migrate]
+memory = "64Mi"
+command = ["redis-cli", "-h", "redis", "incr", "migrations"]
+when = "deploy"
+depends_on = ["redis"]
 
 [deploy]
 stable = "200ms"

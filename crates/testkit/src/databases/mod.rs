@@ -24,7 +24,14 @@ set -e
 [ "$RELEASE" != broken ]
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
     initdb --auth trust --no-locale --wal-segsize 1 --no-sync >/dev/null
-    echo "host all all all trust" >>"$PGDATA/pg_hba.conf"
+    method=trust
+    # As in the official image.
+    if [ -n "$POSTGRES_PASSWORD" ]; then
+        method=scram-sha-256
+        printf '%s\n' "create role $POSTGRES_USER superuser login password '$POSTGRES_PASSWORD'" \
+            "create database $POSTGRES_USER encoding 'UTF8' template template0" | postgres --single postgres >/dev/null
+    fi
+    echo "host all all all $method" >>"$PGDATA/pg_hba.conf"
     sync -f "$PGDATA"
 fi
 exec postgres -c listen_addresses='*' -c unix_socket_directories=/tmp -c shared_buffers=16MB \
@@ -101,8 +108,13 @@ impl Database {
         let (home, share) =
             (format!("/usr/lib/postgresql/{version}"), format!("/usr/share/postgresql/{version}"));
         let modules = ["plpgsql", "dict_snowball"].map(|name| format!("{home}/lib/{name}.so"));
-        let postgres_data =
-            [share.as_str(), modules[0].as_str(), modules[1].as_str(), "/usr/share/zoneinfo/Etc"];
+        let postgres_data = [
+            share.as_str(),
+            modules[0].as_str(),
+            modules[1].as_str(),
+            "/usr/share/zoneinfo/Etc",
+            "/usr/share/zoneinfo/UTC",
+        ];
         let postgres = ["postgres", "initdb", "psql", "pg_controldata"].map(|at| format!("{home}/bin/{at}"));
         let postgres_path = format!("PATH={home}/bin:/usr/bin");
         let (programs, data, script, config): (Vec<&str>, &[&str], _, &[&str]) = match self {
