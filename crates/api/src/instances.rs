@@ -1,7 +1,10 @@
 //! Instances.
 
-use crate::pagination::{Cell, Column, Listed};
-use holdfast_types::{InstanceId, InstanceUsage, Name, Timestamp, plan::Reason};
+use crate::{
+    pagination::{Cell, Column, Listed},
+    rounded_size,
+};
+use holdfast_types::{ByteSize, InstanceId, InstanceUsage, Name, Timestamp, plan::Reason};
 use serde::{Deserialize, Serialize};
 use std::net::Ipv6Addr;
 use utoipa::ToSchema;
@@ -54,7 +57,9 @@ impl Listed for InstanceRow {
         ("State", |instance, _| Cell::text(&instance.state)),
         ("Restarts", |instance, _| Cell::text(instance.restarts)),
         ("CPU", |instance, _| Cell::maybe(instance.usage.map(|usage| percent(usage.cpu_millicores, 1000)))),
-        ("Memory", |instance, _| Cell::maybe(instance.usage.map(|usage| measured_size(usage.memory_bytes)))),
+        ("Memory", |instance, _| {
+            Cell::maybe(instance.usage.map(|usage| rounded_size(ByteSize::from_bytes(usage.memory_bytes))))
+        }),
         ("Since", |instance, _| Cell::Ago(instance.since)),
         ("Address", |instance, _| Cell::id(instance.address)),
         ("Why", |instance, _| match (&instance.reason, &instance.detail) {
@@ -69,13 +74,4 @@ impl Listed for InstanceRow {
 /// A part of a whole, as in `12.5%`.
 pub fn percent(part: u64, whole: u64) -> String {
     format!("{:.1}%", part as f64 * 100.0 / whole.max(1) as f64)
-}
-
-/// A measured size with one decimal, as in `1.5Gi`.
-pub fn measured_size(bytes: u64) -> String {
-    let unit =
-        [("Ti", 40), ("Gi", 30), ("Mi", 20), ("Ki", 10)].into_iter().find(|(_, shift)| bytes >> shift > 0);
-    unit.map_or(format!("{bytes}B"), |(unit, shift)| {
-        format!("{:.1}{unit}", bytes as f64 / (1u64 << shift) as f64)
-    })
 }

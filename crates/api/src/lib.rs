@@ -102,7 +102,7 @@ pub use dns::{DnsEdge, DnsName, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};
 pub use events::{EventPage, EventRow, EventsQuery, Subject};
 pub use images::{ImageNeed, ImageRow, NodeImage, NodeImages, whole_mib};
-pub use instances::{InstanceRow, measured_size, percent};
+pub use instances::{InstanceRow, percent};
 pub use logs::{LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuery};
 pub use node_client::NodeClient;
 pub use nodes::{

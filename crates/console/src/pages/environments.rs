@@ -114,7 +114,7 @@ fn render(data: &Environment) -> Markup {
             ("State", &|instance| html! { (instance.state) }),
             ("Restarts", &|instance| html! { (instance.restarts) }),
             ("CPU", &|instance| html! { @if let Some(usage) = instance.usage { (holdfast_api::percent(usage.cpu_millicores, 1000)) } }),
-            ("Memory", &|instance| html! { @if let Some(usage) = instance.usage { (holdfast_api::measured_size(usage.memory_bytes)) } }),
+            ("Memory", &|instance| html! { @if let Some(usage) = instance.usage { (holdfast_api::rounded_size(holdfast_types::ByteSize::from_bytes(usage.memory_bytes))) } }),
             ("Since", &|instance| time(instance.since, now)),
             ("Reason", &|instance| html! { (reason(instance)) }),
         ]))

@@ -2,8 +2,8 @@
 
 use super::{apply::confirm, write_progress};
 use crate::{args::YesArgs, context::Context, failure::Failure, output};
-use holdfast_api::{InstanceRow, RestartRequest, ScaleRequest, measured_size, percent, routes};
-use holdfast_types::{Name, plan::LOST_AT_RESTART};
+use holdfast_api::{InstanceRow, RestartRequest, ScaleRequest, percent, rounded_size, routes};
+use holdfast_types::{ByteSize, Name, plan::LOST_AT_RESTART};
 use std::io::IsTerminal as _;
 
 /// Lists instances; stopped ones only if `all` is set.
@@ -19,15 +19,16 @@ pub async fn top(context: &Context) -> Result<(), Failure> {
     let mut rows = context.rows(routes::INSTANCES, &context.environment()?.names()).await?;
     rows.retain(|row| row.usage.is_some() || row.state == "ready");
     rows.sort_by_key(|row| std::cmp::Reverse(row.usage.map(|usage| usage.memory_bytes)));
+    let size = |bytes| rounded_size(ByteSize::from_bytes(bytes));
     let cells = |row: &InstanceRow| {
         let figures = row.usage.map(|usage| {
             [
                 percent(usage.cpu_millicores, 1000),
-                measured_size(usage.memory_bytes),
+                size(usage.memory_bytes),
                 percent(usage.memory_bytes, usage.memory_limit_bytes),
-                measured_size(usage.received_bytes),
-                measured_size(usage.sent_bytes),
-                measured_size(usage.scratch_bytes),
+                size(usage.received_bytes),
+                size(usage.sent_bytes),
+                size(usage.scratch_bytes),
             ]
         });
         let names = [row.id.to_string(), row.process.to_string(), row.node.to_string()];
