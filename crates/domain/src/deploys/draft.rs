@@ -5,7 +5,7 @@ use crate::{compat::Feature, rejection::Rejection, state::State};
 use holdfast_types::{
     EnvId, Name, OrgId,
     image::{Pins, ResolvedImage},
-    manifest::{Manifest, Route, RouteMode},
+    manifest::{HealthKind, Manifest, Route, RouteMode, Scheme},
 };
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ impl State {
         let mut declared = self.with_ceilings(org, env, manifest);
         let app = self.app_names.get(&(org, declared.app.clone()));
         let env = app.and_then(|app| self.env_names.get(&(*app, env.clone()))).copied();
-        let warnings = declared.routes.iter_mut().filter_map(|route| self.fill_mode(env, route)).collect();
+        let routes = declared.routes.iter_mut();
+        let warnings = routes.filter_map(|route| self.fill_mode(env, manifest, route)).collect();
         declared.check()?;
         let ids = env.and_then(|id| self.envs.get(&id)).into_iter().flat_map(|env| &env.releases);
         let releases = ids.filter_map(|id| self.releases.get(id));
@@ -63,10 +64,11 @@ impl State {
         Ok(Draft { manifest: declared.with_image_defaults(&images)?, declared, images, warnings })
     }
 
-    /// Gives a route without a mode the default one. That was `tls` once, so a route that is deployed as `tls` stays so,
-    /// with a warning.
-    fn fill_mode(&self, env: Option<EnvId>, route: &mut Route) -> Option<String> {
-        let could_be_tls = route.mode.is_none() && route.path.is_root() && route.http == Default::default();
+    /// Gives a route without a mode the default one. That was `tls` once, unless its port was known to speak HTTP. So
+    /// such a route that is deployed as `tls` stays so, with a warning.
+    fn fill_mode(&self, env: Option<EnvId>, manifest: &Manifest, route: &mut Route) -> Option<String> {
+        let has_http_keys = !route.path.is_root() || route.http != Default::default();
+        let could_be_tls = route.mode.is_none() && !has_http_keys && !speaks_http(manifest, route);
         let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key().filter(|_| could_be_tls);
         let deployed = key.and_then(|key| self.routes.get(self.route_keys.get(&key)?));
         let stays = deployed.filter(|deployed| Some(deployed.env) == env && route.mode() == RouteMode::Http);
@@ -77,4 +79,14 @@ impl State {
             stays?.matches
         ))
     }
+}
+
+/// Whether the port of a route names a version of HTTP, or is checked by plain HTTP.
+fn speaks_http(manifest: &Manifest, route: &Route) -> bool {
+    let (Some(process), Some(port)) = (manifest.processes.get(&route.process), &route.port) else {
+        return false;
+    };
+    let check = process.health.as_ref().map(|health| (health.kind, health.scheme, health.port.as_ref()));
+    process.port(port).is_some_and(|port| port.protocol.is_some())
+        || check == Some((HealthKind::Http, Scheme::Http, Some(port)))
 }
