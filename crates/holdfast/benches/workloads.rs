@@ -159,16 +159,22 @@ fn service_address(platform: &Platform) -> Value {
 }
 
 /// Milliseconds of `exec` and `run`, beside Podman's.
-fn commands(platform: &Platform, dir: &Path, image: &str) -> Value {
+fn commands(platform: &Platform, dir: &Path) -> Value {
     let podman = |arguments: &[&str]| {
         let mut command = Command::new("podman");
-        command.arg("--root").arg(dir.join("storage")).arg("--runroot").arg(dir.join("state"));
+        command
+            .current_dir(dir)
+            .arg("--root")
+            .arg(dir.join("storage"))
+            .arg("--runroot")
+            .arg(dir.join("state"));
         command.args(["--storage-driver", "overlay", "--cgroup-manager", "cgroupfs"]).args(arguments);
         Cli::run(&mut command, "").expect("podman starts").success().stdout
     };
     // Higher limits are rejected on machines where root's hard limits are low.
     let run = ["run", "--ulimit", "nofile=10000:10000", "--ulimit", "nproc=10000:10000"];
-    let id = podman(&["pull", "--quiet", image]);
+    // Podman names the image by its path, and refuses the capital letters of a temporary directory.
+    let id = podman(&["pull", "--quiet", "oci:image:1"]);
     podman(&[&run[..], &["--detach", "--name", "site", id.trim()]].concat());
     let compare = |verb: &str, peer: &[&str]| {
         let timed = |command: &dyn Fn()| {
@@ -242,7 +248,7 @@ fn main() {
             |name: &str, row: &dyn Fn() -> Value| report.extend(is_asked(name).then(|| (name.into(), row())));
         add("https requests", &|| requests(&platform, dir, &authority));
         add("service address", &|| service_address(&platform));
-        add("commands", &|| commands(&platform, dir, &image));
+        add("commands", &|| commands(&platform, dir));
         platform.stop().expect("it stops");
     }
     holdfast_testkit::bench::report("workloads", &report.into());
