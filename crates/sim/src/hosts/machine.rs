@@ -164,14 +164,16 @@ impl Machine {
         self.processes.retain(|id, process| {
             let is_wanted = plan.instances.get(id).is_some_and(|wanted| wanted.desired == Desired::Running);
             match process.stage {
-                Stage::Stopping { until } if now >= until => {
+                // `end_runs` ends a run.
+                Stage::Stopping { until } if now >= until && process.spec.run.is_none() => {
                     changes.extend([(*id, Change::Stopped), (*id, Change::Collected)]);
                     return false;
                 }
-                Stage::Stopping { .. } | Stage::Running { .. } => {}
+                Stage::Stopping { .. } => {}
                 _ if !is_wanted => {
                     process.stage = Stage::Stopping { until: random_time_within(now, 8, random) }
                 }
+                Stage::Running { .. } => {}
                 Stage::Booting { until }
                     if now >= until && process.spec.image.reference.ends_with(BROKEN) =>
                 {
