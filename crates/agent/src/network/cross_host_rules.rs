@@ -10,6 +10,7 @@
 
 use super::{
     AllowedEnvs,
+    elements::Elements,
     firewall::{REFUSE, TO_HOST},
     ipam::{Endpoint, GROUPS},
 };
@@ -71,8 +72,8 @@ impl RemoteAccess {
 
     /// The sets, and the chains that the table of `firewall.rs` jumps to. `direct`: edges that are configured to
     /// connect outside the overlay.
-    pub(super) fn rules(&self, direct: &[Ipv6Addr]) -> String {
-        let (sets, from_overlay) = (self.sets(direct), from_overlay());
+    pub(super) fn rules(&self, direct: &[Ipv6Addr], elements: &mut Elements) -> String {
+        let (sets, from_overlay) = (self.sets(direct, elements), from_overlay());
         format!(
             "{sets}
   {from_overlay}
@@ -107,33 +108,33 @@ impl RemoteAccess {
         )
     }
 
-    fn sets(&self, direct: &[Ipv6Addr]) -> String {
+    fn sets(&self, direct: &[Ipv6Addr], elements: &mut Elements) -> String {
         let edges = self.edges.iter().filter(|edge| !direct.contains(edge)).map(|edge| IpAddr::V6(*edge));
         let all: BTreeSet<IpAddr> =
             self.reachable.iter().chain(&self.admitted).map(|(_, address)| *address).chain(edges).collect();
-        let mut text = declare("set edges", "ipv6_addr", self.edges.iter().map(Ipv6Addr::to_string));
+        let mut text = elements.declare("edges", "ipv6_addr", self.edges.iter().map(Ipv6Addr::to_string));
         let routed = self.routed.iter().map(|(address, port)| format!("{address} . {port}"));
-        text += &declare("set routed", "ipv6_addr . inet_service", routed);
+        text += &elements.declare("routed", "ipv6_addr . inet_service", routed);
         for (version, is_ipv4) in [(4, true), (6, false)] {
             let kind = format!("ipv{version}_addr");
             for (name, pairs) in [("reachable", &self.reachable), ("admitted", &self.admitted)] {
                 let pairs = pairs.iter().filter(|(_, address)| address.is_ipv4() == is_ipv4);
                 let pairs = pairs.map(|(group, address)| format!("{group} . {address}"));
-                text += &declare(&format!("set {name}{version}"), &format!("devgroup . {kind}"), pairs);
+                text += &elements.declare(&format!("{name}{version}"), &format!("devgroup . {kind}"), pairs);
             }
             let all = all.iter().filter(|address| address.is_ipv4() == is_ipv4).map(IpAddr::to_string);
-            text += &declare(&format!("set remote{version}"), &kind, all);
+            text += &elements.declare(&format!("remote{version}"), &kind, all);
         }
         let (kind, pairs) = ("ipv4_addr : ipv4_addr", || self.translated.iter());
-        text += &declare("map to_overlay", kind, pairs().map(|(local, outer)| format!("{local} : {outer}")));
-        text + &declare("map to_local", kind, pairs().map(|(local, outer)| format!("{outer} : {local}")))
+        text +=
+            &elements.declare("to_overlay", kind, pairs().map(|(local, outer)| format!("{local} : {outer}")));
+        text + &elements.declare("to_local", kind, pairs().map(|(local, outer)| format!("{outer} : {local}")))
     }
 }
 
 /// The addresses and ports of a plan's instances that edges on other hosts may connect to.
 pub(super) fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
     let mut all = BTreeSet::new();
-    // Without such edges, the rules do not change with each instance.
     for (id, planned) in plan.instances.iter().filter(|_| !plan.remote.edges.is_empty()) {
         let ports: Vec<u16> = match &plan.remote.routed {
             Some(routed) => routed.get(id).into_iter().flatten().copied().collect(),
@@ -177,14 +178,6 @@ table inet {name} {{
 }}
 "
     )
-}
-
-/// The declaration of a set or map. `nft` rejects an empty list of elements.
-pub(super) fn declare(what: &str, kind: &str, elements: impl Iterator<Item = String>) -> String {
-    match elements.collect::<Vec<_>>().join(", ") {
-        elements if elements.is_empty() => format!("{what} {{ type {kind}; }}\n"),
-        elements => format!("{what} {{ type {kind}; elements = {{ {elements} }} }}\n"),
-    }
 }
 
 #[cfg(test)]

@@ -14,12 +14,13 @@
 
 use super::{
     conntrack_shares,
-    cross_host_rules::{OVERLAY, RemoteAccess, declare},
+    cross_host_rules::{OVERLAY, RemoteAccess},
+    elements::Elements,
     forwarding::Family,
     host_rules,
     ipam::{AddressPool, GROUPS},
     refusals::{self, Refusals},
-    services::{self, Elements},
+    services::Services,
     veth,
 };
 use crate::{
@@ -72,7 +73,7 @@ pub(crate) struct Access {
     /// Instances and edges on other hosts.
     pub(crate) remote: RemoteAccess,
     /// Where service addresses lead.
-    pub(crate) services: Elements,
+    pub(crate) services: Services,
 }
 
 /// The content of a table.
@@ -81,7 +82,7 @@ struct Rules {
     /// The firewall itself, the record of refusals, and the shares of tracked connections. Each needs those before it.
     /// The last two are left out if the kernel or `nft` lacks a feature.
     parts: [String; 3],
-    services: Elements,
+    elements: Elements,
 }
 
 /// The firewall of one agent.
@@ -106,7 +107,7 @@ pub(crate) struct Firewall {
     is_error_logged: AtomicBool,
 }
 
-/// Rules as they were wanted, and as `nft` lists them.
+/// Rules as they were wanted, and their chains as `nft` lists them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Loaded {
     rules: Rules,
@@ -214,7 +215,7 @@ impl Firewall {
     /// Makes a new table, with as many parts of the rules as this host supports.
     async fn load(&self, rules: &Rules, instances: &[(InstanceId, u32)]) -> Result<Loaded, ToolError> {
         let clear = format!("table inet {0}\ndelete table inet {0}\n", self.table);
-        let elements = rules.services.commands(&self.table, &Elements::default());
+        let elements = rules.elements.commands(&self.table, &Elements::default());
         let mut loaded = self.run(&clear, rules, rules.parts.len(), &elements).await;
         for (parts, lacks) in
             [(2, "limit tracked connections"), (1, "limit tracked or record refused connections")]
@@ -236,7 +237,7 @@ impl Firewall {
         if before.rules == *rules {
             return Ok(before.clone());
         }
-        let elements = rules.services.commands(&self.table, &before.rules.services);
+        let elements = rules.elements.commands(&self.table, &before.rules.elements);
         if before.rules.parts == rules.parts {
             return match command::run(&self.tools.nft, &["-f", "-"], &elements).await {
                 Ok(_) => {
@@ -245,15 +246,7 @@ impl Firewall {
                 Err(_) => self.load(rules, &[]).await,
             };
         }
-        let mut clear = format!("flush table inet {}\n", self.table);
-        for line in rules.parts[0].lines() {
-            let mut words = line.split_whitespace();
-            if let (Some(kind @ ("set" | "map")), Some(name)) = (words.next(), words.next())
-                && !name.starts_with(services::SETS)
-            {
-                clear += &format!("flush {kind} inet {} {name}\n", self.table);
-            }
-        }
+        let clear = format!("flush table inet {}\n", self.table);
         match self.run(&clear, rules, before.parts, &elements).await {
             Ok(loaded) => Ok(loaded),
             Err(_) => self.load(rules, &[]).await,
@@ -277,7 +270,7 @@ impl Firewall {
         Ok(Loaded { rules: rules.clone(), parts, listed: self.list().await? })
     }
 
-    /// Reads the refusals, and returns the rest of the table.
+    /// Reads the refusals, and returns the table without its sets.
     async fn list(&self) -> Result<String, ToolError> {
         let listing =
             command::run(&self.tools.nft, &["--stateless", "list", "table", "inet", &self.table], "").await?;
@@ -306,16 +299,18 @@ impl Firewall {
         let older = self.older.map(|group| format!("{group}, ")).unwrap_or_default();
         let ours = format!("{{ {older}{}-{} }}", self.groups.start(), self.groups.end());
         let pairs = access.pairs.iter().map(|(from, to)| format!("{from} . {to}"));
+        let services = access.services.rules(&ours);
+        let mut elements = access.services.elements;
         let firewall = [
-            declare("set allowed", "devgroup . devgroup", pairs),
-            access.remote.rules(&self.edges),
-            host_rules::rules(&access.hosts, &self.services, &access.servers),
-            access.services.rules(&ours),
+            elements.declare("allowed", "devgroup . devgroup", pairs),
+            access.remote.rules(&self.edges, &mut elements),
+            host_rules::rules(&access.hosts, &self.services, &access.servers, &mut elements),
+            services,
             self.chains(&ours),
         ];
         let shares = conntrack_shares::table_size().map(conntrack_shares::rules);
         let parts = [firewall.join("\n"), refusals::rules(), shares.unwrap_or_default()];
-        Rules { parts, services: access.services }
+        Rules { parts, elements }
     }
 
     /// The chains that do not change with plans. The empty ones are for the other parts of the rules.

@@ -1,6 +1,6 @@
 //! The firewall rules that close other hosts and the metadata services of clouds to instances.
 
-use super::cross_host_rules::declare;
+use super::elements::Elements;
 use holdfast_types::network::HostGroup;
 use std::{
     fmt::Write as _,
@@ -18,7 +18,12 @@ const CLOUD_SIX: &str =
 ///
 /// The order matters: a hostile edge can report any address as its own, with any port. A translated destination is a
 /// port that another program, such as Docker, publishes on this host. `a9fe:a9fe` is 169.254.169.254 behind NAT64.
-pub(super) fn rules(hosts: &[HostGroup], services: &[SocketAddr], servers: &[SocketAddr]) -> String {
+pub(super) fn rules(
+    hosts: &[HostGroup],
+    services: &[SocketAddr],
+    servers: &[SocketAddr],
+    elements: &mut Elements,
+) -> String {
     let (mut sets, mut routes, mut opened, mut control_plane) =
         (String::new(), String::new(), String::new(), String::new());
     for (version, ip, is_ipv4) in [(4, "ip", true), (6, "ip6", false)] {
@@ -31,7 +36,7 @@ pub(super) fn rules(hosts: &[HostGroup], services: &[SocketAddr], servers: &[Soc
                 .collect()
         };
         let all = hosts.iter().flat_map(of_family);
-        sets += &declare(&format!("set hosts{version}"), &format!("ipv{version}_addr"), all);
+        sets += &elements.declare(&format!("hosts{version}"), &format!("ipv{version}_addr"), all);
         for group in hosts {
             let addresses = of_family(group).join(", ");
             let ports = group.ports.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");

@@ -3,6 +3,7 @@
 mod conntrack;
 pub(crate) mod conntrack_shares;
 pub(crate) mod cross_host_rules;
+mod elements;
 pub(crate) mod firewall;
 mod forwarding;
 pub(crate) mod host_firewall_check;
@@ -30,7 +31,7 @@ use holdfast_types::{
 use ipam::{AddressPool, Endpoint, RangeError};
 use nat64::Translation;
 use parking_lot::Mutex;
-use services::Elements;
+use services::Services;
 use std::{
     cell::OnceCell,
     collections::{BTreeMap, BTreeSet},
@@ -161,7 +162,7 @@ impl Network {
         let Some(plan) = &policy.plan else {
             return Access { pairs: self.addresses.pairs(&AllowedEnvs::new()), servers, ..Access::default() };
         };
-        let mut services = Elements::of(&self.table_of(&policy), &plan.allowed, &local);
+        let mut services = Services::of(&self.table_of(&policy), plan, &local);
         for (id, ports) in &policy.ipv4_only {
             let Some(to) = plan.instances.get(id).and_then(|it| self.translation(*id, it.spec.address))
             else {

@@ -1,6 +1,5 @@
 //! What the firewall has refused. The kernel collects it in sets, and the agent turns those into notes on instances.
 
-use super::services;
 use crate::dns::{Entry, Table};
 use holdfast_types::plan::{CONNECTIONS_LIMITED, CONNECTIONS_NOT_ALLOWED, CONNECTIONS_REFUSED};
 use std::{
@@ -48,15 +47,14 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// Splits the output of `nft --stateless list table` into the part that neither traffic nor readiness changes, and the refusals.
+    /// Splits the output of `nft --stateless list table` into the part that neither traffic nor plans change, and the refusals.
     pub(super) fn split(listing: &str) -> (String, Self) {
         let (mut fixed, mut refusals) = (String::new(), Self::default());
         for block in listing.split("\n\n") {
-            if block.lines().any(|line| line.ends_with('{') && line.contains(services::SETS)) {
-                continue;
-            }
             if !block.contains("flags dynamic") {
-                fixed += block;
+                if !block.lines().any(|line| line.starts_with("\tset ") || line.starts_with("\tmap ")) {
+                    fixed += block;
+                }
                 continue;
             }
             let elements = block.split_once("elements = {").map_or("", |(_, elements)| elements);
@@ -136,7 +134,7 @@ mod tests {
             "\t\telements = { \"hf1\" . fd00:42::42 . 80,\n\t\t\t     \"hf1\" . 2001:db8::1 . 22 }\n";
         let (fixed, refusals) = Refusals::split(&listing("\t\telements = { \"hf2\" }\n", refused));
         assert_eq!(fixed, Refusals::split(&listing("", "")).0);
-        assert!(fixed.contains("set edges") && fixed.contains("chain closed"));
+        assert!(!fixed.contains("set edges") && fixed.contains("chain closed"));
         let [closed, limited, none] = ["hf1", "hf2", "hf3"].map(|name| refusals.notes(name).join("\n"));
         assert!(closed.contains("to [2001:db8::1]:22, [fd00:42::42]:80: "), "{closed}");
         assert!(closed.ends_with("--allow-service [2001:db8::1]:22"), "{closed}");

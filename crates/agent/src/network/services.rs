@@ -5,53 +5,54 @@
 //! The reasons are in docs/decisions/0095-service-addresses.md.
 
 use super::{
-    AllowedEnvs,
+    elements::Elements,
     firewall::ANTI_SPOOFING,
     ipam::{Endpoint, GROUPS},
 };
 use crate::dns::{Entry, SERVICE_RANGES, Table};
-use holdfast_types::{EnvId, InstanceId};
+use holdfast_types::{EnvId, InstanceId, plan::NodePlan};
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
     net::{IpAddr, Ipv6Addr},
 };
 
 /// The prefix of the names of all sets and maps of this file.
-pub(super) const SETS: &str = "svc_";
-/// Up to this number of ready instances a chain exists in advance, so that most deploys change no rule.
-const CHAINS: usize = 8;
+const SETS: &str = "svc_";
+/// Chains exist in advance for at least and at most so many ready instances, so that most deploys change no rule.
+const CHAINS_MIN: usize = 8;
+const CHAINS_MAX: usize = 64;
 /// The largest TCP segment that fits every IPv6 path. `nat64.rs` does not translate *packet too big*.
 const MSS_MIN: u16 = 1220;
 
-/// The content of the maps.
+/// Where service addresses lead, and which ports are translated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Elements {
-    /// By the name of the map and the key: the value after a colon, or nothing in a set.
-    all: BTreeMap<(String, String), String>,
+pub(crate) struct Services {
+    pub(super) elements: Elements,
     /// The numbers of ready instances that occur.
     counts: BTreeSet<usize>,
 }
 
-impl Elements {
+impl Services {
     /// The services of a table that the `local` instances may use.
     pub(super) fn of(
         table: &Table,
-        allowed: &AllowedEnvs,
+        plan: &NodePlan,
         local: &BTreeMap<InstanceId, (EnvId, Endpoint)>,
     ) -> Self {
         let mut instances = BTreeMap::<_, Vec<&Entry>>::new();
         table.instances.iter().for_each(|entry| instances.entry(entry.path()).or_default().push(entry));
-        let is_local = |entry: &&Entry| entry.id.is_some_and(|id| local.contains_key(&id));
+        // A run may have the name of a process. It only calls that, as in `holdfast run db -- psql -h db`.
+        let serves = |id: InstanceId| plan.instances.get(&id).is_some_and(|it| it.spec.run.is_none());
+        let serves_here = |entry: &&Entry| entry.id.is_some_and(|id| local.contains_key(&id) && serves(id));
         let caller = |entry: &Entry| {
             let (env, endpoint) = local.get(&entry.id?)?;
             Some((*env, (entry.env.clone(), endpoint.group)))
         };
         let callers: BTreeMap<_, _> = table.instances.iter().filter_map(caller).collect();
-        let mut elements = Self::default();
+        let mut services = Self::default();
         for service in &table.services {
             let instances = instances.get(&service.path()).map_or(&[][..], Vec::as_slice);
-            let admitted = allowed.get(&service.env_id).into_iter().flatten().chain([&service.env_id]);
+            let admitted = plan.allowed.get(&service.env_id).into_iter().flatten().chain([&service.env_id]);
             // Names lead only to environments of the same name, and addresses are unique only among those.
             let callers = admitted.filter_map(|env| callers.get(env)).filter(|(env, _)| *env == service.env);
             for address in service.addresses.iter().copied() {
@@ -63,50 +64,34 @@ impl Elements {
                     .filter(|entry| entry.is_ready)
                     .filter_map(|entry| of_family(entry))
                     .collect();
-                callers.clone().for_each(|(_, group)| elements.balance(*group, address, &ready));
-                for entry in instances.iter().copied().filter(is_local) {
+                callers.clone().for_each(|(_, group)| services.balance(*group, address, &ready));
+                for entry in instances.iter().copied().filter(serves_here) {
                     let Some(own) = of_family(entry) else { continue };
-                    elements.add("hairpin", own, format!("{own} . {own}"), String::new());
+                    services.add("hairpin", own, format!("{own} . {own}"));
                     if !entry.is_ready {
-                        elements.add("own", own, format!("{own} . {address}"), format!(" : {own}"));
+                        services.add("own", own, format!("{own} . {address} : {own}"));
                     }
                 }
             }
         }
-        elements
+        services
     }
 
     fn balance(&mut self, group: u32, address: IpAddr, ready: &[IpAddr]) {
         self.counts.insert(ready.len());
-        self.add("chains", address, format!("{group} . {address}"), format!(" : goto pick_{}", ready.len()));
+        self.add("chains", address, format!("{group} . {address} : goto pick_{}", ready.len()));
         for (index, to) in ready.iter().enumerate() {
-            self.add("ready", address, format!("{group} . {address} . {index}"), format!(" : {to}"));
+            self.add("ready", address, format!("{group} . {address} . {index} : {to}"));
         }
     }
 
     /// Gives the IPv6 clients of a port the source address that `nat64.rs` translates.
     pub(super) fn translate(&mut self, address: Ipv6Addr, port: u16, source: Ipv6Addr) {
-        self.add("nat", address.into(), format!("{address} . {port}"), format!(" : {source}"));
+        self.add("nat", address.into(), format!("{address} . {port} : {source}"));
     }
 
-    fn add(&mut self, map: &str, family: IpAddr, key: String, value: String) {
-        self.all.insert((format!("{SETS}{map}{}", if family.is_ipv4() { 4 } else { 6 }), key), value);
-    }
-
-    /// The commands that turn `before` into these.
-    pub(super) fn commands(&self, table: &str, before: &Self) -> String {
-        let mut text = String::new();
-        for ((map, key), _) in before.missing_in(self) {
-            let _ = writeln!(text, "delete element inet {table} {map} {{ {key} }}");
-        }
-        for ((map, key), value) in self.missing_in(before) {
-            let _ = writeln!(text, "add element inet {table} {map} {{ {key}{value} }}");
-        }
-        text
-    }
-
-    fn missing_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a (String, String), &'a String)> {
-        self.all.iter().filter(|(key, value)| other.all.get(*key) != Some(*value))
+    fn add(&mut self, map: &str, family: IpAddr, element: String) {
+        self.elements.add(format!("{SETS}{map}{}", if family.is_ipv4() { 4 } else { 6 }), element);
     }
 
     /// The empty maps, and the chains. The table of `firewall.rs` jumps to `clamp` and `set_source`. `ours`: the
@@ -122,7 +107,9 @@ impl Elements {
   set {SETS}hairpin{version} {{ type {address} . {address}; }}\n"
             );
         }
-        for count in (1..=CHAINS).chain(self.counts.range(CHAINS + 1..).copied()) {
+        let most = self.counts.last().copied().unwrap_or_default();
+        let ahead = (most + 1).next_power_of_two().clamp(CHAINS_MIN, CHAINS_MAX);
+        for count in (1..=ahead).chain(self.counts.range(ahead + 1..).copied()) {
             // A packet that meets an update may find no instance, and is sent again.
             text += &format!(
                 "chain pick_{count} {{
@@ -162,5 +149,45 @@ impl Elements {
     ip6 saddr . ip6 daddr @{SETS}hairpin6 snat ip6 to ct original ip6 daddr
   }}"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures;
+    use holdfast_types::{DurationMs, plan::InstancePlan, run::RunSpec};
+    use std::net::Ipv4Addr;
+
+    /// The services of a plan whose first instances are ready.
+    fn services(plan: &NodePlan, ready: u128) -> Services {
+        let endpoint = Endpoint { address: Ipv4Addr::LOCALHOST, group: GROUPS };
+        let local: BTreeMap<_, _> =
+            plan.instances.iter().map(|(id, it)| (*id, (it.spec.env_id, endpoint))).collect();
+        let entry =
+            |(id, it): (&InstanceId, &InstancePlan)| Entry::of(*id, &it.spec, None, id.as_u128() <= ready);
+        Services::of(&Table::of(plan, plan.instances.iter().map(entry)), plan, &local)
+    }
+
+    #[test]
+    fn run_of_a_process_does_not_call_itself() {
+        let calls_itself = |plan: &NodePlan| {
+            services(plan, 1).elements.commands("t", &Elements::default()).contains("svc_own6")
+        };
+        let mut plan = fixtures::plan(1, &[1, 2]);
+        assert!(calls_itself(&plan), "an instance that is not ready");
+        let run = RunSpec { timeout: DurationMs::from_secs(1), may_start: true, attached: false };
+        plan.instances.get_mut(&InstanceId::from_u128(2)).expect("planned").spec.run = Some(run);
+        assert!(!calls_itself(&plan));
+    }
+
+    #[test]
+    fn rolling_deploy_changes_no_rule() {
+        let plan = fixtures::plan(1, &(1..=100).collect::<Vec<u128>>());
+        let rules = |ready: u128| services(&plan, ready).rules("{ 1 }");
+        for replicas in [1, 8, 10, 25, 50] {
+            assert_eq!(rules(replicas), rules(replicas + 1), "{replicas} replicas");
+        }
+        assert!(rules(100).contains("chain pick_100 "));
     }
 }
