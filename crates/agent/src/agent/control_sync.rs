@@ -115,6 +115,8 @@ impl Inner {
             Ok(Some(plan)) => {
                 tracing::info!(generation = %plan.generation, instances = plan.instances.len(), "plan stored");
                 self.shared.journal.report_to(&plan, SystemClock.now());
+                // The plan may drain an instance because another has just become ready here.
+                self.shared.network.observe(&self.shared.journal, self.silent_hosts.borrow().clone());
                 self.shared.network.follow(Arc::clone(&plan)).await;
                 self.plan.send_replace(Some(plan));
                 self.renew_lease.notify_one();

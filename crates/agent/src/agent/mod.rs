@@ -169,6 +169,7 @@ impl Agent {
         let network = open_network(&tools, &paths, &config, plan.clone()).await?;
         network.observe(&journal, BTreeSet::new());
         network.enforce_firewall(link.servers()).await;
+        network.update().await;
         let runtimes = containers.open().await;
         let deps = VolumeDeps { runtimes: runtimes.clone(), images: &images, secrets: &secrets };
         let volumes = open_volumes(&config, disk, Arc::clone(&link), deps, plan.clone()).await;

@@ -117,16 +117,21 @@ async fn service_address_leads_to_ready_instances_and_drains() {
     let flows = api.map(find);
     let open =
         std::iter::repeat_with(|| call(from, api[1]).expect("open")).find(|(letter, _)| *letter == b'a');
-    let generation = Generation::new(host.control.generation() + 1);
+    let (generation, control) = (Generation::new(host.control.generation() + 1), host.control.clone());
     host.control.plan.send_modify(|plan| {
         let plan = plan.as_mut().expect("a plan");
         (plan.generation, plan.services.draining) = (generation, [a.id].into());
     });
-    let acknowledged = || host.control.leases.lock().iter().find(|it| it.generation == generation).cloned();
+    let acknowledged = || control.leases.lock().iter().find(|it| it.generation == generation).cloned();
     wait_until("the plan is acknowledged", || acknowledged().is_some()).await;
     assert_eq!(acknowledged().expect("it is").draining, [a.id]);
     assert_eq!(api.map(|to| answers(from, to)), ["b"; 2]);
     assert_eq!(flows.map(|(socket, to)| datagram(&socket, to)), [b'b'; 2], "sockets that were in use");
+    host.kill_agent().await;
+    host.control.leases.lock().clear();
+    host.start_agent().await;
+    wait_until("the next agent acknowledges it", || acknowledged().is_some()).await;
+    assert_eq!(acknowledged().expect("it is").draining, [a.id], "after a restart");
     drop(open);
     wait_until("it has drained", || {
         host.control.leases.lock().last().is_some_and(|it| it.draining.is_empty())

@@ -90,7 +90,11 @@ impl Network {
         let ipv4_only = instances.iter().filter_map(|(id, _)| Some((*id, stored(*id)?))).collect();
         let policy = Mutex::new(Policy { plan, ipv4_only, ..Policy::default() });
         let (tools, paths, (used, draining, servers)) = (tools.clone(), paths.clone(), Default::default());
-        Ok(Self { addresses, firewall, tools, paths, policy, used, draining, servers })
+        let mut network = Self { addresses, firewall, tools, paths, policy, used, draining, servers };
+        // The previous agent may have led connections to any of them.
+        let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
+        *network.used.get_mut() = used;
+        Ok(network)
     }
 
     /// Checks the firewall and the addresses, and repairs the firewall. Instances cannot connect to these servers.
