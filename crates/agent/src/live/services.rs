@@ -89,7 +89,7 @@ async fn service_address_leads_to_ready_instances_and_drains() {
         eventually!("both answer", answers(from, to) == "ab");
         assert_eq!(answers(of_a, to), "ab", "a ready instance may be its own choice");
     }
-    assert_eq!(answers(of_late, api[1]), "l");
+    eventually!("one that is not ready reaches itself", api.map(|to| answers(of_late, to)) == ["l"; 2]);
     for to in service(&host, "idle") {
         assert_eq!(call(from, to).err(), Some(ErrorKind::ConnectionRefused));
     }

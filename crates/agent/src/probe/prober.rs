@@ -192,6 +192,11 @@ impl<'a> Prober<'a> {
                     // The relay of an earlier version still serves one that was adopted.
                     if was_ready { Ok(true) } else { Err(why) }
                 }),
+                // The check may call the name of its own process over IPv6.
+                Err(why) if translated.is_none() && self.has_opened_ports() => {
+                    let _ = self.translate(&mut translated).await;
+                    Err(why)
+                }
                 result => result.map(|()| true),
             };
             has_all_ports = result == Ok(true);
@@ -244,6 +249,14 @@ impl<'a> Prober<'a> {
     fn ports(&self, transport: Transport) -> Result<Ports, String> {
         let ports = self.shared.runtime.listening(self.id, self.own, transport);
         ports.map_err(|error| format!("its ports cannot be read: {error}"))
+    }
+
+    /// Whether the app listens on TCP, and on all declared ports.
+    fn has_opened_ports(&self) -> bool {
+        self.tcp_ports().is_ok_and(|ports| {
+            ports.open().next().is_some()
+                && self.spec.ports.values().all(|port| ports.address_of(*port).is_ok())
+        })
     }
 
     /// Checks that all declared ports are open.
