@@ -63,7 +63,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
     holdfast_rt::block_on(&runtime, async {
         let server = Arc::new(Server::new(udp, tcp, TABLE.into(), "/etc/resolv.conf".into())?);
         tokio::select! {
-            stop = helper::stop_requested() => drop(stop?),
+            stop = helper::stop_requested() => stop?,
             () = Arc::clone(&server).serve() => {}
         }
         // Its successor takes new questions. Those in progress are still answered.

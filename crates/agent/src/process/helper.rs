@@ -111,20 +111,20 @@ pub(crate) fn enter(directory: &Path) -> io::Result<Runtime> {
     Builder::new_current_thread().enable_all().build()
 }
 
-/// Waits until this helper process is to end. True: another process has replaced it, or its directory is gone.
+/// Waits until this helper process is to end: it is told to, another has replaced it, or its directory is gone.
 ///
 /// # Errors
 /// Signals cannot be received.
-pub(crate) async fn stop_requested() -> io::Result<bool> {
+pub(crate) async fn stop_requested() -> io::Result<()> {
     let own = std::process::id().to_string();
     let mut terminate = signal(SignalKind::terminate())?;
     loop {
         tokio::select! {
-            _ = terminate.recv() => return Ok(false),
+            _ = terminate.recv() => return Ok(()),
             () = tokio::time::sleep(Duration::from(AGENT_RECONCILE)) => {}
         }
         if std::fs::read_to_string(PID).map_or(true, |pid| pid != own) {
-            return Ok(true);
+            return Ok(());
         }
     }
 }
