@@ -144,7 +144,8 @@ fn requests(platform: &Platform, dir: &Path, authority: &Authority) -> Value {
     json!({ "ratio to HAProxy": median((0..ROUNDS).map(ratio).collect()) })
 }
 
-/// Requests per second from another instance through the service address, beside the instance's own address.
+/// Requests per second from another instance through the service address, beside the instance's own address. Both
+/// names resolve to IPv6 first, which is translated for nginx; the second ratio includes that cost.
 fn service_address(platform: &Platform) -> Value {
     let rate = |host: &str| {
         let url = format!("http://{host}:8080/");
@@ -154,8 +155,13 @@ fn service_address(platform: &Platform) -> Value {
             output.stdout.split_once("Requests/sec:").and_then(|(_, rest)| rest.split_whitespace().next());
         rate.and_then(|rate| rate.parse::<f64>().ok()).expect(&output.stdout)
     };
-    let own = address(platform);
-    json!({ "ratio to its own address": median((0..COMMANDS).map(|_| rate("web") / rate(&own)).collect()) })
+    let ipv4 = address(platform);
+    let round = |_| {
+        let [own, service, own_ipv4] = ["all.web.internal", "web", ipv4.as_str()].map(rate);
+        (service / own, service / own_ipv4)
+    };
+    let (own, own_ipv4) = (0..COMMANDS).map(round).unzip();
+    json!({ "ratio to its own address": median(own), "ratio to its IPv4 address": median(own_ipv4) })
 }
 
 /// Milliseconds of `exec` and `run`, beside Podman's.
