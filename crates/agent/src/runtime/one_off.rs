@@ -75,7 +75,7 @@ impl OneOffs {
 
     async fn run_to_end(&self, one_off: OneOff, cancel: &CancellationToken) -> Result<(), OneOffError> {
         let OneOff { id, name, spec, image, secrets, config, data, limit } = one_off;
-        let spec = Arc::new(InstanceSpec { address: Ipv6Addr::LOCALHOST, init: true, ..spec });
+        let spec = Arc::new(InstanceSpec { address: Ipv6Addr::LOCALHOST, init: true, run: None, ..spec });
         let bind = |mount: &Mount| Bind { source: data.clone(), mount: mount.clone() };
         let parts = Parts {
             volumes: spec.volumes.iter().map(bind).collect(),

@@ -66,6 +66,8 @@ fn web_and_worker_share_a_volume_through_deploys_and_a_restore() -> Outcome {
     let shown = cluster.volumes(APP, &["show", "data"])?.stdout;
     assert_contains(&shown, &["shared: /data in web, /in in worker (read-only), out at /out in worker"]);
 
+    // A run is the last to start with the volume, and `backup.verify` must not be started as one.
+    cluster.hosts.run(&["run", "web", "--app", APP, "--", "sh", "-c", "test -e /data/upload"])?;
     cluster.proven_backup(APP)?;
     cluster.restore(APP, &[])?;
     cluster.hosts.wait("all to run with the restored volume", || {

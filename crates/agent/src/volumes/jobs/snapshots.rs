@@ -105,12 +105,12 @@ pub(super) async fn take_for_backup(volume: &Arc<Volume>) -> Result<TakenSnapsho
 }
 
 /// The instance whose process has the volume, also if this agent has not adopted it yet. Of those that share it, the
-/// oldest that is to run its commands.
+/// oldest that is to run its commands. Never a run, which may end between them.
 pub(super) fn writer(volume: &Volume) -> Option<InstanceId> {
     let (sharers, plan) = (volume.plan.borrow().sharers.clone(), volume.context.plans.borrow().clone());
     let is_chosen = |id: &InstanceId| {
         let planned = plan.as_ref().and_then(|plan| plan.instances.get(id));
-        planned.is_some_and(|it| runs_commands(&it.spec, volume.id))
+        planned.is_some_and(|it| it.spec.run.is_none() && runs_commands(&it.spec, volume.id))
             && volume.context.runtime.has_processes(*id)
     };
     if !volume.context.runtime.has_exclusive_writer(volume.id) {

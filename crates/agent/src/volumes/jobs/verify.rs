@@ -8,6 +8,7 @@ use super::{
     backup::{self, Repository},
     finish, millis,
     restore::{fill, short},
+    snapshots,
 };
 use crate::{
     config_files,
@@ -193,7 +194,15 @@ async fn verify(
     Ok(())
 }
 
-/// Runs the app's command as the last writer ran, with the copy in the place of the volume.
+/// The instance that runs the commands of a volume, else the last that started with it. Of a shared volume the last one
+/// may be of a failed release, or gone with its secrets.
+fn writer(volume: &Volume) -> Option<Writer> {
+    let plan = volume.context.plans.borrow().clone();
+    let planned = |id: InstanceId| Some(Writer { id, spec: plan.as_ref()?.instances.get(&id)?.spec.clone() });
+    snapshots::writer(volume).and_then(planned).or_else(|| volume.record().writer.clone())
+}
+
+/// Runs the app's command as its [`writer`] runs, with the copy in the place of the volume.
 async fn run_command(
     volume: &Volume,
     command: Vec<String>,
@@ -201,7 +210,7 @@ async fn run_command(
     cancel: &CancellationToken,
 ) -> Result<(), OneOffError> {
     let not_run = |why: &dyn std::fmt::Display| OneOffError::NotRun(why.to_string());
-    let Some(Writer { id, mut spec }) = volume.record().writer.clone() else {
+    let Some(Writer { id, mut spec }) = writer(volume) else {
         return Err(not_run(&"no instance has used the volume yet, so its image is unknown"));
     };
     let context = &volume.context;
