@@ -6,11 +6,12 @@ use crate::{
     volumes::plans::{mounted, mounts, planned},
 };
 use holdfast_types::{
-    Digest, EnvId, Generation, InstanceId, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId, limits,
+    Digest, EnvId, Generation, InstanceId, Name, NamespacePath, NodeId, OrgId, ReleaseId, RouteId,
+    compat::Behaviour,
+    limits,
     manifest::{self, EnvLabel, HttpVersion, Manifest, Process, ProxyProtocol, RouteMode},
     plan::{
-        Backend, Defaults, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, RouteMatch,
-        RoutedPort,
+        Backend, Desired, EdgePlan, EdgeRoute, InstancePlan, InstanceSpec, NodePlan, RouteMatch, RoutedPort,
     },
     plan_lineage::Held,
     volume::Mount,
@@ -115,7 +116,7 @@ fn specification(
 ) -> InstanceSpec {
     let EnvNames { org, app, env } = names;
     let (process, secret_names) = (process.for_node(), release.secrets_of(&instance.process));
-    let has_more = release.defaults != Defaults::First;
+    let has_details = release.defaults.has(Behaviour::ReleaseDetails);
     let has_no_probe = process.probe().is_none() && process.ports.is_empty();
     InstanceSpec {
         org,
@@ -138,9 +139,9 @@ fn specification(
         files: process.files.clone(),
         config: release.manifest.config.namespaces.clone(),
         defaults: release.defaults,
-        release: has_more.then_some(release.number),
+        release: has_details.then_some(release.number),
         stop_signal: process.stop_signal,
-        init: has_more && process.init,
+        init: release.defaults.has(Behaviour::Init) && process.init,
         shm: process.shm,
         user: process.user.clone(),
         working_dir: process.working_dir.clone(),
@@ -149,8 +150,9 @@ fn specification(
         extra_hosts: process.extra_hosts.clone(),
         open_files: process.open_files,
         pids_limit: Some(process.pids_limit).filter(|limit| *limit != limits::INSTANCE_PIDS),
-        stable: (has_more && has_no_probe).then_some(release.manifest.deploy.settling()),
-        routed: if has_more { routed(&release.manifest, &instance.process) } else { BTreeMap::new() },
+        stable: (release.defaults.has(Behaviour::ImplicitReadiness) && has_no_probe)
+            .then_some(release.manifest.deploy.settling()),
+        routed: if has_details { routed(&release.manifest, &instance.process) } else { BTreeMap::new() },
         volumes,
         restricted_pull: release.is_restricted(&instance.process),
         run: None,

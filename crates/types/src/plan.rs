@@ -210,13 +210,6 @@ pub enum Defaults {
     Second,
 }
 
-impl Defaults {
-    /// Whether they are those that plans do not name.
-    pub fn are_first(&self) -> bool {
-        *self == Self::First
-    }
-}
-
 /// What a route promises of the port that it leads to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutedPort {

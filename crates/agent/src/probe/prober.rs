@@ -14,8 +14,9 @@ use crate::{
 };
 use holdfast_types::{
     DurationMs, InstanceId, Name,
+    compat::Behaviour,
     manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, Scheme},
-    plan::{Change, Defaults, InstanceSpec, RoutedPort},
+    plan::{Change, InstanceSpec, RoutedPort},
     proxy_header,
 };
 use parking_lot::Mutex;
@@ -165,7 +166,8 @@ impl<'a> Prober<'a> {
 
     async fn probe(&self, was_ready: bool, report: impl Fn(Change)) -> Exit {
         let has_ports = !self.spec.ports.is_empty();
-        if self.spec.health.is_none() && (!has_ports || self.spec.defaults == Defaults::First) {
+        if self.spec.health.is_none() && (!has_ports || !self.spec.defaults.has(Behaviour::ImplicitReadiness))
+        {
             if let (Some(stable), false) = (self.spec.stable, was_ready) {
                 sleep(stable.into()).await;
             }

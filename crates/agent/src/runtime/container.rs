@@ -36,8 +36,10 @@ use crate::{
 };
 use async_trait::async_trait;
 use holdfast_types::{
-    ByteSize, DurationMs, InstanceId, StopSignal, VolumeId, limits,
-    plan::{Defaults, InstanceSpec, Reason},
+    ByteSize, DurationMs, InstanceId, StopSignal, VolumeId,
+    compat::Behaviour,
+    limits,
+    plan::{InstanceSpec, Reason},
 };
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -300,8 +302,7 @@ impl Containers {
             return Stop { signal: StopSignal::TERM, grace: limits::STOP_GRACE, programs: Vec::new() };
         };
         let programs = programs(pid);
-        // Instances with earlier defaults are stopped as before.
-        let known = (spec.defaults != Defaults::First).then(|| programs.first()).flatten();
+        let known = programs.first().filter(|_| spec.defaults.has(Behaviour::DaemonStopSignal));
         let signal = spec
             .stop_signal
             .or_else(|| stop_signal?.parse().ok())

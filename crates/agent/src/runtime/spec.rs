@@ -9,10 +9,7 @@ use super::{
     user::Identity,
 };
 use crate::{image::ImageConfig, secrets};
-use holdfast_types::{
-    ByteSize, InstanceId, limits,
-    plan::{Defaults, InstanceSpec},
-};
+use holdfast_types::{ByteSize, InstanceId, compat::Behaviour, limits, plan::InstanceSpec};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -149,7 +146,7 @@ pub(crate) fn open_files(spec: &InstanceSpec, max: u64) -> Option<(u64, u64)> {
     }
     let (soft, hard) = OPEN_FILES;
     let hard = hard.min(spec.memory.bytes() / 128).min(max);
-    (spec.defaults != Defaults::First).then_some((soft.min(hard), hard))
+    spec.defaults.has(Behaviour::ScaledLimits).then_some((soft.min(hard), hard))
 }
 
 /// The environment variables. The runtime sets `HOME` from the image's `/etc/passwd`.
@@ -174,15 +171,14 @@ pub(crate) fn environment(
 
 /// The content of `config.json`.
 pub(crate) fn render(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
-    let has_more = input.spec.defaults != Defaults::First;
     let mut namespaces = vec!["pid", "ipc", "uts", "mount", "network"];
-    if has_more && input.features.unified {
+    if input.spec.defaults.has(Behaviour::OwnCgroup) && input.features.unified {
         namespaces.push("cgroup");
     }
     let namespaces: Vec<Value> = namespaces.iter().map(|kind| json!({"type": kind})).collect();
     // Low ports need no protection in a separate network namespace.
     let mut sysctl = json!({"net.ipv4.ip_unprivileged_port_start": "0"});
-    if has_more && input.features.groups {
+    if input.spec.defaults.has(Behaviour::Ping) && input.features.groups {
         // Allows `ping` without raw sockets.
         sysctl["net.ipv4.ping_group_range"] = json!("0 2147483647");
     }
@@ -236,7 +232,7 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
 /// The size of `/dev/shm`. Its content counts towards the memory limit.
 fn shm(spec: &InstanceSpec) -> ByteSize {
     let half = ByteSize::from_bytes(spec.memory.bytes() / 2);
-    let usual = if spec.defaults == Defaults::First { SHM } else { SHM.max(half) };
+    let usual = if spec.defaults.has(Behaviour::ScaledLimits) { SHM.max(half) } else { SHM };
     spec.shm.unwrap_or(usual)
 }
 
@@ -263,11 +259,10 @@ fn mounts(input: &SpecInput<'_>) -> Value {
     // Java, Node.js and others read their memory limit there. Without it they would use the host's memory size.
     let limits = json!({"destination": "/sys/fs/cgroup", "type": "cgroup", "source": "cgroup",
                         "options": ["nosuid", "noexec", "nodev", "relatime", "ro"]});
-    let limits = (input.spec.defaults != Defaults::First).then_some(limits);
+    let limits = input.spec.defaults.has(Behaviour::OwnCgroup).then_some(limits);
     let secrets = input.secrets.iter().map(|source| given(secrets::FILES, source));
     let config = input.config.iter().map(|source| given(CONFIG_DIR, source));
-    // Instances with earlier defaults use the file of their image.
-    let names = (input.spec.defaults != Defaults::First).then(|| bind("resolv.conf"));
+    let names = input.spec.defaults.has(Behaviour::Resolver).then(|| bind("resolv.conf"));
     let init = input.init.iter().map(|source| {
         json!({"destination": INIT, "type": "bind", "source": source, "options": ["bind", "ro", "nosuid", "nodev"]})
     });
@@ -317,7 +312,7 @@ fn resources(input: &SpecInput<'_>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_types::MilliCpu;
+    use holdfast_types::{MilliCpu, plan::Defaults};
 
     fn sample() -> InstanceSpec {
         InstanceSpec {

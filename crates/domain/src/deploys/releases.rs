@@ -9,6 +9,7 @@ use crate::{
 };
 use holdfast_types::{
     DurationMs, EnvId, Name, ReleaseId, SecretKey, Timestamp,
+    compat::Behaviour,
     image::Pins,
     manifest::{self, Manifest},
     plan::{Defaults, PinnedImage, registry_of},
@@ -112,15 +113,11 @@ impl Release {
     /// How long an instance of a process must have been ready before a deploy relies on it. One without ports or a
     /// check has already run that long when it becomes ready.
     pub fn settling(&self, process: &Name) -> DurationMs {
-        let policy = &self.manifest.deploy;
         let has_no_probe =
             |process: &manifest::Process| process.probe().is_none() && process.ports.is_empty();
-        match self.defaults {
-            Defaults::Second if self.manifest.processes.get(process).is_some_and(has_no_probe) => {
-                DurationMs::from_ms(0)
-            }
-            _ => policy.settling(),
-        }
+        let has_settled = self.defaults.has(Behaviour::ImplicitReadiness)
+            && self.manifest.processes.get(process).is_some_and(has_no_probe);
+        if has_settled { DurationMs::from_ms(0) } else { self.manifest.deploy.settling() }
     }
 
     pub(crate) fn go(&mut self, to: ReleaseState) {

@@ -4,7 +4,10 @@
 //! new ones from the type; one that is missing needs the newest format. A new meaning of an old key is a
 //! rule in `Need::add`.
 
+mod defaults;
 pub mod manifest_v1;
+
+pub use defaults::Behaviour;
 
 use crate::{Name, limits, manifest::Manifest, plan::Lease};
 use serde::Serialize;
