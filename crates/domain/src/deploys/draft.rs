@@ -69,16 +69,36 @@ impl State {
     fn fill_mode(&self, env: Option<EnvId>, manifest: &Manifest, route: &mut Route) -> Option<String> {
         let has_http_keys = !route.path.is_root() || route.http != Default::default();
         let could_be_tls = route.mode.is_none() && !has_http_keys && !speaks_http(manifest, route);
-        let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key().filter(|_| could_be_tls);
-        let deployed = key.and_then(|key| self.routes.get(self.route_keys.get(&key)?));
-        let stays = deployed.filter(|deployed| Some(deployed.env) == env && route.mode() == RouteMode::Http);
-        route.mode = Some(if stays.is_some() { RouteMode::Tls } else { route.mode() });
-        Some(format!(
-            "the route {} stays tls, as it is deployed, but the default is http: write mode = \"tls\" to keep it, or \
-             mode = \"http\" to change it",
-            stays?.matches
-        ))
+        let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key();
+        let key = key.filter(|_| could_be_tls && route.mode() == RouteMode::Http);
+        let deployed = key.as_ref().and_then(|key| self.routes.get(self.route_keys.get(key)?));
+        let stays = deployed.is_some_and(|deployed| Some(deployed.env) == env);
+        route.mode = Some(if stays { RouteMode::Tls } else { route.mode() });
+        let key = key?;
+        if stays {
+            return Some(format!(
+                "the route {key} stays tls, as it is deployed, but the default is http: write mode = \"tls\" to keep it, \
+                 or mode = \"http\" to change it"
+            ));
+        }
+        seems_to_speak_tls(manifest, route).then(|| {
+            format!(
+                "the route {key} is http by default, but its port seems to speak TLS: write mode = \"tls\" to pass TLS \
+                 through, or mode = \"http\" if the port speaks plain HTTP"
+            )
+        })
     }
+}
+
+/// Whether the name, the number or the check of a route's port suggests TLS.
+fn seems_to_speak_tls(manifest: &Manifest, route: &Route) -> bool {
+    let Some(process) = manifest.processes.get(&route.process) else { return false };
+    let only = process.ports.first().filter(|_| process.ports.len() == 1).map(|port| &port.name);
+    let Some(port) = route.port.as_ref().or(only) else { return false };
+    let check = process.health.as_ref().filter(|health| health.port.as_ref() == Some(port));
+    matches!(port.as_str(), "https" | "tls")
+        || matches!(process.port_number(port), Some(443 | 8443))
+        || check.is_some_and(|health| health.kind == HealthKind::Tls || health.scheme == Scheme::Https)
 }
 
 /// Whether the port of a route names a version of HTTP, or is checked by plain HTTP.

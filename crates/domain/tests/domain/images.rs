@@ -213,6 +213,11 @@ fn route_is_http_by_default_unless_deployed_as_tls() {
             .expect("valid")
     };
     assert_eq!(drafted(&sim, "prod", &shop), (RouteMode::Http, 0));
+    let mut secure = shop.clone();
+    secure.processes.get_mut("web").expect("declared").ports[0].port = 8443;
+    assert_eq!(drafted(&sim, "prod", &secure), (RouteMode::Http, 1));
+    secure.routes[0].mode = Some(RouteMode::Http);
+    assert_eq!(drafted(&sim, "prod", &secure), (RouteMode::Http, 0));
 
     deploy(&mut sim, &stack("1"), &defaults(&[]));
     assert_eq!(drafted(&sim, "prod", &shop), (RouteMode::Tls, 1));
