@@ -14,7 +14,7 @@ use holdfast_api::{
     RollbackPlan, RollbackQuery, RollbackRequest, routes,
 };
 use holdfast_types::manifest::{DeployPolicy, Image, Manifest, Process, SCHEMA};
-use holdfast_types::{ByteSize, EventId, Name};
+use holdfast_types::{ByteSize, EventId, Name, plan::PinnedImage};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -239,12 +239,23 @@ pub async fn deploy(context: &Context, args: DeployArgs) -> Result<(), Failure> 
             after: Some(image.clone()),
         };
         difference(&env, &[change], output::note);
+        let left = args.process.as_ref().and_then(|name| left_behind(&before.images, name));
+        left.into_iter().for_each(|warning| output::note(&warning));
     }
     confirm(args.yes, &format!("deploy to {env}?"))?;
     let request = DeployRequest { image, process: args.process };
     let done = context.write(routes::DEPLOY, &env.names(), &request).await;
     let done = done.map_err(|failure| with_import(failure, &request.image))?;
     write_progress::finish(context, Some(&env), done).await
+}
+
+/// The warning if others have the image that one process gives up: a migration would run in the old one.
+fn left_behind(images: &BTreeMap<Name, PinnedImage>, process: &Name) -> Option<String> {
+    let own = images.get(process)?;
+    let others = images.iter().filter(|(name, image)| *name != process && *image == own);
+    let others = others.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(", ");
+    (!others.is_empty())
+        .then(|| format!("warning: the old image stays in {others}; holdfast apply changes several at once"))
 }
 
 /// One process with the image's own command and no way in.
@@ -307,6 +318,19 @@ fn show_rollback(env: &EnvironmentName, RollbackPlan { release, changes, warning
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deploy_of_one_process_names_those_that_keep_its_image() {
+        let name = |text: &str| text.parse::<Name>().expect("valid");
+        let image = |reference: &str| PinnedImage {
+            reference: reference.into(),
+            digest: holdfast_types::Digest::from_sha256([0; 32]),
+        };
+        let images = [("web", "shop:1"), ("migrate", "shop:1"), ("db", "postgres:17")];
+        let images = BTreeMap::from(images.map(|(process, reference)| (name(process), image(reference))));
+        assert!(left_behind(&images, &name("web")).is_some_and(|text| text.contains("stays in migrate;")));
+        assert_eq!(left_behind(&images, &name("db")), None);
+    }
 
     #[test]
     fn minimal_manifest_is_valid() {

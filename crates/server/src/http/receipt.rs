@@ -2,8 +2,11 @@
 
 use super::{Executed, Http, Versioned};
 use holdfast_api::{EventSummary, Outcome, Receipt, ResultBody};
-use holdfast_domain::{Done, Envelope, Event, State, Subject, runs::RunEvent, volumes::VolumeEvent};
+use holdfast_domain::{
+    Done, Envelope, Event, State, Subject, runs::RunEvent, state::Release, volumes::VolumeEvent,
+};
 use holdfast_types::{EventId, RequestId, limits};
+use std::collections::BTreeMap;
 
 /// The type of the event that every request causes, whatever else it does.
 const DECIDED: &str = "request.decided";
@@ -22,7 +25,8 @@ pub(crate) async fn receipt(
     let mut result = result(&state, &done);
     let configured = of_config(&caused, &mut result);
     of_volume(&caused, &mut result);
-    result.warnings = caused.iter().filter_map(|envelope| warning(&state, &envelope.event)).collect();
+    result.warnings =
+        caused.iter().filter_map(|envelope| warnings(&state, &envelope.event)).flatten().collect();
     result.run = caused.iter().find_map(|envelope| match envelope.event {
         Event::Run(RunEvent::Created { run, .. }) => Some(run),
         _ => None,
@@ -139,9 +143,22 @@ fn of_volume(caused: &[Envelope], result: &mut ResultBody) {
     }
 }
 
-fn warning(state: &State, event: &Event) -> Option<String> {
-    let Event::ScaleSet { env, process, replicas } = event else { return None };
-    state.release_of(state.envs.get(env)?.target())?.manifest.scale_warning(process, *replicas)
+/// Data that an event splits or begins to lose. `scale` and `deploy` have no plan that could warn of it.
+fn warnings(state: &State, event: &Event) -> Option<Vec<String>> {
+    match event {
+        Event::ScaleSet { env, process, replicas } => {
+            let release = state.release_of(state.envs.get(env)?.target())?;
+            Some(vec![release.manifest.scale_warning(process, *replicas)?])
+        }
+        Event::ReleaseAvailable { release } => {
+            let lost = |it: &Release| it.manifest.data_warnings(&it.images, &BTreeMap::new());
+            let new = state.releases.get(release)?;
+            let before = state.envs.get(&new.env)?.releases.iter().take_while(|id| *id != release).last()?;
+            let known = lost(state.releases.get(before)?);
+            Some(lost(new).into_iter().filter(|warning| !known.contains(warning)).collect())
+        }
+        _ => None,
+    }
 }
 
 fn result(state: &State, done: &Done) -> ResultBody {

@@ -95,4 +95,7 @@ async fn warns_of_data_outside_volumes_and_of_split_data() {
     assert!(has(&scaled.result.warnings, split), "{scaled:?}");
     let notes = api.owner().read(routes::ENV, SHOP_PROD).await.expect("a status").notes;
     assert!(has(&notes, lost) && has(&notes, split), "{notes:?}");
+    let deployed = api.write(routes::DEPLOY, SHOP_PROD, &deploy(POSTGRES, Some("web"))).await;
+    let warnings = deployed.expect("deployed").result.warnings;
+    assert!(has(&warnings, "web keeps data in") && !has(&warnings, lost), "{warnings:?}");
 }
