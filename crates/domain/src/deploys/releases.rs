@@ -5,6 +5,7 @@ use crate::{
     codec::as_text,
     compat::{self, CreatedRelease, Feature, NewRelease},
     event::{Actor, Envelope, Event},
+    node_plans,
     state::State,
 };
 use holdfast_types::{
@@ -98,6 +99,11 @@ impl Release {
     /// defaults.
     pub fn declared(&self) -> &Manifest {
         self.declared.as_ref().unwrap_or(&self.manifest)
+    }
+
+    /// Whether a deploy of this manifest with these images keeps the instances that a process has of this release.
+    pub fn has_same_spec(&self, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
+        node_plans::has_same_spec(self.spec(), ReleaseSpec { manifest, images }, process)
     }
 
     /// The image of a process or task.

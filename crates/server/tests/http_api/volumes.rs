@@ -334,6 +334,13 @@ async fn plan_shows_volume_changes() {
     assert_eq!(grown.changes.iter().map(|it| &it.path).collect::<Vec<_>>(), ["volumes.data.size"]);
     assert_has(&grown.warnings, &["volume data grows from 100Mi to 200Mi"]);
     assert!(!grown.warnings.iter().any(|line| line.contains("is down")), "{grown:?}");
+    let mut aliased = shop_with(IMAGE, json!([volume("data", "100Mi")]));
+    aliased.manifest.processes.values_mut().for_each(|process| process.aliases = ["www".to_owned()].into());
+    let aliased = fixture.api.owner().plan(&name("main"), &aliased).await.expect("a plan");
+    assert!(
+        aliased.changes.len() == 1 && !aliased.warnings.iter().any(|line| line.contains("is down")),
+        "{aliased:?}"
+    );
     let newer = plan("registry.test/shop:2", json!([volume("data", "50Mi")])).await;
     assert_has(&newer.warnings, &["web is down for a moment", "volume data keeps its 100Mi"]);
     let renamed = plan(IMAGE, json!([volume("date", "100Mi")])).await;

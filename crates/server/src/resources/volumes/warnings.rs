@@ -6,7 +6,7 @@ use holdfast_domain::{State, plan::Observed, state::Release};
 use holdfast_types::{
     EnvId, Name, NodeId,
     image::Pins,
-    manifest::{self, Manifest, Process},
+    manifest::{self, Manifest},
     volume::DesiredVolume,
 };
 
@@ -94,18 +94,8 @@ fn sharing_change(before: &manifest::Volume, volume: &manifest::Volume) -> Optio
 
 /// Whether the instances of a process are replaced by ones that need the same volume.
 fn stops_first(now: &Release, manifest: &Manifest, images: &Pins, process: &Name) -> bool {
-    let runs = |manifest: &Manifest| {
-        let mounts =
-            manifest.volumes_of(process).map(|it| (it.name.clone(), it.path.clone(), it.owner.clone()));
-        let one = manifest.processes.get(process).map(|process| Process {
-            replicas: 1,
-            image: None,
-            ..process.clone()
-        });
-        (one, mounts.collect::<std::collections::BTreeSet<_>>())
-    };
     let is_kept = manifest.volumes_of(process).any(|volume| declared(&now.manifest, &volume.name).is_some());
-    is_kept && (now.image_of(process) != images.of(process) || runs(&now.manifest) != runs(manifest))
+    is_kept && !now.has_same_spec(manifest, images, process)
 }
 
 /// The volumes on a node that the log does not know. One of them may have the data of a volume that is created empty.
