@@ -30,12 +30,14 @@ pub(crate) fn changes(
 ) -> Vec<Difference> {
     let now = env.and_then(|env| Some((target(state, env)?, target_scale(state, env))));
     let before = now.map(|(release, scale)| flat(&release.manifest, &release.images, &scale));
-    let after = flat(manifest, images, &state.replicas(env, manifest));
+    let scale = state.replicas(env, manifest);
+    let after = flat(manifest, images, &scale);
     let mut changes = compare(&before.unwrap_or_default(), &after);
     // Applying the previous manifest after a failed deploy starts a new deploy, since instances of the failed one may still
-    // exist.
-    let failed = |env: &Environment| env.rolling.is_none() && env.is_unsettled();
-    if changes.is_empty() && env.is_some_and(failed) {
+    // exist. What that undoes is the difference.
+    let failed = env.filter(|env| env.rolling.is_none() && env.is_unsettled());
+    if let Some(failed) = failed.and_then(|env| state.release_of(env.latest)).filter(|_| changes.is_empty()) {
+        changes = compare(&flat(&failed.manifest, &failed.images, &scale), &after);
         changes.push(Difference {
             path: "deploy".into(),
             before: Some("the last one failed".into()),

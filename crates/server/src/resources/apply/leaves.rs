@@ -22,6 +22,8 @@ pub(super) fn of(manifest: &Manifest) -> Flat {
             add(key, value, &mut leaves);
         }
     }
+    // A task shares its type with processes, but has no replicas.
+    leaves.retain(|(path, _)| !manifest.tasks.keys().any(|name| *path == format!("tasks.{name}.replicas")));
     leaves
 }
 
@@ -90,6 +92,7 @@ mod tests {
         .expect("a manifest");
         let lines: Vec<String> =
             of(&manifest).iter().map(|(path, value)| format!("{path} = {value}")).collect();
+        assert!(!lines.iter().any(|line| line.starts_with("tasks.report.replicas")), "{lines:#?}");
         let mut rest = lines.iter();
         for start in [
             "image.ref = shop:1",

@@ -2,6 +2,7 @@
 
 use super::*;
 use holdfast_api::{DeployRequest, RollbackQuery, ScaleRequest};
+use holdfast_domain::{DeployCommand, DeployFailure};
 
 const CLOSED: &str = "oci:/closed:1";
 const POSTGRES: &str = "registry.test/postgres:18";
@@ -45,6 +46,23 @@ async fn deploy_changes_one_pin_and_keeps_the_others() {
     let plan = api.owner().read_with(routes::ROLLBACK_PLAN, SHOP_PROD, &query).await.expect("planned");
     assert_eq!((plan.release.number, plan.release.author.as_str()), (2, "owner"));
     assert!(plan.changes.iter().any(|it| it.path == "processes.web.image" && it.after.is_none()), "{plan:?}");
+}
+
+#[tokio::test]
+async fn rollback_shows_what_it_undoes_of_a_failed_deploy() {
+    let api = TestServer::start().await;
+    let deploy = api.apply(IMAGE).await.result.deploy.expect("a deploy");
+    api.submit(Command::Deploy(DeployCommand::StartRolling { deploy })).await;
+    api.submit(Command::Deploy(DeployCommand::CutOver { deploy })).await;
+    api.submit(Command::Deploy(DeployCommand::Succeed { deploy })).await;
+    let deploy = api.apply(POSTGRES).await.result.deploy.expect("a deploy");
+    let failure = DeployFailure::Deadline { waiting: String::new() };
+    api.submit(Command::Deploy(DeployCommand::Fail { deploy, failure })).await;
+    let plan = api.owner().read_with(routes::ROLLBACK_PLAN, SHOP_PROD, &RollbackQuery::default()).await;
+    let changes = plan.expect("planned").changes;
+    let paths: Vec<&str> = changes.iter().map(|change| change.path.as_str()).collect();
+    assert_eq!(paths, ["image.ref", "image.digest", "deploy"]);
+    assert_eq!((changes[0].before.as_deref(), changes[0].after.as_deref()), (Some(POSTGRES), Some(IMAGE)));
 }
 
 #[tokio::test]
