@@ -227,7 +227,9 @@ fn explain(message: &str, path: Option<&str>) -> (String, Option<String>) {
             Some(format!("expected {}", range(key, wanted).unwrap_or_else(|| plain(wanted)))),
         );
     }
-    (format!("{named}{message}"), None)
+    let is_service = key.contains('_') && path.and_then(|path| path.strip_prefix("processes.")) == Some(key);
+    let next = is_service.then(|| format!("name it {}, with aliases = [{key:?}]", key.replace('_', "-")));
+    (format!("{named}{message}"), next)
 }
 
 /// The table of a key, from the path of the error: that can be the key itself or, for a table with a heading, something

@@ -211,7 +211,10 @@ fn expand_tmpfs(workload: &mut Value<'_>, report: &mut Report<'_>) {
     let mut sizes = DeTable::new();
     for element in elements(Some(&mut *tmpfs)) {
         let span = element.span();
-        if let DeValue::String(path) = element.get_ref() {
+        // In Compose, options follow a colon.
+        if let DeValue::String(path) = element.get_ref()
+            && !path.contains(':')
+        {
             let size = Value::new(span.clone(), DeValue::String(TMPFS_SIZE.into()));
             sizes.insert(Spanned::new(span, path.clone()), size);
         } else {

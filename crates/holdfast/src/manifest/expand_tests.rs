@@ -191,6 +191,16 @@ attempts = 0
 }
 
 #[test]
+fn habits_from_compose_get_the_way_on() {
+    let route = "[[routes]]\nhost = 'https://a.example'\nprocess = 'web'";
+    let errors = errors(&format!("[processes.my_db]\n[processes.web]\ntmpfs = ['/tmp:size=1m']\n{route}"));
+    let [name, tmpfs, host] = &errors[..] else { panic!("{errors:#?}") };
+    assert!(name.ends_with("^ name it my-db, with aliases = [\"my_db\"]"), "{name}");
+    assert!(tmpfs.contains("with sizes: tmpfs = {"), "{tmpfs}");
+    assert!(host.contains("is not a valid host"), "{host}");
+}
+
+#[test]
 fn too_many_processes_are_not_checked_further() {
     let chain: String =
         (0..2000).map(|index| format!("p{index}.depends_on = ['p{}']\n", index + 1)).collect();
@@ -206,6 +216,7 @@ fn one_mistake_is_one_error() {
         "[processes.web]\nports = [{ name = 'http', port = 'eighty' }]",
         "[processes.web]\nports = [{ name = 'http', port = 80 }, 99999]",
         "[processes.web]\nports = [{ name = 'http', port = 80 }]\nhealth = { type = 'http', paht = '/' }",
+        "[processes.web]\nports = [{ name = 'http', port = 80 }]\nhealth = { type = 'http', path = 1 }",
     ] {
         let errors = errors(&format!("{process}\n{route}"));
         assert_eq!(errors.len(), 1, "{errors:#?}");

@@ -88,6 +88,8 @@ fn reference_errors(manifest: &Manifest) -> Vec<ValidationError> {
 struct Removed {
     /// The positions of the tables that lost a key.
     tables: Vec<Range<usize>>,
+    /// The positions of the values of those keys.
+    values: Vec<Range<usize>>,
     /// The paths of the lists that lost an element, with its index at that time.
     elements: Vec<(String, usize)>,
     /// Whether a process, a task or a port may be among it.
@@ -113,6 +115,7 @@ impl Removed {
                 let is_here = !is_below && (key.span() == *span || value.span() == *span);
                 if is_here {
                     self.tables.push(own.clone());
+                    self.values.push(value.span());
                     // An unknown key may be a misspelled `ports` or `processes`.
                     let is_plural = value.get_ref().is_array() || value.get_ref().is_table();
                     self.has_names |= has_names(&path) || (key.span() == *span && is_plural);
@@ -152,6 +155,7 @@ impl Removed {
     fn may_cause(&self, spans: &Spans, path: &str) -> bool {
         let is_reference = [".process", ".port", ".depends_on"].iter().any(|key| path.ends_with(key));
         let is_damaged = spans.enclosing(path).any(|table| self.tables.contains(&table));
-        (is_reference && self.has_names) || (is_damaged && !spans.is_plain_value(path))
+        let is_removed = spans.around(path).is_some_and(|span| self.values.contains(&span));
+        is_removed || (is_reference && self.has_names) || (is_damaged && !spans.is_plain_value(path))
     }
 }

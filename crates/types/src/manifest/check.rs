@@ -324,7 +324,7 @@ impl Health {
             (None, HealthKind::Exec) => {}
             (None, _) => errors.add(path, "expected the name of the port to probe: port = \"http\""),
             (Some(port), _) if !ports.contains(port) => {
-                errors.add(at("port"), format!("the process has no port {port:?}"));
+                errors.add(at("port"), format!("the process has no port {port:?}; add it to `ports`"));
             }
             (Some(_), _) => {}
         }

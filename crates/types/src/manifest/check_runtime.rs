@@ -21,7 +21,6 @@ impl Manifest {
     /// Refuses a tmpfs at the path of a volume: what is written there would be lost.
     pub(super) fn check_tmpfs_over_volumes(&self, errors: &mut Errors) {
         for (name, process) in self.workloads() {
-            let kind = if self.processes.contains_key(name) { "processes" } else { "tasks" };
             for (volume, path) in self.mounts_of(name) {
                 let is_inside = |tmpfs: &String| tmpfs.len() > path.len() && Volume::overlap(tmpfs, path);
                 let problem = if process.tmpfs.contains_key(path) {
@@ -31,7 +30,7 @@ impl Manifest {
                 } else {
                     continue;
                 };
-                errors.add(format!("{kind}.{name}.tmpfs"), problem);
+                errors.add(format!("{}.tmpfs", self.workload_path(name)), problem);
             }
         }
     }
