@@ -252,6 +252,9 @@ fn run_has_a_new_instance_and_the_result_of_its_command() {
     let output = fixture.cli(&["run", "--", "sh", "-c", "echo $GREETING $ENTERED; ls /mark; exit 7"], "");
     assert_eq!(output.fails(7, &["No such file"]).stdout, "hello yes\n");
     ends_as("failed", "7");
+    let output = fixture.cli(&["run", "--", "sh", "-c", "id -g; readlink /proc/1/exe || exit 8"], "");
+    assert_eq!(output.exits(8).stdout, "0\n", "the first process is the runtime's, and closed");
+    ends_as("failed", "8");
     assert_round_trip(fixture.command(&["run", "web", "--", "cat"]));
     ends_as("succeeded", "");
     let (code, shown) = Terminal::of(fixture.command(&["run", "--", "stty", "size"])).ended();

@@ -119,6 +119,9 @@ async fn runs_from_start_to_exit_and_leaves_nothing(fixture: Fixture) {
     fixture.create(&app).await.expect("created");
     assert_eq!(runtime.list().await, Ok([(app.id, false)].into()));
     assert!(!runtime.has_writer(volume), "its program has not started");
+    let early = Exec { name: "early", command: &["/bin/sh".to_owned()], streams: Streams::Session(None) };
+    let error = runtime.exec(app.id, early).await.map(drop).expect_err("no session before the start");
+    assert!(error.to_string().contains("is starting"), "{error}");
     runtime.start(app.id, &app.spec).await.expect("started");
     assert_eq!(runtime.list().await, Ok([(app.id, true)].into()));
     assert!(runtime.has_exclusive_writer(volume));

@@ -241,7 +241,11 @@ impl Containers {
             init: self.needs_init(id, spec, image)?.then_some(&self.tools.init),
             max_open_files: self.max_open_files,
         };
-        let config = spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
+        let mut config =
+            spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
+        if is_attached(spec) {
+            Attached::close_first_process(&mut config);
+        }
         let written = || -> io::Result<()> {
             let bundle = &own.bundle;
             rootfs::remove_tree(bundle)?;
@@ -366,9 +370,9 @@ impl Runtime for Containers {
             marked.map_err(|error| StartError::io("its files", &error))?;
         }
         if is_attached(spec) {
-            let first =
-                container.process.try_clone().map_err(|error| StartError::io("its process", &error))?;
-            container.attached.get_or_init(|| Attached::new(first));
+            let attached = container.process.try_clone().and_then(Attached::new);
+            let attached = attached.map_err(|error| StartError::io("its first process", &error))?;
+            container.attached.get_or_init(|| attached);
             return Ok(());
         }
         let survivors = self.watch_survivors(id, container.process.pid());
@@ -497,6 +501,11 @@ impl Runtime for Containers {
                 let (dir, words) = (bundle.clone(), command.to_vec());
                 let process = move || session::process(&dir, &root, &words, terminal.as_ref());
                 let process = tokio::task::spawn_blocking(process).await?;
+                // Until its start, the first process is `runc` and privileged. A later container lacks the group below.
+                let is_created = self.paths.runtime.join(id.to_string()).join("exec.fifo").try_exists()?;
+                if is_created && container.attached.get().is_none() {
+                    return Err(io::Error::other("the instance is starting; try again"));
+                }
                 let end = if command.is_empty() {
                     let end = container.attached.get().cloned().and_then(Attached::take);
                     end.ok_or_else(|| io::Error::other("the run has another client, or has ended"))?

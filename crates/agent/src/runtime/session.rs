@@ -28,7 +28,7 @@ use std::{
     mem::MaybeUninit,
     os::{
         fd::{AsRawFd, OwnedFd, RawFd},
-        unix::net::UnixListener,
+        unix::{fs::MetadataExt as _, net::UnixListener},
     },
     path::{Path, PathBuf},
     process::Stdio,
@@ -45,8 +45,13 @@ use tokio::{
 
 /// How long the container of an attached run waits for its session.
 const ATTACH_TIMEOUT: DurationMs = DurationMs::from_secs(30);
+/// The annotation of a container whose program has the group of root, unlike its first process.
+const ROOT_GROUP: &str = "holdfast.root-group";
 
 /// The container of an attached run. It stays created: a session runs its program beside the waiting first process.
+///
+/// That process is still `runc`, and privileged. The kernel closes its memory and files to the program only if it has
+/// changed its user or group (`PR_SET_DUMPABLE` in `prctl(2)`).
 #[derive(Debug)]
 pub(super) struct Attached {
     first: Process,
@@ -56,15 +61,35 @@ pub(super) struct Attached {
 }
 
 impl Attached {
+    /// Gives the first process in a `config.json` another group, if it would keep both user and group of root.
+    pub(super) fn close_first_process(config: &mut Value) {
+        let user = &mut config["process"]["user"];
+        if user["uid"].as_u64() == Some(0) && user["gid"].as_u64() == Some(0) {
+            user["gid"] = json!(1);
+            config["annotations"][ROOT_GROUP] = json!("yes");
+        }
+    }
+
     /// Takes the first process of a container, which is killed unless a session comes in time.
-    pub(super) fn new(first: Process) -> Arc<Self> {
+    ///
+    /// # Errors
+    /// It is not closed.
+    pub(super) fn new(first: Process) -> io::Result<Arc<Self>> {
+        // The directory belongs to the user of the process, and the files of a closed one to root.
+        let owner = |file: &str| {
+            std::fs::metadata(format!("/proc/{}/{file}", first.pid())).map(|it| (it.uid(), it.gid()))
+        };
+        if owner("")? == owner("mem")? {
+            let text = "this host would not protect it from the program: set fs.suid_dumpable to 0 or 2, or use --detach";
+            return Err(io::Error::other(text));
+        }
         let attached = Arc::new(Self { first, is_taken: AtomicBool::new(false), result: OnceLock::new() });
         let waiting = Arc::clone(&attached);
         tokio::spawn(async move {
             let _ended_or_late = tokio::time::timeout(ATTACH_TIMEOUT.into(), waiting.first.ended()).await;
             waiting.take().into_iter().for_each(|end| end(None));
         });
-        attached
+        Ok(attached)
     }
 
     /// What ends the container, for the first caller only.
@@ -100,6 +125,9 @@ pub(super) fn process(
 ) -> io::Result<Value> {
     let mut config: Value = serde_json::from_slice(&std::fs::read(bundle.join("config.json"))?)?;
     let mut process = config["process"].take();
+    if config["annotations"][ROOT_GROUP].is_string() {
+        process["user"]["gid"] = json!(0);
+    }
     let mut env: Vec<String> = serde_json::from_value(process["env"].take())?;
     let mut args: Vec<String> = serde_json::from_value(process["args"].take())?;
     let mut program = args.first().cloned().unwrap_or_default();
