@@ -506,9 +506,16 @@ impl Runtime for Containers {
                 if is_created && container.attached.get().is_none() {
                     return Err(io::Error::other("the instance is starting; try again"));
                 }
-                let end = if command.is_empty() {
+                let end: session::End = if command.is_empty() {
                     let end = container.attached.get().cloned().and_then(Attached::take);
-                    end.ok_or_else(|| io::Error::other("the run has another client, or has ended"))?
+                    let end =
+                        end.ok_or_else(|| io::Error::other("the run has another client, or has ended"))?;
+                    let cgroups = self.cgroups.clone();
+                    Box::new(move |code: Option<ExitCode>| {
+                        end(code);
+                        // At once, before the program can take the end of its streams for that of its input.
+                        cgroup::kill_all(cgroups.processes(id));
+                    })
                 } else {
                     let (group, argument) = self.cgroups.subgroup(id, name)?;
                     runc.args(["--cgroup", &argument]);
