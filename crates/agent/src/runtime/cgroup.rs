@@ -171,7 +171,8 @@ impl Cgroups {
 
     /// Whether an instance has no processes. False also if that cannot be found out.
     pub(crate) fn is_empty(&self, id: InstanceId) -> bool {
-        self.groups(id).all(|dir| match std::fs::read(dir.join("cgroup.procs")) {
+        // A group does not list the processes of those below it.
+        self.groups(id).chain(self.subgroups(id)).all(|dir| match std::fs::read(dir.join("cgroup.procs")) {
             Ok(list) => list.is_empty(),
             Err(error) => error.kind() == std::io::ErrorKind::NotFound,
         })
@@ -300,6 +301,28 @@ mod tests {
             cgroups.parents().any(|parent| parent == Path::new("/sys/fs/cgroup/unified/p")),
             "cleaned up like the others"
         );
+    }
+
+    #[test]
+    fn version_2_counts_usage_and_the_processes_of_sessions() {
+        let (root, id) = (tempfile::tempdir().expect("a directory"), InstanceId::from_u128(1));
+        let hierarchy = Hierarchy { root: root.path().to_owned(), controllers: vec!["memory".into()] };
+        let cgroups = Cgroups { is_unified: true, hierarchies: vec![hierarchy], parent: "p".into() };
+        let (session, argument) = cgroups.subgroup(id, "exec-1").expect("a hierarchy");
+        assert_eq!(argument, "exec-1");
+        std::fs::create_dir_all(&session).expect("made");
+        for (file, text) in [
+            ("cgroup.procs", ""),
+            ("memory.current", "5000\n"),
+            ("memory.stat", "file 3000\ninactive_file 2000\nactive_file 1000\n"),
+            ("cpu.stat", "usage_usec 7000\nuser_usec 4000\n"),
+        ] {
+            std::fs::write(session.with_file_name(file), text).expect("written");
+        }
+        assert_eq!((cgroups.memory(id).bytes(), cgroups.cpu_time(id)), (3000, Duration::from_millis(7)));
+        assert!(cgroups.is_empty(id));
+        std::fs::write(session.join("cgroup.procs"), "42\n").expect("written");
+        assert!(!cgroups.is_empty(id), "a command may still write to its volumes");
     }
 
     #[test]
