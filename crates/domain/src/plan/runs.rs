@@ -119,8 +119,11 @@ impl<'a> Inventory<'a> {
     /// Why a run that has not started must not start any more.
     fn expiry(&self, id: InstanceId, run: &Run) -> Option<String> {
         if self.state.target_of(run).is_none() {
-            let why =
-                if run.of.cause == Cause::Deploy { "its deploy has ended" } else { "it is not declared" };
+            let why = match run.of.cause {
+                Cause::Deploy => "its deploy has ended",
+                _ if run.of.command.is_empty() => "it is not declared",
+                _ => "another release serves now",
+            };
             return Some(why.to_owned());
         }
         let wait = match run.of.cause {

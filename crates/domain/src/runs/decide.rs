@@ -69,6 +69,8 @@ impl State {
             Cause::Deploy => release == run.of.release,
             Cause::Schedule(_) => manifest.tasks.get(name).is_some_and(|task| task.schedule.is_some()),
             Cause::Request if command.is_empty() => manifest.tasks.contains_key(name),
+            // Its user was checked for the image and the configuration of that release only.
+            Cause::Request if run.is_pending() => release == run.of.release,
             Cause::Request => manifest.workload(name).is_some(),
         };
         is_wanted.then_some((deploy, release))

@@ -44,7 +44,7 @@ pub struct NewRun {
     pub env: EnvId,
     /// The task, or the process whose workload it runs.
     pub name: Name,
-    /// The release. A run that waits for a node gets the one that serves when it is placed.
+    /// The release. A task that waits for a node gets the one that serves when it is placed; a command does not.
     pub release: ReleaseId,
     /// Why it exists.
     pub cause: Cause,

@@ -339,6 +339,17 @@ fn run_of_a_process_is_no_replica_and_is_not_moved() {
 }
 
 #[test]
+fn waiting_command_does_not_get_a_later_release() {
+    let mut it = Fixture::new(Task::new(Process::new(ByteSize::from_mib(2048))));
+    it.sim.ok(it.start("job", &["date"]));
+    it.apply(shop("2", task()));
+    it.sim.run(20);
+    let run = it.runs()[0].1;
+    let detail = &run.end.as_ref().expect("it has ended").detail;
+    assert!(run.node.is_none() && detail.contains("another release serves"), "{run:?}");
+}
+
+#[test]
 fn run_without_room_or_quota_fails_with_the_reason() {
     let mut it = Fixture::new(Task::new(Process::new(ByteSize::from_mib(2048))));
     it.sim.ok(it.start("job", &[]));

@@ -66,7 +66,7 @@ pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Resu
     if attached || !command.is_empty() {
         let caller = Caller { permission: Permission::Exec, ..write.caller };
         caller.must_reach(state, state.env_scope(env.id))?;
-        // It gets the release that serves when it is placed.
+        // The one that rolls out may serve by the time this is decided.
         for deploy in [state.deploy_for(env.id, Cause::Request), env.record.rolling] {
             let Some(release) = state.release_of(deploy) else { continue };
             exec::check_files(&write.http, &caller, env.org, release).await?;
