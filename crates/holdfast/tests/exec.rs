@@ -268,6 +268,7 @@ fn run_has_a_new_instance_and_the_result_of_its_command() {
     let id = fixture.platform.run(&["run", "--detach", "--", "echo", "in the log"]).stdout;
     ends_as("succeeded", "");
     fixture.platform.run(&["tasks", "logs", id.trim()]).stdout_has(&["in the log"]);
+    fixture.platform.run(&["audit"]).stdout_has(&["in the log"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::{Audit, Journal, JournalError, Verified};
 use crate::core::{Core, StartError};
 use holdfast_api::{AuditConfirmation, AuditRequest, AuditRow, AuditType, AuditVerified, Outcome};
-use holdfast_domain::{Actor, Envelope, Event, Verdict, config::ConfigEvent};
+use holdfast_domain::{Actor, Envelope, Event, Verdict, config::ConfigEvent, runs::RunEvent};
 use holdfast_types::{EventId, RequestId, Timestamp, limits};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -259,9 +259,19 @@ fn request_row(events: Vec<Envelope>, decided: &Envelope) -> Option<(Envelope, A
     };
     let mut row = row(decided, *principal, kinds.join(" "), reason);
     row.request.id = Some(id);
+    if let Some(command) = events.iter().find_map(|envelope| command(&envelope.event)) {
+        row.reason = format!("{}: {command}", row.reason);
+    }
     row.confirmation = events.iter().find_map(|envelope| confirmation(&envelope.event));
     // What it changed decides who may read it.
     Some((events.into_iter().next_back().unwrap_or_else(|| decided.clone()), row))
+}
+
+/// The command that a user has given to a run, redacted like that of exec.
+fn command(event: &Event) -> Option<serde_json::Value> {
+    let Event::Run(RunEvent::Created { new, .. }) = event else { return None };
+    let words = serde_json::to_vec(&new.command).ok().filter(|_| !new.command.is_empty())?;
+    super::request(None, "", "", &words, true).0.body
 }
 
 /// The row of an event that a user caused without a request.
