@@ -50,10 +50,15 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Self {
+        Self::with("")
+    }
+
+    /// With more lines at the end of the manifest.
+    fn with(lines: &str) -> Self {
         let dir = temp_dir();
         let mut platform = new_platform(dir.path());
         platform.start_server().and_then(|()| platform.start_agent()).expect("it starts");
-        platform.apply(&manifest(dir.path())).expect("it runs").success();
+        platform.apply(&(manifest(dir.path()) + lines)).expect("it runs").success();
         Self { platform, _dir: dir }
     }
 
@@ -242,7 +247,7 @@ fn port_forward_reaches_localhost_and_passes_half_close() {
 
 #[test]
 fn run_has_a_new_instance_and_the_result_of_its_command() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::with("\nenv.KEY = '${secrets.KEY}'\n[secrets]\ngenerate = ['KEY']\n");
     let ends_as = |state: &str, detail: &str| {
         let newest = || Some(fixture.platform.json(&["tasks", "runs"]).get(0)?.clone());
         let row = eventually("the end of the run", || newest().filter(|row| !row["ended"].is_null()));
@@ -260,7 +265,15 @@ fn run_has_a_new_instance_and_the_result_of_its_command() {
     let (code, shown) = Terminal::of(fixture.command(&["run", "--", "stty", "size"])).ended();
     assert!(code == 0 && shown.ends_with("24 80\r\n"), "{shown}");
 
+    // `secrets_stay_home`, after one run has printed the value and while another has it. `secrets` is a tmpfs.
+    let key = fixture.cli(&["run", "--", "sh", "-c", "printf %s $KEY"], "").exits(0).stdout;
+    assert_eq!(key.len(), 64);
     let mut client = fixture.start_sleeping("run");
+    for role in [Role::Server, Role::Agent] {
+        let mut grep = Command::new("grep");
+        grep.args(["-rlD", "skip", "--exclude-dir=secrets", &key]).arg(fixture.platform.data(role));
+        assert_eq!(run(&mut grep).stdout, "");
+    }
     client.kill().and_then(|()| client.wait()).expect("killed");
     ends_as("failed", "its client has left");
     assert!(!is_sleeping());

@@ -1,8 +1,11 @@
-//! `psql` reaches PostgreSQL by its name, through a `tls` route.
+//! `psql` reaches PostgreSQL by its name, through a `tls` route. `pg_dump` goes from one to another through `exec`.
 
 use crate::apps::TIMEOUT;
-use holdfast_testkit::{Outcome, Platform, image::run, wait_for};
-use std::{path::Path, process::Command};
+use holdfast_testkit::{Outcome, Platform, image::run, program, wait_for};
+use std::{
+    path::Path,
+    process::{Command, Stdio},
+};
 
 const APPS: [&str; 2] = ["orders", "users"];
 
@@ -41,5 +44,32 @@ pub fn two_databases_share_the_port(platform: &Platform, layout: &Path) -> Outco
     }
     connect("other", "require").expect_err("no route has this name");
     connect("orders", "disable").expect_err("routing by name needs SNI");
+    dump_is_restored_through_exec(platform)
+}
+
+/// The dump has `HOLDFAST_EXEC_MB` megabytes. The databases compress its rows, so they stay small.
+fn dump_is_restored_through_exec(platform: &Platform) -> Outcome {
+    let megabytes: u32 = std::env::var("HOLDFAST_EXEC_MB").map_or(4, |text| text.parse().expect("a number"));
+    let exec = |app: &str, line: &str| {
+        let line = format!("/usr/lib/postgresql/*/bin/{line} -h 127.0.0.1 -U postgres -d postgres");
+        let mut command = platform.program(program());
+        command.args(["exec", "--app", app, "--", "sh", "-c", &line]).stdin(Stdio::null());
+        command
+    };
+    let sql = |app: &str, query: &str| run(&mut exec(app, &format!("psql -XAtc \"{query}\"")));
+    let ([from, to], rows) = (APPS, megabytes * 32);
+    sql(
+        from,
+        &format!(
+            "create table t as select n, repeat(md5(n::text), 1024) v from generate_series(1, {rows}) n"
+        ),
+    )?;
+    let mut dump = exec(from, "pg_dump -Fc -Z0").stdout(Stdio::piped()).spawn().expect("it starts");
+    let restored = run(exec(to, "pg_restore").stdin(dump.stdout.take().expect("a pipe")));
+    let status = dump.wait().expect("it ends");
+    restored?;
+    assert!(status.success(), "pg_dump: {status}");
+    let sum = "select md5(string_agg(md5(v), '' order by n)) from t";
+    assert_eq!(sql(to, sum)?, sql(from, sum)?);
     Ok(())
 }
