@@ -77,7 +77,13 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
         return Ok(());
     }
     interrupt::clear_failure();
-    attach(context, ShellArgs { process: None, instance: Some(run), no_tty }, Action::Attach).await
+    let target = ShellArgs { process: None, instance: Some(run), no_tty };
+    attach(context, target, Action::Attach).await.map_err(|failure| match failure.problem.code {
+        Code::UnknownOutcome => failure.with_hint(
+            "a run ends with its connection: check what it has done. With --detach it needs no connection",
+        ),
+        _ => failure,
+    })
 }
 
 /// Runs `exec`.
