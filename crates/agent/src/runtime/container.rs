@@ -183,6 +183,15 @@ impl Containers {
         Started::read(&self.paths.instance(id))
     }
 
+    /// Fails while the first process of a container is `runc`, which is privileged, unless it is closed: see [`Attached`].
+    fn check_started(&self, id: InstanceId) -> io::Result<()> {
+        let is_created = self.paths.runtime.join(id.to_string()).join("exec.fifo").try_exists()?;
+        if is_created && self.get(id)?.attached.get().is_none() {
+            return Err(io::Error::other("the instance is starting; try again"));
+        }
+        Ok(())
+    }
+
     /// The file with the process id of its first process, or of a command with this name.
     fn pid_file(&self, id: InstanceId, command: Option<&str>) -> PathBuf {
         self.paths.instance(id).bundle.join(command.map_or("pid".into(), |name| format!("{name}.pid")))
@@ -490,6 +499,7 @@ impl Runtime for Containers {
         runc.arg("--root").arg(&self.paths.runtime).arg("exec");
         match streams {
             Streams::Pipes { stdin, stdout, stderr } => {
+                self.check_started(id)?;
                 let pid_file = self.pid_file(id, Some(name));
                 runc.arg("--pid-file").arg(&pid_file).arg(id.to_string()).args(command);
                 runc.stdin(stdin.map_or_else(Stdio::null, Stdio::from)).stdout(stdout).stderr(stderr);
@@ -501,11 +511,8 @@ impl Runtime for Containers {
                 let (dir, words) = (bundle.clone(), command.to_vec());
                 let process = move || session::process(&dir, &root, &words, terminal.as_ref());
                 let process = tokio::task::spawn_blocking(process).await?;
-                // Until its start, the first process is `runc` and privileged. A later container lacks the group below.
-                let is_created = self.paths.runtime.join(id.to_string()).join("exec.fifo").try_exists()?;
-                if is_created && container.attached.get().is_none() {
-                    return Err(io::Error::other("the instance is starting; try again"));
-                }
+                // Right before its group is made, which a later container with this id would lack.
+                self.check_started(id)?;
                 let end: session::End = if command.is_empty() {
                     let end = container.attached.get().cloned().and_then(Attached::take);
                     let end =
