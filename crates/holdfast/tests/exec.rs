@@ -227,6 +227,7 @@ fn port_forward_reaches_localhost_and_passes_half_close() {
     };
     let [(mut web, http), (mut count, counter), (closed, nothing)] =
         [8080, 7000, 9].map(|port| port_forward(fixture.command(&[]), "web", port));
+    wait_until("the app to listen", || exchange(counter, b"x").is_ok_and(|count| count == "1\n"));
     assert!(exchange(http, b"GET /hosts HTTP/1.0\r\n\r\n").expect("a response").contains("localhost"));
     let idle: Vec<_> = (0..20).map(|_| TcpStream::connect(("127.0.0.1", http)).expect("connected")).collect();
     assert_eq!(exchange(counter, &vec![7; 5_000_000]).expect("a response"), "5000000\n");
