@@ -310,7 +310,8 @@ impl State {
             }
         }
         let target = self.envs.get(&instance.env).and_then(|env| env.target());
-        if !instance.was_ready && instance.is_live() && target == Some(instance.deploy) {
+        let serving = self.serving_meanwhile(instance.env, &instance.process).map(|(deploy, _)| deploy);
+        if !instance.was_ready && instance.is_live() && [target, serving].contains(&Some(instance.deploy)) {
             self.with_env(instance.env, envelope, |env| {
                 env.failed_in_a_row = env.failed_in_a_row.saturating_add(1);
                 env.last_failed = envelope.at;

@@ -56,7 +56,8 @@ fn target<'a>(
     deploy: DeployId,
 ) -> Result<(ReleaseId, &'a Arc<Release>), Rejection> {
     let environment = state.envs.get(&env).ok_or_else(|| missing(format!("environment {env}")))?;
-    if state.placed_for(environment) != Some(deploy) {
+    let serves = state.serving_meanwhile(env, process).is_some_and(|(serving, _)| serving == deploy);
+    if state.placed_for(environment) != Some(deploy) && !serves {
         return Err(conflict(format!("deploy {deploy}"), "no longer the target", "get instances"));
     }
     let id = state.deploys.get(&deploy).ok_or_else(|| missing(format!("deploy {deploy}")))?.release;

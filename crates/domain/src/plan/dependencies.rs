@@ -1,7 +1,8 @@
 //! The order of processes in a deploy (`depends_on`).
 //!
-//! A process that is held back gets no new instance, and keeps its old ones. Only `recreate` stops those all the same,
-//! because nothing starts before they have stopped. Nothing is held back outside of a deploy, and agents know no order.
+//! A process that is held back gets no instance of the new release, and keeps its old ones. Only `recreate` stops those
+//! all the same, because nothing starts before they have stopped. Nothing is held back outside of a deploy, and agents
+//! know no order.
 
 use super::environment_inventory::{Group, Inventory, Mode};
 use holdfast_types::{DeployId, Name};

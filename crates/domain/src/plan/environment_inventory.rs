@@ -121,7 +121,7 @@ pub(super) struct Group<'a> {
     pub(super) held: bool,
     /// What it waits for before the deploy gives it new instances; see [`Inventory::held_back`].
     pub(super) held_back: Option<String>,
-    /// It is held back by a task. Whatever the strategy, its instances stay as they are.
+    /// It is held back by a task. Whatever the strategy, the release that serves keeps its instances.
     pub(super) awaits_task: bool,
     /// Live and to stay.
     pub(super) keep: Vec<Replica<'a>>,
@@ -440,7 +440,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// How many instances on offline nodes may not be replaced now.
-    fn unmoved(&self, group: &Group<'_>) -> u32 {
+    pub(super) fn unmoved(&self, group: &Group<'_>) -> u32 {
         let nodes: BTreeSet<_> = group.stranded.iter().map(|replica| replica.instance.node).collect();
         let is_held = |node: &_| move_hold(self.state, self.observed, self.env_id, *node, self.now).is_some();
         let held: BTreeSet<_> = nodes.into_iter().filter(is_held).collect();

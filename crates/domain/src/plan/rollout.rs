@@ -251,7 +251,7 @@ impl Pass<'_, '_> {
             Mode::Rolling(id, _) | Mode::Steady(id) => id,
         };
         if group.awaits_task {
-            return;
+            return self.keep_serving(name, group);
         }
         if group.has_volumes {
             return self.reconcile_volumes(name, group, target);
@@ -269,6 +269,43 @@ impl Pass<'_, '_> {
             self.clear_old(group);
         } else if !group.held {
             self.drain_old(group, &mut available);
+        }
+    }
+
+    /// Replaces what a process loses while it waits for a task, with instances of the release that serves.
+    fn keep_serving(&mut self, name: &Name, group: &Group<'_>) {
+        let inventory = self.inventory;
+        let Inventory { state, observed, now, env_id: env, strategy, .. } = *inventory;
+        let serving = state.serving_meanwhile(env, name).filter(|_| !group.has_volumes);
+        let Some((deploy, release)) = serving else { return };
+        let manifest = &release.manifest;
+        let wanted = state.replicas(Some(inventory.env.as_ref()), manifest)[name];
+        let mut available = group.available();
+        available.least = wanted.max(group.desired);
+        self.lose_stranded(group, &mut available);
+        let overlaps = state.replicas_of(env).any(|(_, it)| {
+            let may_run = it.holds_memory() && state.is_reachable(it.node);
+            let serves = it.is_live() && state.is_as_of(it, deploy);
+            may_run && !serves && inventory.groups[&it.process].awaits_task
+        });
+        let missing = wanted.saturating_sub(group.live() + inventory.unmoved(group));
+        let count = missing.min(PLAN_STEPS.saturating_sub(self.steps.len()) as u32);
+        if count == 0
+            || (strategy == Strategy::Recreate && overlaps)
+            || inventory.held_until().is_some()
+            || state.blocking_instance(env, release, name).is_some()
+        {
+            return;
+        }
+        let kept = group.keep.iter().chain(&group.old).map(|replica| replica.instance.node).collect();
+        let need = manifest.agent_need(name);
+        let ask = Ask { kept, need, ..Ask::new(env, name, &manifest.processes[name], count) };
+        let fleet = self.round.fleet.get_or_insert_with(|| Fleet::new(state, observed, now));
+        let Placed { nodes, .. } = fleet.place(state, &ask);
+        for node in nodes {
+            let allocate = InstanceCommand::Allocate { env, process: name.clone(), deploy, node };
+            let why = format!("{wanted} of {name} serve until the tasks of the deploy have succeeded");
+            self.push(Command::Instance(allocate), inventory.env.changed, why);
         }
     }
 

@@ -4,12 +4,17 @@
 //! same run, and only an apply lets a failed one run again.
 
 use super::{Cause, Run, RunRefusal};
-use crate::{deploys::DeployKind, state::State};
+use crate::{
+    deploys::DeployKind,
+    state::{Release, State},
+    volumes::plans::mounted,
+};
 use holdfast_types::{
-    EnvId, InstanceId, Name, ReleaseId,
+    DeployId, EnvId, InstanceId, Name, ReleaseId,
     manifest::{Manifest, When},
     run::Outcome,
 };
+use std::sync::Arc;
 
 /// What a deploy does about a task that has not succeeded for its release.
 pub(crate) enum Migration<'a> {
@@ -35,6 +40,17 @@ impl State {
         let is_done = |name: &Name| history.is_some_and(|it| it.migrated.contains(&(release, name.clone())));
         let tasks = manifest.tasks.iter().filter(|(_, task)| task.when == Some(When::Deploy));
         tasks.map(|(name, _)| name).filter(|name| !is_done(name)).collect()
+    }
+
+    /// The serving deploy and its release, if a process may still get instances of them: the deploy under way waits for
+    /// a task, which can take days, and no volume binds the process to a node.
+    pub(crate) fn serving_meanwhile(&self, env: EnvId, process: &Name) -> Option<(DeployId, &Arc<Release>)> {
+        let next = self.deploys.get(&self.deploy_for(env, Cause::Deploy)?)?.release;
+        let waits = !self.unmigrated(env, next, &self.releases.get(&next)?.manifest).is_empty();
+        let serving = self.envs.get(&env)?.serving.filter(|_| waits)?;
+        let release = self.release_of(Some(serving))?;
+        let is_declared = release.manifest.processes.contains_key(process);
+        (is_declared && mounted(&release.manifest, process).is_empty()).then_some((serving, release))
     }
 
     /// The next step for one of [`Self::unmigrated`].

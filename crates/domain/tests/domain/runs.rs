@@ -229,6 +229,22 @@ fn unknown_migration_repeats_only_after_a_confirmation() {
 }
 
 #[test]
+fn serving_release_replaces_a_lost_host_during_a_migration() {
+    for strategy in [Strategy::Rolling, Strategy::Recreate] {
+        let mut it = Fixture::new(task());
+        let mut next = migrating("2");
+        next.deploy.strategy = strategy;
+        it.apply(next);
+        let node = it.lose_first_node();
+        it.sim.run(15);
+        assert_eq!((it.deploy().0, it.outcomes()), (DeployState::Rolling, vec![Some(Outcome::Unknown)]));
+        assert_eq!(it.replicas(), ["web 1", "web 1"]);
+        let mut live = it.sim.state.replicas_of(it.env).filter(|(_, it)| it.is_live());
+        assert!(live.all(|(_, it)| it.node != node && it.state == InstanceState::Ready));
+    }
+}
+
+#[test]
 fn returning_host_tells_how_an_unknown_run_ended() {
     let mut it = Fixture::new(task());
     it.apply(migrating("2"));
@@ -236,6 +252,7 @@ fn returning_host_tells_how_an_unknown_run_ended() {
     it.sim.machine(node).up = true;
     it.sim.run(2);
     it.exit(it.last(), 0);
+    it.sim.run(5);
     assert_eq!((it.deploy().0, it.outcomes()), (DeployState::Succeeded, vec![Some(Outcome::Succeeded)]));
 }
 
