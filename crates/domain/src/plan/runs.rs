@@ -50,10 +50,17 @@ impl<'a> Inventory<'a> {
         })
     }
 
-    /// Whether a migration runs. The deadline of a deploy does not pass meanwhile.
+    /// Whether a migration runs, also on a host that was silent for a while. The deadline of a deploy does not pass
+    /// meanwhile.
     pub(super) fn is_migrating(&self) -> bool {
-        let mut runs = self.state.runs.of(self.env_id);
-        runs.any(|(_, run)| run.started.is_some() && run.end.is_none() && self.state.is_migration(run))
+        let state = self.state;
+        let mut started = state.runs.of(self.env_id).filter(|(_, run)| run.started.is_some());
+        started.any(|(id, run)| {
+            let is_back = run.outcome() == Some(Outcome::Unknown)
+                && state.is_open(id, run)
+                && self.silence(run).is_none();
+            state.is_migration(run) && (run.end.is_none() || is_back)
+        })
     }
 
     /// What the deploy under way waits for of its tasks, in words.
@@ -100,7 +107,7 @@ impl<'a> Inventory<'a> {
     /// Why the end of a run that is placed cannot be known for now.
     fn silence(&self, run: &Run) -> Option<String> {
         let Self { state, observed, now, .. } = *self;
-        let id = run.node.filter(|_| run.end.is_none())?;
+        let id = run.node?;
         let (node, agent) = (state.nodes.get(&id)?, observed.agent(id));
         let grace = state.workload_of(run)?.stop_grace;
         let due = run.started.map(|at| at.plus(run.of.timeout).plus(grace).max(observed.since));
@@ -147,7 +154,7 @@ impl Pass<'_, '_> {
         for (id, run) in state.runs.of(env) {
             if let Some(why) = inventory.eviction(id) {
                 self.push_run(RunCommand::Stop { run: id, why: why.to_owned() }, why);
-            } else if let Some(why) = inventory.silence(run) {
+            } else if let Some(why) = inventory.silence(run).filter(|_| run.end.is_none()) {
                 self.push_run(RunCommand::Lose { run: id, why: why.clone() }, why);
             } else if let Some(why) = run.may_start().then(|| inventory.expiry(id, run)).flatten() {
                 self.push_run(RunCommand::Withdraw { run: id, why: why.clone() }, why);

@@ -317,7 +317,8 @@ impl State {
     /// Gives a run its verdict. One that is unknown replaces none that is known.
     fn end_run(&mut self, envelope: &Envelope, id: InstanceId, end: RunEnd) {
         let Some(before) = self.runs.all.get(&id).cloned() else { return };
-        if end.outcome == Outcome::Unknown && before.outcome().is_some_and(|it| it != Outcome::Unknown) {
+        let was_known = before.outcome().is_some_and(|it| it != Outcome::Unknown);
+        if end.outcome == Outcome::Unknown && was_known {
             return;
         }
         let NewRun { env, name, release, cause, .. } = &before.of;
@@ -325,11 +326,12 @@ impl State {
             self.runs.history(*env).migrated.insert((*release, name.clone()));
         }
         // A migration has its own timeout, so its time does not count against the deadline of a deploy.
-        if let Some(started) = before.started.filter(|_| before.end.is_none() && self.is_migration(&before))
+        if let Some(started) = before.started.filter(|_| !was_known && self.is_migration(&before))
             && let Some(deploy) = self.envs.get(env).and_then(|env| self.deploys.get_mut(&env.rolling?))
         {
             let deploy = Arc::make_mut(deploy);
-            deploy.deadline = deploy.deadline.plus(envelope.at.since(started.max(deploy.started)));
+            let counted = before.ended.map_or(started, |(at, _)| at.max(started)).max(deploy.started);
+            deploy.deadline = deploy.deadline.plus(envelope.at.since(counted));
         }
         let run = self.runs.edit(id).expect("it was just found");
         (run.end, run.ended) = (Some(end), Some((envelope.at, envelope.id)));

@@ -250,7 +250,8 @@ fn returning_host_tells_how_an_unknown_run_ended() {
     it.apply(migrating("2"));
     let node = it.lose_first_node();
     it.sim.machine(node).up = true;
-    it.sim.run(2);
+    // Longer than the deadline of the deploy.
+    it.sim.run(100);
     it.exit(it.last(), 0);
     it.sim.run(5);
     assert_eq!((it.deploy().0, it.outcomes()), (DeployState::Succeeded, vec![Some(Outcome::Succeeded)]));
