@@ -127,7 +127,7 @@ impl<'a> Inventory<'a> {
     fn expiry(&self, id: InstanceId, run: &Run) -> Option<String> {
         if self.state.target_of(run).is_none() {
             let why = match run.of.cause {
-                Cause::Deploy => "its deploy has ended",
+                Cause::Deploy => "no deploy waits for it",
                 _ if run.of.command.is_empty() => "it is not declared",
                 _ => "another release serves now",
             };

@@ -66,7 +66,9 @@ impl State {
         let release = self.deploys.get(&deploy)?.release;
         let manifest = &self.releases.get(&release)?.manifest;
         let is_wanted = match cause {
-            Cause::Deploy => release == run.of.release,
+            Cause::Deploy => {
+                release == run.of.release && self.unmigrated(*env, release, manifest).contains(&name)
+            }
             Cause::Schedule(_) => manifest.tasks.get(name).is_some_and(|task| task.schedule.is_some()),
             Cause::Request if command.is_empty() => manifest.tasks.contains_key(name),
             // Its user was checked for the image and the configuration of that release only.

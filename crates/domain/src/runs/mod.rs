@@ -137,7 +137,7 @@ pub enum RunRefusal {
     #[error("{name} is a process, not a task; to run it once, give it a command")]
     NoCommand { name: Name },
     #[error(
-        "task {task} does not overlap, and its run {run} has not ended; wait, or: holdfast tasks stop {run}"
+        "task {task} does not overlap, and its run {run} has not ended; wait, or: holdfast tasks stop {run}; if its host is off: holdfast nodes confirm-lost NODE"
     )]
     Overlap { task: Name, run: InstanceId },
     #[error(

@@ -245,6 +245,21 @@ fn serving_release_replaces_a_lost_host_during_a_migration() {
 }
 
 #[test]
+fn migration_is_not_repeated_once_its_host_reports_success() {
+    let mut it = Fixture::new(task());
+    it.apply(migrating("2"));
+    let (run, node) = (it.last(), it.lose_first_node());
+    it.sim.run(60);
+    it.sim.ok(Command::Run(RunCommand::Confirm { run, outcome: Outcome::Failed }));
+    it.apply(migrating("2"));
+    it.sim.machine(node).up = true;
+    it.exit(run, 0);
+    it.sim.run(5);
+    let placed: Vec<_> = it.runs().iter().map(|(_, run)| run.node).collect();
+    assert_eq!((it.deploy().0, placed), (DeployState::Succeeded, vec![Some(node), None]));
+}
+
+#[test]
 fn returning_host_tells_how_an_unknown_run_ended() {
     let mut it = Fixture::new(task());
     it.apply(migrating("2"));
