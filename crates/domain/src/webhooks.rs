@@ -326,6 +326,19 @@ impl Webhooks {
         }
     }
 
+    /// Subscribes channels that report failed deploys to the alerts of tasks, which they could not choose.
+    pub(crate) fn add_task_alerts(&mut self) {
+        for id in self.channels.values() {
+            let Some(channel) = self.all.get_mut(id).map(Arc::make_mut) else { continue };
+            for alert in [Alert::TaskFailed, Alert::TaskMissed, Alert::TaskUnknown] {
+                let has = |name: &str| channel.kinds.iter().any(|kind| &**kind == name);
+                if has("deploy.failed") && !has(alert.name()) {
+                    channel.kinds.push(alert.name().into());
+                }
+            }
+        }
+    }
+
     pub(crate) fn apply(&mut self, event: &WebhookEvent, envelope: &Envelope) {
         let created = match event {
             WebhookEvent::Created { webhook, org, name, url, kinds, below, .. } => {

@@ -5,8 +5,8 @@ use crate::{
     sim_cluster::{SimCluster, assert_refused, manifest, name},
 };
 use holdfast_domain::{
-    Alert, Command, Content, DeployCommand, DeployFailure, Event, PARTIAL_VIEW_REMOVES_NOTHING, Ports,
-    SchedulerCommand, node_plans,
+    Alert, ClusterCommand, Command, Content, DeployCommand, DeployFailure, Event,
+    PARTIAL_VIEW_REMOVES_NOTHING, Ports, SchedulerCommand, node_plans,
     quotas::QuotaCommand,
     runs::{Cause, NewRun, RUNS_KEPT, Run, RunCommand, RunEvent},
     state::{DeployState, InstanceState},
@@ -276,9 +276,12 @@ fn returning_host_tells_how_an_unknown_run_ended() {
 fn scheduled_failure_alerts_after_its_retries_and_resolves() {
     let mut it = Fixture::new(Task { retries: 1, ..scheduled("0 * * * *") });
     let channel = Channel { kind: ChannelKind::Slack, target: vec![1].into() };
-    let (org, alerts) = (it.sim.org, vec!["task.failed".into()]);
+    // The channel is older than tasks.
+    let format = std::mem::replace(&mut it.sim.state.format, 6);
+    let (org, alerts) = (it.sim.org, vec!["deploy.failed".into()]);
     let create = WebhookCommand::CreateChannel { org, name: name("ops"), url: "u".into(), alerts, channel };
     it.sim.ok(Command::Webhook(create));
+    it.sim.ok(Command::Cluster(ClusterCommand::RaiseFormat { format }));
     it.pause(3600);
     it.exit(it.last(), 1);
     assert_eq!((it.alert(), it.outcomes()), (None, vec![Some(Outcome::Failed), None]));

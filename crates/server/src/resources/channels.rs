@@ -48,11 +48,13 @@ fn row(webhook: &Webhook) -> Option<ChannelRow> {
 pub(crate) async fn create(write: Write<ChannelRequest>, org: OrgId) -> Result<Command> {
     let (http, ChannelRequest { name, kind, secret_url, alerts }) = (&write.http, write.body);
     // Alerts about nodes and servers name environments of every org.
-    let is_of_org =
-        |alert: &str| ["deploy.", "certificate.", "volume."].iter().any(|kind| alert.starts_with(kind));
+    let is_of_org = |alert: &str| {
+        ["deploy.", "certificate.", "volume.", "task."].iter().any(|kind| alert.starts_with(kind))
+    };
     if !alerts.iter().all(|alert| is_of_org(alert)) && !write.state.operates_cluster(write.caller.actor()) {
         let detail = "alerts about nodes and servers require the role operator on the cluster";
-        let hint = "subscribe only to deploy.failed, certificate.expiring and the alerts of volumes";
+        let hint =
+            "subscribe only to deploy.failed, certificate.expiring and the alerts of volumes and tasks";
         return Err(Problem::new(Code::Forbidden, detail).with_hint(hint).into());
     }
     let url = secret_url.reveal();
