@@ -1499,3 +1499,29 @@ tests:
       - eval_time: 10m
         alertname: HoldfastVolumeNodeLost
         exp_alerts: []
+  - name: HoldfastTaskFailed fires
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="task.missed", instance="a:7070", job="holdfast-server"}'
+        values: '1x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastTaskFailed
+        exp_alerts:
+          - exp_labels:
+              severity: warning
+              condition: task.missed
+              instance: a:7070
+              job: holdfast-server
+            exp_annotations:
+              summary: "A scheduled run failed, was missed, or has an unknown outcome; see holdfast tasks."
+              runbook: docs/runbooks/task-failed.md
+  - name: HoldfastTaskFailed is silent
+    interval: 15s
+    input_series:
+      - series: 'holdfast_alert_raised{condition="task.missed", instance="a:7070", job="holdfast-server"}'
+        values: '0x60'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastTaskFailed
+        exp_alerts: []

@@ -503,3 +503,13 @@ groups:
         annotations:
           summary: "A node with volumes is offline: their processes are not rescheduled."
           runbook: docs/runbooks/node-with-volumes-lost.md
+  - name: holdfast-tasks
+    rules:
+      - alert: HoldfastTaskFailed
+        expr: holdfast_alert_raised{condition=~"task[.].+"} == 1
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A scheduled run failed, was missed, or has an unknown outcome; see holdfast tasks."
+          runbook: docs/runbooks/task-failed.md

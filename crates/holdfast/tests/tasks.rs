@@ -2,14 +2,23 @@
 //!
 //! `HOLDFAST_MIGRATION_KILLS` sets the number of deploys in which a process is killed; the default is a sample.
 
+use crate::runbooks::page::{Machine, Page};
 use crate::support::{CliExt as _, PROGRAM, eventually, new_platform, temp_dir, wait_until};
 use holdfast_rt::{OsRandom, Random as _};
 use holdfast_testkit::{Debian, Platform, Process, Role, Running, Stamp};
 use serde_json::Value;
-use std::{fs, path::Path, time::Duration};
+use std::{fs, path::Path, process::Command, time::Duration};
 
 /// A migration that goes on when its `sleep` is killed.
 const BLOCKS: &str = "echo started; sleep 1000; echo done";
+
+impl Machine for Platform {
+    fn program(&self, program: &str) -> Command {
+        let mut command = Platform::program(self, program);
+        command.env("HOLDFAST_SERVER", self.url());
+        command
+    }
+}
 
 fn start(dir: &Path) -> Platform {
     let mut platform = new_platform(dir);
@@ -96,7 +105,10 @@ fn migrations_succeed_fail_and_outlive_their_agent() {
     assert!(applied.combined().contains("task migrate"), "{applied:?}");
     platform.run(&["restart"]);
     assert_migrated_once(&platform, 1);
-    platform.run(&["tasks"]).stdout_has(&["migrate", "succeeded", "Europe/Berlin"]);
+    let (mut page, words) = (Page::read("task-failed"), [("TASK", "migrate"), ("APP", "shop")]);
+    assert!(page.output("look", &platform, &words).contains("started"));
+    page.run("again", &platform, &words);
+    page.run("over", &platform, &words)[0].stdout_has(&["migrate", "succeeded", "Europe/Berlin"]);
 
     // It exits with 0 when it is told to stop.
     platform.cli(&["tasks", "start", "slow"]).unwrap().fails(1, &["timeout of 1s"]);
@@ -136,7 +148,7 @@ fn migrations_succeed_fail_and_outlive_their_agent() {
     assert_eq!(reaches(&platform, 4, "unknown"), run);
     let refused = platform.apply(&lost).unwrap();
     assert!(refused.code != 0 && refused.stderr.contains(&format!("tasks confirm {run}")), "{refused:?}");
-    platform.run(&["tasks", "confirm", &run, "succeeded"]);
+    page.run("confirm", &platform, &[("RUN", run.as_str()), ("OUTCOME", "succeeded"), ("APP", "shop")]);
     platform.apply(&lost).unwrap().success();
     assert_eq!(runs(&platform, 4).len(), 1);
 }

@@ -72,7 +72,21 @@ pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -
     node_lines(&inventory, &mut lines);
     lines.extend(spare_host_lines(&inventory));
     lines.extend(refusal_lines(&inventory));
+    lines.extend(state.scheduled(env).filter_map(|(task, _)| task_line(&inventory, task)));
     lines
+}
+
+/// A scheduled task whose last run went wrong.
+fn task_line(inventory: &Inventory<'_>, task: &Name) -> Option<Difference> {
+    let (alert, why) = inventory.state.finding(inventory.env_id, task)?;
+    Some(Difference {
+        severity: Severity::Info,
+        subject: format!("task {task}"),
+        desired: "succeeded".to_owned(),
+        actual: alert.name().trim_start_matches("task.").to_owned(),
+        why,
+        since: inventory.env.changed,
+    })
 }
 
 /// For each process, connections to other environments that the firewall has refused.

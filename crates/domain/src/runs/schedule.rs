@@ -139,7 +139,7 @@ impl State {
     }
 
     /// The alert that a task deserves: for the last verdict on an instant, unless the task has succeeded since.
-    pub(super) fn finding(&self, env: EnvId, task: &Name) -> Option<(Alert, String)> {
+    pub(crate) fn finding(&self, env: EnvId, task: &Name) -> Option<(Alert, String)> {
         self.scheduled(env).find(|(name, _)| *name == task)?;
         let own = || self.runs.of(env).filter(|(_, run)| run.of.name == *task && run.of.command.is_empty());
         let is_retried = |run: &Run| {

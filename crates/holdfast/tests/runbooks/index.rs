@@ -30,6 +30,7 @@ fn every_runbook_has_a_test() {
         "../hosts/edges.rs",
         "../hosts/host_loss.rs",
         "../hosts/partitions.rs",
+        "../tasks.rs",
         "../volumes/damage.rs",
         "../volumes/full_disk.rs",
         "../volumes/host_loss.rs",
