@@ -5,21 +5,28 @@ use crate::{
     compat,
     config::ConfigEvent,
     event::{Event, Subject},
-    runs::{NewRun, RunEvent},
+    runs::{Cause, NewRun, RunEvent},
 };
-use holdfast_types::RoleScope;
-use imbl::OrdMap;
+use holdfast_types::{EnvId, InstanceId, RoleScope};
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The scope of each org, app, environment, release, deploy, instance, route and namespace that ever existed.
+/// Scheduled runs of one environment whose scope is known: a week of one each minute. Only these come without end.
+pub const SCHEDULED_SCOPES_KEPT: usize = 10_080;
+
+/// The scope of each org, app, environment, release, deploy, instance, route and namespace that ever existed, except for
+/// old scheduled runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct SubjectScopes(OrdMap<Subject, Arc<RoleScope>>);
+pub struct SubjectScopes {
+    all: OrdMap<Subject, Arc<RoleScope>>,
+    scheduled: OrdMap<EnvId, OrdSet<InstanceId>>,
+}
 
 impl SubjectScopes {
     /// The scope of a subject, if it is of one of these kinds.
     pub fn of(&self, subject: Subject) -> Option<&RoleScope> {
-        self.0.get(&subject).map(Arc::as_ref)
+        self.all.get(&subject).map(Arc::as_ref)
     }
 
     /// Records what an event creates.
@@ -41,10 +48,19 @@ impl SubjectScopes {
                 RunEvent::Created { new: NewRun { env, .. }, .. }
                 | RunEvent::Missed { new: NewRun { env, .. }, .. },
             )
-            | Event::RouteRequested { env, .. } => Arc::clone(self.0.get(&Subject::Environment(*env))?),
-            _ => Arc::clone(self.0.get(&Subject::Environment(compat::created_release_env(event)?))?),
+            | Event::RouteRequested { env, .. } => Arc::clone(self.all.get(&Subject::Environment(*env))?),
+            _ => Arc::clone(self.all.get(&Subject::Environment(compat::created_release_env(event)?))?),
         };
-        self.0.insert(event.subject(), scope);
+        self.all.insert(event.subject(), scope);
+        if let Event::Run(RunEvent::Created { run, new } | RunEvent::Missed { run, new, .. }) = event
+            && matches!(new.cause, Cause::Schedule(_))
+        {
+            let runs = self.scheduled.entry(new.env).or_default();
+            runs.insert(*run);
+            if runs.len() > SCHEDULED_SCOPES_KEPT {
+                self.all.remove(&Subject::Instance(runs.remove_min()?));
+            }
+        }
         Some(())
     }
 }

@@ -12,7 +12,7 @@ pub use crate::config::view::{
     VersionRow,
 };
 pub use crate::deploys::view::{DeployHistory, DeployRow, DeployStep};
-pub use crate::scope_view::SubjectScopes;
+pub use crate::scope_view::{SCHEDULED_SCOPES_KEPT, SubjectScopes};
 
 use crate::event::Envelope;
 use holdfast_types::EventId;

@@ -44,6 +44,8 @@ const LOG_RETENTION: DurationMs = DurationMs::from_secs(7 * 24 * 3600);
 const ENV_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(64);
 /// Compressed logs of removed instances that a host keeps in total.
 const HOST_LOG_ARCHIVE_BYTES: ByteSize = ByteSize::from_mib(1024);
+/// Logs of removed instances that a host keeps per process or task. A schedule would leave thousands.
+pub(super) const PROCESS_LOGS_KEPT: usize = 200;
 /// The length of time, stream and tag before the text of each record.
 const RECORD_HEAD: u64 = 45;
 /// The message on the control pipe of the monitor that makes it open a new file.
@@ -384,7 +386,8 @@ impl Store {
                 let files = [parts(&path), parts(&path.join(ACCESS))].into_iter().flatten().flatten();
                 let size = files.map(|part| size(&part)).sum::<u64>() + 4096;
                 let ended = fs::metadata(path.join(ORIGIN)).map_or(Timestamp::ZERO, |found| modified(&found));
-                archived.push(ArchivedLog { env: env.clone(), path, size, ended });
+                let process = origin(&path).map(|origin| origin.process);
+                archived.push(ArchivedLog { env: env.clone(), process, path, size, ended });
             }
         }
         for path in surplus(archived, now, share) {
@@ -399,19 +402,23 @@ impl Store {
 #[derive(Clone, Debug)]
 struct ArchivedLog {
     env: String,
+    process: Option<Name>,
     path: PathBuf,
     size: u64,
     ended: Timestamp,
 }
 
-/// The logs to delete: those that are too old, and while the rest is too large, the oldest of the environment with the
+/// The logs to delete: those that are too old or too many, and while the rest is too large, the oldest of the environment with the
 /// largest logs. So an instance that writes a lot does not evict the logs of other environments.
 fn surplus(mut logs: Vec<ArchivedLog>, now: Timestamp, share: u64) -> Vec<PathBuf> {
     logs.sort_by_key(|log| std::cmp::Reverse(log.ended));
     let oldest = now.minus(LOG_RETENTION);
     let (mut envs, mut surplus) = (BTreeMap::<String, Vec<ArchivedLog>>::new(), Vec::new());
+    let mut counts = BTreeMap::<(String, Option<Name>), usize>::new();
     for log in logs {
-        if log.ended < oldest {
+        let count = counts.entry((log.env.clone(), log.process.clone())).or_default();
+        *count += 1;
+        if log.ended < oldest || *count > PROCESS_LOGS_KEPT {
             surplus.push(log.path)
         } else {
             envs.entry(log.env.clone()).or_default().push(log)

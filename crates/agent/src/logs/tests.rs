@@ -263,3 +263,21 @@ async fn readers_of_one_environment_leave_room_for_another() {
     assert!(refusal.starts_with("too many log readers") && refusal.contains("/hog/"), "{refusal}");
     assert_eq!(text(ID).await, "hello\n");
 }
+
+#[test]
+fn frequent_task_evicts_only_its_own_logs() {
+    let (dir, store, _monitor) = started();
+    store.archive(ID, Timestamp::ZERO).expect("archived");
+    let task =
+        holdfast_types::plan::InstanceSpec { process: "tick".parse().expect("a name"), ..fixtures::spec(1) };
+    let kept = super::store::PROCESS_LOGS_KEPT;
+    for id in (2..).map(InstanceId::from_u128).take(kept + 3) {
+        std::fs::create_dir_all(AgentPaths::new(dir.path()).instance(id).dir).expect("a directory");
+        store.begin(id, &task, Timestamp::ZERO).expect("begun");
+        store.archive(id, Timestamp::ZERO).expect("archived");
+    }
+    store.evict(SystemClock.now(), 1);
+    let left = store.list(Some(task.env_id));
+    let own = left.iter().filter(|(_, origin, _)| origin.process == task.process);
+    assert_eq!((own.count(), left.len()), (kept, kept + 1));
+}

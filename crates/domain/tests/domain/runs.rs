@@ -6,10 +6,11 @@ use crate::{
 };
 use holdfast_domain::{
     Alert, ClusterCommand, Command, Content, DeployCommand, DeployFailure, Event,
-    PARTIAL_VIEW_REMOVES_NOTHING, Ports, SchedulerCommand, node_plans,
+    PARTIAL_VIEW_REMOVES_NOTHING, Ports, SchedulerCommand, Subject, node_plans,
     quotas::QuotaCommand,
     runs::{Cause, NewRun, RUNS_KEPT, Run, RunCommand, RunEvent},
     state::{DeployState, InstanceState},
+    view::{SCHEDULED_SCOPES_KEPT, View as _},
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
 use holdfast_types::{
@@ -352,6 +353,19 @@ fn year_in_three_time_zones_runs_each_instant_once() {
         assert!(days.clone().all(|minutes| (23 * 60..=25 * 60).contains(&minutes)), "{zone}");
         assert!(days.any(|minutes| minutes != 24 * 60), "clocks change in {zone}");
     }
+}
+
+#[test]
+fn scopes_of_old_scheduled_runs_are_forgotten() {
+    let mut it = Fixture::new(scheduled("0 * * * *"));
+    it.pause(3600);
+    let (mut view, (first, run)) = (it.sim.views.deploys().clone(), it.runs()[0]);
+    let later = |nth: usize| InstanceId::from_u128(first.as_u128() + nth as u128);
+    for nth in 1..=SCHEDULED_SCOPES_KEPT {
+        let created = Event::Run(RunEvent::Created { run: later(nth), new: run.of.clone() });
+        view.apply(&it.sim.envelope(created)).expect("applied");
+    }
+    assert_eq!([first, later(1)].map(|id| view.scopes.of(Subject::Instance(id)).is_some()), [false, true]);
 }
 
 #[test]

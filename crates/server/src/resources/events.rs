@@ -212,6 +212,8 @@ impl Visibility {
                 Permission::ReadAccess,
                 state.webhooks.owners.get(&id).and_then(|org| self.scopes.of(Subject::Org(*org))),
             ),
+            // An old scheduled run.
+            (_, subject @ Subject::Instance(_)) if self.scope_of(subject).is_none() => of_cluster(),
             (_, subject) => within(subject),
         }
     }
