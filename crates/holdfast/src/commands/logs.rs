@@ -289,7 +289,10 @@ fn choose<'a>(list: &'a LogList, args: &LogsArgs, since: Option<Timestamp>) -> V
             && args.release.is_none_or(|release| row.release == Some(release))
     };
     let rows: Vec<&LogRow> = list.rows.iter().filter(is_selected).collect();
-    let last = || rows.iter().copied().filter(|row| row.ended.is_some()).max_by_key(|row| row.ended);
+    // A task that succeeds every minute must not hide a crash.
+    let counts = |row: &LogRow| args.process.is_some() || row.how.as_deref() != Some("succeeded");
+    let last =
+        || rows.iter().copied().filter(|row| row.ended.is_some()).max_by_key(|row| (counts(row), row.ended));
     if args.previous {
         return last().into_iter().collect();
     }
@@ -447,6 +450,8 @@ mod tests {
         assert_eq!(chosen(&all, "", None), [1, 2]);
         assert_eq!(chosen(&all, "", Some(80)), [1, 2, 4], "one that was replaced since");
         assert_eq!(chosen(&all, "--previous", None), [4]);
+        let task = LogRow { how: Some("succeeded".to_owned()), ..row(5, 2, Some(99), true) };
+        assert_eq!(chosen(&[gone[0].clone(), task], "--previous", None), [3]);
         assert_eq!(chosen(&all, "--previous --release 1", None), [2], "a run that crashed");
         assert_eq!(chosen(&all, "--release 2", None), [3, 4]);
         assert_eq!(chosen(&all, "--process worker", None), [0; 0]);

@@ -133,7 +133,8 @@ async fn finish(context: &Context, env: &EnvironmentName, done: Executed) -> Res
         logs::show_last(context, env, |log| log.instance == id).await;
     }
     let what = format!("run {id} of {}: {}: {}", row.name, row.state, row.detail.unwrap_or_default());
-    Err(executed(Code::RunFailed, what, format!("holdfast tasks logs {id}{}", env.flags())))
+    let next = row.started.map_or_else(|| runs(env), |_| format!("holdfast tasks logs {id}{}", env.flags()));
+    Err(executed(Code::RunFailed, what, next))
 }
 
 /// Reads a run until it is as wanted.
