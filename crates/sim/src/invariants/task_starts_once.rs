@@ -1,9 +1,9 @@
 //! `task_starts_once`: a task starts again for one cause (a release, an instant, a request) only after it has really
-//! failed for it. No two migrations of an environment run at once, and no process that a release changes starts
-//! before the migration of that release has really succeeded.
+//! failed for it, and for an instant only as often as `retries` allows. No two migrations of an environment run at
+//! once, and no process that a release changes starts before the migration of that release has really succeeded.
 //!
 //! Exceptions: a run counts as what an operator has confirmed about it, and a migration on a host that was confirmed as
-//! lost may run beside another if that host is switched on again.
+//! lost may start late, or run beside another, if that host is switched on again.
 
 use crate::{Violation, hosts::machine::Machine};
 use holdfast_domain::{
@@ -21,6 +21,8 @@ pub const NAME: &str = "task_starts_once";
 pub(crate) struct Starts {
     runs: BTreeMap<InstanceId, NewRun>,
     migrations: BTreeSet<InstanceId>,
+    /// Scheduled runs after which no retry is left.
+    last_attempts: BTreeSet<InstanceId>,
     /// The migrations that each instance of a process needs.
     needs: BTreeMap<InstanceId, Vec<(EnvId, ReleaseId, Name)>>,
     started: Vec<InstanceId>,
@@ -59,6 +61,12 @@ impl Starts {
         if migrations.any(|name| *name == run.of.name) {
             self.migrations.insert(id);
         }
+        let task = state.releases[&instance.release].manifest.tasks.get(&run.of.name);
+        if matches!(run.of.cause, Cause::Schedule(_))
+            && task.is_some_and(|task| run.of.attempt > task.retries)
+        {
+            self.last_attempts.insert(id);
+        }
         self.runs.insert(id, run.of.clone());
     }
 
@@ -76,12 +84,14 @@ impl Starts {
             }
         }
         let Some(run) = self.runs.get(&id) else { return Ok(()) };
-        let is_excused = |it: &InstanceId| is(it, Outcome::Failed) || self.confirmed.contains_key(&id);
+        let is_late = self.confirmed.contains_key(&id) && self.written_off.contains(&id);
+        let is_excused =
+            |it: &InstanceId| is_late || (is(it, Outcome::Failed) && !self.last_attempts.contains(it));
         let is_repeated =
             |it: &&InstanceId| **it == id || (is_same_cause(&self.runs[*it], run) && !is_excused(it));
         if let Some(earlier) = self.started.iter().find(is_repeated) {
             return wrong(format!(
-                "{id} starts {} for the cause of {earlier}, which has not failed",
+                "{id} starts {} for the cause of {earlier}, which has not failed or has no retry left",
                 run.name
             ));
         }
