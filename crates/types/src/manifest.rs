@@ -52,6 +52,7 @@ pub struct Manifest {
     #[serde(default, skip_serializing_if = "is_default")]
     pub image: Image,
     /// Named processes, each with its own replicas.
+    #[serde(default)]
     pub processes: BTreeMap<Name, Process>,
     /// Commands that run to their end: at a deploy, on a schedule, or on request.
     #[serde(default, skip_serializing_if = "is_default")]

@@ -296,6 +296,15 @@ fn scheduled_failure_alerts_after_its_retries_and_resolves() {
 }
 
 #[test]
+fn app_may_have_tasks_and_no_process() {
+    let (mut it, mut next) = (Fixture::new(task()), shop("2", scheduled("0 * * * *")));
+    next.processes.clear();
+    it.apply(next);
+    it.pause(3600);
+    assert_eq!((it.deploy().0, it.replicas().len(), it.outcomes()), (DeployState::Succeeded, 0, vec![None]));
+}
+
+#[test]
 fn late_and_overlapping_instants_are_missed() {
     let mut it = Fixture::new(Task { start_within: Some(MINUTE), ..scheduled("0 * * * *") });
     it.pause(3600 + 120);

@@ -294,7 +294,6 @@ fn example(key: &str) -> &'static str {
         "app" => "\"shop\"",
         "ref" => "\"registry.example/shop:1.4\"",
         "image" => "{ ref = \"registry.example/shop:1.4\" }",
-        "processes" => "{ web = { memory = \"256Mi\" } }",
         "name" => "\"http\"",
         "process" => "\"web\"",
         "content" => "\"…\", or source = \"local.ini\"",

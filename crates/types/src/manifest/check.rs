@@ -65,7 +65,10 @@ impl Manifest {
         if self.schema != SCHEMA {
             errors.add("schema", format!("is {}, and this Holdfast reads schema {SCHEMA}", self.schema));
         }
-        if self.processes.is_empty() || self.processes.len() > PROCESSES {
+        if self.workloads().next().is_none() {
+            errors.add("processes", "expected a process or a task, as in [processes.web]");
+        }
+        if self.processes.len() > PROCESSES {
             errors.add("processes", format!("expected 1 to {} processes", PROCESSES));
         }
         if self.tasks.len() > TASKS {
