@@ -3,7 +3,7 @@
 use crate::{
     instance::supervisor::Shared,
     process::command::AGENT_COMMAND_TIMEOUT,
-    runtime::{Exec, Execution, SessionStreams, Started, Streams, Unrunnable},
+    runtime::{Exec, Execution, INPUT_BYTES, SessionStreams, Started, Streams, Unrunnable, resize},
     tenant::{Slot, Tenant, TenantPool},
 };
 use bytes::{Bytes, BytesMut};
@@ -13,17 +13,17 @@ use holdfast_api::{
     exec::{Action, CHUNK_BYTES, Frame, Grant, Receiver, Sender, Session},
 };
 use holdfast_rt::{OsRandom, OverShare, Random as _};
-use holdfast_types::{DurationMs, plan::InstanceSpec};
-use rustix::termios::{Winsize, tcsetwinsize};
+use holdfast_types::{DurationMs, plan::InstanceSpec, run::Attached};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     os::fd::OwnedFd,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
 use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpStream, unix::pipe},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    net::TcpStream,
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -103,11 +103,14 @@ async fn start(shared: &Shared, grant: &Grant, spec: &InstanceSpec) -> io::Resul
     let tenant = Tenant::of(spec);
     let commands = match &grant.action {
         Action::Command(command) => vec![command.clone()],
-        Action::Attach => vec![Vec::new()],
         _ => SHELLS.map(|shell| vec![shell.to_owned()]).into(),
     };
     let started = async {
         let _turn = shared.starts.take(tenant.holders()).await;
+        if grant.action == Action::Attach {
+            let terminal = grant.terminal.as_ref().filter(|_| spec.attached() == Some(Attached::Terminal));
+            return shared.runtime.attach(grant.instance, terminal.map(|it| it.size)).await;
+        }
         let mut started = Err(io::ErrorKind::NotFound.into());
         for command in &commands {
             let name = format!("exec-{:x}", OsRandom.u128());
@@ -137,17 +140,32 @@ fn not_started(grant: &Grant, error: &io::Error) -> Frame {
     }
 }
 
+/// A command with a client. A run outlives its server and its agent, unless that cuts off the input that it was reading.
+struct Attended<'a> {
+    execution: Box<dyn Execution>,
+    sender: &'a Sender,
+    is_amid_input: &'a AtomicBool,
+}
+
+impl Drop for Attended<'_> {
+    fn drop(&mut self) {
+        if !self.sender.has_left() && !self.is_amid_input.load(Relaxed) {
+            self.execution.detach();
+        }
+    }
+}
+
 /// Passes the streams of a command until it has ended and all of its output is sent.
 async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Receiver) -> io::Result<Frame> {
     let SessionStreams { input, output, errors, terminal } =
         started.take_streams().ok_or(io::ErrorKind::Unsupported)?;
-    let mut input = Some(input);
+    let (mut input, is_amid_input) = (Some(input), AtomicBool::new(false));
     // Dropped before `input`: a command whose client has vanished is killed, and does not see the end of its input.
-    let mut execution = started;
+    let mut attended = Attended { execution: started, sender, is_amid_input: &is_amid_input };
     sender.send(Frame::Started).await;
     let (exited, hung_up) = (CancellationToken::new(), CancellationToken::new());
     let exit = async {
-        let code = execution.wait().await;
+        let code = attended.execution.wait().await;
         exited.cancel();
         code
     };
@@ -158,7 +176,7 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
     };
     let errors = OptionFuture::from(errors.map(|errors| send_output(errors, Frame::Stderr, sender, &exited)));
     let feed = async {
-        hung_up.run_until_cancelled(feed(&mut input, terminal.as_ref(), receiver)).await;
+        hung_up.run_until_cancelled(feed(&mut input, &is_amid_input, terminal.as_ref(), receiver)).await;
         std::future::pending().await
     };
     tokio::select! {
@@ -168,7 +186,7 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
 }
 
 async fn send_output(
-    mut from: pipe::Receiver,
+    mut from: impl AsyncRead + Unpin,
     stream: fn(Bytes) -> Frame,
     sender: &Sender,
     exited: &CancellationToken,
@@ -191,15 +209,25 @@ async fn send_output(
 }
 
 /// Passes the client's frames to a command. Input that the command does not want any more is dropped.
-async fn feed(input: &mut Option<pipe::Sender>, terminal: Option<&OwnedFd>, receiver: &mut Receiver) {
+async fn feed(
+    input: &mut Option<impl AsyncWrite + Unpin>,
+    is_amid_input: &AtomicBool,
+    terminal: Option<&OwnedFd>,
+    receiver: &mut Receiver,
+) {
     while let Some(frame) = receiver.next().await {
         match (frame, input.as_mut(), terminal) {
-            (Frame::Data(bytes), Some(input), _) => drop(input.write_all(&bytes).await),
-            (Frame::Eof, ..) => *input = None,
-            (Frame::Resize(size), _, Some(terminal)) => {
-                let size = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
-                let _command_has_ended = tcsetwinsize(terminal, size);
+            (Frame::Data(bytes), Some(input), _) => {
+                is_amid_input.store(terminal.is_none(), Relaxed);
+                for chunk in bytes.chunks(INPUT_BYTES) {
+                    let _not_wanted = input.write_all(chunk).await;
+                }
             }
+            (Frame::Eof, ..) => {
+                is_amid_input.store(false, Relaxed);
+                *input = None;
+            }
+            (Frame::Resize(size), _, Some(terminal)) => drop(resize(terminal, size)),
             _ => {}
         }
     }

@@ -103,6 +103,9 @@ pub struct RunRequest {
     /// Its program waits for an exec session that attaches to it, and its output goes there instead of to its log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub attached: bool,
+    /// With `attached`: it has a terminal instead of pipes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub terminal: bool,
 }
 
 /// Confirm how an unknown run ended.

@@ -91,9 +91,15 @@ fn peak_kib(pid: u32) -> u64 {
     peak.expect("a line").trim().parse().expect("a number")
 }
 
+fn sleeping() -> Option<u32> {
+    let is_it =
+        |pid: &u32| fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line == b"sleep\x007777\0");
+    let all = fs::read_dir("/proc").expect("listed").flatten();
+    all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).find(is_it)
+}
+
 fn is_sleeping() -> bool {
-    let mut all = fs::read_dir("/proc").expect("listed").flatten();
-    all.any(|entry| fs::read(entry.path().join("cmdline")).is_ok_and(|line| line == b"sleep\x007777\0"))
+    sleeping().is_some()
 }
 
 /// Starts `port-forward` on a free port, and returns that.
@@ -199,13 +205,8 @@ fn command_ends_with_its_client_server_or_agent() {
     wait_until("the end of the command", || !is_sleeping());
 
     let client = fixture.start_sleeping("exec");
-    let mut run =
-        fixture.command(&["run", "--", "sh", "-c", "echo; exec sleep 7777"]).spawn().expect("it starts");
-    run.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("a line");
     fixture.platform.kill_hard(Role::Agent);
-    for client in [client, run] {
-        wait_output(client).fails(FAILED, &["connection to the agent"]);
-    }
+    wait_output(client).fails(FAILED, &["connection to the agent"]);
     fixture.platform.start_agent().expect("it starts");
     wait_until("the next agent to end the command", || !is_sleeping());
     wait_until("the agent to answer", || fixture.cli(&["exec", "--", "true"], "").code == 0);
@@ -258,9 +259,14 @@ fn run_has_a_new_instance_and_the_result_of_its_command() {
     let output = fixture.cli(&["run", "--", "sh", "-c", "echo $GREETING $ENTERED; ls /mark; exit 7"], "");
     assert_eq!(output.fails(7, &["No such file"]).stdout, "hello yes\n");
     ends_as("failed", "7");
-    let output = fixture.cli(&["run", "--", "sh", "-c", "id -g; readlink /proc/1/exe || exit 8"], "");
-    assert_eq!(output.exits(8).stdout, "0\n", "the first process is the runtime's, and closed");
-    ends_as("failed", "8");
+    fixture.cli(&["run", "--", "sh", "-c", "nothing"], "").exits(127);
+    // Its output outlasts unread input, and its exit code does not wait for the reader.
+    let mut slow =
+        fixture.command(&["run", "--", "head", "-c", "300000", "/dev/zero"]).spawn().expect("it starts");
+    slow.stdin.as_mut().expect("a pipe").write_all(&[0; 200_000]).expect("written");
+    ends_as("succeeded", "");
+    let output = slow.wait_with_output().expect("it ends");
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(0), 300_000));
     assert_round_trip(fixture.command(&["run", "web", "--", "cat"]));
     ends_as("succeeded", "");
     let (code, shown) = Terminal::of(fixture.command(&["run", "--", "stty", "size"])).ended();
@@ -283,6 +289,35 @@ fn run_has_a_new_instance_and_the_result_of_its_command() {
     ends_as("succeeded", "");
     fixture.platform.run(&["tasks", "logs", id.trim()]).stdout_has(&["in the log"]);
     fixture.platform.run(&["audit"]).stdout_has(&["in the log"]);
+}
+
+#[test]
+fn attached_run_outlives_agent_and_server_unless_its_input_is_cut() {
+    let mut fixture = Fixture::start();
+    // After the restart it prints more than any buffer holds.
+    let script = "echo started; sleep 7777; head -c 9000000 /dev/zero; exit 7";
+    for (role, input, detail) in [
+        (Role::Agent, "", "status 7"),
+        (Role::Server, "", "status 7"),
+        (Role::Server, "half a li", "has left"),
+    ] {
+        let script = format!("head -c {}; {script}", input.len());
+        let mut client = fixture.command(&["run", "--", "sh", "-c", &script]).spawn().expect("it starts");
+        let mut stdin = client.stdin.take().expect("a pipe");
+        stdin.write_all(input.as_bytes()).expect("written");
+        let sleep = eventually("the command", sleeping);
+        fixture.platform.kill_hard(role);
+        wait_output(client).fails(FAILED, &["may go on", "holdfast tasks stop ins_"]);
+        if role == Role::Agent { fixture.platform.start_agent() } else { fixture.platform.start_server() }
+            .expect("it starts");
+        if input.is_empty() {
+            assert_eq!(sleeping(), Some(sleep));
+            kill(sleep, libc::SIGKILL);
+        }
+        let newest = || Some(fixture.platform.json(&["tasks", "runs"]).get(0)?.clone());
+        let row = eventually("the end of the run", || newest().filter(|row| !row["ended"].is_null()));
+        assert!(row["detail"].to_string().contains(detail), "{role:?}: {row}");
+    }
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Runs: instances whose exit is their result.
 
-use crate::DurationMs;
+use crate::{DurationMs, plan::InstanceSpec};
 use serde::{Deserialize, Serialize};
 
 /// What makes an instance a run. Its agent starts it at most once, and never again when it has ended.
@@ -10,9 +10,26 @@ pub struct RunSpec {
     pub timeout: DurationMs,
     /// False when it has started, or is no longer wanted. That does not stop a program that runs.
     pub may_start: bool,
-    /// Its program is started by an exec session, has the streams of that, and ends with it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub attached: bool,
+    /// Its program is started by an exec session, and has the streams of that instead of a log.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attached: Option<Attached>,
+}
+
+/// The streams of an attached run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Attached {
+    /// Standard input, output and error.
+    Pipes,
+    /// A terminal.
+    Terminal,
+}
+
+impl InstanceSpec {
+    /// The streams of an attached run; none for other instances.
+    pub fn attached(&self) -> Option<Attached> {
+        self.run?.attached
+    }
 }
 
 /// The verdict on a run. Stored: a new one is added at the end.

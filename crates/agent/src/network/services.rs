@@ -176,7 +176,7 @@ mod tests {
         };
         let mut plan = fixtures::plan(1, &[1, 2]);
         assert!(calls_itself(&plan), "an instance that is not ready");
-        let run = RunSpec { timeout: DurationMs::from_secs(1), may_start: true, attached: false };
+        let run = RunSpec { timeout: DurationMs::from_secs(1), may_start: true, attached: None };
         plan.instances.get_mut(&InstanceId::from_u128(2)).expect("planned").spec.run = Some(run);
         assert!(!calls_itself(&plan));
     }

@@ -33,11 +33,6 @@ impl Process {
         Ok(Self { pid: 0, handle })
     }
 
-    /// Another handle of the same process.
-    pub(crate) fn try_clone(&self) -> io::Result<Self> {
-        Ok(Self { pid: self.pid, ..Self::from_pidfd(self.handle.get_ref().try_clone()?)? })
-    }
-
     /// Its process id.
     pub(crate) fn pid(&self) -> i32 {
         self.pid

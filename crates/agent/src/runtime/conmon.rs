@@ -16,7 +16,7 @@ use crate::{
     process::command::AGENT_COMMAND_TIMEOUT,
     process::{command::detail, detached},
 };
-use holdfast_types::{ByteSize, InstanceId};
+use holdfast_types::{ByteSize, InstanceId, run::Attached};
 use rustix::process::Pid;
 use serde::Deserialize;
 use std::{
@@ -47,16 +47,17 @@ struct Created {
 }
 
 /// Creates the container of a prepared bundle. Its first process waits until the container is started. At `log_limit`
-/// the monitor begins a new log file without being told.
+/// the monitor begins a new log file without being told. An `attached` run has no log: see `attach.rs`.
 pub(crate) async fn create(
     tools: &Tools,
     paths: &AgentPaths,
     id: InstanceId,
     log_limit: ByteSize,
+    attached: Option<Attached>,
 ) -> Result<i32, CreateError> {
     let broken = |error: io::Error| CreateError::Monitor(error.to_string());
     let (reader, writer) = io::pipe().map_err(broken)?;
-    let mut child = spawn(tools, paths, id, log_limit, OwnedFd::from(writer)).map_err(broken)?;
+    let mut child = spawn(tools, paths, id, log_limit, attached, OwnedFd::from(writer)).map_err(broken)?;
     // Reaps the monitor, which ends with its instance.
     let waiting = tokio::spawn(async move { child.wait().await });
     let mut reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader)).map_err(broken)?;
@@ -92,6 +93,7 @@ fn spawn(
     paths: &AgentPaths,
     id: InstanceId,
     log_limit: ByteSize,
+    attached: Option<Attached>,
     pipe: OwnedFd,
 ) -> io::Result<tokio::process::Child> {
     let own = paths.instance(id);
@@ -99,6 +101,12 @@ fn spawn(
     let name = id.to_string();
     let max_size = log_limit.bytes().to_string();
     let number = pipe.as_raw_fd();
+    let log = format!("--log-path=k8s-file:{}", own.log.display());
+    let streams: &[&str] = match attached {
+        None => &[&log],
+        Some(Attached::Pipes) => &["--log-path=none", "--stdin"],
+        Some(Attached::Terminal) => &["--log-path=none", "--terminal"],
+    };
     let mut command = detached::command(&tools.conmon);
     command
         .args(["--api-version", "1", "--sync", "--cid", &name, "--cuuid", &name, "--name", &name])
@@ -110,8 +118,7 @@ fn spawn(
         .arg(bundle)
         .arg("--container-pidfile")
         .arg(bundle.join("pid"))
-        .arg("--log-path")
-        .arg(format!("k8s-file:{}", own.log.display()))
+        .args(streams)
         .args(["--log-size-max", &max_size, "--no-sync-log", "--full-attach"])
         .args(["--runtime-arg", "--root", "--runtime-arg"])
         .arg(&paths.runtime)

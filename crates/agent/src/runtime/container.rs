@@ -8,7 +8,9 @@
 
 use super::{
     Created, Exec, Execution, Exit, ExitCode, InstanceAddresses, Namespace, Parts, Ports, Runtime, Runtimes,
-    StartError, Started, Streams, Transport, Unrunnable, Usage, bind_mounts,
+    StartError, Started, Streams, Transport, Usage,
+    attach::Attachment,
+    bind_mounts,
     cgroup::{self, Cgroups},
     conmon::{self, CreateError},
     daemon_hints,
@@ -18,13 +20,13 @@ use super::{
     one_off::OneOffs,
     orphans::{self, DAEMONIZE_DETECTION_WINDOW, Survivors},
     program_check, rootfs, scratch,
-    session::{self, Attached, Session},
+    session::{self, Session},
     shares::Shares,
     spec::{self, SpecInput},
     user,
 };
 use crate::{
-    config::AgentPaths,
+    config::{AgentPaths, InstancePaths},
     host::preflight::{PreflightError, Tools},
     image::UnpackedImage,
     process::{
@@ -35,6 +37,7 @@ use crate::{
     secrets::{self, SecretsFile},
 };
 use async_trait::async_trait;
+use holdfast_api::exec::Size;
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, StopSignal, VolumeId,
     compat::Behaviour,
@@ -50,10 +53,13 @@ use std::{
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     process::Stdio,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, sync::OnceCell};
 
 /// The size at which the monitor rotates a log file without being told by an agent.
 const LOG_FORCE_ROTATE_BYTES: ByteSize = ByteSize::from_mib(256);
@@ -61,6 +67,8 @@ const LOG_FORCE_ROTATE_BYTES: ByteSize = ByteSize::from_mib(256);
 const ONE_OFF_LOG_BYTES: ByteSize = ByteSize::from_mib(4);
 /// The name of the control group of one-off commands, and of the directory with their state of `runc`.
 const ONE_OFFS: &str = "one-offs";
+/// How long the container of an attached run waits for its client.
+const ATTACH_TIMEOUT: DurationMs = DurationMs::from_secs(30);
 
 /// Runs instances as containers.
 #[derive(Clone, Debug)]
@@ -77,17 +85,44 @@ pub(crate) struct Containers {
     log_limit: ByteSize,
 }
 
+/// A container that was created or adopted.
 #[derive(Debug)]
-struct Container {
+pub(super) struct Container {
     /// Its first process.
-    process: Process,
+    pub(super) process: Process,
+    paths: InstancePaths,
     /// When its program was started, and what outlived that. Not set if it was adopted.
     started: OnceLock<(Instant, Survivors)>,
-    /// Set instead of that for an attached run.
-    attached: OnceLock<Arc<Attached>>,
+    /// It is an attached run, and no client has come yet.
+    awaits_client: AtomicBool,
+    /// It was killed because it had no client.
+    is_abandoned: AtomicBool,
+    exit_code: OnceCell<Option<ExitCode>>,
 }
 
 impl Container {
+    /// The exit code, once it has ended. It is kept for a session that asks after the container is removed.
+    pub(super) async fn exit_code(&self) -> Option<ExitCode> {
+        *self.exit_code.get_or_init(|| conmon::exit_code(&self.paths)).await
+    }
+
+    /// Kills an attached run whose client has left.
+    pub(super) fn abandon(&self) {
+        self.is_abandoned.fetch_or(!self.process.has_ended(), Relaxed);
+        self.process.signal(StopSignal::KILL);
+    }
+
+    /// Leaves the start to a client that comes in time.
+    fn await_client(self: Arc<Self>) {
+        self.awaits_client.store(true, Relaxed);
+        tokio::spawn(async move {
+            let _ended_or_late = tokio::time::timeout(ATTACH_TIMEOUT.into(), self.process.ended()).await;
+            if self.awaits_client.swap(false, Relaxed) {
+                self.abandon();
+            }
+        });
+    }
+
     /// Whether it was started recently. Then its configuration may be the reason if it ends.
     fn is_young(&self) -> bool {
         self.started.get().is_some_and(|(at, _)| at.elapsed() < Duration::from(DAEMONIZE_DETECTION_WINDOW))
@@ -173,20 +208,22 @@ impl Containers {
         found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the instance is not running"))
     }
 
-    fn insert(&self, id: InstanceId, process: Process) {
-        self.containers
-            .lock()
-            .insert(id, Arc::new(Container { process, started: OnceLock::new(), attached: OnceLock::new() }));
+    fn insert(&self, id: InstanceId, process: Process) -> Arc<Container> {
+        let (paths, (started, awaits_client, is_abandoned, exit_code)) =
+            (self.paths.instance(id), <_>::default());
+        let container =
+            Arc::new(Container { process, paths, started, awaits_client, is_abandoned, exit_code });
+        self.containers.lock().insert(id, Arc::clone(&container));
+        container
     }
 
     fn started_with(&self, id: InstanceId) -> Option<Started> {
         Started::read(&self.paths.instance(id))
     }
 
-    /// Fails while the first process of a container is `runc`, which is privileged, unless it is closed: see [`Attached`].
+    /// Fails until a container is started. Before that, its first process is `runc`, which is privileged.
     fn check_started(&self, id: InstanceId) -> io::Result<()> {
-        let is_created = self.paths.runtime.join(id.to_string()).join("exec.fifo").try_exists()?;
-        if is_created && self.get(id)?.attached.get().is_none() {
+        if self.paths.runtime.join(id.to_string()).join("exec.fifo").try_exists()? {
             return Err(io::Error::other("the instance is starting; try again"));
         }
         Ok(())
@@ -250,11 +287,7 @@ impl Containers {
             init: self.needs_init(id, spec, image)?.then_some(&self.tools.init),
             max_open_files: self.max_open_files,
         };
-        let mut config =
-            spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
-        if is_attached(spec) {
-            Attached::close_first_process(&mut config);
-        }
+        let config = spec::render(&input).map_err(|error| StartError::new(Reason::CommandInvalid, &error))?;
         let written = || -> io::Result<()> {
             let bundle = &own.bundle;
             rootfs::remove_tree(bundle)?;
@@ -289,8 +322,8 @@ impl Containers {
         if !spec.init || spec::is_init(&command[0]) || !self.tools.init.exists() {
             return Ok(false);
         }
-        // Its session checks it, and tells the client.
-        if is_attached(spec) {
+        // Its client gets that report, and the exit code of a shell.
+        if spec.attached().is_some() {
             return Ok(true);
         }
         let env = spec::environment(id, spec, &image.config);
@@ -348,10 +381,12 @@ impl Runtime for Containers {
     async fn create(&self, id: InstanceId, parts: Parts) -> Result<Created, StartError> {
         self.remove(id).await.map_err(|error| StartError::new(Reason::RuntimeFailed, &error))?;
         let (own, has_references) = (self.clone(), !parts.spec.secret_names.is_empty());
+        let attached = parts.spec.attached();
         let prepared = tokio::task::spawn_blocking(move || own.prepare(id, parts)).await;
         let is_complete =
             prepared.unwrap_or_else(|error| Err(StartError::new(Reason::RuntimeFailed, &error)))?;
-        let pid = conmon::create(&self.tools, &self.paths, id, self.log_limit).await.map_err(|error| {
+        let created = conmon::create(&self.tools, &self.paths, id, self.log_limit, attached).await;
+        let pid = created.map_err(|error| {
             let reason = match &error {
                 CreateError::Refused(text) if text.contains("exec: ") || text.contains("executable file") => {
                     Reason::CommandInvalid
@@ -378,10 +413,8 @@ impl Runtime for Containers {
             let marked = marks.try_for_each(|mark| std::fs::write(mark, ""));
             marked.map_err(|error| StartError::io("its files", &error))?;
         }
-        if is_attached(spec) {
-            let attached = container.process.try_clone().and_then(Attached::new);
-            let attached = attached.map_err(|error| StartError::io("its first process", &error))?;
-            container.attached.get_or_init(|| attached);
+        if spec.attached().is_some() {
+            container.await_client();
             return Ok(());
         }
         let survivors = self.watch_survivors(id, container.process.pid());
@@ -398,11 +431,6 @@ impl Runtime for Containers {
         if !self.cgroups.holds(id, pid) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        // It ends with its client, whose connection went to an earlier agent.
-        if self.started_with(id).is_some_and(|run| is_attached(&run.spec)) {
-            process.signal(StopSignal::KILL);
-            return Err(io::ErrorKind::NotFound.into());
-        }
         if let Some(monitor) = conmon::of(pid) {
             detached::release(monitor);
         }
@@ -410,7 +438,12 @@ impl Runtime for Containers {
         for group in self.cgroups.subgroups(id) {
             tokio::spawn(cgroup::destroy(group));
         }
-        self.insert(id, process);
+        let container = self.insert(id, process);
+        if self.check_started(id).is_err()
+            && self.started_with(id).is_some_and(|run| run.spec.attached().is_some())
+        {
+            container.await_client();
+        }
         Ok(())
     }
 
@@ -446,24 +479,15 @@ impl Runtime for Containers {
     }
 
     async fn exit(&self, id: InstanceId, survived: u64) -> Exit {
-        let mut code = conmon::exit_code(&self.paths.instance(id)).await;
-        let (oom_kills, container) = (self.cgroups.oom_kills(id), self.get(id).ok());
-        if self.started_with(id).is_some_and(|run| is_attached(&run.spec)) {
-            // The monitor has the code of the first process, which is not the program.
-            match container.as_ref().and_then(|it| it.attached.get()).map(|it| it.result.get().copied()) {
-                Some(Some(None)) => {
-                    return Exit { reason: Reason::Killed, detail: "its client has left".into(), code };
-                }
-                Some(result) => code = result.flatten().or(Some(ExitCode(128 + StopSignal::KILL.number()))),
-                None => {
-                    return Exit {
-                        reason: Reason::Killed,
-                        detail: "it ended with its agent".into(),
-                        code: None,
-                    };
-                }
-            }
+        let container = self.get(id).ok();
+        let code = match &container {
+            Some(container) => container.exit_code().await,
+            None => conmon::exit_code(&self.paths.instance(id)).await,
+        };
+        if container.as_ref().is_some_and(|it| it.is_abandoned.load(Relaxed)) && code != Some(ExitCode(0)) {
+            return Exit { reason: Reason::Killed, detail: "its client has left".into(), code };
         }
+        let oom_kills = self.cgroups.oom_kills(id);
         let started = self.started_with(id).filter(|_| container.as_deref().is_some_and(Container::is_young));
         let replaced = started.as_ref().map(|run| run.replaced.as_slice()).unwrap_or_default();
         let survivors = container.as_deref().map(Container::survivors).unwrap_or_default();
@@ -513,27 +537,22 @@ impl Runtime for Containers {
                 let process = tokio::task::spawn_blocking(process).await?;
                 // Right before its group is made, which a later container with this id would lack.
                 self.check_started(id)?;
-                let end: session::End = if command.is_empty() {
-                    let end = container.attached.get().cloned().and_then(Attached::take);
-                    let end =
-                        end.ok_or_else(|| io::Error::other("the run has another client, or has ended"))?;
-                    let cgroups = self.cgroups.clone();
-                    Box::new(move |code: Option<ExitCode>| {
-                        end(code);
-                        // At once, before the program can take the end of its streams for that of its input.
-                        cgroup::kill_all(cgroups.processes(id));
-                    })
-                } else {
-                    let (group, argument) = self.cgroups.subgroup(id, name)?;
-                    runc.args(["--cgroup", &argument]);
-                    session::in_group(group)?
-                };
-                let code =
-                    |error: &io::Error| Unrunnable::of(error).map(|why| ExitCode(why.exit_code().into()));
-                let process = process.inspect_err(|error| end(code(error)))?;
-                Ok(Box::new(Session::start(runc, &id.to_string(), &bundle, &process, end).await?))
+                let (group, argument) = self.cgroups.subgroup(id, name)?;
+                runc.args(["--cgroup", &argument]);
+                Ok(Box::new(Session::start(runc, &id.to_string(), &bundle, &process?, group).await?))
             }
         }
+    }
+
+    async fn attach(&self, id: InstanceId, size: Option<Size>) -> io::Result<Box<dyn Execution>> {
+        let container = self.get(id)?;
+        if !container.awaits_client.swap(false, Relaxed) {
+            return Err(io::Error::other("the run has another client, or has ended"));
+        }
+        let attachment = Attachment::new(Arc::clone(&container), &container.paths.bundle, size);
+        let attachment = attachment.inspect_err(|_| container.abandon())?;
+        self.runc(&["start", &id.to_string()]).await.map_err(io::Error::other)?;
+        Ok(Box::new(attachment))
     }
 
     fn is_exec_running(&self, id: InstanceId, name: &str) -> bool {
@@ -614,10 +633,6 @@ impl Runtime for Containers {
     fn clean_up(&self) {
         self.cgroups.remove_parent();
     }
-}
-
-fn is_attached(spec: &InstanceSpec) -> bool {
-    spec.run.is_some_and(|run| run.attached)
 }
 
 fn read_pid(file: &Path) -> Option<i32> {

@@ -9,6 +9,7 @@
 //!
 //! [`Containers`] is the implementation with `runc` and `conmon`. `live/conformance.rs` tests what each must do.
 
+mod attach;
 pub(crate) mod bind_mounts;
 pub(crate) mod cgroup;
 mod conmon;
@@ -44,11 +45,12 @@ use crate::{
 };
 use async_trait::async_trait;
 use bind_mounts::{Access, Bind};
-use holdfast_api::exec::Terminal;
+use holdfast_api::exec::{Size, Terminal};
 use holdfast_types::{
     ByteSize, InstanceId, VolumeId,
     plan::{InstanceSpec, Reason},
 };
+use rustix::termios::{Winsize, tcsetwinsize};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -59,7 +61,10 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::net::{TcpStream, unix::pipe};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
 
 /// Where an instance has its configuration files.
 const CONFIG_DIR: &str = "/run/config";
@@ -120,6 +125,13 @@ pub(crate) trait Runtime: Send + Sync {
     /// # Errors
     /// The runtime could not try it. For a session: it has not started; the error may hold an [`Unrunnable`].
     async fn exec(&self, id: InstanceId, exec: Exec<'_>) -> io::Result<Box<dyn Execution>>;
+
+    /// Starts the program of an attached run, which [`Runtime::start`] has left to its first client. `size`: that of its
+    /// terminal, if it has one.
+    ///
+    /// # Errors
+    /// It has not started.
+    async fn attach(&self, id: InstanceId, size: Option<Size>) -> io::Result<Box<dyn Execution>>;
 
     /// Whether the command that was last run under this name still runs, whichever agent started it.
     fn is_exec_running(&self, id: InstanceId, name: &str) -> bool;
@@ -216,8 +228,6 @@ pub(crate) struct Created {
 pub(crate) struct Exec<'a> {
     /// Differs between commands that run in one instance at the same time. Usable as the name of a file.
     pub(crate) name: &'a str,
-    /// Empty, for a session, means the program of an attached run, which [`Runtime::start`] has left to it. The instance
-    /// ends with that, and has its exit code.
     pub(crate) command: &'a [String],
     pub(crate) streams: Streams,
 }
@@ -234,12 +244,24 @@ pub(crate) enum Streams {
 
 /// The caller's ends of the streams of a session.
 pub(crate) struct SessionStreams {
-    pub(crate) input: pipe::Sender,
-    pub(crate) output: pipe::Receiver,
-    /// `None` with a terminal.
-    pub(crate) errors: Option<pipe::Receiver>,
-    /// For setting its size.
+    /// Takes at most [`INPUT_BYTES`] at once.
+    pub(crate) input: Box<dyn AsyncWrite + Send + Unpin>,
+    pub(crate) output: Box<dyn AsyncRead + Send + Unpin>,
+    /// Absent or empty with a terminal.
+    pub(crate) errors: Option<Box<dyn AsyncRead + Send + Unpin>>,
+    /// For [`resize`].
     pub(crate) terminal: Option<OwnedFd>,
+}
+
+/// `conmon` drops the rest of a longer packet.
+pub(crate) const INPUT_BYTES: usize = 32 << 10;
+
+/// Sets the size of a terminal.
+///
+/// # Errors
+/// It is closed.
+pub(crate) fn resize(terminal: &OwnedFd, Size { rows, columns }: Size) -> io::Result<()> {
+    Ok(tcsetwinsize(terminal, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })?)
 }
 
 /// A command in an instance. If it still runs when this is dropped, it is killed with its process group.
@@ -255,6 +277,9 @@ pub(crate) trait Execution: Send {
     fn take_streams(&mut self) -> Option<SessionStreams> {
         None
     }
+
+    /// Lets the program of a run go on when this is dropped. Other commands cannot.
+    fn detach(&mut self) {}
 }
 
 /// Which ports are listed.

@@ -11,12 +11,10 @@
 use super::{
     Execution, ExitCode, SessionStreams, cgroup,
     program_check::{self, Unrunnable},
-    spec,
 };
-use crate::process::{Process, command::detail, detached};
+use crate::process::{command::detail, detached};
 use async_trait::async_trait;
 use holdfast_api::exec::Terminal;
-use holdfast_types::{DurationMs, StopSignal};
 use rustix::{
     fs::{MemfdFlags, Mode, OFlags},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags},
@@ -28,14 +26,10 @@ use std::{
     mem::MaybeUninit,
     os::{
         fd::{AsRawFd, OwnedFd, RawFd},
-        unix::{fs::MetadataExt as _, net::UnixListener},
+        unix::net::UnixListener,
     },
     path::{Path, PathBuf},
     process::Stdio,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
-    },
 };
 use tokio::{
     io::AsyncReadExt as _,
@@ -43,77 +37,15 @@ use tokio::{
     process::{Child, Command},
 };
 
-/// How long the container of an attached run waits for its session.
-const ATTACH_TIMEOUT: DurationMs = DurationMs::from_secs(30);
-/// The annotation of a container whose program has the group of root, unlike its first process.
-const ROOT_GROUP: &str = "holdfast.root-group";
-
-/// The container of an attached run. It stays created: a session runs its program beside the waiting first process.
-///
-/// That process is still `runc`, and privileged. The kernel closes its memory and files to the program only if it has
-/// changed its user or group (`PR_SET_DUMPABLE` in `prctl(2)`).
-#[derive(Debug)]
-pub(super) struct Attached {
-    first: Process,
-    is_taken: AtomicBool,
-    /// Set when it has ended: the exit code of the program, or none if that had no client.
-    pub(super) result: OnceLock<Option<ExitCode>>,
-}
-
-impl Attached {
-    /// Gives the first process in a `config.json` another group, if it would keep both user and group of root.
-    pub(super) fn close_first_process(config: &mut Value) {
-        let user = &mut config["process"]["user"];
-        if user["uid"].as_u64() == Some(0) && user["gid"].as_u64() == Some(0) {
-            user["gid"] = json!(1);
-            config["annotations"][ROOT_GROUP] = json!("yes");
-        }
-    }
-
-    /// Takes the first process of a container, which is killed unless a session comes in time.
-    ///
-    /// # Errors
-    /// It is not closed.
-    pub(super) fn new(first: Process) -> io::Result<Arc<Self>> {
-        // The directory belongs to the user of the process, and the files of a closed one to root.
-        let owner = |file: &str| {
-            std::fs::metadata(format!("/proc/{}/{file}", first.pid())).map(|it| (it.uid(), it.gid()))
-        };
-        if owner("")? == owner("mem")? {
-            let text = "this host would not protect it from the program: set fs.suid_dumpable to 0 or 2, or use --detach";
-            return Err(io::Error::other(text));
-        }
-        let attached = Arc::new(Self { first, is_taken: AtomicBool::new(false), result: OnceLock::new() });
-        let waiting = Arc::clone(&attached);
-        tokio::spawn(async move {
-            let _ended_or_late = tokio::time::timeout(ATTACH_TIMEOUT.into(), waiting.first.ended()).await;
-            waiting.take().into_iter().for_each(|end| end(None));
-        });
-        Ok(attached)
-    }
-
-    /// What ends the container, for the first caller only.
-    pub(super) fn take(self: Arc<Self>) -> Option<End> {
-        let is_first = !self.is_taken.swap(true, Ordering::Relaxed);
-        let end = move |code| {
-            self.result.get_or_init(|| code);
-            self.first.signal(StopSignal::KILL);
-        };
-        if is_first { Some(Box::new(end)) } else { None }
-    }
-}
-
-/// Ends all processes of a session. It gets the exit code of the command, if that has ended.
-pub(super) type End = Box<dyn Fn(Option<ExitCode>) + Send + Sync>;
-
 /// The command of a session.
 pub(super) struct Session {
     monitor: Option<Child>,
     streams: Option<SessionStreams>,
-    end: End,
+    /// Its control group.
+    group: PathBuf,
 }
 
-/// The process of `config.json` in a bundle, with another command if there is one. `root` is that of the container. Blocks.
+/// The process of `config.json` in a bundle, with another command. `root` is that of the container. Blocks.
 ///
 /// # Errors
 /// The file cannot be read, or the command is [`Unrunnable`].
@@ -125,25 +57,14 @@ pub(super) fn process(
 ) -> io::Result<Value> {
     let mut config: Value = serde_json::from_slice(&std::fs::read(bundle.join("config.json"))?)?;
     let mut process = config["process"].take();
-    if config["annotations"][ROOT_GROUP].is_string() {
-        process["user"]["gid"] = json!(0);
-    }
     let mut env: Vec<String> = serde_json::from_value(process["env"].take())?;
-    let mut args: Vec<String> = serde_json::from_value(process["args"].take())?;
-    let mut program = args.first().cloned().unwrap_or_default();
-    if let Some(first) = command.first() {
-        (program, args) = (first.clone(), command.to_vec());
-    } else if program == spec::INIT {
-        // It is not process 1 here, so it has to ask for orphans.
-        program = args.get(2).cloned().unwrap_or_default();
-        args.insert(1, "-s".to_owned());
-    }
+    let program = command.first().ok_or(io::ErrorKind::InvalidInput)?;
     let path = env.iter().find_map(|pair| pair.strip_prefix("PATH=")).unwrap_or_default();
     // `runc` exits with 255 for all of these, like a command that has failed.
     let checked =
-        program_check::check(root, &program, Path::new(process["cwd"].as_str().unwrap_or("/")), path);
+        program_check::check(root, program, Path::new(process["cwd"].as_str().unwrap_or("/")), path);
     checked.map_err(io::Error::other)?;
-    process["args"] = json!(args);
+    process["args"] = json!(command);
     if let Some(Terminal { term, size }) = terminal {
         env.retain(|pair| !pair.starts_with("TERM="));
         env.push(format!("TERM={term}"));
@@ -154,23 +75,9 @@ pub(super) fn process(
     Ok(process)
 }
 
-/// Creates the control group of a session, and returns what ends it.
-///
-/// # Errors
-/// The container has ended.
-pub(super) fn in_group(group: PathBuf) -> io::Result<End> {
-    std::fs::create_dir(&group)?;
-    Ok(Box::new(move |_| {
-        // At once, before the command can take the end of its streams for that of its input.
-        cgroup::kill(&group);
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(cgroup::destroy(group.clone()));
-        }
-    }))
-}
-
 impl Session {
-    /// Adds options and the container's id to a `runc exec`, and waits until it has started `process`.
+    /// Creates a control group, adds options and the container's id to a `runc exec`, and waits until that has started
+    /// `process`.
     ///
     /// # Errors
     /// It has not.
@@ -179,9 +86,10 @@ impl Session {
         id: &str,
         bundle: &Path,
         process: &Value,
-        end: End,
+        group: PathBuf,
     ) -> io::Result<Self> {
-        let mut session = Self { monitor: None, streams: None, end };
+        std::fs::create_dir(&group)?;
+        let mut session = Self { monitor: None, streams: None, group };
         // Not a file on a disk: the variables hold secrets.
         let mut file = File::from(rustix::fs::memfd_create("process", MemfdFlags::CLOEXEC)?);
         file.write_all(process.to_string().as_bytes())?;
@@ -211,15 +119,22 @@ impl Session {
         session.streams = Some(ends.into_streams(errors)?);
         Ok(session)
     }
+
+    /// Ends all of its processes: at once, before they can take the end of their streams for that of their input.
+    fn end(&self) {
+        cgroup::kill(&self.group);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(cgroup::destroy(self.group.clone()));
+        }
+    }
 }
 
 #[async_trait]
 impl Execution for Session {
     async fn wait(&mut self) -> io::Result<ExitCode> {
         let status = self.monitor.as_mut().ok_or(io::ErrorKind::NotFound)?.wait().await?;
-        let code = status.code().map(ExitCode);
-        (self.end)(code);
-        code.ok_or_else(|| io::Error::other("its monitor was killed"))
+        self.end();
+        status.code().map(ExitCode).ok_or_else(|| io::Error::other("its monitor was killed"))
     }
 
     fn take_streams(&mut self) -> Option<SessionStreams> {
@@ -229,7 +144,7 @@ impl Execution for Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        (self.end)(None);
+        self.end();
     }
 }
 
@@ -249,11 +164,10 @@ impl Ends {
             }
         };
         [&input, &output].into_iter().try_for_each(|end| rustix::io::ioctl_fionbio(end, true))?;
-        let input = pipe::Sender::from_owned_fd_unchecked(input)?;
         Ok(SessionStreams {
-            input,
-            output: pipe::Receiver::from_owned_fd_unchecked(output)?,
-            errors,
+            input: Box::new(pipe::Sender::from_owned_fd_unchecked(input)?),
+            output: Box::new(pipe::Receiver::from_owned_fd_unchecked(output)?),
+            errors: errors.map(|errors| Box::new(errors) as _),
             terminal,
         })
     }

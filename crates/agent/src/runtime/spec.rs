@@ -9,7 +9,7 @@ use super::{
     user::Identity,
 };
 use crate::{image::ImageConfig, secrets};
-use holdfast_types::{ByteSize, InstanceId, compat::Behaviour, limits, plan::InstanceSpec};
+use holdfast_types::{ByteSize, InstanceId, compat::Behaviour, limits, plan::InstanceSpec, run::Attached};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -208,10 +208,14 @@ fn process(input: &SpecInput<'_>) -> Result<Value, NoCommand> {
     if input.init.is_some() {
         args.splice(..0, [INIT.to_owned(), "--".to_owned()]);
     }
-    let env = environment(input.id, input.spec, input.image);
+    let mut env = environment(input.id, input.spec, input.image);
+    let has_terminal = input.spec.attached() == Some(Attached::Terminal);
+    if has_terminal {
+        env.entry("TERM".into()).or_insert_with(|| "xterm".into());
+    }
     let env: Vec<String> = env.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
     let mut process = json!({
-        "terminal": false,
+        "terminal": has_terminal,
         "user": {"uid": uid, "gid": gid, "additionalGids": groups},
         "args": args,
         "env": env,

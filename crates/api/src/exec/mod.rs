@@ -144,6 +144,8 @@ pub enum Frame {
         /// The reason.
         detail: String,
     },
+    /// The last frame of a server to an agent: the client has closed its connection, or is silent.
+    Left,
     /// The last frame: the session was refused, or has broken.
     Failed(Box<Problem>),
 }

@@ -7,7 +7,13 @@ use super::{CHUNK_BYTES, Frame};
 use bytes::{Bytes, BytesMut};
 use futures_util::{SinkExt as _, StreamExt as _};
 use holdfast_types::limits;
-use std::{io, sync::Arc};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
     sync::{Semaphore, mpsc},
@@ -23,6 +29,7 @@ const WINDOW: usize = 16;
 pub struct Sender {
     frames: mpsc::Sender<Frame>,
     window: Arc<Semaphore>,
+    has_left: Arc<AtomicBool>,
 }
 
 /// Receives frames. Dropping it closes the connection.
@@ -41,8 +48,9 @@ where
     let (outgoing, mut to_send) = mpsc::channel::<Frame>(2 * WINDOW);
     // One more for the last frame of a server.
     let (received, incoming) = mpsc::channel(WINDOW + 1);
-    let window = Arc::new(Semaphore::new(WINDOW));
-    let sender = Sender { frames: outgoing.clone(), window: Arc::clone(&window) };
+    let (window, has_left) = (Arc::new(Semaphore::new(WINDOW)), Arc::<AtomicBool>::default());
+    let sender =
+        Sender { frames: outgoing.clone(), window: Arc::clone(&window), has_left: Arc::clone(&has_left) };
     tokio::spawn(async move {
         let (mut sink, mut stream) = socket.split();
         let write = async {
@@ -60,6 +68,10 @@ where
                     Frame::Ping => {}
                     Frame::Ack if window.available_permits() < WINDOW => window.add_permits(1),
                     Frame::Ack => return None::<()>,
+                    Frame::Left => {
+                        has_left.store(true, SeqCst);
+                        return None;
+                    }
                     frame => received.try_send(frame).ok()?,
                 }
             }
@@ -100,6 +112,11 @@ impl Sender {
     /// Waits until the connection has ended.
     pub async fn closed(&self) {
         self.frames.closed().await;
+    }
+
+    /// Whether it has ended with [`Frame::Left`].
+    pub fn has_left(&self) -> bool {
+        self.has_left.load(SeqCst)
     }
 }
 

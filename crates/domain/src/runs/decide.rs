@@ -15,7 +15,7 @@ use crate::{
 use holdfast_types::{
     DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId, limits,
     manifest::Task,
-    run::{Outcome, RunEnd},
+    run::{Attached, Outcome, RunEnd},
 };
 
 /// Runs of one environment that wait or run at once, besides that of a deploy.
@@ -135,7 +135,7 @@ fn first<'a>(
     let start_within = task.map_or(Task::START_WITHIN, Task::start_within);
     let (name, command) = (name.clone(), Vec::new());
     Ok((
-        NewRun { env, name, release, cause, attempt: 1, command, attached: false, timeout, start_within },
+        NewRun { env, name, release, cause, attempt: 1, command, attached: None, timeout, start_within },
         task,
     ))
 }
@@ -154,7 +154,7 @@ fn start(
     state: &State,
     env: EnvId,
     name: &Name,
-    (command, timeout, attached): (&[String], Option<DurationMs>, bool),
+    (command, timeout, attached): (&[String], Option<DurationMs>, Option<Attached>),
     context: &Context,
 ) -> Result<Decision, Rejection> {
     let (new, task) = first(state, env, name, Cause::Request)?;

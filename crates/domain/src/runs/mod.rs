@@ -21,7 +21,7 @@ pub use state::{RUNS_KEPT, Run, Runs};
 use crate::{alert_kinds::Alert, event::Subject};
 use holdfast_types::{
     DeployId, DurationMs, EnvId, InstanceId, Name, NodeId, ReleaseId, Timestamp,
-    run::{Outcome, RunEnd},
+    run::{Attached, Outcome, RunEnd},
 };
 use serde::{Deserialize, Serialize};
 
@@ -53,8 +53,8 @@ pub struct NewRun {
     /// What runs instead of the declared command; empty if that runs.
     pub command: Vec<String>,
     /// See [`holdfast_types::run::RunSpec::attached`].
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub attached: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attached: Option<Attached>,
     /// How long its program may run.
     pub timeout: DurationMs,
     /// How long after its creation it may still start.
@@ -109,7 +109,13 @@ impl RunEvent {
 #[allow(missing_docs, reason = "fields repeat the vocabulary of their types")]
 pub enum RunCommand {
     /// Runs a task or, with a command, the workload of a task or a process.
-    Start { env: EnvId, name: Name, command: Vec<String>, timeout: Option<DurationMs>, attached: bool },
+    Start {
+        env: EnvId,
+        name: Name,
+        command: Vec<String>,
+        timeout: Option<DurationMs>,
+        attached: Option<Attached>,
+    },
     /// Withdraws a run, and stops its program.
     Stop { run: InstanceId, why: String },
     /// A user has found out how an unknown run ended.

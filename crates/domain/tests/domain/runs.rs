@@ -104,7 +104,7 @@ impl Fixture {
             name: name(task),
             command,
             timeout: None,
-            attached: false,
+            attached: None,
         })
     }
 
@@ -449,7 +449,7 @@ pub fn events() -> Vec<Event> {
         cause: Cause::Schedule(at),
         attempt: 1,
         command: vec!["date".to_owned()],
-        attached: false,
+        attached: None,
         timeout: MINUTE,
         start_within: MINUTE,
     };

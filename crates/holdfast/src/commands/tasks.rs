@@ -73,8 +73,13 @@ pub async fn run(context: &Context, verb: Option<TasksVerb>) -> Result<(), Failu
             return logs::run(context, args).await;
         }
         TasksVerb::Start { task } => {
-            let request =
-                RunRequest { name: Some(task), command: Vec::new(), timeout: None, attached: false };
+            let request = RunRequest {
+                name: Some(task),
+                command: Vec::new(),
+                timeout: None,
+                attached: false,
+                terminal: false,
+            };
             return finish(context, &env, context.write(routes::RUN_START, &env.names(), &request).await?)
                 .await;
         }

@@ -71,12 +71,7 @@ pub(crate) async fn open(
         };
         drop(session);
         if let Err(error) = ended {
-            // Closing a socket with unread data would discard the frame.
-            let last = async {
-                let _client_has_left = client.send(Frame::Failed(error.problem).encode()).await;
-                while receive(&mut client).await.is_some() {}
-            };
-            let _late = timeout(LAST_FRAME_WAIT.into(), last).await;
+            send_last(&mut client, Frame::Failed(error.problem)).await;
         }
         drop(permit);
     }))
@@ -137,12 +132,14 @@ impl Session {
             refused(Code::UnknownOutcome, detail).with_hint("holdfast nodes")
         };
         agent.send(first.encode()).await.map_err(|_| lost())?;
-        let ((to_client, from_client), (to_agent, from_agent)) = (client.split(), agent.split());
+        let ((to_client, from_client), (to_agent, from_agent)) = (client.split(), (&mut agent).split());
         tokio::select! {
-            () = relay(from_client, to_agent) => Ok(()),
-            () = relay(from_agent, to_client) => Err(lost()),
-            _ = revoked(&self.http, &node_caller) => Err(lost()),
+            () = relay(from_client, to_agent) => {}
+            () = relay(from_agent, to_client) => return Err(lost()),
+            _ = revoked(&self.http, &node_caller) => return Err(lost()),
         }
+        send_last(&mut agent, Frame::Left).await;
+        Ok(())
     }
 
     /// Grants a request, and records that once its agent is there. A dry run has no agent.
@@ -196,7 +193,7 @@ impl Session {
                     let error = refused(Code::Conflict, format!("run {id} has ended: {}", end.detail));
                     return Err(error.with_hint("holdfast tasks runs"));
                 }
-                Some(run) if !run.of.attached => {
+                Some(run) if run.of.attached.is_none() => {
                     return Err(refused(Code::Conflict, format!("run {id} is detached")));
                 }
                 Some(run) if run.started.is_some() => return Ok(()),
@@ -315,6 +312,15 @@ async fn receive<E>(
 ) -> Option<Message> {
     let message = timeout(limits::STREAM_READ_TIMEOUT.into(), from.next()).await.ok()??.ok()?;
     (message.is_binary() || message.is_text()).then_some(message)
+}
+
+/// Sends a frame, and waits a while for the other end to close. Closing a socket with unread data would discard the frame.
+async fn send_last(to: &mut Socket, frame: Frame) {
+    let last = async {
+        let _it_has_left = to.send(frame.encode()).await;
+        while receive(to).await.is_some() {}
+    };
+    let _late = timeout(LAST_FRAME_WAIT.into(), last).await;
 }
 
 /// Passes frames on, one at a time, until their sender has left. If the receiver has, the other direction notices.

@@ -7,7 +7,11 @@ use holdfast_domain::{
     Command, State, plan,
     runs::{Cause, NewRun, Run, RunCommand},
 };
-use holdfast_types::{InstanceId, Name, manifest::Task, run::Outcome};
+use holdfast_types::{
+    InstanceId, Name,
+    manifest::Task,
+    run::{Attached, Outcome},
+};
 
 /// A run that a path names.
 pub(crate) struct RunRef {
@@ -61,7 +65,7 @@ pub(crate) async fn show(read: Read, run: RunRef) -> Result<RunRow> {
 
 /// `POST …/runs`
 pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Result<Command> {
-    let (state, RunRequest { name, command, timeout, attached }) = (&write.state, write.body);
+    let (state, RunRequest { name, command, timeout, attached, terminal }) = (&write.state, write.body);
     let name = name.map_or_else(|| exec::process_of(state, &env, None), Ok)?;
     if attached || !command.is_empty() {
         let caller = Caller { permission: Permission::Exec, ..write.caller };
@@ -72,6 +76,7 @@ pub(crate) async fn start(write: Write<RunRequest>, env: EnvironmentRef) -> Resu
             exec::check_files(&write.http, &caller, env.org, release).await?;
         }
     }
+    let attached = attached.then_some(if terminal { Attached::Terminal } else { Attached::Pipes });
     Ok(Command::Run(RunCommand::Start { env: env.id, name, command, timeout, attached }))
 }
 

@@ -83,7 +83,7 @@ impl World {
                 let (env, what) =
                     (*pick(state.envs.keys(), random)?, pick(["migrate", "report", "web"], random)?);
                 let command = Vec::from_iter((what == "web").then(|| "true".to_owned()));
-                RunCommand::Start { env, name: name(what), command, timeout: None, attached: false }
+                RunCommand::Start { env, name: name(what), command, timeout: None, attached: None }
             }
         };
         Some((format!("{command:?}"), Command::Run(command)))

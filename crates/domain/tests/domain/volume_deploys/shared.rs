@@ -181,7 +181,7 @@ fn runs_mount_only_shared_volumes_that_name_them() {
             name: name(process),
             command,
             timeout: None,
-            attached: false,
+            attached: None,
         }));
     }
     fixture.seconds(5);

@@ -20,7 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 pub const FAILED: u8 = 125;
 /// The exit code of a process that SIGPIPE has ended.
 const BROKEN_PIPE: u8 = 128 + 13;
-/// How long an attached run may take without `--timeout`. It ends with its client anyway.
+/// How long an attached run may take without `--timeout`.
 const ATTACHED_TIMEOUT: DurationMs = DurationMs::from_secs(24 * 3600);
 
 #[derive(Debug, Args)]
@@ -63,7 +63,8 @@ pub struct RunArgs {
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     let (env, RunArgs { process, detach, no_tty, command }) = (context.environment()?, args);
     let timeout = context.timeout.or((!detach).then_some(ATTACHED_TIMEOUT));
-    let request = RunRequest { name: process, command, timeout, attached: !detach };
+    let terminal = !detach && !no_tty && terminal::current().is_some();
+    let request = RunRequest { name: process, command, timeout, attached: !detach, terminal };
     let done = context.write(routes::RUN_START, &env.names(), &request).await?;
     let Some(run) = done.receipt.result.run else {
         return Err(Failure::new(
@@ -79,9 +80,11 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), Failure> {
     interrupt::clear_failure();
     let target = ShellArgs { process: None, instance: Some(run), no_tty };
     attach(context, target, Action::Attach).await.map_err(|failure| match failure.problem.code {
-        Code::UnknownOutcome => failure.with_hint(
-            "a run ends with its connection: check what it has done. With --detach it needs no connection",
-        ),
+        Code::UnknownOutcome | Code::Unavailable => failure.with_hint(format!(
+            "the run may go on without its streams: holdfast tasks runs{0} shows its exit code, and holdfast tasks stop \
+             {run}{0} ends it",
+            env.flags()
+        )),
         _ => failure,
     })
 }

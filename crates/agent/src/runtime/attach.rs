@@ -1,0 +1,129 @@
+//! The streams of an attached run, through the socket of its monitor, as for `podman run --interactive`.
+//!
+//! The monitor owns the pipes or the terminal, so the program outlives the agent. It waits for a slow reader, and drops
+//! the output while there is none.
+
+use super::{Execution, ExitCode, SessionStreams, container::Container};
+use async_trait::async_trait;
+use bytes::Bytes;
+use holdfast_api::exec::Size;
+use rustix::fs::{Mode, OFlags};
+use socket2::{Domain, SockAddr, Socket, Type};
+use std::{
+    fs::File,
+    io::{
+        self,
+        ErrorKind::{ConnectionReset, WouldBlock},
+    },
+    os::fd::{AsRawFd as _, OwnedFd},
+    path::Path,
+    sync::Arc,
+};
+use tokio::{
+    io::AsyncRead,
+    net::{UnixStream, unix::OwnedReadHalf},
+    sync::mpsc,
+};
+use tokio_util::{io::StreamReader, sync::CancellationToken};
+
+/// More than a packet of `conmon`: a byte for the stream, and 8 KiB.
+const PACKET_BYTES: usize = 16 << 10;
+/// The first byte of a packet with standard error.
+const STDERR: u8 = 3;
+/// Packets of one stream that wait for the client while the program runs.
+const PACKETS_AHEAD: usize = 16;
+/// More packets for when it has ended: what its pipe and the socket hold. The monitor stores the exit code after them.
+const PACKETS_LEFT: usize = 1024;
+
+/// The program of an attached run.
+pub(super) struct Attachment {
+    container: Arc<Container>,
+    streams: Option<SessionStreams>,
+    /// Cancelled when all output is in `streams`.
+    drained: CancellationToken,
+    is_detached: bool,
+}
+
+impl Attachment {
+    /// Connects to the monitor of a container that is not started yet. `size`: that of its terminal, if it has one.
+    ///
+    /// # Errors
+    /// The container has ended.
+    pub(super) fn new(container: Arc<Container>, bundle: &Path, size: Option<Size>) -> io::Result<Self> {
+        // The path of a bundle may be too long for a socket.
+        let (dir, socket) = (File::open(bundle)?, Socket::new(Domain::UNIX, Type::SEQPACKET, None)?);
+        socket.set_nonblocking(true)?;
+        socket.connect(&SockAddr::unix(format!("/proc/self/fd/{}/attach", dir.as_raw_fd()))?)?;
+        let (packets, input) = UnixStream::from_std(OwnedFd::from(socket).into())?.into_split();
+        let open_terminal = |size| {
+            let path = format!("/proc/{}/fd/0", container.process.pid());
+            let terminal =
+                rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
+            super::resize(&terminal, size).map(|()| terminal)
+        };
+        let terminal = size.map(open_terminal).transpose()?;
+        let [(to_output, output), (to_errors, errors)] = [queue(), queue()];
+        let (drained, own) = (CancellationToken::new(), Arc::clone(&container));
+        let guard = drained.clone().drop_guard();
+        tokio::spawn(async move {
+            let _ended = sort(packets, [to_output, to_errors], &own).await;
+            drop(guard);
+        });
+        let streams = SessionStreams { input: Box::new(input), output, errors: Some(errors), terminal };
+        Ok(Self { container, streams: Some(streams), drained, is_detached: false })
+    }
+}
+
+fn queue() -> (mpsc::Sender<Bytes>, Box<dyn AsyncRead + Send + Unpin>) {
+    let (sender, mut receiver) = mpsc::channel(PACKETS_AHEAD + PACKETS_LEFT);
+    let chunks =
+        futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx).map(|it| it.map(io::Result::Ok)));
+    (sender, Box::new(StreamReader::new(chunks)))
+}
+
+/// Passes each packet to the queue of its stream, until the monitor or the session has ended.
+async fn sort(from: OwnedReadHalf, to: [mpsc::Sender<Bytes>; 2], container: &Container) -> Option<()> {
+    let mut packet = vec![0; PACKET_BYTES];
+    loop {
+        // Not `read`, which takes a short packet for the last one that has arrived.
+        from.readable().await.ok()?;
+        let length = match from.try_read(&mut packet) {
+            // A reset means that the monitor has ended with unread input. Its output is still there.
+            Err(error) if matches!(error.kind(), WouldBlock | ConnectionReset) => continue,
+            read => read.ok()?,
+        };
+        let (stream, bytes) = packet[..length].split_first()?;
+        let to = &to[usize::from(*stream == STDERR)];
+        tokio::select! {
+            biased;
+            _room = to.reserve_many(PACKETS_LEFT) => {}
+            () = container.process.ended() => {}
+        }
+        to.send(Bytes::copy_from_slice(bytes)).await.ok()?;
+    }
+}
+
+#[async_trait]
+impl Execution for Attachment {
+    async fn wait(&mut self) -> io::Result<ExitCode> {
+        self.drained.cancelled().await;
+        self.container.process.ended().await;
+        self.container.exit_code().await.ok_or_else(|| io::Error::other("its monitor was killed"))
+    }
+
+    fn take_streams(&mut self) -> Option<SessionStreams> {
+        self.streams.take()
+    }
+
+    fn detach(&mut self) {
+        self.is_detached = true;
+    }
+}
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        if !self.is_detached {
+            self.container.abandon();
+        }
+    }
+}
