@@ -186,9 +186,15 @@ impl<'a> Prober<'a> {
         }
         let mut tracker = HealthTracker::new(self.spec.health.as_ref(), was_ready, Instant::now());
         let (mut next, mut translated, mut has_all_ports) = (Instant::now(), None, false);
+        // The address at which the last probe succeeded.
+        let mut answered = None;
         loop {
-            self.wait(next).await;
-            let result = match self.probe_once().await {
+            if has_all_ports {
+                sleep_until(next).await
+            } else {
+                self.wait(next).await
+            }
+            let result = match self.probe_once(&mut answered).await {
                 Ok(()) if !has_all_ports => self.translate(&mut translated).await.or_else(|why| {
                     tracing::warn!(instance = %self.id, "{why}");
                     // The relay of an earlier version still serves one that was adopted.
@@ -291,8 +297,8 @@ impl<'a> Prober<'a> {
         Ok(declared.into_iter().all(|port| ports.address_of(port).is_ok()))
     }
 
-    /// Runs the probe once, with its timeout.
-    async fn probe_once(&self) -> Result<(), String> {
+    /// Runs the probe once, with its timeout. The ports are not listed while the app answers at the same address.
+    async fn probe_once(&self, answered: &mut Option<SocketAddr>) -> Result<(), String> {
         let Some(health) = &self.spec.health else { return self.listens() };
         let limit = Duration::from(health.timeout);
         if health.kind == HealthKind::Exec {
@@ -305,15 +311,23 @@ impl<'a> Prober<'a> {
             return Err(secrets.redact(self.id, self.spec, error).await);
         }
         let Some((_, port)) = self.probed_port() else { return Err("the probe has no port".into()) };
-        let ports = self.tcp_ports()?;
-        let target = ports.address_of(port)?;
-        if health.kind == HealthKind::Tcp && !ports.has_backlog(port) {
-            // As long as the app accepts its connections, connecting would not tell more. Many servers log connections
-            // without data, and some block such clients.
-            return Ok(());
-        }
+        let target = match answered.take().filter(|_| health.kind != HealthKind::Tcp) {
+            Some(target) => target,
+            None => {
+                let ports = self.tcp_ports()?;
+                let target = ports.address_of(port)?;
+                if health.kind == HealthKind::Tcp && !ports.has_backlog(port) {
+                    // As long as the app accepts its connections, connecting would not tell more. Many servers log
+                    // connections without data, and some block such clients.
+                    return Ok(());
+                }
+                target
+            }
+        };
         let result = timeout(limit, self.probe_port(health, target)).await;
-        result.unwrap_or_else(|_| Err(format!("{target}: no answer within {limit:?}")))
+        result.map_err(|_| format!("{target}: no answer within {limit:?}"))??;
+        *answered = Some(target);
+        Ok(())
     }
 
     async fn probe_port(&self, health: &Health, target: SocketAddr) -> Result<(), String> {
