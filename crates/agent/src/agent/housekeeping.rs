@@ -87,22 +87,24 @@ impl Inner {
         std::future::pending().await
     }
 
-    /// Restores the firewall rules as soon as another program removes them.
+    /// Restores the firewall rules as soon as another program changes them.
     pub(super) async fn enforce_firewall(self: Arc<Self>) {
         let monitor = RulesetMonitor::listen();
         if let Err(error) = &monitor {
             tracing::warn!(%error, every = %AGENT_RECONCILE, "cannot watch firewall rules; polling instead");
         }
+        let mut is_untouched = false;
         loop {
-            self.shared.network.enforce_firewall(self.link.servers()).await;
+            self.shared.network.enforce_firewall(self.link.servers(), is_untouched).await;
             sleep(Duration::from(FIREWALL_CHECK_MIN_INTERVAL)).await;
-            let removed = async {
+            let changed = async {
                 match &monitor {
                     Ok(monitor) => monitor.changed().await,
                     Err(_) => std::future::pending().await,
                 }
             };
-            let _ = timeout(Duration::from(AGENT_RECONCILE), removed).await;
+            is_untouched =
+                timeout(Duration::from(AGENT_RECONCILE), changed).await.is_err() && monitor.is_ok();
         }
     }
 

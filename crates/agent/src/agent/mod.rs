@@ -168,7 +168,7 @@ impl Agent {
         let pressure = watch::Sender::new(None);
         let network = open_network(&tools, &paths, &config, plan.clone()).await?;
         network.observe(&journal, BTreeSet::new());
-        network.enforce_firewall(link.servers()).await;
+        network.enforce_firewall(link.servers(), false).await;
         network.update().await;
         let runtimes = containers.open().await;
         let deps = VolumeDeps { runtimes: runtimes.clone(), images: &images, secrets: &secrets };

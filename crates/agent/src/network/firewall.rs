@@ -163,11 +163,18 @@ impl Firewall {
     }
 
     /// Checks that the rules are in force, loads them if necessary, and turns on forwarding. `instances`: with their
-    /// groups, because an earlier version may have connected them without one.
-    pub(crate) async fn enforce(&self, instances: &[(InstanceId, u32)], access: impl FnOnce() -> Access) {
+    /// groups, because an earlier version may have connected them without one. `is_untouched`: a [`RulesetMonitor`] has
+    /// seen no change since the last call.
+    pub(crate) async fn enforce(
+        &self,
+        instances: &[(InstanceId, u32)],
+        is_untouched: bool,
+        access: impl FnOnce() -> Access,
+    ) {
         let _update = self.update.lock().await;
         let (before, rules) = (self.last(), self.rules(access()));
         let intact = match &before {
+            Ok(loaded) if is_untouched && self.has_refused_nothing().await => Some(loaded),
             Ok(loaded) => (self.list().await.as_ref() == Ok(&loaded.listed)).then_some(loaded),
             Err(_) => None,
         };
@@ -268,6 +275,19 @@ impl Firewall {
         command::run(&self.tools.nft, &["-f", "-"], &(clear.to_owned() + &blocks.concat() + elements))
             .await?;
         Ok(Loaded { rules: rules.clone(), parts, listed: self.list().await? })
+    }
+
+    /// Whether [`Self::list`] would find no refusals, which takes that 170 ms with 500 instances.
+    async fn has_refused_nothing(&self) -> bool {
+        // One at a time: given several, `nft` 1.0.6 finds only the last.
+        for set in refusals::BY_INTERFACE {
+            let listing = command::run(&self.tools.nft, &["list", "set", "inet", &self.table, set], "").await;
+            if !listing.is_ok_and(|text| !text.contains("elements")) {
+                return false;
+            }
+        }
+        *self.refusals.lock() = Refusals::default();
+        true
     }
 
     /// Reads the refusals, and returns the table without its sets.
@@ -418,7 +438,7 @@ pub fn is_firewalled(data_dir: &Path) -> Option<bool> {
     Some(command::run_blocking(&nft, &["list", "chain", "inet", &paths.name, FORWARDED]).is_ok())
 }
 
-/// Notices when a program deletes tables, chains or rules of nftables, or changes forwarding.
+/// Notices when a program changes tables, chains or rules of nftables, or forwarding.
 #[derive(Debug)]
 pub(crate) struct RulesetMonitor {
     rules: AsyncFd<OwnedFd>,
@@ -428,7 +448,8 @@ pub(crate) struct RulesetMonitor {
 /// From the kernel's `nfnetlink.h` and `nf_tables.h`.
 const NFTABLES_GROUP: u32 = 7;
 const NFTABLES: u16 = 10 << 8;
-const REMOVALS: [u16; 3] = [NFTABLES | 2, NFTABLES | 5, NFTABLES | 8];
+/// Messages about elements of sets, and the one that ends each transaction.
+const NOT_RULES: [u16; 3] = [NFTABLES | 12, NFTABLES | 14, NFTABLES | 15];
 /// From `rtnetlink.h` and `netconf.h`: changed settings of IPv4 and IPv6. The first attribute of a message is the interface,
 /// and -1 means all.
 const SETTINGS_GROUPS: [u32; 2] = [24, 25];
@@ -453,7 +474,7 @@ impl RulesetMonitor {
     /// Waits for the next change. Also returns if the kernel has dropped messages.
     pub(crate) async fn changed(&self) {
         tokio::select! {
-            () = wait_for(&self.rules, has_removal) => {}
+            () = wait_for(&self.rules, changes_rules) => {}
             () = wait_for(&self.forwarding, |text| text.get(INTERFACE) == Some(&ALL_INTERFACES)) => {}
         }
     }
@@ -502,11 +523,11 @@ async fn wait_for(socket: &AsyncFd<OwnedFd>, is_wanted: fn(&[u8]) -> bool) {
     }
 }
 
-/// Whether one of the messages in a datagram is about a removal. Each starts with its length (4 bytes) and type (2 bytes),
+/// Whether one of the messages in a datagram is about rules. Each starts with its length (4 bytes) and type (2 bytes),
 /// and they are aligned to 4 bytes.
-fn has_removal(mut text: &[u8]) -> bool {
+fn changes_rules(mut text: &[u8]) -> bool {
     while let [a, b, c, d, e, f, ..] = *text {
-        if REMOVALS.contains(&u16::from_ne_bytes([e, f])) {
+        if !NOT_RULES.contains(&u16::from_ne_bytes([e, f])) {
             return true;
         }
         let length = u32::from_ne_bytes([a, b, c, d]) as usize;

@@ -98,9 +98,10 @@ impl Network {
     }
 
     /// Checks the firewall and the addresses, and repairs the firewall. Instances cannot connect to these servers.
-    pub(crate) async fn enforce_firewall(&self, servers: Vec<String>) {
+    /// `is_untouched`: see [`Firewall::enforce`].
+    pub(crate) async fn enforce_firewall(&self, servers: Vec<String>, is_untouched: bool) {
         *self.servers.lock() = servers;
-        self.firewall.enforce(&self.addresses.groups_by_instance(), || self.access()).await;
+        self.firewall.enforce(&self.addresses.groups_by_instance(), is_untouched, || self.access()).await;
         self.addresses.check_overlap(&self.tools).await;
     }
 

@@ -9,6 +9,8 @@ use std::{
 
 /// Destinations in one note.
 const NAMED_MAX: usize = 4;
+/// The sets with the interfaces that had a refusal in the last hour. If they are empty, so are the others.
+pub(super) const BY_INTERFACE: [&str; 2] = ["limited", "recorded"];
 
 /// The sets, and the rules of the chains `record_closed` and `record_denied`. An instance adds only a few destinations a
 /// minute, so one that scans does not hide the others.
@@ -31,7 +33,7 @@ pub(super) fn rules() -> String {
   }}\n"
         )
     };
-    let by_interface = ["limited", "recorded"].map(|name| format!("set {name} {{ type ifname; {KEPT} }}\n"));
+    let by_interface = BY_INTERFACE.map(|name| format!("set {name} {{ type ifname; {KEPT} }}\n"));
     by_interface.concat() + &record("closed") + &record("denied")
 }
 
