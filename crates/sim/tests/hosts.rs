@@ -29,48 +29,50 @@ fn hosts_round_is_deterministic() {
     assert_ne!(hosts_round(1, None).timeline, hosts_round(2, None).timeline);
 }
 
-/// Asserts that the invariant `by` detects the bug within 200 rounds.
-fn noticed(mistake: Mistake, by: &str) {
-    let mut violations = (0..200).filter_map(|seed| hosts_round(seed, Some(mistake)).violation);
-    assert!(violations.any(|violation| violation.invariant == by), "{by} does not notice {mistake:?}");
+/// Asserts that the invariant `by` detects the bug within 200 rounds. To save time, `from` is the seed that did so last.
+fn noticed(mistake: Mistake, by: &str, from: u64) {
+    let notices =
+        |seed: &u64| hosts_round(*seed, Some(mistake)).violation.is_some_and(|it| it.invariant == by);
+    let seed = (from..from + 200).find(notices).unwrap_or_else(|| panic!("{by} does not notice {mistake:?}"));
+    println!("{mistake:?} is noticed with seed {seed}");
 }
 
 #[test]
 fn detects_reused_address() {
-    noticed(Mistake::AddressesReused, route_is_never_crossed::NAME);
+    noticed(Mistake::AddressesReused, route_is_never_crossed::NAME, 0);
 }
 
 #[test]
 fn detects_memory_freed_too_early() {
-    noticed(Mistake::FreedWhenReleased, memory_is_never_oversubscribed::NAME);
+    noticed(Mistake::FreedWhenReleased, memory_is_never_oversubscribed::NAME, 4);
 }
 
 #[test]
 fn detects_new_leader_treating_unknown_nodes_as_down() {
-    noticed(Mistake::SilenceInherited, partial_view_removes_nothing::NAME);
+    noticed(Mistake::SilenceInherited, partial_view_removes_nothing::NAME, 0);
 }
 
 #[test]
 fn detects_unconfirmed_unique_instance_replacement() {
-    noticed(Mistake::OfflineIsLost, unique_runs_once::NAME);
+    noticed(Mistake::OfflineIsLost, unique_runs_once::NAME, 0);
 }
 
 #[test]
 fn detects_unknown_run_being_retried() {
-    noticed(Mistake::UnknownIsFailed, task_starts_once::NAME);
+    noticed(Mistake::UnknownIsFailed, task_starts_once::NAME, 3);
 }
 
 #[test]
 fn detects_returning_host_keeping_stale_plan() {
-    noticed(Mistake::ReturnIgnored, converges::NAME);
+    noticed(Mistake::ReturnIgnored, converges::NAME, 0);
 }
 
 #[test]
 fn detects_unconfirmed_volume_restore() {
-    noticed(Mistake::RestoredWhenOffline, one_writer::NAME);
+    noticed(Mistake::RestoredWhenOffline, one_writer::NAME, 13);
 }
 
 #[test]
 fn detects_volume_recreated_empty() {
-    noticed(Mistake::RecreatedWhenOffline, one_writer::NAME);
+    noticed(Mistake::RecreatedWhenOffline, one_writer::NAME, 95);
 }
