@@ -88,6 +88,8 @@ impl Services {
     /// Gives the IPv6 clients of a port the source address that `nat64.rs` translates.
     pub(super) fn translate(&mut self, address: Ipv6Addr, port: u16, source: Ipv6Addr) {
         self.add("nat", address.into(), format!("{address} . {port} : {source}"));
+        // Linux 6.1 cannot use a map as the set of its keys.
+        self.add("translated", address.into(), format!("{address} . {port}"));
     }
 
     fn add(&mut self, map: &str, family: IpAddr, element: String) {
@@ -123,6 +125,7 @@ impl Services {
         format!(
             "{text}
   map {SETS}nat6 {{ type ipv6_addr . inet_service : ipv6_addr; }}
+  set {SETS}translated6 {{ type ipv6_addr . inet_service; }}
   chain pick_0 {{
     meta l4proto tcp reject with tcp reset
     reject
@@ -141,7 +144,7 @@ impl Services {
     goto denied
   }}
   chain clamp {{
-    iifgroup < {GROUPS} ip6 daddr . tcp dport @{SETS}nat6 tcp option maxseg size set {MSS_MIN}
+    iifgroup < {GROUPS} ip6 daddr . tcp dport @{SETS}translated6 tcp option maxseg size set {MSS_MIN}
   }}
   chain set_source {{
     meta l4proto {{ tcp, udp }} snat ip6 to ip6 daddr . th dport map @{SETS}nat6
