@@ -1,5 +1,5 @@
-# In the guest of scripts/guest-test.sh. What depends on a full kernel: its own WireGuard between two hosts, and a
-# volume that grows while it is mounted.
+# In the guest of scripts/guest-test.sh. What depends on a full kernel: its own WireGuard between two hosts, NAT64
+# for an app on 0.0.0.0, exec, run and usage with control groups of version 2, and a volume that grows while it is mounted.
 set -x
 rm /usr/bin/wireguard-go
 eventually() { # COMMAND…
@@ -32,7 +32,7 @@ routes = [{ mode = "tcp", listen = 20080, process = "web", port = "http" }]
 volumes = [{ name = "data", process = "web", path = "/data", size = "32Mi", backup = { every = "1h", keep = 2 } }]
 [processes.web]
 memory = "64Mi"
-command = ["/bin/sh", "-c", "echo served >/data/index.html; exec httpd -f -p 8080 -h /data"]
+command = ["/bin/sh", "-c", "echo served >/data/index.html; exec httpd -f -p 0.0.0.0:8080 -h /data"]
 ports = [{ name = "http", port = 8080 }]
 placement = { require = { host = "two" } }
 TOML
@@ -41,6 +41,11 @@ holdfast volumes store set /root/backups >/dev/null
 holdfast apply -f /root/holdfast.toml --yes --timeout 300s
 get() { (exec 3<>/dev/tcp/10.77.0.1/20080 && printf 'GET / HTTP/1.0\r\n\r\n' >&3 && timeout 20 cat <&3); }
 eventually says '*served*' get
+
+expect "the group of a command" "$(holdfast exec --app web -- sh -c 'cat /proc/self/cgroup' </dev/null)" '0::/exec-*'
+expect "the cap of a run" "$(holdfast run --app web -- sh -c 'cat /sys/fs/cgroup/memory.max' </dev/null)" 67108864
+expect "a call by name" "$(holdfast run --app web -- sh -c 'wget -qO- http://web:8080' </dev/null)" served
+eventually says '*"memory_bytes":[1-9]*' holdfast top --app web --json
 
 key=$(wg show all peers)
 holdfast nodes rotate-key two

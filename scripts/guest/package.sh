@@ -1,5 +1,5 @@
-# In the guest of scripts/guest-test.sh. The package with control groups of version 2: limits, exec, run, usage, a process
-# killed for memory, a restart, a purge.
+# In the guest of scripts/guest-test.sh. The package with control groups of version 2: limits, a process killed for
+# memory, a restart, a purge.
 dpkg -i /root/holdfast.deb >/dev/null
 deploy() { # NAME MEMORY [COMMAND]
     cat >/root/holdfast.toml <<TOML
@@ -16,9 +16,6 @@ deploy web 64Mi
 group=$(echo /sys/fs/cgroup/holdfast-*/ins_*)
 expect "the cap of memory" "$(cat "$group/memory.max")" 67108864
 expect "the cap of processes" "$(cat "$group/pids.max")" 1024
-expect "the group of a command" "$(holdfast exec --app web -- sh -c 'cat /proc/self/cgroup' </dev/null)" '0::/exec-*'
-expect "the cap of a run" "$(holdfast run --app web -- sh -c 'cat /sys/fs/cgroup/memory.max' </dev/null)" 67108864
-until holdfast top --app web --json | grep '"memory_bytes": *[1-9]'; do sleep 0.5; done
 before=$(cat "$group/cgroup.procs")
 systemctl restart holdfast
 until holdfast ps --app web | grep -q ready; do sleep 0.5; done
