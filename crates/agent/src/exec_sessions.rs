@@ -3,7 +3,7 @@
 use crate::{
     instance::supervisor::Shared,
     process::command::AGENT_COMMAND_TIMEOUT,
-    runtime::{Exec, Execution, INPUT_BYTES, SessionStreams, Started, Streams, Unrunnable, resize},
+    runtime::{Exec, Execution, INPUT_BYTES, Resize, SessionStreams, Started, Streams, Unrunnable},
     tenant::{Slot, Tenant, TenantPool},
 };
 use bytes::{Bytes, BytesMut};
@@ -17,7 +17,6 @@ use holdfast_types::{DurationMs, plan::InstanceSpec, run::Attached};
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
-    os::fd::OwnedFd,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::Duration,
 };
@@ -157,7 +156,7 @@ impl Drop for Attended<'_> {
 
 /// Passes the streams of a command until it has ended and all of its output is sent.
 async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Receiver) -> io::Result<Frame> {
-    let SessionStreams { input, output, errors, terminal } =
+    let SessionStreams { input, output, errors, resize } =
         started.take_streams().ok_or(io::ErrorKind::Unsupported)?;
     let (mut input, is_amid_input) = (Some(input), AtomicBool::new(false));
     // Dropped before `input`: a command whose client has vanished is killed, and does not see the end of its input.
@@ -172,11 +171,11 @@ async fn run(mut started: Box<dyn Execution>, sender: &Sender, receiver: &mut Re
     let output = async {
         send_output(output, Frame::Data, sender, &exited).await;
         // Writes to a terminal that no process has open would spin.
-        terminal.iter().for_each(|_| hung_up.cancel());
+        resize.iter().for_each(|_| hung_up.cancel());
     };
     let errors = OptionFuture::from(errors.map(|errors| send_output(errors, Frame::Stderr, sender, &exited)));
     let feed = async {
-        hung_up.run_until_cancelled(feed(&mut input, &is_amid_input, terminal.as_ref(), receiver)).await;
+        hung_up.run_until_cancelled(feed(&mut input, &is_amid_input, resize.as_ref(), receiver)).await;
         std::future::pending().await
     };
     tokio::select! {
@@ -212,13 +211,13 @@ async fn send_output(
 async fn feed(
     input: &mut Option<impl AsyncWrite + Unpin>,
     is_amid_input: &AtomicBool,
-    terminal: Option<&OwnedFd>,
+    resize: Option<&Resize>,
     receiver: &mut Receiver,
 ) {
     while let Some(frame) = receiver.next().await {
-        match (frame, input.as_mut(), terminal) {
+        match (frame, input.as_mut(), resize) {
             (Frame::Data(bytes), Some(input), _) => {
-                is_amid_input.store(terminal.is_none(), Relaxed);
+                is_amid_input.store(resize.is_none(), Relaxed);
                 for chunk in bytes.chunks(INPUT_BYTES) {
                     let _not_wanted = input.write_all(chunk).await;
                 }
@@ -227,7 +226,7 @@ async fn feed(
                 is_amid_input.store(false, Relaxed);
                 *input = None;
             }
-            (Frame::Resize(size), _, Some(terminal)) => drop(resize(terminal, size)),
+            (Frame::Resize(size), _, Some(resize)) => resize(size),
             _ => {}
         }
     }

@@ -267,10 +267,17 @@ fn run_has_a_new_instance_and_the_result_of_its_command() {
     ends_as("succeeded", "");
     let output = slow.wait_with_output().expect("it ends");
     assert_eq!((output.status.code(), output.stdout.len()), (Some(0), 300_000));
+    let graceful = "trap 'exit 0' TERM; sleep 99 & wait";
+    fixture.cli(&["run", "--timeout", "5s", "--", "sh", "-c", graceful], "").exits(143);
+    ends_as("failed", "timeout");
     assert_round_trip(fixture.command(&["run", "web", "--", "cat"]));
     ends_as("succeeded", "");
-    let (code, shown) = Terminal::of(fixture.command(&["run", "--", "stty", "size"])).ended();
-    assert!(code == 0 && shown.ends_with("24 80\r\n"), "{shown}");
+    let follows = "stty size; until [ \"$(stty size)\" = '50 132' ]; do usleep 10000; done; echo $TERM";
+    let terminal = Terminal::of(fixture.command(&["run", "--", "sh", "-c", follows]));
+    terminal.shows("24 80\r\n");
+    terminal.resize(50, 132);
+    let (code, shown) = terminal.ended();
+    assert!(code == 0 && shown.ends_with("xterm\r\n"), "{shown}");
 
     // `secrets_stay_home`, after one run has printed the value and while another has it. `secrets` is a tmpfs.
     let key = fixture.cli(&["run", "--", "sh", "-c", "printf %s $KEY"], "").exits(0).stdout;

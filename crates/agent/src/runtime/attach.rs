@@ -17,7 +17,7 @@ use std::{
     },
     os::fd::{AsRawFd as _, OwnedFd},
     path::Path,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 use tokio::{
     io::AsyncRead,
@@ -55,13 +55,20 @@ impl Attachment {
         socket.set_nonblocking(true)?;
         socket.connect(&SockAddr::unix(format!("/proc/self/fd/{}/attach", dir.as_raw_fd()))?)?;
         let (packets, input) = UnixStream::from_std(OwnedFd::from(socket).into())?.into_split();
-        let open_terminal = |size| {
-            let path = format!("/proc/{}/fd/0", container.process.pid());
-            let terminal =
-                rustix::fs::open(path, OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC, Mode::empty())?;
-            super::resize(&terminal, size).map(|()| terminal)
-        };
-        let terminal = size.map(open_terminal).transpose()?;
+        // Its standard input, which is the terminal if it has one. The monitor spins on a pipe without a reader.
+        let (path, flags) =
+            (format!("/proc/{}/fd/0", container.process.pid()), OFlags::NOCTTY | OFlags::NONBLOCK);
+        let stdin = Arc::new(rustix::fs::open(path, flags | OFlags::CLOEXEC, Mode::empty())?);
+        let (terminal, own) = (Arc::downgrade(&stdin), Arc::clone(&container));
+        tokio::spawn(async move {
+            own.process.ended().await;
+            drop(stdin);
+        });
+        let resize = size.map(|first| {
+            let resize = move |size| terminal.upgrade().into_iter().for_each(|it| super::resize(&it, size));
+            resize(first);
+            Box::new(resize) as _
+        });
         let [(to_output, output), (to_errors, errors)] = [queue(), queue()];
         let (drained, own) = (CancellationToken::new(), Arc::clone(&container));
         let guard = drained.clone().drop_guard();
@@ -69,7 +76,7 @@ impl Attachment {
             let _ended = sort(packets, [to_output, to_errors], &own).await;
             drop(guard);
         });
-        let streams = SessionStreams { input: Box::new(input), output, errors: Some(errors), terminal };
+        let streams = SessionStreams { input: Box::new(input), output, errors: Some(errors), resize };
         Ok(Self { container, streams: Some(streams), drained, is_detached: false })
     }
 }
@@ -108,7 +115,11 @@ impl Execution for Attachment {
     async fn wait(&mut self) -> io::Result<ExitCode> {
         self.drained.cancelled().await;
         self.container.process.ended().await;
-        self.container.exit_code().await.ok_or_else(|| io::Error::other("its monitor was killed"))
+        let code =
+            self.container.exit_code().await.ok_or_else(|| io::Error::other("its monitor was killed"))?;
+        // Its output is incomplete, however well it has handled the signal.
+        let is_cut_short = code.0 == 0 && self.container.is_stopped.load(Relaxed);
+        Ok(if is_cut_short { ExitCode(128 + libc::SIGTERM) } else { code })
     }
 
     fn take_streams(&mut self) -> Option<SessionStreams> {

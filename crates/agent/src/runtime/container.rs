@@ -90,13 +90,17 @@ pub(crate) struct Containers {
 pub(super) struct Container {
     /// Its first process.
     pub(super) process: Process,
+    id: InstanceId,
     paths: InstancePaths,
+    cgroups: Cgroups,
     /// When its program was started, and what outlived that. Not set if it was adopted.
     started: OnceLock<(Instant, Survivors)>,
     /// It is an attached run, and no client has come yet.
     awaits_client: AtomicBool,
     /// It was killed because it had no client.
     is_abandoned: AtomicBool,
+    /// It was told to stop.
+    pub(super) is_stopped: AtomicBool,
     exit_code: OnceCell<Option<ExitCode>>,
 }
 
@@ -106,10 +110,13 @@ impl Container {
         *self.exit_code.get_or_init(|| conmon::exit_code(&self.paths)).await
     }
 
-    /// Kills an attached run whose client has left.
+    /// Kills an attached run whose client has left: all processes at once, before one can see its input end.
     pub(super) fn abandon(&self) {
-        self.is_abandoned.fetch_or(!self.process.has_ended(), Relaxed);
-        self.process.signal(StopSignal::KILL);
+        if !self.process.has_ended() {
+            self.is_abandoned.store(true, Relaxed);
+            self.process.signal(StopSignal::KILL);
+            cgroup::kill_all(self.cgroups.processes(self.id));
+        }
     }
 
     /// Leaves the start to a client that comes in time.
@@ -209,10 +216,19 @@ impl Containers {
     }
 
     fn insert(&self, id: InstanceId, process: Process) -> Arc<Container> {
-        let (paths, (started, awaits_client, is_abandoned, exit_code)) =
-            (self.paths.instance(id), <_>::default());
-        let container =
-            Arc::new(Container { process, paths, started, awaits_client, is_abandoned, exit_code });
+        let (paths, cgroups) = (self.paths.instance(id), self.cgroups.clone());
+        let (started, awaits_client, is_abandoned, is_stopped, exit_code) = <_>::default();
+        let container = Arc::new(Container {
+            process,
+            id,
+            paths,
+            cgroups,
+            started,
+            awaits_client,
+            is_abandoned,
+            is_stopped,
+            exit_code,
+        });
         self.containers.lock().insert(id, Arc::clone(&container));
         container
     }
@@ -458,6 +474,7 @@ impl Runtime for Containers {
         let process = &container.process;
         let Stop { signal, grace, programs } = self.stop_settings(id, process.pid());
         let survivors = self.watch_survivors(id, process.pid());
+        container.is_stopped.store(true, Relaxed);
         process.signal(signal);
         if tokio::time::timeout(Duration::from(grace), process.ended()).await.is_err() {
             self.kill(id).await;

@@ -249,19 +249,19 @@ pub(crate) struct SessionStreams {
     pub(crate) output: Box<dyn AsyncRead + Send + Unpin>,
     /// Absent or empty with a terminal.
     pub(crate) errors: Option<Box<dyn AsyncRead + Send + Unpin>>,
-    /// For [`resize`].
-    pub(crate) terminal: Option<OwnedFd>,
+    /// Present with a terminal.
+    pub(crate) resize: Option<Resize>,
 }
+
+/// Sets the size of a terminal.
+pub(crate) type Resize = Box<dyn Fn(Size) + Send + Sync>;
 
 /// `conmon` drops the rest of a longer packet.
 pub(crate) const INPUT_BYTES: usize = 32 << 10;
 
-/// Sets the size of a terminal.
-///
-/// # Errors
-/// It is closed.
-pub(crate) fn resize(terminal: &OwnedFd, Size { rows, columns }: Size) -> io::Result<()> {
-    Ok(tcsetwinsize(terminal, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 })?)
+fn resize(terminal: &OwnedFd, Size { rows, columns }: Size) {
+    let _it_is_closed =
+        tcsetwinsize(terminal, Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 });
 }
 
 /// A command in an instance. If it still runs when this is dropped, it is killed with its process group.

@@ -168,7 +168,7 @@ impl Ends {
             input: Box::new(pipe::Sender::from_owned_fd_unchecked(input)?),
             output: Box::new(pipe::Receiver::from_owned_fd_unchecked(output)?),
             errors: errors.map(|errors| Box::new(errors) as _),
-            terminal,
+            resize: terminal.map(|terminal| Box::new(move |size| super::resize(&terminal, size)) as _),
         })
     }
 }

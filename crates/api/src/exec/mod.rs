@@ -144,7 +144,7 @@ pub enum Frame {
         /// The reason.
         detail: String,
     },
-    /// The last frame of a server to an agent: the client has closed its connection, or is silent.
+    /// The last frame of a server to an agent: the client has closed its connection, is silent, or has lost its rights.
     Left,
     /// The last frame: the session was refused, or has broken.
     Failed(Box<Problem>),

@@ -13,6 +13,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
+    time::Duration,
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
@@ -63,7 +64,9 @@ where
         };
         let read = async {
             loop {
-                let message = timeout(limits::STREAM_READ_TIMEOUT.into(), stream.next()).await;
+                // Longer than the server waits, which says whether the other end has left.
+                let silence = Duration::from(limits::STREAM_READ_TIMEOUT) + limits::STREAM_PING.into();
+                let message = timeout(silence, stream.next()).await;
                 match Frame::decode(message.ok()??.ok()?)? {
                     Frame::Ping => {}
                     Frame::Ack if window.available_permits() < WINDOW => window.add_permits(1),
@@ -133,7 +136,6 @@ impl Receiver {
 mod tests {
     use super::*;
     use crate::exec::accept;
-    use std::time::Duration;
     use tokio::io::DuplexStream;
     use tokio_websockets::ClientBuilder;
 

@@ -66,7 +66,6 @@ pub(crate) async fn open(
         let session = Session { http, caller, env, parts };
         let ended = tokio::select! {
             ended = session.run(&mut client) => ended,
-            why = revoked(&session.http, &caller) => Err(why),
             () = stopping.stopped() => Err(refused(Code::Unavailable, "the server is stopping")),
         };
         drop(session);
@@ -115,6 +114,7 @@ impl Session {
         };
         let begun = tokio::select! {
             biased;
+            why = revoked(&self.http, &self.caller) => return Err(why),
             () = keep_waiting(client) => return Ok(()),
             begun = self.begin(&request) => begun,
         };
@@ -133,13 +133,17 @@ impl Session {
         };
         agent.send(first.encode()).await.map_err(|_| lost())?;
         let ((to_client, from_client), (to_agent, from_agent)) = (client.split(), (&mut agent).split());
-        tokio::select! {
-            () = relay(from_client, to_agent) => {}
+        let ended = tokio::select! {
+            why = revoked(&self.http, &self.caller) => Err(why),
+            () = relay(from_client, to_agent) => Ok(()),
             () = relay(from_agent, to_client) => return Err(lost()),
             _ = revoked(&self.http, &node_caller) => return Err(lost()),
+        };
+        // Not if this server stops.
+        if ended.is_ok() || self.caller.still(&self.http).is_err() {
+            send_last(&mut agent, Frame::Left).await;
         }
-        send_last(&mut agent, Frame::Left).await;
-        Ok(())
+        ended
     }
 
     /// Grants a request, and records that once its agent is there. A dry run has no agent.
