@@ -308,9 +308,13 @@ impl Store {
             .recursive(true)
             .mode(0o700)
             .create(self.paths.logs.join(origin.env_id.to_string()))?;
-        // Left of an earlier attempt.
+        // Left of an earlier life of this instance.
         if archived.exists() {
             fs::remove_dir_all(&archived)?;
+        }
+        // It has its second name. After a crash it would look like a new log, and replace the archive.
+        if own.log.exists() {
+            fs::remove_file(&own.log)?;
         }
         fs::rename(&own.logs, &archived)?;
         compress(&archived, None, INSTANCE_LOG_RETAINED_BYTES.bytes())?;
@@ -324,8 +328,8 @@ impl Store {
     /// The log of an instance, if it exists and belongs to this environment.
     pub(crate) fn find(&self, id: InstanceId, env: Option<EnvId>) -> Option<Log> {
         let own = self.paths.instance(id);
+        let _held = self.current.lock();
         if own.log.exists() {
-            let _held = self.current.lock();
             // Readers find only files that have their second name.
             let _ = name_files(&own);
             let _ = Self::adopt(&own);

@@ -281,3 +281,17 @@ fn frequent_task_evicts_only_its_own_logs() {
     let own = left.iter().filter(|(_, origin, _)| origin.process == task.process);
     assert_eq!((own.count(), left.len()), (kept, kept + 1));
 }
+
+#[test]
+fn archive_that_is_repeated_after_a_crash_keeps_the_log() {
+    let (dir, store, _monitor) = started();
+    let own = AgentPaths::new(dir.path()).instance(ID);
+    let started = serde_json::json!({ "spec": fixtures::spec(1), "stop_signal": null });
+    std::fs::write(&own.spec, started.to_string()).expect("written");
+    store.ended(ID, "succeeded", Timestamp::ZERO);
+    for _ in 0..2 {
+        store.archive(ID, Timestamp::ZERO).expect("archived");
+        let [(_, origin, true)] = &store.list(None)[..] else { panic!("one deleted instance") };
+        assert_eq!(origin.ended.as_ref().map(|(_, how)| how.as_str()), Some("succeeded"));
+    }
+}
