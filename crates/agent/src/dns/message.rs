@@ -7,7 +7,7 @@
 use super::table::Lookup;
 use simple_dns::{
     CLASS, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, RCODE, ResourceRecord, TYPE,
-    rdata::{A, AAAA, OPT, PTR, RData, TXT},
+    rdata::{A, AAAA, CNAME, OPT, PTR, RData, TXT},
 };
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -51,6 +51,28 @@ impl<'a> Question<'a> {
     /// The address of a reverse lookup.
     pub(super) fn address(&self) -> Option<IpAddr> {
         (self.packet.questions[0].qtype == QTYPE::TYPE(TYPE::PTR)).then(|| address(&self.name()))?
+    }
+
+    /// The type of a query for addresses.
+    pub(super) fn address_type(&self) -> Option<TYPE> {
+        [TYPE::A, TYPE::AAAA].into_iter().find(|kind| self.packet.questions[0].qtype == QTYPE::TYPE(*kind))
+    }
+
+    /// A query about another name; `None` if that is too long.
+    pub(super) fn about(&self, name: &str, kind: TYPE) -> Option<Vec<u8>> {
+        let mut packet = Packet::new_query(self.packet.id());
+        packet.set_flags(PacketFlag::RECURSION_DESIRED);
+        let name = Name::new(name).ok()?;
+        packet.questions.push(simple_dns::Question::new(name, kind.into(), CLASS::IN.into(), false));
+        packet.build_bytes_vec().ok()
+    }
+
+    /// The answer that the name is an alias of another, which has these records.
+    pub(super) fn answer_alias(&self, name: &str, records: Vec<ResourceRecord<'_>>) -> Vec<u8> {
+        let alias = self.respond(RCODE::NoError, vec![RData::CNAME(CNAME(Name::new_unchecked(name)))]);
+        let Ok(mut packet) = Packet::parse(&alias) else { return self.refuse(RCODE::ServerFailure) };
+        packet.answers.extend(records.into_iter().map(ResourceRecord::into_owned));
+        packet.build_bytes_vec_compressed().unwrap_or_default()
     }
 
     /// An answer without data.

@@ -1,7 +1,7 @@
 //! The DNS resolver for the instances of this host.
 //!
 //! ```text
-//!  instance ──▶ gateway:53 ──▶ resolver ──▶ the nameservers of the host
+//!  instance ──▶ gateway:53 ──▶ resolver ──▶ `/etc/hosts` and the nameservers of the host
 //!                                 ▲
 //!                 table.json      │ reloads
 //!  agent ────────────────────────▶┘ (services, and all instances with their readiness)
@@ -12,6 +12,7 @@
 //! docs/decisions/0051-names-and-health-checks.md.
 
 use holdfast_types::DurationMs;
+mod host_lookup;
 mod message;
 mod nameservers;
 mod server;

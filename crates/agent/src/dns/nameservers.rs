@@ -3,6 +3,7 @@
 use super::RESOLVER_UPSTREAM_TIMEOUT;
 use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};
+use simple_dns::RCODE;
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6},
@@ -97,7 +98,7 @@ pub(super) async fn forward(
         };
         let Ok(Ok(mut answer)) = answer else { continue };
         // Another nameserver may know it.
-        if matches!(answer[3] & 0x0f, SERVER_FAILURE | REFUSED) {
+        if matches!(code(&answer), RCODE::ServerFailure | RCODE::Refused) {
             refusals.push(answer);
             continue;
         }
@@ -128,8 +129,11 @@ pub(super) struct NoAnswer;
 const HEADER: usize = 12;
 const TRUNCATED: u8 = 0x02;
 const RESPONSE: u8 = 0x80;
-const SERVER_FAILURE: u8 = 2;
-const REFUSED: u8 = 5;
+
+/// The response code of an answer from [`forward`].
+pub(super) fn code(answer: &[u8]) -> RCODE {
+    u16::from(answer[3] & 0x0f).into()
+}
 
 fn answers(question: &[u8], answer: &[u8]) -> bool {
     answer.len() >= HEADER && answer[..2] == question[..2] && answer[2] & RESPONSE != 0

@@ -2,6 +2,7 @@
 
 use super::{
     RESOLVER_UPSTREAM_TIMEOUT,
+    host_lookup::{self, Hosts, ResolvConf, Upstream},
     message::Question,
     nameservers::{self, NoAnswer, Protocol},
     table::{Entry, Lookup, Table},
@@ -34,6 +35,8 @@ const RESOLVER_QUERIES_MAX: usize = 2048;
 const RESOLVER_OWN_FILES: usize = 256;
 /// How long a connection to a resolver may be silent.
 const RESOLVER_IDLE: DurationMs = DurationMs::from_secs(10);
+/// The name of this host.
+const HOST_NAME: &str = "/proc/sys/kernel/hostname";
 /// The file with the instances, written by the agent.
 pub(super) const TABLE: &str = "table.json";
 
@@ -95,7 +98,8 @@ impl<T> WatchedFile<T> {
         let version = |stat: Stat| (stat.st_ino, stat.st_mtime, stat.st_mtime_nsec, stat.st_size);
         let version = rustix::fs::stat(&self.path).ok().map(version);
         if version != self.version
-            && let Some(new) = std::fs::read_to_string(&self.path).ok().and_then(|text| (self.parse)(&text))
+            && let Ok(bytes) = std::fs::read(&self.path)
+            && let Some(new) = (self.parse)(&String::from_utf8_lossy(&bytes))
         {
             (self.content, self.version) = (Arc::new(new), version);
         }
@@ -105,7 +109,8 @@ impl<T> WatchedFile<T> {
 
 struct Files {
     table: WatchedFile<Table>,
-    nameservers: WatchedFile<Vec<SocketAddr>>,
+    hosts: WatchedFile<Hosts>,
+    resolv_conf: WatchedFile<ResolvConf>,
 }
 
 /// The resolver.
@@ -127,15 +132,18 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Uses these sockets and files.
+    /// Uses these sockets and files, and `hosts` beside `resolv_conf`.
     pub(super) fn new(udp: OwnedFd, tcp: OwnedFd, table: PathBuf, resolv_conf: PathBuf) -> io::Result<Self> {
         let (udp, tcp) = (UdpSocket::from(udp), TcpListener::from(tcp));
         udp.set_nonblocking(true)?;
         tcp.set_nonblocking(true)?;
         let files = Files {
             table: WatchedFile::new(table, Table::default(), |text| serde_json::from_str(text).ok()),
-            nameservers: WatchedFile::new(resolv_conf, nameservers::nameservers(""), |text| {
-                Some(nameservers::nameservers(text))
+            hosts: WatchedFile::new(resolv_conf.with_file_name("hosts"), Hosts::new(), |text| {
+                Some(host_lookup::hosts(text))
+            }),
+            resolv_conf: WatchedFile::new(resolv_conf, ResolvConf::parse("", ""), |text| {
+                Some(ResolvConf::parse(text, &std::fs::read_to_string(HOST_NAME).unwrap_or_default()))
             }),
         };
         let open_files = holdfast_rt::open_files(RESOLVER_QUERIES_MAX + RESOLVER_OWN_FILES);
@@ -217,14 +225,14 @@ impl Server {
             Ok(question) => question,
             Err(answer) => return answer,
         };
-        let (table, servers) = {
+        let (table, conf) = {
             let mut files = self.files.lock();
-            (files.table.read(), files.nameservers.read())
+            (files.table.read(), files.resolv_conf.read())
         };
         let Some(client) = table.at(from) else {
             // Only instances may query names, and only the agent the status.
             return Some(if from == self.own && question.is_status() {
-                question.answer_text(&self.report(&servers))
+                question.answer_text(&self.report(&conf.servers))
             } else {
                 question.refuse(RCODE::Refused)
             });
@@ -238,12 +246,9 @@ impl Server {
         };
         // The host may use this resolver too, which must not query itself.
         let servers: Vec<SocketAddr> =
-            servers.iter().copied().filter(|server| server.ip() != self.own).collect();
-        let answer = if servers.is_empty() {
-            Err(NoAnswer)
-        } else {
-            nameservers::forward(&servers, &self.preferred, bytes, protocol).await
-        };
+            conf.servers.iter().copied().filter(|server| server.ip() != self.own).collect();
+        let upstream = Upstream { servers: &servers, preferred: &self.preferred, protocol };
+        let answer = upstream.lookup(&conf, &question, bytes).await;
         Some(match answer {
             Ok(answer) if protocol == Protocol::Udp => question.fit(answer),
             Ok(answer) => answer,
@@ -254,15 +259,20 @@ impl Server {
         })
     }
 
-    /// The answer to a query about instances; `None` if a nameserver of the host must answer.
+    /// The answer from the table or the `hosts` file; `None` if a nameserver of the host must answer.
     fn own_answer(&self, table: &Table, client: &Entry, question: &Question<'_>) -> Option<Vec<u8>> {
         if let Some(address) = question.address() {
             let name = table.name_of(client, address);
             return (name.is_some() || is_local(address, self.own))
                 .then(|| question.answer_name(name.as_deref()));
         }
-        match table.find(client, &question.name()) {
-            Lookup::Foreign => None,
+        let name = question.name();
+        match table.find(client, &name) {
+            Lookup::Foreign => {
+                let hosts = self.files.lock().hosts.read();
+                let addresses = hosts.get(&name).filter(|_| question.address_type().is_some())?;
+                Some(question.answer(Lookup::Addresses(addresses.clone()), 0))
+            }
             found => Some(question.answer(found, self.rotation.fetch_add(1, Ordering::Relaxed))),
         }
     }

@@ -157,7 +157,7 @@ pub(crate) enum Lookup {
 }
 
 /// The domain of internal names, reserved for private use.
-const TOP: &str = "internal";
+pub(super) const TOP: &str = "internal";
 /// Before the internal name of a process: all of its ready instances.
 const ALL: &str = "all.";
 
@@ -199,6 +199,11 @@ impl Table {
         if let Some(addresses) = self.named(client, own, name).or((name == TOP).then(Vec::new)) {
             return Lookup::Addresses(addresses);
         }
+        // gRPC and others ask for records below a name, as in `_grpclb._tcp.db`.
+        let owner = name.split('.').skip_while(|label| label.starts_with('_')).collect::<Vec<_>>().join(".");
+        if owner != name && owner != TOP && self.find(client, &owner) != Lookup::Foreign {
+            return Lookup::Nothing;
+        }
         let Some((name, TOP)) = name.rsplit_once('.') else { return Lookup::Foreign };
         let of_other = name.rsplit_once('.');
         let found = of_other.into_iter().chain([(name, own)]).find_map(|(name, app)| {
@@ -209,9 +214,9 @@ impl Table {
             |app: &str| self.services.iter().any(|one| one.org == client.org && one.app.as_str() == app);
         match (found, of_other) {
             (Some(addresses), _) => Lookup::Addresses(addresses),
-            // Cloud providers use this domain too, as in `metadata.google.internal`.
-            (None, Some((name, app))) if name.contains('.') || !is_app(app) => Lookup::Foreign,
-            (None, _) => Lookup::Nothing,
+            (None, Some((name, app))) if !name.contains('.') && is_app(app) => Lookup::Nothing,
+            // Offices and cloud providers use this domain too, as in `metadata.google.internal`.
+            (None, _) => Lookup::Foreign,
         }
     }
 
@@ -345,12 +350,14 @@ pub(super) mod tests {
             [found(&single), found(single.trim_end_matches(".internal"))],
             [(); 2].map(|()| these(&["fd00::3"]))
         );
-        assert_eq!(found("nope.internal"), Lookup::Nothing);
+        assert_eq!(found("_grpclb._tcp.db.internal"), Lookup::Nothing);
         assert_eq!(found("api.orders.internal"), Lookup::Nothing, "it is in another environment");
         for name in [
             "metadata.google.internal",
             "ip-10-0-0-1.eu-west-1.compute.internal",
             "nope",
+            "vault.internal",
+            "_ldap._tcp.internal",
             "all.db",
             "example.org",
         ] {

@@ -164,6 +164,40 @@ async fn external_names_use_the_current_nameservers_of_the_host() {
 }
 
 #[tokio::test]
+async fn instances_resolve_what_their_host_resolves() {
+    let resolver = TestResolver::new();
+    let records = [
+        "--local=/#/",
+        "--host-record=vault.internal,192.0.2.50",
+        "--txt-record=nas.first.test,no address",
+        "--host-record=nas.office.test,192.0.2.51",
+        "--host-record=nas.last.test,2001:db8::52",
+        "--host-record=git.lab.office.test,192.0.2.53",
+        "--host-record=web.office.test,192.0.2.54",
+    ];
+    let _nameserver = resolver.start_nameserver(own(15), &records);
+    let search = "search first.test office.test last.test";
+    resolver.write("resolv.conf", &format!("nameserver {}\n{search}\n", own(15)));
+    resolver.write("hosts", "127.0.1.1 host\n192.0.2.55 Printer web # nope\n");
+    for (name, address) in [
+        ("vault.internal", "192.0.2.50"),
+        ("nas", "192.0.2.51"),
+        ("git.lab", "192.0.2.53"),
+        ("web.office.test", "192.0.2.54"),
+        ("printer", "192.0.2.55"),
+    ] {
+        assert_eq!(addresses(&resolver.query(name, TYPE::A).await), [address], "{name}");
+        let other = resolver.query(name, TYPE::AAAA).await;
+        assert_eq!((other.rcode(), addresses(&other).len()), (RCODE::NoError, 0), "{name}");
+    }
+    for name in ["nope", "nope.internal", "host"] {
+        assert_eq!(resolver.query(name, TYPE::A).await.rcode(), RCODE::NameError, "{name}");
+    }
+    let web = addresses(&resolver.query("web", TYPE::A).await);
+    assert!(web.len() == 1 && !web[0].starts_with("192."), "the environment comes first: {web:?}");
+}
+
+#[tokio::test]
 async fn instance_names_are_internal_and_follow_the_agent() {
     let resolver = TestResolver::new();
     let web = entry("acme/shop/prod/web", &[&resolver.from.to_string(), "fd00::1"], true);
@@ -180,7 +214,7 @@ async fn instance_names_are_internal_and_follow_the_agent() {
     assert_eq!(resolver.query("db", TYPE::A).await.answers.len(), 1, "its service address stays");
     let gone = resolver.query("all.db.internal", TYPE::AAAA).await;
     assert_eq!((gone.rcode(), gone.answers.len()), (RCODE::NoError, 0));
-    assert_eq!(resolver.query("x.internal", TYPE::A).await.rcode(), RCODE::NameError);
+    assert_eq!(resolver.query("x.shop.internal", TYPE::A).await.rcode(), RCODE::NameError);
     let unknown_client = resolver.query_from(own(3), &question("web.internal", TYPE::AAAA)).await;
     assert_eq!(unknown_client.rcode(), RCODE::Refused);
 }

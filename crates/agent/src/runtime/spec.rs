@@ -97,8 +97,8 @@ pub(crate) fn etc_files(
         spec.extra_hosts.iter().map(|(name, address)| format!("{address} {name}\n")).collect();
     let own = format!("{} {name}\n{ipv4} {name}\n", spec.address);
     let hosts = format!("127.0.0.1 localhost\n::1 localhost ip6-localhost\n{extra}{own}");
-    // One nameserver: the C library waits 5 s for a first one that does not answer. No search domains: they differ from
-    // host to host.
+    // One nameserver: the C library waits 5 s for a first one that does not answer. No search domains: the resolver
+    // applies those of the host.
     let resolver = network.map(|network| format!("nameserver {}\n", network.nameserver));
     [("hosts", hosts), ("hostname", format!("{name}\n")), ("resolv.conf", resolver.unwrap_or_default())]
 }

@@ -1,0 +1,167 @@
+//! Looks up a name as the host does: in its `/etc/hosts`, and at its nameservers with its search domains.
+//!
+//! The search domains are applied here and not in an instance's `resolv.conf`. So they follow changes of the host, and
+//! the names of an environment are never tried below them.
+
+use super::{
+    message::Question,
+    nameservers::{self, NoAnswer, Preferred, Protocol},
+    table::TOP,
+};
+use holdfast_types::{DurationMs, network::is_routable};
+use simple_dns::{Packet, RCODE, TYPE};
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
+
+/// Search domains that are tried, as in musl and older GNU C libraries.
+const SEARCH_DOMAINS: usize = 6;
+/// Names with more dots count as complete, unless `ndots` says otherwise: a query does not show a final dot, and a search
+/// domain with a wildcard would answer the lookups of block lists.
+const SEARCH_DOTS_MAX: usize = 2;
+/// The time for all queries about one name. Clients wait 5 s.
+const SEARCH_TIMEOUT: DurationMs = DurationMs::from_secs(4);
+
+/// The addresses of names in lower case.
+pub(super) type Hosts = BTreeMap<String, Vec<IpAddr>>;
+
+/// Parses a `hosts` file. Loopback and link-local addresses are left out: in an instance they lead elsewhere.
+pub(super) fn hosts(text: &str) -> Hosts {
+    let mut hosts = Hosts::new();
+    for line in text.lines() {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        if let Some(address) = words.next().and_then(|word| word.parse::<IpAddr>().ok()).filter(is_routable) {
+            words.for_each(|name| hosts.entry(name.to_ascii_lowercase()).or_default().push(address));
+        }
+    }
+    hosts
+}
+
+/// The host's `resolv.conf`.
+#[derive(Debug)]
+pub(super) struct ResolvConf {
+    pub(super) servers: Vec<SocketAddr>,
+    search: Vec<String>,
+    /// A name with fewer dots is tried below the search domains first.
+    ndots: usize,
+}
+
+impl ResolvConf {
+    /// Parses it. Without a search list, the domain of the host name is one, as in the C library.
+    pub(super) fn parse(text: &str, host_name: &str) -> Self {
+        let mut search: Vec<&str> = host_name.trim().split_once('.').map(|(_, it)| it).into_iter().collect();
+        let mut ndots = 1;
+        for line in text.lines() {
+            let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
+            match words.next() {
+                Some("search" | "domain") => search = words.collect(),
+                Some("options") => {
+                    ndots = words.find_map(|word| word.strip_prefix("ndots:")?.parse().ok()).unwrap_or(ndots);
+                }
+                _ => {}
+            }
+        }
+        let search = search.iter().map(|domain| domain.trim_matches('.')).filter(|domain| !domain.is_empty());
+        let search = search.take(SEARCH_DOMAINS).map(str::to_owned).collect();
+        Self { servers: nameservers::nameservers(text), search, ndots }
+    }
+
+    /// The names to try for the addresses of a name, in order; `None` is the name itself.
+    fn candidates(&self, name: &str) -> Vec<Option<String>> {
+        let dots = name.matches('.').count();
+        let is_complete = dots > SEARCH_DOTS_MAX || matches!(name.rsplit('.').next(), Some("" | TOP));
+        let is_short = dots < self.ndots;
+        let domains = self.search.iter().filter(|_| is_short || !is_complete);
+        let mut names: Vec<_> = domains.map(|domain| Some(format!("{name}.{domain}"))).collect();
+        let own = if is_short { names.len() } else { 0 };
+        names.insert(own, None);
+        names
+    }
+}
+
+/// The nameservers of the host, for one query.
+pub(super) struct Upstream<'a> {
+    pub(super) servers: &'a [SocketAddr],
+    pub(super) preferred: &'a Preferred,
+    pub(super) protocol: Protocol,
+}
+
+impl Upstream<'_> {
+    /// The answer to a query, which was parsed from `bytes`.
+    pub(super) async fn lookup(
+        &self,
+        conf: &ResolvConf,
+        question: &Question<'_>,
+        bytes: &[u8],
+    ) -> Result<Vec<u8>, NoAnswer> {
+        let Some(kind) = question.address_type() else { return self.ask(bytes).await };
+        let search = async {
+            let mut failed = None;
+            for name in conf.candidates(&question.name()) {
+                let Some(name) = name else {
+                    let answer = self.ask(bytes).await?;
+                    if !matches!(nameservers::code(&answer), RCODE::NameError | RCODE::Refused) {
+                        return Ok(answer);
+                    }
+                    failed = Some(answer);
+                    continue;
+                };
+                if let Some(answer) = self.below_domain(question, &name, kind).await? {
+                    return Ok(answer);
+                }
+            }
+            failed.ok_or(NoAnswer)
+        };
+        tokio::time::timeout(SEARCH_TIMEOUT.into(), search).await.unwrap_or(Err(NoAnswer))
+    }
+
+    /// The answer by way of a longer name, if that has an address of any family: both families must lead to one host.
+    async fn below_domain(
+        &self,
+        question: &Question<'_>,
+        name: &str,
+        kind: TYPE,
+    ) -> Result<Option<Vec<u8>>, NoAnswer> {
+        for family in [kind, if kind == TYPE::A { TYPE::AAAA } else { TYPE::A }] {
+            let Some(query) = question.about(name, family) else { break };
+            let answer = self.ask(&query).await?;
+            let Some(found) = Packet::parse(&answer).ok().filter(|it| it.rcode() == RCODE::NoError) else {
+                break;
+            };
+            if found.answers.iter().any(|record| record.rdata.type_code() == family) {
+                let records = if family == kind { found.answers } else { Vec::new() };
+                return Ok(Some(question.answer_alias(name, records)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn ask(&self, query: &[u8]) -> Result<Vec<u8>, NoAnswer> {
+        if self.servers.is_empty() {
+            return Err(NoAnswer);
+        }
+        nameservers::forward(self.servers, self.preferred, query, self.protocol).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_order_follows_resolv_conf() {
+        let tried = |text: &str, name: &str| {
+            let names = ResolvConf::parse(text, "one.lan\n").candidates(name);
+            names.iter().map(|name| name.as_deref().unwrap_or("itself")).collect::<Vec<_>>().join(" ")
+        };
+        let two = "domain old.test\nsearch a.test b.test. # by hand\n";
+        assert_eq!(tried(two, "nas"), "nas.a.test nas.b.test itself");
+        assert_eq!(tried(two, "nas.lab"), "itself nas.lab.a.test nas.lab.b.test");
+        assert_eq!(tried("search a.test\noptions edns0 ndots:2", "nas.lab"), "nas.lab.a.test itself");
+        assert_eq!([tried("", "nas"), tried("search .", "nas")], ["nas.lan itself", "itself"]);
+        for complete in ["vault.internal", "7.2.0.192.list.example"] {
+            assert_eq!(tried(two, complete), "itself");
+        }
+    }
+}
