@@ -128,11 +128,17 @@ pub fn is_peer(state: &State, node: &Node) -> bool {
 
 /// The overlay plan of a node. `cluster` is the identity of the log.
 pub fn plan(state: &State, cluster: &str, node: NodeId) -> Option<OverlayPlan> {
-    let peer = |id: NodeId, node: &Node| Peer {
-        name: node.name.clone(),
-        address: node.overlay_address(),
-        prefixes: node.prefixes().iter().map(ToString::to_string).collect(),
-        announced: state.overlay.announced(id).cloned(),
+    let peer = |id: NodeId, node: &Node| {
+        let announced = state.overlay.announced(id).cloned();
+        let known = announced.as_ref().map(|announced| announced.endpoint.ip());
+        let host = state.host(id).filter(|_| state.supports(Feature::PeerAddresses));
+        Peer {
+            name: node.name.clone(),
+            address: node.overlay_address(),
+            prefixes: node.prefixes().iter().map(ToString::to_string).collect(),
+            announced,
+            other_addresses: host.map(|host| host.others(known).collect()).unwrap_or_default(),
+        }
     };
     let own = state.nodes.get(&node)?;
     let others =
@@ -172,6 +178,10 @@ impl State {
             Event::NodeDisabled { .. } | Event::NodeActivated { .. }
                 if self.supports(Feature::NodeAccess) => {}
             Event::FormatRaised { .. } if self.nodes.values().any(|node| !is_peer(self, node)) => {}
+            Event::Overlay(OverlayEvent::AddressesChanged { .. })
+                if self.supports(Feature::PeerAddresses) => {}
+            Event::FormatRaised { .. }
+                if self.supports(Feature::PeerAddresses) && !self.overlay.members.is_empty() => {}
             _ => return,
         }
         self.overlay.generation = self.generation_of(envelope.id);

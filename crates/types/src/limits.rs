@@ -96,6 +96,8 @@ pub const PEER_RETRY_MIN: DurationMs = DurationMs::from_ms(50);
 pub const PEER_RETRY_MAX: DurationMs = DurationMs::from_secs(1);
 /// Members of a cluster that are present at once.
 pub const MEMBERS: usize = 32;
+/// Addresses of all servers that nodes and command lines learn.
+pub const SERVER_ADDRESSES: usize = 2 * MEMBERS;
 /// Lines and events that one page may look through for those that fit a filter.
 pub const AUDIT_SCAN: usize = 20_000;
 /// Objects in a store of backups.
@@ -226,6 +228,8 @@ pub const CERTIFICATE_FETCH_BATCH_MAX: usize = 64;
 pub const HOST_PROBE_PORT: u16 = 9;
 /// Addresses of one node or server that are closed to instances.
 pub const HOST_ADDRESSES: usize = 256;
+/// Addresses of one node or server that others try, besides its first.
+pub const HOST_ADDRESSES_TRIED: usize = 8;
 /// The default UDP port of WireGuard.
 pub const OVERLAY_PORT: u16 = 51820;
 /// The largest MTU in the tunnel: 1500 bytes less the headers of IPv6, UDP and WireGuard.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
     fmt,
-    net::{Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
 };
 
 /// A public key of WireGuard: 32 bytes in base64, as `wg` prints it.
@@ -60,6 +60,9 @@ pub struct Peer {
     pub prefixes: Vec<String>,
     /// Its key and endpoint, once it has announced them.
     pub announced: Option<Announcement>,
+    /// Other addresses of its host, which are tried while the link is down. They are not verified.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_addresses: Vec<IpAddr>,
 }
 
 /// Everything a node needs to set up its tunnel. It changes with nodes, not with deploys.
@@ -114,7 +117,13 @@ mod tests {
             cluster: cluster.into(),
             adopted: Generation::new(adopted),
             generation: Generation::new(generation),
-            own: Peer { name: name.clone(), address: Ipv6Addr::LOCALHOST, prefixes: vec![], announced: None },
+            own: Peer {
+                name: name.clone(),
+                address: Ipv6Addr::LOCALHOST,
+                prefixes: vec![],
+                announced: None,
+                other_addresses: vec![],
+            },
             is_key_retired: false,
             peers: BTreeMap::new(),
         };

@@ -2,10 +2,12 @@
 
 use holdfast_api::Link;
 use holdfast_types::overlay::Peer;
-use std::{collections::VecDeque, time::Duration};
+use std::{collections::VecDeque, net::SocketAddr, time::Duration};
 
 /// A link is down after this many lost probes in a row.
 const OVERLAY_DOWN_AFTER: usize = 3;
+/// A link that has worked stays at its endpoint for this many lost probes in a row: most outages end by themselves.
+const OVERLAY_SEARCH_AFTER: usize = 10;
 /// The number of probes that loss is calculated from.
 const OVERLAY_LOSS_WINDOW: usize = 20;
 /// The path MTU is measured again after this many probes of a link.
@@ -24,6 +26,12 @@ pub(super) struct LinkState {
     mtu_due_in: u32,
     /// Bytes received from the peer at the last check, and whether that was more than at the one before.
     received: (u64, bool),
+    /// The endpoint at which the peer has answered last.
+    working: Option<SocketAddr>,
+    /// Endpoints that were tried since then.
+    attempts: usize,
+    /// Whether a probe to the last of those was lost.
+    has_failed: bool,
 }
 
 impl LinkState {
@@ -33,6 +41,7 @@ impl LinkState {
         if round_trip.is_some() && self.probes.len() < OVERLAY_LOSS_WINDOW && self.median().is_none() {
             self.probes.clear();
         }
+        self.has_failed = round_trip.is_none();
         self.probes.push_front(round_trip);
         self.probes.truncate(OVERLAY_LOSS_WINDOW);
         self.mtu_due_in = self.mtu_due_in.saturating_sub(1);
@@ -47,6 +56,37 @@ impl LinkState {
     /// Records WireGuard's counter of received bytes.
     pub(super) fn record_received(&mut self, bytes: u64) {
         self.received = (bytes, bytes > self.received.0);
+    }
+
+    /// Records the endpoint that WireGuard uses.
+    pub(super) fn record_endpoint(&mut self, endpoint: Option<SocketAddr>) {
+        if self.probes.front().is_some_and(Option::is_some) {
+            (self.working, self.attempts) = (endpoint.or(self.working), 0);
+        }
+    }
+
+    /// Begins again with the announced endpoint, which is new.
+    pub(super) fn forget_endpoint(&mut self) {
+        (self.working, self.attempts, self.has_failed) = (None, 0, false);
+    }
+
+    /// Whether no endpoint has worked yet, and the last one was tried in vain.
+    pub(super) fn is_unreached(&self) -> bool {
+        self.working.is_none() && self.has_failed
+    }
+
+    /// The endpoint to try next, of the announced one and the `others`. Every second turn is for the one that has worked
+    /// last, or else the announced one: the peer most likely returns there.
+    pub(super) fn next_endpoint(&mut self, announced: SocketAddr, others: &[SocketAddr]) -> SocketAddr {
+        let usual = self.working.unwrap_or(announced);
+        let is_searching = self.working.is_none() || self.lost_in_a_row() >= OVERLAY_SEARCH_AFTER;
+        self.attempts += usize::from(std::mem::take(&mut self.has_failed) && is_searching);
+        let others = std::iter::once(&announced).chain(others).filter(|other| **other != usual);
+        let others: Vec<SocketAddr> = others.copied().collect();
+        if others.is_empty() || self.attempts.is_multiple_of(2) {
+            return usual;
+        }
+        others[self.attempts / 2 % others.len()]
     }
 
     /// Whether the MTU should be measured.
@@ -134,6 +174,23 @@ mod tests {
     use holdfast_types::overlay::Announcement;
 
     #[test]
+    fn silent_peer_is_tried_at_every_address() {
+        let [announced, public, third] = [1, 2, 3].map(|last| SocketAddr::from(([192, 0, 2, last], 51820)));
+        let mut state = LinkState::default();
+        let after_loss = |state: &mut LinkState| {
+            state.record(None);
+            state.next_endpoint(announced, &[public, third])
+        };
+        assert_eq!(state.next_endpoint(announced, &[public, third]), announced);
+        assert_eq!([(); 5].map(|()| after_loss(&mut state)), [public, announced, third, announced, public]);
+        assert_eq!(state.next_endpoint(announced, &[public, third]), public, "it was not probed yet");
+        state.record(Some(Duration::ZERO));
+        state.record_endpoint(Some(public));
+        assert!((1..OVERLAY_SEARCH_AFTER).all(|_| after_loss(&mut state) == public), "a short outage");
+        assert_eq!([(); 3].map(|()| after_loss(&mut state)), [announced, public, third]);
+    }
+
+    #[test]
     fn link_goes_down_with_reason_after_three_lost_probes() {
         let key = format!("{}=", "A".repeat(43)).try_into().expect("a key");
         let endpoint = "192.0.2.1:51820".parse().expect("an address");
@@ -142,6 +199,7 @@ mod tests {
             address: std::net::Ipv6Addr::LOCALHOST,
             prefixes: Vec::new(),
             announced: Some(Announcement { key, endpoint, machine: 0 }),
+            other_addresses: Vec::new(),
         };
         let (mut state, answer) = (LinkState::default(), Some(Duration::from_micros(300)));
         let error = |state: &LinkState| state.link(&peer).and_then(|link| link.error).unwrap_or_default();

@@ -23,7 +23,7 @@ use sha2::{Digest as _, Sha256};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    net::{Ipv6Addr, SocketAddr},
+    net::{IpAddr, Ipv6Addr, SocketAddr},
     time::Duration,
 };
 use tokio::time::Instant;
@@ -49,6 +49,8 @@ pub(super) struct Tunnel {
     endpoint: Option<SocketAddr>,
     /// The announced endpoints of peers, as they were applied last.
     applied: BTreeMap<NodeId, SocketAddr>,
+    /// The addresses of the server in use. A peer on its machine may not know them, as behind a cloud's NAT.
+    server_addresses: Vec<IpAddr>,
     /// Empty unless there is a peer on another machine.
     links: BTreeMap<NodeId, LinkState>,
     /// The position of the next link to probe.
@@ -73,6 +75,7 @@ impl Tunnel {
             keys: None,
             endpoint: None,
             applied: BTreeMap::new(),
+            server_addresses: Vec::new(),
             links: BTreeMap::new(),
             turn: 0,
             overlaps: BTreeMap::new(),
@@ -105,7 +108,7 @@ impl Tunnel {
         Ok(())
     }
 
-    /// Makes the host match a plan. `servers`: URLs, for detecting the own address.
+    /// Makes the host match a plan. `servers`: URLs, the one in use first.
     pub(super) async fn reconcile(&mut self, plan: &OverlayPlan, servers: &[String]) {
         let detected = match self.config.advertise {
             Some(endpoint) => Some(endpoint),
@@ -115,6 +118,12 @@ impl Tunnel {
         };
         let has_moved = self.endpoint.is_some() && detected.is_some() && detected != self.endpoint;
         self.endpoint = detected.or(self.endpoint);
+        self.server_addresses = match servers.first() {
+            Some(server) if self.links.values().any(LinkState::is_unreached) => {
+                underlay_address::resolve(server).await
+            }
+            _ => Vec::new(),
+        };
         let error = self.repair(plan, has_moved).await.err().filter(|_| !plan.peers.is_empty());
         let error = error.map(|error| error.to_string());
         match &error {
@@ -199,18 +208,29 @@ impl Tunnel {
             let Some(Announcement { key, endpoint, .. }) = &peer.announced else { continue };
             let key = key.to_string();
             link.record_received(device.peers.get(&key).map_or(0, |known| known.received));
-            if link.is_starting() {
-                device.restart_handshake(name, &key).await?;
+            link.record_endpoint(device.peers.get(&key).and_then(|known| known.endpoint));
+            if self.applied.get(id) != Some(endpoint) {
+                link.forget_endpoint();
             }
             // A peer behind NAT corrects this with its next packet.
             if link.is_silent() || self.applied.get(id).is_some_and(|old| old != endpoint) {
                 reset.insert(key.clone());
             }
             applied.insert(*id, *endpoint);
+            let endpoint = if link.is_starting() || link.is_silent() {
+                device.restart_handshake(name, &key).await?;
+                let guesses = self.server_addresses.iter().filter(|_| link.is_unreached());
+                let others = peer.other_addresses.iter().chain(guesses).filter(|to| is_outside(plan, **to));
+                let others: Vec<SocketAddr> =
+                    others.map(|to| SocketAddr::new(*to, endpoint.port())).collect();
+                link.next_endpoint(*endpoint, &others)
+            } else {
+                *endpoint
+            };
             let routed = peer.prefixes.iter().filter(|prefix| !self.overlaps.contains_key(*prefix));
             mtus.extend(routed.map(|prefix| (prefix, link.route_mtu())));
             let prefixes = peer.prefixes.iter().cloned().collect();
-            wanted.insert(key, wireguard::Peer { endpoint: Some(*endpoint), prefixes, ..Default::default() });
+            wanted.insert(key, wireguard::Peer { endpoint: Some(endpoint), prefixes, ..Default::default() });
         }
         let key = &self.keys.as_ref().expect("the caller has opened them").current;
         device.configure(name, key, port, &wanted, &reset).await?;
@@ -288,4 +308,11 @@ impl Tunnel {
             self.error.clone().or_else(|| self.probe_error.clone().filter(|_| !self.links.is_empty()));
         OverlayReport { announcement, error, links, links_down }
     }
+}
+
+/// Whether packets to an address leave this host, and not through the tunnel, where they would be encrypted without end.
+fn is_outside(plan: &OverlayPlan, address: IpAddr) -> bool {
+    let mut prefixes = plan.peers.values().chain([&plan.own]).flat_map(|peer| &peer.prefixes);
+    let has_it = |prefix: &String| prefix.parse::<IpNet>().is_ok_and(|prefix| prefix.contains(&address));
+    !(address.is_loopback() || underlay_address::is_local(address) || prefixes.any(has_it))
 }

@@ -22,8 +22,10 @@ pub(super) async fn detect(plan: &OverlayPlan, servers: &[String]) -> Option<IpA
     if let Some(address) = announced.filter(|address| is_local(*address)) {
         return Some(address);
     }
-    for server in servers {
-        if let Some(address) = resolve(server).await.into_iter().find_map(source_towards) {
+    for (index, server) in servers.iter().enumerate() {
+        // A server on this machine announces all its addresses, also those that no peer reaches.
+        let mut found = resolve(server).await.into_iter().filter(|address| index == 0 || !is_local(*address));
+        if let Some(address) = found.find_map(source_towards) {
             return Some(address);
         }
     }
@@ -31,7 +33,7 @@ pub(super) async fn detect(plan: &OverlayPlan, servers: &[String]) -> Option<IpA
 }
 
 /// The addresses of the host in a URL.
-async fn resolve(url: &str) -> Vec<IpAddr> {
+pub(super) async fn resolve(url: &str) -> Vec<IpAddr> {
     let Some(url) = reqwest::Url::parse(url).ok() else { return Vec::new() };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     match tokio::time::timeout(OVERLAY_RETRY.into(), tokio::net::lookup_host((host, 0))).await {

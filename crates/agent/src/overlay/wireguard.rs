@@ -151,7 +151,7 @@ impl Device {
         Ok(())
     }
 
-    /// Changes what differs from `wanted`. `reset`: the keys of peers that get their announced endpoint again.
+    /// Changes what differs from `wanted`. `reset`: the keys of peers that get the wanted endpoint, not the learnt one.
     pub(super) async fn configure(
         &self,
         name: &str,

@@ -52,6 +52,18 @@ impl Host {
         self.own.iter().chain(&self.public).chain(&self.endpoint).copied()
     }
 
+    /// Its addresses other than `known`, those first that are most likely reached from elsewhere.
+    pub fn others(&self, known: Option<IpAddr>) -> impl Iterator<Item = IpAddr> + use<> {
+        let is_private = |address: &IpAddr| match address {
+            IpAddr::V4(address) => address.is_private(),
+            IpAddr::V6(address) => address.is_unique_local(),
+        };
+        let mut all: Vec<IpAddr> = self.addresses().filter(|address| Some(*address) != known).collect();
+        all.sort_by_key(|address| (!self.public.contains(address), is_private(address), *address));
+        all.dedup();
+        all.into_iter().take(limits::HOST_ADDRESSES_TRIED)
+    }
+
     /// The ports that lead to a listener from one of the host's addresses. NAT may map the `usual` port to it.
     fn ports(&self, address: IpAddr, listener: Option<SocketAddr>, usual: u16) -> Vec<u16> {
         let Some(listener) = listener else { return Vec::new() };
@@ -200,6 +212,11 @@ fn http_routes(state: &State) -> impl Iterator<Item = &RouteMatch> {
 }
 
 impl State {
+    /// The recorded addresses of a node or server.
+    pub fn host(&self, id: NodeId) -> Option<&Host> {
+        self.network.hosts.get(&id)
+    }
+
     pub(crate) fn apply_addresses(&mut self, envelope: &Envelope, hosts: &[(NodeId, Option<Host>)]) {
         for (id, host) in hosts {
             match host {

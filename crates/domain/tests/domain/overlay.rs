@@ -2,7 +2,8 @@
 
 use crate::sim_cluster::{SimCluster, assert_refused, manifest};
 use holdfast_domain::{
-    Command, Event, Rejection,
+    ClusterCommand, Command, Event, Rejection,
+    hosts::Host,
     overlay::{self, OverlayCommand, OverlayEvent},
 };
 use holdfast_types::{
@@ -62,6 +63,22 @@ fn overlay_plans_change_with_nodes_and_not_with_deploys() {
     sim.remove(two, &[]).expect("removed");
     let last = plan(&sim, one);
     assert!(last.follows(&second) && last.peers.is_empty());
+}
+
+#[test]
+fn overlay_plans_have_other_addresses_with_public_ones_first() {
+    let (mut sim, one, two) = sim();
+    announce(&mut sim, two, 'b', 1).expect("announced");
+    let before = plan(&sim, one);
+    let [announced, private, global, public] =
+        [[192, 0, 2, 1], [10, 9, 0, 1], [198, 51, 100, 1], [203, 0, 113, 1]].map(std::net::IpAddr::from);
+    let host = Host { own: [announced, private, global].into(), public: [public].into(), ..Host::default() };
+    sim.ok(Command::Cluster(ClusterCommand::RecordAddresses { hosts: vec![(two, Some(host))] }));
+    let after = plan(&sim, one);
+    assert!(after.follows(&before));
+    assert_eq!(after.peers[&two].other_addresses, [public, global, private]);
+    sim.state.format = 9;
+    assert_eq!(plan(&sim, one).peers, before.peers, "as servers of that format make it");
 }
 
 #[test]

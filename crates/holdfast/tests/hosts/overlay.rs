@@ -180,6 +180,24 @@ fn links_report_blocked_port_mtu_and_drop_removed_peer() -> Outcome {
 }
 
 #[test]
+fn hosts_find_each_other_at_their_public_addresses() -> Outcome {
+    let dir = large_tempdir();
+    let mut hosts = Hosts::new(&program(), dir.path(), 2)?;
+    // As in two clouds, neither reaches the address that the other announces.
+    hosts.add_flags(0, &["--without-agent", "--advertise", "192.0.2.8"]);
+    hosts.add_flags(1, &["--roles", "edge", "--advertise", "192.0.2.9"]);
+    hosts.start_all()?;
+    hosts.wait("both links", || {
+        [(0, 1), (1, 0)].iter().all(|(from, to)| link(&hosts, *from, *to)["mtu"].is_u64()).then_some(())
+    })?;
+    let stored = hosts.data(1).join("edge/overlay/plan.json");
+    let address = format!("\"other_addresses\":[\"{}\"", hosts.host(0).address());
+    hosts.wait("the address on disk", || {
+        std::fs::read_to_string(&stored).ok()?.contains(&address).then_some(())
+    })
+}
+
+#[test]
 fn host_behind_nat_serves_without_agent() -> Outcome {
     let mut fixture = MultiHostCluster::new("1h")?;
     // The client's machine acts as NAT router for host 2, and drops new inbound connections.
