@@ -56,7 +56,7 @@ pub struct CopyAsk {
     pub path: String,
     /// See [`CopyQuery::keep_owners`].
     pub keep_owners: bool,
-    /// The server that the client is connected to, if it is not the one that sends this.
+    /// See [`crate::exec::Ask::server`].
     pub server: Option<String>,
 }
 
@@ -239,18 +239,16 @@ impl Client {
 }
 
 impl NodeClient {
-    /// The server at which an ask waits. Only known ones get the node's credential.
+    /// The server at which an ask waits, by its URLs. Only known ones get the node's credential.
     pub(crate) fn wire_of(&self, server: Option<&String>) -> Result<Wire, ClientError> {
         let own = self.wire();
-        match server {
-            None => Ok(own),
-            Some(server) if self.servers().contains(server) => {
-                Wire::new(server, own.secret, limits::CLIENT_RESPONSE_TIMEOUT.into())
-            }
-            Some(server) => {
-                Err(ClientError::NotSent { server: server.clone(), why: "unknown to this node".into() })
-            }
-        }
+        let Some(server) = server else { return Ok(own) };
+        let known = self.servers();
+        let urls: Vec<String> =
+            server.split(',').map(str::to_owned).filter(|url| known.contains(url)).collect();
+        let unknown = || ClientError::NotSent { server: server.clone(), why: "unknown to this node".into() };
+        let (first, others) = urls.split_first().ok_or_else(unknown)?;
+        Ok(own.at(first)?.with_failover(others, None))
     }
 
     /// Answers a request for a copy with frames: the files, or how storing them has ended.

@@ -112,6 +112,15 @@ pub struct LogsAsk {
     pub select: Option<LogSelect>,
 }
 
+/// A request to an agent for a log whose reader is connected to another server.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteLogsAsk {
+    /// The request.
+    pub request: LogsAsk,
+    /// See [`crate::exec::Ask::server`].
+    pub server: String,
+}
+
 /// One line that an instance printed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogLine {

@@ -45,9 +45,9 @@ impl NodeClient {
         self.servers.learned()
     }
 
-    /// The URLs of all known servers of the cluster.
+    /// The URLs of all known servers of the cluster, the current one first.
     pub fn servers(&self) -> Vec<String> {
-        self.servers.all()
+        self.servers.all_from_current()
     }
 
     /// Waits until the client switches to another server, and returns it.
@@ -88,7 +88,9 @@ impl NodeClient {
         held: H,
     ) -> Result<impl Stream<Item = Result<NodeMessage, ClientError>> + Send + use<H>, ClientError> {
         let (wire, query) = (self.wire(), NodeStreamQuery::of(held.into(), false));
-        let request = wire.stream(routes::AGENT_STREAM.path()).header(crate::exec::AGENT_HEADER, "1");
+        let request = wire
+            .stream(routes::AGENT_STREAM.path())
+            .header(crate::exec::AGENT_HEADER, crate::exec::AGENT_LEVEL);
         let response = wire.send(request.query(&query)).await?;
         let messages = wire.messages(response).take_until(self.servers.switched_from(&wire));
         Ok(messages.filter_map(|message| async move {
@@ -99,6 +101,7 @@ impl NodeClient {
             match message.event.as_str() {
                 "plan" => Some(wire.read(&message.data).map(|plan| NodeMessage::Plan(Box::new(plan)))),
                 "logs" => Some(wire.read(&message.data).map(NodeMessage::Logs)),
+                "remote-logs" => Some(wire.read(&message.data).map(NodeMessage::RemoteLogs)),
                 "copy" => Some(wire.read(&message.data).map(NodeMessage::Copy)),
                 "exec" => Some(wire.read(&message.data).map(NodeMessage::Exec)),
                 // Sent by a newer server.
@@ -209,6 +212,9 @@ impl NodeClient {
         let renewal = renewal.timeout(self.servers.lease_timeout()).json(lease);
         let (answer, ()) = tokio::join!(wire.json(renewal), self.servers.try_failback());
         self.servers.record_renewal(&wire, &answer);
+        if answer.is_err() {
+            self.servers.skip_unready(&wire).await;
+        }
         answer
     }
 
@@ -230,7 +236,20 @@ impl NodeClient {
         ask: u64,
         bytes: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<(), ClientError> {
-        let wire = self.wire();
+        self.answer_logs_at(None, ask, bytes).await
+    }
+
+    /// The same for a request that names the server of its reader.
+    ///
+    /// # Errors
+    /// As [`Self::answer_logs`].
+    pub async fn answer_logs_at(
+        &self,
+        server: Option<&String>,
+        ask: u64,
+        bytes: impl Stream<Item = Bytes> + Send + 'static,
+    ) -> Result<(), ClientError> {
+        let wire = self.wire_of(server)?;
         let body = reqwest::Body::wrap_stream(bytes.map(Ok::<_, std::convert::Infallible>));
         let call = wire.open(Method::POST, &routes::ASK.filled(&[&ask.to_string()]));
         wire.send(call.header("content-type", "application/octet-stream").body(body)).await.map(drop)

@@ -8,7 +8,7 @@
 //! `home` is the first configured server. Others are configured too, or learned with each lease. The lease decides,
 //! because a server that cannot renew it is cut off from the leader and has no newer plan either. Invariants:
 //! - streams end when the client switches to another server, so that a node never waits where no plan arrives.
-//! - there are no extra retries: a node contacts servers at the pace of its leases.
+//! - there are no extra retries: a node contacts servers at the pace of its leases, and probes them once per switch.
 
 use crate::{ClientError, LeaseAnswer, ServerAddress, client::Wire, overlay::LEASE_RESPONSE_TIMEOUT, routes};
 use holdfast_types::{DurationMs, limits};
@@ -23,6 +23,8 @@ const LEASE_REFUSALS: u32 = 3;
 const NODE_FAILBACK_INTERVAL: DurationMs = DurationMs::from_secs(20);
 /// The timeout of that readiness check.
 const NODE_FAILBACK_CHECK_TIMEOUT: DurationMs = DurationMs::from_secs(1);
+/// How long a node that switches servers looks for one that is ready.
+const NODE_PROBE_TIMEOUT: DurationMs = DurationMs::from_secs(1);
 
 /// The servers that a node knows.
 #[derive(Debug)]
@@ -105,14 +107,9 @@ impl Servers {
         self.learned.subscribe()
     }
 
-    /// Records the servers of the cluster. URLs with plain HTTP are on a loopback address, and only valid on the same
-    /// machine.
+    /// Records the servers of the cluster.
     pub(crate) fn learn(&self, learned: &[String]) {
-        let is_here = self.home.server.starts_with("http://");
-        let addresses = learned.iter().filter_map(|server| server.parse::<ServerAddress>().ok());
-        let addresses = addresses.filter(|address| is_here || address.url.starts_with("https://"));
-        let addresses: Vec<String> =
-            addresses.take(limits::MEMBERS).map(|address| address.to_string()).collect();
+        let addresses = self.home.usable(learned.iter().map(String::as_str));
         // An empty list is not authoritative.
         if !addresses.is_empty() {
             self.learned.send_if_modified(|known| {
@@ -167,8 +164,32 @@ impl Servers {
         true
     }
 
+    /// After a switch from `failed`, goes on to a server that is ready. The next address may be out of this node's reach,
+    /// or another one of the same server, and a renewal there would use up much of the lease.
+    pub(crate) async fn skip_unready(&self, failed: &Wire) {
+        let (mut others, failed) = (self.all_from_current(), failed.pinned_url());
+        let selected = self.current().pinned_url();
+        others.retain(|server| *server != failed);
+        if selected == failed || others.len() < 2 {
+            return;
+        }
+        let found = self.home.first_ready(&others, NODE_PROBE_TIMEOUT.into()).await;
+        if let Some(Ok(wire)) = found.filter(|wire| wire.pinned_url() != selected).map(Wire::with_keep_alive)
+        {
+            self.selection.send_modify(|selection| selection.wire = wire);
+        }
+    }
+
+    /// All known servers in the order of this node, beginning with the current one.
+    pub(crate) fn all_from_current(&self) -> Vec<String> {
+        let (mut all, current) = (self.all(), self.current().pinned_url());
+        let begin = all.iter().position(|server| *server == current).unwrap_or(0);
+        all.rotate_left(begin);
+        all
+    }
+
     /// All known servers in the order of this node.
-    pub(crate) fn all(&self) -> Vec<String> {
+    fn all(&self) -> Vec<String> {
         let learned = self.learned.borrow().clone();
         let begin = usize::from(self.spread) % learned.len().max(1);
         let learned = learned.iter().cycle().skip(begin).take(learned.len());
@@ -354,6 +375,34 @@ mod tests {
             tokio::task::yield_now().await;
         }
         assert_eq!(used, [0, 0, 1, 0]);
+        serving.abort();
+    }
+
+    #[tokio::test]
+    async fn failover_skips_addresses_that_do_not_answer() {
+        let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = port.local_addr().expect("bound");
+        let (ready, socket) = (format!("http://{address}"), local_socket::listen(address).expect("root"));
+        socket.set_nonblocking(true).expect("a socket");
+        let listener = UnixListener::from_std(socket.try_clone().expect("a socket")).expect("a socket");
+        let serving = tokio::spawn(async move {
+            while let Ok((mut socket, _)) = listener.accept().await {
+                let _request = socket.read(&mut [0; 4096]).await;
+                let _gone = socket.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
+            }
+        });
+        // It accepts connections, and never begins TLS.
+        let silent = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let silent_url =
+            format!("https://{}#sha256={}", silent.local_addr().expect("bound"), "ab".repeat(32));
+        let servers = servers(&format!("{ONE},{silent_url},{TWO},{ready}"));
+        let failed = servers.current();
+        assert_eq!(after(&servers, lost()), silent_url);
+        // A starved machine may need several attempts.
+        for _ in 0..30 {
+            servers.skip_unready(&failed).await;
+        }
+        assert_eq!(servers.all_from_current(), [ready.as_str(), ONE, silent_url.as_str(), TWO]);
         serving.abort();
     }
 

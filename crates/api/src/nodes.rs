@@ -224,13 +224,15 @@ impl NodeStreamQuery {
     }
 }
 
-/// A message of an agent's stream. As server-sent events: `plan`, `logs`, `copy` and `exec`, each with JSON data.
+/// A message of an agent's stream. As server-sent events: `plan`, `logs`, `remote-logs`, `copy` and `exec`, with JSON data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeMessage {
     /// The whole plan.
     Plan(Box<NodePlan>),
     /// A request for a log.
     Logs(LogsAsk),
+    /// The same for another server.
+    RemoteLogs(crate::RemoteLogsAsk),
     /// A request for a copy into or out of a volume.
     Copy(crate::copy::CopyAsk),
     /// A request to join an exec session.

@@ -23,7 +23,7 @@ pub struct WriteAttempt<'a> {
     pub id: RequestId,
     /// The server that it is sent to.
     pub to: &'a Client,
-    /// Other servers of the same log. They are only asked for the outcome.
+    /// Other servers of the same log, besides those that `to` fails over to. They are only asked for the outcome.
     pub others: &'a [Client],
     /// How long they are asked.
     pub lookup_timeout: Duration,
@@ -64,7 +64,13 @@ impl WriteAttempt<'_> {
             return Err(Box::new(Problem { request_id: problem.request_id.or(Some(self.id)), ..problem }));
         }
         on_lost_response(&error);
-        match tokio::time::timeout(self.lookup_timeout, self.ask()).await {
+        let mut servers = vec![self.to.without_failover()];
+        for other in self.others.iter().cloned().chain(self.to.alternatives()) {
+            if servers.iter().all(|known| known.server() != other.server()) {
+                servers.push(other);
+            }
+        }
+        match tokio::time::timeout(self.lookup_timeout, self.ask(&servers)).await {
             Ok((state, by)) => {
                 executed(state).map(|state| WriteResult::Recovered { state: Box::new(state), by: by.clone() })
             }
@@ -73,9 +79,8 @@ impl WriteAttempt<'_> {
     }
 
     /// Polls all servers until one has a final state.
-    async fn ask(&self) -> (RequestState, &Client) {
-        let servers = std::iter::once(self.to).chain(self.others);
-        let lookups = servers.map(|server| {
+    async fn ask<'s>(&self, servers: &'s [Client]) -> (RequestState, &'s Client) {
+        let lookups = servers.iter().map(|server| {
             Box::pin(async move {
                 let client = server.clone().with_timeout(self.lookup_timeout);
                 loop {

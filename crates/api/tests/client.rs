@@ -105,6 +105,36 @@ async fn sends_nothing_to_impostor_on_server_port() {
 }
 
 #[tokio::test]
+async fn only_unsent_request_goes_to_the_next_server() {
+    let dead = "http://127.0.0.1:1";
+    let next = Fake::start(move |mut stream| {
+        let request = read_request(&mut stream);
+        let asks = request.contains("holdfast-servers: ?") && request.contains("Bearer secret");
+        let servers = if asks { "holdfast-servers: https://three,nonsense\r\n" } else { "" };
+        let _ = write!(stream, "HTTP/1.1 204 No Content\r\n{servers}\r\n");
+        // The end of an upload may still come.
+        let _ = stream.read_to_end(&mut Vec::new());
+    });
+    let client = |first: &str| {
+        Client::new(first, Some("secret".into()))
+            .expect("a client")
+            .with_failover(&[], Some(vec![next.url.clone()]))
+    };
+    let cutting = Fake::start(|mut stream| drop(read_request(&mut stream)));
+    let error = client(&cutting.url).read(routes::WHOAMI, &[]).await.expect_err("it was cut");
+    assert!(matches!(error, ClientError::Unknown { .. }), "{error:?}");
+    assert_eq!(next.connections.load(Ordering::SeqCst), 0);
+
+    // Also a body that cannot be read twice.
+    let digest: holdfast_types::Digest = format!("sha256:{}", "0".repeat(64)).parse().expect("a digest");
+    let uploading = client(dead);
+    let body = futures_util::stream::empty();
+    uploading.finish_upload("/upload", &digest, 0..1, body).await.expect("it is sent");
+    assert_eq!(uploading.server(), next.url);
+    assert_eq!(uploading.learned(), Some(vec!["https://three".to_owned()]));
+}
+
+#[tokio::test]
 async fn connection_refused_means_not_executed() {
     let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
     let error = scale(&format!("http://127.0.0.1:{port}")).await.expect_err("the port is closed");

@@ -189,7 +189,7 @@ impl Server {
         let port = TcpListener::bind(config.listen).await.map_err(listen_error)?;
         let address = port.local_addr().map_err(listen_error)?;
         let listener = Arc::new(Listener::with_socket(port).map_err(listen_error)?);
-        let cluster = open(&config, Arc::clone(&listener), stop).await?;
+        let cluster = open(&config, address, Arc::clone(&listener), stop).await?;
         let peers = listen_for_members(&cluster, &config).await?;
         let stop_peers = CancellationToken::new();
         if let Some(peers) = peers {
@@ -258,6 +258,7 @@ impl Server {
         reconciler::spawn_all(&mut parts, &self.core, &stop);
         let (audit, recording) = record(&self.cluster, &self.core);
         let (certificates, pin) = self.tls.unzip();
+        let pin = pin.filter(|_| !http::can_have_socket(self.address));
         let names = self.config.names();
         let webhooks = Webhooks::new(self.config.webhooks, self.config.egress.clone());
         let images = Store::open(self.cluster.data_dir().join("registry"));
@@ -265,7 +266,7 @@ impl Server {
             image_store: Some(images.clone()),
             cluster: Some(self.cluster.clone()),
             audit: audit.clone(),
-            pin: pin.filter(|_| !http::can_have_socket(self.address)),
+            pin,
             ranges: self.config.ranges,
             providers: self.config.providers,
             webhooks: webhooks.clone(),
@@ -291,6 +292,7 @@ impl Server {
         let services = Services { core: core.clone(), router: router.clone(), audit, backups, images };
         cluster.start_services(services);
         spawn_member(&mut parts, &cluster, &core, names, &stop);
+        parts.spawn(cluster.clone().keep_api_addresses(core.clone(), self.address, pin, stop.clone()));
         let transport = transport(self.address, certificates);
         parts.spawn(http::serve::serve_with(self.listener, transport, router, stop.clone()));
         let ended = tokio::select! {
@@ -424,6 +426,7 @@ fn url(listen: SocketAddr, pin: Option<Fingerprint>) -> String {
 /// Opens the log; during a repair `listener` reports the progress.
 async fn open(
     config: &Config,
+    address: SocketAddr,
     listener: Arc<Listener>,
     stop: CancellationToken,
 ) -> Result<Cluster, ServerError> {
@@ -439,7 +442,11 @@ async fn open(
         done.clone(),
     ));
     let (dir, runtime) = (config.data_dir.clone(), Handle::current());
-    let opened = tokio::task::spawn_blocking(move || Cluster::open(&dir, runtime, Some(&repairing))).await;
+    let opened = tokio::task::spawn_blocking(move || {
+        let settings = Settings::load(&dir)?.map(|settings| settings.announcing(address));
+        Cluster::open_as(&dir, runtime, settings, Some(&repairing))
+    });
+    let opened = opened.await;
     done.cancel();
     if let Err(error) = status_server.await {
         tracing::error!(%error, "the status server of the repair failed");

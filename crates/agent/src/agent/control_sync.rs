@@ -6,7 +6,7 @@ use crate::{
     tenant::TenantPool,
 };
 use futures_util::StreamExt;
-use holdfast_api::{LogsAsk, NodeMessage, exec::Ask};
+use holdfast_api::{LogsAsk, NodeMessage, RemoteLogsAsk, exec::Ask};
 use holdfast_rt::{Backoff, Clock, SystemClock, jittered};
 use holdfast_types::{
     DurationMs, VolumeId, limits,
@@ -53,7 +53,10 @@ impl Inner {
                                     break;
                                 }
                             }
-                            Ok(NodeMessage::Logs(request)) => self.answer_logs(request, &readers),
+                            Ok(NodeMessage::Logs(request)) => self.answer_logs(request, None, &readers),
+                            Ok(NodeMessage::RemoteLogs(RemoteLogsAsk { request, server })) => {
+                                self.answer_logs(request, Some(server), &readers);
+                            }
                             Ok(NodeMessage::Copy(request)) => self.shared.volumes.copy(request),
                             Ok(NodeMessage::Exec(ask)) => self.answer_exec(ask, &sessions),
                             Err(error) => {
@@ -135,11 +138,15 @@ impl Inner {
         tracing::debug!(what, %error, "control plane unreachable; instances keep running");
     }
 
-    fn answer_logs(self: &Arc<Self>, request: LogsAsk, readers: &TenantPool) {
+    fn answer_logs(self: &Arc<Self>, request: LogsAsk, server: Option<String>, readers: &TenantPool) {
         let (own, readers) = (Arc::clone(self), readers.clone());
         tokio::spawn(async move {
             let (text, slot) = logs::admit(&own.shared.logs, &readers, request).await;
-            if let Err(error) = own.link.answer_logs(request.ask, text).await {
+            let sent = match server.zip(own.link.copies()) {
+                Some((server, client)) => client.answer_logs_at(Some(&server), request.ask, text).await,
+                None => own.link.answer_logs(request.ask, text).await,
+            };
+            if let Err(error) = sent {
                 own.link_failed("logs", &error);
             }
             drop(slot);

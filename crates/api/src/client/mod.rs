@@ -4,12 +4,13 @@
 //! sent; after any later failure the request may have been executed.
 
 mod calls;
+mod failover;
 pub(crate) mod session;
 mod streams;
 
 use crate::{
     Code, ConfigNewsPage, Fingerprint, Problem, ServerAddress, SseError, WatchQuery, local_socket,
-    server_address::{is_loopback, pinned},
+    server_address::pinned,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -87,7 +88,7 @@ impl ClientError {
     }
 }
 
-/// A client of one server with one token.
+/// A client of one server, or [of the first that it reaches](Self::with_failover), with one token.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) wire: Wire,
@@ -136,7 +137,7 @@ impl Client {
 
     /// Whether the server has a loopback address, with or without a certificate.
     pub fn is_local(&self) -> bool {
-        reqwest::Url::parse(&self.wire.server).is_ok_and(|url| url.host_str().is_some_and(is_loopback))
+        self.wire.current().is_loopback()
     }
 
     /// Whether it has a token.
@@ -144,9 +145,9 @@ impl Client {
         self.wire.secret.is_some()
     }
 
-    /// The server's URL with its fingerprint, as [`Self::new`] takes it.
+    /// The URL of the server in use with its fingerprint, as [`Self::new`] takes it.
     pub fn server(&self) -> String {
-        self.wire.pinned_url()
+        self.wire.current().pinned_url()
     }
 }
 
@@ -168,6 +169,8 @@ pub(crate) struct Wire {
     streams: reqwest::Client,
     /// Keeps its connections open; see [`Self::with_keep_alive`].
     keep_alive: Option<reqwest::Client>,
+    /// Where requests go instead. They are still made for `server`.
+    failover: Option<Arc<failover::Failover>>,
 }
 
 impl std::fmt::Debug for Wire {
@@ -193,6 +196,7 @@ impl Wire {
             http: build(builder()?)?,
             streams: build(builder()?.read_timeout(limits::STREAM_READ_TIMEOUT.into()))?,
             keep_alive: None,
+            failover: None,
             server,
             pin,
             local,
@@ -246,7 +250,8 @@ impl Wire {
 
     /// A `GET` whose answer may be long, but may not pause.
     pub(crate) fn download(&self, path: &str) -> RequestBuilder {
-        self.authorize(self.streams.get(format!("{}{path}", self.server)))
+        let request = self.authorize(self.streams.get(format!("{}{path}", self.server)));
+        if self.failover.is_some() { request.header(failover::DOWNLOAD, "1") } else { request }
     }
 
     /// A call that opens an event stream.
@@ -263,6 +268,13 @@ impl Wire {
 
     /// Sends a request, and classifies failures.
     pub(crate) async fn send(&self, request: RequestBuilder) -> Result<Response, ClientError> {
+        match &self.failover {
+            Some(failover) => Box::pin(failover.send(self, request)).await,
+            None => self.send_here(request).await,
+        }
+    }
+
+    async fn send_here(&self, request: RequestBuilder) -> Result<Response, ClientError> {
         if let Some((address, socket)) = self.local.as_deref()
             && let Err(why) = local_socket::check(socket)
         {
@@ -384,7 +396,7 @@ impl Wire {
         let timeout = if query.wait { limits::STREAM_READ_TIMEOUT } else { limits::CONFIG_RESPONSE_TIMEOUT };
         let response = tokio::time::timeout(timeout.into(), self.send(request)).await.map_err(|_| {
             let why = format!("it did not answer within {timeout}");
-            ClientError::Unknown { server: self.server.clone(), why }
+            ClientError::Unknown { server: self.current().server, why }
         })??;
         let status = response.status();
         let body = self.body_within(response, limits::CONFIG_CACHE_BYTES as usize).await?;
@@ -410,7 +422,7 @@ impl Wire {
 
     /// Only a failure to connect or to build the request proves that nothing was sent.
     fn failed(&self, error: &reqwest::Error) -> ClientError {
-        let (server, mut why) = (self.server.clone(), innermost(error));
+        let (server, mut why) = (self.current().server, innermost(error));
         if let Some(more) = about_tls(&why, self.pin) {
             why.push_str(more);
         }
@@ -422,7 +434,7 @@ impl Wire {
     }
 
     pub(crate) fn bad(&self, status: StatusCode, why: String) -> ClientError {
-        ClientError::BadAnswer { server: self.server.clone(), status: status.as_u16(), why }
+        ClientError::BadAnswer { server: self.current().server, status: status.as_u16(), why }
     }
 
     pub(crate) fn unreadable(&self, error: &SseError) -> ClientError {

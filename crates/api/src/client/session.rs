@@ -33,7 +33,7 @@ impl Client {
         let call = wire.call(Method::POST, routes::LOGIN.path()).json(request);
         let call = device.into_iter().fold(call, |call, device| call.header(header::COOKIE, device));
         let response = wire.send(call).await?;
-        let status = response.status();
+        let (status, wire) = (response.status(), wire.current());
         let cookies = response.headers().get_all(header::SET_COOKIE).iter();
         let mut cookies =
             cookies.filter_map(|value| Some(value.to_str().ok()?.split(';').next()?.to_owned()));

@@ -17,7 +17,7 @@ impl Wire {
             bytes: Box::pin(self.bytes(response)),
             parser: SseParser::with_bound(STREAM_MESSAGE_BYTES),
             ready: Default::default(),
-            wire: Some(self.clone()),
+            wire: Some(self.current()),
         };
         futures_util::stream::unfold(state, |mut state| async move {
             let next = state.next().await?;

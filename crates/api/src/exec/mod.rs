@@ -31,8 +31,10 @@ use tokio_websockets::{ClientBuilder, Limits, Message, ServerBuilder, WebSocketS
 pub const CHUNK_BYTES: usize = 64 << 10;
 /// The largest frame, which also limits the length of a command.
 const FRAME_BYTES: usize = CHUNK_BYTES + 1;
-/// The header with which an agent says on its stream that it answers an [`Ask`].
+/// The header with which an agent says on its stream what it answers: with `1` an [`Ask`], or with [`AGENT_LEVEL`] more.
 pub const AGENT_HEADER: &str = "holdfast-exec";
+/// An agent of this level also sends logs to another server, and takes several URLs for that server.
+pub const AGENT_LEVEL: u16 = 2;
 
 /// What a client asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +109,7 @@ pub struct Grant {
 pub struct Ask {
     /// The number to fetch it with, once.
     pub ask: u64,
-    /// The server that the client is connected to, if it is not the one that sends this.
+    /// The URLs of the server that the client is connected to, separated by commas, if it does not send this itself.
     pub server: Option<String>,
 }
 
@@ -235,7 +237,7 @@ impl Wire {
     }
 
     fn lost(&self, why: &str) -> ClientError {
-        ClientError::Unknown { server: self.server.clone(), why: why.to_owned() }
+        ClientError::Unknown { server: self.current().server, why: why.to_owned() }
     }
 }
 

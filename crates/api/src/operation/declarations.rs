@@ -36,6 +36,8 @@ pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
 pub const HOLDFAST_EVENT: &str = "holdfast-event";
 /// The header with the age of an answer from a follower: milliseconds since it last heard from a leader.
 pub const HOLDFAST_AGE: &str = "holdfast-age";
+/// The header with the URLs of all servers, separated by commas. An authenticated client gets it by sending it.
+pub const HOLDFAST_SERVERS: &str = "holdfast-servers";
 /// The header with which a client asks for a redirect to the leader: `redirect`.
 pub const HOLDFAST_FORWARD: &str = "holdfast-forward";
 /// The header with the last event id of a stream's reader.

@@ -28,7 +28,7 @@ pub struct Cli {
 #[command(next_help_heading = "Global options")]
 pub struct Global {
     /// The URL of the server, as in http://127.0.0.1:7070. More servers of the cluster can follow, separated by commas:
-    /// roles and clients of configuration fail over to them, other commands ask them for the outcome of a lost request
+    /// a request that cannot be sent goes to the next, and they are asked for the outcome of a lost request
     #[arg(long, global = true, env = "HOLDFAST_SERVER", value_name = "URL[,URL…]")]
     pub server: Option<String>,
     /// The saved context to use; `holdfast contexts` lists them

@@ -331,7 +331,11 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     // A refused login means a wrong password, not a missing token.
     let has_password = matches!(command, Daily::Login(_));
     let lists = next_step::lists(&command);
+    if is_about_one_server(&command) {
+        context.client = context.client.without_failover();
+    }
     let done = dispatch(command, &context, global).await;
+    context.finish();
     if let Some(age) = context.client.age() {
         let old = match age.parse().map(DurationMs::from_ms) {
             Ok(age) => format!("may be up to {age} old"),
@@ -341,6 +345,16 @@ async fn with_context(command: Daily, global: &Global) -> Result<(), Failure> {
     }
     let done = done.map_err(|failure| next_step::with_step(failure, &context, lists));
     done.map_err(|failure| if has_password { failure } else { context.explained(failure) })
+}
+
+/// Whether another server would do something else.
+fn is_about_one_server(command: &Daily) -> bool {
+    match command {
+        Daily::Wait { what } => what == "ready",
+        Daily::Cluster(cluster::ClusterVerb::Fence(args)) => args.node.is_none(),
+        Daily::Cluster(cluster::ClusterVerb::Snapshot) | Daily::Views(_) => true,
+        _ => false,
+    }
 }
 
 async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<(), Failure> {

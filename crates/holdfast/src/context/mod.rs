@@ -4,7 +4,9 @@
 //! saved token is sent only to the servers that it was saved for.
 //!
 //! There is one context per server ([`saved`]); `--context` or the URL of the server selects it.
+//! Without `--server`, a context also uses the servers that its cluster announces.
 
+mod learned;
 pub mod saved;
 pub mod sudo_user;
 
@@ -22,11 +24,12 @@ use holdfast_api::{
 };
 use holdfast_rt::{Clock as _, Random as _};
 use holdfast_types::{DeployId, DurationMs, Name, RequestId, Timestamp, limits};
+use learned::Learned;
 use saved::{Saved, saved_path};
 use serde::{Serialize, de::DeserializeOwned};
 use std::{fmt::Display, time::Duration};
 
-/// Servers that one command line knows: the one it contacts, and those it can ask for an outcome.
+/// Servers that one command line can name.
 const CLIENT_SERVERS: usize = 16;
 /// The default server.
 pub const DEFAULT_SERVER: &str = "http://127.0.0.1:7070";
@@ -38,9 +41,9 @@ pub const DEFAULT_ENV: &str = "prod";
 /// The context of a command.
 #[derive(Clone, Debug)]
 pub struct Context {
-    /// The client for the server.
+    /// The client for the first server that it reaches.
     pub client: Client,
-    /// Other servers of the cluster, which are only asked for the outcome of a request whose answer was lost.
+    /// A client for each of the other servers that were named.
     pub others: Vec<Client>,
     /// The org.
     pub org: Name,
@@ -64,6 +67,10 @@ pub struct Context {
     flags: String,
     /// Why the saved token is withheld, if it is.
     withheld: Option<String>,
+    /// The first server that was named.
+    first: String,
+    /// Where announced servers are stored; none if they are not used.
+    learned: Option<Learned>,
 }
 
 /// The names of an environment.
@@ -110,9 +117,27 @@ impl std::fmt::Display for EnvironmentName {
 impl Context {
     /// Combines flags, environment, directory and saved context.
     pub fn new(global: &Global) -> Result<Self, Failure> {
-        let saved = Saved::load(saved_path().as_deref())?;
+        let path = saved_path();
+        let mut saved = Saved::load(path.as_deref())?;
         let here = manifest::here().ok().and_then(|text| app_of(&text)).or_else(manifest::compose::app_here);
-        Self::compose(global, saved, here)
+        let context = Self::compose(global, saved.clone(), here)?;
+        saved.choose(global)?;
+        let learned = path.filter(|_| global.server.is_none()).and_then(|path| Learned::of(&saved, &path));
+        let others: Vec<String> = context.others.iter().map(Client::server).collect();
+        let client = context.client.with_failover(&others, learned.as_ref().map(Learned::load));
+        Ok(Self { client, learned, ..context })
+    }
+
+    /// Stores the servers that the cluster has announced, and says if another than the first has answered.
+    pub fn finish(&self) {
+        if let Some((learned, servers)) = self.learned.as_ref().zip(self.client.learned()) {
+            learned.store(servers);
+        }
+        let used = self.client.server();
+        if used != self.first {
+            let [first, used] = [&self.first, &used].map(|url| url.split('#').next().unwrap_or_default());
+            self.form.note(&format!("note: {first} is unreachable or not ready; used {used}"));
+        }
     }
 
     fn compose(global: &Global, mut saved: Saved, here: Option<Name>) -> Result<Self, Failure> {
@@ -147,6 +172,8 @@ impl Context {
         };
         let default = |text: &str| text.parse::<Name>().expect("a valid name");
         Ok(Self {
+            first: client.server(),
+            learned: None,
             client,
             others,
             flags,
@@ -272,8 +299,8 @@ impl Context {
 
     /// All servers of this context, as they are saved.
     pub fn servers(&self) -> String {
-        let all = std::iter::once(&self.client).chain(&self.others);
-        all.map(Client::server).collect::<Vec<_>>().join(",")
+        let others = self.others.iter().map(Client::server);
+        std::iter::once(self.first.clone()).chain(others).collect::<Vec<_>>().join(",")
     }
 
     /// When this command stops waiting.

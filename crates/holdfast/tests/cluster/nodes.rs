@@ -35,14 +35,28 @@ fn fm_h1_node_gets_updates_from_another_server_after_loss() {
     let api = cluster.api(0);
     let mut process = edge(&cluster, &["--join-token", &secret, "--server", &api]);
     let known = cluster.dir().join("outpost/servers");
+    // No server was given its URL.
+    let urls = ALL.map(|index| cluster.api(index));
+    let has_all = |file: &std::path::Path| {
+        std::fs::read_to_string(file).is_ok_and(|text| urls.iter().all(|url| text.contains(url.as_str())))
+    };
     let heard = || {
         let leader = cluster.leader_of(&ALL)?;
-        acknowledged_plan(&cluster, leader).filter(|_| known.exists())
+        acknowledged_plan(&cluster, leader).filter(|_| has_all(&known))
     };
     let before = process.wait_until("its lease to be renewed", TIMEOUT, heard).expect("a lease");
 
+    cluster.run(OUTPOST, &["contexts", "add", "--server", &format!("{api}#{pin}")]);
+    wait_some("the context to learn the servers", || {
+        cluster.run(OUTPOST, &["whoami"]);
+        has_all(&cluster.dir().join("four.servers")).then_some(())
+    });
+
     cluster.kill(0);
     let leader = cluster.wait_leader(&[1, 2]);
+    let written = cluster.run(OUTPOST, &["tokens", "create", "after", "--role", "viewer"]);
+    assert!(written.stderr.contains(&format!("{api} is unreachable")), "{written:?}");
+    assert_eq!(cluster.cli(OUTPOST, &["whoami", "--server", &api]).code, 6, "only what is named");
     let server = format!("{}#{pin}", cluster.api(leader));
     let disable = ["nodes", "disable", "outpost", "--server", &server];
     let token = confirmation_token(&cluster, leader, &disable);

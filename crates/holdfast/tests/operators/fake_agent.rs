@@ -85,10 +85,13 @@ async fn serve_logs(agent: NodeClient, chunks: &'static [&'static [u8]]) {
         if let Ok(messages) = agent.agent_stream(Held::default()).await {
             let mut messages = Box::pin(messages);
             while let Some(Ok(message)) = messages.next().await {
-                if let NodeMessage::Logs(request) = message {
-                    let text = futures_util::stream::iter(chunks.iter().map(|piece| (*piece).into()));
-                    let _reader_may_be_gone = agent.answer_logs(request.ask, text).await;
-                }
+                let (request, server) = match message {
+                    NodeMessage::Logs(request) => (request, None),
+                    NodeMessage::RemoteLogs(remote) => (remote.request, Some(remote.server)),
+                    _ => continue,
+                };
+                let text = futures_util::stream::iter(chunks.iter().map(|piece| (*piece).into()));
+                let _reader_may_be_gone = agent.answer_logs_at(server.as_ref(), request.ask, text).await;
             }
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

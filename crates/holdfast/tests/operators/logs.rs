@@ -25,15 +25,8 @@ fn logs_are_readable_through_any_server() {
             Ok::<_, ClientError>(String::from_utf8(text).expect("text"))
         })
     };
-    for at in [0, 1] {
-        let text = retry("the agent to answer", || read(at, false));
-        assert_eq!(text, LINE, "server {at}");
-    }
-    // Only the agent's server can follow a log; the other server names it in its hint.
-    match read(1, true).expect_err("follow is rejected") {
-        ClientError::Problem(problem) => {
-            assert!(problem.hint.as_ref().is_some_and(|hint| hint.contains(&cluster.api(0))), "{problem:?}");
-        }
-        other => panic!("{other:?}"),
+    for (at, follow) in [(0, false), (1, false), (0, true), (1, true)] {
+        let text = retry("the agent to answer", || read(at, follow));
+        assert_eq!(text, LINE, "server {at}, follow: {follow}");
     }
 }

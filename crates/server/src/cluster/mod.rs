@@ -11,6 +11,7 @@
 //! One code path for one member and for many: a server without [`Settings`] is a cluster of one that listens for no
 //! others.
 
+mod api_addresses;
 pub(crate) mod clock_warnings;
 mod database;
 mod health_monitor;
@@ -93,6 +94,8 @@ struct Inner {
     forwarded: TaskTracker,
     /// Members that reported a new address: the new one, and the one that consensus had then.
     moved_members: Mutex<BTreeMap<NodeId, (Member, Member)>>,
+    /// The URLs that members have announced, including this one.
+    api_addresses: Mutex<BTreeMap<NodeId, Vec<String>>>,
 }
 
 /// What answers requests of other members.

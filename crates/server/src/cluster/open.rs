@@ -146,6 +146,7 @@ impl Cluster {
             services: OnceLock::new(),
             forwarded: TaskTracker::new(),
             moved_members: Mutex::default(),
+            api_addresses: Mutex::default(),
         })))
     }
 }

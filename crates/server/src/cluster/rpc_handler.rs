@@ -68,6 +68,10 @@ impl Cluster {
             RpcRequest::Http(rpc) => self.answer_http(rpc).await,
             RpcRequest::Report => Ok(RpcResponse::Report(Box::new(self.report()))),
             RpcRequest::Addresses => Ok(RpcResponse::Addresses(holdfast_rt::host_addresses())),
+            RpcRequest::ApiAddresses => {
+                let own = self.0.api_addresses.lock().get(&self.node_id()).cloned();
+                Ok(RpcResponse::ApiAddresses(own.unwrap_or_default()))
+            }
             RpcRequest::Admit(join) => match self.admit(&join).await {
                 Ok(admission) => Ok(RpcResponse::Admitted(admission)),
                 Err(AdmissionError::Refused(why)) => Err(why),

@@ -73,6 +73,8 @@ pub(super) enum RpcRequest {
     VerifyViews,
     /// About the content of pushed images.
     Images(images::PeerRequest),
+    /// List the URLs of your API.
+    ApiAddresses,
 }
 
 /// A response of another member.
@@ -100,6 +102,8 @@ pub(super) enum RpcResponse {
     Views(Vec<RebuildResult>),
     /// A part of a pushed image.
     Images(images::PeerResponse),
+    /// The URLs of its API, with fingerprints.
+    ApiAddresses(Vec<String>),
 }
 
 impl RpcResponse {
@@ -116,6 +120,7 @@ impl RpcResponse {
             Self::Addresses(_) => "addresses",
             Self::Views(_) => "views",
             Self::Images(_) => "images",
+            Self::ApiAddresses(_) => "API addresses",
         }
     }
 

@@ -3,7 +3,7 @@
 use super::{Caller, websocket::Socket};
 use axum::http::HeaderMap;
 use bytes::Bytes;
-use holdfast_api::{LogsAsk, copy::CopyAsk, exec};
+use holdfast_api::{LogsAsk, RemoteLogsAsk, copy::CopyAsk, exec};
 use holdfast_rt::{OsRandom, Random};
 use holdfast_types::{NodeId, limits};
 use std::{
@@ -17,6 +17,9 @@ const AGENT_PENDING_REQUESTS_MAX: usize = super::STREAMS;
 
 /// Why an ask for an exec session was not sent.
 pub(crate) const TOO_OLD: &str = "is of an older version without exec and must be upgraded";
+/// Why an ask for a log was not passed on.
+pub(crate) const TOO_OLD_FOR_LOGS: &str =
+    "is connected to another server and must be upgraded to answer this one";
 
 /// Open asks, and connected agents.
 #[derive(Default)]
@@ -31,7 +34,8 @@ pub(crate) struct LogRelay {
 
 struct Agent {
     requests: mpsc::Sender<AgentRequest>,
-    has_exec: bool,
+    /// See [`exec::AGENT_HEADER`].
+    level: u16,
 }
 
 type Input = (NodeId, mpsc::Receiver<Bytes>);
@@ -40,6 +44,7 @@ type Session = (NodeId, oneshot::Sender<(Socket, Caller)>);
 /// What an agent is asked for.
 pub(crate) enum AgentRequest {
     Logs(LogsAsk),
+    RemoteLogs(RemoteLogsAsk),
     Copy(CopyAsk),
     Exec(exec::Ask),
 }
@@ -69,8 +74,8 @@ impl LogRelay {
     /// Directs the asks for a node to a new stream, which was requested with these headers.
     pub(crate) fn connect(&self, node: NodeId, headers: &HeaderMap) -> LogRequests {
         let (sender, receiver) = mpsc::channel(AGENT_PENDING_REQUESTS_MAX);
-        lock(&self.agents)
-            .insert(node, Agent { requests: sender, has_exec: headers.contains_key(exec::AGENT_HEADER) });
+        let level = headers.get(exec::AGENT_HEADER).and_then(|level| level.to_str().ok()?.parse().ok());
+        lock(&self.agents).insert(node, Agent { requests: sender, level: level.unwrap_or(0) });
         LogRequests(receiver)
     }
 
@@ -80,11 +85,21 @@ impl LogRelay {
     }
 
     /// Sends an ask to the agent of a node.
-    pub(crate) fn send(&self, node: NodeId, request: AgentRequest) -> Result<(), &'static str> {
+    pub(crate) fn send(&self, node: NodeId, mut request: AgentRequest) -> Result<(), &'static str> {
         let mut agents = lock(&self.agents);
-        let is_old = |agent: &Agent| !agent.has_exec && !agent.requests.is_closed();
-        if matches!(request, AgentRequest::Exec(_)) && agents.get(&node).is_some_and(is_old) {
-            return Err(TOO_OLD);
+        let agent = agents.get(&node).filter(|agent| !agent.requests.is_closed());
+        if let Some(level) = agent.map(|agent| agent.level).filter(|level| *level < exec::AGENT_LEVEL) {
+            match &mut request {
+                AgentRequest::Exec(_) if level == 0 => return Err(TOO_OLD),
+                AgentRequest::RemoteLogs(_) => return Err(TOO_OLD_FOR_LOGS),
+                // It takes one URL.
+                AgentRequest::Exec(exec::Ask { server: Some(urls), .. })
+                | AgentRequest::Copy(CopyAsk { server: Some(urls), .. }) => {
+                    let end = urls.find(',').unwrap_or(urls.len());
+                    urls.truncate(end);
+                }
+                _ => {}
+            }
         }
         match agents.get(&node).map(|agent| agent.requests.try_send(request)) {
             Some(Ok(())) => Ok(()),

@@ -205,6 +205,11 @@ impl Shared {
         &self.core
     }
 
+    /// The URLs of all servers, with their fingerprint.
+    pub(crate) fn api_addresses(&self) -> Vec<String> {
+        self.cluster.as_ref().map(|cluster| cluster.api_addresses(self.pin)).unwrap_or_default()
+    }
+
     pub(crate) fn pushed_images(&self) -> Result<&PushedImages> {
         self.pushed_images
             .as_ref()

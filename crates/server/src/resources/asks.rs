@@ -5,17 +5,19 @@
 use crate::http::{
     Http, RawRequest,
     layers::{audit::Attempt, forwarding},
-    log_relay::TOO_OLD,
+    log_relay::{TOO_OLD, TOO_OLD_FOR_LOGS},
     refused,
 };
 use axum::http::request::Parts;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use holdfast_api::{Code, Problem, ServerAddress};
+use holdfast_api::{Code, Problem};
 use holdfast_types::{NodeId, limits};
 
 /// The header with the number of an ask that one server has another pass on.
-const ASK: &str = "holdfast-ask";
+pub(super) const ASK: &str = "holdfast-ask";
+/// Why an ask of a server that announces no address was not passed on.
+const NO_ADDRESS: &str = "cannot reach this server, which listens only on loopback (see --listen)";
 
 /// Forwards the head of a request to all other servers, for an ask that could not be sent here because of `why`. Fails
 /// with what to say of the agent if none has passed the ask on.
@@ -37,22 +39,19 @@ pub(super) async fn broadcast(
             return Ok(());
         }
         let body = axum::body::to_bytes(answer.into_body(), limits::CLIENT_RESPONSE_BYTES).await;
-        if serde_json::from_slice::<Problem>(&body.unwrap_or_default()).is_ok_and(|it| it.detail == TOO_OLD) {
-            why = TOO_OLD;
+        if let Ok(problem) = serde_json::from_slice::<Problem>(&body.unwrap_or_default()) {
+            let known = [TOO_OLD, TOO_OLD_FOR_LOGS, NO_ADDRESS].into_iter().find(|it| problem.detail == *it);
+            why = known.unwrap_or(why);
         }
     }
     Err(why)
 }
 
-/// The number of the ask that the server `by` has sent with [`broadcast`], and the URL at which agents know that server.
+/// The number of the ask that the server `by` has sent with [`broadcast`], and the URLs of that server.
 pub(super) fn received(http: &Http, by: NodeId, parts: &Parts) -> crate::http::Result<(u64, String)> {
     // That server's journal has the line.
     Attempt::is_written(parts);
     let ask = parts.headers.get(ASK).and_then(|ask| ask.to_str().ok()?.parse().ok());
-    let member = http.cluster.as_ref().and_then(|cluster| cluster.log().status().members.remove(&by));
-    let address = member.and_then(|member| member.api.parse::<ServerAddress>().ok());
-    let is_it =
-        |known: &String| known.split('#').next() == address.as_ref().map(|address| address.url.as_str());
-    let server = super::cluster::api_addresses(http).into_iter().find(is_it);
-    ask.zip(server).ok_or_else(|| refused(Code::Unavailable, "agents do not know the address of that server"))
+    let urls = http.cluster.as_ref().map(|cluster| cluster.api_addresses_of(by, http.pin).join(","));
+    ask.zip(urls.filter(|urls| !urls.is_empty())).ok_or_else(|| refused(Code::Unavailable, NO_ADDRESS))
 }

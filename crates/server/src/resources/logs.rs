@@ -5,7 +5,8 @@
 //!   client ─GET logs─▶ ask n ──"logs" on the agent's stream──▶ agent
 //!   client ◀──────── bounded pipe ◀────────POST /asks/n──────── agent
 //! ```
-//! An agent is connected to one server of a cluster. Other servers forward the request to it.
+//! An agent is connected to one server of a cluster. Other servers forward the request to it. They cannot forward a log
+//! that is followed or large, so for that the agent comes to the server of the client: see [`asks`].
 //!
 //! Proxies close idle connections, nginx after a minute, and a followed log can be idle for hours. Clients that accept
 //! server-sent events get comments meanwhile.
@@ -13,7 +14,7 @@
 //! Invariants: a node answers only its own asks; an ask and its upload end when the client disconnects; logs are not stored
 //! here.
 
-use super::environments::EnvironmentRef;
+use super::{asks, environments::EnvironmentRef};
 use crate::cluster::Forwarded;
 use crate::http::{
     ApiError, Caller, FromPath as _, Http, Path, PathParams, Producer, Query, RawRequest, Result, Stopping,
@@ -28,7 +29,7 @@ use axum::{
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
-use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery};
+use holdfast_api::{Code, LogList, LogRow, LogSelect, LogsAsk, LogsQuery, RemoteLogsAsk};
 use holdfast_types::{ByteSize, DurationMs};
 use holdfast_types::{EnvId, EventId, InstanceId, Name, NodeId, limits, plan::NodeRole};
 use std::{collections::BTreeMap, time::Duration};
@@ -60,18 +61,31 @@ pub(crate) async fn logs(
     let is_in_scope = |env| state.org_of(env) == Some(org) && caller.reaches(&state, state.env_scope(env));
     let (env, node) = found.filter(|(env, _)| is_in_scope(*env)).ok_or_else(not_found)?;
     let node_name = state.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.to_string());
-    let permit = http.streams.take(&state, &caller)?;
     let form = if query.follow && streams::wants_events(&parts.headers) { Form::Events } else { Form::Text };
     let LogsQuery { lines, previous, since, stream, .. } = query;
     let select = LogSelect { env, list: false, lines, previous, since, stream };
     let (tail_lines, follow) = (query.tail.unwrap_or(TAIL), query.follow);
     let request = LogsAsk { ask: 0, instance, tail_lines, follow, select: Some(select) };
-    let read = match send_to_agent(&http, &stopping, node, request).await {
-        Ok(read) => read,
-        Err(NoAnswer::NotConnected(why)) => {
-            let found = from_other_members(&http, parts, query).await;
-            return found.unwrap_or_else(|| Err(no_answer(&node_name, why)));
+    let forwarded = parts.extensions.get::<Forwarded>().copied();
+    if let Some(Forwarded { by }) = forwarded.filter(|_| parts.headers.contains_key(asks::ASK)) {
+        let (ask, server) = asks::received(&http, by, &parts)?;
+        let ask = RemoteLogsAsk { request: LogsAsk { ask, ..request }, server };
+        let sent = http.log_relay.send(node, AgentRequest::RemoteLogs(ask));
+        return sent
+            .map(|()| StatusCode::NO_CONTENT.into_response())
+            .map_err(|why| refused(Code::Unavailable, why));
+    }
+    let permit = http.streams.take(&state, &caller)?;
+    let mut sent = send_to_agent(&http, &stopping, node, request, None).await;
+    if forwarded.is_none() && matches!(sent, Err(NoAnswer::NotConnected(_))) {
+        if !follow && let Some(answer) = from_other_members(&http, parts.clone()).await {
+            return Ok(answer);
         }
+        sent = send_to_agent(&http, &stopping, node, request, Some(parts)).await;
+    }
+    let read = match sent {
+        Ok(read) => read,
+        Err(NoAnswer::NotConnected(why)) => return Err(no_answer(&node_name, why)),
         Err(NoAnswer::Silent(why)) => return Err(no_answer(&node_name, &why)),
         Err(NoAnswer::Stopping) => return Err(refused(Code::Unavailable, "the server is stopping")),
     };
@@ -87,21 +101,26 @@ enum NoAnswer {
     Stopping,
 }
 
-/// Sends an ask to an agent and waits until it begins to answer.
+/// Sends an ask to an agent and waits until it begins to answer. With the `client`'s request, also through other servers.
 async fn send_to_agent(
     http: &Http,
     stopping: &Stopping,
     node: NodeId,
     request: LogsAsk,
+    client: Option<Parts>,
 ) -> std::result::Result<mpsc::Receiver<Bytes>, NoAnswer> {
     let (begun, begins) = oneshot::channel();
     let (pieces, read) = mpsc::channel(limits::AGENT_BUFFERED_CHUNKS_MAX);
     let (ask, _withdraw) = http.log_relay.register(node, begun, pieces);
-    http.log_relay
-        .send(node, AgentRequest::Logs(LogsAsk { ask, ..request }))
-        .map_err(NoAnswer::NotConnected)?;
+    let exchange = async {
+        if let Err(why) = http.log_relay.send(node, AgentRequest::Logs(LogsAsk { ask, ..request })) {
+            let parts = client.ok_or(NoAnswer::NotConnected(why))?;
+            asks::broadcast(http, ask, parts, why).await.map_err(NoAnswer::NotConnected)?;
+        }
+        begins.await.map_err(|_| NoAnswer::Silent("gave no answer".into()))
+    };
     tokio::select! {
-        begun = begins => begun.map_err(|_| NoAnswer::Silent("gave no answer".into()))?,
+        begun = exchange => begun?,
         () = tokio::time::sleep(AGENT_REQUEST_TIMEOUT.into()) => {
             return Err(NoAnswer::Silent(format!("did not answer within {}", AGENT_REQUEST_TIMEOUT)));
         }
@@ -153,7 +172,7 @@ async fn rows_of(http: &Http, stopping: &Stopping, node: NodeId, env: EnvId) -> 
     let select = LogSelect { env, list: true, lines: false, previous: false, since: None, stream: None };
     let instance = InstanceId::from_u128(0);
     let request = LogsAsk { ask: 0, instance, tail_lines: 0, follow: false, select: Some(select) };
-    let mut read = send_to_agent(http, stopping, node, request).await.ok()?;
+    let mut read = send_to_agent(http, stopping, node, request, None).await.ok()?;
     let whole = async {
         let mut text = Vec::new();
         while let Some(chunk) = read.recv().await {
@@ -187,40 +206,17 @@ async fn lists_of_other_members(http: &Http, parts: Parts) -> Vec<LogList> {
     join_all(answers).await.into_iter().flatten().collect()
 }
 
-/// Forwards the request to the server that the agent is connected to; none if there is none. Servers cannot forward
-/// streams, so a client that follows a log must connect to that server.
-async fn from_other_members(
-    http: &Http,
-    mut parts: Parts,
-    LogsQuery { follow, .. }: LogsQuery,
-) -> Option<Result<Response>> {
-    let cluster = http.cluster.as_ref().filter(|_| parts.extensions.get::<Forwarded>().is_none())?;
-    if follow {
-        // Only finds out which server it is.
-        parts.uri = format!("{}?tail=0", parts.uri.path()).parse().ok()?;
-    }
+/// The answer of the server that the agent is connected to; none if there is none, or if the log is too large.
+async fn from_other_members(http: &Http, mut parts: Parts) -> Option<Response> {
+    let cluster = http.cluster.as_ref()?;
+    parts.headers.remove(asks::ASK);
     let (request, status) = (RawRequest { parts, body: Bytes::new() }, cluster.log().status());
-    let others = status.members.iter().filter(|(node, _)| **node != status.own);
-    let requests = others.map(|(node, member)| {
-        let request = &request;
-        async move { (member, forwarding::to_member(cluster, *node, request, false).await) }
-    });
-    let mut requests: FuturesUnordered<_> = requests.collect();
-    while let Ok(Some((member, answer))) =
-        tokio::time::timeout(AGENT_REQUEST_TIMEOUT.into(), requests.next()).await
-    {
-        match answer {
-            Ok(answer) if answer.status().is_success() && follow => {
-                let detail =
-                    format!("the agent is connected to member {}, which follows its logs", member.name);
-                let hint = match member.api.as_str() {
-                    "" => "holdfast cluster status shows where it is".to_owned(),
-                    api => format!("the same command with --server {api}"),
-                };
-                return Some(Err(refused(Code::Unavailable, detail).with_hint(hint)));
-            }
-            Ok(answer) if answer.status().is_success() => return Some(Ok(answer)),
-            _ => {}
+    let others = status.members.keys().filter(|node| **node != status.own);
+    let mut requests: FuturesUnordered<_> =
+        others.map(|node| forwarding::to_member(cluster, *node, &request, false)).collect();
+    while let Ok(Some(answer)) = tokio::time::timeout(AGENT_REQUEST_TIMEOUT.into(), requests.next()).await {
+        if let Some(answer) = answer.ok().filter(|answer| answer.status().is_success()) {
+            return Some(answer);
         }
     }
     None

@@ -17,7 +17,10 @@ pub async fn log_request(messages: &mut Messages) -> LogsAsk {
     loop {
         match soon("a log request", messages.next()).await.expect("an open stream").expect("a message") {
             NodeMessage::Logs(request) => return request,
-            NodeMessage::Plan(_) | NodeMessage::Copy(_) | NodeMessage::Exec(_) => {}
+            NodeMessage::Plan(_)
+            | NodeMessage::RemoteLogs(_)
+            | NodeMessage::Copy(_)
+            | NodeMessage::Exec(_) => {}
         }
     }
 }

@@ -253,10 +253,14 @@ impl Cluster {
     pub fn init(&self, index: usize, flags: &[&str]) -> Cli {
         let (peer, data) = (self.peer(index), self.data(index).display().to_string());
         let api = self.api(index);
-        let own =
-            ["cluster", "init", "--data-dir", &data, "--name", NAMES[index], "--peer", &peer, "--api", &api];
+        let own = ["cluster", "init", "--data-dir", &data, "--name", NAMES[index], "--peer", &peer];
         let election = if flags.contains(&"--election-ms") { &[] } else { self.election };
-        self.cli(index, &[&own, election, flags].concat())
+        self.cli(index, &[&own, self.api_flag(&api).as_slice(), election, flags].concat())
+    }
+
+    /// A server that listens on its external address announces that by itself.
+    fn api_flag<'a>(&self, api: &'a str) -> Vec<&'a str> {
+        if self.is_external { Vec::new() } else { vec!["--api", api] }
     }
 
     /// Creates a join token on a member.
@@ -274,7 +278,7 @@ impl Cluster {
         let (peer, data) = (self.peer(index), self.data(index).display().to_string());
         let (api, seed) = (self.api(index), self.peer(via));
         let own = ["cluster", "join", &seed, "--secret", secret, "--data-dir", &data, "--name", name];
-        self.cli(index, &[&own, ["--peer", &peer, "--api", &api].as_slice(), flags].concat())
+        self.cli(index, &[&own, ["--peer", &peer].as_slice(), self.api_flag(&api).as_slice(), flags].concat())
     }
 
     /// Joins a machine to the cluster through member 0, and starts its server.

@@ -120,7 +120,13 @@ impl Subscription {
             stale_after: args.stale_after,
             ..Settings::new(context.org.clone(), args.namespace.clone())
         };
-        let clients = std::iter::once(&context.client).chain(&context.others).cloned();
+        // Among several named servers the subscription chooses by itself.
+        let first = if context.others.is_empty() {
+            context.client.clone()
+        } else {
+            context.client.without_failover()
+        };
+        let clients = std::iter::once(first).chain(context.others.iter().cloned());
         let servers = Remote::each(clients, &context.org, &args.namespace);
         let names: BTreeSet<String> = servers.iter().map(|server| server.name()).collect();
         let (client, config) = Client::open(settings, servers, Platform::default()).map_err(|error| {

@@ -33,7 +33,7 @@ pub struct PlaceArgs {
     /// The address to listen on for other servers [default: the address of --peer, or all addresses if it is a name]
     #[arg(long, value_name = "ADDRESS")]
     pub peer_listen: Option<SocketAddr>,
-    /// The URL at which clients reach the API of this server; other servers redirect them there
+    /// The URL at which clients reach the API of this server, as behind a proxy [default: where it listens]
     #[arg(long, value_name = "URL")]
     pub api: Option<String>,
 }

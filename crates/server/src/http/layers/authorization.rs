@@ -13,7 +13,7 @@ use crate::{
 };
 use axum::{
     extract::{FromRequestParts, MatchedPath, Request},
-    http::{Extensions, HeaderMap, Uri, header, request::Parts},
+    http::{Extensions, HeaderMap, HeaderValue, Uri, header, request::Parts},
     middleware::Next,
     response::{IntoResponse, Response},
 };
@@ -242,6 +242,7 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
     let current = forwarding::current(http);
     let authorized = authenticated(http, operation, request.uri(), request.headers(), request.extensions());
     let caller = authorized.as_ref().ok().copied().flatten();
+    let wants_servers = caller.is_some() && request.headers().contains_key(routes::HOLDFAST_SERVERS);
     let response = match authorized.and_then(|_| nodes::admit(http, operation, caller.as_ref())) {
         Ok(()) => {
             if let Some(caller) = caller {
@@ -256,6 +257,9 @@ pub(crate) async fn authorize(http: &Http, call: &error::Call, mut request: Requ
     let mut response = with_outcome(http, caller.as_ref(), request_id, response);
     if let Some(age) = forwarding::age(http, current) {
         response.headers_mut().insert(routes::HOLDFAST_AGE, age);
+    }
+    if wants_servers && let Ok(servers) = HeaderValue::from_str(&http.api_addresses().join(",")) {
+        response.headers_mut().insert(routes::HOLDFAST_SERVERS, servers);
     }
     response
 }

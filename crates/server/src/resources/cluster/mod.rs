@@ -31,7 +31,7 @@ use axum::{extract::State, response::Response};
 use bytes::Bytes;
 use holdfast_api::{
     ClusterActRequest, ClusterStatus, Code, Fingerprint, MemberJoinRequest, MemberJoinSecret, MemberRow,
-    Outcome, PeerRefused, Problem, Ready, ServerAddress, SnapshotDone, routes as at,
+    Outcome, PeerRefused, Problem, Ready, SnapshotDone, routes as at,
 };
 use holdfast_domain::{ClusterCommand, Command, NewToken};
 use holdfast_log::cluster::{Member, TransportError};
@@ -60,17 +60,6 @@ fn member(cluster: &Cluster, named: &str) -> Result<NodeId> {
 /// The member that an action is about; by default this server.
 fn named(cluster: &Cluster, body: &ClusterActRequest) -> Result<NodeId> {
     body.node.as_deref().map_or(Ok(cluster.node_id()), |named| member(cluster, named))
-}
-
-/// The addresses of all members for clients, with their fingerprint: that of the authority, if this server has that.
-pub(crate) fn api_addresses(http: &Http) -> Vec<String> {
-    let members = http.cluster.iter().flat_map(|cluster| cluster.log().status().members.into_values());
-    let address = |member: Member| {
-        let address = member.api.parse::<ServerAddress>().ok()?;
-        let pin = address.pin.or(http.pin).filter(|_| address.url.starts_with("https://"));
-        Some(ServerAddress { pin, ..address }.to_string())
-    };
-    members.filter_map(address).collect()
 }
 
 /// The other members that do not report the current master key.

@@ -258,6 +258,7 @@ impl Producer for Feed {
                     // None if a newer stream of the same node has replaced this one.
                     return Some(match log_request? {
                         AgentRequest::Logs(ask) => streams::message("logs", &self.held.to_string(), &ask),
+                        AgentRequest::RemoteLogs(ask) => streams::message("remote-logs", &self.held.to_string(), &ask),
                         AgentRequest::Copy(ask) => streams::message("copy", &self.held.to_string(), &ask),
                         AgentRequest::Exec(ask) => streams::message("exec", &self.held.to_string(), &ask),
                     });

@@ -3,7 +3,7 @@
 use crate::heartbeats::LogRef;
 use crate::{
     http::{Caller, Http, RawRequest, Result, Versioned, refused, submission},
-    resources::{cluster, nodes::plans},
+    resources::nodes::plans,
 };
 use axum::extract::State;
 use holdfast_api::{Code, LeaseAnswer, ReportAnswer, ReportRequest};
@@ -33,7 +33,7 @@ pub(crate) async fn lease(
     let identity = http.core.cluster_id();
     http.core.heartbeats().record_lease(node, &lease, now, LogRef { state: &state, identity: &identity });
     let generation = plans::newest(&state, node, lease.role).unwrap_or_default();
-    let servers = cluster::api_addresses(&http);
+    let servers = http.api_addresses();
     let is_edge = lease.role == NodeRole::Edge;
     let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
     let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));

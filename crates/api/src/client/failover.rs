@@ -1,0 +1,201 @@
+//! Sends a request to another address of the cluster if it certainly was not sent to the first.
+//!
+//! Invariants:
+//! - a request is sent at most once: only a failure to connect moves it on.
+//! - a client stays with the server that it has found, because uploads, sessions and confirmations exist on one only.
+//! - addresses are probed side by side, so those that drop packets do not add up their timeouts.
+
+use super::{Client, ClientError, Wire};
+use crate::{ServerAddress, routes, server_address::is_loopback};
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use holdfast_types::limits;
+use reqwest::{Request, RequestBuilder, Response, Url, header::HeaderValue};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, timeout_at},
+};
+
+/// Marks a request that needs the client with a read timeout. It is not sent.
+pub(super) const DOWNLOAD: &str = "holdfast-download";
+
+/// The servers that a client may go on to.
+pub(super) struct Failover {
+    /// Those that it was given, its own first.
+    named: Vec<String>,
+    /// Those that the cluster has announced; none if the client does not ask for them.
+    learned: Mutex<Option<Vec<String>>>,
+    current: Mutex<Wire>,
+    /// Whether any server answered the probes before the first request.
+    is_reachable: OnceCell<bool>,
+}
+
+fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Client {
+    /// Lets requests that cannot be sent go to the `others`. With `learned`, also to the servers that the cluster
+    /// announces, which are these until it answers. Clones use the same server.
+    #[must_use]
+    pub fn with_failover(self, others: &[String], learned: Option<Vec<String>>) -> Self {
+        Self { wire: self.wire.with_failover(others, learned), ..self }
+    }
+
+    /// A client that stays with the current server.
+    #[must_use]
+    pub fn without_failover(&self) -> Self {
+        Self { wire: self.wire.current(), at_least: self.at_least }
+    }
+
+    /// The servers that the cluster has announced, if this client asks for them.
+    pub fn learned(&self) -> Option<Vec<String>> {
+        lock(&self.wire.failover.as_ref()?.learned).clone()
+    }
+
+    /// A client for each server that this one may go on to.
+    pub(crate) fn alternatives(&self) -> Vec<Self> {
+        let all = self.wire.failover.as_ref().map(|failover| failover.all()).unwrap_or_default();
+        let wires = all.iter().filter_map(|server| self.wire.at(server).ok());
+        wires.map(|wire| Self { wire, at_least: self.at_least }).collect()
+    }
+}
+
+impl Wire {
+    /// See [`Client::with_failover`].
+    pub(crate) fn with_failover(self, others: &[String], learned: Option<Vec<String>>) -> Self {
+        let failover = Failover {
+            named: std::iter::once(self.pinned_url()).chain(others.iter().cloned()).collect(),
+            learned: Mutex::new(learned),
+            current: Mutex::new(self.current()),
+            is_reachable: OnceCell::new(),
+        };
+        Self { failover: Some(Arc::new(failover)), ..self }
+    }
+
+    /// The server in use, without failover.
+    pub(crate) fn current(&self) -> Self {
+        let Some(failover) = &self.failover else { return self.clone() };
+        Self { secret: self.secret.clone(), timeout: self.timeout, ..lock(&failover.current).clone() }
+    }
+
+    /// The same settings for another server.
+    pub(crate) fn at(&self, server: &str) -> Result<Self, ClientError> {
+        let other = Self::new(server, self.secret.clone(), self.timeout)?;
+        Ok(Self { aged: self.aged.clone(), ahead: Arc::clone(&self.ahead), ..other })
+    }
+
+    /// Whether the server has a loopback address.
+    pub(super) fn is_loopback(&self) -> bool {
+        Url::parse(&self.server).is_ok_and(|url| url.host_str().is_some_and(is_loopback))
+    }
+
+    /// The announced addresses that this client can use. URLs with plain HTTP are on a loopback address, and only valid on
+    /// the same machine.
+    pub(crate) fn usable<'a>(&self, announced: impl Iterator<Item = &'a str>) -> Vec<String> {
+        let is_here = self.server.starts_with("http://");
+        let addresses = announced.filter_map(|server| server.parse::<ServerAddress>().ok());
+        let addresses = addresses.filter(|address| is_here || address.url.starts_with("https://"));
+        addresses.take(limits::SERVER_ADDRESSES).map(|address| address.to_string()).collect()
+    }
+
+    /// The first of these servers that is ready within `wait`, or else the first that answers at all. Each begins when the
+    /// one before has failed or is late; the first has a fifth of the time to itself.
+    pub(crate) async fn first_ready(&self, servers: &[String], wait: Duration) -> Option<Self> {
+        let (mut waiting, mut probes) = (servers.iter(), FuturesUnordered::new());
+        let (mut deadline, mut pause, mut unready) = (Instant::now() + wait, wait / 5, None);
+        while Instant::now() < deadline {
+            if let Some(wire) = waiting.find_map(|server| self.at(server).ok()) {
+                probes.push(wire.probe());
+            }
+            let next =
+                if waiting.as_slice().is_empty() { deadline } else { deadline.min(Instant::now() + pause) };
+            pause = wait / 50;
+            match timeout_at(next, probes.next()).await {
+                Ok(Some((wire, Ok(())))) => return Some(wire),
+                Ok(Some((wire, Err(ClientError::Problem(_))))) => {
+                    unready = unready.or(Some(wire));
+                    deadline = deadline.min(Instant::now() + wait / 5);
+                }
+                Ok(Some(_)) | Err(_) => {}
+                Ok(None) => break,
+            }
+        }
+        unready
+    }
+
+    async fn probe(self) -> (Self, Result<(), ClientError>) {
+        let request = self.http.get(format!("{}{}", self.server, routes::HEALTH_READY.path()));
+        let answer = self.send_here(request).await.map(drop);
+        (self, answer)
+    }
+
+    /// A request that was made for `first`, for this server.
+    fn redirect(&self, first: &Self, mut request: Request) -> RequestBuilder {
+        if self.server != first.server {
+            // Behind a proxy, the URL of a server may have a path.
+            let base = Url::parse(&first.server).map_or(0, |url| url.path().trim_end_matches('/').len());
+            let path = request.url().path().get(base..).unwrap_or_default();
+            let mut url = Url::parse(&format!("{}{path}", self.server)).expect("a server's URL and a path");
+            url.set_query(request.url().query());
+            *request.url_mut() = url;
+        }
+        let http = if request.headers_mut().remove(DOWNLOAD).is_some() { &self.streams } else { &self.http };
+        RequestBuilder::from_parts(http.clone(), request)
+    }
+}
+
+impl Failover {
+    /// Sends a request that was made for `first` to the current server, or else to another.
+    pub(super) async fn send(&self, first: &Wire, request: RequestBuilder) -> Result<Response, ClientError> {
+        let mut request = request.build().map_err(|error| first.failed(&error))?;
+        if lock(&self.learned).is_some() {
+            request.headers_mut().insert(routes::HOLDFAST_SERVERS, HeaderValue::from_static("?"));
+        }
+        // A body that is streamed cannot be sent again. Otherwise a server of this machine needs no probe: it fails at once.
+        let (spare, all) = (request.try_clone(), self.all());
+        let needs_probe = all.len() > 1 && (spare.is_none() || !first.is_loopback());
+        let is_first = !self.is_reachable.initialized();
+        let check = async { !needs_probe || self.select(first, &all).await };
+        let is_hopeless = !*self.is_reachable.get_or_init(|| check).await && is_first;
+        let wire = first.current();
+        let mut answer = wire.send_here(wire.redirect(first, request)).await;
+        let may_go_on = !is_hopeless && matches!(answer, Err(ClientError::NotSent { .. }));
+        if let Some(spare) = spare.filter(|_| may_go_on) {
+            let failed = wire.pinned_url();
+            let others: Vec<String> = all.iter().filter(|server| **server != failed).cloned().collect();
+            if self.select(first, &others).await {
+                let wire = first.current();
+                answer = wire.send_here(wire.redirect(first, spare)).await;
+            }
+        }
+        let response = answer?;
+        if let Some(announced) = response.headers().get(routes::HOLDFAST_SERVERS)
+            && let Some(learned) = lock(&self.learned).as_mut()
+        {
+            let usable = first.usable(announced.to_str().unwrap_or_default().split(','));
+            // An empty list is not authoritative.
+            if !usable.is_empty() {
+                *learned = usable;
+            }
+        }
+        Ok(response)
+    }
+
+    /// Switches to one of these servers. Returns whether any answers.
+    async fn select(&self, first: &Wire, servers: &[String]) -> bool {
+        let wait = first.timeout.min(limits::CLIENT_CONNECT_TIMEOUT.into());
+        let Some(found) = first.first_ready(servers, wait).await else { return false };
+        *lock(&self.current) = found;
+        true
+    }
+
+    fn all(&self) -> Vec<String> {
+        let mut all = self.named.clone();
+        all.extend(lock(&self.learned).iter().flatten().filter(|it| !self.named.contains(it)).cloned());
+        all
+    }
+}
