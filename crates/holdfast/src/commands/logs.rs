@@ -199,11 +199,23 @@ pub async fn show_failed(context: &Context, env: &EnvironmentName, release: u64)
 pub async fn show_last(context: &Context, env: &EnvironmentName, is_selected: impl Fn(&LogRow) -> bool) {
     let Ok(list) = context.client.read(routes::ENV_LOGS, &env.names()).await else { return };
     let rows = list.rows.iter().filter(|row| is_selected(row));
-    let Some(row) = rows.max_by_key(|row| row.ended) else { return };
-    let lines = last_lines(context, env, row, FAILED_LINES).await.unwrap_or_default();
-    let suffix = if lines.is_empty() { " It printed nothing." } else { " Its last output:" };
+    let Some(row) = rows.max_by_key(|row| row.ended) else {
+        silence(&list).iter().for_each(|why| output::note(&format!("note: {why}")));
+        return;
+    };
+    let (lines, suffix) = match last_lines(context, env, row, FAILED_LINES).await {
+        Ok(lines) if lines.is_empty() => (lines, " It printed nothing.".to_owned()),
+        Ok(lines) => (lines, " Its last output:".to_owned()),
+        Err(error) => (Vec::new(), format!(" Its output cannot be read now: {error}")),
+    };
     output::note(&format!("{}.{suffix}", ending(row, context.client.time())));
     lines.iter().for_each(|line| output::note(&format!("  | {line}")));
+}
+
+/// Why a list may lack logs that exist.
+fn silence(list: &LogList) -> Option<String> {
+    let names = list.silent.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
+    (!names.is_empty()).then(|| format!("no answer from node {names}: logs that it has are missing"))
 }
 
 /// Whether its last run ended without being stopped, and was no task that succeeded.
@@ -231,13 +243,7 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
         Err(error) if error.code() == Some(Code::NotFound) => return present(context, &env, args).await,
         list => list.map_err(Failure::of_read)?,
     };
-    if !list.silent.is_empty() && context.form.is_text() {
-        let names: Vec<&str> = list.silent.iter().map(Name::as_str).collect();
-        output::note(&format!(
-            "note: no answer from node {}: logs that it has are missing",
-            names.join(", ")
-        ));
-    }
+    let silence = silence(&list);
     let now = context.client.time();
     let since = args.since.map(|since| match since {
         When::Span(span) => now.minus(span),
@@ -245,17 +251,31 @@ async fn find(context: &Context, args: &LogsArgs) -> Result<Vec<Source>, Failure
     });
     let chosen = choose(&list, args, since);
     if chosen.is_empty() {
-        if let Some(instance) = args.instance {
-            return Ok(vec![source(args, since, instance, None)]);
-        }
-        let code = if list.silent.is_empty() { Code::NotFound } else { Code::Unavailable };
-        let problem = Problem::new(code, format!("{env} has no such logs"));
-        return Err(problem.with_hint("holdfast ps --all").into());
+        return match (args.instance, silence) {
+            (Some(instance), None) => Ok(vec![source(args, since, instance, None)]),
+            // It may be of another environment. If it was removed, only its node knows it.
+            (Some(instance), Some(_)) if is_readable(context, instance).await => {
+                Ok(vec![source(args, since, instance, None)])
+            }
+            (_, Some(why)) => {
+                let what = format!("it is not known whether {env} has such logs; {why}");
+                Err(Failure::new(Code::Unavailable, what, "the same command again, or holdfast nodes"))
+            }
+            (None, None) => {
+                Err(Failure::new(Code::NotFound, format!("{env} has no such logs"), "holdfast ps --all"))
+            }
+        };
     }
     if context.form.is_text() {
+        silence.iter().for_each(|why| output::note(&format!("note: {why}")));
         explain(&list, &chosen, args, now);
     }
     Ok(chosen.into_iter().map(|row| source(args, since, row.instance, Some(row))).collect())
+}
+
+async fn is_readable(context: &Context, instance: InstanceId) -> bool {
+    let query = LogsQuery { tail: Some(0), ..LogsQuery::default() };
+    context.client.logs(&context.org, instance, query).await.is_ok()
 }
 
 fn source(args: &LogsArgs, since: Option<Timestamp>, instance: InstanceId, row: Option<&LogRow>) -> Source {
