@@ -107,6 +107,26 @@ pub struct Receipt {
     pub result: ResultBody,
 }
 
+impl Receipt {
+    /// What the write has only started, and the command that shows its end; none if the write is all there is to it.
+    pub fn started(&self) -> Option<(&'static str, &'static str)> {
+        self.events.iter().find_map(|event| match event.kind.as_str() {
+            "deploy.started" => Some(("the deploy", "holdfast status")),
+            "run.created" => Some(("the run", "holdfast tasks runs")),
+            "run.withdrawn" if self.events.iter().all(|other| other.kind != "run.judged") => {
+                Some(("stopping the run", "holdfast tasks runs"))
+            }
+            "volume.created" | "volume.resized" | "volume.restore_started" | "volume.task_requested" => {
+                Some(("the work on the volume", "holdfast volumes show VOLUME"))
+            }
+            "certificate.requested" => Some(("the order", "holdfast certs")),
+            "node.draining" => Some(("the drain", "holdfast nodes")),
+            "node.key_retired" => Some(("the change of its key", "holdfast nodes links")),
+            _ => None,
+        })
+    }
+}
+
 /// An event in one line.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventSummary {

@@ -7,7 +7,10 @@ use super::{
     layout::MENU,
     page_context::{PageContext, encoded},
 };
-use holdfast_api::{ActDone, Explained, Problem, Receipt, routes::fill};
+use holdfast_api::{
+    ActDone, Explained, Problem, Receipt,
+    routes::{self, fill},
+};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -87,10 +90,16 @@ fn kept(form: &FormData) -> Vec<(String, String)> {
 
 /// The result of an action that was executed.
 pub(crate) fn done(action: &Action, form: &FormData, value: &Value) -> Markup {
+    let receipt = serde_json::from_value::<Receipt>(value.clone()).ok();
+    // These have no receipt that would tell.
+    let is_started = [routes::VOLUME_RESTORE.path(), routes::CLUSTER_BACKUP.path()]
+        .contains(&action.operation.path)
+        || receipt.as_ref().is_some_and(|receipt| receipt.started().is_some());
     html! {
-        h1 { (action.title) ": executed" }
-        @if let Ok(receipt) = serde_json::from_value::<Receipt>(value.clone()) {
-            (receipt_of(form, &receipt))
+        h1 { (action.title) @if is_started { ": started" } @else { ": executed" } }
+        @if is_started { p { "It is not finished yet, and can still fail." } }
+        @if let Some(receipt) = &receipt {
+            (receipt_of(form, receipt))
         } @else if let (true, Ok(done)) = (action.is_guarded(), serde_json::from_value::<ActDone>(value.clone())) {
             p { strong { (done.done) } }
             dl {
@@ -134,7 +143,8 @@ fn receipt_of(form: &FormData, receipt: &Receipt) -> Markup {
 
 /// Links back to what the form was about.
 fn links(form: &FormData) -> Markup {
-    let pages: [(&str, &[&str], &str); 4] = [
+    let pages: [(&str, &[&str], &str); 5] = [
+        ("/apps/{app}/{env}/volumes/{volume}", &["app", "env", "volume"], "Back to the volume"),
         ("/apps/{app}/{env}", &["app", "env"], "Back to the environment"),
         ("/config/{namespace}", &["namespace"], "Back to the namespace"),
         ("/config/{namespace}/rollout", &["namespace", "stage"], "Back to the rollout"),
@@ -288,6 +298,7 @@ mod tests {
         for (key, value, parts) in [
             ("token", receipt, ["hf_&lt;x&gt;", "token.created", "after=4"]),
             ("snapshot", json!({ "event": 7 }), ["<dt>event</dt><dd>7</dd>", "executed", "snapshot"]),
+            ("backup", json!({ "event": 7 }), ["<dt>event</dt><dd>7</dd>", ": started", "not finished yet"]),
             ("promote", acted, ["two sequences", "<dd>2</dd>", "9 ms"]),
         ] {
             let text = done(action(key), &sent(), &value).into_string();

@@ -20,7 +20,7 @@ fn a_deploy_is_watched_live_and_rolled_back_from_the_page() {
     browser.go(&format!("{url}/apps/demo/prod"));
     let environment = browser.url();
     browser.submit("deploy", &[("image", &image("v2"))]);
-    browser.wait_text("Deploy an image: executed");
+    browser.wait_text("Deploy an image: started");
     browser.assert_accessible("a receipt");
     browser.click("main p a");
     watched(&browser, "Succeeded");
@@ -79,7 +79,7 @@ fn logs(browser: &Browser, environment: &str) {
 fn rolled_back(browser: &Browser, environment: &str) {
     browser.go(environment);
     browser.submit("rollback", &[]);
-    browser.wait_text("Roll back: executed");
+    browser.wait_text("Roll back: started");
     // Keep the request ID, to look it up below.
     let request = browser.text("main a.id[href^=\"/requests\"]");
     browser.click("main p a");
