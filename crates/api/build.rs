@@ -11,6 +11,7 @@ const STRINGS: &[&str] = &[
     "DeployId",
     "Digest",
     "DurationMs",
+    "EnvHealth",
     "EnvId",
     "HostName",
     "HostPattern",

@@ -4,7 +4,7 @@ use crate::{
     DeployRow, DeployState, ReleaseRow, RouteRow,
     pagination::{Cell, Column, Listed},
 };
-use holdfast_types::{ByteSize, EnvId, EventId, Name, Timestamp};
+use holdfast_types::{ByteSize, EnvHealth, EnvId, EventId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -55,9 +55,12 @@ pub struct EnvStatus {
     /// Each volume that is not deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<crate::VolumeRow>,
-    /// Whether everything is as declared.
+    /// How it is doing, and why.
+    #[serde(default)]
+    pub verdict: Explanation,
+    /// Whether nothing is left to wait for. It can be degraded all the same.
     pub converged: bool,
-    /// Why it has not converged, and any other problems. Empty only if it is healthy.
+    /// Each line of the verdict as a sentence.
     pub why: Vec<String>,
     /// Notes on running instances, such as out-of-memory kills or an ignored signal.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -73,7 +76,7 @@ pub struct ProcessStatus {
     pub process: Name,
     /// Desired instances.
     pub desired: u32,
-    /// Instances that exist, in any state but stopped.
+    /// Instances that exist, in any state but stopped, without those that were given up on offline nodes.
     pub placed: u32,
     /// Instances ready.
     pub ready: u32,
@@ -94,16 +97,27 @@ pub struct ProcessStatus {
     pub why: Option<String>,
 }
 
-/// An explanation of the current state.
+/// The verdict on an environment, with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {
+    /// `healthy`, `deploying`, `degraded`, `down` or `unknown`.
+    #[serde(default)]
+    pub health: EnvHealth,
     /// A one-sentence summary.
     pub summary: String,
-    /// One line per subject.
+    /// The reasons, the worst first.
     pub lines: Vec<ExplanationLine>,
     /// For each process, node by node: what runs there, and whether the node can take another instance.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub placement: Vec<PlacementRow>,
+}
+
+impl Default for Explanation {
+    /// What a server of an earlier version says.
+    fn default() -> Self {
+        let summary = "the health is unknown: the server needs an upgrade to tell".to_owned();
+        Self { health: EnvHealth::Unknown, summary, lines: Vec::new(), placement: Vec::new() }
+    }
 }
 
 /// One node as a place for one process.
@@ -120,8 +134,14 @@ pub struct PlacementRow {
 }
 
 /// The desired and actual state of one subject, and why they differ.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ExplanationLine {
+    /// The verdict that this line alone would lead to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<EnvHealth>,
+    /// Whether it keeps the environment from converging.
+    #[serde(default)]
+    pub awaited: bool,
     /// The subject.
     pub subject: String,
     /// The desired state.
@@ -132,6 +152,9 @@ pub struct ExplanationLine {
     pub why: String,
     /// The event that caused the actual state.
     pub since_event: Option<EventId>,
+    /// What to do about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 impl Listed for EnvRow {

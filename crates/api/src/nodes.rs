@@ -43,6 +43,9 @@ pub struct NodeRow {
     pub acknowledged: Option<Generation>,
     /// The generation acknowledged by its edge.
     pub edge_acknowledged: Option<Generation>,
+    /// Its roles that do not renew their leases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent: Vec<NodeRole>,
     /// The resource pressure that keeps it from taking new instances, if any.
     pub pressure: Option<Reason>,
     /// Whether it can run microVMs: `"kvm"`, `"emulated"` or `{"unavailable": WHY}`. Absent until its agent has said so.
@@ -291,11 +294,29 @@ pub struct ReportAnswer {
 }
 
 impl NodeRow {
-    /// Its roles that have sent no heartbeat to this server yet.
+    /// Its roles that have sent no heartbeat to this server yet, or none lately.
     pub fn silent_roles(&self) -> impl Iterator<Item = NodeRole> {
-        self.roles.iter().copied().filter(|role| match role {
-            NodeRole::Agent => self.acknowledged.is_none(),
-            NodeRole::Edge => self.edge_acknowledged.is_none(),
+        self.roles.iter().copied().filter(|role| {
+            let acknowledged = match role {
+                NodeRole::Agent => self.acknowledged,
+                NodeRole::Edge => self.edge_acknowledged,
+            };
+            acknowledged.is_none() || self.silent.contains(role)
+        })
+    }
+
+    /// Why it is not ready, unless an operator has taken it out of service.
+    pub fn fault(&self) -> Option<String> {
+        let silent =
+            self.silent_roles().next().filter(|_| self.unknown.is_none() && self.state != "disabled");
+        Some(match (self.state.as_str(), silent) {
+            ("revoked", _) => "it is revoked: rotate what it knew, then remove it".to_owned(),
+            (state @ ("offline" | "lost" | "suspected"), _) => format!("it is {state}"),
+            _ if self.apart.is_some() => return self.apart.clone(),
+            (_, silent) => match silent? {
+                NodeRole::Agent => "its agent is silent: nothing is started or restarted there".to_owned(),
+                NodeRole::Edge => "its edge is silent: clients may get no answer there".to_owned(),
+            },
         })
     }
 

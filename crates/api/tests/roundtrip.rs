@@ -193,7 +193,7 @@ proptest! {
                 microvm_overhead: seed.maybe(ByteSize::from_mib(212)),
             }],
             routes: vec![seed.route()], converged: seed.some, why: vec![seed.text.clone()], notes: vec![seed.text.clone()],
-            volumes: Vec::new(), event: EventId::new(seed.n),
+            volumes: Vec::new(), event: EventId::new(seed.n), verdict: Explanation::default(),
         });
         same(InstanceRow {
             usage: seed.maybe(holdfast_types::InstanceUsage::default()),
@@ -211,6 +211,7 @@ proptest! {
             unknown: None,
             held: None,
             throttled: None,
+            silent: vec![NodeRole::Edge],
             microvms: seed.maybe(holdfast_types::microvm::Support::Unavailable(seed.text.clone())),
             id: NodeId::from_u128(seed.bits), name: seed.name.clone(), state: seed.text.clone(),
             roles: vec![NodeRole::Agent, NodeRole::Edge], capacity: seed.capacity(), used: seed.capacity(),
@@ -240,8 +241,10 @@ proptest! {
                 process: seed.name.clone(), node: seed.name.clone(),
                 instances: vec![InstanceId::from_u128(seed.bits)], why: seed.text.clone(),
             }],
+            health: holdfast_types::EnvHealth::Degraded,
             summary: seed.text.clone(),
             lines: vec![ExplanationLine {
+                health: seed.maybe(holdfast_types::EnvHealth::Down), awaited: seed.some, next: seed.maybe(seed.text.clone()),
                 subject: seed.text.clone(), desired: seed.text.clone(), actual: seed.text.clone(),
                 why: seed.text.clone(), since_event: seed.maybe(EventId::new(seed.n)),
             }],

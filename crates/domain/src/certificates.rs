@@ -645,6 +645,9 @@ impl State {
 /// Why nothing is ordered while servers run with `--acme-directory off`.
 pub const ACME_OFF: &str = "the server runs with --acme-directory off; upload a certificate: holdfast certs upload --cert FILE --key FILE";
 
+/// Why a host has no certificate while nothing has gone wrong.
+pub(crate) const BEING_ORDERED: &str = "one is being ordered; see holdfast certs";
+
 /// Why the host of an HTTP route has no valid certificate, if it has none.
 pub(crate) fn lacking(state: &State, observed: &Observed, host: &HostPattern) -> Option<String> {
     let org = state.org_of_host(host)?;
@@ -657,7 +660,7 @@ pub(crate) fn lacking(state: &State, observed: &Observed, host: &HostPattern) ->
     let why = match renewal.and_then(|renewal| renewal.failure()) {
         _ if observed.is_acme_off => ACME_OFF,
         Some(failure) => &failure.message,
-        None => "one is being ordered; see holdfast certs",
+        None => BEING_ORDERED,
     };
     Some(format!("{what}: {why}"))
 }

@@ -1,10 +1,10 @@
 //! State outside the log: leases of nodes, and which plans they act on. Not events.
 
-use crate::compat::Feature;
+use crate::{compat::Feature, state::State};
 use holdfast_types::{
     DurationMs, Generation, HostName, InstanceId, NodeId, PortRange, Timestamp, limits,
     microvm::{MicroVm, Support},
-    plan::{Listening, Reason},
+    plan::{Listening, NodeRole, Reason},
     volume::NodeVolumes,
 };
 use std::{
@@ -72,6 +72,17 @@ pub struct RoleStatus {
     pub microvms: Option<Arc<Support>>,
 }
 
+/// Whether the leader hears from a role of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contact {
+    /// It renews its lease.
+    Live,
+    /// It has not had the time to: the leader or the node is new, or the leader was paused.
+    Expected,
+    /// It is dead, or cut off.
+    Silent,
+}
+
 /// Why an agent with this support and this old format cannot start a microVM, to follow the name of its node.
 pub(crate) fn microvm_obstacle(
     support: Option<&Support>,
@@ -110,6 +121,25 @@ impl Observed {
         let lease = self.lease();
         let own = if role.is_some() { lease } else { lease.max(LEASE_FAILOVER) };
         self.last(role).plus(own).max(self.resumed.plus(lease))
+    }
+
+    /// Whether a role of a node is heard from. For people: planners go by [`Self::expiry`].
+    pub fn contact(&self, state: &State, node: NodeId, role: NodeRole, now: Timestamp) -> Contact {
+        let seen = match role {
+            NodeRole::Agent => self.agent(node),
+            NodeRole::Edge => self.edge(node),
+        };
+        let expected_until = match seen {
+            Some(_) => self.resumed.plus(limits::LEASE_SUSPECT),
+            None => self.since.max(node.time()).plus(limits::LEASE_OFFLINE),
+        };
+        if fresh(seen, now) {
+            Contact::Live
+        } else if now < expected_until && state.is_reachable(node) {
+            Contact::Expected
+        } else {
+            Contact::Silent
+        }
     }
 
     /// Why a node cannot start a microVM, to follow its name; none if it can.

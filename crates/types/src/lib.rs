@@ -9,6 +9,7 @@ pub mod compat;
 mod config;
 pub mod cookie;
 mod counter;
+mod env_health;
 pub mod hex;
 mod id;
 pub mod image;
@@ -39,6 +40,7 @@ pub mod volume;
 
 pub use config::{ClientId, ConfigKey, LONG_NUMBER, NamespacePath, ValueKind, json_numbers, long_numbers};
 pub use counter::{Epoch, EventId, Generation, Index, Term};
+pub use env_health::EnvHealth;
 pub use id::{
     AppId, ChangeId, Correlation, DeployId, EnvId, InstanceId, NamespaceId, NodeId, OrgId, PersonId,
     ReleaseId, RequestId, RouteId, TokenId, VolumeId, WebhookId,

@@ -562,6 +562,12 @@ pub const CONNECTIONS_REFUSED: &str = "the firewall has refused its connections 
 pub const CONNECTIONS_NOT_ALLOWED: &str = "allow_from does not admit its connections to";
 /// The prefix of the note that connections were refused because the host's conntrack table was short.
 pub const CONNECTIONS_LIMITED: &str = "its environment has exceeded its share of tracked connections";
+/// The end of the note that processes in an instance were lately killed for memory.
+pub const WORKERS_KILLED: &str = "killed at its memory cap; the instance survived";
+/// The prefix of the note that an instance cannot write outside of its volumes.
+pub const SCRATCH_FULL: &str = "its scratch space is full";
+/// A part of the note that a port does not speak the protocol of its route.
+pub const ROUTE_MISMATCH: &str = "its clients get no answer";
 
 /// A renewal of a node's lease, with its current state. Not an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

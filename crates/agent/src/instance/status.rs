@@ -1,15 +1,20 @@
 //! The status of running instances, which is reported with the lease.
 
 use crate::runtime::Usage;
-use holdfast_types::{ByteSize, EnvId, HostPattern, InstanceUsage, Name, limits, plan::InstanceSpec};
+use holdfast_types::{
+    ByteSize, EnvId, HostPattern, InstanceUsage, Name, limits,
+    plan::{InstanceSpec, WORKERS_KILLED},
+};
 use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 /// Processes for which an agent remembers an unclean last stop.
 const UNCLEAN_STOPS_MAX: usize = 1024;
+/// How long a process that was killed for memory makes its environment degraded.
+const OOM_KILL_RECENT: Duration = Duration::from_secs(3600);
 
 /// The status of one instance, shared by its supervisor and the lease.
 #[derive(Debug, Default)]
@@ -17,6 +22,8 @@ pub(crate) struct InstanceStatus {
     pub(crate) is_running: bool,
     /// Processes that the kernel killed at the memory limit while the instance went on.
     pub(crate) oom_kills: u64,
+    /// Until when the last of them is recent. After a restart of the agent, all count as new.
+    oom_recent_until: Option<Instant>,
     /// Notes about how it was started.
     pub(crate) notes: Vec<String>,
     /// Routes that cannot work with the protocol of the app.
@@ -52,19 +59,24 @@ impl InstanceStatus {
     pub(crate) fn update_oom_kills(&mut self, count: u64) -> u64 {
         let new = count.saturating_sub(self.oom_kills);
         self.oom_kills += new;
+        if new > 0 {
+            self.oom_recent_until = Some(Instant::now() + OOM_KILL_RECENT);
+        }
         new
     }
 
     /// Notes for users. `unclean_stop`: how the previous instance was stopped.
     pub(crate) fn notes(&self, unclean_stop: Option<String>) -> Vec<String> {
+        let is_recent = self.oom_recent_until.is_some_and(|until| Instant::now() < until);
+        let what = if is_recent { WORKERS_KILLED } else { "killed at its memory cap, over an hour ago" };
         let killed = match self.oom_kills {
             0 => None,
-            1 => Some("1 process was killed at its memory cap; the instance survived".to_owned()),
-            count => Some(format!("{count} processes were killed at its memory cap; the instance survived")),
+            1 => Some(format!("1 process was {what}")),
+            count => Some(format!("{count} processes were {what}")),
         };
         let unclean_stop = unclean_stop.map(|text| format!("the previous instance {text}"));
-        let all = self.lost_at_restart.iter().chain(&self.wrong_routes).cloned();
-        let all = all.chain(killed).chain(unclean_stop).chain(self.notes.iter().cloned());
+        let all = killed.into_iter().chain(self.wrong_routes.iter().chain(&self.lost_at_restart).cloned());
+        let all = all.chain(unclean_stop).chain(self.notes.iter().cloned());
         all.take(limits::INSTANCE_NOTES).collect()
     }
 }
@@ -104,6 +116,8 @@ mod tests {
         let notes = status.notes(Some("was slow".into()));
         assert_eq!(notes[0], "3 processes were killed at its memory cap; the instance survived");
         assert_eq!(notes[1..], ["the previous instance was slow", "a note"]);
+        status.oom_recent_until = Some(Instant::now());
+        assert_eq!(status.notes(None)[0], "3 processes were killed at its memory cap, over an hour ago");
     }
 
     #[test]

@@ -11,7 +11,10 @@ use crate::{
 };
 use holdfast_pool::{Error, Scratch};
 use holdfast_rt::share;
-use holdfast_types::{ByteSize, InstanceId, limits, plan::InstanceSpec};
+use holdfast_types::{
+    ByteSize, InstanceId, limits,
+    plan::{InstanceSpec, SCRATCH_FULL},
+};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -200,7 +203,7 @@ impl Shares {
             };
             holder.scratch_note = (limit < used + SCRATCH_FULL_BYTES.min(limit / 4)).then(|| {
                 let used = ByteSize::from_mib(used.div_ceil(1 << 20));
-                format!("its scratch space is full at {used}; delete files, or write them to a volume")
+                format!("{SCRATCH_FULL} at {used}; delete files, or write them to a volume")
             });
         }
     }

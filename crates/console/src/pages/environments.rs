@@ -9,7 +9,7 @@ use crate::{
     page_context::{ApiResult, PageContext},
 };
 use axum::{extract::Path, response::Response};
-use holdfast_api::{DeployRow, DeployState, EnvStatus, Explanation, InstanceRow, Page, ReleaseRow, routes};
+use holdfast_api::{DeployRow, DeployState, EnvStatus, InstanceRow, Page, ReleaseRow, routes};
 use holdfast_types::Timestamp;
 use maud::{Markup, html};
 
@@ -46,7 +46,6 @@ pub(crate) static ACTIONS: &[Action] = &[
 struct Environment {
     now: Timestamp,
     status: EnvStatus,
-    explanation: Explanation,
     instances: Page<InstanceRow>,
     releases: Page<ReleaseRow>,
     deploys: Page<DeployRow>,
@@ -78,7 +77,6 @@ async fn collect(page: &PageContext, env: &[&str]) -> ApiResult<Environment> {
     Ok(Environment {
         now: page.now,
         status: page.get(&routes::ENV, env, "").await?,
-        explanation: page.get(&routes::EXPLAIN, env, "").await?,
         instances: page.get(&routes::INSTANCES, env, "limit=200").await?,
         releases: page.get(&routes::RELEASES, env, "limit=20").await?,
         deploys: page.get(&routes::DEPLOYS, env, "limit=20").await?,
@@ -86,7 +84,7 @@ async fn collect(page: &PageContext, env: &[&str]) -> ApiResult<Environment> {
 }
 
 fn render(data: &Environment) -> Markup {
-    let (status, explanation, now) = (&data.status, &data.explanation, data.now);
+    let (status, explanation, now) = (&data.status, &data.status.verdict, data.now);
     let (app, env) = (status.app.as_str(), status.env.as_str());
     // Ended instances keep their pages.
     let running = |row: &&InstanceRow| !matches!(row.state.as_str(), "stopped" | "collected");
@@ -94,14 +92,15 @@ fn render(data: &Environment) -> Markup {
         h1 { (app) "/" (env) }
         section #state data-renewed aria-labelledby="state-heading" {
             h2 #state-heading { "Status" }
-            p { (explanation.summary) }
+            p { strong { (explanation.summary) } }
             @if let Some(at) = status.expires { p { "This preview expires, with its volumes, at " (time(at, now)) } }
             @if !explanation.lines.is_empty() {
-                (table("", "Differences from the manifest", "none", &explanation.lines, &[
+                (table("", "Reasons", "none", &explanation.lines, &[
                     ("Subject", &|line| html! { (line.subject) }),
                     ("Desired", &|line| html! { (line.desired) }),
                     ("Actual", &|line| html! { (line.actual) }),
                     ("Reason", &|line| html! { (line.why) }),
+                    ("Next step", &|line| or_dash(line.next.as_ref())),
                     ("Since event", &|line| line.since_event.map_or_else(|| or_dash(None::<u8>), event_link)),
                 ]))
             }
@@ -215,7 +214,7 @@ fn render_deploy(deploy: &DeployRow, app: &str, env: &str, now: Timestamp) -> Ma
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pages::overview::{differences, tests::status};
+    use crate::pages::overview::tests::status;
     use serde_json::json;
 
     #[test]
@@ -227,9 +226,6 @@ mod tests {
         let data = Environment {
             now: Timestamp::from_ms(61_000),
             status: status(),
-            explanation: serde_json::from_value(json!({ "summary": "<i>one</i> way", "lines": [
-                { "subject": "web", "desired": "3", "actual": "2", "why": "<u>", "since_event": 5 }] }))
-            .expect("an explanation"),
             instances: serde_json::from_value(json!({ "rows": instance })).expect("instances"),
             releases: serde_json::from_value(empty.clone()).expect("none"),
             deploys: serde_json::from_value(empty).expect("none"),
@@ -246,7 +242,6 @@ mod tests {
             assert!(text.contains(part), "{part}: {text}");
         }
         assert!(!text.contains("<script>") && !text.contains("<u>"), "{text}");
-        assert_eq!(differences(&data.status).into_string().matches("&lt;b&gt;").count(), 1);
     }
 
     #[test]

@@ -94,11 +94,11 @@ pub(crate) async fn show(page: PageContext) -> Response {
                 }),
                 ("Problems", &|node| html! {
                     @if let Some(short) = &node.pressure { "takes no new instances: " (short) ". " }
-                    @if let Some(foreign) = &node.apart { (foreign) }
+                    @if let Some(fault) = node.fault() { (fault) }
                     @if let Some(why) = &node.overlay_error { " no overlay: " (why) }
                     @if let Some(unknown) = &node.unknown_volumes { " " (unknown) }
                     @else if node.unknown.is_some() { "unknown" }
-                    @else if node.pressure.is_none() && node.apart.is_none() && node.overlay_error.is_none() { "none" }
+                    @else if node.pressure.is_none() && node.fault().is_none() && node.overlay_error.is_none() { "none" }
                 }),
             ]))
             (links(&nodes.rows))

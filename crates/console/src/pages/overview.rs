@@ -1,4 +1,4 @@
-//! The first page: environments and how they differ from their manifests, the server, nodes and the last events.
+//! The first page: environments with their verdicts, the server, nodes and the last events.
 
 use super::env_link;
 use crate::{
@@ -108,6 +108,7 @@ fn environments(environments: &[EnvStatus]) -> Markup {
         environments,
         &[
             ("Environment", &|env| env_link(env.app.as_str(), env.env.as_str())),
+            ("Health", &|env| html! { (env.verdict.health) }),
             ("Release", &|env| or_dash(env.release.as_ref().map(|release| release.number))),
             ("Desired", &|env| html! { (sum(env, |process| process.desired)) }),
             ("Ready", &|env| html! { (sum(env, |process| process.ready)) }),
@@ -122,19 +123,9 @@ fn environments(environments: &[EnvStatus]) -> Markup {
                 },
                 None => or_dash(None::<u8>),
             }),
-            ("Differences from the manifest", &differences),
+            ("Reasons", &|env| html! { @for why in &env.why { div { (why) } } }),
         ],
     )
-}
-
-/// How an environment differs from its manifest.
-pub(super) fn differences(status: &EnvStatus) -> Markup {
-    match status.why.as_slice() {
-        [] if status.converged => html! { "none" },
-        [] => html! { "in progress" },
-        [one] => html! { (one) },
-        all => html! { ul { @for one in all { li { (one) } } } },
-    }
 }
 
 fn server(ready: &Ready) -> Markup {
@@ -198,7 +189,9 @@ pub(super) mod tests {
             "deploy": null,
             "processes": [{ "process": "web", "desired": 3, "placed": 3, "ready": 2, "current": 2, "starting": 1,
                 "draining": 0, "failing": 0, "routed": 2, "why": "<b>one starts</b>" }],
-            "routes": [], "converged": false, "why": ["web: wanted 3, is 2: <b>one starts</b>"], "event": 7
+            "routes": [], "converged": false, "why": ["web: wanted 3, is 2: <b>one starts</b>"], "event": 7,
+            "verdict": { "health": "degraded", "summary": "<i>one</i> way", "lines": [
+                { "subject": "web", "desired": "3", "actual": "2", "why": "<u>", "since_event": 5 }] }
         }))
         .unwrap_or_else(|error| panic!("{error}"))
     }
@@ -219,6 +212,7 @@ pub(super) mod tests {
         for part in [
             "shop/prod",
             "web: wanted 3, is 2: &lt;b&gt;one starts&lt;/b&gt;",
+            "degraded",
             "2 more",
             "Does not accept writes: no majority &lt;i&gt;",
             "no route",

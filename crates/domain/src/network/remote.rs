@@ -58,7 +58,7 @@ impl State {
     }
 
     /// The environments that admit this one.
-    pub(super) fn targets(&self, id: EnvId) -> Vec<EnvId> {
+    pub(crate) fn targets(&self, id: EnvId) -> Vec<EnvId> {
         let label = || -> Option<(OrgId, Name, Name)> {
             let env = self.envs.get(&id).filter(|_| !self.is_deleted(id))?;
             let app = self.apps.get(&env.app)?;

@@ -145,7 +145,12 @@ pub(super) struct Group<'a> {
     pub(super) lingering: u32,
 }
 
-impl Group<'_> {
+impl<'a> Group<'a> {
+    /// The instances that get connections, without those on offline nodes.
+    pub(super) fn ready(&self) -> impl Iterator<Item = &Replica<'a>> {
+        self.keep.iter().chain(&self.old).filter(|replica| replica.ready())
+    }
+
     pub(super) fn kept_available(&self) -> u32 {
         self.keep.iter().filter(|replica| replica.available).count() as u32
     }

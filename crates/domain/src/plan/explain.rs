@@ -1,36 +1,40 @@
 //! Explains why the actual state differs from the desired one, from the facts that the planner uses.
 
 use super::{
-    Observed,
+    Contact, Observed,
     environment_inventory::{Group, Inventory, Mode, Replica},
-    explain_placement::{moving_text, spare_host_lines},
+    explain_placement::{Shortfalls, moving_text, spare_host_lines},
     explain_volumes::{self, hand_over_text, snapshots_text, volume_lines},
-    fresh,
-    liveness::move_hold,
+    liveness::{move_hold, suspicion},
     placement::Fleet,
     rollout::{ask, short, unfinished},
 };
 use crate::{
+    certificates,
     deploys::{DeployFailure, DeployKind},
     nodes::NodeHealth,
-    routes::ports,
+    routes::{ports, server_names},
     secrets::listed,
-    state::{Crash, Deploy, DeployState, InstanceState, NodeState, RouteState, State},
+    state::{Crash, Deploy, DeployState, InstanceState, NodeState, Route, RouteState, State},
 };
 use holdfast_types::{
-    DeployId, EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits,
+    DeployId, DurationMs,
+    EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
+    EnvId, EventId, Name, NodeId, SecretKey, Timestamp, limits,
     manifest::Strategy,
-    plan::{CONNECTIONS_NOT_ALLOWED, NodeRole},
+    plan::{CONNECTIONS_NOT_ALLOWED, NodeRole, RouteMatch},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Instances named in one line; the rest is counted.
 const LISTED_INSTANCES_MAX: usize = 4;
+/// How long a failed deploy keeps an environment from converging, if an earlier release serves.
+const FAILURE_RECENT: DurationMs = DurationMs::from_secs(3600);
 
-/// What a [`Difference`] says of the environment.
+/// Whether a [`Difference`] keeps the environment from converging.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Everything is as declared, but there is something to know.
+    /// Waiting does not end it, or it is about the past.
     Info,
     /// Something is not as declared, or does not stay so.
     Problem,
@@ -39,7 +43,9 @@ pub enum Severity {
 /// One thing that is not as declared, or that people ask about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// Whether it differs from what is declared.
+    /// The verdict that it alone would lead to.
+    pub health: EnvHealth,
+    /// Whether it is waited for.
     pub severity: Severity,
     /// What it is about: `web`, `deploy`, `route shop.example`, `node eu-1`.
     pub subject: String,
@@ -51,42 +57,90 @@ pub struct Difference {
     pub why: String,
     /// The last event that changed it.
     pub since: EventId,
+    /// What to do about it, unless `why` says that or it only takes time.
+    pub next: Option<String>,
 }
 
 impl Difference {
-    /// The `actual` of a node without a recent lease of its agent.
-    pub const SILENT: &str = "silent";
+    /// The `actual` of an agent or edge without a recent lease.
+    pub(super) const SILENT: &str = "silent";
+
+    pub(super) fn with_next(self, next: impl Into<String>) -> Self {
+        Self { next: Some(next.into()), ..self }
+    }
 }
 
-/// Why an environment is not as declared, and its other problems. Empty if it is healthy.
-pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Difference> {
-    let Some(inventory) = Inventory::new(state, env, observed, now) else { return Vec::new() };
-    let mut lines = Vec::new();
-    deploy_line(&inventory, &mut lines);
-    lines.extend(secrets_line(&inventory));
-    for (name, group) in &inventory.groups {
-        lines.extend(process_line(&inventory, name, group));
+impl Inventory<'_> {
+    /// A line that keeps the environment from converging.
+    pub(super) fn line(
+        &self,
+        health: EnvHealth,
+        subject: impl Into<String>,
+        states: [&str; 2],
+        why: impl Into<String>,
+    ) -> Difference {
+        let ([desired, actual], subject, why) = (states.map(str::to_owned), subject.into(), why.into());
+        let (severity, since) = (Severity::Problem, self.env.changed);
+        Difference { health, severity, subject, desired, actual, why, since, next: None }
     }
-    lines.extend(volume_lines(&inventory));
-    route_lines(&inventory, &mut lines);
-    node_lines(&inventory, &mut lines);
-    lines.extend(spare_host_lines(&inventory));
-    lines.extend(refusal_lines(&inventory));
-    lines.extend(state.scheduled(env).filter_map(|(task, _)| task_line(&inventory, task)));
+
+    /// A line that does not.
+    pub(super) fn note(
+        &self,
+        health: EnvHealth,
+        subject: impl Into<String>,
+        states: [&str; 2],
+        why: impl Into<String>,
+    ) -> Difference {
+        Difference { severity: Severity::Info, ..self.line(health, subject, states, why) }
+    }
+
+    /// A command line for this environment.
+    pub(super) fn command(&self, words: &str) -> String {
+        command(self.state, self.env_id, words)
+    }
+
+    /// How much what the last deploy has left behind counts: an old failure holds up nothing.
+    fn severity_of_deploy(&self) -> Severity {
+        let latest = self.env.latest.and_then(|id| self.state.deploys.get(&id));
+        let failed = latest.filter(|it| it.state == DeployState::Failed).and_then(|it| it.ended);
+        let is_old = failed.is_some_and(|at| self.now >= at.plus(FAILURE_RECENT));
+        if is_old && self.env.serving.is_some() { Severity::Info } else { Severity::Problem }
+    }
+}
+
+fn command(state: &State, env: EnvId, words: &str) -> String {
+    let label = state.env_label(env);
+    let (app, env) = label.split_once('/').unwrap_or((&label, ""));
+    format!("holdfast {words} --app {app} --env {env}")
+}
+
+/// How an environment differs from what is declared. Whether it is well is for [`Verdicts`](super::Verdicts) to say.
+pub fn explain(state: &State, env: EnvId, observed: &Observed, now: Timestamp) -> Vec<Difference> {
+    let inventory = Inventory::new(state, env, observed, now);
+    inventory.map(|inventory| differences(&inventory, &Shortfalls::new())).unwrap_or_default()
+}
+
+pub(super) fn differences(inventory: &Inventory<'_>, shortfalls: &Shortfalls) -> Vec<Difference> {
+    let (state, env) = (inventory.state, inventory.env_id);
+    let mut lines = Vec::from_iter(deploy_line(inventory));
+    lines.extend(secrets_line(inventory));
+    lines.extend(inventory.groups.iter().filter_map(|(name, group)| process_line(inventory, name, group)));
+    lines.extend(volume_lines(inventory));
+    lines.extend(state.routes_of(env).filter_map(|(_, route)| route_line(inventory, route)));
+    lines.extend(nodes_of(inventory).into_iter().filter_map(|id| node_line(inventory, id)));
+    lines.extend(spare_host_lines(inventory, shortfalls));
+    lines.extend(refusal_lines(inventory));
+    lines.extend(state.scheduled(env).filter_map(|(task, _)| task_line(inventory, task)));
     lines
 }
 
 /// A scheduled task whose last run went wrong.
 fn task_line(inventory: &Inventory<'_>, task: &Name) -> Option<Difference> {
     let (alert, why) = inventory.state.finding(inventory.env_id, task)?;
-    Some(Difference {
-        severity: Severity::Info,
-        subject: format!("task {task}"),
-        desired: "succeeded".to_owned(),
-        actual: alert.name().trim_start_matches("task.").to_owned(),
-        why,
-        since: inventory.env.changed,
-    })
+    let actual = alert.name().trim_start_matches("task.");
+    let line = inventory.note(Degraded, format!("task {task}"), ["succeeded", actual], why);
+    Some(line.with_next(inventory.command(&format!("tasks runs {task}"))))
 }
 
 /// For each process, connections to other environments that the firewall has refused.
@@ -95,22 +149,18 @@ fn refusal_lines(inventory: &Inventory<'_>) -> impl Iterator<Item = Difference> 
         let notes = inventory.observed.agent(instance.node)?.notes.get(&id)?;
         Some((&instance.process, notes.iter().find(|note| note.starts_with(CONNECTIONS_NOT_ALLOWED))?))
     });
-    refused.collect::<BTreeMap<_, _>>().into_iter().map(move |(process, note)| Difference {
-        severity: Severity::Info,
-        subject: format!("connections of {process}"),
-        desired: "allowed".to_owned(),
-        actual: "refused".to_owned(),
-        why: note.replace(char::is_control, " "),
-        since: inventory.env.changed,
+    refused.collect::<BTreeMap<_, _>>().into_iter().map(move |(process, note)| {
+        let why = note.replace(char::is_control, " ");
+        inventory.note(Healthy, format!("connections of {process}"), ["allowed", "refused"], why)
     })
 }
 
-fn deploy_line(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
-    let Some(id) = inventory.env.latest else { return };
-    let Some(deploy) = inventory.state.deploys.get(&id) else { return };
+fn deploy_line(inventory: &Inventory<'_>) -> Option<Difference> {
+    let id = inventory.env.latest?;
+    let deploy = inventory.state.deploys.get(&id)?;
     let number = inventory.state.releases.get(&deploy.release).map_or(0, |release| release.number);
     let (actual, why) = match (deploy.state, &deploy.failure) {
-        (DeployState::Succeeded, _) => return,
+        (DeployState::Succeeded, _) => return None,
         (DeployState::Failed, failure) => {
             let cause = failure.as_ref().map_or_else(String::new, failure_text);
             let back = rollback_hint(inventory.state, id).unwrap_or_default();
@@ -130,23 +180,21 @@ fn deploy_line(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
             (format!("{state:?}").to_lowercase(), text)
         }
     };
-    lines.push(Difference {
-        severity: Severity::Problem,
-        subject: "deploy".to_owned(),
-        desired: format!("release {number}"),
-        actual,
-        why,
-        since: inventory.env.changed,
-    });
+    let health = match deploy.state {
+        DeployState::Failed if inventory.env.serving.is_none() => Down,
+        DeployState::Failed => Degraded,
+        _ => Deploying,
+    };
+    let line = inventory.line(health, "deploy", [format!("release {number}").as_str(), actual.as_str()], why);
+    let next = (health != Deploying).then(|| inventory.command(&format!("logs --release {number}")));
+    Some(Difference { severity: inventory.severity_of_deploy(), next, ..line })
 }
 
 /// The secrets that a deploy waits for, with the command to set them.
 pub(super) fn secrets_wanted(state: &State, deploy: &Deploy) -> String {
     let missing = state.missing_secrets(deploy);
-    let label = state.env_label(deploy.env);
-    let (app, env) = label.split_once('/').unwrap_or((&label, ""));
     let names: Vec<&str> = missing.iter().map(SecretKey::as_str).collect();
-    let command = format!("holdfast secrets set {} --app {app} --env {env}", names.join(" "));
+    let command = command(state, deploy.env, &format!("secrets set {}", names.join(" ")));
     format!("it waits for the secrets {}: {command}", listed(&missing))
 }
 
@@ -173,14 +221,11 @@ fn secrets_line(inventory: &Inventory<'_>) -> Option<Difference> {
                  rollback"
             .to_owned(),
     };
-    Some(Difference {
-        severity: Severity::Problem,
-        subject: "secrets".to_owned(),
-        desired: format!("version {newest}"),
-        actual: counts.iter().map(text).collect::<Vec<_>>().join(", "),
-        why,
-        since: bundle.current()?.event,
-    })
+    let (desired, actual) =
+        (format!("version {newest}"), counts.iter().map(text).collect::<Vec<_>>().join(", "));
+    let health = if rolling.is_some() { Deploying } else { Degraded };
+    let line = inventory.line(health, "secrets", [desired.as_str(), actual.as_str()], why);
+    Some(Difference { severity: inventory.severity_of_deploy(), since: bundle.current()?.event, ..line })
 }
 
 /// What a failure was, in words.
@@ -277,11 +322,11 @@ pub(super) fn waiting(inventory: &Inventory<'_>) -> String {
 
 fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Option<Difference> {
     let mut problems = problems(inventory, name, group);
-    let ready = group.keep.iter().chain(&group.old).filter(|replica| replica.ready()).count();
+    let ready = group.ready().count();
     let is_healthy =
         problems.is_empty() && (group.is_rolled(inventory.now) || matches!(inventory.mode, Mode::Idle));
-    let crashes = group.keep.iter().chain(&group.old).filter(|replica| replica.ready());
-    let crashes: Vec<(&Replica<'_>, &Crash)> = crashes
+    let crashes: Vec<(&Replica<'_>, &Crash)> = group
+        .ready()
         .filter_map(|replica| Some((replica, replica.instance.recent_crash(inventory.now)?)))
         .collect();
     if is_healthy && crashes.is_empty() {
@@ -293,14 +338,38 @@ fn process_line(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>) -> Op
     let replicas = [&group.keep, &group.old, &group.useless, &group.evicted, &group.failed, &group.draining];
     let since = replicas.into_iter().flatten().map(|replica| replica.instance.changed).max();
     let since = since.unwrap_or(inventory.env.changed);
-    Some(Difference {
-        severity: if is_healthy && !is_looping { Severity::Info } else { Severity::Problem },
-        subject: name.to_string(),
-        desired: format!("{} wanted", group.desired),
-        actual: format!("{ready} ready"),
-        why: problems.join("; "),
-        since,
-    })
+    let health = if crashes.is_empty() { process_health(inventory, group) } else { Degraded };
+    let has_crashed =
+        group.keep.iter().chain(&group.old).any(|it| it.instance.recent_crash(inventory.now).is_some());
+    let next = has_crashed.then(|| inventory.command(&format!("logs --process {name} --previous")));
+    let (desired, actual) = (format!("{} wanted", group.desired), format!("{ready} ready"));
+    let line =
+        inventory.line(health, name.as_str(), [desired.as_str(), actual.as_str()], problems.join("; "));
+    let severity = if is_healthy && !is_looping { Severity::Info } else { Severity::Problem };
+    Some(Difference { severity, since, next, ..line })
+}
+
+/// How bad it is that a process is not as wanted. Instances that start, or are replaced as planned, are no fault.
+fn process_health(inventory: &Inventory<'_>, group: &Group<'_>) -> EnvHealth {
+    let (ready, now) = (group.ready().count() as u32, inventory.now);
+    let unready = || group.keep.iter().chain(&group.old).filter(|it| !it.ready()).map(|it| it.instance);
+    let has_fault = !group.failed.is_empty()
+        || !group.stranded.is_empty()
+        || unready().any(|instance| instance.was_ready || instance.crash.is_some());
+    // Outside of a deploy, no deadline ends the wait for an instance.
+    let deadline = inventory.release.map(|release| release.manifest.deploy.deadline).unwrap_or_default();
+    let starting = unready().filter(|instance| now < instance.allocated.plus(deadline)).count() as u32;
+    let is_short = !matches!(inventory.mode, Mode::Rolling(..))
+        && (ready + starting < group.desired || (ready == 0 && group.desired > 0));
+    if !has_fault && !is_short {
+        Deploying
+    } else if ready > 0 || group.desired == 0 {
+        Degraded
+    } else if !group.stranded.is_empty() && suspicion(inventory.state, inventory.observed, now).is_some() {
+        Unknown
+    } else {
+        Down
+    }
 }
 
 /// A crash of one that is ready again.
@@ -455,88 +524,102 @@ pub(super) fn replica_text(inventory: &Inventory<'_>, replica: &Replica<'_>) -> 
     text
 }
 
-fn route_lines(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
-    for (_, route) in inventory.state.routes_of(inventory.env_id) {
-        let (actual, why) = match ports::closed(inventory.state, inventory.observed, route) {
-            Some(why) => ("closed".to_owned(), why),
-            None if route.state == RouteState::Active => continue,
-            None => {
-                let behind = inventory.edges.behind(route.routed).join(", ");
-                (format!("{:?}", route.state).to_lowercase(), behind)
+fn route_line(inventory: &Inventory<'_>, route: &Route) -> Option<Difference> {
+    let (health, actual, why) = match ports::closed(inventory.state, inventory.observed, route) {
+        Some(why) => (closed_health(inventory, route), "closed".to_owned(), why),
+        None if route.state == RouteState::Active => return None,
+        None => {
+            let behind = inventory.edges.behind(route.routed).join(", ");
+            (Deploying, format!("{:?}", route.state).to_lowercase(), behind)
+        }
+    };
+    let line = inventory.line(health, format!("route {}", route.matches), ["active", actual.as_str()], why);
+    Some(Difference { since: inventory.state.event_of(route.routed).unwrap_or(inventory.state.head), ..line })
+}
+
+/// Whether a route that is closed still answers some clients: over plain HTTP, or at another edge.
+fn closed_health(inventory: &Inventory<'_>, route: &Route) -> EnvHealth {
+    let (state, observed) = (inventory.state, inventory.observed);
+    let edges = observed.nodes.values().filter(|seen| seen.edge.is_some()).count();
+    match &route.matches {
+        matches if server_names::closed(&observed.server_names, matches).is_some() => Down,
+        RouteMatch::Http { host, .. } if !host.is_local() => {
+            match certificates::lacking(state, observed, host) {
+                Some(why)
+                    if why.strip_suffix(certificates::BEING_ORDERED) == Some("no certificate yet: ") =>
+                {
+                    Deploying
+                }
+                Some(_) if route.http.redirect => Down,
+                _ => Degraded,
             }
-        };
-        lines.push(Difference {
-            severity: Severity::Problem,
-            subject: format!("route {}", route.matches),
-            desired: "active".to_owned(),
-            actual,
-            why,
-            since: inventory.state.event_of(route.routed).unwrap_or(inventory.state.head),
-        });
+        }
+        _ if edges > 1 => Degraded,
+        _ => Down,
     }
 }
 
-/// Unhealthy nodes that have instances of this environment.
-fn node_lines(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
+/// The nodes that matter to this environment.
+fn nodes_of(inventory: &Inventory<'_>) -> BTreeSet<NodeId> {
     let here = inventory.state.instances_of(inventory.env_id);
-    let mut nodes: std::collections::BTreeSet<NodeId> =
-        here.filter(|(_, instance)| instance.holds_memory()).map(|(_, instance)| instance.node).collect();
+    let here = here.filter(|(_, instance)| instance.holds_memory()).map(|(_, instance)| instance.node);
     // Any node can claim to be apart, so only an edge counts, or a host that has run this environment.
     let apart = inventory.observed.nodes.iter().filter(|(_, seen)| seen.apart.is_some());
-    nodes.extend(apart.map(|(id, _)| *id).filter(|id| {
+    let apart = apart.map(|(id, _)| *id).filter(|id| {
         inventory.state.nodes.get(id).is_some_and(|node| node.roles.contains(&NodeRole::Edge))
             || inventory.state.node_access.has_run(*id, inventory.env_id)
-    }));
-    for id in nodes {
-        let Some(node) = inventory.state.nodes.get(&id) else { continue };
-        let pressure = inventory.observed.agent(id).and_then(|seen| seen.pressure);
-        let apart = inventory.observed.nodes.get(&id).and_then(|seen| seen.apart.clone());
-        let mut own = inventory.state.volumes.of_env(inventory.env_id);
-        let has_volumes = own.any(|(_, volume)| volume.node == id && volume.is_current());
-        // The environment does not need the node any more, which may stay offline for good.
-        let is_replaced = node.health == NodeHealth::Offline
-            && apart.is_none()
-            && !has_volumes
-            && !inventory.state.instances_on(id).any(|(_, it)| it.env == inventory.env_id && it.is_live());
-        let (actual, mut why) = match (node.health, node.state, pressure) {
-            _ if node.is_revoked => {
-                ("revoked".to_owned(), "its instances may run, and are not reached".to_owned())
-            }
-            _ if apart.is_some() => ("apart".to_owned(), apart.unwrap_or_default()),
-            _ if is_replaced => {
-                ("offline".to_owned(), "its old instances are stopped when it returns".to_owned())
-            }
-            (NodeHealth::Offline, _, _) => {
-                let hold =
-                    move_hold(inventory.state, inventory.observed, inventory.env_id, id, inventory.now);
-                let lost = "its instances are replaced where there is room".to_owned();
-                ("offline".to_owned(), hold.unwrap_or(lost))
-            }
-            (_, NodeState::Draining, _) => {
-                ("draining".to_owned(), "its instances move to other nodes".to_owned())
-            }
-            (_, NodeState::Disabled, _) => {
-                ("disabled".to_owned(), "its instances are stopped, and replaced on other nodes".to_owned())
-            }
-            (_, _, Some(reason)) => {
-                ("under pressure".to_owned(), format!("{reason}: nothing new is placed there"))
-            }
-            _ if !fresh(inventory.observed.agent(id), inventory.now) => {
-                (Difference::SILENT.to_owned(), "its agent has not reported recently".to_owned())
-            }
-            _ => continue,
-        };
-        let moves = node.health == NodeHealth::Offline || node.state != NodeState::Active;
-        if moves && has_volumes {
-            why.push_str("; processes with volumes there are not started elsewhere");
+    });
+    here.chain(apart).collect()
+}
+
+/// What is wrong with such a node.
+fn node_line(inventory: &Inventory<'_>, id: NodeId) -> Option<Difference> {
+    let Inventory { state, observed, env_id, now, .. } = *inventory;
+    let node = state.nodes.get(&id)?;
+    let pressure = observed.agent(id).and_then(|seen| seen.pressure);
+    let apart = observed.nodes.get(&id).and_then(|seen| seen.apart.as_deref());
+    let has_volumes =
+        state.volumes.of_env(env_id).any(|(_, volume)| volume.node == id && volume.is_current());
+    let is_needed = || has_volumes || state.instances_of(env_id).any(|(_, it)| it.node == id && it.is_live());
+    let subject = format!("node {}", node.name);
+    let line =
+        |health, actual: &str, why: &str| inventory.line(health, subject.as_str(), ["well", actual], why);
+    let note =
+        |health, actual: &str, why: &str| inventory.note(health, subject.as_str(), ["well", actual], why);
+    let silent = |health| line(health, Difference::SILENT, "its agent has not reported recently");
+    let mut found = match (node.health, node.state, observed.contact(state, id, NodeRole::Agent, now)) {
+        _ if node.is_revoked && is_needed() => {
+            line(Degraded, "revoked", "its instances may run, and are not reached")
         }
-        lines.push(Difference {
-            severity: if is_replaced { Severity::Info } else { Severity::Problem },
-            subject: format!("node {}", node.name),
-            desired: "well".to_owned(),
-            actual,
-            why,
-            since: node.changed,
-        });
+        _ if node.is_revoked => note(Degraded, "revoked", "its old instances may run until it is removed"),
+        _ if apart.is_some() => line(Unknown, "apart", apart.unwrap_or_default()),
+        // The node may stay offline for good.
+        (NodeHealth::Offline, ..) if !is_needed() => {
+            note(Healthy, "offline", "its old instances are stopped when it returns")
+        }
+        (NodeHealth::Offline, ..) => {
+            let hold = move_hold(state, observed, env_id, id, now);
+            line(
+                Degraded,
+                "offline",
+                hold.as_deref().unwrap_or("its instances are replaced where there is room"),
+            )
+        }
+        (_, NodeState::Disabled, _) => {
+            line(Deploying, "disabled", "its instances are stopped, and replaced on other nodes")
+        }
+        (.., Contact::Expected) => silent(Unknown),
+        (.., Contact::Silent) => silent(Degraded),
+        // Instances with volumes stay, and the lines of processes wait for the others.
+        (_, NodeState::Draining, _) if has_volumes => {
+            note(Healthy, "draining", "its instances move to other nodes")
+        }
+        (_, NodeState::Draining, _) => line(Deploying, "draining", "its instances move to other nodes"),
+        _ => note(Degraded, "under pressure", &format!("{}: nothing new is placed there", pressure?)),
+    };
+    if has_volumes && (node.health == NodeHealth::Offline || node.state != NodeState::Active) {
+        found.why.push_str("; processes with volumes there are not started elsewhere");
     }
+    let next = (found.health >= Degraded).then(|| "holdfast nodes".to_owned());
+    Some(Difference { since: node.changed, next, ..found })
 }

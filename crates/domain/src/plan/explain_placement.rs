@@ -2,16 +2,21 @@
 //! on a node at the time is not stored.
 
 use super::{
-    Difference, Observed, Severity,
+    Difference, Observed,
     drains::Moves,
     environment_inventory::{Group, Inventory},
     placement::{Ask, Fleet},
     rollout::{ask, short},
-    spare_host::shortfalls,
+    spare_host::{Shortfall, shortfalls},
 };
 use crate::state::{Node, State};
-use holdfast_types::{EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL, labels_text, limits};
-use std::collections::BTreeMap;
+use holdfast_types::{
+    EnvHealth, EnvId, InstanceId, Name, NodeId, Timestamp, ZONE_LABEL, labels_text, limits,
+};
+use std::{cell::OnceCell, collections::BTreeMap};
+
+/// The processes of all environments that lack their spare host, once an environment has asked for one.
+pub(super) type Shortfalls = OnceCell<BTreeMap<(EnvId, Name), Shortfall>>;
 
 /// One node as a place for one process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,19 +113,17 @@ pub(super) fn moving_text(inventory: &Inventory<'_>, name: &Name, group: &Group<
 }
 
 /// Processes that ask for a spare host and have none.
-pub(super) fn spare_host_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
+pub(super) fn spare_host_lines(inventory: &Inventory<'_>, all: &Shortfalls) -> Vec<Difference> {
     let mut processes = inventory.release.iter().flat_map(|release| release.manifest.processes.values());
     if !processes.any(|process| process.placement.spare_host) {
         return Vec::new();
     }
-    let own = shortfalls(inventory.state, None).into_iter().filter(|((env, _), _)| *env == inventory.env_id);
-    own.map(|((_, name), shortfall)| Difference {
-        severity: Severity::Info,
-        subject: format!("spare host of {name}"),
-        desired: "room for the loss of one host".to_owned(),
-        actual: "not enough room".to_owned(),
-        why: format!("{shortfall}; add a node or free memory"),
-        since: inventory.env.changed,
+    let all = all.get_or_init(|| shortfalls(inventory.state, None));
+    let own = all.iter().filter(|((env, _), _)| *env == inventory.env_id);
+    own.map(|((_, name), shortfall)| {
+        let states = ["room for the loss of one host", "not enough room"];
+        let why = format!("{shortfall}; add a node or free memory");
+        inventory.note(EnvHealth::Degraded, format!("spare host of {name}"), states, why)
     })
     .collect()
 }

@@ -2,7 +2,7 @@
 
 use super::{ALERT_LISTED_NODES_MAX, PLAN_STEPS};
 use super::{
-    Difference, Severity,
+    Difference,
     environment_inventory::{Group, Inventory},
     placement::Fleet,
     rollout::short,
@@ -12,7 +12,7 @@ use crate::{
     state::{Deploy, State},
     volumes::{Rooms, Volume},
 };
-use holdfast_types::{ByteSize, DurationMs, Name, NodeId, VolumeId, volume::Condition};
+use holdfast_types::{ByteSize, DurationMs, EnvHealth, Name, NodeId, VolumeId, volume::Condition};
 
 /// How far a node's clock may be behind for its snapshot to count as one of a deploy.
 const CLOCK_SKEW: DurationMs = DurationMs::from_secs(5);
@@ -75,13 +75,8 @@ pub(super) fn snapshots_text(state: &State, deploy: &Deploy) -> Option<String> {
 
 /// The volumes of wanted replicas that cannot be used, or do not have their size.
 pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
-    let unplaced = inventory.unplaced_shared_volume().map(|(name, why)| Difference {
-        severity: Severity::Problem,
-        subject: format!("volume {name}"),
-        desired: "ready".to_owned(),
-        actual: "not created".to_owned(),
-        why,
-        since: inventory.env.changed,
+    let unplaced = inventory.unplaced_shared_volume().map(|(name, why)| {
+        inventory.line(EnvHealth::Degraded, format!("volume {name}"), ["ready", "not created"], why)
     });
     let mut lines = Vec::from_iter(unplaced);
     for declared in inventory.release.iter().flat_map(|release| &release.manifest.volumes) {
@@ -96,13 +91,11 @@ pub(super) fn volume_lines(inventory: &Inventory<'_>) -> Vec<Difference> {
             let trouble = trouble.map(|(actual, why)| ("ready".to_owned(), actual.to_owned(), why));
             let small =
                 || Some((size.to_string(), volume.report.size.to_string(), small(inventory, volume, size)?));
-            lines.extend(trouble.or_else(small).map(|(desired, actual, why)| Difference {
-                severity: Severity::Problem,
-                subject: format!("volume {}", volume.short_name()),
-                desired,
-                actual,
-                why,
-                since: inventory.env.changed,
+            let is_new = volume.report.condition == Condition::Creating;
+            let health = if is_new { EnvHealth::Deploying } else { EnvHealth::Degraded };
+            lines.extend(trouble.or_else(small).map(|(desired, actual, why)| {
+                let subject = format!("volume {}", volume.short_name());
+                inventory.line(health, subject, [desired.as_str(), actual.as_str()], why)
             }));
         }
     }

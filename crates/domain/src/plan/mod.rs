@@ -38,9 +38,11 @@ mod runs;
 mod shared_volumes;
 pub(crate) mod spare_host;
 mod spread;
+mod symptoms;
+mod verdict;
 mod volume_placement;
 
-pub use crate::observed::{NodeStatus, Observed, RoleStatus};
+pub use crate::observed::{Contact, NodeStatus, Observed, RoleStatus};
 pub(crate) use alerts::listed;
 pub use alerts::{alert, alerts};
 pub use config_rollouts::{ClientReport, ClientReports, staging};
@@ -52,6 +54,7 @@ pub use explain_placement::{Candidate, candidates};
 pub use liveness::{garbage, liveness, next_expiry, suspicion};
 pub use rollout::{Round, next_wake, rollout};
 pub use runs::run_wait;
+pub use verdict::{DeadLinks, EnvVerdict, NO_LEASES, Verdicts};
 pub use volume_placement::check_volumes;
 
 use crate::{command::Command, observed::fresh};

@@ -239,13 +239,21 @@ pub fn reserved_on(state: &State, observed: &Observed, id: NodeId) -> Option<BTr
     node.roles.iter().all(has_reported).then(all)
 }
 
-/// Why an edge does not serve HTTP routes completely.
-fn http_error(state: &State, observed: &Observed) -> Option<String> {
+/// Why an edge does not serve the HTTP routes of a host completely.
+fn http_error(state: &State, observed: &Observed, host: &holdfast_types::HostPattern) -> Option<String> {
+    // The error of an edge may name the host of another tenant.
+    let of_certificates = |error: &str| match error.split_once("the certificate of ") {
+        Some((_, rest)) => (rest.split(' ').next() == Some(host.as_str())).then(|| error.to_owned()),
+        None if error.starts_with("cannot fetch") => Some(error.to_owned()),
+        None => Some("cannot store certificates; see its log".to_owned()),
+    };
     observed.nodes.iter().find_map(|(id, seen)| {
         let (name, edge) = (&state.nodes.get(id)?.name, seen.edge.as_ref()?);
         let error = match &edge.ports.http {
-            None => "too old for HTTP routes; upgrade it",
-            Some(http) => http.certificate_error.as_ref().or(http.plain_error.as_ref())?,
+            None => "too old for HTTP routes; upgrade it".to_owned(),
+            Some(http) => {
+                http.certificate_error.as_deref().and_then(of_certificates).or(http.plain_error.clone())?
+            }
         };
         Some(format!("the edge of node {name}: {error}"))
     })
@@ -274,7 +282,7 @@ pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<Strin
             } else {
                 certificates::lacking(state, observed, host)
             };
-            let reasons = [own, http_error(state, observed)];
+            let reasons = [own, http_error(state, observed, host)];
             return reasons.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
         }
     };

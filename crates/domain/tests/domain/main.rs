@@ -40,6 +40,7 @@ mod services;
 mod sim_cluster;
 mod transcripts;
 mod users;
+mod verdict;
 mod views;
 mod volume_deploys;
 mod volumes;

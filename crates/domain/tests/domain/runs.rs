@@ -290,6 +290,8 @@ fn scheduled_failure_alerts_after_its_retries_and_resolves() {
     assert_eq!((it.alert(), it.runs().len()), (Some(Alert::TaskFailed), 2));
     assert_eq!(it.sim.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>(), 1);
     assert!(it.sim.explain(it.env).iter().any(|line| line.subject == "task job" && line.actual == "failed"));
+    let verdict = it.sim.verdict(it.env);
+    assert!(verdict.health >= holdfast_types::EnvHealth::Degraded, "{verdict:?}");
     it.pause(3600);
     it.exit(it.last(), 0);
     assert_eq!(it.alert(), None);

@@ -4,7 +4,7 @@ use super::{
     compose::{self, Consent, Secrets},
     previews,
     registries::with_import,
-    urls::{self, WithUrls},
+    urls::{self, Serving, WithUrls},
     write_progress,
 };
 use crate::{
@@ -158,13 +158,12 @@ async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnsw
     let followed = plan.rolling.filter(|_| context.wait);
     let Some(deploy) = followed else {
         let under_way = plan.rolling.map(|deploy| format!("; it rolls out: {}", env.wait_deploy(deploy)));
-        let urls = urls::read(context, env).await;
+        let serving = urls::read(context, env).await;
         match context.form {
-            Form::Json => output::outcome_json(&WithUrls { result: plan, urls: &urls }),
+            Form::Json => output::outcome_json(&WithUrls { result: plan, serving: &serving }),
             Form::Text => output::outcome(&format!("{env}: no changes{}\n", under_way.unwrap_or_default())),
         }
-        write_progress::note_routes(context, env).await;
-        urls::print(context, &urls);
+        urls::print(context, &serving);
         return Ok(());
     };
     let name = if context.is_live { "the deploy".to_owned() } else { format!("deploy {deploy}") };
@@ -172,10 +171,10 @@ async fn nothing_to_do(context: &Context, env: &EnvironmentName, plan: &PlanAnsw
     let row = write_progress::deploy_to_end(context, env, deploy, EventId::ZERO).await;
     let row = row.map_err(|ended| ended.of_read(&env.wait_deploy(deploy)))?;
     let failure = write_progress::deploy_failure(&row);
-    let urls = if failure.is_none() { urls::read(context, env).await } else { Vec::new() };
-    let result = WithUrls { result: Followed { plan, deploy: &row }, urls: &urls };
+    let serving = if failure.is_none() { urls::read(context, env).await } else { Serving::default() };
+    let result = WithUrls { result: Followed { plan, deploy: &row }, serving: &serving };
     context.form.result(&result, || format!("{name}  {}", row.state));
-    urls::print(context, &urls);
+    urls::print(context, &serving);
     failure.map_or(Ok(()), Err)
 }
 

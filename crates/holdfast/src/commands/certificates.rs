@@ -53,11 +53,7 @@ pub async fn run(context: &Context, verb: Option<CertsVerb>) -> Result<(), Failu
             let request = CertificateRequest { chain: pem(&cert)?, key: pem(&key)? };
             context.write(routes::CERTIFICATE_UPLOAD, &[org], &request).await?
         }
-        CertsVerb::Renew { name } => {
-            let done = context.write(routes::CERTIFICATE_RENEW, &[org, &name], &()).await?;
-            context.form.note("the result: holdfast certs");
-            done
-        }
+        CertsVerb::Renew { name } => context.write(routes::CERTIFICATE_RENEW, &[org, &name], &()).await?,
     };
     write_progress::print_receipt(context, done).await
 }

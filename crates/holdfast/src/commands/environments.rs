@@ -34,12 +34,6 @@ pub async fn status(context: &Context) -> Result<(), Failure> {
     let env = context.environment()?;
     let status = context.read(routes::ENV, &env.names()).await?;
     context.form.print(&status, || print_status(&status, context.client.time()));
-    // A link that is down explains failures that no instance shows.
-    if context.form.is_text()
-        && let Ok(nodes) = context.rows(routes::NODES, &[]).await
-    {
-        super::node_links::print_errors(context, &nodes);
-    }
     Ok(())
 }
 
@@ -78,14 +72,23 @@ fn print_status(status: &EnvStatus, now: Timestamp) {
         output::table_of(&status.volumes, now);
     }
     output::line("");
-    output::line(match (status.converged, status.why.is_empty()) {
-        (true, true) => "everything is as declared",
-        (true, false) => "as declared, but unhealthy:",
-        (false, _) => "not as declared:",
-    });
-    status.why.iter().for_each(|why| output::line(&format!("  {why}")));
-    if !status.notes.is_empty() {
+    verdict_lines(status).iter().for_each(|line| output::line(line));
+    let is_reason =
+        |note: &String| status.verdict.lines.iter().any(|line| note.ends_with(&format!(": {}", line.why)));
+    let notes: Vec<&String> = status.notes.iter().filter(|note| !is_reason(note)).collect();
+    if !notes.is_empty() {
         output::line("notes:");
-        status.notes.iter().for_each(|note| output::line(&format!("  {note}")));
+        notes.iter().for_each(|note| output::line(&format!("  {note}")));
     }
+}
+
+/// The server's verdict, with its reasons and their next steps.
+pub fn verdict_lines(status: &EnvStatus) -> Vec<String> {
+    let mut lines = vec![status.verdict.summary.clone()];
+    for (index, why) in status.why.iter().enumerate() {
+        let next = status.verdict.lines.get(index).and_then(|line| line.next.as_ref());
+        lines.push(format!("  {why}"));
+        lines.extend(next.map(|next| format!("    next: {next}")));
+    }
+    lines
 }

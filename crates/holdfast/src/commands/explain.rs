@@ -6,9 +6,7 @@ use crate::{
     failure::Failure,
     output,
 };
-use holdfast_api::{
-    Code, EnvStatus, Explanation, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes,
-};
+use holdfast_api::{Code, EnvStatus, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes};
 
 /// Explains the environment, or the parts of it whose subject has `what` in it.
 pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
@@ -26,7 +24,7 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
             exact.or_else(|| explanation.placement.iter().find(is_selected)).map(|row| row.process.clone());
         explanation.placement.retain(|row| Some(&row.process) == selected.as_ref());
         if explanation.lines.is_empty() {
-            return as_declared(context, &env, what, explanation.placement).await;
+            explanation.lines = states(context, &env, what).await?;
         }
     }
     if !context.form.is_text() {
@@ -44,6 +42,9 @@ pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
         }
         if let Some(event) = line.since_event {
             output::line(&format!("  since     event {event}"));
+        }
+        if let Some(next) = &line.next {
+            output::line(&format!("  next      {next}"));
         }
     }
     print_placement(&explanation.placement);
@@ -69,13 +70,12 @@ fn print_placement(rows: &[PlacementRow]) {
     }
 }
 
-/// There is no explanation for `what`: it is as declared, or does not exist.
-async fn as_declared(
+/// The state of what the verdict does not mention.
+async fn states(
     context: &Context,
     env: &EnvironmentName,
     what: &str,
-    placement: Vec<PlacementRow>,
-) -> Result<(), Failure> {
+) -> Result<Vec<ExplanationLine>, Failure> {
     let status = context.read(routes::ENV, &env.names()).await?;
     let instances = context.rows(routes::INSTANCES, &env.names()).await?;
     let resources = resources(&status, &instances);
@@ -96,17 +96,7 @@ async fn as_declared(
         );
         return Err(problem.with_hint("holdfast explain").into());
     }
-    let format_line = |line: &ExplanationLine| match line.why.as_str() {
-        "" => format!("{}: as declared, {}", line.subject, line.actual),
-        why => format!("{}: {}, {why}", line.subject, line.actual),
-    };
-    let texts: Vec<String> = lines.iter().map(format_line).collect();
-    let explanation = Explanation { summary: texts.join("\n"), lines, placement };
-    context.form.print(&explanation, || {
-        texts.iter().for_each(|line| output::line(line));
-        print_placement(&explanation.placement);
-    });
-    Ok(())
+    Ok(lines)
 }
 
 /// The processes, routes and instances of an environment with their state.
@@ -115,8 +105,7 @@ fn resources(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLi
         subject,
         desired,
         actual,
-        why: String::new(),
-        since_event: None,
+        ..ExplanationLine::default()
     };
     let processes = status.processes.iter().map(|row| {
         let actual = format!("{} of {} ready", row.ready, row.desired);

@@ -2,7 +2,7 @@
 
 use super::{apply::confirm, write_progress};
 use crate::{args::YesArgs, context::Context, failure::Failure, output};
-use holdfast_api::{InstanceRow, RestartRequest, ScaleRequest, percent, rounded_size, routes};
+use holdfast_api::{EnvStatus, InstanceRow, RestartRequest, ScaleRequest, percent, rounded_size, routes};
 use holdfast_types::{ByteSize, Name, plan::LOST_AT_RESTART};
 use std::io::IsTerminal as _;
 
@@ -69,7 +69,11 @@ pub async fn scale(context: &Context, process: Name, replicas: u32) -> Result<()
     if !context.wait || receipt.result.deploy.is_some() || done.unread.is_some() {
         return write_progress::finish(context, Some(&env), done).await;
     }
-    let reached = write_progress::converged(context, &env, Some(&request.process), receipt.event).await;
+    let is_scaled = |status: &EnvStatus| {
+        let mut own = status.processes.iter().filter(|row| row.process == request.process);
+        own.all(|row| row.ready == row.desired && row.placed == row.desired)
+    };
+    let reached = write_progress::until(context, &env, receipt.event, "scaled", is_scaled).await;
     let reached = reached.map(drop).map_err(|ended| ended.of_write(receipt, &env.wait_converged()));
     write_progress::finish(context, Some(&env), done).await?;
     reached

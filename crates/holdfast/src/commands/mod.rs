@@ -91,7 +91,7 @@ pub enum Daily {
     /// Deploy another image with the present manifest, or a new app without a manifest
     #[command(after_help = example("deploy --app shop --image registry.example/shop:1.4"))]
     Deploy(apply::DeployArgs),
-    /// Show the status of an environment, and why it has not converged
+    /// Show the status of an environment, and whether it is healthy
     #[command(after_help = example("status --app shop --env prod"))]
     Status,
     /// Print the address of an app, and open it in a browser
@@ -166,7 +166,7 @@ pub enum Daily {
     /// Wait for a condition
     #[command(after_help = example("wait ready --timeout 90s"))]
     Wait {
-        /// converged, ready, a deploy (dep_…) or the number of an event
+        /// converged, healthy, ready, a deploy (dep_…) or the number of an event
         #[arg(default_value = "converged")]
         what: String,
     },

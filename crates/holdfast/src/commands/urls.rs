@@ -1,11 +1,12 @@
-//! The addresses of an environment: the last lines of a deploy, and `holdfast open`.
+//! The verdict and the addresses of an environment, which are the last lines of a deploy, and `holdfast open`.
 
+use super::environments::verdict_lines;
 use crate::{
     context::{Context, EnvironmentName},
     failure::Failure,
     output,
 };
-use holdfast_api::{Code, RouteRow, routes};
+use holdfast_api::{Code, Explanation, RouteRow, routes};
 use holdfast_types::Name;
 use serde::Serialize;
 use std::{
@@ -23,19 +24,31 @@ pub struct Url {
     is_local: bool,
 }
 
-/// The JSON output of a command, with the addresses.
+/// How an environment is doing after a command, and its addresses.
+#[derive(Debug, Default, Serialize)]
+pub struct Serving {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub urls: Vec<Url>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verdict: Option<Explanation>,
+    /// The verdict for people.
+    #[serde(skip)]
+    lines: Vec<String>,
+}
+
+/// The JSON output of a command, with those.
 #[derive(Debug, Serialize)]
 pub struct WithUrls<'a, T> {
     #[serde(flatten)]
     pub result: T,
-    #[serde(skip_serializing_if = "<[Url]>::is_empty")]
-    pub urls: &'a [Url],
+    #[serde(flatten)]
+    pub serving: &'a Serving,
 }
 
-/// The addresses of an environment. None if they cannot be read: that does not change the outcome of a deploy.
-pub async fn read(context: &Context, env: &EnvironmentName) -> Vec<Url> {
-    let status = context.client.read(routes::ENV, &env.names()).await;
-    status.map(|status| of(&status.routes)).unwrap_or_default()
+/// Empty if it cannot be read. Neither that nor a bad verdict changes the outcome of a deploy.
+pub async fn read(context: &Context, env: &EnvironmentName) -> Serving {
+    let Ok(status) = context.client.read(routes::ENV, &env.names()).await else { return Serving::default() };
+    Serving { urls: of(&status.routes), lines: verdict_lines(&status), verdict: Some(status.verdict) }
 }
 
 /// Those of `web` come first, and of each process the shortest.
@@ -51,8 +64,9 @@ fn of(routes: &[RouteRow]) -> Vec<Url> {
     urls
 }
 
-/// Prints a line for each address, if the output is for people.
-pub fn print(context: &Context, urls: &[Url]) {
+/// Prints the verdict and a line for each address, if the output is for people.
+pub fn print(context: &Context, Serving { urls, lines, .. }: &Serving) {
+    lines.iter().for_each(|line| context.form.note(line));
     note_local(context, urls);
     let width = urls.iter().map(|it| it.process.as_str().len()).max().unwrap_or_default();
     for Url { process, url, .. } in urls.iter().filter(|_| context.form.is_text()) {

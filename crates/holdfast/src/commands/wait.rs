@@ -1,13 +1,13 @@
-//! `wait`: for a converged environment, the end of a deploy, a ready server or an event
+//! `wait`: for a converged or healthy environment, the end of a deploy, a ready server or an event
 
-use super::{WAIT_DEFAULT, write_progress};
+use super::{WAIT_DEFAULT, environments::verdict_lines, write_progress};
 use crate::{
     context::Context,
     failure::Failure,
     output::{self, Progress},
 };
-use holdfast_api::{ClientError, Code, EventsQuery, Problem, routes};
-use holdfast_types::{DeployId, EventId, limits};
+use holdfast_api::{ClientError, Code, EnvStatus, EventsQuery, Problem, routes};
+use holdfast_types::{DeployId, EnvHealth, EventId, limits};
 
 /// Waits for what is named.
 pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
@@ -18,22 +18,36 @@ pub async fn run(context: &Context, what: &str) -> Result<(), Failure> {
         return wait_for_event(context, event).await;
     }
     match what {
-        "converged" => {
-            let env = context.environment()?;
-            let reached = write_progress::converged(context, &env, None, EventId::ZERO).await;
-            let status = reached.map_err(|ended| ended.of_read("holdfast explain"))?;
-            context.form.print(&status, || {
-                output::line(&format!("{env} is as declared, as of event {}", status.event));
-                status.why.iter().for_each(|why| output::line(&format!("  but unhealthy: {why}")));
-            });
-            Ok(())
-        }
+        "converged" => wait_for_env(context, what, |status| status.converged).await,
+        "healthy" => wait_for_env(context, what, |status| status.verdict.health == EnvHealth::Healthy).await,
         "ready" => server_ready(context).await,
         _ => Err(Failure::usage(
             format!("unknown wait condition {what:?}"),
-            "holdfast wait converged|ready|dep_…|EVENT",
+            "holdfast wait converged|healthy|ready|dep_…|EVENT",
         )),
     }
+}
+
+/// Waits until an environment is as wanted. A failed deploy that is in the way ends that at once.
+async fn wait_for_env(
+    context: &Context,
+    goal: &str,
+    is_reached: fn(&EnvStatus) -> bool,
+) -> Result<(), Failure> {
+    let env = context.environment()?;
+    let failure = |status: &EnvStatus| {
+        let is_awaited = status.verdict.lines.iter().any(|line| line.subject == "deploy" && line.awaited);
+        let is_in_the_way = !is_reached(status) && (is_awaited || status.converged);
+        status.deploy.as_ref().filter(|_| is_in_the_way).and_then(write_progress::deploy_failure)
+    };
+    let is_over = |status: &EnvStatus| is_reached(status) || failure(status).is_some();
+    let status = write_progress::until(context, &env, EventId::ZERO, goal, is_over).await;
+    let status = status.map_err(|ended| ended.of_read("holdfast explain"))?;
+    if let Some(failure) = failure(&status) {
+        return Err(failure);
+    }
+    context.form.print(&status, || verdict_lines(&status).iter().for_each(|line| output::line(line)));
+    Ok(())
 }
 
 async fn wait_for_deploy(context: &Context, deploy: DeployId) -> Result<(), Failure> {

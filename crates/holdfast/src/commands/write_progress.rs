@@ -5,7 +5,7 @@
 use super::{
     WAIT_DEFAULT,
     deploy_progress::Table,
-    urls::{self, WithUrls},
+    urls::{self, Serving, WithUrls},
     write::Executed,
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 };
 use futures_util::{Stream, StreamExt as _, future::OptionFuture};
 use holdfast_api::{ClientError, Code, DeployRow, DeployState, EnvStatus, Outcome, Problem, Receipt, routes};
-use holdfast_types::{DeployId, DurationMs, EventId, Name, limits};
+use holdfast_types::{DeployId, DurationMs, EventId, limits};
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -35,6 +35,31 @@ struct Done<'a> {
     deploy: Option<&'a DeployRow>,
     /// The time since the write was sent.
     took_ms: u64,
+    /// The write has only started something, whose end was not seen.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pending: bool,
+}
+
+impl<'a> Done<'a> {
+    fn new(
+        receipt: &'a Receipt,
+        unread: Option<&'a str>,
+        deploy: Option<&'a DeployRow>,
+        took_ms: u64,
+    ) -> Self {
+        Self { receipt, unread, deploy, took_ms, pending: deploy.is_none() && receipt.started().is_some() }
+    }
+
+    /// Its outcome in one word.
+    fn word(&self) -> String {
+        if self.pending { "started".to_owned() } else { self.receipt.outcome.to_string() }
+    }
+
+    /// What is still under way. A deploy has a line of its own.
+    fn under_way(&self) -> Option<String> {
+        let (what, command) = self.receipt.started().filter(|_| self.receipt.result.deploy.is_none())?;
+        Some(format!("{what} is not finished yet; its result: {command}"))
+    }
 }
 
 /// Waiting has failed.
@@ -122,34 +147,22 @@ pub async fn finish(context: &Context, env: Option<&EnvironmentName>, done: Exec
         }
     }
     let took_ms = u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let done = Done { receipt: &receipt, unread: unread.as_deref(), deploy: deploy.as_ref(), took_ms };
-    let urls = match env.filter(|_| failure.is_none() && receipt.result.release.is_some()) {
+    let done = Done::new(&receipt, unread.as_deref(), deploy.as_ref(), took_ms);
+    let has_release = receipt.result.release.is_some();
+    let mut serving = match env.filter(|_| failure.is_none() && (context.wait || has_release)) {
         Some(env) => urls::read(context, env).await,
-        None => Vec::new(),
+        None => Serving::default(),
     };
+    serving.urls.retain(|_| has_release);
     match context.form {
-        Form::Json => output::outcome_json(&WithUrls { result: &done, urls: &urls }),
+        Form::Json => output::outcome_json(&WithUrls { result: &done, serving: &serving }),
         Form::Text if context.is_live => {
             output::outcome(&brief_text(&done).unwrap_or_else(|| outcome_text(&done)));
         }
         Form::Text => output::outcome(&outcome_text(&done)),
     }
-    if let (Some(env), None) = (env.filter(|_| context.wait), &failure) {
-        note_routes(context, env).await;
-    }
-    urls::print(context, &urls);
+    urls::print(context, &serving);
     failure.map_or(Ok(()), Err)
-}
-
-/// Names the routes of an environment that do not serve, as for lack of a certificate: a deploy succeeds all the same.
-pub async fn note_routes(context: &Context, env: &EnvironmentName) {
-    if context.form.is_text()
-        && let Ok(status) = context.client.read(routes::ENV, &env.names()).await
-    {
-        for (route, why) in status.routes.iter().filter_map(|route| Some((route, route.why.as_ref()?))) {
-            output::note(&format!("route {}: {why}", route.label()));
-        }
-    }
 }
 
 /// The receipt without ids; none if the next step needs them, because the write was not seen to finish.
@@ -160,7 +173,7 @@ fn brief_text(done: &Done<'_>) -> Option<String> {
         (_, _, Some(deploy)) => format!("release {}  {} after {took}", deploy.release, deploy.state),
         (None, None, None) => {
             let unchanged = result.unchanged.as_ref().map(|why| format!("unchanged  {why}"));
-            unchanged.unwrap_or_else(|| done.receipt.outcome.to_string())
+            unchanged.or_else(|| done.under_way()).unwrap_or_else(|| done.word())
         }
         _ => return None,
     };
@@ -179,7 +192,7 @@ fn outcome_text(done: &Done<'_>) -> String {
             format!("events {}–{} ({}, …, {})", first.id, last.id, first.kind, last.kind)
         }
     };
-    let mut lines = vec![format!("{}  request {}  {events}", receipt.outcome, receipt.request_id)];
+    let mut lines = vec![format!("{}  request {}  {events}", done.word(), receipt.request_id)];
     let result = &receipt.result;
     lines.extend(result.unchanged.as_ref().map(|why| format!("unchanged  {why}")));
     if let Some(release) = result.release_number {
@@ -198,6 +211,7 @@ fn outcome_text(done: &Done<'_>) -> String {
     lines.extend(result.change.map(|change| format!("change {change}")));
     lines.extend(result.run.map(|run| format!("run {run}")));
     lines.extend(result.secret.clone());
+    lines.extend(done.under_way());
     match (done.deploy, result.deploy) {
         (Some(deploy), _) => {
             let took = output::span(DurationMs::from_ms(done.took_ms));
@@ -276,35 +290,28 @@ pub async fn deploy_to_end(
     }
 }
 
-/// Waits until the environment is as declared.
-pub async fn converged(
+/// Waits until the environment is as `goal` says.
+pub async fn until(
     context: &Context,
     env: &EnvironmentName,
-    process: Option<&Name>,
     at_least: EventId,
+    goal: &str,
+    is_reached: impl Fn(&EnvStatus) -> bool,
 ) -> Result<EnvStatus, Ended> {
     let deadline = context.deadline(WAIT_DEFAULT);
     let client = context.client.clone().at_least(at_least);
     let mut progress = Progress::new(context.form);
-    let ended = |why| Ended { whether: format!("{env} is as declared"), why };
+    let ended = |why| Ended { whether: format!("{env} is {goal}"), why };
     loop {
         let poll = async || client.read(routes::ENV, &env.names()).await;
         let status = retry_until(poll, deadline, &mut progress).await.map_err(|error| ended(error.into()))?;
-        let reached = match process {
-            Some(name) => status
-                .processes
-                .iter()
-                .filter(|row| row.process == *name)
-                .all(|row| row.ready == row.desired && row.placed == row.desired),
-            None => status.converged,
-        };
-        if reached {
+        if is_reached(&status) {
             return Ok(status);
         }
-        progress
-            .show(&format!("waiting: {}", status.why.first().map_or("not as declared yet", String::as_str)));
+        progress.show(&format!("waiting: {}", status.why.first().unwrap_or(&status.verdict.summary)));
         if Instant::now() + limits::WAIT_POLL.into() > deadline {
-            let why = format!("timed out waiting for {env} to converge: {}", status.why.join("; "));
+            let (summary, why) = (&status.verdict.summary, status.why.join("; "));
+            let why = format!("timed out waiting for {env} to be {goal}; {summary}: {why}");
             return Err(ended(Cause::NotYet(why)));
         }
         tokio::time::sleep(limits::WAIT_POLL.into()).await;
@@ -385,12 +392,34 @@ mod tests {
             let (request_id, event) = (fresh_request_id(), EventId::ZERO);
             let receipt =
                 Receipt { request_id, outcome: Outcome::Executed, event, events: Vec::new(), result };
-            brief_text(&Done { receipt: &receipt, unread, deploy, took_ms: 4200 })
+            brief_text(&Done::new(&receipt, unread, deploy, 4200))
         };
         let succeeded = "warning: slow\nrelease 2  succeeded after 4.2s\n";
         assert_eq!(text(Some(row.id), None, Some(&row)).as_deref(), Some(succeeded));
         assert_eq!(text(None, None, None).as_deref(), Some("warning: slow\nexecuted\n"));
         assert_eq!(text(Some(row.id), None, None), None);
         assert_eq!(text(None, Some("no answer"), None), None);
+    }
+
+    #[test]
+    fn work_that_was_only_started_is_not_called_executed() {
+        for kind in [
+            "volume.task_requested",
+            "volume.resized",
+            "run.created",
+            "certificate.requested",
+            "node.draining",
+        ] {
+            let (request_id, event, result) = (fresh_request_id(), EventId::ZERO, ResultBody::default());
+            let events =
+                vec![holdfast_api::EventSummary { id: event, kind: kind.to_owned(), subject: String::new() }];
+            let receipt = Receipt { request_id, outcome: Outcome::Executed, event, events, result };
+            let done = Done::new(&receipt, None, None, 0);
+            for text in [outcome_text(&done), brief_text(&done).expect("a text")] {
+                assert!(text.contains("not finished yet") && !text.contains("executed"), "{text}");
+            }
+            let json = serde_json::to_value(&done).expect("JSON");
+            assert!(json["outcome"] == "executed" && json["pending"] == true, "{json}");
+        }
     }
 }

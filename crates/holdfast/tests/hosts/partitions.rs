@@ -100,11 +100,8 @@ fn cut_the_overlay(page: &mut Page) -> Outcome {
             })?;
             assert!(page.output("host", &fixture.hosts, &vars).contains("51820"));
             fixture.hosts.wait("the status of the app to name the link", || {
-                let notes = fixture.hosts.cli(&["status", "--app", "demo"]).ok()?.stderr;
-                notes
-                    .lines()
-                    .any(|note| note.starts_with("note: h0: ") && note.contains(" h2 "))
-                    .then_some(())
+                let status = fixture.hosts.cli(&["status", "--app", "demo"]).ok()?.stdout;
+                (status.contains("demo/prod is degraded") && status.contains("link h0 to h2")).then_some(())
             })?;
         }
         fixture.hosts.heal();

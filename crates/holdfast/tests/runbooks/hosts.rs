@@ -117,8 +117,9 @@ fn server_down(site: &mut Site) {
     page.run("check", site, &words);
     page.run("start", site, &words);
     site.platform.start_server().expect("the server again");
-    let over = page.output("over", site, &words);
-    assert!(over.contains("is as declared"), "{over}");
+    page.run("over", site, &words);
+    let verdict = site.cli(&["wait", "healthy"]).success().stdout;
+    assert!(verdict.starts_with("demo/prod is healthy"), "{verdict}");
 }
 
 fn agent_down(site: &mut Site) {
@@ -127,6 +128,11 @@ fn agent_down(site: &mut Site) {
     let data = site.data(Role::Agent);
     let words = [("DATA", data.as_str()), ("NODE", "agent")];
     assert!(page.output("look", site, &words).contains("agent"));
+    let logs = site.cli(&["logs"]);
+    assert!(logs.code == 6 && !logs.stderr.contains("no such logs"), "{logs:?}");
+    wait_until("nodes to name the fault", || site.cli(&["nodes"]).stderr.contains("note: agent: it"));
+    let doctor = site.cli(&["doctor"]).stdout;
+    assert!(doctor.contains("attention  nodes     agent: it"), "{doctor}");
     page.run("start", site, &words);
     site.platform.start_agent().expect("the agent again");
     page.run("over", site, &words);

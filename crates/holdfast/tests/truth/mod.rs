@@ -683,6 +683,22 @@ fn deploy_timeout_reports_what_is_pending() {
 }
 
 #[test]
+fn wait_ends_at_once_only_for_a_failure_that_is_in_its_way() {
+    let after_failure = |awaited: bool| {
+        let line = json!({ "subject": "deploy", "desired": "release 3", "actual": "failed", "why": "",
+            "awaited": awaited, "next": "holdfast logs" });
+        FakeServer::always(json!({ "id": "env_01JD0000000000000000000003", "org": "main", "app": "shop",
+            "env": "prod", "deploy": deploy_row("failed"), "routes": [], "processes": [], "event": 7,
+            "converged": !awaited, "why": ["deploy: failed"],
+            "verdict": { "health": "degraded", "summary": "shop/prod is degraded", "lines": [line] } }))
+    };
+    after_failure(true).cli(&["wait"]).fails(1, &["oom_killed"]);
+    let old = after_failure(false);
+    old.cli(&["wait"]).success().stdout_has(&["shop/prod is degraded", "next: holdfast logs"]);
+    old.cli(&["wait", "healthy"]).fails(1, &["oom_killed"]);
+}
+
+#[test]
 fn waits_for_future_event() {
     let ahead = || {
         let mut problem = problem("invalid_request", 400, "not_executed");
@@ -711,7 +727,7 @@ fn explain_reports_converged_process_or_not_found() {
     let fake = FakeServer::start(|request| {
         let path = request.line.split(['?', ' ']).nth(1).unwrap_or_default();
         Reaction::Ok(match path.rsplit('/').next() {
-            Some("explain") => json!({ "summary": "shop/prod is as declared", "lines": [] }),
+            Some("explain") => json!({ "summary": "shop/prod is healthy", "lines": [] }),
             Some("instances") => json!({ "rows": [], "next": null }),
             _ => json!({ "id": "env_01JD0000000000000000000003", "org": "main", "app": "shop",
                 "env": "prod", "release": null, "deploy": null, "routes": [], "converged": true,
@@ -720,6 +736,8 @@ fn explain_reports_converged_process_or_not_found() {
                     "routed": 2, "why": null }] }),
         })
     });
-    assert_eq!(fake.cli(&["explain", "web"]).success().stdout, "web: as declared, 2 of 2 ready\n");
+    fake.cli(&["explain", "web"]).success().stdout_has(&["shop/prod is healthy", "2 of 2 ready"]);
+    // This status has no verdict, as from an earlier version.
+    fake.cli(&["wait"]).success().stdout_has(&["the health is unknown"]);
     fake.cli(&["explain", "wbe"]).fails(4, &["no process, instance or route \"wbe\"; available: web"]);
 }

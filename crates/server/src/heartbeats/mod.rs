@@ -15,7 +15,7 @@ pub use config_clients::{ConfigClients, ReportError};
 use crate::resources::ADOPT_LISTED_NAMES_MAX;
 use holdfast_domain::{
     State,
-    plan::{NodeStatus, Observed, RoleStatus},
+    plan::{DeadLinks, NodeStatus, Observed, RoleStatus},
     state::{ForeignReason, PlanOrigin},
 };
 use holdfast_types::{
@@ -374,6 +374,20 @@ impl Heartbeats {
             report.error.is_some() || !report.links.iter().all(holdfast_api::Link::is_up)
         };
         self.known.lock().tunnels.get(&node).filter(is_faulty).cloned()
+    }
+
+    /// The links that nodes report as down, except those to agents that are reached by routes of their operators.
+    pub fn dead_links(&self, state: &State) -> DeadLinks {
+        let known = self.known.lock();
+        let is_inside = |id: &NodeId| {
+            let error = known.tunnels.get(id).and_then(|report| report.error.as_deref());
+            error != Some(holdfast_api::OverlayReport::OUTSIDE)
+        };
+        let dead = |report: &holdfast_api::OverlayReport| -> BTreeSet<NodeId> {
+            let down = report.links.iter().filter(|link| !link.is_up());
+            down.filter_map(|link| state.node_names.get(&link.peer).copied()).filter(is_inside).collect()
+        };
+        known.tunnels.iter().map(|(id, report)| (*id, dead(report))).collect()
     }
 
     /// When a role renews its lease next; none if it keeps its own interval.

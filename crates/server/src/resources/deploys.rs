@@ -23,15 +23,13 @@ pub(crate) struct Snapshot {
     pub(crate) history: DeployHistory,
     pub(crate) observed: Observed,
     pub(crate) now: Timestamp,
-    /// Whether this server gets the leases of nodes.
-    pub(crate) leads: bool,
 }
 
 impl Snapshot {
     pub(crate) fn of(read: &Read) -> Self {
         let (observed, now) = read.http.core.observed();
         let history = read.http.core.with_views(|views| views.deploys().clone());
-        Self { state: read.state.clone(), history, observed, now, leads: read.http.core.leads() }
+        Self { state: read.state.clone(), history, observed, now }
     }
 }
 

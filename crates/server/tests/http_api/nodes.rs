@@ -114,6 +114,11 @@ async fn lease_renewal_returns_latest_generation() {
         api.clock.advance(limits::LEASE_RENEW_MAX);
         assert_eq!(api.owner().rows(routes::NODES, &[]).await.expect("nodes")[0].state, state);
     }
+    // One role keeps the node online, and does not hide that the other is dead.
+    one.renew(&lease(NodeRole::Edge, Generation::ZERO)).await.expect("renewed");
+    let row = api.owner().rows(routes::NODES, &[]).await.expect("nodes").remove(0);
+    assert_eq!((row.state.as_str(), row.is_ready()), ("active", false));
+    assert!(row.fault().is_some_and(|fault| fault.starts_with("its agent is silent")), "{row:?}");
 }
 
 #[tokio::test]

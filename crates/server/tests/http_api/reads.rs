@@ -55,7 +55,8 @@ async fn status_counts_desired_placed_and_ready() {
     let failed = rows.iter().find(|row| row.id == failing).expect("listed");
     assert_eq!((failed.state.as_str(), failed.reason, failed.node.as_str()), ("failed", Some(reason), "two"));
     let explained = api.owner().read(routes::EXPLAIN, SHOP_PROD).await.expect("an explanation");
-    assert!(!explained.lines.is_empty() && explained.summary.contains("not as declared"), "{explained:?}");
+    assert!(explained.health >= holdfast_types::EnvHealth::Degraded, "{explained:?}");
+    assert_eq!((explained.health, explained.summary), (status.verdict.health, status.verdict.summary));
     let routes = api.owner().rows(routes::ROUTES, MAIN_ORG).await.expect("routes");
     assert_eq!(routes[0].backends[0].instance, instance);
 }

@@ -65,6 +65,12 @@ impl SimCluster {
         plan::explain(&self.state, env, &self.observed, self.now)
     }
 
+    /// The verdict of a leader to which all links are up.
+    pub fn verdict(&self, env: EnvId) -> plan::EnvVerdict {
+        let links = plan::DeadLinks::new();
+        plan::Verdicts::new(&self.state, &self.observed, Some(&links), self.now).of(env).expect("it exists")
+    }
+
     pub fn rollout(&self, env: EnvId) -> Vec<Step> {
         plan::rollout(&self.state, env, &self.observed, self.now)
     }

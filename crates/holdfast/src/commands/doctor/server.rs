@@ -1,10 +1,7 @@
 //! Checks of the server, and of the cluster as it sees it.
 
 use super::{Finding, edges};
-use crate::{
-    context::Context,
-    output::{ago, span},
-};
+use crate::{context::Context, output::span};
 use holdfast_api::{
     BackupStatus, BackupStoreRow, CertificateRow, CertificateState, ClientError, ClusterStatus, Code,
     Durability, NodeRow, RouteRow, ViewRow, Whoami, routes,
@@ -58,7 +55,7 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     findings.extend(permitted("members", cluster, |status| members(&status)));
     let rows = client.rows(routes::NODES, &[]).await;
     findings.extend(permitted("nodes", rows, |rows| {
-        [nodes(&rows, now), links(&rows), firewalls(&rows), microvms(&rows)].concat()
+        [nodes(&rows), links(&rows), firewalls(&rows), microvms(&rows)].concat()
     }));
     findings.extend(permitted("views", client.rows(routes::VIEWS, &[]).await, |rows| views(&rows)));
     match client.rows(routes::ROUTES, &[&context.org]).await {
@@ -214,21 +211,15 @@ fn certificates(rows: &[CertificateRow], now: Timestamp) -> Vec<Finding> {
     }
 }
 
-fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {
-    let mut findings = Vec::new();
+/// What `holdfast nodes` notes.
+fn nodes(rows: &[NodeRow]) -> Vec<Finding> {
+    let unknown = rows.iter().find_map(|row| row.unknown.as_ref());
+    let mut findings = Vec::from_iter(unknown.map(|why| Finding::attention("nodes", why, STATUS)));
     for row in rows {
-        let silence = match row.last_seen {
-            _ if row.state == "revoked" => Some("is revoked: rotate what it knew, then remove it".to_owned()),
-            None => Some("was never seen".to_owned()),
-            Some(at) if now.since(at) > limits::LEASE_OFFLINE => {
-                Some(format!("was last seen {} ago", ago(at, now)))
-            }
-            Some(_) => None,
-        };
-        let pressure = row.pressure.map(|reason| format!("takes no new instances: {reason}"));
+        let pressure = row.pressure.map(|reason| format!("it takes no new instances: {reason}"));
         findings.extend(
-            silence.into_iter().chain(pressure).map(|what| {
-                Finding::attention("nodes", format!("{} {what}", row.name), "holdfast nodes list")
+            row.fault().into_iter().chain(pressure).map(|what| {
+                Finding::attention("nodes", format!("{}: {what}", row.name), "holdfast nodes list")
             }),
         );
         let unknown = row.unknown_volumes.iter();
@@ -237,7 +228,8 @@ fn nodes(rows: &[NodeRow], now: Timestamp) -> Vec<Finding> {
     if rows.is_empty() {
         findings.push(Finding::attention("nodes", "there are none", "holdfast nodes join-token"));
     } else if findings.is_empty() {
-        findings.push(Finding::ok("nodes", format!("{}, all online", rows.len())));
+        let ready = rows.iter().filter(|row| row.is_ready()).count();
+        findings.push(Finding::ok("nodes", format!("{}, all online, {ready} ready", rows.len())));
     }
     findings
 }

@@ -134,7 +134,6 @@ pub async fn run(context: &Context, verb: Option<VolumesVerb>) -> Result<(), Fai
             let target = target(volume)?;
             let done =
                 context.write(routes::VOLUME_GROW, &target.path(), &VolumeGrowRequest { size }).await?;
-            context.form.note(&format!("check the new size: {}", target.command("show")));
             write_progress::print_receipt(context, done).await
         }
         VolumesVerb::Attach { volume, process, path } => {
@@ -234,7 +233,7 @@ impl<'a> Target<'a> {
             progress.show(&activity);
             tokio::time::sleep(limits::WAIT_POLL.into()).await;
         };
-        let what = format!("executed at event {event}; timed out waiting for it to finish: {why}");
+        let what = format!("started at event {event}; timed out waiting for it to finish: {why}");
         Err(executed(Code::StillGoing, what, self.command("show")))
     }
 

@@ -225,6 +225,7 @@ fn ports_that_speak_something_else_are_noted(shop: &Shop) -> Outcome {
         "needs TLS at port 50051, and the app speaks plain HTTP/2: its clients get no answer; set mode = \"http\"",
     ];
     shop.wait_output(&["status", "--app", "wrong"], |output| notes.iter().all(|note| output.contains(note)))?;
+    shop.wait_output(&["status", "--app", "wrong"], |output| output.contains("protocol of "))?;
     shop.wait_output(&["status", "--app", "alpha"], |output| {
         output.contains("alpha") && !output.contains("the route")
     })

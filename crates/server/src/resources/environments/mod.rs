@@ -5,8 +5,7 @@ mod status;
 use super::{
     apply::{self, diff},
     apps::AppRef,
-    deploys::{self, Snapshot},
-    releases,
+    deploys, releases,
     routes::ports,
     volumes,
 };
@@ -75,12 +74,12 @@ fn row(state: &State, id: EnvId, app: &AppRef) -> Option<EnvRow> {
 
 /// `GET …/envs/{env}`
 pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<EnvStatus> {
-    Ok(status::of(&Snapshot::of(&read), &env))
+    status::of(&read, &env)
 }
 
 /// `GET …/explain`
 pub(crate) async fn explain(read: Read, env: EnvironmentRef) -> Result<Explanation> {
-    Ok(status::explanation(&Snapshot::of(&read), &env))
+    status::explanation(&read, &env)
 }
 
 /// `POST …/scale`

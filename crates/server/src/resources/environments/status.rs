@@ -2,32 +2,35 @@
 
 use super::EnvironmentRef;
 use crate::{
+    http::{Read, Result, missing},
     resources::deploys::STATUS_NOTES,
     resources::{
         apply::diff,
         deploys::{self, Snapshot},
-        instances, microvms, nodes, releases, routes,
+        instances, microvms, releases, routes,
         volumes::to_api::Rows,
     },
 };
 use holdfast_api::{EnvStatus, Explanation, ExplanationLine, ProcessStatus};
 use holdfast_domain::{
+    NodeHealth,
     microvms::placed_before_warning,
     node_plans::edge_plan,
-    plan::{self, Observed},
+    plan::{self, EnvVerdict, Observed, Verdicts},
     state::{Instance, InstanceState},
 };
 use holdfast_types::{Generation, InstanceId, Name, manifest::EnvLabel};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Everything about one environment.
-pub(crate) fn of(snapshot: &Snapshot, env: &EnvironmentRef) -> EnvStatus {
+pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
+    let snapshot = &Snapshot::of(read);
     let Snapshot { state, observed, now, .. } = snapshot;
-    let lines = differences(snapshot, env);
+    let verdict = verdict(read, snapshot, env)?;
     let edges = edge_plan(state, &state.cluster);
     let target = env.record.target().and_then(|id| state.deploys.get(&id)).map(|deploy| deploy.release);
     let routes = state.routes_of(env.id);
-    EnvStatus {
+    Ok(EnvStatus {
         id: env.id,
         org: state.orgs.get(&env.org).map_or_else(|| env.app.clone(), |org| org.name.clone()),
         app: env.app.clone(),
@@ -35,32 +38,36 @@ pub(crate) fn of(snapshot: &Snapshot, env: &EnvironmentRef) -> EnvStatus {
         expires: state.expires(env.id),
         release: target.and_then(|id| releases::row(state, &env.record, id)),
         deploy: env.record.latest.and_then(|id| deploys::row(snapshot, id)),
-        processes: processes(snapshot, env, &lines),
+        processes: processes(snapshot, env, &verdict.reasons),
         routes: routes.filter_map(|(id, route)| routes::row(state, &edges, observed, id, route)).collect(),
         volumes: Rows { state, observed, now: *now }.of_env(env.id),
-        converged: lines.iter().all(|line| line.severity == plan::Severity::Info),
-        why: lines.iter().map(sentence).collect(),
+        converged: verdict.is_converged(),
+        why: verdict.reasons.iter().map(sentence).collect(),
+        verdict: to_api(verdict),
         notes: notes(snapshot, env),
         event: state.head,
-    }
+    })
 }
 
-/// How an environment differs from its manifest. Without leases every node would seem silent, so that is left out.
-fn differences(snapshot: &Snapshot, env: &EnvironmentRef) -> Vec<plan::Difference> {
-    let mut lines = plan::explain(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
-    if !snapshot.leads {
-        lines.retain(|line| line.actual != plan::Difference::SILENT);
-        let unknown = plan::Difference {
-            severity: plan::Severity::Problem,
-            subject: "nodes".to_owned(),
-            desired: "well".to_owned(),
-            actual: "unknown".to_owned(),
-            why: format!("edges are shown as silent, because {}", nodes::NO_LEASES),
-            since: snapshot.state.head,
-        };
-        lines.insert(0, unknown);
-    }
-    lines
+fn verdict(read: &Read, snapshot: &Snapshot, env: &EnvironmentRef) -> Result<EnvVerdict> {
+    let (core, Snapshot { state, observed, now, .. }) = (&read.http.core, snapshot);
+    let links = core.leads().then(|| core.heartbeats().dead_links(state));
+    let verdict = Verdicts::new(state, observed, links.as_ref(), *now).of(env.id);
+    verdict.ok_or_else(|| missing(format_args!("environment {}/{}", env.app, env.record.name)))
+}
+
+fn to_api(EnvVerdict { health, summary, reasons }: EnvVerdict) -> Explanation {
+    let line = |line: plan::Difference| ExplanationLine {
+        health: Some(line.health),
+        awaited: line.severity == plan::Severity::Problem,
+        subject: line.subject,
+        desired: line.desired,
+        actual: line.actual,
+        why: line.why,
+        since_event: Some(line.since),
+        next: line.next,
+    };
+    Explanation { health, summary, lines: reasons.into_iter().map(line).collect(), placement: Vec::new() }
 }
 
 /// Warnings about its runtime and its data, then what agents report about its instances, without repetitions.
@@ -108,10 +115,15 @@ fn processes(
         let is_routed = state.is_routed(env.id, name);
         let declared = release.and_then(|release| release.manifest.processes.get(name));
         let in_microvm = declared.filter(|it| it.microvm(state.required_microvm(env.id)).is_some());
+        // What was released on an offline node is not reported as stopped, perhaps never.
+        let is_given_up = |instance: &Instance| {
+            instance.released
+                && state.nodes.get(&instance.node).is_none_or(|it| it.health == NodeHealth::Offline)
+        };
         ProcessStatus {
             process: name.clone(),
             desired: wanted.get(name).copied().unwrap_or(0),
-            placed: count(&|instance| instance.state != InstanceState::Stopped),
+            placed: count(&|instance| instance.state != InstanceState::Stopped && !is_given_up(instance)),
             ready: count(&is_ready),
             current: count(&|instance| is_ready(instance) && is_current(instance)),
             starting: count(&|instance| instance.is_live() && !is_ready(instance) && !is_failing(instance)),
@@ -140,29 +152,9 @@ fn acknowledged(observed: &Observed) -> Option<Generation> {
     observed.nodes.values().filter_map(|node| node.edge.as_ref()).map(|edge| edge.generation).max()
 }
 
-/// Why an environment differs from its manifest.
-pub(crate) fn explanation(snapshot: &Snapshot, env: &EnvironmentRef) -> Explanation {
-    let lines = differences(snapshot, env);
-    let label = format!("{}/{}", env.app, env.record.name);
-    let summary = match (lines.len(), diff::target(&snapshot.state, &env.record)) {
-        (0, Some(release)) => {
-            format!("{label} is as declared: release {} runs and is routed", release.number)
-        }
-        (0, None) => format!("{label} declares nothing yet"),
-        _ if !snapshot.leads => format!("only the leader knows whether {label} is as declared"),
-        _ if lines.iter().all(|line| line.severity == plan::Severity::Info) => {
-            format!("{label} runs as declared, but is degraded: {}", sentence(&lines[0]))
-        }
-        (1, _) => format!("{label} is not as declared: {}", sentence(&lines[0])),
-        (count, _) => format!("{label} is not as declared: {count} differences"),
-    };
-    let line = |line: plan::Difference| ExplanationLine {
-        subject: line.subject,
-        desired: line.desired,
-        actual: line.actual,
-        why: line.why,
-        since_event: Some(line.since),
-    };
+/// The verdict on an environment, and where its instances can run.
+pub(crate) fn explanation(read: &Read, env: &EnvironmentRef) -> Result<Explanation> {
+    let snapshot = &Snapshot::of(read);
     let row = |plan::Candidate { process, node, instances, why }| holdfast_api::PlacementRow {
         process,
         node,
@@ -170,6 +162,6 @@ pub(crate) fn explanation(snapshot: &Snapshot, env: &EnvironmentRef) -> Explanat
         why,
     };
     let candidates = plan::candidates(&snapshot.state, env.id, &snapshot.observed, snapshot.now);
-    let placement = candidates.into_iter().filter(|_| snapshot.leads).map(row).collect();
-    Explanation { summary, lines: lines.into_iter().map(line).collect(), placement }
+    let placement = candidates.into_iter().filter(|_| read.http.core.leads()).map(row).collect();
+    Ok(Explanation { placement, ..to_api(verdict(read, snapshot, env)?) })
 }

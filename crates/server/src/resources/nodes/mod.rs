@@ -20,7 +20,7 @@ use holdfast_api::{
 };
 use holdfast_domain::{
     Actor, Command, JoinLimits, NewToken, NodeCommand, NodeHealth, Role, State as Decided,
-    plan::{Observed, RoleStatus},
+    plan::{Contact, NO_LEASES, Observed, RoleStatus},
     state::{Node, NodeState},
 };
 use holdfast_types::{
@@ -31,9 +31,6 @@ use std::collections::BTreeSet;
 
 /// Notes about refused connections in the row of one node.
 const REFUSED_CONNECTIONS_MAX: usize = 32;
-/// Why a server knows no leases.
-pub(crate) const NO_LEASES: &str = "only the leader knows whether agents, edges and links work, and this answer is \
-                                    from another server: holdfast cluster status";
 
 /// `{node}`: by name or id.
 impl FromPath for NodeId {
@@ -62,7 +59,11 @@ pub(crate) async fn list(read: Read, (): ()) -> Result<Page<NodeRow>> {
         if leads {
             overlay::with_links(&read.http.core, &read.state, row)
         } else {
-            NodeRow { unknown: Some(NO_LEASES.to_owned()), ..row }
+            NodeRow {
+                unknown: Some(format!("{NO_LEASES}: holdfast cluster status")),
+                silent: Vec::new(),
+                ..row
+            }
         }
     });
     let mut page = read.page(rows.map(|row| (row.name.to_string(), row)));
@@ -118,6 +119,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         (_, NodeState::Disabled) => "disabled",
     };
     let generation = |role: &RoleStatus| role.generation;
+    let is_silent = |role: &NodeRole| observed.contact(state, id, *role, now) != Contact::Live;
     let announced = state.overlay.announced(id);
     NodeRow {
         id,
@@ -133,6 +135,7 @@ fn row(state: &Decided, id: NodeId, node: &Node, observed: &Observed, now: Times
         generation: state.plan_generation(id).unwrap_or_default(),
         acknowledged: agent.map(generation),
         edge_acknowledged: edge.map(generation),
+        silent: node.roles.iter().copied().filter(is_silent).collect(),
         pressure: agent.and_then(|role| role.pressure),
         microvms: agent.and_then(|role| role.microvms.as_deref()).cloned(),
         held: None,

@@ -1,0 +1,241 @@
+//! What is broken although it runs as declared: the ways to instances, what agents see in them, and their volumes.
+//!
+//! No planner mends these, so they do not keep an environment from converging, unless its instances are cut off.
+
+use super::{
+    Contact, Difference, Observed,
+    environment_inventory::{Group, Inventory, Replica},
+    suspicion,
+    verdict::DeadLinks,
+};
+use crate::{
+    alert_kinds::Alert,
+    state::{NodeState, Route, State},
+};
+use holdfast_types::{
+    EnvHealth::{Degraded, Down, Unknown},
+    Name, NodeId, Timestamp, limits,
+    plan::{NodeRole, ROUTE_MISMATCH, SCRATCH_FULL, WORKERS_KILLED},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Silent edges, and dead links, that one verdict names.
+const LISTED_MAX: usize = 8;
+
+/// Notes of agents that are faults: their text, what they are about, and the way on.
+const FAULTS: [(&str, &str, &str); 3] = [
+    (WORKERS_KILLED, "memory", "raise `memory` in the manifest, or use fewer workers"),
+    (SCRATCH_FULL, "scratch space", "delete files, or write them to a volume"),
+    (ROUTE_MISMATCH, "protocol", "correct the manifest, then holdfast apply"),
+];
+
+/// The edges and the links between hosts.
+pub(super) struct Network {
+    /// Edges that clients may connect to. An operator gives up a silent one by draining it, or confirming its loss.
+    edges: BTreeMap<NodeId, Contact>,
+    /// Dead links between nodes that report, in both directions.
+    cuts: DeadLinks,
+    /// Nodes in the overlay whose first report this leader still expects.
+    unreported: BTreeSet<NodeId>,
+    /// Most nodes are silent, so this server may be the one that is cut off.
+    is_suspicious: bool,
+}
+
+impl Network {
+    pub(super) fn new(state: &State, observed: &Observed, links: &DeadLinks, now: Timestamp) -> Self {
+        let contact = |id: NodeId, role| observed.contact(state, id, role, now);
+        let edges = state.nodes.iter().filter_map(|(id, node)| {
+            let contact = contact(*id, NodeRole::Edge);
+            let is_given_up = node.state == NodeState::Draining || state.scheduler.is_lost(*id);
+            let is_off = node.state == NodeState::Disabled
+                || node.is_revoked
+                || (is_given_up && contact != Contact::Live);
+            (node.roles.contains(&NodeRole::Edge) && !is_off).then_some((*id, contact))
+        });
+        let is_live = |id: NodeId| {
+            [NodeRole::Agent, NodeRole::Edge].into_iter().any(|role| contact(id, role) == Contact::Live)
+        };
+        let mut cuts = DeadLinks::new();
+        for (one, peers) in links.iter().filter(|(one, _)| is_live(**one)) {
+            for other in peers.iter().filter(|other| *other != one && is_live(**other)) {
+                cuts.entry(*one).or_default().insert(*other);
+                cuts.entry(*other).or_default().insert(*one);
+            }
+        }
+        let is_new = now < observed.since.plus(limits::LEASE_OFFLINE);
+        let is_expected =
+            |id: &NodeId| is_new && state.overlay.announced(*id).is_some() && !links.contains_key(id);
+        Self {
+            edges: edges.collect(),
+            cuts,
+            unreported: state.nodes.keys().copied().filter(is_expected).collect(),
+            is_suspicious: suspicion(state, observed, now).is_some(),
+        }
+    }
+
+    /// What keeps clients and other processes from the instances of an environment, besides the `known` reasons.
+    pub(super) fn symptoms(&self, inventory: &Inventory<'_>, known: &[Difference]) -> Vec<Difference> {
+        let routes: Vec<&Route> =
+            inventory.state.routes_of(inventory.env_id).map(|(_, route)| route).collect();
+        let mut lines: Vec<Difference> =
+            routes.iter().filter_map(|route| self.route_line(inventory, route, known)).collect();
+        if !routes.is_empty() {
+            let absent = self.edges.iter().filter(|(_, contact)| **contact != Contact::Live);
+            lines.extend(
+                absent.take(LISTED_MAX).map(|(id, contact)| self.edge_line(inventory, *id, *contact)),
+            );
+        }
+        lines.extend(self.link_lines(inventory, &routes));
+        lines
+    }
+
+    fn live_edges(&self) -> impl Iterator<Item = NodeId> {
+        self.edges.iter().filter(|(_, contact)| **contact == Contact::Live).map(|(id, _)| *id)
+    }
+
+    fn is_cut(&self, one: NodeId, other: NodeId) -> bool {
+        self.cuts.get(&one).is_some_and(|peers| peers.contains(&other))
+    }
+
+    fn edge_line(&self, inventory: &Inventory<'_>, id: NodeId, contact: Contact) -> Difference {
+        let name = inventory.state.node_name(id);
+        let subject = format!("edge {name}");
+        if contact == Contact::Expected || self.is_suspicious {
+            let why = "this server does not hear from it, and it may still serve";
+            return inventory.note(Unknown, subject, ["well", "unknown"], why).with_next("holdfast nodes");
+        }
+        let why = "it does not report; if it does not run, clients that connect to it get no answer";
+        let next = format!("start it on its machine, or give it up: holdfast nodes drain {name}");
+        inventory.note(Degraded, subject, ["well", Difference::SILENT], why).with_next(next)
+    }
+
+    /// A route that answers no one.
+    fn route_line(
+        &self,
+        inventory: &Inventory<'_>,
+        route: &Route,
+        known: &[Difference],
+    ) -> Option<Difference> {
+        let subject = format!("route {}", route.matches);
+        let down = |why: &str| inventory.note(Down, subject.as_str(), ["active", "unreachable"], why);
+        if self.edges.is_empty() {
+            return Some(down("there is no edge").with_next("holdfast nodes join-token --role edge"));
+        }
+        if !self.is_suspicious && self.edges.values().all(|contact| *contact == Contact::Silent) {
+            return Some(down("all edges are silent").with_next("holdfast nodes"));
+        }
+        let (name, group) = group_of(inventory, route)?;
+        if group.desired == 0 {
+            let next = inventory.command(&format!("scale {name}=1"));
+            return Some(down(&format!("{name} is scaled to 0")).with_next(next));
+        }
+        if known.iter().any(|line| line.subject == name && line.health == Down) {
+            return Some(down(&format!("{name} has no ready instance")));
+        }
+        let ready: Vec<&Replica<'_>> = group.ready().collect();
+        if ready.is_empty() || self.live_edges().next().is_none() {
+            return None;
+        }
+        let is_mismatch = |note: &String| {
+            note.contains(ROUTE_MISMATCH)
+                && route.matches.host().is_some_and(|host| note.contains(&format!(" {host} ")))
+        };
+        if ready.iter().all(|replica| notes(inventory, replica).iter().any(is_mismatch)) {
+            return Some(down(&format!("{name} does not speak its protocol")));
+        }
+        let reaches = |edge: NodeId| ready.iter().any(|replica| !self.is_cut(edge, replica.instance.node));
+        (!self.live_edges().any(reaches)).then(|| {
+            let why = format!("no edge reaches the hosts of {name}");
+            inventory.line(Down, subject.as_str(), ["active", "unreachable"], why)
+        })
+    }
+
+    /// Dead links from edges to the hosts of routed processes, and from its hosts to those of processes that it may call.
+    fn link_lines(&self, inventory: &Inventory<'_>, routes: &[&Route]) -> Vec<Difference> {
+        let (state, env) = (inventory.state, inventory.env_id);
+        let callers: BTreeSet<NodeId> =
+            state.instances_of(env).filter(|(_, it)| it.is_live()).map(|(_, it)| it.node).collect();
+        let mut listeners = BTreeSet::new();
+        for target in state.targets(env).into_iter().chain([env]) {
+            let listening = state.replicas_of(target).filter(|(_, it)| {
+                let release = state.releases.get(&it.release);
+                let process = release.and_then(|release| release.manifest.processes.get(&it.process));
+                it.is_live() && process.is_some_and(|process| !process.ports.is_empty())
+            });
+            listeners.extend(listening.map(|(_, it)| it.node));
+        }
+        let groups = routes.iter().filter_map(|route| group_of(inventory, route));
+        let routed: BTreeSet<NodeId> =
+            groups.flat_map(|(_, group)| group.ready()).map(|replica| replica.instance.node).collect();
+        let mut dead = BTreeSet::new();
+        for to in &listeners {
+            let is_edge = |from: &NodeId| routed.contains(to) && self.edges.contains_key(from);
+            let cut = self.cuts.get(to).into_iter().flatten();
+            let needed = cut.filter(|from| callers.contains(*from) || is_edge(from));
+            dead.extend(needed.map(|from| ((*from).min(*to), (*from).max(*to))));
+        }
+        let line = |(one, other): (NodeId, NodeId)| {
+            let mut names = [one, other].map(|id| state.node_name(id));
+            names.sort();
+            let why = "connections between these hosts fail";
+            inventory.note(Degraded, format!("link {}", names.join(" to ")), ["up", "down"], why)
+        };
+        let mut lines: Vec<Difference> = dead.into_iter().take(LISTED_MAX).map(line).collect();
+        let needs_links = callers.len() > 1 || (!routed.is_empty() && self.edges.len() > 1);
+        if needs_links && !listeners.is_disjoint(&self.unreported) {
+            let why = "this server has just begun to lead, and not all hosts have reported their links";
+            lines.push(inventory.note(Unknown, "links", ["up", "unknown"], why));
+        }
+        lines.into_iter().map(|line| line.with_next("holdfast nodes links")).collect()
+    }
+}
+
+/// The process behind a route, if the environment declares it.
+pub(super) fn group_of<'i, 'a>(
+    inventory: &'i Inventory<'a>,
+    route: &Route,
+) -> Option<(&'i str, &'i Group<'a>)> {
+    let process: Option<&Name> = (&route.process).into();
+    let (name, group) = inventory.groups.get_key_value(process?)?;
+    group.declared.then_some((name.as_str(), group))
+}
+
+fn notes<'a>(inventory: &Inventory<'a>, replica: &Replica<'_>) -> &'a [String] {
+    let agent = inventory.observed.agent(replica.instance.node);
+    agent.and_then(|agent| agent.notes.get(&replica.id)).map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Faults in instances that go on running, once for each process.
+pub(super) fn of_instances(inventory: &Inventory<'_>) -> Vec<Difference> {
+    let mut lines = Vec::new();
+    for (name, group) in &inventory.groups {
+        for (text, what, next) in FAULTS {
+            let mut all = group.keep.iter().chain(&group.old).flat_map(|replica| notes(inventory, replica));
+            let Some(note) = all.find(|note| note.contains(text)) else { continue };
+            let line =
+                inventory.note(Degraded, format!("{what} of {name}"), ["well", "failing"], note.as_str());
+            lines.push(line.with_next(next));
+        }
+    }
+    lines
+}
+
+/// The alerts of declared volumes, except those that are differences too.
+pub(super) fn of_volumes(inventory: &Inventory<'_>) -> Vec<Difference> {
+    let (state, env, mut lines) = (inventory.state, inventory.env_id, Vec::new());
+    for (_, volume) in state.volumes.of_env(env) {
+        if !volume.is_current() || state.declared_volume(env, &volume.name).is_none() {
+            continue;
+        }
+        for (alert, raised) in &volume.alerts {
+            if matches!(alert, Alert::VolumeDamaged | Alert::VolumeNodeLost) {
+                continue;
+            }
+            let (name, actual) = (volume.short_name(), alert.name().trim_start_matches("volume."));
+            let (subject, actual) = (format!("volume {name}"), actual.replace('_', " "));
+            let line = inventory.note(Degraded, subject, ["well", actual.as_str()], raised.text.as_str());
+            lines.push(line.with_next(inventory.command(&format!("volumes show {name}"))));
+        }
+    }
+    lines
+}

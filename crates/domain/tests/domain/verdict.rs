@@ -1,0 +1,220 @@
+//! The verdict on an environment: one fault at a time, and what `wait` makes of it.
+
+use crate::{
+    overlay::announce,
+    sim_cluster::{SimCluster, crashed, manifest, name, scale},
+};
+use holdfast_domain::{
+    Alert, Command,
+    plan::{DeadLinks, EnvVerdict, Verdicts},
+    volumes::{Rooms, VolumeCommand},
+};
+use holdfast_types::{
+    ByteSize, DurationMs,
+    EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
+    EnvId, InstanceId, NodeId,
+    manifest::{Manifest, RouteMode, Volume},
+    plan::{Change, HttpListeners, Listening, Reason, WORKERS_KILLED},
+    volume::{Condition, NodeVolumes},
+};
+use std::sync::Arc;
+
+/// `shop` serves from the host `a`, behind the edges `e` and `f`.
+struct Fixture {
+    sim: SimCluster,
+    env: EnvId,
+    host: NodeId,
+    edges: [NodeId; 2],
+}
+
+fn shop(tag: &str) -> Manifest {
+    manifest("shop", tag, &[("web", 2, 64)], Some("shop.example"))
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let mut sim = SimCluster::new();
+        let (host, edges) = (sim.add_agent("a", 1024), ["e", "f"].map(|edge| sim.add_edge(edge)));
+        sim.apply(shop("1")).expect("accepted");
+        let env = sim.env("shop", "prod");
+        sim.run(1);
+        check(&sim.verdict(env), Deploying, "deploy");
+        sim.run(40);
+        let verdict = sim.verdict(env);
+        assert_eq!((verdict.health, verdict.reasons), (Healthy, Vec::new()));
+        Self { sim, env, host, edges }
+    }
+
+    fn verdict(&self) -> EnvVerdict {
+        self.sim.verdict(self.env)
+    }
+
+    /// The verdict of a server that has these reports of links.
+    fn with_links(&self, links: Option<&DeadLinks>) -> EnvVerdict {
+        Verdicts::new(&self.sim.state, &self.sim.observed, links, self.sim.now)
+            .of(self.env)
+            .expect("it exists")
+    }
+
+    fn instances(&self) -> Vec<InstanceId> {
+        self.sim.state.instances_of(self.env).map(|(id, _)| id).collect()
+    }
+}
+
+#[track_caller]
+fn check(verdict: &EnvVerdict, health: EnvHealth, subject: &str) {
+    assert!(verdict.health == health && verdict.summary.contains(subject), "{verdict:#?}");
+}
+
+#[test]
+fn rolling_deploy_is_deploying_from_start_to_end() {
+    let mut it = Fixture::new();
+    it.sim.apply(shop("2")).expect("accepted");
+    for _ in 0..30 {
+        assert!(it.verdict().health <= Deploying, "{:#?}", it.verdict());
+        it.sim.run(1);
+    }
+    check(&it.verdict(), Healthy, "release 2 runs and is routed");
+}
+
+#[test]
+fn dead_link_counts_only_where_it_is_needed() {
+    let mut it = Fixture::new();
+    let ([e, f], idle) = (it.edges, it.sim.add_agent("idle", 1024));
+    let cut = |peers: &[NodeId]| it.with_links(Some(&[(it.host, peers.iter().copied().collect())].into()));
+    check(&cut(&[idle]), Healthy, "release 1");
+    check(&cut(&[e]), Degraded, "link a to e");
+    check(&cut(&[e, f]), Down, "route shop.example");
+    assert!(cut(&[e]).is_converged() && !cut(&[e, f]).is_converged());
+    check(&it.with_links(Some(&[(e, [f].into())].into())), Healthy, "release 1");
+
+    it.sim.ok(scale(it.env, "web", 4));
+    it.sim.run(10);
+    check(&it.with_links(Some(&[(idle, [it.host].into())].into())), Degraded, "link a to idle");
+}
+
+#[test]
+fn silent_edges_degrade_and_then_take_it_down() {
+    let mut it = Fixture::new();
+    it.sim.machine(it.edges[0]).up = false;
+    it.sim.run(15);
+    check(&it.verdict(), Degraded, "edge e");
+    assert!(it.verdict().is_converged());
+    it.sim.machine(it.edges[1]).up = false;
+    it.sim.run(15);
+    check(&it.verdict(), Down, "route shop.example");
+}
+
+#[test]
+fn route_without_edge_or_instance_is_down() {
+    let mut sim = SimCluster::new();
+    sim.add_agent("a", 1024);
+    sim.apply(shop("1")).expect("accepted");
+    sim.run(10);
+    check(&sim.verdict(sim.env("shop", "prod")), Down, "route shop.example");
+
+    let mut it = Fixture::new();
+    it.sim.ok(scale(it.env, "web", 0));
+    it.sim.run(30);
+    check(&it.verdict(), Down, "route shop.example");
+    assert!(it.verdict().is_converged());
+}
+
+#[test]
+fn crashes_degrade_it_until_none_is_ready() {
+    let mut it = Fixture::new();
+    let all = it.instances();
+    it.sim.report(all[0], crashed(Reason::OomKilled));
+    check(&it.verdict(), Degraded, "web");
+    it.sim.report(all[1], crashed(Reason::Exited));
+    check(&it.verdict(), Down, "route shop.example");
+    it.sim.run(5);
+    check(&it.verdict(), Degraded, "web");
+    it.sim.run(120);
+    check(&it.verdict(), Healthy, "release 1");
+}
+
+#[test]
+fn killed_worker_and_silent_agent_degrade_it() {
+    let mut it = Fixture::new();
+    let notes = [(it.instances()[0], vec![format!("1 process was {WORKERS_KILLED}")])];
+    it.sim.agent_status(it.host).notes = Arc::new(notes.into());
+    check(&it.verdict(), Degraded, "memory of web");
+    assert!(it.verdict().is_converged());
+    it.sim.machine(it.host).up = false;
+    it.sim.wait(DurationMs::from_secs(11));
+    it.sim.lease_all();
+    check(&it.verdict(), Degraded, "node a");
+}
+
+#[test]
+fn old_failed_deploy_degrades_it_and_holds_up_nothing() {
+    let mut it = Fixture::new();
+    it.sim.apply(shop("2")).expect("accepted");
+    it.sim.run_with(70, |state, id| match state.releases[&state.instances[&id].release].number {
+        1 => Change::Ready,
+        _ => crashed(Reason::Exited),
+    });
+    check(&it.verdict(), Degraded, "deploy");
+    assert!(!it.verdict().is_converged());
+    it.sim.wait(DurationMs::from_secs(3600));
+    it.sim.run(1);
+    check(&it.verdict(), Degraded, "deploy");
+    assert!(it.verdict().is_converged(), "{:#?}", it.verdict());
+}
+
+#[test]
+fn full_volume_degrades_it() {
+    let mut it = Fixture::new();
+    let size = ByteSize::from_mib(100);
+    let room = NodeVolumes { room: ByteSize::from_mib(1000), ..NodeVolumes::default() };
+    it.sim.agent_status(it.host).volumes = Some(Arc::new(room));
+    let (env, node, rooms) = (it.env, it.host, Rooms::of(&it.sim.observed));
+    let create = VolumeCommand::Create { env, name: name("data"), replica: 0, size, node: Some(node), rooms };
+    it.sim.ok(Command::Volume(create));
+    let (volume, found) = it.sim.state.volumes.named(env, &name("data"), 0).expect("created");
+    let mut report = Box::new(found.report.clone());
+    (report.sequence, report.condition, report.size) = (1, Condition::Ready, size);
+    it.sim.ok(Command::Volume(VolumeCommand::Report { node, volume, report }));
+    let text = Some("it is 99 % full".to_owned());
+    it.sim.ok(Command::Volume(VolumeCommand::Alert { volume, alert: Alert::VolumeFull, text }));
+    check(&it.verdict(), Healthy, "release 1");
+
+    let mut next = manifest("shop", "2", &[("web", 1, 64)], Some("shop.example"));
+    next.volumes.push(Volume::new(name("data"), name("web"), "/data".to_owned(), size));
+    it.sim.apply(next).expect("accepted");
+    check(&it.verdict(), Degraded, "volume data");
+}
+
+#[test]
+fn missing_certificate_is_down_once_none_is_coming() {
+    let mut it = Fixture::new();
+    let mut blog = manifest("blog", "1", &[("web", 1, 64)], Some("blog.example"));
+    blog.routes[0].mode = Some(RouteMode::Http);
+    it.sim.apply(blog).expect("accepted");
+    it.sim.run(10);
+    let env = it.sim.env("blog", "prod");
+    check(&it.sim.verdict(env), Deploying, "route blog.example");
+    it.sim.observed.is_acme_off = true;
+    let certificate_error = Some("the server did not send the certificate of bank.example".to_owned());
+    let http = Some(HttpListeners { certificate_error, ..HttpListeners::default() });
+    it.sim.edge_status(it.edges[0]).ports = Arc::new(Listening { http, ..Listening::default() });
+    let verdict = it.sim.verdict(env);
+    check(&verdict, Down, "route blog.example");
+    assert!(!format!("{verdict:?}").contains("bank"), "it tells nothing of others: {verdict:#?}");
+    check(&it.verdict(), Healthy, "release 1");
+}
+
+#[test]
+fn unknown_is_not_healthy() {
+    let mut it = Fixture::new();
+    check(&it.with_links(None), Unknown, "nodes");
+    announce(&mut it.sim, it.host, 'a', 1).expect("accepted");
+    // Another server takes over.
+    (it.sim.observed.since, it.sim.observed.nodes) = (it.sim.now, Default::default());
+    check(&it.verdict(), Unknown, "edge e");
+    assert!(!it.verdict().is_converged());
+    it.sim.lease_all();
+    check(&it.verdict(), Unknown, "links");
+    check(&it.with_links(Some(&[(it.host, [].into())].into())), Healthy, "release 1");
+}

@@ -1,0 +1,32 @@
+//! The five words for how an environment is doing.
+
+use serde::{Deserialize, Serialize};
+
+/// How an environment is doing, from best to worst. Only the server's verdict chooses one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EnvHealth {
+    /// What is declared runs, and no fault is known.
+    Healthy,
+    /// A change is under way, and nothing has gone wrong.
+    Deploying,
+    /// It serves, but something is broken.
+    Degraded,
+    /// The server lacks the reports that would tell.
+    #[default]
+    Unknown,
+    /// It serves no one.
+    Down,
+}
+
+impl std::fmt::Display for EnvHealth {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Healthy => "healthy",
+            Self::Deploying => "deploying",
+            Self::Degraded => "degraded",
+            Self::Unknown => "unknown",
+            Self::Down => "down",
+        })
+    }
+}
