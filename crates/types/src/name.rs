@@ -1,5 +1,7 @@
 //! Names and digests, checked when they are parsed.
 
+use std::borrow::Cow;
+
 /// Why a text cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a valid {what}: {why}")]
@@ -44,9 +46,10 @@ impl TextError {
     }
 }
 
-/// A text type that is checked when it is made. The check returns a [`TextError`], or only why.
+/// A text type that is checked when it is made. The check returns a [`TextError`], or only why. A further function
+/// gives the text its stored form first.
 macro_rules! checked_text {
-    ($(#[$doc:meta])* $name:ident, $what:literal, $check:path) => {
+    ($(#[$doc:meta])* $name:ident, $what:literal, $check:path $(, $encode:path)?) => {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $name(pub(crate) std::sync::Arc<str>);
@@ -61,8 +64,10 @@ macro_rules! checked_text {
         impl std::str::FromStr for $name {
             type Err = crate::ParseError;
             fn from_str(text: &str) -> Result<Self, crate::ParseError> {
-                $check(text).map_err(|error| crate::name::TextError::from(error).in_text($what, text))?;
-                Ok(Self(text.into()))
+                let stored = std::borrow::Cow::Borrowed(text);
+                $(let stored = $encode(stored);)?
+                $check(&*stored).map_err(|error| crate::name::TextError::from(error).in_text($what, text))?;
+                Ok(Self((&*stored).into()))
             }
         }
 
@@ -126,6 +131,17 @@ checked_text!(
     HostName, "host name", host_name
 );
 
+/// Bytes of an international name that are converted. No longer one has a valid ASCII form.
+const INTERNATIONAL_NAME_BYTES: usize = 1024;
+
+/// An international name as browsers send it (UTS 46): `xn--bcher-kva.example`. Any other text stays.
+pub(crate) fn to_ascii(text: Cow<'_, str>) -> Cow<'_, str> {
+    if text.is_ascii() || text.len() > INTERNATIONAL_NAME_BYTES {
+        return text;
+    }
+    idna::domain_to_ascii(&text).map_or(text, Cow::Owned)
+}
+
 pub(crate) fn host_name(text: &str) -> Result<(), &'static str> {
     if text.is_empty() || text.len() > 253 {
         return Err("expected 1 to 253 characters");
@@ -179,6 +195,11 @@ impl HostName {
     /// Parses a name in any case, with or without a final dot.
     pub fn from_wire(text: &str) -> Result<Self, ParseError> {
         text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase().parse()
+    }
+
+    /// Parses a name as users write it: like [`Self::from_wire`], and also an international one.
+    pub fn from_input(text: &str) -> Result<Self, ParseError> {
+        Self::from_wire(&to_ascii(text.into()))
     }
 
     /// `localhost`.

@@ -4,7 +4,8 @@ use crate::{HostName, name::checked_text};
 
 checked_text!(
     /** A host name, or `*.` and a host name. The wildcard stands for one label, as in certificates (RFC 9525, 6.3). */
-    HostPattern, "host", host_pattern
+    /** An international name is kept in its ASCII form. */
+    HostPattern, "host", host_pattern, crate::name::to_ascii
 );
 
 fn host_pattern(text: &str) -> Result<(), &'static str> {
@@ -90,6 +91,11 @@ impl PathPrefix {
         let rest = path.strip_prefix(self.as_str());
         self.is_root() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
+
+    /// Its text without a trailing slash: empty for `/`.
+    pub fn base(&self) -> &str {
+        self.as_str().trim_end_matches('/')
+    }
 }
 
 impl Default for PathPrefix {
@@ -115,6 +121,22 @@ mod tests {
         for bad in ["*", "*.example", "a.*.example", "a*.shop.example", "*.Shop.example", "*.10.0.1"] {
             assert!(bad.parse::<HostPattern>().is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn international_names_get_the_form_that_browsers_send() {
+        for (text, ascii) in [
+            ("Bücher.example", "xn--bcher-kva.example"),
+            ("*.bu\u{308}cher.example", "*.xn--bcher-kva.example"),
+            ("straße.example", "xn--strae-oqa.example"),
+        ] {
+            assert_eq!(text.parse::<HostPattern>().expect("valid").as_str(), ascii);
+        }
+        for bad in ["bü cher.example", "bü/cher.example", "ü..example", &"ü".repeat(600)] {
+            assert!(bad.parse::<HostPattern>().is_err(), "{bad}");
+        }
+        assert_eq!(HostName::from_input("Bücher.example.").expect("valid").as_str(), "xn--bcher-kva.example");
+        assert!(HostName::from_wire("bücher.example").is_err());
     }
 
     #[test]

@@ -15,7 +15,7 @@ pub enum DomainVerb {
     /// All names below it are then reserved, so choose one that has no others.
     Set {
         /// The domain, as in apps.example.com
-        #[arg(value_parser = HostName::from_wire)]
+        #[arg(value_parser = HostName::from_input)]
         name: HostName,
     },
     /// Go back to localhost

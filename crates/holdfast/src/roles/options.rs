@@ -51,11 +51,11 @@ pub struct ControlPlaneArgs {
     /// A host name by which users reach the API and the web console. No route gets it, and the certificate names it; can
     /// be repeated, and must be the same on every server
     #[arg(long = "server-name", env = "HOLDFAST_SERVER_NAME", value_name = "HOST", value_delimiter = ',')]
-    #[arg(value_parser = HostName::from_wire)]
+    #[arg(value_parser = HostName::from_input)]
     pub server_names: Vec<HostName>,
     /// A host name that points at the edges, for the web console and the API with a certificate from ACME. Everyone who
     /// reaches an edge then reaches the login. No route gets it; must be the same on every server
-    #[arg(long, env = "HOLDFAST_CONSOLE_HOST", value_name = "HOST", value_parser = HostName::from_wire)]
+    #[arg(long, env = "HOLDFAST_CONSOLE_HOST", value_name = "HOST", value_parser = HostName::from_input)]
     pub console_host: Option<HostName>,
     /// The ports that routes with a port of their own can use; must be the same on every server
     #[arg(long, value_name = "FIRST-LAST", default_value_t = limits::ROUTE_PORTS)]
