@@ -15,10 +15,16 @@ pub struct RouteRow {
     pub app: Name,
     /// The environment's name.
     pub env: Name,
-    /// The process that answers.
-    pub process: Name,
+    /// The process that answers; none for a redirect.
+    pub process: Option<Name>,
     /// The process's port.
-    pub port: Name,
+    pub port: Option<Name>,
+    /// For a redirect: where clients are sent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect_to: Option<String>,
+    /// The networks of the clients that it serves; absent means all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allow_from: Vec<String>,
     /// How connections are matched to it.
     pub mode: RouteMode,
     /// For `http` and `tls`: the host.
@@ -29,7 +35,7 @@ pub struct RouteRow {
     /// For `http`, unless its host is a wildcard: its address in a browser.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// For `tcp`: the port that edges listen on.
+    /// For `tcp` and `udp`: the port that edges listen on.
     pub listen: Option<u16>,
     /// Its lifecycle state.
     pub state: String,
@@ -101,7 +107,21 @@ impl RouteRow {
         match self.mode {
             RouteMode::Tls => format!("tls {host}"),
             RouteMode::Tcp => format!("tcp {}", self.listen.unwrap_or_default()),
+            RouteMode::Udp => format!("udp {}", self.listen.unwrap_or_default()),
             RouteMode::Http => format!("http {host}{path}"),
+        }
+    }
+
+    /// Where it leads, and for which clients: `web:http`, `shop.example (redirect), only from 192.0.2.0/24`.
+    pub fn target(&self) -> String {
+        let target = match self.process.as_ref().zip(self.port.as_ref()) {
+            Some((process, port)) => format!("{process}:{port}"),
+            None => format!("{} (redirect)", self.redirect_to.as_deref().unwrap_or("-")),
+        };
+        match &self.allow_from[..] {
+            [] => target,
+            [one] => format!("{target}, only from {one}"),
+            [first, more @ ..] => format!("{target}, only from {first} and {} more", more.len()),
         }
     }
 
@@ -133,7 +153,7 @@ impl Listed for RouteRow {
     const COLUMNS: &'static [Column<Self>] = &[
         ("Route", |route, _| Cell::text(route.label())),
         ("Environment", |route, _| Cell::Environments(vec![(route.app.clone(), route.env.clone())])),
-        ("Port", |route, _| Cell::text(format!("{}:{}", route.process, route.port))),
+        ("Port", |route, _| Cell::text(route.target())),
         ("State", |route, _| Cell::text(&route.state)),
         ("Backends", |route, _| Cell::text(route.backends.len())),
         ("Shared", |route, _| Cell::text(route.sharing())),

@@ -105,6 +105,8 @@ pub struct Input<'a> {
 pub struct Deployed {
     /// Of each HTTP or TCP route: the process, its port and, for TCP, the port of the edges.
     pub routes: Vec<(Name, u16, Option<u16>)>,
+    /// The same of each UDP route.
+    pub udp_routes: Vec<(Name, u16, Option<u16>)>,
     /// Of each mount: the volume, the process and the path.
     pub mounts: Vec<(Name, Name, String)>,
 }

@@ -7,7 +7,7 @@ use crate::{
     write::{Key, Table, Toml},
     yaml::{At, Node, Value},
 };
-use holdfast_types::Name;
+use holdfast_types::{Name, limits::HOLDFAST_UDP_PORTS};
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 
 /// Ports of well-known protocols other than plain HTTP.
@@ -19,7 +19,7 @@ const NOT_HTTP: [u16; 40] = [
 /// The longest range of ports that is translated, and the ports of a process.
 const PORTS_MAX: usize = 16;
 
-/// A TCP port that a service listens on.
+/// A port that a service listens on.
 pub(crate) struct Published {
     at: At,
     /// None for the port that the image exposes.
@@ -27,13 +27,21 @@ pub(crate) struct Published {
     /// The number that the user agrees to; none if it stays private.
     public: Option<u16>,
     is_http: bool,
+    is_udp: bool,
     /// Coolify's name for its route, and the path.
     coolify: Option<(String, String)>,
 }
 
 impl Published {
     fn private(at: &At, target: u16) -> Self {
-        Self { at: at.clone(), target: Some(target), public: None, is_http: false, coolify: None }
+        Self {
+            at: at.clone(),
+            target: Some(target),
+            public: None,
+            is_http: false,
+            is_udp: false,
+            coolify: None,
+        }
     }
 }
 
@@ -92,15 +100,25 @@ impl Translator<'_> {
         let address = address.trim_matches(['[', ']']);
         let is_local = !address.is_empty()
             && !address.parse::<IpAddr>().is_ok_and(|it| !it.to_canonical().is_loopback());
-        if !protocol.is_empty() && !protocol.eq_ignore_ascii_case("tcp") {
+        let is_udp = protocol.eq_ignore_ascii_case("udp");
+        if !protocol.is_empty() && !protocol.eq_ignore_ascii_case("tcp") && !is_udp {
             self.note(
                 &item.at,
                 format!(
-                    "port {public}/{protocol} is not routed: routes carry only TCP; other processes reach it"
+                    "port {public}/{protocol} is not routed: routes carry only TCP and UDP; other processes reach it"
                 ),
             );
         } else if targets.len() > PORTS_MAX {
             self.note(&item.at, format!("ports {public} are not routed: a range has at most {PORTS_MAX}"));
+        } else if is_udp && is_local {
+            self.note(&item.at, format!("port {public}/udp is bound to {address} and stays private"));
+        } else if is_udp {
+            let udp = |(target, public)| Published {
+                public: Some(public),
+                is_udp,
+                ..Published::private(&item.at, target)
+            };
+            service.udp_ports.extend(targets.zip(publics).map(udp));
         } else {
             if is_local {
                 let way =
@@ -152,7 +170,14 @@ impl Translator<'_> {
         let target = name_and_port(id).1;
         let (public, coolify) =
             (Some(target.or_else(main).unwrap_or(80)), Some((id.to_owned(), path.to_owned())));
-        service.ports.push(Published { at: at.clone(), target, public, is_http: true, coolify });
+        service.ports.push(Published {
+            at: at.clone(),
+            target,
+            public,
+            is_http: true,
+            is_udp: false,
+            coolify,
+        });
     }
 
     /// Gives a route to each of Coolify's names that is used and not declared: at the service of that name, else at the
@@ -215,6 +240,7 @@ impl Translator<'_> {
                 routed.extend(port.target.filter(|_| is_agreed));
                 routes.push(self.route(&service.name, port, listen, is_agreed));
             }
+            routes.extend(self.udp_routes(service));
             // Without a check, an instance is ready only when it listens on all of them, and a debugger's port may stay closed.
             let all = service.ports.iter().filter_map(|port| port.target);
             let is_checked =
@@ -230,9 +256,27 @@ impl Translator<'_> {
         routes
     }
 
+    fn udp_routes(&mut self, service: &Service) -> Vec<Table> {
+        let (mut seen, mut routes) = (BTreeSet::new(), Vec::new());
+        for port in service.udp_ports.iter().filter(|_| !service.is_task) {
+            let Some(public) = port.public.filter(|public| seen.insert(*public)) else { continue };
+            if HOLDFAST_UDP_PORTS.contains(&public) || [80, 443].contains(&public) {
+                let why = "Holdfast itself uses it; publish it under another number";
+                self.note(&port.at, format!("port {public}/udp stays private: {why}"));
+                continue;
+            }
+            let is_agreed =
+                self.input.publish.contains(&public) || self.is_deployed(&service.name, port, port.public);
+            routes.push(self.route(&service.name, port, port.public, is_agreed));
+        }
+        routes
+    }
+
     /// Whether the environment has this very route. Its number alone could also open another service.
     fn is_deployed(&self, process: &Name, port: &Published, listen: Option<u16>) -> bool {
-        self.input.deployed.routes.iter().any(|route| {
+        let deployed = &self.input.deployed;
+        let routes = if port.is_udp { &deployed.udp_routes } else { &deployed.routes };
+        routes.iter().any(|route| {
             route.0 == *process && port.target.is_none_or(|target| target == route.1) && route.2 == listen
         })
     }
@@ -249,12 +293,13 @@ impl Translator<'_> {
         }
     }
 
-    /// An HTTP route or, with `listen`, a TCP route.
+    /// An HTTP route or, with `listen`, a TCP or UDP route.
     fn route(&mut self, process: &Name, port: &Published, listen: Option<u16>, is_agreed: bool) -> Table {
         let number = port.public.unwrap_or_default();
         let mut keys = vec![("process", Toml::text(process))];
         keys.extend(port.target.map(|target| ("port", Toml::raw(target))));
         keys.extend(listen.map(|listen| ("listen", Toml::raw(listen))));
+        keys.extend(port.is_udp.then(|| ("mode", Toml::text("udp"))));
         if let Some((_, path)) = port.coolify.as_ref().filter(|(_, path)| !path.is_empty()) {
             keys.push(("path", Toml::text(path)));
             self.note(
@@ -263,10 +308,12 @@ impl Translator<'_> {
             );
         }
         let target = port.target.map_or(String::new(), |target| format!(":{target}"));
-        let description = format!(
-            "port {number} ({}, to {process}{target})",
-            if listen.is_some() { "TCP" } else { "HTTP" }
-        );
+        let protocol = match listen {
+            Some(_) if port.is_udp => "UDP",
+            Some(_) => "TCP",
+            None => "HTTP",
+        };
+        let description = format!("port {number} ({protocol}, to {process}{target})");
         let state = if self.is_deployed(process, port, listen) {
             "stays public; to end that, bind it to 127.0.0.1 or remove it".to_owned()
         } else if is_agreed {

@@ -63,14 +63,27 @@ pub(crate) struct Service {
     /// The writable paths in its `volumes`, whatever they become.
     pub targets: BTreeMap<String, At>,
     pub ports: Vec<Published>,
+    /// Apart from `ports`, because one that stays private changes nothing of its process.
+    pub udp_ports: Vec<Published>,
     /// The default size of its volumes.
     pub volume_size: &'static str,
 }
 
 impl Service {
     pub fn new(name: Name, at: &At) -> Self {
-        let (keys, env, mounts, targets, ports) = Default::default();
-        Self { name, at: at.clone(), is_task: false, keys, env, mounts, targets, ports, volume_size: "1Gi" }
+        let (keys, env, mounts, targets, ports, udp_ports) = Default::default();
+        Self {
+            name,
+            at: at.clone(),
+            is_task: false,
+            keys,
+            env,
+            mounts,
+            targets,
+            ports,
+            udp_ports,
+            volume_size: "1Gi",
+        }
     }
 
     pub fn set(&mut self, name: &str, value: Toml, at: &At) {

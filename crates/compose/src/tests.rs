@@ -185,17 +185,30 @@ fn port_is_routed_only_with_consent() {
     let files = [("compose.yaml", &*compose)];
     let ports = run(&files, &[]).expect("valid").ports;
     assert_eq!(ports.iter().map(|port| port.number).collect::<Vec<_>>(), [8080, 15432]);
-    check(&output(&files, &[]), &["!\n[[routes]]", "# [[routes]]", "--publish 8080", "53/udp is not routed"]);
+    check(&output(&files, &[]), &["!\n[[routes]]", "# [[routes]]", "--publish 8080", "53/udp stays private"]);
     let agreed = output(&files, &[8080, 15432, 81, 82, 53]);
     check(&agreed, &["\nport = 80\n\n", "\nport = 5432\nlisten = 15432", "port 81 is bound to 127.0.0.1"]);
     assert_eq!(agreed.matches("[[routes]]").count(), 2);
 }
 
 #[test]
+fn udp_port_is_routed_only_with_consent() {
+    let compose = web("ports: ['27015:27015', '27015:27015/udp', '19132:9000/udp', '127.0.0.1:81:81/udp']");
+    let files = [("compose.yaml", &*compose)];
+    check(&output(&files, &[]), &["!\n[[routes]]", "(UDP, to web:9000) stays private", "81/udp is bound to"]);
+    let agreed = output(&files, &[19132, 81]);
+    check(&agreed, &["\nport = 9000\nlisten = 19132\nmode = \"udp\""]);
+    assert_eq!(agreed.matches("\n[[routes]]").count(), 1);
+    let udp_routes = vec![(name_of("web"), 27015, Some(27015))];
+    let again = run_again(&files, &[], Deployed { udp_routes, ..Deployed::default() }).expect("valid");
+    assert_eq!(again.ports.iter().map(|port| port.is_public).collect::<Vec<_>>(), [false, true, false]);
+}
+
+#[test]
 fn deployed_route_stays_and_opens_no_other() {
     let compose = web("ports: ['8080:80', '5432:5432']\n  admin: { image: a, ports: ['8080:80'] }");
     let routes = vec![(name_of("web"), 80, None), (name_of("web"), 5432, Some(15432))];
-    let again = run_again(&[("compose.yaml", &compose)], &[], Deployed { routes, mounts: Vec::new() })
+    let again = run_again(&[("compose.yaml", &compose)], &[], Deployed { routes, ..Deployed::default() })
         .expect("valid");
     assert_eq!(again.ports.iter().map(|port| port.is_public).collect::<Vec<_>>(), [true, false, false]);
     assert_eq!(again.text.matches("\n[[routes]]").count(), 1);
@@ -205,7 +218,7 @@ fn deployed_route_stays_and_opens_no_other() {
 fn deployed_volume_is_not_exchanged_unasked() {
     let again = |keys: &str| {
         let mounts = vec![(name_of("data-db"), name_of("web"), "/db".to_owned())];
-        run_again(&[("compose.yaml", &web(keys))], &[], Deployed { mounts, routes: Vec::new() }).map(drop)
+        run_again(&[("compose.yaml", &web(keys))], &[], Deployed { mounts, ..Deployed::default() }).map(drop)
     };
     for keys in ["volumes: ['./data/db:/db']", "volumes: ['other:/db']", "user: app"] {
         assert_eq!(again(keys), Ok(()));

@@ -395,6 +395,14 @@ pub enum Event {
     DomainSet { domain: holdfast_types::HostName },
     /// An environment is a preview, and has this much time left. Since format 9.
     ExpirySet { env: EnvId, left: holdfast_types::DurationMs },
+    /// A route without a process was requested. Its rules follow. Since format 10.
+    RedirectRequested { route: RouteId, env: EnvId, matches: RouteMatch },
+    /// A route has these rules from now on. With a redirect it has no process any more. Since format 10.
+    RouteRulesSet {
+        route: RouteId,
+        #[serde(with = "crate::codec::as_text")]
+        rules: holdfast_types::manifest::RouteRules,
+    },
 }
 
 impl Event {
@@ -448,6 +456,8 @@ impl Event {
             Self::RouteActivated { route } => ("route.activated", Subject::Route(*route)),
             Self::RouteUpdating { route, .. } => ("route.updating", Subject::Route(*route)),
             Self::RouteConfigured { route, .. } => ("route.configured", Subject::Route(*route)),
+            Self::RedirectRequested { route, .. } => ("route.redirect_requested", Subject::Route(*route)),
+            Self::RouteRulesSet { route, .. } => ("route.rules_set", Subject::Route(*route)),
             Self::RouteRemoved { route } => ("route.removed", Subject::Route(*route)),
             Self::NodeEnrolled { node, .. } => ("node.enrolled", Subject::Node(*node)),
             Self::NodeActivated { node } => ("node.activated", Subject::Node(*node)),

@@ -186,10 +186,14 @@ pub(crate) fn has_same_spec(old: ReleaseSpec<'_>, new: ReleaseSpec<'_>, name: &N
 /// name counts.
 fn routed(manifest: &Manifest, process: &Name) -> BTreeMap<Name, RoutedPort> {
     let mut ports = BTreeMap::<Name, RoutedPort>::new();
-    for route in manifest.routes.iter().filter(|route| route.process == *process) {
+    for route in manifest.routes.iter().filter(|route| route.leads_to(process)) {
         let Some(name) = &route.port else { continue };
         let port = ports.entry(name.clone()).or_default();
         match (route.mode, &route.host) {
+            (Some(RouteMode::Udp), _) => {
+                port.udp = true;
+                continue;
+            }
             (Some(RouteMode::Http), Some(host)) => {
                 let version = version_of(manifest, process, name);
                 port.http.get_or_insert((host.clone(), version));
@@ -237,7 +241,7 @@ struct BackendProtocol {
 /// What a release declares of a route that leads to this process.
 fn declared<'a>(release: &'a Release, process: &Name, route: &Route) -> Option<&'a manifest::Route> {
     let same = |declared: &manifest::Route| declared.key().as_ref() == Some(&route.matches);
-    release.manifest.routes.iter().find(|declared| declared.process == *process && same(declared))
+    release.manifest.routes.iter().find(|declared| declared.leads_to(process) && same(declared))
 }
 
 /// How a route speaks to a process of a release, if that has a port for it.
@@ -250,7 +254,8 @@ fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<
     let (manifest, own) = (&release.manifest, declared(release, process, route));
     let is_opposite = |other: &manifest::Route| {
         let modes = [other.mode, Some(route.matches.mode())];
-        (&other.process, other.port.as_ref()) == (process, Some(&route.port))
+        other.leads_to(process)
+            && other.port == route.port
             && modes.contains(&Some(RouteMode::Http))
             && modes.contains(&Some(RouteMode::Tls))
     };
@@ -260,20 +265,30 @@ fn backend_protocol(release: &Release, process: &Name, route: &Route) -> Option<
     let declared = manifest.processes.get(process)?;
     let (name, port, proxy_protocol) = match own {
         Some(own) => (own.port.as_ref()?, declared.port_number(own.port.as_ref()?)?, own.proxy_protocol),
-        None => (&route.port, declared.port(&route.port)?.port, route.proxy_protocol),
+        None => (route.port.as_ref()?, declared.port(route.port.as_ref()?)?.port, route.proxy_protocol),
     };
     Some(BackendProtocol { port, proxy_protocol, version: version_of(manifest, process, name) })
 }
 
-/// The ports at which edges may connect to the instances of a node: every port that [`edge_plan`] may name, and those
-/// that the instance's own release routes, because an edge may still act on an older plan.
-pub(crate) fn routed_ports(state: &State, node: NodeId) -> BTreeMap<InstanceId, BTreeSet<u16>> {
+/// The ports at which routes of these modes may reach the instances of a node: every port that [`edge_plan`] may name, and
+/// those that the instance's own release routes, because an edge may still act on an older plan.
+pub(crate) fn routed_ports(
+    state: &State,
+    node: NodeId,
+    modes: &[RouteMode],
+) -> BTreeMap<InstanceId, BTreeSet<u16>> {
     let ports = |instance: &Instance| -> Option<BTreeSet<u16>> {
         let (release, name) = (state.releases.get(&instance.release)?, &instance.process);
         let process = release.manifest.processes.get(name).filter(|_| !instance.is_run)?;
-        let own = release.manifest.routes.iter().filter(|route| route.process == *name);
+        let own = release
+            .manifest
+            .routes
+            .iter()
+            .filter(|route| route.leads_to(name) && modes.contains(&route.mode()));
         let own = own.filter_map(|route| process.port_number(route.port.as_ref()?));
-        let current = state.routes_of(instance.env).filter(|(_, route)| route.process == *name);
+        let current = state
+            .routes_of(instance.env)
+            .filter(|(_, route)| route.leads_to(name) && modes.contains(&route.matches.mode()));
         let current = current.filter_map(|(_, route)| Some(backend_protocol(release, name, route)?.port));
         Some(own.chain(current).collect())
     };
@@ -298,7 +313,7 @@ pub(crate) fn served_routes(
     state
         .routes_of(env)
         .filter(|(_, route)| {
-            route.process == *process && backend_protocol(release, process, route).is_some() && counted(route)
+            route.leads_to(process) && backend_protocol(release, process, route).is_some() && counted(route)
         })
         .map(|(id, _)| id)
         .collect()
@@ -315,11 +330,14 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
 
 /// Whether a new HTTP route would take requests from one that serves them now: from a shorter path, or a wildcard. Edges
 /// get it with its first backend. A route that has served stays without backends: its requests are not another app's.
+/// A redirect needs no backend.
 fn would_shadow(state: &State, route: &Route) -> bool {
-    let RouteMatch::Http { host, path } = &route.matches else { return false };
+    let (RouteMatch::Http { host, path }, Some(process)) = (&route.matches, &route.process) else {
+        return false;
+    };
     let serving = state.envs.get(&route.env).and_then(|env| state.release_of(env.serving));
     let is_wider = |other: &RouteMatch| matches!(other, RouteMatch::Http { host: wide, path: prefix } if wide.covers(host.as_str()) && prefix.matches(path.as_str()));
-    serving.is_none_or(|release| declared(release, &route.process, route).is_none())
+    serving.is_none_or(|release| declared(release, process, route).is_none())
         && state.route_keys.keys().any(|other| *other != route.matches && is_wider(other))
 }
 
@@ -332,7 +350,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
         let backends: Vec<Backend> = state
             .instances_of(route.env)
             .filter(|(_, instance)| {
-                instance.state == InstanceState::Ready && instance.process == route.process
+                instance.state == InstanceState::Ready && route.leads_to(&instance.process)
             })
             .filter_map(|(instance_id, instance)| {
                 let backend_protocol = *known.entry(instance.release).or_insert_with(|| {
@@ -363,6 +381,7 @@ pub fn edge_plan(state: &State, identity: &str) -> EdgePlan {
                 proxy_protocol: route.proxy_protocol,
                 backends,
                 http: route.http,
+                rules: route.rules.clone(),
             },
         );
     }

@@ -73,7 +73,7 @@ pub enum Rejection {
     Begun,
     #[error("a server in this cluster is too old for this; upgrade every server, then try again")]
     NotUpgraded,
-    #[error("the edge of node {node} is too old for HTTP routes; upgrade every edge, then try again")]
+    #[error("the edge of node {node} is too old for these routes; upgrade every edge, then try again")]
     EdgeNotUpgraded { node: Name },
     #[error("it has changed since the preview: {what}")]
     Moved { what: String },

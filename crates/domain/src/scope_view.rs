@@ -51,6 +51,7 @@ impl SubjectScopes {
                 RunEvent::Created { new: NewRun { env, .. }, .. }
                 | RunEvent::Missed { new: NewRun { env, .. }, .. },
             )
+            | Event::RedirectRequested { env, .. }
             | Event::RouteRequested { env, .. } => Arc::clone(self.all.get(&Subject::Environment(*env))?),
             _ => Arc::clone(self.all.get(&Subject::Environment(compat::created_release_env(event)?))?),
         };

@@ -312,6 +312,6 @@ impl State {
 
     /// Whether a route leads to this process, so that its instances matter to edges.
     pub fn is_routed(&self, env: EnvId, process: &Name) -> bool {
-        self.routes_of(env).any(|(_, route)| route.process == *process)
+        self.routes_of(env).any(|(_, route)| route.leads_to(process))
     }
 }

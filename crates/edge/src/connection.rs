@@ -71,6 +71,8 @@ pub enum Outcome {
     ClientLeft,
     /// No route has the name or port.
     NoRoute,
+    /// The client is outside of the route's `allow_from`.
+    NotAllowed,
     /// The route has no backend.
     NoBackend,
     /// All backends of the route refused.
@@ -89,7 +91,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// All outcomes, in the order of the metrics.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::ClientClosed,
         Self::BackendClosed,
         Self::OverBound,
@@ -99,6 +101,7 @@ impl Outcome {
         Self::HelloTooSlow,
         Self::ClientLeft,
         Self::NoRoute,
+        Self::NotAllowed,
         Self::NoBackend,
         Self::BackendsFailed,
         Self::Stopped,
@@ -120,6 +123,7 @@ impl Outcome {
             Self::HelloTooSlow => "hello_too_slow",
             Self::ClientLeft => "client_left",
             Self::NoRoute => "no_route",
+            Self::NotAllowed => "not_allowed",
             Self::NoBackend => "no_backend",
             Self::BackendsFailed => "backends_failed",
             Self::Stopped => "stopped",
@@ -213,6 +217,10 @@ pub async fn serve(
         let Some(Hello { name, bytes, .. }) = hello else { return Outcome::NoRoute };
         return Box::pin(http::serve_tls(shared, client, usage, name, bytes)).await;
     };
+    if route.rules.allow_from.is_some() && !client.peer_addr().is_ok_and(|from| route.rules.admits(from.ip()))
+    {
+        return Outcome::NotAllowed;
+    }
     let connected = connect_any(shared, route, hello.is_some()).await;
     let counter = if connected.is_ok() { &route.counters.carried } else { &route.counters.closed };
     counter.fetch_add(1, Relaxed);

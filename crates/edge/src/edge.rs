@@ -16,6 +16,7 @@ use crate::{
     plan_store::{self, PlanStore},
     ports::Ports,
     signal::{RaiseOnDrop, Signal},
+    udp,
 };
 use holdfast_rt::{ConnectionPool, Disk, OsRandom, Random, SimRandom};
 use holdfast_types::{DurationMs, Generation, limits};
@@ -53,7 +54,7 @@ pub struct Config {
     pub listen_tls: Option<SocketAddr>,
     /// The address for plain HTTP, bound while there is an HTTP route; `None` to serve HTTPS only.
     pub listen_http: Option<SocketAddr>,
-    /// The address on which the ports of TCP routes are opened.
+    /// The address on which the ports of TCP and UDP routes are opened.
     pub listen_tcp_address: IpAddr,
     /// The addresses at which clients reach it; if empty, those of this machine.
     pub public_addresses: Vec<IpAddr>,
@@ -129,6 +130,7 @@ pub(crate) struct Shared {
     pub meter: Meter,
     /// The slots of clients' connections.
     pub slots: ConnectionPool,
+    pub udp_sessions: ConnectionPool,
     pub streams: Streams,
     pub connections: TaskTracker,
     /// The tasks that accept connections. Each may add connections until it has ended.
@@ -191,6 +193,7 @@ impl Edge {
             active: ActiveTable::new(),
             meter: Meter::default(),
             slots: ConnectionPool::new("edge connections", config.max_connections),
+            udp_sessions: ConnectionPool::new("UDP sessions", config.max_connections.min(udp::SESSIONS_MAX)),
             streams: Streams::new(config.max_connections),
             connections: TaskTracker::new(),
             acceptors: TaskTracker::new(),
@@ -269,10 +272,10 @@ async fn tick() {
 }
 
 /// Raises the limit of open files, as far as the machine allows: each connection needs two, and each further
-/// HTTP/2 stream may need one.
+/// HTTP/2 stream and UDP session may need one.
 fn raise_open_files(connections: usize) {
     let needed = 2 * connections + OTHER_DESCRIPTORS;
-    let allowed = holdfast_rt::open_files(needed + shares::streams_max(connections));
+    let allowed = holdfast_rt::open_files(needed + shares::streams_max(connections) + udp::SESSIONS_MAX);
     if allowed < needed {
         tracing::warn!(
             needed,

@@ -1,7 +1,7 @@
 //! The edge: the proxy in front of all apps.
 //!
 //! For HTTP routes it ends TLS and routes each request ([`http`]). Other TLS connections are routed by the server name in
-//! their ClientHello and not decrypted. Each TCP route has its own port. Routes and backends come from a numbered plan,
+//! their ClientHello and not decrypted. Each TCP and [`udp`] route has its own port. Routes and backends come from a numbered plan,
 //! which is stored on disk like the [`certificates`], so the edge also works without the control plane.
 //!
 //! Invariants:
@@ -43,6 +43,8 @@ mod public_addresses;
 mod relay;
 mod routing_table;
 mod signal;
+mod sticky;
+mod udp;
 
 pub use control_link::{ControlLink, Plans};
 pub use edge::{Config, Edge, Handle, StartError};

@@ -65,10 +65,19 @@ pub async fn bind_with_retries(
     stop: &CancellationToken,
     failed: impl Fn(&io::Error),
 ) -> Option<TcpListener> {
+    with_retries(address, stop, || bind(address).inspect_err(&failed)).await
+}
+
+/// Calls `bind` for an address until it succeeds or `stop` is cancelled.
+pub async fn with_retries<T>(
+    address: SocketAddr,
+    stop: &CancellationToken,
+    bind: impl Fn() -> io::Result<T>,
+) -> Option<T> {
     let mut backoff = Backoff::link();
     let bound = stop.run_until_cancelled(async {
         loop {
-            match bind(address).inspect_err(&failed) {
+            match bind() {
                 Ok(listener) => return listener,
                 Err(error) if backoff.is_new() => {
                     tracing::error!(%address, %error, "cannot listen; retrying");

@@ -5,6 +5,7 @@ use crate::{
     edge::Shared,
     relay::Side,
     routing_table::{Route, RouteBackend},
+    sticky::Affinity,
 };
 use std::{
     collections::VecDeque,
@@ -39,6 +40,12 @@ impl<'a> Candidates<'a> {
         let start = route.counters.next.fetch_add(1, Relaxed) % backends.len().max(1);
         let turns = start..start + backends.len();
         Self { shared, backends, turns, avoided: None, postponed: VecDeque::new(), silent: VecDeque::new() }
+    }
+
+    /// Begins with the backend of a sticky client instead.
+    pub fn prefer(&mut self, affinity: Affinity) {
+        let start = affinity.first(self.backends);
+        self.turns = start..start + self.backends.len();
     }
 
     /// Treats a target like an ejected one.

@@ -31,7 +31,7 @@ const METRICS_INSTANCES_MAX: usize = 4096;
 /// Failed requests that an edge writes to its own log in one second.
 const HTTP_ERROR_LOGS_PER_SECOND: u64 = 20;
 /// The status codes of requests that get no route.
-const REFUSALS: [u16; 4] = [400, 404, 421, 501];
+const REFUSALS: [u16; 5] = [400, 403, 404, 421, 501];
 
 /// The counters of the whole edge.
 #[derive(Debug, Default)]
@@ -126,6 +126,7 @@ pub fn render(shared: &Shared) -> String {
     page.by("connections_total", "counter", "Closed connections, by result.", "result", ended);
     let table = shared.active.table();
     page.gauge("open_connections", "Connections being served.", shared.slots.used());
+    page.gauge("udp_sessions", "Sessions of UDP routes.", shared.udp_sessions.used());
     page.gauge("max_connections", "Limit on open_connections.", shared.config.max_connections);
     page.head("crowded_by", "gauge", "The client and environment that lose connections if the edge is full.");
     if let Some((address, env)) = shared.slots.crowded_by() {
@@ -156,7 +157,8 @@ pub fn render(shared: &Shared) -> String {
 
 fn routes(page: &mut Page, table: &Table) {
     let routes = table.routes();
-    let without = routes.iter().filter(|route| route.backends.is_empty()).count();
+    let without =
+        routes.iter().filter(|route| route.backends.is_empty() && route.rules.redirect_to.is_none()).count();
     page.gauge("routes_without_backend", "Active routes without a backend.", without);
     let left_out = routes.len().saturating_sub(METRICS_ROUTES_MAX);
     page.gauge("routes_left_out", "Active routes omitted from the per-route metrics.", left_out);

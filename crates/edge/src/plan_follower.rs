@@ -11,12 +11,14 @@ use crate::{
     listener,
     plan_store::{Accepted, PlanStore, Refused},
     ports::Reserved,
+    udp,
 };
 use futures_util::StreamExt;
 use holdfast_api::ClientError;
-use holdfast_rt::{Backoff, jittered};
+use holdfast_rt::{Backoff, Transport, jittered};
 use holdfast_types::{
     DurationMs, limits,
+    manifest::RouteMode,
     plan::{EdgePlan, HttpListeners, Lease, Listening, NodeRole},
 };
 use std::{
@@ -37,12 +39,12 @@ const EDGE_RENEW_MIN_INTERVAL: DurationMs = DurationMs::from_ms(50);
 /// considered broken and opened again.
 const LAGGING_LEASES: u32 = 3;
 
-/// Stores and applies plans, and owns the listeners of TCP routes.
+/// Stores and applies plans, and owns the listeners of TCP and UDP routes.
 pub struct Follower {
     shared: Arc<Shared>,
     store: Option<PlanStore>,
-    /// The open ports of TCP routes. Cancelling a token closes the listener.
-    ports: BTreeMap<u16, CancellationToken>,
+    /// The open ports of routes. Cancelling a token closes the listener.
+    ports: BTreeMap<(RouteMode, u16), CancellationToken>,
     /// Closes the listener for plain HTTP, if it is wanted.
     http: Option<CancellationToken>,
     /// What servers reserve.
@@ -63,7 +65,7 @@ impl Follower {
 
     /// Opens the ports of the plan in effect, and closes others.
     pub fn open_ports(&mut self) {
-        let wanted: BTreeSet<u16> = self.shared.active.table().ports().collect();
+        let wanted: BTreeSet<(RouteMode, u16)> = self.shared.active.table().ports().collect();
         self.ports.retain(|port, stop| {
             let keep = wanted.contains(port);
             if !keep {
@@ -71,11 +73,15 @@ impl Follower {
             }
             keep
         });
-        for port in wanted {
+        for (mode, port) in wanted {
             let shared = &self.shared;
-            self.ports.entry(port).or_insert_with(|| {
+            self.ports.entry((mode, port)).or_insert_with(|| {
                 let stop = shared.stopping.token.child_token();
-                shared.acceptors.spawn(listen_on(Arc::clone(shared), port, stop.clone()));
+                if mode == RouteMode::Udp {
+                    shared.acceptors.spawn(udp::listen_on(Arc::clone(shared), port, stop.clone()));
+                } else {
+                    shared.acceptors.spawn(listen_on(Arc::clone(shared), port, stop.clone()));
+                }
                 stop
             });
         }
@@ -88,7 +94,7 @@ impl Follower {
         let shared = &self.shared;
         let Some(address) = shared.config.listen_http else { return };
         let is_needed = shared.active.table().has_http() || shared.certificates.has_challenges();
-        let is_taken = self.ports.contains_key(&address.port());
+        let is_taken = self.ports.contains_key(&(RouteMode::Tcp, address.port()));
         if is_needed && !is_taken {
             self.http.get_or_insert_with(|| {
                 let stop = shared.stopping.token.child_token();
@@ -135,7 +141,7 @@ impl Follower {
         reopen: &Notify,
         backoff: &mut Backoff,
     ) -> Result<(), StreamError> {
-        let held = self.store().name();
+        let held = self.store().newer_than();
         let mut plans = loop {
             tokio::select! {
                 plans = link.plans(held.clone()) => break plans?,
@@ -233,7 +239,7 @@ async fn listen_on(shared: Arc<Shared>, port: u16, stop: CancellationToken) {
     let listener = listener::bind_with_retries(address, &stop, |_| ()).await;
     shared.meter.ports_waiting.fetch_sub(1, Relaxed);
     if let Some(listener) = listener {
-        let _open = shared.ports.opened(port);
+        let _open = shared.ports.opened(Transport::Tcp, port);
         listener::accept(Arc::clone(&shared), listener, Source::Tcp(port), stop).await;
         tracing::info!(%address, "no longer listening");
     }
@@ -249,7 +255,7 @@ async fn listen_for_http(shared: Arc<Shared>, address: SocketAddr, stop: Cancell
     let failed = |error: &std::io::Error| note(Err(without_http(address, error)));
     let Some(listener) = listener::bind_with_retries(address, &stop, failed).await else { return };
     let bound = listener.local_addr().unwrap_or(address);
-    let _open = shared.ports.opened(bound.port());
+    let _open = shared.ports.opened(Transport::Tcp, bound.port());
     note(Ok(bound));
     listener::accept(Arc::clone(&shared), listener, Source::Http, stop).await;
 }
@@ -265,7 +271,7 @@ fn without_http(address: SocketAddr, why: &dyn std::fmt::Display) -> String {
 pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen: Arc<Notify>) {
     let mut confirmed: Option<Lease> = None;
     let mut lagging = 0;
-    let mut others = BTreeSet::new();
+    let mut others = [BTreeSet::new(), BTreeSet::new()];
     let mut backoff = Backoff::link();
     let mut regular = Instant::now();
     loop {
@@ -277,7 +283,9 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
         if due {
             // Reading the kernel's tables takes milliseconds, in which this thread would serve no connection.
             let reader = Arc::clone(&shared);
-            others = tokio::task::spawn_blocking(move || reader.ports.others()).await.unwrap_or(others);
+            let read =
+                move || [Transport::Tcp, Transport::Udp].map(|transport| reader.ports.others(transport));
+            others = tokio::task::spawn_blocking(read).await.unwrap_or(others);
         }
         let lease = lease(&shared, &others);
         if !due && confirmed.as_ref() == Some(&lease) {
@@ -324,7 +332,7 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
 
 /// The current state. The acknowledged generation is read before the open connections: so a connection that is just
 /// being opened either delays the acknowledgement or is counted.
-fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
+fn lease(shared: &Shared, [others, others_udp]: &[BTreeSet<u16>; 2]) -> Lease {
     let generation = shared.active.acknowledged();
     let plain = shared.http_listener.lock().clone();
     let bound = plain.as_ref().and_then(|plain| plain.as_ref().ok()).copied();
@@ -348,13 +356,14 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         ports: Listening {
             own,
             others: others.clone(),
+            others_udp: others_udp.clone(),
             http: Some(http),
             certified: BTreeSet::new(),
             addresses: holdfast_rt::host_addresses(),
         },
         images: None,
         volumes: None,
-        format: None,
+        format: Some(limits::EVENT_FORMAT),
         microvms: None,
     }
 }

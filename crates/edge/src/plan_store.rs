@@ -11,7 +11,7 @@
 use crate::ports::Reserved;
 use holdfast_rt::{Disk, Slot, SlotError};
 use holdfast_types::{
-    Generation, HostName,
+    Generation, HostName, limits,
     plan::EdgePlan,
     plan_lineage::{Held, Misfit, follows},
 };
@@ -31,6 +31,9 @@ struct Stored<P> {
     /// Missing in files of older versions.
     #[serde(default)]
     server_names: BTreeSet<HostName>,
+    /// The newest format that the edge knew when it got the plan. Missing in files of older versions.
+    #[serde(default)]
+    reads: u32,
     plan: P,
 }
 
@@ -96,6 +99,8 @@ pub struct PlanStore {
     slot: Slot,
     current: Option<Arc<EdgePlan>>,
     reserved: Reserved,
+    /// See [`Stored::reads`].
+    reads: u32,
 }
 
 impl PlanStore {
@@ -115,12 +120,13 @@ impl PlanStore {
             Err(error) => return Err(error.into()),
         };
         let stored = bytes.map(|bytes| decode(&bytes, slot.path())).transpose()?;
+        let reads = stored.as_ref().map_or(limits::EVENT_FORMAT, |stored| stored.reads);
         let (current, reserved) = stored
             .map(|stored| {
                 (Arc::new(stored.plan), Reserved { ports: stored.reserved, names: stored.server_names })
             })
             .unzip();
-        Ok(Self { slot, current, reserved: reserved.unwrap_or_default() })
+        Ok(Self { slot, current, reserved: reserved.unwrap_or_default(), reads })
     }
 
     /// What servers have reserved, as it was stored.
@@ -134,12 +140,12 @@ impl PlanStore {
     /// It cannot be stored. It is stored with the next plan.
     pub fn reserve(&mut self, reserved: Reserved) -> Result<(), SlotError> {
         self.reserved = reserved;
-        self.current.clone().map_or(Ok(()), |plan| self.store(&plan))
+        self.current.clone().map_or(Ok(()), |plan| self.store(&plan, self.reads))
     }
 
-    fn store(&mut self, plan: &EdgePlan) -> Result<(), SlotError> {
+    fn store(&mut self, plan: &EdgePlan, reads: u32) -> Result<(), SlotError> {
         let Reserved { ports, names } = self.reserved.clone();
-        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, plan };
+        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, reads, plan };
         self.slot.store(&serde_json::to_vec(&stored).expect("a plan has only text keys"))
     }
 
@@ -153,6 +159,17 @@ impl PlanStore {
         self.current.as_ref().map_or_else(Held::default, |plan| plan.name())
     }
 
+    /// The name to ask servers for newer plans with. After an upgrade they may have to send the plan held again.
+    pub fn newer_than(&self) -> Held {
+        if self.may_have_stand_ins() { Held::default() } else { self.name() }
+    }
+
+    /// Whether an older version may have stored [stand-ins](holdfast_types::compat::edge_routes) for routes.
+    fn may_have_stand_ins(&self) -> bool {
+        let mut routes = self.current.iter().flat_map(|plan| plan.routes.values());
+        self.reads < limits::EVENT_FORMAT && routes.any(|route| route.backends.is_empty())
+    }
+
     /// Checks and stores a plan. Blocks on the disk.
     ///
     /// # Errors
@@ -160,7 +177,7 @@ impl PlanStore {
     pub fn accept(&mut self, plan: EdgePlan) -> Result<Accepted, Refused> {
         if let Some(current) = &self.current {
             follows(&current.name(), &plan.name(), plan.adoption.as_ref())?;
-            if plan.generation == current.generation {
+            if plan.generation == current.generation && !self.may_have_stand_ins() {
                 // Plans stored by older versions have no epoch.
                 let same = **current == EdgePlan { epoch: current.epoch, ..plan };
                 return if same {
@@ -170,7 +187,8 @@ impl PlanStore {
                 };
             }
         }
-        self.store(&plan)?;
+        self.store(&plan, limits::EVENT_FORMAT)?;
+        self.reads = limits::EVENT_FORMAT;
         let plan = Arc::new(plan);
         self.current = Some(Arc::clone(&plan));
         Ok(Accepted::New(plan))

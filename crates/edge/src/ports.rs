@@ -4,6 +4,7 @@
 //! clients would send their tokens to an app. The edge knows some of these ports itself, and servers send the others,
 //! and their host names.
 
+use holdfast_rt::Transport;
 use holdfast_types::{HostName, limits};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -12,7 +13,7 @@ use tokio::sync::watch;
 /// What Holdfast itself uses, and no route gets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reserved {
-    /// TCP ports.
+    /// Ports, of TCP and UDP.
     pub ports: BTreeSet<u16>,
     /// Host names of servers.
     pub names: BTreeSet<HostName>,
@@ -25,23 +26,23 @@ pub struct Ports {
     pub own: BTreeSet<u16>,
     /// What servers have reserved.
     pub by_servers: watch::Sender<Reserved>,
-    /// Ports that are open for routes.
-    open: Mutex<BTreeSet<u16>>,
+    /// Ports that are open for routes, by [`Transport`].
+    open: [Mutex<BTreeSet<u16>>; 2],
 }
 
 /// An open port of a route. Dropping it notes that the port is closed.
-pub struct Open<'a>(&'a Ports, u16);
+pub struct Open<'a>(&'a Mutex<BTreeSet<u16>>, u16);
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        self.0.open.lock().remove(&self.1);
+        self.0.lock().remove(&self.1);
     }
 }
 
 impl Ports {
     /// `own`: ports that the edge knows itself. `by_servers`: what servers have reserved before.
     pub fn new(own: BTreeSet<u16>, by_servers: Reserved) -> Self {
-        Self { own, by_servers: watch::Sender::new(by_servers), open: Mutex::default() }
+        Self { own, by_servers: watch::Sender::new(by_servers), open: Default::default() }
     }
 
     /// All that no route may use.
@@ -62,25 +63,27 @@ impl Ports {
     }
 
     /// Notes that a port is open.
-    pub fn opened(&self, port: u16) -> Open<'_> {
-        self.open.lock().insert(port);
-        Open(self, port)
+    pub fn opened(&self, transport: Transport, port: u16) -> Open<'_> {
+        let open = &self.open[transport as usize];
+        open.lock().insert(port);
+        Open(open, port)
     }
 
     /// The ports that other programs listen on.
-    pub fn others(&self) -> BTreeSet<u16> {
+    pub fn others(&self, transport: Transport) -> BTreeSet<u16> {
         // Read before and after, because a listener may close in between.
-        let before = self.open.lock().clone();
-        let listening = listening();
-        let after = self.open.lock();
+        let open = &self.open[transport as usize];
+        let before = open.lock().clone();
+        let listening = listening(transport);
+        let after = open.lock();
         let is_ours = |port: &u16| [&before, &*after, &self.own].iter().any(|ours| ours.contains(port));
         listening.into_iter().filter(|port| !is_ours(port)).take(limits::LISTENING_PORTS).collect()
     }
 }
 
 /// The ports that any program on this machine listens on.
-fn listening() -> BTreeSet<u16> {
-    let all = holdfast_rt::listeners(None, holdfast_rt::Transport::Tcp).unwrap_or_default();
+fn listening(transport: Transport) -> BTreeSet<u16> {
+    let all = holdfast_rt::listeners(None, transport).unwrap_or_default();
     all.iter().map(|listener| listener.local.port()).collect()
 }
 
@@ -97,14 +100,14 @@ mod tests {
             let Ok(listener) = TcpListener::bind(any) else { continue };
             let address = listener.local_addr().expect("bound");
             let client = TcpStream::connect(address).expect("connected");
-            assert!(ports.others().contains(&address.port()));
-            assert!(!ports.others().contains(&client.local_addr().expect("connected").port()));
-            let open = ports.opened(address.port());
-            assert!(!ports.others().contains(&address.port()));
+            assert!(ports.others(Transport::Tcp).contains(&address.port()));
+            assert!(!ports.others(Transport::Tcp).contains(&client.local_addr().expect("connected").port()));
+            let open = ports.opened(Transport::Tcp, address.port());
+            assert!(!ports.others(Transport::Tcp).contains(&address.port()));
             drop(open);
-            assert!(ports.others().contains(&address.port()));
+            assert!(ports.others(Transport::Tcp).contains(&address.port()));
             drop(listener);
-            assert!(!ports.others().contains(&address.port()));
+            assert!(!ports.others(Transport::Tcp).contains(&address.port()));
         }
     }
 }

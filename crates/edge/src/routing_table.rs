@@ -16,7 +16,8 @@ use crate::{
 use holdfast_rt::{ClientAddress, SharedPool, metrics::Histogram};
 use holdfast_types::{
     EnvId, Generation, HostName, HostPattern, InstanceId, PathPrefix, RouteId,
-    manifest::{HttpOptions, HttpVersion, ProxyProtocol},
+    limits::HOLDFAST_UDP_PORTS,
+    manifest::{HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules},
     plan::{Backend, EdgePlan, RouteMatch},
     plan_lineage::Held,
 };
@@ -41,7 +42,8 @@ pub struct Table {
     pub left_out: Vec<LeftOut>,
     routes: BTreeMap<RouteId, Arc<Route>>,
     tls: HashMap<HostName, Arc<Route>>,
-    tcp: BTreeMap<u16, Arc<Route>>,
+    /// TCP and UDP routes.
+    ports: BTreeMap<(RouteMode, u16), Arc<Route>>,
     http: HashMap<HostPattern, Paths>,
     /// HTTP routes of wildcards, by the name after `*.`.
     wildcards: HashMap<String, Paths>,
@@ -70,6 +72,20 @@ impl Paths {
         self.0.iter().find(|(prefix, _)| prefix.matches(path)).map(|(_, route)| &**route)
     }
 
+    /// The route of a path, for an app that ignores case.
+    pub fn by_path_in_any_case(&self, path: &str) -> Option<&Route> {
+        let matches = |prefix: &PathPrefix| {
+            let (start, rest) = path.split_at_checked(prefix.base().len()).unwrap_or(("", path));
+            start.eq_ignore_ascii_case(prefix.base()) && (rest.is_empty() || rest.starts_with('/'))
+        };
+        self.0.iter().find(|(prefix, _)| matches(prefix)).map(|(_, route)| &**route)
+    }
+
+    /// Whether some route serves only some clients.
+    pub fn has_ranges(&self) -> bool {
+        self.0.iter().any(|(_, route)| route.rules.allow_from.is_some())
+    }
+
     /// The route with the shortest prefix.
     pub fn shortest(&self) -> Option<&Route> {
         self.0.last().map(|(_, route)| &**route)
@@ -92,6 +108,8 @@ pub struct Route {
     pub matches: RouteMatch,
     /// For an HTTP route: its limits and options.
     pub options: HttpOptions,
+    /// Which clients it serves, and where it redirects them.
+    pub rules: RouteRules,
     /// Its backends, all of the route's environment.
     pub backends: Vec<RouteBackend>,
     /// Its counters, shared with earlier and later tables.
@@ -173,13 +191,13 @@ impl fmt::Display for LeftOut {
                 "{} of {} may not serve {route}, which belongs to {owner}",
                 backend.instance, backend.env
             ),
-            Self::Duplicate { route, matches: RouteMatch::Tcp { listen } } => {
+            Self::Duplicate { route, matches: RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } } => {
                 write!(f, "{route} claims the port {listen}, which belongs to another route")
             }
             Self::Duplicate { route, matches } => {
                 write!(f, "{route} claims the name {matches}, which belongs to another route")
             }
-            Self::Reserved { route, matches: RouteMatch::Tcp { listen } } => {
+            Self::Reserved { route, matches: RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } } => {
                 write!(f, "{route} claims the port {listen}, which Holdfast itself uses")
             }
             Self::Reserved { route, matches } => {
@@ -200,7 +218,7 @@ impl Table {
             http: HashMap::new(),
             wildcards: HashMap::new(),
             tls: HashMap::new(),
-            tcp: BTreeMap::new(),
+            ports: BTreeMap::new(),
             reserved: BTreeSet::new(),
             released,
         }
@@ -221,6 +239,9 @@ impl Table {
         for (id, route) in &plan.routes {
             let is_reserved = match &route.matches {
                 RouteMatch::Tcp { listen } => reserved.ports.contains(listen),
+                RouteMatch::Udp { listen } => {
+                    reserved.ports.contains(listen) || HOLDFAST_UDP_PORTS.contains(listen)
+                }
                 RouteMatch::Tls { host } => reserved.names.contains(host),
                 RouteMatch::Http { host, .. } => {
                     host.exact().is_some_and(|host| reserved.names.contains(&host))
@@ -255,6 +276,7 @@ impl Table {
                 env,
                 matches,
                 options,
+                rules: route.rules.clone(),
                 backends: own,
                 counters,
                 requests,
@@ -267,7 +289,8 @@ impl Table {
         self.routes.insert(route.id, Arc::clone(&route));
         match route.matches.clone() {
             RouteMatch::Tls { host } => drop(self.tls.insert(host, route)),
-            RouteMatch::Tcp { listen } => drop(self.tcp.insert(listen, route)),
+            RouteMatch::Tcp { listen } => drop(self.ports.insert((RouteMode::Tcp, listen), route)),
+            RouteMatch::Udp { listen } => drop(self.ports.insert((RouteMode::Udp, listen), route)),
             RouteMatch::Http { host, path } => {
                 let paths = match host.wildcard_parent() {
                     Some(parent) => self.wildcards.entry(parent.to_owned()).or_default(),
@@ -302,14 +325,19 @@ impl Table {
         !(self.http.is_empty() && self.wildcards.is_empty())
     }
 
-    /// The route of a port.
+    /// The route of a TCP port.
     pub fn by_port(&self, port: u16) -> Option<&Route> {
-        self.tcp.get(&port).map(Arc::as_ref)
+        self.ports.get(&(RouteMode::Tcp, port)).map(Arc::as_ref)
+    }
+
+    /// The route of a UDP port.
+    pub fn by_udp_port(&self, port: u16) -> Option<&Route> {
+        self.ports.get(&(RouteMode::Udp, port)).map(Arc::as_ref)
     }
 
     /// The ports to listen on.
-    pub fn ports(&self) -> impl Iterator<Item = u16> + '_ {
-        self.tcp.keys().copied()
+    pub fn ports(&self) -> impl Iterator<Item = (RouteMode, u16)> + '_ {
+        self.ports.keys().copied()
     }
 
     /// The number of routes.

@@ -73,6 +73,8 @@ pub const EDGE_DRAIN: DurationMs = DurationMs::from_secs(30);
 pub const ROUTE_PORTS: PortRange = PortRange::new(10_000, 29_999);
 /// The default ports of servers, members, edges and agents. No route may use them.
 pub const HOLDFAST_PORTS: [u16; 4] = [7070, 7071, 7072, 7073];
+/// The UDP ports of the resolver and of the overlay. No UDP route may use them either.
+pub const HOLDFAST_UDP_PORTS: [u16; 2] = [53, OVERLAY_PORT];
 /// Ports of other programs that an edge reports in its lease.
 pub const LISTENING_PORTS: usize = 1024;
 /// Characters of a tool's error output that are kept in a report.

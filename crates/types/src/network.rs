@@ -174,6 +174,9 @@ pub struct Remote {
     /// earlier versions do: then all declared ports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub routed: Option<BTreeMap<InstanceId, BTreeSet<u16>>>,
+    /// The UDP ports that edges may send to.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub routed_udp: BTreeMap<InstanceId, BTreeSet<u16>>,
 }
 
 /// Addresses of hosts that have the same ports open.

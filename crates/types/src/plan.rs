@@ -4,7 +4,9 @@
 //! It carries the [`Generation`] it was made at; an agent or edge never goes back to a lower
 //! one (`generation_never_falls`).
 
-use crate::manifest::{File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, is_default};
+use crate::manifest::{
+    File, Health, HttpOptions, HttpVersion, ProxyProtocol, RouteMode, RouteRules, is_default,
+};
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, Epoch, EventId, Generation, HostName, HostPattern, InstanceId,
     MilliCpu, Name, NamespacePath, NodeId, PathPrefix, RouteId, SecretKey, StopSignal, Timestamp, VolumeId,
@@ -226,6 +228,9 @@ pub struct RoutedPort {
     /// For an HTTP route: its host, and the version that edges speak.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<(HostPattern, HttpVersion)>,
+    /// Whether a UDP route leads to it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub udp: bool,
 }
 
 /// An image by its digest, and where to get it.
@@ -258,6 +263,7 @@ pub struct EdgePlan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<Adoption>,
     /// Every route, by id.
+    #[serde(with = "crate::compat::edge_routes")]
     pub routes: BTreeMap<RouteId, EdgeRoute>,
     /// For hosts of HTTP routes: the fingerprint of the certificate to serve. Edges fetch it with its key.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -307,12 +313,16 @@ pub struct EdgeRoute {
     /// For an HTTP route: its limits and options.
     #[serde(default, skip_serializing_if = "is_default")]
     pub http: HttpOptions,
+    /// Which clients it serves, and where it redirects them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rules: RouteRules,
 }
 
 impl EdgeRoute {
     /// A route with default options.
     pub fn new(env: EnvId, matches: RouteMatch, backends: Vec<Backend>) -> Self {
-        Self { env, matches, proxy_protocol: ProxyProtocol::Off, backends, http: HttpOptions::default() }
+        let (http, rules) = (HttpOptions::default(), RouteRules::default());
+        Self { env, matches, proxy_protocol: ProxyProtocol::Off, backends, http, rules }
     }
 }
 
@@ -337,6 +347,11 @@ pub enum RouteMatch {
         /// The prefix of paths.
         path: PathPrefix,
     },
+    /// By a UDP port of its own. Since format 10.
+    Udp {
+        /// The port the edge listens on.
+        listen: u16,
+    },
 }
 
 impl RouteMatch {
@@ -346,14 +361,23 @@ impl RouteMatch {
             Self::Tls { .. } => RouteMode::Tls,
             Self::Tcp { .. } => RouteMode::Tcp,
             Self::Http { .. } => RouteMode::Http,
+            Self::Udp { .. } => RouteMode::Udp,
         }
     }
 
-    /// Its host; `None` for a TCP route.
+    /// The port of a TCP or UDP route.
+    pub const fn listen(&self) -> Option<u16> {
+        match self {
+            Self::Tcp { listen } | Self::Udp { listen } => Some(*listen),
+            Self::Tls { .. } | Self::Http { .. } => None,
+        }
+    }
+
+    /// Its host; `None` for a TCP or UDP route.
     pub fn host(&self) -> Option<HostPattern> {
         match self {
             Self::Tls { host } => Some(host.clone().into()),
-            Self::Tcp { .. } => None,
+            Self::Tcp { .. } | Self::Udp { .. } => None,
             Self::Http { host, .. } => Some(host.clone()),
         }
     }
@@ -365,6 +389,7 @@ impl std::fmt::Display for RouteMatch {
         match self {
             Self::Tls { host } => write!(f, "{host}"),
             Self::Tcp { listen } => write!(f, "port {listen}"),
+            Self::Udp { listen } => write!(f, "port {listen}/udp"),
             Self::Http { host, path } if path.is_root() => write!(f, "{host}"),
             Self::Http { host, path } => write!(f, "{host}{path}"),
         }
@@ -599,7 +624,7 @@ pub struct Lease {
     /// Room for volumes, and their usage. Agents only; one that does not send it knows no volumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volumes: Option<NodeVolumes>,
-    /// The newest format of manifests whose instances it can run. Agents only; absent means
+    /// The newest format of manifests whose instances it can run, or whose routes it can serve. Absent means
     /// [`crate::compat::UNSTATED_FORMAT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub format: Option<u32>,
@@ -641,6 +666,9 @@ pub struct Listening {
     /// By other programs. Edges only.
     #[serde(default)]
     pub others: BTreeSet<u16>,
+    /// The same for UDP.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub others_udp: BTreeSet<u16>,
     /// Other hosts that the certificates of instances behind TLS routes are for. Agents only.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub certified: BTreeSet<(InstanceId, HostPattern)>,

@@ -9,15 +9,14 @@
 //! node's prefix. The reasons are in docs/decisions/0065-instances-across-hosts.md.
 
 use super::{
-    AllowedEnvs,
     elements::Elements,
     firewall::{REFUSE, TO_HOST},
     ipam::{Endpoint, GROUPS},
 };
 use holdfast_types::{
     EnvId, InstanceId,
-    limits::HOST_PROBE_PORT,
-    network::{Remote, RemoteInstance},
+    limits::{EDGE_MARK, HOST_PROBE_PORT},
+    network::RemoteInstance,
     plan::NodePlan,
 };
 use std::{
@@ -39,18 +38,16 @@ pub(crate) struct RemoteAccess {
     edges: BTreeSet<Ipv6Addr>,
     /// The ports of local instances that those may connect to.
     routed: BTreeSet<(Ipv6Addr, u16)>,
+    /// The same for UDP.
+    routed_udp: BTreeSet<(Ipv6Addr, u16)>,
     /// The overlay address of each host-local IPv4 address.
     translated: BTreeMap<Ipv4Addr, Ipv4Addr>,
 }
 
 impl RemoteAccess {
     /// The access that a plan gives to the `local` instances.
-    pub(crate) fn of(
-        remote: &Remote,
-        allowed: &AllowedEnvs,
-        routed: &BTreeSet<(Ipv6Addr, u16)>,
-        local: &BTreeMap<InstanceId, (EnvId, Endpoint)>,
-    ) -> Self {
+    pub(crate) fn of(plan: &NodePlan, local: &BTreeMap<InstanceId, (EnvId, Endpoint)>) -> Self {
+        let (remote, allowed) = (&plan.remote, &plan.allowed);
         let groups: BTreeMap<EnvId, u32> =
             local.values().map(|(env, endpoint)| (*env, endpoint.group)).collect();
         let pairs = |local: EnvId, other: EnvId| {
@@ -59,7 +56,12 @@ impl RemoteAccess {
             instances.flat_map(RemoteInstance::addresses).filter_map(move |address| Some((group?, address)))
         };
         let granted = allowed.iter().flat_map(|(to, from)| from.iter().map(move |from| (*from, *to)));
-        let mut access = Self { edges: remote.edges.clone(), routed: routed.clone(), ..Self::default() };
+        let mut access = Self {
+            edges: remote.edges.clone(),
+            routed: routed(plan),
+            routed_udp: routed_udp(plan),
+            ..Self::default()
+        };
         for (from, to) in groups.keys().map(|env| (*env, *env)).chain(granted) {
             access.reachable.extend(pairs(from, to));
             access.admitted.extend(pairs(to, from));
@@ -91,6 +93,7 @@ impl RemoteAccess {
     oifgroup . ip6 saddr @admitted6 goto admit
     oifgroup . ip saddr @admitted4 goto admit
     ip6 saddr @edges ip6 daddr . tcp dport @routed accept
+    ip6 saddr @edges ip6 daddr . udp dport @routed_udp accept
     ip6 saddr @edges tcp dport {HOST_PROBE_PORT} reject with tcp reset
   }}
   chain admit {{
@@ -113,8 +116,10 @@ impl RemoteAccess {
         let all: BTreeSet<IpAddr> =
             self.reachable.iter().chain(&self.admitted).map(|(_, address)| *address).chain(edges).collect();
         let mut text = elements.declare("edges", "ipv6_addr", self.edges.iter().map(Ipv6Addr::to_string));
-        let routed = self.routed.iter().map(|(address, port)| format!("{address} . {port}"));
-        text += &elements.declare("routed", "ipv6_addr . inet_service", routed);
+        for (name, ports) in [("routed", &self.routed), ("routed_udp", &self.routed_udp)] {
+            let ports = ports.iter().map(|(address, port)| format!("{address} . {port}"));
+            text += &elements.declare(name, "ipv6_addr . inet_service", ports);
+        }
         for (version, is_ipv4) in [(4, true), (6, false)] {
             let kind = format!("ipv{version}_addr");
             for (name, pairs) in [("reachable", &self.reachable), ("admitted", &self.admitted)] {
@@ -133,7 +138,7 @@ impl RemoteAccess {
 }
 
 /// The addresses and ports of a plan's instances that edges on other hosts may connect to.
-pub(super) fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
+fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
     let mut all = BTreeSet::new();
     for (id, planned) in plan.instances.iter().filter(|_| !plan.remote.edges.is_empty()) {
         let ports: Vec<u16> = match &plan.remote.routed {
@@ -145,12 +150,20 @@ pub(super) fn routed(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
     all
 }
 
+/// The same for UDP.
+fn routed_udp(plan: &NodePlan) -> BTreeSet<(Ipv6Addr, u16)> {
+    let all = plan.remote.routed_udp.iter();
+    let all = all.filter_map(|(id, ports)| Some((plan.instances.get(id)?.spec.address, ports)));
+    all.flat_map(|(address, ports)| ports.iter().map(move |port| (address, *port))).collect()
+}
+
 /// The chain for what other hosts send to this host itself: answers, and the probes of agents and edges. Edges get a
-/// reset, because the kernel limits the rate of ICMP errors.
+/// reset, because the kernel limits the rate of ICMP errors. Their marked UDP sockets are connected to one instance each.
 fn from_overlay() -> String {
     format!(
         "chain from_overlay {{
     {TO_HOST}
+    meta l4proto udp socket mark {EDGE_MARK} accept
     icmpv6 type echo-request accept
     tcp dport {HOST_PROBE_PORT} reject with tcp reset
     {REFUSE}

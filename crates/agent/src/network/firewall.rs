@@ -406,7 +406,7 @@ impl Firewall {
         }
         let edges = self.edges.iter().map(Ipv6Addr::to_string).collect::<Vec<_>>().join(", ");
         (
-            format!("ip6 saddr {{ {edges} }} meta l4proto tcp accept"),
+            format!("ip6 saddr {{ {edges} }} meta l4proto {{ tcp, udp }} accept"),
             format!("ip6 daddr {{ {edges} }} accept"),
         )
     }

@@ -175,7 +175,7 @@ impl Network {
             };
             ports.iter().for_each(|port| services.translate(to.ipv6, *port, to.source()));
         }
-        let remote = RemoteAccess::of(&plan.remote, &plan.allowed, &cross_host_rules::routed(plan), &local);
+        let remote = RemoteAccess::of(plan, &local);
         let (pairs, hosts) = (self.addresses.pairs(&plan.allowed), plan.remote.hosts.clone());
         Access { pairs, servers, hosts, remote, services }
     }

@@ -284,7 +284,22 @@ impl<'a> Prober<'a> {
         let (ports, declared) =
             (self.ports(Transport::TcpAndUdp)?, self.spec.ports.values().copied().chain(routed));
         let others = ports.open().filter(|port| *port < FIRST_EPHEMERAL_PORT).take(UNDECLARED_PORTS_MAX);
-        let wanted = ports.by_ipv4_only(declared.clone().chain(others));
+        let mut wanted = ports.by_ipv4_only(declared.clone().chain(others));
+        // One number may be open for TCP and UDP in different families, and at different times.
+        let udp: Vec<u16> = self
+            .spec
+            .routed
+            .iter()
+            .filter(|(_, it)| it.udp)
+            .filter_map(|(name, _)| self.port(name))
+            .collect();
+        let mut has_udp = true;
+        if !udp.is_empty() {
+            let datagrams = self.ports(Transport::Udp)?;
+            has_udp = udp.iter().all(|port| datagrams.address_of(*port).is_ok());
+            wanted.extend(datagrams.by_ipv4_only(udp.iter().copied()));
+            wanted.extend(self.tcp_ports()?.by_ipv4_only(udp));
+        }
         if translated.as_ref() != Some(&wanted) {
             let done = self.shared.network.translate(self.id, self.spec.address, &wanted).await;
             done.map_err(|error| {
@@ -294,7 +309,7 @@ impl<'a> Prober<'a> {
             })?;
             *translated = Some(wanted);
         }
-        Ok(declared.into_iter().all(|port| ports.address_of(port).is_ok()))
+        Ok(has_udp && declared.into_iter().all(|port| ports.address_of(port).is_ok()))
     }
 
     /// Runs the probe once, with its timeout. The ports are not listed while the app answers at the same address.

@@ -616,6 +616,7 @@ impl Runtime for Containers {
         let pid = self.get(id)?.process.pid();
         match transport {
             Transport::Tcp => Ports::of_tcp(pid, own),
+            Transport::Udp => Ports::of_udp(pid, own),
             Transport::TcpAndUdp => Ports::of_all(pid, own),
         }
     }

@@ -50,9 +50,20 @@ impl Ports {
     /// # Errors
     /// The process has ended.
     pub(crate) fn of_all(pid: i32, own: InstanceAddresses) -> io::Result<Self> {
-        let mut ports = Self::of_tcp(pid, own)?;
-        listeners(Some(pid), Transport::Udp)?.iter().for_each(|found| ports.add(found.local, false));
-        Ok(ports)
+        Self::of_tcp(pid, own)?.with_udp(pid)
+    }
+
+    /// Reads the UDP ports.
+    ///
+    /// # Errors
+    /// The process has ended.
+    pub(crate) fn of_udp(pid: i32, own: InstanceAddresses) -> io::Result<Self> {
+        Self { own, all: BTreeMap::new() }.with_udp(pid)
+    }
+
+    fn with_udp(mut self, pid: i32) -> io::Result<Self> {
+        listeners(Some(pid), Transport::Udp)?.iter().for_each(|found| self.add(found.local, false));
+        Ok(self)
     }
 
     /// From rows of a guest's tables of sockets.

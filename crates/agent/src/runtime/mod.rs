@@ -313,6 +313,7 @@ pub(crate) trait Execution: Send {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transport {
     Tcp,
+    Udp,
     TcpAndUdp,
 }
 

@@ -30,12 +30,13 @@ pub(crate) fn routes_table(rows: &[RouteRow]) -> Markup {
             ("Route", &|route: &RouteRow| match route.mode {
                 RouteMode::Tls => html! { (or_dash(route.host.as_ref())) " (TLS)" },
                 RouteMode::Tcp => html! { "port " (or_dash(route.listen)) " (TCP)" },
+                RouteMode::Udp => html! { "port " (or_dash(route.listen)) " (UDP)" },
                 RouteMode::Http => {
                     html! { (or_dash(route.host.as_ref())) (or_dash(route.path.as_ref())) " (HTTP)" }
                 }
             }),
             ("Environment", &|route| env_link(route.app.as_str(), route.env.as_str())),
-            ("Target", &|route| html! { (route.process) " " (route.port) }),
+            ("Target", &|route| html! { (route.target()) }),
             ("State", &|route| html! { (route.state) @if let Some(why) = &route.why { ": " (why) } }),
             ("Backends", &|route| {
                 html! {

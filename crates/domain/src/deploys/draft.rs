@@ -76,7 +76,8 @@ impl State {
     /// Gives a route without a mode the default one. That was `tls` once, unless its port was known to speak HTTP. So
     /// such a route that is deployed as `tls` stays so, with a warning.
     fn fill_mode(&self, env: Option<EnvId>, manifest: &Manifest, route: &mut Route) -> Option<String> {
-        let has_http_keys = !route.path.is_root() || route.http != Default::default();
+        let has_http_keys =
+            !route.path.is_root() || route.http != Default::default() || route.redirect_to.is_some();
         let could_be_tls = route.mode.is_none() && !has_http_keys && !speaks_http(manifest, route);
         let key = Route { mode: Some(RouteMode::Tls), ..route.clone() }.key();
         let key = key.filter(|_| could_be_tls && route.mode() == RouteMode::Http);
@@ -101,7 +102,7 @@ impl State {
 
 /// Whether the name, the number or the check of a route's port suggests TLS.
 fn seems_to_speak_tls(manifest: &Manifest, route: &Route) -> bool {
-    let Some(process) = manifest.processes.get(&route.process) else { return false };
+    let Some(process) = manifest.process_of(route) else { return false };
     let only = process.ports.first().filter(|_| process.ports.len() == 1).map(|port| &port.name);
     let Some(port) = route.port.as_ref().or(only) else { return false };
     let check = process.health.as_ref().filter(|health| health.port.as_ref() == Some(port));
@@ -112,7 +113,7 @@ fn seems_to_speak_tls(manifest: &Manifest, route: &Route) -> bool {
 
 /// Whether the port of a route names a version of HTTP, or is checked by plain HTTP.
 fn speaks_http(manifest: &Manifest, route: &Route) -> bool {
-    let (Some(process), Some(port)) = (manifest.processes.get(&route.process), &route.port) else {
+    let (Some(process), Some(port)) = (manifest.process_of(route), &route.port) else {
         return false;
     };
     let check = process.health.as_ref().map(|health| (health.kind, health.scheme, health.port.as_ref()));

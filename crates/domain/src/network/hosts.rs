@@ -172,7 +172,7 @@ pub(super) fn groups(state: &State) -> Vec<HostGroup> {
     }
     let tcp_port = |key: &RouteMatch| match key {
         RouteMatch::Tcp { listen } => Some(*listen),
-        RouteMatch::Tls { .. } | RouteMatch::Http { .. } => None,
+        RouteMatch::Tls { .. } | RouteMatch::Http { .. } | RouteMatch::Udp { .. } => None,
     };
     let groups = groups.into_iter().map(|((is_edge, mut ports), addresses)| {
         if is_edge {
@@ -226,7 +226,7 @@ impl State {
         let has_own_port = match route {
             RouteMatch::Tcp { .. } => true,
             RouteMatch::Http { .. } => http_routes(self).all(|other| other == route),
-            RouteMatch::Tls { .. } => false,
+            RouteMatch::Tls { .. } | RouteMatch::Udp { .. } => false,
         };
         if has_own_port {
             self.network.all_changed = self.generation_of(envelope.id);

@@ -11,7 +11,7 @@ use crate::{
 };
 use holdfast_types::{
     EnvId, Generation, Name, NodeId, OrgId,
-    manifest::EnvLabel,
+    manifest::{EnvLabel, RouteMode},
     network::{Remote, RemoteEnv, RemoteInstance},
     plan::NodeRole,
 };
@@ -185,12 +185,16 @@ pub(crate) fn remote(state: &State, id: NodeId, allowed: &mut BTreeMap<EnvId, BT
         state.nodes.iter().filter(|(other, node)| **other != id && node.roles.contains(&NodeRole::Edge));
     let own = state.nodes.get(&id);
     let ipv4 = state.instances_on(id).filter_map(|(instance, found)| Some((instance, own?.ipv4_of(found)?)));
+    let routed = |modes: &[RouteMode]| {
+        (!state.network.hosts.is_empty()).then(|| crate::node_plans::routed_ports(state, id, modes))
+    };
     Remote {
         envs,
         edges: edges.map(|(_, node)| node.overlay_address()).collect(),
         ipv4: ipv4.collect(),
         hosts: super::hosts::groups(state),
-        routed: (!state.network.hosts.is_empty()).then(|| crate::node_plans::routed_ports(state, id)),
+        routed: routed(&[RouteMode::Tls, RouteMode::Tcp, RouteMode::Http]),
+        routed_udp: routed(&[RouteMode::Udp]).unwrap_or_default(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Shares of the environments, routes and TCP ports of the cluster. They need no setting.
+//! Shares of the environments, routes and ports of the cluster. They need no setting.
 //!
 //! An org has a [`share`] of each pool, an app of its org's share, and an environment of its app's. Only what is new is
 //! checked.
@@ -35,7 +35,7 @@ impl Tenant {
     ) -> Result<(), QuotaRefusal> {
         self.check_environments(state, events)?;
         let new_routes = events.iter().filter_map(|event| match event {
-            Event::RouteRequested { matches, .. } => Some(matches),
+            Event::RouteRequested { matches, .. } | Event::RedirectRequested { matches, .. } => Some(matches),
             _ => None,
         });
         let (held, more) = (state.routes_of(self.env).count(), new_routes.clone().count());
@@ -48,8 +48,7 @@ impl Tenant {
         if state.operates_cluster(actor) {
             return Ok(());
         }
-        let in_range =
-            |key: &RouteMatch| matches!(key, RouteMatch::Tcp { listen } if range.contains(*listen));
+        let in_range = |key: &RouteMatch| key.listen().is_some_and(|listen| range.contains(listen));
         let ports = state.routes.values().filter(|route| in_range(&route.matches)).map(|route| route.env);
         let new_ports = new_routes.filter(|key| in_range(key)).count();
         self.take(state, ("ports of the route range", range.size()), ports, new_ports)

@@ -17,7 +17,7 @@ pub fn warning(state: &State, observed: &Observed, route: &Route) -> Option<Stri
         return None;
     }
     let mut names = BTreeSet::<&HostPattern>::new();
-    for (id, instance) in state.instances_of(route.env).filter(|(_, one)| one.process == route.process) {
+    for (id, instance) in state.instances_of(route.env).filter(|(_, one)| route.leads_to(&one.process)) {
         let certified = observed.agent(instance.node).into_iter().flat_map(|agent| &agent.ports.certified);
         names.extend(certified.filter(|(of, _)| *of == id).map(|(_, name)| name));
     }

@@ -12,7 +12,8 @@ use super::{
 use crate::{command::Context, deploys::DeployKind, event::Event, rejection::Rejection, state::State};
 use holdfast_types::{
     EnvId, Name, OrgId, RouteId,
-    manifest::{EnvLabel, HttpOptions, Manifest, Route as Declared},
+    compat::edge_routes::needs_new_edge,
+    manifest::{EnvLabel, HttpOptions, Manifest, Route as Declared, RouteRules},
     plan::RouteMatch,
 };
 use std::collections::BTreeMap;
@@ -28,7 +29,7 @@ pub(crate) struct RouteRequest<'a> {
 }
 
 /// Takes the names and ports of a manifest that its environment does not have yet. Those that it has are not checked
-/// again.
+/// again, and get new allowed ranges at once: no new instance is to serve a client that its release excludes.
 pub(crate) fn new_routes(
     state: &State,
     request: RouteRequest<'_>,
@@ -38,8 +39,20 @@ pub(crate) fn new_routes(
     let label = EnvLabel { app: manifest.app.clone(), env: env_name.clone() };
     let (names, mut events) = (Names::of(state, org, &manifest.app, env_name), Vec::new());
     for (index, declared) in manifest.routes.iter().enumerate() {
-        let Some((key, port)) = declared.key().zip(declared.port.clone()) else { continue };
-        if state.route_keys.get(&key).and_then(|id| state.routes.get(id)).is_some_and(|own| own.env == env) {
+        let Some(key) = declared.key() else { continue };
+        let own = state.route_keys.get(&key).and_then(|id| Some((*id, state.routes.get(id)?)));
+        let own = own.filter(|(_, own)| own.env == env);
+        if let Some(node) = &ports.old_edge
+            && needs_new_edge(key.mode(), &declared.http, &declared.rules())
+            && own.is_none_or(|(_, own)| !own.needs_new_edge())
+        {
+            return Err(Rejection::EdgeNotUpgraded { node: node.clone() });
+        }
+        if let Some((route, own)) = own {
+            if declared.allow_from.is_some() && declared.allow_from != own.rules.allow_from {
+                let rules = RouteRules { allow_from: declared.allow_from.clone(), ..own.rules.clone() };
+                events.push(Event::RouteRulesSet { route, rules });
+            }
             continue;
         }
         let free = names.check(env, manifest, declared).map_err(Rejection::from);
@@ -56,8 +69,8 @@ pub(crate) fn new_routes(
             server_names::check(&ports.server_names, state, context.actor, index, &key)?;
         }
         match (&key, &ports.without_http) {
-            (RouteMatch::Tcp { listen }, _) if is_checked => {
-                ports.check(state, context.actor, index, *listen)?
+            (RouteMatch::Tcp { .. } | RouteMatch::Udp { .. }, _) if is_checked => {
+                ports.check(state, context.actor, index, &key)?
             }
             (RouteMatch::Http { .. }, Some(node)) => {
                 return Err(Rejection::EdgeNotUpgraded { node: node.clone() });
@@ -65,20 +78,26 @@ pub(crate) fn new_routes(
             _ => {}
         }
         let route = RouteId::from_parts(context.now, context.random_bits(16 + index as u64));
-        events.push(Event::RouteRequested {
-            route,
-            env,
-            matches: key,
-            process: declared.process.clone(),
-            port,
-            proxy_protocol: declared.proxy_protocol,
-        });
-        events.push(Event::RouteValidated { route });
-        if declared.http != HttpOptions::default() {
-            events.push(Event::RouteConfigured { route, http: declared.http });
-        }
+        events.extend(created(route, env, key, declared));
     }
     Ok(events)
+}
+
+/// The events that create a route.
+fn created(route: RouteId, env: EnvId, matches: RouteMatch, declared: &Declared) -> Vec<Event> {
+    let proxy_protocol = declared.proxy_protocol;
+    let requested = match declared.process.clone().zip(declared.port.clone()) {
+        Some((process, port)) => Event::RouteRequested { route, env, matches, process, port, proxy_protocol },
+        None => Event::RedirectRequested { route, env, matches },
+    };
+    let mut events = vec![requested, Event::RouteValidated { route }];
+    if declared.http != HttpOptions::default() {
+        events.push(Event::RouteConfigured { route, http: declared.http });
+    }
+    if declared.rules() != RouteRules::default() {
+        events.push(Event::RouteRulesSet { route, rules: declared.rules() });
+    }
+    events
 }
 
 /// Fails if a route of another environment is in the way.
@@ -103,18 +122,21 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
         manifest.routes.iter().filter_map(|route| Some((route.key()?, route))).collect();
     let mut events = Vec::new();
     for (route, current) in state.routes_of(env) {
-        let Some(Declared { process, port: Some(port), proxy_protocol, http, .. }) =
-            wanted.get(&current.matches)
-        else {
+        let Some(declared) = wanted.get(&current.matches).copied() else {
             events.push(Event::RouteRemoved { route });
             continue;
         };
-        if (process, port, proxy_protocol) != (&current.process, &current.port, &current.proxy_protocol) {
-            let (process, port) = (process.clone(), port.clone());
+        let Declared { process, port, proxy_protocol, http, .. } = declared;
+        if (process, port, proxy_protocol) != (&current.process, &current.port, &current.proxy_protocol)
+            && let Some((process, port)) = process.clone().zip(port.clone())
+        {
             events.push(Event::RouteUpdating { route, process, port, proxy_protocol: *proxy_protocol });
         }
         if *http != current.http {
             events.push(Event::RouteConfigured { route, http: *http });
+        }
+        if declared.rules() != current.rules {
+            events.push(Event::RouteRulesSet { route, rules: declared.rules() });
         }
     }
     events

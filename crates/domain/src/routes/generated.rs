@@ -77,8 +77,8 @@ impl<'a> Names<'a> {
         format!("{}{end}", words.trim_end_matches('-'))
     }
 
-    fn host(&self, process: &Name, port: Option<u16>) -> HostPattern {
-        let host = format!("{}.{}", self.label(process.as_str(), port), self.state.domain());
+    fn host(&self, route: &Route, port: Option<u16>) -> HostPattern {
+        let host = format!("{}.{}", self.label(process_name(route), port), self.state.domain());
         host.parse().expect("a label fits before every domain")
     }
 
@@ -109,21 +109,17 @@ impl<'a> Names<'a> {
         let completed = manifest.with_image_defaults(images)?;
         let (mut first_ports, mut keys, mut paths) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let hostless = || completed.routes.iter().filter(|route| route.needs_host());
-        let sites: Vec<&Name> =
-            hostless().filter(|route| route.path.is_root()).map(|route| &route.process).collect();
-        paths.extend(
-            hostless()
-                .filter(|route| sites.contains(&&route.process))
-                .map(|route| (&route.process, &route.path)),
-        );
+        let sites: Vec<&Route> = hostless().filter(|route| route.path.is_root()).collect();
+        let has_site = |route: &Route| sites.iter().any(|site| site.process == route.process);
+        paths.extend(hostless().filter(|route| has_site(route)).map(|route| (&route.process, &route.path)));
         for (mut route, with_port) in std::mem::take(&mut manifest.routes).into_iter().zip(&completed.routes)
         {
             if route.needs_host() {
                 let port = port_number(&completed, with_port);
                 let first = *first_ports.entry((&with_port.process, &with_port.path)).or_insert(port);
-                let own = self.host(&route.process, port.filter(|_| port != first));
-                let site = sites.first().filter(|_| !sites.contains(&&route.process));
-                let site = site.filter(|site| paths.insert((**site, &with_port.path)));
+                let own = self.host(&route, port.filter(|_| port != first));
+                let site = sites.first().filter(|_| !has_site(&route)).copied();
+                let site = site.filter(|site| paths.insert((&site.process, &with_port.path)));
                 route.host = Some(site.map_or(own, |site| self.host(site, None)));
                 if !keys.insert(route.key()) {
                     continue;
@@ -140,19 +136,24 @@ impl<'a> Names<'a> {
         let Some(label) = self.state.reserved_label(host) else { return Ok(()) };
         let mut processes = manifest.processes.keys().map(Name::as_str).chain([MAIN_PROCESS]);
         let is_own = processes.any(|process| self.label(process, None) == label)
-            || self.label(route.process.as_str(), port_number(manifest, route)) == label;
+            || self.label(process_name(route), port_number(manifest, route)) == label;
         // It was routed or granted before it was reserved.
         let names = &self.state.host_names;
         let is_kept = |owner: EnvId| owner == env || names.grants_of(owner).any(|grant| grant.host == *host);
         if is_own || names.owner(host).is_some_and(is_kept) {
             return Ok(());
         }
-        Err(NameRefusal::Reserved { host: host.clone(), own: self.host(&route.process, None) })
+        Err(NameRefusal::Reserved { host: host.clone(), own: self.host(route, None) })
     }
 }
 
+/// A redirect has no name of its own.
+fn process_name(route: &Route) -> &str {
+    route.process.as_ref().map_or(MAIN_PROCESS, Name::as_str)
+}
+
 fn port_number(manifest: &Manifest, route: &Route) -> Option<u16> {
-    manifest.processes.get(&route.process)?.port_number(route.port.as_ref()?)
+    manifest.process_of(route)?.port_number(route.port.as_ref()?)
 }
 
 /// The wildcard over the generated names; `None` for a domain of one label.

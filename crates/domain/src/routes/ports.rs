@@ -1,4 +1,4 @@
-//! Which TCP ports a route may listen on.
+//! Which TCP and UDP ports a route may listen on.
 //!
 //! An edge listens on the machine's own addresses, beside everything else there. A route on the port of the API would
 //! take the place of a server that restarts, and receive the tokens of its clients. Therefore
@@ -17,9 +17,10 @@ use crate::{
 };
 use holdfast_types::{
     HostName, Name, NodeId, PortRange,
-    limits::HOLDFAST_PORTS,
-    manifest::Manifest,
-    plan::{HttpListeners, NodeRole, RouteMatch},
+    compat::{ROUTE_RULES_FORMAT, edge_routes::needs_new_edge},
+    limits::{HOLDFAST_PORTS, HOLDFAST_UDP_PORTS},
+    manifest::{Manifest, RouteMode},
+    plan::{HttpListeners, Listening, NodeRole, RouteMatch},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,13 +35,15 @@ pub struct Ports {
     /// Those that Holdfast itself uses, besides its usual ones.
     pub reserved: BTreeSet<u16>,
     /// Those that other programs listen on, each with a node where one does.
-    pub in_use: BTreeMap<u16, Name>,
+    pub in_use: BTreeMap<RouteMatch, Name>,
     /// Those of them that the request takes all the same.
     pub confirmed: BTreeSet<u16>,
     /// The host names of servers.
     pub server_names: BTreeSet<HostName>,
     /// A node whose edge is too old for HTTP routes: it could not read a plan that has one.
     pub without_http: Option<Name>,
+    /// A node whose edge would close the routes that [need a new one](needs_new_edge).
+    pub old_edge: Option<Name>,
     /// Where edges serve HTTP routes.
     pub edges: EdgePorts,
 }
@@ -126,8 +129,11 @@ impl Ports {
         let edges = nodes().filter_map(|(node, seen)| Some((node, seen.edge.as_ref()?)));
         let without_http =
             edges.clone().find(|(_, edge)| edge.ports.http.is_none()).map(|(node, _)| node.name.clone());
-        let in_use =
-            edges.flat_map(|(node, edge)| edge.ports.others.iter().map(|port| (*port, node.name.clone())));
+        let in_use = edges.flat_map(|(node, edge)| {
+            let tcp = edge.ports.others.iter().map(|port| RouteMatch::Tcp { listen: *port });
+            let udp = edge.ports.others_udp.iter().map(|port| RouteMatch::Udp { listen: *port });
+            tcp.chain(udp).map(move |key| (key, node.name.clone()))
+        });
         Self {
             range: observed.route_ports,
             reserved,
@@ -135,6 +141,7 @@ impl Ports {
             confirmed: BTreeSet::new(),
             server_names: observed.server_names.clone(),
             without_http,
+            old_edge: old_edge(state, observed),
             edges: EdgePorts::known(state, observed),
         }
     }
@@ -143,13 +150,14 @@ impl Ports {
     pub fn refusals(&self, state: &State, actor: Actor, manifest: &Manifest) -> Vec<PortRefusal> {
         let routes = manifest.routes.iter().enumerate();
         let new = routes.filter_map(|(index, route)| Some((index, new_port(state, route)?)));
-        new.filter_map(|(index, port)| self.check(state, actor, index, port).err()).collect()
+        new.filter_map(|(index, key)| self.check(state, actor, index, &key).err()).collect()
     }
 
-    /// Whether a manifest asks for a port that no route has, for the first HTTP route, or for a URL.
+    /// Whether a manifest asks for a port that no route has, for the first HTTP route, for new edges, or for a URL.
     pub fn are_needed_for(state: &State, manifest: &Manifest) -> bool {
         manifest.routes.iter().any(|route| new_port(state, route).is_some())
             || (manifest.has_http() && state.http_hosts().next().is_none())
+            || manifest.routes.iter().any(|route| needs_new_edge(route.mode(), &route.http, &route.rules()))
             || manifest.route_references().next().is_some()
     }
 
@@ -159,16 +167,17 @@ impl Ports {
         state: &State,
         actor: Actor,
         index: usize,
-        port: u16,
+        key: &RouteMatch,
     ) -> Result<(), PortRefusal> {
+        let Some(port) = key.listen() else { return Ok(()) };
         let (range, is_privileged) = (self.range, is_privileged(state, actor));
-        if HOLDFAST_PORTS.contains(&port) || self.reserved.contains(&port) {
+        if HOLDFAST_PORTS.contains(&port) || self.reserved.contains(&port) || is_own_udp(state, key) {
             return Err(PortRefusal::Reserved { index, port, range });
         }
         if !is_privileged && !range.contains(port) {
             return Err(PortRefusal::OutOfRange { port, range });
         }
-        match self.in_use.get(&port).cloned() {
+        match self.in_use.get(key).cloned() {
             None => Ok(()),
             Some(node) if !is_privileged => Err(PortRefusal::InUse { port, node, range }),
             Some(node) if !self.confirmed.contains(&port) => Err(PortRefusal::Unconfirmed { port, node }),
@@ -182,20 +191,31 @@ impl Ports {
     /// What the verdict says of new routes that take the place of another program; mostly nothing.
     pub(crate) fn confirmed_by(&self, events: &[Event]) -> String {
         let taken = events.iter().filter_map(|event| match event {
-            Event::RouteRequested { matches: RouteMatch::Tcp { listen }, .. } => {
-                Some((listen, self.in_use.get(listen)?))
-            }
+            Event::RouteRequested { matches, .. } => Some((matches, self.in_use.get(matches)?)),
             _ => None,
         });
-        let text = |(port, node)| format!("; confirmed: port {port}, which another program uses on {node}");
+        let text = |(port, node)| format!("; confirmed: {port}, which another program uses on {node}");
         taken.map(text).collect()
     }
 }
 
-fn new_port(state: &State, route: &holdfast_types::manifest::Route) -> Option<u16> {
-    let key = route.key()?;
-    let RouteMatch::Tcp { listen } = key else { return None };
-    (!state.route_keys.contains_key(&key)).then_some(listen)
+fn new_port(state: &State, route: &holdfast_types::manifest::Route) -> Option<RouteMatch> {
+    route.key().filter(|key| key.listen().is_some() && !state.route_keys.contains_key(key))
+}
+
+/// Whether it is a UDP port of the resolver or of the overlay.
+fn is_own_udp(state: &State, key: &RouteMatch) -> bool {
+    let RouteMatch::Udp { listen } = key else { return false };
+    let mut announced = state.nodes.keys().filter_map(|id| state.overlay.announced(*id));
+    HOLDFAST_UDP_PORTS.contains(listen) || announced.any(|node| node.endpoint.port() == *listen)
+}
+
+/// A node whose edge is older than [`ROUTE_RULES_FORMAT`].
+fn old_edge(state: &State, observed: &Observed) -> Option<Name> {
+    observed.nodes.iter().filter(|(id, _)| !state.is_disabled(**id)).find_map(|(id, seen)| {
+        seen.edge.as_ref()?.old_format.filter(|format| *format < ROUTE_RULES_FORMAT)?;
+        Some(state.nodes.get(id)?.name.clone())
+    })
 }
 
 /// Whether a port outside of the range may be taken: by those who may work on the machines.
@@ -265,8 +285,13 @@ pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<Strin
     if let Some(why) = server_names::closed(&observed.server_names, &route.matches) {
         return Some(why);
     }
+    if let Some(node) = route.needs_new_edge().then(|| old_edge(state, observed)).flatten() {
+        return Some(format!(
+            "the edge of node {node} is too old for this route, and keeps it closed; upgrade it"
+        ));
+    }
     let listen = match route.matches {
-        RouteMatch::Tcp { listen } => listen,
+        RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } => listen,
         RouteMatch::Tls { .. } => return None,
         RouteMatch::Http { ref host, .. } => {
             let own = if host.is_local() {
@@ -278,7 +303,10 @@ pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<Strin
             return reasons.into_iter().flatten().reduce(|first, second| format!("{first}; {second}"));
         }
     };
-    if HOLDFAST_PORTS.contains(&listen) || of_servers(state, observed).contains(&listen) {
+    if HOLDFAST_PORTS.contains(&listen)
+        || of_servers(state, observed).contains(&listen)
+        || is_own_udp(state, &route.matches)
+    {
         return Some(format!(
             "port {listen} is used by Holdfast itself, so edges do not open it: choose another one"
         ));
@@ -291,10 +319,13 @@ pub fn closed(state: &State, observed: &Observed, route: &Route) -> Option<Strin
             node.name
         ));
     }
-    let (node, _) =
-        edges.find(|(_, seen)| seen.edge.as_ref().is_some_and(|edge| edge.ports.others.contains(&listen)))?;
+    let is_udp = route.matches.mode() == RouteMode::Udp;
+    let is_taken = |ports: &Listening| {
+        if is_udp { ports.others_udp.contains(&listen) } else { ports.others.contains(&listen) }
+    };
+    let (node, _) = edges.find(|(_, seen)| seen.edge.as_ref().is_some_and(|edge| is_taken(&edge.ports)))?;
     Some(format!(
-        "another program listens on port {listen} of node {}, and the edge there waits until it ends",
-        node.name
+        "another program listens on {} of node {}, and the edge there waits until it ends",
+        route.matches, node.name
     ))
 }

@@ -6,7 +6,8 @@ use crate::{
 };
 use holdfast_types::{
     EnvId, Generation, Name, RouteId,
-    manifest::{HttpOptions, ProxyProtocol},
+    compat::edge_routes::needs_new_edge,
+    manifest::{HttpOptions, ProxyProtocol, RouteRules},
     plan::RouteMatch,
 };
 use serde::{Deserialize, Serialize};
@@ -36,22 +37,25 @@ pub(crate) const TRANSITIONS: &[(RouteState, RouteState)] = &[
     (Validated, Updating),
 ];
 
-/// A route to a process.
+/// A route to a process, or a redirect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Route {
     /// Its environment.
     pub env: EnvId,
     /// What edges listen for.
     pub matches: RouteMatch,
-    /// The process it leads to.
-    pub process: Name,
+    /// The process it leads to; `None` for a redirect.
+    pub process: Option<Name>,
     /// On which of its ports.
-    pub port: Name,
+    pub port: Option<Name>,
     /// Whether backends get a PROXY protocol header.
     pub proxy_protocol: ProxyProtocol,
     /// For an HTTP route: its limits and options.
     #[serde(with = "crate::codec::as_text")]
     pub http: HttpOptions,
+    /// Which clients it serves, and where it redirects them.
+    #[serde(with = "crate::codec::as_text")]
+    pub rules: RouteRules,
     /// The user or token that added it.
     pub by: Actor,
     /// Whether it exists by a grant of another environment: see [`super::owners`].
@@ -65,6 +69,16 @@ pub struct Route {
 }
 
 impl Route {
+    /// Whether this process answers.
+    pub fn leads_to(&self, process: &Name) -> bool {
+        self.process.as_ref() == Some(process)
+    }
+
+    /// See [`needs_new_edge`].
+    pub(crate) fn needs_new_edge(&self) -> bool {
+        needs_new_edge(self.matches.mode(), &self.http, &self.rules)
+    }
+
     pub(crate) fn go(&mut self, to: RouteState) {
         if TRANSITIONS.contains(&(self.state, to)) {
             self.state = to;
@@ -77,33 +91,15 @@ impl State {
         let generation = self.generation_of(envelope.id);
         match envelope.event.clone() {
             Event::RouteRequested { env, matches, process, port, proxy_protocol, .. } => {
-                let is_granted = matches.host().is_some_and(|host| self.claim_host(env, host));
-                self.route_keys.insert(matches.clone(), id);
-                self.env_routes.insert((env, id));
-                self.touch_routed_ports(envelope, env);
-                self.touch_edge_ports(envelope, &matches);
-                let (state, routed, sequence) = (Requested, generation, envelope.sequence);
-                let (http, by) = (HttpOptions::default(), self.holder_of(envelope.actor));
-                let made = Route {
-                    env,
-                    matches,
-                    process,
-                    port,
-                    proxy_protocol,
-                    http,
-                    by,
-                    is_granted,
-                    state,
-                    routed,
-                    sequence,
-                };
-                self.routes.insert(id, made);
+                self.add_route(envelope, id, env, matches, Some((process, port, proxy_protocol)));
             }
+            Event::RedirectRequested { env, matches, .. } => self.add_route(envelope, id, env, matches, None),
             Event::RouteValidated { .. } => self.step_route(envelope, id, Validated),
             Event::RouteActivated { .. } => self.step_route(envelope, id, Active),
             Event::RouteUpdating { process, port, proxy_protocol, .. } => {
                 if let Some(found) = self.routes.get_mut(&id) {
-                    (found.process, found.port, found.proxy_protocol) = (process, port, proxy_protocol);
+                    (found.process, found.port, found.proxy_protocol) =
+                        (Some(process), Some(port), proxy_protocol);
                     let env = found.env;
                     self.touch_routed_ports(envelope, env);
                 }
@@ -112,6 +108,17 @@ impl State {
             Event::RouteConfigured { http, .. } => {
                 if let Some(found) = self.routes.get_mut(&id) {
                     found.http = http;
+                }
+                self.step_route(envelope, id, Updating);
+            }
+            Event::RouteRulesSet { rules, .. } => {
+                if let Some(found) = self.routes.get_mut(&id) {
+                    found.rules = rules;
+                    if found.rules.redirect_to.is_some() {
+                        (found.process, found.port) = (None, None);
+                        let env = found.env;
+                        self.touch_routed_ports(envelope, env);
+                    }
                 }
                 self.step_route(envelope, id, Updating);
             }
@@ -130,6 +137,41 @@ impl State {
             }
             _ => {}
         }
+    }
+
+    /// Adds a route. `target`: its process, its port, and whether that gets a PROXY header.
+    fn add_route(
+        &mut self,
+        envelope: &Envelope,
+        id: RouteId,
+        env: EnvId,
+        matches: RouteMatch,
+        target: Option<(Name, Name, ProxyProtocol)>,
+    ) {
+        let is_granted = matches.host().is_some_and(|host| self.claim_host(env, host));
+        self.route_keys.insert(matches.clone(), id);
+        self.env_routes.insert((env, id));
+        self.touch_routed_ports(envelope, env);
+        self.touch_edge_ports(envelope, &matches);
+        let (process, port, proxy_protocol) = match target {
+            Some((process, port, proxy_protocol)) => (Some(process), Some(port), proxy_protocol),
+            None => (None, None, ProxyProtocol::Off),
+        };
+        let made = Route {
+            env,
+            matches,
+            process,
+            port,
+            proxy_protocol,
+            http: HttpOptions::default(),
+            rules: RouteRules::default(),
+            by: self.holder_of(envelope.actor),
+            is_granted,
+            state: Requested,
+            routed: self.generation_of(envelope.id),
+            sequence: envelope.sequence,
+        };
+        self.routes.insert(id, made);
     }
 
     fn step_route(&mut self, envelope: &Envelope, id: RouteId, to: RouteState) {

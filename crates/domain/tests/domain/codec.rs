@@ -435,6 +435,7 @@ fn every_event() -> Vec<Event> {
     events.extend(channels::events());
     events.extend(crate::certificates::events());
     events.extend(crate::http_routes::events());
+    events.extend(crate::http_routes::events_of_rules());
     events.extend(crate::network::events_of_hosts());
     events.extend(crate::volumes::event_encoding::events());
     events.extend(crate::roles::events());
@@ -470,7 +471,7 @@ fn envelopes() -> Vec<Envelope> {
         .collect()
 }
 
-const VARIANTS: usize = 73;
+const VARIANTS: usize = 75;
 /// The number of variants at the start of format 1.
 const BEGAN_WITH: usize = 33;
 

@@ -113,7 +113,7 @@ fn equal_routes_merge_and_further_ports_get_a_name() {
     assert_eq!(drafted_hosts(&sim, sim.org, "prod", &shop), hosts);
     sim.apply(shop).expect("its own names");
     assert_eq!(served_hosts(&mut sim).len(), 3);
-    assert!(sim.state.routes.values().all(|route| route.process == name("web")), "db stays private");
+    assert!(sim.state.routes.values().all(|route| route.leads_to(&name("web"))), "db stays private");
 }
 
 #[test]

@@ -8,9 +8,10 @@ use crate::{
 use holdfast_domain::{Event, Ports, Rejection, node_plans::edge_plan, state::Org};
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, OrgId, RouteId,
-    manifest::{HttpOptions, HttpVersion, Manifest, ProxyProtocol, RouteMode},
+    manifest::{ClientRange, HttpOptions, HttpVersion, Manifest, ProxyProtocol, Route, RouteMode},
     plan::{Change, EdgeRoute, RouteMatch},
 };
+use std::collections::BTreeSet;
 
 /// The events of HTTP routes.
 pub fn events() -> Vec<Event> {
@@ -24,6 +25,25 @@ pub fn events() -> Vec<Event> {
         Event::RouteRequested { route, env, matches, process, port, proxy_protocol },
         Event::RouteConfigured { route, http },
     ]
+}
+
+/// The events of redirects and allowed ranges.
+pub fn events_of_rules() -> Vec<Event> {
+    let (route, env) = (RouteId::from_u128(8), EnvId::from_u128(4));
+    let redirect =
+        Route { allow_from: only_from("192.0.2.0/24"), ..redirect("www.shop.example", "shop.example") };
+    vec![
+        Event::RedirectRequested { route, env, matches: redirect.key().expect("a key") },
+        Event::RouteRulesSet { route, rules: redirect.rules() },
+    ]
+}
+
+fn redirect(host: &str, target: &str) -> Route {
+    serde_json::from_value(serde_json::json!({ "host": host, "redirect_to": target })).expect("a route")
+}
+
+fn only_from(range: &str) -> Option<BTreeSet<ClientRange>> {
+    Some([range.parse().expect("a range")].into())
 }
 
 /// The golden file dates from the start of format 4.
@@ -164,4 +184,48 @@ fn new_route_overrides_wider_one_once_it_has_a_backend() {
     settle(&mut sim, |_, routes| assert!(routes.iter().all(|route| !route.backends.is_empty())));
     sim.ok(scale(sim.env("api", "prod"), "web", 0));
     settle(&mut sim, |sim, _| assert_eq!(count(sim), 2, "its requests are not the wildcard's"));
+}
+
+#[test]
+fn redirect_and_process_swap_hosts_without_a_gap() {
+    let mut sim = sim();
+    for (nth, hosts) in
+        [["shop.example", "www.shop.example"], ["www.shop.example", "shop.example"]].iter().enumerate()
+    {
+        let mut manifest = app("shop", RouteMode::Http, hosts[0]);
+        manifest.routes.push(redirect(hosts[1], hosts[0]));
+        sim.apply(manifest).expect("applied");
+        settle(&mut sim, |_, routes| {
+            let (redirects, served): (Vec<_>, Vec<_>) =
+                routes.iter().partition(|route| route.rules.redirect_to.is_some());
+            assert!(redirects.len() == 1 && redirects[0].backends.is_empty());
+            assert!(nth == 0 || !served[0].backends.is_empty());
+        });
+        let served = sim.state.routes.values().find(|route| route.leads_to(&name("web"))).expect("a route");
+        assert_eq!(served.matches.to_string(), hosts[0]);
+        assert!(sim.state.envs[&sim.env("shop", "prod")].rolling.is_none());
+    }
+}
+
+#[test]
+fn ranges_close_before_a_deploy_and_open_after_it() {
+    let mut sim = sim();
+    let open = app("shop", RouteMode::Http, "shop.example");
+    let mut closed = open.clone();
+    closed.routes[0].allow_from = only_from("192.0.2.0/24");
+    let is_open = |sim: &SimCluster| {
+        edge_plan(&sim.state, "test").routes.values().all(|route| route.rules.allow_from.is_none())
+    };
+    sim.apply(open.clone()).expect("applied");
+    settle(&mut sim, |_, _| ());
+    let (org, old_edge) = (sim.org, Ports { old_edge: Some(name("two")), ..Ports::default() });
+    let refused = apply(&mut sim, org, closed.clone(), old_edge);
+    assert_eq!(refused, Err(Rejection::EdgeNotUpgraded { node: name("two") }));
+    sim.apply(closed).expect("applied");
+    assert!(!is_open(&sim));
+    settle(&mut sim, |sim, _| assert!(!is_open(sim)));
+    sim.apply(open).expect("applied");
+    assert!(!is_open(&sim));
+    settle(&mut sim, |_, _| ());
+    assert!(is_open(&sim));
 }

@@ -280,7 +280,10 @@ fn removed_process_serves_until_new_release_is_ready() {
     sim.run(10);
     assert_eq!((ready(&sim, "web"), ready(&sim, "front")), (0, 2));
     let route = sim.state.routes.values().next().expect("its route");
-    assert_eq!((route.process.as_str(), route.state), ("front", holdfast_domain::state::RouteState::Active));
+    assert_eq!(
+        (route.process.clone(), route.state),
+        (Some(name("front")), holdfast_domain::state::RouteState::Active)
+    );
 }
 
 fn place(sim: &SimCluster, asks: &[Ask]) -> Vec<Placed> {

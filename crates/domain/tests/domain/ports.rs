@@ -210,3 +210,27 @@ fn an_operators_rollback_is_not_refused_for_a_port() {
     sim.decide_as(developer, &back).expect_err("a developer's is checked");
     sim.decide_as(operator, &back).expect("it comes back");
 }
+
+#[test]
+fn udp_ports_follow_the_rules_of_tcp() {
+    let mut sim = SimCluster::new();
+    let node = edge(&mut sim, 12_443, &[15_000]);
+    Arc::make_mut(&mut sim.edge_status(node).ports).others_udp.insert(15_001);
+    let (operator, developer) = (token(&mut sim, Role::Operator), token(&mut sim, Role::Developer));
+    let udp = |port: u16| {
+        let mut manifest = on(&format!("app{port}"), port);
+        manifest.routes[0].mode = Some(RouteMode::Udp);
+        manifest
+    };
+    for (actor, port, code) in [
+        (operator, 53, "invalid_manifest"),
+        (operator, 51_820, "invalid_manifest"),
+        (developer, 1194, "forbidden"),
+        (developer, 15_001, "conflict"),
+        (operator, 15_001, "confirmation_required"),
+    ] {
+        assert_eq!(refused(apply(&mut sim, actor, udp(port), &[]), port), code);
+    }
+    apply(&mut sim, developer, udp(15_000), &[]).expect("the other program has the TCP port");
+    apply(&mut sim, developer, on("tcp", 15_001), &[]).expect("the other program has the UDP port");
+}

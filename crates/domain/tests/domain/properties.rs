@@ -116,7 +116,7 @@ fn shaped(declared: Manifest, shape: u8) -> Manifest {
         (worker.unique, worker.replicas) = (true, 1);
     }
     if shape & 4 != 0 && declared.processes.contains_key(&name("worker")) {
-        declared.routes[0].process = name("worker");
+        declared.routes[0].process = Some(name("worker"));
     }
     declared
 }

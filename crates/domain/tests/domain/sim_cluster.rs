@@ -435,7 +435,7 @@ impl SimCluster {
                 let declared = own.routes.iter().find(|own| {
                     let has_path =
                         !matches!(&route.matches, RouteMatch::Http { path, .. } if *path != own.path);
-                    own.host == route.matches.host() && has_path && own.process == instance.process
+                    own.host == route.matches.host() && has_path && own.leads_to(&instance.process)
                 });
                 let Some(declared) = declared else { continue };
                 let port =
@@ -531,10 +531,10 @@ impl SimCluster {
                 let declared = &before.releases[&deploy.release].manifest.routes;
                 declared
                     .iter()
-                    .any(|own| own.process == instance.process && own.key().as_ref() == Some(&route.matches))
+                    .any(|own| own.leads_to(&instance.process) && own.key().as_ref() == Some(&route.matches))
             })
         };
-        let to_it = |route: &Route| route.process == instance.process && counts(route);
+        let to_it = |route: &Route| route.leads_to(&instance.process) && counts(route);
         let routes = before.routes_of(instance.env).filter(|(_, route)| to_it(route));
         for route in std::iter::once(None).chain(routes.map(|(id, _)| Some(id))) {
             let was = self.available(before, instance.env, &instance.process, route);

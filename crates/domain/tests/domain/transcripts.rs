@@ -311,7 +311,7 @@ impl Runner {
         let proxy_protocol = if rest.contains(&"proxy-v2") { ProxyProtocol::V2 } else { ProxyProtocol::Off };
         declared = with_port(declared, port, number.parse().expect("a number"), proxy_protocol);
         if let Some(process) = rest.iter().find_map(|word| word.strip_prefix("to:")) {
-            declared.routes.iter_mut().for_each(|route| route.process = name(process));
+            declared.routes.iter_mut().for_each(|route| route.process = Some(name(process)));
         }
         if let Some(span) = rest.iter().find_map(|word| word.strip_prefix("stable:")) {
             declared.deploy.stable = span.parse().expect("a span");

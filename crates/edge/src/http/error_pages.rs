@@ -14,6 +14,8 @@ pub enum Refusal {
     Malformed(Ambiguous),
     #[error("No app is published at this address.")]
     NoRoute,
+    #[error("This app is not open to your address.")]
+    NotAllowed,
     #[error("This server is not a forward proxy.")]
     Connect,
     #[error("The request body did not arrive in time.")]
@@ -38,6 +40,7 @@ impl Refusal {
         match self {
             Self::Malformed(_) => StatusCode::BAD_REQUEST,
             Self::NoRoute => StatusCode::NOT_FOUND,
+            Self::NotAllowed => StatusCode::FORBIDDEN,
             Self::Connect => StatusCode::NOT_IMPLEMENTED,
             Self::SlowClient => StatusCode::REQUEST_TIMEOUT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,

@@ -4,6 +4,7 @@ use super::{
     body::UploadHandle,
     client_connection::InProgress,
     headers::Origin,
+    route_rules::Rewrite,
     shares::{self, Shares},
 };
 use crate::{
@@ -33,6 +34,7 @@ pub struct Exchange {
     pub request: InProgress,
     pub id: HeaderValue,
     pub options: HttpOptions,
+    pub rewrite: Option<Rewrite>,
     pub started: Instant,
     /// The body of the request, if it has one.
     pub upload: Option<UploadHandle>,
@@ -79,6 +81,7 @@ impl Exchange {
         request.client.usage.set_env(route.env);
         let shares = (others < route.options.max_connections).then(|| shares::take(&request, route, others));
         let mut exchange = Box::new(Self {
+            rewrite: Rewrite::of(&request.client, route, head),
             request,
             id,
             options: route.options,

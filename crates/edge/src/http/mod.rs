@@ -16,6 +16,7 @@ mod headers;
 pub mod pool;
 mod proxy;
 mod request_validation;
+mod route_rules;
 mod send_timeout;
 pub mod shares;
 mod socket;

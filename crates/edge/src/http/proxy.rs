@@ -16,7 +16,7 @@ use super::{
     exchange::Exchange,
     headers::{self, Origin, REQUEST_ID},
     pool::Borrowed,
-    request_validation,
+    request_validation, route_rules,
     upgrade::Tunnel,
 };
 use crate::{
@@ -25,6 +25,7 @@ use crate::{
     edge::Shared,
     load_balancer::{self, Candidates},
     routing_table::{Named, Route, Table},
+    sticky::Affinity,
 };
 use futures_util::future::BoxFuture;
 use holdfast_types::{
@@ -140,6 +141,11 @@ fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted
         return Err(Refusal::NoRoute);
     }
     let route = routes.by_path(path);
+    if let Some(route) = route
+        && let Some(redirect) = route_rules::check(client, &origin, routes, route, head)?
+    {
+        return Ok(Admitted::Answered(redirect));
+    }
     if routes.has_prefixes()
         && routes.by_path(&request_validation::normalized(path)).map(|r| r.id) != route.map(|r| r.id)
     {
@@ -161,14 +167,19 @@ fn no_route(client: &Client, host: Option<&HostName>) -> Refusal {
     }
 }
 
-/// The redirect to HTTPS. A client that came to port 80 is sent to 443, also if a router maps these to other ports.
+/// The redirect to HTTPS.
 fn redirect(shared: &Shared, origin: &Origin, host: &HostName, head: &Parts) -> Result<Admitted, Refusal> {
     let target = head.uri.path_and_query().map(|target| target.as_str()).filter(|target| *target != "*");
-    let port = match (origin.port, shared.tls_address.map(|address| address.port())) {
+    let port = https_port(shared, origin);
+    error_pages::redirect(&format!("https://{host}{port}{}", target.unwrap_or("/"))).map(Admitted::Answered)
+}
+
+/// The port in such a redirect. A client that came to port 80 is sent to 443, also if a router maps these to other ports.
+pub(super) fn https_port(shared: &Shared, origin: &Origin) -> String {
+    match (origin.port, shared.tls_address.map(|address| address.port())) {
         (None | Some(80), _) | (_, None | Some(443)) => String::new(),
         (_, Some(port)) => format!(":{port}"),
-    };
-    error_pages::redirect(&format!("https://{host}{port}{}", target.unwrap_or("/"))).map(Admitted::Answered)
+    }
 }
 
 /// Sends a request to an instance of its route. Not an `async fn`, which would have room for the request several times.
@@ -185,6 +196,9 @@ fn forward(
         head.extensions.remove::<OnUpgrade>().and_then(|on| Some((on, headers::upgrade(&head.headers)?)));
     let body = Upload::new(body, &head, &client, limit);
     headers::clean_request(&mut head.headers);
+    if let Some(rewrite) = &exchange.rewrite {
+        rewrite.request(&mut head);
+    }
     if let Some((_, protocol)) = &upgrade {
         headers::set_upgrade(&mut head.headers, protocol.clone());
     }
@@ -209,7 +223,12 @@ fn respond(
 ) -> Response<Download> {
     let hsts = exchange.options.hsts.filter(|_| exchange.request.client.server_name.is_some());
     let checked = sent.and_then(|(response, connection)| match check(response, upgrade.is_some()) {
-        Ok(response) => Ok((response, connection)),
+        Ok(mut response) => {
+            if let Some(rewrite) = &exchange.rewrite {
+                rewrite.response(&exchange.request.client, &connection.target, response.headers_mut());
+            }
+            Ok((response, connection))
+        }
         Err(error) => {
             exchange.report(&error);
             Err(Refusal::BadGateway)
@@ -387,8 +406,9 @@ async fn borrow(
 ) -> Result<Borrowed, Refusal> {
     let client = Arc::clone(&exchange.request.client);
     let table: Arc<Table> = client.shared.active.table();
+    let affinity = exchange.rewrite.as_ref().and_then(|rewrite| rewrite.affinity);
     let found = match table.by_id(exchange.route()) {
-        Some(route) => connection_of(&client.shared, route, choice, version).await,
+        Some(route) => connection_of(&client.shared, route, choice, affinity, version).await,
         None => None,
     };
     match (found, choice) {
@@ -411,10 +431,14 @@ async fn connection_of(
     shared: &Shared,
     route: &Route,
     choice: &Choice,
+    affinity: Option<Affinity>,
     version: Option<HttpVersion>,
 ) -> Option<Borrowed> {
     let now = Instant::now();
     let mut candidates = Candidates::new(shared, route);
+    if let Some(affinity) = affinity {
+        candidates.prefer(affinity);
+    }
     if let Choice::Avoid(target) = choice {
         candidates.avoid(target);
     }

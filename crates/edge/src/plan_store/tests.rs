@@ -68,6 +68,21 @@ fn generation_never_falls() {
 }
 
 #[test]
+fn upgraded_edge_replaces_stand_ins_once() {
+    let mut closed = plan(5);
+    closed.routes.values_mut().for_each(|route| route.backends.clear());
+    let disk = SimDisk::new(1);
+    open(&disk).expect("an empty disk").store(&closed, 0).expect("a good disk");
+    open(&disk).expect("a good disk").reserve(Reserved::default()).expect("room");
+    let mut store = open(&disk).expect("a good disk");
+    assert_eq!((store.newer_than(), store.name()), (Held::default(), closed.name()));
+    assert!(matches!(store.accept(plan(4)), Err(Refused::Misfit(_))));
+    assert!(matches!(store.accept(plan(5)), Ok(Accepted::New(_))));
+    assert!(matches!(store.accept(closed), Err(Refused::Differs { .. })));
+    assert_eq!(store.newer_than(), store.name());
+}
+
+#[test]
 fn full_disk_rejects_new_plan_and_keeps_current() {
     let (disk, mut store) = store_with(1);
     disk.set_capacity(Some(disk.used() + 100));

@@ -9,3 +9,4 @@ mod plans;
 mod ports;
 mod routing;
 mod start_stop;
+mod udp;

@@ -100,9 +100,10 @@ fn deployed(status: EnvStatus) -> Deployed {
     let mut deployed = Deployed::default();
     // A translation names each port by its number.
     for route in status.routes.into_iter().filter(|route| route.mode != RouteMode::Tls) {
-        deployed
-            .routes
-            .extend(route.port.as_str().parse::<u16>().ok().map(|port| (route.process, port, route.listen)));
+        let port = route.port.and_then(|port| port.as_str().parse::<u16>().ok());
+        let routes =
+            if route.mode == RouteMode::Udp { &mut deployed.udp_routes } else { &mut deployed.routes };
+        routes.extend(route.process.zip(port).map(|(process, port)| (process, port, route.listen)));
     }
     // Those of further replicas, as in `data.1`, go with the first.
     for volume in status.volumes {
@@ -199,7 +200,7 @@ fn with_consent(
     let ports = &translation.ports;
     if let Some(number) = input.publish.iter().find(|number| ports.iter().all(|port| port.number != **number))
     {
-        let what = format!("--publish {number}: no service publishes this TCP port beyond 127.0.0.1");
+        let what = format!("--publish {number}: no service publishes this port beyond 127.0.0.1");
         return Err(Failure::usage(
             what,
             "leave it out; the notes then name the ports that can become public",

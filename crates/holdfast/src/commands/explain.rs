@@ -9,6 +9,7 @@ use crate::{
 use holdfast_api::{
     Code, EnvStatus, Explanation, ExplanationLine, InstanceRow, PlacementRow, Problem, RouteRow, routes,
 };
+use holdfast_types::manifest::RouteMode;
 
 /// Explains the environment, or the parts of it whose subject has `what` in it.
 pub async fn run(context: &Context, what: Option<&str>) -> Result<(), Failure> {
@@ -124,7 +125,7 @@ fn resources(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLi
     });
     let routes = status.routes.iter().map(|row| {
         let actual = format!("{} with {} backends", row.state, row.backends.len());
-        resource(route_label(row), format!("to {}:{}", row.process, row.port), actual)
+        resource(route_label(row), format!("to {}", row.target()), actual)
     });
     let instances = instances.iter().filter(|row| instances::is_present(row)).map(|row| {
         let actual = format!("{} on {}", row.state, row.node);
@@ -141,6 +142,7 @@ fn resources(status: &EnvStatus, instances: &[InstanceRow]) -> Vec<ExplanationLi
 fn route_label(row: &RouteRow) -> String {
     match (&row.host, row.listen) {
         (Some(host), _) => host.to_string(),
+        (None, Some(listen)) if row.mode == RouteMode::Udp => format!("{listen}/udp"),
         (None, Some(listen)) => listen.to_string(),
         (None, None) => row.id.to_string(),
     }

@@ -38,13 +38,13 @@ pub async fn read(context: &Context, env: &EnvironmentName) -> Vec<Url> {
     status.map(|status| of(&status.routes)).unwrap_or_default()
 }
 
-/// Those of `web` come first, and of each process the shortest.
+/// Those of `web` come first, and of each process the shortest. Redirects are left out.
 fn of(routes: &[RouteRow]) -> Vec<Url> {
     let url = |route: &RouteRow| {
         // Other schemes would let a server start any program through `open`.
         let url =
             route.url.clone().filter(|url| url.starts_with("http://") || url.starts_with("https://"))?;
-        Some(Url { process: route.process.clone(), url, is_local: route.host.as_ref()?.is_local() })
+        Some(Url { process: route.process.clone()?, url, is_local: route.host.as_ref()?.is_local() })
     };
     let mut urls: Vec<Url> = routes.iter().filter_map(url).collect();
     urls.sort_by_key(|it| (it.process.as_str() != "web", it.process.clone(), it.url.len(), it.url.clone()));

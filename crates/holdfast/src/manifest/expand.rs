@@ -121,9 +121,13 @@ pub(super) fn preview<'a>(
     overlays: &mut BTreeMap<String, Value<'a>>,
     env: &str,
 ) -> Value<'a> {
-    // Other routes cannot do without their host name or port.
+    // Other routes, and redirects, cannot do without their host name or port.
     if let Some(DeValue::Array(routes)) = get(&mut root, "routes").map(Value::get_mut) {
-        *routes = routes.iter().filter(|route| is_http(route)).cloned().collect();
+        *routes = routes
+            .iter()
+            .filter(|route| is_http(route) && route.get_ref().get("redirect_to").is_none())
+            .cloned()
+            .collect();
     }
     elements(get(&mut root, "routes")).for_each(|route| drop(take(route, "host")));
     elements(get(&mut root, "volumes")).for_each(|volume| drop(take(volume, "backup")));

@@ -180,7 +180,7 @@ attempts = 0
             "11: unknown key `shedule` in tasks.report ^ did you mean `schedule`?",
             "12: tasks.report.stop_grace: is the number `5`",
             "13: tasks.report.replicas: only a process has `replicas`",
-            "14: routes[0] is missing the required key `process`",
+            "14: routes[0].process: a route needs `process` or `redirect_to`",
             "19: routes[1].process: no process \"wbe\"",
             "22: deploy.attempts: expected 1 to 100",
         ],
@@ -316,6 +316,8 @@ fn preview_takes_from_production_only_what_it_asks_for() {
             { host = 'shop.example', process = 'web' },
             { host = 'tls.example', process = 'web', mode = 'tls' },
             { listen = 5432, process = 'web' },
+            { listen = 5432, process = 'web', mode = 'udp' },
+            { host = 'www.shop.example', redirect_to = 'shop.example' },
         ]
         volumes = [{ name = 'data', process = 'web', path = '/data', size = '1Gi', backup = { every = '1h', keep = 2 } }]
         processes.web.ports = [80]

@@ -185,16 +185,12 @@ holdfast.toml:19:8: routes[0].mode: invalid value `tsl`
 
 #[test]
 fn a_missing_key_is_named_with_an_example() {
-    check(
-        "process = \"web\"\n",
-        "",
-        r#"
-holdfast.toml:15:1: routes[0] is missing the required key `process`
-   |
-15 | [[routes]]
-   | ^^^^^^^^^^ add process = "web"
-"#,
+    let error = error_for(
+        "[[routes]]",
+        "[[volumes]]\nprocess = \"web\"\npath = \"/data\"\nsize = \"1Gi\"\n[[routes]]",
     );
+    assert!(error.contains("15:1: volumes[0] is missing the required key `name`"), "{error}");
+    assert!(error.contains("^^^^^^^^^^^ add name = "), "{error}");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use std::{
     io::{self, ErrorKind, Read, Write},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     os::fd::AsFd,
+    process::Command,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
@@ -17,6 +18,9 @@ use std::{
 const HTTP: u16 = 8080;
 /// A declared port that the test listens on, with IPv4 only.
 const IPV4_ONLY: u16 = 9000;
+/// The port of dnsmasq in an instance, and those of the UDP routes to it.
+const DNSMASQ: u16 = 5353;
+const UDP_ROUTES: [u16; 2] = [15_353, 15_354];
 /// The types of DNS records.
 const A: u8 = 1;
 pub const AAAA: u8 = 28;
@@ -166,7 +170,36 @@ fn assert_overlap_is_refused(hosts: &Hosts) -> Outcome {
     Ok(())
 }
 
-/// `blog` is on host 0, which is an edge, and `db` is on host 1 and has no route.
+fn udp_route(listen: u16) -> String {
+    format!("[[routes]]\nmode = \"udp\"\nlisten = {listen}\nprocess = \"web\"\nport = {DNSMASQ}")
+}
+
+/// The edge reaches a server on IPv4 only, on its own host and on another.
+fn assert_udp_routes_answer(hosts: &Hosts, instances: [Instance; 2]) -> Outcome {
+    for (instance, listen) in instances.into_iter().zip(UDP_ROUTES) {
+        let probe = instance.inside(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
+        let own = probe.connect("192.0.2.1:9").and_then(|()| probe.local_addr()).expect("a route").ip();
+        let mut dnsmasq = Command::new("dnsmasq");
+        dnsmasq.args(["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--bind-interfaces"]);
+        dnsmasq.args([format!("--port={DNSMASQ}"), format!("--listen-address={own}")]);
+        let mut dnsmasq =
+            instance.inside(|| dnsmasq.arg("--address=/test/192.0.2.7").spawn()).expect("it starts");
+        let client = hosts.client().inside(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
+        client.connect((hosts.host(0).address(), listen)).expect("connected");
+        client.set_read_timeout(Some(Duration::from_millis(200))).expect("set");
+        let answered = hosts.wait(&format!("an answer on UDP port {listen}"), || {
+            let mut answer = [0; 512];
+            client.send(b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x04test\0\0\x01\0\x01").ok()?;
+            let length = client.recv(&mut answer).ok()?;
+            answer[..length].ends_with(&[192, 0, 2, 7]).then_some(())
+        });
+        dnsmasq.kill().and_then(|()| dnsmasq.wait()).expect("it ends");
+        answered?;
+    }
+    Ok(())
+}
+
+/// `blog` is on host 0, which is an edge, and `db` is on host 1 and has no TCP route.
 fn assert_hosts_are_closed(hosts: &Hosts, blog: Instance, db: Instance) -> Outcome {
     let timeout = Duration::from_secs(1);
     let unrouted = SocketAddr::from((db.address, HTTP));
@@ -211,12 +244,12 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
     hosts.start(0)?;
     hosts.wait_ready(0)?;
     // It runs before there is a second host, and so before its host has an IPv4 prefix.
-    deploy(hosts, "blog", "")?;
+    deploy(hosts, "blog", &udp_route(UDP_ROUTES[0]))?;
     hosts.start(1)?;
     hosts.wait_ready(1)?;
     deploy(hosts, "shop", "replicas = 2\nplacement = { one_per_host = true }")?;
     let grant = "aliases = [\"my_db\"]\nplacement = { require = { disk = \"ssd\" } }\n[network]\nallow_from = [\"shop/prod\"]";
-    deploy(hosts, "db", grant)?;
+    deploy(hosts, "db", &format!("{grant}\n{}", udp_route(UDP_ROUTES[1])))?;
     assert_overlap_is_refused(hosts)?;
     let (blog, shop) = (Instance::find(hosts, "blog", 0)?, Instance::find(hosts, "shop", 0)?);
     let far_shop = Instance::find(hosts, "shop", 1)?;
@@ -230,6 +263,7 @@ fn cross_host_instances_connect_and_stay_isolated() -> Outcome {
         let is_translated = shop.connect((db.address, IPV4_ONLY), Duration::from_secs(2)).is_ok();
         (is_named && is_translated && !shop.resolve("all.web.db.internal", A).is_empty()).then_some(())
     })?;
+    assert_udp_routes_answer(hosts, [blog, db])?;
     assert_hosts_are_closed(hosts, blog, db)?;
 
     freeze_roles(hosts);

@@ -460,7 +460,7 @@ fn limit_volumes(all: &NodeVolumes, node: NodeId, state: &State) -> NodeVolumes 
 }
 
 fn limit_ports(ports: &Listening) -> Listening {
-    let Listening { own, others, certified, http, addresses } = ports;
+    let Listening { own, others, others_udp, certified, http, addresses } = ports;
     let cut = |text: &Option<String>| Some(text.as_ref()?.chars().take(limits::DETAIL_CHARS).collect());
     let limited = |http: &HttpListeners| HttpListeners {
         plain_error: cut(&http.plain_error),
@@ -474,6 +474,7 @@ fn limit_ports(ports: &Listening) -> Listening {
         addresses: addresses.iter().copied().take(limits::HOST_ADDRESSES).collect(),
         own: own.iter().copied().take(OWN_PORTS).collect(),
         others: others.iter().copied().take(limits::LISTENING_PORTS).collect(),
+        others_udp: others_udp.iter().copied().take(limits::LISTENING_PORTS).collect(),
     }
 }
 

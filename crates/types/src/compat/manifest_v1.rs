@@ -73,9 +73,9 @@ fn narrowed(manifest: &Manifest) -> Option<FirstManifest> {
     let route = |route: &Route| {
         Some(FirstRoute {
             host: route.host.as_ref().and_then(|host| host.exact()),
-            process: route.process.clone(),
+            process: route.process.clone()?,
             port: route.port.clone()?,
-            mode: route.mode.filter(|mode| *mode != RouteMode::Http)?,
+            mode: route.mode.filter(|mode| matches!(mode, RouteMode::Tls | RouteMode::Tcp))?,
             listen: route.listen,
             proxy_protocol: Some(route.proxy_protocol).filter(|version| *version != ProxyProtocol::V1)?,
         })

@@ -5,11 +5,17 @@
 //! rule in `Need::add`.
 
 mod defaults;
+pub mod edge_routes;
 pub mod manifest_v1;
 
 pub use defaults::Behaviour;
 
-use crate::{Name, limits, manifest::Manifest, plan::Lease, registry::Repository};
+use crate::{
+    Name, limits,
+    manifest::{Manifest, RouteMode},
+    plan::Lease,
+    registry::Repository,
+};
 use serde::Serialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::LazyLock};
@@ -24,6 +30,8 @@ const PUSHED_IMAGES_FORMAT: u32 = 9;
 const SMALL_STACK: usize = 16;
 /// The first format with more of them.
 const LARGE_STACKS_FORMAT: u32 = 9;
+/// The first format with redirects, allowed ranges and UDP routes.
+pub const ROUTE_RULES_FORMAT: u32 = 10;
 /// Keys of a process that an agent never gets, or gets in a form that all agents read.
 const NOT_FOR_AGENTS: [&str; 4] = ["image", "depends_on", "aliases", "placement"];
 
@@ -123,9 +131,12 @@ impl Manifest {
         }
         // Older agents relay only declared ports to an app on IPv4.
         let mut routed =
-            self.routes.iter().filter(|route| route.process == *name).flat_map(|route| &route.port);
+            self.routes.iter().filter(|route| route.leads_to(name)).flat_map(|route| &route.port);
         if routed.any(|port| self.workload(name).is_some_and(|it| it.port(port).is_none())) {
             need.raise(STACKS_FORMAT, &format!("a route to a port that is not in {path}.ports"));
+        }
+        if self.routes.iter().any(|route| route.leads_to(name) && route.mode() == RouteMode::Udp) {
+            need.raise(ROUTE_RULES_FORMAT, &format!("a udp route to {path}"));
         }
         for (volume, _) in self.mounts_of(name) {
             need.add("volumes.*", &format!("volumes.{}", volume.name), &json(volume));

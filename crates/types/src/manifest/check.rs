@@ -153,20 +153,25 @@ impl Manifest {
                 // It is compared with the others when it has its name.
             } else if valid.iter().any(|other| other.key() == route.key()) {
                 errors.add(path, "duplicates an earlier route");
-            } else if valid.iter().any(|other| other.host == route.host && other.mode() != route.mode()) {
+            } else if route.host.is_some()
+                && valid.iter().any(|other| other.host == route.host && other.mode() != route.mode())
+            {
                 errors.add(format!("{path}.mode"), "an earlier route has this host in another mode");
             } else {
                 valid.push(route);
             }
         }
+        self.check_redirect_loops(errors);
     }
 
     fn check_route(&self, path: &str, route: &Route) -> Result<(), ValidationError> {
-        let Some(process) = self.processes.get(&route.process) else {
+        route.check_rules(path)?;
+        let Some(name) = &route.process else { return route.check(path) };
+        let Some(process) = self.processes.get(name) else {
             let known: Vec<&str> = self.processes.keys().map(Name::as_str).collect();
             return invalid(
                 format!("{path}.process"),
-                format!("no process {:?}; available: {}", route.process, known.join(", ")),
+                format!("no process {name:?}; available: {}", known.join(", ")),
             );
         };
         if let Some(port) = route.port.as_ref().filter(|port| process.port_number(port).is_none()) {
@@ -178,8 +183,12 @@ impl Manifest {
             };
             return invalid(
                 format!("{path}.port"),
-                format!("process {:?} has no port {port:?}; {known}", route.process),
+                format!("process {name:?} has no port {port:?}; {known}"),
             );
+        }
+        // The ports that an image supplies are TCP ports.
+        if route.mode() == RouteMode::Udp && route.port.is_none() && process.ports.len() != 1 {
+            return invalid(format!("{path}.port"), format!("set the UDP port of {name}, by name or number"));
         }
         route.check(path)
     }
@@ -190,17 +199,20 @@ impl Route {
         let at = |key: &str| format!("{path}.{key}");
         let mode = self.mode();
         match (mode, &self.host, self.listen) {
-            (RouteMode::Tcp, _, None | Some(0)) => {
-                return invalid(at("listen"), "a tcp route needs the port to listen on");
+            (RouteMode::Tcp | RouteMode::Udp, _, None | Some(0)) => {
+                return invalid(at("listen"), "a tcp or udp route needs the port to listen on");
             }
-            (RouteMode::Tcp, Some(_), _) => {
-                return invalid(at("host"), "a tcp route has no host name; remove it");
+            (RouteMode::Tcp | RouteMode::Udp, Some(_), _) => {
+                return invalid(at("host"), "a tcp or udp route has no host name; remove it");
             }
-            (RouteMode::Tcp, None, _) => {}
+            (RouteMode::Udp, None, _) if self.proxy_protocol != ProxyProtocol::Off => {
+                return invalid(at("proxy_protocol"), "a udp route sends no PROXY header; remove it");
+            }
+            (RouteMode::Tcp | RouteMode::Udp, None, _) => {}
             (RouteMode::Tls, None, _) => {
                 return invalid(at("host"), "a tls route requires a host name");
             }
-            (_, _, Some(_)) => return invalid(at("listen"), "only a tcp route has a port of its own"),
+            (_, _, Some(_)) => return invalid(at("listen"), "only a tcp or udp route has a port of its own"),
             (_, _, None) => {}
         }
         if mode == RouteMode::Http {
@@ -213,6 +225,7 @@ impl Route {
         let http_only = [
             ("host", "a wildcard", self.host.as_ref().is_some_and(|host| host.exact().is_none())),
             ("path", "a path", !self.path.is_root()),
+            ("redirect_to", "a redirect", self.redirect_to.is_some()),
             ("http", "these options", self.http != HttpOptions::default()),
         ];
         match http_only.into_iter().find(|(_, _, is_set)| *is_set) {

@@ -68,7 +68,7 @@ impl Manifest {
             }
         }
         for (index, route) in manifest.routes.iter_mut().enumerate() {
-            let name = &route.process;
+            let Some(name) = &route.process else { continue };
             let (Some(declared), Some(process)) =
                 (self.processes.get(name), manifest.processes.get_mut(name))
             else {

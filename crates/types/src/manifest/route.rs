@@ -1,9 +1,10 @@
 //! Routes as a manifest declares them.
 
-use super::{Manifest, is_default, is_yes, yes};
+use super::{ClientRange, Manifest, Process, RedirectTarget, RouteRules, is_default, is_yes, yes};
 use crate::{ByteSize, DurationMs, HostPattern, Name, PathPrefix, plan::RouteMatch};
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
+use std::collections::BTreeSet;
 
 /// The largest request body, unless a route says otherwise.
 const HTTP_BODY: ByteSize = ByteSize::from_mib(100);
@@ -17,19 +18,27 @@ const HTTP_CLIENT_WAIT: DurationMs = DurationMs::from_secs(60);
 /// How long a response, WebSocket or gRPC call may be without data, unless a route says otherwise.
 const HTTP_STREAM_IDLE: DurationMs = DurationMs::from_secs(3600);
 
-/// A route to a process.
+/// A route to a process, or a redirect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
     /// The name that clients ask for; `tls` needs one. For `http` it may be a wildcard, and absent means a generated name
-    /// below the operator's domain.
+    /// below the operator's domain. It may be an international name.
     #[serde(default)]
     pub host: Option<HostPattern>,
     /// For `http`: the paths that it serves. The longest prefix of a host wins.
     #[serde(default, skip_serializing_if = "PathPrefix::is_root")]
     pub path: PathPrefix,
-    /// The process that answers.
-    pub process: Name,
+    /// The process that answers. A redirect has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<Name>,
+    /// For `http`, instead of `process`: the host or URL that clients are sent to. The path below `path`, and the query,
+    /// are appended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redirect_to: Option<RedirectTarget>,
+    /// The addresses and networks of the clients that it serves; absent means all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allow_from: Option<BTreeSet<ClientRange>>,
     /// The name or number of its port; absent means the process's only port, else the only TCP port that its image
     /// exposes.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "name_or_number")]
@@ -39,7 +48,7 @@ pub struct Route {
     /// deployed so, else `http`.
     #[serde(default)]
     pub mode: Option<RouteMode>,
-    /// For `tcp`: the port that edges listen on.
+    /// For `tcp` and `udp`: the port that edges listen on.
     #[serde(default)]
     pub listen: Option<u16>,
     /// For `tls` and `tcp`: whether backends get the client's address in a PROXY protocol header.
@@ -68,7 +77,9 @@ impl Route {
         Self {
             host: None,
             path: PathPrefix::default(),
-            process,
+            process: Some(process),
+            redirect_to: None,
+            allow_from: None,
             port: Some(port),
             mode: Some(mode),
             listen: None,
@@ -86,6 +97,16 @@ impl Route {
         })
     }
 
+    /// Whether this process answers.
+    pub fn leads_to(&self, process: &Name) -> bool {
+        self.process.as_ref() == Some(process)
+    }
+
+    /// What edges do before they look for a backend.
+    pub fn rules(&self) -> RouteRules {
+        RouteRules { allow_from: self.allow_from.clone(), redirect_to: self.redirect_to.clone() }
+    }
+
     /// Whether it is an HTTP route that has no name yet. A release has none of these.
     pub fn needs_host(&self) -> bool {
         self.host.is_none() && self.mode() == RouteMode::Http
@@ -96,12 +117,18 @@ impl Route {
         Some(match self.mode() {
             RouteMode::Tls => RouteMatch::Tls { host: self.host.as_ref()?.exact()? },
             RouteMode::Tcp => RouteMatch::Tcp { listen: self.listen? },
+            RouteMode::Udp => RouteMatch::Udp { listen: self.listen? },
             RouteMode::Http => RouteMatch::Http { host: self.host.clone()?, path: self.path.clone() },
         })
     }
 }
 
 impl Manifest {
+    /// The process that a route leads to.
+    pub fn process_of(&self, route: &Route) -> Option<&Process> {
+        self.processes.get(route.process.as_ref()?)
+    }
+
     /// Whether it has an HTTP route, or a port that names its protocol.
     pub fn has_http(&self) -> bool {
         let mut ports = self.processes.values().flat_map(|process| &process.ports);
@@ -120,6 +147,8 @@ pub enum RouteMode {
     Tcp,
     /// Each request by its host and path; TLS ends at the edge.
     Http,
+    /// Datagrams, by a port of its own.
+    Udp,
 }
 
 /// Whether a PROXY protocol header goes before a connection's own bytes.
@@ -149,6 +178,12 @@ pub struct HttpOptions {
     pub client_timeout: DurationMs,
     /// How long a response, WebSocket or gRPC call may be without data in both directions.
     pub idle_timeout: DurationMs,
+    /// Whether a client stays with one instance: by a cookie, or without one by its address.
+    #[serde(skip_serializing_if = "is_default")]
+    pub sticky: bool,
+    /// Whether the app gets paths without the route's `path`, and that in `X-Forwarded-Prefix`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub strip_path: bool,
     /// Whether plain HTTP is redirected to HTTPS. If not, the app serves both.
     #[serde(skip_serializing_if = "is_yes", default = "yes")]
     #[schemars(!skip_serializing_if)]
@@ -169,6 +204,8 @@ impl Default for HttpOptions {
             timeout: HTTP_RESPONSE_WAIT,
             client_timeout: HTTP_CLIENT_WAIT,
             idle_timeout: HTTP_STREAM_IDLE,
+            sticky: false,
+            strip_path: false,
             redirect: true,
             hsts: None,
             access_log: false,

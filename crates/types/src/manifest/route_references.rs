@@ -43,7 +43,7 @@ impl Manifest {
     /// The first HTTP route of a process that is no wildcard.
     fn referenced_route(&self, process: &Name) -> Option<&Route> {
         self.routes.iter().find(|route| {
-            route.process == *process
+            route.leads_to(process)
                 && route.mode() == RouteMode::Http
                 && route.host.as_ref().and_then(HostPattern::wildcard_parent).is_none()
         })

@@ -308,8 +308,9 @@ impl Runtime for MicroVms {
         let Some(Status { sample, .. }) = self.status(id) else {
             return self.containers.listening(id, own, transport);
         };
-        let udp = if transport == Transport::TcpAndUdp { &sample.udp[..] } else { &[] };
-        self.containers.get(id).map(|_| Ports::of_rows(&sample.tcp, udp, own))
+        let tcp = if transport != Transport::Udp { &sample.tcp[..] } else { &[] };
+        let udp = if transport != Transport::Tcp { &sample.udp[..] } else { &[] };
+        self.containers.get(id).map(|_| Ports::of_rows(tcp, udp, own))
     }
 
     fn usage(&self, id: InstanceId) -> Usage {

@@ -79,5 +79,7 @@ pub const fn variant_index(event: &Event) -> usize {
         Event::Image(_) => 70,
         Event::DomainSet { .. } => 71,
         Event::ExpirySet { .. } => 72,
+        Event::RedirectRequested { .. } => 73,
+        Event::RouteRulesSet { .. } => 74,
     }
 }

@@ -4,6 +4,7 @@ mod certificates;
 mod failures;
 mod hosts;
 mod requests;
+mod route_rules;
 mod streams;
 
 use crate::fixture::*;

@@ -83,7 +83,7 @@ pub(crate) fn row(
     let app = state.apps.get(&env.app)?;
     let (path, listen) = match &route.matches {
         RouteMatch::Tls { .. } => (None, None),
-        RouteMatch::Tcp { listen } => (None, Some(*listen)),
+        RouteMatch::Tcp { listen } | RouteMatch::Udp { listen } => (None, Some(*listen)),
         RouteMatch::Http { path, .. } => (Some(path.clone()), None),
     };
     let state_name = match route.state {
@@ -103,6 +103,8 @@ pub(crate) fn row(
         env: env.name.clone(),
         process: route.process.clone(),
         port: route.port.clone(),
+        redirect_to: route.rules.redirect_to.as_ref().map(ToString::to_string),
+        allow_from: route.rules.allow_from.iter().flatten().map(ToString::to_string).collect(),
         mode: route.matches.mode(),
         host,
         path,

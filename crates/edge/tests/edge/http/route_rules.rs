@@ -1,0 +1,109 @@
+//! Sticky sessions, redirects, stripped prefixes and allowed ranges, with curl as the client.
+
+use super::*;
+use std::{collections::BTreeSet, net::Ipv4Addr};
+
+/// An edge on IPv4, where loopback has many addresses.
+async fn site(routes: Vec<EdgeRoute>) -> Site {
+    Site::with(routes, |config| config.listen_tls = Some((Ipv4Addr::LOCALHOST, 0).into())).await
+}
+
+/// What curl at 127.0.0.`from` prints of a URL, with the head.
+async fn curl(site: &Site, from: u8, url: &str, flags: &[&str]) -> String {
+    let mut curl = tokio::process::Command::new("curl");
+    curl.env("LC_ALL", "C.UTF-8").args(["-sSik", "--path-as-is", "--noproxy", "*"]).args(flags);
+    curl.arg("--interface").arg(format!("127.0.0.{from}"));
+    curl.arg("--connect-to").arg(format!("::{}", site.edge.tls())).arg(format!("https://{url}"));
+    let output = soon(curl.output()).await.expect("curl is installed");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// The line in which a [`mirror`] names itself.
+fn app_of(output: &str) -> String {
+    output.lines().find(|line| line.starts_with("app ")).unwrap_or_else(|| panic!("{output}")).to_owned()
+}
+
+#[tokio::test]
+async fn sticky_client_gets_the_same_instance_at_every_edge() {
+    let all = [mirror(1).await, mirror(2).await, mirror(3).await].map(|one| Backend { env: env(1), ..one });
+    let sticky = |backends: Vec<&Backend>| {
+        let mut route = route(HOST, &backends);
+        route.http.sticky = true;
+        vec![route]
+    };
+    let (one, other) =
+        (site(sticky(all.iter().collect())).await, site(sticky(all.iter().rev().collect())).await);
+    let jar = one.dir.path().join("cookies").display().to_string();
+    let with_jar = ["-b", jar.as_str(), "-c", jar.as_str()];
+    let own = app_of(&curl(&one, 1, HOST, &with_jar).await);
+    let mut seen = BTreeSet::new();
+    for from in 1..=8 {
+        let first = app_of(&curl(&one, from, HOST, &[]).await);
+        assert_eq!(app_of(&curl(&other, from, HOST, &[]).await), first, "without a cookie");
+        let output = curl(&other, from, HOST, &with_jar).await;
+        assert!(app_of(&output) == own && !output.contains("set-cookie"), "{output}");
+        seen.insert(first);
+    }
+    assert!(seen.len() > 1, "addresses are spread");
+    let left = all.iter().zip(1..).filter(|(_, number)| own != format!("app {number}"));
+    one.publish(one.plan(2, sticky(left.map(|(backend, _)| backend).collect()))).await;
+    let next = app_of(&curl(&one, 1, HOST, &with_jar).await);
+    assert_ne!(next, own);
+    assert_eq!(app_of(&curl(&other, 1, HOST, &with_jar).await), next, "it does not move back");
+}
+
+#[tokio::test]
+async fn redirect_keeps_path_and_query() {
+    let redirect = |name: &str, target: &str| {
+        let mut route = route(name, &[]);
+        route.rules.redirect_to = Some(target.parse().expect("a target"));
+        route
+    };
+    let site = site(vec![
+        route("bücher.shop.test", &[&mirror(1).await]),
+        redirect("www.shop.test", "bücher.shop.test"),
+        redirect("www.shop.test/old", "https://docs.example:8443/v2"),
+    ])
+    .await;
+    assert_eq!(app_of(&curl(&site, 1, "bücher.shop.test/", &[]).await), "app 1");
+    let followed = curl(&site, 1, "www.shop.test//a%20b?c=d", &["-L"]).await;
+    assert!(followed.contains("location: https://xn--bcher-kva.shop.test//a%20b?c=d\r\n"), "{followed}");
+    assert!(followed.contains("\nGET //a%20b?c=d "), "{followed}");
+    for (path, location) in [("/old", "/v2"), ("/old/a?b", "/v2/a?b")] {
+        let request = format!("GET {path} HTTP/1.1\r\nHost: www.shop.test\r\nConnection: close\r\n\r\n");
+        let response = site.plain(&request).await;
+        assert!(response.starts_with("HTTP/1.1 308"), "{response}");
+        assert!(
+            response.contains(&format!("Location: https://docs.example:8443{location}\r\n")),
+            "{response}"
+        );
+    }
+    assert_eq!(site.edge.metric("holdfast_edge_routes_without_backend"), 0);
+}
+
+#[tokio::test]
+async fn prefix_is_stripped_and_closed_paths_stay_closed() {
+    let app = mirror(1).await;
+    let (mut api, mut admin) = (route("a.shop.test/api", &[&app]), route("a.shop.test/api/admin", &[&app]));
+    api.http.strip_path = true;
+    admin.rules.allow_from = Some(["127.0.0.2/32".parse().expect("a range")].into());
+    let site = site(vec![api, admin]).await;
+    for (from, path, expected) in [
+        (1, "/api", "\nGET / "),
+        (1, "/api?a=/..", "\nGET /?a=/.. "),
+        (1, "/api/a%2Fb//c", "\nGET /a%2Fb//c "),
+        (1, "/api/a", "\nx-forwarded-prefix: /api\n"),
+        (1, "/api/../api/a", "400 Bad Request"),
+        (1, "/api/%2e%2e/api/a", "400 Bad Request"),
+        (1, "/api//a/b", "400 Bad Request"),
+        (1, "/api/admin", "403 Forbidden"),
+        (1, "/api/Admin/a", "403 Forbidden"),
+        (1, "/api/a/../admin", "403 Forbidden"),
+        (2, "/api/admin", "\nGET /api/admin "),
+    ] {
+        let claims = ["-H", "X-Forwarded-Prefix: /claimed", "-H", "X-Forwarded-For: 127.0.0.2"];
+        let output = curl(&site, from, &format!("{HOST}{path}"), &claims).await;
+        assert!(output.contains(expected) && !output.contains("claimed"), "{path}: {output}");
+    }
+}

@@ -1,0 +1,216 @@
+//! Which clients a route serves, and where it redirects them.
+
+use super::{
+    Manifest, Route, Scheme, ValidationError, as_text,
+    check::{Errors, invalid},
+    is_default, plain_schema,
+};
+use crate::{HostName, ParseError, PathPrefix, network::IpPrefix};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeSet, fmt, net::IpAddr, num::NonZeroU16, str::FromStr};
+
+/// Ranges of one route. Every edge gets those of all routes.
+const RANGES_MAX: usize = 64;
+
+/// What edges do with the clients of a route before they look for a backend.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RouteRules {
+    /// The clients that are served; `None` for all.
+    #[serde(skip_serializing_if = "is_default")]
+    pub allow_from: Option<BTreeSet<ClientRange>>,
+    /// Where they are sent, if the route has no process.
+    #[serde(skip_serializing_if = "is_default")]
+    pub redirect_to: Option<RedirectTarget>,
+}
+
+impl RouteRules {
+    /// Whether a client with this address is served.
+    pub fn admits(&self, client: IpAddr) -> bool {
+        let is_in = |range: &ClientRange| range.0.contains(client.to_canonical());
+        self.allow_from.as_ref().is_none_or(|ranges| ranges.iter().any(is_in))
+    }
+}
+
+/// A network of clients, or one address: `192.0.2.0/24`, `2001:db8::7`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientRange(IpPrefix);
+
+impl FromStr for ClientRange {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        match text.parse::<IpAddr>().map(|address| address.to_canonical()) {
+            Ok(IpAddr::V4(address)) => Ok(Self(IpPrefix::v4(address, 32))),
+            Ok(IpAddr::V6(address)) => Ok(Self(IpPrefix::v6(address, 128))),
+            Err(_) => text.parse::<IpPrefix>().map(Self).map_err(|_| {
+                ParseError::new("range", text, "expected an address or a network, as in 192.0.2.0/24")
+            }),
+        }
+    }
+}
+
+impl fmt::Display for ClientRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+as_text!(ClientRange, "an address or a network, as in \"192.0.2.0/24\"");
+plain_schema!(ClientRange, "range", "string");
+
+/// The beginning of the URLs that a redirect leads to: `shop.example`, `https://shop.example:8443/docs`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedirectTarget {
+    /// `None` for a host that edges serve: they know its scheme and port.
+    pub scheme: Option<Scheme>,
+    /// The host.
+    pub host: HostName,
+    /// The port, if it is named.
+    pub port: Option<NonZeroU16>,
+    /// What replaces the path of the route.
+    pub path: PathPrefix,
+}
+
+impl FromStr for RedirectTarget {
+    type Err = ParseError;
+    fn from_str(text: &str) -> Result<Self, ParseError> {
+        let parse = || {
+            let (scheme, rest) = match text.split_once("://") {
+                None => (None, text),
+                Some(("http", rest)) => (Some(Scheme::Http), rest),
+                Some(("https", rest)) => (Some(Scheme::Https), rest),
+                Some(_) => return None,
+            };
+            let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            let (host, port) = match authority.split_once(':') {
+                Some((host, port)) => (host, Some(port.parse::<NonZeroU16>().ok()?)),
+                None => (authority, None),
+            };
+            let path = format!("/{}", path.trim_matches('/')).parse::<PathPrefix>().ok()?;
+            Some(Self { scheme, host: HostName::from_input(host).ok()?, port, path })
+        };
+        let why = "expected a host or a URL without a query, as in shop.example or https://shop.example/docs";
+        parse().ok_or_else(|| ParseError::new("target", text, why))
+    }
+}
+
+impl fmt::Display for RedirectTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = match self.scheme {
+            None => "",
+            Some(Scheme::Http) => "http://",
+            Some(Scheme::Https) => "https://",
+        };
+        let port = self.port.map(|port| format!(":{port}")).unwrap_or_default();
+        write!(f, "{scheme}{}{port}{}", self.host, self.path.base())
+    }
+}
+
+as_text!(RedirectTarget, "a host or a URL, as in \"shop.example\"");
+plain_schema!(RedirectTarget, "host or URL", "string");
+
+impl Route {
+    /// Checks the keys of ranges, redirects and stripping. `path` is `routes[N]`.
+    pub(super) fn check_rules(&self, path: &str) -> Result<(), ValidationError> {
+        let at = |key: &str| format!("{path}.{key}");
+        if self.allow_from.as_ref().is_some_and(|ranges| !(1..=RANGES_MAX).contains(&ranges.len())) {
+            let problem = format!("expected 1 to {RANGES_MAX} ranges; leave it out to serve all clients");
+            return invalid(at("allow_from"), problem);
+        }
+        if self.http.strip_path && self.path.is_root() {
+            return invalid(at("http.strip_path"), "there is nothing to strip: set `path`, as in \"/api\"");
+        }
+        match (&self.redirect_to, &self.process) {
+            (None, None) => invalid(at("process"), "a route needs `process` or `redirect_to`"),
+            (Some(_), Some(_)) => invalid(at("process"), "a redirect has no process; remove one of the two"),
+            (Some(_), None) if self.port.is_some() => {
+                invalid(at("port"), "a redirect has no port; remove it")
+            }
+            (Some(_), None) if self.host.is_none() => {
+                invalid(at("host"), "a redirect needs the host that clients ask for")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Manifest {
+    /// Finds redirects that never leave the redirects of this manifest. Browsers would remember them.
+    pub(super) fn check_redirect_loops(&self, errors: &mut Errors) {
+        for (index, route) in self.routes.iter().enumerate() {
+            let mut hops = std::iter::successors(Some(route), |from| self.redirected_to(from));
+            if hops.nth(self.routes.len()).is_some() {
+                errors.add(format!("routes[{index}].redirect_to"), "leads into a loop of redirects");
+            }
+        }
+    }
+
+    /// The route that serves the target of a redirect.
+    fn redirected_to(&self, from: &Route) -> Option<&Route> {
+        let target = from.redirect_to.as_ref().filter(|target| target.port.is_none())?;
+        let serves = |route: &&Route| {
+            route.host.as_ref().is_some_and(|host| host.as_str() == target.host.as_str())
+                && route.path.matches(target.path.as_str())
+        };
+        self.routes.iter().filter(serves).max_by_key(|route| route.path.as_str().len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// The place of the first error of an app with these routes; empty if there is none.
+    fn error_at(routes: &Value) -> String {
+        let manifest = json!({
+            "app": "shop", "image": { "ref": "shop:1" }, "processes": { "web": {} }, "routes": routes,
+        });
+        let manifest: Manifest = serde_json::from_value(manifest).expect("a manifest");
+        manifest.check().err().map(|error| error.path).unwrap_or_default()
+    }
+
+    #[test]
+    fn rejects_contradicting_route_keys() {
+        let to = |host: &str, target: &str| json!({ "host": host, "redirect_to": target });
+        let on = |mode: &str| json!({ "mode": mode, "listen": 27015, "process": "web", "port": 80 });
+        let app = json!({ "host": "a.test", "path": "/app", "process": "web" });
+        for (routes, path) in [
+            (json!([to("www.a.test", "a.test"), to("a.test", "a.test/app"), app]), ""),
+            (json!([on("tcp"), on("udp")]), ""),
+            (json!([on("udp"), on("udp")]), "routes[1]"),
+            (json!([to("a.test", "a.test/app")]), "routes[0].redirect_to"),
+            (json!([to("a.test", "b.test"), to("b.test", "https://a.test/")]), "routes[0].redirect_to"),
+            (json!([{ "host": "a.test" }]), "routes[0].process"),
+            (json!([{ "host": "a.test", "process": "web", "redirect_to": "b.test" }]), "routes[0].process"),
+            (json!([{ "redirect_to": "b.test" }]), "routes[0].host"),
+            (json!([{ "host": "a.test", "mode": "tls", "redirect_to": "b.test" }]), "routes[0].redirect_to"),
+            (json!([{ "process": "web", "allow_from": [] }]), "routes[0].allow_from"),
+            (json!([{ "process": "web", "http": { "strip_path": true } }]), "routes[0].http.strip_path"),
+            (json!([{ "mode": "udp", "process": "web", "port": 80 }]), "routes[0].listen"),
+            (json!([{ "mode": "udp", "process": "web", "listen": 27015 }]), "routes[0].port"),
+        ] {
+            assert_eq!(error_at(&routes), path, "{routes}");
+        }
+    }
+
+    #[test]
+    fn ranges_admit_only_their_clients() {
+        let ranges = json!({ "allow_from": ["192.0.2.0/24", "2001:db8::7"] });
+        let rules: RouteRules = serde_json::from_value(ranges).expect("valid");
+        let clients = ["192.0.2.9", "::ffff:192.0.2.9", "2001:db8::7", "192.0.3.9", "2001:db8::8"];
+        let admitted = clients.map(|client| rules.admits(client.parse().expect("an address")));
+        assert_eq!(admitted, [true, true, true, false, false]);
+    }
+
+    #[test]
+    fn redirect_target_is_a_host_or_a_plain_url() {
+        let target: RedirectTarget = "https://Bücher.test:8443/docs/".parse().expect("valid");
+        assert_eq!(target.to_string(), "https://xn--bcher-kva.test:8443/docs");
+        for bad in
+            ["", "/docs", "ftp://a.test", "a.test?b", "a.test/b?c", "ann@a.test", "a.test:0", "*.a.test"]
+        {
+            assert!(bad.parse::<RedirectTarget>().is_err(), "{bad}");
+        }
+    }
+}
