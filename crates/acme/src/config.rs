@@ -1,6 +1,6 @@
 //! The server's flags for ACME.
 
-use holdfast_types::DurationMs;
+use holdfast_types::{DurationMs, HostName};
 use std::{net::SocketAddr, path::PathBuf};
 
 /// The first pause before a request is repeated or an order is polled. It doubles.
@@ -21,6 +21,8 @@ pub struct Config {
     pub external_account: Option<ExternalAccount>,
     /// `--acme-dns-command`: a program that is run as `PROGRAM present|cleanup _acme-challenge.NAME. VALUE`.
     pub dns_command: Option<PathBuf>,
+    /// `--acme-dns-allow`: domains in which every tenant's names may be validated by that program.
+    pub dns_allow: Vec<HostName>,
     /// `--acme-resolver`: the DNS server for the check of names, in place of the system's resolver.
     pub resolver: Option<SocketAddr>,
     /// Whether to count against the limits that Let's Encrypt publishes. By default only for its own directory.
@@ -41,6 +43,7 @@ impl Config {
             ca_file: None,
             external_account: None,
             dns_command: None,
+            dns_allow: Vec::new(),
             resolver: None,
         }
     }

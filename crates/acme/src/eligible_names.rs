@@ -1,13 +1,29 @@
 //! Which names can get a certificate: reserved names never do from a public CA, and others need DNS-01 or an edge.
 
-use crate::{Config, Edges};
-use holdfast_types::HostPattern;
+use crate::{Config, Edges, Wanted, rate_limit::base};
+use holdfast_types::HostName;
 
 /// Top-level domains for which no public CA issues (RFC 2606, RFC 6762, RFC 8375, and ICANN's `.internal`).
 const RESERVED: [&str; 7] = ["test", "example", "localhost", "invalid", "internal", "local", "arpa"];
 
+/// Advice for a name that the DNS command may not be run for.
+pub(crate) const NOT_APPROVED: &str = "DNS-01 is only for routes that an operator of the cluster has added, and for \
+    domains that the servers name with --acme-dns-allow";
+
+/// Whether the DNS command may be run for a name.
+pub(crate) fn may_use_dns(config: &Config, wanted: &Wanted) -> bool {
+    let is_in = |domain: &HostName| {
+        let labels = base(&wanted.name).strip_suffix(domain.as_str());
+        labels.is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
+    };
+    // Earlier versions ordered wildcards for everyone, and they have no other way to be renewed.
+    let is_kept = wanted.name.wildcard_parent().is_some() && wanted.certificate.is_some();
+    config.dns_command.is_some() && (wanted.is_approved || is_kept || config.dns_allow.iter().any(is_in))
+}
+
 /// Why the CA is not asked for this name, with advice.
-pub(crate) fn lacks_setup(config: &Config, edges: &Edges, name: &HostPattern) -> Option<String> {
+pub(crate) fn lacks_setup(config: &Config, edges: &Edges, wanted: &Wanted) -> Option<String> {
+    let name = &wanted.name;
     let top = name.as_str().rsplit_once('.').map(|(_, top)| top);
     let is_public_ca = config.directory.contains(".api.letsencrypt.org/");
     let is_wildcard = name.wildcard_parent().is_some();
@@ -21,6 +37,8 @@ pub(crate) fn lacks_setup(config: &Config, edges: &Edges, name: &HostPattern) ->
             "{name} is a wildcard, which a CA validates only by DNS; start the server with --acme-dns-command, \
              or upload a certificate for it"
         ))
+    } else if is_wildcard && !may_use_dns(config, wanted) {
+        Some(format!("{name} is a wildcard, which a CA validates only by DNS; {NOT_APPROVED}"))
     } else if !is_wildcard && edges.http_port.or(edges.tls_port).is_none() {
         Some("no edge is listening, so the CA could not validate the name; start an edge".to_owned())
     } else {

@@ -79,6 +79,9 @@ pub struct Wanted {
     pub renewal: Renewal,
     /// Whose shares of orders it uses; `None` for a name of the cluster.
     pub owner: Option<(OrgId, EnvId)>,
+    /// Whether an operator of the cluster has given the name to its owner. DNS-01 proves only that the zone is the
+    /// operator's.
+    pub is_approved: bool,
 }
 
 /// The live edges. While none has a listener, only DNS-01 is tried.

@@ -3,6 +3,7 @@
 use crate::{
     Config, ConfigError, Host, Wanted, account, backoff,
     ca::{Ca, Directory, Transport},
+    eligible_names::may_use_dns,
     error::Error,
     order::Attempt,
     random,
@@ -142,14 +143,24 @@ impl<H: Host> Shared<H> {
         wanted.name
     }
 
+    /// Why DNS-01 has failed for a name, while it is not tried again. A user's request ends that time.
+    pub fn paused_dns_failure(&self, wanted: &Wanted) -> Option<Error> {
+        let is_requested = wanted.renewal.requested && wanted.renewal.retry_at == Timestamp::ZERO;
+        let (now, memory) = (self.host.now(), self.memory.lock());
+        let last =
+            memory.dns_failures.get(&wanted.name).filter(|last| !is_requested && now < last.retry_at)?;
+        Some(Error::new(Cause::Dns, last.message.as_str()))
+    }
+
     /// Makes a try and stores how it went.
     async fn order(&self, wanted: &Wanted) -> Result<(), Error> {
         let (name, began, mut attempt) = (&wanted.name, self.host.now(), Attempt::new(self, wanted));
         let Err(error) = attempt.run().await else {
             self.memory.lock().outage = None;
+            self.memory.lock().dns_failures.remove(name);
             return Ok(());
         };
-        let (failure, now) = (error.failure(), self.host.now());
+        let (mut failure, now) = (error.failure(), self.host.now());
         tracing::warn!(%name, error = failure.message, "no certificate");
         // No field says what a limit is about, but CAs name the domain if it is about one.
         let affects_all_names = error.cause == Cause::Unavailable
@@ -159,6 +170,10 @@ impl<H: Host> Shared<H> {
             *self.directory.lock() = None;
         } else if matches!(error.cause, Cause::Validation | Cause::Refused) {
             self.memory.lock().outage = None;
+        }
+        if attempt.needs_dns && matches!(error.cause, Cause::DnsCommand | Cause::Validation | Cause::Refused)
+        {
+            failure = self.memory.lock().dns_failed(wanted, &failure, now, random());
         }
         let mut renewal = backoff::failed(wanted, failure, &self.config.directory, now, random());
         if let Some(wait) = error.retry_after {
@@ -176,8 +191,13 @@ impl<H: Host> Shared<H> {
             renewal.retry_at.max(Limit::FailedValidations(name).room_at(&self.ledger.lock(), 1));
         match attempt.failed_method {
             Some(Validation::Http) => renewal.validation = Some(Validation::TlsAlpn),
+            // The name may lead to edges that the CA cannot reach.
+            Some(Validation::TlsAlpn) if may_use_dns(&self.config, wanted) => {
+                renewal.validation = Some(Validation::Dns)
+            }
             Some(Validation::TlsAlpn) => renewal.validation = Some(Validation::Http),
-            Some(Validation::Dns) | None => {}
+            Some(Validation::Dns) => renewal.validation = None,
+            None => {}
         }
         // The try may have stored a certificate, and failed after that.
         let Some(stored) = self.unchanged(wanted) else { return Ok(()) };

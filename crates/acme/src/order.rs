@@ -11,6 +11,7 @@ use crate::{
     Certificate, Host, Secret, Wanted, account, backoff,
     ca::{Transport, is_transient, with_nonces},
     dns_command::{self, Action},
+    eligible_names::{NOT_APPROVED, may_use_dns},
     error::Error,
     issuer::Shared,
     parse_certificate,
@@ -60,13 +61,15 @@ pub(crate) struct Attempt<'a, H> {
     shared: &'a Shared<H>,
     wanted: &'a Wanted,
     stored: Option<Stored>,
-    /// The way of validation that the CA has just failed at.
+    /// The way of validation that has just failed.
     pub failed_method: Option<Validation>,
+    /// Whether the name is no wildcard and leads to no edge, so that DNS-01 is the only way.
+    pub needs_dns: bool,
 }
 
 impl<'a, H: Host> Attempt<'a, H> {
     pub fn new(shared: &'a Shared<H>, wanted: &'a Wanted) -> Self {
-        Self { shared, wanted, stored: None, failed_method: None }
+        Self { shared, wanted, stored: None, failed_method: None, needs_dns: false }
     }
 
     /// Gets a certificate and stores it.
@@ -101,10 +104,7 @@ impl<'a, H: Host> Attempt<'a, H> {
         }
         self.give_up().await?;
 
-        let (ways, doubt) = match wanted.name.exact() {
-            Some(host) => reachability_check::check(shared, &host, wanted.renewal.validation).await?,
-            None => (vec![Validation::Dns], None),
-        };
+        let (ways, doubt) = self.choose_ways().await?;
         let transport = shared.transport().await?;
         let mut account = shared.account(&transport, None).await?;
         let mut order = match self.create_order(&transport, &account).await {
@@ -118,6 +118,28 @@ impl<'a, H: Host> Attempt<'a, H> {
         let (url, account, made_at) = (order.url().to_owned(), account.id().to_owned(), shared.host.now());
         self.store(Stored { url, account, made_at, key, ways, doubt, record: None }).await?;
         self.complete(&transport, &mut order).await
+    }
+
+    /// The ways of validation, the best first, and what could not be confirmed.
+    async fn choose_ways(&mut self) -> Result<(Vec<Validation>, Option<String>), Error> {
+        let Self { shared, wanted, .. } = *self;
+        let Some(host) = wanted.name.exact() else { return Ok((vec![Validation::Dns], None)) };
+        let (preferred, has_dns) = (wanted.renewal.validation, may_use_dns(&shared.config, wanted));
+        match reachability_check::check(shared, &host, preferred).await {
+            Ok((mut ways, doubt)) if has_dns => {
+                let index = if preferred == Some(Validation::Dns) { 0 } else { ways.len() };
+                ways.insert(index, Validation::Dns);
+                Ok((ways, doubt))
+            }
+            Err(error) if error.cause == Cause::Dns && has_dns => {
+                self.needs_dns = true;
+                shared.paused_dns_failure(wanted).map_or(Ok((vec![Validation::Dns], None)), Err)
+            }
+            Err(error) if error.cause == Cause::Dns && shared.config.dns_command.is_some() => {
+                Err(Error::new(Cause::Dns, format!("{error}; {NOT_APPROVED}")))
+            }
+            checked => checked,
+        }
     }
 
     /// Goes on with the stored order. `None` if there is none that is still of use.
@@ -315,7 +337,8 @@ impl<'a, H: Host> Attempt<'a, H> {
             return Err(Error::new(Cause::Refused, format!("the CA does not offer {}", ways.join(" or "))));
         };
         let answer = challenge.key_authorization();
-        match self.wanted.name.exact() {
+        let at_edges = self.wanted.name.exact().filter(|_| method != Some(&Validation::Dns));
+        match at_edges {
             Some(host) => {
                 self.shared
                     .host
@@ -328,7 +351,9 @@ impl<'a, H: Host> Attempt<'a, H> {
                 self.withdraw().await?;
                 let value = answer.dns_value();
                 self.store(Stored { record: Some(value.clone()), ..self.stored().clone() }).await?;
-                self.dns_command(Action::Present, &value).await?;
+                let presented = self.dns_command(Action::Present, &value).await;
+                self.failed_method = presented.is_err().then_some(Validation::Dns);
+                presented?;
             }
         }
         if is_begun {
@@ -343,7 +368,8 @@ impl<'a, H: Host> Attempt<'a, H> {
     async fn withdraw(&self) -> Result<(), Error> {
         if let Some(host) = self.wanted.name.exact() {
             self.shared.host.withdraw(&host).await?;
-        } else if let Some(value) = self.stored.as_ref().and_then(|stored| stored.record.as_ref())
+        }
+        if let Some(value) = self.stored.as_ref().and_then(|stored| stored.record.as_ref())
             && let Err(error) = self.dns_command(Action::Cleanup, value).await
         {
             tracing::warn!(name = %self.wanted.name, error = error.failure().message, "a TXT record may be left");
@@ -361,7 +387,9 @@ impl<'a, H: Host> Attempt<'a, H> {
     }
 
     async fn dns_command(&self, action: Action, value: &str) -> Result<(), Error> {
-        let program = self.shared.config.dns_command.as_ref().expect("wildcards are not tried without one");
+        // The order may be of a leader that had one.
+        let missing = || Error::new(Cause::DnsCommand, "this server has no --acme-dns-command");
+        let program = self.shared.config.dns_command.as_ref().ok_or_else(missing)?;
         dns_command::run(
             program,
             action,

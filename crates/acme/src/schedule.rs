@@ -6,7 +6,7 @@
 use crate::{
     Config, Edges, Wanted, backoff,
     eligible_names::lacks_setup,
-    rate_limit::{Limit, retry_after_entry},
+    rate_limit::{Limit, base, retry_after_entry},
 };
 use crate::{backoff::ACME_RECHECK_MAX, issuer::ACME_RETRY_MAX};
 use holdfast_types::{
@@ -44,6 +44,16 @@ pub(crate) struct Memory {
     pub suggestion_at: BTreeMap<Digest, Timestamp>,
     /// No renewal information is asked for before this time.
     pub suggestions_from: Timestamp,
+    /// Names that lead to no edge, and for which DNS-01 has failed.
+    pub dns_failures: BTreeMap<HostPattern, DnsFailure>,
+}
+
+/// DNS-01 has a backoff of its own: it uses the CA's limits, while the name's records are checked often and for free.
+#[derive(Debug)]
+pub(crate) struct DnsFailure {
+    pub message: String,
+    pub count: u32,
+    pub retry_at: Timestamp,
 }
 
 /// The CA has failed in a way that concerns all names.
@@ -126,6 +136,11 @@ impl<'a> View<'a> {
             };
             (1..=ACME_JOBS).take_while(has_room).count()
         };
+        if self.config.dns_command.is_some() {
+            // A name and its wildcard have one TXT name, and many DNS commands replace or remove all its records.
+            let mut records: BTreeSet<&str> = self.memory.running.keys().map(base).collect();
+            names.retain(|&wanted| records.insert(base(&wanted.name)));
+        }
         names.truncate(max.saturating_sub(running));
         names
     }
@@ -186,7 +201,7 @@ impl<'a> View<'a> {
     /// Why a name that is due is not tried now, and until when.
     fn blocker(&self, wanted: &Wanted, outage_end: Timestamp) -> Option<(Failure, Timestamp)> {
         let name = &wanted.name;
-        if let Some(message) = lacks_setup(self.config, self.edges, name) {
+        if let Some(message) = lacks_setup(self.config, self.edges, wanted) {
             return Some((Failure { cause: Cause::Setup, message }, NEVER));
         }
         let retry_after = self.retry_after(None).max(self.retry_after(Some(name)));
@@ -214,11 +229,24 @@ impl Memory {
     /// Forgets what concerns names and certificates that are gone.
     pub fn prune(&mut self, wanted: &[Wanted], now: Timestamp) {
         self.paused_until.retain(|_, until| *until > now);
+        self.dns_failures.retain(|_, failure| failure.retry_at.plus(ACME_RETRY_MAX) > now);
         if self.suggestion_at.len() > 2 * wanted.len() {
             let present: BTreeSet<_> =
                 wanted.iter().filter_map(|one| Some(&one.certificate.as_ref()?.fingerprint)).collect();
             self.suggestion_at.retain(|fingerprint, _| present.contains(fingerprint));
         }
+    }
+
+    /// Notes that DNS-01 has failed for a name that leads to no edge. Returns the failure to store.
+    pub fn dns_failed(&mut self, wanted: &Wanted, failure: &Failure, now: Timestamp, random: u64) -> Failure {
+        let name = &wanted.name;
+        // From the third step on, so that a failed validation is always left for HTTP-01.
+        let count = self.dns_failures.get(name).map_or(3, |last| last.count.saturating_add(1));
+        let max = wanted.certificate.as_ref().map_or(ACME_RETRY_MAX, |facts| backoff::max_wait(facts, now));
+        let retry_at = now.plus(backoff::wait(count, max.min(ACME_RETRY_MAX), random));
+        let message = format!("{name} leads to no edge, and DNS-01 has failed: {}", failure.message);
+        self.dns_failures.insert(name.clone(), DnsFailure { message: message.clone(), count, retry_at });
+        crate::error::Error::new(Cause::Dns, message).failure()
     }
 
     /// Notes a failure that concerns all names. Tries that ran side by side count as one.
@@ -249,7 +277,7 @@ mod tests {
             not_after: Timestamp::from_ms((1000 + days) * DAY),
             renewal_id: None,
         });
-        Wanted { name, certificate, renewal: Renewal::default(), owner: None }
+        Wanted { name, certificate, renewal: Renewal::default(), owner: None, is_approved: false }
     }
 
     fn plan(wanted: &[Wanted], ledger: &Ledger, memory: &Memory) -> (Vec<(String, Job)>, DurationMs) {
@@ -306,6 +334,33 @@ mod tests {
         assert_eq!(after(200), ["shop0.org", "stranger.org", "sibling.org"]);
         assert_eq!(after(250), ["sibling.org", "stranger.org"]);
         assert_eq!(after(280), ["stranger.org"]);
+    }
+
+    #[test]
+    fn dns_validation_needs_approval_and_takes_one_record_at_a_time() {
+        let dns_allow = vec!["open.org".parse().expect("a domain")];
+        let config = Config { dns_command: Some("set-txt".into()), dns_allow, ..Config::new(LETS_ENCRYPT) };
+        let approved = |text: &str| Wanted { is_approved: true, ..name(text, None) };
+        let wanted = [
+            name("*.old.org", Some(0)),
+            approved("shop.org"),
+            approved("*.shop.org"),
+            name("*.a.open.org", None),
+            name("*.reopen.org", None),
+        ];
+        let (edges, ledger) = (Edges { tls_port: Some(443), ..Edges::default() }, Ledger::default());
+        let memory = Memory::default();
+        let view = View {
+            config: &config,
+            wanted: &wanted,
+            edges: &edges,
+            ledger: &ledger,
+            memory: &memory,
+            now: NOW,
+        };
+        let orders = view.plan().start.into_iter().filter(|(_, job)| *job == Job::Order);
+        let orders: Vec<&str> = orders.map(|(one, _)| one.name.as_str()).collect();
+        assert_eq!(orders, ["*.old.org", "shop.org", "*.a.open.org"]);
     }
 
     #[test]

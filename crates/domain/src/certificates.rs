@@ -582,6 +582,17 @@ impl State {
         Some(self.routes.get(id).filter(|_| is_its)?.env)
     }
 
+    /// Whether an operator of the cluster has given out a host name: as the console's, by the domain of generated names,
+    /// or by adding a route for it. Any other name may be one that a tenant has merely written down.
+    pub fn is_approved_host(&self, host: &HostPattern) -> bool {
+        let first = RouteMatch::Http { host: host.clone(), path: PathPrefix::default() };
+        let is_its = |key: &RouteMatch| matches!(key, RouteMatch::Http { host: found, .. } if found == host);
+        let ids = self.route_keys.range(first..).take_while(|(key, _)| is_its(key));
+        self.certificates.console.as_ref() == Some(host)
+            || self.reserved_label(host).is_some()
+            || ids.filter_map(|(_, id)| self.routes.get(id)).any(|route| self.operates_cluster(route.by))
+    }
+
     /// Whether an org routes a host that is not local, and has uploaded no certificate for it that is still valid.
     pub fn needs_acme(&self, org: OrgId, host: &HostPattern) -> bool {
         let is_own = |found: &Stored| found.is_uploaded && found.age != Age::Expired;

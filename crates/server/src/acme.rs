@@ -89,6 +89,7 @@ impl Acme {
             certificate: all.issued.get(&key).map(|found| found.facts().clone()),
             renewal,
             owner: state.env_of_http_host(name).map(|env| (org, env)),
+            is_approved: state.is_approved_host(name),
         }
     }
 

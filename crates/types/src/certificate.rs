@@ -104,7 +104,7 @@ pub struct Failure {
 pub enum Cause {
     /// The server's flags or the edges do not allow this name to be ordered. The CA was not asked.
     Setup,
-    /// The name does not lead to an edge. The CA was not asked.
+    /// The name does not lead to an edge. The CA was not asked, or DNS-01 has failed too.
     Dns,
     /// The DNS command failed.
     DnsCommand,

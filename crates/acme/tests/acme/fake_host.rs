@@ -152,8 +152,13 @@ impl Host for FakeHost {
         renewal: Renewal,
     ) -> Result<(), HostError> {
         self.write(|state| {
-            let new =
-                Wanted { name: name.clone(), certificate: Some(certificate.facts), renewal, owner: None };
+            let new = Wanted {
+                name: name.clone(),
+                certificate: Some(certificate.facts),
+                renewal,
+                owner: None,
+                is_approved: true,
+            };
             let old = state.names.insert(name.clone(), new).and_then(|old| old.certificate);
             state.gaps.extend(old.filter(|old| old.not_after <= state.now).map(|_| name.clone()));
             state.secrets.remove(&Secret::Order(name.clone()));
@@ -268,8 +273,13 @@ impl Fixture {
 
     pub fn want(&self, name: &str) {
         let name: HostPattern = name.parse().expect("a name");
-        let wanted =
-            Wanted { name: name.clone(), certificate: None, renewal: Renewal::default(), owner: None };
+        let wanted = Wanted {
+            name: name.clone(),
+            certificate: None,
+            renewal: Renewal::default(),
+            owner: None,
+            is_approved: true,
+        };
         self.host.state().names.insert(name, wanted);
     }
 

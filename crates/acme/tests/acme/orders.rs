@@ -73,6 +73,44 @@ async fn a_wildcard_is_validated_by_the_dns_command() {
 }
 
 #[tokio::test]
+async fn name_that_leads_elsewhere_is_validated_by_dns_if_approved() {
+    let mut fixture = Fixture::new().await;
+    let (calls, real) = (fixture.dir.path().join("calls"), fixture.pebble.dns_command.display());
+    // Like many real ones, it succeeds for a zone that is not its own.
+    let text = format!("echo $2 >>{}\ncase $2 in *.shop.example.) exec {real} \"$@\"; esac", calls.display());
+    fixture.config.dns_command = Some(script(&fixture, &text));
+    for name in ["old.shop.example", "mail.shop.example", "customer.example"] {
+        fixture.pebble.set_addresses(name, &["127.0.0.3"]).expect("set");
+        fixture.want(name);
+    }
+    for wanted in fixture.host.state().names.values_mut() {
+        wanted.is_approved = wanted.name.as_str() != "mail.shop.example";
+    }
+    fixture.advance("2h").await;
+    fixture.certificate("old.shop.example");
+    fixture.failed("mail.shop.example", Cause::Dns, &["where no edge", "--acme-dns-allow"]);
+    assert!(!fs::read_to_string(calls).expect("written").contains("mail"));
+    fixture.failed("customer.example", Cause::Dns, &["leads to no edge", "by DNS-01"]);
+    let failed = fixture.proxy.state().failed_validations.len();
+    assert!(failed <= 5, "{failed} of the CA's validations are used");
+
+    fixture.pebble.set_addresses("customer.example", &["127.0.0.1"]).expect("set");
+    fixture.advance("15m").await;
+    fixture.certificate("customer.example");
+}
+
+#[tokio::test]
+async fn edges_that_the_ca_cannot_reach_fall_back_to_dns() {
+    let [closed] = free_ports().expect("a port");
+    let mut fixture = Fixture::with(|pebble| (pebble.http_port, pebble.tls_port) = (closed, closed)).await;
+    fixture.config.dns_command = Some(fixture.pebble.dns_command.clone());
+    fixture.want("office.example");
+    fixture.advance("70d").await;
+    let proxy = fixture.proxy.state();
+    assert_eq!((proxy.issued.len(), proxy.failed_validations.len()), (2, 2), "the renewal begins with DNS");
+}
+
+#[tokio::test]
 async fn an_external_account_is_bound() {
     let key = "c2l4dHktZm91ciBiaXRzIGFyZSBub3QgZW5vdWdoIGhlcmU";
     let mut fixture =

@@ -253,6 +253,21 @@ fn acme_certificate_is_replaced_by_who_routed_it() {
 }
 
 #[test]
+fn only_an_operators_route_approves_a_name() {
+    let mut sim = sim();
+    let (org, developer) = (sim.org, token(&mut sim, 10, Role::Developer));
+    let operator = token(&mut sim, 11, Role::Operator);
+    for (actor, to, name) in [(developer, "blog", "a.bank.test"), (operator, "bank", "b.bank.test")] {
+        let command =
+            crate::sim_cluster::apply_command(org, app(to, RouteMode::Http, name), Ports::default());
+        sim.submit_by(actor, command).expect("free");
+    }
+    let approved =
+        ["a.bank.test", "b.bank.test", "*.bank.test"].map(|name| sim.state.is_approved_host(&host(name)));
+    assert_eq!(approved, [false, true, false]);
+}
+
+#[test]
 fn certificates_need_a_deployer_of_the_owner() {
     let mut sim = sim();
     route(&mut sim, "bank", "a.bank.test").expect("free");

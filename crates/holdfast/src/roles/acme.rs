@@ -3,7 +3,7 @@
 use crate::{failure::Failure, files};
 use clap::Args;
 use holdfast_server::acme::{Acme, Config, ExternalAccount, LETS_ENCRYPT};
-use holdfast_types::limits;
+use holdfast_types::{HostName, limits};
 use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
@@ -29,9 +29,14 @@ pub struct AcmeArgs {
     /// The file with the HMAC key of the external account binding, in base64url
     #[arg(long, value_name = "FILE", requires = "acme_eab_kid")]
     pub acme_eab_key_file: Option<PathBuf>,
-    /// A program that sets TXT records, which wildcards need; it is run as: PROGRAM present|cleanup NAME VALUE
+    /// A program that sets TXT records, for wildcards and for names that do not lead to an edge; it is run as: PROGRAM
+    /// present|cleanup NAME VALUE
     #[arg(long, value_name = "PROGRAM")]
     pub acme_dns_command: Option<PathBuf>,
+    /// A domain in which that program is run for the routes of everyone, not only for those that an operator of the
+    /// cluster has added; can be repeated
+    #[arg(long, value_name = "DOMAIN", value_delimiter = ',', value_parser = HostName::from_wire)]
+    pub acme_dns_allow: Vec<HostName>,
     /// The DNS server for resolving names, as in 192.0.2.53:53 [default: the resolver of the system]
     #[arg(long, value_name = "ADDRESS")]
     pub acme_resolver: Option<SocketAddr>,
@@ -62,6 +67,7 @@ impl AcmeArgs {
                 .zip(key.transpose()?)
                 .map(|(kid, key)| ExternalAccount { kid, key }),
             dns_command: self.acme_dns_command,
+            dns_allow: self.acme_dns_allow,
             resolver: self.acme_resolver,
             ..Config::new(self.acme_directory)
         };
