@@ -94,3 +94,11 @@ pub(crate) fn config_news(event: u64, values: Vec<ValueRow>) -> ConfigNews {
 pub(crate) fn config_page(news: Vec<ConfigNews>, after: EventId) -> ConfigNewsPage {
     ConfigNewsPage { news, after, epoch: Epoch::new(1), log: "test".into(), age_ms: None }
 }
+
+/// Gives an instance a port that an HTTP route leads to.
+pub(crate) fn route_by_http(spec: &mut InstanceSpec, name: &str, port: u16) {
+    let name: holdfast_types::Name = name.parse().expect("a name");
+    let http = Some(("shop.test".parse().expect("a host"), Default::default()));
+    spec.ports.insert(name.clone(), port);
+    spec.routed.insert(name, holdfast_types::plan::RoutedPort { http, ..Default::default() });
+}

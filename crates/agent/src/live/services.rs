@@ -184,3 +184,50 @@ async fn service_address_is_closed_without_a_grant() {
     host.control.declare(&all);
     eventually!("it is closed again", to.iter().all(|to| call(from, *to).is_err()));
 }
+
+/// Runs gunicorn in the network and with the variables of an instance. It answers with its client and scheme.
+fn gunicorn(pid: i32, dir: &Path, addresses: [String; 3]) -> tokio::process::Child {
+    let app = "def app(env, start):\n    start('200 OK', [])\n    \
+               return [(env['REMOTE_ADDR'] + ' ' + env['wsgi.url_scheme']).encode()]\n";
+    std::fs::write(dir.join("who.py"), app).expect("written");
+    let variables = std::fs::read_to_string(format!("/proc/{pid}/environ")).expect("it runs");
+    let mut command = tokio::process::Command::new("/usr/bin/gunicorn");
+    command.envs(variables.split('\0').filter_map(|pair| pair.split_once('='))).current_dir(dir);
+    command.args(addresses.map(|address| format!("--bind={address}"))).args(["--threads=4", "who:app"]);
+    let runtime = tokio::runtime::Handle::current();
+    within(pid, || {
+        let _entered = runtime.enter();
+        command.kill_on_drop(true).spawn().expect("gunicorn is installed")
+    })
+}
+
+#[tokio::test]
+async fn gunicorn_believes_edges_and_no_instance() {
+    let _machine = own_network().await;
+    let (mut host, dir) = (Host::new(), tempfile::tempdir().expect("a directory"));
+    let (mut app, neighbour) = (instance(1, "shop", "api"), instance(1, "shop", "web"));
+    let (ipv4_only, dual, unrouted) = (PORT, PORT + 1, PORT + 2);
+    fixtures::route_by_http(&mut app.spec, "test", ipv4_only);
+    fixtures::route_by_http(&mut app.spec, "dual", dual);
+    host.start_instances(&[&app, &neighbour]).await;
+    let addresses = [format!("0.0.0.0:{ipv4_only}"), format!("[::]:{dual}"), format!("[::]:{unrouted}")];
+    let _server = gunicorn(host.pid(app.id), dir.path(), addresses);
+    let seen = |port: u16| {
+        let (to, mut text) = (std::net::SocketAddr::from((app.spec.address, port)), String::new());
+        let _ = TcpStream::connect_timeout(&to, WAIT).and_then(|mut stream| {
+            stream.set_read_timeout(Some(TIMEOUT))?;
+            stream.write_all(b"GET / HTTP/1.0\r\nHost: shop.test\r\nX-Forwarded-Proto: https\r\n\r\n")?;
+            stream.read_to_string(&mut text)
+        });
+        text.lines().next_back().unwrap_or_default().to_owned()
+    };
+    let edge = ["10.255.255.255 https", "fd68:6f6c:6465::1 https"];
+    eventually!("the host comes from the edge address", [ipv4_only, dual].map(seen) == edge);
+    let from = host.pid(neighbour.id);
+    for text in [seen(unrouted), within(from, || seen(ipv4_only)), within(from, || seen(dual))] {
+        assert!(text.ends_with(" http"), "{text}");
+    }
+    host.kill_agent().await;
+    host.start_agent().await;
+    assert_eq!([ipv4_only, dual].map(seen), edge, "before the first probes of the next agent");
+}

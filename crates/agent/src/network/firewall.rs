@@ -390,8 +390,10 @@ impl Firewall {
   }}
   chain masked {{
     type nat hook postrouting priority srcnat; policy accept;
-    jump set_source
+    meta iif 0 jump set_edge_source
+    ip6 saddr @edges jump set_edge_source
     {direct}
+    jump set_source
     oifname \"{OVERLAY}*\" snat ip to ip saddr map @to_overlay
     oifname \"{OVERLAY}*\" accept
     iifgroup {ours} oifgroup < {GROUPS} masquerade
@@ -407,7 +409,7 @@ impl Firewall {
         let edges = self.edges.iter().map(Ipv6Addr::to_string).collect::<Vec<_>>().join(", ");
         (
             format!("ip6 saddr {{ {edges} }} meta l4proto tcp accept"),
-            format!("ip6 daddr {{ {edges} }} accept"),
+            format!("ip6 saddr {{ {edges} }} jump set_edge_source\nip6 daddr {{ {edges} }} accept"),
         )
     }
 }

@@ -3,6 +3,7 @@
 mod conntrack;
 pub(crate) mod conntrack_shares;
 pub(crate) mod cross_host_rules;
+pub(crate) mod edge_address;
 mod elements;
 pub(crate) mod firewall;
 mod forwarding;
@@ -22,6 +23,7 @@ use crate::{
     state::journal::Journal,
 };
 use cross_host_rules::RemoteAccess;
+use edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports};
 use firewall::{Access, Firewall};
 use holdfast_guest::shared::netlink;
 use holdfast_types::{
@@ -94,6 +96,11 @@ impl Network {
         // The previous agent may have led connections to any of them.
         let used = network.table().instances.into_iter().flat_map(|entry| entry.addresses).collect();
         *network.used.get_mut() = used;
+        // An earlier version has added no filters for the edges' address, which the first rules of this agent use.
+        for (id, address) in network.translated_for_edges() {
+            // This fails for an instance that does not run. Its probe adds them.
+            let _ = network.attach_filters(id, address).await;
+        }
         Ok(network)
     }
 
@@ -168,24 +175,47 @@ impl Network {
             return Access { pairs: self.addresses.pairs(&AllowedEnvs::new()), servers, ..Access::default() };
         };
         let mut services = Services::of(&self.table_of(&policy), plan, &local);
-        for (id, ports) in &policy.ipv4_only {
-            let Some(to) = plan.instances.get(id).and_then(|it| self.translation(*id, it.spec.address))
-            else {
-                continue;
-            };
-            ports.iter().for_each(|port| services.translate(to.ipv6, *port, to.source()));
+        for (id, planned) in &plan.instances {
+            let Some([others, edges]) = self.translations(*id, planned.spec.address) else { continue };
+            let ipv4_only = policy.ipv4_only.get(id);
+            for port in ipv4_only.into_iter().flatten() {
+                services.translate(others.ipv6, *port, others.source());
+            }
+            for port in http_ports(&planned.spec) {
+                let is_translated = ipv4_only.is_some_and(|ports| ports.contains(&port));
+                services.set_edge_source(
+                    edges.ipv6,
+                    port,
+                    if is_translated { edges.source() } else { EDGE_IPV6 },
+                );
+            }
         }
         let remote = RemoteAccess::of(&plan.remote, &plan.allowed, &cross_host_rules::routed(plan), &local);
         let (pairs, hosts) = (self.addresses.pairs(&plan.allowed), plan.remote.hosts.clone());
         Access { pairs, servers, hosts, remote, services }
     }
 
-    fn translation(&self, id: InstanceId, ipv6: Ipv6Addr) -> Option<Translation> {
-        Some(Translation {
-            ipv6,
-            ipv4: self.addresses.of(id)?.address,
-            client: self.addresses.translated_client(),
-        })
+    /// That for other clients, and that for edges.
+    fn translations(&self, id: InstanceId, ipv6: Ipv6Addr) -> Option<[Translation; 2]> {
+        let (ipv4, client) = (self.addresses.of(id)?.address, self.addresses.translated_client());
+        let others = Translation { ipv6, ipv4, client, number: 0 };
+        Some([others, Translation { client: EDGE_IPV4, number: 1, ..others }])
+    }
+
+    /// The instances with an HTTP route to an IPv4-only port.
+    fn translated_for_edges(&self) -> Vec<(InstanceId, Ipv6Addr)> {
+        let policy = self.policy.lock();
+        let translated = policy.ipv4_only.iter().filter_map(|(id, ports)| {
+            let spec = &policy.plan.as_ref()?.instances.get(id)?.spec;
+            http_ports(spec).iter().any(|port| ports.contains(port)).then_some((*id, spec.address))
+        });
+        translated.collect()
+    }
+
+    async fn attach_filters(&self, id: InstanceId, ipv6: Ipv6Addr) -> io::Result<()> {
+        let all = self.translations(id, ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
+        let attach = move || all.into_iter().try_for_each(|one| one.attach(&veth::host_end(id)));
+        tokio::task::spawn_blocking(attach).await?
     }
 
     /// Translates IPv6 to IPv4 for exactly these ports of a running instance.
@@ -199,8 +229,7 @@ impl Network {
         ports: &BTreeSet<u16>,
     ) -> io::Result<()> {
         if !ports.is_empty() {
-            let translation = self.translation(id, ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
-            tokio::task::spawn_blocking(move || translation.attach(&veth::host_end(id))).await??;
+            self.attach_filters(id, ipv6).await?;
         }
         let before = self.policy.lock().ipv4_only.insert(id, ports.clone()).unwrap_or_default();
         if before != *ports {

@@ -4,9 +4,10 @@
 //!  client ─▶ IPv6 address:8000 ─ firewall: SNAT ─▶ from 100::x ─ filter: new header ─▶ IPv4 address:8000
 //! ```
 //!
-//! The firewall gives all clients of such a port one source address, and conntrack tells them apart. Two eBPF filters on
-//! the host's end of the instance's interface then exchange IPv6 and IPv4 headers (RFC 7915, without ICMP and
-//! fragments). They have no state, and end with the interface. The reasons are in docs/decisions/0094-nat64.md.
+//! The firewall gives edges one source address and all other clients another, and conntrack tells them apart. For each
+//! address, two eBPF filters on the host's end of the instance's interface then exchange IPv6 and IPv4 headers (RFC 7915,
+//! without ICMP and fragments). They have no state, and end with the interface. The reasons are in
+//! docs/decisions/0094-nat64.md.
 
 use super::netlink::{attribute, request};
 use rustix::net::{AddressFamily, SocketType, netdevice::name_to_index};
@@ -16,7 +17,7 @@ use std::{
     os::fd::{AsRawFd, FromRawFd, OwnedFd},
 };
 
-/// The first 16 bits of the source address of translated packets. No network routes `100::/64` (RFC 6666).
+/// The first 16 bits of the source address of translated packets. No network routes `100::/8` (RFC 4291, RFC 6666).
 const SOURCE_PREFIX: u16 = 0x100;
 
 /// The addresses of translated packets.
@@ -27,6 +28,8 @@ pub(super) struct Translation {
     pub(super) ipv4: Ipv4Addr,
     /// What the app sees as its client.
     pub(super) client: Ipv4Addr,
+    /// Tells the translations of one instance apart: the second 16 bits of the source address.
+    pub(super) number: u16,
 }
 
 impl Translation {
@@ -34,8 +37,9 @@ impl Translation {
     /// sum, so the checksums of TCP and UDP stay valid.
     pub(super) fn source(self) -> Ipv6Addr {
         let ipv4 = sum(&[self.client.octets(), self.ipv4.octets()].concat());
-        let rest = (ipv4 - sum(&self.ipv6.octets()) - i32::from(SOURCE_PREFIX)).rem_euclid(0xffff);
-        Ipv6Addr::new(SOURCE_PREFIX, 0, 0, 0, 0, 0, 0, rest as u16)
+        let rest =
+            (ipv4 - sum(&self.ipv6.octets()) - i32::from(SOURCE_PREFIX + self.number)).rem_euclid(0xffff);
+        Ipv6Addr::new(SOURCE_PREFIX, self.number, 0, 0, 0, 0, 0, rest as u16)
     }
 
     /// Adds both filters to the host's end of the instance's interface, or replaces them. Blocks.
@@ -56,7 +60,11 @@ impl Translation {
                 attribute(TCA_BPF_FLAGS, &DIRECT_ACTION.to_ne_bytes()),
             ];
             let filter = [
-                header(1, CLSACT | direction, 1 << 16 | u32::from(protocol.to_be())),
+                header(
+                    1,
+                    CLSACT | direction,
+                    (u32::from(self.number) + 1) << 16 | u32::from(protocol.to_be()),
+                ),
                 attribute(libc::TCA_KIND, b"bpf\0"),
                 attribute(libc::TCA_OPTIONS, &options.concat()),
             ];
@@ -77,7 +85,7 @@ impl Translation {
             op(ADD_REG, 7, 0, 0, 0),
         ];
         let fields = [
-            &only_if(READ_32, 8, i32::from(SOURCE_PREFIX) << 16)[..],
+            &only_if(READ_32, 8, i32::from(SOURCE_PREFIX) << 16 | i32::from(self.number))[..],
             &copy_protocol(6, 9),
             // r7 sums up the header.
             &[op(COPY, 7, 0, 0, 0), op(ADD, 7, 0, 0, sum(&header))],

@@ -92,12 +92,17 @@ impl Services {
         self.add("translated", address.into(), format!("{address} . {port}"));
     }
 
+    /// Gives edges this source address at a TCP port (`edge_address.rs`).
+    pub(super) fn set_edge_source(&mut self, address: Ipv6Addr, port: u16, source: Ipv6Addr) {
+        self.add("edge", address.into(), format!("{address} . {port} : {source}"));
+    }
+
     fn add(&mut self, map: &str, family: IpAddr, element: String) {
         self.elements.add(format!("{SETS}{map}{}", if family.is_ipv4() { 4 } else { 6 }), element);
     }
 
-    /// The empty maps, and the chains. The table of `firewall.rs` jumps to `clamp` and `set_source`. `ours`: the
-    /// interface groups of this agent.
+    /// The empty maps, and the chains. The table of `firewall.rs` jumps to `clamp`, `set_edge_source` and `set_source`.
+    /// `ours`: the interface groups of this agent.
     pub(super) fn rules(&self, ours: &str) -> String {
         let mut text = String::new();
         for (version, ip) in [(4, "ip"), (6, "ip6")] {
@@ -125,6 +130,7 @@ impl Services {
         format!(
             "{text}
   map {SETS}nat6 {{ type ipv6_addr . inet_service : ipv6_addr; }}
+  map {SETS}edge6 {{ type ipv6_addr . inet_service : ipv6_addr; }}
   set {SETS}translated6 {{ type ipv6_addr . inet_service; }}
   chain pick_0 {{
     meta l4proto tcp reject with tcp reset
@@ -146,6 +152,7 @@ impl Services {
   chain clamp {{
     iifgroup < {GROUPS} ip6 daddr . tcp dport @{SETS}translated6 tcp option maxseg size set {MSS_MIN}
   }}
+  chain set_edge_source {{ snat ip6 to ip6 daddr . tcp dport map @{SETS}edge6; }}
   chain set_source {{
     meta l4proto {{ tcp, udp }} snat ip6 to ip6 daddr . th dport map @{SETS}nat6
     ip saddr . ip daddr @{SETS}hairpin4 snat ip to ct original ip daddr

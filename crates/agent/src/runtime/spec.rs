@@ -8,7 +8,11 @@ use super::{
     CONFIG_DIR, NetworkSettings, bind_mounts::Bind, cgroup::CgroupFeatures, files::Staged, seccomp,
     user::Identity,
 };
-use crate::{image::ImageConfig, secrets};
+use crate::{
+    image::ImageConfig,
+    network::edge_address::{EDGE_IPV4, EDGE_IPV6, http_ports},
+    secrets,
+};
 use holdfast_guest::shared::programs::INIT;
 use holdfast_types::{ByteSize, InstanceId, compat::Behaviour, limits, plan::InstanceSpec, run::Attached};
 use serde_json::{Value, json};
@@ -139,6 +143,10 @@ pub(crate) fn environment(
 ) -> BTreeMap<String, String> {
     let mut all: BTreeMap<String, String> = BTreeMap::new();
     all.insert("PATH".into(), "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".into());
+    if !http_ports(spec).is_empty() {
+        // For gunicorn and uvicorn. Single addresses: older versions ignore a network, or refuse to start.
+        all.insert("FORWARDED_ALLOW_IPS".into(), format!("127.0.0.1,::1,{EDGE_IPV4},{EDGE_IPV6}"));
+    }
     let own = image.env.iter().filter_map(|pair| pair.split_once('='));
     all.extend(own.map(|(name, value)| (name.to_owned(), value.to_owned())));
     all.insert("HOSTNAME".into(), host_name(id, spec));
@@ -362,6 +370,22 @@ mod tests {
         assert_eq!(made["process"]["capabilities"]["effective"], json!([]));
         let root = rendered(&sample(), &Identity::default(), ALL);
         assert!(!root["process"]["capabilities"].to_string().contains("NET_RAW"));
+    }
+
+    #[test]
+    fn http_routes_make_edges_trusted_unless_the_user_has_a_value() {
+        const NAME: &str = "FORWARDED_ALLOW_IPS";
+        let value = |spec: &InstanceSpec, env: Vec<String>| {
+            environment(InstanceId::from_u128(9), spec, &ImageConfig { env, ..ImageConfig::default() })
+                .remove(NAME)
+        };
+        let mut spec = sample();
+        assert_eq!(value(&spec, Vec::new()), None);
+        crate::fixtures::route_by_http(&mut spec, "http", 8000);
+        assert!(value(&spec, Vec::new()).is_some_and(|all| all.contains(",10.255.255.255,")));
+        assert_eq!(value(&spec, vec![format!("{NAME}=*")]).as_deref(), Some("*"));
+        spec.variables.insert(NAME.to_owned(), String::new());
+        assert_eq!(value(&spec, Vec::new()).as_deref(), Some(""));
     }
 
     #[test]
