@@ -36,6 +36,10 @@ pub struct DnsEdge {
     /// After a check: a test connection to each of them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub connections: Vec<TestConnection>,
+    /// The networks of the proxies that it trusts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(value_type = Vec<String>)]
+    pub trusted_proxies: Vec<holdfast_types::network::IpPrefix>,
 }
 
 /// The result of connecting to an edge.

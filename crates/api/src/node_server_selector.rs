@@ -251,6 +251,7 @@ mod tests {
             reserved: None,
             server_names: None,
             console_host: None,
+            instance_sources: None,
             renew_in: None,
         })
     }

@@ -344,6 +344,7 @@ proptest! {
             servers: vec![seed.text.clone()], reserved: seed.some.then(|| [seed.small() as u16].into()),
             console_host: seed.some.then(|| "console.example".parse().expect("a host name")),
             server_names: seed.some.then(|| ["console.example".parse().expect("a host name")].into()),
+            instance_sources: seed.some.then(|| ["192.0.2.7/32".parse().expect("a network")].into()),
             renew_in: seed.some.then(|| holdfast_types::DurationMs::from_ms(u64::from(seed.small()))),
         });
         let instance = InstanceId::from_u128(seed.bits);

@@ -21,6 +21,7 @@ use crate::{
     postgres,
     relay::{Side, relay, reset},
     routing_table::{Named, Route, RouteCounters},
+    trusted_proxies::Peer,
 };
 use holdfast_rt::ConnectionUsage;
 use holdfast_types::{DurationMs, HostName, limits, manifest::ProxyProtocol, proxy_header};
@@ -28,6 +29,7 @@ use socket2::SockRef;
 use std::{
     cell::RefCell,
     io::{self, Read as _},
+    net::SocketAddr,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -59,13 +61,13 @@ pub enum Outcome {
     BackendClosed,
     /// Refused: all slots are taken, and its address or environment has the most.
     OverBound,
-    /// The first bytes were not a valid ClientHello.
+    /// The first bytes were not a valid ClientHello or PROXY header.
     NotTls,
     /// The ClientHello had no usable name.
     NoName,
     /// The ClientHello was too long.
     HelloTooLong,
-    /// The ClientHello did not come in time.
+    /// The ClientHello or PROXY header did not come in time.
     HelloTooSlow,
     /// The client left before the server name was known.
     ClientLeft,
@@ -170,23 +172,48 @@ pub async fn serve(
     shared: &Arc<Shared>,
     source: Source,
     mut client: TcpStream,
+    from: SocketAddr,
     usage: &Arc<ConnectionUsage>,
 ) -> Outcome {
+    let peer = match Peer::identify(shared, source, &mut client, from).await {
+        Ok(peer) => peer,
+        Err(outcome) => return outcome,
+    };
+    usage.set_visitor(peer.from.ip().into());
     // The futures of HTTP are boxed, so that other connections do not have their size.
     let hello = match source {
-        Source::Http => return Box::pin(http::serve_plain(shared, client, usage)).await,
+        Source::Http => return Box::pin(http::serve_plain(shared, client, &peer, usage)).await,
         Source::Tcp(_) => None,
-        Source::Tls => match timeout(shared.config.hello_wait, read_hello(&mut client)).await {
-            Err(_) => return Outcome::HelloTooSlow,
-            Ok(Err(outcome)) => return outcome,
-            Ok(Ok(hello)) => Some(hello),
-        },
+        Source::Tls => {
+            let mut reader = client_hello::Reader::default();
+            let read = timeout(shared.config.hello_wait, read_hello(&mut client, &mut reader)).await;
+            match read.unwrap_or(Err(Outcome::HelloTooSlow)) {
+                Ok(hello) => Some(hello),
+                Err(Outcome::NoName) if peer.is_proxy => {
+                    return Box::pin(http::serve_tls(shared, client, &peer, usage, None, reader.into_raw()))
+                        .await;
+                }
+                Err(outcome) => return outcome,
+            }
+        }
     };
+    dispatch(shared, source, client, &peer, usage, hello).await
+}
+
+/// Serves a connection by its server name or its port.
+async fn dispatch(
+    shared: &Arc<Shared>,
+    source: Source,
+    client: TcpStream,
+    peer: &Peer,
+    usage: &Arc<ConnectionUsage>,
+    hello: Option<Hello>,
+) -> Outcome {
     if let Some(hello) = &hello
         && shared.console.has_name(&hello.name)
         && !is_validation(shared, hello)
     {
-        return Box::pin(console::pass_through(shared, client, usage, &hello.bytes)).await;
+        return Box::pin(console::pass_through(shared, client, peer, usage, &hello.bytes)).await;
     }
     // Held until the connection is counted as open: `acked_means_unused` depends on it.
     let table = shared.active.table();
@@ -203,6 +230,8 @@ pub async fn serve(
                 }
                 None
             }
+            // A proxy may send its own name for the edges. Its requests have the host.
+            None if peer.is_proxy && !hello.is_postgres => None,
             _ => return Outcome::NoRoute,
         },
         (None, Source::Tcp(port)) => table.by_port(port),
@@ -211,14 +240,14 @@ pub async fn serve(
     let Some(route) = named else {
         drop(table);
         let Some(Hello { name, bytes, .. }) = hello else { return Outcome::NoRoute };
-        return Box::pin(http::serve_tls(shared, client, usage, name, bytes)).await;
+        return Box::pin(http::serve_tls(shared, client, peer, usage, Some(name), bytes)).await;
     };
     let connected = connect_any(shared, route, hello.is_some()).await;
     let counter = if connected.is_ok() { &route.counters.carried } else { &route.counters.closed };
     counter.fetch_add(1, Relaxed);
     drop(table);
     match connected {
-        Ok(backend) => pass_through(shared, client, usage, backend, hello).await,
+        Ok(backend) => pass_through(shared, client, peer, usage, backend, hello).await,
         Err(outcome) => outcome,
     }
 }
@@ -232,17 +261,18 @@ fn is_validation(shared: &Shared, hello: &Hello) -> bool {
 async fn pass_through(
     shared: &Shared,
     client: TcpStream,
+    peer: &Peer,
     usage: &ConnectionUsage,
     mut backend: Connected,
     hello: Option<Hello>,
 ) -> Outcome {
     let mut first_bytes = match backend.proxy_protocol {
         ProxyProtocol::Off => Vec::new(),
-        version => match (client.peer_addr(), client.local_addr()) {
-            (Ok(from), Ok(to)) if version == ProxyProtocol::V1 => proxy_header::header_v1(from, to),
-            (Ok(from), Ok(to)) => proxy_header::header(from, to),
+        version => match peer.addresses(&client) {
+            Some((from, to)) if version == ProxyProtocol::V1 => proxy_header::header_v1(from, to),
+            Some((from, to)) => proxy_header::header(from, to),
             // A header needs both addresses. The socket has none any more.
-            _ => return Outcome::ClientLeft,
+            None => return Outcome::ClientLeft,
         },
     };
     if let Some(hello) = hello {
@@ -278,8 +308,8 @@ async fn pass_through(
 }
 
 /// Reads until the server name is known.
-async fn read_hello(client: &mut TcpStream) -> Result<Hello, Outcome> {
-    let (mut reader, mut is_postgres) = (client_hello::Reader::default(), false);
+async fn read_hello(client: &mut TcpStream, reader: &mut client_hello::Reader) -> Result<Hello, Outcome> {
+    let mut is_postgres = false;
     // A client is accepted with its first data, of which the runtime does not know yet.
     let mut is_first = true;
     loop {
@@ -315,7 +345,7 @@ async fn read_hello(client: &mut TcpStream) -> Result<Hello, Outcome> {
             is_postgres = true;
         }
         if let client_hello::Progress::Name(name) = fed {
-            return Ok(Hello { name, bytes: reader.into_raw(), is_postgres });
+            return Ok(Hello { name, bytes: std::mem::take(reader).into_raw(), is_postgres });
         }
     }
 }

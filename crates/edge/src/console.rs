@@ -2,7 +2,7 @@
 //!
 //! The name comes with each lease and is not stored: without a server there is no console.
 
-use crate::{connection::Outcome, edge::Shared, listener, relay::Side};
+use crate::{connection::Outcome, edge::Shared, listener, relay::Side, trusted_proxies::Peer};
 use holdfast_api::ServerAddress;
 use holdfast_rt::{ClientAddress, ConnectionUsage, SharedPool};
 use holdfast_types::{HostName, proxy_header};
@@ -50,10 +50,11 @@ impl Console {
 pub async fn pass_through(
     shared: &Shared,
     mut client: TcpStream,
+    peer: &Peer,
     usage: &ConnectionUsage,
     hello: &[u8],
 ) -> Outcome {
-    let (Ok(from), Ok(to)) = (client.peer_addr(), client.local_addr()) else { return Outcome::ClientLeft };
+    let Some((from, to)) = peer.addresses(&client) else { return Outcome::ClientLeft };
     let Ok(_slot) = shared.console.slots.try_take(from.ip().into()) else { return Outcome::OverBound };
     let servers = shared.console.servers.read().clone();
     for (host, port) in servers {

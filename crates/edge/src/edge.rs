@@ -16,9 +16,10 @@ use crate::{
     plan_store::{self, PlanStore},
     ports::Ports,
     signal::{RaiseOnDrop, Signal},
+    trusted_proxies::LocalInstances,
 };
 use holdfast_rt::{ConnectionPool, Disk, OsRandom, Random, SimRandom};
-use holdfast_types::{DurationMs, Generation, limits};
+use holdfast_types::{DurationMs, Generation, limits, network::IpPrefix};
 use parking_lot::Mutex;
 use std::{
     collections::BTreeSet,
@@ -57,6 +58,10 @@ pub struct Config {
     pub listen_tcp_address: IpAddr,
     /// The addresses at which clients reach it; if empty, those of this machine.
     pub public_addresses: Vec<IpAddr>,
+    /// The networks of proxies whose forwarded headers and PROXY headers are believed.
+    pub trusted_proxies: Vec<IpPrefix>,
+    /// The ports of TCP routes at which those send a PROXY header.
+    pub proxy_protocol_ports: Vec<u16>,
     /// The address of the metrics; `None` to serve none.
     pub metrics: Option<SocketAddr>,
     /// The ports of known servers: no route gets one of them, nor one that the edge itself uses.
@@ -91,6 +96,8 @@ impl Config {
             listen_tcp_address: Ipv6Addr::UNSPECIFIED.into(),
             metrics: Some(SocketAddr::new(IpAddr::from([127, 0, 0, 1]), 7072)),
             public_addresses: Vec::new(),
+            trusted_proxies: Vec::new(),
+            proxy_protocol_ports: Vec::new(),
             servers: BTreeSet::new(),
             max_connections: limits::EDGE_CONNECTIONS,
             hello_wait: CLIENT_HELLO_WAIT.into(),
@@ -145,6 +152,9 @@ pub(crate) struct Shared {
     pub http_listener: Mutex<Option<Result<SocketAddr, String>>>,
     pub certificates: Arc<Certificates>,
     pub tls: Arc<rustls::ServerConfig>,
+    /// The same, with a self-signed certificate where that has none.
+    pub fallback_tls: Arc<rustls::ServerConfig>,
+    pub local_instances: LocalInstances,
     /// Request ids must differ, and need not be secret.
     pub request_ids: SimRandom,
     pub access_log: AccessLog,
@@ -202,6 +212,8 @@ impl Edge {
             stopping: Signal::default(),
             http_listener: Mutex::default(),
             tls: served.tls_config(),
+            fallback_tls: served.fallback_tls_config(),
+            local_instances: LocalInstances::default(),
             certificates: served,
             request_ids: SimRandom::new(OsRandom.u128() as u64),
             access_log: AccessLog::new(),

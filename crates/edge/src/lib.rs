@@ -13,6 +13,7 @@
 //! - The backends of a host that does not answer are tried last, whatever the plan says ([`hosts`]).
 //! - A new plan closes no open connection and no listener that it still contains.
 //! - A port that Holdfast itself uses is never opened for a route, even if the plan says so ([`routing_table`]).
+//! - Only a trusted proxy can name another client, and no instance is one ([`trusted_proxies`]).
 //! - No connection depends on the control plane ([`plan_follower`]).
 //!
 //! ```text
@@ -43,6 +44,7 @@ mod public_addresses;
 mod relay;
 mod routing_table;
 mod signal;
+mod trusted_proxies;
 
 pub use control_link::{ControlLink, Plans};
 pub use edge::{Config, Edge, Handle, StartError};

@@ -159,7 +159,7 @@ fn serve(shared: &Arc<Shared>, source: Source, socket: Socket, from: SocketAddr)
         let shared = owned;
         let outcome = tokio::select! {
             biased;
-            outcome = connection::serve(&shared, source, stream, permit.usage()) => outcome,
+            outcome = connection::serve(&shared, source, stream, from, permit.usage()) => outcome,
             () = permit.evicted() => Outcome::Evicted,
             () = shared.abort.raised() => Outcome::Stopped,
         };

@@ -290,6 +290,7 @@ pub async fn renew_lease(shared: Arc<Shared>, link: Arc<dyn ControlLink>, reopen
                 regular = if due { next } else { regular.min(next) };
                 shared.meter.answered_ms.store(shared.active.now_ms(), Relaxed);
                 shared.ports.reserve(answer.reserved, answer.server_names);
+                shared.ports.set_instance_sources(answer.instance_sources);
                 shared.console.set(answer.console_host, &link.servers());
                 lagging = if answer.generation > shared.active.generation() { lagging + 1 } else { 0 };
                 None
@@ -334,6 +335,7 @@ fn lease(shared: &Shared, others: &BTreeSet<u16>) -> Lease {
         plain_error: plain.and_then(Result::err),
         certificate_error: shared.certificates.error(),
         public: crate::public_addresses::public(&shared.config),
+        trusted_proxies: shared.config.trusted_proxies.clone(),
     };
     let own = shared.ports.own.iter().copied().chain(bound.map(|address| address.port())).collect();
     Lease {

@@ -12,6 +12,7 @@ use crate::ports::Reserved;
 use holdfast_rt::{Disk, Slot, SlotError};
 use holdfast_types::{
     Generation, HostName,
+    network::IpPrefix,
     plan::EdgePlan,
     plan_lineage::{Held, Misfit, follows},
 };
@@ -31,6 +32,9 @@ struct Stored<P> {
     /// Missing in files of older versions.
     #[serde(default)]
     server_names: BTreeSet<HostName>,
+    /// Missing in files of older versions.
+    #[serde(default)]
+    instance_sources: Option<BTreeSet<IpPrefix>>,
     plan: P,
 }
 
@@ -117,7 +121,8 @@ impl PlanStore {
         let stored = bytes.map(|bytes| decode(&bytes, slot.path())).transpose()?;
         let (current, reserved) = stored
             .map(|stored| {
-                (Arc::new(stored.plan), Reserved { ports: stored.reserved, names: stored.server_names })
+                let Stored { reserved: ports, server_names: names, instance_sources, plan, .. } = stored;
+                (Arc::new(plan), Reserved { ports, names, instance_sources })
             })
             .unzip();
         Ok(Self { slot, current, reserved: reserved.unwrap_or_default() })
@@ -138,8 +143,8 @@ impl PlanStore {
     }
 
     fn store(&mut self, plan: &EdgePlan) -> Result<(), SlotError> {
-        let Reserved { ports, names } = self.reserved.clone();
-        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, plan };
+        let Reserved { ports, names, instance_sources } = self.reserved.clone();
+        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, instance_sources, plan };
         self.slot.store(&serde_json::to_vec(&stored).expect("a plan has only text keys"))
     }
 

@@ -4,7 +4,7 @@
 //! clients would send their tokens to an app. The edge knows some of these ports itself, and servers send the others,
 //! and their host names.
 
-use holdfast_types::{HostName, limits};
+use holdfast_types::{HostName, limits, network::IpPrefix};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
@@ -16,6 +16,8 @@ pub struct Reserved {
     pub ports: BTreeSet<u16>,
     /// Host names of servers.
     pub names: BTreeSet<HostName>,
+    /// Networks that instances connect from, where no proxy is trusted; `None` until a server has named them.
+    pub instance_sources: Option<BTreeSet<IpPrefix>>,
 }
 
 /// The reserved and open ports.
@@ -57,7 +59,16 @@ impl Ports {
         self.by_servers.send_if_modified(|known| {
             let ports = ports.unwrap_or_else(|| known.ports.clone());
             let names = names.unwrap_or_else(|| known.names.clone());
-            std::mem::replace(known, Reserved { ports, names }) != *known
+            let instance_sources = known.instance_sources.clone();
+            std::mem::replace(known, Reserved { ports, names, instance_sources }) != *known
+        });
+    }
+
+    /// Updates the networks that instances connect from. `None` changes nothing.
+    pub fn set_instance_sources(&self, sources: Option<BTreeSet<IpPrefix>>) {
+        self.by_servers.send_if_modified(|known| {
+            sources.is_some()
+                && std::mem::replace(&mut known.instance_sources, sources) != known.instance_sources
         });
     }
 

@@ -82,6 +82,9 @@ pub const REPORT_BATCH: usize = 256;
 /// What an edge marks its listening sockets with (`SO_MARK`): the firewall of instances lets connections to
 /// them pass like all others. It has none of the bits that kube-proxy, Cilium and Tailscale use.
 pub const EDGE_MARK: u32 = 0x4800_0000;
+/// The metric of the *unreachable* routes to an agent's instances, with which connections fail immediately while one is
+/// down. Edges on its machine know the instances' IPv4 range by it.
+pub const INSTANCE_ROUTE_METRIC: u32 = 8192;
 /// Below this much free space an agent evicts caches and takes no new instances.
 pub const DISK_LOW_FREE_BYTES: ByteSize = ByteSize::from_mib(512);
 /// Above this much free space an agent takes new instances again.

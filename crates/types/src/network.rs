@@ -73,6 +73,13 @@ impl FromStr for IpPrefix {
     }
 }
 
+impl From<IpAddr> for IpPrefix {
+    /// The network of this one address.
+    fn from(address: IpAddr) -> Self {
+        Self { address, length: if address.is_ipv4() { 32 } else { 128 } }
+    }
+}
+
 impl fmt::Display for IpPrefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.address, self.length)

@@ -666,6 +666,9 @@ pub struct HttpListeners {
     /// The addresses at which clients reach it. Older versions name none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub public: Vec<std::net::IpAddr>,
+    /// The networks of the proxies that it trusts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub trusted_proxies: Vec<crate::network::IpPrefix>,
 }
 
 /// What an instance's state was at an event; for tables and explanations.

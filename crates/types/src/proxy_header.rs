@@ -1,4 +1,4 @@
-//! The PROXY protocol header: tells a backend who the client is.
+//! The PROXY protocol header: tells an edge or a backend who the client is.
 //!
 //! From the HAProxy project's `proxy-protocol.txt`. Version 1 (section 2.1) is a line of text. Version 2 (section 2.2)
 //! is a 12-byte signature, one byte of version and command, one of family and transport, a length, the two addresses
@@ -7,12 +7,114 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 const SIGNATURE: [u8; 12] = *b"\r\n\r\n\0\r\nQUIT\n";
+const VERSION_2_LOCAL: u8 = 0x20;
 const VERSION_2_PROXY: u8 = 0x21;
 const TCP_OVER_IPV4: u8 = 0x11;
 const TCP_OVER_IPV6: u8 = 0x21;
+/// The type of the field whose lowest bit says that the client has used TLS (section 2.2.6).
+const TYPE_SSL: u8 = 0x20;
+/// The start and the greatest length of version 1.
+const LINE_START: &[u8] = b"PROXY ";
+const LINE_BYTES: usize = 107;
+
+/// The longest header that is read. Those of clouds have about 100 bytes.
+pub const HEADER_BYTES: usize = 4096;
 
 /// The first byte of a header of version 2. Neither HTTP nor TLS begins with it.
 pub const FIRST_BYTE: u8 = SIGNATURE[0];
+
+/// A header that was received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Header {
+    /// Its bytes.
+    pub length: usize,
+    /// The client, and the address that it connected to. `None` for the sender's own connections, such as health checks.
+    pub addresses: Option<(SocketAddr, SocketAddr)>,
+    /// Whether the sender says that it has ended the client's TLS.
+    pub has_tls: bool,
+}
+
+/// Why some bytes do not begin with a header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoHeader {
+    /// They are of another protocol.
+    Absent,
+    /// More are needed.
+    Incomplete,
+    /// They begin like one, but are malformed or too long.
+    Invalid,
+}
+
+/// Reads a header of either version from the first bytes of a connection.
+///
+/// # Errors
+/// [`NoHeader`].
+pub fn parse(bytes: &[u8]) -> Result<Header, NoHeader> {
+    if let Some(rest) = bytes.strip_prefix(&SIGNATURE[..]) {
+        parse_v2(rest)
+    } else if bytes.starts_with(LINE_START) {
+        parse_v1(&bytes[..bytes.len().min(LINE_BYTES)])
+    } else if SIGNATURE.starts_with(bytes) || LINE_START.starts_with(bytes) {
+        Err(NoHeader::Incomplete)
+    } else {
+        Err(NoHeader::Absent)
+    }
+}
+
+fn parse_v1(bytes: &[u8]) -> Result<Header, NoHeader> {
+    let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
+        return Err(if bytes.len() < LINE_BYTES { NoHeader::Incomplete } else { NoHeader::Invalid });
+    };
+    let line = String::from_utf8_lossy(&bytes[..end]);
+    let words: Vec<&str> = line.split(' ').collect();
+    let address = |ip: &str, port: &str| Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?));
+    let addresses = match words[..] {
+        [_, "UNKNOWN", ..] => None,
+        [_, "TCP4" | "TCP6", from, to, from_port, to_port] => {
+            Some(address(from, from_port).zip(address(to, to_port)).ok_or(NoHeader::Invalid)?)
+        }
+        _ => return Err(NoHeader::Invalid),
+    };
+    Ok(Header { length: end + 2, addresses, has_tls: false })
+}
+
+/// `bytes`: what follows the signature.
+fn parse_v2(bytes: &[u8]) -> Result<Header, NoHeader> {
+    let [command, family, high, low, ref rest @ ..] = *bytes else { return Err(NoHeader::Incomplete) };
+    let size = usize::from(u16::from_be_bytes([high, low]));
+    let length = SIGNATURE.len() + 4 + size;
+    if length > HEADER_BYTES {
+        return Err(NoHeader::Invalid);
+    }
+    let body = rest.get(..size).ok_or(NoHeader::Incomplete)?;
+    let header = match (command, family) {
+        (VERSION_2_PROXY, TCP_OVER_IPV4) => parse_body::<4>(body, length),
+        (VERSION_2_PROXY, TCP_OVER_IPV6) => parse_body::<16>(body, length),
+        (VERSION_2_PROXY | VERSION_2_LOCAL, _) => Some(Header { length, addresses: None, has_tls: false }),
+        _ => None,
+    };
+    header.ok_or(NoHeader::Invalid)
+}
+
+/// Two addresses of `N` bytes, two ports, then fields with a type and a length each.
+fn parse_body<const N: usize>(body: &[u8], length: usize) -> Option<Header>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let (from, rest) = body.split_first_chunk::<N>()?;
+    let (to, rest) = rest.split_first_chunk::<N>()?;
+    let (from_port, rest) = rest.split_first_chunk::<2>()?;
+    let (to_port, mut fields) = rest.split_first_chunk::<2>()?;
+    let mut has_tls = false;
+    while let [kind, high, low, ref rest @ ..] = *fields {
+        let (value, next) = rest.split_at_checked(usize::from(u16::from_be_bytes([high, low])))?;
+        has_tls |= kind == TYPE_SSL && value.first().is_some_and(|flags| *flags & 1 == 1);
+        fields = next;
+    }
+    let from = SocketAddr::new(IpAddr::from(*from), u16::from_be_bytes(*from_port));
+    let to = SocketAddr::new(IpAddr::from(*to), u16::from_be_bytes(*to_port));
+    Some(Header { length, addresses: Some((from, to)), has_tls })
+}
 
 /// The header of version 1 for a connection from `client` to `edge`, the address that the client connected to.
 pub fn header_v1(client: SocketAddr, edge: SocketAddr) -> Vec<u8> {
@@ -93,6 +195,33 @@ mod tests {
             assert_eq!((remaining(first), client(rest)), (Some(rest.len()), Some(address(from).ip())));
         }
         assert_eq!(remaining(b"GET / HTTP/1.1\r\n"), None);
+    }
+
+    #[test]
+    fn parses_both_versions_however_they_are_cut() {
+        for (from, to) in [("192.0.2.1:1", "192.0.2.2:2"), ("[2001:db8::1]:1", "[2001:db8::2]:2")] {
+            let (from, to) = (address(from), address(to));
+            for bytes in [header_v1(from, to), header(from, to)] {
+                let expected = Header { length: bytes.len(), addresses: Some((from, to)), has_tls: false };
+                assert_eq!(parse(&[&bytes[..], &b"GET /\r\n"[..]].concat()), Ok(expected));
+                assert!((0..bytes.len()).all(|cut| parse(&bytes[..cut]) == Err(NoHeader::Incomplete)));
+            }
+        }
+    }
+
+    #[test]
+    fn health_checks_name_no_client_and_other_bytes_are_no_header() {
+        let mut local = header(address("192.0.2.1:1"), address("192.0.2.2:2"));
+        local[12] = VERSION_2_LOCAL;
+        for bytes in [&local[..], &b"PROXY UNKNOWN\r\n"[..]] {
+            assert_eq!(parse(bytes), Ok(Header { length: bytes.len(), addresses: None, has_tls: false }));
+        }
+        assert_eq!(parse(b"PROPFIND / HTTP/1.1\r\n"), Err(NoHeader::Absent));
+        local[14] = 0xff;
+        let endless = format!("PROXY {}", "1".repeat(LINE_BYTES));
+        for bytes in [&local[..], endless.as_bytes(), &b"PROXY TCP4 192.0.2.1 nowhere 1 2\r\n"[..]] {
+            assert_eq!(parse(bytes), Err(NoHeader::Invalid));
+        }
     }
 
     #[test]

@@ -202,6 +202,7 @@ impl ControlLink for Arc<Control> {
             reserved: None,
             server_names: None,
             console_host: None,
+            instance_sources: None,
             renew_in: None,
         })
     }

@@ -45,7 +45,7 @@ const DEFAULT_ROUTE_BITS: u8 = 7;
 /// Routes with a shorter prefix, such as that of a VPN to 10.0.0.0/8, summarise networks: the overlay may take a part.
 const LAN_BITS: u8 = 16;
 /// The metric of the *unreachable* route to each instance, with which connections fail immediately while it is down.
-pub(crate) const UNREACHABLE_METRIC: u32 = 8192;
+pub(crate) const UNREACHABLE_METRIC: u32 = holdfast_types::limits::INSTANCE_ROUTE_METRIC;
 /// The interface groups of all agents have this bit. So they do not collide with groups that administrators use.
 pub(crate) const GROUPS: u32 = 1 << 30;
 

@@ -16,7 +16,7 @@ use crate::{
 };
 use holdfast_types::{
     EnvId, NodeId, Timestamp, limits,
-    network::{HostGroup, is_routable},
+    network::{HostGroup, IpPrefix, is_routable},
     plan::{NodeRole, RouteMatch},
 };
 use serde::{Deserialize, Serialize};
@@ -147,6 +147,20 @@ pub(crate) fn record(state: &State, hosts: &[(NodeId, Option<Host>)]) -> Result<
     at_most("hosts in one event", hosts.len(), CHANGES_MAX)?;
     let event = Event::Overlay(OverlayEvent::AddressesChanged { hosts: hosts.to_vec() });
     Ok(done(vec![event], format!("recorded the addresses of {} hosts", hosts.len())))
+}
+
+/// The networks that an edge or a proxy may see connections of instances come from: the prefixes of agents, and the
+/// addresses of their hosts, which mask them. `own`: those of the edge's machine, since a single host is not recorded.
+pub fn instance_sources(state: &State, own: &BTreeSet<IpAddr>) -> BTreeSet<IpPrefix> {
+    let mut all: BTreeSet<IpPrefix> = routable(own).into_iter().map(IpPrefix::from).collect();
+    for (id, node) in state.nodes.iter().filter(|(_, node)| node.roles.contains(&NodeRole::Agent)) {
+        all.extend(node.prefixes());
+        // Not the public ones: they may be those of the load balancer.
+        if let Some(host) = state.network.hosts.get(id) {
+            all.extend(host.own.iter().chain(&host.endpoint).copied().map(IpPrefix::from));
+        }
+    }
+    all
 }
 
 /// All addresses of hosts for the plan of a node, grouped by their open ports.

@@ -102,6 +102,16 @@ fn hosts_are_closed_except_for_listeners_of_edges() {
     assert_eq!(open(&sim, agent, ip(3)), None, "the server was removed");
 }
 
+#[test]
+fn instances_come_from_their_prefixes_and_their_hosts() {
+    let (mut sim, agent, servers) = cluster();
+    record(&mut sim, &servers);
+    let sources = hosts::instance_sources(&sim.state, &[ip(5), IpAddr::from([127, 0, 0, 1])].into());
+    let has = |address: IpAddr| sources.iter().any(|network| network.contains(address));
+    assert_eq!([1, 2, 3, 5].map(|last| has(ip(last))), [true, false, false, true]);
+    assert!(has(sim.state.nodes[&agent].prefix.into()) && !has(IpAddr::from([127, 0, 0, 1])));
+}
+
 /// Servers record it like a member that has no interfaces.
 #[test]
 fn database_of_the_log_is_closed_while_it_is_used() {

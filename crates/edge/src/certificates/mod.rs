@@ -120,6 +120,25 @@ impl Certificates {
         config.ticketer = provider::Ticketer::new().expect("Linux gives random bytes once it has started");
         Arc::new(config)
     }
+
+    /// The same for proxies, which may send no server name, or need a handshake before a name has its certificate.
+    pub fn fallback_tls_config(self: &Arc<Self>) -> Arc<ServerConfig> {
+        let params = rcgen::CertificateParams::new(["edge.invalid".to_owned()]).ok();
+        let fallback = params.and_then(|params| self_signed(&params)).map(Arc::new);
+        let mut config = Arc::unwrap_or_clone(self.tls_config());
+        config.cert_resolver = Arc::new(WithFallback(Arc::clone(self), fallback));
+        Arc::new(config)
+    }
+}
+
+/// The certificates in effect, and one for all other handshakes.
+#[derive(Debug)]
+struct WithFallback(Arc<Certificates>, Option<Arc<sign::CertifiedKey>>);
+
+impl ResolvesServerCert for WithFallback {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<sign::CertifiedKey>> {
+        self.0.resolve(hello).or_else(|| self.1.clone())
+    }
 }
 
 impl ResolvesServerCert for Certificates {
@@ -138,9 +157,13 @@ fn challenge_certificate(challenge: &Challenge) -> Option<sign::CertifiedKey> {
     let digest = ring::digest::digest(&ring::digest::SHA256, challenge.key_authorization.as_bytes());
     let mut params = rcgen::CertificateParams::new([challenge.host.to_string()]).ok()?;
     params.custom_extensions = vec![rcgen::CustomExtension::new_acme_identifier(digest.as_ref())];
+    self_signed(&params)
+}
+
+fn self_signed(params: &rcgen::CertificateParams) -> Option<sign::CertifiedKey> {
     let key = rcgen::KeyPair::generate().ok()?;
     let chain = vec![params.self_signed(&key).ok()?.der().clone()];
     let key = provider::sign::any_ecdsa_type(&PrivateKeyDer::Pkcs8(key.serialize_der().into())).ok()?;
-    // Not `from_der`: its check refuses the critical extension.
+    // Not `from_der`: its check refuses the critical extension of a challenge.
     Some(sign::CertifiedKey::new(chain, key))
 }

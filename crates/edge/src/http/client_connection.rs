@@ -1,13 +1,23 @@
 //! One client's connection: what its requests share, and what is seen of its bytes.
 
-use super::{HTTP_HEAD_BYTES, headers::Origin, upgrade::Tunnel};
-use crate::edge::Shared;
+use super::{
+    HTTP_HEAD_BYTES,
+    forwarded::{self, Scheme},
+    headers::Origin,
+    upgrade::Tunnel,
+};
+use crate::{
+    edge::Shared,
+    trusted_proxies::{self, Peer},
+};
 use holdfast_rt::ConnectionUsage;
 use holdfast_types::HostName;
+use hyper::HeaderMap;
 use parking_lot::Mutex;
 use std::{
     io::{self, IoSlice},
     net::IpAddr,
+    ops::Deref,
     pin::Pin,
     sync::{
         Arc,
@@ -20,15 +30,32 @@ use tokio::{
     net::TcpStream,
 };
 
-/// The state of one connection.
+/// A client on a connection. That of a trusted proxy has another for each request.
 pub struct Client {
-    pub shared: Arc<Shared>,
     /// The client's address.
     pub address: IpAddr,
-    /// The name of its TLS handshake; `None` without TLS.
-    pub server_name: Option<HostName>,
+    /// How it has reached the edge or the proxy.
+    pub scheme: Scheme,
     /// The origin of its last request. Most connections have only one.
     pub origin: Mutex<Option<Arc<Origin>>>,
+    connection: Arc<ClientConnection>,
+}
+
+impl Deref for Client {
+    type Target = ClientConnection;
+
+    fn deref(&self) -> &ClientConnection {
+        &self.connection
+    }
+}
+
+/// The state of one connection.
+pub struct ClientConnection {
+    pub shared: Arc<Shared>,
+    /// Whether it comes from a trusted proxy.
+    pub is_proxy: bool,
+    /// The name of its TLS handshake, whose certificate limits its hosts; `None` without TLS, and for a proxy.
+    pub server_name: Option<HostName>,
     /// Its requests and its environment, which decide whether it keeps its slot in a full edge.
     pub usage: Arc<ConnectionUsage>,
     /// Changes whenever the connection makes progress.
@@ -53,21 +80,35 @@ impl Client {
     pub fn new(
         shared: &Arc<Shared>,
         stream: &TcpStream,
+        peer: &Peer,
         usage: &Arc<ConnectionUsage>,
         server_name: Option<HostName>,
     ) -> Option<Arc<Self>> {
         // The kernel ends the connection if the client accepts no data for so long.
         socket2::SockRef::from(stream).set_tcp_user_timeout(Some(shared.config.send_wait)).ok()?;
-        Some(Arc::new(Self {
+        let connection = Arc::new(ClientConnection {
             shared: Arc::clone(shared),
-            address: stream.peer_addr().ok()?.ip().to_canonical(),
+            is_proxy: peer.is_proxy,
             server_name,
-            origin: Mutex::default(),
             usage: Arc::clone(usage),
             activity: AtomicU32::new(0),
             head: Mutex::default(),
             tunnel: Mutex::default(),
-        }))
+        });
+        let scheme = if peer.has_tls { Scheme::Https } else { Scheme::Http };
+        Some(Arc::new(Self { address: peer.from.ip(), scheme, origin: Mutex::default(), connection }))
+    }
+
+    /// The client that this one, a trusted proxy, names in a request.
+    pub fn visitor(&self, headers: &HeaderMap) -> Arc<Self> {
+        let trusts = |address| trusted_proxies::trusts(&self.shared, address);
+        let (address, scheme) = forwarded::visitor(self.address, self.scheme, headers, trusts);
+        Arc::new(Self { address, scheme, origin: Mutex::default(), connection: Arc::clone(&self.connection) })
+    }
+
+    /// Whether it has used HTTPS.
+    pub fn is_https(&self) -> bool {
+        self.scheme == Scheme::Https
     }
 
     /// Counts a request whose head has been read.

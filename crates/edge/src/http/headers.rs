@@ -46,7 +46,7 @@ impl Origin {
 
     fn new(client: &Client, authority: &str) -> Result<Self, Ambiguous> {
         let (host, port) = request_validation::split_authority(authority)?;
-        let (scheme, default_port) = if client.server_name.is_some() { ("https", 443) } else { ("http", 80) };
+        let (scheme, default_port) = if client.is_https() { ("https", 443) } else { ("http", 80) };
         let node = match client.address {
             IpAddr::V4(address) => address.to_string(),
             IpAddr::V6(address) => format!("\"[{address}]\""),
@@ -66,7 +66,7 @@ impl Origin {
 }
 
 /// The elements of a header that is a list.
-fn elements(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &[u8]> {
+pub fn elements(headers: &HeaderMap, name: HeaderName) -> impl DoubleEndedIterator<Item = &[u8]> {
     let values = headers.get_all(name).into_iter();
     values.flat_map(|value| value.as_bytes().split(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
 }

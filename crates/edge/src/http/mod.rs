@@ -12,6 +12,7 @@ mod body;
 mod client_connection;
 mod error_pages;
 mod exchange;
+mod forwarded;
 mod headers;
 pub mod pool;
 mod proxy;
@@ -21,7 +22,10 @@ pub mod shares;
 mod socket;
 mod upgrade;
 
-use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::HTTP_HEAD_WAIT, edge::Shared};
+use crate::{
+    certificates::ACME_PROTOCOL, connection::Outcome, edge::HTTP_HEAD_WAIT, edge::Shared,
+    trusted_proxies::Peer,
+};
 use client_connection::{Client, ClientIo};
 use holdfast_rt::ConnectionUsage;
 use holdfast_types::{HostName, manifest::HttpVersion};
@@ -58,17 +62,24 @@ const UPLOAD_WINDOW: u32 = 1 << 20;
 /// client sends another request in this time; closing at once could cross that request.
 const SHORT_IDLE: Duration = Duration::from_secs(1);
 
-/// Serves a connection whose ClientHello, `hello`, asks for `name`.
+/// Serves a connection whose ClientHello, `hello`, asks for `name`. Only a trusted proxy may ask for none.
 pub async fn serve_tls(
     shared: &Arc<Shared>,
     stream: TcpStream,
+    peer: &Peer,
     usage: &Arc<ConnectionUsage>,
-    name: HostName,
+    name: Option<HostName>,
     hello: Vec<u8>,
 ) -> Outcome {
-    let Some(client) = Client::new(shared, &stream, usage, Some(name)) else { return Outcome::ClientLeft };
+    // A CDN that forces HTTPS brings the CA's request over TLS, also for the first certificate.
+    let is_validated = |name: &HostName| shared.certificates.challenge(name.as_str()).is_some();
+    let has_fallback = peer.is_proxy || name.as_ref().is_some_and(is_validated);
+    let config = if has_fallback { &shared.fallback_tls } else { &shared.tls };
+    // A proxy uses one connection for any host.
+    let name = name.filter(|_| !peer.is_proxy);
+    let Some(client) = Client::new(shared, &stream, peer, usage, name) else { return Outcome::ClientLeft };
     // Boxed, so that the connection does not keep the memory of its handshake.
-    let Some(stream) = Box::pin(handshake(shared, stream, hello)).await else {
+    let Some(stream) = Box::pin(handshake(config, stream, hello)).await else {
         return Outcome::HandshakeFailed;
     };
     match stream.get_ref().1.alpn_protocol() {
@@ -80,15 +91,24 @@ pub async fn serve_tls(
 }
 
 /// Serves a connection without TLS.
-pub async fn serve_plain(shared: &Arc<Shared>, stream: TcpStream, usage: &Arc<ConnectionUsage>) -> Outcome {
-    let Some(client) = Client::new(shared, &stream, usage, None) else { return Outcome::ClientLeft };
+pub async fn serve_plain(
+    shared: &Arc<Shared>,
+    stream: TcpStream,
+    peer: &Peer,
+    usage: &Arc<ConnectionUsage>,
+) -> Outcome {
+    let Some(client) = Client::new(shared, &stream, peer, usage, None) else { return Outcome::ClientLeft };
     serve_http1(&client, Socket(stream)).await;
     Outcome::HttpClosed
 }
 
-async fn handshake(shared: &Shared, stream: TcpStream, hello: Vec<u8>) -> Option<Box<TlsStream<Socket>>> {
+async fn handshake(
+    config: &Arc<rustls::ServerConfig>,
+    stream: TcpStream,
+    hello: Vec<u8>,
+) -> Option<Box<TlsStream<Socket>>> {
     let mut is_valid = true;
-    let accept = TlsAcceptor::from(Arc::clone(&shared.tls)).accept_with(Socket(stream), |tls| {
+    let accept = TlsAcceptor::from(Arc::clone(config)).accept_with(Socket(stream), |tls| {
         let mut rest = &hello[..];
         while is_valid && !rest.is_empty() {
             is_valid = tls.read_tls(&mut rest).is_ok() && tls.process_new_packets().is_ok();

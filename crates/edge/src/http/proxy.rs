@@ -14,6 +14,7 @@ use super::{
     client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
     exchange::Exchange,
+    forwarded::Scheme,
     headers::{self, Origin, REQUEST_ID},
     pool::Borrowed,
     request_validation,
@@ -49,6 +50,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// RFC 8555, 8.3.
 const CHALLENGES: &str = "/.well-known/acme-challenge/";
+/// The path at which load balancers check an edge, with any host or none.
+const HEALTH: &str = "/.well-known/holdfast/health";
 /// How often one request is given to a connection.
 const ATTEMPTS: usize = 3;
 
@@ -107,11 +110,17 @@ enum Admitted {
 }
 
 /// Checks a request and finds its route.
-fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted, Refusal> {
+fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted, Refusal> {
+    if request.client.is_proxy {
+        request.client = request.client.visitor(&head.headers);
+    }
     if head.method == Method::CONNECT {
         return Err(Refusal::Connect);
     }
     let (client, path) = (&request.client, head.uri.path());
+    if path == HEALTH && !head.headers.contains_key(hyper::header::TRANSFER_ENCODING) {
+        return health(&client.shared, head);
+    }
     let authority = request_validation::check(head, &request.raw_head).map_err(Refusal::Malformed)?;
     let origin = Origin::of(client, authority).map_err(Refusal::Malformed)?;
     let host = origin.host.as_ref().ok_or_else(|| no_route(client, None))?;
@@ -128,9 +137,9 @@ fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted
     let table = client.shared.active.table();
     let routes = match table.by_name(host) {
         Some(Named::Http(routes)) => routes,
-        Some(Named::Passthrough(_)) if client.server_name.is_some() => return Err(Refusal::Misdirected),
+        Some(Named::Passthrough(_)) if client.scheme != Scheme::Http => return Err(Refusal::Misdirected),
         Some(Named::Passthrough(_)) => return redirect(&client.shared, &origin, host, head),
-        None if client.server_name.is_none() && client.shared.console.has_name(host) => {
+        None if client.scheme == Scheme::Http && client.shared.console.has_name(host) => {
             return redirect(&client.shared, &origin, host, head);
         }
         None => return Err(no_route(client, Some(host))),
@@ -147,11 +156,20 @@ fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted
             "The path is ambiguous: without its escapes and dots it is another app's.",
         ));
     }
-    if client.server_name.is_none() && !host.is_local() && route.is_none_or(|route| route.options.redirect) {
+    if client.scheme == Scheme::Http && !host.is_local() && route.is_none_or(|route| route.options.redirect) {
         return redirect(&client.shared, &origin, host, head);
     }
     let route = route.ok_or(Refusal::NoRoute)?;
     Ok(Admitted::Routed(Exchange::new(request, id.clone(), route, head, &origin), origin))
+}
+
+/// An edge without routes has no plan yet, or its node is disabled.
+fn health(shared: &Shared, head: &Parts) -> Result<Admitted, Refusal> {
+    if shared.stopping.is_raised() || shared.active.table().route_count() == 0 {
+        return Err(Refusal::Unavailable);
+    }
+    let text = if head.method == Method::HEAD { "" } else { "ok\n" };
+    Ok(Admitted::Answered(error_pages::text(text.to_owned())))
 }
 
 fn no_route(client: &Client, host: Option<&HostName>) -> Refusal {
@@ -207,7 +225,7 @@ fn respond(
     upgrade: Option<(OnUpgrade, HeaderValue)>,
     form: Form,
 ) -> Response<Download> {
-    let hsts = exchange.options.hsts.filter(|_| exchange.request.client.server_name.is_some());
+    let hsts = exchange.options.hsts.filter(|_| exchange.request.client.is_https());
     let checked = sent.and_then(|(response, connection)| match check(response, upgrade.is_some()) {
         Ok(response) => Ok((response, connection)),
         Err(error) => {

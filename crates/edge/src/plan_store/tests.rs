@@ -44,7 +44,11 @@ fn plan_persists_across_restart() {
     assert_eq!(store.name().generation, Generation::ZERO);
     assert!(matches!(store.accept(plan(3)), Ok(Accepted::New(_))));
     assert!(matches!(store.accept(plan(3)), Ok(Accepted::Same)));
-    let reserved = Reserved { ports: [7170].into(), names: ["one.example".parse().expect("a name")].into() };
+    let reserved = Reserved {
+        ports: [7170].into(),
+        names: ["one.example".parse().expect("a name")].into(),
+        instance_sources: Some(["192.0.2.7/32".parse().expect("a network")].into()),
+    };
     store.reserve(reserved.clone()).expect("room");
     let again = open(&disk).expect("a good disk");
     assert_eq!(

@@ -49,6 +49,7 @@ pub struct Control {
     /// The response to leases.
     pub reserved: Mutex<Option<BTreeSet<u16>>>,
     pub server_names: Mutex<Option<BTreeSet<holdfast_types::HostName>>>,
+    pub instance_sources: Mutex<Option<BTreeSet<holdfast_types::network::IpPrefix>>>,
     /// The certificates that it serves.
     pub certificates: Mutex<Vec<CertifiedKey>>,
     pub up: AtomicBool,
@@ -64,6 +65,7 @@ impl Control {
             leases: Mutex::default(),
             reserved: Mutex::default(),
             server_names: Mutex::default(),
+            instance_sources: Mutex::default(),
             certificates: Mutex::default(),
             up: AtomicBool::new(true),
             streams: AtomicU64::new(0),
@@ -149,6 +151,7 @@ impl ControlLink for ToControl {
                 reserved: self.0.reserved.lock().expect("not poisoned").clone(),
                 server_names: self.0.server_names.lock().expect("not poisoned").clone(),
                 console_host: None,
+                instance_sources: self.0.instance_sources.lock().expect("not poisoned").clone(),
                 renew_in: None,
             })
         }

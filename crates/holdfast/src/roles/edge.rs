@@ -37,6 +37,8 @@ pub async fn run(args: EdgeArgs, global: Global) -> Result<(), Failure> {
         max_connections: args.routing.max_connections as usize,
         listen_tcp_address: args.routing.tcp_address,
         public_addresses: args.public.public_address,
+        trusted_proxies: args.routing.trusted_proxies,
+        proxy_protocol_ports: args.routing.proxy_protocol_ports,
         metrics: Some(args.routing.edge_metrics),
         successor: args.routing.drain_in_background,
         servers: server_ports(&identity.server, &client.learned().borrow()),

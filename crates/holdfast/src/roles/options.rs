@@ -284,6 +284,15 @@ pub struct RoutingArgs {
     /// The address that routes with a port of their own listen on
     #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
     pub tcp_address: IpAddr,
+    /// The address or network of a CDN or load balancer whose X-Forwarded-For, X-Forwarded-Proto and PROXY protocol
+    /// headers are believed; can be repeated. Instances and their hosts are never trusted
+    #[arg(long, env = "HOLDFAST_TRUSTED_PROXIES", value_name = "NETWORK", value_delimiter = ',')]
+    #[arg(value_parser = address_or_network)]
+    pub trusted_proxies: Vec<IpPrefix>,
+    /// The port of a TCP route at which trusted proxies send a PROXY protocol header; can be repeated. At the ports
+    /// for TLS and HTTP the header is recognized without this
+    #[arg(long, value_name = "PORT", value_delimiter = ',')]
+    pub proxy_protocol_ports: Vec<u16>,
     /// The address that serves the metrics of the edge
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7072")]
     pub edge_metrics: SocketAddr,
@@ -291,6 +300,10 @@ pub struct RoutingArgs {
     /// For service managers that keep such processes, as systemd does with KillMode=process
     #[arg(long)]
     pub drain_in_background: bool,
+}
+
+fn address_or_network(text: &str) -> Result<IpPrefix, holdfast_types::ParseError> {
+    text.trim().parse::<IpAddr>().map(IpPrefix::from).or_else(|_| text.trim().parse())
 }
 
 #[cfg(test)]

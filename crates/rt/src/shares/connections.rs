@@ -15,7 +15,7 @@ use std::{
     future::poll_fn,
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{
             AtomicBool, AtomicU32, AtomicUsize,
             Ordering::{Relaxed, SeqCst},
@@ -68,6 +68,8 @@ pub struct ConnectionPermit {
 #[derive(Debug)]
 pub struct ConnectionUsage {
     address: ClientAddress,
+    /// The client that a proxy at `address` has named.
+    visitor: OnceLock<ClientAddress>,
     env: Mutex<Option<EnvId>>,
     has_spoken: AtomicBool,
     requests: AtomicU32,
@@ -144,6 +146,7 @@ impl ConnectionPool {
         }
         let usage = Arc::new(ConnectionUsage {
             address,
+            visitor: OnceLock::new(),
             env: Mutex::new(env),
             has_spoken: AtomicBool::new(false),
             requests: AtomicU32::new(0),
@@ -291,7 +294,12 @@ impl Drop for ConnectionPermit {
 impl ConnectionUsage {
     /// The address of its client.
     pub fn address(&self) -> ClientAddress {
-        self.address
+        self.visitor.get().copied().unwrap_or(self.address)
+    }
+
+    /// Counts the connection for the client that its proxy has named. Only the first call has an effect.
+    pub fn set_visitor(&self, visitor: ClientAddress) {
+        self.visitor.get_or_init(|| visitor);
     }
 
     /// Counts the connection for this environment from now on.
@@ -331,7 +339,7 @@ impl ConnectionUsage {
     }
 
     fn holders(&self) -> Holders {
-        (self.address, *locked(&self.env))
+        (self.address(), *locked(&self.env))
     }
 
     fn stage(&self) -> Stage {
@@ -396,6 +404,17 @@ mod tests {
         assert!(pool.admit(address(1), CHAT, || false).is_none());
         let _behind_the_same_proxy = pool.admit(address(1), CHAT, || true).expect("admitted");
         assert_eq!((evicted(&held), evicted(&visitors)), (vec![0, 1], vec![]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn visitor_behind_a_balancer_loses_its_own_connections() {
+        let pool = ConnectionPool::new("connections", 64);
+        let held: Vec<_> = (0..64).map(|_| busy(&pool, 1, SHOP)).collect();
+        for (index, permit) in held.iter().enumerate() {
+            permit.usage().set_visitor(address(if index < 60 { 2 } else { 3 }));
+        }
+        let _newcomer = busy(&pool, 1, None);
+        assert_eq!(evicted(&held), [59]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -41,6 +41,8 @@ pub(crate) const CONFIG_CLIENTS: usize = 20_000;
 pub(crate) const CONFIG_CLIENTS_PER_CALLER_MAX: usize = 10_000;
 /// Public addresses of one edge.
 const EDGE_ADDRESSES: usize = 8;
+/// Networks of the proxies that one edge trusts. The largest CDNs publish a few hundred.
+const EDGE_PROXY_NETWORKS: usize = 1024;
 /// Instances that one lease names as running, or as draining: twice the addresses of a node.
 const LEASE_INSTANCES_MAX: usize = 8192;
 /// Instances of one node with such lines.
@@ -466,6 +468,7 @@ fn limit_ports(ports: &Listening) -> Listening {
         plain_error: cut(&http.plain_error),
         certificate_error: cut(&http.certificate_error),
         public: http.public.iter().copied().take(EDGE_ADDRESSES).collect(),
+        trusted_proxies: http.trusted_proxies.iter().copied().take(EDGE_PROXY_NETWORKS).collect(),
         ..*http
     };
     Listening {

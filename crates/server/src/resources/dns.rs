@@ -46,6 +46,7 @@ fn edges(read: &Read) -> Vec<DnsEdge> {
                 listen: listeners.and_then(|listeners| listeners.tls),
                 addresses: listeners.map(|listeners| listeners.public.clone()).unwrap_or_default(),
                 connections: Vec::new(),
+                trusted_proxies: listeners.map(|it| it.trusted_proxies.clone()).unwrap_or_default(),
             }
         })
         .collect();

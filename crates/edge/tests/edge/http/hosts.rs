@@ -239,3 +239,38 @@ async fn local_name_is_served_in_plain_and_only_to_loopback() {
     let outside = SocketAddr::new("fd00:9::1".parse().expect("an address"), port);
     assert!(send_raw(outside, request.as_bytes()).await.starts_with(b"HTTP/1.1 404"));
 }
+
+#[tokio::test]
+async fn instances_are_not_trusted_inside_a_trusted_network() {
+    let _network = Network::new();
+    let [proxy, host, local] = [[10, 0, 0, 1], [10, 0, 0, 2], [10, 200, 16, 5]];
+    let setup = "address add 10.0.0.1/32 dev lo
+        address add 10.0.0.2/32 dev lo
+        address add 10.200.16.5/32 dev lo
+        route add unreachable 10.200.16.0/20 metric 8192\n";
+    run("ip", &["-batch", "-"], setup);
+    let trust = |config: &mut Config| {
+        config.listen_tls = "127.0.0.1:0".parse().ok();
+        config.trusted_proxies = vec!["10.0.0.0/8".parse().expect("a network")];
+    };
+    let site = Site::with(vec![route(HOST, &[&mirror(1).await])], trust).await;
+    let seen = async |from: [u8; 4], addresses: &str| {
+        let stream = connect_from(from, site.edge.tls()).await;
+        let mut stream = tls_over(stream, HOST, TlsOptions::default()).await.expect("a handshake");
+        let request = format!("GET / HTTP/1.0\r\nHost: {HOST}\r\nX-Forwarded-For: {addresses}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.expect("written");
+        let text = read_all(&mut stream).await;
+        text.lines().find_map(|line| line.strip_prefix("x-forwarded-for: ")).expect("a header").to_owned()
+    };
+    assert_eq!(seen(proxy, "192.0.2.7").await, "10.0.0.1", "no server has named the hosts yet");
+    let sources = ["10.0.0.2/32".parse().expect("a network")].into();
+    *site.control.instance_sources.lock().expect("not poisoned") = Some(sources);
+    soon(async { while seen(proxy, "192.0.2.7").await != "192.0.2.7" {} }).await;
+    assert_eq!(seen(host, "192.0.2.7").await, "10.0.0.2");
+    assert_eq!(seen(local, "192.0.2.7").await, "10.200.16.5");
+    assert_eq!(
+        seen(proxy, "192.0.2.7, 10.0.0.2").await,
+        "10.0.0.2",
+        "an instance that comes through the proxy"
+    );
+}

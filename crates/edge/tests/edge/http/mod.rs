@@ -3,6 +3,7 @@
 mod certificates;
 mod failures;
 mod hosts;
+mod proxies;
 mod requests;
 mod streams;
 

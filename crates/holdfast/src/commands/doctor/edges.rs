@@ -125,6 +125,11 @@ fn records(status: &DnsStatus, name: &DnsName, seen: &str) -> Vec<Finding> {
         Some([]) => return vec![wrong("has no A or AAAA record: no client can connect".to_owned())],
         Some(found) => found,
     };
+    let proxies = || status.edges.iter().flat_map(|edge| &edge.trusted_proxies);
+    let is_edge = |address: &IpAddr| status.edges.iter().any(|edge| edge.addresses.contains(address));
+    if found.iter().all(|address| !is_edge(address) && proxies().any(|network| network.contains(*address))) {
+        return vec![Finding::ok("dns", format!("{host} resolves to a trusted proxy"))];
+    }
     let mut findings = Vec::new();
     for address in found.iter().filter(|address| !wanted.contains(address)) {
         let lost = format!("{} clients that try it cannot connect", family(*address));
@@ -184,7 +189,14 @@ mod tests {
 
     fn edge(address: &str, online: bool) -> DnsEdge {
         let (node, addresses) = ("e1".parse().expect("a name"), vec![address.parse().expect("an address")]);
-        DnsEdge { node, online, listen: None, addresses, connections: Vec::new() }
+        DnsEdge {
+            node,
+            online,
+            listen: None,
+            addresses,
+            connections: Vec::new(),
+            trusted_proxies: Vec::new(),
+        }
     }
 
     #[test]
@@ -206,6 +218,15 @@ mod tests {
             Verdict::Ok,
             "many routers do not lead to their own public address"
         );
+    }
+
+    #[test]
+    fn records_may_point_at_a_trusted_proxy() {
+        let trusted_proxies = vec!["198.51.100.0/24".parse().expect("a network")];
+        let edges = vec![DnsEdge { trusted_proxies, ..edge("192.0.2.1", true) }];
+        let resolved = Some(vec![IpAddr::from([198, 51, 100, 7])]);
+        let name = DnsName { name: "shop.example".parse().expect("a host"), ipv4: true, resolved };
+        assert_eq!(records(&DnsStatus { edges, names: Vec::new() }, &name, "")[0].verdict, Verdict::Ok);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use crate::{
 };
 use axum::extract::State;
 use holdfast_api::{Code, LeaseAnswer, ReportAnswer, ReportRequest};
-use holdfast_domain::{Command, InstanceCommand};
+use holdfast_domain::{Command, InstanceCommand, hosts};
 use holdfast_types::{
     HostPattern, InstanceId, NodeId, limits,
     plan::{Change, Lease, NodeRole, Transition},
@@ -38,6 +38,9 @@ pub(crate) async fn lease(
     let reserved = is_edge.then(|| http.core.heartbeats().reserved_on(&state, node)).flatten();
     let server_names = is_edge.then(|| http.core.heartbeats().with_leases(|all| all.server_names.clone()));
     let renew_in = http.core.heartbeats().renew_in(&state, node, lease.role, now);
+    let has_proxies = lease.ports.http.as_ref().is_some_and(|http| !http.trusted_proxies.is_empty());
+    let instance_sources =
+        (is_edge && has_proxies).then(|| hosts::instance_sources(&state, &lease.ports.addresses));
     let answer = LeaseAnswer {
         generation,
         server_time: now,
@@ -46,6 +49,7 @@ pub(crate) async fn lease(
         reserved,
         server_names,
         console_host: state.certificates.console.as_ref().filter(|_| is_edge).and_then(HostPattern::exact),
+        instance_sources,
         renew_in,
     };
     Ok(Versioned::new(state.head, answer))

@@ -1,0 +1,154 @@
+//! Which peers may name another client, and the PROXY headers in which they do. `http/forwarded.rs` reads what they say
+//! in requests.
+//!
+//! No instance is trusted, whatever networks the operator has named. Those on this machine come from its instance range;
+//! others, and those that come through a proxy, from their prefix or an address of their host, which servers list. Until
+//! one has, only loopback can be trusted. The reasons are in docs/decisions/0111-proxies.md.
+
+use crate::{
+    connection::{Outcome, Source},
+    edge::Shared,
+};
+use holdfast_types::{
+    limits,
+    network::IpPrefix,
+    proxy_header::{self, Header, NoHeader},
+};
+use parking_lot::Mutex;
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+use tokio::{
+    io::AsyncReadExt as _,
+    net::TcpStream,
+    time::{Instant, sleep, timeout},
+};
+
+/// How long the instance ranges of this machine are cached. An agent takes longer from claiming one to running an app.
+const LOCAL_RANGES_TTL: Duration = Duration::from_millis(100);
+/// The wait for the rest of a PROXY header. Senders write it at once, and a peek cannot wait for more bytes.
+const PARTIAL_HEADER_PAUSE: Duration = Duration::from_millis(10);
+
+/// The client of a connection: the other end of its socket, or the one that a PROXY header has named.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer {
+    /// Its address, never IPv4-mapped.
+    pub from: SocketAddr,
+    /// The address that it connected to, if that is not the socket's.
+    to: Option<SocketAddr>,
+    /// Whether it has used TLS, to the edge or to a proxy.
+    pub has_tls: bool,
+    /// Whether it is a trusted proxy, whose requests name their own clients.
+    pub is_proxy: bool,
+}
+
+impl Peer {
+    /// Finds the client of a connection that was accepted `from` an address. Consumes the PROXY header of a trusted proxy.
+    ///
+    /// # Errors
+    /// The header is late or invalid, or missing at a port that needs one.
+    pub async fn identify(
+        shared: &Shared,
+        source: Source,
+        stream: &mut TcpStream,
+        from: SocketAddr,
+    ) -> Result<Self, Outcome> {
+        let from = canonical(from);
+        let peer =
+            Self { from, to: None, has_tls: source == Source::Tls, is_proxy: trusts(shared, from.ip()) };
+        // On a TCP route the app may speak first, and the client's own bytes may look like a header.
+        let is_tcp = matches!(source, Source::Tcp(_));
+        let is_required =
+            matches!(source, Source::Tcp(port) if shared.config.proxy_protocol_ports.contains(&port));
+        if !peer.is_proxy || (is_tcp && !is_required) {
+            return Ok(peer);
+        }
+        let read = Box::pin(timeout(shared.config.head_wait, read_header(stream))).await;
+        match read.map_err(|_| Outcome::HelloTooSlow)?? {
+            None if is_required => Err(Outcome::NotTls),
+            Some(Header { addresses: Some((named, to)), has_tls, .. }) => {
+                let named = canonical(named);
+                Ok(Self {
+                    from: if may_name(from.ip(), named.ip()) { named } else { from },
+                    to: Some(to),
+                    // Most balancers that end TLS say so only by their port.
+                    has_tls: peer.has_tls || has_tls || to.port() == 443,
+                    is_proxy: trusts(shared, named.ip()),
+                })
+            }
+            _ => Ok(peer),
+        }
+    }
+
+    /// The addresses for a PROXY header to a backend; `None` if the client has left.
+    pub fn addresses(&self, stream: &TcpStream) -> Option<(SocketAddr, SocketAddr)> {
+        Some((self.from, self.to.or_else(|| stream.local_addr().ok())?))
+    }
+}
+
+/// Whether an address is that of a trusted proxy.
+pub fn trusts(shared: &Shared, address: IpAddr) -> bool {
+    let has_it = |network: &IpPrefix| network.contains(address);
+    if !shared.config.trusted_proxies.iter().any(has_it) {
+        return false;
+    }
+    let is_known_as_no_instance = || {
+        let reserved = shared.ports.by_servers.borrow();
+        reserved.instance_sources.as_ref().is_some_and(|sources| !sources.iter().any(has_it))
+    };
+    address.is_loopback() || (is_known_as_no_instance() && !shared.local_instances.may_have(address))
+}
+
+/// Whether a proxy can speak of this client. Its loopback is not the edge's, whose clients get `localhost` routes.
+pub fn may_name(proxy: IpAddr, client: IpAddr) -> bool {
+    proxy.is_loopback() || !client.is_loopback()
+}
+
+fn canonical(address: SocketAddr) -> SocketAddr {
+    SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
+/// Consumes a header, and nothing else.
+async fn read_header(stream: &mut TcpStream) -> Result<Option<Header>, Outcome> {
+    let mut buffer = vec![0; proxy_header::HEADER_BYTES];
+    loop {
+        let Ok(count @ 1..) = stream.peek(&mut buffer).await else { return Err(Outcome::ClientLeft) };
+        match proxy_header::parse(&buffer[..count]) {
+            Ok(header) => {
+                stream.read_exact(&mut buffer[..header.length]).await.map_err(|_| Outcome::ClientLeft)?;
+                return Ok(Some(header));
+            }
+            Err(NoHeader::Absent) => return Ok(None),
+            Err(NoHeader::Incomplete) => sleep(PARTIAL_HEADER_PAUSE).await,
+            Err(NoHeader::Invalid) => return Err(Outcome::NotTls),
+        }
+    }
+}
+
+/// The IPv4 ranges of the agents on this machine, which no server knows, and when they were read.
+#[derive(Debug, Default)]
+pub struct LocalInstances(Mutex<Option<(Instant, Vec<IpPrefix>)>>);
+
+impl LocalInstances {
+    /// True also if the routes cannot be read.
+    fn may_have(&self, address: IpAddr) -> bool {
+        let mut known = self.0.lock();
+        if known.as_ref().is_none_or(|(read, _)| read.elapsed() >= LOCAL_RANGES_TTL) {
+            let routes = std::fs::read_to_string("/proc/thread-self/net/route").ok();
+            *known =
+                routes.map(|routes| (Instant::now(), routes.lines().filter_map(instance_range).collect()));
+        }
+        known.as_ref().is_none_or(|(_, ranges)| ranges.iter().any(|range| range.contains(address)))
+    }
+}
+
+/// The destination of a line of `/proc/net/route`, if it is an agent's *unreachable* route to its instances.
+fn instance_range(line: &str) -> Option<IpPrefix> {
+    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+    let ["*", destination, _, _, _, _, metric, mask, ..] = fields[..] else { return None };
+    let number = |hex: &str| u32::from_str_radix(hex, 16).ok();
+    let range =
+        IpPrefix::v4(Ipv4Addr::from(number(destination)?.to_ne_bytes()), number(mask)?.count_ones() as u8);
+    (metric.parse::<u32>() == Ok(limits::INSTANCE_ROUTE_METRIC)).then_some(range)
+}
