@@ -12,6 +12,7 @@ use crate::ports::Reserved;
 use holdfast_rt::{Disk, Slot, SlotError};
 use holdfast_types::{
     Generation, HostName, limits,
+    network::IpPrefix,
     plan::EdgePlan,
     plan_lineage::{Held, Misfit, follows},
 };
@@ -34,6 +35,9 @@ struct Stored<P> {
     /// The newest format that the edge knew when it got the plan. Missing in files of older versions.
     #[serde(default)]
     reads: u32,
+    /// Missing in files of older versions.
+    #[serde(default)]
+    instance_sources: Option<BTreeSet<IpPrefix>>,
     plan: P,
 }
 
@@ -123,7 +127,8 @@ impl PlanStore {
         let reads = stored.as_ref().map_or(limits::EVENT_FORMAT, |stored| stored.reads);
         let (current, reserved) = stored
             .map(|stored| {
-                (Arc::new(stored.plan), Reserved { ports: stored.reserved, names: stored.server_names })
+                let Stored { reserved: ports, server_names: names, instance_sources, plan, .. } = stored;
+                (Arc::new(plan), Reserved { ports, names, instance_sources })
             })
             .unzip();
         Ok(Self { slot, current, reserved: reserved.unwrap_or_default(), reads })
@@ -144,8 +149,8 @@ impl PlanStore {
     }
 
     fn store(&mut self, plan: &EdgePlan, reads: u32) -> Result<(), SlotError> {
-        let Reserved { ports, names } = self.reserved.clone();
-        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, reads, plan };
+        let Reserved { ports, names, instance_sources } = self.reserved.clone();
+        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, reads, instance_sources, plan };
         self.slot.store(&serde_json::to_vec(&stored).expect("a plan has only text keys"))
     }
 
