@@ -73,6 +73,8 @@ pub enum Feature {
     AppDomain,
     /// Environments that expire, and roles on them.
     Previews,
+    /// The time that instances drain requests does not count against the deadline of a deploy.
+    DrainTime,
 }
 
 impl Feature {
@@ -94,6 +96,7 @@ impl Feature {
             Self::ImageDefaults | Self::Services | Self::Runs | Self::SecretReferences => STACKS_FORMAT,
             Self::Microvms => 8,
             Self::PushedImages | Self::AppDomain | Self::Previews => 9,
+            Self::DrainTime => 10,
         }
     }
 }

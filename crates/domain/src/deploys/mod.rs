@@ -2,6 +2,7 @@
 
 pub(crate) mod decide;
 pub(crate) mod draft;
+mod drain_time;
 mod progress;
 pub(crate) mod releases;
 pub(crate) mod requirements;

@@ -197,6 +197,7 @@ impl State {
             }
             Event::InstanceDraining { .. } => self.step_instance(envelope, id, Draining),
             Event::InstanceReleased { .. } => {
+                self.extend_deadline(envelope, id);
                 if let Some(found) = self.instances.get_mut(&id).map(Arc::make_mut) {
                     (found.released, found.changed) = (true, envelope.id);
                     let (node, env) = (found.node, found.env);

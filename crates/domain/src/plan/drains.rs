@@ -60,7 +60,7 @@ fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: Nod
     let is_late = |since: Timestamp| inventory.now >= since.plus(DRAIN_STUCK);
     let is_here = |replica: &&Replica<'_>| replica.instance.node == node;
     let mut leaving = group.draining.iter().filter(is_here);
-    if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(inventory.open_wait(it.instance)))) {
+    if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(inventory.open_wait(it)))) {
         return Some(replica_text(inventory, late));
     }
     if let Some(text) = staying_text(inventory, group, node) {

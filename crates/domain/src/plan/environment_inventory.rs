@@ -490,16 +490,33 @@ impl<'a> Inventory<'a> {
 
     /// How long connections to a draining instance may stay open before it is stopped. A longer stop grace indicates
     /// long-lived connections. With `recreate`, new instances wait for it.
-    pub(super) fn open_wait(&self, instance: &Instance) -> DurationMs {
+    pub(super) fn open_wait(&self, replica: &Replica<'_>) -> DurationMs {
+        let instance = replica.instance;
         let process = self.state.releases.get(&instance.release);
         let process = process.and_then(|release| release.manifest.processes.get(&instance.process));
         match self.strategy {
             Strategy::Recreate => DurationMs::from_ms(0),
             Strategy::Rolling if self.state.is_unique(instance) => DurationMs::from_ms(0),
             Strategy::Rolling => {
-                process.map_or(DRAIN_CONNECTIONS_TIMEOUT, |own| own.stop_grace.max(DRAIN_CONNECTIONS_TIMEOUT))
+                let grace = process.map(|own| own.stop_grace).unwrap_or_default();
+                grace.max(DRAIN_CONNECTIONS_TIMEOUT).max(self.request_wait(replica))
             }
         }
+    }
+
+    /// How long a draining instance may take for the requests that edges have open to it. Zero if its successor waits
+    /// for it to stop, and if it was evicted.
+    pub(super) fn request_wait(&self, replica: &Replica<'_>) -> DurationMs {
+        let (state, instance) = (self.state, replica.instance);
+        let waits = self.edges.holds(replica.id)
+            && self.strategy == Strategy::Rolling
+            && !(state.is_unique(instance) || state.is_awaited(replica.id) || state.is_evicted(instance));
+        waits.then(|| state.request_timeout(instance)).flatten().unwrap_or_default()
+    }
+
+    /// Whether the deadline of the deploy stands still. While most edges seem dead, a drain may have no end.
+    pub(super) fn is_deadline_paused(&self) -> bool {
+        self.is_migrating() || (!self.edges.is_suspicious() && self.state.is_draining_requests(self.env_id))
     }
 
     /// The deploy is past the point where its instances replace others one by one.

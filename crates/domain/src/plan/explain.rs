@@ -125,7 +125,8 @@ fn deploy_line(inventory: &Inventory<'_>, lines: &mut Vec<Difference>) {
         (state, _) => {
             let tries = format!("{} of {} attempts failed", deploy.failures, deploy.attempts);
             let left = deploy.deadline.since(inventory.now).as_ms() / 1000;
-            let end = if inventory.is_migrating() { String::new() } else { format!("; gives up in {left}s") };
+            let end =
+                if inventory.is_deadline_paused() { String::new() } else { format!("; gives up in {left}s") };
             let text = format!("{}; {tries}{end}", waiting(inventory));
             (format!("{state:?}").to_lowercase(), text)
         }

@@ -139,8 +139,8 @@ impl Pass<'_, '_> {
             let gone = unused && !inventory.is_connected(id);
             let wait = match unused {
                 true if inventory.state.is_awaited(id) => DurationMs::from_ms(0),
-                true => inventory.open_wait(instance),
-                false => limits::DRAIN_WAIT,
+                true => inventory.open_wait(replica),
+                false => limits::DRAIN_WAIT.max(inventory.request_wait(replica)),
             };
             // If all edges seem dead at once, they may still route to it from a stored plan.
             let may_force = unrouted || !inventory.edges.is_suspicious();
@@ -509,7 +509,7 @@ fn failure_of(inventory: &Inventory<'_>, deploy: &Deploy) -> Option<DeployFailur
         return Some(DeployFailure::Attempts { reason, detail });
     }
     inventory.migration_failure().or_else(|| {
-        (inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_migrating())
+        (inventory.now >= deploy.deadline && !inventory.is_rolled() && !inventory.is_deadline_paused())
             .then(|| DeployFailure::Deadline { waiting: super::explain::waiting(inventory) })
     })
 }
@@ -544,7 +544,7 @@ fn wake(inventory: &Inventory<'_>) -> Option<Timestamp> {
     }
     let draining = inventory.groups.values().flat_map(|group| &group.draining);
     times.extend(draining.flat_map(|replica| {
-        let waits = [inventory.open_wait(replica.instance), limits::DRAIN_WAIT];
+        let waits = [inventory.open_wait(replica), inventory.request_wait(replica), limits::DRAIN_WAIT];
         waits.map(|wait| drain_end(observed, replica.instance.since, wait))
     }));
     if inventory.groups.values().any(|group| !group.draining.is_empty()) {

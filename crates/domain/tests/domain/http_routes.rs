@@ -5,7 +5,11 @@ use crate::{
     host_owners::grant,
     sim_cluster::{SimCluster, apply_command, manifest, name, scale},
 };
-use holdfast_domain::{Event, Ports, Rejection, node_plans::edge_plan, state::Org};
+use holdfast_domain::{
+    Event, Ports, Rejection,
+    node_plans::edge_plan,
+    state::{DeployState, InstanceState, Org},
+};
 use holdfast_types::{
     ByteSize, DurationMs, EnvId, OrgId, RouteId,
     manifest::{HttpOptions, HttpVersion, Manifest, ProxyProtocol, RouteMode},
@@ -111,6 +115,40 @@ fn limit_change_updates_edges_without_replacing_instances() {
     let [was, is] = [before, after].map(|plan| plan.routes.into_values().next().expect("a route"));
     assert_eq!((is.http, &is.backends), (manifest.routes[0].http, &was.backends));
     assert_eq!(is.backends[0].version, HttpVersion::Http2);
+}
+
+#[test]
+fn drain_waits_for_requests_beyond_the_deploy_deadline() {
+    let mut sim = SimCluster::new();
+    // The second new instance needs the memory of the first old one.
+    let host = sim.add_host("one", 3 * 64);
+    let shop = |tag: &str| {
+        let mut shop = manifest("shop", tag, &[("web", 2, 64)], Some("shop.example"));
+        shop.routes[0].mode = Some(RouteMode::Http);
+        shop
+    };
+    sim.apply(shop("1")).expect("applied");
+    sim.run(10);
+    sim.apply(shop("2")).expect("applied");
+    let deploy = sim.latest_deploy(sim.env("shop", "prod"));
+    let (deadline, timeout) = (sim.state.deploys[&deploy].deadline, HttpOptions::default().timeout);
+    let mut waits = Vec::new();
+    for _ in 0..300 {
+        sim.wait(DurationMs::from_secs(1));
+        sim.lease_all();
+        sim.agents(&mut |_, _| Change::Ready);
+        let all =
+            sim.state.instances.iter().filter(|(_, it)| it.state == InstanceState::Draining && !it.released);
+        let draining: Vec<_> = all.map(|(id, it)| (*id, it.since)).collect();
+        sim.edge_status(host).draining = draining.iter().map(|(id, _)| *id).collect();
+        sim.plan();
+        let released = draining.iter().filter(|(id, _)| sim.state.instances[id].released);
+        waits.extend(released.map(|(_, since)| sim.now.since(*since)));
+    }
+    assert_eq!(waits, [timeout; 2]);
+    let deploy = &sim.state.deploys[&deploy];
+    assert_eq!((deploy.state, deploy.deadline), (DeployState::Succeeded, deadline.plus(timeout)));
+    sim.assert_replays();
 }
 
 #[test]

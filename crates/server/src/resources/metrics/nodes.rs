@@ -103,7 +103,10 @@ fn states(http: &Shared, page: &mut Page) {
     let help = "Deploys of this log, by state.";
     page.by("deploys", "gauge", help, "state", deploys);
     let now = http.core.now();
-    let active = state.deploys.values().filter(|deploy| deploy.state.is_active());
+    let active = state
+        .deploys
+        .values()
+        .filter(|deploy| deploy.state.is_active() && !state.is_draining_requests(deploy.env));
     let overdue = active.map(|deploy| now.since(deploy.deadline).as_ms()).max().unwrap_or(0);
     let help = "How far the most overdue running deploy is past its deadline; 0 if none is.";
     page.gauge("deploy_overdue_seconds", help, overdue as f64 / 1000.0);
