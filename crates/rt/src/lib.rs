@@ -39,7 +39,7 @@ pub use interfaces::{host_addresses, own_addresses};
 #[cfg(target_os = "linux")]
 pub use listeners::{Listener, Transport, in_network_of, listeners, parse_socket_row};
 pub use random::{OsRandom, Random, SimRandom};
-pub use real_disk::{RealDisk, open_files};
+pub use real_disk::{RealDisk, SpareSpace, open_files};
 pub use sealing_key::SealingKey;
 pub use shares::{
     ClientAddress, ConnectionPermit, ConnectionPool, ConnectionUsage, DualPool, OverShare, Permit,

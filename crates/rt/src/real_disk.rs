@@ -13,6 +13,17 @@ static ZEROES: [u8; 256 << 10] = [0; 256 << 10];
 /// New files are readable by their owner only, also while they are written: they contain plans, reports, the
 /// log and secrets.
 const FILE_MODE: u32 = 0o600;
+/// The free space that pushed images and request bodies leave to the log; on a small disk, a quarter of it.
+const LOG_RESERVE_BYTES: u64 = 2 << 30;
+
+/// The free space of a file system that the log may share, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct SpareSpace {
+    /// What is free besides the reserve.
+    pub bytes: u64,
+    /// What is kept for the log.
+    pub reserve: u64,
+}
 
 /// The file system of the machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -121,6 +132,16 @@ impl Disk for RealDisk {
 }
 
 impl RealDisk {
+    /// What others than the log may take of the file system of `dir`.
+    ///
+    /// # Errors
+    /// The system does not say.
+    pub fn spare_space(&self, dir: &Path) -> io::Result<SpareSpace> {
+        let stat = rustix::fs::statvfs(dir)?;
+        let reserve = LOG_RESERVE_BYTES.min(stat.f_blocks.saturating_mul(stat.f_frsize) / 4);
+        Ok(SpareSpace { bytes: stat.f_bavail.saturating_mul(stat.f_frsize).saturating_sub(reserve), reserve })
+    }
+
     /// The usable size of the file system of `dir`, free or not, in bytes, as `df` computes it.
     ///
     /// # Errors

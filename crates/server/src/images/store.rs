@@ -9,11 +9,12 @@
 //! - A file that is named after a digest had that content, durably, before it got the name.
 //! - Apps share no file, so knowing a digest gives nothing.
 //! - A file has one writer at a time.
-//! - No write takes the last [`RESERVE`] of the disk, which is the log's.
+//! - No write takes the log's reserve of the disk ([`RealDisk::spare_space`]).
 //!
 //! All methods block on the disk, except [`Store::lock`].
 
 use holdfast_domain::images::PUSH_GRACE;
+use holdfast_rt::{RealDisk, SpareSpace};
 use holdfast_types::{ByteSize, Digest, quota, registry::Repository};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
@@ -28,8 +29,6 @@ use std::{
 };
 use tokio::sync::OwnedMutexGuard;
 
-/// The free space that images leave; on a small disk, a quarter of it.
-const RESERVE: ByteSize = ByteSize::from_mib(2048);
 /// What a file counts besides its content. It bounds the number of files.
 const FILE_BYTES: u64 = 64 << 10;
 
@@ -197,9 +196,7 @@ impl Store {
         quota: Option<Quota>,
     ) -> Result<(), StoreError> {
         let existing = self.0.dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
-        let disk = rustix::fs::statvfs(existing).map_err(io::Error::from)?;
-        let reserve = RESERVE.bytes().min(disk.f_blocks * disk.f_frsize / 4);
-        let free = (disk.f_bavail * disk.f_frsize).saturating_sub(reserve);
+        let SpareSpace { bytes: free, reserve } = RealDisk.spare_space(existing)?;
         let mib = |bytes: u64| ByteSize::from_mib(bytes >> 20);
         if bytes > free {
             return Err(StoreError::Full(format!("its last {} are kept for the log", mib(reserve))));
