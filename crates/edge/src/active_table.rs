@@ -95,7 +95,7 @@ impl ActiveTable {
         self.table().generation
     }
 
-    /// Instances with open connections that are not in the plan in effect.
+    /// Instances that are not in the plan in effect, and have open connections other than streams.
     pub fn draining(&self) -> Vec<InstanceId> {
         self.backends.lock().draining()
     }

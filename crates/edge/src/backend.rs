@@ -145,9 +145,9 @@ impl Backends {
         });
     }
 
-    /// Instances with open connections that are not in the plan in effect.
+    /// Instances that are not in the plan in effect, and have open connections other than streams.
     pub fn draining(&self) -> Vec<InstanceId> {
-        let is_open = |id: &&InstanceId| self.instances.get(id).is_some_and(|counters| counters.open() > 0);
+        let is_open = |id: &&InstanceId| self.instances.get(id).is_some_and(|counters| counters.is_awaited());
         let mut draining: Vec<_> = self.retired.iter().filter(is_open).copied().collect();
         draining.sort_unstable();
         draining
@@ -174,6 +174,8 @@ pub struct InstanceCounters {
     pub instance: InstanceId,
     /// Connections open now.
     open: AtomicU64,
+    /// Those of them that are WebSockets or event streams, for which a drain does not wait.
+    streams: AtomicU64,
     /// Connections opened.
     pub opened: AtomicU64,
     /// Connections that have ended.
@@ -184,7 +186,7 @@ pub struct InstanceCounters {
     pub refused: AtomicU64,
     /// Whether it has left the plan.
     is_retired: AtomicBool,
-    /// Notified when `open` of a retired instance falls to zero: it has drained.
+    /// Notified when a retired instance has drained.
     changed: Arc<Notify>,
 }
 
@@ -195,6 +197,7 @@ impl InstanceCounters {
         Self {
             instance,
             open: zero(),
+            streams: zero(),
             opened: zero(),
             closed: zero(),
             closed_first: zero(),
@@ -208,37 +211,63 @@ impl InstanceCounters {
     pub fn open(&self) -> u64 {
         self.open.load(SeqCst)
     }
+
+    /// Whether it has connections that a drain waits for. A stream that ends meanwhile may count as one.
+    fn is_awaited(&self) -> bool {
+        self.open() > self.streams.load(SeqCst)
+    }
+
+    fn notify_if_drained(&self) {
+        // If this misses the flag, the lease that follows the new plan sees the count.
+        if self.is_retired.load(SeqCst) && !self.is_awaited() {
+            self.changed.notify_one();
+        }
+    }
 }
 
 /// A connection to an instance, or a request of an HTTP route, counted as open until this is dropped.
 #[derive(Debug)]
-pub struct OpenConnection(Arc<InstanceCounters>);
+pub struct OpenConnection {
+    counters: Arc<InstanceCounters>,
+    is_stream: bool,
+}
 
 impl OpenConnection {
     /// Counts one more open connection.
     pub fn new(counters: Arc<InstanceCounters>) -> Self {
         counters.open.fetch_add(1, Relaxed);
         counters.opened.fetch_add(1, Relaxed);
-        Self(counters)
+        Self { counters, is_stream: false }
+    }
+
+    /// Lets its instance drain although it is open.
+    pub fn become_stream(&mut self) {
+        if !std::mem::replace(&mut self.is_stream, true) {
+            self.counters.streams.fetch_add(1, SeqCst);
+            self.counters.notify_if_drained();
+        }
     }
 
     /// Its instance.
     pub fn instance(&self) -> InstanceId {
-        self.0.instance
+        self.counters.instance
     }
 
     /// Counts that the backend ended this connection before the client did.
     pub fn backend_closed_first(&self) {
-        self.0.closed_first.fetch_add(1, Relaxed);
+        self.counters.closed_first.fetch_add(1, Relaxed);
     }
 }
 
 impl Drop for OpenConnection {
     fn drop(&mut self) {
-        self.0.closed.fetch_add(1, Relaxed);
-        // If this misses the flag, the lease that follows the new plan sees the count.
-        if self.0.open.fetch_sub(1, SeqCst) == 1 && self.0.is_retired.load(SeqCst) {
-            self.0.changed.notify_one();
+        self.counters.closed.fetch_add(1, Relaxed);
+        if self.is_stream {
+            self.counters.streams.fetch_sub(1, SeqCst);
+        }
+        self.counters.open.fetch_sub(1, SeqCst);
+        if !self.is_stream {
+            self.counters.notify_if_drained();
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::{
     console::Console,
     control_link::ControlLink,
     host_health,
+    http::buffer::Room,
     http::shares::{self, Streams},
     listener,
     metrics::{self, Meter},
@@ -41,13 +42,15 @@ pub(crate) const HTTP_HEAD_WAIT: DurationMs = DurationMs::from_secs(10);
 const HTTP_KEEPALIVE: DurationMs = DurationMs::from_secs(75);
 /// How long a client may accept no byte of a response (`send_timeout`: 60 s).
 const HTTP_SEND_WAIT: DurationMs = DurationMs::from_secs(60);
+/// The most disk space for buffered request bodies, however much is free.
+const HTTP_BUFFER_BYTES: u64 = 256 << 30;
 /// Open files for everything but connections: listeners, the plan, the control plane, the runtime.
 const OTHER_DESCRIPTORS: usize = 256;
 
-/// The configuration of an edge. Only tests change the timeouts.
+/// The configuration of an edge. Only tests change the timeouts and the room for bodies.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The directory of the stored plan.
+    /// The directory of the stored plan, and of the files of request bodies.
     pub data_dir: PathBuf,
     /// The address for TLS connections; `None` for an edge with TCP routes only.
     pub listen_tls: Option<SocketAddr>,
@@ -75,6 +78,8 @@ pub struct Config {
     pub keepalive: Duration,
     /// How long a client may accept nothing of a response.
     pub send_wait: Duration,
+    /// The most disk space for buffered request bodies, in bytes.
+    pub buffer_bytes: u64,
     /// How long open connections may go on after the stop.
     pub drain_wait: Duration,
     /// Whether the next edge of this node may start during that time. Then only the next one renews leases.
@@ -99,6 +104,7 @@ impl Config {
             head_wait: HTTP_HEAD_WAIT.into(),
             keepalive: HTTP_KEEPALIVE.into(),
             send_wait: HTTP_SEND_WAIT.into(),
+            buffer_bytes: HTTP_BUFFER_BYTES,
             drain_wait: limits::EDGE_DRAIN.into(),
             successor: false,
         }
@@ -130,6 +136,7 @@ pub(crate) struct Shared {
     /// The slots of clients' connections.
     pub slots: ConnectionPool,
     pub streams: Streams,
+    pub bodies: Arc<Room>,
     pub connections: TaskTracker,
     /// The tasks that accept connections. Each may add connections until it has ended.
     pub acceptors: TaskTracker,
@@ -192,6 +199,7 @@ impl Edge {
             meter: Meter::default(),
             slots: ConnectionPool::new("edge connections", config.max_connections),
             streams: Streams::new(config.max_connections),
+            bodies: Room::new(config.data_dir.clone(), config.buffer_bytes),
             connections: TaskTracker::new(),
             acceptors: TaskTracker::new(),
             abort: Signal::default(),

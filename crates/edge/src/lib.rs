@@ -9,7 +9,8 @@
 //!   There is no default backend ([`routing_table`]).
 //! - `generation_never_falls`, and a plan is stored before it is applied ([`plan_store`]).
 //! - `acked_means_unused`: after a generation is acknowledged, no new connection goes to a backend that is not in its
-//!   plan ([`active_table`]). The lease lists instances that still have open connections.
+//!   plan ([`active_table`]). The lease lists instances that still have open connections, other than WebSockets and event
+//!   streams.
 //! - The backends of a host that does not answer are tried last, whatever the plan says ([`hosts`]).
 //! - A new plan closes no open connection and no listener that it still contains.
 //! - A port that Holdfast itself uses is never opened for a route, even if the plan says so ([`routing_table`]).

@@ -1,15 +1,21 @@
-//! Bodies on their way through the edge: passed on frame by frame, with the limits of their route.
+//! Bodies on their way through the edge: collected, or passed on frame by frame, with the limits of their route.
 
 use super::{
-    client_connection::Client, error_pages::Refusal, exchange::Exchange, pool::Borrowed, send_timeout,
+    buffer::{Buffer, Holders},
+    client_connection::Client,
+    error_pages::Refusal,
+    exchange::Exchange,
+    http2,
+    pool::Borrowed,
+    proxy,
 };
 use crate::host_health::Lost;
 use bytes::Bytes;
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
-    Version,
+    Request, Version,
     body::{Body, Frame, Incoming, SizeHint},
-    header::EXPECT,
+    header::{CONTENT_LENGTH, EXPECT, TRAILER},
     http::request::Parts,
 };
 use parking_lot::Mutex;
@@ -20,14 +26,50 @@ use std::{
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
-use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
 
 /// How long an edge reads and discards the rest of a request that is already answered (`lingering_time`: 30 s).
 const HTTP_LINGER: DurationMs = DurationMs::from_secs(30);
 /// How long the client may pause meanwhile (`lingering_timeout`: 5 s).
 const HTTP_LINGER_IDLE_TIMEOUT: DurationMs = DurationMs::from_secs(2);
+/// The time that each byte of a body that is collected earns its client, up to `client_timeout`: 250 bytes a second
+/// (Kestrel's `MinRequestBodyDataRate`: 240). Without it a byte a minute would keep a request and its room for ever.
+const HTTP_TIME_PER_BYTE: Duration = Duration::from_millis(4);
+/// How long one write of a body to the disk may take.
+const HTTP_DISK_WAIT: DurationMs = DurationMs::from_secs(30);
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
+
+/// The body of a request as it comes from the client.
+pub enum Source {
+    Http1(Incoming),
+    Http2(http2::RequestBody),
+}
+
+impl Source {
+    fn poll(&mut self, context: &mut Context<'_>) -> Polled {
+        let incomplete = Refusal::Malformed("The request body is incomplete.");
+        match self {
+            Self::Http1(body) => Pin::new(body).poll_frame(context).map_err(|_| incomplete),
+            Self::Http2(body) => body.poll_frame(context).map_err(|_| incomplete).map(Result::transpose),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Self::Http1(body) => body.is_end_stream(),
+            Self::Http2(body) => body.is_end_stream(),
+        }
+    }
+
+    /// The bytes still to come, if the client has named a length.
+    fn left(&self) -> Option<u64> {
+        match self {
+            Self::Http1(body) => body.size_hint().exact(),
+            Self::Http2(body) => body.left,
+        }
+    }
+}
 
 /// How far the body of a request has come.
 #[derive(Debug)]
@@ -40,6 +82,8 @@ pub struct Progress {
     pub failure: Option<Refusal>,
     /// The task that sends it, while that waits for the client.
     sender: Option<Waker>,
+    /// What was collected. It is here so that it ends with the exchange, also if the app never reads it.
+    buffer: Buffer,
 }
 
 /// The body of a request as its exchange sees it. Dropping this ends the body: it is sent by the task of the connection
@@ -50,6 +94,7 @@ impl Drop for UploadHandle {
     fn drop(&mut self) {
         let mut progress = self.0.lock();
         progress.failure.get_or_insert(Refusal::SlowClient);
+        progress.buffer = Buffer::default();
         if let Some(sender) = progress.sender.take() {
             sender.wake();
         }
@@ -61,9 +106,12 @@ impl Drop for UploadHandle {
 pub struct Upload(Option<Box<Uploading>>);
 
 struct Uploading {
-    body: Incoming,
+    body: Source,
     client: Arc<Client>,
-    version: Version,
+    /// The bytes in the buffer, which are sent first.
+    buffered: u64,
+    /// Whether all of it has come.
+    is_received: bool,
     /// Whether the client is sending it: it has not ended, and the client does not wait for `100 Continue`.
     is_coming: bool,
     /// The bytes that its route still allows.
@@ -73,14 +121,21 @@ struct Uploading {
 
 impl Upload {
     /// A body of at most `limit` bytes.
-    pub fn new(body: Incoming, head: &Parts, client: &Arc<Client>, limit: u64) -> Self {
+    pub fn new(body: Source, head: &Parts, client: &Arc<Client>, limit: u64) -> Self {
         Self((!body.is_end_stream()).then(|| {
-            let progress =
-                Progress { since: Instant::now(), waits_for_client: false, failure: None, sender: None };
-            let (client, version, progress) =
-                (Arc::clone(client), head.version, Arc::new(Mutex::new(progress)));
-            let is_coming = version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
-            Box::new(Uploading { body, client, version, is_coming, room: limit, progress })
+            let (since, buffer) = (Instant::now(), Buffer::default());
+            let progress = Progress { since, waits_for_client: false, failure: None, sender: None, buffer };
+            let (client, progress) = (Arc::clone(client), Arc::new(Mutex::new(progress)));
+            let is_coming = head.version == Version::HTTP_2 || !head.headers.contains_key(EXPECT);
+            Box::new(Uploading {
+                body,
+                client,
+                buffered: 0,
+                is_received: false,
+                is_coming,
+                room: limit,
+                progress,
+            })
         }))
     }
 
@@ -90,7 +145,23 @@ impl Upload {
     }
 }
 
-/// Whether a body that has no more frames is complete. hyper reports an HTTP/2 stream that was reset without an error
+/// Receives the body of a request before an instance sees any of it, if its route does so, and gives it a length.
+///
+/// # Errors
+/// The body is incomplete, too slow or too large, or it has no length and there is no room for it.
+pub async fn collect(request: &mut Request<Upload>, exchange: &Exchange) -> Result<(), Refusal> {
+    let Some(holders) = exchange.buffer_holders else { return Ok(()) };
+    let Some(upload) = &mut request.body_mut().0 else { return Ok(()) };
+    // Boxed, so that requests without a body do not have its size.
+    Box::pin(upload.fill_buffer(exchange, holders)).await?;
+    let length = request.body().size_hint().lower();
+    request.headers_mut().insert(CONTENT_LENGTH, length.into());
+    // Only chunks can have trailers (RFC 9112, 7.1.2).
+    request.headers_mut().remove(TRAILER);
+    Ok(())
+}
+
+/// Whether a response that has no more frames is complete. hyper reports an HTTP/2 stream that was reset without an error
 /// code like one that has ended.
 fn is_complete(body: &Incoming, version: Version) -> bool {
     version != Version::HTTP_2 || body.is_end_stream()
@@ -109,28 +180,67 @@ impl Drop for Upload {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let request = upload.client.begin_request();
         runtime.spawn(timeout(HTTP_LINGER.into(), async move {
-            let (_request, mut body) = (request, Pin::new(&mut upload.body));
+            let (_request, body) = (request, &mut upload.body);
             let pause = HTTP_LINGER_IDLE_TIMEOUT.into();
-            while let Ok(Some(Ok(_))) =
-                timeout(pause, poll_fn(|context| body.as_mut().poll_frame(context))).await
-            {}
+            while let Ok(Some(Ok(_))) = timeout(pause, poll_fn(|context| body.poll(context))).await {}
         }));
     }
 }
 
 impl Uploading {
+    /// The next frame from the client.
     fn poll(&mut self, context: &mut Context<'_>) -> Polled {
-        Poll::Ready(match ready!(Pin::new(&mut self.body).poll_frame(context)) {
-            Some(Ok(frame)) => match self.room.checked_sub(frame.data_ref().map_or(0, Bytes::len) as u64) {
-                Some(room) => {
-                    self.room = room;
-                    Some(Ok(frame))
+        self.is_coming = true;
+        let frame = ready!(self.body.poll(context));
+        (self.is_coming, self.is_received) = (matches!(frame, Some(Ok(_))), frame.is_none());
+        Poll::Ready(frame.map(|frame| {
+            let frame = frame?;
+            let bytes = frame.data_ref().map_or(0, Bytes::len) as u64;
+            self.room = self.room.checked_sub(bytes).ok_or(Refusal::TooLarge)?;
+            Ok(frame)
+        }))
+    }
+
+    /// The next frame from the buffer.
+    fn poll_buffer(&mut self, context: &mut Context<'_>) -> Polled {
+        let taken = ready!(self.progress.lock().buffer.poll_take(context));
+        self.buffered -= taken.as_ref().map_or(0, Bytes::len) as u64;
+        Poll::Ready(Some(taken.map(Frame::data).map_err(|error| {
+            tracing::error!(%error, "a buffered request body cannot be read");
+            Refusal::BadGateway
+        })))
+    }
+
+    /// Reads to the end. If the room ends first, the rest of a body with a length is streamed. One without is refused:
+    /// many apps would take it for empty.
+    async fn fill_buffer(&mut self, exchange: &Exchange, holders: Holders) -> Result<(), Refusal> {
+        let (room, pause) =
+            (&exchange.request.client.shared.bodies, Duration::from(exchange.options.client_timeout));
+        let (mut buffer, mut deadline) = (Buffer::default(), Instant::now() + pause);
+        loop {
+            let next = timeout_at(deadline, poll_fn(|context| self.poll(context))).await;
+            let Some(frame) = next.map_err(|_| Refusal::SlowClient)? else { break };
+            let Ok(data) = frame?.into_data() else { continue };
+            match timeout(HTTP_DISK_WAIT.into(), buffer.push(&data, room, holders)).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) if self.body.left().is_some() => {
+                    exchange.report(&format_args!("no room to buffer the body, so it is streamed: {error}"));
+                    break;
                 }
-                None => Some(Err(Refusal::TooLarge)),
-            },
-            None if is_complete(&self.body, self.version) => None,
-            None | Some(Err(_)) => Some(Err(Refusal::Malformed("The request body is incomplete."))),
-        })
+                Ok(Err(error)) => {
+                    exchange.report(&format_args!("no room to buffer a body without a length: {error}"));
+                    return Err(Refusal::NoRoom);
+                }
+                Err(_) => {
+                    exchange.report(&"the disk does not answer");
+                    return Err(Refusal::NoRoom);
+                }
+            }
+            deadline = (deadline + HTTP_TIME_PER_BYTE * data.len() as u32).min(Instant::now() + pause);
+        }
+        self.buffered = buffer.size();
+        self.progress.lock().buffer = buffer;
+        Ok(())
     }
 }
 
@@ -140,8 +250,8 @@ impl Body for Upload {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let Some(upload) = &mut self.0 else { return Poll::Ready(None) };
-        let polled = upload.poll(context);
-        upload.is_coming = !matches!(polled, Poll::Ready(None | Some(Err(Refusal::Malformed(_)))));
+        let is_buffered = upload.buffered > 0;
+        let polled = if is_buffered { upload.poll_buffer(context) } else { upload.poll(context) };
         let mut progress = upload.progress.lock();
         if let Some(failure) = progress.failure {
             return Poll::Ready(Some(Err(failure)));
@@ -150,7 +260,7 @@ impl Body for Upload {
         if polled.is_ready() || !progress.waits_for_client {
             progress.since = Instant::now();
         }
-        progress.waits_for_client = polled.is_pending();
+        progress.waits_for_client = polled.is_pending() && !is_buffered;
         if let Poll::Ready(Some(Err(failure))) = polled {
             progress.failure = Some(failure);
         }
@@ -158,11 +268,15 @@ impl Body for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.as_ref().is_none_or(|upload| upload.body.is_end_stream())
+        self.0
+            .as_ref()
+            .is_none_or(|upload| upload.buffered == 0 && (upload.is_received || upload.body.is_end_stream()))
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.as_ref().map_or(SizeHint::with_exact(0), |upload| upload.body.size_hint())
+        let Some(upload) = &self.0 else { return SizeHint::with_exact(0) };
+        let left = if upload.is_received { Some(0) } else { upload.body.left() };
+        left.map_or_else(SizeHint::default, |left| SizeHint::with_exact(upload.buffered + left))
     }
 }
 
@@ -221,6 +335,10 @@ impl Downloading {
             return Poll::Ready(Some(Err(Refusal::Timeout)));
         };
         self.waiting_since = None;
+        // An error page without a length ends with its connection, and the kernel resets one whose upload was not read.
+        let may_reset = || self.exchange.is_refused_upload() && self.body.size_hint().exact().is_none();
+        let frame =
+            frame.filter(|frame| !frame.as_ref().is_err_and(|error| proxy::is_reset(error) && may_reset()));
         let frame = frame.transpose().map_err(|error| {
             self.exchange.cut_off(&error);
             Refusal::BadGateway
@@ -258,10 +376,10 @@ impl Body for Download {
     type Error = Refusal;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
-        send_timeout::note(match &mut *self {
+        match &mut *self {
             Self::Page(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Self::Stream(stream) => stream.poll(context),
-        })
+        }
     }
 
     fn is_end_stream(&self) -> bool {

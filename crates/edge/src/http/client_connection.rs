@@ -31,6 +31,8 @@ pub struct Client {
     pub origin: Mutex<Option<Arc<Origin>>>,
     /// Its requests and its environment, which decide whether it keeps its slot in a full edge.
     pub usage: Arc<ConnectionUsage>,
+    /// Interim responses of HTTP/1 that are not written yet.
+    pub interim: Mutex<Vec<u8>>,
     /// Changes whenever the connection makes progress.
     activity: AtomicU32,
     /// What was read of the next HTTP/1 request.
@@ -64,6 +66,7 @@ impl Client {
             server_name,
             origin: Mutex::default(),
             usage: Arc::clone(usage),
+            interim: Mutex::default(),
             activity: AtomicU32::new(0),
             head: Mutex::default(),
             tunnel: Mutex::default(),
@@ -123,22 +126,24 @@ impl Drop for InProgress {
     }
 }
 
-/// A client's stream that reports its progress.
+/// A client's stream that reports its progress, and writes interim responses between those of hyper.
 pub struct ClientIo<S> {
     stream: S,
     client: Arc<Client>,
     is_http1: bool,
+    /// Whether hyper has written all that it had.
+    is_flushed: bool,
 }
 
 impl<S> ClientIo<S> {
     /// For HTTP/1.
     pub fn http1(stream: S, client: &Arc<Client>) -> Self {
-        Self { stream, client: Arc::clone(client), is_http1: true }
+        Self { stream, client: Arc::clone(client), is_http1: true, is_flushed: true }
     }
 
     /// For HTTP/2.
     pub fn http2(stream: S, client: &Arc<Client>) -> Self {
-        Self { stream, client: Arc::clone(client), is_http1: false }
+        Self { stream, client: Arc::clone(client), is_http1: false, is_flushed: true }
     }
 }
 
@@ -157,6 +162,23 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientIo<S> {
     }
 }
 
+impl<S: AsyncWrite + Unpin> ClientIo<S> {
+    /// Writes the interim responses, or drops them while hyper is in the middle of something else.
+    fn poll_interim(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.is_http1 {
+            let mut bytes = self.client.interim.lock();
+            while self.is_flushed && !bytes.is_empty() {
+                match ready!(Pin::new(&mut self.stream).poll_write(context, &bytes))? {
+                    0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                    written => drop(bytes.drain(..written)),
+                }
+            }
+            *bytes = Vec::new();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
 impl<S: AsyncWrite + Unpin> AsyncWrite for ClientIo<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
@@ -167,6 +189,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientIo<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_interim(context))?;
+        self.is_flushed = false;
         let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices));
         // Answers to the pings of a client without a request are no progress.
         if self.client.usage.has_spoken() {
@@ -180,6 +204,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientIo<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.is_flushed = true;
+        ready!(self.poll_interim(context))?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

@@ -20,6 +20,10 @@ pub enum Refusal {
     SlowClient,
     #[error("The request body is larger than this app accepts.")]
     TooLarge,
+    #[error("The request headers are too large. Removing the cookies of this site may help.")]
+    HeadTooLarge,
+    #[error("There is no room for the request body. Send it with a Content-Length, or try again later.")]
+    NoRoom,
     #[error("This connection does not serve that host. Open a new connection for it.")]
     Misdirected,
     #[error("The app did not send a valid response. The request may have been processed.")]
@@ -41,6 +45,8 @@ impl Refusal {
             Self::Connect => StatusCode::NOT_IMPLEMENTED,
             Self::SlowClient => StatusCode::REQUEST_TIMEOUT,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+            Self::NoRoom => StatusCode::SERVICE_UNAVAILABLE,
             Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
             Self::BadGateway => StatusCode::BAD_GATEWAY,
             Self::Unavailable | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,

@@ -2,6 +2,7 @@
 
 use super::{
     body::UploadHandle,
+    buffer::{Holder, Holders},
     client_connection::InProgress,
     headers::Origin,
     shares::{self, Shares},
@@ -10,10 +11,13 @@ use crate::{
     backend::{OpenConnection, Target},
     routing_table::{Route, RouteCounters},
 };
-use holdfast_types::{RouteId, manifest::HttpOptions};
+use holdfast_types::{
+    RouteId,
+    manifest::{HttpOptions, HttpVersion},
+};
 use hyper::{
-    StatusCode,
-    header::{HeaderValue, REFERER, USER_AGENT},
+    Response, StatusCode,
+    header::{CONTENT_TYPE, HeaderValue, REFERER, USER_AGENT},
     http::request::Parts,
 };
 use std::{
@@ -27,6 +31,8 @@ use tokio::time::Instant;
 const ACCESS_LOG_FIELD: usize = 512;
 /// The status that is recorded if the client leaves before the response, as by nginx.
 const CLIENT_LEFT: u16 = 499;
+/// How the media types of responses begin that may have no end.
+const STREAM_TYPES: [&[u8]; 2] = [b"text/event-stream", b"application/grpc"];
 
 /// A request in progress. It counts against the limit of its route, and keeps its instance from being stopped.
 pub struct Exchange {
@@ -36,6 +42,8 @@ pub struct Exchange {
     pub started: Instant,
     /// The body of the request, if it has one.
     pub upload: Option<UploadHandle>,
+    /// Whose room that body takes; `None` if it is streamed.
+    pub buffer_holders: Option<Holders>,
     /// The bytes of the response body so far.
     pub bytes: u64,
     /// `None` if its route, its client or its environment had too many requests before it.
@@ -78,12 +86,16 @@ impl Exchange {
         });
         request.client.usage.set_env(route.env);
         let shares = (others < route.options.max_connections).then(|| shares::take(&request, route, others));
+        let has_http1 = route.backends.iter().any(|backend| backend.version == HttpVersion::Http1);
+        let holders =
+            [Holder::Env(route.env), Holder::Route(route.id), Holder::Client(request.client.address.into())];
         let mut exchange = Box::new(Self {
             request,
             id,
             options: route.options,
             started: Instant::now(),
             upload: None,
+            buffer_holders: (route.options.buffer_requests && has_http1).then_some(holders),
             bytes: 0,
             shares: None,
             route: route.id,
@@ -118,6 +130,22 @@ impl Exchange {
         self.status = Some(status);
         self.counters.latency.observe(self.started.elapsed());
         self.counters.count_response(status.as_u16());
+    }
+
+    /// Whether it has a body, and its response is an error.
+    pub fn is_refused_upload(&self) -> bool {
+        self.upload.is_some() && self.status.is_some_and(|status| status >= StatusCode::BAD_REQUEST)
+    }
+
+    /// If the response begins a WebSocket or an event stream, lets the instance be stopped while that is open. Only the
+    /// app can end it in order, and it does so at its stop signal.
+    pub fn note_stream<B>(&mut self, response: &Response<B>) {
+        let kind = response.headers().get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
+        let is_kind =
+            |start: &[u8]| kind.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS || STREAM_TYPES.into_iter().any(is_kind) {
+            self.open.iter_mut().for_each(OpenConnection::become_stream);
+        }
     }
 
     /// Counts and reports that the instance has ended its connection before the response was complete.

@@ -6,31 +6,33 @@
 //!                                            pages                 body, tunnel: streamed, with timeouts
 //! ```
 //!
-//! hyper reads and writes both versions of HTTP. Nothing is buffered beyond its windows: a slow reader slows its writer.
+//! hyper reads and writes HTTP, but for HTTP/2 to clients ([`http2`]). The body of a request for an HTTP/1 app is
+//! collected first ([`buffer`]). Nothing else is buffered beyond its window: a slow reader slows its writer.
 
+mod app_socket;
 mod body;
+pub mod buffer;
 mod client_connection;
 mod error_pages;
 mod exchange;
 mod headers;
+mod http2;
+mod interim;
 pub mod pool;
 mod proxy;
 mod request_validation;
-mod send_timeout;
 pub mod shares;
 mod socket;
 mod upgrade;
 
 use crate::{certificates::ACME_PROTOCOL, connection::Outcome, edge::HTTP_HEAD_WAIT, edge::Shared};
 use client_connection::{Client, ClientIo};
+use futures_util::future::BoxFuture;
 use holdfast_rt::ConnectionUsage;
 use holdfast_types::{HostName, manifest::HttpVersion};
-use hyper::{
-    body::Incoming,
-    server::conn::{http1, http2},
-    service::service_fn,
-};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
+use interim::Interim;
 use socket::Socket;
 use std::{
     convert::Infallible,
@@ -47,13 +49,15 @@ use tokio::{
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 
-/// The largest head of a request or response, in bytes.
+/// The largest head of a request, in bytes.
 const HTTP_HEAD_BYTES: usize = 64 << 10;
-/// Requests in progress on one HTTP/2 connection (`http2_max_concurrent_streams`: 128).
-const HTTP2_STREAMS: u32 = 128;
-/// The flow-control window of an upload over HTTP/2: 10 MB/s at a round trip of 100 ms. That of a connection is larger,
-/// so that an app which does not read holds up no other.
-const UPLOAD_WINDOW: u32 = 1 << 20;
+/// The largest head of a response: what Chromium accepts.
+const HTTP_RESPONSE_HEAD_BYTES: usize = 256 << 10;
+/// The fields that hyper has room for in a head. It needs a number, and sets aside two tables of 32 bytes a field, which
+/// it does not clear. With more they would be large objects for the allocator.
+const HTTP_FIELDS: usize = 4000;
+/// HTTP/2 counts 32 bytes more for each field (RFC 9113, 6.5.2). With this added, its limit is never the lower one.
+const HTTP2_FIELDS_OVERHEAD: usize = 32 * HTTP_FIELDS;
 /// How long an idle connection stays open while the edge is crowded, and an HTTP/1 connection once it stops. A busy
 /// client sends another request in this time; closing at once could cross that request.
 const SHORT_IDLE: Duration = Duration::from_secs(1);
@@ -73,7 +77,7 @@ pub async fn serve_tls(
     };
     match stream.get_ref().1.alpn_protocol() {
         Some(ACME_PROTOCOL) => {}
-        Some(b"h2") => serve_http2(&client, stream).await,
+        Some(b"h2") => http2::serve(&client, ClientIo::http2(stream, &client)).await,
         _ => serve_http1(&client, stream).await,
     }
     Outcome::HttpClosed
@@ -99,12 +103,27 @@ async fn handshake(shared: &Shared, stream: TcpStream, hello: Vec<u8>) -> Option
     timeout(wait, accept).await.ok()?.ok().filter(|_| is_valid).map(Box::new)
 }
 
+/// Answers a request in either version of HTTP.
+fn handle(
+    client: &Arc<Client>,
+    request: hyper::Request<body::Source>,
+) -> BoxFuture<'static, hyper::Response<body::Download>> {
+    proxy::handle(client.begin_request(), request)
+}
+
 fn respond(
     client: &Arc<Client>,
-    request: hyper::Request<Incoming>,
+    mut request: hyper::Request<Incoming>,
 ) -> impl Future<Output = Result<hyper::Response<body::Download>, Infallible>> + use<> {
-    let mut response = proxy::handle(client.begin_request(), request);
-    poll_fn(move |context| send_timeout::note(response.as_mut().poll(context)).map(Ok))
+    let (client, interim) = (Arc::clone(client), Interim::of(&mut request));
+    let mut response = handle(&client, request.map(body::Source::Http1));
+    poll_fn(move |context| {
+        let polled = response.as_mut().poll(context);
+        for head in interim.take(context) {
+            interim::encode(&head, &mut client.interim.lock());
+        }
+        polled.map(Ok)
+    })
 }
 
 async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
@@ -112,6 +131,7 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
     let connection = http1::Builder::new()
         .header_read_timeout(None)
         .max_header_size(HTTP_HEAD_BYTES)
+        .max_headers(HTTP_FIELDS)
         .max_buf_size(HTTP_HEAD_BYTES)
         .title_case_headers(true)
         .serve_connection(io, service_fn(|request| respond(client, request)))
@@ -121,18 +141,6 @@ async fn serve_http1(client: &Arc<Client>, stream: impl AsyncRead + AsyncWrite +
     if let Some(tunnel) = client.take_tunnel() {
         Box::pin(tunnel.run(client)).await;
     }
-}
-
-async fn serve_http2(client: &Arc<Client>, stream: Box<TlsStream<Socket>>) {
-    let io = TokioIo::new(ClientIo::http2(stream, client));
-    let connection = http2::Builder::new(send_timeout::Executor(client.shared.config.send_wait))
-        .max_concurrent_streams(HTTP2_STREAMS)
-        .max_header_list_size(HTTP_HEAD_BYTES as u32)
-        .initial_stream_window_size(UPLOAD_WINDOW)
-        .initial_connection_window_size(8 * UPLOAD_WINDOW)
-        .max_send_buf_size(2 * HTTP_HEAD_BYTES)
-        .serve_connection(io, service_fn(|request| respond(client, request)));
-    drive(client, Box::pin(connection), HttpVersion::Http2, http2::Connection::graceful_shutdown).await;
 }
 
 /// Runs a connection until it ends. `shut_down` lets its requests end and takes no new ones. That is called when the

@@ -3,7 +3,10 @@
 //! An HTTP/1 connection leaves the pool for each request. An HTTP/2 connection stays and is shared. Idle connections do
 //! not count as open for draining, and are closed after [`HTTP_POOL_IDLE`].
 
-use super::{HTTP_HEAD_BYTES, body::Upload, socket::Socket};
+use super::{
+    HTTP_FIELDS, HTTP_HEAD_BYTES, HTTP_RESPONSE_HEAD_BYTES, HTTP2_FIELDS_OVERHEAD, app_socket::AppSocket,
+    body::Upload, socket::Socket,
+};
 use crate::{backend::Target, connection::EDGE_CONNECT_TOTAL};
 use holdfast_types::{DurationMs, manifest::HttpVersion};
 use hyper::{
@@ -109,26 +112,25 @@ impl Borrowed {
     /// # Errors
     /// The connection is broken.
     pub async fn new(target: &Arc<Target>, version: HttpVersion, stream: TcpStream) -> hyper::Result<Self> {
-        let io = TokioIo::new(Socket(stream));
+        let socket = Socket(stream);
         // Errors of a connection reach its requests.
         let sender = match version {
             HttpVersion::Http1 => {
-                let mut builder = http1::Builder::new();
-                builder.title_case_headers(true).max_buf_size(2 * HTTP_HEAD_BYTES);
-                let (sender, connection) = builder.handshake(io).await?;
+                let (sender, connection) =
+                    http1_builder().handshake(TokioIo::new(AppSocket::new(socket))).await?;
                 tokio::spawn(connection.with_upgrades());
                 Sender::Http1(sender)
             }
             HttpVersion::Http2 => {
                 // Requests would go on joining a connection to a machine that is gone.
-                let _broken = socket2::SockRef::from(&io.inner().0)
-                    .set_tcp_user_timeout(Some(EDGE_CONNECT_TOTAL.into()));
+                let _broken =
+                    socket2::SockRef::from(&socket.0).set_tcp_user_timeout(Some(EDGE_CONNECT_TOTAL.into()));
                 let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
                     .initial_stream_window_size(WINDOW)
                     .initial_connection_window_size(WINDOW * STREAMS as u32)
-                    .max_header_list_size(HTTP_HEAD_BYTES as u32)
+                    .max_header_list_size((HTTP_RESPONSE_HEAD_BYTES + HTTP2_FIELDS_OVERHEAD) as u32)
                     .max_send_buf_size(2 * HTTP_HEAD_BYTES)
-                    .handshake(io)
+                    .handshake(TokioIo::new(socket))
                     .await?;
                 let streams = Arc::new(AtomicUsize::new(STREAMS));
                 let allowed = Arc::downgrade(&streams);
@@ -183,6 +185,20 @@ impl Borrowed {
             keep(&self.target, Sender::Http1(sender));
         }
     }
+}
+
+/// Reads the heads that browsers read. Clients get them in regular form (RFC 9112, 5.1 and 5.2).
+fn http1_builder() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder
+        .title_case_headers(true)
+        .max_headers(HTTP_FIELDS)
+        .max_header_size(HTTP_RESPONSE_HEAD_BYTES)
+        .max_buf_size(HTTP_RESPONSE_HEAD_BYTES)
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .ignore_invalid_headers_in_responses(true);
+    builder
 }
 
 fn is_fresh(used: Instant, now: Instant) -> bool {

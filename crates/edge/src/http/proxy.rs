@@ -10,7 +10,8 @@
 //! sent once more to the same instance. So a request that crashes an instance reaches no second one.
 
 use super::{
-    body::{Download, Progress, Upload},
+    HTTP_HEAD_BYTES,
+    body::{self, Download, Progress, Source, Upload},
     client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
     exchange::Exchange,
@@ -53,7 +54,7 @@ const CHALLENGES: &str = "/.well-known/acme-challenge/";
 const ATTEMPTS: usize = 3;
 
 /// Answers a request. The future is boxed, because hyper keeps room for one in each idle connection.
-pub fn handle(request: InProgress, incoming: Request<Incoming>) -> BoxFuture<'static, Response<Download>> {
+pub fn handle(request: InProgress, incoming: Request<Source>) -> BoxFuture<'static, Response<Download>> {
     let (client, (head, body)) = (Arc::clone(&request.client), incoming.into_parts());
     let (id, form, version) = (request_id(&client.shared, &head), Form::of(&head), head.version);
     let (response, is_last) = match admit(request, &id, &head) {
@@ -110,6 +111,10 @@ enum Admitted {
 fn admit(request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admitted, Refusal> {
     if head.method == Method::CONNECT {
         return Err(Refusal::Connect);
+    }
+    let target_bytes = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    if target_bytes + headers::size(&head.headers) > HTTP_HEAD_BYTES {
+        return Err(Refusal::HeadTooLarge);
     }
     let (client, path) = (&request.client, head.uri.path());
     let authority = request_validation::check(head, &request.raw_head).map_err(Refusal::Malformed)?;
@@ -176,7 +181,7 @@ fn forward(
     mut exchange: Box<Exchange>,
     origin: Arc<Origin>,
     mut head: Parts,
-    body: Incoming,
+    body: Source,
     form: Form,
 ) -> BoxFuture<'static, Response<Download>> {
     let (client, version) = (Arc::clone(&exchange.request.client), head.version);
@@ -194,7 +199,10 @@ fn forward(
         let sent = match request.body().size_hint().lower() > limit {
             true => Err(Refusal::TooLarge),
             false if exchange.shares.is_none() => Err(Refusal::Overloaded),
-            false => send(&mut exchange, &origin, &mut request).await,
+            false => match body::collect(&mut request, &exchange).await {
+                Ok(()) => send(&mut exchange, &origin, &mut request).await,
+                Err(refusal) => Err(refusal),
+            },
         };
         finish(respond(exchange, sent, upgrade, form), &client, version, false)
     })
@@ -209,7 +217,10 @@ fn respond(
 ) -> Response<Download> {
     let hsts = exchange.options.hsts.filter(|_| exchange.request.client.server_name.is_some());
     let checked = sent.and_then(|(response, connection)| match check(response, upgrade.is_some()) {
-        Ok(response) => Ok((response, connection)),
+        Ok(response) => {
+            exchange.note_stream(&response);
+            Ok((response, connection))
+        }
         Err(error) => {
             exchange.report(&error);
             Err(Refusal::BadGateway)
@@ -349,7 +360,8 @@ fn copy_of(request: &Request<Upload>) -> Request<Upload> {
     copy
 }
 
-fn is_reset(error: &hyper::Error) -> bool {
+/// Whether the instance has reset the connection.
+pub fn is_reset(error: &hyper::Error) -> bool {
     let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
     cause.is_some_and(|cause| {
         matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)

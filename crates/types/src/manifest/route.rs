@@ -143,12 +143,17 @@ pub struct HttpOptions {
     pub max_body: ByteSize,
     /// Requests and WebSockets in progress; further ones get 503.
     pub max_connections: u32,
-    /// How long the app may take to begin its response after the last byte of the request; then 504.
+    /// How long the app may take to begin its response after the last byte of the request; then 504. A draining instance
+    /// gets as long to finish its requests.
     pub timeout: DurationMs,
     /// How long a client may pause while it sends a request body; then 408.
     pub client_timeout: DurationMs,
     /// How long a response, WebSocket or gRPC call may be without data in both directions.
     pub idle_timeout: DurationMs,
+    /// Whether the edge receives a request's whole body before an HTTP/1 app gets it, with a length. If not, it is streamed.
+    #[serde(skip_serializing_if = "is_yes", default = "yes")]
+    #[schemars(!skip_serializing_if)]
+    pub buffer_requests: bool,
     /// Whether plain HTTP is redirected to HTTPS. If not, the app serves both.
     #[serde(skip_serializing_if = "is_yes", default = "yes")]
     #[schemars(!skip_serializing_if)]
@@ -169,6 +174,7 @@ impl Default for HttpOptions {
             timeout: HTTP_RESPONSE_WAIT,
             client_timeout: HTTP_CLIENT_WAIT,
             idle_timeout: HTTP_STREAM_IDLE,
+            buffer_requests: true,
             redirect: true,
             hsts: None,
             access_log: false,

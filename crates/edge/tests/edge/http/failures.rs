@@ -129,14 +129,16 @@ async fn each_limit_of_a_route_has_its_status() {
         (SHORT, ByteSize::from_bytes(4), 1);
     let mut impatient = route("c.shop.test", &[&slow]);
     impatient.http.client_timeout = SHORT;
-    let site = Site::new(vec![limited, single, impatient, route("d.shop.test", &[])]).await;
+    let mut streamed = route("e.shop.test", &[&slow]);
+    (streamed.http.client_timeout, streamed.http.buffer_requests) = (SHORT, false);
+    let site = Site::new(vec![limited, single, impatient, route("d.shop.test", &[]), streamed]).await;
     let post = |host: &str| Request::post(format!("https://{host}/"));
     for version in 0..2 {
         let client = async || site.clients().await.into_iter().nth(version).expect("two clients");
         assert_eq!(client().await.get("a.shop.test/").await.status, 504);
         assert_eq!(client().await.fetch(post(HOST), full("1234")).await.status, 504);
         assert_eq!(client().await.fetch(post(HOST), full("12345")).await.status, 413);
-        for (host, status) in [(HOST, 413), ("c.shop.test", 408)] {
+        for (host, status) in [(HOST, 413), ("c.shop.test", 408), ("e.shop.test", 408)] {
             let (sender, body) = streams::channel();
             sender.send(hyper::body::Frame::data("12345".into())).await.expect("open");
             assert_eq!(client().await.fetch(post(host), body).await.status, status);
@@ -265,7 +267,9 @@ async fn an_upload_ends_with_its_response() {
             io::Result::Ok(closed.fetch_add(1, SeqCst))
         }
     });
-    let site = Site::new(vec![route(HOST, &[&early.await])]).await;
+    let mut streamed = route(HOST, &[&early.await]);
+    streamed.http.buffer_requests = false;
+    let site = Site::new(vec![streamed]).await;
     for (nth, mut client) in (1..).zip(site.clients().await) {
         let (_stalled, body) = streams::channel();
         assert_eq!(client.fetch(Request::post("https://a.shop.test/"), body).await.text, "ok");

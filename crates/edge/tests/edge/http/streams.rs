@@ -1,4 +1,4 @@
-//! Bodies and WebSockets pass without buffering.
+//! Responses, WebSockets and streamed requests pass without buffering.
 
 use super::*;
 use holdfast_types::{DurationMs, manifest::HttpVersion};
@@ -22,7 +22,9 @@ async fn echo(number: u128) -> Backend {
 #[tokio::test]
 async fn streams_chunks_unbuffered_in_both_directions() {
     let second = Backend { version: HttpVersion::Http2, ..echo(2).await };
-    let site = Site::new(vec![route(HOST, &[&echo(1).await]), route("b.shop.test", &[&second])]).await;
+    let mut first = route(HOST, &[&echo(1).await]);
+    first.http.buffer_requests = false;
+    let site = Site::new(vec![first, route("b.shop.test", &[&second])]).await;
     for host in [HOST, "b.shop.test"] {
         for mut client in site.clients().await {
             let (sender, body) = channel();
@@ -58,7 +60,7 @@ async fn large_bodies_arrive_whole() {
 #[tokio::test]
 async fn a_silent_response_is_cut_off_after_the_idle_timeout() {
     let mut silent = route(HOST, &[&echo(1).await]);
-    silent.http.idle_timeout = DurationMs::from_ms(200);
+    (silent.http.idle_timeout, silent.http.buffer_requests) = (DurationMs::from_ms(200), false);
     let site = Site::new(vec![silent]).await;
     for mut client in site.clients().await {
         let (_sender, body) = channel();

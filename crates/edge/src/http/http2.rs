@@ -1,0 +1,183 @@
+//! Serves HTTP/2 to clients, with the library that hyper uses for it. hyper's own server sends no interim responses, not
+//! even `100 Continue`, and has no timeout for a client that withholds flow-control credit.
+
+use super::{
+    HTTP_HEAD_BYTES, HTTP2_FIELDS_OVERHEAD,
+    body::{Download, Source},
+    client_connection::Client,
+    drive, handle,
+    interim::Interim,
+};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use h2::{
+    Reason, RecvStream, SendStream,
+    server::{self, SendResponse},
+};
+use holdfast_types::manifest::HttpVersion;
+use hyper::{
+    HeaderMap, Response, StatusCode,
+    body::{Body, Frame},
+    header::{CONTENT_LENGTH, DATE, EXPECT, HeaderValue},
+};
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::{Duration, SystemTime},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
+
+/// Requests in progress on one connection (`http2_max_concurrent_streams`: 128).
+const HTTP2_STREAMS: u32 = 128;
+/// The flow-control window of an upload: 10 MB/s at a round trip of 100 ms. That of a connection is larger, so that an
+/// app which does not read holds up no other.
+const UPLOAD_WINDOW: u32 = 1 << 20;
+
+/// Serves a connection until it ends.
+pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(client: &Arc<Client>, io: S) {
+    let handshake = Box::pin(
+        server::Builder::new()
+            .max_concurrent_streams(HTTP2_STREAMS)
+            .max_header_list_size((HTTP_HEAD_BYTES + HTTP2_FIELDS_OVERHEAD) as u32)
+            .initial_window_size(UPLOAD_WINDOW)
+            .initial_connection_window_size(8 * UPLOAD_WINDOW)
+            .max_send_buffer_size(2 * HTTP_HEAD_BYTES)
+            .handshake::<S, Bytes>(io),
+    );
+    let boxed = |streams| Box::pin(Connection { streams, client: Arc::clone(client) });
+    let opened = timeout(client.shared.config.head_wait, handshake).await;
+    let Some(connection) = opened.ok().and_then(Result::ok).map(boxed) else { return };
+    drive(client, connection, HttpVersion::Http2, Connection::<S>::shut_down).await;
+}
+
+/// Runs a connection, and starts a task for each of its requests.
+struct Connection<S> {
+    streams: server::Connection<S, Bytes>,
+    client: Arc<Client>,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
+    fn shut_down(self: Pin<&mut Self>) {
+        self.get_mut().streams.graceful_shutdown();
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Future for Connection<S> {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let Self { streams, client } = self.get_mut();
+        while let Some(Ok((mut request, reply))) = ready!(streams.poll_accept(context)) {
+            let (interim, headers) = (Interim::of(&mut request), request.headers());
+            let left = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+            let expects = |value: &&HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"100-continue");
+            let waiting = headers.get(EXPECT).filter(expects).map(|_| interim.clone());
+            let request = request.map(|stream| Source::Http2(RequestBody { stream, left, waiting }));
+            let response = handle(client, request);
+            tokio::spawn(respond(response, interim, reply, client.shared.config.send_wait));
+        }
+        Poll::Ready(())
+    }
+}
+
+/// The body of a request.
+pub struct RequestBody {
+    stream: RecvStream,
+    /// The bytes still to come, if the client has named a length. The library holds it to that.
+    pub left: Option<u64>,
+    /// Where `100 Continue` goes, while the client waits for it.
+    waiting: Option<Interim>,
+}
+
+impl RequestBody {
+    /// The next frame. The first call tells a waiting client to begin, as hyper does for HTTP/1.
+    pub fn poll_frame(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, h2::Error>> {
+        if let Some(interim) = self.waiting.take() {
+            interim.push(StatusCode::CONTINUE, HeaderMap::new());
+        }
+        let Some(data) = ready!(self.stream.poll_data(context)).transpose()? else {
+            return self.stream.poll_trailers(context).map_ok(|trailers| trailers.map(Frame::trailers));
+        };
+        let _reset_meanwhile = self.stream.flow_control().release_capacity(data.len());
+        self.left = self.left.map(|left| left.saturating_sub(data.len() as u64));
+        Poll::Ready(Ok(Some(Frame::data(data))))
+    }
+
+    /// Whether all frames were taken.
+    pub fn is_end_stream(&self) -> bool {
+        self.stream.is_end_stream()
+    }
+}
+
+/// Sends the response of one stream. `None`: it is not complete, and the stream is reset.
+async fn respond(
+    mut response: BoxFuture<'static, Response<Download>>,
+    interim: Interim,
+    mut reply: SendResponse<Bytes>,
+    send_wait: Duration,
+) -> Option<()> {
+    let (stream, body) = poll_fn(|context| {
+        let polled = response.as_mut().poll(context);
+        if polled.is_pending() && reply.poll_reset(context).is_ready() {
+            return Poll::Ready(None);
+        }
+        for head in interim.take(context) {
+            let _optional = reply.send_informational(head);
+        }
+        polled.map(|response| send_head(&mut reply, response))
+    })
+    .await?;
+    match body {
+        Some(body) => send_body(stream, body, send_wait).await,
+        None => Some(()),
+    }
+}
+
+/// Returns the stream, and the body unless it is empty.
+fn send_head(
+    reply: &mut SendResponse<Bytes>,
+    response: Response<Download>,
+) -> Option<(SendStream<Bytes>, Option<Download>)> {
+    let (mut head, body) = response.into_parts();
+    let body = Some(body).filter(|body| !body.is_end_stream());
+    let now = || HeaderValue::from_str(&httpdate::fmt_http_date(SystemTime::now())).expect("a date is valid");
+    head.headers.entry(DATE).or_insert_with(now);
+    if let Some(length) = body.as_ref().and_then(|body| body.size_hint().exact()) {
+        head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
+    }
+    Some((reply.send_response(Response::from_parts(head, ()), body.is_none()).ok()?, body))
+}
+
+/// Gives up when the client accepts nothing for `send_wait`. It may still read its connection, so TCP does not notice.
+async fn send_body(mut stream: SendStream<Bytes>, mut body: Download, send_wait: Duration) -> Option<()> {
+    loop {
+        let next = poll_fn(|context| match Pin::new(&mut body).poll_frame(context) {
+            Poll::Ready(frame) => Poll::Ready(Some(frame)),
+            Poll::Pending => stream.poll_reset(context).map(|_| None),
+        });
+        let data = match next.await?.map(|frame| frame.map(Frame::into_data)) {
+            None => return stream.send_data(Bytes::new(), true).ok(),
+            Some(Ok(Ok(data))) => data,
+            Some(Ok(Err(frame))) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+            Some(Err(_)) => {
+                stream.send_reset(Reason::INTERNAL_ERROR);
+                return None;
+            }
+        };
+        // Credit is asked for only with data in hand: what one stream holds, the others of its connection lack.
+        stream.reserve_capacity(data.len().min(1));
+        while !data.is_empty() && stream.capacity() == 0 {
+            timeout(send_wait, poll_fn(|context| stream.poll_capacity(context))).await.ok()??.ok()?;
+        }
+        let is_last = body.is_end_stream();
+        stream.send_data(data, is_last).ok()?;
+        if is_last {
+            return Some(());
+        }
+    }
+}
