@@ -75,6 +75,8 @@ pub enum Feature {
     Previews,
     /// Overlay plans have the other addresses of hosts.
     PeerAddresses,
+    /// The time that instances drain requests does not count against the deadline of a deploy.
+    DrainTime,
 }
 
 impl Feature {
@@ -96,7 +98,7 @@ impl Feature {
             Self::ImageDefaults | Self::Services | Self::Runs | Self::SecretReferences => STACKS_FORMAT,
             Self::Microvms => 8,
             Self::PushedImages | Self::AppDomain | Self::Previews => 9,
-            Self::PeerAddresses => 10,
+            Self::PeerAddresses | Self::DrainTime => 10,
         }
     }
 }

@@ -10,7 +10,8 @@
 //! sent once more to the same instance. So a request that crashes an instance reaches no second one.
 
 use super::{
-    body::{Download, Progress, Upload},
+    HTTP_HEAD_BYTES,
+    body::{self, Download, Progress, Source, Upload},
     client_connection::{Client, InProgress},
     error_pages::{self, Form, Refusal},
     exchange::Exchange,
@@ -57,7 +58,7 @@ const HEALTH: &str = "/.well-known/holdfast/health";
 const ATTEMPTS: usize = 3;
 
 /// Answers a request. The future is boxed, because hyper keeps room for one in each idle connection.
-pub fn handle(request: InProgress, incoming: Request<Incoming>) -> BoxFuture<'static, Response<Download>> {
+pub fn handle(request: InProgress, incoming: Request<Source>) -> BoxFuture<'static, Response<Download>> {
     let (client, (head, body)) = (Arc::clone(&request.client), incoming.into_parts());
     let (id, form, version) = (request_id(&client.shared, &head), Form::of(&head), head.version);
     let (response, is_last) = match admit(request, &id, &head) {
@@ -117,6 +118,10 @@ fn admit(mut request: InProgress, id: &HeaderValue, head: &Parts) -> Result<Admi
     }
     if head.method == Method::CONNECT {
         return Err(Refusal::Connect);
+    }
+    let target_bytes = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    if target_bytes + headers::size(&head.headers) > HTTP_HEAD_BYTES {
+        return Err(Refusal::HeadTooLarge);
     }
     let (client, path) = (&request.client, head.uri.path());
     if path == HEALTH && !head.headers.contains_key(hyper::header::TRANSFER_ENCODING) {
@@ -205,7 +210,7 @@ fn forward(
     mut exchange: Box<Exchange>,
     origin: Arc<Origin>,
     mut head: Parts,
-    body: Incoming,
+    body: Source,
     form: Form,
 ) -> BoxFuture<'static, Response<Download>> {
     let (client, version) = (Arc::clone(&exchange.request.client), head.version);
@@ -226,7 +231,10 @@ fn forward(
         let sent = match request.body().size_hint().lower() > limit {
             true => Err(Refusal::TooLarge),
             false if exchange.shares.is_none() => Err(Refusal::Overloaded),
-            false => send(&mut exchange, &origin, &mut request).await,
+            false => match body::collect(&mut request, &exchange).await {
+                Ok(()) => send(&mut exchange, &origin, &mut request).await,
+                Err(refusal) => Err(refusal),
+            },
         };
         finish(respond(exchange, sent, upgrade, form), &client, version, false)
     })
@@ -245,6 +253,7 @@ fn respond(
             if let Some(rewrite) = &exchange.rewrite {
                 rewrite.response(&exchange.request.client, &connection.target, response.headers_mut());
             }
+            exchange.note_stream(&response);
             Ok((response, connection))
         }
         Err(error) => {
@@ -386,7 +395,8 @@ fn copy_of(request: &Request<Upload>) -> Request<Upload> {
     copy
 }
 
-fn is_reset(error: &hyper::Error) -> bool {
+/// Whether the instance has reset the connection.
+pub fn is_reset(error: &hyper::Error) -> bool {
     let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
     cause.is_some_and(|cause| {
         matches!(cause.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)

@@ -172,7 +172,8 @@ pub struct HttpOptions {
     pub max_body: ByteSize,
     /// Requests and WebSockets in progress; further ones get 503.
     pub max_connections: u32,
-    /// How long the app may take to begin its response after the last byte of the request; then 504.
+    /// How long the app may take to begin its response after the last byte of the request; then 504. A draining instance
+    /// gets as long to finish its requests.
     pub timeout: DurationMs,
     /// How long a client may pause while it sends a request body; then 408.
     pub client_timeout: DurationMs,
@@ -184,6 +185,10 @@ pub struct HttpOptions {
     /// Whether the app gets paths without the route's `path`, and that in `X-Forwarded-Prefix`.
     #[serde(skip_serializing_if = "is_default")]
     pub strip_path: bool,
+    /// Whether the edge receives a request's whole body before an HTTP/1 app gets it, with a length. If not, it is streamed.
+    #[serde(skip_serializing_if = "is_yes", default = "yes")]
+    #[schemars(!skip_serializing_if)]
+    pub buffer_requests: bool,
     /// Whether plain HTTP is redirected to HTTPS. If not, the app serves both.
     #[serde(skip_serializing_if = "is_yes", default = "yes")]
     #[schemars(!skip_serializing_if)]
@@ -206,6 +211,7 @@ impl Default for HttpOptions {
             idle_timeout: HTTP_STREAM_IDLE,
             sticky: false,
             strip_path: false,
+            buffer_requests: true,
             redirect: true,
             hsts: None,
             access_log: false,
