@@ -5,6 +5,7 @@ use std::{
     fmt::Write as _,
     fs::File,
     io,
+    ops::Range,
     os::{fd::AsRawFd, unix::fs::MetadataExt},
     path::PathBuf,
 };
@@ -21,6 +22,8 @@ const GET_LABEL: u32 = 0x8100_9431;
 const SET_LABEL: u32 = 0x4100_9432;
 
 const ROOT_TREE: u64 = 1;
+const DEVICE_TREE: u64 = 4;
+const ONLY_DEVICE: u64 = 1;
 /// Stands for the subvolume of the descriptor.
 const OWN_TREE: u64 = 0;
 const FIRST_FREE_OBJECT: u64 = 256;
@@ -28,6 +31,7 @@ const ORPHAN_OBJECT: u64 = -5i64 as u64;
 const ORPHAN_ITEM: u32 = 48;
 const EXTENT_DATA: u32 = 108;
 const ROOT_ITEM: u32 = 132;
+const DEVICE_EXTENT: u32 = 204;
 
 /// Whether a new snapshot can be written to. The values are its flags.
 #[derive(Clone, Copy)]
@@ -56,6 +60,19 @@ pub(crate) fn delete_subvolume(root: &File, name: &str) -> io::Result<()> {
 /// Grows the file system to the size of its device.
 pub(crate) fn grow(root: &File) -> io::Result<()> {
     with_name(root, RESIZE, "max")
+}
+
+/// Shrinks the file system, and moves what lies beyond `bytes`. After an error or a crash it has its old size.
+pub(crate) fn shrink(root: &File, bytes: u64) -> io::Result<()> {
+    with_name(root, RESIZE, &bytes.to_string()).and_then(|()| commit(root))
+}
+
+/// The last part of the device that btrfs has allocated. It never frees one by itself, also if that is empty.
+pub(crate) fn last_chunk(root: &File) -> io::Result<Range<u64>> {
+    let mut last = 0..0;
+    Search { tree: DEVICE_TREE, object: ONLY_DEVICE, kind: DEVICE_EXTENT, since: 0 }
+        .run(root, |start, item| last = start..start + u64::from_le_bytes(field(item, 24)))?;
+    Ok(last)
 }
 
 /// Atomic, and durable when it returns.
@@ -90,7 +107,7 @@ pub(crate) fn wake_cleaner(root: &File) -> io::Result<()> {
 pub(crate) fn is_cleaning(root: &File) -> io::Result<bool> {
     let mut found = false;
     Search { tree: ROOT_TREE, object: ORPHAN_OBJECT, kind: ORPHAN_ITEM, since: 0 }
-        .run(root, |_| found = true)?;
+        .run(root, |_, _| found = true)?;
     Ok(found)
 }
 
@@ -118,11 +135,11 @@ pub(crate) fn bytes_in_place(file: &File) -> io::Result<u64> {
     let subvolume = u64::from_ne_bytes(field(&lookup, 0));
     let mut last_snapshot = 0;
     Search { tree: ROOT_TREE, object: subvolume, kind: ROOT_ITEM, since: 0 }
-        .run(file, |item| last_snapshot = number(item, 200))?;
+        .run(file, |_, item| last_snapshot = number(item, 200))?;
     let mut bytes = 0;
     let extents =
         Search { tree: OWN_TREE, object: file.metadata()?.ino(), kind: EXTENT_DATA, since: last_snapshot };
-    extents.run(file, |item| {
+    extents.run(file, |_, item| {
         let (is_inline, generation) = (item[20] == 0, number(item, 0));
         if !is_inline && generation > last_snapshot && number(item, 21) != 0 {
             bytes += number(item, 45);
@@ -139,7 +156,8 @@ fn with_name(root: &File, request: u32, name: &str) -> io::Result<()> {
 }
 
 impl Search {
-    fn run(&self, file: &File, mut visit: impl FnMut(&[u8])) -> io::Result<()> {
+    /// Visits each item with the offset of its key, in order.
+    fn run(&self, file: &File, mut visit: impl FnMut(u64, &[u8])) -> io::Result<()> {
         const HEAD: usize = 112;
         const RESULTS: usize = 64 << 10;
         let mut buffer = vec![0; HEAD + RESULTS];
@@ -153,9 +171,10 @@ impl Search {
             unsafe { sys::ioctl(file, TREE_SEARCH_V2, &mut buffer) }?;
             let mut rest = &buffer[HEAD..];
             for _ in 0..u32::from_ne_bytes(field(&buffer, 64)) {
-                from = u64::from_ne_bytes(field(rest, 16)).checked_add(1);
+                let offset = u64::from_ne_bytes(field(rest, 16));
+                from = offset.checked_add(1);
                 let (item, after) = rest[32..].split_at(u32::from_ne_bytes(field(rest, 28)) as usize);
-                visit(item);
+                visit(offset, item);
                 rest = after;
             }
         }

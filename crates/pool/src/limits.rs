@@ -6,6 +6,8 @@ use holdfast_types::{ByteSize, DurationMs};
 pub(crate) const POOL_MIN: ByteSize = ByteSize::from_mib(256);
 /// The pool grows by multiples of this.
 pub(crate) const POOL_STEP: ByteSize = ByteSize::from_mib(16);
+/// The largest chunk that btrfs allocates, where the kernel lets it be set. The pool shrinks by whole chunks.
+pub(crate) const POOL_CHUNK: ByteSize = ByteSize::from_mib(256);
 /// Never given to volumes: for btrfs's transactions, and for what is written while a snapshot is admitted.
 pub(crate) const POOL_SLACK: ByteSize = ByteSize::from_mib(64);
 /// The pool does not grow into the last of the host's disk: this much, or a tenth of a small disk.

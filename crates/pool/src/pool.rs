@@ -1,4 +1,4 @@
-//! Opening a pool, and the life of its file: made with the first volume, mounted, grown, removed with the last.
+//! Opening a pool, and the life of its file: made with the first volume, mounted, resized, removed with the last.
 
 use crate::{
     btrfs,

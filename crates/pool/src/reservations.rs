@@ -13,6 +13,9 @@
 //! A discard would raise the sum: btrfs frees an extent only as a whole, while the hole needs room again. So volumes
 //! are not mounted with `discard`, and are trimmed only under the reservation of a snapshot. After an `fstrim` by
 //! another program, the next measurement grows the pool.
+//!
+//! The file shrinks from its end. Moving a chunk from there costs as much as a snapshot of every volume: btrfs then
+//! overwrites none of their blocks in place any more. So it is moved only if that fits in what remains.
 
 use crate::{
     btrfs,
@@ -25,6 +28,7 @@ use holdfast_types::ByteSize;
 use std::{
     fs::{self, File},
     io,
+    ops::Range,
     sync::atomic::Ordering,
     time::{Duration, Instant},
 };
@@ -35,6 +39,8 @@ pub(crate) struct Ledger {
     reservations: usize,
     reserved: u64,
     measured: Option<(Instant, u64)>,
+    /// The file cannot shrink until something is created or deleted.
+    is_shrunk: bool,
 }
 
 /// Room for an operation, held until its effect can be measured.
@@ -52,7 +58,7 @@ struct Budget {
 
 impl Ledger {
     pub(crate) fn forget(&mut self) {
-        self.measured = None;
+        (self.measured, self.is_shrunk) = (None, false);
     }
 
     pub(crate) fn has_reservations(&self) -> bool {
@@ -87,6 +93,15 @@ impl Budget {
         let size = self.need + with_metadata(bytes);
         size.next_multiple_of(limits::POOL_STEP.bytes()).max(limits::POOL_MIN.bytes())
     }
+
+    /// The next smaller size of a file of `length`, whose volumes overwrite `in_place` bytes in place.
+    fn smaller(self, length: u64, last_chunk: Range<u64>, in_place: u64) -> Option<u64> {
+        let (unmoved, slack) = (self.size_for(0).max(last_chunk.end), limits::POOL_SLACK.bytes());
+        if unmoved + slack <= length {
+            return Some(unmoved);
+        }
+        (self.size_for(in_place + slack) <= last_chunk.start).then_some(last_chunk.start)
+    }
 }
 
 /// At worst each block of 4 KiB becomes an extent, whose items take about 400 bytes of half-full leaves.
@@ -112,6 +127,50 @@ impl Pool {
             }
         }
         Ok(ByteSize::from_bytes(self.last_room.load(Ordering::Relaxed)))
+    }
+
+    /// Gives room that is not reserved back to the host, one step at a time. Returns whether it did: then call it again.
+    /// A step moves at most one chunk, and calls that need room wait for it.
+    pub fn shrink(&self) -> Result<bool, Error> {
+        let (mut ledger, path) = (self.ledger.lock(), self.layout.root());
+        if ledger.is_shrunk || ledger.has_reservations() {
+            return Ok(false);
+        }
+        let Some(root) = sys::mounted(&path)? else { return Ok(false) };
+        // A restore or a verification writes much, and ends with a deletion or a new volume.
+        if self.layout.entries()?.iter().any(|entry| entry.is_temporary() && entry.is_writable()) {
+            return Ok(false);
+        }
+        if btrfs::is_cleaning(&root).context("inspect", &path)? {
+            return btrfs::wake_cleaner(&root).context("sync", &path).map(|()| false);
+        }
+        let shrunk = self.shrink_file(&mut ledger, &root);
+        ledger.is_shrunk = !matches!(shrunk, Ok(true));
+        shrunk
+    }
+
+    /// btrfs shrinks first and durably, then its file. After a crash in between, the next call goes on.
+    fn shrink_file(&self, ledger: &mut Ledger, root: &File) -> Result<bool, Error> {
+        let path = self.layout.file();
+        let file = sys::open_writable(&path)?;
+        let length = file.metadata().context("inspect", &path)?.len();
+        let mut in_place = 0;
+        for entry in self.layout.entries()?.into_iter().filter(|entry| entry.is_writable()) {
+            let image = self.layout.image(entry);
+            let bytes = File::open(&image).and_then(|image| btrfs::bytes_in_place(&image));
+            in_place += if_exists(bytes).context("measure", &image)?.unwrap_or(0);
+        }
+        ledger.forget();
+        let budget = self.budget(ledger, Some(root))?;
+        let last_chunk = btrfs::last_chunk(root).context("inspect", &path)?;
+        let Some(size) = budget.smaller(length, last_chunk, in_place) else { return Ok(false) };
+        let shrunk = btrfs::shrink(root, size.min(budget.capacity)).context("shrink", &path);
+        ledger.forget();
+        shrunk?;
+        // What was written during a move needs room again.
+        let size = self.budget(ledger, Some(root))?.size_for(0).max(size).min(length);
+        file.set_len(size).context("truncate", &path)?;
+        self.grow_file(root, size).map(|()| size < length)
     }
 
     /// Makes room for `bytes` more of images, and the pool itself if there is none. Returns its top directory too.
@@ -158,6 +217,9 @@ impl Pool {
             other => other?,
         }
         let root = self.attach(&mut ledger)?.ok_or(io::ErrorKind::NotFound).context("open", &path)?;
+        // Kernels before 5.19 have no such setting, and allocate up to 1 GiB at a time.
+        let _ = btrfs::counters(&root)
+            .and_then(|dir| fs::write(dir.join("chunk_size"), limits::POOL_CHUNK.bytes().to_string()));
         ledger.reservations += 1;
         ledger.reserved += with_metadata(bytes);
         Ok((Reservation(self, with_metadata(bytes)), root))
@@ -218,6 +280,20 @@ mod tests {
             assert!(free * MIB - size >= (total * MIB / 10).min(2048 * MIB), "{budget:?}");
             assert!(budget.size_for(budget.room() + 2 * MIB) > budget.limit, "{budget:?}");
         }
+    }
+
+    #[test]
+    fn chunk_is_moved_only_if_all_reservations_fit_before_it() {
+        let budget = Budget::new(400 * MIB, 2000 * MIB, 2000 * MIB, 0, 0);
+        let smaller = |length: u64, chunk: u64, in_place: u64| {
+            let chunk = chunk * MIB..(chunk + 256) * MIB;
+            budget.smaller(length * MIB, chunk, in_place * MIB).map(|size| size / MIB)
+        };
+        assert_eq!([smaller(2000, 13, 300), smaller(2000, 525, 300)], [Some(400), Some(781)]);
+        assert_eq!(
+            [smaller(781, 525, 10), smaller(781, 525, 300), smaller(525, 269, 0)],
+            [Some(525), None, None]
+        );
     }
 
     #[test]

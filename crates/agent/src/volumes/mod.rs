@@ -34,6 +34,9 @@ use tokio::{sync::Notify, task::JoinSet, time::timeout};
 /// How long a pull waits for the server to send the login before it uses the previous one.
 pub(crate) const REGISTRY_LOGIN_FETCH_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 
+/// How often the pool gives room that it does not need back to the host.
+const POOL_SHRINK_INTERVAL: DurationMs = DurationMs::from_secs(5);
+
 /// All volumes of an agent.
 pub(crate) struct Volumes {
     pub(crate) context: Arc<Context>,
@@ -209,10 +212,30 @@ impl Volumes {
 
     /// Measures the volumes regularly and looks for damage, apart from the workers, whose steps can take long.
     pub(crate) async fn watch(self: Arc<Self>) {
+        let measure = async {
+            loop {
+                tokio::time::sleep(VOLUME_CHECK_INTERVAL.into()).await;
+                let own = Arc::clone(&self);
+                blocking(move || own.measure()).await;
+            }
+        };
+        tokio::select! {
+            () = measure => {}
+            () = self.shrink_pool() => {}
+        }
+    }
+
+    /// Returns the room of what was deleted to the host.
+    async fn shrink_pool(&self) {
         loop {
-            tokio::time::sleep(VOLUME_CHECK_INTERVAL.into()).await;
-            let own = Arc::clone(&self);
-            blocking(move || own.measure()).await;
+            let context = Arc::clone(&self.context);
+            let has_shrunk = blocking(move || context.pool.shrink()).await.unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot shrink the pool of volumes");
+                false
+            });
+            if !has_shrunk {
+                tokio::time::sleep(POOL_SHRINK_INTERVAL.into()).await;
+            }
         }
     }
 

@@ -144,3 +144,31 @@ fn fm_j1_pool_creation_fails_until_disk_has_space() {
     host.run("rm disk/ballast && sync -f disk");
     pool.create(A, pool.room().unwrap()).unwrap();
 }
+
+#[test]
+fn room_of_deleted_volume_returns_and_sizes_stay_reserved() {
+    let host = Host::with_disk(900);
+    let pool = host.open();
+    // The volume that stays lies behind the data of the one that goes, so it has to move.
+    pool.create(B, ByteSize::from_mib(480)).unwrap();
+    fill(&pool.mount(B).unwrap().join("file"));
+    pool.create(A, ByteSize::from_mib(32)).unwrap();
+    let data = pool.mount(A).unwrap();
+    write_synced(&data, "kept", &"x".repeat(4 << 20));
+    let taken = || fs::metadata(host.dir().join("pool.img")).unwrap().blocks() * 512;
+    while pool.shrink().unwrap() {}
+    assert!(taken() > 512 * MIB, "{}", taken());
+
+    pool.delete(B).unwrap();
+    host.run(
+        "sync -f disk/pool/mnt && btrfs filesystem sync disk/pool/mnt && btrfs subvolume sync disk/pool/mnt",
+    );
+    while pool.shrink().unwrap() {}
+    assert!(taken() < 360 * MIB, "{}", taken());
+
+    fill(&host.disk().join("ballast"));
+    assert!(fill(&data.join("file")) * 4096 > 16 * MIB);
+    pool.unmount(A).unwrap();
+    host.run("umount -l disk/pool/volumes disk/pool/mnt");
+    assert!(read(&host.open().mount(A).unwrap(), "kept") == "x".repeat(4 << 20));
+}
