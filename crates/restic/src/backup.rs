@@ -20,6 +20,9 @@ use std::{
     time::Instant,
 };
 
+/// `restic restore --sparse` leaves holes only in a file that has a chunk of exactly so many zeros.
+const SPARSE_MARK: u64 = 512 << 10;
+
 /// What is backed up.
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
@@ -90,7 +93,11 @@ fn add_tree(source: &Source<'_>, content: &Content, index: &Index, packer: &Pack
     for (offset, id) in content.chunks.iter().map(|(at, id)| (*at, Some(*id))).chain([(content.size, None)]) {
         while end < offset {
             // Large chunks for long runs of zeros keep the list short.
-            let length = if offset - end >= LARGE_CHUNK { LARGE_CHUNK } else { (offset - end).min(chunk) };
+            let length = match offset - end {
+                SPARSE_MARK.. if !zeros.contains_key(&SPARSE_MARK) => SPARSE_MARK,
+                LARGE_CHUNK.. => LARGE_CHUNK,
+                rest => rest.min(chunk),
+            };
             ids.push(match zeros.entry(length) {
                 Entry::Occupied(known) => *known.get(),
                 Entry::Vacant(new) => *new.insert(add(BlobType::Data, &vec![0; length as usize])?),

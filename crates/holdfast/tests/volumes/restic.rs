@@ -2,7 +2,7 @@
 
 use crate::volumes::volume_cluster::{VolumeCluster, text};
 use holdfast_testkit::{Database, Outcome, image::run};
-use std::process::Command;
+use std::{os::unix::fs::MetadataExt, process::Command};
 
 #[test]
 fn debians_restic_lists_checks_and_restores_a_backup() -> Outcome {
@@ -16,6 +16,7 @@ fn debians_restic_lists_checks_and_restores_a_backup() -> Outcome {
         let mut command = Command::new("bash");
         command.args(["-eo", "pipefail", "-c", script]).current_dir(cluster.hosts.dir());
         command.env("RESTIC_REPOSITORY", text(&second, "repository"));
+        command.env("RESTIC_CACHE_DIR", cluster.hosts.dir().join("cache"));
         run(command.env("RESTIC_PASSWORD_FILE", cluster.password()))
     };
 
@@ -23,14 +24,16 @@ fn debians_restic_lists_checks_and_restores_a_backup() -> Outcome {
         serde_json::from_str(&shell("restic --no-cache snapshots --json")?).expect("a list");
     assert_eq!(listed.iter().map(|row| &row["id"]).collect::<Vec<_>>(), [&first["id"], &second["id"]]);
     assert!(shell("restic --no-cache check --read-data")?.contains("no errors were found"));
-    shell("restic --no-cache restore latest --verify --target restored")?;
+    let mut docs = include_str!("../../../../docs/volumes.md").lines();
+    shell(docs.find(|line| line.starts_with("restic dump")).expect("the documented command"))?;
+    let image = std::fs::metadata(cluster.hosts.dir().join("volume.img")).expect("the image");
+    assert!(image.blocks() * 512 < image.len() / 2, "it takes only the room of its data: {image:?}");
 
     let (last, _) = newest.split_once('|').expect("two columns");
     let query = format!("pragma integrity_check; select max(n), count(*) from numbers where n <= {last}");
     let read = shell(&format!(
-        "image=$(find restored -type f -size +1M)
-        e2fsck -fn $image >&2
-        debugfs -R 'rdump data .' $image >&2
+        "e2fsck -fn volume.img >&2
+        debugfs -R 'rdump data .' volume.img >&2
         sqlite3 data/numbers.db '{query}'"
     ))?;
     assert_eq!(read, format!("ok\n{newest}\n"));

@@ -39,6 +39,9 @@ fn restic_and_rustic_read_our_repository() {
         assert!(listed.contains(part), "{part} in {listed}");
     }
     fixture.assert_restic_restores();
+    // The SHA-256 of 512 KiB of zeros, without which `restore --sparse` of restic 0.15 and later leaves no holes.
+    let zeros = "07854d2fef297a06ba81685e660c332de36d5d18d546927d30daad6d7fda1541";
+    assert!(fixture.restic(&["list", "blobs"]).contains(zeros));
 
     let backends = RepositoryBackends::new(Arc::new(ReadOnly(fixture.url().into())), None);
     let rustic =
