@@ -10,7 +10,9 @@ use crate::{
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, Timestamp, VolumeId,
     manifest::BackupPolicy,
-    volume::{Backup, Failure, Handover, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport},
+    volume::{
+        Backup, Failure, Handover, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport, percent,
+    },
 };
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -58,6 +60,10 @@ pub struct VolumeRow {
     pub used: Option<ByteSize>,
     /// What can still be written.
     pub free: Option<ByteSize>,
+    /// Its files, directories and links.
+    pub inodes_used: Option<u64>,
+    /// How many more of them it can have.
+    pub inodes_free: Option<u64>,
     /// What `used` rises by in a day.
     pub growth_per_day: Option<ByteSize>,
     /// When it will be full at that rate.
@@ -431,6 +437,7 @@ impl VolumeRow {
             (false, true) => Some("written by a microVM; no container gets it until an operator trusts it"),
             (false, false) => None,
         };
+        let inodes = self.inodes_used.zip(self.inodes_free);
         let facts = [
             ("Id", Some(self.id.to_string())),
             ("State", Some(self.state.to_string())),
@@ -440,6 +447,7 @@ impl VolumeRow {
             ("MicroVM", microvm.map(str::to_owned)),
             ("Size", Some(self.size.to_string())),
             ("Used", self.usage()),
+            ("Inodes", inodes.map(|(used, free)| format!("{used} ({} %)", percent(used, free)))),
             ("Growth", growth),
             ("Hand-over", handover),
             ("Backups", Some(policy)),
@@ -449,9 +457,8 @@ impl VolumeRow {
 
     /// How full it is: `1.2 GiB (12 %)`.
     pub fn usage(&self) -> Option<String> {
-        let (used, free) = (self.used?.bytes(), self.free?.bytes());
-        let percent = u128::from(used) * 100 / (u128::from(used) + u128::from(free)).max(1);
-        Some(format!("{} ({percent} %)", rounded_size(self.used?)))
+        let (used, free) = (self.used?, self.free?);
+        Some(format!("{} ({} %)", rounded_size(used), percent(used.bytes(), free.bytes())))
     }
 }
 

@@ -256,6 +256,8 @@ pub struct Space {
     pub free: u64,
     /// Errors that the kernel has found in it.
     pub errors: u64,
+    /// Its inodes that are used, and those that are free.
+    pub inodes: Option<(u64, u64)>,
 }
 
 /// Why a request or a guest has failed.
@@ -453,7 +455,7 @@ mod tests {
         let long = "\n\u{1b}é".repeat(1000);
         let sample = Sample {
             oom_kills: u64::MAX,
-            volumes: [("a".into(), Space { used: u64::MAX, free: 1, errors: 0 })].into(),
+            volumes: [("a".into(), Space { used: u64::MAX, free: 1, ..Space::default() })].into(),
             survivors: vec![long.clone(); 1000],
             ..Sample::default()
         };

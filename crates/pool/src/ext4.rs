@@ -46,6 +46,10 @@ pub struct Usage {
     pub used: ByteSize,
     /// What can still be written.
     pub free: ByteSize,
+    /// Its files, directories and links.
+    pub inodes_used: u64,
+    /// How many more of them it can have.
+    pub inodes_free: u64,
 }
 
 /// What the superblock of an image says. Offsets are those of the kernel's documentation of ext4.
@@ -54,6 +58,7 @@ pub(crate) struct Superblock {
     free: u64,
     overhead: u64,
     inodes_used: u32,
+    inodes_free: u32,
     has_errors: bool,
     /// The next mount will replay the journal, or remove files that were deleted while open.
     needs_recovery: bool,
@@ -84,6 +89,7 @@ impl Superblock {
             free: blocks(0x0C, word(0x158)),
             overhead: blocks(0x248, 0),
             inodes_used: word(0x00).saturating_sub(word(0x10)),
+            inodes_free: word(0x10),
             has_errors: bytes[0x3A] & 2 != 0 || word(0x194) != 0,
             needs_recovery: word(0x60) & 4 != 0 || word(0xE8) != 0 || word(0x64) & 0x1_0000 != 0,
         })
@@ -104,7 +110,7 @@ impl Superblock {
         let held_back = (self.size / BLOCK / 50).min(4096) * BLOCK;
         let used = self.size.saturating_sub(self.overhead).saturating_sub(self.free);
         let [size, used, free] = [size, used, self.free.saturating_sub(held_back)].map(ByteSize::from_bytes);
-        Usage { size, used, free }
+        Usage { size, used, free, inodes_used: self.inodes_used.into(), inodes_free: self.inodes_free.into() }
     }
 }
 

@@ -156,12 +156,18 @@ impl Pool {
         if self.is_marked(id) {
             // A guest can have written anything there.
             let size = ByteSize::from_bytes(length(&image)?);
-            return Ok(Usage { size, used: stored.used.min(size), free: stored.free.min(size) });
+            return Ok(Usage { size, used: stored.used.min(size), free: stored.free.min(size), ..stored });
         }
         let Some(dir) = sys::mounted(&path)? else { return Ok(stored) };
         let live = rustix::fs::fstatvfs(&dir).context("inspect", &path)?;
         let bytes = |blocks: u64| ByteSize::from_bytes(blocks * live.f_frsize);
-        Ok(Usage { used: bytes(live.f_blocks - live.f_bfree), free: bytes(live.f_bavail), ..stored })
+        Ok(Usage {
+            size: stored.size,
+            used: bytes(live.f_blocks - live.f_bfree),
+            free: bytes(live.f_bavail),
+            inodes_used: live.f_files.saturating_sub(live.f_ffree),
+            inodes_free: live.f_ffree,
+        })
     }
 
     /// Grows a volume. After a crash it has the old or the new size, and the call can be repeated.

@@ -277,10 +277,33 @@ pub struct Usage {
     pub used: ByteSize,
     /// What can still be written.
     pub free: ByteSize,
+    /// Its files, directories and links.
+    #[serde(default)]
+    pub inodes_used: u64,
+    /// How many more of them it can have. Both are 0 from an agent that does not measure them.
+    #[serde(default)]
+    pub inodes_free: u64,
     /// What `used` has risen by in a day, on average over up to a week. `None` until that is known.
     pub growth_per_day: Option<ByteSize>,
     /// What the agent does with it now, for people: `backing up, 40 %`.
     pub activity: Option<String>,
+}
+
+impl Usage {
+    /// The share of its bytes that is used.
+    pub fn percent(&self) -> u64 {
+        percent(self.used.bytes(), self.free.bytes())
+    }
+
+    /// The share of its inodes that is used.
+    pub fn inode_percent(&self) -> u64 {
+        percent(self.inodes_used, self.inodes_free)
+    }
+}
+
+/// `used` as a share of both, rounded down; 0 of nothing.
+pub fn percent(used: u64, free: u64) -> u64 {
+    (u128::from(used) * 100).checked_div(u128::from(used) + u128::from(free)).unwrap_or(0) as u64
 }
 
 /// Where an org's volumes are backed up to, with the secrets for it.

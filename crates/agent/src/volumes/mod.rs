@@ -291,9 +291,11 @@ fn inspect(volume: &Volume) -> Option<Usage> {
     {
         tracing::debug!(volume = %volume.id, %error, "cannot record the mark of guests; retrying");
     }
-    let holdfast_pool::Usage { mut used, mut free, size } = pool.usage(volume.id).ok()?;
+    let holdfast_pool::Usage { mut used, mut free, size, mut inodes_used, mut inodes_free } =
+        pool.usage(volume.id).ok()?;
     if is_marked && let Some(space) = volume.context.runtime.volume_space(volume.id) {
         [used, free] = [space.used, space.free].map(|bytes| ByteSize::from_bytes(bytes).min(size));
+        (inodes_used, inodes_free) = space.inodes.unwrap_or((inodes_used, inodes_free));
         if space.errors > 0 {
             volume
                 .note_damage(format!("the kernel of its microVM has found errors in it ({})", space.errors));
@@ -304,7 +306,14 @@ fn inspect(volume: &Volume) -> Option<Usage> {
     {
         tracing::debug!(volume = %volume.id, %error, "its usage cannot be stored");
     }
-    Some(Usage { used, free, growth_per_day: record.samples.per_day(now, used), activity })
+    Some(Usage {
+        used,
+        free,
+        inodes_used,
+        inodes_free,
+        growth_per_day: record.samples.per_day(now, used),
+        activity,
+    })
 }
 
 /// Shortens a text to the length of an error in the report of a volume.

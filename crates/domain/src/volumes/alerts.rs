@@ -4,10 +4,7 @@ use super::{Volume, VolumeCommand};
 use crate::{
     alert_kinds::Alert, command::Command, compat::Feature, observed::Observed, plan::Step, state::State,
 };
-use holdfast_types::{
-    DurationMs, Timestamp, VolumeId, limits,
-    volume::{Condition, Usage},
-};
+use holdfast_types::{DurationMs, Timestamp, VolumeId, limits, volume::Condition};
 
 /// How late the proof of a volume's backup may be, beyond twice its schedule.
 const VOLUME_VERIFY_GRACE_PERIOD: DurationMs = DurationMs::from_secs(600);
@@ -70,8 +67,13 @@ fn findings(
     let hysteresis = if is_raised { VOLUME_FULL_HYSTERESIS_PERCENT } else { 0 };
     let from = limits::VOLUME_NEARLY_FULL_PERCENT - hysteresis;
     let usage = observed.agent(volume.node).and_then(|agent| agent.volumes.as_ref()?.usage.get(&id));
-    let full = match usage.map(percent) {
-        Some(used) => (used >= from).then(|| format!("is {used} % full; grow it with holdfast volumes grow")),
+    let full = match usage.map(|usage| (usage.percent(), usage.inode_percent())) {
+        Some((used, _)) if used >= from => {
+            Some(format!("is {used} % full; grow it with holdfast volumes grow"))
+        }
+        Some((_, inodes)) => (inodes >= from).then(|| {
+            format!("has used {inodes} % of its inodes; delete files, or grow it with holdfast volumes grow")
+        }),
         // Without a lease nothing is known, and nothing changes.
         None => is_raised.then(String::new),
     };
@@ -82,11 +84,6 @@ fn findings(
         (Alert::VolumeUnproven, unproven),
         (Alert::VolumeFull, full),
     ]
-}
-
-fn percent(usage: &Usage) -> u64 {
-    let (used, free) = (u128::from(usage.used.bytes()), u128::from(usage.free.bytes()));
-    (used * 100).checked_div(used + free).unwrap_or(0) as u64
 }
 
 impl Volume {

@@ -76,6 +76,8 @@ struct Fixture {
     reports: BTreeMap<VolumeId, VolumeReport>,
     /// How much of each volume is used, in MiB.
     used: u64,
+    /// How many of its 100 inodes are used.
+    inodes: u64,
 }
 
 impl Fixture {
@@ -84,8 +86,16 @@ impl Fixture {
         let [home, other, _] = ["home", "other", "third"].map(|it| sim.add_agent(it, 512));
         sim.apply(bare()).expect("accepted");
         let (org, env) = (sim.org, sim.env("shop", "prod"));
-        let mut fixture =
-            Self { sim, env, data: VolumeId::from_u128(0), home, other, reports: BTreeMap::new(), used: 10 };
+        let mut fixture = Self {
+            sim,
+            env,
+            data: VolumeId::from_u128(0),
+            home,
+            other,
+            reports: BTreeMap::new(),
+            used: 10,
+            inodes: 1,
+        };
         fixture.seconds(10);
         let sealed = vec![1].into();
         fixture.send(VolumeCommand::SetStore { org, url: "/store".into(), sealed }).expect("set");
@@ -100,8 +110,13 @@ impl Fixture {
         for (node, seen) in &mut self.sim.observed.nodes {
             let ready = self.sim.state.volumes.on_node(*node).filter(|(_, it)| it.ready.is_some());
             let ready: BTreeMap<_, _> = ready.map(|(id, it)| (id, it.report.size.bytes() >> 20)).collect();
-            let usage =
-                |size: u64| Usage { used: mib(self.used), free: mib(size - self.used), ..Usage::default() };
+            let usage = |size: u64| Usage {
+                used: mib(self.used),
+                free: mib(size - self.used),
+                inodes_used: self.inodes,
+                inodes_free: 100 - self.inodes,
+                ..Usage::default()
+            };
             let volumes = NodeVolumes {
                 room: mib(1024 - ready.values().sum::<u64>()),
                 unsupported: None,
@@ -358,6 +373,10 @@ fn alerts_begin_and_end_with_their_conditions() {
     for (used, alerts) in [(57, &[][..]), (58, &[Alert::VolumeFull]), (57, &[Alert::VolumeFull]), (50, &[])] {
         fixture.used = used;
         assert_eq!(fixture.alerts(), alerts, "{used} of 64");
+    }
+    for (inodes, alerts) in [(90, &[Alert::VolumeFull][..]), (50, &[])] {
+        fixture.inodes = inodes;
+        assert_eq!(fixture.alerts(), alerts, "{inodes} inodes");
     }
     fixture.power(fixture.home, false);
     assert_eq!(fixture.alerts(), [Alert::VolumeNodeLost]);

@@ -90,7 +90,8 @@ impl Disk {
         let errors = fs::read_to_string(self.setting("errors_count")).unwrap_or_default();
         let Ok(space) = rustix::fs::fstatvfs(&self.top) else { return Space::default() };
         let used = space.f_blocks.saturating_sub(space.f_bfree) * BLOCK;
-        Space { used, free: space.f_bavail * BLOCK, errors: errors.trim().parse().unwrap_or(0) }
+        let inodes = Some((space.f_files.saturating_sub(space.f_ffree), space.f_ffree));
+        Space { used, free: space.f_bavail * BLOCK, errors: errors.trim().parse().unwrap_or(0), inodes }
     }
 
     /// From now on, writes beyond so many bytes in all fail with `ENOSPC`.

@@ -36,6 +36,10 @@ fn data_and_usage_outlive_agents_and_reboots() {
     write_synced(&data, "file", &"x".repeat(2 << 20));
     let usage = pool.usage(A).unwrap();
     assert!(usage.size == SMALL && (2 * MIB..3 * MIB).contains(&usage.used.bytes()), "{usage:?}");
+    (0..usage.inodes_free).for_each(|name| drop(File::create(data.join(name.to_string())).unwrap()));
+    assert!(File::create(data.join("one more")).is_err());
+    let usage = pool.usage(A).unwrap();
+    assert!(usage.inodes_free == 0 && usage.inodes_used > 1000 && usage.free.bytes() > MIB, "{usage:?}");
 
     let pool = host.open();
     assert!(pool.is_mounted(A));

@@ -189,10 +189,13 @@ async fn volume_shows_state_usage_and_last_verified_backup() {
     assert_eq!(row.proven, "no proven copy");
     let backup = fixture.back_up().await;
     fixture.api.clock.advance(DurationMs::from_secs(6 * 3600));
-    let usage =
-        Usage {
-            used: mib(91), free: mib(9), growth_per_day: Some(mib(3)), activity: Some("é".repeat(9000))
-        };
+    let usage = Usage {
+        used: mib(91),
+        free: mib(9),
+        growth_per_day: Some(mib(3)),
+        activity: Some("é".repeat(9000)),
+        ..Usage::default()
+    };
     fixture.lease(NODE_ONE, mib(900), Some(usage)).await;
     let row = fixture.row(&fixture.data.to_string()).await;
     assert_eq!((row.state, row.used, &row.backups), (VolumeState::Detached, Some(mib(91)), &vec![backup]));
@@ -724,4 +727,13 @@ async fn request_hash_does_not_leak_store_secrets() {
         hashes.push((of_set, hash()));
     }
     assert_eq!(hashes[0], hashes[1]);
+}
+
+#[tokio::test]
+async fn volume_without_inodes_is_nearly_full() {
+    let fixture = VolumeFixture::start().await;
+    let usage = Usage { used: mib(25), free: mib(75), inodes_used: 6400, ..Usage::default() };
+    fixture.lease(NODE_ONE, mib(900), Some(usage)).await;
+    let problems = fixture.row("data").await.problems;
+    assert_eq!(problems[0].what, "it is nearly full: 100 % of its inodes are used");
 }

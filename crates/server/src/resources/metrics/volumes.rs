@@ -37,6 +37,10 @@ pub(crate) fn figures(http: &Shared, page: &mut Page) {
     page.by("volume_used_bytes", "gauge", "Space used by the files of a volume.", "volume", used);
     let free = usage().map(|(id, usage)| (id, usage.free.bytes()));
     page.by("volume_free_bytes", "gauge", "Free space of a volume.", "volume", free);
+    let used = usage().map(|(id, usage)| (id, usage.inodes_used));
+    page.by("volume_used_inodes", "gauge", "Files, directories and links in a volume.", "volume", used);
+    let free = usage().map(|(id, usage)| (id, usage.inodes_free));
+    page.by("volume_free_inodes", "gauge", "Free inodes of a volume.", "volume", free);
     let ages = current.iter().map(|(id, volume)| {
         let age = volume.last_proven().map(|backup| now.since(backup.at).as_ms() / 1000);
         (id, age.map_or("+Inf".to_owned(), |age| age.to_string()))

@@ -87,6 +87,7 @@ impl Rows<'_> {
         let (state, report, usage) = (self.state, &volume.report, self.usage(id, volume));
         let (app, env) = app_and_env(volume)?;
         let node_online = state.nodes.get(&volume.node).is_some_and(|it| it.health == NodeHealth::Reachable);
+        let inodes = usage.filter(|usage| usage.inodes_used > 0);
         let newest = report.backups.last();
         let newest_proven = report.backups.iter().rfind(|backup| backup.proof.is_some());
         let backups = newest_proven.filter(|_| newest_proven != newest).into_iter().chain(newest);
@@ -105,6 +106,8 @@ impl Rows<'_> {
             size: volume.size,
             used: usage.map(|usage| usage.used),
             free: usage.map(|usage| usage.free),
+            inodes_used: inodes.map(|usage| usage.inodes_used),
+            inodes_free: inodes.map(|usage| usage.inodes_free),
             growth_per_day: usage.and_then(|usage| usage.growth_per_day),
             full_at: usage.and_then(|usage| full_at(usage, self.now)),
             attachment: declared.and_then(|declared| {
@@ -168,8 +171,8 @@ impl Rows<'_> {
                 format!("it resumes when the node returns; if the node is permanently lost: {next_step}");
             add(format!("node {node} is offline since {since}"), hint);
         }
-        if self.is_nearly_full(id, volume) {
-            add("it is nearly full".to_owned(), format!("holdfast volumes grow {name} --size SIZE"));
+        if let Some(VolumeProblem { what, hint }) = self.nearly_full(id, volume) {
+            add(what, hint);
         }
         if let Some(why) = &report.grow_error {
             let what = format!("it has {} and cannot grow to {}: {why}", report.size, volume.size);
@@ -194,13 +197,21 @@ impl Rows<'_> {
         problems
     }
 
-    /// A server without the node's lease goes by the alert.
-    fn is_nearly_full(&self, id: VolumeId, volume: &Volume) -> bool {
-        let Some(Usage { used, free, .. }) = self.usage(id, volume) else {
-            return volume.alerts.contains_key(&Alert::VolumeFull);
+    /// Why it is nearly full, and what to do. A server without the node's lease goes by the alert.
+    fn nearly_full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeProblem> {
+        let grow = format!("holdfast volumes grow {} --size SIZE", handle(id, volume));
+        let limit = limits::VOLUME_NEARLY_FULL_PERCENT;
+        let is_full = match self.usage(id, volume) {
+            Some(usage) if usage.inode_percent() >= limit && usage.percent() < limit => {
+                return Some(VolumeProblem {
+                    what: format!("it is nearly full: {} % of its inodes are used", usage.inode_percent()),
+                    hint: format!("delete files, or add inodes with each further 128Mi: {grow}"),
+                });
+            }
+            Some(usage) => usage.percent() >= limit,
+            None => volume.alerts.contains_key(&Alert::VolumeFull),
         };
-        let (used, free) = (u128::from(used.bytes()), u128::from(free.bytes()));
-        used > 0 && used * 100 >= (used + free) * u128::from(limits::VOLUME_NEARLY_FULL_PERCENT)
+        is_full.then(|| VolumeProblem { what: "it is nearly full".to_owned(), hint: grow })
     }
 }
 
