@@ -126,7 +126,7 @@ operations! {
     VOLUMES: List<crate::VolumeRow> =
         list("/v1/orgs/{org}/volumes", Read)
             .query(&["cursor", "limit", "app", "env", "deleted", "at_least"]).by_leader().filtered();
-    /// Create an empty volume
+    /// Create an empty volume, and its app and environment if they are new
     VOLUME_CREATE: Write<crate::VolumeRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes", Deploy);
     /// Get a volume with its snapshots and backups
     VOLUME: One<crate::VolumeRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}").by_leader();

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// The environment that has this name.
-    pub(crate) fn env_of(&self, org: OrgId, label: &EnvLabel) -> Option<EnvId> {
+    pub fn env_of(&self, org: OrgId, label: &EnvLabel) -> Option<EnvId> {
         let app = self.app_names.get(&(org, label.app.clone()))?;
         self.env_names.get(&(*app, label.env.clone())).copied()
     }

@@ -6,8 +6,9 @@ use crate::{
     compat::Feature,
     confirmation::{Confirmed, Content},
     decide::{Decision, at_most, conflict, done, missing},
-    deploys::decide::find_env,
+    deploys::decide::{Target, find_env, resolve_target},
     event::Event,
+    quotas::{applied, shares::Tenant},
     rejection::Rejection,
     state::State,
 };
@@ -33,6 +34,18 @@ pub(crate) fn decide(
         VolumeCommand::Create { env, name, replica, size, node, rooms } => {
             let new = NewVolume { env: *env, name, replica: *replica, size: *size, node: *node };
             create(state, new, rooms, context)
+        }
+        VolumeCommand::CreateWithEnv { org, label, name, size, node, rooms } => {
+            let new_env = EnvId::from_parts(context.now, context.random_bits(1));
+            let Target { app, env, mut events } =
+                resolve_target(state, *org, (&label.app, &label.env), new_env, context)?;
+            Tenant { org: *org, app, env }.check_environments(state, &events)?;
+            let new = NewVolume { env, name, replica: 0, size: *size, node: *node };
+            let Decision { events: created, mut done } =
+                create(&applied(state, &events, context), new, rooms, context)?;
+            events.extend(created);
+            done.summary = format!("{}, in the new environment {label}", done.summary);
+            Ok(Decision { events, done })
         }
         VolumeCommand::Grow { volume, size, rooms } => grow(state, *volume, *size, rooms),
         VolumeCommand::Request { volume, task } => request(state, *volume, *task),

@@ -33,6 +33,7 @@ use crate::{
 };
 use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, Timestamp, VolumeId,
+    manifest::EnvLabel,
     volume::{Backup, Condition, Failure, Handover, Origin, Proof, Snapshot, Task, TaskResult, VolumeReport},
 };
 use serde::{Deserialize, Serialize};
@@ -189,6 +190,15 @@ impl VolumeEvent {
 pub enum VolumeCommand {
     /// Makes an empty volume, on this node or on one that has room.
     Create { env: EnvId, name: Name, replica: u32, size: ByteSize, node: Option<NodeId>, rooms: Rooms },
+    /// Makes an empty volume in an environment that is created with it, and with its app if that is new too.
+    CreateWithEnv {
+        org: OrgId,
+        label: EnvLabel,
+        name: Name,
+        size: ByteSize,
+        node: Option<NodeId>,
+        rooms: Rooms,
+    },
     /// Makes a volume larger.
     Grow { volume: VolumeId, size: ByteSize, rooms: Rooms },
     /// Asks the volume's agent for an action. [`Volume::task_of`] gives its number.

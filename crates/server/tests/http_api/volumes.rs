@@ -737,3 +737,14 @@ async fn volume_without_inodes_is_nearly_full() {
     let problems = fixture.row("data").await.problems;
     assert_eq!(problems[0].what, "it is nearly full: 100 % of its inodes are used");
 }
+
+#[tokio::test]
+async fn volume_is_created_before_its_app() {
+    let fixture = VolumeFixture::start().await;
+    for (size, is_created) in [("2Gi", false), ("16Mi", true)] {
+        let body = serde_json::from_value(json!({ "name": "data", "size": size })).expect("a request");
+        let created = fixture.api.write(routes::VOLUME_CREATE, &[&"main", &"blog", &"prod"], &body).await;
+        let app = fixture.api.owner().read(routes::APP, &[&"main", &"blog"]).await;
+        assert_eq!((created.is_ok(), app.is_ok()), (is_created, is_created), "{size}");
+    }
+}

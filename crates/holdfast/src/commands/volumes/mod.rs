@@ -36,7 +36,7 @@ pub enum VolumesVerb {
     },
     /// Show a volume with its snapshots and backups
     Show(VolumeArg),
-    /// Create an empty volume; those in a manifest are created by its first deploy
+    /// Create an empty volume, also for an app that is not deployed yet; those in a manifest are created by its first deploy
     Create {
         name: Name,
         /// Its size, as in 10Gi

@@ -29,8 +29,8 @@ use holdfast_domain::{
     volumes::{Rooms, Volume, VolumeCommand},
 };
 use holdfast_types::{
-    Name, OrgId, RoleScope, VolumeId,
-    manifest::{self, Manifest},
+    EventId, Name, OrgId, RoleScope, VolumeId,
+    manifest::{self, EnvLabel, Manifest},
 };
 use std::sync::Arc;
 use to_api::Rows;
@@ -85,6 +85,35 @@ impl FromPath for VolumeName {
     }
 }
 
+/// The environment of a new volume.
+pub(crate) enum TargetEnv {
+    Existing(EnvironmentRef),
+    /// It is created with the volume.
+    New(OrgId, EnvLabel),
+}
+
+impl FromPath for TargetEnv {
+    fn find(state: &State, caller: &Caller, path: &PathParams) -> Result<Self> {
+        let org = OrgId::find(state, caller, path)?;
+        let names = path["app"].parse::<Name>().ok().zip(path["env"].parse::<Name>().ok());
+        match names.map(|(app, env)| EnvLabel { app, env }) {
+            Some(label) if state.env_of(org, &label).is_none() => {
+                // A role on previews admits a free name, but creates no environment that stays.
+                caller.must_reach(state, state.named_env_scope(org, &label.app, &label.env))?;
+                Ok(Self::New(org, label))
+            }
+            _ => EnvironmentRef::find(state, caller, path).map(Self::Existing),
+        }
+    }
+
+    fn version(&self) -> Option<EventId> {
+        match self {
+            Self::Existing(env) => env.version(),
+            Self::New(..) => None,
+        }
+    }
+}
+
 /// The scope of a volume's environment, also if that was deleted.
 fn scope_of(state: &State, volume: &Volume) -> Option<RoleScope> {
     let (app, env) = to_api::app_and_env(volume)?;
@@ -125,11 +154,16 @@ pub(crate) async fn show(read: Read, volume: VolumeRef) -> Result<VolumeRow> {
 }
 
 /// `POST …/volumes`
-pub(crate) async fn create(write: Write<VolumeRequest>, env: EnvironmentRef) -> Result<Command> {
+pub(crate) async fn create(write: Write<VolumeRequest>, target: TargetEnv) -> Result<Command> {
     let VolumeRequest { name, size, node } = write.body;
     let node = node.map(|text| nodes::named(&write.state, &text)).transpose()?;
     let rooms = rooms(&write.http);
-    Ok(Command::Volume(VolumeCommand::Create { env: env.id, name, replica: 0, size, node, rooms }))
+    Ok(Command::Volume(match target {
+        TargetEnv::Existing(env) => {
+            VolumeCommand::Create { env: env.id, name, replica: 0, size, node, rooms }
+        }
+        TargetEnv::New(org, label) => VolumeCommand::CreateWithEnv { org, label, name, size, node, rooms },
+    }))
 }
 
 /// `POST …/volumes/{volume}/grow`
