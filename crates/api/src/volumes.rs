@@ -84,6 +84,9 @@ pub struct VolumeRow {
     pub snapshots: Vec<Snapshot>,
     /// Its backups, oldest first. Lists have only the newest and the newest verified one.
     pub backups: Vec<Backup>,
+    /// The backups of the volumes that had its name before a restore, oldest first. Lists have none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_backups: Vec<Backup>,
     /// The backup that it was restored from; for a snapshot, the last proven one before that.
     pub source: Option<Backup>,
     /// The volume whose name it took, or takes when it is restored.
@@ -401,6 +404,11 @@ impl VolumeRow {
         self.backups.iter().rev().chain(&self.source).find(|backup| backup.proof.is_some())
     }
 
+    /// Its backups and those from before restores, oldest first.
+    pub fn history(&self) -> Vec<Backup> {
+        [&self.earlier_backups[..], &self.backups[..]].concat()
+    }
+
     /// What is known of it, as labels and texts for people.
     pub fn facts(&self, now: Timestamp) -> Vec<(&'static str, String)> {
         let growth = self.growth_per_day.map(|growth| match self.full_at {
@@ -423,10 +431,10 @@ impl VolumeRow {
             });
         let policy = self.policy.as_ref().map_or("not scheduled".to_owned(), |policy| {
             format!(
-                "every {}, {} kept, verified every {}",
+                "every {}, verified every {}; keeps {}",
                 policy.every,
-                policy.keep,
-                policy.verify_interval()
+                policy.verify_interval(),
+                policy.retention()
             )
         });
         let handover = self.handover.map(|Handover { at, gap, .. }| {

@@ -11,6 +11,7 @@ mod dependencies;
 mod images;
 mod names;
 mod placement;
+mod retention;
 mod route;
 mod route_references;
 mod schedule;
@@ -22,6 +23,7 @@ mod volume;
 
 pub use check::ValidationError;
 pub use placement::Placement;
+pub use retention::expired_backups;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
 pub use schedule::Schedule;
 pub use secrets::SecretFormat;

@@ -2,7 +2,7 @@
 //!
 //! A volume lives on one node for its whole life. A restore makes a new volume with a new id, which takes the name of
 //! the old one; the old one is fenced. Each volume has a backup repository of its own, so that one agent alone ever
-//! writes to it or prunes it.
+//! backs up to it.
 
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, InstanceId, Timestamp, VolumeId,
@@ -94,7 +94,7 @@ impl VolumePlan {
 pub enum DesiredVolume {
     /// It exists and may be used.
     Active,
-    /// It was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or its repository again.
+    /// It was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or backs it up again.
     Fenced,
     /// It is removed from the node with its snapshots. Its backups stay.
     Deleted,
@@ -161,6 +161,9 @@ pub struct VolumeReport {
     pub handover: Option<Handover>,
     /// Results of the newest tasks, by their numbers.
     pub results: BTreeMap<u64, TaskResult>,
+    /// The ids of [`EarlierRepository::expired`] that were last removed.
+    #[serde(default)]
+    pub forgotten: Vec<String>,
 }
 
 /// The condition of a volume on its node.
@@ -387,6 +390,20 @@ pub struct RepositoryAccess {
     /// The ids of the volume's backups in the log, for an agent that has lost its record.
     #[serde(default)]
     pub recorded: Vec<String>,
+    /// The other repositories with backups of its name: its own former ones, and those from before restores.
+    #[serde(default)]
+    pub earlier: Vec<EarlierRepository>,
+}
+
+/// A repository that gets no new backups.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierRepository {
+    /// Its URL.
+    pub url: String,
+    /// The passwords that it may have.
+    pub passwords: Vec<String>,
+    /// The ids of backups to remove from it.
+    pub expired: Vec<String>,
 }
 
 /// Where the backups of a volume go.

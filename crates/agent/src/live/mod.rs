@@ -242,6 +242,7 @@ impl ControlLink for Arc<Control> {
             password,
             variables,
             recorded: backups.into_iter().map(|backup| backup.id).collect(),
+            earlier: Vec::new(),
         }))
     }
 

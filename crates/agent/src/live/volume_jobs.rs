@@ -18,7 +18,7 @@ fn sh(text: &str) -> Vec<String> {
 /// A policy whose first backup is not due before the test ends, unless `every` is short.
 fn policy(every: u64, verify: &[String]) -> Option<BackupPolicy> {
     let every = DurationMs::from_secs(every);
-    Some(BackupPolicy { every, keep: 2, verify_every: None, verify: verify.to_vec(), rate: None })
+    Some(BackupPolicy { every, keep: 2, verify: verify.to_vec(), ..BackupPolicy::default() })
 }
 
 #[track_caller]
@@ -141,7 +141,7 @@ async fn snapshot_runs_between_hooks_and_post_hook_always_runs() {
     let before = sh("cd /data; echo before >> notes; while [ -e hold ]; do sleep 0.01; done; \
                      if [ -e refuse ]; then seq 5000; echo not now; exit 3; fi; echo flushed >> notes");
     let after = sh("echo after >> /data/notes");
-    host.change_volume(|plan| plan.snapshot = SnapshotPolicy { before, after });
+    host.change_volume(|plan| plan.snapshot = SnapshotPolicy { before, after, timeout: None });
     assert_eq!(host.task(Task::Snapshot).await, TaskResult::Snapshot(1));
     assert_eq!(host.read_in_volume("notes"), "before flushed after ");
     let (image, _) = host.restore(2, Origin::Snapshot { volume: VOLUME, number: 1 }).await;
@@ -173,6 +173,12 @@ async fn snapshot_runs_between_hooks_and_post_hook_always_runs() {
     std::fs::remove_file(host.in_volume("hold")).expect("removed");
     assert_eq!(host.result(interrupted).await, TaskResult::Snapshot(4), "no number is used twice");
     assert_eq!(host.read_in_volume("notes"), "before flushed after before flushed after ");
+
+    std::fs::write(host.in_volume("hold"), "").expect("written");
+    host.change_volume(|plan| {
+        (plan.snapshot.after, plan.snapshot.timeout) = (Vec::new(), Some(DurationMs::from_secs(1)))
+    });
+    assert_failed(&host.task(Task::Snapshot).await, &["within 1s", "snapshot.timeout"]);
 }
 
 #[tokio::test]

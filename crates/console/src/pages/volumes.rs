@@ -95,7 +95,8 @@ pub(crate) async fn show(
     Path((app, env, id)): Path<(String, String, String)>,
 ) -> Response {
     let content = page.get(&routes::VOLUME, &[&app, &env, &id], "").await.map(|volume| {
-        let backups = volume.backups.iter().rev().map(|backup| (&backup.id, backup.at));
+        let history = volume.history();
+        let backups = history.iter().rev().map(|backup| (&backup.id, backup.at));
         let forms = Forms::default()
             .hidden("app", &app)
             .hidden("env", &env)
@@ -117,6 +118,6 @@ fn render(volume: &VolumeRow, now: Timestamp) -> Markup {
             dl { @for (label, text) in volume.facts(now) { dt { (label) } dd { (text) } } }
         }
         (list("snapshots", "Snapshots, newest first", volume.snapshots.iter().rev(), now))
-        (list("backups", "Backups, newest first", volume.backups.iter().rev(), now))
+        (list("backups", "Backups, newest first", volume.history().iter().rev(), now))
     }
 }

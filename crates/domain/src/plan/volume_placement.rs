@@ -14,13 +14,14 @@ use crate::{
     instances::handover::{ReplicaSlot, VolumeAffinity, check_node},
     rejection::Rejection,
     state::State,
-    volumes::{Rooms, VolumeRefusal, decide::may_create},
+    volumes::{Rooms, VolumeRefusal, check_policy, decide::may_create},
 };
 use holdfast_types::{
     ByteSize, EnvId, InstanceId, Name, NodeId, OrgId, limits,
     manifest::{self, Manifest, Placement},
     plan::NodeRole,
     volume::Condition,
+    volume::DesiredVolume,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -187,6 +188,11 @@ pub fn check_volumes(
     for declared in &manifest.volumes {
         (0..declared.count(&counts))
             .try_for_each(|replica| placer.check_size(state, observed, env, declared, replica))?;
+        let mut existing = state
+            .volumes
+            .of_env(env)
+            .filter(|(_, it)| it.name == declared.name && it.desired == DesiredVolume::Active);
+        existing.try_for_each(|(_, it)| check_policy(state, observed, it.node, declared))?;
     }
     let mut colocated = BTreeSet::new();
     for declared in manifest.volumes.iter().filter(|it| it.is_shared()) {

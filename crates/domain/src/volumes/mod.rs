@@ -15,6 +15,7 @@ pub(crate) mod alerts;
 mod capacity;
 pub(crate) mod decide;
 mod guests;
+mod history;
 pub(crate) mod plans;
 mod report;
 mod restore;
@@ -22,6 +23,7 @@ pub(crate) mod state;
 
 pub use capacity::{Rooms, room};
 pub use decide::deletion;
+pub use history::check_policy;
 pub use restore::{Loss, Restoration, Restore, Source};
 pub use state::{Store, Volume, Volumes};
 

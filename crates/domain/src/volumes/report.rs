@@ -1,6 +1,6 @@
 //! Reports of agents: each is whole, and only its differences from what the log knows become events.
 
-use super::{Volume, VolumeChange, VolumeEvent};
+use super::{Volume, VolumeChange, VolumeEvent, history};
 use crate::{
     compat::Feature,
     decide::{Decision, at_most, done},
@@ -12,7 +12,7 @@ use crate::{
 use holdfast_types::{
     NodeId, Timestamp, VolumeId, limits,
     plan::{Change, Reason},
-    volume::{Backup, Condition, DesiredVolume, Failure, TaskResult, VolumeReport},
+    volume::{Backup, Condition, DesiredVolume, Failure, Task, TaskResult, VolumeReport},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,10 @@ pub(super) fn decide(
     let Some(volume) = state.volumes.get(id).filter(|volume| volume.node == node && !volume.is_gone()) else {
         return Ok(Decision::default());
     };
-    let report = bounded(report)?;
+    let mut report = bounded(report)?;
+    // The agent of a fenced volume does not know what another has pruned.
+    let is_known = |backup: &Backup| volume.report.backups.iter().any(|it| it.id == backup.id);
+    report.backups.retain(|backup| Some(backup.at) > volume.pruned_until || is_known(backup));
     let changes = match &report.condition {
         _ if report.sequence > volume.report.sequence => differences(volume, &report),
         // An agent that lost its record counts anew. That the data is gone holds whenever it is said.
@@ -45,6 +48,7 @@ pub(super) fn decide(
     if let Some(old) = volume.replaces.filter(|_| is_restored) {
         events.extend(fence(state, old, id));
     }
+    events.extend(history::forgotten(state, id, &report.forgotten));
     Ok(done(events, "noted"))
 }
 
@@ -213,7 +217,14 @@ impl Volume {
             VolumeChange::SnapshotsRemoved(gone) => report.snapshots.retain(|it| !gone.contains(&it.number)),
             // In the agent's order: its clock may have jumped.
             VolumeChange::BackedUp(made) => report.backups.extend(made),
-            VolumeChange::BackupsRemoved(gone) => report.backups.retain(|backup| !gone.contains(&backup.id)),
+            VolumeChange::BackupsRemoved(gone) => {
+                if self.desired != DesiredVolume::Active {
+                    let times = report.backups.iter().filter(|it| gone.contains(&it.id)).map(|it| it.at);
+                    self.pruned_until = self.pruned_until.max(times.max());
+                }
+                report.backups.retain(|backup| !gone.contains(&backup.id));
+                self.manual.retain(|id| !gone.contains(id));
+            }
             VolumeChange::Verified(proofs) => {
                 report.backups.iter_mut().for_each(|it| it.proof = proofs.get(&it.id).copied().or(it.proof));
             }
@@ -224,6 +235,12 @@ impl Volume {
             VolumeChange::VerifyFailure(failure) => report.verify_failure = failure,
             VolumeChange::HandedOver(handover) => report.handover = Some(handover),
             VolumeChange::TasksEnded(ended) => {
+                for (number, result) in &ended {
+                    if let (Some(Task::Backup), TaskResult::Backup(id)) = (self.tasks.get(number), result) {
+                        self.manual
+                            .extend(report.backups.iter().map(|it| &it.id).find(|it| *it == id).cloned());
+                    }
+                }
                 self.tasks.retain(|number, _| !ended.contains_key(number));
                 self.last_task = ended.keys().copied().fold(self.last_task, u64::max);
                 report.results.extend(ended);

@@ -19,7 +19,7 @@ use holdfast_types::{
 };
 
 /// In the place of a backup's id: the newest one.
-const LATEST: &str = "latest";
+pub(super) const LATEST: &str = "latest";
 
 /// A restore, as a user asks for it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -15,7 +15,10 @@ use holdfast_types::{
 };
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// A volume. The record of a deleted one stays, for its backups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +57,10 @@ pub struct Volume {
     pub ready: Option<Timestamp>,
     /// What its agent reported.
     pub report: VolumeReport,
+    /// The ids of its backups that users asked for.
+    pub(super) manual: BTreeSet<String>,
+    /// The time of the newest backup that was removed after it lost its name.
+    pub(super) pruned_until: Option<Timestamp>,
     /// Tasks without a result, by their numbers.
     pub tasks: BTreeMap<u64, Task>,
     /// The highest number of a task so far.
@@ -381,6 +388,8 @@ impl State {
             is_pending: replaces.is_some(),
             ready: None,
             report: VolumeReport::default(),
+            manual: BTreeSet::new(),
+            pruned_until: None,
             tasks: BTreeMap::new(),
             last_task: 0,
             asked: BTreeMap::new(),

@@ -442,8 +442,7 @@ fn larger_size_grows_volume_and_invalid_change_is_refused() {
     fixture.explains("volume data: 300Mi: node a has room for 700Mi");
     let mut app = db("1", 1);
     let every = DurationMs::from_secs(60);
-    app.volumes[0].backup =
-        Some(BackupPolicy { every, keep: 1, verify_every: None, verify: vec![], rate: None });
+    app.volumes[0].backup = Some(BackupPolicy { every, keep: 1, ..BackupPolicy::default() });
     let refusal = fixture.sim.apply(app.clone()).expect_err("no store").to_string();
     assert!(refusal.starts_with("volumes[0].backup: ") && refusal.contains("holdfast volumes store set"));
     fixture.back_up();

@@ -59,7 +59,7 @@ fn bare() -> Manifest {
 fn database() -> Manifest {
     let every = DurationMs::from_secs(3600);
     let data = manifest::Volume {
-        backup: Some(BackupPolicy { every, keep: 3, verify_every: None, verify: Vec::new(), rate: None }),
+        backup: Some(BackupPolicy { every, keep: 3, ..BackupPolicy::default() }),
         ..manifest::Volume::new(name("data"), name("db"), "/data".into(), mib(64))
     };
     Manifest { volumes: vec![data], ..bare() }
@@ -404,4 +404,15 @@ fn the_alert_of_one_volume_does_not_hide_that_of_another() {
         fixture.seconds(3);
     }
     assert_eq!(fixture.sim.state.webhooks.all.values().map(|it| it.waiting.len()).sum::<usize>(), 2);
+}
+
+#[test]
+fn new_policy_is_refused_on_an_agent_that_cannot_read_it() {
+    let (mut fixture, mut next) = (Fixture::new(), database());
+    fixture.sim.agent_status(fixture.home).old_format = Some(9);
+    let SimCluster { state, observed, org, .. } = &fixture.sim;
+    assert_eq!(plan::check_volumes(state, observed, *org, &name("prod"), &next), Ok(()));
+    next.volumes[0].backup.as_mut().expect("a policy").keep_daily = 7;
+    let refusal = plan::check_volumes(state, observed, *org, &name("prod"), &next).expect_err("too old");
+    assert!(refusal.to_string().contains("volumes.data.backup.keep_daily"), "{refusal}");
 }

@@ -405,6 +405,7 @@ fn volume_errors_include_location() {
         with("'db'\npath = \"/var/lib/db-wal", "'web'\npath = \"/var/lib/db").expect("another process");
     assert!(!holdfast_types::compat::manifest_v1::fits(&manifest));
     with("db-wal", "db2").expect("a path beside another");
+    with("keep = 7", "keep_daily = 7").expect("retention by time alone");
     let wal = "\"/var/lib/db-wal\"";
     for (from, to, expected) in [
         ("'db'", "'bd'", "36:11: volumes[1].process: no process \"bd\"; available: db, web"),
@@ -426,6 +427,12 @@ fn volume_errors_include_location() {
         ("db:999", "1:2:3", "volumes[0].owner"),
         ("db:999", "4294967295", "volumes[0].owner"),
         ("keep = 7", "keep = 0", "31:33: volumes[0].backup.keep: is 0; expected 1 to"),
+        (
+            "keep = 7",
+            "keep = 7, keep_daily = 400",
+            "volumes[0].backup.keep: is 407; expected 1 to 400, together",
+        ),
+        ("before =", "timeout = '0s', before =", "volumes[0].snapshot.timeout: expected 1s to"),
         ("6h", "10ms", "volumes[0].backup.every: expected 1s to"),
         ("keep = 7", "keep = 7, verify_every = '0s'", "volumes[0].backup.verify_every"),
         ("10Mi", "1Ki", "volumes[0].backup.rate: expected at least 64Ki"),

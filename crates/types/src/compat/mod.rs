@@ -9,7 +9,12 @@ pub mod manifest_v1;
 
 pub use defaults::Behaviour;
 
-use crate::{Name, limits, manifest::Manifest, plan::Lease, registry::Repository};
+use crate::{
+    Name, limits,
+    manifest::{Manifest, Volume},
+    plan::Lease,
+    registry::Repository,
+};
 use serde::Serialize;
 use serde_json::Value;
 use std::{collections::BTreeMap, sync::LazyLock};
@@ -130,6 +135,16 @@ impl Manifest {
         for (volume, _) in self.mounts_of(name) {
             need.add("volumes.*", &format!("volumes.{}", volume.name), &json(volume));
         }
+        need
+    }
+}
+
+impl Volume {
+    /// What an agent must read to get its policies in a plan.
+    pub fn policy_need(&self) -> Need {
+        let (mut need, name) = (Need::default(), &self.name);
+        need.add("volumes.*.snapshot", &format!("volumes.{name}.snapshot"), &json(&self.snapshot));
+        need.add("volumes.*.backup", &format!("volumes.{name}.backup"), &json(&self.backup));
         need
     }
 }

@@ -1,7 +1,7 @@
 //! Checks of `[[volumes]]`.
 
 use super::{
-    BackupPolicy, Manifest, Runtime, SnapshotPolicy, ValidationError, Volume,
+    BackupPolicy, Manifest, Runtime, ValidationError, Volume,
     check::{Errors, invalid},
 };
 use crate::{ByteSize, DurationMs, Name, limits};
@@ -26,6 +26,8 @@ const PATH_BYTES: usize = 255;
 const OWNER_BYTES: usize = 32;
 /// The longest time between two backups or verifications.
 const INTERVAL_MAX: DurationMs = DurationMs::from_secs(366 * 86_400);
+/// The shortest and the longest time that a command of the app may be given.
+const COMMAND_TIMEOUT: (DurationMs, DurationMs) = (DurationMs::from_secs(1), DurationMs::from_secs(86_400));
 /// The lowest limit of a backup's rate.
 const RATE_MIN: ByteSize = ByteSize::from_bytes(64 << 10);
 
@@ -61,7 +63,7 @@ impl Manifest {
                 );
                 errors.add(format!("{at}.name"), problem);
             }
-            let has_commands = volume.snapshot != SnapshotPolicy::default();
+            let has_commands = !volume.snapshot.before.is_empty() || !volume.snapshot.after.is_empty();
             if has_commands
                 && volume.mounts.first().is_some_and(|first| self.tasks.contains_key(&first.process))
             {
@@ -211,6 +213,7 @@ impl Volume {
         }
         errors.keep(check_command(at("snapshot.before"), &self.snapshot.before));
         errors.keep(check_command(at("snapshot.after"), &self.snapshot.after));
+        errors.keep(check_timeout(at("snapshot.timeout"), self.snapshot.timeout));
         if let Some(policy) = &self.backup {
             policy.check(&at("backup"), errors);
         }
@@ -225,14 +228,28 @@ impl BackupPolicy {
                 errors.add(at(key), format!("expected {} to {INTERVAL_MAX}", VOLUME_BACKUP_INTERVAL_MIN));
             }
         }
-        if !(1..=limits::VOLUME_BACKUPS).contains(&self.keep) {
-            errors.add(at("keep"), format!("is {}; expected 1 to {}", self.keep, limits::VOLUME_BACKUPS));
+        let kept: u64 = self.counts().into_iter().map(u64::from).sum();
+        if !(1..=u64::from(limits::VOLUME_BACKUPS)).contains(&kept) {
+            let problem = format!(
+                "is {kept}; expected 1 to {}, together with keep_daily, keep_weekly and keep_monthly",
+                limits::VOLUME_BACKUPS
+            );
+            errors.add(at("keep"), problem);
         }
         if self.rate.is_some_and(|rate| rate < RATE_MIN) {
             errors.add(at("rate"), format!("expected at least {RATE_MIN}; leave it out for no limit"));
         }
         errors.keep(check_command(at("verify"), &self.verify));
+        errors.keep(check_timeout(at("verify_timeout"), self.verify_timeout));
     }
+}
+
+fn check_timeout(path: String, timeout: Option<DurationMs>) -> Result<(), ValidationError> {
+    let (least, most) = COMMAND_TIMEOUT;
+    if timeout.is_some_and(|it| !(least..=most).contains(&it)) {
+        return invalid(path, format!("expected {least} to {most}"));
+    }
+    Ok(())
 }
 
 fn check_command(path: String, command: &[String]) -> Result<(), ValidationError> {

@@ -86,22 +86,38 @@ pub struct SnapshotPolicy {
     /// Runs last, also after a failure.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,
+    /// How long each of them may run; absent means a minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<DurationMs>,
 }
 
 /// When a volume is backed up, and how its backups are verified.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupPolicy {
     /// Between two backups.
     pub every: DurationMs,
-    /// How many are kept. The newest verified one is kept too.
+    /// How many of the newest scheduled backups are kept. Manual ones and the newest verified one are kept too.
+    #[serde(default)]
     pub keep: u32,
+    /// For how many days the last scheduled backup of each is kept.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keep_daily: u32,
+    /// The same for weeks.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keep_weekly: u32,
+    /// The same for months.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub keep_monthly: u32,
     /// Between two verifications; absent means `every`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verify_every: Option<DurationMs>,
     /// A command that must succeed in the process's image, with the restored copy mounted and no network.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub verify: Vec<String>,
+    /// How long that command may run; absent means an hour.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verify_timeout: Option<DurationMs>,
     /// The most that a backup uploads in a second.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate: Option<ByteSize>,

@@ -1,7 +1,7 @@
 //! Backups: a temporary snapshot is copied to the volume's repository, and old backups are removed from it.
 
 use super::{
-    BACKGROUND, Failed, background, blocking, finish, progress, retention,
+    BACKGROUND, Failed, background, blocking, earlier, finish, progress, retention,
     schedule::{NOW, remaining},
     snapshots, store,
 };
@@ -12,7 +12,7 @@ use holdfast_types::{
     volume::{Backup, BackupStore, Destination, Failure, Origin, TaskResult},
 };
 use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -30,6 +30,8 @@ const NO_PASSWORD: &str = "this node was given no password for the repository: a
 pub(super) struct Upkeep {
     /// Backups that are no longer reported, and go with the next prune.
     expired: Vec<String>,
+    /// The ids of backups that users asked for.
+    manual: BTreeSet<String>,
     pruned: Option<Timestamp>,
     has_prune_failed: bool,
     /// Damage was found. Without a repair, new backups would refer to the damaged data.
@@ -67,7 +69,7 @@ struct BackupOutcome {
 type Opened = Result<holdfast_restic::Repository, holdfast_restic::Error>;
 
 impl Repository {
-    /// Opens the repository at `url`, which the volume is restored from, or else the volume's own.
+    /// Opens the repository at `url`, which is in the volume's history or its origin, or else the volume's own.
     pub(super) async fn open(
         volume: &Arc<Volume>,
         url: Option<&str>,
@@ -76,7 +78,10 @@ impl Repository {
     ) -> Result<Self, Failed> {
         let (access, cancel) = (store::get(volume).await?, cancel.clone());
         let passwords = match (url, &access.destination) {
-            (Some(_), Destination::Own(_)) => access.source_passwords.clone(),
+            (Some(url), Destination::Own(own)) if url != own.as_str() => {
+                let earlier = access.earlier.iter().find(|it| it.url == url);
+                earlier.map_or(&access.source_passwords, |it| &it.passwords).clone()
+            }
             _ => vec![access.password.clone()],
         };
         let url = url.map_or_else(|| access.repository(volume.id), str::to_owned);
@@ -148,11 +153,20 @@ pub(super) async fn run(
     let warning = warning.map(|error| Failed::from(format!("the backup was made, but {error}")).report());
     let (policy, wanted, failure) = (volume.plan.borrow().backup.clone(), wanted(volume), warning.clone());
     let record = move |record: &mut Record| {
-        record.jobs.schedule.backup.complete(backup.at);
+        // A manual backup does not put off the next scheduled one, or daily ones would leave no history.
+        let attempts = &mut record.jobs.schedule.backup;
+        attempts.complete(attempts.completed.filter(|_| task.is_some()).unwrap_or(backup.at));
         reconcile(record, listed);
         let (report, upkeep) = (&mut record.report, &mut record.jobs.repository);
+        upkeep.manual.retain(|id| report.backups.iter().any(|backup| backup.id == *id));
+        upkeep.manual.extend(task.map(|_| backup.id.clone()));
         report.backups.push(backup);
-        upkeep.expired.extend(retention::expired_backups(&report.backups, policy.as_ref(), &wanted));
+        upkeep.expired.extend(retention::expired_backups(
+            &report.backups,
+            policy.as_ref(),
+            &upkeep.manual,
+            &wanted,
+        ));
         report.backups.retain(|backup| !upkeep.expired.contains(&backup.id));
         // Otherwise the alert would end with each backup, and begin again with its prune.
         if !upkeep.has_prune_failed {
@@ -160,10 +174,10 @@ pub(super) async fn run(
         }
     };
     finish(volume, result, record).await?;
-    match prune(volume, &repository).await {
-        Some(pruned) if !cancel.is_cancelled() => record_prune(volume, pruned, warning).await,
-        _ => Ok(()),
+    if let Some(pruned) = prune(volume, &repository).await.filter(|_| !cancel.is_cancelled()) {
+        record_prune(volume, pruned, warning).await?;
     }
+    if cancel.is_cancelled() { Ok(()) } else { earlier::prune(volume, cancel).await }
 }
 
 /// Records which backups were forgotten. `warning` is what remains to be said of the backup if the prune succeeded.

@@ -9,6 +9,7 @@
 //! done when its result is in the record; one that a crash has interrupted runs again.
 
 mod backup;
+mod earlier;
 mod restore;
 mod retention;
 mod schedule;
@@ -332,7 +333,11 @@ impl Planner {
 
     /// Fetches the store, which also keeps its copy fresh. Failed jobs are due again if it has changed.
     async fn refresh(&mut self, volume: &Arc<Volume>) {
-        let store = store::get(volume).await.ok().map(|it| RepositoryAccess { recorded: Vec::new(), ..it });
+        let store = store::get(volume).await.ok().map(|it| RepositoryAccess {
+            recorded: Vec::new(),
+            earlier: Vec::new(),
+            ..it
+        });
         if store.is_some() && store != self.store {
             let retry = volume.update(|record| {
                 let Schedule { backup, verify, .. } = &mut record.jobs.schedule;

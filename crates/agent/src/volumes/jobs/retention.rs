@@ -5,10 +5,10 @@
 use super::backup::Listing;
 use holdfast_types::{
     DurationMs, Timestamp, limits,
-    manifest::BackupPolicy,
+    manifest::{self, BackupPolicy},
     volume::{Backup, Snapshot, Task, TaskResult},
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Snapshots from before hand-overs that are kept of one volume.
 const HANDOVER_SNAPSHOTS: usize = 2;
@@ -37,23 +37,16 @@ pub(super) fn reconcile(
     all
 }
 
-/// The ids of backups to forget. Kept are the newest, the newest proven one, and those that `wanted` ids begin with.
+/// The ids of backups to forget: those that the policy does not keep, unless they begin with one of `wanted`.
 pub(super) fn expired_backups(
     all: &[Backup],
     policy: Option<&BackupPolicy>,
+    manual: &BTreeSet<String>,
     wanted: &[String],
 ) -> Vec<String> {
-    let keep = policy.map_or(limits::VOLUME_BACKUPS, |policy| policy.keep).max(1) as usize;
-    let has_command = policy.is_some_and(|policy| !policy.verify.is_empty());
-    let proven = all.iter().rposition(|backup| backup.proof.is_some());
-    // A proof without the app's command does not replace one with it.
-    let opened =
-        all.iter().rposition(|backup| has_command && backup.proof.is_some_and(|proof| proof.with_command));
-    let is_kept = |index, backup: &Backup| {
-        [proven, opened].contains(&Some(index)) || wanted.iter().any(|id| backup.id.starts_with(id))
-    };
-    let old = all.iter().enumerate().take(all.len().saturating_sub(keep));
-    old.filter(|(index, backup)| !is_kept(*index, backup)).map(|(_, backup)| backup.id.clone()).collect()
+    let expired = manifest::expired_backups(&all.iter().collect::<Vec<_>>(), policy, manual);
+    let ids = expired.into_iter().map(|backup| backup.id.clone());
+    ids.filter(|id| !wanted.iter().any(|prefix| id.starts_with(prefix))).collect()
 }
 
 /// The numbers of snapshots from before hand-overs that are too many or too old.
@@ -110,7 +103,11 @@ pub(super) mod tests {
 
     fn policy(keep: u32, verify: &[&str]) -> BackupPolicy {
         let verify = verify.iter().map(|word| (*word).to_owned()).collect();
-        BackupPolicy { every: DurationMs::from_secs(1), keep, verify_every: None, verify, rate: None }
+        BackupPolicy { every: DurationMs::from_secs(1), keep, verify, ..BackupPolicy::default() }
+    }
+
+    fn expired_backups(all: &[Backup], policy: Option<&BackupPolicy>, wanted: &[String]) -> Vec<String> {
+        super::expired_backups(all, policy, &BTreeSet::new(), wanted)
     }
 
     #[test]

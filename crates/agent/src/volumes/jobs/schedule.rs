@@ -156,8 +156,7 @@ mod tests {
                 every: DurationMs::from_secs(every),
                 keep: 3,
                 verify_every: verify_every.map(DurationMs::from_secs),
-                verify: Vec::new(),
-                rate: None,
+                ..BackupPolicy::default()
             };
             let schedule = Schedule { used_since: Some(at(START)), ..Schedule::default() };
             Self { schedule, report: VolumeReport::default(), policy, repository: "/r", now: START, takes: 5 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// How long a command before or after a snapshot may run.
+/// How long a command before or after a snapshot may run, unless the manifest says so.
 const SNAPSHOT_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 
 /// What snapshots must remember.
@@ -255,13 +255,20 @@ async fn command(volume: &Volume, writer: InstanceId, name: &str, words: &[Strin
     }
     let exec_name = volume.id.to_string();
     let start = |streams| runtime.exec(writer, Exec { name: &exec_name, command: words, streams });
-    let ended =
-        exec::run_command(&format!("the command `snapshot.{name}`"), start, SNAPSHOT_COMMAND_TIMEOUT).await;
+    let (limit, began) = (command_timeout(volume), std::time::Instant::now());
+    let ended = exec::run_command(&format!("the command `snapshot.{name}`"), start, limit).await;
     let Some(mut error) = ended.err().filter(|_| runtime.has_processes(writer)) else { return Ok(()) };
     if let Some(run) = Started::read(&volume.context.paths.instance(writer)) {
         error = volume.context.secrets.redact(writer, &run.spec, error).await;
     }
-    Err(error.into())
+    // First, since a long output is cut.
+    let hint =
+        if millis(began.elapsed()) >= limit { "raise `snapshot.timeout` in the manifest: " } else { "" };
+    Err(format!("{hint}{error}").into())
+}
+
+fn command_timeout(volume: &Volume) -> DurationMs {
+    volume.plan.borrow().snapshot.timeout.unwrap_or(SNAPSHOT_COMMAND_TIMEOUT)
 }
 
 /// Runs the `after` command that a previous agent did not get to.
@@ -273,7 +280,7 @@ async fn run_pending_after(volume: &Arc<Volume>) {
             sleep(POLL).await;
         }
     };
-    let _ = timeout(SNAPSHOT_COMMAND_TIMEOUT.into(), ended).await;
+    let _ = timeout(command_timeout(volume).into(), ended).await;
     if let Err(error) = command(volume, writer, "after", &words).await {
         tracing::warn!(volume = %volume.id, %error, "after an interrupted snapshot");
     }

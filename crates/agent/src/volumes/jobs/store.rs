@@ -39,7 +39,12 @@ pub(super) async fn get(volume: &Arc<Volume>) -> Result<RepositoryAccess, Failed
 /// What may be used without a server: only the volume's own password. The org's may have been replaced since.
 fn lasting(access: RepositoryAccess) -> Option<RepositoryAccess> {
     let is_own = matches!(access.destination, Destination::Own(_));
-    is_own.then(|| RepositoryAccess { source_passwords: Vec::new(), recorded: Vec::new(), ..access })
+    is_own.then(|| RepositoryAccess {
+        source_passwords: Vec::new(),
+        recorded: Vec::new(),
+        earlier: Vec::new(),
+        ..access
+    })
 }
 
 /// Removes the credentials of a store from an error: some S3 servers repeat them in their answers.

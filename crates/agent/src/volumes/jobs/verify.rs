@@ -26,7 +26,7 @@ use holdfast_types::{
 use std::{path::PathBuf, sync::Arc, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How long the command that verifies a backup may run.
+/// How long the command that verifies a backup may run, unless the manifest says so.
 const VERIFY_COMMAND_TIMEOUT: DurationMs = DurationMs::from_secs(3600);
 const NO_BACKUP: &str = "the volume has no backup; make one with `holdfast volumes backup NAME`";
 const MOVED: &str =
@@ -263,6 +263,7 @@ async fn run_command(
     let command = command.into_iter().map(|word| if has_references { escape(&word) } else { word }).collect();
     spec.volumes.retain(|mount| mount.volume == volume.id);
     spec.volumes.iter_mut().for_each(|mount| _ = mount.sharing.take_if(|_| microvm.is_some()));
+    let limit = volume.plan.borrow().backup.as_ref().and_then(|policy| policy.verify_timeout);
     let one_off = OneOff {
         id: InstanceId::from_u128(volume.id.as_u128()),
         name: "the command `backup.verify`",
@@ -271,7 +272,7 @@ async fn run_command(
         image: image.map_err(|error| not_run(&error))?,
         secrets,
         data,
-        limit: VERIFY_COMMAND_TIMEOUT,
+        limit: limit.unwrap_or(VERIFY_COMMAND_TIMEOUT),
         piped: None,
     };
     match (context.one_offs.run(one_off, cancel).await, missing) {

@@ -199,3 +199,37 @@ fn revoked_node_cannot_prevent_a_restore_by_a_false_size() {
     fixture.seconds(10);
     assert_eq!((fixture.serves(old), fixture.serves(new)), (None, Some(other)));
 }
+
+#[test]
+fn retention_follows_the_name_through_a_restore() {
+    let mut fixture = Fixture::new();
+    let old = fixture.data;
+    let ids: Vec<String> = (1..=3).map(|nth| fixture.prove(nth).id).collect();
+    let new = fixture.restore(fixture.restore_request(Source::LastProven, None));
+    fixture.ready(new);
+    fixture.seconds(10);
+    let expired = |fixture: &Fixture| -> Vec<String> {
+        fixture.sim.state.expired_earlier_backups(new).iter().map(|(_, it)| it.id.clone()).collect()
+    };
+    let read = fixture.sim.state.backup_to_read(old, "ab02").map(|(reader, it)| (reader, it.id.clone()));
+    assert_eq!(read, Ok((new, ids[1].clone())));
+    let now = fixture.sim.now;
+    fixture.report(new, |report| report.backups = vec![backup(4, now)]);
+    assert!(expired(&fixture).is_empty(), "not before the new volume has a proven copy");
+
+    fixture.data = new;
+    fixture.request(Task::Backup).expect("requested");
+    fixture.report(new, |report| {
+        report.backups.push(proven(5, now));
+        report.results.insert(1, TaskResult::Backup(backup(5, now).id));
+    });
+    assert_eq!(expired(&fixture), ids[..1], "a manual backup displaces none");
+    fixture.prove(6);
+    fixture.prove(7);
+    assert_eq!(expired(&fixture), ids[..2], "the fenced volume keeps its last proven copy");
+    assert_eq!(fixture.report(new, |report| report.forgotten = ids.clone()), ["volume.backup_removed"]);
+    assert!(fixture.report(old, |_| ()).is_empty(), "its own agent still lists them");
+    assert_eq!(fixture.sim.state.earlier_backups(new).len(), 1);
+    fixture.delete(old, false).expect("deleted");
+    assert_eq!(expired(&fixture), ids[2..]);
+}

@@ -18,5 +18,5 @@ pub(super) fn print(volume: &VolumeRow, now: Timestamp) {
     output::line("");
     output::table_of(&volume.snapshots, now);
     output::line("");
-    output::table_of(&volume.backups, now);
+    output::table_of(&volume.history(), now);
 }

@@ -12,7 +12,7 @@ use holdfast_api::{Code, VolumeProblem};
 use holdfast_domain::{Feature, State, volumes::Volume};
 use holdfast_types::{
     NodeId, OrgId, VolumeId, hex,
-    volume::{Destination, Origin, RepositoryAccess, RepositoryName},
+    volume::{Destination, EarlierRepository, Origin, RepositoryAccess, RepositoryName},
 };
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -21,6 +21,9 @@ use tokio::sync::Semaphore;
 
 /// Derived passwords that are kept in memory.
 const CACHED_PASSWORDS: usize = 1 << 16;
+
+/// The earlier repositories of a volume that its node is given: the newest ones.
+const EARLIER_REPOSITORIES: usize = 16;
 
 /// Derived passwords by the hash of their inputs. Agents ask for each one every minute.
 static PASSWORDS: Mutex<BTreeMap<[u8; 32], String>> = Mutex::new(BTreeMap::new());
@@ -44,7 +47,39 @@ pub(super) async fn access(
         ),
     };
     let recorded = volume.report.backups.iter().map(|backup| backup.id.clone()).collect();
-    Ok(RepositoryAccess { destination, password, variables, source_passwords, recorded })
+    let earlier = earlier(state, store, id, &destination).await?;
+    Ok(RepositoryAccess { destination, password, variables, source_passwords, recorded, earlier })
+}
+
+/// The other repositories in the history of a volume. None of them gets a new backup.
+async fn earlier(
+    state: &State,
+    store: &Store,
+    id: VolumeId,
+    own: &Destination,
+) -> Result<Vec<EarlierRepository>> {
+    let Destination::Own(own) = own else { return Ok(Vec::new()) };
+    let (mut all, expired) = (Vec::<EarlierRepository>::new(), state.expired_earlier_backups(id));
+    for (owner, backup) in state.backup_history(id).into_iter().rev() {
+        let url = backup.repository.clone();
+        let is_new = url != *own && all.len() < EARLIER_REPOSITORIES && all.iter().all(|it| it.url != url);
+        let Some(name) = RepositoryName::of(&url).filter(|name| is_new && name.volume == owner) else {
+            continue;
+        };
+        let expired =
+            expired.iter().filter(|(_, it)| it.repository == url).map(|(_, it)| it.id.clone()).collect();
+        all.push(EarlierRepository { url, passwords: passwords_of(store, name).await?, expired });
+    }
+    Ok(all)
+}
+
+/// The passwords of a repository under the org's password and its former ones.
+async fn passwords_of(store: &Store, name: RepositoryName) -> Result<Vec<String>> {
+    let mut passwords = vec![derive(&store.password, name).await?];
+    for former in &store.former_passwords {
+        passwords.push(derive(former, name).await?);
+    }
+    Ok(passwords)
 }
 
 /// The repository for new backups of a volume; `None` until all servers are upgraded.
@@ -80,10 +115,7 @@ async fn source_passwords(state: &State, store: &Store, volume: &Volume) -> Resu
         return Ok(passwords);
     }
     if let Some(name) = name {
-        passwords.push(derive(&store.password, name).await?);
-        for former in &store.former_passwords {
-            passwords.push(derive(former, name).await?);
-        }
+        passwords = passwords_of(store, name).await?;
     }
     // A later volume has no such repository, whatever its node reports.
     let is_old =

@@ -52,6 +52,9 @@ pub(crate) async fn restore(write: Write<VolumeRestoreRequest>, volume: VolumeNa
 /// Refuses to give what a guest may have written to an agent that does not know the mark, and would mount it. Under a
 /// requirement that is every copy, whatever the log knows of it.
 fn check_agent(state: &State, observed: &Observed, new: &Restored) -> Result<()> {
+    if let Some(declared) = state.declared_volume(new.env, &new.name) {
+        volumes::check_policy(state, observed, new.node, declared).map_err(|why| would_be_refused(&why))?;
+    }
     let format = observed.nodes.get(&new.node).and_then(|node| node.agent.as_ref()?.old_format);
     let needs_mark = state.required_microvm(new.env).is_some() || state.is_guest_written(new);
     if format.is_none_or(|format| format >= Feature::Microvms.format()) || !needs_mark {
@@ -235,7 +238,9 @@ fn deleting(state: &State, id: VolumeId, volume: &Volume, loss: Loss) -> ActionP
         shown.will.push(format!("the restore is abandoned; volume {name} stays as it is"));
         return shown;
     }
-    if proven.is_some() || !volume.report.backups.is_empty() {
+    if volume.replaced_by.is_some() && !volume.report.backups.is_empty() {
+        shown.will.push(format!("its backups stay in the store until they expire with those of {name}"));
+    } else if proven.is_some() || !volume.report.backups.is_empty() {
         shown.will.push(format!("its backups stay in the store: holdfast volumes restore {id}"));
     }
     if volume.is_current() {

@@ -79,7 +79,8 @@ impl Rows<'_> {
 
     /// With all its backups.
     pub(super) fn full(&self, id: VolumeId, volume: &Volume) -> Option<VolumeRow> {
-        Some(VolumeRow { backups: volume.report.backups.clone(), ..self.short(id, volume)? })
+        let earlier_backups = self.state.earlier_backups(id).into_iter().map(|(_, it)| it.clone()).collect();
+        Some(VolumeRow { backups: volume.report.backups.clone(), earlier_backups, ..self.short(id, volume)? })
     }
 
     /// With only its newest backup and its newest proven one.
@@ -125,6 +126,7 @@ impl Rows<'_> {
             policy: volume.backup.clone(),
             snapshots: report.snapshots.clone(),
             backups: backups.cloned().collect(),
+            earlier_backups: Vec::new(),
             source: volume.source.clone(),
             replaces: volume.replaces,
             replaced_by: volume.replaced_by.or_else(|| Some(state.volumes.replacement(id)?.0)),

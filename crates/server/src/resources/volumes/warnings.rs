@@ -47,8 +47,10 @@ pub(crate) fn of_apply(
         }
         match (before(name).map(|before| &before.backup), backup) {
             (None | Some(Some(_)), None) => warnings.push(format!("volume {name} has no backup schedule")),
-            (Some(Some(old)), Some(new)) if new.keep < old.keep => {
-                warnings.push(format!("volume {name} keeps {} backups: older ones are deleted", new.keep));
+            (Some(Some(old)), Some(new))
+                if new.counts().iter().zip(old.counts()).any(|(new, old)| *new < old) =>
+            {
+                warnings.push(format!("volume {name} keeps {} backups: others are deleted", new.retention()));
             }
             _ => {}
         }

@@ -61,6 +61,9 @@ async fn restore_elsewhere_gives_the_source_a_new_repository() {
     fixture.report(NODE_TWO, new, ready()).await;
     let own = fixture.access(NODE_TWO, new).await;
     assert_eq!((own.password, own.source_passwords.len()), (derived("first-password", &new.to_string()), 0));
+    let earlier: Vec<_> = own.earlier.iter().map(|it| (it.passwords.clone(), it.expired.len())).collect();
+    assert_eq!(earlier, [(vec![before.password], 0)], "the history goes on");
+    assert_eq!(fixture.row("data").await.earlier_backups.len(), 1);
 }
 
 #[tokio::test]

@@ -1,0 +1,159 @@
+//! Which backups a policy keeps. Agents apply it to a volume, and servers to the volumes that had its name before.
+//!
+//! No clock is read. As in restic, a rule counts the days, weeks or months that have a backup, in the order in which
+//! the backups were made. So a pause expires nothing, and a backup with a wrong date displaces one for each rule at most.
+
+use super::BackupPolicy;
+use crate::{Timestamp, limits, volume::Backup};
+use std::collections::BTreeSet;
+
+/// The least and the most manual backups that are kept. In between it is `keep`.
+const MANUAL_BACKUPS: (u32, u32) = (16, 100);
+const DAY_MS: u64 = 86_400_000;
+
+/// Names the period of a time, in UTC.
+type Period = fn(Timestamp) -> String;
+
+const PERIODS: [Period; 3] = [
+    |at| (at.as_ms() / DAY_MS).to_string(),
+    // 1970 began on a Thursday, and weeks begin on Monday.
+    |at| ((at.as_ms() / DAY_MS + 3) / 7).to_string(),
+    |at| at.to_string().rsplit_once('-').map(|(month, _)| month.to_owned()).unwrap_or_default(),
+];
+
+impl BackupPolicy {
+    /// `keep`, `keep_daily`, `keep_weekly` and `keep_monthly`.
+    pub const fn counts(&self) -> [u32; 4] {
+        [self.keep, self.keep_daily, self.keep_weekly, self.keep_monthly]
+    }
+
+    fn keep_manual(&self) -> u32 {
+        self.keep.clamp(MANUAL_BACKUPS.0, MANUAL_BACKUPS.1)
+    }
+
+    /// What it keeps, for people: `3 newest, 7 daily, 16 manual`.
+    pub fn retention(&self) -> String {
+        let counts = self.counts().into_iter().chain([self.keep_manual()]);
+        let rules =
+            counts.zip(["newest", "daily", "weekly", "monthly", "manual"]).filter(|(count, _)| *count > 0);
+        rules.map(|(count, rule)| format!("{count} {rule}")).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// The backups that are not kept, of `all` in the order in which they were made. `manual` has the ids of those that
+/// users asked for. The newest one and the newest proven one never expire.
+pub fn expired_backups<'a>(
+    all: &[&'a Backup],
+    policy: Option<&BackupPolicy>,
+    manual: &BTreeSet<String>,
+) -> Vec<&'a Backup> {
+    let newest_first = || all.iter().rev().copied();
+    let mut kept: Vec<&Backup> = newest_first().filter(|it| it.proof.is_some()).take(1).collect();
+    if let Some(policy) = policy {
+        // A proof without the app's command does not replace one with it.
+        let has_command = !policy.verify.is_empty();
+        kept.extend(
+            newest_first().find(|it| has_command && it.proof.is_some_and(|proof| proof.with_command)),
+        );
+        kept.extend(newest_first().filter(|it| manual.contains(&it.id)).take(policy.keep_manual() as usize));
+        let scheduled = || newest_first().filter(|it| !manual.contains(&it.id));
+        let [keep, by_time @ ..] = policy.counts();
+        kept.extend(scheduled().take(keep.max(1) as usize));
+        for (count, period) in by_time.into_iter().zip(PERIODS) {
+            let mut seen = BTreeSet::new();
+            kept.extend(scheduled().filter(|it| seen.insert(period(it.at))).take(count as usize));
+        }
+    } else {
+        kept.extend(newest_first().take(limits::VOLUME_BACKUPS as usize));
+    }
+    let kept: BTreeSet<&str> = kept.into_iter().map(|it| it.id.as_str()).collect();
+    all.iter().copied().filter(|it| !kept.contains(it.id.as_str())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ByteSize, Digest, DurationMs};
+
+    /// 2024-01-01, a Monday.
+    const START_DAY: u64 = 19_723;
+
+    /// The backups of a volume, pruned after each one.
+    #[derive(Default)]
+    struct History {
+        all: Vec<Backup>,
+        manual: BTreeSet<String>,
+        made: u32,
+    }
+
+    impl History {
+        fn back_up(&mut self, day: u64, hour: u64) {
+            self.made += 1;
+            self.all.push(Backup {
+                id: self.made.to_string(),
+                repository: String::new(),
+                at: Timestamp::from_ms(day * DAY_MS + hour * 3_600_000),
+                size: ByteSize::default(),
+                added: ByteSize::default(),
+                took: DurationMs::default(),
+                content: Digest::from_sha256([0; 32]),
+                proof: None,
+            });
+            let policy = BackupPolicy {
+                keep: 2,
+                keep_daily: 3,
+                keep_weekly: 3,
+                keep_monthly: 3,
+                ..BackupPolicy::default()
+            };
+            let all: Vec<&Backup> = self.all.iter().collect();
+            let expired: Vec<Backup> =
+                expired_backups(&all, Some(&policy), &self.manual).into_iter().cloned().collect();
+            self.all.retain(|it| !expired.contains(it));
+        }
+
+        /// Two backups a day until 9 April.
+        fn until_april() -> Self {
+            let mut history = Self::default();
+            for day in START_DAY..START_DAY + 100 {
+                history.back_up(day, 1);
+                history.back_up(day, 13);
+            }
+            history
+        }
+
+        fn dates(&self) -> Vec<String> {
+            let scheduled = self.all.iter().filter(|it| !self.manual.contains(&it.id));
+            scheduled.map(|it| it.at.to_string()[5..13].to_owned()).collect()
+        }
+    }
+
+    #[test]
+    fn keeps_the_last_backup_of_days_weeks_and_months() {
+        let kept = ["02-29T13", "03-31T13", "04-07T13", "04-08T13", "04-09T01", "04-09T13"];
+        assert_eq!(History::until_april().dates(), kept);
+    }
+
+    #[test]
+    fn manual_backups_displace_only_each_other() {
+        let mut history = History::until_april();
+        let before = history.dates();
+        for day in 100..200 {
+            history.manual.insert((history.made + 1).to_string());
+            history.back_up(START_DAY + day, 0);
+        }
+        assert_eq!((history.dates(), history.all.len()), (before.clone(), before.len() + 16));
+    }
+
+    #[test]
+    fn wrong_clock_does_not_empty_the_history() {
+        for wrong_day in [0, START_DAY + 10_000] {
+            let mut history = History::until_april();
+            for _ in 0..50 {
+                history.back_up(wrong_day, 0);
+                history.back_up(START_DAY + 99, 20);
+            }
+            assert_eq!(history.dates()[..3], ["03-31T13", "04-07T13", "04-08T13"]);
+        }
+    }
+}
