@@ -31,6 +31,27 @@ pub struct CopyQuery {
     pub path: String,
     /// Files get the owners that the archive names, not that of the directory that they are copied into.
     pub keep_owners: bool,
+    /// Files are copied out of the snapshot with this number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub snapshot: Option<u32>,
+    /// Files are copied out of the backup whose id begins so, or the `latest`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<String>,
+}
+
+/// What a copy reads instead of the volume as it is now.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopySource {
+    /// The volume's snapshot with this number.
+    Snapshot(u32),
+    /// A backup in its history.
+    Backup {
+        /// The URL of the repository.
+        repository: String,
+        /// The id of the backup.
+        id: String,
+    },
 }
 
 /// Which way a copy goes.
@@ -56,6 +77,10 @@ pub struct CopyAsk {
     pub path: String,
     /// See [`CopyQuery::keep_owners`].
     pub keep_owners: bool,
+    /// A snapshot or a backup, and the path in it. Then `path` is one that every agent refuses: one that does not know
+    /// this field would send the present files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<(CopySource, String)>,
     /// The server that the client is connected to, if it is not the one that sends this.
     pub server: Option<String>,
 }
@@ -220,7 +245,8 @@ impl Client {
         query: &CopyQuery,
     ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
         let request = self.wire.open(Method::POST, &routes::VOLUME_COPY_OUT.filled(volume));
-        Ok(self.wire.bytes(self.wire.send(request.query(&[("path", &query.path)])).await?))
+        let request = request.query(&[("path", &query.path)]).query(&[("snapshot", query.snapshot)]);
+        Ok(self.wire.bytes(self.wire.send(request.query(&[("backup", &query.backup)])).await?))
     }
 
     /// Sends frames from [`produce`] into a volume, and waits until their files are durable.

@@ -6,7 +6,7 @@
 //! mnt/ID                    a volume
 //! mnt/ID.7                  its snapshot 7
 //! mnt/ID.backup  ID.aside   temporary: the snapshot of a backup, the copy of a verification
-//! mnt/ID.copy               temporary: a snapshot that is mounted to read its files
+//! mnt/ID.copy               temporary: a snapshot or a backup that is mounted to read its files
 //! mnt/ID.new  ID.aside.new  temporary: being filled
 //! volumes/                  a tmpfs, so that mounting needs no room on the host
 //! volumes/ID  ID.aside      where an image is mounted

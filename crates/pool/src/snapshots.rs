@@ -58,6 +58,32 @@ impl Pool {
         self.delete_entries(copy, |entry| entry == Entry::Ready(copy))?;
         // Writable for the replay of its journal, which the pool's slack covers.
         self.take(&root, Entry::Ready(copy), Access::Writable)?;
+        self.mount_unmarked(copy)
+    }
+
+    /// The same for one of its snapshots.
+    pub fn mount_snapshot(&self, id: VolumeId, number: u32) -> Result<Option<PathBuf>, Error> {
+        let (copy, source) = (Image::Copy(id), Entry::Snapshot(id, Snapshot::Numbered(number)));
+        let _locks = (self.lock(id.into()), self.lock(copy));
+        let root = self.root_with(source)?;
+        self.delete_entries(copy, |entry| entry == Entry::Ready(copy))?;
+        let source = sys::open(&self.layout.subvolume(source))?;
+        btrfs::snapshot(&source, &root, &copy.to_string(), Access::Writable)
+            .context("create", &self.layout.subvolume(Entry::Ready(copy)))?;
+        self.mount_unmarked(copy)
+    }
+
+    /// The same for an [`Image::Copy`] that [`Self::create_filled`] has made. It is checked first, as a volume is.
+    pub fn mount_restored(&self, id: VolumeId) -> Result<Option<PathBuf>, Error> {
+        let copy = Image::Copy(id);
+        let _lock = self.lock(copy);
+        if !self.is_marked(copy) {
+            ext4::check(&self.image_path(copy), ext4::Depth::BeforeMount)?;
+        }
+        self.mount_unmarked(copy)
+    }
+
+    fn mount_unmarked(&self, copy: Image) -> Result<Option<PathBuf>, Error> {
         if self.is_marked(copy) {
             return Ok(None);
         }

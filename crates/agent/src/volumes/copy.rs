@@ -1,9 +1,10 @@
 //! Copies files into and out of volumes for a client: see [`holdfast_api::copy`].
 //!
-//! A copy out reads a temporary snapshot, so it is of one moment, and works beside an instance and on a fenced volume. A copy
-//! in has the volume to itself. Both run in a microVM if a guest may have written the volume.
+//! A copy out reads a temporary snapshot, so it is of one moment, and works beside an instance and on a fenced volume. Or it
+//! reads an earlier snapshot, or a backup that is restored for it. A copy in has the volume to itself.
+//! Both run in a microVM if a guest may have written the volume.
 
-use super::{Volume, Volumes};
+use super::{Volume, Volumes, jobs};
 use crate::{
     archive::{self, Owners},
     runtime::one_off::{OneOff, OneOffError, Piped, TOOL},
@@ -12,7 +13,7 @@ use crate::{
 use futures_util::StreamExt;
 use holdfast_api::{
     NodeClient,
-    copy::{self, CopyAsk, Direction, Frame},
+    copy::{self, CopyAsk, CopySource, Direction, Frame},
 };
 use holdfast_pool::Image;
 use holdfast_types::{DurationMs, VolumeId};
@@ -71,10 +72,10 @@ impl Volumes {
         tokio::spawn(async move {
             let answered = match (running, request.direction) {
                 (Ok(running), Direction::Out) => {
-                    let (path, tasks) = (request.path.clone(), Handle::current());
-                    client
-                        .answer_copy(&request, copy::produce(move |to| copy_out(&running, &tasks, &path, to)))
-                        .await
+                    let (ask, tasks, cancel) = (request.clone(), Handle::current(), CancellationToken::new());
+                    let _when_the_client_leaves = cancel.clone().drop_guard();
+                    let frames = copy::produce(move |to| copy_out(&running, &tasks, &ask, &cancel, to));
+                    client.answer_copy(&request, frames).await
                 }
                 (running, _) => {
                     let (outcome, frames) = mpsc::channel(1);
@@ -159,14 +160,25 @@ fn in_guest(
 fn copy_out(
     Running { volume, .. }: &Running,
     tasks: &Handle,
-    path: &str,
+    ask: &CopyAsk,
+    cancel: &CancellationToken,
     to: &mut dyn Write,
 ) -> io::Result<()> {
     let pool = &volume.context.pool;
-    let frozen = tasks.block_on(volume.freeze_in_guest()).map_err(io::Error::other)?;
-    let dir = pool.mount_copy(volume.id).map_err(io::Error::other);
-    drop(frozen);
-    let packed = dir.and_then(|dir| match dir {
+    let path = ask.source.as_ref().map_or(&ask.path, |(_, path)| path).as_str();
+    let dir = match &ask.source {
+        None => {
+            let _frozen = tasks.block_on(volume.freeze_in_guest()).map_err(io::Error::other)?;
+            pool.mount_copy(volume.id)
+        }
+        Some((CopySource::Snapshot(number), _)) => pool.mount_snapshot(volume.id, *number),
+        Some((CopySource::Backup { repository, id }, _)) => {
+            let restored = jobs::restore(volume, Image::Copy(volume.id), repository, id, None, cancel);
+            tasks.block_on(restored).map_err(io::Error::other)?;
+            pool.mount_restored(volume.id)
+        }
+    };
+    let packed = dir.map_err(io::Error::other).and_then(|dir| match dir {
         Some(dir) => archive::pack(&open_top(&dir)?, path.as_ref(), to),
         None => {
             let ((from, stdout), command) = (io::pipe()?, [TOOL, "pack", path].map(String::from).into());

@@ -132,7 +132,7 @@ async fn restore(volume: &Arc<Volume>) -> Option<Result<(), String>> {
         std::future::pending().await
     };
     let restored = tokio::select! {
-        restored = jobs::restore(volume, repository, id, cluster.as_deref(), &cancel) => restored,
+        restored = jobs::restore(volume, volume.id.into(), repository, id, cluster.as_deref(), &cancel) => restored,
         never = unwanted => never,
     };
     (!cancel.is_cancelled()).then_some(restored)

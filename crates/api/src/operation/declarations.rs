@@ -141,10 +141,10 @@ operations! {
     /// Take or delete a snapshot, make a backup, or verify one
     VOLUME_TASK: Write<crate::VolumeTaskRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/tasks", Deploy);
-    /// Copy files out of a snapshot of a volume
+    /// Copy files out of a volume, or one of its snapshots or backups
     VOLUME_COPY_OUT: Text =
         text("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-out", May(Deploy), crate::copy::MEDIA)
-            .method("POST").query(&["path"]).by_local();
+            .method("POST").query(&["path", "snapshot", "backup"]).by_local();
     /// Copy files into a volume that no instance has
     VOLUME_COPY_IN: Operation<Bytes> =
         nothing("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-in", May(Deploy))

@@ -188,7 +188,7 @@ const SAMPLES: &[&str] = &[
     "volumes verify data",
     "volumes restore data --backup latest --to two",
     "volumes copy-in files data:in --keep-owners",
-    "volumes copy-out data -",
+    "volumes copy-out data - --snapshot 1",
     "volumes delete data --force --reason unused",
     "volumes trust data --reason ours",
     "volumes store show",

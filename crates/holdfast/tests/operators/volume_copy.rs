@@ -54,7 +54,7 @@ fn volume_copy_works_through_any_server() {
     wait_some("a node with room", || cluster.cli(0, &create).executed().ok());
 
     let volume: holdfast_api::operation::PathParams<'_> = &[&"main", &"shop", &"prod", &"data"];
-    let query = |path: &str| CopyQuery { path: path.into(), keep_owners: false };
+    let query = |path: &str| CopyQuery { path: path.into(), ..CopyQuery::default() };
     let out = |at, path: &'static str| {
         cluster.block(async {
             let frames = cluster.client(at).copy_out(volume, &query(path)).await;

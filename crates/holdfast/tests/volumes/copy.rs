@@ -56,11 +56,34 @@ fn copy_out_allows_writer_and_copy_in_requires_none() -> Outcome {
         assert_refused(&cluster.volumes(APP, &arguments)?, &["links are not followed"]);
     }
 
+    earlier_file_comes_out(&cluster)?;
     archives_pass_whole_or_fail(&cluster)?;
     no_instance_starts_during_a_copy(&cluster)?;
     numbers.wait_written(3)?;
     numbers.check()?;
     assert_contains(&cluster.run(&["audit", "--json"])?, &["copy-in?path=files", "copy-out?path=%2Ffiles"]);
+    Ok(())
+}
+
+fn earlier_file_comes_out(cluster: &VolumeCluster) -> Outcome {
+    let dir = cluster.hosts.dir();
+    let write = |text: &str| {
+        fs::write(dir.join("note"), text).expect("a file");
+        cluster.volumes(APP, &["copy-in", "note", "data"])?.executed().map(drop)
+    };
+    write("--snapshot")?;
+    let snapshot = cluster.snapshot(APP)?["number"].to_string();
+    write("--backup")?;
+    cluster.backup(APP)?;
+    write("now")?;
+    for (flag, value) in [("--snapshot", snapshot.as_str()), ("--backup", "latest")] {
+        cluster.volumes(APP, &["copy-out", "data:note", "earlier", flag, value])?.executed()?;
+        assert_eq!(fs::read_to_string(dir.join("earlier/note")).expect("the file"), flag);
+        assert_refused(
+            &cluster.volumes(APP, &["copy-out", "data", "none", flag, "9999999"])?,
+            &["does not exist"],
+        );
+    }
     Ok(())
 }
 

@@ -7,12 +7,13 @@ use holdfast_types::{limits, volume::Backup};
 use std::{fs::File, os::fd::AsRawFd, path::Path, sync::Arc};
 use tokio_util::sync::CancellationToken;
 
-/// Creates a volume from a backup, at the size of the backup. It exists only once it is whole.
+/// Creates a volume, or a copy to read files from, from a backup, at the size of the backup. It exists only once it is whole.
 ///
 /// # Errors
 /// A text for users. Nothing of the volume is left.
 pub(crate) async fn restore(
     volume: &Arc<Volume>,
+    image: holdfast_pool::Image,
     repository: &str,
     id: &str,
     cluster: Option<&str>,
@@ -33,7 +34,7 @@ pub(crate) async fn restore(
             Repository::open(volume, Some(repository), holdfast_restic::Repository::open, &cancel).await?;
         let (id, cluster) = (id.to_owned(), cluster.map(str::to_owned));
         let backup = repository.call(move |repository| repository.find(&id, cluster.as_deref())).await?;
-        fill(volume, &repository, &backup, volume.id.into(), "restoring").await
+        fill(volume, &repository, &backup, image, "restoring").await
     };
     let restored = work.await;
     volume.set_activity(None);

@@ -36,11 +36,17 @@ pub struct CopyOut {
     /// A directory, which is created if necessary; or - for a tar archive on standard output
     #[arg(value_name = "DIR|-")]
     to: PathBuf,
+    /// Copy from this snapshot
+    #[arg(long, value_name = "NUMBER", conflicts_with = "backup")]
+    snapshot: Option<u32>,
+    /// Copy from this backup, or `latest`; its node needs room to restore it for a moment
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
 }
 
 fn parse_target<'a>(context: &'a Context, text: &str) -> Result<(Target<'a>, CopyQuery), Failure> {
     let (name, path) = text.split_once(':').unwrap_or((text, ""));
-    Ok((Target::new(context, name.into())?, CopyQuery { path: path.into(), keep_owners: false }))
+    Ok((Target::new(context, name.into())?, CopyQuery { path: path.into(), ..CopyQuery::default() }))
 }
 
 fn is_standard(path: &Path) -> bool {
@@ -91,8 +97,12 @@ fn open(path: &Path) -> io::Result<(File, PathBuf)> {
 }
 
 /// Runs `volumes copy-out`.
-pub(super) async fn run_out(context: &Context, CopyOut { from, to }: CopyOut) -> Result<(), Failure> {
+pub(super) async fn run_out(
+    context: &Context,
+    CopyOut { from, to, snapshot, backup }: CopyOut,
+) -> Result<(), Failure> {
     let (target, query) = parse_target(context, &from)?;
+    let query = CopyQuery { snapshot, backup, ..query };
     if is_standard(&to) && io::stdout().is_terminal() {
         return Err(Failure::usage(
             "standard output is a terminal",

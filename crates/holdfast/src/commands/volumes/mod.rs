@@ -83,7 +83,7 @@ pub enum VolumesVerb {
     Restore(restore::RestoreArgs),
     /// Copy files into a volume that is not in use
     CopyIn(copy::CopyIn),
-    /// Copy files out of a volume, as they are at one moment
+    /// Copy files out of a volume as they are at one moment, or out of a snapshot or a backup
     CopyOut(copy::CopyOut),
     /// Delete a volume and its snapshots; its backups stay
     Delete {

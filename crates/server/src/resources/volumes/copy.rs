@@ -9,7 +9,7 @@
 use super::VolumeRef;
 use crate::http::{
     Caller, FromPath as _, Http, Path, PathParams, Producer, Query, Result, Stopping, StreamPermit,
-    image_access, log_relay::AgentRequest, missing, refused, streams,
+    image_access, log_relay::AgentRequest, missing, refused, streams, submission::would_be_refused,
 };
 use crate::{
     cluster::Forwarded,
@@ -25,14 +25,17 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use holdfast_api::{
     Code,
-    copy::{self, CopyAsk, CopyQuery, Direction, Frame},
+    copy::{self, CopyAsk, CopyQuery, CopySource, Direction, Frame},
 };
-use holdfast_types::{EnvId, Name, NodeId, limits};
+use holdfast_types::{EnvId, Name, NodeId, VolumeId, limits};
 use std::convert::Infallible;
 use tokio::{
     sync::{mpsc, oneshot},
     time::timeout,
 };
+
+/// [`CopyAsk::path`] of a copy from a snapshot or a backup. An older agent refuses it, and shows it to the user.
+const PATH_FOR_OLD_AGENTS: &str = "upgrade the agent to copy from snapshots and backups/..";
 
 /// A copy that a client has asked for.
 struct Copy {
@@ -131,13 +134,22 @@ impl Copy {
         direction: Direction,
     ) -> Result<Self> {
         let state = http.core.state();
-        let VolumeRef { id: volume, record, .. } = VolumeRef::find(&state, caller, path)?;
+        let (volume, source) = source(&state, VolumeRef::find(&state, caller, path)?.id, &query, direction)?;
+        let record = &state.volumes.all[&volume];
         let node = state.nodes.get(&record.node).filter(|_| !record.is_gone());
         let node_name =
             node.ok_or_else(|| missing(format_args!("volume {}", record.label)))?.name.to_string();
-        let CopyQuery { path, keep_owners } = query;
-        let ask =
-            CopyAsk { ask: http.log_relay.number(), volume, direction, path, keep_owners, server: None };
+        let CopyQuery { mut path, keep_owners, .. } = query;
+        let source = source.map(|source| (source, std::mem::replace(&mut path, PATH_FOR_OLD_AGENTS.into())));
+        let ask = CopyAsk {
+            ask: http.log_relay.number(),
+            volume,
+            direction,
+            path,
+            keep_owners,
+            source,
+            server: None,
+        };
         Ok(Self { node: record.node, node_name, env: record.env, name: record.name.clone(), ask })
     }
 
@@ -168,6 +180,36 @@ impl Copy {
             .log_relay
             .send(self.node, AgentRequest::Copy(CopyAsk { ask, server: Some(server), ..self.ask }));
         sent.map(|()| StatusCode::NO_CONTENT.into_response()).map_err(|why| refused(Code::Unavailable, why))
+    }
+}
+
+/// The volume whose agent makes a copy, and the snapshot or backup that it reads.
+fn source(
+    state: &holdfast_domain::State,
+    id: VolumeId,
+    query: &CopyQuery,
+    direction: Direction,
+) -> Result<(VolumeId, Option<CopySource>)> {
+    let volume = &state.volumes.all[&id];
+    match (query.snapshot, &query.backup, direction) {
+        (None, None, _) => Ok((id, None)),
+        (Some(number), None, Direction::Out) => {
+            if volume.report.snapshots.iter().all(|snapshot| snapshot.number != number) {
+                return Err(missing(format_args!("snapshot {number} of volume {}", volume.label)));
+            }
+            Ok((id, Some(CopySource::Snapshot(number))))
+        }
+        (None, Some(prefix), Direction::Out) => {
+            let (reader, backup) = state.backup_to_read(id, prefix).map_err(|why| would_be_refused(&why))?;
+            Ok((
+                reader,
+                Some(CopySource::Backup { repository: backup.repository.clone(), id: backup.id.clone() }),
+            ))
+        }
+        _ => Err(refused(
+            Code::InvalidRequest,
+            "only a copy out can name a snapshot or a backup, and not both",
+        )),
     }
 }
 
