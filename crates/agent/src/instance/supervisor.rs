@@ -418,7 +418,7 @@ impl Supervisor {
             shared.discard(self.id).await;
         }
         let access = prepared.volumes.try_take();
-        let created = self.create(spec, &mut prepared).await?;
+        let mut created = self.create(spec, &mut prepared).await?;
         if access == Access::Waiting {
             match self.wait_for_volumes(&mut prepared.volumes).await {
                 Some(Ok(())) => {}
@@ -429,8 +429,13 @@ impl Supervisor {
             }
             if !created.is_complete || prepared.volumes.is_outdated() {
                 shared.discard(self.id).await;
-                self.create(spec, &mut prepared).await?;
+                created = self.create(spec, &mut prepared).await?;
             }
+        }
+        if !created.is_complete {
+            shared.discard(self.id).await;
+            prepared.volumes.snapshot_for_new_owner().await?;
+            self.create(spec, &mut prepared).await?;
         }
         let started = async {
             prepared.volumes.begin().await?;
@@ -467,7 +472,7 @@ impl Supervisor {
             image: Arc::clone(&prepared.image),
             secrets: prepared.secrets.clone(),
             volumes: prepared.volumes.mount().await?,
-            access: prepared.volumes.access(),
+            access: prepared.volumes.access_to_prepare(),
         };
         let tenant = Tenant::of(spec);
         let _turn = shared.starts.take(tenant.holders()).await;

@@ -200,7 +200,9 @@ async fn an_empty_volume_gets_the_content_and_owner_of_the_image() {
     let data = host.dir.path().join("image/data");
     std::fs::create_dir(&data).expect("made");
     std::fs::write(data.join("log"), "image\n").expect("written");
-    std::os::unix::fs::chown(&data, Some(70), Some(71)).expect("changed");
+    for path in [data.join("log"), data] {
+        std::os::unix::fs::chown(path, Some(70), Some(71)).expect("changed");
+    }
     host.start_agent().await;
     host.plan_volume(&[&a], |plan| plan.writer = Some(a.id));
     host.wait_log("image+a").await;
@@ -213,7 +215,14 @@ async fn an_empty_volume_gets_the_content_and_owner_of_the_image() {
     assert_eq!(owner(), (70, 71), "not while another has it");
     host.plan_volume(&[&b], |plan| plan.writer = Some(b.id));
     host.wait_log("image+a-a+b").await;
-    assert_eq!(owner(), (5, 6));
+    let users =
+        ["log", "stopping"].map(|name| std::fs::metadata(host.in_volume(name)).expect("a file").uid());
+    assert_eq!((owner(), users), ((5, 6), [5, 0]), "only the old owner's files pass");
+    host.wait_report("a snapshot", |report| report.snapshots.len() == 1).await;
+    let mut stat = std::process::Command::new("debugfs");
+    stat.args(["-R", "ls -p /data"]).arg(host.paths().pool.join(format!("mnt/{VOLUME}.1/image")));
+    let before = String::from_utf8(stat.output().expect("e2fsprogs is installed").stdout).expect("text");
+    assert!(before.contains("/70/71/log/"), "the snapshot is from before: {before}");
 }
 
 #[tokio::test]

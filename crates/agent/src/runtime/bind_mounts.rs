@@ -37,6 +37,8 @@ pub(crate) struct Bind {
 pub(crate) enum Access {
     /// It is their writer, or one of those that share them.
     Writer,
+    /// The same, but no files may pass to a new owner: there is no snapshot from before that.
+    WriterWithoutSnapshot,
     /// Another one may have them.
     Waiting,
 }
@@ -53,14 +55,15 @@ pub(crate) fn prepare(
     user: &Identity,
 ) -> Result<Vec<Bind>, StartError> {
     let mut prepared = Vec::new();
-    let is_disjoint = access == Access::Writer || are_disjoint(&binds, root, spec);
+    let is_disjoint = access != Access::Waiting || are_disjoint(&binds, root, spec);
     for bind in binds {
         let top = volume_root(&bind, root, spec, user)?;
-        let is_prepared = match access {
-            Access::Writer => top.prepare().map(|()| true),
+        let is_prepared = || match access {
             Access::Waiting => top.is_prepared(),
+            Access::WriterWithoutSnapshot if top.exclusive_ownership()?.needs_snapshot()? => Ok(false),
+            Access::Writer | Access::WriterWithoutSnapshot => top.prepare().map(|()| true),
         };
-        if is_prepared.map_err(|error| unavailable(&bind.mount.path, &error))? && is_disjoint {
+        if is_prepared().map_err(|error| unavailable(&bind.mount.path, &error))? && is_disjoint {
             prepared.push(bind);
         }
     }
@@ -173,17 +176,21 @@ mod tests {
     }
 
     #[test]
-    fn keeps_content_and_mode_and_chowns_only_if_declared() {
+    fn keeps_content_and_mode_and_chowns_after_a_snapshot() {
         let fixture = BindFixture::new();
         fixture.write("image/db/seed", "of the image");
-        fixture.write("volume/data/table", "of the app");
-        lchown(fixture.at("volume/data"), Some(5), Some(5)).expect("the test runs as root");
+        fixture.write("volume/data/table", "copied in");
         fs::set_permissions(fixture.at("volume/data"), Permissions::from_mode(0o700)).expect("set");
-        assert_eq!(fixture.prepare("/db", None, Access::Waiting), Ok(true));
-        assert_eq!(fixture.prepare("/db", Some("postgres"), Access::Waiting), Ok(false));
-        assert_eq!(fixture.prepare("/db", None, Access::Writer), Ok(true));
-        assert_eq!(fixture.owner_and_mode("volume/data"), (5, 5, 0o700));
-        assert_eq!(fixture.prepare("/db", Some("postgres"), Access::Writer), Ok(true));
+        for (owner, old, new) in [(None, 0, 1000), (Some("postgres"), 1000, 70)] {
+            for access in [Access::Waiting, Access::WriterWithoutSnapshot] {
+                assert_eq!(fixture.prepare("/db", owner, access), Ok(false));
+            }
+            assert_eq!(fixture.owner_and_mode("volume/data/table").0, old);
+            for access in [Access::Writer, Access::Waiting, Access::WriterWithoutSnapshot] {
+                assert_eq!(fixture.prepare("/db", owner, access), Ok(true));
+            }
+            assert_eq!(fixture.owner_and_mode("volume/data/table").0, new);
+        }
         assert_eq!(fixture.owner_and_mode("volume/data"), (70, 71, 0o700));
         assert_eq!(fixture.names("volume/data"), ["table"]);
     }
@@ -205,7 +212,7 @@ mod tests {
     fn volume_in_use_is_not_mounted_with_possible_nested_mount() {
         let fixture = BindFixture::new();
         fixture.write("volume/data/table", "of the app");
-        lchown(fixture.at("volume/data"), Some(5), Some(5)).expect("the test runs as root");
+        assert_eq!(fixture.prepare("/db", None, Access::Writer), Ok(true));
         assert_eq!(fixture.prepare("/db", None, Access::Waiting), Ok(true));
         assert_eq!(fixture.prepare("/etc", None, Access::Waiting), Ok(false));
         symlink("/db/hosts", fixture.at("image/etc/hosts")).expect("a link");

@@ -247,7 +247,8 @@ pub(crate) struct NetworkSettings {
 /// An instance whose program is not started yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Created {
-    /// False if it lacks a volume that only the writer may prepare. It only proves that the instance can be created.
+    /// False if it lacks a volume that only the writer may prepare, or only after a snapshot. It only proves that the
+    /// instance can be created.
     pub(crate) is_complete: bool,
 }
 

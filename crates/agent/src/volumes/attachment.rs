@@ -45,6 +45,8 @@ pub(crate) struct Attachment {
     claims: Vec<Claim>,
     /// The directories that its container has.
     bound: Vec<Option<u64>>,
+    /// Its volumes have a snapshot from before their files pass to a new owner.
+    has_snapshot: bool,
 }
 
 impl Attachment {
@@ -55,7 +57,7 @@ impl Attachment {
             claim.is_shared =
                 spec.volumes.iter().any(|it| it.volume == claim.volume.id && it.sharing.is_some());
         }
-        Self { writer, claims, bound: Vec::new() }
+        Self { writer, claims, bound: Vec::new(), has_snapshot: false }
     }
 
     fn volumes(&self) -> impl Iterator<Item = &Arc<Volume>> {
@@ -89,6 +91,32 @@ impl Attachment {
     /// Whether the instance is the writer of all its volumes.
     pub(crate) fn access(&self) -> Access {
         if self.claims.iter().all(Claim::is_held) { Access::Writer } else { Access::Waiting }
+    }
+
+    /// What its container may change while it is created.
+    pub(crate) fn access_to_prepare(&self) -> Access {
+        match self.access() {
+            Access::Writer if !self.has_snapshot => Access::WriterWithoutSnapshot,
+            access => access,
+        }
+    }
+
+    /// Takes the snapshots that let files pass to a new owner.
+    ///
+    /// # Errors
+    /// One cannot be taken. Then no file changes.
+    pub(crate) async fn snapshot_for_new_owner(&mut self) -> Result<(), StartError> {
+        for Claim { volume, .. } in &self.claims {
+            let taken = jobs::snapshot_before_release(volume, self.writer.spec.release.unwrap_or(0)).await;
+            taken.map_err(|why| {
+                volume.error(
+                    Reason::VolumeUnavailable,
+                    &format!("needs a snapshot before its owner changes: {why}"),
+                )
+            })?;
+        }
+        self.has_snapshot = true;
+        Ok(())
     }
 
     /// Makes the instance the writer of all its volumes, or of none.
@@ -181,7 +209,11 @@ impl Attachment {
                 spec.release > last.spec.release || (spec.microvm.is_some() && last.spec.microvm.is_none())
             };
             // Others may be writing to a shared volume, so a snapshot would not be from before this release.
-            let is_due = !is_shared && volume.record().writer.as_ref().is_some_and(is_new);
+            let record = volume.record();
+            // The host cannot see whether a guest will give files that were copied in to their owner.
+            let is_first_guest = spec.microvm.is_some() && record.jobs.is_used();
+            let is_due =
+                !is_shared && !self.has_snapshot && record.writer.as_ref().map_or(is_first_guest, is_new);
             if let Some(release) = spec.release.filter(|_| is_due)
                 && let Err(error) = jobs::snapshot_before_release(volume, release).await
             {

@@ -4,7 +4,8 @@
 //! the volume's directory and takes its place by one rename, so a crash leaves the volume empty or filled. A volume
 //! with content is never filled, and its mode is never changed: PostgreSQL sets 0700 once and insists on it.
 
-use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
+use super::ownership::{Ownership, Role};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, Timespec, Timestamps};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::HashMap,
@@ -60,23 +61,40 @@ impl VolumeRoot<'_> {
         self.content.as_ref().map(|dir| PathBuf::from(format!("/proc/self/fd/{}", dir.as_raw_fd())))
     }
 
-    /// The owner of a new volume for which the manifest names none.
+    /// The owner of a new volume for which the manifest names none. A directory of root in the image does not count: the
+    /// user could not write to it.
     pub fn usual_owner(&self) -> io::Result<(u32, u32)> {
         let of_image =
             self.content_path().filter(|_| !self.owners.is_user_declared).map(fs::metadata).transpose()?;
-        Ok(of_image.map_or(self.owners.user, |dir| (dir.uid(), dir.gid())))
+        Ok(of_image.filter(|dir| dir.uid() != 0).map_or(self.owners.user, |dir| (dir.uid(), dir.gid())))
+    }
+
+    /// Who is to own the files in a directory of it.
+    pub fn ownership(&self, dir: File, role: Role) -> io::Result<Ownership> {
+        let wanted = self.owners.declared.unwrap_or(self.usual_owner()?);
+        Ok(Ownership { dir, owners: self.owners, wanted, role })
+    }
+
+    /// The same for all of it, if the instance has it to itself.
+    pub fn exclusive_ownership(&self) -> io::Result<Ownership> {
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        self.ownership(rustix::fs::open(self.dir, flags, Mode::empty())?.into(), Role::Only)
     }
 
     /// Whether it needs no change.
     pub fn is_prepared(&self) -> io::Result<bool> {
-        self.change().map(|change| change.is_none())
+        Ok(self.change()?.is_none() && self.exclusive_ownership()?.is_settled())
     }
 
-    /// Fills it if it is empty, and gives it its owner.
+    /// Fills it if it is empty, and gives it and its files their owner.
     pub fn prepare(&self) -> io::Result<()> {
+        self.exclusive_ownership()?.settle()?;
         match self.change()? {
             None => Ok(()),
-            Some(((uid, gid), true)) => self.fill(self.content_path().as_deref(), uid, gid),
+            Some(((uid, gid), true)) => {
+                self.fill(self.content_path().as_deref(), uid, gid)?;
+                self.exclusive_ownership()?.settle()
+            }
             Some(((uid, gid), false)) => lchown(self.dir, Some(uid), Some(gid)),
         }
     }
@@ -89,7 +107,6 @@ impl VolumeRoot<'_> {
         }
         let (current, usual) = ((found.uid(), found.gid()), self.usual_owner()?);
         let is_empty = fs::read_dir(self.dir)?.next().is_none();
-        // Content that was copied in before the first start is in a directory of root.
         let owner =
             self.owners.declared.unwrap_or(if is_empty || current == (0, 0) { usual } else { current });
         Ok((is_empty || owner != current).then_some((owner, is_empty)))

@@ -27,8 +27,8 @@ pub struct Volume {
     /// When it is backed up.
     #[serde(default)]
     pub backup: Option<BackupPolicy>,
-    /// Who owns its top directory: `USER` or `USER:GROUP`. Absent means the process's `user`, else the owner of
-    /// `path` in the image, else the image's user.
+    /// Who owns it: `USER` or `USER:GROUP`. Absent means the process's `user`, else the owner of `path` in the image
+    /// unless that is root, else the image's user. When that changes, the old owner's files pass to the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
     /// How its snapshots are made consistent.

@@ -13,7 +13,10 @@ use crate::{
     runtime::{StartError, rootfs, user::Identity},
     secrets,
 };
-use holdfast_guest::shared::volume_root::{UNFINISHED, VolumeRoot, copy_tree};
+use holdfast_guest::shared::{
+    ownership::Role,
+    volume_root::{UNFINISHED, VolumeRoot, copy_tree},
+};
 use holdfast_types::{
     plan::{InstanceSpec, Reason},
     volume::Sharing,
@@ -65,11 +68,12 @@ pub(crate) fn prepare(
         if access == Access::Waiting {
             continue;
         }
-        let source = prepare_shared(&top, &sharing).and_then(|dir| match sharing.subdir {
-            Some(_) => mount_dir(&dir, paths.subdirs.join(index.to_string())),
-            None => Ok(bind.source.clone()),
-        });
-        let source = source.map_err(|error| unavailable(&bind.mount.path, &error))?;
+        let failed = |error: io::Error| unavailable(&bind.mount.path, &error);
+        let Some(dir) = prepare_shared(&top, &sharing, access).map_err(failed)? else { continue };
+        let source = match sharing.subdir {
+            Some(_) => mount_dir(&dir, paths.subdirs.join(index.to_string())).map_err(failed)?,
+            None => bind.source.clone(),
+        };
         prepared.push(Bind { source, ..bind });
     }
     Ok(prepared)
@@ -96,8 +100,8 @@ fn mount_dir(dir: &File, at: PathBuf) -> io::Result<PathBuf> {
 }
 
 /// Opens the directory to mount, and makes it if it is missing. A writer gives it its owner, and fills it from the
-/// image if it has no files.
-fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing) -> io::Result<File> {
+/// image if it has no files. `None` if a snapshot has to be taken first.
+fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing, access: Access) -> io::Result<Option<File>> {
     let lock = File::open(top.dir.parent().expect("it is in the volume's file system"))?;
     rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
     let (mut dir, mut is_new) = (open_dir(CWD, top.dir)?, false);
@@ -105,12 +109,18 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing) -> io::Result<File> {
         (dir, is_new) = make_dir(&dir, name)?;
     }
     if sharing.read_only {
-        return Ok(dir);
+        return Ok(Some(dir));
     }
+    let (is_unowned, empty_dirs) = (is_new || owner_of(&dir)? == ROOT, dirs_without_files(&dir)?);
+    let ownership =
+        top.ownership(dir.try_clone()?, if sharing.is_first { Role::First } else { Role::Other })?;
+    if access == Access::WriterWithoutSnapshot && empty_dirs.is_none() && ownership.needs_snapshot()? {
+        return Ok(None);
+    }
+    ownership.settle()?;
     let (content, current) = (top.content_path(), owner_of(&dir)?);
-    let is_unowned = is_new || current == ROOT;
     let (uid, gid) = top.owners.declared.unwrap_or(if is_unowned { top.usual_owner()? } else { current });
-    if let Some(below) = dirs_without_files(&dir)? {
+    if let Some(below) = empty_dirs {
         for other in below.iter().filter(|other| owner_of(other).is_ok_and(|owner| owner == ROOT)) {
             fchown(other, Some(uid), Some(gid))?;
         }
@@ -126,7 +136,7 @@ fn prepare_shared(top: &VolumeRoot<'_>, sharing: &Sharing) -> io::Result<File> {
     if (uid, gid) != current {
         fchown(&dir, Some(uid), Some(gid))?;
     }
-    Ok(dir)
+    Ok(Some(dir))
 }
 
 fn open_dir(parent: impl AsFd, name: impl Arg) -> rustix::io::Result<File> {
@@ -272,7 +282,8 @@ mod tests {
         let spec = InstanceSpec { user: Some(uid.to_string()), ..crate::fixtures::spec(1) };
         let user = Identity { uid, gid: uid, groups: Vec::new() };
         let top = volume_root(&bind, &fixture.at("image"), &spec, &user).expect("the image fits");
-        prepare_shared(&top, &Sharing { read_only, subdir: subdir.map(Into::into), is_first: false })
+        let sharing = Sharing { read_only, subdir: subdir.map(Into::into), is_first: false };
+        prepare_shared(&top, &sharing, Access::WriterWithoutSnapshot).map(|dir| dir.expect("no files pass"))
     }
 
     #[test]

@@ -129,6 +129,11 @@ impl State {
     pub(crate) fn mark_used(&mut self, now: Timestamp) {
         self.schedule.used_since.get_or_insert(now);
     }
+
+    /// Whether it has had a writer or content.
+    pub(crate) fn is_used(&self) -> bool {
+        self.schedule.used_since.is_some()
+    }
 }
 
 impl Default for Node {

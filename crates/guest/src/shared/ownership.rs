@@ -1,0 +1,231 @@
+//! Passes the files of a volume to a new owner, once.
+//!
+//! The old owner is that of the top directory, which changes last. Two attributes of that directory, which apps cannot
+//! see and which go into snapshots and backups, hold the owner that was last wanted and the one that files are passing
+//! to. ext4 makes such changes durable in their order, so after a crash the next start goes on. No link is followed.
+
+use super::volume_root::Owners;
+use rustix::{
+    fs::{self, AtFlags, Dir, FileType, Gid, Mode, OFlags, Uid, XattrFlags},
+    io::Errno,
+};
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::{MetadataExt, fchown},
+};
+
+/// Both fit in the inode, so they need no room in a full volume.
+const LAST: &str = "trusted.holdfast.owner";
+const NEXT: &str = "trusted.holdfast.next";
+/// Each level of directories takes a descriptor. What lies deeper keeps its owner.
+const DEPTH_MAX: usize = 256;
+const ROOT: Owner = (0, 0);
+
+/// A user and a group.
+type Owner = (u32, u32);
+
+/// The place of an instance among those that write to a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It has the volume to itself.
+    Only,
+    /// Its mount is the first of a shared volume.
+    First,
+    /// It has another one, and takes only what belongs to root.
+    Other,
+}
+
+/// The directory that an instance mounts, and who is to own it. Its functions fail if that cannot be read or written.
+#[derive(Debug)]
+pub struct Ownership {
+    pub(super) dir: File,
+    pub(super) owners: Owners,
+    pub(super) wanted: Owner,
+    pub(super) role: Role,
+}
+
+impl Ownership {
+    /// Whether [`Self::settle`] would begin to pass files on. A change that was interrupted has had its snapshot.
+    pub fn needs_snapshot(&self) -> io::Result<bool> {
+        Ok(self.read(NEXT).is_none() && self.is_due()?)
+    }
+
+    /// Whether [`Self::settle`] has nothing to do.
+    pub fn is_settled(&self) -> bool {
+        self.read(NEXT).is_none() && self.read(LAST) == Some(self.wanted)
+    }
+
+    /// Finishes an interrupted change, and passes the files on if the wanted owner is another than last time.
+    pub fn settle(&self) -> io::Result<()> {
+        if let Some(next) = self.read(NEXT) {
+            self.pass_to(next)?;
+        }
+        let is_due = self.is_due()?;
+        if is_due {
+            self.write(NEXT, self.wanted)?;
+            self.pass_to(self.wanted)?;
+        }
+        // Without the record the instance can still start.
+        if self.role == Role::Other && self.owners.declared.is_none() {
+            if is_due {
+                let _ = fs::fremovexattr(&self.dir, LAST);
+            }
+        } else if !self.is_settled() {
+            let _ = self.write(LAST, self.wanted);
+        }
+        Ok(())
+    }
+
+    /// An entry point that runs as root may have chosen an owner itself. That one stays until another is wanted.
+    fn is_due(&self) -> io::Result<bool> {
+        let (last, current) = (self.read(LAST), self.current()?);
+        let follows_user = match self.role {
+            Role::Only => last.is_some() || self.owners.user.0 != 0,
+            Role::First => last == Some(current),
+            Role::Other => false,
+        };
+        // Root can write the files of any owner.
+        let may_take =
+            self.owners.declared.is_some() || (self.wanted.0 != 0 && (current == ROOT || follows_user));
+        let is_new = last != Some(self.wanted) && current != self.wanted;
+        // The first two entries are `.` and `..`.
+        Ok(may_take && is_new && Dir::read_from(&self.dir)?.nth(2).is_some())
+    }
+
+    fn pass_to(&self, to: Owner) -> io::Result<()> {
+        let from = self.current()?;
+        if from != to {
+            pass_below(&self.dir, from, to)?;
+            fchown(&self.dir, Some(to.0), Some(to.1))?;
+        }
+        self.write(LAST, to)?;
+        Ok(fs::fremovexattr(&self.dir, NEXT)?)
+    }
+
+    fn current(&self) -> io::Result<Owner> {
+        self.dir.metadata().map(|found| (found.uid(), found.gid()))
+    }
+
+    fn read(&self, name: &str) -> Option<Owner> {
+        let mut value = [0_u8; 8];
+        fs::fgetxattr(&self.dir, name, &mut value).ok().filter(|length| *length == 8)?;
+        let both = u64::from_le_bytes(value);
+        Some(((both >> 32) as u32, both as u32))
+    }
+
+    fn write(&self, name: &str, (user, group): Owner) -> io::Result<()> {
+        let both = (u64::from(user) << 32) | u64::from(group);
+        Ok(fs::fsetxattr(&self.dir, name, &both.to_le_bytes(), XattrFlags::empty())?)
+    }
+}
+
+/// Gives what the old user has below a directory to the new one, with the new group where it has the old group. Each
+/// entry is opened before it is looked at, since other instances may rename things in a shared volume meanwhile.
+fn pass_below(top: &File, from: Owner, to: Owner) -> io::Result<()> {
+    let mut open = vec![Dir::read_from(top)?];
+    while let Some(dir) = open.last_mut() {
+        let Some(entry) = dir.read().transpose()? else {
+            open.pop();
+            continue;
+        };
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        if matches!(entry.file_name().to_bytes(), b"." | b"..") {
+            continue;
+        }
+        let file = match fs::openat(dir.fd()?, entry.file_name(), flags, Mode::empty()) {
+            Err(Errno::NOENT) => continue,
+            file => file?,
+        };
+        let found = fs::fstat(&file)?;
+        if found.st_uid == from.0 {
+            let group = (found.st_gid == from.1).then(|| Gid::from_raw(to.1));
+            let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW;
+            fs::chownat(&file, c"", Some(Uid::from_raw(to.0)), group, flags)?;
+        }
+        if FileType::from_raw_mode(found.st_mode) == FileType::Directory && open.len() < DEPTH_MAX {
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+            open.push(Dir::new(fs::openat(&file, c".", flags, Mode::empty())?)?);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::{lchown, symlink};
+
+    /// A volume of user 5 with a file of user 9, and a link to a directory of user 5 outside of it.
+    struct Fixture(tempfile::TempDir);
+
+    impl Fixture {
+        fn new() -> Self {
+            let fixture = Self(tempfile::tempdir().expect("a directory"));
+            let at = |path: &str| fixture.0.path().join(path);
+            for dir in ["data/deep", "outside/file"] {
+                std::fs::create_dir_all(at(dir)).expect("made");
+            }
+            for file in ["data/deep/own", "data/foreign"] {
+                std::fs::write(at(file), "").expect("written");
+            }
+            symlink(at("outside"), at("data/link")).expect("a link");
+            for path in ["data", "data/deep", "data/deep/own", "data/link", "outside", "outside/file"] {
+                fixture.chown(path, 5);
+            }
+            fixture.chown("data/foreign", 9);
+            fixture
+        }
+
+        fn chown(&self, path: &str, id: u32) {
+            lchown(self.0.path().join(path), Some(id), Some(id)).expect("the test runs as root");
+        }
+
+        fn of(&self, id: u32, role: Role) -> Ownership {
+            let dir = File::open(self.0.path().join("data")).expect("opened");
+            let owners = Owners { declared: None, user: (id, id), is_user_declared: false };
+            Ownership { dir, owners, wanted: (id, id), role }
+        }
+
+        fn users(&self) -> [u32; 6] {
+            ["data", "data/deep/own", "data/link", "data/foreign", "outside", "outside/file"]
+                .map(|path| std::fs::symlink_metadata(self.0.path().join(path)).expect("it exists").uid())
+        }
+    }
+
+    #[test]
+    fn only_files_of_the_old_owner_pass_and_only_once() {
+        let fixture = Fixture::new();
+        let new = fixture.of(7, Role::Only);
+        assert!(new.needs_snapshot().expect("read"));
+        new.settle().expect("passed");
+        assert_eq!(fixture.users(), [7, 7, 7, 9, 5, 5]);
+        fixture.chown("data", 9);
+        assert!(new.is_settled() && !new.needs_snapshot().expect("read"));
+        new.settle().and_then(|()| fixture.of(0, Role::Only).settle()).expect("nothing to do");
+        assert_eq!(fixture.users(), [9, 7, 7, 9, 5, 5]);
+    }
+
+    #[test]
+    fn interrupted_change_is_finished_or_undone() {
+        for next in [7, 5] {
+            let fixture = Fixture::new();
+            let old = fixture.of(5, Role::Only);
+            old.settle().and_then(|()| old.write(NEXT, (7, 7))).expect("begun");
+            fixture.chown("data/link", 7);
+            let ownership = fixture.of(next, Role::Only);
+            assert!(!ownership.is_settled() && !ownership.needs_snapshot().expect("read"));
+            ownership.settle().expect("passed");
+            assert_eq!(fixture.users(), [next, next, next, 9, 5, 5]);
+        }
+    }
+
+    #[test]
+    fn shared_volume_follows_only_its_first_mount() {
+        let fixture = Fixture::new();
+        for (user, role, owner) in [(5, Role::First, 5), (6, Role::Other, 5), (7, Role::First, 7)] {
+            fixture.of(user, role).settle().expect("settled");
+            assert_eq!(fixture.users()[1], owner);
+        }
+    }
+}
