@@ -211,7 +211,8 @@ impl Attachment {
             // Others may be writing to a shared volume, so a snapshot would not be from before this release.
             let record = volume.record();
             // The host cannot see whether a guest will give files that were copied in to their owner.
-            let is_first_guest = spec.microvm.is_some() && record.jobs.is_used();
+            let is_first_guest =
+                spec.microvm.is_some() && record.jobs.is_used() && !volume.context.pool.is_marked(volume.id);
             let is_due =
                 !is_shared && !self.has_snapshot && record.writer.as_ref().map_or(is_first_guest, is_new);
             if let Some(release) = spec.release.filter(|_| is_due)

@@ -32,7 +32,7 @@ impl State {
                 Origin::Backup { repository, .. } => Some(RepositoryName::of(repository)?.volume),
                 Origin::Empty | Origin::Snapshot { .. } => None,
             })?;
-            let old: &Volume = self.volumes.get(id)?;
+            let old = &**self.volumes.get(id)?;
             let is_same = (old.env, &old.name, old.replica) == (volume.env, &volume.name, volume.replica);
             (is_same && old.desired != DesiredVolume::Active && volume.format >= format).then_some((id, old))
         };
@@ -63,7 +63,7 @@ impl State {
         let mut earlier = backups_of(&predecessors);
         let all: Vec<&Backup> =
             earlier.iter().map(|(_, backup)| *backup).chain(&volume.report.backups).collect();
-        let manual =
+        let manual: BTreeSet<String> =
             predecessors.iter().flat_map(|(_, it)| &it.manual).chain(&volume.manual).cloned().collect();
         let expired = expired_backups(&all, volume.backup.as_ref(), &manual);
         let mut expired: BTreeSet<&str> = expired.into_iter().map(|backup| backup.id.as_str()).collect();

@@ -78,9 +78,10 @@ impl Repository {
     ) -> Result<Self, Failed> {
         let (access, cancel) = (store::get(volume).await?, cancel.clone());
         let passwords = match (url, &access.destination) {
-            (Some(url), Destination::Own(own)) if url != own.as_str() => {
-                let earlier = access.earlier.iter().find(|it| it.url == url);
-                earlier.map_or(&access.source_passwords, |it| &it.passwords).clone()
+            (Some(url), Destination::Own(own)) => {
+                let earlier = access.earlier.iter().find(|it| it.url == url).map(|it| it.passwords.clone());
+                let own = (url == own.as_str()).then(|| vec![access.password.clone()]);
+                [access.source_passwords.clone(), own.or(earlier).unwrap_or_default()].concat()
             }
             _ => vec![access.password.clone()],
         };
