@@ -10,7 +10,9 @@ use crate::{
 use holdfast_types::{
     ByteSize, DurationMs, InstanceId, Name, Timestamp, VolumeId,
     manifest::BackupPolicy,
-    volume::{Backup, Failure, Handover, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport},
+    volume::{
+        Backup, Failure, Handover, RepositoryAccess, Snapshot, Task, TaskResult, VolumeReport, percent,
+    },
 };
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
@@ -58,6 +60,10 @@ pub struct VolumeRow {
     pub used: Option<ByteSize>,
     /// What can still be written.
     pub free: Option<ByteSize>,
+    /// Its files, directories and links.
+    pub inodes_used: Option<u64>,
+    /// How many more of them it can have.
+    pub inodes_free: Option<u64>,
     /// What `used` rises by in a day.
     pub growth_per_day: Option<ByteSize>,
     /// When it will be full at that rate.
@@ -78,6 +84,9 @@ pub struct VolumeRow {
     pub snapshots: Vec<Snapshot>,
     /// Its backups, oldest first. Lists have only the newest and the newest verified one.
     pub backups: Vec<Backup>,
+    /// The backups of the volumes that had its name before a restore, oldest first. Lists have none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_backups: Vec<Backup>,
     /// The backup that it was restored from; for a snapshot, the last proven one before that.
     pub source: Option<Backup>,
     /// The volume whose name it took, or takes when it is restored.
@@ -395,6 +404,11 @@ impl VolumeRow {
         self.backups.iter().rev().chain(&self.source).find(|backup| backup.proof.is_some())
     }
 
+    /// Its backups and those from before restores, oldest first.
+    pub fn history(&self) -> Vec<Backup> {
+        [&self.earlier_backups[..], &self.backups[..]].concat()
+    }
+
     /// What is known of it, as labels and texts for people.
     pub fn facts(&self, now: Timestamp) -> Vec<(&'static str, String)> {
         let growth = self.growth_per_day.map(|growth| match self.full_at {
@@ -417,10 +431,10 @@ impl VolumeRow {
             });
         let policy = self.policy.as_ref().map_or("not scheduled".to_owned(), |policy| {
             format!(
-                "every {}, {} kept, verified every {}",
+                "every {}, verified every {}; keeps {}",
                 policy.every,
-                policy.keep,
-                policy.verify_interval()
+                policy.verify_interval(),
+                policy.retention()
             )
         });
         let handover = self.handover.map(|Handover { at, gap, .. }| {
@@ -431,6 +445,7 @@ impl VolumeRow {
             (false, true) => Some("written by a microVM; no container gets it until an operator trusts it"),
             (false, false) => None,
         };
+        let inodes = self.inodes_used.zip(self.inodes_free);
         let facts = [
             ("Id", Some(self.id.to_string())),
             ("State", Some(self.state.to_string())),
@@ -440,6 +455,7 @@ impl VolumeRow {
             ("MicroVM", microvm.map(str::to_owned)),
             ("Size", Some(self.size.to_string())),
             ("Used", self.usage()),
+            ("Inodes", inodes.map(|(used, free)| format!("{used} ({} %)", percent(used, free)))),
             ("Growth", growth),
             ("Hand-over", handover),
             ("Backups", Some(policy)),
@@ -449,9 +465,8 @@ impl VolumeRow {
 
     /// How full it is: `1.2 GiB (12 %)`.
     pub fn usage(&self) -> Option<String> {
-        let (used, free) = (self.used?.bytes(), self.free?.bytes());
-        let percent = u128::from(used) * 100 / (u128::from(used) + u128::from(free)).max(1);
-        Some(format!("{} ({percent} %)", rounded_size(self.used?)))
+        let (used, free) = (self.used?, self.free?);
+        Some(format!("{} ({} %)", rounded_size(used), percent(used.bytes(), free.bytes())))
     }
 }
 

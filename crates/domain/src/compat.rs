@@ -77,6 +77,8 @@ pub enum Feature {
     PeerAddresses,
     /// The time that instances drain requests does not count against the deadline of a deploy.
     DrainTime,
+    /// Retention goes on through a restore.
+    VolumeHistory,
 }
 
 impl Feature {
@@ -98,7 +100,7 @@ impl Feature {
             Self::ImageDefaults | Self::Services | Self::Runs | Self::SecretReferences => STACKS_FORMAT,
             Self::Microvms => 8,
             Self::PushedImages | Self::AppDomain | Self::Previews => 9,
-            Self::PeerAddresses | Self::DrainTime => 10,
+            Self::PeerAddresses | Self::DrainTime | Self::VolumeHistory => 10,
         }
     }
 }

@@ -11,6 +11,7 @@ mod dependencies;
 mod images;
 mod names;
 mod placement;
+mod retention;
 mod route;
 mod route_references;
 mod route_rules;
@@ -23,6 +24,7 @@ mod volume;
 
 pub use check::ValidationError;
 pub use placement::Placement;
+pub use retention::expired_backups;
 pub use route::{HttpOptions, ProxyProtocol, Route, RouteMode};
 pub use route_rules::{ClientRange, RedirectTarget, RouteRules};
 pub use schedule::Schedule;

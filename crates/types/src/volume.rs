@@ -2,7 +2,7 @@
 //!
 //! A volume lives on one node for its whole life. A restore makes a new volume with a new id, which takes the name of
 //! the old one; the old one is fenced. Each volume has a backup repository of its own, so that one agent alone ever
-//! writes to it or prunes it.
+//! backs up to it.
 
 use crate::{
     ByteSize, Digest, DurationMs, EnvId, InstanceId, Timestamp, VolumeId,
@@ -94,7 +94,7 @@ impl VolumePlan {
 pub enum DesiredVolume {
     /// It exists and may be used.
     Active,
-    /// It was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or its repository again.
+    /// It was replaced by a restore. Its data and snapshots are kept, and nothing writes to it or backs it up again.
     Fenced,
     /// It is removed from the node with its snapshots. Its backups stay.
     Deleted,
@@ -161,6 +161,9 @@ pub struct VolumeReport {
     pub handover: Option<Handover>,
     /// Results of the newest tasks, by their numbers.
     pub results: BTreeMap<u64, TaskResult>,
+    /// The ids of [`EarlierRepository::expired`] that were last removed.
+    #[serde(default)]
+    pub forgotten: Vec<String>,
 }
 
 /// The condition of a volume on its node.
@@ -277,10 +280,33 @@ pub struct Usage {
     pub used: ByteSize,
     /// What can still be written.
     pub free: ByteSize,
+    /// Its files, directories and links.
+    #[serde(default)]
+    pub inodes_used: u64,
+    /// How many more of them it can have. Both are 0 from an agent that does not measure them.
+    #[serde(default)]
+    pub inodes_free: u64,
     /// What `used` has risen by in a day, on average over up to a week. `None` until that is known.
     pub growth_per_day: Option<ByteSize>,
     /// What the agent does with it now, for people: `backing up, 40 %`.
     pub activity: Option<String>,
+}
+
+impl Usage {
+    /// The share of its bytes that is used.
+    pub fn percent(&self) -> u64 {
+        percent(self.used.bytes(), self.free.bytes())
+    }
+
+    /// The share of its inodes that is used.
+    pub fn inode_percent(&self) -> u64 {
+        percent(self.inodes_used, self.inodes_free)
+    }
+}
+
+/// `used` as a share of both, rounded down; 0 of nothing.
+pub fn percent(used: u64, free: u64) -> u64 {
+    (u128::from(used) * 100).checked_div(u128::from(used) + u128::from(free)).unwrap_or(0) as u64
 }
 
 /// Where an org's volumes are backed up to, with the secrets for it.
@@ -364,6 +390,20 @@ pub struct RepositoryAccess {
     /// The ids of the volume's backups in the log, for an agent that has lost its record.
     #[serde(default)]
     pub recorded: Vec<String>,
+    /// The other repositories with backups of its name: its own former ones, and those from before restores.
+    #[serde(default)]
+    pub earlier: Vec<EarlierRepository>,
+}
+
+/// A repository that gets no new backups.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EarlierRepository {
+    /// Its URL.
+    pub url: String,
+    /// The passwords that it may have.
+    pub passwords: Vec<String>,
+    /// The ids of backups to remove from it.
+    pub expired: Vec<String>,
 }
 
 /// Where the backups of a volume go.

@@ -128,7 +128,7 @@ operations! {
     VOLUMES: List<crate::VolumeRow> =
         list("/v1/orgs/{org}/volumes", Read)
             .query(&["cursor", "limit", "app", "env", "deleted", "at_least"]).by_leader().filtered();
-    /// Create an empty volume
+    /// Create an empty volume, and its app and environment if they are new
     VOLUME_CREATE: Write<crate::VolumeRequest> = write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes", Deploy);
     /// Get a volume with its snapshots and backups
     VOLUME: One<crate::VolumeRow> = one("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}").by_leader();
@@ -143,10 +143,10 @@ operations! {
     /// Take or delete a snapshot, make a backup, or verify one
     VOLUME_TASK: Write<crate::VolumeTaskRequest> =
         write("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/tasks", Deploy);
-    /// Copy files out of a snapshot of a volume
+    /// Copy files out of a volume, or one of its snapshots or backups
     VOLUME_COPY_OUT: Text =
         text("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-out", May(Deploy), crate::copy::MEDIA)
-            .method("POST").query(&["path"]).by_local();
+            .method("POST").query(&["path", "snapshot", "backup"]).by_local();
     /// Copy files into a volume that no instance has
     VOLUME_COPY_IN: Operation<Bytes> =
         nothing("/v1/orgs/{org}/apps/{app}/envs/{env}/volumes/{volume}/copy-in", May(Deploy))

@@ -12,7 +12,7 @@ pub use defaults::Behaviour;
 
 use crate::{
     Name, limits,
-    manifest::{Manifest, RouteMode},
+    manifest::{Manifest, RouteMode, Volume},
     plan::Lease,
     registry::Repository,
 };
@@ -141,6 +141,16 @@ impl Manifest {
         for (volume, _) in self.mounts_of(name) {
             need.add("volumes.*", &format!("volumes.{}", volume.name), &json(volume));
         }
+        need
+    }
+}
+
+impl Volume {
+    /// What an agent must read to get its policies in a plan.
+    pub fn policy_need(&self) -> Need {
+        let (mut need, name) = (Need::default(), &self.name);
+        need.add("volumes.*.snapshot", &format!("volumes.{name}.snapshot"), &json(&self.snapshot));
+        need.add("volumes.*.backup", &format!("volumes.{name}.backup"), &json(&self.backup));
         need
     }
 }

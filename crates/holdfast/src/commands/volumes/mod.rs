@@ -36,7 +36,7 @@ pub enum VolumesVerb {
     },
     /// Show a volume with its snapshots and backups
     Show(VolumeArg),
-    /// Create an empty volume; those in a manifest are created by its first deploy
+    /// Create an empty volume, also for an app that is not deployed yet; those in a manifest are created by its first deploy
     Create {
         name: Name,
         /// Its size, as in 10Gi
@@ -83,7 +83,7 @@ pub enum VolumesVerb {
     Restore(restore::RestoreArgs),
     /// Copy files into a volume that is not in use
     CopyIn(copy::CopyIn),
-    /// Copy files out of a volume, as they are at one moment
+    /// Copy files out of a volume as they are at one moment, or out of a snapshot or a backup
     CopyOut(copy::CopyOut),
     /// Delete a volume and its snapshots; its backups stay
     Delete {
