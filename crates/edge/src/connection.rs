@@ -246,8 +246,7 @@ async fn dispatch(
         let Some(Hello { name, bytes, .. }) = hello else { return Outcome::NoRoute };
         return Box::pin(http::serve_tls(shared, client, peer, usage, Some(name), bytes)).await;
     };
-    if route.rules.allow_from.is_some() && !client.peer_addr().is_ok_and(|from| route.rules.admits(from.ip()))
-    {
+    if !route.rules.admits(peer.from.ip()) {
         return Outcome::NotAllowed;
     }
     let connected = connect_any(shared, route, hello.is_some()).await;

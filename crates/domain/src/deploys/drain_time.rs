@@ -15,10 +15,10 @@ impl State {
     pub(crate) fn request_timeout(&self, instance: &Instance) -> Option<DurationMs> {
         let current = self.routes_of(instance.env).map(|(_, route)| route);
         let current = current
-            .filter(|route| route.process == instance.process && route.matches.mode() == RouteMode::Http);
+            .filter(|route| route.leads_to(&instance.process) && route.matches.mode() == RouteMode::Http);
         let declared = self.releases.get(&instance.release).into_iter().flat_map(|it| &it.manifest.routes);
         let declared =
-            declared.filter(|route| route.process == instance.process && route.mode == Some(RouteMode::Http));
+            declared.filter(|route| route.leads_to(&instance.process) && route.mode == Some(RouteMode::Http));
         current.map(|route| route.http.timeout).chain(declared.map(|route| route.http.timeout)).max()
     }
 

@@ -55,16 +55,12 @@ pub fn check(
     let Some(target) = &route.rules.redirect_to else { return Ok(None) };
     let location = with_rest(target.path.base(), prefix, &head.uri);
     let mut response = error_pages::redirect(&format!("{}{location}", site(client, origin, target)))?;
-    if let Some(age) = route.options.hsts.filter(|_| is_https(client)) {
+    if let Some(age) = route.options.hsts.filter(|_| client.is_https()) {
         let value = HeaderValue::from_str(&format!("max-age={}", age.as_ms() / 1000)).expect("a valid value");
         response.headers_mut().insert(STRICT_TRANSPORT_SECURITY, value);
     }
     route.counters.count_response(response.status().as_u16());
     Ok(Some(response))
-}
-
-fn is_https(client: &Client) -> bool {
-    client.server_name.is_some()
 }
 
 /// Whether the rest of a path means the same without its prefix. URL parsers take a leading `//` for a host.
@@ -130,7 +126,7 @@ impl Rewrite {
     /// Adds the cookie that names the instance which has answered.
     pub fn response(&self, client: &Client, target: &Target, headers: &mut HeaderMap) {
         // Pages of other sites may hold a session too, and the cookie gives no access.
-        let attributes = if is_https(client) { "; Secure; SameSite=None" } else { "" };
+        let attributes = if client.is_https() { "; Secure; SameSite=None" } else { "" };
         if let Some(cookie) =
             self.affinity.and_then(|affinity| affinity.cookie(target, &self.prefix, attributes))
         {
