@@ -150,7 +150,8 @@ impl PlanStore {
 
     fn store(&mut self, plan: &EdgePlan, reads: u32) -> Result<(), SlotError> {
         let Reserved { ports, names, instance_sources } = self.reserved.clone();
-        let stored = Stored { format: FORMAT, reserved: ports, server_names: names, reads, instance_sources, plan };
+        let stored =
+            Stored { format: FORMAT, reserved: ports, server_names: names, reads, instance_sources, plan };
         self.slot.store(&serde_json::to_vec(&stored).expect("a plan has only text keys"))
     }
 
