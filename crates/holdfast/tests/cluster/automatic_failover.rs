@@ -165,6 +165,28 @@ fn fm_cfg1_losing_two_of_five_does_not_affect_writes() {
 }
 
 #[test]
+fn write_waits_for_a_short_stall_of_the_majority() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.wait_leader(&ALL);
+    let (dead, follower) = (others(leader)[0], others(leader)[1]);
+    cluster.kill(dead);
+    wait_writable(&cluster, &[leader]);
+    cluster.signal(follower, libc::SIGSTOP);
+    // Longer than the leader's lease, which nothing outside shows.
+    std::thread::sleep(Duration::from_millis(600));
+    let pid = cluster.pid(follower);
+    let resume = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(400));
+        holdfast_testkit::kill(pid, libc::SIGCONT);
+    });
+    let record = write(&cluster, leader);
+    resume.join().expect("no panic");
+    // On a starved machine the stall can outlast the wait.
+    let has_waited = record.answered - record.sent >= Duration::from_secs(2);
+    assert!(record.reported != Reported::NotExecuted || has_waited, "{record:?}");
+}
+
+#[test]
 fn fm_cfg3_quorum_loss_blocks_writes_stale_reads_are_opt_in() {
     let mut cluster = Cluster::of_three();
     let leader = cluster.wait_leader(&ALL);

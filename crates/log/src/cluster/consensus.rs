@@ -493,6 +493,11 @@ async fn step_down(raft: &Raft<TypeConfig, StateMachine>, gate: &Mutex<ProposalQ
     }
 }
 
+/// How long after a majority's last answer openraft accepts writes, by the longest election timeout.
+pub(super) fn leader_lease(election_max: Duration) -> Duration {
+    election_max * 2 / 5
+}
+
 fn config(options: &Options) -> Config {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     Config {
@@ -501,7 +506,7 @@ fn config(options: &Options) -> Config {
         // timeouts) plus one more timeout (`Vote::is_expired`, `EngineConfig`). Two fifths of the
         // configured time each keep the total within it.
         election_timeout_min: ms(options.election.0 * 2 / 5),
-        election_timeout_max: ms(options.election.1 * 2 / 5),
+        election_timeout_max: ms(leader_lease(options.election.1)),
         heartbeat_interval: ms(options.heartbeat),
         snapshot_policy: SnapshotPolicy::Never,
         max_payload_entries: limits::BATCHES_IN_FLIGHT as u64,

@@ -3,7 +3,7 @@
 use super::{
     EPOCH_REASON_BYTES,
     backend::Backend,
-    consensus::Start,
+    consensus::{Start, leader_lease},
     health::Monitor,
     members::alone,
     postgres::{DatabaseError, Target},
@@ -362,6 +362,22 @@ impl ClusterLog {
         let event = self.0.log.head().event;
         self.record_contact(requested_at, event);
         Ok(event)
+    }
+
+    /// Whether an append would be proposed now. A leader refuses them while it hands over, and while no majority has
+    /// answered within its lease.
+    pub fn accepts_writes(&self) -> bool {
+        let is_open = {
+            let gate = lock(&self.0.gate);
+            gate.authority.is_some() && gate.transfer_target.is_none()
+        };
+        if !is_open || self.postgres().is_some() {
+            return is_open;
+        }
+        let (metrics, lease) = (self.0.backend.metrics(), leader_lease(self.0.rpc_timeout));
+        let metrics = metrics.borrow_watched();
+        let is_alone = metrics.membership_config.voter_ids().all(|node| node == metrics.id);
+        is_alone || metrics.last_quorum_acked.is_some_and(|at| openraft::Instant::elapsed(&*at) < lease)
     }
 
     /// Whether other members have a copy of this log.

@@ -5,8 +5,11 @@
 //! including requests in flight.
 
 use super::{
-    ApiError, Caller, Http, RawRequest, Result, Versioned, inflight_requests::InFlight,
-    layers::authorization, receipt, refused, request_fingerprint::fingerprint,
+    ApiError, Caller, Http, RawRequest, Result, Versioned,
+    inflight_requests::InFlight,
+    layers::{authorization, forwarding},
+    receipt, refused,
+    request_fingerprint::fingerprint,
 };
 use crate::{
     cluster::clock_warnings,
@@ -138,12 +141,17 @@ impl Submission {
     }
 
     /// Proposes a command. If schemas must be parsed before it can be decided, they are parsed here, for up to
-    /// [`CONFIG_SCHEMA_COMPILE_TIMEOUT`], and it is proposed again.
+    /// [`CONFIG_SCHEMA_COMPILE_TIMEOUT`], and it is proposed again. So is one that a short stall has kept out of the log.
     async fn decide(&self, http: &Http, proposal: Proposal) -> Answer {
         let started = Instant::now();
         loop {
             // The request stays in flight until the log has answered, even if the client disconnects.
             let answer = http.core.propose_with(proposal.clone(), Some(self.copy.clone())).await;
+            if matches!(answer, Answer::Unavailable { storage_full: false, .. })
+                && forwarding::wait_out_stall(http, started).await
+            {
+                continue;
+            }
             let waits = matches!(&answer, Answer::Refused { code, .. } if known(code) == Code::Unavailable);
             if !waits || started.elapsed() >= Duration::from(CONFIG_SCHEMA_COMPILE_TIMEOUT) {
                 return answer;

@@ -15,6 +15,7 @@
 
 use super::audit;
 use crate::cluster::{Cluster, Forwarded, HttpRequest, HttpResponse, Leader};
+use crate::core::COMMAND_QUEUE;
 use crate::http::{ApiError, Http, Result, extract, refused};
 use axum::{
     body::Body,
@@ -86,13 +87,35 @@ pub(crate) fn is_here(http: &Http, operation: &Declared, request: &Request) -> b
     let Some(cluster) = &http.cluster else { return true };
     match operation.served_by {
         ServedBy::Local => true,
-        ServedBy::Leader => http.core.leads(),
+        ServedBy::Leader => leads_for(http, cluster, operation),
         ServedBy::LeaderFirst if !http.core.leads() => false,
         ServedBy::Any | ServedBy::LeaderFirst => {
             !request.uri().query().is_some_and(|query| query.contains(CONSISTENCY))
                 && is_recent(cluster.age(&http.core))
         }
     }
+}
+
+/// Whether this server answers as the leader. Writes wait while it would refuse them: it goes on in a moment, or
+/// another server takes over.
+fn leads_for(http: &Http, cluster: &Cluster, operation: &Declared) -> bool {
+    http.core.leads() && (!operation.has_verdict || cluster.log().accepts_writes())
+}
+
+/// After the log has refused a write that began at `since`: waits until this server accepts writes again, and returns
+/// whether it does. Overload and a hanging disk are no reason to wait.
+pub(crate) async fn wait_out_stall(http: &Http, since: Instant) -> bool {
+    let Some(cluster) = &http.cluster else { return false };
+    if !http.core.is_open() || http.core.queued() > COMMAND_QUEUE / 2 || cluster.disk_hangs().is_some() {
+        return false;
+    }
+    while since.elapsed() < Duration::from(LEADER_WAIT) && cluster.leader().is_none() {
+        tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+        if cluster.log().accepts_writes() {
+            return true;
+        }
+    }
+    false
 }
 
 fn is_recent(age: Option<Duration>) -> bool {
@@ -275,10 +298,12 @@ pub(crate) async fn to_leader(
     operation: &Declared,
     request: Request,
 ) -> Result<Dispatch> {
-    if http.core.leads() {
+    if leads_for(http, cluster, operation) {
         return here(request);
     }
-    let deadline = Instant::now() + Duration::from(LEADER_WAIT);
+    // A server that is cut off must not use up the lease of a node, which tries another after a few refusals.
+    let waited = cluster.age(&http.core).filter(|_| operation.path == at::LEASE.path());
+    let deadline = Instant::now() + Duration::from(LEADER_WAIT).saturating_sub(waited.unwrap_or_default());
     let forwarded = request.extensions().get::<Forwarded>().copied();
     let wants_redirect = request.headers().get(at::HOLDFAST_FORWARD).is_some_and(|value| value == "redirect");
     let (parts, body) = request.into_parts();
@@ -286,18 +311,18 @@ pub(crate) async fn to_leader(
     let rpc = to_rpc(cluster, &parts, body.clone());
     // During an election requests wait instead of failing.
     loop {
-        if http.core.leads() {
+        if leads_for(http, cluster, operation) {
             return here(Request::from_parts(parts, Body::from(body)));
         }
         let late = Instant::now() > deadline;
         match (cluster.leader(), forwarded) {
-            (_, Some(by)) if late => {
+            (_, Some(by)) if late && !http.core.leads() => {
                 return Err(no_leader(&format!(
                     "member {} forwarded the request here, but this member is not the leader",
                     by.by
                 )));
             }
-            (None, None) if late => return Err(no_leader(&cluster.why_no_leader())),
+            (None, _) | (_, Some(_)) if late => return Err(no_leader(&cluster.why_no_leader())),
             (Some(leader), None) if wants_redirect => {
                 return redirect(&leader, &parts.uri).map(|response| Dispatch::Answered(Box::new(response)));
             }
