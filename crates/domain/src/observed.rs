@@ -22,6 +22,8 @@ pub struct Observed {
     pub since: Timestamp,
     /// When it last went on after it could not receive renewals. No lease ends sooner than a lease after that.
     pub resumed: Timestamp,
+    /// Servers that fell silent at about [`Observed::since`], and are still.
+    pub lost_servers: BTreeSet<NodeId>,
     /// The length of leases, if it is not [`limits::NODE_LEASE`].
     pub node_lease: Option<DurationMs>,
     /// The ports that this server itself listens on.

@@ -333,7 +333,7 @@ fn spawn_member(
     parts.spawn(cluster.clone().keep_addresses(core.clone(), stop.clone()));
     parts.spawn(cluster.clone().persist_commit_index(stop.clone()));
     parts.spawn(cluster.clone().report_fitness(core.clone(), stop.clone()));
-    parts.spawn(cluster.clone().monitor_health(stop.clone()));
+    parts.spawn(cluster.clone().monitor_health(core.clone(), stop.clone()));
 }
 
 /// The certificate of the API. Required on addresses that other machines can reach, because plain HTTP would expose

@@ -96,6 +96,14 @@ pub fn changes(
     changed.chain(gone.map(|id| (*id, None))).collect()
 }
 
+/// Whether a node is on the machine of a server, by their recorded addresses.
+pub(crate) fn is_beside(state: &State, node: NodeId, server: NodeId) -> bool {
+    let hosts = &state.network.hosts;
+    hosts.get(&node).zip(hosts.get(&server)).is_some_and(|(node, server)| {
+        !node.own.is_empty() && (node.own == server.own || !node.own.is_disjoint(&server.public))
+    })
+}
+
 /// Whether the first addresses are to be recorded: not while all is on one machine, whose agent closes that by itself,
 /// and not before the edges have named their ports.
 fn may_begin(state: &State, observed: &Observed, hosts: &[(NodeId, Host)], now: Timestamp) -> bool {

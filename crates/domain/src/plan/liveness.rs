@@ -9,6 +9,7 @@ use super::{PLAN_STEPS, VERDICTS};
 use crate::{Alert, NodeCommand, RequestCommand, observed::LEASE_FAILOVER};
 use crate::{
     command::Command,
+    hosts,
     nodes::NodeHealth,
     state::{Node, NodeState, State},
 };
@@ -18,10 +19,16 @@ use holdfast_types::{DurationMs, EnvId, NodeId, Timestamp, limits, plan::NodeRol
 const HORIZON_STEP: DurationMs = DurationMs::from_secs(600);
 
 /// When the last lease of a node's roles ends. A node that has just enrolled gets time to start them.
-fn expiry(observed: &Observed, id: NodeId, now: Timestamp) -> Timestamp {
+///
+/// Nodes get more than a lease to find a new leader, but not one on the machine of a lost server: two silent
+/// programs say that the machine is gone, not that the node is searching.
+fn expiry(state: &State, observed: &Observed, id: NodeId, now: Timestamp) -> Timestamp {
     let last_report =
         [observed.agent(id), observed.edge(id)].into_iter().flatten().max_by_key(|role| role.last);
     match last_report {
+        None if observed.lost_servers.iter().any(|server| hosts::is_beside(state, id, *server)) => {
+            observed.since.max(observed.resumed).plus(observed.lease())
+        }
         None if id.time() <= now => {
             observed.expiry(None).max(id.time().plus(observed.lease().max(LEASE_FAILOVER)))
         }
@@ -52,7 +59,7 @@ pub fn suspicion(state: &State, observed: &Observed, now: Timestamp) -> Option<S
     let soon = now.plus(DurationMs::from_ms(observed.lease().as_ms() / 2));
     let (mut all, mut silent, mut is_any_over) = (0u64, 0u64, false);
     for (id, node) in counted {
-        let (is_offline, expiry) = (is_offline(observed, *id, node, now), expiry(observed, *id, now));
+        let (is_offline, expiry) = (is_offline(observed, *id, node, now), expiry(state, observed, *id, now));
         all += 1;
         silent += u64::from(is_offline || soon >= expiry);
         is_any_over |= is_offline || now >= expiry;
@@ -92,7 +99,7 @@ pub(super) fn move_hold(
     let ended = scheduler.suspicion_ended.filter(|ended| *ended <= now);
     let may_return = scheduler.alerts.contains_key(&Alert::Suspicion)
         || ended.is_some_and(|ended| now < ended.plus(observed.lease()))
-        || now < expiry(observed, node, now);
+        || now < expiry(state, observed, node, now);
     let backoff = |until| format!("this environment has just lost another node: the next move is at {until}");
     suspicion(state, observed, now)
         .or_else(|| move_limit(state, now))
@@ -104,7 +111,9 @@ pub(super) fn move_hold(
 pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step> {
     let step = |(id, node): (&NodeId, &std::sync::Arc<Node>)| {
         let (health, why) = match node.health {
-            NodeHealth::Reachable if now >= expiry(observed, *id, now) => (NodeHealth::Offline, "expired"),
+            NodeHealth::Reachable if now >= expiry(state, observed, *id, now) => {
+                (NodeHealth::Offline, "expired")
+            }
             NodeHealth::Offline if !node.is_revoked && has_live_lease(observed, *id, now) => {
                 (NodeHealth::Reachable, "was renewed")
             }
@@ -122,7 +131,7 @@ pub fn liveness(state: &State, observed: &Observed, now: Timestamp) -> Vec<Step>
 /// When the next node goes offline unless it renews its lease.
 pub fn next_expiry(state: &State, observed: &Observed, now: Timestamp) -> Option<Timestamp> {
     let reachable = state.nodes.iter().filter(|(_, node)| node.health == NodeHealth::Reachable);
-    reachable.map(|(id, _)| expiry(observed, *id, now)).filter(|at| *at > now).min()
+    reachable.map(|(id, _)| expiry(state, observed, *id, now)).filter(|at| *at > now).min()
 }
 
 /// Advances the request horizon past old requests, and past the oldest ones if there are too many.

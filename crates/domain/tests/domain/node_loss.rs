@@ -2,8 +2,8 @@
 
 use crate::sim_cluster::{SimCluster, assert_refused, decision, manifest, name};
 use holdfast_domain::{
-    Alert, Command, Content, DeployCommand, Event, InstanceCommand, NodeCommand, NodeHealth,
-    PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, node_plans, plan,
+    Alert, ClusterCommand, Command, Content, DeployCommand, Event, InstanceCommand, NodeCommand, NodeHealth,
+    PARTIAL_VIEW_REMOVES_NOTHING, Rejection, SchedulerCommand, SchedulerEvent, hosts::Host, node_plans, plan,
     state::InstanceState,
 };
 use holdfast_types::{
@@ -136,6 +136,29 @@ fn new_or_paused_leader_gives_nodes_grace_period() {
     assert_eq!(sim.state.nodes[&a].health, NodeHealth::Reachable);
     seconds(&mut sim, 1);
     assert_eq!(sim.state.nodes[&a].health, NodeHealth::Offline);
+}
+
+#[test]
+fn only_the_node_beside_a_lost_server_gets_no_grace_period() {
+    let (mut sim, [a, b, ..]) = hosts(["a", "b", "c", "d", "e"], 512, web(5));
+    let server = NodeId::from_u128(7);
+    // Every machine with Docker has the second address.
+    let host = |last: u8| Host {
+        own: [[10, 0, 0, last], [172, 17, 0, 1]].map(std::net::IpAddr::from).into(),
+        ..Host::default()
+    };
+    let addresses = vec![(a, Some(host(1))), (b, Some(host(2))), (server, Some(host(1)))];
+    sim.submit(Command::Cluster(ClusterCommand::RecordAddresses { hosts: addresses })).expect("recorded");
+    sim.machine(a).up = false;
+    sim.machine(b).up = false;
+    (sim.observed.since, sim.observed.nodes) = (sim.now, Default::default());
+    sim.observed.lost_servers = [server].into();
+    seconds(&mut sim, 9);
+    assert_eq!(placed(&sim), 5, "it gets a whole lease");
+    seconds(&mut sim, 1);
+    assert_eq!((sim.state.nodes[&a].health, placed(&sim)), (NodeHealth::Offline, 6));
+    seconds(&mut sim, 9);
+    assert_eq!(sim.state.nodes[&b].health, NodeHealth::Reachable, "it may still look for the leader");
 }
 
 #[test]

@@ -2,9 +2,13 @@
 //! heartbeat and is not used.
 
 use super::{Cluster, MEMBER_LIST_TTL};
+use crate::core::Core;
 use holdfast_log::cluster::Status;
-use holdfast_types::NodeId;
-use std::{collections::BTreeSet, time::Duration};
+use holdfast_types::{DurationMs, NodeId, Timestamp};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 use tokio_util::sync::CancellationToken;
 
 /// Interval between checks.
@@ -37,8 +41,8 @@ struct Monitor {
 }
 
 impl Cluster {
-    /// Logs every change until shutdown.
-    pub(crate) async fn monitor_health(self, shutdown: CancellationToken) {
+    /// Logs every change, and tells the leases of a leader which servers are silent, until shutdown.
+    pub(crate) async fn monitor_health(self, core: Core, shutdown: CancellationToken) {
         let mut monitor = Monitor::default();
         // No peer has been heard from right after a start.
         let mut interval = Duration::from(MEMBER_LIST_TTL);
@@ -48,7 +52,22 @@ impl Cluster {
             for change in monitor.check(&status) {
                 log_change(&self, &status, &change);
             }
+            if core.leads() {
+                core.heartbeats().set_server_silences(&self.silences(core.steady()), core.now());
+            }
         }
+    }
+
+    /// How long ago each member that was ever heard has last asked or answered.
+    fn silences(&self, steady: Timestamp) -> BTreeMap<NodeId, DurationMs> {
+        let asked = self.contacts().all().into_iter().map(|(node, contact)| (node, Some(contact.last_heard)));
+        let answered = self.transport().health().into_iter().map(|(node, health)| (node, health.last_heard));
+        let mut silences = BTreeMap::<NodeId, DurationMs>::new();
+        for (node, heard) in asked.chain(answered) {
+            let Some(silence) = heard.map(|at| steady.since(at)) else { continue };
+            silences.entry(node).and_modify(|known| *known = silence.min(*known)).or_insert(silence);
+        }
+        silences
     }
 }
 

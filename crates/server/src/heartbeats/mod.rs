@@ -212,6 +212,7 @@ impl Heartbeats {
         let mut known = self.known.lock();
         (known.observed.since, known.observed.nodes, known.last_clock) = (now, BTreeMap::new(), None);
         known.observed.resumed = now;
+        known.observed.lost_servers.clear();
         known.images.clear();
         known.usage.clear();
         known.tunnels.clear();
@@ -261,6 +262,16 @@ impl Heartbeats {
     /// Sets the host names of all servers.
     pub fn set_server_names(&self, names: BTreeSet<HostName>) {
         self.known.lock().observed.server_names = names;
+    }
+
+    /// Notes which servers were lost around the change of the leader, by how long each has been silent. One that was
+    /// lost long before, or never heard, may be booting after an outage of all.
+    pub fn set_server_silences(&self, silences: &BTreeMap<NodeId, DurationMs>, now: Timestamp) {
+        let observed = &mut self.known.lock().observed;
+        let lease = observed.lease().as_ms();
+        let lost = lease / 2..=now.since(observed.since).as_ms() + lease / 2;
+        let servers = silences.iter().filter(|(_, silence)| lost.contains(&silence.as_ms()));
+        observed.lost_servers = servers.map(|(server, _)| *server).collect();
     }
 
     /// Sets the length of leases.

@@ -109,3 +109,16 @@ fn heartbeat_age_ignores_wall_clock_changes() {
         assert_eq!(age(), (older(before.0), older(before.1)), "set to {to}");
     }
 }
+
+#[test]
+fn server_is_lost_if_it_fell_silent_around_the_change_of_the_leader() {
+    let since = Timestamp::from_ms(1_000_000);
+    let heartbeats = Heartbeats::new(since);
+    // It answers, it was the leader, it was gone long before.
+    let silences = [(1, 0), (2, 9), (3, 60)];
+    let silences = silences.map(|(id, seconds)| (NodeId::from_u128(id), DurationMs::from_secs(seconds)));
+    heartbeats.set_server_silences(&silences.into(), since.plus(DurationMs::from_secs(8)));
+    assert_eq!(heartbeats.snapshot().lost_servers, BTreeSet::from([NodeId::from_u128(2)]));
+    heartbeats.reset(since);
+    assert!(heartbeats.snapshot().lost_servers.is_empty());
+}
