@@ -3,8 +3,11 @@
 //! The log records who was admitted and removed; consensus has its own list of members and voters. The leader adapts
 //! it one change at a time: a member is added as a learner, becomes a voter when it has nearly caught up, and is
 //! removed when the log says so. A change that was interrupted is continued by the next leader.
+//!
+//! A learner gets its vote only while it answers, and a standby only when the number of voters becomes odd. So the
+//! loss of a standby costs no quorum, at any moment of its join.
 
-use super::{Cluster, PEER_HEALTH_REPORT_TIMEOUT, RpcRequest};
+use super::{Cluster, PEER_HEALTH_REPORT_TIMEOUT, RpcRequest, RpcResponse};
 use crate::{
     core::{Answer, Core},
     peer::host_of,
@@ -13,7 +16,7 @@ use holdfast_domain::{
     Actor, ClusterCommand, Command, Confirmation, Confirmed, NewMember, state::MemberState as Declared,
 };
 use holdfast_log::cluster::{ClusterLog, Member, Status};
-use holdfast_types::{DurationMs, HostName, Index, NodeId};
+use holdfast_types::{DurationMs, EventId, HostName, Index, NodeId};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -24,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 const MEMBERSHIP_CHANGE_TIMEOUT: DurationMs = DurationMs::from_secs(10);
 /// Maximum time between two passes.
 const TICK: Duration = Duration::from_millis(500);
+/// The same while a learner starts.
+const STARTING_TICK: Duration = Duration::from_millis(100);
 /// The reason that is stored in the new epoch when a removed leader hands over.
 const REMOVED: &[u8] = b"the one before was removed";
 /// A learner becomes a voter when it lacks at most this many entries.
@@ -34,14 +39,23 @@ const MAX_LAG: u64 = 1000;
 enum Change {
     /// Add a learner.
     Add(NodeId, Member),
-    /// Make it a voter.
-    Vote(NodeId),
+    /// Make them voters.
+    Vote(Vec<NodeId>),
     /// Change its address.
     Move(NodeId, Member),
     /// Remove it.
     Remove(NodeId),
     /// Hand over the leadership, because this member is to be removed.
     HandOver(NodeId),
+}
+
+/// Why a learner that has caught up gets no vote by itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Hold {
+    /// It does not answer, or has not finished its start.
+    Silent,
+    /// See [`super::Settings::standby`].
+    Standby,
 }
 
 /// Membership information that is not in the log.
@@ -53,6 +67,8 @@ pub struct MembershipInput {
     pub recovered_at: Option<u64>,
     /// Members that reported a new address.
     pub moved: BTreeMap<NodeId, Member>,
+    /// Learners that get no vote by themselves.
+    pub held: BTreeMap<NodeId, Hold>,
 }
 
 /// Makes the next missing change of the consensus membership; only on the leader. Returns whether one was made. If
@@ -60,7 +76,7 @@ pub struct MembershipInput {
 pub async fn reconcile_members(log: &ClusterLog, core: &Core, input: &MembershipInput) -> bool {
     record_founder(log.node(), core, input).await;
     let status = log.status();
-    match next_change(&declared(core, input.recovered_at), &status, &input.moved) {
+    match next_change(&declared(core, input.recovered_at), &status, input) {
         Some(change) => apply(log, &change, &status).await,
         None => false,
     }
@@ -78,10 +94,15 @@ impl Cluster {
         let mut changes = core.relevant_changes();
         while !shutdown.is_cancelled() {
             self.reserve_names(&core, &configured);
-            let mut progressed = false;
+            let (mut progressed, mut tick) = (false, TICK);
             if core.leads() {
-                let input = self.membership_input();
-                let reconcile = reconcile_members(self.log(), &core, &input);
+                let reconcile = async {
+                    let input = self.membership_input(self.held_learners(&core).await);
+                    if input.held.values().any(|hold| *hold == Hold::Silent) {
+                        tick = STARTING_TICK;
+                    }
+                    reconcile_members(self.log(), &core, &input).await
+                };
                 match shutdown.run_until_cancelled(reconcile).await {
                     Some(made) => progressed = made,
                     None => return,
@@ -93,7 +114,7 @@ impl Cluster {
                 continue;
             }
             tokio::select! {
-                _ = tokio::time::sleep(TICK) => {}
+                _ = tokio::time::sleep(tick) => {}
                 changed = changes.changed() => if changed.is_err() { return },
                 () = shutdown.cancelled() => return,
             }
@@ -110,7 +131,30 @@ impl Cluster {
         core.heartbeats().set_server_names(names.chain(configured.iter().cloned()).collect());
     }
 
-    fn membership_input(&self) -> MembershipInput {
+    /// Asks the members that are to get a vote whether they can have it now.
+    async fn held_learners(&self, core: &Core) -> BTreeMap<NodeId, Hold> {
+        let (status, mut requests) = (self.log().status(), Vec::new());
+        for (node, member) in declared(core, self.settings().recovered_at) {
+            if !member.is_present() || !member.votes || status.voters.contains(&node) {
+                continue;
+            }
+            let known = status.members.get(&node).cloned();
+            requests.push(async move {
+                let Some(known) = known else { return Some((node, Hold::Silent)) };
+                match self.call(node, &known, &RpcRequest::Report, PEER_HEALTH_REPORT_TIMEOUT.into()).await {
+                    Ok(RpcResponse::Report(report))
+                        if report.takes_part() && report.applied > EventId::ZERO =>
+                    {
+                        report.is_standby().then_some((node, Hold::Standby))
+                    }
+                    Ok(_) | Err(_) => Some((node, Hold::Silent)),
+                }
+            });
+        }
+        futures_util::future::join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    fn membership_input(&self, held: BTreeMap<NodeId, Hold>) -> MembershipInput {
         let settings = self.settings();
         let founds = settings.listen.is_some() && !settings.joined;
         let named = settings.name.parse().ok().filter(|_| founds);
@@ -119,6 +163,7 @@ impl Cluster {
             founder: named.map(|name| NewMember { name, peer, api, votes: true }),
             recovered_at: settings.recovered_at,
             moved: self.new_addresses(),
+            held,
         }
     }
 }
@@ -176,7 +221,7 @@ fn declared(core: &Core, recovered_at: Option<u64>) -> BTreeMap<NodeId, Declared
 fn next_change(
     declared: &BTreeMap<NodeId, Declared>,
     status: &Status,
-    moved: &BTreeMap<NodeId, Member>,
+    input: &MembershipInput,
 ) -> Option<Change> {
     let gone = |node: &NodeId| declared.get(node).is_some_and(|member| member.removed.is_some());
     let at = |node: &NodeId| status.matched.get(node).copied().unwrap_or(Index::ZERO);
@@ -192,11 +237,12 @@ fn next_change(
         let next = others.max_by_key(|other| at(other));
         return next.map(|next| Change::HandOver(*next));
     }
-    for (node, member) in moved {
+    for (node, member) in &input.moved {
         if status.members.get(node).is_some_and(|known| known != member) {
             return Some(Change::Move(*node, member.clone()));
         }
     }
+    let mut standbys = Vec::new();
     for (node, member) in declared.iter().filter(|(_, member)| member.removed.is_none()) {
         if !status.members.contains_key(node) {
             let member =
@@ -210,10 +256,14 @@ fn next_change(
             && has(node) + MAX_LAG >= has(&status.own)
             && has(node) > 0
         {
-            return Some(Change::Vote(*node));
+            match input.held.get(node) {
+                None => return Some(Change::Vote(vec![*node])),
+                Some(Hold::Standby) => standbys.push(*node),
+                Some(Hold::Silent) => {}
+            }
         }
     }
-    None
+    standbys.get(..1 + status.voters.len() % 2).map(|nodes| Change::Vote(nodes.to_vec()))
 }
 
 /// Makes one change; returns whether it worked.
@@ -222,8 +272,8 @@ async fn apply(log: &ClusterLog, change: &Change, status: &Status) -> bool {
     let made = async {
         let changed = match change {
             Change::Add(node, member) => log.add_learner(*node, member.clone(), timeout).await.map(drop),
-            Change::Vote(node) => {
-                let voters: BTreeSet<NodeId> = status.voters.iter().copied().chain([*node]).collect();
+            Change::Vote(nodes) => {
+                let voters: BTreeSet<NodeId> = status.voters.iter().chain(nodes).copied().collect();
                 log.set_voters(voters, timeout).await.map(drop)
             }
             Change::Move(node, member) => log.readdress(*node, member.clone(), timeout).await,
@@ -276,7 +326,7 @@ async fn announce_address(cluster: &Cluster) {
 pub(super) mod tests {
     use super::*;
     use crate::fixtures::id;
-    use holdfast_types::{EventId, Term};
+    use holdfast_types::Term;
 
     fn member(name: &str) -> Member {
         Member { name: name.into(), peer: format!("{name}:7071"), api: String::new() }
@@ -322,7 +372,7 @@ pub(super) mod tests {
     }
 
     fn change(declared: &BTreeMap<NodeId, Declared>, status: &Status) -> Option<Change> {
-        next_change(declared, status, &BTreeMap::new())
+        next_change(declared, status, &MembershipInput::default())
     }
 
     #[test]
@@ -334,7 +384,7 @@ pub(super) mod tests {
         let silent = status(&[1], &[2], &[(1, 9)]);
         assert_eq!(change(&members, &silent), None, "it has reported no progress");
         let near = status(&[1], &[2], &[(1, 5000), (2, 4800)]);
-        assert_eq!(change(&members, &near), Some(Change::Vote(id(2))));
+        assert_eq!(change(&members, &near), Some(Change::Vote(vec![id(2)])));
         assert_eq!(change(&members, &status(&[1, 2], &[], &[(1, 9), (2, 9)])), None);
     }
 
@@ -344,7 +394,27 @@ pub(super) mod tests {
         let mut half = status(&[1, 2, 3], &[], &[(1, 9), (2, 9), (3, 9)]);
         assert_eq!(change(&members, &half), None);
         half.stable_voters.remove(&id(3));
-        assert_eq!(change(&members, &half), Some(Change::Vote(id(3))));
+        assert_eq!(change(&members, &half), Some(Change::Vote(vec![id(3)])));
+    }
+
+    #[test]
+    fn standbys_vote_only_while_they_answer_and_the_voters_become_odd() {
+        let promoted = |voters: &[u128], held: &[(u128, Hold)]| {
+            let learners: Vec<u128> = held.iter().map(|(number, _)| *number).collect();
+            let all = || voters.iter().chain(&learners);
+            let members: Vec<(u128, Declared)> = all().map(|number| (*number, one("m"))).collect();
+            let matched: Vec<(u128, u64)> = all().map(|number| (*number, 9)).collect();
+            let held = held.iter().map(|(number, hold)| (id(*number), *hold)).collect();
+            let input = MembershipInput { held, ..MembershipInput::default() };
+            next_change(&log(&members), &status(voters, &learners, &matched), &input)
+        };
+        let (standby, silent) = (Hold::Standby, Hold::Silent);
+        assert_eq!(promoted(&[1], &[(2, standby)]), None, "two voters fail with either of them");
+        assert_eq!(promoted(&[1], &[(2, silent), (3, standby)]), None, "the second has died since");
+        let pair = Some(Change::Vote(vec![id(3), id(4)]));
+        assert_eq!(promoted(&[1], &[(2, silent), (3, standby), (4, standby), (5, standby)]), pair);
+        assert_eq!(promoted(&[1, 2, 3], &[(4, standby)]), None);
+        assert_eq!(promoted(&[1, 2], &[(4, standby)]), Some(Change::Vote(vec![id(4)])), "it replaces one");
     }
 
     #[test]
@@ -378,8 +448,9 @@ pub(super) mod tests {
         let two = status(&[1, 2], &[], &[(1, 9), (2, 9)]);
         let moved = BTreeMap::from([(id(2), Member { peer: "other:1".into(), ..member("m2") })]);
         let wanted = Change::Move(id(2), moved[&id(2)].clone());
-        assert_eq!(next_change(&BTreeMap::new(), &two, &moved), Some(wanted));
+        let input = |moved| MembershipInput { moved, ..MembershipInput::default() };
+        assert_eq!(next_change(&BTreeMap::new(), &two, &input(moved)), Some(wanted));
         let same = BTreeMap::from([(id(2), member("m2"))]);
-        assert_eq!(next_change(&BTreeMap::new(), &two, &same), None);
+        assert_eq!(next_change(&BTreeMap::new(), &two, &input(same)), None);
     }
 }

@@ -27,7 +27,7 @@ mod rpc_messages;
 mod settings;
 
 pub use self::{
-    membership::{MembershipInput, reconcile_members},
+    membership::{Hold, MembershipInput, reconcile_members},
     report::MemberReport,
     settings::{Settings, SettingsError},
 };

@@ -8,12 +8,15 @@ use holdfast_types::{Epoch, EventId, Index, Term, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
+/// The role of a learner with [`super::Settings::standby`].
+const STANDBY: &str = "standby";
+
 /// The status of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberReport {
     /// Its release.
     pub version: String,
-    /// The role: leader, follower, learner, candidate or stopped.
+    /// The role: leader, follower, learner, standby, candidate or stopped.
     pub state: String,
     /// Whether it has the authority to write.
     pub sequences: bool,
@@ -43,6 +46,13 @@ pub struct MemberReport {
     pub backup: Option<backups::Report>,
 }
 
+impl MemberReport {
+    /// Whether it waits for another server before it votes.
+    pub(crate) fn is_standby(&self) -> bool {
+        self.state == STANDBY
+    }
+}
+
 impl Cluster {
     /// The status of this member.
     pub fn report(&self) -> MemberReport {
@@ -51,9 +61,12 @@ impl Cluster {
         let core = self.0.services.get().map(|services| &services.core);
         let applied = core.map_or(EventId::ZERO, |core| core.state().head.min(*core.viewed().borrow()));
         let dir = self.0.data_dir.join("log");
+        // On PostgreSQL no majority is needed, so a second voter costs nothing.
+        let is_standby =
+            status.state == "learner" && self.settings().standby && self.settings().postgres.is_none();
         MemberReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            state: status.state.to_owned(),
+            state: if is_standby { STANDBY } else { status.state }.to_owned(),
             sequences: log.authority().borrow().is_some(),
             term: status.term,
             epoch: head.epoch,

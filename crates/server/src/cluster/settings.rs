@@ -1,7 +1,7 @@
 //! The settings of a cluster member: `member.toml` in its data directory.
 //!
-//! Written by `holdfast cluster init` and `join`. Without it the server is a cluster of one that listens for no
-//! others.
+//! Written by `holdfast cluster init`, by a join, and when a server is opened to others. Without it the server is a
+//! cluster of one that listens for no others.
 
 use holdfast_api::Failover;
 use holdfast_log::{
@@ -33,6 +33,9 @@ pub struct Settings {
     /// It joined an existing cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub joined: bool,
+    /// It becomes a voter only when that makes the number of voters odd.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standby: bool,
     /// The last event of the cluster from which this one was recovered; members admitted before it do not count.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovered_at: Option<u64>,
@@ -45,6 +48,9 @@ pub struct Settings {
     /// The URL of its API for clients; empty if there is none.
     #[serde(default)]
     pub api: String,
+    /// Where the API also listens if `--listen` is a loopback address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_listen: Option<SocketAddr>,
     /// How a new leader is chosen. The same on every member.
     #[serde(default)]
     pub failover: Failover,
@@ -65,10 +71,12 @@ impl Default for Settings {
         Self {
             name: String::new(),
             joined: false,
+            standby: false,
             recovered_at: None,
             listen: None,
             peer: String::new(),
             api: String::new(),
+            api_listen: None,
             failover: Failover::Automatic,
             election_ms: election(),
             postgres: None,
@@ -229,10 +237,12 @@ mod tests {
         let settings = Settings {
             name: "one".into(),
             joined: true,
+            standby: true,
             recovered_at: None,
             listen: Some("127.0.0.1:7071".parse().expect("an address")),
             peer: "one.example:7071".into(),
             api: "http://127.0.0.1:7070".into(),
+            api_listen: Some("192.0.2.1:7070".parse().expect("an address")),
             failover: Failover::Operator,
             election_ms: [200, 400],
             postgres: None,

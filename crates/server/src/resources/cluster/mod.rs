@@ -201,6 +201,8 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
 
 /// The name of a member without a name.
 const UNNAMED: &str = "unnamed";
+/// Why a standby has no vote.
+const STANDBY: &str = "standby: it votes when another server has joined";
 
 /// What a member reports. `now` is the time by its own clock.
 fn row(
@@ -217,6 +219,7 @@ fn row(
         Err(TransportError::Refused(why)) => (None, Some(format!("refuses: {why}"))),
     };
     let known = report.as_ref();
+    let standby = known.filter(|report| report.is_standby()).map(|_| STANDBY.to_owned());
     MemberRow {
         node,
         name: member.name.parse().unwrap_or_else(|_| UNNAMED.parse().expect("a valid name")),
@@ -236,7 +239,7 @@ fn row(
         fenced: known.is_some_and(|report| report.fenced),
         short_of_space: known.is_some_and(|report| report.short_of_space),
         aside: known.map(|report| report.aside.clone()).unwrap_or_default(),
-        trouble: report.and_then(|report| report.trouble).or(unreachable),
+        trouble: report.and_then(|report| report.trouble).or(unreachable).or(standby),
     }
 }
 
