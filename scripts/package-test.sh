@@ -108,8 +108,8 @@ other='HOLDFAST_CONFIG=/root/other.toml holdfast'
 inside systemd-run -q -E HOLDFAST_CONFIG=/root/other.toml holdfast server --data-dir /root/other --listen 0.0.0.0:7170
 inside "until [ -e /root/other.toml ] && $other wait ready; do sleep 0.1; done"
 join() {
-    token=$(inside "$other nodes join-token" | grep -o 'hf_.*')
-    inside "holdfast join https://127.0.0.1:7170 --name two --token $token"
+    token=$(inside "$other nodes join-token $*" | grep -o 'hf_.*')
+    inside "holdfast join https://127.0.0.1:7170 --name two $* --token $token"
 }
 grep 'that has apps' <<<"$(join 2>&1)"
 inside systemctl is-active -q holdfast
@@ -121,7 +121,11 @@ inside apt-get purge -y -q holdfast >/dev/null
 echo "== join after a fresh installation"
 inside rm -r /root/.config/holdfast
 inside apt-get install -y -q /root/0.1.0~1.deb >/dev/null
-join
+# Servers need an address other than loopback.
+inside 'ip address add 192.0.2.1/32 dev lo'
+inside "$other nodes join-token --advertise 192.0.2.1" >/dev/null
+join --roles server,agent,edge
+inside 'cmp /root/other/master.key /var/lib/holdfast/node/master.key'
 inside '! systemctl is-active -q holdfast && [ -e /var/lib/holdfast/log ] && ! grep -r hf_ /etc/holdfast'
 inside "cd && $other apply -y --timeout 60s"
 before=$(instance)

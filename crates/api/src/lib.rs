@@ -109,8 +109,8 @@ pub use logs::{LogLine, LogList, LogRow, LogSelect, LogStream, LogsAsk, LogsQuer
 pub use microvms::{MicrovmsRequest, MicrovmsRow};
 pub use node_client::NodeClient;
 pub use nodes::{
-    DrainStatus, EnrolRequest, Enrolled, JoinTokenRequest, LeaseAnswer, NodeMessage, NodeRow, NodeSettings,
-    NodeStreamQuery, ReportAnswer, ReportRequest,
+    DrainStatus, EnrolRequest, Enrolled, JoinTokenRequest, LeaseAnswer, MachineTokenRequest, NodeMessage,
+    NodeRow, NodeSettings, NodeStreamQuery, ReportAnswer, ReportRequest,
 };
 pub use operation::declarations as routes;
 pub use orgs::{GrantRequest, OrgRequest, OrgRow, RoleRow};

@@ -151,6 +151,30 @@ impl JoinTokenRequest {
     }
 }
 
+/// Create a join token, and make the leader listen for other machines if it does not yet. The response's `result.secret`
+/// lets one machine join, once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MachineTokenRequest {
+    /// How long it is valid; for a server at most an hour.
+    pub expires_in: DurationMs,
+    /// Whether the machine becomes a server, and gets the master key.
+    #[serde(default)]
+    pub server: bool,
+    /// The roles that its node may have. By default none for a server, and otherwise both.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roles: Vec<NodeRole>,
+    /// The labels that its node gets; it cannot choose others. By default it chooses its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<BTreeMap<String, String>>)]
+    pub labels: Option<Labels>,
+    /// The address at which other machines reach the leader. By default the one that it has announced, or that of its
+    /// default route.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub advertise: Option<std::net::IpAddr>,
+}
+
 /// Enrol a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

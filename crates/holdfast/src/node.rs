@@ -19,8 +19,34 @@ pub const fn role_name(role: NodeRole) -> &'static str {
     }
 }
 
+/// What a machine that joins can run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MachineRole {
+    /// A member of the control plane.
+    Server,
+    /// A role of its node.
+    Node(NodeRole),
+}
+
+impl MachineRole {
+    /// Its subcommand.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Node(role) => role_name(role),
+        }
+    }
+}
+
+/// The roles of a node among these.
+pub fn node_roles(roles: &[MachineRole]) -> Vec<NodeRole> {
+    let all = [NodeRole::Agent, NodeRole::Edge];
+    all.into_iter().filter(|role| roles.contains(&MachineRole::Node(*role))).collect()
+}
+
 /// Parses the name of a role.
-pub fn parse_role(text: &str) -> Result<NodeRole, &'static str> {
-    let known = [NodeRole::Agent, NodeRole::Edge].into_iter().find(|role| role_name(*role) == text);
-    known.ok_or("the roles are agent and edge")
+pub fn parse_role(text: &str) -> Result<MachineRole, &'static str> {
+    let all = [MachineRole::Server, MachineRole::Node(NodeRole::Agent), MachineRole::Node(NodeRole::Edge)];
+    let known = all.into_iter().find(|role| role.name() == text);
+    known.ok_or("the roles are server, agent and edge")
 }

@@ -243,6 +243,12 @@ impl Server {
         self.core.state().token_hashes.contains_key(&Secret::from_text(token).hash())
     }
 
+    /// Sets what other servers get from this one: its name, unless its settings have one, and the options that joining
+    /// servers take over, as TOML.
+    pub fn introduce(&self, name: Name, options: String) {
+        self.cluster.introduce(name, self.address, options);
+    }
+
     /// The core, for programs that embed a server.
     pub fn core(&self) -> &Core {
         &self.core
@@ -289,6 +295,7 @@ impl Server {
         let pushed = PushedImages { store: images.clone(), cluster: Some(cluster.clone()) };
         parts.spawn(pushed.run(core.clone(), stop.clone()));
         let services = Services { core: core.clone(), router: router.clone(), audit, backups, images };
+        cluster.spawn_listeners(&mut parts, certificates.clone(), &router, &stop, &self.stop_peers);
         cluster.start_services(services);
         spawn_member(&mut parts, &cluster, &core, names, &stop);
         let transport = transport(self.address, certificates);

@@ -253,6 +253,8 @@ operations! {
     TOKEN_GRANT: Write<crate::GrantRequest> = write("/v1/tokens/{id}/roles", Govern).reauthenticated().filtered();
     /// Create a join token for one node
     JOIN_TOKENS: Write<JoinTokenRequest> = write("/v1/join-tokens", Operate).reauthenticated();
+    /// Create a join token for one server or node, and listen for other machines
+    MACHINE_TOKENS: Write<crate::MachineTokenRequest> = write("/v1/join-tokens/machines", Enlarge).reauthenticated();
     /// Enrol a node
     ENROL: Operation<EnrolRequest, Enrolled> = post("/v1/enrol", Open).with_verdict();
     /// Get the state of the calling node

@@ -82,6 +82,7 @@ const SAMPLES: &[&str] = &[
     "nodes label one zone=a disk-",
     "nodes set one --drain-parallel 2",
     "nodes join-token --expires-in 1h",
+    "nodes join-token --roles server,agent,edge --advertise 10.0.0.1",
     "secrets list",
     "secrets set DATABASE_URL API_KEY",
     "secrets unset API_KEY",

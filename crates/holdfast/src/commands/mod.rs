@@ -26,6 +26,7 @@ mod explain;
 pub mod help;
 mod images;
 mod instances;
+mod join_token;
 mod logs;
 mod microvms;
 mod next_step;
@@ -59,7 +60,7 @@ mod write_progress;
 #[cfg(feature = "roles")]
 pub use self::{
     cluster::args::KeyArgs as BackupKeyArgs,
-    offline::{database, recover::finish as finish_recovery},
+    offline::{database, recover::finish as finish_recovery, setup},
 };
 #[cfg(test)]
 pub use config::SAMPLES as CONFIG_SAMPLES;

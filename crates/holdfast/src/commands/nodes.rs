@@ -4,24 +4,15 @@ use super::{
     confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
     confirmation_text,
     delete::{self, NodeArgs},
-    node_label_drain,
-    write::Executed,
-    write_progress,
+    join_token, node_label_drain, write_progress,
 };
 use crate::{
     context::{Context, fresh_request_id},
     failure::Failure,
-    node::{host_name, parse_role, role_name},
     output,
 };
 use clap::Subcommand;
-use holdfast_api::{ActRequest, JoinTokenRequest, ServerAddress, routes};
-use holdfast_types::{DurationMs, LabelValue, Name, plan::NodeRole};
-use std::net::{IpAddr, SocketAddr};
-
-const LOOPBACK_ONLY: &str = "the server listens on loopback only, so other machines cannot join yet: restart it with \
-    --listen 0.0.0.0:7070 (the package: set `listen` in /etc/holdfast/up.toml, then systemctl restart holdfast), and \
-    create a new token";
+use holdfast_api::{ActRequest, routes};
 
 #[derive(Debug, Subcommand)]
 pub enum NodesVerb {
@@ -68,22 +59,8 @@ pub enum NodesVerb {
     },
     /// Remove a disabled node and revoke its credential
     Remove(NodeArgs),
-    /// Create a single-use join token, with which a machine becomes a node
-    JoinToken {
-        /// The lifetime of the join token
-        #[arg(long, default_value = "1h", value_name = "DURATION")]
-        expires_in: DurationMs,
-        /// A role that the node may have; can be repeated. An edge gets all routes and the keys of all certificates
-        /// [default: agent,edge]
-        #[arg(long = "role", alias = "roles", value_name = "ROLE", value_delimiter = ',', value_parser = parse_role)]
-        roles: Vec<NodeRole>,
-        /// A label that the node gets, as in disk=ssd; can be repeated. It then cannot choose any itself
-        #[arg(long = "label", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = holdfast_types::parse_label)]
-        labels: Vec<(Name, LabelValue)>,
-        /// The node gets no labels, and cannot choose any
-        #[arg(long, conflicts_with = "labels")]
-        no_labels: bool,
-    },
+    /// Create a single-use join token, with which a machine becomes a node, a server or both
+    JoinToken(join_token::JoinTokenArgs),
 }
 
 /// Lists, drains, activates, or makes a join token.
@@ -111,49 +88,9 @@ pub async fn run(context: &Context, verb: Option<NodesVerb>) -> Result<(), Failu
             context.write(routes::NODE_SETTINGS, &[&node], &settings).await?
         }
         NodesVerb::Activate { node } => context.write(routes::NODE_ACTIVATE, &[&node], &()).await?,
-        NodesVerb::JoinToken { expires_in, roles, labels, no_labels } => {
-            let labels = (no_labels || !labels.is_empty()).then(|| labels.into_iter().collect());
-            let request = JoinTokenRequest { expires_in, roles, labels };
-            let done = context.write(routes::JOIN_TOKENS, &[], &request).await?;
-            return print_join_command(context, done, &request.roles).await;
-        }
+        NodesVerb::JoinToken(args) => return join_token::run(context, args).await,
     };
     write_progress::print_receipt(context, done).await
-}
-
-/// Prints the receipt of a join token; for people, with the command to run on the new machine.
-async fn print_join_command(
-    context: &Context,
-    mut done: Executed,
-    roles: &[NodeRole],
-) -> Result<(), Failure> {
-    let Some(secret) = done.receipt.result.secret.as_mut().filter(|_| context.form.is_text()) else {
-        return write_progress::print_receipt(context, done).await;
-    };
-    let server = url_for_others(&context.client.server(), holdfast_rt::own_addresses().first().copied());
-    let url = server.as_deref().unwrap_or("https://SERVER:7070");
-    let roles: String = roles.iter().flat_map(|role| [" --roles ", role_name(*role)]).collect();
-    *secret = format!("sudo holdfast join {}{roles} --token {secret}", quoted(url));
-    write_progress::print_receipt(context, done).await?;
-    output::note(match server {
-        Some(_) => "run this on the new machine; the token works once",
-        None => LOOPBACK_ONLY,
-    });
-    Ok(())
-}
-
-/// The URL of this command's server for another machine; none if it listens on loopback only. A server that serves TLS
-/// at a loopback address listens on all addresses of this machine, of which `own` is one. The fingerprint is left out:
-/// it is in the token.
-fn url_for_others(server: &str, own: Option<IpAddr>) -> Option<String> {
-    let address = server.parse::<ServerAddress>().ok()?;
-    let (authority, port) = (address.url.strip_prefix("https://")?, address.port()?);
-    let is_loopback = authority.parse::<SocketAddr>().is_ok_and(|authority| authority.ip().is_loopback());
-    Some(match (is_loopback || authority.split(':').next() == Some("localhost"), own) {
-        (false, _) => address.url.clone(),
-        (true, Some(own)) => format!("https://{}", SocketAddr::new(own, port)),
-        (true, None) => format!("https://{}:{port}", host_name()),
-    })
 }
 
 /// Revokes a node, and then prints what its host knew: that may be more than the explanation had.

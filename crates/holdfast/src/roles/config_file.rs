@@ -37,6 +37,28 @@ pub fn extend(mut line: Vec<OsString>) -> Result<Vec<OsString>, Failure> {
     Ok(line)
 }
 
+/// The other way round: the given flags of a role as keys of a file. Global ones, such as the token, are not among them.
+pub fn table(role: &str, given: &ArgMatches) -> toml::Table {
+    let (command, mut table) = (Cli::command(), toml::Table::new());
+    for arg in command.find_subcommand(role).expect("a role").get_arguments() {
+        let (id, Some(long)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
+        if given.value_source(id).is_none_or(|by| by == ValueSource::DefaultValue) {
+            continue;
+        }
+        // A service has another working directory.
+        let is_path = arg.get_value_names().into_iter().flatten().any(|name| name == "FILE" || name == "DIR");
+        let text = |value: &std::ffi::OsStr| match std::path::absolute(value) {
+            Ok(path) if is_path => path.to_string_lossy().into_owned(),
+            _ => value.to_string_lossy().into_owned(),
+        };
+        let values: Vec<String> = given.get_raw(id).into_iter().flatten().map(text).collect();
+        let value =
+            if arg.get_action().takes_values() { values.join(",").into() } else { Value::Boolean(true) };
+        table.insert(long.to_owned(), value);
+    }
+    table
+}
+
 fn read(path: &Path) -> Result<toml::Table, Failure> {
     let failed = |why: &str| {
         let next = "name a TOML file with one key for each flag, as in: listen = \"127.0.0.1:7070\"";

@@ -199,7 +199,7 @@ mod tests {
         for option in ["--backup-to s3://b/log", "--backup-archive off", "--webhook-allow 10.1.0.0/16"] {
             assert!(server.contains(option), "{server}");
         }
-        assert!(!server.contains("--name") && !server.contains("--backup-drill"), "{server}");
+        assert!(!server.contains("--drain") && !server.contains("--backup-drill"), "{server}");
         assert_eq!(forwarded("edge"), "--name one --drain-in-background");
         assert_eq!(forwarded("agent"), "--name one");
     }

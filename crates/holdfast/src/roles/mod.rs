@@ -33,7 +33,7 @@ use std::path::PathBuf;
 pub enum Role {
     /// Run server, agent and edge on this machine
     Up(Box<up::UpArgs>),
-    /// Make this machine a node of a cluster, and start agent and edge
+    /// Make this machine a node or a server of a cluster, and start its roles
     Join(Box<join::JoinArgs>),
     /// Run the control plane
     Server(server::ServerArgs),
@@ -64,7 +64,7 @@ pub fn run(role: Role, global: Global, command_line: &ArgMatches) -> Result<(), 
         Role::Join(args) => join::run(*args, &global, command_line),
         Role::Server(args) => {
             let runtime = process::runtime()?;
-            let ended = holdfast_rt::block_on(&runtime, server::run(args));
+            let ended = holdfast_rt::block_on(&runtime, server::run(args, join::passed_on(command_line)));
             // Dropping it would wait for every blocking thread, also for that of a planner which hangs.
             runtime.shutdown_timeout(holdfast_types::limits::SERVER_DRAIN.into());
             ended

@@ -23,6 +23,9 @@ pub struct ServerArgs {
     /// The address that the API listens on
     #[arg(long, env = "HOLDFAST_LISTEN", default_value = "127.0.0.1:7070", value_name = "ADDRESS")]
     pub listen: SocketAddr,
+    /// The name of this server among others, unless it has one [default: the host name]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<holdfast_types::Name>,
     /// Leave the first owner's token to the process that has started this one
     #[arg(long, hide = true)]
     pub leave_owner_token: bool,
@@ -30,8 +33,8 @@ pub struct ServerArgs {
     pub control: ControlPlaneArgs,
 }
 
-/// Runs a server until it is stopped.
-pub async fn run(args: ServerArgs) -> Result<(), Failure> {
+/// Runs a server until it is stopped. `passed_on`: the options for servers that join.
+pub async fn run(args: ServerArgs, passed_on: String) -> Result<(), Failure> {
     let shutdown = process::shutdown_signal()?;
     let data_dir = process::data_dir(&args.common.data_dir)?;
     commands::finish_recovery(&data_dir)?;
@@ -64,6 +67,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
         Err(error) => return Err(start_failure(&error, &data_dir)),
     };
     server.core().heartbeats().set_lease(control.node_lease);
+    server.introduce(args.name.unwrap_or_else(crate::node::host_name), passed_on);
     let url = server.url();
     if let Some(secret) = server.first_owner().filter(|_| !args.leave_owner_token) {
         owner_token::hand_over(&url, secret.reveal(), &data_dir);

@@ -121,6 +121,7 @@ impl Up {
                 FirstStart::Retried
             }
             None => {
+                self.check_not_joined()?;
                 self.machine.check_programs()?;
                 self.machine.check_ports(&[("--listen", self.args.listen)])?;
                 self.start_first_server(children).await?;
@@ -132,6 +133,22 @@ impl Up {
             children.push(Supervised::start(spec, first_start)?);
         }
         self.watch(children).await
+    }
+
+    /// The server of a directory that has joined a cluster would become a voter, and stop if the enrolment fails.
+    fn check_not_joined(&self) -> Result<(), Failure> {
+        let settings = holdfast_server::cluster::Settings::load(&self.machine.data_dir);
+        if !settings.ok().flatten().is_some_and(|settings| settings.joined) {
+            return Ok(());
+        }
+        let dir = self.machine.data_dir.display();
+        let what = format!(
+            "{dir} has joined a cluster as a server, and `up` is for the first machine; nothing was started"
+        );
+        let next = format!(
+            "run the command that `holdfast nodes join-token --roles server,agent,edge` prints, with --data-dir {dir}"
+        );
+        Err(Failure::cannot_start(what, Some(&next)))
     }
 
     /// Starts the server of a machine that is no node yet, and waits until it answers.

@@ -24,6 +24,9 @@ fn fm_cfg8_rejected_join_reports_mismatch() {
     let first = cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("joined");
     let again = cluster.try_join(2, NAMES[2], 0, &secret).executed().expect("idempotent");
     assert_eq!(first.stdout, again.stdout);
+    // `up` would start a voter, and stop it when the enrolment of its node fails.
+    let data = cluster.data(2).display().to_string();
+    assert_refused(&cluster.cli(2, &["up", "--without-agent", "--data-dir", &data]), "nothing was started");
     cluster.start(2);
     let after = cluster.try_join(2, NAMES[2], 1, &secret).executed().expect("idempotent");
     assert_eq!(first.stdout, after.stdout);
@@ -164,7 +167,20 @@ fn join_with_lost_response_is_unknown_and_retry_completes() {
     assert!(lost.stderr.contains("run the same command again"), "{lost:?}");
     cluster.start(0);
     cluster.wait_leader(&[0, 1]);
+    // The token and the request id, which the log shows, are not enough to get the answer.
+    let file = cluster.data(2).join("joining.toml");
+    let pending = std::fs::read_to_string(&file).expect("an unfinished join");
+    let (public, _) = pending.split_once("nonce").expect("a nonce");
+    std::fs::write(&file, format!("{public}nonce = \"1\"\n")).expect("written");
+    wait_until("a repeated request without the nonce to be refused", || {
+        let stolen = cluster.try_join(2, NAMES[2], 1, &secret);
+        assert_ne!(stolen.code, 0, "{stolen:?}");
+        stolen.stderr.contains("was used before")
+    });
+    std::fs::write(&file, pending).expect("written");
     retry("the same command to finish it", || cluster.try_join(2, NAMES[2], 1, &secret).executed());
+    let key = |index: usize| std::fs::read(cluster.data(index).join("master.key")).expect("a master key");
+    assert!(key(2) == key(0), "the master key is part of the answer");
     cluster.start(2);
     cluster.wait_voters(3);
     let events = cluster.assert_consistent(&ALL);

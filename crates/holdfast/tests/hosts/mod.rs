@@ -10,3 +10,4 @@ mod joining;
 mod multi_host_cluster;
 mod overlay;
 mod partitions;
+mod servers;

@@ -3,23 +3,26 @@
 //! ```text
 //!   invitation: a secret for one member, and the fingerprint of the cluster's authority
 //!        │
-//!        ▼  joining.toml (the request's id), member.toml
-//!   ask any member ──► the leader writes member.admitted, issues a certificate
+//!        ▼  joining.toml (the request's id and a nonce), member.toml
+//!   ask any member ──► the leader writes member.admitted, issues a certificate, and seals its answer
 //!        │
-//!        ▼  peer/, member.toml, and last log/format: from then on this directory is a member
+//!        ▼  master.key, peer/, member.toml, and last log/format: from then on this directory is a member
 //!   the server starts, and the leader adds it: reading first, voting when it has nearly everything
 //! ```
 //!
-//! An interrupted join continues when the command is run again: the request has one id and gets the same answer.
+//! An interrupted join continues when the command is run again: the request has one id and gets the same answer. The
+//! id is in the log and the secret in a shell's history, so a repeated request also needs the nonce, which is in neither.
 
-use super::{Cluster, Settings, SettingsError};
+use super::{Cluster, Settings, SettingsError, sealed_box};
 use crate::{
+    audit::{AuditedAttempt, Ended, Note},
     bearer_secret::Secret,
     core::Answer,
+    encryption::{KeyError, Source},
     peer::{AdmissionError, Authority, CaError, Identity, ask_to_join},
 };
-use holdfast_api::Failover;
-use holdfast_domain::{Actor, ClusterCommand, Command, NewMember, Role};
+use holdfast_api::{AuditRequest, Failover, Fingerprint, Outcome};
+use holdfast_domain::{Actor, ClusterCommand, Command, NewMember, Role, secrets::KeyName};
 use holdfast_log::{
     cluster::{
         TransportError,
@@ -28,7 +31,7 @@ use holdfast_log::{
     wal::{CreateError, OpenError, Wal},
 };
 use holdfast_rt::{Clock, Disk, DiskError, Failpoint, OsRandom, Random, RealDisk, SystemClock};
-use holdfast_types::{NodeId, RequestId, hex, limits};
+use holdfast_types::{NodeId, RequestId, TokenId, hex, limits};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::{
@@ -42,6 +45,8 @@ use std::{
 const VERSION: u8 = 2;
 /// Stores the request id of a join in progress.
 const FILE: &str = "joining.toml";
+/// The first byte of a sealed answer. That of an earlier release begins with the length of the cluster id.
+const SEALED: u8 = 0;
 
 /// What a machine needs to join a cluster.
 #[derive(Clone, Debug)]
@@ -68,6 +73,79 @@ impl FromStr for Invitation {
         let authority = authority.ok_or_else(form)?;
         Ok(Self { secret: Secret::from_text(secret), authority })
     }
+}
+
+/// A token of `holdfast join` with the role `server`: `SECRET@PEER.sha256=FINGERPRINT`.
+#[derive(Clone, Debug)]
+pub struct ServerToken {
+    /// What admits the server.
+    pub invitation: Invitation,
+    /// The peer address of a member.
+    pub peer: String,
+}
+
+impl ServerToken {
+    /// Reads a token; none if it is of another kind.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (secret, rest) = text.split_once('@')?;
+        let (peer, pin) = rest.rsplit_once('.')?;
+        let Fingerprint(authority) = pin.parse::<Fingerprint>().ok()?;
+        let invitation = Invitation { secret: Secret::from_text(secret), authority };
+        Some(Self { invitation, peer: peer.to_owned() })
+    }
+
+    /// The secret that enrols the node of the same machine. The hashes in the log do not lead to it.
+    pub(crate) fn node_secret(&self) -> Secret {
+        let derived = Sha256::digest(format!("holdfast node of {}", self.invitation.secret.reveal()));
+        Secret::from_text(format!("hf_{}", hex::encode(derived)))
+    }
+
+    /// The join token of that node.
+    pub fn node_token(&self) -> String {
+        format!("{}.{}", self.node_secret().reveal(), Fingerprint(self.invitation.authority))
+    }
+}
+
+impl fmt::Display for ServerToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Invitation { secret, authority } = &self.invitation;
+        write!(f, "{}@{}.{}", secret.reveal(), self.peer, Fingerprint(*authority))
+    }
+}
+
+/// A server that joins.
+#[derive(Clone, Debug)]
+pub struct Joiner {
+    /// Its name and addresses.
+    pub settings: Settings,
+    /// Whether it is to be a voter.
+    pub votes: bool,
+    /// Where it reads the master key. A file that does not exist is filled by the cluster.
+    pub master_key: Source,
+    /// The file for the options that the cluster passes on, if it takes them.
+    pub options_file: Option<PathBuf>,
+}
+
+/// What follows a join request. Earlier releases neither send nor read it.
+#[derive(Serialize, Deserialize)]
+struct Offer {
+    /// The same in each attempt.
+    nonce: u128,
+    /// What the answer is sealed to; new in each attempt.
+    public_key: sealed_box::PublicKey,
+    /// The master keys that it has; none if it needs them.
+    master_keys: Option<Vec<KeyName>>,
+}
+
+/// The sealed answer to a request with an [`Offer`].
+#[derive(Default, Serialize, Deserialize)]
+struct Welcome {
+    /// An [`Admission`], and perhaps a [`Database`].
+    admission: Vec<u8>,
+    /// The text of the file with the master keys.
+    master_keys: Option<Vec<u8>>,
+    /// Options of `holdfast server`, as TOML.
+    options: String,
 }
 
 /// A join request.
@@ -120,6 +198,9 @@ pub enum JoinError {
     /// The received certificate cannot be stored or used.
     #[error(transparent)]
     Certificate(#[from] CaError),
+    /// The master key of this machine cannot be read.
+    #[error(transparent)]
+    MasterKey(#[from] KeyError),
     /// A disk error.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -163,11 +244,11 @@ pub struct Joined {
 /// See [`JoinError`].
 pub async fn join(
     data_dir: &Path,
-    settings: Settings,
-    votes: bool,
+    joiner: Joiner,
     address: &str,
     invitation: &Invitation,
 ) -> Result<Joined, JoinError> {
+    let Joiner { settings, votes, master_key, options_file } = joiner;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let log = data_dir.join("log");
     if let Some((cluster, node)) = holdfast_log::wal::owner(&*disk, &log)? {
@@ -181,10 +262,11 @@ pub async fn join(
             Err(JoinError::Taken { dir: data_dir.to_owned(), node, cluster })
         };
     }
+    let master_keys = master_key.names().await?;
     let mut settings = Settings { joined: true, ..settings };
     // The database is stored once it has been checked.
     Settings { postgres: None, ..settings.clone() }.save(data_dir)?;
-    let request = pending(data_dir, &settings, votes, invitation)?;
+    let (request, nonce) = pending(data_dir, &settings, votes, invitation)?;
     let join = Join {
         version: VERSION,
         request,
@@ -194,18 +276,18 @@ pub async fn join(
         api: settings.api.clone(),
         votes,
     };
-    let join = postcard::to_stdvec(&join).expect("it is plain data");
-    let answer =
-        ask_to_join(address, invitation.authority, join.into()).await.map_err(|error| match error {
-            TransportError::Refused(why) => JoinError::Refused(why),
-            TransportError::Unreachable(_) => JoinError::NoAnswer(error.to_string()),
-            TransportError::Lost(why) => JoinError::Unclear(why),
-        })?;
-    let unreadable = |error: postcard::Error| JoinError::Unclear(format!("invalid response: {error}"));
-    let (admission, more): (Admission, _) = postcard::take_from_bytes(&answer).map_err(unreadable)?;
+    let welcome = ask(address, invitation, &join, nonce, master_keys).await?;
+    let (admission, more): (Admission, _) =
+        postcard::take_from_bytes(&welcome.admission).map_err(unreadable)?;
     let Admission { cluster, node, .. } = &admission;
     let shared = (!more.is_empty()).then(|| postcard::from_bytes(more)).transpose().map_err(unreadable)?;
     settings.postgres = database(settings.postgres.take(), shared, cluster).await?;
+    if let (Some(keys), Source::File(path)) = (&welcome.master_keys, &master_key) {
+        holdfast_rt::replace_file(&RealDisk, path, keys)?;
+    }
+    if let Some(path) = &options_file {
+        holdfast_rt::replace_file(&RealDisk, path, welcome.options.as_bytes())?;
+    }
     if let Some(parts) = admission.authority.clone() {
         Authority::from_parts(cluster, parts)?.save(data_dir)?;
     }
@@ -216,6 +298,35 @@ pub async fn join(
     Wal::create_member(&disk, &log, cluster, *node)?;
     disk.remove(&data_dir.join(FILE))?;
     Ok(Joined { cluster: cluster.clone(), node: *node, before: false })
+}
+
+/// Sends a join request, and opens its answer.
+async fn ask(
+    address: &str,
+    invitation: &Invitation,
+    join: &Join,
+    nonce: u128,
+    master_keys: Option<Vec<KeyName>>,
+) -> Result<Welcome, JoinError> {
+    let own = sealed_box::KeyPair::generate();
+    let offer = Offer { nonce, public_key: own.public, master_keys };
+    let request = postcard::to_stdvec(&(join, offer)).expect("it is plain data");
+    let answer =
+        ask_to_join(address, invitation.authority, request.into()).await.map_err(|error| match error {
+            TransportError::Refused(why) => JoinError::Refused(why),
+            TransportError::Unreachable(_) => JoinError::NoAnswer(error.to_string()),
+            TransportError::Lost(why) => JoinError::Unclear(why),
+        })?;
+    let Some((&SEALED, sealed)) = answer.split_first() else {
+        return Ok(Welcome { admission: answer.to_vec(), ..Welcome::default() });
+    };
+    let opened =
+        own.open(sealed).ok_or_else(|| JoinError::Unclear("the response cannot be opened".into()))?;
+    postcard::from_bytes(&opened).map_err(unreadable)
+}
+
+fn unreadable(error: postcard::Error) -> JoinError {
+    JoinError::Unclear(format!("invalid response: {error}"))
 }
 
 /// The database for a new member, after a check: its `own` URL, or the one that the cluster has `shared`.
@@ -237,13 +348,13 @@ async fn database(
     Ok(Some(target))
 }
 
-/// The request id: the same for every run with the same settings and secret.
+/// The request id and the nonce: the same for every run with the same settings and secret.
 fn pending(
     data_dir: &Path,
     settings: &Settings,
     votes: bool,
     invitation: &Invitation,
-) -> Result<RequestId, DiskError> {
+) -> Result<(RequestId, u128), DiskError> {
     let path = data_dir.join(FILE);
     let Settings { name, peer, api, .. } = settings;
     let secret = invitation.secret.hash();
@@ -253,31 +364,74 @@ fn pending(
     let mut lines = kept.lines();
     let same = lines.next() == Some(&format!("asked = \"{payload}\""));
     let id = lines.next().and_then(|line| line.strip_prefix("request = \"")?.strip_suffix('"')?.parse().ok());
+    let nonce: Option<u128> =
+        lines.next().and_then(|line| line.strip_prefix("nonce = \"")?.strip_suffix('"')?.parse().ok());
     // An id that was created with a wrong clock would always be refused.
     let now = SystemClock.now();
     let taken = now.minus(limits::REQUEST_ID_TTL)..=now.plus(limits::REQUEST_ID_SKEW_MAX);
-    if let Some(id) = id.filter(|id: &RequestId| same && taken.contains(&id.time())) {
-        return Ok(id);
+    if let Some(kept) = id.filter(|id: &RequestId| same && taken.contains(&id.time())).zip(nonce) {
+        return Ok(kept);
     }
-    let id = RequestId::from_parts(now, OsRandom.u128());
-    let text = format!("asked = \"{payload}\"\nrequest = \"{id}\"\n");
+    let (id, nonce) = (RequestId::from_parts(now, OsRandom.u128()), OsRandom.u128());
+    let text = format!("asked = \"{payload}\"\nrequest = \"{id}\"\nnonce = \"{nonce}\"\n");
     holdfast_rt::replace_file(&RealDisk, &path, text.as_bytes())?;
-    Ok(id)
+    Ok((id, nonce))
 }
 
 impl Cluster {
-    /// Admits a member; only on the leader.
+    /// Admits a member; only on the leader. An admission is an event of the log, and a refusal a line of the journal.
     pub(super) async fn admit(&self, join: &[u8]) -> Result<Vec<u8>, AdmissionError> {
-        let refused = |why: &str| AdmissionError::Refused(why.to_owned());
-        let core = &self.services().map_err(refused)?.core;
+        let services = self.services().map_err(refused)?;
+        let (core, answer) = (&services.core, self.answer_join(&services.core, join).await);
+        if let Err(AdmissionError::Refused(why)) = &answer {
+            let request = AuditRequest { path: "cluster join".to_owned(), ..AuditRequest::default() };
+            let note = Note {
+                reason: why.clone(),
+                ..Note::new(Ended::Denied, "nobody", request, Outcome::NotExecuted)
+            };
+            let attempt = AuditedAttempt { at: core.now(), note, flood: Some("joining servers".to_owned()) };
+            services.audit.record(core, attempt).await;
+        }
+        answer
+    }
+
+    async fn answer_join(&self, core: &crate::Core, join: &[u8]) -> Result<Vec<u8>, AdmissionError> {
         if join.first() != Some(&VERSION) {
             return Err(refused("protocol version mismatch with this member: use the same release"));
         }
-        let body: Join = postcard::from_bytes(join)
-            .map_err(|error| AdmissionError::Refused(format!("invalid join request: {error}")))?;
-        let node = self.admit_to_log(core, join, body).await?;
+        let invalid = |error: postcard::Error| refused(&format!("invalid join request: {error}"));
+        let (body, more): (Join, _) = postcard::take_from_bytes(join).map_err(invalid)?;
+        let offer: Option<Offer> =
+            (!more.is_empty()).then(|| postcard::from_bytes(more)).transpose().map_err(invalid)?;
+        let token = join_token(core, &body)?;
+        let mut hash = Sha256::new().chain_update(&join[..join.len() - more.len()]);
+        let mut master_keys = None;
+        if let Some(offer) = &offer {
+            hash.update(offer.nonce.to_be_bytes());
+            if let Some(keyring) = core.keyring().ok().filter(|_| body.votes) {
+                master_keys =
+                    keyring.for_joiner(offer.master_keys.as_deref()).map_err(AdmissionError::Refused)?;
+            }
+        }
+        let node = admit_to_log(core, token, hash.finalize().into(), body).await?;
         Failpoint::MemberAdmitted.reached();
-        let votes = core.state().members.get(&node).is_some_and(|member| member.votes);
+        let admission = self.admission(core, node)?;
+        let Some(offer) = offer else { return Ok(admission) };
+        let options = self.0.local.get().map(|local| local.options.clone()).unwrap_or_default();
+        let welcome =
+            postcard::to_stdvec(&Welcome { admission, master_keys, options }).expect("it is plain data");
+        let sealed = sealed_box::seal(&offer.public_key, welcome);
+        let sealed = sealed.ok_or_else(|| AdmissionError::Unclear("invalid public key".to_owned()))?;
+        Ok([SEALED].into_iter().chain(sealed).collect())
+    }
+
+    /// What an admitted member needs to start.
+    fn admission(&self, core: &crate::Core, node: NodeId) -> Result<Vec<u8>, AdmissionError> {
+        let member = core.state().members.get(&node).cloned();
+        if member.as_ref().is_some_and(|member| !member.is_present()) {
+            return Err(refused("the member that joined with this token was removed"));
+        }
+        let (votes, settings) = (member.is_some_and(|member| member.votes), self.settings());
         // It is a member from here on: if something fails now, the same request can be repeated.
         let unclear =
             |error: CaError| AdmissionError::Unclear(format!("no certificate can be issued: {error}"));
@@ -286,56 +440,61 @@ impl Cluster {
         let admission = Admission {
             cluster: self.name().to_owned(),
             node,
-            failover: self.settings().failover,
-            election_ms: self.settings().election_ms,
+            failover: settings.failover,
+            election_ms: settings.election_ms,
             authority: votes.then(|| authority.parts()),
             identity: identity.parts().map(str::to_owned),
         };
         let answer = postcard::to_stdvec(&admission).expect("it is plain data");
-        let Some(target) = &self.settings().postgres else { return Ok(answer) };
+        let Some(target) = &settings.postgres else { return Ok(answer) };
         // Like the key of the CA, the password gives control of the cluster.
         let password = target.read_password().map_err(AdmissionError::Unclear)?.filter(|_| votes);
         let database: Database = (target.url().to_owned(), password, target.standby);
         Ok(postcard::to_extend(&database, answer).expect("it is plain data"))
     }
+}
 
-    async fn admit_to_log(
-        &self,
-        core: &crate::Core,
-        whole: &[u8],
-        params: Join,
-    ) -> Result<NodeId, AdmissionError> {
-        let refused = |why: &str| AdmissionError::Refused(why.to_owned());
-        let hash = Secret::from_text(&params.secret).hash();
-        let state = core.state();
-        let unknown = "the join token is unknown, used, or not for a member: create a new one with holdfast cluster join-token";
-        // A used token is found by the request that used it, so that a repeated request gets the same answer.
-        let used = || match state.requests.get(params.request)?.principal {
-            Actor::Token(token) => Some(token),
-            Actor::System | Actor::Node(_) | Actor::Person(_) => None,
-        };
-        let token_id = state.token_hashes.get(&hash).copied().or_else(used);
-        let is_for_members = |id: &holdfast_types::TokenId| {
-            state.tokens.get(id).is_some_and(|token| token.role == Role::MemberJoin && token.hash == hash)
-        };
-        let join = token_id.filter(is_for_members).ok_or_else(|| refused(unknown))?;
-        let Join { name, peer, api, votes, request, .. } = params;
-        let name = name.parse().map_err(|error| refused(&format!("invalid name {name:?}: {error}")))?;
-        let command = Command::Cluster(ClusterCommand::AdmitMember {
-            secret: hash,
-            member: NewMember { name, peer, api, votes },
-        });
-        let body = Sha256::digest(whole).into();
-        match core.submit(command, Actor::Token(join), Some((request, body))).await {
-            Answer::Executed { done, .. } => done.node.ok_or_else(|| refused("no server was admitted")),
-            // The id was created just before the request was sent.
-            Answer::Refused { code, text, .. } if ["request_ahead", "request_expired"].contains(&&*code) => {
-                Err(refused(&format!("{text}: a clock is wrong, on the joining machine or in the cluster")))
-            }
-            Answer::Refused { text, .. } => Err(AdmissionError::Refused(text)),
-            Answer::Unavailable { why, .. } => Err(refused(&format!("{why}; run the same command again"))),
-            Answer::Unknown { why } => Err(AdmissionError::Unclear(why)),
+fn refused(why: &str) -> AdmissionError {
+    AdmissionError::Refused(why.to_owned())
+}
+
+/// The token of a request. A used one is found by the request that used it, so that a repeated request gets the same
+/// answer.
+fn join_token(core: &crate::Core, params: &Join) -> Result<TokenId, AdmissionError> {
+    let (hash, state) = (Secret::from_text(&params.secret).hash(), core.state());
+    let used = || match state.requests.get(params.request)?.principal {
+        Actor::Token(token) => Some(token),
+        Actor::System | Actor::Node(_) | Actor::Person(_) => None,
+    };
+    let is_for_members = |id: &TokenId| {
+        state.tokens.get(id).is_some_and(|token| token.role == Role::MemberJoin && token.hash == hash)
+    };
+    let token = state.token_hashes.get(&hash).copied().or_else(used).filter(is_for_members);
+    token.ok_or_else(|| refused("the join token is unknown, used, or not for a server"))
+}
+
+/// `body` is the hash by which a repeated request is recognized.
+async fn admit_to_log(
+    core: &crate::Core,
+    token: TokenId,
+    body: [u8; 32],
+    params: Join,
+) -> Result<NodeId, AdmissionError> {
+    let Join { name, peer, api, votes, request, secret, .. } = params;
+    let name = name.parse().map_err(|error| refused(&format!("invalid name {name:?}: {error}")))?;
+    let command = Command::Cluster(ClusterCommand::AdmitMember {
+        secret: Secret::from_text(secret).hash(),
+        member: NewMember { name, peer, api, votes },
+    });
+    match core.submit(command, Actor::Token(token), Some((request, body))).await {
+        Answer::Executed { done, .. } => done.node.ok_or_else(|| refused("no server was admitted")),
+        // The id was created just before the request was sent.
+        Answer::Refused { code, text, .. } if ["request_ahead", "request_expired"].contains(&&*code) => {
+            Err(refused(&format!("{text}: a clock is wrong, on the joining machine or in the cluster")))
         }
+        Answer::Refused { text, .. } => Err(AdmissionError::Refused(text)),
+        Answer::Unavailable { why, .. } => Err(refused(&format!("{why}; run the same command again"))),
+        Answer::Unknown { why } => Err(AdmissionError::Unclear(why)),
     }
 }
 
@@ -357,6 +516,18 @@ mod tests {
     }
 
     #[test]
+    fn server_token_round_trips_and_gives_another_secret_to_its_node() {
+        for peer in ["10.0.0.1:7071", "[fd00::1]:7071", "one.example:7071"] {
+            let invitation = Invitation { secret: Secret::make(&OsRandom), authority: [0xa5; 32] };
+            let token = ServerToken { invitation, peer: peer.to_owned() };
+            let read = ServerToken::parse(&token.to_string()).expect("as written");
+            assert_eq!((read.peer.as_str(), read.node_token()), (peer, token.node_token()));
+            assert_ne!(read.node_secret(), token.invitation.secret);
+            assert!(ServerToken::parse(&token.node_token()).is_none());
+        }
+    }
+
+    #[test]
     fn request_id_is_reused_only_for_identical_join() {
         let dir = tempfile::tempdir().expect("a directory");
         let invitation = || Invitation { secret: Secret::make(&OsRandom), authority: [0; 32] };
@@ -369,10 +540,10 @@ mod tests {
         assert_eq!(request_id(&named("one"), &one), first);
         let file = dir.path().join(FILE);
         let early = RequestId::from_parts(holdfast_types::Timestamp::ZERO, 1).to_string();
-        let kept = std::fs::read_to_string(&file).expect("kept").replace(&first.to_string(), &early);
+        let kept = std::fs::read_to_string(&file).expect("kept").replace(&first.0.to_string(), &early);
         std::fs::write(&file, kept).expect("written");
         let first = request_id(&named("one"), &one);
-        assert!(first.time() > holdfast_types::Timestamp::ZERO, "the clock was wrong when it was made");
+        assert!(first.0.time() > holdfast_types::Timestamp::ZERO, "the clock was wrong when it was made");
         let renamed = request_id(&named("two"), &one);
         assert_ne!(renamed, first, "it was refused for its name, say");
         assert_ne!(request_id(&named("two"), &other), renamed);

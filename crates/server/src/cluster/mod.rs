@@ -9,7 +9,7 @@
 //! ```
 //!
 //! One code path for one member and for many: a server without [`Settings`] is a cluster of one that listens for no
-//! others.
+//! others, until an owner opens it to them.
 
 pub(crate) mod clock_warnings;
 mod database;
@@ -20,10 +20,12 @@ mod leader_fitness;
 pub(crate) mod log_sizes;
 mod membership;
 mod open;
+mod opening;
 mod repair;
 mod report;
 mod rpc_handler;
 mod rpc_messages;
+mod sealed_box;
 mod settings;
 
 pub use self::{
@@ -32,8 +34,9 @@ pub use self::{
     settings::{Settings, SettingsError},
 };
 pub use database::{copy_log, use_database};
-pub use join::{Invitation, JoinError, Joined, join};
+pub use join::{Invitation, JoinError, Joined, Joiner, ServerToken, join};
 pub use open::OpenError;
+pub use opening::peer_port;
 pub use repair::RepairProgress;
 pub use rpc_messages::{Forwarded, HttpRequest, HttpResponse};
 
@@ -59,7 +62,7 @@ use std::{
     sync::{Arc, OnceLock},
     time::Duration,
 };
-use tokio::{net::TcpListener, time::Instant};
+use tokio::{net::TcpListener, sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// The interval at which the commit index is written to disk.
@@ -82,7 +85,9 @@ struct Inner {
     log: ClusterLog,
     /// The cluster id.
     name: String,
-    settings: Settings,
+    /// Their addresses change when the server is opened to others.
+    settings: watch::Sender<Arc<Settings>>,
+    local: OnceLock<opening::Local>,
     identity: Identity,
     data_dir: PathBuf,
     transport: PeerTransport,
@@ -140,8 +145,8 @@ impl Cluster {
     }
 
     /// The settings of this member.
-    pub fn settings(&self) -> &Settings {
-        &self.0.settings
+    pub fn settings(&self) -> Arc<Settings> {
+        Arc::clone(&self.0.settings.borrow())
     }
 
     /// The data directory.
@@ -202,18 +207,18 @@ impl Cluster {
             return "the database cannot be used; the cluster status has its error".to_owned();
         }
         if let Some(leader) = self.hanging_leader() {
-            let advice = match self.0.settings.failover {
+            let advice = match self.settings().failover {
                 Failover::Automatic => "another member becomes leader as soon as possible",
                 Failover::Operator => "make another member the leader: holdfast cluster handover NODE",
             };
             return format!("member {} leads, and its disk does not answer; {advice}", leader.node);
         }
-        match (self.0.settings.failover, status.leader) {
+        match (self.settings().failover, status.leader) {
             (_, Some(leader)) if leader == status.own => {
                 "this member is the leader, but no majority of the voters responds".to_owned()
             }
             (Failover::Automatic, Some(leader)) => format!("the leader, member {leader}, does not respond"),
-            (Failover::Automatic, None) if self.0.settings.postgres.is_some() => {
+            (Failover::Automatic, None) if self.settings().postgres.is_some() => {
                 "no member leads yet".to_owned()
             }
             (Failover::Automatic, None) => {
@@ -252,7 +257,7 @@ impl Cluster {
         let reached =
             known.iter().map(|(node, known)| (*node, changed.get(node).unwrap_or(known).peer.clone()));
         self.0.transport.set_addresses(reached.collect());
-        let own = self.0.settings.member();
+        let own = self.settings().member();
         if !own.peer.is_empty() && known.get(&self.node_id()).is_some_and(|known| *known != own) {
             changed.insert(self.node_id(), own);
         }
@@ -311,7 +316,7 @@ impl Cluster {
             );
             return shutdown.cancelled().await;
         };
-        let tls = tls.in_mode(self.0.settings.mode());
+        let tls = tls.in_mode(self.settings().mode());
         serve(listener, tls, Arc::new(self.clone()), self.0.contacts.clone(), shutdown).await;
     }
 

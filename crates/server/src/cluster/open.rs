@@ -7,7 +7,7 @@ use super::{
 use crate::peer::{Authority, CaError, Contacts, Identity, PeerTransport};
 use holdfast_log::{
     cluster::{ClusterLog, NotRepaired, OpenClusterError, postgres::CopyError},
-    wal::{OpenError as OpenLogError, Wal},
+    wal::{OpenError as OpenLogError, Recovered, Wal},
 };
 use holdfast_rt::{Clock, Disk, OsRandom, Random, RealDisk, SystemClock, ThreadSpawner};
 use holdfast_types::NodeId;
@@ -128,17 +128,12 @@ impl Cluster {
             (opened, _) => opened,
         };
         let (log, recovered) = opened?;
-        if let Some(dropped) = &recovered.dropped {
-            tracing::warn!(
-                ?dropped,
-                "truncated a torn write at the end of the log after a crash; nothing acknowledged is lost"
-            );
-        }
-        tracing::info!(head = %recovered.head.event, segments = recovered.segments, "the log is open");
+        log_recovery(&recovered);
         Ok(Self(Arc::new(Inner {
             log,
             name,
-            settings,
+            settings: tokio::sync::watch::Sender::new(Arc::new(settings)),
+            local: OnceLock::new(),
             identity,
             data_dir: data_dir.to_owned(),
             transport,
@@ -148,6 +143,16 @@ impl Cluster {
             moved_members: Mutex::default(),
         })))
     }
+}
+
+fn log_recovery(recovered: &Recovered) {
+    if let Some(dropped) = &recovered.dropped {
+        tracing::warn!(
+            ?dropped,
+            "truncated a torn write at the end of the log after a crash; nothing acknowledged is lost"
+        );
+    }
+    tracing::info!(head = %recovered.head.event, segments = recovered.segments, "the log is open");
 }
 
 /// Creates the log of the first member of a new cluster.

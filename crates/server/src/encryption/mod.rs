@@ -11,6 +11,7 @@
 //! Other keys, such as those that sign webhooks, are derived: [`crate::Core::derive_key`].
 
 mod cipher;
+mod joining;
 mod key_source;
 
 pub(crate) use cipher::AssociatedData;

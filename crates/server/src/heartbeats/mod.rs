@@ -259,6 +259,11 @@ impl Heartbeats {
         (observed.listens, observed.route_ports) = (listens, route_ports);
     }
 
+    /// Adds a port that this server listens on.
+    pub fn reserve_port(&self, port: u16) {
+        self.known.lock().observed.listens.insert(port);
+    }
+
     /// Sets the host names of all servers.
     pub fn set_server_names(&self, names: BTreeSet<HostName>) {
         self.known.lock().observed.server_names = names;

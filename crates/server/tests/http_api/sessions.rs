@@ -81,6 +81,7 @@ async fn token_user_and_role_changes_require_reauthentication() {
         routes::TOKEN_CREATE.path(),
         routes::OWN_TOKEN_CREATE.path(),
         routes::JOIN_TOKENS.path(),
+        routes::MACHINE_TOKENS.path(),
         routes::CLUSTER_JOIN_TOKENS.path(),
         routes::MEMBER_ADD.path(),
         &routes::MEMBER_SET.filled(&["ann"]),

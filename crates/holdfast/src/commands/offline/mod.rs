@@ -8,7 +8,7 @@ mod guarded;
 pub mod raft_log;
 pub mod recover;
 mod repair_backups;
-mod setup;
+pub mod setup;
 
 use super::{
     Daily,

@@ -10,7 +10,10 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{Code, Failover, Fingerprint, ServerAddress};
-use holdfast_server::cluster::{self, Invitation, JoinError, Joined, Settings};
+use holdfast_server::{
+    cluster::{self, Invitation, JoinError, Joined, Joiner, Settings},
+    encryption::Source,
+};
 use holdfast_types::{Name, NodeId};
 use serde::Serialize;
 use std::{
@@ -70,6 +73,8 @@ pub struct JoinArgs {
     #[command(flatten)]
     pub place: PlaceArgs,
     #[command(flatten)]
+    pub master_key: MasterKeyArgs,
+    #[command(flatten)]
     pub database: DatabaseArgs,
 }
 
@@ -119,7 +124,7 @@ pub async fn init(args: InitArgs, form: Form) -> Result<(), Failure> {
         &data_dir,
         &Member { cluster: &made.cluster, node: made.node, before: made.before, fingerprint },
     );
-    output::note("add another:  holdfast cluster join-token; the new server needs a copy of master.key");
+    output::note("add another:  holdfast cluster join-token");
     tls.iter().for_each(|tls| output::note(tls));
     Ok(())
 }
@@ -134,10 +139,14 @@ pub async fn join(args: JoinArgs, form: Form) -> Result<(), Failure> {
     if settings.peer.is_empty() {
         return Err(Failure::usage("the other servers must be able to reach this one", "--peer HOST:PORT"));
     }
-    let joined = cluster::join(&data_dir, settings, !args.read_only, &args.address, &invitation).await;
+    let master_key = args.master_key.source().unwrap_or_else(|| Source::of(&data_dir));
+    let joiner = Joiner { settings, votes: !args.read_only, master_key, options_file: None };
+    let joined = cluster::join(&data_dir, joiner, &args.address, &invitation).await;
     let Joined { cluster, node, before } = joined.map_err(|error| join_failure(&error))?;
     let fingerprint = Some(Fingerprint(invitation.authority).to_string());
-    warn_without_master_key(&data_dir);
+    if args.master_key.source().is_none() {
+        warn_without_master_key(&data_dir);
+    }
     print(form, &data_dir, &Member { cluster: &cluster, node, before, fingerprint });
     Ok(())
 }
@@ -193,12 +202,16 @@ fn listen(peer: &str) -> Result<SocketAddr, Failure> {
     Ok(SocketAddr::new(IpAddr::from([0, 0, 0, 0]), port))
 }
 
-fn join_failure(error: &JoinError) -> Failure {
+/// Why a server has not joined, and what to do.
+pub fn join_failure(error: &JoinError) -> Failure {
     let (code, hint) = match error {
         JoinError::Refused(why) if why.contains("a clock is wrong") => (
             Code::Conflict,
             "timedatectl (here and on the other servers); once the clocks are right, the same command",
         ),
+        JoinError::Refused(why) if why.contains("master key") => {
+            (Code::Conflict, "correct that, then the same command: the token is not used")
+        }
         JoinError::Refused(_) => {
             (Code::Conflict, "holdfast cluster join-token, on a server of the cluster, creates a new token")
         }

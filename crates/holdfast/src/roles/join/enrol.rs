@@ -113,7 +113,7 @@ fn capacity(join: &Join<'_>) -> Result<Capacity, Failure> {
 }
 
 /// Waits until one of the servers answers, and compares its clock with this machine's.
-async fn check_server(servers: &[String], within: std::time::Duration) -> Result<(), Failure> {
+pub(super) async fn check_server(servers: &[String], within: std::time::Duration) -> Result<(), Failure> {
     let usage = |why: String| Failure::usage(why, "holdfast join https://HOST:7070 --token …");
     let clients =
         servers.iter().map(|server| Client::new(server, None).map_err(|error| usage(error.to_string())));
@@ -151,7 +151,7 @@ fn unreachable(error: &ClientError) -> Failure {
         (true, _) => SET_CLOCK,
         (_, true) => "the token belongs to a different cluster: check the URL, or create a new token there",
         _ => {
-            "check the URL, that the server runs with --listen 0.0.0.0:7070, and that firewalls allow its port"
+            "check the URL, and that firewalls allow its port; `holdfast nodes join-token --advertise IP` opens another address"
         }
     };
     Failure::new(Code::Unavailable, format!("{}; the token is not used", error_chain(error)), next)

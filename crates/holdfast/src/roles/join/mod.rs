@@ -1,4 +1,4 @@
-//! `holdfast join`: makes this machine a node, and runs its agent and its edge.
+//! `holdfast join`: makes this machine a node, a server ([`member`]) or both, and runs its roles.
 //!
 //! By default it hands them to systemd ([`service`]), whose unit runs this command again with `--foreground`.
 //!
@@ -7,28 +7,33 @@
 //! - the join token is written to no file, and no process that stays has it in its arguments or its environment.
 
 mod enrol;
+mod member;
 mod ready;
 mod service;
+
+pub use member::passed_on;
 
 use super::{
     agent::require_root,
     child::{FirstStart, Supervised},
     identity::{Identity, pinned_servers},
     machine::{IDENTITY_FILE, Machine},
-    options::{CommonArgs, EgressArgs, InstancesArgs, PublicArgs, RoutingArgs},
+    options::{CommonArgs, ControlPlaneArgs, InstancesArgs, RoutingArgs},
     overlay::OverlayArgs,
     process, sd_notify,
 };
 use crate::{
     args::Global,
+    commands::database::DatabaseArgs,
     context::{pinned, servers},
     failure::Failure,
     files,
-    node::{parse_role, role_name},
+    node::{MachineRole, node_roles, parse_role, role_name},
     output,
 };
 use clap::{ArgMatches, Args};
 use holdfast_api::Code;
+use holdfast_server::cluster::ServerToken;
 use holdfast_types::{ByteSize, DurationMs, LabelValue, Name, limits, plan::NodeRole};
 use std::{ffi::OsString, net::SocketAddr, os::unix::process::CommandExt as _, path::Path, process::Command};
 
@@ -42,7 +47,8 @@ const TOKEN_BYTES: u64 = 1 << 10;
 #[derive(Clone, Debug, Args)]
 #[command(
     after_help = "--token takes the join token that `holdfast nodes join-token` printed, or - for standard \
-    input. Only the first run needs it. Name, roles, labels and capacity are set by that run."
+    input. Only the first run needs it. Name, roles, labels and capacity are set by that run. The options of a \
+    server count only with the role server, which also gets those of the leader that need no files."
 )]
 pub struct JoinArgs {
     /// The URL of a server, as in https://10.0.0.1:7070 [default: the one that this machine has joined]
@@ -50,12 +56,12 @@ pub struct JoinArgs {
     pub url: Option<String>,
     #[command(flatten)]
     pub common: CommonArgs,
-    /// The name of this node [default: the host name]
+    /// The name of this node and server [default: the host name]
     #[arg(long, value_name = "NAME")]
     pub name: Option<Name>,
-    /// What this machine runs [default: agent,edge]
+    /// What this machine runs: server, agent, edge [default: agent,edge, and server if the token is for one]
     #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = parse_role)]
-    pub roles: Vec<NodeRole>,
+    pub roles: Vec<MachineRole>,
     /// A label for placement, as in disk=ssd; can be repeated
     #[arg(long = "label", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = holdfast_types::parse_label)]
     pub labels: Vec<(Name, LabelValue)>,
@@ -68,22 +74,26 @@ pub struct JoinArgs {
     /// The memory for instances, as in 4Gi [default: all that the system does not need]
     #[arg(long, value_name = "SIZE")]
     pub memory: Option<ByteSize>,
-    /// Run agent and edge until this command is stopped, instead of as a service of systemd
+    /// Run the roles until this command is stopped, instead of as a service of systemd
     #[arg(long)]
     pub foreground: bool,
     /// The address that serves the metrics of the agent
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7073")]
     pub agent_metrics: SocketAddr,
+    /// The address that the API of the server listens on; other servers connect to the next port
+    #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:7070")]
+    pub listen: SocketAddr,
+    #[command(flatten)]
+    pub database: DatabaseArgs,
+    // A heading applies to all later fields, so flags without one come first.
     #[command(flatten)]
     pub routing: RoutingArgs,
     #[command(flatten)]
-    pub public: PublicArgs,
-    #[command(flatten)]
     pub instances: InstancesArgs,
     #[command(flatten)]
-    pub egress: EgressArgs,
-    #[command(flatten)]
     pub overlay: OverlayArgs,
+    #[command(flatten)]
+    pub control: ControlPlaneArgs,
 }
 
 /// One run of `join`.
@@ -91,7 +101,10 @@ struct Join<'a> {
     args: JoinArgs,
     global: &'a Global,
     machine: Machine,
+    /// The join token of its node.
     token: Option<String>,
+    server_token: Option<ServerToken>,
+    has_server: bool,
     /// The identity of a machine that has joined before.
     known: Option<Identity>,
 }
@@ -106,13 +119,22 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     };
     let data_dir = process::data_dir(&data_dir)?;
     let known = Identity::load(&data_dir.join(IDENTITY_FILE))?;
-    let roles = roles(&args.roles, known.as_ref())?;
+    let token = token(global)?;
+    let server_token = token.as_deref().and_then(ServerToken::parse);
+    let token = server_token.as_ref().map(ServerToken::node_token).or(token);
+    let has_server = has_server(&args.roles, server_token.as_ref(), &data_dir)?;
+    // Without a token, a server that has no node starts alone again.
+    let is_only_server = has_server
+        && known.is_none()
+        && node_roles(&args.roles).is_empty()
+        && (token.is_none() || !args.roles.is_empty());
+    let roles = if is_only_server { Vec::new() } else { roles(&node_roles(&args.roles), known.as_ref())? };
     if roles.contains(&NodeRole::Agent) {
         require_root()?;
     }
     let (routing, agent_metrics) = (args.routing.clone(), args.agent_metrics);
     let machine = Machine { data_dir, roles, routing, agent_metrics, given };
-    let join = Join { token: token(global)?, args, global, machine, known };
+    let join = Join { token, server_token, has_server, args, global, machine, known };
     if join.args.foreground {
         join.machine.supervise("join", async |children| join.in_foreground(children).await)
     } else {
@@ -120,7 +142,23 @@ pub fn run(args: JoinArgs, global: &Global, command_line: &ArgMatches) -> Result
     }
 }
 
-/// The roles to run, the edge last.
+/// Whether this machine runs a server. A token for one is never left half used.
+fn has_server(given: &[MachineRole], token: Option<&ServerToken>, data_dir: &Path) -> Result<bool, Failure> {
+    let (is_given, has_joined) = (given.contains(&MachineRole::Server), member::has_joined(data_dir));
+    if token.is_some() && !is_given && !given.is_empty() {
+        return Err(Failure::usage(
+            "this token is for a server",
+            "add server to --roles, or use another token",
+        ));
+    }
+    if token.is_none() && is_given && !has_joined {
+        let next = "an owner runs: holdfast nodes join-token --roles server,agent,edge";
+        return Err(Failure::usage("the role server needs a token for a server", next));
+    }
+    Ok(token.is_some() || has_joined)
+}
+
+/// The roles of the node to run, the edge last.
 fn roles(given: &[NodeRole], known: Option<&Identity>) -> Result<Vec<NodeRole>, Failure> {
     let enrolled = known.map_or(&[][..], |identity| identity.roles.as_slice());
     let wanted = if given.is_empty() { enrolled } else { given };
@@ -160,7 +198,8 @@ impl Join<'_> {
                 let next = "disable and remove the node there, then the same command with --data-dir NEW";
                 return Err(Failure::new(Code::Conflict, what, next));
             }
-            output::note(&format!("this machine is node {} already; the token is not used", identity.node));
+            let unused = if self.server_token.is_none() { "; the token is not used" } else { "" };
+            output::note(&format!("this machine is node {} already{unused}", identity.node));
         }
         if let Some(named) = self.named_servers() {
             // All servers of a cluster have the same fingerprint.
@@ -171,25 +210,66 @@ impl Join<'_> {
         Ok(Some(identity))
     }
 
+    /// Whether its node has still to enrol.
+    fn is_new_node(&self) -> bool {
+        self.known.is_none() && !self.machine.roles.is_empty()
+    }
+
+    /// Finds ports that are taken, before a token is spent.
+    fn check_ports(&self) -> Result<(), Failure> {
+        if self.has_server && !member::has_joined(&self.machine.data_dir) {
+            let listen = self.args.listen;
+            self.machine.check_ports(&[("--listen", listen), ("--listen", member::peer_listen(listen))])
+        } else if self.is_new_node() {
+            self.machine.check_ports(&[])
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Does what is missing of the join, and gives the identity of the node, if there is one. The server comes first:
+    /// it has more reasons to be refused, and until it runs it harms nothing.
+    async fn enrol(&self) -> Result<Option<Identity>, Failure> {
+        let identity = self.joined()?;
+        if self.is_new_node() {
+            self.machine.check_programs()?;
+        }
+        if let Some(token) = &self.server_token {
+            member::admit(self, token).await?;
+        }
+        if self.is_new_node() { enrol::run(self).await.map(Some) } else { Ok(identity) }
+    }
+
+    /// A node uses the server of its machine first, so the loss of another machine does not disturb it.
+    fn with_own_server(&self, mut identity: Identity) -> Identity {
+        if self.has_server {
+            identity.server = format!("{},{}", member::url(self), identity.server);
+        }
+        identity
+    }
+
     async fn in_foreground(&self, children: &mut Vec<Supervised>) -> Result<(), Failure> {
-        let identity = match self.joined()? {
-            Some(identity) => identity,
-            None => {
-                self.machine.check_programs()?;
-                self.machine.check_ports(&[])?;
-                enrol::run(self).await?
-            }
-        };
+        self.check_ports()?;
+        let identity = self.enrol().await?.map(|identity| self.with_own_server(identity));
         forget_token()?;
-        for spec in self.machine.node_roles(&identity.server) {
+        let server = self.has_server.then(|| member::spec(self));
+        let node = identity.iter().flat_map(|identity| self.machine.node_roles(&identity.server));
+        for spec in server.into_iter().chain(node) {
             children.push(Supervised::start(spec, FirstStart::Retried)?);
         }
         // Deployed apps need no server, so the service has started without one.
         sd_notify::ready("running; apps keep running when this service stops");
+        let say = |ready: Result<String, Failure>| match ready {
+            Ok(text) => output::notes(&text),
+            Err(failure) => tracing::warn!("{}; deployed apps need no server", failure.problem.detail),
+        };
         let report = async {
-            match ready::wait(&identity, &self.machine.data_dir, JOIN_READY_TIMEOUT).await {
-                Ok(node) => output::notes(&ready::text(&node)),
-                Err(failure) => tracing::warn!("{}; deployed apps need no server", failure.problem.detail),
+            if self.has_server {
+                say(member::wait(self, JOIN_READY_TIMEOUT).await.map(|server| member::text(&server)));
+            }
+            if let Some(identity) = &identity {
+                let node = ready::wait(identity, &self.machine.data_dir, JOIN_READY_TIMEOUT).await;
+                say(node.map(|node| ready::text(&node)));
             }
             Ok(())
         };
@@ -204,8 +284,8 @@ async fn keep_running(children: &mut [Supervised]) -> Result<(), Failure> {
     }
 }
 
-/// Replaces this process by itself without the token, which `ps` would show and children would inherit. Returns if
-/// there is none.
+/// Replaces this process by itself without the token and the database's URL, which `ps` would show and children would
+/// inherit. Returns if there is none.
 fn forget_token() -> Result<(), Failure> {
     let given: Vec<OsString> = std::env::args_os().skip(1).collect();
     let kept = without_token(&given);
@@ -220,9 +300,10 @@ fn forget_token() -> Result<(), Failure> {
 fn without_token(arguments: &[OsString]) -> Vec<OsString> {
     let (mut kept, mut rest) = (Vec::new(), arguments.iter());
     while let Some(argument) = rest.next() {
-        if argument == "--token" {
+        let bytes = argument.as_encoded_bytes();
+        if argument == "--token" || argument == "--log" {
             rest.next();
-        } else if !argument.as_encoded_bytes().starts_with(b"--token=") {
+        } else if !bytes.starts_with(b"--token=") && !bytes.starts_with(b"--log=") {
             kept.push(argument.clone());
         }
     }
@@ -236,7 +317,7 @@ mod tests {
     #[test]
     fn both_spellings_of_the_token_are_removed() {
         let line = |text: &str| text.split(' ').map(OsString::from).collect::<Vec<_>>();
-        for given in ["--token hf_1 join URL --zone a", "join URL --token=hf_1 --zone a"] {
+        for given in ["--token hf_1 join URL --zone a", "join URL --token=hf_1 --log URL --zone a"] {
             assert_eq!(without_token(&line(given)), line("join URL --zone a"));
         }
     }

@@ -3,14 +3,15 @@
 //! The package starts `holdfast.service`, a cluster of one machine, which holds the same ports. It is turned off only if
 //! it was never used, and only after the enrolment has succeeded. Its data stays: the node has a directory of its own.
 
-use super::{JOIN_READY_TIMEOUT, Join, enrol, ready};
+use super::{JOIN_READY_TIMEOUT, Join, member, ready};
 use crate::{
-    args::{Cli, Global},
+    args::Global,
     context::{Context, DEFAULT_SERVER},
     failure::Failure,
     files, output,
+    roles::{config_file, identity::Identity},
 };
-use clap::{ArgMatches, CommandFactory as _, parser::ValueSource};
+use clap::{ArgMatches, parser::ValueSource};
 use holdfast_api::{Code, routes};
 use std::{
     path::{Path, PathBuf},
@@ -23,12 +24,16 @@ const UNIT: &str = "holdfast-node.service";
 const SINGLE: &str = "holdfast.service";
 /// The units of single roles, each with an identity of its own.
 const ROLES: [&str; 2] = ["holdfast-agent.service", "holdfast-edge.service"];
+/// The unit of a server alone.
+const SERVER: &str = "holdfast-server.service";
+/// The settings of [`SINGLE`].
+const SINGLE_CONFIG_FILE: &str = "/etc/holdfast/up.toml";
 const CONFIG_FILE: &str = "/etc/holdfast/node.toml";
 const DATA_DIR: &str = "/var/lib/holdfast/node";
 /// Exists if systemd runs: sd_booted(3).
 const SYSTEMD: &str = "/run/systemd/system";
 /// Flags that the unit sets, or that only the enrolment uses.
-const NOT_SAVED: [&str; 9] = [
+const NOT_SAVED: [&str; 11] = [
     "config",
     "foreground",
     "drain-in-background",
@@ -38,6 +43,8 @@ const NOT_SAVED: [&str; 9] = [
     "reserve-memory",
     "memory",
     "data-dir",
+    "log",
+    "log-password-file",
 ];
 const HEADER: &str = "# Settings of holdfast-node.service: one key for each flag of `holdfast join` (man holdfast-join).\n\
     # After a change: systemctl restart holdfast-node. Apps go on running.\n\n";
@@ -57,16 +64,17 @@ pub(super) fn prepare(given: &ArgMatches, data_dir: &Path) -> Result<PathBuf, Fa
     if given.value_source("data_dir") != Some(ValueSource::DefaultValue) {
         return Ok(data_dir.to_owned());
     }
-    Ok(saved()?.get("data-dir").and_then(Value::as_str).unwrap_or(DATA_DIR).into())
+    Ok(saved(CONFIG_FILE)?.get("data-dir").and_then(Value::as_str).unwrap_or(DATA_DIR).into())
 }
 
 /// Enrols this machine, starts the service, and waits until the node is ready.
 pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
-    if let Some(unit) = ROLES.into_iter().find(|unit| is_on(unit)) {
-        let next = format!("to replace that node: systemctl disable --now {unit}, then the same command");
+    let mut units = ROLES.into_iter().chain(join.has_server.then_some(SERVER));
+    if let Some(unit) = units.find(|unit| is_on(unit)) {
+        let next = format!("to replace that: systemctl disable --now {unit}, then the same command");
         return Err(Failure::new(
             Code::Conflict,
-            format!("this machine is a node already: it runs {unit}"),
+            format!("this machine is in a cluster already: it runs {unit}"),
             next,
         ));
     }
@@ -77,17 +85,11 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
             "to turn it off and keep its data: systemctl disable --now holdfast, then the same command";
         return Err(Failure::new(Code::Conflict, what, next));
     }
-    let identity = match join.joined()? {
-        Some(identity) => identity,
-        None => {
-            join.machine.check_programs()?;
-            if !has_single && !is_on(UNIT) {
-                join.machine.check_ports(&[])?;
-            }
-            enrol::run(join).await?
-        }
-    };
-    save(join, &identity.server)?;
+    if !has_single && !is_on(UNIT) {
+        join.check_ports()?;
+    }
+    let identity = join.enrol().await?;
+    save(join, identity.as_ref())?;
     if has_single {
         systemctl(&["disable", "--now", SINGLE])?;
         output::note(&format!(
@@ -97,7 +99,15 @@ pub(super) async fn join(join: &Join<'_>) -> Result<(), Failure> {
     systemctl(&["enable", UNIT])?;
     systemctl(&["restart", UNIT])?;
     let within = join.global.timeout.unwrap_or(JOIN_READY_TIMEOUT);
-    let node = ready::wait(&identity, &join.machine.data_dir, within).await?;
+    if join.has_server {
+        let server = member::wait(join, within).await?;
+        match identity {
+            Some(_) => join.global.form().note(&member::text(&server)),
+            None => join.global.form().result(&server, || member::text(&server)),
+        }
+    }
+    let Some(identity) = identity else { return Ok(()) };
+    let node = ready::wait(&join.with_own_server(identity), &join.machine.data_dir, within).await?;
     join.global.form().print(&node, || output::raw(format!("{}\n", ready::text(&node)).as_bytes()));
     Ok(())
 }
@@ -107,19 +117,27 @@ fn is_on(unit: &str) -> bool {
     ["is-active", "is-enabled"].into_iter().any(|question| systemctl(&[question, "--quiet", unit]).is_ok())
 }
 
-/// Confirms that the cluster of this machine has no apps, no configuration and no other machines, or says why not.
+/// Confirms that the cluster of this machine has nothing that a user has added, or says why not.
 async fn check_unused() -> Result<(), String> {
+    let unknown = |why: String| format!("whether that is in use cannot be checked ({why})");
+    let settings = saved(SINGLE_CONFIG_FILE).map_err(|failure| unknown(failure.problem.detail))?;
+    let dir = Path::new(settings.get("data-dir").and_then(Value::as_str).unwrap_or("/.holdfast"));
+    // That file exists only while it holds a volume.
+    if dir.join("agent/pool/pool.img").exists() {
+        return Err("that has volumes".to_owned());
+    }
     // It has never come up, as when a port was taken.
-    if !Path::new("/var/lib/holdfast/log").exists() {
+    if !dir.join("log").exists() {
         return Ok(());
     }
-    let unknown = |why: String| format!("whether that is in use cannot be checked ({why})");
     let local = Global { server: Some(DEFAULT_SERVER.to_owned()), ..Global::default() };
     let Context { client, org, .. } =
         Context::new(&local).map_err(|failure| unknown(failure.problem.detail))?;
     let counts = [
         ("apps", client.rows(routes::APPS, &[&org]).await.map(|rows| rows.len()), 0),
         ("configuration", client.rows(routes::NAMESPACES, &[&org]).await.map(|rows| rows.len()), 0),
+        ("other orgs", client.rows(routes::ORGS, &[]).await.map(|rows| rows.len()), 1),
+        ("users", client.rows(routes::MEMBERS, &[]).await.map(|rows| rows.len()), 0),
         ("other nodes", client.rows(routes::NODES, &[]).await.map(|rows| rows.len()), 1),
         ("other servers", client.read(routes::CLUSTER, &[]).await.map(|status| status.members.len()), 1),
     ];
@@ -144,10 +162,10 @@ fn systemctl(arguments: &[&str]) -> Result<(), Failure> {
     if ended.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&ended.stderr))) }
 }
 
-/// The settings of the service; empty before the first run.
-fn saved() -> Result<Table, Failure> {
-    let failed = |why: String| Failure::usage(format!("{CONFIG_FILE}: {why}"), "correct or delete that file");
-    match std::fs::read_to_string(CONFIG_FILE) {
+/// The settings of a service; empty if it has no file yet.
+fn saved(file: &str) -> Result<Table, Failure> {
+    let failed = |why: String| Failure::usage(format!("{file}: {why}"), "correct or delete that file");
+    match std::fs::read_to_string(file) {
         Ok(text) => text.parse().map_err(|error: toml::de::Error| failed(error.message().to_owned())),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Table::new()),
         Err(error) => Err(failed(error.to_string())),
@@ -155,48 +173,35 @@ fn saved() -> Result<Table, Failure> {
 }
 
 /// Adds the flags of this run to the settings of the service.
-fn save(join: &Join<'_>, servers: &str) -> Result<(), Failure> {
-    let mut table = saved()?;
+fn save(join: &Join<'_>, identity: Option<&Identity>) -> Result<(), Failure> {
+    let mut table = saved(CONFIG_FILE)?;
     table.extend(settings(&join.machine.given));
     table.insert("data-dir".into(), join.machine.data_dir.to_string_lossy().as_ref().into());
-    table.insert("server".into(), servers.into());
+    if let Some(identity) = identity {
+        table.insert("server".into(), identity.server.as_str().into());
+    }
     let written = files::replace_private(Path::new(CONFIG_FILE), &format!("{HEADER}{table}"));
     written.map_err(|error| Failure::local(format!("{CONFIG_FILE} cannot be written: {error}")))
 }
 
-/// The given flags as keys of a file. Global ones, such as the token, are not among them.
+/// The given flags as keys of the service's file.
 fn settings(given: &ArgMatches) -> Table {
-    let (command, mut table) = (Cli::command(), Table::new());
-    for arg in command.find_subcommand("join").expect("this command").get_arguments() {
-        let (id, Some(long)) = (arg.get_id().as_str(), arg.get_long()) else { continue };
-        if NOT_SAVED.contains(&long)
-            || given.value_source(id).is_none_or(|by| by == ValueSource::DefaultValue)
-        {
-            continue;
-        }
-        // The service has another working directory.
-        let is_path = arg.get_value_names().into_iter().flatten().any(|name| name == "FILE" || name == "DIR");
-        let text = |value: &std::ffi::OsStr| match std::path::absolute(value) {
-            Ok(path) if is_path => path.to_string_lossy().into_owned(),
-            _ => value.to_string_lossy().into_owned(),
-        };
-        let values: Vec<String> = given.get_raw(id).into_iter().flatten().map(text).collect();
-        let value =
-            if arg.get_action().takes_values() { values.join(",").into() } else { Value::Boolean(true) };
-        table.insert(long.to_owned(), value);
-    }
+    let mut table = config_file::table("join", given);
+    table.retain(|flag, _| !NOT_SAVED.contains(&flag));
     table
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::args::Cli;
+    use clap::CommandFactory as _;
 
     #[test]
     fn the_service_gets_the_flags_of_its_roles_and_never_the_token() {
         let line = "holdfast join https://10.0.0.1:7070 --token hf_secret --zone a --roles edge --tls-listen [::]:443 \
                     --public-address 192.0.2.1 --public-address 2001:db8::1 --registry-auth auth.json \
-                    --microvm-dir guests --emulate-microvms";
+                    --microvm-dir guests --emulate-microvms --log postgres://ann:secret@db/log";
         let matches = Cli::command().try_get_matches_from(line.split(' ')).expect("valid");
         let mut table = settings(matches.subcommand_matches("join").expect("join"));
         for (key, end) in [("registry-auth", "/auth.json"), ("microvm-dir", "/guests")] {

@@ -43,7 +43,7 @@ const MASTER_KEY_POLL_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// The interval in which another server is asked for its key.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn cluster(http: &Http) -> Result<&Cluster> {
+pub(crate) fn cluster(http: &Http) -> Result<&Cluster> {
     http.cluster.as_ref().ok_or_else(|| refused(Code::Unavailable, "this server's log has no members"))
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn api_addresses(http: &Http) -> Vec<String> {
     let members = http.cluster.iter().flat_map(|cluster| cluster.log().status().members.into_values());
     let address = |member: Member| {
         let address = member.api.parse::<ServerAddress>().ok()?;
-        let pin = address.pin.or(http.pin).filter(|_| address.url.starts_with("https://"));
+        let pin = address.pin.or_else(|| pin(http)).filter(|_| address.url.starts_with("https://"));
         Some(ServerAddress { pin, ..address }.to_string())
     };
     members.filter_map(address).collect()
@@ -252,7 +252,7 @@ pub(crate) async fn join_token(
     let cluster = cluster(&http)?;
     if cluster.settings().listen.is_none() {
         let detail = "this member has no peer address, so no server can join through it";
-        let hint = "stop it, and give it an address: holdfast cluster init --data-dir DIR --peer HOST:PORT";
+        let hint = "holdfast nodes join-token --roles server (gives it one, without a restart)";
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }
     let body: MemberJoinRequest = request.json()?;
@@ -271,6 +271,11 @@ pub(crate) async fn join_token(
     let authority = cluster.identity().fingerprint().map_err(|error| internal(&error))?;
     let secret = Invitation { secret, authority }.to_string();
     Ok(Versioned::new(executed.event, MemberJoinSecret { outcome: Outcome::Executed, secret, expires }))
+}
+
+/// The fingerprint by which other machines know this server; none if they cannot reach it.
+pub(crate) fn pin(http: &Http) -> Option<Fingerprint> {
+    http.pin.or_else(|| http.cluster.as_ref()?.opened_pin())
 }
 
 pub(crate) fn internal(error: &dyn std::fmt::Display) -> ApiError {

@@ -2,32 +2,29 @@
 
 pub(crate) mod confirm_lost;
 pub(crate) mod foreign_nodes;
+pub(crate) mod join_tokens;
 pub(crate) mod overlay;
 pub(crate) mod plans;
 pub(crate) mod remove;
 pub(crate) mod reports;
 pub(crate) mod revoke;
 
-use super::tokens;
 use crate::bearer_secret::Secret;
 use crate::http::{
     ApiError, Caller, Executed, FromPath, Http, PathParams, RawRequest, Read, Result, Submission, Versioned,
     Write, missing, refused,
 };
 use axum::extract::State;
-use holdfast_api::{
-    Code, EnrolRequest, Enrolled, JoinTokenRequest, NodeRow, NodeSettings, Outcome, Page, Problem,
-};
+use holdfast_api::{Code, EnrolRequest, Enrolled, NodeRow, NodeSettings, Outcome, Page, Problem};
 use holdfast_domain::{
-    Actor, Command, JoinLimits, NewToken, NodeCommand, NodeHealth, Role, State as Decided,
+    Actor, Command, NodeCommand, NodeHealth, Role, State as Decided,
     plan::{Observed, RoleStatus},
     state::{Node, NodeState},
 };
 use holdfast_types::{
     Name, NodeId, Timestamp, TokenId, limits,
-    plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity, NodeRole},
+    plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity},
 };
-use std::collections::BTreeSet;
 
 /// Notes about refused connections in the row of one node.
 const REFUSED_CONNECTIONS_MAX: usize = 32;
@@ -188,33 +185,6 @@ pub(crate) async fn configure(write: Write<NodeSettings>, node: NodeId) -> Resul
 /// `POST /v1/nodes/{node}/activate`
 pub(crate) async fn activate(_: Write, node: NodeId) -> Result<Command> {
     Ok(Command::Node(NodeCommand::Activate { node }))
-}
-
-/// `POST /v1/join-tokens`: the secret is in this answer only.
-pub(crate) async fn create_join_token(write: Write<JoinTokenRequest>, (): ()) -> Result<(Command, String)> {
-    let (http, expires_in) = (&write.http, write.body.expires_in);
-    let secret = Secret::make(http.core.random());
-    let expires = Some(http.core.now().plus(tokens::lifetime(expires_in)?));
-    let name = "join".parse().expect("a valid name");
-    let token = NewToken { name, hash: secret.hash(), expires };
-    // The node trusts only a server with this fingerprint.
-    let shown = match http.pin {
-        Some(pin) => format!("{}.{pin}", secret.reveal()),
-        None => secret.reveal().to_owned(),
-    };
-    let both = BTreeSet::from([NodeRole::Agent, NodeRole::Edge]);
-    let roles =
-        if write.body.roles.is_empty() { both.clone() } else { write.body.roles.iter().copied().collect() };
-    // Without limits it also works while some servers are not upgraded.
-    let command = if roles == both && write.body.labels.is_none() {
-        NodeCommand::CreateJoin { token }
-    } else {
-        NodeCommand::CreateLimitedJoin {
-            token,
-            limits: JoinLimits { roles, labels: write.body.labels.clone() },
-        }
-    };
-    Ok((Command::Node(command), shown))
 }
 
 /// `POST /v1/enrol`: the join token in the body is the credential.

@@ -1,0 +1,239 @@
+//! The role `server` of `holdfast join`: its admission, its options and its readiness.
+//!
+//! The server has the data directory of the machine, as under `up`. The options that the cluster has passed on are in
+//! [`OPTIONS_FILE`]; a directory with that file and a log runs a server.
+
+use super::{Join, enrol};
+use crate::{
+    commands::setup::{join_failure, warn_without_master_key},
+    failure::Failure,
+    files,
+    node::host_name,
+    output,
+    roles::{
+        child::Spec,
+        config_file,
+        identity::{ENROL_WAIT, pinned_servers},
+    },
+};
+use clap::ArgMatches;
+use holdfast_api::{Client, Code, Ready, routes};
+use holdfast_server::{
+    cluster::{self, JoinError, Joiner, ServerToken, Settings, peer_port},
+    encryption::Source,
+};
+use holdfast_types::{DurationMs, limits};
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket},
+    path::Path,
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// The options of the server, below those of `join`.
+const OPTIONS_FILE: &str = "server.toml";
+/// Options that must be the same on every server, and need no file or program of its machine.
+const PASSED_ON: [&str; 12] = [
+    "server-name",
+    "console-host",
+    "route-ports",
+    "node-lease",
+    "ipv4-range",
+    "ipv6-range",
+    "acme-directory",
+    "acme-email",
+    "acme-resolver",
+    "webhook-allow",
+    "webhook-again",
+    "egress-allow",
+];
+/// Options that each server has for itself.
+const OWN: [&str; 8] = [
+    "config",
+    "data-dir",
+    "listen",
+    "name",
+    "leave-owner-token",
+    "public-address",
+    "master-key-file",
+    "master-key-command",
+];
+/// Begins the line for any other option of the leader. Its value may be a secret, and is not sent.
+const NOT_PASSED_ON: &str = "# not passed on: --";
+/// How long a server that is ready may take to get its vote.
+const VOTE_WAIT: Duration = Duration::from_secs(2);
+/// What a server without a vote calls itself.
+const LEARNER: &str = "learner";
+
+/// The content of [`OPTIONS_FILE`] for servers that join the one with this command line.
+pub fn passed_on(command_line: &ArgMatches) -> String {
+    let given = command_line.subcommand_matches("server").expect("it is this command");
+    let mut table = config_file::table("server", given);
+    let others =
+        table.keys().map(String::as_str).filter(|flag| !PASSED_ON.contains(flag) && !OWN.contains(flag));
+    let others: String = others.flat_map(|flag| [NOT_PASSED_ON, flag, "\n"]).collect();
+    table.retain(|flag, _| PASSED_ON.contains(&flag));
+    format!(
+        "# The options of the leader when this server joined. Flags of `holdfast join` come first.\n{others}{table}"
+    )
+}
+
+/// Whether this directory has joined with the role `server`.
+pub(super) fn has_joined(data_dir: &Path) -> bool {
+    data_dir.join(OPTIONS_FILE).exists() && data_dir.join("log/format").exists()
+}
+
+/// Where the server listens for other servers.
+pub(super) fn peer_listen(listen: SocketAddr) -> SocketAddr {
+    SocketAddr::new(listen.ip(), peer_port(listen))
+}
+
+/// Makes the data directory that of a member, which votes only after its server has started and caught up.
+pub(super) async fn admit(join: &Join<'_>, token: &ServerToken) -> Result<(), Failure> {
+    let (args, dir) = (&join.args, &join.machine.data_dir);
+    if let Some(named) = join.named_servers().filter(|_| !has_joined(dir)) {
+        let (_, servers) = pinned_servers(&token.node_token(), named);
+        enrol::check_server(&servers, join.global.timeout.unwrap_or(ENROL_WAIT).into()).await?;
+    }
+    let (ip, peers) = (own_address(join, &token.peer)?, peer_listen(args.listen));
+    let settings = Settings {
+        name: args.name.clone().unwrap_or_else(host_name).to_string(),
+        standby: true,
+        listen: Some(peers),
+        peer: SocketAddr::new(ip, peers.port()).to_string(),
+        api: format!("https://{}", SocketAddr::new(ip, args.listen.port())),
+        postgres: args.database.target(None)?,
+        ..Settings::default()
+    };
+    let (source, file) = (args.control.master_key.source(), dir.join(OPTIONS_FILE));
+    let master_key = source.clone().unwrap_or_else(|| Source::of(dir));
+    let joiner = Joiner { settings, votes: true, master_key, options_file: Some(file.clone()) };
+    cluster::join(dir, joiner, &token.peer, &token.invitation).await.map_err(|error| failure(&error))?;
+    if source.is_none() {
+        warn_without_master_key(dir);
+    }
+    let Ok(options) = std::fs::read_to_string(&file) else {
+        // It had joined with `cluster join`.
+        let written = files::replace_private(&file, "");
+        return written
+            .map_err(|error| Failure::local(format!("{} cannot be written: {error}", file.display())));
+    };
+    let own = config_file::table("join", &join.machine.given);
+    let named = options.lines().filter_map(|line| line.strip_prefix(NOT_PASSED_ON));
+    for flag in named.filter(|flag| !own.contains_key(*flag)) {
+        output::note(&format!(
+            "warning: the leader has --{flag}, which is not passed on: run this command again with it"
+        ));
+    }
+    Ok(())
+}
+
+fn failure(error: &JoinError) -> Failure {
+    let hint = match error {
+        JoinError::Refused(why) if why.contains("master key") || why.contains("a clock is wrong") => None,
+        JoinError::Refused(why) if why.contains("is taken") || why.contains("used by member") => Some(
+            "the same command with --name OTHER; if this machine replaces a server: holdfast cluster remove NAME, \
+             then a new token",
+        ),
+        JoinError::Refused(why) if why.contains("try again") || why.contains("command again") => {
+            Some("the same command")
+        }
+        JoinError::Refused(_) => {
+            Some("an owner creates a new token: holdfast nodes join-token --roles server,agent,edge")
+        }
+        JoinError::NoAnswer(_) => Some("allow that port between the servers, then the same command"),
+        _ => None,
+    };
+    hint.into_iter().fold(join_failure(error), Failure::with_hint)
+}
+
+/// The address at which the others reach this machine: by default the one from which it reaches `peer`.
+fn own_address(join: &Join<'_>, peer: &str) -> Result<IpAddr, Failure> {
+    let source = |to: SocketAddr| {
+        let any =
+            if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect(to).and_then(|()| socket.local_addr()).ok().map(|own| own.ip())
+    };
+    let listen = join.args.listen;
+    let given =
+        join.args.overlay.advertise.map(|(ip, _)| ip).or(Some(listen.ip()).filter(|ip| !ip.is_unspecified()));
+    match given.or_else(|| peer.to_socket_addrs().ok()?.find_map(source)) {
+        Some(ip) if ip.is_ipv6() && listen.is_ipv4() => {
+            let what = format!("other servers reach this one at {ip}, but it listens on {listen}");
+            Err(Failure::usage(what, format!("the same command with --listen [::]:{}", listen.port())))
+        }
+        Some(ip) => Ok(ip),
+        None => Err(Failure::cannot_start(
+            format!("this machine has no route to the server at {peer}"),
+            Some("create a token for another address: holdfast nodes join-token --advertise IP"),
+        )),
+    }
+}
+
+/// The command line of the server.
+pub(super) fn spec(join: &Join<'_>) -> Spec {
+    let (dir, listen) = (&join.machine.data_dir, join.args.listen.to_string());
+    let own = ["--listen".into(), listen.into(), "--config".into(), dir.join(OPTIONS_FILE).into()];
+    join.machine.role("server", dir.clone(), own)
+}
+
+/// The URL of the server on this machine.
+pub(super) fn url(join: &Join<'_>) -> String {
+    holdfast_server::address_of(&join.machine.data_dir, join.args.listen)
+}
+
+/// Waits until the server follows a leader, and then for up to [`VOTE_WAIT`] until it votes.
+pub(super) async fn wait(join: &Join<'_>, within: DurationMs) -> Result<Ready, Failure> {
+    let client = Client::new(&url(join), None).map_err(Failure::of_read)?;
+    let (deadline, mut vote_by) = (Instant::now() + Duration::from(within), None);
+    loop {
+        match client.read(routes::HEALTH_READY, &[]).await {
+            Ok(ready) => {
+                let by = *vote_by.get_or_insert(Instant::now() + VOTE_WAIT);
+                if ready.role != LEARNER || Instant::now() >= by {
+                    return Ok(ready);
+                }
+            }
+            Err(error) if Instant::now() >= deadline => {
+                let what =
+                    format!("this machine has joined, but its server is not ready after {within}: {error}");
+                let port = peer_port(join.args.listen);
+                let next = format!(
+                    "allow the other servers to reach port {port} here; journalctl -u holdfast-node -n 20"
+                );
+                return Err(Failure::new(Code::Unavailable, what, next));
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(limits::WAIT_POLL.into()).await;
+    }
+}
+
+/// The result for people.
+pub(super) fn text(server: &Ready) -> String {
+    let role = if server.role == LEARNER {
+        "a standby, which votes when another server has joined"
+    } else {
+        "a voter"
+    };
+    let warning = server.reason.as_ref().map(|why| format!("; warning: {why}")).unwrap_or_default();
+    format!("the server is ready: {role}{warning}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args::Cli;
+    use clap::CommandFactory as _;
+
+    #[test]
+    fn passes_on_shared_options_and_only_the_names_of_others() {
+        let line = "holdfast server --listen 0.0.0.0:1 --acme-directory off --server-name a.test --server-name b.test \
+                    --master-key-command secret --providers secret.toml";
+        let text = passed_on(&Cli::command().try_get_matches_from(line.split(' ')).expect("valid"));
+        let expected = "acme-directory = 'off'\nserver-name = 'a.test,b.test'";
+        assert_eq!(text.parse::<toml::Table>().ok(), expected.parse().ok());
+        assert!(text.contains("# not passed on: --providers\n") && !text.contains("secret"), "{text}");
+    }
+}
