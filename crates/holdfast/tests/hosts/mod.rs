@@ -7,6 +7,7 @@ mod edges;
 mod host_loss;
 mod instances;
 mod joining;
+mod leader_loss;
 mod multi_host_cluster;
 mod overlay;
 mod partitions;
