@@ -243,6 +243,12 @@ impl Server {
         self.core.state().token_hashes.contains_key(&Secret::from_text(token).hash())
     }
 
+    /// Sets what other servers get from this one: its name, unless its settings have one, and the options that joining
+    /// servers take over, as TOML.
+    pub fn introduce(&self, name: Name, options: String) {
+        self.cluster.introduce(name, self.address, options);
+    }
+
     /// The core, for programs that embed a server.
     pub fn core(&self) -> &Core {
         &self.core
@@ -290,6 +296,7 @@ impl Server {
         let pushed = PushedImages { store: images.clone(), cluster: Some(cluster.clone()) };
         parts.spawn(pushed.run(core.clone(), stop.clone()));
         let services = Services { core: core.clone(), router: router.clone(), audit, backups, images };
+        cluster.spawn_listeners(&mut parts, certificates.clone(), &router, &stop, &self.stop_peers);
         cluster.start_services(services);
         spawn_member(&mut parts, &cluster, &core, names, &stop);
         parts.spawn(cluster.clone().keep_api_addresses(core.clone(), self.address, pin, stop.clone()));
@@ -335,7 +342,7 @@ fn spawn_member(
     parts.spawn(cluster.clone().keep_addresses(core.clone(), stop.clone()));
     parts.spawn(cluster.clone().persist_commit_index(stop.clone()));
     parts.spawn(cluster.clone().report_fitness(core.clone(), stop.clone()));
-    parts.spawn(cluster.clone().monitor_health(stop.clone()));
+    parts.spawn(cluster.clone().monitor_health(core.clone(), stop.clone()));
 }
 
 /// The certificate of the API. Required on addresses that other machines can reach, because plain HTTP would expose

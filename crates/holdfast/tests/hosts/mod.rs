@@ -7,6 +7,8 @@ mod edges;
 mod host_loss;
 mod instances;
 mod joining;
+mod leader_loss;
 mod multi_host_cluster;
 mod overlay;
 mod partitions;
+mod servers;

@@ -50,6 +50,7 @@ impl Cluster {
     }
 
     fn urls(&self, node: NodeId, api: &str, pin: Option<Fingerprint>) -> Vec<String> {
+        let pin = pin.or_else(|| self.opened_pin());
         let announced = self.0.api_addresses.lock().get(&node).filter(|urls| !urls.is_empty()).cloned();
         announced.unwrap_or_else(|| pinned(api, pin).into_iter().collect())
     }
@@ -64,6 +65,7 @@ impl Cluster {
     ) {
         let keep = async {
             loop {
+                let pin = pin.or_else(|| self.opened_pin());
                 let machine = if listen.ip().is_loopback() { Host::default() } else { self.machine(&core) };
                 let own = own_urls(&self.settings().api, listen, &machine);
                 let own = own.iter().filter_map(|url| pinned(url, pin)).collect();

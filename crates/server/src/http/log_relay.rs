@@ -101,10 +101,10 @@ impl LogRelay {
                 _ => {}
             }
         }
-        match agents.get(&node).map(|agent| agent.requests.try_send(request)) {
+        match agents.get(&node).map(|agent| agent.requests.try_reserve().map(|slot| slot.send(request))) {
             Some(Ok(())) => Ok(()),
-            Some(Err(mpsc::error::TrySendError::Full(_))) => Err("has too many pending requests"),
-            Some(Err(mpsc::error::TrySendError::Closed(_))) => {
+            Some(Err(mpsc::error::TrySendError::Full(()))) => Err("has too many pending requests"),
+            Some(Err(mpsc::error::TrySendError::Closed(()))) => {
                 agents.remove(&node);
                 Err("is not connected")
             }

@@ -43,7 +43,7 @@ const MASTER_KEY_POLL_TIMEOUT: DurationMs = DurationMs::from_secs(5);
 /// The interval in which another server is asked for its key.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-fn cluster(http: &Http) -> Result<&Cluster> {
+pub(crate) fn cluster(http: &Http) -> Result<&Cluster> {
     http.cluster.as_ref().ok_or_else(|| refused(Code::Unavailable, "this server's log has no members"))
 }
 
@@ -190,6 +190,8 @@ pub(crate) async fn status(read: Read, (): ()) -> Result<ClusterStatus> {
 
 /// The name of a member without a name.
 const UNNAMED: &str = "unnamed";
+/// Why a standby has no vote.
+const STANDBY: &str = "standby: it votes when another server has joined";
 
 /// What a member reports. `now` is the time by its own clock.
 fn row(
@@ -206,6 +208,7 @@ fn row(
         Err(TransportError::Refused(why)) => (None, Some(format!("refuses: {why}"))),
     };
     let known = report.as_ref();
+    let standby = known.filter(|report| report.is_standby()).map(|_| STANDBY.to_owned());
     MemberRow {
         node,
         name: member.name.parse().unwrap_or_else(|_| UNNAMED.parse().expect("a valid name")),
@@ -225,7 +228,7 @@ fn row(
         fenced: known.is_some_and(|report| report.fenced),
         short_of_space: known.is_some_and(|report| report.short_of_space),
         aside: known.map(|report| report.aside.clone()).unwrap_or_default(),
-        trouble: report.and_then(|report| report.trouble).or(unreachable),
+        trouble: report.and_then(|report| report.trouble).or(unreachable).or(standby),
     }
 }
 
@@ -238,7 +241,7 @@ pub(crate) async fn join_token(
     let cluster = cluster(&http)?;
     if cluster.settings().listen.is_none() {
         let detail = "this member has no peer address, so no server can join through it";
-        let hint = "stop it, and give it an address: holdfast cluster init --data-dir DIR --peer HOST:PORT";
+        let hint = "holdfast nodes join-token --roles server (gives it one, without a restart)";
         return Err(refused(Code::Conflict, detail).with_hint(hint));
     }
     let body: MemberJoinRequest = request.json()?;
@@ -257,6 +260,11 @@ pub(crate) async fn join_token(
     let authority = cluster.identity().fingerprint().map_err(|error| internal(&error))?;
     let secret = Invitation { secret, authority }.to_string();
     Ok(Versioned::new(executed.event, MemberJoinSecret { outcome: Outcome::Executed, secret, expires }))
+}
+
+/// The fingerprint by which other machines know this server; none if they cannot reach it.
+pub(crate) fn pin(http: &Http) -> Option<Fingerprint> {
+    http.pin.or_else(|| http.cluster.as_ref()?.opened_pin())
 }
 
 pub(crate) fn internal(error: &dyn std::fmt::Display) -> ApiError {
