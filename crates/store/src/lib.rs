@@ -3,6 +3,11 @@
 //! Backups of the log and of volumes open their stores here, so both take the same URLs and have the same retries and
 //! timeouts. An object that was written is durable, and is there whole or not at all.
 
+mod probe;
+mod ranges;
+
+pub use probe::{Deletion, ProbeError};
+
 use holdfast_types::{DurationMs, Timestamp, limits};
 use object_store::{
     BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
@@ -135,10 +140,26 @@ impl Location {
             .with_retry(retry)
             .with_client_options(options)
             .with_conditional_put(S3ConditionalPut::ETagMatch)
+            // Not every server has `DeleteObjects`, and objects are deleted one by one anyway.
+            .with_disable_bulk_delete(true)
+            .with_http_connector(ranges::Connector)
             .build()
             .map_err(failed)?;
         let prefix = Name::parse(prefix).map_err(|error| failed(error.into()))?;
         Ok(Self { objects: Arc::new(objects), prefix, shown: url.into(), dir: None })
+    }
+
+    /// The names of the folders in a folder; `""` is the top.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub async fn folders(&self, folder: &str) -> object_store::Result<Vec<String>> {
+        let listed = self.objects.list_with_delimiter(Some(&self.at(folder))).await?;
+        Ok(listed.common_prefixes.iter().filter_map(|it| Some(it.filename()?.to_owned())).collect())
+    }
+
+    fn at(&self, name: &str) -> Name {
+        self.prefix.parts().chain(Name::from(name).parts()).collect()
     }
 }
 
