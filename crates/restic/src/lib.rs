@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - A snapshot is written only when all that it needs is stored and indexed, and the lock is still held.
-//! - Reading (`open`, `list`, `find`, `restore`) writes nothing to the store.
+//! - Reading (`open`, `list`, `contents`, `find`, `restore`) writes nothing to the store.
 //! - A store that fails is never reported as damage.
 
 mod error;
@@ -16,6 +16,7 @@ mod error;
 mod open;
 
 mod backup;
+mod contents;
 mod maintenance;
 mod restore;
 mod snapshot;
@@ -31,6 +32,7 @@ mod rustic;
 
 pub use backup::Source;
 pub use chunker::content_hash;
+pub use contents::Contents;
 pub use error::Error;
 
 use error::Result;

@@ -25,6 +25,8 @@ pub(crate) const REPOSITORY_LOCK_RENEW: DurationMs = DurationMs::from_secs(5 * 6
 const REPOSITORY_LOCK_LOST: DurationMs = DurationMs::from_secs(22 * 60);
 /// A lock of this age is ignored and removed, as `restic unlock` does.
 const REPOSITORY_LOCK_STALE: DurationMs = DurationMs::from_secs(30 * 60);
+/// A lock file of this age, by the store's clock, is not even read: a store that forbids deleting keeps them all.
+const REPOSITORY_LOCK_UNREAD: DurationMs = DurationMs::from_secs(24 * 3600);
 
 /// The locks that this process holds. Others with its pid could not be removed when their work ended.
 static OWN_LOCKS: Mutex<BTreeSet<Id>> = Mutex::new(BTreeSet::new());
@@ -72,7 +74,13 @@ impl LockFile {
 /// Fails if a lock other than `own` excludes one of this mode. Returns the stale ones.
 pub(crate) fn check(objects: &Objects, key: &Key, mode: Mode, own: Option<Id>) -> Result<Vec<Id>> {
     let mut stale = Vec::new();
-    for (id, listed) in objects.list(Kind::Lock)?.into_iter().filter(|(id, _)| Some(*id) != own) {
+    let all = objects.list(Kind::Lock)?;
+    let now = own.and_then(|own| all.get(&own)).map_or(Timestamp::ZERO, |own| own.written);
+    for (id, listed) in all.into_iter().filter(|(id, _)| Some(*id) != own) {
+        if now.since(listed.written) > REPOSITORY_LOCK_UNREAD {
+            stale.push(id);
+            continue;
+        }
         let read = match objects.get(Kind::Lock, &id) {
             Ok(bytes) => key.open_file(&bytes),
             Err(error) if error.is_damage() => None,
@@ -112,7 +120,9 @@ impl Lock {
         let lock = Self(Arc::new(holder));
         // restic itself stops at stale locks until they are removed.
         for stale in check(objects, key, mode, Some(file.0))? {
-            objects.remove(Kind::Lock, &stale)?;
+            if !objects.try_remove(Kind::Lock, &stale)? {
+                break;
+            }
         }
         Ok(lock)
     }

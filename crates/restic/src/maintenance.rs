@@ -23,7 +23,8 @@ const REPACK_PERCENT: u64 = 25;
 impl Repository {
     /// Forgets the backups with these ids, removes data that no snapshot needs, and checks the structure of the rest.
     ///
-    /// It also removes what an interrupted backup has uploaded, so call it after one that succeeded.
+    /// It also removes what an interrupted backup has uploaded, so call it after one that succeeded. A store that forbids
+    /// deleting stays as it is.
     ///
     /// # Errors
     /// The repository is locked or damaged, or the store fails. Backups may have been forgotten even so.
@@ -31,7 +32,10 @@ impl Repository {
         let lock = Lock::take(&self.objects, &self.key, Mode::Exclusive)?;
         for id in forget.iter().filter_map(|id| id.parse::<Id>().ok()) {
             lock.0.keep()?;
-            self.objects.remove(Kind::Snapshot, &id)?;
+            if !self.objects.try_remove(Kind::Snapshot, &id)? {
+                return Ok(());
+            }
+            self.objects.remove(Kind::Proof, &id)?;
         }
         self.objects.remove_unfinished(SystemClock.now())?;
         self.exact_index(&lock)?;

@@ -32,6 +32,8 @@ pub(crate) enum Kind {
     Pack,
     /// What a repair has set aside. restic does not look there.
     Damaged,
+    /// The proof of the snapshot with the same id. restic does not look there either.
+    Proof,
 }
 
 impl Kind {
@@ -44,6 +46,7 @@ impl Kind {
             Self::Index => "index",
             Self::Pack => "data",
             Self::Damaged => "damaged",
+            Self::Proof => "proofs",
         }
     }
 
@@ -193,6 +196,17 @@ impl Objects {
     /// Removes a file; fine if it is gone.
     pub(crate) fn remove(&self, kind: Kind, id: &Id) -> Result<()> {
         self.call(&kind.name(id), |store, name| async move { store.delete(&name).await }).map(drop)
+    }
+
+    /// The same, but returns `false` if the store forbids it.
+    pub(crate) fn try_remove(&self, kind: Kind, id: &Id) -> Result<bool> {
+        let removed = self.call(&kind.name(id), |store, name| async move {
+            match store.delete(&name).await {
+                Err(object_store::Error::PermissionDenied { .. }) => Ok(false),
+                deleted => deleted.map(|()| true),
+            }
+        })?;
+        Ok(removed.unwrap_or(true))
     }
 
     /// The files of a kind. Others in its folder are ignored.

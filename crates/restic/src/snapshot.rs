@@ -76,7 +76,7 @@ impl SnapshotFile {
         Self { time, tree, paths, hostname: source.label.into(), tags }
     }
 
-    fn tag(&self, name: &str) -> Option<&str> {
+    pub(crate) fn tag(&self, name: &str) -> Option<&str> {
         self.tags.iter().find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
     }
 
@@ -162,7 +162,7 @@ impl Repository {
         })
     }
 
-    fn ours(&self, snapshots: Vec<(Id, Option<SnapshotFile>)>) -> Vec<(Backup, SnapshotFile)> {
+    pub(crate) fn ours(&self, snapshots: Vec<(Id, Option<SnapshotFile>)>) -> Vec<(Backup, SnapshotFile)> {
         let ours = snapshots.into_iter().filter_map(|(id, file)| {
             let file = file?;
             Some((file.backup(&id, &self.objects.url)?, file))

@@ -2,6 +2,8 @@
 
 use crate::fixture::*;
 use holdfast_restic::Error;
+use holdfast_store::{Deletion, Location};
+use holdfast_types::{DurationMs, volume::Proof};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
@@ -16,14 +18,14 @@ use std::{
     fs,
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
 };
 use tokio::net::TcpListener;
 
-/// How many more requests for packs are served. After that, all requests are refused.
+/// How many more requests for packs are served; after that, all requests are refused. And whether deleting is forbidden.
 #[derive(Clone)]
-struct Allowance(Arc<AtomicI64>);
+struct Allowance(Arc<AtomicI64>, Arc<AtomicBool>);
 
 impl Allowance {
     fn set(&self, requests: i64) {
@@ -34,6 +36,9 @@ impl Allowance {
 #[async_trait::async_trait]
 impl S3Access for Allowance {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        if request.method() == "DELETE" && self.1.load(Ordering::SeqCst) {
+            return Err(s3s::s3_error!(AccessDenied));
+        }
         let cost = i64::from(request.uri().path().contains("/data/"));
         if self.0.fetch_sub(cost, Ordering::SeqCst) >= cost && request.credentials().is_some() {
             Ok(())
@@ -45,7 +50,8 @@ impl S3Access for Allowance {
 
 /// Makes a bucket the store of the fixture.
 fn serve(fixture: &mut RepositoryFixture) -> Allowance {
-    let (root, allowance) = (fixture.dir.path().join("s3"), Allowance(Arc::new(i64::MAX.into())));
+    let (root, allowance) =
+        (fixture.dir.path().join("s3"), Allowance(Arc::new(i64::MAX.into()), Arc::default()));
     fs::create_dir_all(root.join("backups")).unwrap();
     let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(root).unwrap());
     builder.set_auth(SimpleAuth::from_single("the-user", "the-secret"));
@@ -120,4 +126,30 @@ fn wrong_credentials_or_bucket_are_store_errors() {
     fixture.store.variables.remove("AWS_SECRET_ACCESS_KEY");
     let error = fixture.init().unwrap_err().to_string();
     assert!(error.contains("403"), "the request goes to the bucket, not the metadata service: {error}");
+}
+
+#[test]
+fn bucket_that_forbids_deleting_keeps_backups_and_proofs() {
+    let mut fixture = RepositoryFixture::filled(MIB);
+    let allowance = serve(&mut fixture);
+    let settings = holdfast_store::settings_from(&fixture.store.variables);
+    let location = Location::bucket(settings, &fixture.store.url).unwrap();
+    assert_eq!(fixture.runtime.block_on(location.probe(1)).unwrap(), Deletion::Allowed);
+    allowance.1.store(true, Ordering::SeqCst);
+    assert_eq!(fixture.runtime.block_on(location.probe(2)).unwrap(), Deletion::Forbidden);
+
+    // Each step leaves its lock behind.
+    let repository = fixture.init().unwrap();
+    let first = fixture.back_up(&repository);
+    repository.prune(std::slice::from_ref(&first.id)).unwrap();
+    let second = fixture.back_up(&repository);
+    fixture.assert_is_image(&fixture.restore(&repository, &second).unwrap());
+
+    let proof = Some(Proof { at: second.at, restored_in: DurationMs::from_secs(1), with_command: true });
+    for (backup, proof) in [(&first, proof), (&second, proof), (&first, None)] {
+        repository.store_proof(&backup.id, proof).unwrap();
+    }
+    let contents = fixture.open().unwrap().contents().unwrap();
+    assert_eq!(contents.label, "org/app/env/data");
+    assert_eq!(contents.backups.iter().map(|backup| backup.proof).collect::<Vec<_>>(), [None, proof]);
 }

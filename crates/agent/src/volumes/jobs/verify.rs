@@ -163,8 +163,26 @@ async fn verify(
             findings.invalidates_all = matches!(filled, Err(Failed::Repository(_)));
         }
     }
-    filled?;
-    check(volume, &backup, millis(began.elapsed()), findings, cancel).await
+    let checked = match filled {
+        Ok(()) => check(volume, &backup, millis(began.elapsed()), findings, cancel).await,
+        failed => failed,
+    };
+    let is_affected =
+        |other: &&Backup| other.id == backup.id || (findings.invalidates_all && other.proof.is_some());
+    let ids: Vec<String> =
+        volume.record().report.backups.iter().filter(is_affected).map(|it| it.id.clone()).collect();
+    let proof = match &checked {
+        Ok(()) => findings.proof,
+        Err(Failed::Other(_)) if backup.proof.is_none() && findings.proof.is_some() => findings.proof,
+        Err(Failed::Other(_)) => return checked,
+        Err(Failed::Repository(_) | Failed::Content(_)) => None,
+    };
+    // The store has the result too, for the day when the log and this node are gone.
+    let stored = repository.call(move |opened| ids.iter().try_for_each(|id| opened.store_proof(id, proof)));
+    if let Err(error) = stored.await {
+        tracing::warn!(volume = %volume.id, %error, "cannot store the result of the verification");
+    }
+    checked
 }
 
 /// Checks the file system of the restored copy, and runs the app's command on it. Both happen in microVMs if a guest may

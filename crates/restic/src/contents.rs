@@ -1,0 +1,64 @@
+//! What a repository says of itself to a cluster that has no record of it: its volume's name, its backups, and their proofs.
+
+use crate::{Repository, error::Result, objects::Kind, parallel};
+use holdfast_types::volume::{Backup, Proof};
+use rustic_core::Id;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// What a repository holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Contents {
+    /// `ORG/APP/ENV/NAME` of the newest backup; empty without one.
+    pub label: String,
+    /// Its backups with their proofs, oldest first.
+    pub backups: Vec<Backup>,
+    /// The number of snapshot files that cannot be read. Each may be a newer backup.
+    pub damaged: usize,
+}
+
+/// Encrypted as restic's files are. It names its backup, so a copy under another name proves nothing.
+#[derive(Serialize, Deserialize)]
+struct ProofFile {
+    backup: Id,
+    proof: Option<Proof>,
+}
+
+impl Repository {
+    /// Reads all snapshots and proofs.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn contents(&self) -> Result<Contents> {
+        let snapshots = self.snapshots("")?;
+        let damaged = snapshots.iter().filter(|(_, file)| file.is_none()).count();
+        let mut ids: Vec<Id> = snapshots.iter().map(|(id, _)| *id).collect();
+        let proven = self.objects.list(Kind::Proof)?;
+        ids.retain(|id| proven.contains_key(id));
+        let proofs = parallel(&ids, |(): &mut (), id| {
+            let file: Option<ProofFile> = match self.objects.get_unchecked(Kind::Proof, id) {
+                Ok(bytes) => self.key.open_file(&bytes),
+                Err(error) if error.is_damage() => None,
+                Err(error) => return Err(error),
+            };
+            let proof = file.filter(|file| file.backup == *id).and_then(|file| file.proof);
+            Ok(vec![(id.to_hex().as_str().to_owned(), proof)])
+        })?;
+        let proofs: BTreeMap<String, Option<Proof>> = proofs.into_iter().collect();
+        let ours = self.ours(snapshots);
+        let label = ours.last().and_then(|(_, file)| file.tag("label")).unwrap_or_default().to_owned();
+        let backups = ours
+            .into_iter()
+            .map(|(backup, _)| Backup { proof: proofs.get(&backup.id).copied().flatten(), ..backup });
+        Ok(Contents { label, backups: backups.collect(), damaged })
+    }
+
+    /// Stores the proof of the backup with this id, or withdraws it.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn store_proof(&self, id: &str, proof: Option<Proof>) -> Result<()> {
+        let Ok(backup) = id.parse::<Id>() else { return Ok(()) };
+        self.objects.put(Kind::Proof, &backup, self.key.seal_file(&ProofFile { backup, proof }))
+    }
+}
