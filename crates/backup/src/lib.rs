@@ -20,6 +20,7 @@
 mod archive;
 mod drill;
 mod encryption;
+mod files;
 pub mod key;
 mod manifest;
 mod owner;
@@ -37,6 +38,7 @@ mod claims_tests;
 
 pub use archive::{ArchiveError, Archiver, Step};
 pub use drill::{Drilled, clear_drill, drill};
+pub use files::{FILE_CHUNK, Files, master_keys, store_master_keys};
 pub use key::{Key, KeyError, KeyId};
 pub use manifest::{Digest, Id, IdError, Listed, Origin, Surveyed, list, survey};
 pub use object_store::aws::AmazonS3Builder;

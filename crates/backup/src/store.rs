@@ -6,6 +6,8 @@
 //! objects/<name>                 parts of logs and snapshots, named by key and content
 //! manifests/<id>                 one for each backup, written last
 //! log/<before>-<last>-<tag>      what was archived since, by the entries it follows and ends with
+//! files/<name>-<chunk>           pushed images; see `files`
+//! keys/<name>                    master keys
 //! others/<cluster>/…             the same once more, of a cluster that used this place by mistake
 //! ```
 
@@ -251,7 +253,8 @@ impl Store {
     }
 
     /// A store in a subdirectory of this one.
-    pub(crate) fn within(&self, path: &str) -> Self {
+    #[must_use]
+    pub fn within(&self, path: &str) -> Self {
         Self {
             inner: Arc::clone(&self.inner),
             prefix: self.at(path),
