@@ -1,6 +1,6 @@
 //! Automatic backups.
 
-use holdfast_types::{EventId, Timestamp};
+use holdfast_types::{ByteSize, EventId, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -54,7 +54,7 @@ pub struct ArchiveRow {
 /// A failed backup step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct BackupFailure {
-    /// The step: `backup`, `archive`, `prune` or `drill`.
+    /// The step: `backup`, `archive`, `prune`, `drill` or `images`.
     pub step: String,
     /// The error.
     pub why: String,
@@ -73,4 +73,39 @@ pub struct BackupAsked {
     pub event: EventId,
     /// When it was requested, by the server's clock.
     pub at: Timestamp,
+}
+
+/// What the loss of a machine would cost now.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RecoveryStatus {
+    /// The cluster's backup store; absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<String>,
+    /// What would be lost, in words. Empty if nothing would.
+    pub losses: Vec<String>,
+    /// What could not be recovered at all.
+    pub problems: Vec<crate::VolumeProblem>,
+}
+
+/// A repository in a backup store, as it describes itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredVolume {
+    /// `ORG/APP/ENV/NAME`; empty if it has no backup or cannot be read.
+    pub label: String,
+    /// Its URL.
+    pub repository: String,
+    /// The number of its backups.
+    pub backups: usize,
+    /// The size of the volume in the newest one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<ByteSize>,
+    /// The time of the newest one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest: Option<Timestamp>,
+    /// The time of the newest proven one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proven: Option<Timestamp>,
+    /// Why it cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }

@@ -66,7 +66,9 @@ pub use audit::{
     AuditConfirmation, AuditJournal, AuditMore, AuditNews, AuditPage, AuditQuery, AuditRequest, AuditRow,
     AuditType, AuditVerified, UnknownAuditType,
 };
-pub use backups::{ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus};
+pub use backups::{
+    ArchiveRow, BackupAsked, BackupFailure, BackupRow, BackupStatus, RecoveryStatus, StoredVolume,
+};
 pub use certificates::{
     CertificateDetails, CertificateRequest, CertificateRow, CertificateState, NodeCertificates,
     NodeCertificatesQuery,

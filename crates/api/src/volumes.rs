@@ -294,7 +294,7 @@ pub struct VolumeDeleteRequest {
     pub acknowledge: Vec<String>,
 }
 
-/// Set where an org's volumes are backed up to. What is absent stays as it is.
+/// Set where an org's volumes, or the whole cluster, are backed up to. What is absent stays as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupStoreRequest {
@@ -302,7 +302,8 @@ pub struct BackupStoreRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
     /// The org's password, which opens all repositories. Without one, a first store, or one whose password nodes were
-    /// given, gets a generated one, which is returned only once.
+    /// given, gets a generated one, which is returned only once. For the cluster it is the recovery key: 32 bytes in
+    /// base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<SecretText>,
     /// Variables of S3 to set, such as `AWS_ENDPOINT` and `AWS_ACCESS_KEY_ID`. An empty value removes one, and a new
@@ -313,6 +314,9 @@ pub struct BackupStoreRequest {
     /// below `URL/NODE_ID`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
+    /// Do not try the store or the password, as for a directory that only the nodes have.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_check: bool,
 }
 
 /// Change the URL, the endpoint or the password of a store that holds backups.

@@ -23,11 +23,13 @@ pub enum BackupStep {
     Prune,
     /// Restoring the last backup aside and folding it.
     Drill,
+    /// Copying pushed images. Since format 10.
+    Images,
 }
 
 impl BackupStep {
     /// All of them.
-    pub const ALL: [Self; 4] = [Self::Backup, Self::Archive, Self::Prune, Self::Drill];
+    pub const ALL: [Self; 5] = [Self::Backup, Self::Archive, Self::Prune, Self::Drill, Self::Images];
 
     /// As people read it.
     pub const fn as_str(self) -> &'static str {
@@ -36,6 +38,7 @@ impl BackupStep {
             Self::Archive => "archive",
             Self::Prune => "prune",
             Self::Drill => "drill",
+            Self::Images => "images",
         }
     }
 }

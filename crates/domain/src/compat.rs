@@ -73,6 +73,8 @@ pub enum Feature {
     AppDomain,
     /// Environments that expire, and roles on them.
     Previews,
+    /// One store for the backups of the whole cluster.
+    ClusterStore,
 }
 
 impl Feature {
@@ -94,6 +96,7 @@ impl Feature {
             Self::ImageDefaults | Self::Services | Self::Runs | Self::SecretReferences => STACKS_FORMAT,
             Self::Microvms => 8,
             Self::PushedImages | Self::AppDomain | Self::Previews => 9,
+            Self::ClusterStore => 10,
         }
     }
 }

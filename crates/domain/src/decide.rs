@@ -162,6 +162,10 @@ pub fn decide(state: &State, command: &Command, context: &Context) -> Result<Dec
     let decision = dispatch(state, command, context)?;
     // One command fits into a batch of the log.
     at_most("events that one command may cause", decision.events.len(), limits::COMMAND_EVENTS)?;
+    // A recovery brings back what was admitted before.
+    if matches!(command, Command::Volume(crate::volumes::VolumeCommand::Recover { .. })) {
+        return Ok(decision);
+    }
     crate::microvms::check_planned(state, &decision.events, context)?;
     crate::images::check_deploy(state, &decision.events, context)?;
     crate::quotas::check(state, &decision.events, context)?;

@@ -203,6 +203,7 @@ impl State {
             && self.edge_generation == before.edge_generation
             && self.nodes.ptr_eq(&before.nodes)
             && self.volumes.stores.ptr_eq(&before.volumes.stores)
+            && self.volumes.cluster_store == before.volumes.cluster_store
             && self.members.ptr_eq(&before.members)
             && self.webhooks.all.ptr_eq(&before.webhooks.all)
             && config.due.ptr_eq(&old.due)

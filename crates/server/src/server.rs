@@ -45,7 +45,7 @@ pub struct Config {
     pub console_host: Option<HostName>,
     /// The first org of a new log.
     pub org: Name,
-    /// Automatic backups; none if not configured.
+    /// Automatic backups; none if this server makes none.
     pub backups: Option<backups::Settings>,
     /// Identity providers for logins; none if not configured.
     pub providers: Option<providers::Settings>,
@@ -284,7 +284,8 @@ impl Server {
         let backups = self.config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
             let log = Arc::new(cluster.log().clone());
-            parts.spawn(backups.run(core.clone(), log, cluster.data_dir().join("log"), stop.clone()));
+            let dir = cluster.data_dir().join("log");
+            parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()));
         }
         let pushed = PushedImages { store: images.clone(), cluster: Some(cluster.clone()) };
         parts.spawn(pushed.run(core.clone(), stop.clone()));
@@ -515,6 +516,28 @@ pub async fn init(
     ended
 }
 
+/// Runs `work` on the log of a stopped server that is its only member. No reconciler runs meanwhile.
+pub(crate) async fn with_core<T>(
+    data_dir: &Path,
+    work: impl AsyncFnOnce(&Core) -> T,
+) -> Result<T, ServerError> {
+    let (dir, runtime) = (data_dir.to_owned(), Handle::current());
+    let opened = tokio::task::spawn_blocking(move || Cluster::open(&dir, runtime, None)).await;
+    let failed = |source| ServerError::Log { dir: data_dir.to_owned(), source };
+    let cluster = opened.expect("opening does not panic").map_err(failed)?;
+    // The log has its first org already.
+    let ended = match replay_and_bootstrap(&cluster, &"main".parse().expect("a valid name"), None).await {
+        Ok((core, writer, _)) => {
+            let result = work(&core).await;
+            writer.end().await;
+            Ok(result)
+        }
+        Err(error) => Err(error),
+    };
+    tokio::task::spawn_blocking(move || cluster.log().close()).await.expect("closing does not panic");
+    ended
+}
+
 /// Opens the port for other members, if one is configured.
 async fn listen_for_members(cluster: &Cluster, config: &Config) -> Result<Option<TcpListener>, ServerError> {
     let Some(address) = cluster.settings().listen else { return Ok(None) };
@@ -577,7 +600,7 @@ async fn replay_and_bootstrap(
 }
 
 /// Stores the secret of the first owner token until it is handed over, so that a crash cannot lock out all users.
-const OWNER_FILE: &str = "owner-token";
+pub(crate) const OWNER_FILE: &str = "owner-token";
 
 fn stored_owner_token(dir: &Path) -> Option<Secret> {
     let text = std::fs::read_to_string(dir.join(OWNER_FILE)).ok()?;

@@ -31,7 +31,13 @@ const MAY_USE: [(&str, &[&str]); 27] = [
     ("store", &["types"]),
     ("restic", &["types", "rt", "store"]),
     ("pool", &["types"]),
-    ("server", &["types", "domain", "api", "formats", "rt", "egress", "oci", "acme", "log", "backup"]),
+    (
+        "server",
+        &[
+            "types", "domain", "api", "formats", "rt", "egress", "oci", "acme", "log", "backup", "restic",
+            "store",
+        ],
+    ),
     // Pages use API responses and the server's browser sessions.
     ("console", &["types", "domain", "api", "server"]),
     ("agent", &["types", "api", "rt", "egress", "oci", "client", "pool", "restic", "guest"]),

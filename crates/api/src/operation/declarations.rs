@@ -163,6 +163,15 @@ operations! {
     BACKUP_STORE_SET: Write<crate::BackupStoreRequest> = write("/v1/orgs/{org}/backup-store", Operate).on_cluster();
     /// Change the URL or the password of a store that holds backups
     BACKUP_STORE_REPLACE: Act<crate::BackupStoreReplaceRequest> = guarded("/v1/orgs/{org}/backup-store/replace").on_cluster();
+    /// List the repositories in the backup store by volume, also those that the cluster has no record of
+    BACKUP_STORE_VOLUMES: List<crate::StoredVolume> =
+        list("/v1/orgs/{org}/backup-store/volumes", Operate).on_cluster().by_leader();
+    /// Get the cluster's backup store, and what the loss of a machine would cost
+    BACKUPS: One<crate::RecoveryStatus> = one("/v1/backups").to(May(ReadServer)).by_leader();
+    /// Back up the log, pushed images and volumes to a store; a generated recovery key is returned only once
+    BACKUPS_SET: Write<crate::BackupStoreRequest> = write("/v1/backups/store", Enlarge).reauthenticated();
+    /// Change the URL or the recovery key of the cluster's backup store
+    BACKUPS_REPLACE: Act<crate::BackupStoreReplaceRequest> = guarded("/v1/backups/store/replace").to(May(Enlarge));
     /// List the routes of an org
     ROUTES: List<RouteRow> = list("/v1/orgs/{org}/routes", Read).by_leader_first().filtered();
     /// List the grants that an environment has given for its host names

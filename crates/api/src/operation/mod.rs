@@ -92,7 +92,7 @@ pub enum Permission {
     Govern,
     /// Manage one's own password, tokens and session.
     Own,
-    /// Add servers to the cluster, which get the whole log and a vote.
+    /// Add servers to the cluster, which get the whole log and a vote; set its backup store, which gets its keys.
     Enlarge,
     /// Write configuration values, drafts and comments. The settings of a namespace further restrict who writes,
     /// approves and publishes.

@@ -73,7 +73,7 @@ pub(crate) fn room(
 /// Rejects a manifest that asks for backups in an org that has no store for them.
 pub(crate) fn store(state: &State, org: OrgId, manifest: &Manifest) -> Result<(), Rejection> {
     let index = manifest.volumes.iter().position(|volume| volume.backup.is_some());
-    let Some(index) = index.filter(|_| !state.volumes.stores.contains_key(&org)) else { return Ok(()) };
+    let Some(index) = index.filter(|_| state.volumes.store_of(org).is_none()) else { return Ok(()) };
     let problem =
         "this org has no backup store: set one with holdfast volumes store set, or leave backup out";
     Err(ValidationError { path: format!("volumes[{index}].backup"), problem: problem.to_owned() }.into())

@@ -54,7 +54,7 @@ fn findings(
         .map(|_| format!("is on node {}, which is offline; {}", state.node_name(volume.node), copy()));
     let failed = match &volume.report.backup_failure {
         Some(failure) => Some(format!("could not be backed up: {}", failure.error)),
-        None if volume.backup.is_some() && !state.volumes.stores.contains_key(&volume.org) => {
+        None if volume.backup.is_some() && state.volumes.store_of(volume.org).is_none() => {
             Some("is not backed up: its org has no backup store".to_owned())
         }
         None => None,

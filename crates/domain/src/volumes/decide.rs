@@ -1,6 +1,8 @@
 //! Decisions about volumes.
 
-use super::{Loss, Rooms, Volume, VolumeCommand, VolumeEvent, VolumeRefusal, guests, replica_name, report};
+use super::{
+    Loss, Rooms, Volume, VolumeCommand, VolumeEvent, VolumeRefusal, guests, recovery, replica_name, report,
+};
 use crate::{
     command::Context,
     compat::Feature,
@@ -51,6 +53,11 @@ pub(crate) fn decide(
             check_url("the store's URL", url)?;
             let event = VolumeEvent::StoreSet { org: *org, url: url.clone(), sealed: sealed.clone() };
             Ok(done(vec![Event::Volume(event)], format!("volumes are backed up to {url}")))
+        }
+        VolumeCommand::SetClusterStore { url, sealed } => recovery::set_store(state, url, sealed),
+        VolumeCommand::AbandonNode { node, confirmed } => recovery::abandon_node(state, *node, confirmed),
+        VolumeCommand::Recover { volume, node, found, confirmed } => {
+            recovery::recover(state, *volume, *node, found, confirmed, context)
         }
         VolumeCommand::Alert { volume, alert, text } => {
             let (volume, alert) = (*volume, *alert);
@@ -212,7 +219,7 @@ fn request(state: &State, id: VolumeId, task: Task) -> Result<Decision, Rejectio
             }
             format!("the deletion of snapshot {number}")
         }
-        Task::Backup | Task::Verify if !state.volumes.stores.contains_key(&volume.org) => {
+        Task::Backup | Task::Verify if state.volumes.store_of(volume.org).is_none() => {
             return Err(VolumeRefusal::NoStore.into());
         }
         Task::Backup => "a backup".to_owned(),

@@ -16,6 +16,7 @@ mod capacity;
 pub(crate) mod decide;
 mod guests;
 pub(crate) mod plans;
+mod recovery;
 mod report;
 mod restore;
 pub(crate) mod state;
@@ -80,6 +81,9 @@ pub enum VolumeEvent {
     Queued { volume: VolumeId, instance: InstanceId, predecessors: crate::state::Predecessors },
     /// An operator lets the host mount it for a container, although a guest may have written it. Since format 8.
     Trusted { volume: VolumeId, confirmed: Confirmed },
+    /// The log, pushed images, and the volumes of orgs without a store are backed up to this one from now on. Since
+    /// format 10.
+    ClusterStoreSet { url: String, sealed: Sealed },
 }
 
 /// The volume that a restore makes.
@@ -178,6 +182,7 @@ impl VolumeEvent {
             Self::AlertRaised { volume, .. } => ("alert.raised", volume),
             Self::AlertCleared { volume, .. } => ("alert.cleared", volume),
             Self::StoreSet { org, .. } => return ("volume.store_set", Subject::Org(*org)),
+            Self::ClusterStoreSet { .. } => return ("backup.store_set", Subject::Cluster),
         };
         (kind, Subject::Volume(*volume))
     }
@@ -203,6 +208,13 @@ pub enum VolumeCommand {
     Trust { volume: VolumeId, shown: Content, confirmed: Confirmed },
     /// Sets an org's backup store. `sealed` has its password and variables.
     SetStore { org: OrgId, url: String, sealed: Sealed },
+    /// Sets the cluster's backup store. `sealed` has the recovery key and the variables.
+    SetClusterStore { url: String, sealed: Sealed },
+    /// From a recovery: removes a revoked node with its instances and volumes. Their backups stay.
+    AbandonNode { node: NodeId, confirmed: Confirmed },
+    /// From a recovery: restores a volume of an abandoned node on `node`, under its name. `found` is what the store has
+    /// of it, oldest first; the newest is restored, else what the volume itself was restored from.
+    Recover { volume: VolumeId, node: NodeId, found: Vec<Backup>, confirmed: Confirmed },
     /// From a reconciler: raises an alert with this text, or clears it.
     Alert { volume: VolumeId, alert: Alert, text: Option<String> },
 }

@@ -132,7 +132,7 @@ impl Restore {
             return Err(restoring(old, id));
         }
         let resolved = self.find(state)?;
-        let has_store = state.org_of(self.env).is_some_and(|org| state.volumes.stores.contains_key(&org));
+        let has_store = state.org_of(self.env).is_some_and(|org| state.volumes.store_of(org).is_some());
         if matches!(resolved.origin, Origin::Backup { .. }) && !has_store {
             return Err(VolumeRefusal::NoStore.into());
         }

@@ -139,7 +139,7 @@ impl Volume {
     }
 }
 
-/// An org's backup store.
+/// The backup store of an org, or of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Store {
     /// A directory, or `s3://BUCKET/PREFIX`.
@@ -159,6 +159,8 @@ pub struct Volumes {
     pub all: OrdMap<VolumeId, Arc<Volume>>,
     /// The backup store of each org.
     pub stores: OrdMap<OrgId, Store>,
+    /// The store for the log, for pushed images, and for orgs without one of their own.
+    pub cluster_store: Option<Store>,
     names: OrdMap<(EnvId, Name, u32), VolumeId>,
     by_env: OrdSet<(EnvId, VolumeId)>,
     /// Those that are not gone.
@@ -265,6 +267,9 @@ impl State {
 
     /// Applies an event of volumes. The plan of a node gets a new generation only if it changes.
     pub(crate) fn apply_volume(&mut self, envelope: &Envelope, event: &VolumeEvent) {
+        if let VolumeEvent::ClusterStoreSet { url, sealed } = event {
+            self.set_cluster_store(envelope, url, sealed);
+        }
         if let VolumeEvent::StoreSet { org, url, sealed } = event {
             let Some(found) = self.orgs.get_mut(org) else { return };
             found.sequence = envelope.sequence;
@@ -354,6 +359,7 @@ impl State {
         let old = replaces.and_then(|old| self.volumes.get(old));
         let inherited = old.map(|old| (old.snapshot.clone(), old.backup.clone()));
         let (snapshot, backup) = declared.or(inherited).unwrap_or_default();
+        let backup = backup.or_else(|| self.default_backup(env));
         let has = |it: &Volume, source: &Backup| it.report.backups.iter().any(|own| own.id == source.id);
         let owner =
             source.as_ref().and_then(|source| self.volumes.all.iter().find(|(_, it)| has(it, source)));
@@ -526,7 +532,9 @@ impl State {
     fn take_policies(&mut self, envelope: &Envelope, env: EnvId) {
         for id in ids(self.volumes.of_env(env).filter(|(_, it)| it.desired == DesiredVolume::Active)) {
             let declared = self.volumes.get(id).and_then(|volume| self.declared_volume(env, &volume.name));
-            let (Some(declared), Some(volume)) = (declared.cloned(), self.volumes.edit(id)) else { continue };
+            let Some(mut declared) = declared.cloned() else { continue };
+            declared.backup = declared.backup.or_else(|| self.default_backup(env));
+            let Some(volume) = self.volumes.edit(id) else { continue };
             if (&volume.snapshot, &volume.backup) != (&declared.snapshot, &declared.backup) {
                 if volume.backup.is_none() {
                     volume.scheduled = envelope.at;

@@ -99,7 +99,7 @@ fn of_backups() -> Vec<Event> {
         BackupNote::Made { id: id.clone(), place: "s3://bucket/log".into(), event },
         BackupNote::Drilled { id, event, fingerprint: "ab".repeat(32) },
     ];
-    for step in BackupStep::ALL {
+    for step in BackupStep::ALL.into_iter().filter(|step| *step < BackupStep::Images) {
         notes.push(BackupNote::Failed { step, why: "größer".into() });
         notes.push(BackupNote::Recovered { step });
     }

@@ -2,6 +2,7 @@
 
 pub mod event_encoding;
 mod quotas;
+mod recovery;
 mod reports;
 mod restores;
 

@@ -68,7 +68,10 @@ const USES: &[(&[&str], &str)] = &[
     (&[WRITE, ENV], "volumes grow, volumes delete, volumes trust"),
     (&[WRITE, ENV, WAIT], "volumes create, volumes attach, volumes detach, volumes restore"),
     (&[WRITE, ENV, WAIT], "volumes snapshot, volumes backup, volumes verify"),
-    (&[READ, ORG], "volumes store, volumes store show"),
+    (&[READ], "backups, backups show"),
+    (&[WRITE], "backups enable"),
+    (&[LOCAL], "backups list, backups recover"),
+    (&[READ, ORG], "volumes store, volumes store show, volumes store list"),
     (&[WRITE, ORG], "volumes store set"),
     (&[READ], "tokens, tokens list, users, users list, orgs, orgs list"),
     (&[WRITE], "orgs create"),
@@ -105,6 +108,7 @@ const USES: &[(&[&str], &str)] = &[
 /// Flags of a command that it uses only with one of some others: the command, the flags, the others.
 const NEEDS: &[(&str, &str, &str)] = &[
     ("volumes store set", "explain confirm reason", "replace"),
+    ("backups enable", "explain confirm reason", "replace"),
     ("config schema", "explain confirm reason", "set inherit"),
     ("cluster backup", "data-dir", "to"),
 ];

@@ -6,6 +6,7 @@
 pub mod apply;
 mod apps;
 mod audit;
+mod backups;
 mod certificates;
 mod channels;
 mod cluster;
@@ -203,6 +204,9 @@ pub enum Daily {
     /// Manage volumes, their snapshots and their backups
     #[command(after_help = example("volumes show data"))]
     Volumes(OptionalVerb<volumes::VolumesVerb>),
+    /// Back up the whole cluster, and recover it on a new machine
+    #[command(after_help = example("backups enable s3://backups/holdfast"))]
+    Backups(OptionalVerb<backups::BackupsVerb>),
     /// Manage orgs
     Orgs(OptionalVerb<orgs::OrgsVerb>),
     /// Manage API tokens
@@ -374,6 +378,7 @@ async fn dispatch(command: Daily, context: &Context, global: &Global) -> Result<
         Daily::Nodes(OptionalVerb { verb }) => nodes::run(context, verb).await,
         Daily::Secrets(OptionalVerb { verb }) => secrets::run(context, verb).await,
         Daily::Volumes(OptionalVerb { verb }) => volumes::run(context, verb).await,
+        Daily::Backups(OptionalVerb { verb }) => backups::run(context, verb).await,
         Daily::Tokens(OptionalVerb { verb }) => tokens::run(context, global, verb).await,
         Daily::Users(OptionalVerb { verb }) => users::run(context, global, verb).await,
         Daily::Orgs(OptionalVerb { verb }) => orgs::run(context, verb).await,

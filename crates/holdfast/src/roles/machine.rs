@@ -21,7 +21,7 @@ use std::{
 /// The identity of the node.
 pub const IDENTITY_FILE: &str = "node.toml";
 /// Locked by the one supervisor of a data directory.
-const LOCK_FILE: &str = "up.lock";
+pub const LOCK_FILE: &str = "up.lock";
 
 /// A machine that runs an agent, an edge or both.
 pub struct Machine {

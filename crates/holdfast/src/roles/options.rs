@@ -145,11 +145,12 @@ impl fmt::Display for Interval {
     }
 }
 
-/// Backups that a server makes on a schedule; none without a destination.
+/// Backups that a server makes on a schedule, to the cluster's store or to a destination of its own.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Backup options")]
 pub struct BackupsArgs {
-    /// Back up the log to this directory, or to s3://BUCKET/PREFIX with the usual AWS_… variables
+    /// Back up only the log to this directory, or to s3://BUCKET/PREFIX with the usual AWS_… variables; `holdfast backups
+    /// enable` backs up everything
     #[arg(long, env = "HOLDFAST_BACKUP_TO", value_name = "PLACE")]
     pub backup_to: Option<String>,
     /// The file with the key that encrypts backups; only its owner may have access

@@ -44,7 +44,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
         server_names: control.server_names,
         console_host: control.console_host,
         org: DEFAULT_ORG.parse().expect("a valid name"),
-        backups: backups(&control.backups, &data_dir).await?,
+        backups: Some(backups(&control.backups, &data_dir).await?),
         providers,
         master_key: control.master_key.source(),
         route_ports: control.route_ports,
@@ -79,18 +79,20 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
 }
 
 /// The settings of scheduled backups, checked as far as possible before the server runs.
-async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Option<Settings>, Failure> {
-    let Some(destination) = &args.backup_to else { return Ok(None) };
+async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Settings, Failure> {
     let key = args.key();
-    if !key.is_given() {
+    if args.backup_to.is_some() && !key.is_given() {
         let what = "backups are encrypted, and --backup-to needs a key";
         let next =
             "openssl rand -base64 32 > backup.key && chmod 600 backup.key; --backup-key-file backup.key";
         return Err(Failure::usage(what, next));
     }
+    let destination = match &args.backup_to {
+        Some(url) => Some((url.clone(), key.read().await?)),
+        None => None,
+    };
     let settings = Settings {
-        destination: destination.clone(),
-        key: key.read().await?,
+        destination,
         every: args.backup_every,
         keep: args.backup_keep,
         archive: args.backup_archive.0,
@@ -100,9 +102,10 @@ async fn backups(args: &BackupsArgs, data_dir: &Path) -> Result<Option<Settings>
     };
     settings.check().map_err(|error| {
         let next = "holdfast server --help describes the --backup-… options";
-        Failure::usage(format!("--backup-to {destination}: {}", error_chain(&error)), next)
+        let flag = args.backup_to.as_ref().map_or_else(String::new, |url| format!("--backup-to {url}: "));
+        Failure::usage(format!("{flag}{}", error_chain(&error)), next)
     })?;
-    Ok(Some(settings))
+    Ok(settings)
 }
 
 /// Why a server, or `cluster init`, cannot start, and what to do.

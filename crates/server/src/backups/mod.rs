@@ -3,6 +3,7 @@
 //! ```text
 //!   authority here ─► a thread of its own, behind all others
 //!                       ├─ archiving: every few seconds, what came since
+//!                       ├─ images:    with the cluster's store, what was pushed since
 //!                       └─ making:    backup ─► prune, and drill, each when it is due by the log
 //!   what came of it ─► the log (backup.made, .drilled, .failed, .recovered) and `cluster status`
 //! ```
@@ -16,33 +17,42 @@
 //! - Failures are visible in the status at once, and in the log the first time and then at intervals.
 //! - If a store had a backup and is empty now, no new backup is started: its disk may not be mounted.
 
+pub(crate) mod catalog;
 mod drill_verification;
+mod images;
+pub mod recovery;
 mod scheduler;
 mod worker;
 
-use crate::{backups::scheduler::BACKUP_BACKOFF_MAX, core::Core};
+use crate::{backups::scheduler::BACKUP_BACKOFF_MAX, core::Core, images::Store as ImageStore};
 use holdfast_backup::{Key, OpenStoreError, Store};
-use holdfast_domain::BackupStep;
+use holdfast_domain::{BackupStep, State};
 use holdfast_log::Log;
 use holdfast_rt::{Spawner, ThreadSpawner};
-use holdfast_types::{ByteSize, DurationMs, EventId, Timestamp, limits};
+use holdfast_types::{ByteSize, Digest, DurationMs, EventId, Timestamp, limits, registry::Repository};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, num::NonZeroUsize, path::PathBuf, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    num::NonZeroUsize,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 use worker::Worker;
 
 /// The minimum backup interval.
 const BACKUP_INTERVAL_MIN: DurationMs = DurationMs::from_secs(1);
+/// The pause after the cluster's store could not be decrypted, as without the master key.
+const DECRYPT_RETRY: DurationMs = DurationMs::from_secs(5);
 
 /// The backup settings of a server.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// A directory or `s3://BUCKET/PREFIX`.
-    pub destination: String,
-    /// Encrypts the backups.
-    pub key: Key,
+    /// A directory or `s3://BUCKET/PREFIX` for the log alone, and the key that encrypts its backups. The cluster's store,
+    /// which is set in the log, takes its place.
+    pub destination: Option<(String, Key)>,
     /// Interval between backups.
     pub every: DurationMs,
     /// Number of backups to keep.
@@ -89,14 +99,14 @@ impl Settings {
     /// # Errors
     /// What is wrong.
     pub fn check(&self) -> Result<(), SettingsError> {
-        let length = self.destination.chars().count();
-        if length > limits::BACKUP_TEXT_CHARS {
-            return Err(SettingsError::Long { length });
-        }
-        if self.destination.is_empty()
-            || (self.destination.contains("://") && !self.destination.starts_with("file://"))
-        {
-            Store::open(&self.destination)?;
+        if let Some((url, _)) = &self.destination {
+            let length = url.chars().count();
+            if length > limits::BACKUP_TEXT_CHARS {
+                return Err(SettingsError::Long { length });
+            }
+            if url.is_empty() || (url.contains("://") && !url.starts_with("file://")) {
+                Store::open(url)?;
+            }
         }
         let often = [("a backup", Some(self.every)), ("archiving", self.archive), ("a drill", self.drill)];
         for (what, given) in often {
@@ -134,6 +144,10 @@ struct Shared {
 /// The state of this process; it is not in the log.
 #[derive(Default)]
 struct Status {
+    /// None while backups are off.
+    place: Option<String>,
+    /// The pushed images that the store is known to have.
+    saved_images: BTreeSet<(Repository, Digest)>,
     archived: Option<(EventId, Timestamp)>,
     failing: BTreeMap<BackupStep, (String, Timestamp)>,
     failures: BTreeMap<BackupStep, u64>,
@@ -143,7 +157,20 @@ struct Status {
 impl Backups {
     /// No backup is made before [`Backups::run`] runs.
     pub fn new(settings: Settings) -> Self {
-        Self(Arc::new(Shared { settings, now: Mutex::default(), requested: Notify::new() }))
+        let place = settings.destination.as_ref().map(|(url, _)| url.clone());
+        let now = Mutex::new(Status { place, ..Status::default() });
+        Self(Arc::new(Shared { settings, now, requested: Notify::new() }))
+    }
+
+    /// Whether the server was started with a destination.
+    pub(crate) fn has_destination(&self) -> bool {
+        self.0.settings.destination.is_some()
+    }
+
+    /// The number of pushed images that are not known to be in the store.
+    pub(crate) fn unsaved_images(&self, state: &State) -> usize {
+        let (all, now) = (images::all(state), self.0.now.lock());
+        all.iter().filter(|image| !now.saved_images.contains(*image)).count()
     }
 
     /// Requests a backup as soon as possible.
@@ -151,16 +178,16 @@ impl Backups {
         self.0.requested.notify_one();
     }
 
-    /// The current state.
-    pub fn report(&self) -> Report {
+    /// The current state; none while backups are off.
+    pub fn report(&self) -> Option<Report> {
         let now = self.0.now.lock();
         let failing = now.failing.iter().map(|(step, (why, at))| (*step, why.clone(), *at));
-        Report {
-            place: self.0.settings.destination.clone(),
+        Some(Report {
+            place: now.place.clone()?,
             archived: now.archived,
             failing: failing.collect(),
             busy: now.busy,
-        }
+        })
     }
 
     /// The number of failures by step since the start of the process.
@@ -174,26 +201,66 @@ impl Backups {
         now.failing.insert(step, (why.to_owned(), at));
     }
 
-    /// Makes backups of the log in `dir` while this node leads, until shutdown.
-    pub(crate) async fn run(self, core: Core, log: Arc<dyn Log>, dir: PathBuf, stop: CancellationToken) {
-        while !stop.is_cancelled() {
-            let worker = Worker::new(self.clone(), core.clone(), log.clone(), &dir);
-            let ended = spawn_thread(worker, stop.child_token());
-            let why = match ended {
-                Ok(ended) => match stop.run_until_cancelled(ended).await {
-                    Some(Ok(())) => "the task ended unexpectedly".to_owned(),
-                    Some(Err(_)) => "the task panicked".to_owned(),
-                    None => return,
-                },
-                Err(error) => error.to_string(),
+    /// Makes backups of the log in `dir` while this node leads, until shutdown. Starts anew when the cluster's store is set.
+    pub(crate) async fn run(
+        self,
+        core: Core,
+        log: Arc<dyn Log>,
+        dir: PathBuf,
+        images: ImageStore,
+        stop: CancellationToken,
+    ) {
+        let mut changes = core.relevant_changes();
+        loop {
+            let setting = core.state().volumes.cluster_store.clone();
+            let changed = async {
+                while core.state().volumes.cluster_store == setting {
+                    if changes.changed().await.is_err() {
+                        std::future::pending::<()>().await;
+                    }
+                }
             };
-            tracing::error!(%why, "the backup task has stopped; it restarts shortly");
-            self.failed(BackupStep::Backup, &why, core.now());
-            let wait = tokio::time::sleep(BACKUP_BACKOFF_MAX.into());
-            if stop.run_until_cancelled(wait).await.is_none() {
-                return;
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = changed => {}
+                () = self.work(&core, &log, &dir, &images) => {}
             }
         }
+    }
+
+    /// Runs one worker until this is dropped. Returns a while after it has failed.
+    async fn work(&self, core: &Core, log: &Arc<dyn Log>, dir: &Path, images: &ImageStore) {
+        let worker = match Worker::new(self.clone(), core.clone(), log.clone(), dir, images.clone()).await {
+            Ok(Some(worker)) => worker,
+            Ok(None) => return std::future::pending().await,
+            Err(why) => {
+                self.0.now.lock().place =
+                    core.state().volumes.cluster_store.as_ref().map(|it| it.url.clone());
+                self.failed(BackupStep::Backup, &why, core.now());
+                tokio::time::sleep(DECRYPT_RETRY.into()).await;
+                return;
+            }
+        };
+        self.start_at(&worker.place);
+        let stop = CancellationToken::new();
+        let _stop_when_dropped = stop.clone().drop_guard();
+        let why = match spawn_thread(worker, stop) {
+            Ok(ended) => match ended.await {
+                Ok(()) => "the task ended unexpectedly".to_owned(),
+                Err(_) => "the task panicked".to_owned(),
+            },
+            Err(error) => error.to_string(),
+        };
+        tracing::error!(%why, "the backup task has stopped; it restarts shortly");
+        self.failed(BackupStep::Backup, &why, core.now());
+        tokio::time::sleep(BACKUP_BACKOFF_MAX.into()).await;
+    }
+
+    /// Forgets all but the counters.
+    fn start_at(&self, place: &str) {
+        let mut now = self.0.now.lock();
+        let failures = std::mem::take(&mut now.failures);
+        *now = Status { place: Some(place.to_owned()), failures, ..Status::default() };
     }
 }
 
@@ -218,8 +285,7 @@ mod tests {
 
     fn settings(destination: &str) -> Settings {
         Settings {
-            destination: destination.into(),
-            key: Key::new([1; 32]),
+            destination: Some((destination.into(), Key::new([1; 32]))),
             every: limits::BACKUP_INTERVAL,
             keep: NonZeroUsize::MIN,
             archive: None,

@@ -56,7 +56,7 @@ impl Worker {
         loop {
             let settings = self.settings();
             let (backup, drill) =
-                due(&self.core.state().backups, &settings.destination, settings.every, settings.drill);
+                due(&self.core.state().backups, &self.place, settings.every, settings.drill);
             // A requested backup that failed stays due.
             let backup = if requested { backup_retry.until } else { backup.max(backup_retry.until) };
             let drill = drill.map(|at| at.max(drill_retry.until)).filter(|at| *at < backup);
@@ -119,32 +119,39 @@ impl Worker {
     }
 
     async fn make(&self, reuse: Reuse) -> Result<Option<BackupNote>, StepError> {
-        let (store, settings) = (self.store()?, self.settings());
-        let newest = holdfast_backup::newest(&store, &settings.key, &self.cluster()?).await?;
+        let store = self.store()?;
+        let newest = holdfast_backup::newest(&store, &self.key, &self.cluster()?).await?;
         let state = self.core.state();
-        let before = state.backups.made.as_ref().filter(|made| made.place == settings.destination);
+        let before = state.backups.made.as_ref().filter(|made| made.place == self.place);
         if let (None, Some(before)) = (newest, before) {
-            let (place, id) = (&settings.destination, &before.id);
+            let (place, id) = (&self.place, &before.id);
             return Err(StepError::new(&format!(
                 "{place} had the backup {id} and is empty now: is it mounted? To start over, make the first backup by hand: holdfast cluster backup --to {place}"
             )));
         }
+        self.save_master_keys(&mut String::new()).await?;
         let source = Arc::clone(&self.source);
-        let done = match holdfast_backup::backup(&store, &settings.key, source, &SystemClock, reuse).await {
+        let done = match holdfast_backup::backup(&store, &self.key, source, &SystemClock, reuse).await {
             Err(error @ BackupError::Verify(_)) => {
                 return Err(StepError { damaged: true, ..StepError::of(&error) });
             }
             done => done?,
         };
         tracing::info!(id = %done.id, event = %done.head.event, sent = done.sent.bytes, took = %done.took, "backed up");
-        let (id, place) = (done.id.to_string(), settings.destination.clone());
+        // Before the note, so that a backup that was waited for has its images. They fail as a step of their own.
+        let _turn = self.image_turn.lock().await;
+        self.save_images().await;
+        let (id, place) = (done.id.to_string(), self.place.clone());
         Ok(Some(BackupNote::Made { id, place, event: done.head.event }))
     }
 
     async fn prune(&self) -> Result<Option<BackupNote>, StepError> {
-        let (store, settings) = (self.store()?, self.settings());
-        holdfast_backup::prune(&store, &settings.key, &SystemClock, settings.keep, limits::BACKUP_GRACE)
-            .await?;
+        if self.setting.as_ref().is_some_and(|setting| setting.keeps_everything) {
+            return Ok(None);
+        }
+        let (store, keep) = (self.store()?, self.settings().keep);
+        holdfast_backup::prune(&store, &self.key, &SystemClock, keep, limits::BACKUP_GRACE).await?;
+        self.prune_images().await?;
         Ok(None)
     }
 
@@ -165,7 +172,7 @@ impl Worker {
         let mut verification = Verification::default();
         let drilled = holdfast_backup::drill(
             &store,
-            &settings.key,
+            &self.key,
             Arc::clone(&self.disk),
             &settings.scratch,
             &SystemClock,

@@ -1,8 +1,12 @@
 //! Runs the backup steps while this node leads, and records their results.
 
-use super::{Backups, Settings};
-use crate::core::Core;
-use holdfast_backup::{ArchiveError, Archiver, Live, Source, Store, VerifyError};
+use super::{Backups, Settings, catalog};
+use crate::{
+    core::Core,
+    images::{PushedImages, Store as ImageStore},
+    resources::volumes::backup_store,
+};
+use holdfast_backup::{ArchiveError, Archiver, Key, Live, Source, Store, VerifyError};
 use holdfast_domain::{Actor, BackupNote, BackupStep, Command, state::BackupFailed};
 use holdfast_log::Log;
 use holdfast_rt::{Disk, RealDisk};
@@ -25,6 +29,15 @@ pub(super) struct Worker {
     pub(super) core: Core,
     pub(super) source: Arc<dyn Source>,
     pub(super) disk: Arc<dyn Disk>,
+    /// The URL of the backups of this log.
+    pub(super) place: String,
+    pub(super) key: Key,
+    /// The cluster's store, if `place` is in it. Then images and master keys are backed up too.
+    pub(super) setting: Option<Arc<backup_store::Store>>,
+    /// Those on this server.
+    pub(super) images: PushedImages,
+    /// Held while images are copied or pruned.
+    pub(super) image_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// Why a step failed.
@@ -65,10 +78,45 @@ pub(super) fn backoff(tries: u32, max: DurationMs) -> DurationMs {
 }
 
 impl Worker {
-    pub(super) fn new(backups: Backups, core: Core, log: Arc<dyn Log>, dir: &Path) -> Self {
+    /// None while backups are off. Fails if the cluster's store cannot be decrypted.
+    pub(super) async fn new(
+        backups: Backups,
+        core: Core,
+        log: Arc<dyn Log>,
+        dir: &Path,
+        images: ImageStore,
+    ) -> Result<Option<Self>, String> {
+        let state = core.state();
+        let setting =
+            backup_store::decrypt(&core, &state, None).await.map_err(|it| it.problem.detail.clone())?;
+        let (place, key) = match (&setting, backups.0.settings.destination.clone()) {
+            (Some(setting), unused) => {
+                if unused.is_some() {
+                    tracing::warn!(
+                        store = setting.url,
+                        "--backup-to is ignored: the cluster has a backup store"
+                    );
+                }
+                let key = catalog::key_of(setting)?;
+                (format!("{}/{}", setting.url, catalog::log_folder(&core.cluster_id(), &key)), key)
+            }
+            (None, Some(destination)) => destination,
+            (None, None) => return Ok(None),
+        };
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let source = Arc::new(Live::new(log, Arc::clone(&disk), dir));
-        Self { backups, core, source, disk }
+        let (setting, images) = (setting.map(Arc::new), PushedImages { store: images, cluster: None });
+        Ok(Some(Self {
+            backups,
+            core,
+            source,
+            disk,
+            place,
+            key,
+            setting,
+            images,
+            image_turn: Arc::default(),
+        }))
     }
 
     pub(super) fn settings(&self) -> &Settings {
@@ -81,7 +129,9 @@ impl Worker {
             tracing::warn!(%error, "cannot remove the files of an earlier drill");
         }
         let worker = &self;
-        let work = || async move { _ = tokio::join!(worker.archiving(), worker.schedule()) };
+        let work = || async move {
+            _ = tokio::join!(worker.archiving(), worker.schedule(), worker.copying_images())
+        };
         let reset = || {
             let mut now = self.backups.0.now.lock();
             (now.archived, now.busy) = (None, None);
@@ -91,7 +141,11 @@ impl Worker {
     }
 
     pub(super) fn store(&self) -> Result<Store, StepError> {
-        let store = Store::existing(&self.settings().destination)?;
+        let store = match &self.setting {
+            Some(setting) => Store::from(catalog::location(setting).map_err(|why| StepError::new(&why))?)
+                .within(&catalog::log_folder(&self.core.cluster_id(), &self.key)),
+            None => Store::existing(&self.place)?,
+        };
         Ok(match self.settings().rate {
             Some(rate) => store.at_most(rate),
             None => store,
@@ -103,13 +157,29 @@ impl Worker {
         Ok(self.source.entries()?.identity().cluster.clone())
     }
 
+    /// Stores the master keys in the cluster's store, unless they are those in `saved`.
+    pub(super) async fn save_master_keys(&self, saved: &mut String) -> Result<(), StepError> {
+        if self.setting.is_none() {
+            return Ok(());
+        }
+        // Reads them again if the log needs another.
+        let _missing = self.core.key_error().await;
+        let text = self.core.keyring()?.export()?;
+        if text != *saved {
+            holdfast_backup::store_master_keys(&self.store()?, &self.key, &self.core.cluster_id(), &text)
+                .await?;
+            *saved = text;
+        }
+        Ok(())
+    }
+
     /// Archives the log continuously.
     async fn archiving(&self) {
         let Some(every) = self.settings().archive else { return std::future::pending().await };
-        let (mut archiver, mut tries) = (None, 0);
+        let (mut archiver, mut saved_keys, mut tries) = (None, String::new(), 0);
         loop {
             let began = self.core.now();
-            let wait = match self.archive(&mut archiver).await {
+            let wait = match self.archive(&mut archiver, &mut saved_keys).await {
                 Ok(Some(event)) => {
                     self.backups.0.now.lock().archived = Some((event, began));
                     self.record_success(BackupStep::Archive).await;
@@ -131,14 +201,19 @@ impl Worker {
     }
 
     /// Archives new entries; returns the last archived event, or none if there is no backup yet.
-    async fn archive(&self, archiver: &mut Option<Archiver>) -> Result<Option<EventId>, StepError> {
+    async fn archive(
+        &self,
+        archiver: &mut Option<Archiver>,
+        saved_keys: &mut String,
+    ) -> Result<Option<EventId>, StepError> {
         if archiver.is_none() {
-            let (store, key) = (self.store()?, &self.settings().key);
+            let (store, key) = (self.store()?, &self.key);
             match Archiver::start(store, key.clone(), Arc::clone(&self.source)).await {
                 Err(ArchiveError::Backup(VerifyError::None { .. })) => return Ok(None),
                 started => *archiver = Some(started?),
             }
         }
+        self.save_master_keys(saved_keys).await?;
         let archiver = archiver.as_mut().expect("it was begun above");
         Ok(Some(archiver.step().await?.head.event))
     }
@@ -154,10 +229,14 @@ impl Worker {
     /// Records a failure: in the status at once, in the log the first time and then at intervals.
     pub(super) async fn record_failure(&self, step: BackupStep, why: &str) {
         let now = self.core.now();
+        let why = match &self.setting {
+            Some(setting) => StepError::new(&catalog::redact(setting, why.to_owned())).why,
+            None => why.to_owned(),
+        };
         tracing::error!(step = step.as_str(), %why, "a backup step failed; retrying");
-        self.backups.failed(step, why, now);
+        self.backups.failed(step, &why, now);
         if should_record(self.core.state().backups.failed.get(&step), now) {
-            self.note(BackupNote::Failed { step, why: why.to_owned() }).await;
+            self.note(BackupNote::Failed { step, why }).await;
         }
     }
 

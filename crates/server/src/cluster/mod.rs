@@ -100,7 +100,7 @@ pub(crate) struct Services {
     pub(crate) core: Core,
     pub(crate) router: Router,
     pub(crate) audit: Audit,
-    /// None if backups are not configured.
+    /// None if this server makes no backups, whatever is configured.
     pub(crate) backups: Option<Backups>,
     pub(crate) images: crate::images::Store,
 }
@@ -297,7 +297,7 @@ impl Cluster {
         }
     }
 
-    /// The backup worker, if backups are configured.
+    /// The backup worker.
     pub(crate) fn backups(&self) -> Option<&Backups> {
         self.0.services.get()?.backups.as_ref()
     }

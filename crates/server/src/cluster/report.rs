@@ -70,7 +70,7 @@ impl Cluster {
                 .or_else(|| self.database_error())
                 .or_else(|| core.and_then(crate::Core::snapshot_trouble))
                 .or_else(|| self.damage_warning()),
-            backup: self.backups().map(backups::Backups::report),
+            backup: self.backups().and_then(backups::Backups::report),
         }
     }
 }

@@ -78,6 +78,8 @@ impl Cipher {
 pub(crate) struct MasterKey {
     name: KeyName,
     cipher: Cipher,
+    /// For [`super::Keyring::export`].
+    pub(super) bytes: [u8; 32],
 }
 
 impl fmt::Debug for MasterKey {
@@ -91,7 +93,7 @@ impl MasterKey {
         let name = expanded(bytes, &[b"holdfast master key: its name"]);
         let wrapping = expanded(bytes, &[b"holdfast master key: wrapping"]);
         let name = KeyName(name[..8].try_into().expect("a range of eight bytes"));
-        Self { name, cipher: Cipher::new(&wrapping) }
+        Self { name, cipher: Cipher::new(&wrapping), bytes: *bytes }
     }
 
     pub(crate) fn name(&self) -> KeyName {

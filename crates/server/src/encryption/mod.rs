@@ -1,7 +1,7 @@
 //! Encryption of secrets in the log.
 //!
 //! ```text
-//!   master key (a file or a command, in no log and no backup)
+//!   master key (a file or a command; in no log, and in backups only under the recovery key)
 //!      └─ wraps ─▶ data keys, one per environment and one of the cluster (in the log, wrapped)
 //!                     └─ seal ─▶ values, each for its home (in the log, sealed)
 //! ```
@@ -17,6 +17,7 @@ pub(crate) use cipher::AssociatedData;
 pub use cipher::DataKey;
 pub use key_source::Source;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use cipher::MasterKey;
 use holdfast_api::{Code, Problem};
 use holdfast_domain::{
@@ -121,6 +122,11 @@ impl Keyring {
 
     fn known(&self) -> Result<Arc<MasterKeys>, KeyError> {
         self.keys.lock().clone()
+    }
+
+    /// The master keys that this server has read, as the text of a key file.
+    pub(crate) fn export(&self) -> Result<String, KeyError> {
+        Ok(self.known()?.0.iter().map(|key| STANDARD.encode(key.bytes) + "\n").collect())
     }
 
     /// Reads the source again. Keys that were removed from it stay usable: an operator may have replaced the old key

@@ -57,6 +57,8 @@ pub(crate) struct Prepared {
     lock: Option<OwnedMutexGuard<()>>,
     /// Named in a refusal, for the audit.
     namespace: Option<NamespacePath>,
+    /// Shown in this answer only.
+    warnings: Vec<String>,
 }
 
 impl Prepared {
@@ -64,11 +66,16 @@ impl Prepared {
     pub(crate) fn map(self, change: impl FnOnce(Command) -> Command) -> Self {
         Self { command: change(self.command), ..self }
     }
+
+    /// The same with warnings for its receipt.
+    pub(crate) fn with_warnings(self, warnings: Vec<String>) -> Self {
+        Self { warnings, ..self }
+    }
 }
 
 impl From<Command> for Prepared {
     fn from(command: Command) -> Self {
-        Self { command, secret: None, lock: None, namespace: None }
+        Self { command, secret: None, lock: None, namespace: None, warnings: Vec::new() }
     }
 }
 
@@ -141,7 +148,7 @@ pub(crate) fn open(
 }
 
 async fn execute(http: &Http, submission: &Submission, prepared: Prepared) -> Result<Versioned<Receipt>> {
-    let Prepared { command, secret, lock, namespace } = prepared;
+    let Prepared { command, secret, lock, namespace, warnings } = prepared;
     let executed = submission.submit(http, command).await;
     let executed = executed.map_err(|refused| match &namespace {
         Some(path) => refused.about(path),
@@ -150,7 +157,9 @@ async fn execute(http: &Http, submission: &Submission, prepared: Prepared) -> Re
     drop(lock);
     // If another copy of the request was executed first, this secret is not the valid one.
     let secret = secret.filter(|_| !executed.replayed);
-    Ok(submission.receipt(http, executed, secret).await)
+    let mut receipt = submission.receipt(http, executed, secret).await;
+    receipt.body.result.warnings.extend(warnings);
+    Ok(receipt)
 }
 
 /// The same as [`write()`] for a handler that extracts its parameters itself.

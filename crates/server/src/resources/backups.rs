@@ -48,9 +48,11 @@ pub(crate) fn status<'a>(
 
 /// `POST /v1/cluster/backup`
 pub(crate) async fn ask(State(http): State<Http>) -> Result<Versioned<BackupAsked>> {
-    let Some(backups) = http.cluster.as_ref().and_then(|cluster| cluster.backups()) else {
+    let backups = http.cluster.as_ref().and_then(|cluster| cluster.backups());
+    let has_store = http.core.state().volumes.cluster_store.is_some();
+    let Some(backups) = backups.filter(|backups| has_store || backups.has_destination()) else {
         let problem = Problem::new(Code::Conflict, "the leader has no destination for backups");
-        let hint = "start it with --backup-to and --backup-key-file, or back it up from outside with --to";
+        let hint = "holdfast backups enable URL, or back it up from outside with --to";
         return Err(problem.with_hint(hint).into());
     };
     let (event, at) = (http.core.head().event, http.core.now());

@@ -25,6 +25,7 @@ mod orgs;
 mod previews;
 mod pushed_images;
 mod quotas;
+mod recovery;
 mod registries;
 mod releases;
 mod requests;
@@ -35,7 +36,7 @@ mod system;
 mod tasks;
 mod tokens;
 mod users;
-mod volumes;
+pub(crate) mod volumes;
 mod webhooks;
 
 use crate::http::{
@@ -93,6 +94,10 @@ handlers! {
     BACKUP_STORE: read(volumes::backup_store::show),
     BACKUP_STORE_SET: write(volumes::backup_store::set),
     BACKUP_STORE_REPLACE: guarded(volumes::backup_store::replace),
+    BACKUP_STORE_VOLUMES: read(volumes::backup_store::list),
+    BACKUPS: read(recovery::show),
+    BACKUPS_SET: write(volumes::backup_store::set_of_cluster),
+    BACKUPS_REPLACE: guarded(volumes::backup_store::replace_of_cluster),
     ROUTES: read(routes::list),
     ROUTE_GRANTS: read(routes::grants),
     ROUTE_GRANT: write(routes::grant),

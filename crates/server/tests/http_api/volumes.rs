@@ -3,6 +3,7 @@
 mod backup_passwords;
 mod images;
 mod microvms;
+mod store_check;
 
 use crate::http_api::test_server::*;
 use holdfast_api::{
@@ -99,8 +100,10 @@ impl VolumeFixture {
         self.api.owner().rows_with(routes::VOLUMES, MAIN_ORG, &query).await.expect("volumes")
     }
 
+    /// Sets a store without trying it.
     async fn set_store(&self, body: Value) -> Result<Receipt, Problem> {
-        let body: BackupStoreRequest = serde_json::from_value(body).expect("a request");
+        let body =
+            BackupStoreRequest { skip_check: true, ..serde_json::from_value(body).expect("a request") };
         self.api.write(routes::BACKUP_STORE_SET, MAIN_ORG, &body).await.map_err(into_problem)
     }
 
@@ -680,7 +683,8 @@ async fn replacing_used_store_is_guarded_and_leaks_no_secrets() {
         assert_eq!(refused.hint.as_deref(), Some("holdfast volumes store set --replace"));
         seen.push(json!(refused));
     }
-    let change = json!({ "store": { "password": "second-password", "credentials": credentials } });
+    let change =
+        json!({ "store": { "password": "second-password", "credentials": credentials, "skip_check": true } });
     let explained = fixture.act("/v1/orgs/main/backup-store/replace", change).await;
     assert_has(&explained.irreversible, &["open only with the old password"]);
     assert_eq!(explained.overrides[0].invariant, "backups_stay_readable");
@@ -717,7 +721,7 @@ async fn request_hash_does_not_leak_store_secrets() {
     };
     let mut hashes = Vec::new();
     for text in ["one", "other"] {
-        let store = json!({ "password": text, "credentials": { "AWS_ACCESS_KEY_ID": text, "AWS_SECRET_ACCESS_KEY": text } });
+        let store = json!({ "password": text, "skip_check": true, "credentials": { "AWS_ACCESS_KEY_ID": text, "AWS_SECRET_ACCESS_KEY": text } });
         fixture.set_store(store.clone()).await.expect("set");
         let of_set = hash();
         fixture.act("/v1/orgs/main/backup-store/replace", json!({ "store": store })).await;

@@ -7,7 +7,7 @@ use crate::{
 };
 use holdfast_api::{
     BackupStatus, BackupStoreRow, CertificateRow, CertificateState, ClientError, ClusterStatus, Code,
-    Durability, NodeRow, RouteRow, ViewRow, Whoami, routes,
+    Durability, NodeRow, RecoveryStatus, RouteRow, ViewRow, Whoami, routes,
 };
 use holdfast_rt::Clock as _;
 use holdfast_types::{DurationMs, Timestamp, limits, microvm::Support, plan::CONNECTIONS_LIMITED};
@@ -56,6 +56,11 @@ pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Ve
     }
     let cluster = client.read(routes::CLUSTER, &[]).await;
     findings.extend(permitted("members", cluster, |status| members(&status)));
+    match client.read(routes::BACKUPS, &[]).await {
+        // An older server.
+        Err(error) if error.code() == Some(Code::NotFound) => {}
+        status => findings.extend(permitted("recovery", status, recovery)),
+    }
     let rows = client.rows(routes::NODES, &[]).await;
     findings.extend(permitted("nodes", rows, |rows| {
         [nodes(&rows, now), links(&rows), firewalls(&rows), microvms(&rows)].concat()
@@ -173,7 +178,7 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
 
 fn backups(status: Option<&BackupStatus>) -> Finding {
     let Some(status) = status else {
-        let next = "holdfast cluster backup --to PLACE --key-file FILE";
+        let next = "holdfast backups enable s3://BUCKET/PREFIX";
         return Finding::attention("backups", "there are none", next);
     };
     if let Some(failure) = status.failures.iter().find(|failure| failure.goes_on) {
@@ -184,6 +189,14 @@ fn backups(status: Option<&BackupStatus>) -> Finding {
     let age = DurationMs::from_ms(last.age_ms);
     let what = format!("the last one has event {} and is {} old", last.event, span(age));
     Finding::judge("backups", age > BACKUP_AGE_MAX, what, next)
+}
+
+fn recovery(status: RecoveryStatus) -> Vec<Finding> {
+    let cost = crate::commands::backups::cost(&status);
+    let mut problems = status.problems.into_iter();
+    let Some(first) = problems.next() else { return vec![Finding::ok("recovery", cost)] };
+    let first = Finding::attention("recovery", format!("{}; {cost}", first.what), first.hint);
+    [first].into_iter().chain(problems.map(|it| Finding::attention("recovery", it.what, it.hint))).collect()
 }
 
 fn backup_store(store: BackupStoreRow) -> Vec<Finding> {

@@ -7,15 +7,17 @@ mod fence;
 mod guarded;
 pub mod raft_log;
 pub mod recover;
+pub mod recovery;
 mod repair_backups;
 mod setup;
 
 use super::{
     Daily,
     audit::{AuditArgs, AuditVerb},
+    backups::BackupsVerb,
     cluster::ClusterVerb,
 };
-use crate::{failure::Failure, output::Form};
+use crate::{args::OptionalVerb, failure::Failure, output::Form};
 use clap::Subcommand;
 
 // Subcommands of `cluster`. A doc comment here would replace the help of that command.
@@ -41,6 +43,9 @@ pub async fn run(command: Daily, form: Form) -> Result<Option<Daily>, Failure> {
         Daily::Log(verb) => raft_log::run(verb, form).await?,
         Daily::Audit(AuditArgs { verb: Some(AuditVerb::Verify { data_dir: Some(dir) }), .. }) => {
             audit::verify(&dir, form)?;
+        }
+        Daily::Backups(OptionalVerb { verb: Some(BackupsVerb::Offline(verb)) }) => {
+            recovery::run(verb, form).await?
         }
         Daily::Cluster(ClusterVerb::Fence(args)) if args.data_dir.is_some() => fence::run(args, form)?,
         Daily::Cluster(ClusterVerb::Backup(args)) if args.to.is_some() => backup::backup(args, form).await?,

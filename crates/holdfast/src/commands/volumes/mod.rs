@@ -3,7 +3,7 @@
 mod copy;
 mod restore;
 mod show;
-mod store;
+pub mod store;
 mod tasks;
 
 use super::{

@@ -2,6 +2,7 @@
 
 use crate::{
     commands::{
+        backups,
         confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
         write_progress,
     },
@@ -15,6 +16,7 @@ use holdfast_formats::without_line_end;
 use holdfast_types::limits;
 use serde_json::json;
 use std::{
+    collections::BTreeMap,
     io::Read as _,
     path::{Path, PathBuf},
 };
@@ -23,6 +25,8 @@ use std::{
 pub enum StoreVerb {
     /// Show the backup store
     Show,
+    /// List what the store holds by app and volume, also backups that this cluster has no record of
+    List,
     /// Set the backup store; endpoint, region and credentials of S3 are taken from the AWS_… variables
     Set(SetArgs),
 }
@@ -40,12 +44,21 @@ pub struct SetArgs {
     /// Give the access key to this node alone; its backups then go below URL/NODE_ID
     #[arg(long, value_name = "NODE", conflicts_with = "replace")]
     node: Option<String>,
+    /// Do not try the store or the password, as for a directory that only the nodes have
+    #[arg(long)]
+    skip_check: bool,
     #[command(flatten)]
     why: OptionalReasonArgs,
 }
 
 /// Runs `volumes store`.
 pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<(), Failure> {
+    if matches!(verb, Some(StoreVerb::List)) {
+        let mut rows = context.rows(routes::BACKUP_STORE_VOLUMES, &[&context.org]).await?;
+        let table = backups::volume_table(&mut rows);
+        context.form.print(&rows, || output::raw(table.as_bytes()));
+        return Ok(());
+    }
     let Some(StoreVerb::Set(args)) = verb else {
         let store = context.read(routes::BACKUP_STORE, &[&context.org]).await?;
         context.form.print(&store, || {
@@ -58,19 +71,13 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
         });
         return Ok(());
     };
-    let SetArgs { url, password_file, replace, node, why } = args;
-    let set = |name: &&str| Some(((*name).to_owned(), SecretText::new(std::env::var(name).ok()?)));
-    let credentials = holdfast_api::BACKUP_STORE_VARIABLES
-        .iter()
-        .filter(|_| url.starts_with("s3://"))
-        .filter_map(set)
-        .collect();
-    let password = password_file.as_deref().map(password_in).transpose()?;
-    let request = BackupStoreRequest { url: Some(url.clone()), password, credentials, node };
+    let SetArgs { url, password_file, replace, node, skip_check, why } = args;
+    let request = BackupStoreRequest { node, skip_check, ..request(&url, password_file.as_deref())? };
     if replace {
         let file = password_file.map(|file| format!(" --password-file {}", quoted(&file.to_string_lossy())));
         let (org, file) = (&context.org, file.unwrap_or_default());
-        let command = format!("volumes store set {}{file} --replace --org {org}", quoted(&url));
+        let skip = if skip_check { " --skip-check" } else { "" };
+        let command = format!("volumes store set {}{file}{skip} --replace --org {org}", quoted(&url));
         let path = routes::BACKUP_STORE_REPLACE.filled(&[org]);
         let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
         action.body["store"] = json!(request);
@@ -89,6 +96,22 @@ pub(super) async fn run(context: &Context, verb: Option<StoreVerb>) -> Result<()
         );
     }
     write_progress::print_receipt(context, done).await
+}
+
+/// The `AWS_…` variables of this process, if the URL is that of a bucket.
+pub fn variables(url: &str) -> BTreeMap<String, String> {
+    let names = holdfast_api::BACKUP_STORE_VARIABLES.iter().filter(|_| url.starts_with("s3://"));
+    names.filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect()
+}
+
+/// The request to set a store with those variables.
+pub fn request(url: &str, password_file: Option<&Path>) -> Result<BackupStoreRequest, Failure> {
+    Ok(BackupStoreRequest {
+        url: Some(url.to_owned()),
+        password: password_file.map(password_in).transpose()?,
+        credentials: variables(url).into_iter().map(|(name, value)| (name, SecretText::new(value))).collect(),
+        ..BackupStoreRequest::default()
+    })
 }
 
 fn password_in(file: &Path) -> Result<SecretText, Failure> {

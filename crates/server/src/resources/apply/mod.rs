@@ -99,6 +99,7 @@ async fn plan(
     warnings.extend(diff::warnings(&state, env, &manifest, &images));
     let observed = http.core.heartbeats().snapshot();
     warnings.extend(volumes::warnings::of_apply(&state, &observed, env_id, &manifest, &images));
+    warnings.extend(volumes::store_check::of_apply(http, &state, org, &request).await);
     warnings.extend(microvms::warnings(&state, &observed, (org, &request.env, env_id), &manifest));
     let (generated, unused) = secrets::plan(&state, env_id, &manifest);
     changes.extend(generated.into_iter().filter(|it| given.iter().all(|other| other.path != it.path)));

@@ -130,7 +130,7 @@ fn backup_figures(http: &Shared, page: &mut Page) {
         );
     }
     let Some(backups) = http.cluster.as_ref().and_then(|cluster| cluster.backups()) else { return };
-    let (report, failures) = (backups.report(), backups.failures());
+    let (Some(report), failures) = (backups.report(), backups.failures()) else { return };
     if let Some((event, complete)) = report.archived {
         let behind = head.get().saturating_sub(event.get());
         page.gauge("archive_behind_events", "Durable events that are not archived.", behind);

@@ -99,7 +99,7 @@ fn of_volumes(state: &State, node: NodeId) -> Vec<Known> {
             "its data and backups, of an earlier volume"
         };
         rows.push(known(state, "volume", volume.org, &volume.label, note));
-        if let Some(store) = state.volumes.stores.get(&volume.org) {
+        if let Some(store) = state.volumes.store_of(volume.org) {
             let note = format!("rotate the credentials of {}", store.url);
             rows.push(known(state, "backup store", volume.org, "volumes", note));
         }

@@ -1,28 +1,34 @@
-//! The backup store of an org. Its password and variables are sealed in the log. No node gets the password: see
-//! `repositories.rs`.
+//! The backup stores of orgs, and that of the cluster. Password and variables are sealed in the log. No node gets the
+//! password: see `repositories.rs`.
+//!
+//! The password of the cluster's store is the recovery key. An org without a store uses a folder of it. Where a function
+//! takes an optional org, `None` is the cluster.
 //!
 //! Invariant `backups_stay_readable`: once there are backups, the place and the password of the store change only by a
 //! guarded act.
 
-use super::repositories;
+use super::{repositories, store_check};
 use crate::{
+    backups::catalog,
     bearer_secret::Secret,
+    core::Core,
     http::{
-        ActionPreview, ApiError, GuardedAction, Http, Prepared, Read, Result, Write, missing, refused,
-        submission::would_be_refused,
+        ActionPreview, ApiError, GuardedAction, Http, Order, Prepared, Read, Result, Write, missing, page,
+        refused, submission::would_be_refused,
     },
     resources::{nodes, secrets::name_of},
 };
 use axum::http::Uri;
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use holdfast_api::{
     BACKUP_STORE_VARIABLES, BackupStoreReplaceRequest, BackupStoreRequest, BackupStoreRow, Code, Override,
-    Problem, SecretText,
+    Page, PageQuery, Problem, SecretText, StoredVolume,
 };
 use holdfast_domain::{
     Command, Feature, Rejection, State,
     volumes::{Volume, VolumeCommand},
 };
-use holdfast_types::{NodeId, OrgId, hex, limits};
+use holdfast_types::{ByteSize, NodeId, OrgId, hex, limits};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -36,28 +42,46 @@ const ENDPOINT: [&str; 2] = ["AWS_ENDPOINT", "AWS_ENDPOINT_URL"];
 const ACCESS_KEY: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// Former passwords of an org that are kept. A restore tries each.
 const FORMER_PASSWORDS: usize = 8;
+/// In the place of an org, for sealing the cluster's store. No org has this id.
+const CLUSTER: OrgId = OrgId::from_u128(0);
+/// Repositories in one page of a list. Opening one takes two derivations of keys.
+const LISTED_REPOSITORIES: usize = 8;
 
 /// A store with its secrets. Sealed as JSON; before [`Feature::BackupPasswords`] with only the first three fields.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Store {
-    pub(super) url: String,
+pub(crate) struct Store {
+    pub(crate) url: String,
     /// The org's password.
-    pub(super) password: String,
-    variables: BTreeMap<String, String>,
+    pub(crate) password: String,
+    pub(crate) variables: BTreeMap<String, String>,
     /// How often the password has changed. `None` while servers may give it to nodes.
     pub(super) generation: Option<u32>,
     /// The password that nodes were given before [`Feature::BackupPasswords`]. It opens the repositories of that time.
-    pub(super) shared_password: Option<String>,
+    pub(crate) shared_password: Option<String>,
     /// Passwords since then, newest first.
-    pub(super) former_passwords: Vec<String>,
+    pub(crate) former_passwords: Vec<String>,
     /// The upgrade has replaced the password, and no operator has the new one yet.
     pub(super) is_password_unseen: bool,
     /// The access keys of nodes that have their own.
     node_keys: BTreeMap<NodeId, BTreeMap<String, String>>,
+    /// It forbade deleting when it was tried.
+    pub(crate) keeps_everything: bool,
+    /// Backups that it had of volumes which this cluster has no record of: repository and size, by `ORG/APP/ENV/NAME`.
+    pub(super) found: BTreeMap<String, (String, ByteSize)>,
 }
 
 impl Store {
+    /// A store that is only read.
+    pub(crate) fn new(url: String, password: String, variables: BTreeMap<String, String>) -> Self {
+        Self { url, password, variables, ..Self::default() }
+    }
+
+    /// The part of the cluster's store that has the repositories of volumes.
+    pub(crate) fn of_volumes(&self) -> Self {
+        Self { url: format!("{}/{}", self.url, catalog::VOLUMES), ..self.clone() }
+    }
+
     /// Whether it is a bucket.
     pub(super) fn is_s3(&self) -> bool {
         self.url.starts_with("s3://")
@@ -91,97 +115,181 @@ impl Store {
 
 /// `GET …/backup-store`
 pub(crate) async fn show(read: Read, org: OrgId) -> Result<BackupStoreRow> {
-    let store = read.state.volumes.stores.get(&org);
+    let store = read.state.volumes.store_of(org);
     let store = store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
-    let (backups, by) = (backups_in(&read.state, org, &store.url), name_of(&read.state, store.by));
+    let (backups, by) = (backups_in(&read.state, Some(org), &store.url), name_of(&read.state, store.by));
     // A server without its master key still shows the rest, and its health names that fault.
     let opened = open(&read.http, &read.state, org).await.ok().flatten();
-    let problems = opened.map(|it| repositories::problems(&read.state, org, &it)).unwrap_or_default();
+    let problems = opened.map_or_else(Vec::new, |it| {
+        [store_check::problems(&read.state, org, &it), repositories::problems(&read.state, org, &it)].concat()
+    });
     Ok(BackupStoreRow { url: store.url.clone(), backups, by, at: store.at, problems })
+}
+
+/// `GET …/backup-store/volumes`
+pub(crate) async fn list(read: Read, org: OrgId) -> Result<Page<StoredVolume>> {
+    let store = open(&read.http, &read.state, org).await?;
+    let store = store.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
+    let all = catalog::repositories(&store).await.map_err(|why| refused(Code::Conflict, why))?;
+    let limit = read.query.limit.map_or(LISTED_REPOSITORIES, |limit| limit.min(LISTED_REPOSITORIES));
+    let query = PageQuery { limit: Some(limit), ..read.query.clone() };
+    let keyed: Vec<(String, String)> = all.into_iter().map(|(_, url)| (url.clone(), url)).collect();
+    let Page { rows: urls, next } = page(keyed, &query, Order::Ascending);
+    let mut rows = Vec::new();
+    for url in urls {
+        rows.push(catalog::describe(&store, url).await);
+    }
+    Ok(Page { rows, next })
 }
 
 /// `POST …/backup-store`
 pub(crate) async fn set(write: Write<BackupStoreRequest>, org: OrgId) -> Result<Prepared> {
+    set_of(write, Some(org)).await
+}
+
+/// `POST /v1/backups/store`
+pub(crate) async fn set_of_cluster(write: Write<BackupStoreRequest>, (): ()) -> Result<Prepared> {
+    if write.http.cluster.as_ref().and_then(|it| it.backups()).is_some_and(|it| it.has_destination()) {
+        let error = refused(Code::Conflict, "the leader backs up the log with --backup-to");
+        return Err(
+            error.with_hint("start the servers without --backup-to and its key, then the same command")
+        );
+    }
+    set_of(write, None).await
+}
+
+/// `POST …/backup-store/replace`
+pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId) -> Result<GuardedAction> {
+    replace_of(write, Some(org)).await
+}
+
+/// `POST /v1/backups/store/replace`
+pub(crate) async fn replace_of_cluster(
+    write: Write<BackupStoreReplaceRequest>,
+    (): (),
+) -> Result<GuardedAction> {
+    replace_of(write, None).await
+}
+
+/// The command that sets a store, after `holdfast`.
+const fn set_command(org: Option<OrgId>) -> &'static str {
+    if org.is_some() { "volumes store set" } else { "backups enable" }
+}
+
+async fn set_of(write: Write<BackupStoreRequest>, org: Option<OrgId>) -> Result<Prepared> {
     let (http, mut request) = (&write.http, write.body);
     // Two requests at once would each generate a password, and only one would be valid.
     let lock = http.core.keyring().map_err(Problem::from)?.lock().await;
     let state = http.core.state();
-    let old = open(http, &state, org).await?;
+    let old = decrypt(&http.core, &state, org).await?;
     let generated = match &old {
         _ if request.password.is_some() => None,
+        None if org.is_none() => {
+            Some(STANDARD.encode([(); 2].map(|()| http.core.random().u128().to_le_bytes()).concat()))
+        }
         None => Some(Secret::make(http.core.random()).reveal().to_owned()),
         Some(old) => old.is_password_unseen.then(|| old.password.clone()),
     };
     request.password = request.password.or(generated.clone().map(SecretText::new));
     let node = request.node.as_ref().map(|text| nodes::named(&state, text)).transpose()?;
-    let new = merged(old.as_ref(), request, node)?;
-    let risks = old.map(|old| risks(&state, org, &old, &new)).unwrap_or_default();
+    let (is_checked, mut new) = (!request.skip_check, merged(old.as_ref(), request, node)?);
+    let risks = old.as_ref().map(|old| risks(&state, org, old, &new)).unwrap_or_default();
     if !risks.is_empty() {
         let detail = format!("the store is in use, and {}", risks.join("; "));
-        return Err(refused(Code::Conflict, detail).with_hint("holdfast volumes store set --replace"));
+        return Err(
+            refused(Code::Conflict, detail).with_hint(format!("holdfast {} --replace", set_command(org)))
+        );
     }
-    Ok((command(http, org, &new).await?, generated, lock).into())
+    let mut warnings = Vec::new();
+    if is_checked {
+        warnings = store_check::run(http, org, old.as_ref(), &mut new, node).await?;
+    }
+    Ok(Prepared::from((command(&http.core, org, &new).await?, generated, lock)).with_warnings(warnings))
 }
 
-/// `POST …/backup-store/replace`
-pub(crate) async fn replace(write: Write<BackupStoreReplaceRequest>, org: OrgId) -> Result<GuardedAction> {
+async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>) -> Result<GuardedAction> {
     let (http, state) = (&write.http, &write.state);
-    let old = open(http, state, org).await?;
-    let old = old.ok_or_else(|| missing("the backup store").with_hint("holdfast volumes store set"))?;
+    let old = decrypt(&http.core, state, org).await?;
+    let old =
+        old.ok_or_else(|| missing("the backup store").with_hint(format!("holdfast {}", set_command(org))))?;
     let node = write.body.store.node.as_ref().map(|text| nodes::named(state, text)).transpose()?;
-    let new = merged(Some(&old), write.body.store, node)?;
-    let (irreversible, command) = (risks(state, org, &old, &new), command(http, org, &new).await?);
+    let (is_checked, mut new) = (!write.body.store.skip_check, merged(Some(&old), write.body.store, node)?);
+    let what = if org.is_some() { "the org's volumes" } else { "the log, pushed images and volumes" };
+    let mut will = vec![
+        format!("from now on {what} are backed up to {}", new.url),
+        "no backup is copied, deleted or encrypted again".to_owned(),
+    ];
+    if is_checked {
+        will.extend(store_check::run(http, org, Some(&old), &mut new, node).await?);
+    }
+    let (irreversible, command) = (risks(state, org, &old, &new), command(&http.core, org, &new).await?);
+    let stored = org.map_or(state.volumes.cluster_store.as_ref(), |org| state.volumes.store_of(org));
     let acknowledge = Override {
         invariant: BACKUPS_STAY_READABLE.to_owned(),
         type_this: "I have the old settings".to_owned(),
     };
     let shown = ActionPreview {
-        will: vec![
-            format!("from now on the org's volumes are backed up to {}", new.url),
-            "no backup is copied, deleted or encrypted again".to_owned(),
-        ],
-        touches: vec!["the backups of all volumes of the org".to_owned()],
+        will,
+        touches: vec![format!("the backups of {what}")],
         overrides: (!irreversible.is_empty()).then_some(acknowledge).into_iter().collect(),
         irreversible,
         facts: json!({ "store": old.url, "backups": backups_in(state, org, &old.url) }),
-        state: json!({ "the store was set": state.volumes.stores.get(&org).map(|store| store.at.to_string()) }),
+        state: json!({ "the store was set": stored.map(|store| store.at.to_string()) }),
         ..ActionPreview::default()
     };
-    Ok(GuardedAction::new("volumes store set".to_owned(), Ok(shown), |_| command))
+    Ok(GuardedAction::new(set_command(org).to_owned(), Ok(shown), |_| command))
 }
 
-/// Decrypts the store of an org, if it has one.
+/// Decrypts the store of an org's volumes, if there is one.
 pub(super) async fn open(http: &Http, state: &State, org: OrgId) -> Result<Option<Store>> {
-    let Some(store) = state.volumes.stores.get(&org) else { return Ok(None) };
-    let text =
-        http.core.decrypt_password(org, ENCRYPTION_CONTEXT, &store.sealed).await.map_err(Problem::from)?;
+    decrypt(&http.core, state, Some(org)).await
+}
+
+/// The same for an org or the cluster.
+pub(crate) async fn decrypt(core: &Core, state: &State, of: Option<OrgId>) -> Result<Option<Store>> {
+    let org = of.filter(|org| state.volumes.stores.contains_key(org)).unwrap_or(CLUSTER);
+    let Some(store) = state.volumes.store_of(org) else { return Ok(None) };
+    let text = core.decrypt_password(org, ENCRYPTION_CONTEXT, &store.sealed).await.map_err(Problem::from)?;
     // The error of the parser could quote a secret.
     let mut store: Store = serde_json::from_str(&text)
         .map_err(|_| refused(Code::Internal, "the backup store cannot be read"))?;
     if store.generation.is_none() && state.supports(Feature::BackupPasswords) {
         // Derived, so that every server has the same one at once, also after a restore of the log.
-        let key = http.core.derive_key("backup store", &org.to_string()).await.map_err(Problem::from)?;
+        let key = core.derive_key("backup store", &org.to_string()).await.map_err(Problem::from)?;
         let shared = std::mem::replace(&mut store.password, format!("hf_{}", hex::encode(key)));
         (store.shared_password, store.generation, store.is_password_unseen) = (Some(shared), Some(1), true);
     }
-    Ok(Some(store))
+    Ok(Some(if of.is_some() && org == CLUSTER { store.of_volumes() } else { store }))
 }
 
-async fn command(http: &Http, org: OrgId, store: &Store) -> Result<Command> {
+/// The command that sets the store of an org or of the cluster.
+pub(crate) async fn command(core: &Core, org: Option<OrgId>, store: &Store) -> Result<Command> {
+    if org.is_none() {
+        catalog::key_of(store).map_err(|why| invalid("password", why))?;
+    }
     // An older server that leads would give the password to nodes.
-    if store.generation.is_none() || !http.core.state().supports(Feature::BackupPasswords) {
+    if store.generation.is_none() || !core.state().supports(Feature::BackupPasswords) {
         return Err(would_be_refused(&Rejection::NotUpgraded));
     }
     let text = serde_json::to_string(store).expect("a store is plain data");
-    let sealed = http.core.encrypt_password(org, ENCRYPTION_CONTEXT, &text).await.map_err(Problem::from)?;
-    Ok(Command::Volume(VolumeCommand::SetStore { org, url: store.url.clone(), sealed }))
+    let sealed = core.encrypt_password(org.unwrap_or(CLUSTER), ENCRYPTION_CONTEXT, &text).await;
+    let (url, sealed) = (store.url.clone(), sealed.map_err(Problem::from)?);
+    Ok(Command::Volume(match org {
+        Some(org) => VolumeCommand::SetStore { org, url, sealed },
+        None => VolumeCommand::SetClusterStore { url, sealed },
+    }))
 }
 
-fn volumes_of(state: &State, org: OrgId) -> impl Iterator<Item = &Volume> {
-    state.volumes.all.values().map(AsRef::as_ref).filter(move |volume| volume.org == org)
+fn volumes_of(state: &State, org: Option<OrgId>) -> impl Iterator<Item = &Volume> {
+    state
+        .volumes
+        .all
+        .values()
+        .map(AsRef::as_ref)
+        .filter(move |volume| org.is_none_or(|org| volume.org == org))
 }
 
-fn backups_in(state: &State, org: OrgId, url: &str) -> usize {
+fn backups_in(state: &State, org: Option<OrgId>, url: &str) -> usize {
     let backups = volumes_of(state, org).flat_map(|volume| &volume.report.backups);
     backups
         .filter(|backup| backup.repository.strip_prefix(url).is_some_and(|rest| rest.starts_with('/')))
@@ -189,8 +297,10 @@ fn backups_in(state: &State, org: OrgId, url: &str) -> usize {
 }
 
 /// What a change of the store would cost.
-fn risks(state: &State, org: OrgId, old: &Store, new: &Store) -> Vec<String> {
-    let has_backups = volumes_of(state, org).any(|it| !it.report.backups.is_empty() || it.source.is_some());
+fn risks(state: &State, org: Option<OrgId>, old: &Store, new: &Store) -> Vec<String> {
+    // The cluster's store has backups of the log from the start.
+    let has_backups = org.is_none()
+        || volumes_of(state, org).any(|it| !it.report.backups.is_empty() || it.source.is_some());
     // A repository has its password from the first attempt on, before the log knows a backup in it.
     let has_repositories = has_backups
         || volumes_of(state, org).any(|it| it.is_current() && (it.backup.is_some() || it.last_task > 0));
@@ -324,6 +434,6 @@ pub(super) fn check_url(field: &str, url: &str) -> Result<()> {
     }
 }
 
-fn invalid(field: &str, detail: impl Into<String>) -> ApiError {
+pub(super) fn invalid(field: &str, detail: impl Into<String>) -> ApiError {
     refused(Code::InvalidValue, detail.into()).with_path(field.to_owned())
 }

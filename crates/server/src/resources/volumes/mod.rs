@@ -7,6 +7,7 @@ pub(crate) mod backup_store;
 pub(crate) mod copy;
 mod repositories;
 pub(crate) mod restore_delete;
+pub(crate) mod store_check;
 pub(crate) mod to_api;
 pub(crate) mod trust;
 pub(crate) mod warnings;

@@ -170,7 +170,7 @@ pub(super) fn problems(state: &State, org: OrgId, store: &Store) -> Vec<VolumePr
 }
 
 /// The first names, and the number of the others; `None` if there are none.
-fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
+pub(super) fn listed(mut names: impl Iterator<Item = String>) -> Option<String> {
     let first: Vec<String> = names.by_ref().take(ADOPT_LISTED_NAMES_MAX).collect();
     match names.count() {
         0 => (!first.is_empty()).then(|| first.join(", ")),

@@ -175,7 +175,7 @@ impl Rows<'_> {
             let what = format!("it has {} and cannot grow to {}: {why}", report.size, volume.size);
             add(what, format!("fix that on {node}; its agent tries again"));
         }
-        if volume.backup.is_some() && !self.state.volumes.stores.contains_key(&volume.org) {
+        if volume.backup.is_some() && self.state.volumes.store_of(volume.org).is_none() {
             add(
                 "it is not backed up: the org has no backup store".into(),
                 "holdfast volumes store set".into(),

@@ -46,7 +46,9 @@ pub(crate) fn of_apply(
             warnings.push(format!("volume {name} keeps its {largest}: a volume never shrinks"));
         }
         match (before(name).map(|before| &before.backup), backup) {
-            (None | Some(Some(_)), None) => warnings.push(format!("volume {name} has no backup schedule")),
+            (None | Some(Some(_)), None) if state.volumes.cluster_store.is_none() => {
+                warnings.push(format!("volume {name} has no backup schedule"));
+            }
             (Some(Some(old)), Some(new)) if new.keep < old.keep => {
                 warnings.push(format!("volume {name} keeps {} backups: older ones are deleted", new.keep));
             }

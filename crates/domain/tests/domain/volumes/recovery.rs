@@ -1,0 +1,63 @@
+//! The cluster's store, and the recovery of a lost machine.
+
+use super::*;
+use holdfast_domain::NodeCommand;
+use holdfast_types::volume::Origin;
+
+impl Fixture {
+    fn abandon_home(&mut self) {
+        let (node, confirmed) = (self.home, self.sim.confirmed(&[]));
+        let abandon = Command::Volume(VolumeCommand::AbandonNode { node, confirmed: confirmed.clone() });
+        self.sim.submit(abandon.clone()).expect_err("it is not revoked");
+        self.sim.machine(node).up = false;
+        self.sim.ok(Command::Node(NodeCommand::Revoke { node, confirmed }));
+        self.sim.ok(abandon);
+    }
+
+    fn recover(&mut self, found: Vec<Backup>) -> Outcome {
+        let (volume, node, confirmed) = (self.data, self.other, self.sim.confirmed(&[]));
+        self.send(VolumeCommand::Recover { volume, node, found, confirmed })
+    }
+}
+
+#[test]
+fn cluster_store_schedules_volumes_that_declare_no_backups() {
+    let mut fixture = Fixture::new();
+    fixture.sim.state.volumes.stores.clear();
+    let before = fixture.create("before", 64, Some(fixture.home)).expect("created");
+    let set = VolumeCommand::SetClusterStore { url: "/store".into(), sealed: vec![1].into() };
+    fixture.send(set).expect("set");
+    let after = fixture.create("after", 64, Some(fixture.home)).expect("created");
+    let hours = |fixture: &Fixture, id: VolumeId| {
+        fixture.plan(fixture.home).volumes[&id].backup.as_ref().map(|it| it.every.as_ms() / 3_600_000)
+    };
+    assert_eq!([before, after, fixture.data].map(|id| hours(&fixture, id)), [Some(24), Some(24), Some(1)]);
+    fixture.request(Task::Backup).expect("the org has the cluster's store");
+    let mut manifest = database();
+    manifest.volumes[0].backup = None;
+    fixture.deploy(manifest);
+    assert_eq!(hours(&fixture, fixture.data), Some(24));
+}
+
+#[test]
+fn recovery_restores_a_backup_that_is_newer_than_the_log() {
+    let mut fixture = Fixture::new();
+    let recorded = fixture.prove(1);
+    let newer = backup(2, fixture.sim.now.plus(DurationMs::from_secs(60)));
+    let found = vec![Backup { proof: None, ..recorded.clone() }, newer.clone()];
+    fixture.recover(found.clone()).expect_err("its node is still there");
+    fixture.abandon_home();
+    fixture.recover(Vec::new()).expect_err("it is never made empty");
+    fixture.recover(found.clone()).expect("recovered");
+    fixture.recover(found).expect_err("its name is taken");
+    assert_eq!(fixture.volume(fixture.data).report.backups, [recorded, newer.clone()]);
+
+    fixture.seconds(5);
+    let plan = fixture.plan(fixture.other);
+    let (id, volume) = plan.volumes.first_key_value().expect("the new volume");
+    assert_ne!(*id, fixture.data, "it has a repository of its own");
+    let origin = Origin::Backup { repository: newer.repository, id: newer.id, cluster: None };
+    assert_eq!(volume.origin, Some(origin));
+    assert!(volume.writer.is_some(), "the app is placed with it");
+    assert_eq!(fixture.sim.state.volumes.all.len(), 2, "no empty volume was created");
+}

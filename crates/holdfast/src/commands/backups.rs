@@ -1,0 +1,114 @@
+//! `backups`: one store for the log, pushed images and volumes. `list` and `recover` work without a server.
+
+use super::{
+    confirm::{self, Action, OptionalReasonArgs, Resolve, quoted},
+    volumes::store,
+    write_progress,
+};
+use crate::{context::Context, failure::Failure, output};
+use clap::{Args, Subcommand};
+use holdfast_api::{BackupStoreRequest, RecoveryStatus, StoredVolume, routes};
+use serde_json::json;
+use std::path::PathBuf;
+
+#[derive(Debug, Subcommand)]
+pub enum BackupsVerb {
+    /// Show the store, and what the loss of a machine would cost
+    Show,
+    /// Back up the log, secrets, pushed images and volumes to one store, and print its recovery key once
+    Enable(EnableArgs),
+    #[cfg(feature = "roles")]
+    #[command(flatten)]
+    Offline(super::offline::recovery::RecoveryVerb),
+}
+
+#[derive(Debug, Args)]
+pub struct EnableArgs {
+    /// s3://BUCKET/PREFIX with the usual AWS_… variables, or a directory that every server and node has
+    url: String,
+    /// A file with the recovery key, as from `openssl rand -base64 32` [default: the present one, or a new one]
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Change the URL or the recovery key
+    #[arg(long)]
+    replace: bool,
+    /// Give the access key to this node alone; its backups then go below URL/volumes/NODE_ID
+    #[arg(long, value_name = "NODE", conflicts_with = "replace")]
+    node: Option<String>,
+    /// Do not try the store or the key
+    #[arg(long)]
+    skip_check: bool,
+    #[command(flatten)]
+    why: OptionalReasonArgs,
+}
+
+/// Runs the verbs of `backups` that ask a server.
+pub async fn run(context: &Context, verb: Option<BackupsVerb>) -> Result<(), Failure> {
+    if let Some(BackupsVerb::Enable(args)) = verb {
+        return enable(context, args).await;
+    }
+    let status = context.read(routes::BACKUPS, &[]).await?;
+    context.form.print(&status, || {
+        output::line(&format!("store: {}", status.store.as_deref().unwrap_or("none")));
+        output::line(&cost(&status));
+        for problem in &status.problems {
+            output::line(&problem.what);
+            output::line(&format!("  next: {}", problem.hint));
+        }
+    });
+    Ok(())
+}
+
+async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
+    let EnableArgs { url, key_file, replace, node, skip_check, why } = args;
+    let request = BackupStoreRequest { node, skip_check, ..store::request(&url, key_file.as_deref())? };
+    if replace {
+        let file = key_file.map(|file| format!(" --key-file {}", quoted(&file.to_string_lossy())));
+        let (file, skip) = (file.unwrap_or_default(), if skip_check { " --skip-check" } else { "" });
+        let command = format!("backups enable {}{file}{skip} --replace", quoted(&url));
+        let path = routes::BACKUPS_REPLACE.path().to_owned();
+        let mut action = Action::new(&command, path, Resolve::Request, None, &why.reason);
+        action.body["store"] = json!(request);
+        return confirm::run(context, action, why.confirm).await;
+    }
+    let done = context.write(routes::BACKUPS_SET, &[], &request).await?;
+    if done.receipt.result.secret.is_some() {
+        context.form.note(
+            "the recovery key is shown only now; keep it outside the cluster, with the store's URL and access key: it \
+             opens every backup and every secret",
+        );
+    } else if request.password.is_none() && done.is_recovered {
+        output::note(
+            "the answer was lost; if it had a new key, set one of your own with --key-file and --replace",
+        );
+    }
+    write_progress::print_receipt(context, done).await
+}
+
+/// What the loss of a machine would cost, in one line.
+pub fn cost(status: &RecoveryStatus) -> String {
+    let losses = if status.losses.is_empty() { "nothing".to_owned() } else { status.losses.join("; ") };
+    format!("a lost machine would cost: {losses}")
+}
+
+/// Sorts repositories by the names of their volumes, and makes a table of them.
+pub fn volume_table(rows: &mut [StoredVolume]) -> String {
+    if rows.is_empty() {
+        return "no backups of volumes\n".to_owned();
+    }
+    rows.sort_by(|one, other| (&one.label, one.newest).cmp(&(&other.label, other.newest)));
+    let cells = |row: &StoredVolume| {
+        vec![
+            output::or_dash(Some(&row.label).filter(|label| !label.is_empty())),
+            output::or_dash(row.size),
+            row.backups.to_string(),
+            output::or_dash(row.newest.map(output::time)),
+            output::or_dash(row.proven.map(output::time)),
+            row.error
+                .as_ref()
+                .map_or_else(|| row.repository.clone(), |why| format!("{}: {why}", row.repository)),
+        ]
+    };
+    let rows: Vec<Vec<String>> = rows.iter().map(cells).collect();
+    output::columns(&["VOLUME", "SIZE", "BACKUPS", "NEWEST", "NEWEST PROVEN", "REPOSITORY"], &rows)
+}
