@@ -104,7 +104,7 @@ impl UpFixture {
         self.running_up().wait_until(what, TIMEOUT, condition).expect("up is running")
     }
 
-    fn until_logged(&mut self, text: &str) {
+    pub fn until_logged(&mut self, text: &str) {
         let log = self.running_up().log().to_owned();
         self.until(text, || fs::read_to_string(&log).ok()?.contains(text).then_some(()));
     }

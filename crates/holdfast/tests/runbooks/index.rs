@@ -20,6 +20,7 @@ fn every_runbook_has_a_test() {
         "audit.rs",
         "certificates.rs",
         "members.rs",
+        "machine_lost.rs",
         "majority.rs",
         "database.rs",
         "disks.rs",

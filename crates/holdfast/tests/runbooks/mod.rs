@@ -10,6 +10,7 @@ mod database;
 mod disks;
 mod hosts;
 mod index;
+mod machine_lost;
 mod majority;
 mod members;
 pub mod page;
