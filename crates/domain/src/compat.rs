@@ -79,6 +79,8 @@ pub enum Feature {
     DrainTime,
     /// Retention goes on through a restore.
     VolumeHistory,
+    /// One store for the backups of the whole cluster.
+    ClusterStore,
 }
 
 impl Feature {
@@ -100,7 +102,7 @@ impl Feature {
             Self::ImageDefaults | Self::Services | Self::Runs | Self::SecretReferences => STACKS_FORMAT,
             Self::Microvms => 8,
             Self::PushedImages | Self::AppDomain | Self::Previews => 9,
-            Self::PeerAddresses | Self::DrainTime | Self::VolumeHistory => 10,
+            Self::PeerAddresses | Self::DrainTime | Self::VolumeHistory | Self::ClusterStore => 10,
         }
     }
 }
