@@ -23,7 +23,7 @@ use holdfast_domain::{
 };
 use holdfast_types::{
     Name, NodeId, Timestamp, TokenId, limits,
-    plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity},
+    plan::{CONNECTIONS_LIMITED, CONNECTIONS_REFUSED, Capacity, NodeRole},
 };
 
 /// Notes about refused connections in the row of one node.
