@@ -58,9 +58,9 @@ use tokio_rustls::{TlsAcceptor, server::TlsStream};
 const HTTP_HEAD_BYTES: usize = 64 << 10;
 /// The largest head of a response: what Chromium accepts.
 const HTTP_RESPONSE_HEAD_BYTES: usize = 256 << 10;
-/// The fields that hyper has room for in a head. It needs a number, and sets aside two tables of 32 bytes a field, which
-/// it does not clear. With more they would be large objects for the allocator.
-const HTTP_FIELDS: usize = 4000;
+/// The fields that hyper has room for in a head. It needs a number, and allocates two tables of 32 bytes a field for each
+/// head. Above 64 KiB, mimalloc would make and free a page for each table (`MI_MEDIUM_OBJ_SIZE_MAX`).
+const HTTP_FIELDS: usize = 2000;
 /// HTTP/2 counts 32 bytes more for each field (RFC 9113, 6.5.2). With this added, its limit is never the lower one.
 const HTTP2_FIELDS_OVERHEAD: usize = 32 * HTTP_FIELDS;
 /// How long an idle connection stays open while the edge is crowded, and an HTTP/1 connection once it stops. A busy

@@ -203,16 +203,16 @@ async fn early_hints_reach_clients_of_both_versions() {
 
 #[tokio::test]
 async fn heads_are_bounded_by_bytes_in_both_versions() {
-    let links = "Link: </a.js>\r\n".repeat(2000);
+    let links = "Link: </a.js>\r\n".repeat(1900);
     let policy = format!("Content-Security-Policy: {}\r\n", "x".repeat(40_000));
     let untidy = "Spaced : a\r\nFolded: a\r\n b\r\nno field\r\n";
     let end = "Connection: close\r\nContent-Length: 4\r\n\r\npage";
     let app = canned(format!("HTTP/1.1 200 OK\r\n{links}{policy}{untidy}{end}")).await;
     let site = Site::new(vec![route(HOST, &[&app])]).await;
-    std::fs::write(site.dir.path().join("fields"), "Tag: a\n".repeat(2500)).expect("written");
+    std::fs::write(site.dir.path().join("fields"), "Tag: a\n".repeat(1900)).expect("written");
     for version in VERSIONS {
         let text = curl(&site, &[version, "-H", "@fields"]).await;
-        assert_eq!(text.matches("link: </a.js>\r\n").count(), 2000, "{version}: {text:.200}");
+        assert_eq!(text.matches("link: </a.js>\r\n").count(), 1900, "{version}: {text:.200}");
         assert!(text.contains("\nspaced: a\r") && text.contains("\nfolded: a b\r") && text.ends_with("page"));
     }
     let [_, mut client] = site.clients().await;
