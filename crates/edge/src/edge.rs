@@ -292,10 +292,12 @@ async fn tick() {
 }
 
 /// Raises the limit of open files, as far as the machine allows: each connection needs two, and each further
-/// HTTP/2 stream and UDP session may need one.
+/// HTTP/2 stream and UDP session may need one. Each request may have another for its body.
 fn raise_open_files(connections: usize) {
     let needed = 2 * connections + OTHER_DESCRIPTORS;
-    let allowed = holdfast_rt::open_files(needed + shares::streams_max(connections) + udp::SESSIONS_MAX);
+    let streams = shares::streams_max(connections);
+    let bodies = connections + streams;
+    let allowed = holdfast_rt::open_files(needed + streams + bodies + udp::SESSIONS_MAX);
     if allowed < needed {
         tracing::warn!(
             needed,
