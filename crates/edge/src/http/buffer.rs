@@ -24,10 +24,15 @@ use std::{
     },
     task::{Context, Poll, ready},
 };
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::{
+    sync::Semaphore,
+    task::{JoinHandle, spawn_blocking},
+};
 
 /// What a body may keep in memory, and the size of each read from its file.
 const BUFFER_MEMORY_BYTES: usize = 64 << 10;
+/// Writes at a time. A slow disk would otherwise give uploads all blocking threads, which leases and plans need too.
+const BUFFER_WRITES: usize = 16;
 
 /// Who has a share of the room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -47,6 +52,7 @@ pub struct Room {
     /// In bytes, however large the disk is.
     limit: u64,
     usage: Mutex<Usage>,
+    writes: Arc<Semaphore>,
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +64,12 @@ struct Usage {
 impl Room {
     /// At most `limit` bytes on the disk of `dir`.
     pub fn new(dir: PathBuf, limit: u64) -> Arc<Self> {
-        Arc::new(Self { dir, limit, usage: Mutex::default() })
+        Arc::new(Self {
+            dir,
+            limit,
+            usage: Mutex::default(),
+            writes: Arc::new(Semaphore::new(BUFFER_WRITES)),
+        })
     }
 
     /// The bytes that are taken.
@@ -134,8 +145,12 @@ impl Buffer {
         if self.memory.len() <= BUFFER_MEMORY_BYTES {
             return Ok(());
         }
+        let turn = Arc::clone(&room.writes).acquire_owned().await.expect("it is never closed");
         let (mut buffer, room) = (std::mem::take(self), Arc::clone(room));
-        let write = spawn_blocking(move || (buffer.write(&room, holders), buffer));
+        let write = spawn_blocking(move || {
+            let _turn = turn;
+            (buffer.write(&room, holders), buffer)
+        });
         let (written, buffer) = write.await.expect("writing does not panic");
         *self = buffer;
         written
