@@ -19,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A drain is stuck when a replacement is not available this long after it was placed.
 const DRAIN_STUCK: DurationMs = DurationMs::from_secs(300);
+/// How long open requests may hold a drain before that time begins. Their route's timeout may be days.
+const DRAIN_OPEN_MAX: DurationMs = DurationMs::from_secs(3600);
 /// Reasons listed for one stuck drain.
 const DRAIN_REASONS: usize = 8;
 
@@ -60,7 +62,8 @@ fn obstacle(inventory: &Inventory<'_>, name: &Name, group: &Group<'_>, node: Nod
     let is_late = |since: Timestamp| inventory.now >= since.plus(DRAIN_STUCK);
     let is_here = |replica: &&Replica<'_>| replica.instance.node == node;
     let mut leaving = group.draining.iter().filter(is_here);
-    if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(inventory.open_wait(it)))) {
+    let wait = |replica: &Replica<'_>| inventory.open_wait(replica).min(DRAIN_OPEN_MAX);
+    if let Some(late) = leaving.find(|it| is_late(it.instance.since.plus(wait(it)))) {
         return Some(replica_text(inventory, late));
     }
     if let Some(text) = staying_text(inventory, group, node) {

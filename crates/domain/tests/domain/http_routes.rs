@@ -6,7 +6,7 @@ use crate::{
     sim_cluster::{SimCluster, apply_command, manifest, name, scale},
 };
 use holdfast_domain::{
-    Event, Ports, Rejection,
+    Command, Event, NodeCommand, Ports, Rejection,
     node_plans::edge_plan,
     state::{DeployState, InstanceState, Org},
 };
@@ -169,6 +169,33 @@ fn drain_waits_for_requests_beyond_the_deploy_deadline() {
     let deploy = &sim.state.deploys[&deploy];
     assert_eq!((deploy.state, deploy.deadline), (DeployState::Succeeded, deadline.plus(timeout)));
     sim.assert_replays();
+}
+
+#[test]
+fn node_drain_is_stuck_when_requests_hold_it_for_hours() {
+    let mut sim = SimCluster::new();
+    let one = sim.add_host("one", 512);
+    let mut shop = manifest("shop", "1", &[("web", 1, 64)], Some("shop.example"));
+    shop.routes[0].mode = Some(RouteMode::Http);
+    shop.routes[0].http.timeout = DurationMs::from_secs(86_400);
+    sim.apply(shop).expect("applied");
+    sim.run(10);
+    let old = *sim.state.instances.keys().next().expect("an instance");
+    let two = sim.add_host("two", 512);
+    sim.ok(Command::Node(NodeCommand::Drain { node: one }));
+    let mut stuck_after = |seconds: u64| {
+        sim.wait(DurationMs::from_secs(seconds));
+        sim.lease_all();
+        sim.agents(&mut |_, _| Change::Ready);
+        sim.edge_status(two).draining = [old].into();
+        sim.plan();
+        holdfast_domain::plan::drain(&sim.state, one, &sim.observed, sim.now).expect("it is draining").stuck
+    };
+    for _ in 0..30 {
+        stuck_after(1);
+    }
+    assert_eq!(stuck_after(600), [""; 0]);
+    assert!(stuck_after(3600).concat().contains("connections are still open"));
 }
 
 #[test]
