@@ -18,7 +18,7 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    EnvId, NodeId, OrgId, VolumeId, limits,
+    EnvId, Name, NodeId, OrgId, VolumeId, limits,
     manifest::BackupPolicy,
     volume::{Backup, DesiredVolume, Origin},
 };
@@ -36,9 +36,14 @@ impl Volumes {
 }
 
 impl State {
-    /// The policy of an environment's volumes that declare none. Previews have none.
-    pub(super) fn default_backup(&self, env: EnvId) -> Option<BackupPolicy> {
-        (self.volumes.cluster_store.is_some() && !self.is_preview(env))
+    /// Whether a volume needs no backup: it is declared so, or is that of a preview.
+    pub fn is_disposable(&self, env: EnvId, name: &Name) -> bool {
+        self.is_preview(env) || self.declared_volume(env, name).is_some_and(|declared| declared.disposable)
+    }
+
+    /// The policy that a volume has if it declares none.
+    pub fn default_backup(&self, env: EnvId, name: &Name) -> Option<BackupPolicy> {
+        (self.volumes.cluster_store.is_some() && !self.is_disposable(env, name))
             .then(|| serde_json::from_str(DEFAULT_POLICY).expect("the default policy is valid"))
     }
 
@@ -50,7 +55,9 @@ impl State {
         for (id, old) in
             all.iter().filter(|(_, it)| it.desired == DesiredVolume::Active && it.backup.is_none())
         {
-            if let (Some(policy), Some(volume)) = (self.default_backup(old.env), self.volumes.edit(*id)) {
+            if let (Some(policy), Some(volume)) =
+                (self.default_backup(old.env, &old.name), self.volumes.edit(*id))
+            {
                 (volume.backup, volume.scheduled) = (Some(policy), envelope.at);
                 self.touch_node(envelope, old.node);
             }

@@ -366,7 +366,7 @@ impl State {
         let old = replaces.and_then(|old| self.volumes.get(old));
         let inherited = old.map(|old| (old.snapshot.clone(), old.backup.clone()));
         let (snapshot, backup) = declared.or(inherited).unwrap_or_default();
-        let backup = backup.or_else(|| self.default_backup(env));
+        let backup = backup.or_else(|| self.default_backup(env, &name));
         let has = |it: &Volume, source: &Backup| it.report.backups.iter().any(|own| own.id == source.id);
         let owner =
             source.as_ref().and_then(|source| self.volumes.all.iter().find(|(_, it)| has(it, source)));
@@ -542,7 +542,7 @@ impl State {
         for id in ids(self.volumes.of_env(env).filter(|(_, it)| it.desired == DesiredVolume::Active)) {
             let declared = self.volumes.get(id).and_then(|volume| self.declared_volume(env, &volume.name));
             let Some(mut declared) = declared.cloned() else { continue };
-            declared.backup = declared.backup.or_else(|| self.default_backup(env));
+            declared.backup = declared.backup.or_else(|| self.default_backup(env, &declared.name));
             let Some(volume) = self.volumes.edit(id) else { continue };
             if (&volume.snapshot, &volume.backup) != (&declared.snapshot, &declared.backup) {
                 if volume.backup.is_none() {

@@ -429,6 +429,7 @@ fn volume_errors_include_location() {
             "volumes[0].backup.keep: is 407; expected 1 to 400, together",
         ),
         ("before =", "timeout = '0s', before =", "volumes[0].snapshot.timeout: expected 1s to"),
+        ("backup =", "disposable = true\nbackup =", "volumes[0].disposable: a disposable volume is not"),
         ("6h", "10ms", "volumes[0].backup.every: expected 1s to"),
         ("keep = 7", "keep = 7, verify_every = '0s'", "volumes[0].backup.verify_every"),
         ("10Mi", "1Ki", "volumes[0].backup.rate: expected at least 64Ki"),

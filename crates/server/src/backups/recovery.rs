@@ -267,7 +267,7 @@ async fn find_backups(
             };
             match found {
                 Ok(found) => restorable.push((*id, found)),
-                Err(_) if state.is_preview(volume.env) => {}
+                Err(_) if state.is_disposable(volume.env, &volume.name) => {}
                 Err(why) => lost.push(format!("volume {}: {why}", volume.label)),
             }
         }

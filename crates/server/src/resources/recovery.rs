@@ -59,7 +59,8 @@ fn of_server(http: &Http, state: &State, now: Timestamp, status: &mut RecoverySt
 fn of_volumes(state: &State, now: Timestamp, status: &mut RecoveryStatus) {
     let newest = |it: &Volume| it.report.backups.last().map(|backup| backup.at).or(it.as_of);
     let all = state.volumes.all.values().map(|volume| &**volume);
-    let mut all: Vec<&Volume> = all.filter(|it| it.is_current() && !state.is_preview(it.env)).collect();
+    let mut all: Vec<&Volume> =
+        all.filter(|it| it.is_current() && !state.is_disposable(it.env, &it.name)).collect();
     all.sort_by_key(|volume| newest(volume));
     for volume in all.iter().take(ADOPT_LISTED_NAMES_MAX) {
         let part = newest(volume).map_or_else(|| "all".to_owned(), |at| rounded_duration(now.since(at)));

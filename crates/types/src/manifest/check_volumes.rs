@@ -216,6 +216,9 @@ impl Volume {
         errors.keep(check_timeout(at("snapshot.timeout"), self.snapshot.timeout));
         if let Some(policy) = &self.backup {
             policy.check(&at("backup"), errors);
+            if self.disposable {
+                errors.add(at("disposable"), "a disposable volume is not backed up; remove this or `backup`");
+            }
         }
     }
 }

@@ -27,6 +27,9 @@ pub struct Volume {
     /// When it is backed up.
     #[serde(default)]
     pub backup: Option<BackupPolicy>,
+    /// Its data can be lost, as that of a cache: it gets no scheduled backups, and a recovery does not need one.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub disposable: bool,
     /// Who owns it: `USER` or `USER:GROUP`. Absent means the process's `user`, else the owner of `path` in the image
     /// unless that is root, else the image's user. When that changes, the old owner's files pass to the new one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -56,7 +59,8 @@ impl Volume {
     /// A volume that a process has to itself, with nothing else declared.
     pub fn new(name: Name, process: Name, path: String, size: ByteSize) -> Self {
         let (process, path, snapshot) = (Some(process), Some(path), SnapshotPolicy::default());
-        Self { name, process, path, mounts: Vec::new(), size, backup: None, owner: None, snapshot }
+        let mounts = Vec::new();
+        Self { name, process, path, mounts, size, backup: None, disposable: false, owner: None, snapshot }
     }
 
     /// Whether several instances may have it at once.

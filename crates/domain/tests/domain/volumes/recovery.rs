@@ -26,7 +26,7 @@ fn cluster_store_schedules_volumes_that_declare_no_backups() {
     fixture.sim.state.volumes.stores.clear();
     let before = fixture.create("before", 64, Some(fixture.home)).expect("created");
     let set = VolumeCommand::SetClusterStore { url: "/store".into(), sealed: vec![1].into() };
-    fixture.send(set).expect("set");
+    fixture.send(set.clone()).expect("set");
     let after = fixture.create("after", 64, Some(fixture.home)).expect("created");
     let hours = |fixture: &Fixture, id: VolumeId| {
         fixture.plan(fixture.home).volumes[&id].backup.as_ref().map(|it| it.every.as_ms() / 3_600_000)
@@ -35,8 +35,13 @@ fn cluster_store_schedules_volumes_that_declare_no_backups() {
     fixture.request(Task::Backup).expect("the org has the cluster's store");
     let mut manifest = database();
     manifest.volumes[0].backup = None;
-    fixture.deploy(manifest);
+    fixture.deploy(manifest.clone());
     assert_eq!(hours(&fixture, fixture.data), Some(24));
+
+    manifest.volumes[0].disposable = true;
+    fixture.deploy(manifest);
+    fixture.send(set).expect("set again");
+    assert_eq!([before, fixture.data].map(|id| hours(&fixture, id)), [Some(24), None]);
 }
 
 #[test]

@@ -198,7 +198,10 @@ pub(crate) async fn attach(write: Write<VolumeAttachRequest>, volume: VolumeRef)
         }
         None => manifest.volumes.push(manifest::Volume {
             owner: last_owner(state, &env, name, &process),
-            backup: record.backup.clone(),
+            backup: record
+                .backup
+                .clone()
+                .filter(|it| Some(it) != state.default_backup(env.id, name).as_ref()),
             snapshot: record.snapshot.clone(),
             ..manifest::Volume::new(name.clone(), process, path, record.size)
         }),

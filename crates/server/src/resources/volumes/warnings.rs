@@ -22,7 +22,7 @@ pub(crate) fn of_apply(
     let (now, replicas) = (env.and_then(|env| diff::target(state, env)), state.replicas(env, manifest));
     let before = |name: &Name| now.and_then(|now| declared(&now.manifest, name));
     let (mut warnings, mut creates) = (Vec::new(), false);
-    for volume @ manifest::Volume { name, size, backup, .. } in &manifest.volumes {
+    for volume @ manifest::Volume { name, size, .. } in &manifest.volumes {
         let wanted = volume.count(&replicas);
         warnings.extend(before(name).and_then(|before| sharing_change(before, volume)));
         let existing = (0..wanted).filter_map(|replica| Some(state.volumes.named(id?, name, replica)?.1));
@@ -45,17 +45,7 @@ pub(crate) fn of_apply(
         if let Some(largest) = sizes.iter().max().filter(|largest| *largest > size) {
             warnings.push(format!("volume {name} keeps its {largest}: a volume never shrinks"));
         }
-        match (before(name).map(|before| &before.backup), backup) {
-            (None | Some(Some(_)), None) if state.volumes.cluster_store.is_none() => {
-                warnings.push(format!("volume {name} has no backup schedule"));
-            }
-            (Some(Some(old)), Some(new))
-                if new.counts().iter().zip(old.counts()).any(|(new, old)| *new < old) =>
-            {
-                warnings.push(format!("volume {name} keeps {} backups: others are deleted", new.retention()));
-            }
-            _ => {}
-        }
+        warnings.extend(policy_change(state, id, before(name), volume));
     }
     warnings.extend(manifest.data_warnings(images, &replicas));
     if creates {
@@ -79,6 +69,30 @@ pub(crate) fn of_apply(
 
 fn declared<'a>(manifest: &'a Manifest, name: &Name) -> Option<&'a manifest::Volume> {
     manifest.volumes.iter().find(|volume| volume.name == *name)
+}
+
+/// What a volume's policy of backups, declared or by default, leaves out or deletes.
+fn policy_change(
+    state: &State,
+    env: Option<EnvId>,
+    before: Option<&manifest::Volume>,
+    volume: &manifest::Volume,
+) -> Option<String> {
+    let name = &volume.name;
+    let default = env.and_then(|env| state.default_backup(env, name));
+    let old = before.map(|before| before.backup.as_ref().or(default.as_ref()));
+    match (old, volume.backup.as_ref().or(default.as_ref())) {
+        _ if volume.disposable => None,
+        (None | Some(Some(_)), None) if state.volumes.cluster_store.is_none() => {
+            Some(format!("volume {name} has no backup schedule"))
+        }
+        (Some(Some(old)), Some(new))
+            if new.counts().iter().zip(old.counts()).any(|(new, old)| *new < old) =>
+        {
+            Some(format!("volume {name} keeps {} backups: others are deleted", new.retention()))
+        }
+        _ => None,
+    }
 }
 
 /// What it means that a volume becomes shared, or ceases to be.
