@@ -55,6 +55,7 @@ pub(crate) fn volume_plan() -> VolumePlan {
         sharers: Vec::new(),
         snapshot: Default::default(),
         backup: None,
+        retention: None,
         tasks: BTreeMap::new(),
         microvm: None,
         is_trusted: false,

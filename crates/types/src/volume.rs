@@ -71,6 +71,10 @@ pub struct VolumePlan {
     pub snapshot: SnapshotPolicy,
     /// When it is backed up and verified.
     pub backup: Option<BackupPolicy>,
+    /// The policy that says which backups are kept, if that is not `backup`. The default policy also reaches agents before
+    /// format 10, which would refuse a plan with its rules by time in `backup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<BackupPolicy>,
     /// Requested actions without a result yet, by their numbers, which rise from 1.
     pub tasks: BTreeMap<u64, Task>,
     /// Present if its environment must use microVMs. Then its backups are verified in one, whatever has written it.

@@ -1,9 +1,10 @@
 //! Volumes in the plans of nodes.
 
+use super::recovery::default_policy;
 use crate::state::State;
 use holdfast_types::{
     InstanceId, Name, NodeId, VolumeId,
-    manifest::Manifest,
+    manifest::{BackupPolicy, Manifest},
     volume::{DesiredVolume, Mount, Origin, Sharing, VolumePlan},
 };
 use std::collections::BTreeMap;
@@ -14,6 +15,9 @@ impl State {
         let volume = self.volumes.get(id).filter(|volume| !volume.is_gone())?;
         let is_active = volume.desired == DesiredVolume::Active;
         let origin: Option<&Origin> = (is_active && volume.ready.is_none()).then_some(&volume.origin);
+        let backup = volume.backup.clone().filter(|_| is_active);
+        let retention = backup.clone().filter(|policy| *policy == default_policy());
+        let by_count = retention.clone().map(|it| BackupPolicy { keep_weekly: 0, keep_monthly: 0, ..it });
         Some(VolumePlan {
             env: volume.env,
             label: format!("{}/{}", self.orgs.get(&volume.org)?.name, volume.label),
@@ -23,7 +27,8 @@ impl State {
             writer: volume.writer,
             sharers: volume.sharers.clone(),
             snapshot: volume.snapshot.clone(),
-            backup: volume.backup.clone().filter(|_| is_active),
+            backup: by_count.or(backup),
+            retention,
             tasks: volume.tasks.clone(),
             microvm: self.required_microvm(volume.env).filter(|_| volume.desired != DesiredVolume::Deleted),
             is_trusted: volume.is_trusted,

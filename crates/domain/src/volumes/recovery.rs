@@ -18,15 +18,19 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    EnvId, Name, NodeId, OrgId, VolumeId, limits,
+    DurationMs, EnvId, Name, NodeId, OrgId, VolumeId, limits,
     manifest::BackupPolicy,
     volume::{Backup, DesiredVolume, Origin},
 };
 
-/// The policy of a volume that declares none, once the cluster has a store. Folded into the state: it must not change.
-const DEFAULT_POLICY: &str = r#"{ "every": "24h", "keep": 14 }"#;
 /// Bytes of the URL of the cluster's store. Notes of backups add a folder to it.
 const URL_BYTES: usize = limits::BACKUP_TEXT_CHARS - 100;
+
+/// The policy of a volume that declares none, once the cluster has a store. Folded into the state: it must not change.
+pub(super) fn default_policy() -> BackupPolicy {
+    let every = DurationMs::from_secs(24 * 3600);
+    BackupPolicy { every, keep: 7, keep_weekly: 4, keep_monthly: 6, ..BackupPolicy::default() }
+}
 
 impl Volumes {
     /// The store that an org's volumes are backed up to: its own, else the cluster's.
@@ -43,8 +47,7 @@ impl State {
 
     /// The policy that a volume has if it declares none.
     pub fn default_backup(&self, env: EnvId, name: &Name) -> Option<BackupPolicy> {
-        (self.volumes.cluster_store.is_some() && !self.is_disposable(env, name))
-            .then(|| serde_json::from_str(DEFAULT_POLICY).expect("the default policy is valid"))
+        (self.volumes.cluster_store.is_some() && !self.is_disposable(env, name)).then(default_policy)
     }
 
     pub(super) fn set_cluster_store(&mut self, envelope: &Envelope, url: &str, sealed: &Sealed) {

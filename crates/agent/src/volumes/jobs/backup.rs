@@ -152,7 +152,8 @@ pub(super) async fn run(
     tracing::info!(volume = %volume.id, id = backup.id, added = %backup.added, took = %backup.took, "backed up");
     let result = task.map(|task| (task, TaskResult::Backup(backup.id.clone())));
     let warning = warning.map(|error| Failed::from(format!("the backup was made, but {error}")).report());
-    let (policy, wanted, failure) = (volume.plan.borrow().backup.clone(), wanted(volume), warning.clone());
+    let plan = volume.plan.borrow().clone();
+    let (policy, wanted, failure) = (plan.retention.or(plan.backup), wanted(volume), warning.clone());
     let record = move |record: &mut Record| {
         // A manual backup does not put off the next scheduled one, or daily ones would leave no history.
         let attempts = &mut record.jobs.schedule.backup;
