@@ -4,7 +4,7 @@ use crate::{Repository, error::Result, objects::Kind, parallel};
 use holdfast_types::volume::{Backup, Proof};
 use rustic_core::Id;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What a repository holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub struct Contents {
     pub label: String,
     /// Its backups with their proofs, oldest first.
     pub backups: Vec<Backup>,
+    /// The ids of those whose last verification found them bad.
+    pub failed: BTreeSet<String>,
     /// The number of snapshot files that cannot be read. Each may be a newer backup.
     pub damaged: usize,
 }
@@ -41,19 +43,20 @@ impl Repository {
                 Err(error) if error.is_damage() => None,
                 Err(error) => return Err(error),
             };
-            let proof = file.filter(|file| file.backup == *id).and_then(|file| file.proof);
-            Ok(vec![(id.to_hex().as_str().to_owned(), proof)])
+            let file = file.filter(|file| file.backup == *id);
+            Ok(Vec::from_iter(file.map(|file| (id.to_hex().as_str().to_owned(), file.proof))))
         })?;
         let proofs: BTreeMap<String, Option<Proof>> = proofs.into_iter().collect();
+        let failed = proofs.iter().filter(|(_, proof)| proof.is_none()).map(|(id, _)| id.clone()).collect();
         let ours = self.ours(snapshots);
         let label = ours.last().and_then(|(_, file)| file.tag("label")).unwrap_or_default().to_owned();
         let backups = ours
             .into_iter()
             .map(|(backup, _)| Backup { proof: proofs.get(&backup.id).copied().flatten(), ..backup });
-        Ok(Contents { label, backups: backups.collect(), damaged })
+        Ok(Contents { label, backups: backups.collect(), failed, damaged })
     }
 
-    /// Stores the proof of the backup with this id, or withdraws it.
+    /// Stores the proof of the backup with this id; `None` says that it was found bad.
     ///
     /// # Errors
     /// The store fails.

@@ -69,8 +69,8 @@ pub(crate) fn decide(
         }
         VolumeCommand::SetClusterStore { url, sealed } => recovery::set_store(state, url, sealed),
         VolumeCommand::AbandonNode { node, confirmed } => recovery::abandon_node(state, *node, confirmed),
-        VolumeCommand::Recover { volume, node, found, confirmed } => {
-            recovery::recover(state, *volume, *node, found, confirmed, context)
+        VolumeCommand::Recover { volume, node, found, failed, confirmed } => {
+            recovery::recover(state, *volume, *node, (found.as_slice(), failed), confirmed, context)
         }
         VolumeCommand::Alert { volume, alert, text } => {
             let (volume, alert) = (*volume, *alert);

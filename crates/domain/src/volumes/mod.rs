@@ -40,7 +40,7 @@ use holdfast_types::{
     volume::{Backup, Condition, Failure, Handover, Origin, Proof, Snapshot, Task, TaskResult, VolumeReport},
 };
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Events of volumes. Stored: see [`crate::Event`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -225,8 +225,15 @@ pub enum VolumeCommand {
     /// From a recovery: removes a revoked node with its instances and volumes. Their backups stay.
     AbandonNode { node: NodeId, confirmed: Confirmed },
     /// From a recovery: restores a volume of an abandoned node on `node`, under its name. `found` is what the store has
-    /// of it, oldest first; the newest is restored, else what the volume itself was restored from.
-    Recover { volume: VolumeId, node: NodeId, found: Vec<Backup>, confirmed: Confirmed },
+    /// of it, oldest first; `failed` has the ids of those that were found bad. The newest of the others is restored, else
+    /// the newest, else what the volume itself was restored from.
+    Recover {
+        volume: VolumeId,
+        node: NodeId,
+        found: Vec<Backup>,
+        failed: BTreeSet<String>,
+        confirmed: Confirmed,
+    },
     /// From a reconciler: raises an alert with this text, or clears it.
     Alert { volume: VolumeId, alert: Alert, text: Option<String> },
 }

@@ -22,6 +22,7 @@ use holdfast_types::{
     manifest::BackupPolicy,
     volume::{Backup, DesiredVolume, Origin},
 };
+use std::collections::BTreeSet;
 
 /// Bytes of the URL of the cluster's store. Notes of backups add a folder to it.
 const URL_BYTES: usize = limits::BACKUP_TEXT_CHARS - 100;
@@ -92,7 +93,7 @@ pub(super) fn recover(
     state: &State,
     id: VolumeId,
     node: NodeId,
-    found: &[Backup],
+    (found, failed): (&[Backup], &BTreeSet<String>),
     confirmed: &Confirmed,
     context: &Context,
 ) -> Result<Decision, Rejection> {
@@ -104,11 +105,14 @@ pub(super) fn recover(
     if !state.nodes.contains_key(&node) {
         return Err(missing(format!("node {node}")));
     }
-    let known = |backup: &Backup| old.report.backups.iter().find(|own| own.id == backup.id);
+    let is_good = |backup: &Backup| !failed.contains(&backup.id);
+    // The log may be older than the verification that failed.
+    let known = |backup: &Backup| old.report.backups.iter().find(|own| own.id == backup.id && is_good(own));
     let with_proof = |it: &Backup| Backup { proof: it.proof.or_else(|| known(it)?.proof), ..it.clone() };
     let newest = &found[found.len().saturating_sub(limits::VOLUME_BACKUPS as usize)..];
     let found: Vec<Backup> = newest.iter().map(with_proof).collect();
-    let source = found.last().or(old.source.as_ref()).cloned();
+    let source =
+        found.iter().rfind(|backup| is_good(backup)).or(found.last()).or(old.source.as_ref()).cloned();
     let origin = match (&source, &old.origin) {
         (Some(Backup { repository, id, .. }), _) | (None, Origin::Backup { repository, id, .. }) => {
             Origin::Backup { repository: repository.clone(), id: id.clone(), cluster: None }

@@ -152,4 +152,5 @@ fn bucket_that_forbids_deleting_keeps_backups_and_proofs() {
     let contents = fixture.open().unwrap().contents().unwrap();
     assert_eq!(contents.label, "org/app/env/data");
     assert_eq!(contents.backups.iter().map(|backup| backup.proof).collect::<Vec<_>>(), [None, proof]);
+    assert_eq!(Vec::from_iter(contents.failed), [first.id]);
 }

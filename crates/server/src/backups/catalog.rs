@@ -116,7 +116,7 @@ pub(crate) async fn contents(store: &Store, url: &str) -> Result<Contents, Error
 pub(crate) async fn describe(store: &Store, repository: String) -> StoredVolume {
     let read = contents(store, &repository).await;
     match read {
-        Ok(Contents { label, backups, damaged }) => StoredVolume {
+        Ok(Contents { label, backups, damaged, .. }) => StoredVolume {
             label,
             repository,
             backups: backups.len(),

@@ -22,6 +22,7 @@ use holdfast_domain::{
     Actor, Addressing, Command, Confirmation, Confirmed, Done, NewToken, NodeCommand, Role, TokenCommand,
     volumes::{Volume, VolumeCommand},
 };
+use holdfast_restic::Contents;
 use holdfast_rt::{Clock as _, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_types::{
     EventId, Name, NodeId, Timestamp, VolumeId,
@@ -225,9 +226,9 @@ impl Recovery {
         }
         if let Some(host) = host {
             let node = replace_nodes(core, host).await?;
-            for (volume, found) in volumes {
+            for (volume, Contents { backups: found, failed, .. }) in volumes {
                 let confirmed = confirmed(core);
-                let recover = VolumeCommand::Recover { volume, node: node.node, found, confirmed };
+                let recover = VolumeCommand::Recover { volume, node: node.node, found, failed, confirmed };
                 submit(core, Command::Volume(recover)).await?;
             }
             let after = core.state();
@@ -252,7 +253,7 @@ async fn find_backups(
     core: &Core,
     host: &Host,
     warnings: &mut Vec<String>,
-) -> Result<Vec<(VolumeId, Vec<Backup>)>> {
+) -> Result<Vec<(VolumeId, Contents)>> {
     let (state, mut restorable, mut lost) = (core.state(), Vec::new(), Vec::new());
     for org in state.orgs.keys() {
         let all = state.volumes.all.iter();
@@ -289,15 +290,15 @@ async fn backups_of(
     id: VolumeId,
     volume: &Volume,
     warnings: &mut Vec<String>,
-) -> std::result::Result<Vec<Backup>, String> {
+) -> std::result::Result<Contents, String> {
     // Other nodes can write below their own folders.
     let is_own = |name: &RepositoryName, url: &String| {
         let own = [format!("{}/{name}", store.url), format!("{}/{}/{name}", store.url, volume.node)];
         name.volume == id && own.contains(url)
     };
-    let (mut found, mut generation) = (Vec::<Backup>::new(), None);
+    let (mut found, mut generation) = (Contents::default(), None);
     for (name, url) in listed.iter().rev().filter(|(name, url)| is_own(name, url)) {
-        if !found.is_empty() && generation != Some(name.generation) {
+        if !found.backups.is_empty() && generation != Some(name.generation) {
             break;
         }
         let contents = match catalog::contents(store, url).await {
@@ -307,12 +308,24 @@ async fn backups_of(
         if contents.damaged > 0 {
             warnings.push(format!("{} snapshots in {url} are damaged, and may be newer", contents.damaged));
         }
-        found.extend(contents.backups);
+        found.backups.extend(contents.backups);
+        found.failed.extend(contents.failed);
         generation = Some(name.generation);
     }
-    found.sort_by_key(|backup| backup.at);
+    found.backups.sort_by_key(|backup| backup.at);
+    if let Some(Backup { id, at, .. }) = found.backups.last().filter(|it| found.failed.contains(&it.id)) {
+        let next = if found.backups.iter().all(|it| found.failed.contains(&it.id)) {
+            "it is restored, since no other is better".to_owned()
+        } else {
+            format!("to take it anyway: holdfast volumes restore {} --backup {id:.8}", volume.short_name())
+        };
+        warnings.push(format!(
+            "volume {}: its newest backup, of {at}, failed its verification; {next}",
+            volume.label
+        ));
+    }
     let was_restored = volume.source.is_some() || matches!(volume.origin, Origin::Backup { .. });
-    if found.is_empty() && !(was_restored && volume.report.backups.is_empty()) {
+    if found.backups.is_empty() && !(was_restored && volume.report.backups.is_empty()) {
         return Err(format!("{} has no backup of it", store.url));
     }
     Ok(found)

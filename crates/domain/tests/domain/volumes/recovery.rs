@@ -14,9 +14,10 @@ impl Fixture {
         self.sim.ok(abandon);
     }
 
-    fn recover(&mut self, found: Vec<Backup>) -> Outcome {
+    fn recover(&mut self, found: Vec<Backup>, failed: &[&Backup]) -> Outcome {
+        let failed = failed.iter().map(|backup| backup.id.clone()).collect();
         let (volume, node, confirmed) = (self.data, self.other, self.sim.confirmed(&[]));
-        self.send(VolumeCommand::Recover { volume, node, found, confirmed })
+        self.send(VolumeCommand::Recover { volume, node, found, failed, confirmed })
     }
 }
 
@@ -53,11 +54,11 @@ fn recovery_restores_a_backup_that_is_newer_than_the_log() {
     let recorded = fixture.prove(1);
     let newer = backup(2, fixture.sim.now.plus(DurationMs::from_secs(60)));
     let found = vec![Backup { proof: None, ..recorded.clone() }, newer.clone()];
-    fixture.recover(found.clone()).expect_err("its node is still there");
+    fixture.recover(found.clone(), &[]).expect_err("its node is still there");
     fixture.abandon_home();
-    fixture.recover(Vec::new()).expect_err("it is never made empty");
-    fixture.recover(found.clone()).expect("recovered");
-    fixture.recover(found).expect_err("its name is taken");
+    fixture.recover(Vec::new(), &[]).expect_err("it is never made empty");
+    fixture.recover(found.clone(), &[]).expect("recovered");
+    fixture.recover(found, &[]).expect_err("its name is taken");
     assert_eq!(fixture.volume(fixture.data).report.backups, [recorded, newer.clone()]);
 
     fixture.seconds(5);
@@ -68,4 +69,18 @@ fn recovery_restores_a_backup_that_is_newer_than_the_log() {
     assert_eq!(volume.origin, Some(origin));
     assert!(volume.writer.is_some(), "the app is placed with it");
     assert_eq!(fixture.sim.state.volumes.all.len(), 2, "no empty volume was created");
+}
+
+#[test]
+fn recovery_passes_over_a_backup_that_was_found_bad() {
+    for (all_failed, restored) in [(false, 0), (true, 1)] {
+        let mut fixture = Fixture::new();
+        let found = [1, 2].map(|nth| Backup { proof: None, ..fixture.prove(nth) });
+        let failed = if all_failed { vec![&found[0], &found[1]] } else { vec![&found[1]] };
+        fixture.abandon_home();
+        fixture.recover(found.to_vec(), &failed).expect("recovered");
+        let (_, new) = fixture.sim.state.volumes.named(fixture.env, &name("data"), 0).expect("a volume");
+        let source = new.source.as_ref().expect("a backup");
+        assert_eq!((&source.id, source.proof.is_some()), (&found[restored].id, !all_failed));
+    }
 }
