@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Contents {
     /// `ORG/APP/ENV/NAME` of the newest backup; empty without one.
     pub label: String,
+    /// The id of the cluster that made that one.
+    pub cluster: String,
     /// Its backups with their proofs, oldest first.
     pub backups: Vec<Backup>,
     /// The ids of those whose last verification found them bad.
@@ -49,11 +51,13 @@ impl Repository {
         let proofs: BTreeMap<String, Option<Proof>> = proofs.into_iter().collect();
         let failed = proofs.iter().filter(|(_, proof)| proof.is_none()).map(|(id, _)| id.clone()).collect();
         let ours = self.ours(snapshots);
-        let label = ours.last().and_then(|(_, file)| file.tag("label")).unwrap_or_default().to_owned();
+        let tag =
+            |name: &str| ours.last().and_then(|(_, file)| file.tag(name)).unwrap_or_default().to_owned();
+        let (label, cluster) = (tag("label"), tag("cluster"));
         let backups = ours
             .into_iter()
             .map(|(backup, _)| Backup { proof: proofs.get(&backup.id).copied().flatten(), ..backup });
-        Ok(Contents { label, backups: backups.collect(), failed, damaged })
+        Ok(Contents { label, cluster, backups: backups.collect(), failed, damaged })
     }
 
     /// Stores the proof of the backup with this id; `None` says that it was found bad.

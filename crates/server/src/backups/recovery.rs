@@ -13,7 +13,10 @@ use crate::{
     core::{Answer, Core},
     http::{ApiError, Result, refused},
     images::{PushedImages, Store as ImageStore},
-    resources::volumes::backup_store::{self, Store},
+    resources::volumes::{
+        backup_store::{self, Store},
+        store_check::restore_command,
+    },
     server::{OWNER_FILE, with_core},
 };
 use holdfast_api::{Code, Enrolled, Problem, StoredVolume};
@@ -31,7 +34,11 @@ use holdfast_types::{
     volume::{Backup, Origin, RepositoryName},
 };
 use serde::Serialize;
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 /// Master keys that are written to the key file, whose size is limited.
 const MASTER_KEYS: usize = 64;
@@ -69,6 +76,8 @@ pub struct Host {
 pub struct Recovered {
     /// The new cluster.
     pub cluster: String,
+    /// The old one.
+    pub from: String,
     /// The last event of the old one.
     pub event: EventId,
     /// Its time.
@@ -192,7 +201,7 @@ impl Recovery {
         keys.truncate(MASTER_KEYS);
         write(dir, "master.key", &(keys.join("\n") + "\n"))?;
         let files = Files::open(log, self.key.clone()).await.map_err(|error| self.failure(&error))?;
-        let recovered = Recovered { cluster: identity.cluster, event, ..Recovered::default() };
+        let recovered = Recovered { cluster: identity.cluster, from: cluster, event, ..Recovered::default() };
         let moved = with_core(dir, async |core| self.move_in(core, &files, host, dir, recovered).await).await;
         moved.map_err(|error| self.failure(&error))?
     }
@@ -225,6 +234,8 @@ impl Recovery {
                 .push(format!("the store lacks the image {image}; holdfast apply builds it again"));
         }
         if let Some(host) = host {
+            let later = later_volumes(core, &recovered.from).await?;
+            recovered.warnings.extend(later);
             let node = replace_nodes(core, host).await?;
             for (volume, Contents { backups: found, failed, .. }) in volumes {
                 let confirmed = confirmed(core);
@@ -329,6 +340,31 @@ async fn backups_of(
         return Err(format!("{} has no backup of it", store.url));
     }
     Ok(found)
+}
+
+/// Warns of the volumes that `cluster` created or restored after the end of its log. They are not restored unasked: only
+/// their snapshots say whose they are, and any node can write those.
+async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
+    let (state, mut listed, mut warnings) = (core.state(), BTreeSet::new(), Vec::new());
+    for org in state.orgs.keys() {
+        let store = backup_store::decrypt(core, &state, Some(*org)).await?;
+        let Some(store) = store.filter(|it| listed.insert(it.url.clone())) else { continue };
+        for (name, url) in catalog::repositories(&store).await.unwrap_or_default() {
+            if state.volumes.get(name.volume).is_some_and(|volume| !volume.is_pending) {
+                continue;
+            }
+            let Ok(found) = catalog::contents(&store, &url).await else { continue };
+            let Some(newest) = found.backups.last().filter(|_| found.cluster == cluster) else { continue };
+            warnings.push(format!(
+                "volume {:?} was created or restored after the end of the log, so its backup of {} is not restored; \
+                 apply its manifest, then: {}",
+                found.label,
+                newest.at,
+                restore_command(&found.label, &(url, newest.size))
+            ));
+        }
+    }
+    Ok(warnings)
 }
 
 /// Removes all nodes, and enrols this machine. It gets the labels of the agent that was there, if there was only one.

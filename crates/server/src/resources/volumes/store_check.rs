@@ -159,13 +159,18 @@ fn named<'a>(state: &'a State, label: &str) -> Option<&'a Volume> {
     all.find(|it| it.is_current() && it.label == label && is_of_org(it))
 }
 
-/// The command that restores what was found of a volume.
-fn restore_command(label: &str, (url, size): &(String, ByteSize)) -> String {
+/// The command that restores what was found of a volume. A node has chosen the label, and a user pastes this into a shell.
+pub(crate) fn restore_command(label: &str, (url, size): &(String, ByteSize)) -> String {
     let parts: Vec<&str> = label.split('/').collect();
-    let [_, app, env, name] = parts[..] else { return "holdfast volumes store list".to_owned() };
-    format!(
-        "holdfast volumes restore {name} --app {app} --env {env} --repository {url} --foreign --size {size}"
-    )
+    match parts[..] {
+        [org, app, env, name]
+            if label.chars().all(|it| it.is_ascii_alphanumeric() || "-_./".contains(it)) =>
+        {
+            let of = format!("--org {org} --app {app} --env {env}");
+            format!("holdfast volumes restore {name} {of} --repository {url} --foreign --size {size}")
+        }
+        _ => "holdfast volumes store list".to_owned(),
+    }
 }
 
 /// The volumes of an org that were created empty, although the store has backups under their names.
