@@ -98,6 +98,10 @@ impl Acme {
         if let Some(issuer) = &self.issuer {
             let term = || async {
                 core.wait_for_clocks().await;
+                // It has the account and the rate limits of the cluster that it is a copy of.
+                if core.state().volumes.is_rehearsal {
+                    std::future::pending::<()>().await;
+                }
                 let leader = Leader { core: core.clone(), acme: self.clone(), seen: Mutex::default() };
                 // A new leader has not heard of any edge yet, which is no reason to fail an order.
                 let edge_reported =

@@ -77,9 +77,10 @@ impl Runs {
 }
 
 impl State {
-    /// The tasks of the serving release that have a schedule.
+    /// The tasks of the serving release that have a schedule. A rehearsal has none.
     pub(crate) fn scheduled(&self, env: EnvId) -> impl Iterator<Item = (&Name, &Task)> {
-        let release = self.envs.get(&env).and_then(|env| self.release_of(env.serving));
+        let env = self.envs.get(&env).filter(|_| !self.volumes.is_rehearsal);
+        let release = env.and_then(|env| self.release_of(env.serving));
         release.into_iter().flat_map(|it| &it.manifest.tasks).filter(|(_, task)| task.schedule.is_some())
     }
 

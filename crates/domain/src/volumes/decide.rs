@@ -68,6 +68,7 @@ pub(crate) fn decide(
             Ok(done(vec![Event::Volume(event)], format!("volumes are backed up to {url}")))
         }
         VolumeCommand::SetClusterStore { url, sealed } => recovery::set_store(state, url, sealed),
+        VolumeCommand::Rehearse { of } => recovery::rehearse(state, of),
         VolumeCommand::AbandonNode { node, confirmed } => recovery::abandon_node(state, *node, confirmed),
         VolumeCommand::Recover { volume, node, found, failed, confirmed } => {
             recovery::recover(state, *volume, *node, (found.as_slice(), failed), confirmed, context)

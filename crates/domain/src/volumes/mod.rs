@@ -87,6 +87,8 @@ pub enum VolumeEvent {
     /// The log, pushed images, and the volumes of orgs without a store are backed up to this one from now on. Since
     /// format 10.
     ClusterStoreSet { url: String, sealed: Sealed },
+    /// This cluster is a copy of that one, made to try a recovery. Since format 10.
+    RehearsalStarted { of: String },
 }
 
 /// The volume that a restore makes.
@@ -186,6 +188,7 @@ impl VolumeEvent {
             Self::AlertCleared { volume, .. } => ("alert.cleared", volume),
             Self::StoreSet { org, .. } => return ("volume.store_set", Subject::Org(*org)),
             Self::ClusterStoreSet { .. } => return ("backup.store_set", Subject::Cluster),
+            Self::RehearsalStarted { .. } => return ("backup.rehearsal_started", Subject::Cluster),
         };
         (kind, Subject::Volume(*volume))
     }
@@ -222,6 +225,8 @@ pub enum VolumeCommand {
     SetStore { org: OrgId, url: String, sealed: Sealed },
     /// Sets the cluster's backup store. `sealed` has the recovery key and the variables.
     SetClusterStore { url: String, sealed: Sealed },
+    /// From a recovery: makes this copy of the cluster `of` a rehearsal. See [`Volumes::is_rehearsal`].
+    Rehearse { of: String },
     /// From a recovery: removes a revoked node with its instances and volumes. Their backups stay.
     AbandonNode { node: NodeId, confirmed: Confirmed },
     /// From a recovery: restores a volume of an abandoned node on `node`, under its name. `found` is what the store has

@@ -15,7 +15,7 @@ impl State {
         let volume = self.volumes.get(id).filter(|volume| !volume.is_gone())?;
         let is_active = volume.desired == DesiredVolume::Active;
         let origin: Option<&Origin> = (is_active && volume.ready.is_none()).then_some(&volume.origin);
-        let backup = volume.backup.clone().filter(|_| is_active);
+        let backup = volume.backup.clone().filter(|_| is_active && !self.volumes.is_rehearsal);
         let retention = backup.clone().filter(|policy| *policy == default_policy());
         let by_count = retention.clone().map(|it| BackupPolicy { keep_weekly: 0, keep_monthly: 0, ..it });
         Some(VolumePlan {

@@ -51,6 +51,14 @@ impl State {
         (self.volumes.cluster_store.is_some() && !self.is_disposable(env, name)).then(default_policy)
     }
 
+    pub(super) fn start_rehearsal(&mut self, envelope: &Envelope) {
+        (self.cluster_sequence, self.volumes.is_rehearsal) = (envelope.sequence, true);
+        let all = self.volumes.all.clone();
+        for volume in all.values().filter(|it| it.desired == DesiredVolume::Active && it.backup.is_some()) {
+            self.touch_node(envelope, volume.node);
+        }
+    }
+
     pub(super) fn set_cluster_store(&mut self, envelope: &Envelope, url: &str, sealed: &Sealed) {
         self.cluster_sequence = envelope.sequence;
         self.volumes.cluster_store =
@@ -75,6 +83,12 @@ pub(super) fn set_store(state: &State, url: &str, sealed: &Sealed) -> Result<Dec
     at_most("bytes of the store's URL", url.len(), URL_BYTES)?;
     let event = VolumeEvent::ClusterStoreSet { url: url.to_owned(), sealed: sealed.clone() };
     Ok(done(vec![Event::Volume(event)], format!("the cluster is backed up to {url}")))
+}
+
+pub(super) fn rehearse(state: &State, of: &str) -> Result<Decision, Rejection> {
+    state.require(Feature::ClusterStore)?;
+    let event = VolumeEvent::RehearsalStarted { of: of.to_owned() };
+    Ok(done(vec![Event::Volume(event)], format!("this is a rehearsal of cluster {of}")))
 }
 
 pub(super) fn abandon_node(

@@ -168,6 +168,9 @@ pub struct Volumes {
     pub stores: OrdMap<OrgId, Store>,
     /// The store for the log, for pushed images, and for orgs without one of their own.
     pub cluster_store: Option<Store>,
+    /// The cluster is a copy beside one that runs. It schedules no backups or tasks, sends no webhooks or notifications,
+    /// and orders no certificates.
+    pub is_rehearsal: bool,
     names: OrdMap<(EnvId, Name, u32), VolumeId>,
     by_env: OrdSet<(EnvId, VolumeId)>,
     /// Those that are not gone.
@@ -276,6 +279,9 @@ impl State {
     pub(crate) fn apply_volume(&mut self, envelope: &Envelope, event: &VolumeEvent) {
         if let VolumeEvent::ClusterStoreSet { url, sealed } = event {
             self.set_cluster_store(envelope, url, sealed);
+        }
+        if matches!(event, VolumeEvent::RehearsalStarted { .. }) {
+            self.start_rehearsal(envelope);
         }
         if let VolumeEvent::StoreSet { org, url, sealed } = event {
             let Some(found) = self.orgs.get_mut(org) else { return };

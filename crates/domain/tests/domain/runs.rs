@@ -11,6 +11,7 @@ use holdfast_domain::{
     runs::{Cause, NewRun, RUNS_KEPT, Run, RunCommand, RunEvent},
     state::{DeployState, InstanceState},
     view::{SCHEDULED_SCOPES_KEPT, View as _},
+    volumes::VolumeCommand,
     webhooks::{Channel, ChannelKind, WebhookCommand},
 };
 use holdfast_types::{
@@ -304,6 +305,17 @@ fn app_may_have_tasks_and_no_process() {
     it.apply(next);
     it.pause(3600);
     assert_eq!((it.deploy().0, it.replicas().len(), it.outcomes()), (DeployState::Succeeded, 0, vec![None]));
+}
+
+#[test]
+fn rehearsal_runs_tasks_only_on_request() {
+    let mut it = Fixture::new(scheduled("0 * * * *"));
+    it.sim.ok(Command::Volume(VolumeCommand::Rehearse { of: "running".into() }));
+    let before = it.runs().len();
+    it.pause(7200);
+    assert_eq!(it.runs().len(), before);
+    it.sim.ok(it.start("job", &[]));
+    assert_eq!(it.runs().len(), before + 1);
 }
 
 #[test]

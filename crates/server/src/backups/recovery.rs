@@ -69,6 +69,8 @@ pub struct Host {
     pub networks: BTreeMap<IpPrefix, String>,
     /// Volumes without a usable backup start empty, instead of ending the recovery.
     pub allow_empty: bool,
+    /// The old cluster still runs, and this one is only a trial.
+    pub is_rehearsal: bool,
 }
 
 /// What a recovery has made.
@@ -171,7 +173,7 @@ impl Recovery {
         Ok(clusters)
     }
 
-    /// The newest is not taken unasked: it may be a rehearsal that has long been turned off.
+    /// The newest is not taken unasked: it may be a copy that has long been turned off.
     async fn choose(&self, wanted: Option<&str>) -> Result<String> {
         let all = self.find_clusters().await?;
         let mut fitting = all.iter().filter(|it| wanted.is_none_or(|prefix| it.cluster.starts_with(prefix)));
@@ -217,6 +219,9 @@ impl Recovery {
     ) -> Result<Recovered> {
         let state = core.state();
         recovered.at = state.at;
+        if host.as_ref().is_some_and(|host| host.is_rehearsal) {
+            submit(core, Command::Volume(VolumeCommand::Rehearse { of: recovered.from.clone() })).await?;
+        }
         // The store may be mounted elsewhere now, or have a new access key.
         let mut setting =
             backup_store::decrypt(core, &state, None).await?.unwrap_or_else(|| self.store.clone());

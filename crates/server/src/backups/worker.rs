@@ -87,6 +87,9 @@ impl Worker {
         images: ImageStore,
     ) -> Result<Option<Self>, String> {
         let state = core.state();
+        if state.volumes.is_rehearsal {
+            return Ok(None);
+        }
         let setting =
             backup_store::decrypt(&core, &state, None).await.map_err(|it| it.problem.detail.clone())?;
         let (place, key) = match (&setting, backups.0.settings.destination.clone()) {

@@ -50,6 +50,7 @@ pub(crate) fn status<'a>(
 pub(crate) async fn ask(State(http): State<Http>) -> Result<Versioned<BackupAsked>> {
     let backups = http.cluster.as_ref().and_then(|cluster| cluster.backups());
     let has_store = http.core.state().volumes.cluster_store.is_some();
+    let backups = backups.filter(|_| !http.core.state().volumes.is_rehearsal);
     let Some(backups) = backups.filter(|backups| has_store || backups.has_destination()) else {
         let problem = Problem::new(Code::Conflict, "the leader has no destination for backups");
         let hint = "holdfast backups enable URL, or back it up from outside with --to";

@@ -14,6 +14,14 @@ pub(crate) async fn show(read: Read, (): ()) -> Result<RecoveryStatus> {
     let (http, state, now) = (&read.http, &*read.state, read.http.core.now());
     let store = state.volumes.cluster_store.as_ref().map(|store| store.url.clone());
     let mut status = RecoveryStatus { store, ..RecoveryStatus::default() };
+    if state.volumes.is_rehearsal {
+        let what = "this is a rehearsal: backups, scheduled tasks, webhooks, notifications and ACME are off"
+            .to_owned();
+        let hint = "for real use: holdfast backups recover, without --rehearse".to_owned();
+        status.losses.push("all that this rehearsal has written".to_owned());
+        status.problems.push(VolumeProblem { what, hint });
+        return Ok(status);
+    }
     // Other servers have the log, the master key and the images.
     if http.cluster.as_ref().is_none_or(|cluster| cluster.log().status().voters.len() < 2) {
         of_server(http, state, now, &mut status);

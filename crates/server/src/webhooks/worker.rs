@@ -76,7 +76,8 @@ impl Worker {
         let (mut tasks, mut busy) = (JoinSet::new(), BTreeSet::new());
         loop {
             changes.borrow_and_update();
-            for (id, webhook) in &self.core.state().webhooks.all {
+            let is_rehearsal = self.core.state().volumes.is_rehearsal;
+            for (id, webhook) in self.core.state().webhooks.all.iter().filter(|_| !is_rehearsal) {
                 if (has_waiting(webhook) || webhook.suspended.is_some()) && busy.insert(*id) {
                     let (worker, webhook) = (self.clone(), *id);
                     tasks.spawn(async move {

@@ -84,3 +84,10 @@ fn recovery_passes_over_a_backup_that_was_found_bad() {
         assert_eq!((&source.id, source.proof.is_some()), (&found[restored].id, !all_failed));
     }
 }
+
+#[test]
+fn rehearsal_schedules_no_backups() {
+    let mut fixture = Fixture::new();
+    fixture.send(VolumeCommand::Rehearse { of: "running".into() }).expect("started");
+    assert_eq!(fixture.plan(fixture.home).volumes[&fixture.data].backup, None);
+}

@@ -67,8 +67,11 @@ pub struct RecoverArgs {
     /// Start apps whose volumes have no usable backup on empty ones
     #[arg(long)]
     allow_empty: bool,
+    /// Try it beside a cluster that runs: this copy has no backups, scheduled tasks, webhooks, notifications or ACME
+    #[arg(long)]
+    rehearse: bool,
     /// Only the servers are lost: keep nodes and volumes as they are, for `holdfast cluster adopt`
-    #[arg(long, conflicts_with_all = ["name", "allow_empty"])]
+    #[arg(long, conflicts_with_all = ["name", "allow_empty", "rehearse"])]
     keep_nodes: bool,
 }
 
@@ -137,6 +140,7 @@ async fn recover(args: RecoverArgs, form: Form) -> Result<(), Failure> {
         capacity: holdfast_agent::capacity(),
         networks: host_networks(None),
         allow_empty: args.allow_empty,
+        is_rehearsal: args.rehearse,
     });
     form.note("restoring the log and the pushed images");
     let recovered = recovery.run(args.cluster.as_deref(), host, &stage).await.map_err(|problem| {
