@@ -81,6 +81,10 @@ async fn enable(context: &Context, args: EnableArgs) -> Result<(), Failure> {
         output::note(
             "the answer was lost; if it had a new key, set one of your own with --key-file and --replace",
         );
+    } else if request.password.is_none() {
+        context.form.note(
+            "the recovery key is unchanged; if you have lost it, set a new one with --key-file and --replace",
+        );
     }
     write_progress::print_receipt(context, done).await
 }

@@ -219,6 +219,9 @@ async fn replace_of(write: Write<BackupStoreReplaceRequest>, org: Option<OrgId>)
         format!("from now on {what} are backed up to {}", new.url),
         "no backup is copied, deleted or encrypted again".to_owned(),
     ];
+    if org.is_none() && old.password != new.password {
+        will.push("the cluster keeps the former key, so it restores earlier backups of volumes even if you have lost that".to_owned());
+    }
     if is_checked {
         will.extend(store_check::run(http, org, Some(&old), &mut new, node).await?);
     }
