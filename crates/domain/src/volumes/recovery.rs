@@ -18,15 +18,20 @@ use crate::{
     state::State,
 };
 use holdfast_types::{
-    EnvId, NodeId, OrgId, VolumeId, limits,
+    DurationMs, EnvId, Name, NodeId, OrgId, VolumeId, limits,
     manifest::BackupPolicy,
     volume::{Backup, DesiredVolume, Origin},
 };
+use std::collections::BTreeSet;
 
-/// The policy of a volume that declares none, once the cluster has a store. Folded into the state: it must not change.
-const DEFAULT_POLICY: &str = r#"{ "every": "24h", "keep": 14 }"#;
 /// Bytes of the URL of the cluster's store. Notes of backups add a folder to it.
 const URL_BYTES: usize = limits::BACKUP_TEXT_CHARS - 100;
+
+/// The policy of a volume that declares none, once the cluster has a store. Folded into the state: it must not change.
+pub(super) fn default_policy() -> BackupPolicy {
+    let every = DurationMs::from_secs(24 * 3600);
+    BackupPolicy { every, keep: 7, keep_weekly: 4, keep_monthly: 6, ..BackupPolicy::default() }
+}
 
 impl Volumes {
     /// The store that an org's volumes are backed up to: its own, else the cluster's.
@@ -36,10 +41,22 @@ impl Volumes {
 }
 
 impl State {
-    /// The policy of an environment's volumes that declare none. Previews have none.
-    pub(super) fn default_backup(&self, env: EnvId) -> Option<BackupPolicy> {
-        (self.volumes.cluster_store.is_some() && !self.is_preview(env))
-            .then(|| serde_json::from_str(DEFAULT_POLICY).expect("the default policy is valid"))
+    /// Whether a volume needs no backup: it is declared so, or is that of a preview.
+    pub fn is_disposable(&self, env: EnvId, name: &Name) -> bool {
+        self.is_preview(env) || self.declared_volume(env, name).is_some_and(|declared| declared.disposable)
+    }
+
+    /// The policy that a volume has if it declares none.
+    pub fn default_backup(&self, env: EnvId, name: &Name) -> Option<BackupPolicy> {
+        (self.volumes.cluster_store.is_some() && !self.is_disposable(env, name)).then(default_policy)
+    }
+
+    pub(super) fn start_rehearsal(&mut self, envelope: &Envelope) {
+        (self.cluster_sequence, self.volumes.is_rehearsal) = (envelope.sequence, true);
+        let all = self.volumes.all.clone();
+        for volume in all.values().filter(|it| it.desired == DesiredVolume::Active && it.backup.is_some()) {
+            self.touch_node(envelope, volume.node);
+        }
     }
 
     pub(super) fn set_cluster_store(&mut self, envelope: &Envelope, url: &str, sealed: &Sealed) {
@@ -50,7 +67,9 @@ impl State {
         for (id, old) in
             all.iter().filter(|(_, it)| it.desired == DesiredVolume::Active && it.backup.is_none())
         {
-            if let (Some(policy), Some(volume)) = (self.default_backup(old.env), self.volumes.edit(*id)) {
+            if let (Some(policy), Some(volume)) =
+                (self.default_backup(old.env, &old.name), self.volumes.edit(*id))
+            {
                 (volume.backup, volume.scheduled) = (Some(policy), envelope.at);
                 self.touch_node(envelope, old.node);
             }
@@ -64,6 +83,12 @@ pub(super) fn set_store(state: &State, url: &str, sealed: &Sealed) -> Result<Dec
     at_most("bytes of the store's URL", url.len(), URL_BYTES)?;
     let event = VolumeEvent::ClusterStoreSet { url: url.to_owned(), sealed: sealed.clone() };
     Ok(done(vec![Event::Volume(event)], format!("the cluster is backed up to {url}")))
+}
+
+pub(super) fn rehearse(state: &State, of: &str) -> Result<Decision, Rejection> {
+    state.require(Feature::ClusterStore)?;
+    let event = VolumeEvent::RehearsalStarted { of: of.to_owned() };
+    Ok(done(vec![Event::Volume(event)], format!("this is a rehearsal of cluster {of}")))
 }
 
 pub(super) fn abandon_node(
@@ -82,7 +107,7 @@ pub(super) fn recover(
     state: &State,
     id: VolumeId,
     node: NodeId,
-    found: &[Backup],
+    (found, failed): (&[Backup], &BTreeSet<String>),
     confirmed: &Confirmed,
     context: &Context,
 ) -> Result<Decision, Rejection> {
@@ -94,11 +119,14 @@ pub(super) fn recover(
     if !state.nodes.contains_key(&node) {
         return Err(missing(format!("node {node}")));
     }
-    let known = |backup: &Backup| old.report.backups.iter().find(|own| own.id == backup.id);
+    let is_good = |backup: &Backup| !failed.contains(&backup.id);
+    // The log may be older than the verification that failed.
+    let known = |backup: &Backup| old.report.backups.iter().find(|own| own.id == backup.id && is_good(own));
     let with_proof = |it: &Backup| Backup { proof: it.proof.or_else(|| known(it)?.proof), ..it.clone() };
     let newest = &found[found.len().saturating_sub(limits::VOLUME_BACKUPS as usize)..];
     let found: Vec<Backup> = newest.iter().map(with_proof).collect();
-    let source = found.last().or(old.source.as_ref()).cloned();
+    let source =
+        found.iter().rfind(|backup| is_good(backup)).or(found.last()).or(old.source.as_ref()).cloned();
     let origin = match (&source, &old.origin) {
         (Some(Backup { repository, id, .. }), _) | (None, Origin::Backup { repository, id, .. }) => {
             Origin::Backup { repository: repository.clone(), id: id.clone(), cluster: None }

@@ -168,6 +168,9 @@ pub struct Volumes {
     pub stores: OrdMap<OrgId, Store>,
     /// The store for the log, for pushed images, and for orgs without one of their own.
     pub cluster_store: Option<Store>,
+    /// The cluster is a copy beside one that runs. It schedules no backups or tasks, sends no webhooks or notifications,
+    /// and orders no certificates.
+    pub is_rehearsal: bool,
     names: OrdMap<(EnvId, Name, u32), VolumeId>,
     by_env: OrdSet<(EnvId, VolumeId)>,
     /// Those that are not gone.
@@ -277,6 +280,9 @@ impl State {
         if let VolumeEvent::ClusterStoreSet { url, sealed } = event {
             self.set_cluster_store(envelope, url, sealed);
         }
+        if matches!(event, VolumeEvent::RehearsalStarted { .. }) {
+            self.start_rehearsal(envelope);
+        }
         if let VolumeEvent::StoreSet { org, url, sealed } = event {
             let Some(found) = self.orgs.get_mut(org) else { return };
             found.sequence = envelope.sequence;
@@ -366,7 +372,7 @@ impl State {
         let old = replaces.and_then(|old| self.volumes.get(old));
         let inherited = old.map(|old| (old.snapshot.clone(), old.backup.clone()));
         let (snapshot, backup) = declared.or(inherited).unwrap_or_default();
-        let backup = backup.or_else(|| self.default_backup(env));
+        let backup = backup.or_else(|| self.default_backup(env, &name));
         let has = |it: &Volume, source: &Backup| it.report.backups.iter().any(|own| own.id == source.id);
         let owner =
             source.as_ref().and_then(|source| self.volumes.all.iter().find(|(_, it)| has(it, source)));
@@ -542,7 +548,7 @@ impl State {
         for id in ids(self.volumes.of_env(env).filter(|(_, it)| it.desired == DesiredVolume::Active)) {
             let declared = self.volumes.get(id).and_then(|volume| self.declared_volume(env, &volume.name));
             let Some(mut declared) = declared.cloned() else { continue };
-            declared.backup = declared.backup.or_else(|| self.default_backup(env));
+            declared.backup = declared.backup.or_else(|| self.default_backup(env, &declared.name));
             let Some(volume) = self.volumes.edit(id) else { continue };
             if (&volume.snapshot, &volume.backup) != (&declared.snapshot, &declared.backup) {
                 if volume.backup.is_none() {

@@ -13,7 +13,10 @@ use crate::{
     core::{Answer, Core},
     http::{ApiError, Result, refused},
     images::{PushedImages, Store as ImageStore},
-    resources::volumes::backup_store::{self, Store},
+    resources::volumes::{
+        backup_store::{self, Store},
+        store_check::restore_command,
+    },
     server::{OWNER_FILE, with_core},
 };
 use holdfast_api::{Code, Enrolled, Problem, StoredVolume};
@@ -22,6 +25,7 @@ use holdfast_domain::{
     Actor, Addressing, Command, Confirmation, Confirmed, Done, NewToken, NodeCommand, Role, TokenCommand,
     volumes::{Volume, VolumeCommand},
 };
+use holdfast_restic::Contents;
 use holdfast_rt::{Clock as _, OsRandom, Random as _, RealDisk, SystemClock};
 use holdfast_types::{
     EventId, Name, NodeId, Timestamp, VolumeId,
@@ -30,7 +34,11 @@ use holdfast_types::{
     volume::{Backup, Origin, RepositoryName},
 };
 use serde::Serialize;
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
 
 /// Master keys that are written to the key file, whose size is limited.
 const MASTER_KEYS: usize = 64;
@@ -61,6 +69,8 @@ pub struct Host {
     pub networks: BTreeMap<IpPrefix, String>,
     /// Volumes without a usable backup start empty, instead of ending the recovery.
     pub allow_empty: bool,
+    /// The old cluster still runs, and this one is only a trial.
+    pub is_rehearsal: bool,
 }
 
 /// What a recovery has made.
@@ -68,6 +78,8 @@ pub struct Host {
 pub struct Recovered {
     /// The new cluster.
     pub cluster: String,
+    /// The old one.
+    pub from: String,
     /// The last event of the old one.
     pub event: EventId,
     /// Its time.
@@ -161,7 +173,7 @@ impl Recovery {
         Ok(clusters)
     }
 
-    /// The newest is not taken unasked: it may be a rehearsal that has long been turned off.
+    /// The newest is not taken unasked: it may be a copy that has long been turned off.
     async fn choose(&self, wanted: Option<&str>) -> Result<String> {
         let all = self.find_clusters().await?;
         let mut fitting = all.iter().filter(|it| wanted.is_none_or(|prefix| it.cluster.starts_with(prefix)));
@@ -191,7 +203,7 @@ impl Recovery {
         keys.truncate(MASTER_KEYS);
         write(dir, "master.key", &(keys.join("\n") + "\n"))?;
         let files = Files::open(log, self.key.clone()).await.map_err(|error| self.failure(&error))?;
-        let recovered = Recovered { cluster: identity.cluster, event, ..Recovered::default() };
+        let recovered = Recovered { cluster: identity.cluster, from: cluster, event, ..Recovered::default() };
         let moved = with_core(dir, async |core| self.move_in(core, &files, host, dir, recovered).await).await;
         moved.map_err(|error| self.failure(&error))?
     }
@@ -207,6 +219,9 @@ impl Recovery {
     ) -> Result<Recovered> {
         let state = core.state();
         recovered.at = state.at;
+        if host.as_ref().is_some_and(|host| host.is_rehearsal) {
+            submit(core, Command::Volume(VolumeCommand::Rehearse { of: recovered.from.clone() })).await?;
+        }
         // The store may be mounted elsewhere now, or have a new access key.
         let mut setting =
             backup_store::decrypt(core, &state, None).await?.unwrap_or_else(|| self.store.clone());
@@ -224,10 +239,12 @@ impl Recovery {
                 .push(format!("the store lacks the image {image}; holdfast apply builds it again"));
         }
         if let Some(host) = host {
+            let later = later_volumes(core, &recovered.from).await?;
+            recovered.warnings.extend(later);
             let node = replace_nodes(core, host).await?;
-            for (volume, found) in volumes {
+            for (volume, Contents { backups: found, failed, .. }) in volumes {
                 let confirmed = confirmed(core);
-                let recover = VolumeCommand::Recover { volume, node: node.node, found, confirmed };
+                let recover = VolumeCommand::Recover { volume, node: node.node, found, failed, confirmed };
                 submit(core, Command::Volume(recover)).await?;
             }
             let after = core.state();
@@ -252,7 +269,7 @@ async fn find_backups(
     core: &Core,
     host: &Host,
     warnings: &mut Vec<String>,
-) -> Result<Vec<(VolumeId, Vec<Backup>)>> {
+) -> Result<Vec<(VolumeId, Contents)>> {
     let (state, mut restorable, mut lost) = (core.state(), Vec::new(), Vec::new());
     for org in state.orgs.keys() {
         let all = state.volumes.all.iter();
@@ -267,7 +284,7 @@ async fn find_backups(
             };
             match found {
                 Ok(found) => restorable.push((*id, found)),
-                Err(_) if state.is_preview(volume.env) => {}
+                Err(_) if state.is_disposable(volume.env, &volume.name) => {}
                 Err(why) => lost.push(format!("volume {}: {why}", volume.label)),
             }
         }
@@ -289,15 +306,15 @@ async fn backups_of(
     id: VolumeId,
     volume: &Volume,
     warnings: &mut Vec<String>,
-) -> std::result::Result<Vec<Backup>, String> {
+) -> std::result::Result<Contents, String> {
     // Other nodes can write below their own folders.
     let is_own = |name: &RepositoryName, url: &String| {
         let own = [format!("{}/{name}", store.url), format!("{}/{}/{name}", store.url, volume.node)];
         name.volume == id && own.contains(url)
     };
-    let (mut found, mut generation) = (Vec::<Backup>::new(), None);
+    let (mut found, mut generation) = (Contents::default(), None);
     for (name, url) in listed.iter().rev().filter(|(name, url)| is_own(name, url)) {
-        if !found.is_empty() && generation != Some(name.generation) {
+        if !found.backups.is_empty() && generation != Some(name.generation) {
             break;
         }
         let contents = match catalog::contents(store, url).await {
@@ -307,15 +324,52 @@ async fn backups_of(
         if contents.damaged > 0 {
             warnings.push(format!("{} snapshots in {url} are damaged, and may be newer", contents.damaged));
         }
-        found.extend(contents.backups);
+        found.backups.extend(contents.backups);
+        found.failed.extend(contents.failed);
         generation = Some(name.generation);
     }
-    found.sort_by_key(|backup| backup.at);
+    found.backups.sort_by_key(|backup| backup.at);
+    if let Some(Backup { id, at, .. }) = found.backups.last().filter(|it| found.failed.contains(&it.id)) {
+        let next = if found.backups.iter().all(|it| found.failed.contains(&it.id)) {
+            "it is restored, since no other is better".to_owned()
+        } else {
+            format!("to take it anyway: holdfast volumes restore {} --backup {id:.8}", volume.short_name())
+        };
+        warnings.push(format!(
+            "volume {}: its newest backup, of {at}, failed its verification; {next}",
+            volume.label
+        ));
+    }
     let was_restored = volume.source.is_some() || matches!(volume.origin, Origin::Backup { .. });
-    if found.is_empty() && !(was_restored && volume.report.backups.is_empty()) {
+    if found.backups.is_empty() && !(was_restored && volume.report.backups.is_empty()) {
         return Err(format!("{} has no backup of it", store.url));
     }
     Ok(found)
+}
+
+/// Warns of the volumes that `cluster` created or restored after the end of its log. They are not restored unasked: only
+/// their snapshots say whose they are, and any node can write those.
+async fn later_volumes(core: &Core, cluster: &str) -> Result<Vec<String>> {
+    let (state, mut listed, mut warnings) = (core.state(), BTreeSet::new(), Vec::new());
+    for org in state.orgs.keys() {
+        let store = backup_store::decrypt(core, &state, Some(*org)).await?;
+        let Some(store) = store.filter(|it| listed.insert(it.url.clone())) else { continue };
+        for (name, url) in catalog::repositories(&store).await.unwrap_or_default() {
+            if state.volumes.get(name.volume).is_some_and(|volume| !volume.is_pending) {
+                continue;
+            }
+            let Ok(found) = catalog::contents(&store, &url).await else { continue };
+            let Some(newest) = found.backups.last().filter(|_| found.cluster == cluster) else { continue };
+            warnings.push(format!(
+                "volume {:?} was created or restored after the end of the log, so its backup of {} is not restored; \
+                 apply its manifest, then: {}",
+                found.label,
+                newest.at,
+                restore_command(&found.label, &(url, newest.size))
+            ));
+        }
+    }
+    Ok(warnings)
 }
 
 /// Removes all nodes, and enrols this machine. It gets the labels of the agent that was there, if there was only one.

@@ -14,9 +14,10 @@ impl Fixture {
         self.sim.ok(abandon);
     }
 
-    fn recover(&mut self, found: Vec<Backup>) -> Outcome {
+    fn recover(&mut self, found: Vec<Backup>, failed: &[&Backup]) -> Outcome {
+        let failed = failed.iter().map(|backup| backup.id.clone()).collect();
         let (volume, node, confirmed) = (self.data, self.other, self.sim.confirmed(&[]));
-        self.send(VolumeCommand::Recover { volume, node, found, confirmed })
+        self.send(VolumeCommand::Recover { volume, node, found, failed, confirmed })
     }
 }
 
@@ -26,17 +27,25 @@ fn cluster_store_schedules_volumes_that_declare_no_backups() {
     fixture.sim.state.volumes.stores.clear();
     let before = fixture.create("before", 64, Some(fixture.home)).expect("created");
     let set = VolumeCommand::SetClusterStore { url: "/store".into(), sealed: vec![1].into() };
-    fixture.send(set).expect("set");
+    fixture.send(set.clone()).expect("set");
     let after = fixture.create("after", 64, Some(fixture.home)).expect("created");
     let hours = |fixture: &Fixture, id: VolumeId| {
         fixture.plan(fixture.home).volumes[&id].backup.as_ref().map(|it| it.every.as_ms() / 3_600_000)
     };
     assert_eq!([before, after, fixture.data].map(|id| hours(&fixture, id)), [Some(24), Some(24), Some(1)]);
+    let planned = fixture.plan(fixture.home).volumes[&after].clone();
+    let counts = [planned.retention, planned.backup].map(|policy| policy.expect("a policy").counts());
+    assert_eq!(counts, [[7, 0, 4, 6], [7, 0, 0, 0]], "older agents read no rule by time");
     fixture.request(Task::Backup).expect("the org has the cluster's store");
     let mut manifest = database();
     manifest.volumes[0].backup = None;
-    fixture.deploy(manifest);
+    fixture.deploy(manifest.clone());
     assert_eq!(hours(&fixture, fixture.data), Some(24));
+
+    manifest.volumes[0].disposable = true;
+    fixture.deploy(manifest);
+    fixture.send(set).expect("set again");
+    assert_eq!([before, fixture.data].map(|id| hours(&fixture, id)), [Some(24), None]);
 }
 
 #[test]
@@ -45,11 +54,11 @@ fn recovery_restores_a_backup_that_is_newer_than_the_log() {
     let recorded = fixture.prove(1);
     let newer = backup(2, fixture.sim.now.plus(DurationMs::from_secs(60)));
     let found = vec![Backup { proof: None, ..recorded.clone() }, newer.clone()];
-    fixture.recover(found.clone()).expect_err("its node is still there");
+    fixture.recover(found.clone(), &[]).expect_err("its node is still there");
     fixture.abandon_home();
-    fixture.recover(Vec::new()).expect_err("it is never made empty");
-    fixture.recover(found.clone()).expect("recovered");
-    fixture.recover(found).expect_err("its name is taken");
+    fixture.recover(Vec::new(), &[]).expect_err("it is never made empty");
+    fixture.recover(found.clone(), &[]).expect("recovered");
+    fixture.recover(found, &[]).expect_err("its name is taken");
     assert_eq!(fixture.volume(fixture.data).report.backups, [recorded, newer.clone()]);
 
     fixture.seconds(5);
@@ -60,4 +69,25 @@ fn recovery_restores_a_backup_that_is_newer_than_the_log() {
     assert_eq!(volume.origin, Some(origin));
     assert!(volume.writer.is_some(), "the app is placed with it");
     assert_eq!(fixture.sim.state.volumes.all.len(), 2, "no empty volume was created");
+}
+
+#[test]
+fn recovery_passes_over_a_backup_that_was_found_bad() {
+    for (all_failed, restored) in [(false, 0), (true, 1)] {
+        let mut fixture = Fixture::new();
+        let found = [1, 2].map(|nth| Backup { proof: None, ..fixture.prove(nth) });
+        let failed = if all_failed { vec![&found[0], &found[1]] } else { vec![&found[1]] };
+        fixture.abandon_home();
+        fixture.recover(found.to_vec(), &failed).expect("recovered");
+        let (_, new) = fixture.sim.state.volumes.named(fixture.env, &name("data"), 0).expect("a volume");
+        let source = new.source.as_ref().expect("a backup");
+        assert_eq!((&source.id, source.proof.is_some()), (&found[restored].id, !all_failed));
+    }
+}
+
+#[test]
+fn rehearsal_schedules_no_backups() {
+    let mut fixture = Fixture::new();
+    fixture.send(VolumeCommand::Rehearse { of: "running".into() }).expect("started");
+    assert_eq!(fixture.plan(fixture.home).volumes[&fixture.data].backup, None);
 }
