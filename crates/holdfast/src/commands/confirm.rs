@@ -176,7 +176,9 @@ fn confirmation_required(explained: &Explained, command: String) -> Failure {
 /// The command that confirms. The user has to add the acknowledgements.
 fn confirming_command(context: &Context, action: &Action, explained: &Explained) -> String {
     // Only the server that issued the token accepts it.
-    let mut command = format!("holdfast {} --server {}", action.command, quoted(&context.client.server()));
+    let server = context.client.server();
+    let mut command =
+        format!("holdfast {}{} --server {}", action.command, context.context_flag(), quoted(&server));
     if context.names_request() {
         command.push_str(&format!(" --request-id {}", context.intent()));
     }

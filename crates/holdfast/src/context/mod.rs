@@ -1,7 +1,7 @@
 //! The context of a command: server, token, org, app, environment.
 //!
 //! Flags take precedence, then the environment, then `./holdfast.toml` (only for the app), then the saved context. A
-//! saved token is sent only to the servers that it was saved for.
+//! saved token is sent only to the servers that it was saved for, and to those that they have announced.
 //!
 //! There is one context per server ([`saved`]); `--context` or the URL of the server selects it.
 //! Without `--server`, a context also uses the servers that its cluster announces.
@@ -120,11 +120,14 @@ impl Context {
         let path = saved_path();
         let mut saved = Saved::load(path.as_deref())?;
         let here = manifest::here().ok().and_then(|text| app_of(&text)).or_else(manifest::compose::app_here);
-        let context = Self::compose(global, saved.clone(), here)?;
+        let all = saved.clone();
         saved.choose(global)?;
-        let learned = path.filter(|_| global.server.is_none()).and_then(|path| Learned::of(&saved, &path));
+        let file = path.and_then(|path| Learned::of(&saved, &path));
+        let announced = file.as_ref().map(Learned::load).unwrap_or_default();
+        let context = Self::compose(global, all, &announced, here)?;
+        let learned = file.filter(|_| global.server.is_none());
         let others: Vec<String> = context.others.iter().map(Client::server).collect();
-        let client = context.client.with_failover(&others, learned.as_ref().map(Learned::load));
+        let client = context.client.with_failover(&others, learned.is_some().then_some(announced));
         Ok(Self { client, learned, ..context })
     }
 
@@ -140,15 +143,21 @@ impl Context {
         }
     }
 
-    fn compose(global: &Global, mut saved: Saved, here: Option<Name>) -> Result<Self, Failure> {
+    fn compose(
+        global: &Global,
+        mut saved: Saved,
+        announced: &[String],
+        here: Option<Name>,
+    ) -> Result<Self, Failure> {
         let chosen = saved.choose(global)?;
         let known = saved.servers();
-        let named = global.server.as_deref().map_or_else(|| known.clone(), |list| pinned(list, &known));
+        let trusted = [known.as_slice(), announced].concat();
+        let named = global.server.as_deref().map_or_else(|| known.clone(), |list| pinned(list, &trusted));
         if named.is_empty() || named.len() > CLIENT_SERVERS {
             let what = format!("--server takes 1 to {} comma-separated URLs", CLIENT_SERVERS);
             return Err(Failure::usage(what, "holdfast --server http://127.0.0.1:7070 …"));
         }
-        let unknown = named.iter().find(|server| !is_known(server, &known));
+        let unknown = named.iter().find(|server| !is_known(server, &trusted));
         let withheld = unknown.filter(|_| global.token.is_none() && saved.token.is_some()).map(|server| {
             format!("the saved token is for {} only, and is not sent to {server}", known.join(","))
         });
@@ -292,6 +301,11 @@ impl Context {
         format!("holdfast cluster status{}", self.flags)
     }
 
+    /// The flag with which another command uses the same saved context; empty for the current one.
+    pub fn context_flag(&self) -> &str {
+        if self.flags.starts_with(" --context ") { &self.flags } else { "" }
+    }
+
     /// Whether the request id was given with `--request-id`.
     pub const fn names_request(&self) -> bool {
         self.request_id.is_some()
@@ -375,18 +389,19 @@ mod tests {
 
     /// The context with or without `--server`, outside the directory of an app.
     fn compose(server: Option<&str>, saved: Saved) -> Result<Context, Failure> {
-        Context::compose(&Global { server: server.map(str::to_owned), ..Global::default() }, saved, None)
+        Context::compose(&Global { server: server.map(str::to_owned), ..Global::default() }, saved, &[], None)
     }
 
     #[test]
     fn precedence_is_flags_then_directory_then_saved() {
         let shop: Name = "shop".parse().expect("valid");
-        let context = Context::compose(&Global::default(), saved(), Some(shop.clone())).expect("composed");
+        let context =
+            Context::compose(&Global::default(), saved(), &[], Some(shop.clone())).expect("composed");
         assert_eq!(context.client.server(), "https://10.0.0.1:7070");
         assert_eq!((context.org.as_str(), context.env.as_str()), ("acme", "prod"));
         assert_eq!(context.app().expect("an app"), shop);
         let global = Global { app: Some("flag".parse().expect("valid")), ..Global::default() };
-        let context = Context::compose(&global, saved(), Some(shop)).expect("composed");
+        let context = Context::compose(&global, saved(), &[], Some(shop)).expect("composed");
         assert_eq!(context.app().expect("an app").as_str(), "flag");
         let context = compose(None, saved()).expect("composed");
         assert_eq!(context.app().expect("an app").as_str(), "old");
@@ -407,7 +422,7 @@ mod tests {
                 token: token.map(str::to_owned),
                 ..Global::default()
             };
-            let context = Context::compose(&global, saved(), None).expect("composed");
+            let context = Context::compose(&global, saved(), &[], None).expect("composed");
             let failure =
                 holdfast_api::Problem::new(Code::Unauthenticated, "the request carries no token").into();
             context.explained(failure).problem.detail.clone()
@@ -419,6 +434,19 @@ mod tests {
         for (server, token) in [(both, Some("another")), ("https://10.0.0.1:7070", None)] {
             assert_eq!(detail(server, token), "the request carries no token");
         }
+    }
+
+    #[test]
+    fn announced_server_gets_the_saved_token_and_keeps_its_fingerprint() {
+        let announced = [format!("https://10.0.0.2:7070#sha256={}", "ab".repeat(32))];
+        let client = |server: &str| {
+            let global = Global { server: Some(server.to_owned()), ..Global::default() };
+            Context::compose(&global, saved(), &announced, None).expect("composed").client
+        };
+        for given in ["https://10.0.0.2:7070", announced[0].as_str()] {
+            assert_eq!((client(given).server(), client(given).has_token()), (announced[0].clone(), true));
+        }
+        assert!(!client(&format!("https://10.0.0.2:7070#sha256={}", "cd".repeat(32))).has_token());
     }
 
     #[test]
