@@ -107,11 +107,14 @@ pub async fn send(
 
 /// `SERVER/ORG/APP:TAG`, as it was given to `docker push`, is an image in the cluster.
 fn as_cluster_names_it(context: &Context, reference: String) -> String {
-    let server = context.client.server();
-    let host =
-        server.split_once("://").and_then(|(_, rest)| rest.split(['/', '#']).next()).unwrap_or_default();
+    let named = context.servers();
+    let learned = context.client.learned().unwrap_or_default();
+    let is_server = |registry: &str| {
+        let urls = named.split(',').chain(learned.iter().map(String::as_str));
+        urls.filter_map(|url| url.split_once("://")?.1.split(['/', '#']).next()).any(|host| host == registry)
+    };
     match reference.split_once('/') {
-        Some((registry, path)) if registry == host => format!("{CLUSTER_REGISTRY}/{path}"),
+        Some((registry, path)) if is_server(registry) => format!("{CLUSTER_REGISTRY}/{path}"),
         _ => reference,
     }
 }
