@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use futures_util::Stream;
-use holdfast_types::{ByteSize, Digest, DurationMs, Name, Timestamp, registry::Repository};
+use holdfast_types::{ByteSize, Digest, DurationMs, Name, Timestamp, limits, registry::Repository};
 use reqwest::{Body, Method, Response, header};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -149,12 +149,22 @@ impl NodeClient {
     ) -> Result<impl Stream<Item = Result<Bytes, ClientError>> + Send + use<>, ClientError> {
         let path = format!("{}?from={from}", routes::NODE_BLOB.filled(&names(repository, digest.as_str())));
         let mut wire = self.wire();
-        let current = wire.pinned_url();
+        let mut left = self.servers();
         let mut answer: Result<Response, _> = wire.send(wire.download(&path)).await;
-        for server in self.servers().iter().filter(|server| **server != current) {
+        for _ in 0..left.len() {
             let Err(before) = &answer else { break };
-            let is_missing = before.code() == Some(Code::ImageNotFound);
-            wire = self.wire_of(Some(server))?;
+            let (is_missing, asked) = (before.code() == Some(Code::ImageNotFound), wire.pinned_url());
+            left.retain(|server| *server != asked);
+            let Some(unasked) = left.first().cloned() else { break };
+            // Side by side: many addresses may drop packets.
+            let Some(found) = wire.first_ready(&left, limits::CLIENT_CONNECT_TIMEOUT.into()).await else {
+                if is_missing {
+                    let why = "it does not answer, and the servers that do lack the image".to_owned();
+                    answer = Err(ClientError::NotSent { server: unasked, why });
+                }
+                break;
+            };
+            wire = found;
             let next = wire.send(wire.download(&path)).await;
             if next.is_ok() || is_missing {
                 answer = next;

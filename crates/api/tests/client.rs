@@ -135,6 +135,28 @@ async fn only_unsent_request_goes_to_the_next_server() {
 }
 
 #[tokio::test]
+async fn image_comes_from_the_server_that_has_it() {
+    let problem = serde_json::to_string(&Problem::new(Code::ImageNotFound, "not here")).expect("plain data");
+    let lacking = Fake::answering(format!(
+        "HTTP/1.1 404 Not Found\r\ncontent-length: {}\r\n\r\n{problem}",
+        problem.len()
+    ));
+    let having = Fake::answering("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nlayer");
+    let repository = holdfast_types::registry::Repository { org: name("main"), app: name("shop") };
+    let digest: holdfast_types::Digest = format!("sha256:{}", "0".repeat(64)).parse().expect("a digest");
+    let dead = "http://127.0.0.1:1";
+    for (servers, expected) in [
+        (format!("{},{dead},{}", lacking.url, having.url), Ok(())),
+        (format!("{},{dead}", lacking.url), Err(false)),
+        (lacking.url.clone(), Err(true)),
+    ] {
+        let client = NodeClient::new(&servers, "secret").expect("a client");
+        let answer = client.blob(&repository, &digest, 0).await.map(drop);
+        assert_eq!(answer.map_err(|error| error.code() == Some(Code::ImageNotFound)), expected, "{servers}");
+    }
+}
+
+#[tokio::test]
 async fn connection_refused_means_not_executed() {
     let port = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").port();
     let error = scale(&format!("http://127.0.0.1:{port}")).await.expect_err("the port is closed");
