@@ -66,6 +66,8 @@ impl Cluster {
         let keep = async {
             loop {
                 let pin = pin.or_else(|| self.opened_pin());
+                let listen =
+                    self.settings().api_listen.filter(|_| listen.ip().is_loopback()).unwrap_or(listen);
                 let machine = if listen.ip().is_loopback() { Host::default() } else { self.machine(&core) };
                 let own = own_urls(&self.settings().api, listen, &machine);
                 let own = own.iter().filter_map(|url| pinned(url, pin)).collect();
