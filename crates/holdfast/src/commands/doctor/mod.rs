@@ -63,6 +63,7 @@ pub async fn run(context: &Context, data_dir: &Path, resolver: Option<SocketAddr
         output::raw(text(&findings).as_bytes())
     });
     if !is_ok {
+        context.finish();
         std::process::exit(1);
     }
 }

@@ -24,9 +24,11 @@ const BACKUP_AGE_MAX: DurationMs = DurationMs::from_secs(2 * 24 * 3600);
 const STATUS: &str = "holdfast cluster status";
 
 pub(super) async fn check(context: &Context, resolver: Option<SocketAddr>) -> Vec<Finding> {
-    let (client, server) = (&context.client, context.client.server());
-    let began = holdfast_rt::SystemClock.now();
-    let version = match client.read(routes::VERSION, &[]).await {
+    let (client, began) = (&context.client, holdfast_rt::SystemClock.now());
+    let version = client.read(routes::VERSION, &[]).await;
+    // That request may have gone on to another server.
+    let server = client.server();
+    let version = match version {
         Ok(version) => version,
         Err(error) => {
             let next = "holdfast status --server URL";
@@ -150,6 +152,10 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
             Some(trouble) => (format!(": {trouble}"), if is_off { SET_CLOCK } else { STATUS }),
             None if row.short_of_space => (" is short of disk space".to_owned(), STATUS),
             None if row.fenced => (" is fenced".to_owned(), STATUS),
+            None if row.api.is_empty() && status.members.len() > 1 => (
+                " announces no address, so nodes and command lines cannot fail over to it".to_owned(),
+                "restart that server with --listen 0.0.0.0:7070",
+            ),
             None => continue,
         };
         findings.push(Finding::attention("members", format!("{}{what}", row.name), next));
