@@ -1,9 +1,9 @@
 //! The host names of routes and the addresses of edges: what DNS should say, and whether it does.
 
-use holdfast_types::{DurationMs, HostName, HostPattern, Name};
+use holdfast_types::{DurationMs, HostName, HostPattern, Name, network::IpPrefix};
 use serde::{Deserialize, Serialize};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
 use tokio::{net::TcpStream, time::timeout};
@@ -39,7 +39,7 @@ pub struct DnsEdge {
     /// The networks of the proxies that it trusts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(value_type = Vec<String>)]
-    pub trusted_proxies: Vec<holdfast_types::network::IpPrefix>,
+    pub trusted_proxies: Vec<IpPrefix>,
 }
 
 /// The result of connecting to an edge.
@@ -71,6 +71,18 @@ impl DnsStatus {
     pub fn wanted(&self, name: &DnsName) -> BTreeSet<IpAddr> {
         let all = self.edges.iter().filter(|edge| edge.online).flat_map(|edge| &edge.addresses);
         all.copied().filter(|address| name.ipv4 || address.is_ipv6()).collect()
+    }
+
+    /// The edges that are online, grouped by the proxies that they trust.
+    pub fn edges_by_proxies(&self) -> BTreeMap<BTreeSet<IpPrefix>, Vec<&str>> {
+        let mut groups = BTreeMap::<BTreeSet<IpPrefix>, Vec<&str>>::new();
+        for edge in self.edges.iter().filter(|edge| edge.online) {
+            groups
+                .entry(edge.trusted_proxies.iter().copied().collect())
+                .or_default()
+                .push(edge.node.as_str());
+        }
+        groups
     }
 }
 

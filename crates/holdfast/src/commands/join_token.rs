@@ -9,7 +9,7 @@ use crate::{
 };
 use clap::Args;
 use holdfast_api::{JoinTokenRequest, MachineTokenRequest, ServerAddress, routes};
-use holdfast_types::{DurationMs, LabelValue, Name};
+use holdfast_types::{DurationMs, LabelValue, Name, plan::NodeRole};
 use std::net::{IpAddr, SocketAddr};
 
 /// The default lifetime of a token for a node.
@@ -44,6 +44,7 @@ pub struct JoinTokenArgs {
 pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> {
     let JoinTokenArgs { expires_in, roles: given, labels, no_labels, advertise } = args;
     let (server, roles) = (given.contains(&MachineRole::Server), node_roles(&given));
+    let has_edge = given.is_empty() || roles.contains(&NodeRole::Edge);
     let expires_in = expires_in.unwrap_or(if server { SERVER_TOKEN_TTL } else { NODE_TOKEN_TTL });
     let labels = (no_labels || !labels.is_empty()).then(|| labels.into_iter().collect());
     let mut done = if server || advertise.is_some() {
@@ -62,7 +63,8 @@ pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> 
     let names: Vec<&str> = given.iter().map(|role| role.name()).collect();
     let roles = if names.is_empty() { String::new() } else { format!(" --roles {}", names.join(",")) };
     let shown = quoted(url.as_deref().unwrap_or("https://SERVER:7070"));
-    *secret = format!("sudo holdfast join {shown}{roles} --token {}", quoted(secret));
+    let proxies = if has_edge { proxies_flag(context).await.unwrap_or_default() } else { String::new() };
+    *secret = format!("sudo holdfast join {shown}{roles}{proxies} --token {}", quoted(secret));
     write_progress::print_receipt(context, done).await?;
     output::note(&match url {
         None => LOOPBACK_ONLY.to_owned(),
@@ -73,6 +75,14 @@ pub async fn run(context: &Context, args: JoinTokenArgs) -> Result<(), Failure> 
         Some(_) => "run this on the new machine; the token works once".to_owned(),
     });
     Ok(())
+}
+
+/// The flag for the proxies that edges trust, if all trust the same: one edge alone cannot add any.
+async fn proxies_flag(context: &Context) -> Option<String> {
+    let status = context.read(routes::DNS, &[&context.org]).await.ok()?;
+    let mut groups = status.edges_by_proxies();
+    let networks: Vec<String> = groups.pop_first()?.0.iter().map(ToString::to_string).collect();
+    (groups.is_empty() && !networks.is_empty()).then(|| format!(" --trusted-proxies {}", networks.join(",")))
 }
 
 /// The URL that the leader has announced, if other machines can use it.

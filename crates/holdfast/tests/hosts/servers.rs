@@ -39,13 +39,18 @@ fn join_command(hosts: &Hosts, roles: &str) -> Outcome<String> {
 fn each_further_server_joins_with_one_command() -> Outcome {
     let dir = large_tempdir();
     let mut hosts = Hosts::new(Path::new(PROGRAM), dir.path(), 3)?;
-    let _first = start(&hosts, 0, "up --acme-directory off --node-lease 30s", "holdfast is up")?;
+    let up = "up --acme-directory off --node-lease 30s --trusted-proxies 198.51.100.0/24";
+    let _first = start(&hosts, 0, up, "holdfast is up")?;
     hosts.run(&["config", "namespaces", "create", "shop", "--direct", "yes"])?;
     hosts.run(&["config", "set", "shop", "a=hunter2", "--type", "secret"])?;
     let long_lived = hosts.cli(&["nodes", "join-token", "--roles", "server", "--expires-in", "2h"])?;
     assert!(long_lived.code != 0 && long_lived.stderr.contains("at most 1h"), "{long_lived:?}");
 
+    hosts.wait("the first edge", || {
+        (hosts.json(&["dns"]).ok()?["edges"][0]["online"] == true).then_some(())
+    })?;
     let command = join_command(&hosts, "server,agent,edge")?;
+    assert!(command.contains(" --trusted-proxies 198.51.100.0/24 "), "{command}");
     let _second = start(&hosts, 1, &command, "the server is ready: a standby")?;
     let read =
         |index: usize, file: &str| fs::read_to_string(hosts.data(index).join(file)).unwrap_or_default();

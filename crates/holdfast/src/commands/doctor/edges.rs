@@ -45,7 +45,7 @@ async fn check_from_here(status: &mut DnsStatus, resolver: Option<SocketAddr>) {
 }
 
 fn judge(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(different_proxies(here));
     for edge in here.edges.iter().filter(|edge| edge.online) {
         let other = at_server.and_then(|status| status.edges.iter().find(|other| other.node == edge.node));
         for outside in &edge.connections {
@@ -70,6 +70,15 @@ fn judge(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
         findings.extend(families(here, name));
     }
     findings
+}
+
+/// An edge that does not trust the proxy of the others takes it for the visitor.
+fn different_proxies(status: &DnsStatus) -> Option<Finding> {
+    let groups = status.edges_by_proxies();
+    let each: Vec<String> = groups.values().map(|edges| edges.join(", ")).collect();
+    let what = format!("edges trust different proxies: {}", each.join(" unlike "));
+    let next = "give all edges the same --trusted-proxies (holdfast dns --json lists them)";
+    (groups.len() > 1).then(|| Finding::attention("edges", what, next))
 }
 
 const fn family(address: IpAddr) -> &'static str {
@@ -227,6 +236,17 @@ mod tests {
         let resolved = Some(vec![IpAddr::from([198, 51, 100, 7])]);
         let name = DnsName { name: "shop.example".parse().expect("a host"), ipv4: true, resolved };
         assert_eq!(records(&DnsStatus { edges, names: Vec::new() }, &name, "")[0].verdict, Verdict::Ok);
+    }
+
+    #[test]
+    fn online_edges_must_trust_the_same_proxies() {
+        let differ = |online: bool| {
+            let trusted_proxies = vec!["198.51.100.0/24".parse().expect("a network")];
+            let edges =
+                vec![DnsEdge { trusted_proxies, ..edge("192.0.2.1", true) }, edge("192.0.2.2", online)];
+            different_proxies(&DnsStatus { edges, names: Vec::new() }).is_some()
+        };
+        assert!(differ(true) && !differ(false));
     }
 
     #[test]
