@@ -46,9 +46,7 @@ fn each_further_server_joins_with_one_command() -> Outcome {
     let long_lived = hosts.cli(&["nodes", "join-token", "--roles", "server", "--expires-in", "2h"])?;
     assert!(long_lived.code != 0 && long_lived.stderr.contains("at most 1h"), "{long_lived:?}");
 
-    hosts.wait("the first edge", || {
-        (hosts.json(&["dns"]).ok()?["edges"][0]["online"] == true).then_some(())
-    })?;
+    hosts.wait("the first edge", || hosts.json(&["nodes"]).ok()?[0]["edge_acknowledged"].as_u64())?;
     let command = join_command(&hosts, "server,agent,edge")?;
     assert!(command.contains(" --trusted-proxies 198.51.100.0/24 "), "{command}");
     let _second = start(&hosts, 1, &command, "the server is ready: a standby")?;

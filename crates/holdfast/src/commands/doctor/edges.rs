@@ -75,9 +75,14 @@ fn judge(here: &DnsStatus, at_server: Option<&DnsStatus>) -> Vec<Finding> {
 /// An edge that does not trust the proxy of the others takes it for the visitor.
 fn different_proxies(status: &DnsStatus) -> Option<Finding> {
     let groups = status.edges_by_proxies();
-    let each: Vec<String> = groups.values().map(|edges| edges.join(", ")).collect();
-    let what = format!("edges trust different proxies: {}", each.join(" unlike "));
-    let next = "give all edges the same --trusted-proxies (holdfast dns --json lists them)";
+    let mut each = Vec::new();
+    for (networks, edges) in &groups {
+        let networks: Vec<String> = networks.iter().map(ToString::to_string).collect();
+        let networks = if networks.is_empty() { "none".to_owned() } else { networks.join(",") };
+        each.push(format!("{networks} at {}", edges.join(", ")));
+    }
+    let what = format!("edges trust different proxies: {}", each.join("; "));
+    let next = "start all edges with the same --trusted-proxies";
     (groups.len() > 1).then(|| Finding::attention("edges", what, next))
 }
 
