@@ -330,15 +330,16 @@ pub fn edge_plan_of(state: &State, identity: &str, id: NodeId) -> EdgePlan {
 
 /// Whether a new HTTP route would take requests from one that serves them now: from a shorter path, or a wildcard. Edges
 /// get it with its first backend. A route that has served stays without backends: its requests are not another app's.
-/// A redirect needs no backend.
+/// A redirect needs no backend, and allowed ranges wait for none.
 fn would_shadow(state: &State, route: &Route) -> bool {
-    let (RouteMatch::Http { host, path }, Some(process)) = (&route.matches, &route.process) else {
+    let (RouteMatch::Http { .. }, Some(process), None) =
+        (&route.matches, &route.process, &route.rules.allow_from)
+    else {
         return false;
     };
     let serving = state.envs.get(&route.env).and_then(|env| state.release_of(env.serving));
-    let is_wider = |other: &RouteMatch| matches!(other, RouteMatch::Http { host: wide, path: prefix } if wide.covers(host.as_str()) && prefix.matches(path.as_str()));
     serving.is_none_or(|release| declared(release, process, route).is_none())
-        && state.route_keys.keys().any(|other| *other != route.matches && is_wider(other))
+        && state.route_keys.keys().any(|other| *other != route.matches && other.covers(&route.matches))
 }
 
 /// What every edge is to route, by the log of this identity.

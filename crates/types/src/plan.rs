@@ -365,6 +365,14 @@ impl RouteMatch {
         }
     }
 
+    /// Whether this HTTP route matches every request that another one does.
+    pub fn covers(&self, other: &Self) -> bool {
+        let (Self::Http { host: wide, path: prefix }, Self::Http { host, path }) = (self, other) else {
+            return false;
+        };
+        wide.covers(host.as_str()) && prefix.matches(path.as_str())
+    }
+
     /// The port of a TCP or UDP route.
     pub const fn listen(&self) -> Option<u16> {
         match self {

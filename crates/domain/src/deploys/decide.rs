@@ -16,7 +16,7 @@ use crate::{
     rejection::Rejection,
     requests::Done,
     routes::{
-        decide::{RouteRequest, changed_routes, new_routes},
+        decide::{RouteRequest, changed_routes, new_routes, reverted_routes},
         ports::Ports,
     },
     runs::migration,
@@ -388,8 +388,7 @@ fn fail(state: &State, id: DeployId, failure: &DeployFailure) -> Result<Decision
     let mut events = vec![Event::DeployFailed { deploy: id, failure: failure.clone() }];
     let serving = state.envs.get(&deploy.env).and_then(|env| state.release_of(env.serving));
     if let Some(serving) = serving {
-        let changed = changed_routes(state, deploy.env, &serving.manifest);
-        events.extend(changed.into_iter().filter(|event| matches!(event, Event::RouteRemoved { .. })));
+        events.extend(reverted_routes(state, deploy.env, &serving.manifest));
     }
     Ok(done(events, "failed"))
 }

@@ -141,3 +141,28 @@ pub(crate) fn changed_routes(state: &State, env: EnvId, manifest: &Manifest) -> 
     }
     events
 }
+
+/// What a failed deploy takes back: the routes that the `serving` release does not declare. Instances of both releases may
+/// be left, so the allowed ranges of both hold.
+pub(crate) fn reverted_routes(state: &State, env: EnvId, serving: &Manifest) -> Vec<Event> {
+    let declared: BTreeMap<RouteMatch, &Declared> =
+        serving.routes.iter().filter_map(|route| Some((route.key()?, route))).collect();
+    let mut events = Vec::new();
+    for (route, current) in state.routes_of(env) {
+        let is_open = current.rules.allow_from.is_none();
+        let has_wider = || {
+            declared
+                .iter()
+                .any(|(key, wider)| wider.process == current.process && key.covers(&current.matches))
+        };
+        match declared.get(&current.matches) {
+            Some(own) if is_open && own.allow_from.is_some() => {
+                let rules = RouteRules { allow_from: own.allow_from.clone(), ..current.rules.clone() };
+                events.push(Event::RouteRulesSet { route, rules });
+            }
+            None if is_open || !has_wider() => events.push(Event::RouteRemoved { route }),
+            Some(_) | None => {}
+        }
+    }
+    events
+}

@@ -267,3 +267,30 @@ fn ranges_close_before_a_deploy_and_open_after_it() {
     settle(&mut sim, |_, _| ());
     assert!(is_open(&sim));
 }
+
+#[test]
+fn closed_path_is_closed_at_once_and_after_a_failed_deploy() {
+    let mut sim = sim();
+    let open = app("shop", RouteMode::Http, "shop.example");
+    // No old instance has the port of the new route.
+    let mut closed = crate::sim_cluster::with_port(open.clone(), "next", 9090, ProxyProtocol::Off);
+    let (path, allow_from) = ("/admin".parse().expect("a prefix"), only_from("192.0.2.0/24"));
+    closed.routes.push(Route { path, allow_from, ..closed.routes[0].clone() });
+    let is_closed = |sim: &SimCluster| {
+        edge_plan(&sim.state, "test").routes.values().any(|route| route.rules.allow_from.is_some())
+    };
+    sim.apply(open.clone()).expect("applied");
+    settle(&mut sim, |_, _| ());
+    sim.apply(closed).expect("applied");
+    assert!(is_closed(&sim));
+    sim.run_with(70, |state, id| match state.releases[&state.instances[&id].release].number {
+        1 => Change::Ready,
+        _ => crate::sim_cluster::crashed(holdfast_types::plan::Reason::Exited),
+    });
+    let deploy = sim.latest_deploy(sim.env("shop", "prod"));
+    assert_eq!(sim.state.deploys[&deploy].state, DeployState::Failed);
+    assert!(is_closed(&sim));
+    sim.apply(open).expect("applied");
+    sim.run(60);
+    assert!(!is_closed(&sim));
+}
