@@ -91,6 +91,23 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
     if !path.contains(['%', '\\', ';']) && !path.contains("/.") && !path.contains("//") {
         return Cow::Borrowed(path);
     }
+    let (decoded, mut kept) = (decode(path), Vec::new());
+    for segment in segments(&decoded) {
+        match segment {
+            "" | "." => {}
+            ".." => drop(kept.pop()),
+            name => kept.push(name),
+        }
+    }
+    Cow::Owned(format!("/{}", kept.join("/")))
+}
+
+/// Whether such an app finds the segment `..` in a path.
+pub fn has_parent_segment(path: &str) -> bool {
+    (path.contains('%') || path.contains("..")) && segments(&decode(path)).any(|segment| segment == "..")
+}
+
+fn decode(path: &str) -> String {
     let (mut decoded, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
     while let Some((first, after)) = rest.split_first() {
         let digit = |index: usize| char::from(*after.get(index)?).to_digit(16);
@@ -98,15 +115,12 @@ pub fn normalized(path: &str) -> Cow<'_, str> {
         decoded.push(escaped.map_or(*first, |(high, low)| (high * 16 + low) as u8));
         rest = &after[if escaped.is_some() { 2 } else { 0 }..];
     }
-    let (decoded, mut segments) = (String::from_utf8_lossy(&decoded), Vec::new());
-    for segment in decoded.split(['/', '\\']) {
-        match segment.split_once(';').map_or(segment, |(name, _)| name) {
-            "" | "." => {}
-            ".." => drop(segments.pop()),
-            name => segments.push(name),
-        }
-    }
-    Cow::Owned(format!("/{}", segments.join("/")))
+    String::from_utf8_lossy(&decoded).into_owned()
+}
+
+/// The segments of a decoded path, without their parameters.
+fn segments(path: &str) -> impl Iterator<Item = &str> {
+    path.split(['/', '\\']).map(|segment| segment.split_once(';').map_or(segment, |(name, _)| name))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use super::{
     error_pages::{self, Refusal},
     headers::Origin,
     proxy::https_port,
-    request_validation::normalized,
+    request_validation::{has_parent_segment, normalized},
 };
 use crate::{
     backend::Target,
@@ -30,7 +30,7 @@ const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix
 /// Checks a request against its route, one of the `routes` of its host. Returns the response if that is a redirect.
 ///
 /// # Errors
-/// The client is not allowed, or the path would be another without its prefix.
+/// The client is not allowed, or the path is ambiguous.
 pub fn check(
     client: &Client,
     origin: &Origin,
@@ -44,6 +44,10 @@ pub fn check(
         let lenient = routes.by_path_in_any_case(&normalized(path));
         if !lenient.into_iter().chain([route]).all(|route| route.rules.admits(client.address)) {
             return Err(Refusal::NotAllowed);
+        }
+        // An app that does not resolve dots stays in the closed path that they seem to leave.
+        if has_parent_segment(path) {
+            return Err(Refusal::Malformed("The path is ambiguous: it has dots for a segment."));
         }
     }
     let RouteMatch::Http { path: prefix, .. } = &route.matches else { return Ok(None) };

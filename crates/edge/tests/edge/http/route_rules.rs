@@ -100,6 +100,8 @@ async fn prefix_is_stripped_and_closed_paths_stay_closed() {
         (1, "/api/admin", "403 Forbidden"),
         (1, "/api/Admin/a", "403 Forbidden"),
         (1, "/api/a/../admin", "403 Forbidden"),
+        (1, "/api/Admin/%2e%2e/a", "400 Bad Request"),
+        (1, "/api/a..b", "\nGET /a..b "),
         (2, "/api/admin", "\nGET /api/admin "),
     ] {
         let claims = ["-H", "X-Forwarded-Prefix: /claimed", "-H", "X-Forwarded-For: 127.0.0.2"];
