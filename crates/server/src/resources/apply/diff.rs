@@ -160,6 +160,39 @@ fn entry(route: &Route) -> String {
     }
 }
 
+/// Routes with allowed ranges that an open route to the same port leads around.
+fn range_warnings(routes: &[Route]) -> Vec<String> {
+    let is_udp = |route: &Route| matches!(route.key(), Some(RouteMatch::Udp { .. }));
+    let warning = |closed: &Route| {
+        let process = closed.allow_from.as_ref().and(closed.process.as_ref())?;
+        let has_route_at = |open: &Route| {
+            open.host.is_some()
+                && routes
+                    .iter()
+                    .any(|it| it.host == open.host && it.path == closed.path && it.allow_from.is_some())
+        };
+        let reaches_path = |open: &Route| {
+            if closed.http.strip_path {
+                open.path.is_root()
+            } else {
+                open.path.matches(closed.path.as_str()) && !has_route_at(open)
+            }
+        };
+        let open = routes.iter().find(|&open| {
+            open.allow_from.is_none()
+                && open.leads_to(process)
+                && (&open.port, is_udp(open)) == (&closed.port, is_udp(closed))
+                && (open.http.strip_path || reaches_path(open))
+        })?;
+        Some(format!(
+            "the route {} has allow_from, but all clients reach the same port of {process} through {}",
+            closed.key()?,
+            open.key()?
+        ))
+    };
+    routes.iter().filter_map(warning).collect()
+}
+
 /// Warnings for the user before applying.
 pub(crate) fn warnings(
     state: &State,
@@ -171,8 +204,11 @@ pub(crate) fn warnings(
     if !state.nodes.values().any(|node| node.takes_instances()) {
         warnings.push("no node accepts instances now: the deploy waits for one".to_owned());
     }
-    let Some(env) = env else { return warnings };
-    let Some(now) = target(state, env) else { return warnings };
+    let now = env.and_then(|env| target(state, env));
+    if now.is_none_or(|now| now.manifest.routes != manifest.routes) {
+        warnings.extend(range_warnings(&manifest.routes));
+    }
+    let (Some(env), Some(now)) = (env, now) else { return warnings };
     let pairs = manifest.workloads().map(|(name, _)| (now.image_of(name), images.of(name)));
     let moved = pairs.filter(|(old, new)| old.reference == new.reference && old.digest != new.digest);
     for reference in moved.map(|(old, _)| &old.reference).collect::<BTreeSet<_>>() {
@@ -208,6 +244,28 @@ pub(crate) fn warnings(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn warns_of_open_route_around_allowed_ranges() {
+        use serde_json::json;
+        let route =
+            |host: &str, path: &str| json!({ "host": host, "path": path, "process": "web", "port": 80 });
+        let (mut admin, mut api) = (route("a.test", "/admin"), route("a.test", "/api"));
+        admin["allow_from"] = json!(["192.0.2.0/24"]);
+        api["http"] = json!({ "strip_path": true });
+        let on = |mode: &str| json!({ "mode": mode, "listen": 10_000, "process": "web", "port": 80 });
+        for (other, count) in [
+            (route("a.test", "/"), 0),
+            (route("www.a.test", "/"), 1),
+            (route("www.a.test", "/blog"), 0),
+            (api, 1),
+            (on("tcp"), 1),
+            (on("udp"), 0),
+        ] {
+            let routes: Vec<Route> = serde_json::from_value(json!([admin, other])).expect("routes");
+            assert_eq!(range_warnings(&routes).len(), count, "{other}");
+        }
+    }
 
     fn leaves(text: &str) -> Flat {
         text.split_whitespace()
