@@ -14,7 +14,7 @@ use crate::{
 };
 use holdfast_types::{
     EnvHealth::{Degraded, Down, Unknown},
-    Name, NodeId, Timestamp, limits,
+    NodeId, Timestamp, limits,
     plan::{NodeRole, ROUTE_MISMATCH, SCRATCH_FULL, WORKERS_KILLED},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -158,9 +158,15 @@ impl Network {
         let mut listeners = BTreeSet::new();
         for target in state.targets(env).into_iter().chain([env]) {
             let listening = state.replicas_of(target).filter(|(_, it)| {
-                let release = state.releases.get(&it.release);
-                let process = release.and_then(|release| release.manifest.processes.get(&it.process));
-                it.is_live() && process.is_some_and(|process| !process.ports.is_empty())
+                let has_ports = state.releases.get(&it.release).is_some_and(|release| {
+                    release
+                        .manifest
+                        .processes
+                        .get(&it.process)
+                        .is_some_and(|process| !process.ports.is_empty())
+                        || !release.images.get(Some(&it.process)).defaults.ports.is_empty()
+                });
+                it.is_live() && has_ports
             });
             listeners.extend(listening.map(|(_, it)| it.node));
         }
@@ -195,8 +201,7 @@ pub(super) fn group_of<'i, 'a>(
     inventory: &'i Inventory<'a>,
     route: &Route,
 ) -> Option<(&'i str, &'i Group<'a>)> {
-    let process: Option<&Name> = (&route.process).into();
-    let (name, group) = inventory.groups.get_key_value(process?)?;
+    let (name, group) = inventory.groups.get_key_value(route.process.as_ref()?)?;
     group.declared.then_some((name.as_str(), group))
 }
 
