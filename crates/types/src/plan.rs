@@ -602,6 +602,11 @@ pub const SCRATCH_FULL: &str = "its scratch space is full";
 /// A part of the note that a port does not speak the protocol of its route.
 pub const ROUTE_MISMATCH: &str = "its clients get no answer";
 
+/// How such a note begins for a TCP or UDP route to the port with this name.
+pub fn route_to_port(mode: RouteMode, port: &Name) -> String {
+    format!("the {} route to port {port} ", if mode == RouteMode::Udp { "udp" } else { "tcp" })
+}
+
 /// A renewal of a node's lease, with its current state. Not an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {

@@ -15,8 +15,8 @@ use crate::{
 use holdfast_types::{
     DurationMs, InstanceId, Name,
     compat::Behaviour,
-    manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, Scheme},
-    plan::{Change, InstanceSpec, RoutedPort},
+    manifest::{Health, HealthKind, HttpVersion, ProxyProtocol, RouteMode, Scheme},
+    plan::{Change, InstanceSpec, ROUTE_MISMATCH, RoutedPort, route_to_port},
     proxy_header,
 };
 use parking_lot::Mutex;
@@ -108,7 +108,8 @@ impl<'a> Prober<'a> {
             Some((*pause * 2).min(ROUTE_CHECK_INTERVAL_MAX.into()))
         });
         for (round, pause) in std::iter::once(PROBE_NOT_READY_REPORT_DELAY.into()).chain(pauses).enumerate() {
-            let mut notes = Vec::new();
+            let mut notes: Vec<String> =
+                self.spec.routed.iter().filter_map(|(name, routed)| self.closed_port(name, routed)).collect();
             for route @ (host, port, routed, needed) in std::mem::take(&mut unproven) {
                 let tried = needed.candidates(port);
                 let found =
@@ -118,14 +119,26 @@ impl<'a> Prober<'a> {
                     unproven.push(route);
                 }
             }
+            let is_proven = notes.is_empty();
             if round > 0 {
                 self.status.lock().wrong_routes = notes;
             }
-            if unproven.is_empty() {
+            if is_proven {
                 return;
             }
             sleep(pause).await;
         }
+    }
+
+    /// The note for a TCP or UDP route to a port that is not open.
+    fn closed_port(&self, name: &Name, routed: &RoutedPort) -> Option<String> {
+        let (mode, transport) = match routed {
+            RoutedPort { udp: true, .. } => (RouteMode::Udp, Transport::Udp),
+            RoutedPort { host: None, http: None, .. } => (RouteMode::Tcp, Transport::Tcp),
+            RoutedPort { .. } => return None,
+        };
+        let why = self.ports(transport).ok()?.address_of(self.port(name)?).err()?;
+        Some(detail(&format!("{}is closed, so {ROUTE_MISMATCH}: {why}", route_to_port(mode, name))))
     }
 
     /// The first of these protocols that a port speaks.

@@ -15,7 +15,7 @@ use crate::{
 use holdfast_types::{
     EnvHealth::{Degraded, Down, Unknown},
     NodeId, Timestamp, limits,
-    plan::{NodeRole, ROUTE_MISMATCH, SCRATCH_FULL, WORKERS_KILLED},
+    plan::{NodeRole, ROUTE_MISMATCH, SCRATCH_FULL, WORKERS_KILLED, route_to_port},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,10 +136,11 @@ impl Network {
         if ready.is_empty() || self.live_edges().next().is_none() {
             return None;
         }
-        let is_mismatch = |note: &String| {
-            note.contains(ROUTE_MISMATCH)
-                && route.matches.host().is_some_and(|host| note.contains(&format!(" {host} ")))
+        let named = match route.matches.host() {
+            Some(host) => format!(" {host} "),
+            None => route_to_port(route.matches.mode(), route.port.as_ref()?),
         };
+        let is_mismatch = |note: &String| note.contains(ROUTE_MISMATCH) && note.contains(&named);
         if ready.iter().all(|replica| notes(inventory, replica).iter().any(is_mismatch)) {
             return Some(down(&format!("{name} does not speak its protocol")));
         }

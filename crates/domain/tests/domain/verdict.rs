@@ -14,7 +14,7 @@ use holdfast_types::{
     EnvHealth::{self, Degraded, Deploying, Down, Healthy, Unknown},
     EnvId, InstanceId, NodeId,
     manifest::{Manifest, RouteMode, Volume},
-    plan::{Change, HttpListeners, Listening, Reason, WORKERS_KILLED},
+    plan::{Change, HttpListeners, Listening, ROUTE_MISMATCH, Reason, WORKERS_KILLED, route_to_port},
     volume::{Condition, NodeVolumes},
 };
 use std::sync::Arc;
@@ -145,6 +145,22 @@ fn killed_worker_and_silent_agent_degrade_it() {
     it.sim.wait(DurationMs::from_secs(11));
     it.sim.lease_all();
     check(&it.verdict(), Degraded, "node a");
+}
+
+#[test]
+fn udp_route_to_closed_port_is_down() {
+    let mut it = Fixture::new();
+    let mut game = manifest("game", "1", &[("web", 1, 64)], Some("game.example"));
+    let route = &mut game.routes[0];
+    (route.mode, route.host, route.listen) = (Some(RouteMode::Udp), None, Some(27_015));
+    it.sim.apply(game).expect("accepted");
+    it.sim.run(40);
+    it.env = it.sim.env("game", "prod");
+    check(&it.verdict(), Healthy, "release 1");
+    let note = format!("{}is closed, so {ROUTE_MISMATCH}", route_to_port(RouteMode::Udp, &name("http")));
+    let notes = [(it.instances()[0], vec![note])];
+    it.sim.agent_status(it.host).notes = Arc::new(notes.into());
+    check(&it.verdict(), Down, "route port 27015/udp");
 }
 
 #[test]
