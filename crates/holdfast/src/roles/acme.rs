@@ -35,7 +35,7 @@ pub struct AcmeArgs {
     pub acme_dns_command: Option<PathBuf>,
     /// A domain in which that program is run for the routes of everyone, not only for those that an operator of the
     /// cluster has added; can be repeated
-    #[arg(long, value_name = "DOMAIN", value_delimiter = ',', value_parser = HostName::from_wire)]
+    #[arg(long, value_name = "DOMAIN", value_delimiter = ',', value_parser = HostName::from_input)]
     pub acme_dns_allow: Vec<HostName>,
     /// The DNS server for resolving names, as in 192.0.2.53:53 [default: the resolver of the system]
     #[arg(long, value_name = "ADDRESS")]
