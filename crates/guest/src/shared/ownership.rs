@@ -77,18 +77,21 @@ impl Ownership {
         Ok(())
     }
 
-    /// An entry point that runs as root may have chosen an owner itself. That one stays until another is wanted.
+    /// An entry point that runs as root may have chosen an owner itself. That one stays until the manifest names another.
     fn is_due(&self) -> io::Result<bool> {
         let (last, current) = (self.read(LAST), self.current()?);
         let follows_user = match self.role {
-            Role::Only => last.is_some() || self.owners.user.0 != 0,
+            Role::Only => last == Some(current) || self.owners.user.0 != 0,
             Role::First => last == Some(current),
             Role::Other => false,
         };
         // Root can write the files of any owner.
         let may_take =
             self.owners.declared.is_some() || (self.wanted.0 != 0 && (current == ROOT || follows_user));
-        let is_new = last != Some(self.wanted) && current != self.wanted;
+        // The images of a shared volume may each give one user another group.
+        let differs =
+            if self.role == Role::Only { current != self.wanted } else { current.0 != self.wanted.0 };
+        let is_new = last != Some(self.wanted) && differs;
         // The first two entries are `.` and `..`.
         Ok(may_take && is_new && Dir::read_from(&self.dir)?.nth(2).is_some())
     }
@@ -204,6 +207,26 @@ mod tests {
         assert!(new.is_settled() && !new.needs_snapshot().expect("read"));
         new.settle().and_then(|()| fixture.of(0, Role::Only).settle()).expect("nothing to do");
         assert_eq!(fixture.users(), [9, 7, 7, 9, 5, 5]);
+    }
+
+    #[test]
+    fn owner_that_an_entry_point_chose_outlasts_a_new_image() {
+        for (first, owner) in [(5, 7), (6, 5)] {
+            let fixture = Fixture::new();
+            for of_image in [first, 7] {
+                let as_root = Ownership { wanted: (of_image, of_image), ..fixture.of(0, Role::Only) };
+                as_root.settle().expect("settled");
+            }
+            assert_eq!(fixture.users()[..2], [owner, owner]);
+        }
+    }
+
+    #[test]
+    fn mounts_that_differ_only_in_the_group_pass_nothing() {
+        let fixture = Fixture::new();
+        let mut other = fixture.of(5, Role::Other);
+        (other.owners.declared, other.wanted) = (Some((5, 0)), (5, 0));
+        assert!(!other.needs_snapshot().expect("read"));
     }
 
     #[test]
