@@ -180,6 +180,8 @@ mod tests {
         let fixture = BindFixture::new();
         fixture.write("image/db/seed", "of the image");
         fixture.write("volume/data/table", "copied in");
+        let top = fs::File::open(fixture.at("volume/data")).expect("opened");
+        holdfast_guest::shared::ownership::note_copy(&top);
         fs::set_permissions(fixture.at("volume/data"), Permissions::from_mode(0o700)).expect("set");
         for (owner, old, new) in [(None, 0, 1000), (Some("postgres"), 1000, 70)] {
             for access in [Access::Waiting, Access::WriterWithoutSnapshot] {
@@ -193,6 +195,17 @@ mod tests {
         }
         assert_eq!(fixture.owner_and_mode("volume/data"), (70, 71, 0o700));
         assert_eq!(fixture.names("volume/data"), ["table"]);
+    }
+
+    #[test]
+    fn volume_of_an_earlier_version_starts_without_a_snapshot_and_keeps_its_files() {
+        let fixture = BindFixture::new();
+        fixture.write("image/db/seed", "of the image");
+        fixture.write("volume/data/seed", "of the image");
+        for _ in 0..2 {
+            assert_eq!(fixture.prepare("/db", None, Access::WriterWithoutSnapshot), Ok(true));
+        }
+        assert_eq!(fixture.owner_and_mode("volume/data/seed").0, 0);
     }
 
     #[test]

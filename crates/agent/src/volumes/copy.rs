@@ -213,6 +213,7 @@ async fn copy_in(volume: &Arc<Volume>, client: &NodeClient, request: &CopyAsk) -
             return in_guest(&own, &tasks, own.id.into(), piped, from, to);
         }
         let top = open_top(&dir)?;
+        holdfast_guest::shared::ownership::note_copy(&top);
         let unpacked = archive::unpack(from, &top, path.as_ref(), owners);
         unpacked.and(rustix::fs::syncfs(&top).map_err(io::Error::from))
     });

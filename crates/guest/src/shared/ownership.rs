@@ -42,7 +42,14 @@ pub struct Ownership {
     pub(super) dir: File,
     pub(super) owners: Owners,
     pub(super) wanted: Owner,
+    /// The owner of the directory in the image, unless the manifest names an owner or a user.
+    pub(super) of_image: Option<Owner>,
     pub(super) role: Role,
+}
+
+/// Notes that files are copied into a volume, so that they pass to its first owner. One that has had an owner keeps it.
+pub fn note_copy(top: &File) {
+    let _has_an_owner = fs::fsetxattr(top, LAST, &[0; 8], XattrFlags::CREATE);
 }
 
 impl Ownership {
@@ -80,6 +87,10 @@ impl Ownership {
     /// An entry point that runs as root may have chosen an owner itself. That one stays until the manifest names another.
     fn is_due(&self) -> io::Result<bool> {
         let (last, current) = (self.read(LAST), self.current()?);
+        // Earlier versions kept no record, and gave a volume the owner that it has in the image, root too. The app works so.
+        if self.role == Role::Only && last.is_none() && self.of_image == Some(current) {
+            return Ok(false);
+        }
         let follows_user = match self.role {
             Role::Only => last == Some(current) || self.owners.user.0 != 0,
             Role::First => last == Some(current),
@@ -187,7 +198,7 @@ mod tests {
         fn of(&self, id: u32, role: Role) -> Ownership {
             let dir = File::open(self.0.path().join("data")).expect("opened");
             let owners = Owners { declared: None, user: (id, id), is_user_declared: false };
-            Ownership { dir, owners, wanted: (id, id), role }
+            Ownership { dir, owners, wanted: (id, id), of_image: None, role }
         }
 
         fn users(&self) -> [u32; 6] {

@@ -64,15 +64,20 @@ impl VolumeRoot<'_> {
     /// The owner of a new volume for which the manifest names none. A directory of root in the image does not count: the
     /// user could not write to it.
     pub fn usual_owner(&self) -> io::Result<(u32, u32)> {
-        let of_image =
+        Ok(self.owner_in_image()?.filter(|(uid, _)| *uid != 0).unwrap_or(self.owners.user))
+    }
+
+    fn owner_in_image(&self) -> io::Result<Option<(u32, u32)>> {
+        let dir =
             self.content_path().filter(|_| !self.owners.is_user_declared).map(fs::metadata).transpose()?;
-        Ok(of_image.filter(|dir| dir.uid() != 0).map_or(self.owners.user, |dir| (dir.uid(), dir.gid())))
+        Ok(dir.map(|dir| (dir.uid(), dir.gid())))
     }
 
     /// Who is to own the files in a directory of it.
     pub fn ownership(&self, dir: File, role: Role) -> io::Result<Ownership> {
         let wanted = self.owners.declared.unwrap_or(self.usual_owner()?);
-        Ok(Ownership { dir, owners: self.owners, wanted, role })
+        let of_image = self.owner_in_image()?.filter(|_| self.owners.declared.is_none());
+        Ok(Ownership { dir, owners: self.owners, wanted, of_image, role })
     }
 
     /// The same for all of it, if the instance has it to itself.
