@@ -59,6 +59,8 @@ impl State {
         let predecessors = self.predecessors(id, Feature::VolumeHistory.format());
         let volume =
             self.volumes.get(id).filter(|it| it.is_current() && is_proven(it) && !predecessors.is_empty());
+        // Without a manifest its policy may be the cluster's default, which keeps less than the earlier volumes' did.
+        let volume = volume.filter(|it| self.declared_volume(it.env, &it.name).is_some());
         let Some(volume) = volume else { return Vec::new() };
         let mut earlier = backups_of(&predecessors);
         let all: Vec<&Backup> =

@@ -223,7 +223,6 @@ impl Volume {
                     self.pruned_until = self.pruned_until.max(times.max());
                 }
                 report.backups.retain(|backup| !gone.contains(&backup.id));
-                self.manual.retain(|id| !gone.contains(id));
             }
             VolumeChange::Verified(proofs) => {
                 report.backups.iter_mut().for_each(|it| it.proof = proofs.get(&it.id).copied().or(it.proof));
@@ -235,6 +234,8 @@ impl Volume {
             VolumeChange::VerifyFailure(failure) => report.verify_failure = failure,
             VolumeChange::HandedOver(handover) => report.handover = Some(handover),
             VolumeChange::TasksEnded(ended) => {
+                // Not when a backup is removed: one of a store that was moved comes back.
+                self.manual.retain(|id| report.backups.iter().any(|it| it.id == *id));
                 for (number, result) in &ended {
                     if let (Some(Task::Backup), TaskResult::Backup(id)) = (self.tasks.get(number), result) {
                         self.manual

@@ -224,6 +224,8 @@ fn retention_follows_the_name_through_a_restore() {
         report.results.insert(1, TaskResult::Backup(backup(5, now).id));
     });
     assert_eq!(expired(&fixture), ids[..1], "a manual backup displaces none");
+    fixture.report(new, |report| report.backups.iter_mut().for_each(|it| it.repository = "/moved/a".into()));
+    assert_eq!(expired(&fixture), ids[..1], "nor after the store was moved");
     fixture.prove(6);
     fixture.prove(7);
     assert_eq!(expired(&fixture), ids[..2], "the fenced volume keeps its last proven copy");
@@ -232,4 +234,6 @@ fn retention_follows_the_name_through_a_restore() {
     assert_eq!(fixture.sim.state.earlier_backups(new).len(), 1);
     fixture.delete(old, false).expect("deleted");
     assert_eq!(expired(&fixture), ids[2..]);
+    fixture.deploy(bare());
+    assert!(expired(&fixture).is_empty(), "only a manifest's policy expires them");
 }
