@@ -37,7 +37,7 @@ impl Volumes {
 
 impl State {
     /// The policy of an environment's volumes that declare none. Previews have none.
-    pub(super) fn default_backup(&self, env: EnvId) -> Option<BackupPolicy> {
+    pub fn default_backup(&self, env: EnvId) -> Option<BackupPolicy> {
         (self.volumes.cluster_store.is_some() && !self.is_preview(env))
             .then(|| serde_json::from_str(DEFAULT_POLICY).expect("the default policy is valid"))
     }

@@ -21,6 +21,7 @@ pub(crate) fn of_apply(
     let env = id.and_then(|id| state.envs.get(&id)).map(AsRef::as_ref);
     let (now, replicas) = (env.and_then(|env| diff::target(state, env)), state.replicas(env, manifest));
     let before = |name: &Name| now.and_then(|now| declared(&now.manifest, name));
+    let default = id.and_then(|id| state.default_backup(id));
     let (mut warnings, mut creates) = (Vec::new(), false);
     for volume @ manifest::Volume { name, size, backup, .. } in &manifest.volumes {
         let wanted = volume.count(&replicas);
@@ -45,7 +46,8 @@ pub(crate) fn of_apply(
         if let Some(largest) = sizes.iter().max().filter(|largest| *largest > size) {
             warnings.push(format!("volume {name} keeps its {largest}: a volume never shrinks"));
         }
-        match (before(name).map(|before| &before.backup), backup) {
+        let old = before(name).map(|before| before.backup.as_ref().or(default.as_ref()));
+        match (old, backup.as_ref().or(default.as_ref())) {
             (None | Some(Some(_)), None) if state.volumes.cluster_store.is_none() => {
                 warnings.push(format!("volume {name} has no backup schedule"));
             }
