@@ -3,8 +3,8 @@
 //! Backups of the log and of volumes open their stores here, so both take the same URLs and have the same retries and
 //! timeouts. An object that was written is durable, and is there whole or not at all.
 
+mod http;
 mod probe;
-mod ranges;
 
 pub use probe::{Deletion, ProbeError};
 
@@ -23,8 +23,8 @@ use std::{
     time::UNIX_EPOCH,
 };
 
-/// One call to a store of backups over the network.
-const BACKUP_REQUEST_TIMEOUT: DurationMs = DurationMs::from_secs(120);
+/// One call to a store of backups with its bodies: four packs at once at 300 kbit/s. A repository's lock outlasts it.
+const BACKUP_TRANSFER_TIMEOUT: DurationMs = DurationMs::from_secs(15 * 60);
 /// How long calls to a backup store are retried.
 const BACKUP_REQUEST_RETRY_TIMEOUT: DurationMs = DurationMs::from_secs(60);
 /// The maximum number of such retries.
@@ -132,7 +132,7 @@ impl Location {
             };
         let allow_http = settings.get_config_value(&AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp));
         let options = ClientOptions::new()
-            .with_timeout(BACKUP_REQUEST_TIMEOUT.into())
+            .with_timeout(BACKUP_TRANSFER_TIMEOUT.into())
             .with_connect_timeout(limits::CLIENT_CONNECT_TIMEOUT.into())
             .with_allow_http(allow_http.as_deref() == Some("true"));
         let objects = settings
@@ -142,7 +142,7 @@ impl Location {
             .with_conditional_put(S3ConditionalPut::ETagMatch)
             // Not every server has `DeleteObjects`, and objects are deleted one by one anyway.
             .with_disable_bulk_delete(true)
-            .with_http_connector(ranges::Connector)
+            .with_http_connector(http::Connector)
             .build()
             .map_err(failed)?;
         let prefix = Name::parse(prefix).map_err(|error| failed(error.into()))?;
