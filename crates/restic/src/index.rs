@@ -56,6 +56,16 @@ impl Blob {
         entry
     }
 
+    /// Takes the first entry from the header of a pack.
+    fn from_header(header: &mut &[u8], offset: u32) -> Option<Self> {
+        let [kind] = take::<1>(header).filter(|[kind]| *kind < 4)?;
+        let length = u32::from_le_bytes(take(header)?);
+        let uncompressed_length =
+            if kind < 2 { None } else { NonZeroU32::new(u32::from_le_bytes(take(header)?)) };
+        let kind = if kind & 1 == 0 { BlobType::Data } else { BlobType::Tree };
+        Some(Self { id: Id::new(take(header)?), kind, offset, length, uncompressed_length })
+    }
+
     /// Its content; `None` if it is damaged.
     pub(crate) fn open(&self, key: &Key, sealed: &[u8]) -> Option<Vec<u8>> {
         let (stored, length) = (key.open(sealed)?, self.plain_length());
@@ -70,7 +80,24 @@ impl Blob {
     }
 }
 
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let all = *bytes;
+    let (first, rest) = all.split_first_chunk::<N>()?;
+    *bytes = rest;
+    Some(*first)
+}
+
 impl Pack {
+    fn from_header(id: Id, mut header: &[u8]) -> Option<Self> {
+        let (mut blobs, mut offset) = (Vec::new(), 0_u32);
+        while !header.is_empty() {
+            let blob = Blob::from_header(&mut header, offset)?;
+            offset = offset.checked_add(blob.length)?;
+            blobs.push(blob);
+        }
+        Some(Self { id, blobs })
+    }
+
     /// The size of its file: blobs, the encrypted header, and the length of that.
     fn size(&self) -> u64 {
         let entry = |blob: &Blob| if blob.uncompressed_length.is_some() { 41 } else { 37 };
@@ -89,6 +116,8 @@ pub(crate) struct Index {
     pub(crate) blobs: Vec<(Blob, usize)>,
     /// Packs of the wrong size.
     pub(crate) cut: Vec<Pack>,
+    /// Packs that no index file names, with their sizes.
+    unnamed: Vec<(Id, u64)>,
     /// Index files that cannot be read.
     pub(crate) unreadable: Vec<Id>,
     /// Whether the index names exactly the packs that there are.
@@ -129,6 +158,39 @@ impl Repository {
         index.blobs.sort_unstable_by_key(|(blob, _)| (blob.id, blob.kind));
         index.is_exact =
             named.iter().eq(present.keys()) && index.cut.is_empty() && index.unreadable.is_empty();
+        let unnamed = present.iter().filter(|(id, _)| !named.contains(*id));
+        index.unnamed = unnamed.map(|(id, listed)| (*id, listed.size)).collect();
         Ok(index)
+    }
+
+    /// The same, with the blobs of lost index files, from the headers of their packs. Writes nothing.
+    pub(crate) fn complete_index(&self) -> Result<Index> {
+        let mut index = self.index()?;
+        let packs = parallel(&index.unnamed, |(): &mut (), (id, size)| match self.read_header(*id, *size) {
+            Err(error) if error.is_damage() => Ok(Vec::new()),
+            read => read.map(Vec::from_iter),
+        })?;
+        let mut found = Vec::new();
+        for pack in packs {
+            let number = index.packs.len();
+            let new = pack.blobs.into_iter().filter(|blob| index.get(blob.kind, &blob.id).is_none());
+            found.extend(new.map(|blob| (blob, number)));
+            index.packs.push(pack.id);
+        }
+        index.blobs.extend(found);
+        index.blobs.sort_unstable_by_key(|(blob, _)| (blob.id, blob.kind));
+        Ok(index)
+    }
+
+    /// A pack ends with its header and the length of that. `None` if they are damaged.
+    fn read_header(&self, id: Id, size: u64) -> Result<Option<Pack>> {
+        let Some(end) = size.checked_sub(4) else { return Ok(None) };
+        let last = self.objects.get_range(Kind::Pack, &id, end..size)?;
+        let length = u64::from(take::<4>(&mut &last[..]).map_or(0, u32::from_le_bytes));
+        if !(1..=end.min(VOLUME_BACKUP_PACK as u64)).contains(&length) {
+            return Ok(None);
+        }
+        let header = self.key.open(&self.objects.get_range(Kind::Pack, &id, end - length..end)?);
+        Ok(header.and_then(|header| Pack::from_header(id, &header)).filter(|pack| pack.size() == size))
     }
 }

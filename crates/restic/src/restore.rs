@@ -60,7 +60,7 @@ impl Repository {
 
     fn write_image(&self, backup: &Backup, path: &Path, progress: Progress<'_>) -> Result<()> {
         let snapshot = self.snapshot_of(backup)?;
-        let (index, size) = (self.index()?, backup.size.bytes());
+        let (index, size) = (self.complete_index()?, backup.size.bytes());
         let mut uses = self.uses(&index, &snapshot.tree, size)?;
         uses.sort_unstable_by_key(|each| (each.pack, each.blob.offset, each.at));
         let file = create(path, size).map_err(Error::image(path))?;
@@ -100,7 +100,7 @@ impl Repository {
     /// All blobs of the image in a tree.
     fn uses<'a>(&self, index: &'a Index, tree: &Id, size: u64) -> Result<Vec<BlobUse<'a>>> {
         let find = |kind, id: &Id| {
-            let missing = || self.objects.damaged(format!("blob {id} is not in any intact, indexed pack"));
+            let missing = || self.objects.damaged(format!("blob {id} is not in any intact pack"));
             index.get(kind, id).ok_or_else(missing)
         };
         let (blob, pack) = find(BlobType::Tree, tree)?;

@@ -58,8 +58,12 @@ fn corruption_is_detected_and_spares_later_backups() {
         let repository = fixture.init().unwrap();
         let first = fixture.back_up(&repository);
         harm(&fixture);
-        let error = fixture.restore(&repository, &first).unwrap_err();
-        assert!(error.is_damage(), "{name}: {error}");
+        let restored = fixture.restore(&repository, &first);
+        if name == "a damaged index" {
+            fixture.assert_is_image(&restored.expect("packs have their own index"));
+        } else {
+            assert!(restored.unwrap_err().is_damage(), "{name}");
+        }
 
         assert_eq!(repository.repair().unwrap(), usize::from(name != "a lost pack"), "{name}");
         let second = fixture.back_up(&repository);
