@@ -4,6 +4,7 @@ use crate::{
     error::{Error, Result},
     format::VOLUME_BACKUP_FILE_BYTES,
     format::hash,
+    lock::guard,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
@@ -12,10 +13,10 @@ use holdfast_types::{Timestamp, limits};
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload, path::Path as Name};
 use rustic_core::Id;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 use tokio::runtime::Handle;
@@ -73,6 +74,8 @@ pub(crate) struct Listed {
 pub(crate) struct Objects {
     pub(crate) url: String,
     pub(crate) cancel: CancellationToken,
+    /// The snapshots that were written, listed or expected, and not found gone since.
+    pub(crate) known: Arc<Mutex<BTreeSet<Id>>>,
     store: Arc<dyn ObjectStore>,
     prefix: Name,
     dir: Option<PathBuf>,
@@ -96,7 +99,15 @@ impl Objects {
             Location::existing(above, || holdfast_store::settings_from(variables))
                 .map_err(|error| Error::store(url, &error))?;
         let prefix = last.map_or(Ok(prefix), Name::parse).map_err(|error| Error::store(url, &error))?;
-        Ok(Self { url: url.into(), cancel, store, prefix, dir: dir.map(Path::to_owned), runtime })
+        Ok(Self {
+            url: url.into(),
+            cancel,
+            known: Arc::default(),
+            store,
+            prefix,
+            dir: dir.map(Path::to_owned),
+            runtime,
+        })
     }
 
     pub(crate) fn damaged(&self, why: impl Into<String>) -> Error {
@@ -190,7 +201,9 @@ impl Objects {
     /// Writes a file under its hash.
     pub(crate) fn add(&self, kind: Kind, bytes: Vec<u8>) -> Result<Id> {
         let id = hash(&bytes);
-        self.put(kind, &id, bytes).map(|()| id)
+        self.put(kind, &id, bytes)?;
+        guard(&self.known).extend((kind == Kind::Snapshot).then_some(id));
+        Ok(id)
     }
 
     /// Removes a file; fine if it is gone.
@@ -210,7 +223,28 @@ impl Objects {
     }
 
     /// The files of a kind. Others in its folder are ignored.
+    ///
+    /// Fails if it misses a known snapshot that is there. Some gateways answer a failed listing with an empty one, and a
+    /// prune would remove the data of all backups.
     pub(crate) fn list(&self, kind: Kind) -> Result<BTreeMap<Id, Listed>> {
+        if kind != Kind::Snapshot {
+            return self.list_unchecked(kind);
+        }
+        let known = guard(&self.known).clone();
+        let listed = self.list_unchecked(kind)?;
+        for id in known.iter().filter(|id| !listed.contains_key(*id)) {
+            if self.size(kind, id)?.is_some() {
+                let why =
+                    format!("its listing is incomplete: it has {}, and does not list it", kind.name(id));
+                return Err(Error::Store { url: self.url.clone(), why });
+            }
+            guard(&self.known).remove(id);
+        }
+        guard(&self.known).extend(listed.keys().copied());
+        Ok(listed)
+    }
+
+    fn list_unchecked(&self, kind: Kind) -> Result<BTreeMap<Id, Listed>> {
         let listed = self.call(kind.folder(), |store, name| async move {
             let all = store.list(Some(&name)).map_ok(|meta| {
                 let written = u64::try_from(meta.last_modified.timestamp_millis()).unwrap_or(0);

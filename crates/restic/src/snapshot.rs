@@ -110,6 +110,11 @@ impl Repository {
         Ok(self.ours(self.snapshots("")?).into_iter().map(|(backup, _)| backup).collect())
     }
 
+    /// Names backups that the repository may have. If it has one and the store does not list it, calls fail.
+    pub fn expect_backups(&self, ids: &[String]) {
+        crate::lock::guard(&self.objects.known).extend(ids.iter().filter_map(|id| id.parse::<Id>().ok()));
+    }
+
     /// [`Source::is_guest_written`] of a backup.
     ///
     /// # Errors

@@ -9,9 +9,10 @@ use hyper_util::{
     server::conn::auto,
 };
 use s3s::{
-    S3Result,
+    S3Request, S3Result,
     access::{S3Access, S3AccessContext},
     auth::SimpleAuth,
+    dto::ListObjectsV2Input,
     service::S3ServiceBuilder,
 };
 use std::{
@@ -23,9 +24,10 @@ use std::{
 };
 use tokio::net::TcpListener;
 
-/// How many more requests for packs are served; after that, all requests are refused. And whether deleting is forbidden.
+/// How many more requests for packs are served; after that, all requests are refused. Whether deleting is forbidden. And
+/// whether lists of snapshots are empty.
 #[derive(Clone)]
-struct Allowance(Arc<AtomicI64>, Arc<AtomicBool>);
+struct Allowance(Arc<AtomicI64>, Arc<AtomicBool>, Arc<AtomicBool>);
 
 impl Allowance {
     fn set(&self, requests: i64) {
@@ -46,12 +48,19 @@ impl S3Access for Allowance {
             Err(s3s::s3_error!(AccessDenied))
         }
     }
+
+    async fn list_objects_v2(&self, request: &mut S3Request<ListObjectsV2Input>) -> S3Result<()> {
+        if self.2.load(Ordering::SeqCst) {
+            request.input.prefix = request.input.prefix.as_ref().map(|it| it.replace("snapshots", "nothing"));
+        }
+        Ok(())
+    }
 }
 
 /// Makes a bucket the store of the fixture.
 fn serve(fixture: &mut RepositoryFixture) -> Allowance {
     let (root, allowance) =
-        (fixture.dir.path().join("s3"), Allowance(Arc::new(i64::MAX.into()), Arc::default()));
+        (fixture.dir.path().join("s3"), Allowance(Arc::new(i64::MAX.into()), Arc::default(), Arc::default()));
     fs::create_dir_all(root.join("backups")).unwrap();
     let mut builder = S3ServiceBuilder::new(s3s_fs::FileSystem::new(root).unwrap());
     builder.set_auth(SimpleAuth::from_single("the-user", "the-secret"));
@@ -152,4 +161,21 @@ fn bucket_that_forbids_deleting_keeps_backups_and_proofs() {
     let contents = fixture.open().unwrap().contents().unwrap();
     assert_eq!(contents.label, "org/app/env/data");
     assert_eq!(contents.backups.iter().map(|backup| backup.proof).collect::<Vec<_>>(), [None, proof]);
+}
+
+#[test]
+fn incomplete_listing_prunes_nothing() {
+    let mut fixture = RepositoryFixture::filled(MIB);
+    let allowance = serve(&mut fixture);
+    let writer = fixture.init().unwrap();
+    let backup = fixture.back_up(&writer);
+    let later = fixture.open().unwrap();
+    later.expect_backups(&[backup.id.clone(), "0".repeat(64)]);
+    allowance.2.store(true, Ordering::SeqCst);
+    for repository in [&writer, &later] {
+        let pruned = repository.prune(&[]);
+        assert!(matches!(pruned, Err(Error::Store { .. })), "{pruned:?}");
+    }
+    allowance.2.store(false, Ordering::SeqCst);
+    fixture.assert_is_image(&fixture.restore(&later, &backup).unwrap());
 }

@@ -92,6 +92,7 @@ impl Repository {
                 let store = BackupStore { url: url.clone(), password, variables: access.variables.clone() };
                 let error = match open(&url, &store, BACKGROUND.handle().clone(), cancel.clone()) {
                     Ok(opened) => {
+                        opened.expect_backups(&access.recorded);
                         let (opened, store) = (Arc::new(opened), Arc::new(store));
                         return Ok(Self { opened, store, recorded: access.recorded });
                     }
