@@ -128,7 +128,7 @@ pub fn render(shared: &Shared) -> String {
     page.gauge("open_connections", "Connections being served.", shared.slots.used());
     page.gauge("udp_sessions", "Sessions of UDP routes.", shared.udp_sessions.used());
     page.gauge("max_connections", "Limit on open_connections.", shared.config.max_connections);
-    page.gauge("http_buffered_bytes", "Disk space that request bodies take.", shared.bodies.used());
+    page.gauge("http_buffered_bytes", "Disk space that buffered bodies take.", shared.bodies.used());
     page.head("crowded_by", "gauge", "The client and environment that lose connections if the edge is full.");
     if let Some((address, env)) = shared.slots.crowded_by() {
         let (address, env) = (address.to_string(), env.map(|env| env.to_string()).unwrap_or_default());

@@ -8,6 +8,7 @@ use super::{
     http2,
     pool::Borrowed,
     proxy,
+    read_ahead::{READ_AHEAD_MIN_BYTES, ReadAhead},
 };
 use crate::host_health::Lost;
 use bytes::Bytes;
@@ -36,9 +37,10 @@ const HTTP_LINGER_IDLE_TIMEOUT: DurationMs = DurationMs::from_secs(2);
 /// (Kestrel's `MinRequestBodyDataRate`: 240). Without it a byte a minute would keep a request and its room for ever.
 const HTTP_TIME_PER_BYTE: Duration = Duration::from_millis(4);
 /// How long one write of a body to the disk may take.
-const HTTP_DISK_WAIT: DurationMs = DurationMs::from_secs(30);
+pub const HTTP_DISK_WAIT: DurationMs = DurationMs::from_secs(30);
 
-type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
+/// The next frame of a body.
+pub type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
 
 /// The body of a request as it comes from the client.
 pub enum Source {
@@ -286,6 +288,8 @@ pub enum Download {
     Page(Option<Bytes>),
     /// The response of an instance.
     Stream(Box<Downloading>),
+    /// The same, if it is large and its route buffers bodies.
+    Ahead(ReadAhead),
 }
 
 /// A response that comes from an instance.
@@ -293,7 +297,7 @@ pub struct Downloading {
     body: Incoming,
     version: Version,
     connection: Borrowed,
-    exchange: Box<Exchange>,
+    pub exchange: Box<Exchange>,
     /// Since when the edge waits for the next frame.
     waiting_since: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
@@ -309,7 +313,11 @@ impl Download {
         if body.is_end_stream() {
             connection.give_back();
         }
-        Self::Stream(Box::new(Downloading {
+        let lengths = READ_AHEAD_MIN_BYTES..=exchange.options.max_body.bytes();
+        let length =
+            body.size_hint().exact().filter(|it| version == Version::HTTP_11 && lengths.contains(it));
+        let ahead = length.zip(exchange.buffer_holders);
+        let app = Box::new(Downloading {
             body,
             connection,
             exchange,
@@ -317,12 +325,17 @@ impl Download {
             waiting_since: None,
             timer: None,
             lost: None,
-        }))
+        });
+        match ahead {
+            Some((length, holders)) => Self::Ahead(ReadAhead::start(app, length, holders)),
+            None => Self::Stream(app),
+        }
     }
 }
 
 impl Downloading {
-    fn poll(&mut self, context: &mut Context<'_>) -> Polled {
+    /// The next frame from the instance.
+    pub fn poll(&mut self, context: &mut Context<'_>) -> Polled {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
             let Borrowed { target, chosen, .. } = &self.connection;
             if Pin::new(self.lost.get_or_insert_with(|| target.host.lost(*chosen))).poll(context).is_ready() {
@@ -379,6 +392,7 @@ impl Body for Download {
         match &mut *self {
             Self::Page(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Self::Stream(stream) => stream.poll(context),
+            Self::Ahead(ahead) => ahead.poll(context),
         }
     }
 
@@ -386,6 +400,7 @@ impl Body for Download {
         match self {
             Self::Page(text) => text.is_none(),
             Self::Stream(stream) => stream.body.is_end_stream(),
+            Self::Ahead(ahead) => ahead.left == 0,
         }
     }
 
@@ -393,6 +408,7 @@ impl Body for Download {
         match self {
             Self::Page(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
             Self::Stream(stream) => stream.body.size_hint(),
+            Self::Ahead(ahead) => SizeHint::with_exact(ahead.left),
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Holds the body of a request until it is complete: a small one in memory, a larger one in a file.
+//! Holds the body of a request until it is complete, or of a response until its client takes it: a small one in memory, a
+//! larger one in a file.
 //!
 //! Invariants:
 //! - A file has no name, so it ends with the edge, however that ends.

@@ -204,6 +204,10 @@ pub fn prepare_response(headers: &mut HeaderMap) -> Result<(), &'static str> {
         }
         headers.remove(CONTENT_LENGTH);
     }
+    // hyper has checked that they are equal. Many HTTP/2 clients accept only one (RFC 9110, 8.6).
+    if let Some(length) = headers.get_all(CONTENT_LENGTH).iter().nth(1).cloned() {
+        headers.insert(CONTENT_LENGTH, length);
+    }
     remove(headers, |_| false);
     let is_console = |value: &HeaderValue| cookie::is_reserved(value.as_bytes());
     if headers.get_all(SET_COOKIE).iter().any(is_console) {

@@ -43,6 +43,8 @@ pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(client: &Arc<Client>, io: 
     let handshake = Box::pin(
         server::Builder::new()
             .max_concurrent_streams(HTTP2_STREAMS)
+            // A page may cancel all its requests at once. Beyond this number the library closes the connection.
+            .max_pending_accept_reset_streams(HTTP2_STREAMS as usize)
             .max_header_list_size((HTTP_HEAD_BYTES + HTTP2_FIELDS_OVERHEAD) as u32)
             .initial_window_size(UPLOAD_WINDOW)
             .initial_connection_window_size(8 * UPLOAD_WINDOW)

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! hyper reads and writes HTTP, but for HTTP/2 to clients ([`http2`]). The body of a request for an HTTP/1 app is
-//! collected first ([`buffer`]). Nothing else is buffered beyond its window: a slow reader slows its writer.
+//! collected first ([`buffer`]), and its large responses are read ahead ([`read_ahead`]). Nothing else is buffered beyond
+//! its window: a slow reader slows its writer.
 
 mod app_socket;
 mod body;
@@ -21,6 +22,7 @@ mod http2;
 mod interim;
 pub mod pool;
 mod proxy;
+mod read_ahead;
 mod request_validation;
 mod route_rules;
 pub mod shares;

@@ -177,6 +177,11 @@ impl Borrowed {
         }
     }
 
+    /// Gives an HTTP/1 connection no further request.
+    pub fn retire(&mut self) {
+        _ = self.sender.take_if(|sender| matches!(sender, Sender::Http1(_)));
+    }
+
     /// Offers it to further requests, after a complete response.
     pub fn give_back(&mut self) {
         if let Some(Sender::Http1(sender)) = self.sender.take()

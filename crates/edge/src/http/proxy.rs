@@ -37,7 +37,10 @@ use holdfast_types::{
 use hyper::{
     Method, Request, Response, StatusCode, Version,
     body::{Body, Incoming},
-    header::{CONNECTION, CONTENT_TYPE, HeaderValue, STRICT_TRANSPORT_SECURITY, UPGRADE},
+    header::{
+        CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, STRICT_TRANSPORT_SECURITY, TRANSFER_ENCODING,
+        UPGRADE,
+    },
     http::request::Parts,
     upgrade::OnUpgrade,
 };
@@ -248,19 +251,21 @@ fn respond(
     form: Form,
 ) -> Response<Download> {
     let hsts = exchange.options.hsts.filter(|_| exchange.request.client.is_https());
-    let checked = sent.and_then(|(response, connection)| match check(response, upgrade.is_some()) {
-        Ok(mut response) => {
-            if let Some(rewrite) = &exchange.rewrite {
-                rewrite.response(&exchange.request.client, &connection.target, response.headers_mut());
+    let may_switch = upgrade.is_some();
+    let checked =
+        sent.and_then(|(response, mut connection)| match check(response, &mut connection, may_switch) {
+            Ok(mut response) => {
+                if let Some(rewrite) = &exchange.rewrite {
+                    rewrite.response(&exchange.request.client, &connection.target, response.headers_mut());
+                }
+                exchange.note_stream(&response);
+                Ok((response, connection))
             }
-            exchange.note_stream(&response);
-            Ok((response, connection))
-        }
-        Err(error) => {
-            exchange.report(&error);
-            Err(Refusal::BadGateway)
-        }
-    });
+            Err(error) => {
+                exchange.report(&error);
+                Err(Refusal::BadGateway)
+            }
+        });
     exchange
         .respond(checked.as_ref().map_or_else(|refusal| refusal.status(), |(response, _)| response.status()));
     let mut response = match (checked, upgrade) {
@@ -283,7 +288,18 @@ fn respond(
 }
 
 /// Makes the response of an instance one of the edge.
-fn check(mut response: Response<Incoming>, may_switch: bool) -> Result<Response<Incoming>, &'static str> {
+fn check(
+    mut response: Response<Incoming>,
+    connection: &mut Borrowed,
+    may_switch: bool,
+) -> Result<Response<Incoming>, &'static str> {
+    if [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&response.status()) {
+        // These have no body. One that the app sends all the same would be read as the next response.
+        let length = response.headers_mut().remove(CONTENT_LENGTH);
+        if length.is_some_and(|length| length != "0") || response.headers().contains_key(TRANSFER_ENCODING) {
+            connection.retire();
+        }
+    }
     let protocol = match response.status() {
         StatusCode::SWITCHING_PROTOCOLS => {
             let protocol = response.headers().get(UPGRADE).filter(|_| may_switch).cloned();

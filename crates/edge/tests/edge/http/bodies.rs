@@ -244,3 +244,87 @@ async fn streams_hold_up_no_drain_and_stay_open() {
         assert!(soon(read_head(&mut client)).await.expect("still open").contains("goodbye"));
     }
 }
+
+#[tokio::test]
+async fn slow_client_does_not_hold_up_the_app() {
+    let text: Arc<String> = Arc::new((0..24_000).map(|line| format!("{line:0999}\n")).collect());
+    let (sent, mut is_sent) = tokio::sync::mpsc::unbounded_channel();
+    let file = Arc::clone(&text);
+    let app = listen(1, move |mut stream| {
+        let (file, sent) = (Arc::clone(&file), sent.clone());
+        async move {
+            read_head(&mut stream).await?;
+            let head =
+                format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", file.len());
+            stream.write_all(head.as_bytes()).await?;
+            stream.write_all(file.as_bytes()).await?;
+            sent.send(()).map_err(io::Error::other)
+        }
+    });
+    let site = Site::new(vec![route(HOST, &[&app.await])]).await;
+    for mut client in site.clients().await {
+        for is_read in [true, false] {
+            let response = client.send(Request::get("https://a.shop.test/"), full("")).await.expect("a head");
+            soon(is_sent.recv()).await.expect("the app has sent all");
+            if is_read {
+                let body = soon(response.into_body().collect()).await.expect("a body").to_bytes();
+                assert!(body == text.as_bytes(), "{} bytes", body.len());
+            }
+        }
+        until("the room is free", || site.edge.metric(BUFFERED) == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn untidy_lengths_break_no_response() {
+    let twice = "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 4\r\nContent-Length: 4\r\n\r\npage";
+    let site = Site::new(vec![route(HOST, &[&canned(twice.to_owned()).await])]).await;
+    for version in VERSIONS {
+        let text = curl(&site, &[version]).await;
+        assert!(text.ends_with("\r\n\r\npage"), "{version}: {text}");
+    }
+    // The body of this 204 is late: it comes when the next request has been sent.
+    let late = listen(1, |mut stream| async move {
+        read_head(&mut stream).await?;
+        stream.write_all(b"HTTP/1.1 204 No Content\r\nContent-Length: 4\r\n\r\n").await?;
+        read_head(&mut stream).await?;
+        stream.write_all(b"null").await
+    });
+    let site = Site::new(vec![route(HOST, &[&late.await])]).await;
+    for mut client in site.clients().await {
+        let reply = client.fetch(Request::delete("https://a.shop.test/"), full("")).await;
+        assert!(reply.status == 204 && !reply.headers.contains_key("content-length"), "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn client_that_cancels_its_requests_keeps_its_connection() {
+    const HEADERS: u8 = 1;
+    const RESET: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const GOAWAY: u8 = 7;
+    let frame = |kind: u8, flags: u8, stream: u8, payload: &[u8]| {
+        [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream][..], payload].concat()
+    };
+    // `GET`, `https`, `/` and the authority in HPACK, with the flags that end head and stream.
+    let head = [&[0x82, 0x87, 0x84, 1, HOST.len() as u8][..], HOST.as_bytes()].concat();
+    let get = |stream: u8| frame(HEADERS, 5, stream, &head);
+    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    bytes.extend(frame(SETTINGS, 0, 0, &[]));
+    for stream in (1_u8..120).step_by(2) {
+        bytes.extend([get(stream), frame(RESET, 0, stream, &[0, 0, 0, 8])].concat());
+    }
+    bytes.extend(get(121));
+    let site = Site::new(vec![route(HOST, &[&mirror(1).await])]).await;
+    let options = TlsOptions { protocol: Some("h2"), ..TlsOptions::default() };
+    let mut client = tls_connect(site.edge.tls(), HOST, options).await.expect("a handshake");
+    client.write_all(&bytes).await.expect("written");
+    client.flush().await.expect("written");
+    let mut seen = [0_u8; 9];
+    while (seen[3], seen[8]) != (HEADERS, 121) {
+        soon(client.read_exact(&mut seen)).await.expect("a frame");
+        assert_ne!(seen[3], GOAWAY);
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([seen[1], seen[2]]))];
+        soon(client.read_exact(&mut payload)).await.expect("its payload");
+    }
+}
