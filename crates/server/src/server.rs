@@ -290,8 +290,7 @@ impl Server {
         let router = crate::router(core.clone(), options);
         let backups = self.config.backups.map(Backups::new);
         if let Some(backups) = backups.clone() {
-            let log = Arc::new(cluster.log().clone());
-            let dir = cluster.data_dir().join("log");
+            let (log, dir) = (Arc::new(cluster.log().clone()), cluster.data_dir().join("log"));
             parts.spawn(backups.run(core.clone(), log, dir, images.clone(), stop.clone()));
         }
         let pushed = PushedImages { store: images.clone(), cluster: Some(cluster.clone()) };

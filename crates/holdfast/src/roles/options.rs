@@ -292,7 +292,7 @@ pub struct RoutingArgs {
     pub trusted_proxies: Vec<IpPrefix>,
     /// The port of a TCP route at which trusted proxies send a PROXY protocol header; can be repeated. At the ports
     /// for TLS and HTTP the header is recognized without this
-    #[arg(long, value_name = "PORT", value_delimiter = ',')]
+    #[arg(long, value_name = "PORT", value_delimiter = ',', requires = "trusted_proxies")]
     pub proxy_protocol_ports: Vec<u16>,
     /// The address that serves the metrics of the edge
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7072")]
