@@ -365,6 +365,14 @@ impl RouteMatch {
         }
     }
 
+    /// Whether this HTTP route matches every request that another one does.
+    pub fn covers(&self, other: &Self) -> bool {
+        let (Self::Http { host: wide, path: prefix }, Self::Http { host, path }) = (self, other) else {
+            return false;
+        };
+        wide.covers(host.as_str()) && prefix.matches(path.as_str())
+    }
+
     /// The port of a TCP or UDP route.
     pub const fn listen(&self) -> Option<u16> {
         match self {
@@ -593,6 +601,11 @@ pub const WORKERS_KILLED: &str = "killed at its memory cap; the instance survive
 pub const SCRATCH_FULL: &str = "its scratch space is full";
 /// A part of the note that a port does not speak the protocol of its route.
 pub const ROUTE_MISMATCH: &str = "its clients get no answer";
+
+/// How such a note begins for a TCP or UDP route to the port with this name.
+pub fn route_to_port(mode: RouteMode, port: &Name) -> String {
+    format!("the {} route to port {port} ", if mode == RouteMode::Udp { "udp" } else { "tcp" })
+}
 
 /// A renewal of a node's lease, with its current state. Not an event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,8 +14,8 @@ use crate::{
 };
 use holdfast_types::{
     EnvHealth::{Degraded, Down, Unknown},
-    Name, NodeId, Timestamp, limits,
-    plan::{NodeRole, ROUTE_MISMATCH, SCRATCH_FULL, WORKERS_KILLED},
+    NodeId, Timestamp, limits,
+    plan::{NodeRole, ROUTE_MISMATCH, SCRATCH_FULL, WORKERS_KILLED, route_to_port},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -136,10 +136,11 @@ impl Network {
         if ready.is_empty() || self.live_edges().next().is_none() {
             return None;
         }
-        let is_mismatch = |note: &String| {
-            note.contains(ROUTE_MISMATCH)
-                && route.matches.host().is_some_and(|host| note.contains(&format!(" {host} ")))
+        let named = match route.matches.host() {
+            Some(host) => format!(" {host} "),
+            None => route_to_port(route.matches.mode(), route.port.as_ref()?),
         };
+        let is_mismatch = |note: &String| note.contains(ROUTE_MISMATCH) && note.contains(&named);
         if ready.iter().all(|replica| notes(inventory, replica).iter().any(is_mismatch)) {
             return Some(down(&format!("{name} does not speak its protocol")));
         }
@@ -158,9 +159,15 @@ impl Network {
         let mut listeners = BTreeSet::new();
         for target in state.targets(env).into_iter().chain([env]) {
             let listening = state.replicas_of(target).filter(|(_, it)| {
-                let release = state.releases.get(&it.release);
-                let process = release.and_then(|release| release.manifest.processes.get(&it.process));
-                it.is_live() && process.is_some_and(|process| !process.ports.is_empty())
+                let has_ports = state.releases.get(&it.release).is_some_and(|release| {
+                    release
+                        .manifest
+                        .processes
+                        .get(&it.process)
+                        .is_some_and(|process| !process.ports.is_empty())
+                        || !release.images.get(Some(&it.process)).defaults.ports.is_empty()
+                });
+                it.is_live() && has_ports
             });
             listeners.extend(listening.map(|(_, it)| it.node));
         }
@@ -195,8 +202,7 @@ pub(super) fn group_of<'i, 'a>(
     inventory: &'i Inventory<'a>,
     route: &Route,
 ) -> Option<(&'i str, &'i Group<'a>)> {
-    let process: Option<&Name> = (&route.process).into();
-    let (name, group) = inventory.groups.get_key_value(process?)?;
+    let (name, group) = inventory.groups.get_key_value(route.process.as_ref()?)?;
     group.declared.then_some((name.as_str(), group))
 }
 

@@ -6,7 +6,7 @@ use crate::{
     sim_cluster::{SimCluster, apply_command, manifest, name, scale},
 };
 use holdfast_domain::{
-    Event, Ports, Rejection,
+    Command, Event, NodeCommand, Ports, Rejection,
     node_plans::edge_plan,
     state::{DeployState, InstanceState, Org},
 };
@@ -172,6 +172,33 @@ fn drain_waits_for_requests_beyond_the_deploy_deadline() {
 }
 
 #[test]
+fn node_drain_is_stuck_when_requests_hold_it_for_hours() {
+    let mut sim = SimCluster::new();
+    let one = sim.add_host("one", 512);
+    let mut shop = manifest("shop", "1", &[("web", 1, 64)], Some("shop.example"));
+    shop.routes[0].mode = Some(RouteMode::Http);
+    shop.routes[0].http.timeout = DurationMs::from_secs(86_400);
+    sim.apply(shop).expect("applied");
+    sim.run(10);
+    let old = *sim.state.instances.keys().next().expect("an instance");
+    let two = sim.add_host("two", 512);
+    sim.ok(Command::Node(NodeCommand::Drain { node: one }));
+    let mut stuck_after = |seconds: u64| {
+        sim.wait(DurationMs::from_secs(seconds));
+        sim.lease_all();
+        sim.agents(&mut |_, _| Change::Ready);
+        sim.edge_status(two).draining = [old].into();
+        sim.plan();
+        holdfast_domain::plan::drain(&sim.state, one, &sim.observed, sim.now).expect("it is draining").stuck
+    };
+    for _ in 0..30 {
+        stuck_after(1);
+    }
+    assert_eq!(stuck_after(600), [""; 0]);
+    assert!(stuck_after(3600).concat().contains("connections are still open"));
+}
+
+#[test]
 fn host_mode_change_never_routes_to_old_mode_instances() {
     let mut sim = sim();
     for (nth, mode) in [RouteMode::Tls, RouteMode::Http, RouteMode::Tls].into_iter().enumerate() {
@@ -266,4 +293,31 @@ fn ranges_close_before_a_deploy_and_open_after_it() {
     assert!(!is_open(&sim));
     settle(&mut sim, |_, _| ());
     assert!(is_open(&sim));
+}
+
+#[test]
+fn closed_path_is_closed_at_once_and_after_a_failed_deploy() {
+    let mut sim = sim();
+    let open = app("shop", RouteMode::Http, "shop.example");
+    // No old instance has the port of the new route.
+    let mut closed = crate::sim_cluster::with_port(open.clone(), "next", 9090, ProxyProtocol::Off);
+    let (path, allow_from) = ("/admin".parse().expect("a prefix"), only_from("192.0.2.0/24"));
+    closed.routes.push(Route { path, allow_from, ..closed.routes[0].clone() });
+    let is_closed = |sim: &SimCluster| {
+        edge_plan(&sim.state, "test").routes.values().any(|route| route.rules.allow_from.is_some())
+    };
+    sim.apply(open.clone()).expect("applied");
+    settle(&mut sim, |_, _| ());
+    sim.apply(closed).expect("applied");
+    assert!(is_closed(&sim));
+    sim.run_with(70, |state, id| match state.releases[&state.instances[&id].release].number {
+        1 => Change::Ready,
+        _ => crate::sim_cluster::crashed(holdfast_types::plan::Reason::Exited),
+    });
+    let deploy = sim.latest_deploy(sim.env("shop", "prod"));
+    assert_eq!(sim.state.deploys[&deploy].state, DeployState::Failed);
+    assert!(is_closed(&sim));
+    sim.apply(open).expect("applied");
+    sim.run(60);
+    assert!(!is_closed(&sim));
 }

@@ -42,7 +42,14 @@ pub struct Ownership {
     pub(super) dir: File,
     pub(super) owners: Owners,
     pub(super) wanted: Owner,
+    /// The owner of the directory in the image, unless the manifest names an owner or a user.
+    pub(super) of_image: Option<Owner>,
     pub(super) role: Role,
+}
+
+/// Notes that files are copied into a volume, so that they pass to its first owner. One that has had an owner keeps it.
+pub fn note_copy(top: &File) {
+    let _has_an_owner = fs::fsetxattr(top, LAST, &[0; 8], XattrFlags::CREATE);
 }
 
 impl Ownership {
@@ -77,18 +84,25 @@ impl Ownership {
         Ok(())
     }
 
-    /// An entry point that runs as root may have chosen an owner itself. That one stays until another is wanted.
+    /// An entry point that runs as root may have chosen an owner itself. That one stays until the manifest names another.
     fn is_due(&self) -> io::Result<bool> {
         let (last, current) = (self.read(LAST), self.current()?);
+        // Earlier versions kept no record, and gave a volume the owner that it has in the image, root too. The app works so.
+        if self.role == Role::Only && last.is_none() && self.of_image == Some(current) {
+            return Ok(false);
+        }
         let follows_user = match self.role {
-            Role::Only => last.is_some() || self.owners.user.0 != 0,
+            Role::Only => last == Some(current) || self.owners.user.0 != 0,
             Role::First => last == Some(current),
             Role::Other => false,
         };
         // Root can write the files of any owner.
         let may_take =
             self.owners.declared.is_some() || (self.wanted.0 != 0 && (current == ROOT || follows_user));
-        let is_new = last != Some(self.wanted) && current != self.wanted;
+        // The images of a shared volume may each give one user another group.
+        let differs =
+            if self.role == Role::Only { current != self.wanted } else { current.0 != self.wanted.0 };
+        let is_new = last != Some(self.wanted) && differs;
         // The first two entries are `.` and `..`.
         Ok(may_take && is_new && Dir::read_from(&self.dir)?.nth(2).is_some())
     }
@@ -184,7 +198,7 @@ mod tests {
         fn of(&self, id: u32, role: Role) -> Ownership {
             let dir = File::open(self.0.path().join("data")).expect("opened");
             let owners = Owners { declared: None, user: (id, id), is_user_declared: false };
-            Ownership { dir, owners, wanted: (id, id), role }
+            Ownership { dir, owners, wanted: (id, id), of_image: None, role }
         }
 
         fn users(&self) -> [u32; 6] {
@@ -204,6 +218,26 @@ mod tests {
         assert!(new.is_settled() && !new.needs_snapshot().expect("read"));
         new.settle().and_then(|()| fixture.of(0, Role::Only).settle()).expect("nothing to do");
         assert_eq!(fixture.users(), [9, 7, 7, 9, 5, 5]);
+    }
+
+    #[test]
+    fn owner_that_an_entry_point_chose_outlasts_a_new_image() {
+        for (first, owner) in [(5, 7), (6, 5)] {
+            let fixture = Fixture::new();
+            for of_image in [first, 7] {
+                let as_root = Ownership { wanted: (of_image, of_image), ..fixture.of(0, Role::Only) };
+                as_root.settle().expect("settled");
+            }
+            assert_eq!(fixture.users()[..2], [owner, owner]);
+        }
+    }
+
+    #[test]
+    fn mounts_that_differ_only_in_the_group_pass_nothing() {
+        let fixture = Fixture::new();
+        let mut other = fixture.of(5, Role::Other);
+        (other.owners.declared, other.wanted) = (Some((5, 0)), (5, 0));
+        assert!(!other.needs_snapshot().expect("read"));
     }
 
     #[test]
