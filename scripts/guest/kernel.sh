@@ -1,5 +1,5 @@
 # In the guest of scripts/guest-test.sh. What depends on a full kernel: its own WireGuard between two hosts, NAT64
-# for an app on 0.0.0.0, exec, run and usage with control groups of version 2, and a volume that grows while it is mounted.
+# for an app on 0.0.0.0, the address of edges, exec, run and usage with control groups of version 2, and a volume that grows while it is mounted.
 set -x
 rm /usr/bin/wireguard-go
 two() { nsenter --net=/run/netns/two "$@"; }
@@ -21,7 +21,10 @@ schema = 1
 app = "web"
 image = { ref = "oci:/root/image:web" }
 deploy = { stable = "1s" }
-routes = [{ mode = "tcp", listen = 20080, process = "web", port = "http" }]
+routes = [
+  { mode = "tcp", listen = 20080, process = "web", port = "http" },
+  { host = "web.test", process = "web", port = "http", http = { redirect = false } },
+]
 volumes = [{ name = "data", process = "web", path = "/data", size = "32Mi", backup = { every = "1h", keep = 2 } }]
 [processes.web]
 memory = "64Mi"
@@ -34,6 +37,12 @@ holdfast volumes store set /root/backups >/dev/null
 holdfast apply -f /root/holdfast.toml --yes --timeout 300s
 get() { (exec 3<>/dev/tcp/10.77.0.1/20080 && printf 'GET / HTTP/1.0\r\n\r\n' >&3 && timeout 20 cat <&3); }
 eventually says '*served*' get
+holdfast exec --app web -- sh -c 'mkdir /data/cgi-bin; cd /data/cgi-bin; cat >who; chmod +x who' <<'CGI'
+#!/bin/sh
+printf 'Content-Type: text/plain\r\n\r\nfrom %s\n' "$REMOTE_ADDR"
+CGI
+who() { (exec 3<>/dev/tcp/10.77.0.1/80 && printf 'GET /cgi-bin/who HTTP/1.0\r\nHost: web.test\r\n\r\n' >&3 && timeout 20 cat <&3); }
+eventually says '*from 10.255.255.255*' who
 
 expect "the group of a command" "$(holdfast exec --app web -- sh -c 'cat /proc/self/cgroup' </dev/null)" '0::/exec-*'
 expect "the cap of a run" "$(holdfast run --app web -- sh -c 'cat /sys/fs/cgroup/memory.max' </dev/null)" 67108864

@@ -248,7 +248,7 @@ async fn streams_hold_up_no_drain_and_stay_open() {
 #[tokio::test]
 async fn slow_client_does_not_hold_up_the_app() {
     let text: Arc<String> = Arc::new((0..24_000).map(|line| format!("{line:0999}\n")).collect());
-    let (sent, mut is_sent) = tokio::sync::mpsc::unbounded_channel();
+    let (sent, mut is_sent) = tokio::sync::mpsc::channel(1);
     let file = Arc::clone(&text);
     let app = listen(1, move |mut stream| {
         let (file, sent) = (Arc::clone(&file), sent.clone());
@@ -258,7 +258,7 @@ async fn slow_client_does_not_hold_up_the_app() {
                 format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", file.len());
             stream.write_all(head.as_bytes()).await?;
             stream.write_all(file.as_bytes()).await?;
-            sent.send(()).map_err(io::Error::other)
+            sent.send(()).await.map_err(io::Error::other)
         }
     });
     let site = Site::new(vec![route(HOST, &[&app.await])]).await;
