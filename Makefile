@@ -35,8 +35,8 @@ check: ## before each commit: format, lints, and the tests of changed crates tha
 	@scripts/setup.sh check
 	scripts/test.sh no-root $(ONLY)
 
-test: setup ## format, lints and every test, on real processes, containers and network namespaces (ONLY=text)
-	scripts/test.sh all $(ONLY)
+test: ## format, lints and every test, on real processes, containers and network namespaces (ONLY=text)
+	scripts/test.sh --setup all $(ONLY)
 
 test-kvm: setup ## the tests of microVMs with KVM; `make test` emulates them
 	@[ -e /dev/kvm ] || { echo "test-kvm: this machine has no /dev/kvm; make test ONLY=microvm emulates" >&2; exit 1; }

@@ -5,12 +5,23 @@
 #   scripts/test.sh long [FILTER…]      the same without a time limit, and with the tests' output
 #   scripts/test.sh no-root [FILTER…]   the tests that need no root
 #
-# Further arguments go to `cargo nextest run`. MicroVMs are emulated, unless HOLDFAST_TEST_KVM=1.
+# With `--setup` first, it runs scripts/setup.sh. Further arguments go to `cargo nextest run`.
+# MicroVMs are emulated, unless HOLDFAST_TEST_KVM=1.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-profile=${1:?usage: scripts/test.sh all|long|no-root [FILTER…]}
+export PATH=$PATH:$PWD/target/tools/bin
+wrapper=$PWD/scripts/clippy-and-compile.sh build=(cargo build --workspace --all-targets --profile test)
+if [ "${1:-}" = --setup ]; then
+    shift
+    # The build needs none of the packages, so it begins while they are installed. The one below decides.
+    RUSTC_WORKSPACE_WRAPPER=$wrapper "${build[@]}" &
+    early=$!
+    trap 'kill $early 2>/dev/null || :' EXIT
+    scripts/setup.sh
+fi
+profile=${1:?usage: scripts/test.sh [--setup] all|long|no-root [FILTER…]}
 shift
-export PATH=$PATH:$PWD/target/tools/bin RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/clippy-and-compile.sh
+export RUSTC_WORKSPACE_WRAPPER=$wrapper
 
 cargo fmt --all --check
 # A test reads the dependencies for macOS, and has no network.
@@ -27,7 +38,9 @@ if [ "$profile" != no-root ]; then
         skipped=(-- --skip microvm)
     fi
 fi
-cargo build --workspace --all-targets --profile test || { wait; exit 1; }
+[ -z "${early:-}" ] || wait "$early" || :
+trap - EXIT
+"${build[@]}" || { wait; exit 1; }
 [ -z "$guest" ] || wait "$guest"
 
 if [ "$profile" != no-root ]; then

@@ -124,8 +124,8 @@ impl Sessions {
             return;
         };
         if let Some((session, task)) = self.open.get(&flow) {
-            if !task.is_finished() && session.is_current(route) {
-                return session.send(&port.shared, datagram);
+            if !task.is_finished() && session.is_current(route) && session.send(&port.shared, datagram) {
+                return;
             }
             task.abort();
             self.open.remove(&flow);
@@ -167,13 +167,16 @@ impl Session {
             && (!self.target.host.is_silent() || targets().all(|target| target.host.is_silent()))
     }
 
-    fn send(&self, shared: &Shared, datagram: &[u8]) {
+    /// Returns `false` if an earlier datagram found the port closed. The session must end then: an app that opens its port
+    /// later may need NAT64, which the kernel applies only to new flows.
+    fn send(&self, shared: &Shared, datagram: &[u8]) -> bool {
         self.used_ms.store(shared.active.now_ms(), Relaxed);
         if self.is_answered.load(Relaxed) {
             self.permit.usage().set_spoken();
         }
         // Not by tokio, which takes a new socket for full.
-        let _may_be_lost = SockRef::from(&self.socket).send(datagram);
+        let sent = SockRef::from(&self.socket).send(datagram);
+        !sent.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
     /// Passes one datagram of the instance on. One that drains may still answer.

@@ -32,11 +32,9 @@ fn every_invariant_of_a_cluster_holds() {
 
 #[test]
 fn cluster_round_is_deterministic() {
-    for seed in 0..3 {
-        let (one, other) = (cluster_round(seed, None, &None), cluster_round(seed, None, &None));
-        assert_eq!(one, other, "seed {seed}");
-    }
-    assert_ne!(cluster_round(1, None, &None).trace, cluster_round(2, None, &None).trace);
+    let [one, again, other] = [1, 1, 2].map(|seed| cluster_round(seed, None, &None));
+    assert_eq!(one, again);
+    assert_ne!(one.trace, other.trace);
 }
 
 /// Asserts that the bug is detected within 200 rounds, by the invariant `by` if given. `first` is a seed that

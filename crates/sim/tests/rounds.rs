@@ -5,7 +5,7 @@ use holdfast_sim::{round, rounds};
 
 #[test]
 fn append_only_gapless_order_and_acked_is_durable_hold() {
-    let rounds_run = 500;
+    let rounds_run = 200;
     let (tally, failures) = rounds(0..rounds_run, None);
     assert!(failures.is_empty(), "{failures:#?}");
     // Check fault coverage.

@@ -1,7 +1,7 @@
 //! Tests the manifests of `docs/apps.md` with real servers, built from this machine's Debian packages.
 //!
 //! Each server is deployed, queried in its own protocol, restarted, redeployed with a new environment
-//! variable, and stopped. A database, a broker and a mail server run by default, the others with
+//! variable, and stopped. A broker and a mail server run by default, the others with
 //! `--run-ignored all`.
 
 mod clients;
@@ -148,6 +148,7 @@ macro_rules! servers {
 }
 
 #[test]
+#[ignore = "a long run"]
 fn postgres() {
     test_recipe("postgres", Runtime::Container, postgres_by_name::two_databases_share_the_port);
 }

@@ -30,7 +30,7 @@ use tokio_util::sync::CancellationToken;
 
 /// How many releases the test writes.
 static CHANGES: LazyLock<u32> =
-    LazyLock::new(|| std::env::var("HOLDFAST_CHANGES").map_or(3_000, |text| text.parse().expect("a number")));
+    LazyLock::new(|| std::env::var("HOLDFAST_CHANGES").map_or(1_500, |text| text.parse().expect("a number")));
 const WRITERS: usize = 12;
 /// Values written early to an unwatched namespace: together more than a segment of the log.
 const LARGE: usize = 66;

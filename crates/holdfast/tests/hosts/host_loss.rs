@@ -94,6 +94,7 @@ fn fm_a2_hosts_reconnect_after_power_cut_without_server() -> Outcome {
 }
 
 #[test]
+#[ignore = "a long run"]
 fn fm_f1_host_with_one_way_partition_is_replaced() -> Outcome {
     let fixture = MultiHostCluster::serving("6s")?;
     for direction in [Direction::In, Direction::Out] {

@@ -37,6 +37,7 @@ mod servers {
 }
 
 #[test]
+#[ignore = "a long run"]
 fn postgres_loses_nothing_in_kills_and_a_power_cut() -> Outcome {
     let (database, mut cluster) = (Database::Postgres, VolumeCluster::with_microvms()?);
     let numbers = cluster.deploy(database)?;

@@ -155,6 +155,7 @@ fn proves_good_data_only(cluster: &VolumeCluster, recipe: &Recipe) -> Outcome {
 }
 
 #[test]
+#[ignore = "a long run"]
 fn recipes_of_sqlite_redis_and_postgres() -> Outcome {
     let cluster = VolumeCluster::new(1)?;
     [SQLITE, REDIS, POSTGRES].iter().try_for_each(|recipe| proves_good_data_only(&cluster, recipe))

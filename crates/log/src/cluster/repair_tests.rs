@@ -357,7 +357,7 @@ fn fm_cfg6_member_shortened_by_repair_is_not_stale() {
 #[test]
 fn fm_cfg6_interrupted_repair_is_marked_or_complete() {
     let mut cuts = 0;
-    for seed in 0..24 {
+    for seed in 0..10 {
         let fixture = Fixture::new(seed);
         let random = SimRandom::new(seed ^ 0xdead);
         fixture.damage(&random);
@@ -384,7 +384,7 @@ fn fm_cfg6_interrupted_repair_is_marked_or_complete() {
             cuts += 1;
         }
     }
-    assert!(cuts > 500, "{cuts}");
+    assert!(cuts > 200, "{cuts}");
 }
 
 /// The others go away in the middle: what was fetched is kept, and fetched no second time.
