@@ -231,6 +231,9 @@ fn lost_machine_returns_with_the_example_stack() {
     let manifest = fs::read_to_string(folder.join("holdfast.toml")).expect("the example");
     let manifest =
         manifest.replace("\"registry.example/shop:1\"", "{ build = \".\" }").replace("10Gi", "256Mi");
+    // A public name would wait for its certificate.
+    let manifest = manifest.replace("host = \"shop.example\"", "host = \"shop.localhost\"");
+    let manifest = manifest.replace("path = \"/health\"", "path = \"/health\", host = \"shop.example\"");
     fs::write(folder.join("holdfast.toml"), manifest + "\n[deploy]\nstable = \"1s\"\n").expect("written");
     let django = |code: &'static str| ["run", "web", "--", "python3", "manage.py", "shell", "-c", code];
     let write =
