@@ -118,7 +118,12 @@ impl Machines {
             health = {{ type = "http", port = "http", path = "/ready" }}"#,
             image.display()
         );
-        self.hosts.deploy(&manifest)?;
+        if self.program == Path::new(PROGRAM) {
+            self.hosts.deploy(&manifest)?;
+        } else {
+            // Earlier programs refuse writes during a short stall.
+            self.hosts.wait("a deploy", || self.hosts.deploy(&manifest).ok())?;
+        }
         let (leader, head) = self.wait_whole()?;
         let (lost, other, name) =
             (self.hosts.node(leader)?["id"].clone(), (leader + 1) % 3, Hosts::name(leader));
