@@ -327,8 +327,21 @@ impl Download {
             lost: None,
         });
         match ahead {
-            Some((length, holders)) => Self::Ahead(ReadAhead::start(app, length, holders)),
+            Some((length, holders)) => Self::Ahead(ReadAhead::start(app, Some(length), holders)),
             None => Self::Stream(app),
+        }
+    }
+
+    /// Reads ahead in a response without a length, once that has turned out to be large.
+    fn read_ahead_if_large(&mut self) {
+        if let Self::Stream(app) = self
+            && app.exchange.bytes >= READ_AHEAD_MIN_BYTES
+            && app.version == Version::HTTP_11
+            && app.body.size_hint().exact().is_none()
+            && let Some(holders) = app.exchange.buffer_holders
+            && let Self::Stream(app) = std::mem::replace(self, Self::Page(None))
+        {
+            *self = Self::Ahead(ReadAhead::start(app, None, holders));
         }
     }
 }
@@ -389,6 +402,7 @@ impl Body for Download {
     type Error = Refusal;
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        self.read_ahead_if_large();
         match &mut *self {
             Self::Page(text) => Poll::Ready(text.take().map(|text| Ok(Frame::data(text)))),
             Self::Stream(stream) => stream.poll(context),
@@ -400,7 +414,7 @@ impl Body for Download {
         match self {
             Self::Page(text) => text.is_none(),
             Self::Stream(stream) => stream.body.is_end_stream(),
-            Self::Ahead(ahead) => ahead.left == 0,
+            Self::Ahead(ahead) => ahead.left == Some(0),
         }
     }
 
@@ -408,7 +422,7 @@ impl Body for Download {
         match self {
             Self::Page(text) => SizeHint::with_exact(text.as_ref().map_or(0, Bytes::len) as u64),
             Self::Stream(stream) => stream.body.size_hint(),
-            Self::Ahead(ahead) => SizeHint::with_exact(ahead.left),
+            Self::Ahead(ahead) => ahead.left.map_or_else(SizeHint::default, SizeHint::with_exact),
         }
     }
 }

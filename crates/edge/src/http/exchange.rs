@@ -148,6 +148,7 @@ impl Exchange {
             |start: &[u8]| kind.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start));
         if response.status() == StatusCode::SWITCHING_PROTOCOLS || STREAM_TYPES.into_iter().any(is_kind) {
             self.open.iter_mut().for_each(OpenConnection::become_stream);
+            self.buffer_holders = None;
         }
     }
 

@@ -28,45 +28,56 @@ const READ_AHEAD_DELAY: Duration = Duration::from_millis(500);
 
 /// The client's end of such a response. Dropping it ends the response.
 pub struct ReadAhead {
-    parts: Receiver<Bytes>,
-    /// The bytes that the client has still to get.
-    pub left: u64,
+    /// `None` follows the last frame of a complete response.
+    frames: Receiver<Option<Frame<Bytes>>>,
+    /// The bytes that the client has still to get, if that is known.
+    pub left: Option<u64>,
 }
 
+/// Set when the app has sent all: its trailers, if it has any.
+type End = Option<Option<Frame<Bytes>>>;
+
 impl ReadAhead {
-    /// Starts to read a response of this length.
-    pub fn start(app: Box<Downloading>, length: u64, holders: Holders) -> Self {
-        let (client, parts) = mpsc::channel(1);
-        tokio::spawn(pass_on(app, length, holders, client));
-        Self { parts, left: length }
+    /// Starts to read the rest of a response, which may have this length.
+    pub fn start(app: Box<Downloading>, length: Option<u64>, holders: Holders) -> Self {
+        let (client, frames) = mpsc::channel(1);
+        tokio::spawn(pass_on(app, holders, client));
+        Self { frames, left: length }
     }
 
     /// The next frame.
     pub fn poll(&mut self, context: &mut Context<'_>) -> Polled {
-        if self.left == 0 {
+        if self.left == Some(0) {
             return Poll::Ready(None);
         }
-        let part = ready!(self.parts.poll_recv(context));
-        self.left -= part.as_ref().map_or(0, Bytes::len) as u64;
-        Poll::Ready(Some(part.map(Frame::data).ok_or(Refusal::BadGateway)))
+        let Some(frame) = ready!(self.frames.poll_recv(context)) else {
+            return Poll::Ready(Some(Err(Refusal::BadGateway)));
+        };
+        self.left = match &frame {
+            Some(frame) => self.left.map(|left| left - frame.data_ref().map_or(0, Bytes::len) as u64),
+            None => Some(0),
+        };
+        Poll::Ready(frame.map(Ok))
     }
 }
 
 /// `None`: the response is cut off, or the client has left.
 async fn pass_on(
     mut app: Box<Downloading>,
-    mut unread: u64,
     holders: Holders,
-    client: Sender<Bytes>,
+    client: Sender<Option<Frame<Bytes>>>,
 ) -> Option<()> {
     let room = Arc::clone(&app.exchange.request.client.shared.bodies);
     let (mut buffer, mut has_room, begin) = (Buffer::default(), true, Instant::now() + READ_AHEAD_DELAY);
-    while unread > 0 || buffer.size() > 0 {
-        let (may_read_ahead, is_buffered) = (has_room && unread > 0, buffer.size() > 0);
+    let mut end: End = None;
+    while end.is_none() || buffer.size() > 0 {
+        // One without a length may have no end, and then needs the client's pace.
+        let is_within_limit = app.exchange.bytes <= app.exchange.options.max_body.bytes();
+        let (may_read_ahead, is_buffered) = (has_room && is_within_limit && end.is_none(), buffer.size() > 0);
         let permit = tokio::select! {
             biased;
             permit = client.reserve() => permit.ok()?,
-            part = next_from(begin, &mut app, &mut unread), if may_read_ahead => {
+            part = next_from(begin, &mut app, &mut end), if may_read_ahead => {
                 let part = part?;
                 has_room = timeout(HTTP_DISK_WAIT.into(), buffer.push(&part, &room, holders)).await.ok()?.is_ok();
                 continue;
@@ -74,22 +85,31 @@ async fn pass_on(
         };
         let part = tokio::select! {
             part = poll_fn(|context| buffer.poll_take(context)), if is_buffered => part.ok(),
-            part = next(&mut app, &mut unread), if !is_buffered => part,
+            part = next(&mut app, &mut end), if !is_buffered => part,
             () = client.closed() => None,
         };
-        permit.send(part?);
+        if let Some(part) = Some(part?).filter(|part| !part.is_empty()) {
+            permit.send(Some(Frame::data(part)));
+        }
     }
-    Some(())
+    if let Some(trailers) = end.flatten() {
+        client.send(Some(trailers)).await.ok()?;
+    }
+    client.send(None).await.ok()
 }
 
-async fn next_from(begin: Instant, app: &mut Downloading, unread: &mut u64) -> Option<Bytes> {
+async fn next_from(begin: Instant, app: &mut Downloading, end: &mut End) -> Option<Bytes> {
     sleep_until(begin).await;
-    next(app, unread).await
+    next(app, end).await
 }
 
-/// The next bytes from the app. None are lost if this is dropped.
-async fn next(app: &mut Downloading, unread: &mut u64) -> Option<Bytes> {
-    let part = poll_fn(|context| app.poll(context)).await?.ok()?.into_data().ok()?;
-    *unread -= part.len() as u64;
-    Some(part)
+/// The next bytes from the app; at its end there are none. None are lost if this is dropped.
+async fn next(app: &mut Downloading, end: &mut End) -> Option<Bytes> {
+    let frame = poll_fn(|context| app.poll(context)).await.transpose().ok()?;
+    match frame.map(Frame::into_data).transpose() {
+        Ok(Some(part)) => return Some(part),
+        Ok(None) => *end = Some(None),
+        Err(trailers) => *end = Some(Some(trailers)),
+    }
+    Some(Bytes::new())
 }

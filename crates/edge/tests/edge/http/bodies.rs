@@ -247,6 +247,11 @@ async fn streams_hold_up_no_drain_and_stay_open() {
 
 #[tokio::test]
 async fn slow_client_does_not_hold_up_the_app() {
+    assert_is_read_ahead(true).await;
+    assert_is_read_ahead(false).await;
+}
+
+async fn assert_is_read_ahead(has_length: bool) {
     let text: Arc<String> = Arc::new((0..24_000).map(|line| format!("{line:0999}\n")).collect());
     let (sent, mut is_sent) = tokio::sync::mpsc::channel(1);
     let file = Arc::clone(&text);
@@ -254,8 +259,9 @@ async fn slow_client_does_not_hold_up_the_app() {
         let (file, sent) = (Arc::clone(&file), sent.clone());
         async move {
             read_head(&mut stream).await?;
-            let head =
-                format!("HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: {}\r\n\r\n", file.len());
+            let length =
+                if has_length { format!("Content-Length: {}\r\n", file.len()) } else { String::new() };
+            let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\n{length}\r\n");
             stream.write_all(head.as_bytes()).await?;
             stream.write_all(file.as_bytes()).await?;
             sent.send(()).await.map_err(io::Error::other)
