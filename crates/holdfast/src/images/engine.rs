@@ -92,9 +92,9 @@ impl Engine {
         if output.status.success() {
             return Ok(output.stdout);
         }
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        let last = said.lines().skip(said.lines().count().saturating_sub(ERROR_LINES));
+        let text = [output.stdout, output.stderr].concat();
+        let text = String::from_utf8_lossy(&text);
+        let last = text.lines().skip(text.lines().count().saturating_sub(ERROR_LINES));
         let what = last
             .fold(format!("{} {verb} ended with {}", self.0, output.status), |all, line| all + "\n" + line);
         Err(failed(what, "correct what its output says; nothing was deployed"))

@@ -60,10 +60,11 @@ impl Cluster {
 
     /// How long ago each member that was ever heard has last asked or answered.
     fn silences(&self, steady: Timestamp) -> BTreeMap<NodeId, DurationMs> {
-        let asked = self.contacts().all().into_iter().map(|(node, contact)| (node, Some(contact.last_heard)));
-        let answered = self.transport().health().into_iter().map(|(node, health)| (node, health.last_heard));
+        let requests =
+            self.contacts().all().into_iter().map(|(node, contact)| (node, Some(contact.last_heard)));
+        let responses = self.transport().health().into_iter().map(|(node, health)| (node, health.last_heard));
         let mut silences = BTreeMap::<NodeId, DurationMs>::new();
-        for (node, heard) in asked.chain(answered) {
+        for (node, heard) in requests.chain(responses) {
             let Some(silence) = heard.map(|at| steady.since(at)) else { continue };
             silences.entry(node).and_modify(|known| *known = silence.min(*known)).or_insert(silence);
         }
