@@ -11,6 +11,8 @@ if ! command -v cargo-deb >/dev/null; then
 fi
 [ -n "${PROGRAM:-}" ] || cargo build --release -p holdfast --bin holdfast
 
+scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt
+
 # Completions and manual pages are of this very program.
 rm -rf target/package
 mkdir -p target/package/man

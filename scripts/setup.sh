@@ -15,8 +15,6 @@ if [ "$purpose" != demo ]; then
         python3-dotenv curl openssl faketime logrotate mosquitto postfix rsyslog podman buildah dnsmasq-base haproxy
         nghttp2-client python3-grpcio python3-websockets restic sqlite3 mariadb-server-core mariadb-client-core iperf3 sockperf
         pgbouncer fossil)
-    # Fetches what the browser tests judge pages with and log in at; any npm will do.
-    command -v npm >/dev/null || packages+=(npm)
     # Streams are read through it; any build will do, and two of them do not go together.
     [ -x /usr/sbin/nginx ] || packages+=(nginx-light)
 fi
@@ -36,6 +34,8 @@ elif [ "$purpose" = tests ] || [[ " $* " = *" microvm "* ]]; then
     packages+=("${guest[@]}" qemu-system-x86)
 fi
 [ "$purpose" != package ] || packages=("${guest[@]}")
+# Fetches the console's libraries, and what the browser tests judge pages with and log in at; any npm will do.
+command -v npm >/dev/null || packages+=(npm)
 # Of these only the programs are wanted: docker-registry, etcd, nginx, haproxy, pgbouncer and rsyslog are started by tests on
 # free ports, the servers run in images, and of prometheus promtool alone is used.
 services=(docker-registry prometheus etcd-server nginx-light redis-server postgresql mosquitto postfix rsyslog haproxy pgbouncer)
@@ -103,6 +103,9 @@ if [ "$(printf '%s\n%s\n' "$wanted" "$found" | sort -V | head -n1)" != "$wanted"
     exit 1
 fi
 
+# The console's plots and terminal. A program in target/debug or target/release looks for them there.
+scripts/npm-files.sh target/share/holdfast/console <crates/console/libraries.txt
+
 [[ $purpose = @(tests|check) ]] || exit 0
 
 if ! { cargo clippy --version && cargo fmt --version; } >/dev/null 2>&1; then
@@ -116,23 +119,8 @@ if ! PATH=$PATH:target/tools/bin command -v cargo-nextest >/dev/null; then
 fi
 
 # What the browser tests judge pages with. Not in the repository: 550 kB that others keep.
-axe_version=4.14.1
-axe_sum=29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c
-axe=target/tools/axe.min.js
-holds() { [ -f "$1" ] && [ "$(sha256sum "$1" | cut -d' ' -f1)" = "$axe_sum" ]; }
-if ! holds "$axe"; then
-    echo "setup: fetching axe-core $axe_version" >&2
-    mkdir -p target/tools
-    unpacked=$(mktemp -d)
-    trap 'rm -rf "$unpacked"' EXIT
-    npm pack --silent --pack-destination "$unpacked" "axe-core@$axe_version" >/dev/null
-    tar -xzf "$unpacked/axe-core-$axe_version.tgz" -C "$unpacked" package/axe.min.js
-    holds "$unpacked/package/axe.min.js" || {
-        echo "setup: axe-core $axe_version is not what it was; nothing of it is used" >&2
-        exit 1
-    }
-    mv "$unpacked/package/axe.min.js" "$axe"
-fi
+scripts/npm-files.sh target/tools \
+    <<<"axe.min.js axe-core@4.14.1 axe.min.js 29348999450cdf2849a8e70b7912fc2da85a849da39c0d0d5394f51d4a9ed95c"
 
 # What the tests drive, an OpenID provider, a server that speaks S3 and readers of YAML and .env files: each file by
 # the hash in its lock file, no script run.

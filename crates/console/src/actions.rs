@@ -262,7 +262,7 @@ pub(crate) mod tests {
                     && action.command.matches('{').count() == action.command.matches('}').count()
             );
             assert!(
-                crate::layout::MENU.iter().any(|(path, ..)| *path == action.menu_path()),
+                crate::layout::menu_title(action.menu_path()).is_some(),
                 "{}",
                 action.key
             );

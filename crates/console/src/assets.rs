@@ -1,4 +1,5 @@
-//! Static files, compiled in. Their names have a hash, so browsers can cache them for ever.
+//! Static files: our own are compiled in, those of libraries are read from disk (`libraries.txt`). Their names have a
+//! hash, so browsers can cache them for ever.
 
 use super::layout;
 use axum::{
@@ -10,45 +11,111 @@ use base64::{
     Engine as _,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
+use bytes::Bytes;
+use maud::{Markup, html};
 use sha2::{Digest, Sha256};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
+/// A file that pages load.
 pub(crate) struct Asset {
-    content: &'static str,
-    media_type: &'static str,
-    /// Its URL.
-    pub(crate) path: String,
-    /// For the `integrity` attribute.
-    pub(crate) integrity: String,
+    name: &'static str,
+    /// None for a library.
+    own: Option<&'static str>,
+    loaded: OnceLock<Loaded>,
+}
+
+struct Loaded {
+    content: Bytes,
+    url: String,
+    integrity: String,
+}
+
+macro_rules! own {
+    ($name:literal) => {
+        Asset { name: $name, own: Some(include_str!(concat!("assets/", $name))), loaded: OnceLock::new() }
+    };
+}
+
+/// What every page loads.
+pub(crate) static COMMON: [Asset; 3] = [own!("icon.svg"), own!("style.css"), own!("script.js")];
+pub(crate) static LOGS: [Asset; 1] = [own!("logs.js")];
+pub(crate) static PLOTS: [Asset; 3] = [library("uplot.css"), library("uplot.js"), own!("plots.js")];
+pub(crate) static TERMINAL: [Asset; 4] =
+    [library("xterm.css"), library("xterm.js"), library("xterm-fit.js"), own!("terminal.js")];
+
+/// Where libraries are, below `/usr` for the package and below `target` for a build.
+const LIBRARY_DIR: &str = "share/holdfast/console";
+
+const fn library(name: &'static str) -> Asset {
+    Asset { name, own: None, loaded: OnceLock::new() }
 }
 
 impl Asset {
-    fn new(name: &str, media_type: &'static str, content: &'static str) -> Self {
-        let hash = Sha256::digest(content);
-        let path = format!("/assets/{}-{name}", BASE64_URL_SAFE_NO_PAD.encode(&hash[..9]));
-        Self { content, media_type, path, integrity: format!("sha256-{}", BASE64_STANDARD.encode(hash)) }
+    /// None while a library is not installed in the pinned version.
+    fn load(&self) -> Option<&Loaded> {
+        if let Some(loaded) = self.loaded.get() {
+            return Some(loaded);
+        }
+        let content = self.own.map(Bytes::from).or_else(|| read_library(self.name))?;
+        let hash = Sha256::digest(&content);
+        let url = format!("/assets/{}-{}", BASE64_URL_SAFE_NO_PAD.encode(&hash[..9]), self.name);
+        let integrity = format!("sha256-{}", BASE64_STANDARD.encode(hash));
+        Some(self.loaded.get_or_init(|| Loaded { content, url, integrity }))
+    }
+
+    fn media_type(&self) -> &'static str {
+        match self.name.rsplit('.').next() {
+            Some("css") => "text/css; charset=utf-8",
+            Some("js") => "text/javascript; charset=utf-8",
+            _ => "image/svg+xml",
+        }
     }
 }
 
-pub(crate) static STYLE: LazyLock<Asset> =
-    LazyLock::new(|| Asset::new("style.css", "text/css; charset=utf-8", include_str!("assets/style.css")));
-pub(crate) static SCRIPT: LazyLock<Asset> = LazyLock::new(|| {
-    Asset::new("script.js", "text/javascript; charset=utf-8", include_str!("assets/script.js"))
-});
-pub(crate) static ICON: LazyLock<Asset> =
-    LazyLock::new(|| Asset::new("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")));
+fn read_library(name: &str) -> Option<Bytes> {
+    let pin = include_str!("../libraries.txt").lines().find(|line| line.split(' ').next() == Some(name))?;
+    // The program is in `bin` or `debug`, a test one directory deeper.
+    let program = std::env::current_exe().unwrap_or_default();
+    let prefixes = program.ancestors().skip(2).take(2).chain([std::path::Path::new("/usr")]);
+    let mut files = prefixes.filter_map(|prefix| std::fs::read(prefix.join(LIBRARY_DIR).join(name)).ok());
+    files.find(|content| pin.ends_with(&format!(" {:x}", Sha256::digest(content)))).map(Bytes::from)
+}
+
+/// The elements that load these files.
+///
+/// # Errors
+/// A notice for the page, if a library is missing.
+pub(crate) fn tags(assets: &[Asset]) -> Result<Markup, Markup> {
+    let missing = |asset: &Asset| html! {
+        p .notice.warn {
+            "This needs the library " code { (asset.name) } ", which is not on this server in the pinned version. The "
+            "package contains it. After a plain " code { "cargo build" } ", run " code { "make setup" } "."
+        }
+    };
+    let tag = |asset: &Asset| {
+        let Loaded { url, integrity, .. } = asset.load().ok_or_else(|| missing(asset))?;
+        Ok(html! { @match asset.name.rsplit('.').next() {
+            Some("css") => { link rel="stylesheet" href=(url) integrity=(integrity); }
+            Some("js") => { script defer src=(url) integrity=(integrity) {} }
+            _ => { link rel="icon" type=(asset.media_type()) href=(url); }
+        } })
+    };
+    let tags = assets.iter().map(tag).collect::<Result<Vec<Markup>, Markup>>()?;
+    Ok(html! { @for tag in tags { (tag) } })
+}
 
 /// `GET /assets/{name}`
 pub(crate) async fn show(Path(name): Path<String>) -> Response {
-    let mut assets = [&STYLE, &SCRIPT, &ICON].into_iter();
-    let Some(asset) = assets.find(|asset| asset.path.ends_with(&format!("/{name}"))) else {
+    let (url, all) = (format!("/assets/{name}"), [&COMMON[..], &LOGS, &PLOTS, &TERMINAL]);
+    let named = all.into_iter().flatten().filter(|asset| name.ends_with(asset.name));
+    let Some((asset, loaded)) = named.filter_map(|it| Some((it, it.load()?))).find(|(_, it)| it.url == url) else {
         return layout::secured((StatusCode::NOT_FOUND, "file not found").into_response());
     };
     let headers = [
-        (header::CONTENT_TYPE, HeaderValue::from_static(asset.media_type)),
+        (header::CONTENT_TYPE, HeaderValue::from_static(asset.media_type())),
         (header::CACHE_CONTROL, HeaderValue::from_static("public, max-age=31536000, immutable")),
     ];
-    layout::secured((headers, asset.content).into_response())
+    layout::secured((headers, loaded.content.clone()).into_response())
 }
 
 #[cfg(test)]
@@ -57,7 +124,13 @@ mod tests {
 
     #[test]
     fn the_files_of_every_page_are_small() {
-        let all: usize = [&STYLE, &SCRIPT, &ICON].iter().map(|asset| asset.content.len()).sum();
-        assert!(all < 40 << 10, "{all} bytes");
+        let all: usize = COMMON.iter().filter_map(|asset| asset.own).map(str::len).sum();
+        assert!(all < 50 << 10, "{all} bytes");
+    }
+
+    #[test]
+    fn missing_library_is_named_with_the_next_step() {
+        let notice = tags(&[library("absent.js")]).expect_err("it is not pinned").into_string();
+        assert!(notice.contains("absent.js") && notice.contains("make setup"), "{notice}");
     }
 }

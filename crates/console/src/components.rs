@@ -5,18 +5,23 @@ use holdfast_api::{
     Outcome, Problem,
     pagination::{Cell, Listed},
 };
-use holdfast_types::{ByteSize, EventId, Timestamp};
+use holdfast_types::{ByteSize, EnvHealth, EventId, Timestamp};
 use maud::{Markup, html};
 use serde_json::Value;
 
-/// A time and its age, which the script updates.
+/// The age of a time, which the script updates. Pointing at it shows the time.
 pub(crate) fn time(at: Timestamp, now: Timestamp) -> Markup {
+    html! { time title=(utc(at)) data-since=(at.as_ms()) datetime=(at) { (ago(at, now)) } }
+}
+
+/// A time with its age, for records.
+pub(crate) fn exact_time(at: Timestamp, now: Timestamp) -> Markup {
+    html! { (utc(at)) " (" (time(at, now)) ")" }
+}
+
+fn utc(at: Timestamp) -> String {
     let whole = at.to_string();
-    let (date, clock) = (whole.get(..10).unwrap_or_default(), whole.get(11..19).unwrap_or_default());
-    html! {
-        time datetime=(whole) { (date) " " (clock) " UTC" }
-        " (" span data-since=(at.as_ms()) { (ago(at, now)) } ")"
-    }
+    format!("{} {} UTC", whole.get(..10).unwrap_or_default(), whole.get(11..19).unwrap_or_default())
 }
 
 pub(crate) fn maybe_time(at: Option<Timestamp>, now: Timestamp, otherwise: &str) -> Markup {
@@ -27,7 +32,9 @@ pub(crate) fn maybe_time(at: Option<Timestamp>, now: Timestamp, otherwise: &str)
 }
 
 fn ago(at: Timestamp, now: Timestamp) -> String {
-    if at > now {
+    if at.as_ms().abs_diff(now.as_ms()) < 1000 {
+        "just now".to_owned()
+    } else if at > now {
         format!("in {}", span(at.since(now).as_ms()))
     } else {
         format!("{} ago", span(now.since(at).as_ms()))
@@ -65,11 +72,98 @@ pub(crate) fn or_dash(value: Option<impl std::fmt::Display>) -> Markup {
     }
 }
 
+/// The colour of a state, from best to worst. It always comes with a word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tone {
+    Ok,
+    /// Neither good nor bad: stopped, superseded.
+    Idle,
+    /// Under way, or waiting for a user.
+    Busy,
+    Warn,
+    Bad,
+}
+
+impl Tone {
+    /// The CSS class that sets `--tone` and `--tint`.
+    pub(crate) const fn class(self) -> &'static str {
+        match self {
+            Self::Ok => "ok",
+            Self::Idle => "idle",
+            Self::Busy => "busy",
+            Self::Warn => "warn",
+            Self::Bad => "bad",
+        }
+    }
+
+    pub(crate) const fn of(health: EnvHealth) -> Self {
+        match health {
+            EnvHealth::Healthy => Self::Ok,
+            EnvHealth::Deploying => Self::Busy,
+            EnvHealth::Degraded | EnvHealth::Unknown => Self::Warn,
+            EnvHealth::Down => Self::Bad,
+        }
+    }
+
+    /// Of the lifecycle state of an instance, a run, a deploy, a release, a route, a volume or a node.
+    pub(crate) fn of_state(state: &str) -> Self {
+        match state {
+            "ready" | "succeeded" | "active" | "promoted" | "valid" | "in_use" | "published" | "executed" => Self::Ok,
+            "failed" | "offline" | "revoked" | "expired" | "lost" => Self::Bad,
+            "unknown" | "missed" | "degraded" => Self::Warn,
+            "pending" | "allocated" | "booting" | "starting" | "running" | "started" | "rolling" | "cutover"
+            | "draining" | "provisioning" => Self::Busy,
+            _ => Self::Idle,
+        }
+    }
+}
+
+/// A state as a coloured word. The stylesheet capitalises it.
+pub(crate) fn badge(tone: Tone, word: impl std::fmt::Display) -> Markup {
+    html! { span class={ "badge " (tone.class()) } { (word.to_string()) } }
+}
+
+/// The verdict on an environment as a badge.
+pub(crate) fn health(health: EnvHealth) -> Markup {
+    badge(Tone::of(health), health)
+}
+
+/// A lifecycle state as a badge.
+pub(crate) fn state(state: impl std::fmt::Display) -> Markup {
+    let word = state.to_string();
+    badge(Tone::of_state(&word), word.replace('_', " "))
+}
+
+/// A text above a bar that turns yellow at 80 % and red at 95 %. The text has the figure: screen readers skip the bar.
+pub(crate) fn meter(text: impl std::fmt::Display, part: u64, whole: u64) -> Markup {
+    let percent = (part.saturating_mul(100) / whole.max(1)).min(100);
+    let tone = match percent {
+        95.. => Some("bad"),
+        80.. => Some("warn"),
+        _ => None,
+    };
+    html! { (text.to_string()) progress class=[tone] max="100" value=(percent) aria-hidden="true" {} }
+}
+
+/// Links to the parts of something: URL, title, and whether it is the open one.
+pub(crate) fn tabs<'a>(label: &str, tabs: impl IntoIterator<Item = (impl AsRef<str>, &'a str, bool)>) -> Markup {
+    html! {
+        nav .tabs aria-label=(label) {
+            @for (url, title, is_open) in tabs { a href=(url.as_ref()) aria-current=[is_open.then_some("page")] { (title) } }
+        }
+    }
+}
+
+/// A box with a heading, which is updated while the page is open.
+pub(crate) fn card(id: &str, title: &str, content: &Markup) -> Markup {
+    html! { section .card id=(id) data-renewed aria-label=(title) { h2 { (title) } (content) } }
+}
+
 /// A column of a table: its heading and the cell of a row.
 pub(crate) type Column<'a, T> = (&'a str, &'a dyn Fn(&T) -> Markup);
 
 /// A table for screen readers too: it has a caption, and the first cell names the row. With an id it is updated while
-/// the page is open. Without rows it says `empty`.
+/// the page is open. Without rows it says `empty`. On a phone, each row is a card.
 pub(crate) fn table<'a, T: 'a>(
     id: &str,
     caption: &str,
@@ -79,9 +173,9 @@ pub(crate) fn table<'a, T: 'a>(
 ) -> Markup {
     let mut rows = rows.into_iter().peekable();
     html! {
-        div id=[(!id.is_empty()).then_some(id)] data-renewed[!id.is_empty()] {
+        div .card.list id=[(!id.is_empty()).then_some(id)] data-renewed[!id.is_empty()] {
             @if rows.peek().is_none() {
-                p { strong { (caption) } ": " (empty) }
+                p .none { strong { (caption) } ": " (empty) }
             } @else {
                 div .scroll role="region" aria-label=(caption) tabindex="0" {
                     table {
@@ -90,8 +184,8 @@ pub(crate) fn table<'a, T: 'a>(
                         tbody {
                             @for row in rows {
                                 tr {
-                                    @for (index, (_, cell)) in columns.iter().enumerate() {
-                                        @if index == 0 { th scope="row" { (cell(row)) } } @else { td { (cell(row)) } }
+                                    @for (index, (heading, cell)) in columns.iter().enumerate() {
+                                        @if index == 0 { th scope="row" { (cell(row)) } } @else { td data-label=(heading) { (cell(row)) } }
                                     }
                                 }
                             }
@@ -111,15 +205,16 @@ pub(crate) fn list<'a, T: Listed>(
     now: Timestamp,
 ) -> Markup {
     let cells: Vec<_> =
-        T::COLUMNS.iter().map(|(_, value)| move |row: &T| cell(&value(row, now), now)).collect();
+        T::COLUMNS.iter().map(|(heading, value)| move |row: &T| cell(heading, &value(row, now), now)).collect();
     let columns: Vec<Column<'_, T>> =
         T::COLUMNS.iter().zip(&cells).map(|((heading, _), cell)| (*heading, cell as _)).collect();
     table(id, caption, T::EMPTY, rows, &columns)
 }
 
-fn cell(cell: &Cell, now: Timestamp) -> Markup {
+fn cell(heading: &str, cell: &Cell, now: Timestamp) -> Markup {
     match cell {
         Cell::None => or_dash(None::<u8>),
+        Cell::Text(text) if heading == "State" && !text.contains(' ') => state(text),
         Cell::Text(text) => html! { (text) },
         Cell::Id(id) => html! { span .id { (id) } },
         Cell::Time(at) | Cell::Ago(at) => time(*at, now),
@@ -147,7 +242,7 @@ pub(crate) const fn outcome(outcome: Outcome) -> &'static str {
 
 pub(crate) fn problem(problem: &Problem) -> Markup {
     html! {
-        section .problem role="alert" {
+        section .notice.bad.problem role="alert" {
             h2 { (problem.title) }
             p { (problem.detail) }
             dl {
@@ -228,7 +323,7 @@ mod tests {
     #[test]
     fn timestamp_shows_age() {
         let (at, now) = (Timestamp::from_ms(951_782_400_000), Timestamp::from_ms(951_782_465_000));
-        let text = time(at, now).into_string();
+        let text = exact_time(at, now).into_string();
         assert!(text.contains("2000-02-29 00:00:00 UTC") && text.contains("65 s ago"), "{text}");
         assert!(time(now, at).into_string().contains("in 65 s"));
         for (ms, text) in [(999, "999 ms"), (119_999, "119 s"), (120_000, "2 min"), (172_800_000, "2 d")] {
@@ -264,7 +359,7 @@ mod tests {
         let text =
             json_value("Members", &json!([{ "name": "one" }, { "name": "two", "lag": 3, "up": true }]));
         let text = text.into_string();
-        for part in ["<caption>Members</caption>", "<th scope=\"col\">lag</th>", "unknown", "<td>yes</td>"] {
+        for part in ["<caption>Members</caption>", "<th scope=\"col\">lag</th>", "unknown", ">yes</td>"] {
             assert!(text.contains(part), "{part}: {text}");
         }
     }

@@ -7,6 +7,7 @@ use super::{
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use holdfast_api::Problem;
+use holdfast_server::browser::may;
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -113,6 +114,14 @@ impl FormData {
     }
 }
 
+/// What a form's page shows when it is rendered again.
+#[derive(Clone)]
+pub(crate) enum Answer {
+    /// The notice that it was executed.
+    Done(Markup),
+    Rejected(Box<RejectedForm>),
+}
+
 /// A refused form that goes back to its page.
 #[derive(Clone)]
 pub(crate) struct RejectedForm {
@@ -122,7 +131,7 @@ pub(crate) struct RejectedForm {
 }
 
 /// The forms of a page, with what the page knows for them.
-#[derive(Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Forms {
     hidden: Vec<(&'static str, String)>,
     values: Vec<(&'static str, String)>,
@@ -166,29 +175,62 @@ impl Forms {
         self
     }
 
-    /// Renders the forms of these actions that the user has access to.
-    pub(crate) fn show(
-        &self,
-        page: &PageContext,
-        actions: impl IntoIterator<Item = &'static Action>,
-    ) -> Markup {
-        let may = |action: &&Action| holdfast_server::browser::may(&page.user.roles, &action.operation);
-        let actions: Vec<_> =
-            actions.into_iter().filter(may).filter(|action| self.has_choices(action)).collect();
-        // The script replaces the forms of an open page when this changes. Their request ids always do.
-        let keys: Vec<_> = actions.iter().map(|action| action.key).collect();
-        let version = digest(&format!("{keys:?} {self:?} {}", page.is_reauthenticated));
+    /// Leads to another page once the action is executed. Without this, the user stays on the form's page.
+    pub(crate) fn then(self, url: impl ToString) -> Self {
+        self.hidden(NEXT_PAGE, url)
+    }
+
+    /// A section with the forms of those actions that the user has access to, each folded.
+    pub(crate) fn show(&self, page: &PageContext, actions: impl IntoIterator<Item = &'static Action>) -> Markup {
+        let forms = self.folded(page, actions);
         html! {
-            section .acts #acts data-renewed data-of=(version) aria-labelledby="acts-heading" {
+            section .card.acts #acts data-renewed aria-labelledby="acts-heading" {
                 h2 #acts-heading { "Actions" }
-                @for action in &actions { (self.form(page, action)) }
-                @if actions.is_empty() { p { "None: your role has read access only." } }
+                @if forms.0.is_empty() { p .note { "None: your role has read access only." } } @else { (forms) }
                 @if !self.unavailable.is_empty() {
                     h3 { "Not available now" }
                     dl { @for (title, why) in &self.unavailable { dt { (title) } dd { (why) } } }
                 }
             }
         }
+    }
+
+    /// The folded forms alone. In a `.toolbar`, each is a button that opens a panel.
+    pub(crate) fn folded(&self, page: &PageContext, actions: impl IntoIterator<Item = &'static Action>) -> Markup {
+        html! {
+            @for action in actions.into_iter().filter(|action| self.is_available(page, action)) {
+                details .act open[page.entered(action).is_some() || page.url.param(OPEN) == action.key] {
+                    summary id={ (action.key) "-summary" } { (action.title) }
+                    div { (self.form(page, action)) }
+                }
+            }
+        }
+    }
+
+    /// The form of one action, not folded. Nothing if the user has no access to it.
+    pub(crate) fn open(&self, page: &PageContext, action: &Action) -> Markup {
+        html! { @if self.is_available(page, action) { div id={ (action.key) "-summary" } { (self.form(page, action)) } } }
+    }
+
+    /// One button that sends the hidden values; a page can have many of one action. Nothing if the user has no access.
+    pub(crate) fn button(&self, page: &PageContext, action: &Action, label: &str) -> Markup {
+        html! {
+            @if may(&page.user.roles, &action.operation) {
+                form .inline method="post" action={ "/do/" (action.key) } {
+                    (hidden_fields(page, &self.hidden_pairs(page)))
+                    button title=(action.note) { (label) }
+                }
+            }
+        }
+    }
+
+    fn is_available(&self, page: &PageContext, action: &Action) -> bool {
+        may(&page.user.roles, &action.operation) && self.has_choices(action)
+    }
+
+    fn hidden_pairs(&self, page: &PageContext) -> Vec<(String, String)> {
+        let pairs = self.hidden.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
+        pairs.chain([(PAGE.to_owned(), page.url.with(OPEN, ""))]).collect()
     }
 
     fn has_choices(&self, action: &Action) -> bool {
@@ -219,8 +261,7 @@ impl Forms {
 
     fn form(&self, page: &PageContext, action: &Action) -> Markup {
         let fields: Vec<_> = action.fields.iter().filter(|field| self.is_shown(field)).collect();
-        let mut hidden: Vec<_> =
-            self.hidden.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
+        let mut hidden = self.hidden_pairs(page);
         // The command before anything is entered: `holdfast scale PROCESS=REPLICAS`.
         let names = fields.iter().map(|field| (field.name.to_owned(), field.name.to_uppercase()));
         let pattern = FormData(hidden.iter().cloned().chain(names).collect());
@@ -230,17 +271,15 @@ impl Forms {
         let entered = page.entered(action);
         let needs_login = action.operation.needs_reauthentication && !page.is_reauthenticated;
         html! {
-            details .act open[entered.is_some() || page.url.param(OPEN) == action.key] {
-                summary id={ (action.key) "-summary" } { (action.title) }
-                @if needs_login { (log_in_again(page, action)) }
-                @if !needs_login || entered.is_some() { form method="post" action={ "/do/" (action.key) } {
+            @if needs_login { (log_in_again(page, action)) }
+            @if !needs_login || entered.is_some() {
+                form method="post" action={ "/do/" (action.key) } {
                     (hidden_fields(page, &hidden))
-                    input type="hidden" name=(PAGE) value=(page.url);
-                    @for field in fields { (self.input(action.key, field, entered)) }
+                    div .fields { @for field in fields { (self.input(action.key, field, entered)) } }
                     p .note { (action.note) @if action.is_guarded() { " You will be asked to confirm." } }
-                    button { (action.title) }
+                    button .primary { (action.title) }
                     (components::command(&action.command_line(&pattern)))
-                } }
+                }
             }
         }
     }
@@ -322,5 +361,7 @@ pub(crate) fn hidden_fields(page: &PageContext, fields: &[(String, String)]) -> 
 const OPEN: &str = "open";
 /// The field with the URL of the form's page.
 pub(crate) const PAGE: &str = "from_page";
+/// The field with the URL of the page that follows the action, if that is another.
+pub(crate) const NEXT_PAGE: &str = "to_page";
 /// The field with the request id.
 pub(crate) const REQUEST: &str = "request_id";

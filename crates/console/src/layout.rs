@@ -2,6 +2,7 @@
 
 use super::{
     actions, assets, components,
+    forms::Answer,
     page_context::{ApiResult, PageContext},
     session_path, submit_results,
 };
@@ -12,25 +13,44 @@ use axum::{
 use holdfast_api::{Problem, operation::Declared, routes};
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-/// The menu: path, title, and the operation that the page reads. Users without access to it do not see the entry.
-pub(crate) static MENU: [(&str, &str, Declared); 16] = [
-    ("/", "Overview", routes::EVENTS.declared()),
-    ("/apps", "Apps", routes::APPS.declared()),
-    ("/config", "Configuration", routes::NAMESPACES.declared()),
-    ("/changes", "Changes", routes::CHANGES.declared()),
-    ("/routes", "Routes", routes::ROUTES.declared()),
-    ("/certificates", "Certificates", routes::CERTIFICATES.declared()),
-    ("/volumes", "Volumes", routes::VOLUMES.declared()),
-    ("/nodes", "Nodes", routes::NODES.declared()),
-    ("/cluster", "Cluster", routes::CLUSTER.declared()),
-    ("/events", "Events", routes::EVENTS.declared()),
-    ("/audit", "Audit log", routes::AUDIT.declared()),
-    ("/requests", "Requests", routes::REQUEST.declared()),
-    ("/views", "Views", routes::VIEWS.declared()),
-    ("/members", "Users", routes::OWN_TOKENS.declared()),
-    ("/tokens", "Tokens", routes::TOKENS.declared()),
-    ("/channels", "Notifications", routes::CHANNELS.declared()),
+/// A page in the menu: path, title, and the operation that it reads. Users without access to that do not see it.
+type MenuPage = (&'static str, &'static str, Declared);
+
+/// The entries of the menu, each with its pages, which are tabs. An entry leads to the first that the user can see.
+static MENU: [(&str, &[MenuPage]); 6] = [
+    ("Overview", &[("/", "Overview", routes::APPS.declared())]),
+    ("Resources", &[
+        ("/routes", "Routes", routes::ROUTES.declared()),
+        ("/certificates", "Certificates", routes::CERTIFICATES.declared()),
+        ("/volumes", "Volumes", routes::VOLUMES.declared()),
+        ("/apps", "Apps", routes::APPS.declared()),
+    ]),
+    ("Configuration", &[
+        ("/config", "Namespaces", routes::NAMESPACES.declared()),
+        ("/changes", "Changes", routes::CHANGES.declared()),
+    ]),
+    ("Hosts", &[
+        ("/nodes", "Hosts", routes::NODES.declared()),
+        ("/cluster", "Servers", routes::CLUSTER.declared()),
+        ("/views", "Views", routes::VIEWS.declared()),
+    ]),
+    ("Activity", &[
+        ("/activity", "Activity", routes::EVENTS.declared()),
+        ("/events", "Events", routes::EVENTS.declared()),
+        ("/audit", "Audit log", routes::AUDIT.declared()),
+        ("/requests", "Requests", routes::REQUEST.declared()),
+    ]),
+    ("Settings", &[
+        ("/members", "Users", routes::OWN_TOKENS.declared()),
+        ("/tokens", "Tokens", routes::TOKENS.declared()),
+        ("/channels", "Notifications", routes::CHANNELS.declared()),
+    ]),
 ];
+
+/// The title of a page in the menu.
+pub(crate) fn menu_title(path: &str) -> Option<&'static str> {
+    MENU.iter().flat_map(|(_, pages)| *pages).find(|(known, ..)| *known == path).map(|(_, title, _)| *title)
+}
 
 /// When an open page is loaded again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +69,6 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 /// Adds the security headers of every response.
 pub(crate) fn secured(mut response: Response) -> Response {
     let fixed = [
-        (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::REFERRER_POLICY, "no-referrer"),
         (header::X_FRAME_OPTIONS, "DENY"),
@@ -60,12 +79,13 @@ pub(crate) fn secured(mut response: Response) -> Response {
     for (name, value) in fixed {
         headers.insert(name, HeaderValue::from_static(value));
     }
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
 }
 
 /// A whole page. With a CSRF token, its links and forms stay in that session.
-fn document(title: &str, csrf: Option<&str>, body: Markup) -> Response {
+fn document(title: &str, csrf: Option<&str>, assets: &Markup, body: Markup) -> Response {
     let body = csrf.map(|token| PreEscaped(session_path::links(token, &body.0))).unwrap_or(body);
     let page = html! {
         (DOCTYPE)
@@ -75,9 +95,8 @@ fn document(title: &str, csrf: Option<&str>, body: Markup) -> Response {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta name="color-scheme" content="light dark";
                 title { (title) " · Holdfast" }
-                link rel="icon" type="image/svg+xml" href=(assets::ICON.path);
-                link rel="stylesheet" href=(assets::STYLE.path) integrity=(assets::STYLE.integrity);
-                script defer src=(assets::SCRIPT.path) integrity=(assets::SCRIPT.integrity) {}
+                (assets::tags(&assets::COMMON).unwrap_or_default())
+                (assets)
             }
             (body)
         }
@@ -90,14 +109,19 @@ pub(crate) fn public_page(title: &str, csrf: Option<&str>, content: &Markup) -> 
     document(
         title,
         csrf,
+        &Markup::default(),
         html! {
-            body {
+            body .public {
                 a .skip href="#main" { "Skip to content" }
-                header { p .brand { "Holdfast" } }
+                header .top { p .brand { (logo()) "Holdfast" } }
                 main #main tabindex="-1" { (content) }
             }
         },
     )
+}
+
+fn logo() -> Markup {
+    html! { svg viewBox="0 0 16 16" aria-hidden="true" { rect width="16" height="16" rx="4" {} path d="M5 4v8M11 4v8M5 8h6" {} } }
 }
 
 /// A page that shows only a problem, with its status.
@@ -115,22 +139,28 @@ pub(crate) fn with_status(mut response: Response, problem: &Problem) -> Response
 impl PageContext {
     /// Renders a page, or the problem that prevents it.
     pub(crate) fn render(&self, title: &str, refresh: Refresh, content: ApiResult<Markup>) -> Response {
-        match (content, &self.rejected) {
-            (Ok(content), None) => document(title, Some(&self.csrf), self.body(refresh, &content)),
-            (Ok(content), Some(rejected)) => document(
-                title,
-                Some(&self.csrf),
-                self.body(Refresh::Never, &submit_results::refused(rejected, &content)),
-            ),
+        let document = |refresh, content: &Markup| {
+            document(title, Some(&self.csrf), &self.included(), self.body(refresh, content))
+        };
+        match (content, &self.answer) {
+            (Ok(content), None) => document(refresh, &content),
+            (Ok(content), Some(Answer::Done(notice))) => document(refresh, &html! { (notice) (content) }),
+            (Ok(content), Some(Answer::Rejected(rejected))) => {
+                document(Refresh::Never, &submit_results::refused(rejected, &content))
+            }
             (Err(problem), _) => {
-                let content = html! {
-                    h1 { (title) }
-                    (components::problem(&problem))
-                    @if problem.code == holdfast_api::Code::NoQuorum {
-                        p { a href={ (self.url.path) "?consistency=stale" } { "Show the last data of this server" } }
-                    }
-                };
-                with_status(document(title, Some(&self.csrf), self.body(Refresh::Never, &content)), &problem)
+                let content = html! { h1 { (title) } (self.problem(&problem)) };
+                with_status(document(Refresh::Never, &content), &problem)
+            }
+        }
+    }
+
+    /// A problem that prevents a page, with the way to older data if there is one.
+    pub(crate) fn problem(&self, problem: &Problem) -> Markup {
+        html! {
+            (components::problem(problem))
+            @if problem.code == holdfast_api::Code::NoQuorum {
+                p { a href=(self.url.with("consistency", "stale")) { "Show the last data of this server" } }
             }
         }
     }
@@ -142,13 +172,15 @@ impl PageContext {
             None => "/live".to_owned(),
         });
         let every = (refresh == Refresh::OnEventsAndTimer).then_some(5);
+        let url = self.answer.is_some().then_some(&self.url);
         html! {
-            body data-live=[live] data-every=[every] data-now=(self.now.as_ms()) {
+            body data-live=[live] data-every=[every] data-now=(self.now.as_ms()) data-url=[url] {
                 a .skip href="#main" { "Skip to content" }
                 (self.header())
                 div #lost role="alert" {}
                 div #said role="status" {}
                 main #main tabindex="-1" {
+                    (self.menu_tabs())
                     (content)
                     p .asof #asof data-renewed {
                         @if let Some(event) = freshness.event { "As of event " (event) ", loaded " } @else { "Loaded " }
@@ -167,39 +199,58 @@ impl PageContext {
         }
     }
 
-    /// The path of the menu entry that this page belongs to.
-    fn menu_path(&self) -> &'static str {
-        if let Some(action) = self.url.path.strip_prefix("/do/").and_then(actions::find) {
-            return action.menu_path();
+    /// The path of the page in the menu that this page belongs to.
+    fn menu_path(&self) -> &str {
+        let path = self.url.path.as_str();
+        match path.strip_prefix("/do/").and_then(actions::find) {
+            Some(action) => action.menu_path(),
+            None if path.starts_with("/apps/") => "/",
+            None => path.match_indices('/').nth(1).map_or(path, |(end, _)| &path[..end]),
         }
-        let first = self.url.path.split('/').nth(1).unwrap_or_default();
-        MENU.iter().find(|(path, ..)| path[1..] == *first).map_or("/", |(path, ..)| path)
+    }
+
+    fn visible(&self, pages: &'static [MenuPage]) -> impl Iterator<Item = &'static MenuPage> {
+        pages.iter().filter(|(.., read)| holdfast_server::browser::may(&self.user.roles, read))
+    }
+
+    /// The other pages of this page's entry in the menu.
+    fn menu_tabs(&self) -> Markup {
+        let current = self.menu_path();
+        let entry = MENU.iter().find(|(_, pages)| pages.len() > 1 && pages.iter().any(|(path, ..)| *path == current));
+        html! {
+            @if let Some((title, pages)) = entry {
+                (components::tabs(title, self.visible(pages).map(|(path, title, _)| (*path, *title, *path == current))))
+            }
+        }
     }
 
     fn header(&self) -> Markup {
         let current = self.menu_path();
+        let search = if self.url.path == "/search" { self.url.param("q") } else { String::new() };
         html! {
-            header {
-                p .brand { a href="/" { "Holdfast" } }
-                nav aria-label="Pages" {
-                    ul {
-                        @for (path, title, read) in &MENU {
-                            @if holdfast_server::browser::may(&self.user.roles, read) {
-                                li { a href=(path) aria-current=[(*path == current).then_some("page")] { (title) } }
-                            }
+            header .top {
+                p .brand { a href="/" { (logo()) "Holdfast" } }
+                nav #menu aria-label="Menu" {
+                    @for (title, pages) in &MENU {
+                        @if let Some((first, ..)) = self.visible(pages).next() {
+                            a href=(first) aria-current=[pages.iter().any(|(path, ..)| *path == current).then_some("true")] { (title) }
                         }
                     }
                 }
+                form .search role="search" aria-label="Everything" action="/search" {
+                    input #q name="q" type="search" value=(search) autocomplete="off" aria-keyshortcuts="/"
+                        aria-label="Search apps, hosts, keys, users and ids" placeholder="Search   /";
+                }
                 @if self.orgs().len() > 1 {
-                    form .who method="post" action="/org" aria-label="Org" {
+                    form .orgs method="post" action="/org" aria-label="Org" {
                         @for org in self.orgs() { button name="org" value=(org) disabled[org.as_str() == self.org()] { (org) } }
                     }
                 }
-                form .who method="post" action="/logout" {
-                    span {
+                form .who method="post" action="/logout" data-user=(self.user.principal) {
+                    span title=(self.user.principal) {
+                        @if let Some(name) = &self.user.member { strong { (name) } " · " }
                         (self.user.role)
                         @if let Some(org) = &self.user.org { " in " (org) }
-                        ", " span .id { (self.user.principal) }
                     }
                     button { "Log out" }
                 }

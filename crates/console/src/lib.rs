@@ -56,7 +56,7 @@ pub fn router(http: Http, api: Router) -> Router {
         .route("/login/{provider}/callback", get(login::finish))
         .route("/logout", post(login::logout))
         .route("/org", post(login::select_org))
-        .route("/instances/{id}/log", get(pages::logs::show))
+        .route("/instances/{id}/log", get(pages::app::logs::show))
         .route("/do/{action}", get(submit::reloaded).post(submit::submit))
         .route(pages::events::LIVE, get(pages::events::live))
         .merge(pages::router())

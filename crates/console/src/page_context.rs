@@ -3,7 +3,8 @@
 use super::{
     Console,
     actions::Action,
-    forms::{FormData, RejectedForm},
+    assets::{self, Asset},
+    forms::{Answer, FormData},
     layout, login,
     pages::events,
     session_path,
@@ -23,6 +24,7 @@ use holdfast_api::{
 use holdfast_domain::Actor;
 use holdfast_server::browser::{Browser, FormOutcome, UNATTENDED, connection_of};
 use holdfast_types::{EventId, Name, RequestId, Timestamp, limits};
+use maud::Markup;
 use serde::de::DeserializeOwned;
 use std::{
     collections::BTreeSet,
@@ -52,8 +54,10 @@ pub(crate) struct PageContext {
     pub(crate) user: Whoami,
     pub(crate) now: Timestamp,
     pub(crate) url: PageUrl,
-    /// The refused form that this page is rendered again for.
-    pub(crate) rejected: Option<RejectedForm>,
+    /// The answer to the form that this page is rendered again for.
+    pub(crate) answer: Option<Answer>,
+    /// The elements that load its own scripts and styles.
+    included: Mutex<Markup>,
     freshness: Mutex<Freshness>,
 }
 
@@ -96,7 +100,7 @@ impl PageUrl {
         let others = params.iter().filter(|(key, _)| key != name);
         let mut pairs: Vec<(&str, &(dyn Display + Sync))> = vec![(name, &value)];
         pairs.extend(others.map(|(name, value)| (name.as_str(), value as _)));
-        format!("{}?{}", self.path, query(&pairs))
+        Self { path: self.path.clone(), query: query(&pairs) }.to_string()
     }
 }
 
@@ -200,12 +204,28 @@ impl PageContext {
         self.freshness.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Renders the page of a refused form again, with the user's input. None if the page no longer exists.
-    pub(crate) async fn render_again(&self, page: &str, rejected: RejectedForm) -> Option<Response> {
+    /// Loads scripts and styles with this page.
+    ///
+    /// # Errors
+    /// A notice to show instead of what needs them, if a library is missing.
+    pub(crate) fn include(&self, assets: &[Asset]) -> Result<(), Markup> {
+        let (tags, mut included) = (assets::tags(assets)?, self.included.lock().unwrap_or_else(PoisonError::into_inner));
+        if !included.0.contains(&tags.0) {
+            included.0.push_str(&tags.0);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn included(&self) -> Markup {
+        self.included.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Renders the page of a form again, with the answer. None if the page no longer exists.
+    pub(crate) async fn render_again(&self, page: &str, answer: Answer) -> Option<Response> {
         let mut request = Request::get(page).body(Body::empty()).ok()?;
         request.headers_mut().clone_from(&self.headers);
         *request.extensions_mut() = connection_of(&self.connection);
-        request.extensions_mut().insert(rejected);
+        request.extensions_mut().insert(answer);
         let pages = self.console.pages.clone();
         let response = pages.oneshot(request).await.unwrap_or_else(|never| match never {});
         response.status().is_success().then_some(response)
@@ -213,8 +233,10 @@ impl PageContext {
 
     /// What the user entered into the form of an action that was refused.
     pub(crate) fn entered(&self, action: &Action) -> Option<&FormData> {
-        let rejected = self.rejected.as_ref().filter(|rejected| rejected.action.key == action.key);
-        rejected.map(|rejected| &rejected.form)
+        match &self.answer {
+            Some(Answer::Rejected(rejected)) if rejected.action.key == action.key => Some(&rejected.form),
+            _ => None,
+        }
     }
 
     pub(crate) fn org(&self) -> &str {
@@ -288,7 +310,8 @@ impl FromRequestParts<Console> for PageContext {
             user,
             now: http.core().now(),
             url,
-            rejected: parts.extensions.get::<RejectedForm>().cloned(),
+            answer: parts.extensions.get::<Answer>().cloned(),
+            included: Mutex::default(),
             freshness: Mutex::default(),
         })
     }

@@ -2,7 +2,7 @@
 
 use super::{
     actions::{self, Action, IF_MATCH},
-    forms::{self, FormData, KIND_UNKNOWN, RejectedForm},
+    forms::{self, Answer, FormData, KIND_UNKNOWN, RejectedForm},
     layout::{self, Refresh},
     login,
     page_context::{ApiResult, PageContext, body_of, encoded, parse},
@@ -17,13 +17,14 @@ use axum::{
 use holdfast_api::{Code, ConfirmedBy, Outcome, Problem, routes};
 use holdfast_server::browser::{Browser, FormOutcome, read_form};
 use holdfast_types::ValueKind;
-use maud::Markup;
 use serde_json::Value;
 
 /// The body of a form of the web page.
 pub const FORM_BODY: usize = 64 << 10;
 /// The same of a form into which a value is typed. Browsers send one byte as up to three, and a line break as six.
 const VALUE_FORM_BODY_BYTES: usize = FORM_BODY + 6 * holdfast_types::limits::CONFIG_VALUE_BYTES;
+/// How long the result of an action waits for the page that it is shown on.
+const RENDER_AGAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// `POST /do/{action}`
 pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: Request) -> Response {
@@ -51,7 +52,7 @@ pub(crate) async fn submit(page: PageContext, Path(key): Path<String>, request: 
         return outcome.on(refuse(&page, action, &form, &problem, false).await);
     }
     match call(&page, action, &form, is_explanation).await {
-        Ok(content) => page.render(action.title, Refresh::Never, Ok(content)),
+        Ok(response) => response,
         Err(problem) => refuse(&page, action, &form, &problem, !is_explanation).await,
     }
 }
@@ -116,7 +117,7 @@ async fn call(
     action: &Action,
     form: &FormData,
     is_explanation: bool,
-) -> ApiResult<Markup> {
+) -> ApiResult<Response> {
     let explain = if is_explanation { format!("?{}", routes::EXPLAIN_FLAG) } else { String::new() };
     let mut request = Request::builder()
         .method(action.operation.method)
@@ -135,11 +136,20 @@ async fn call(
     };
     let response = body_of(page.send(request.body(body)).await?).await;
     let body = response.map_err(|problem| Box::new(name_field(action, form, *problem)))?;
-    match is_explanation {
-        true => Ok(submit_results::explanation(page, action, form, &parse(&body)?)),
-        false if body.is_empty() => Ok(submit_results::done(action, form, &Value::Null)),
-        false => Ok(submit_results::done(action, form, &parse(&body)?)),
+    let render = |content| page.render(action.title, Refresh::Never, Ok(content));
+    if is_explanation {
+        return Ok(render(submit_results::explanation(page, action, form, &parse(&body)?)));
     }
+    let result = if body.is_empty() { Value::Null } else { parse(&body)? };
+    // A guarded action has left its page for the explanation, and may have removed what that shows.
+    if !action.is_guarded() {
+        let to = form.get(if form.has(forms::NEXT_PAGE) { forms::NEXT_PAGE } else { forms::PAGE });
+        let again = page.render_again(to, Answer::Done(submit_results::notice(action, form, &result)));
+        if let Ok(Some(response)) = tokio::time::timeout(RENDER_AGAIN_TIMEOUT, again).await {
+            return Ok(response);
+        }
+    }
+    Ok(render(submit_results::done(action, form, &result)))
 }
 
 /// The response to a form that was not executed: its page again, with the input, or else a page with the problem.
@@ -156,7 +166,7 @@ async fn refuse(
     }
     let again = if form.get(EXPLAINED).is_empty() && problem.outcome == Outcome::NotExecuted {
         let rejected = RejectedForm { action, form: form.without_secret(), problem: problem.clone() };
-        page.render_again(form.get(forms::PAGE), rejected).await
+        page.render_again(form.get(forms::PAGE), Answer::Rejected(Box::new(rejected))).await
     } else {
         None
     };

@@ -4,7 +4,7 @@ use super::{
     actions::{ACKNOWLEDGE, Action},
     components::{self, event_link, table},
     forms::{self, FormData, RejectedForm},
-    layout::MENU,
+    layout::menu_title,
     page_context::{PageContext, encoded},
 };
 use holdfast_api::{
@@ -33,9 +33,9 @@ pub(crate) fn explanation(
     html! {
         h1 { "Confirm: " (explained.act) }
         p { strong { "Nothing has been done yet." } }
-        (effects(explained))
-        h2 { "Confirm" }
-        form method="post" action={ "/do/" (action.key) } {
+        section .card { (effects(explained)) }
+        form .card method="post" action={ "/do/" (action.key) } {
+            h2 { "Confirm" }
             (forms::hidden_fields(page, &kept(form)))
             input type="hidden" name=(EXPLAINED) value="yes";
             input type="hidden" name=(CONFIRM) value=(explained.token);
@@ -60,7 +60,7 @@ pub(crate) fn explanation(
                     ", unless the state shown here changes."
                 }
             }
-            button { "Confirm: " (explained.act) }
+            button .primary { "Confirm: " (explained.act) }
             " "
             a href=(action.menu_path()) { "Cancel" }
         }
@@ -88,15 +88,28 @@ fn kept(form: &FormData) -> Vec<(String, String)> {
     form.0.iter().filter(|(name, _)| !renewed.contains(&name.as_str())).cloned().collect()
 }
 
-/// The result of an action that was executed.
+/// The page with the result of an action that was executed.
 pub(crate) fn done(action: &Action, form: &FormData, value: &Value) -> Markup {
+    let (title, news, details) = result(action, form, value);
+    // What was deleted has no page.
+    let has_page = action.name_to_confirm(form).is_empty();
+    html! { h1 { (title) } section .card { (news) @if has_page { (links(form)) } (details) } }
+}
+
+/// The same, above the page of the form.
+pub(crate) fn notice(action: &Action, form: &FormData, value: &Value) -> Markup {
+    let (title, news, details) = result(action, form, value);
+    html! { div .notice.done #done role="status" { strong { (title) } (news) details { summary { "Receipt" } (details) } } }
+}
+
+/// The title of a result, what the user needs of it, and its record.
+fn result(action: &Action, form: &FormData, value: &Value) -> (String, Markup, Markup) {
     let receipt = serde_json::from_value::<Receipt>(value.clone()).ok();
     // These have no receipt that would tell.
     let is_started = [routes::VOLUME_RESTORE.path(), routes::CLUSTER_BACKUP.path()]
         .contains(&action.operation.path)
         || receipt.as_ref().is_some_and(|receipt| receipt.started().is_some());
-    html! {
-        h1 { (action.title) @if is_started { ": started" } @else { ": executed" } }
+    let news = html! {
         @if is_started { p { "It is not finished yet, and can still fail." } }
         @if let Some(receipt) = &receipt {
             (receipt_of(form, receipt))
@@ -107,14 +120,22 @@ pub(crate) fn done(action: &Action, form: &FormData, value: &Value) -> Markup {
                 @if let Some(event) = done.event { dt { "Event" } dd { (event_link(event)) } }
                 @if let Some(gap) = done.gap_ms { dt { "Writes interrupted for" } dd { (components::span(gap)) } }
             }
-            // What was deleted has no page.
-            @if action.name_to_confirm(form).is_empty() { (links(form)) }
         } @else {
             (components::json_value("Result", value))
         }
+    };
+    let details = html! {
+        @if let Some(receipt) = &receipt {
+            (table("", "Events", "none", &receipt.events, &[
+                ("Event", &|event| event_link(event.id)),
+                ("Type", &|event| html! { (event.kind) }),
+                ("Subject", &|event| html! { span .id { (event.subject) } }),
+            ]))
+        }
         (where_recorded(action, form))
         (components::command(&action.command_line(form)))
-    }
+    };
+    (format!("{}: {}", action.title, if is_started { "started" } else { "executed" }), news, details)
 }
 
 fn receipt_of(form: &FormData, receipt: &Receipt) -> Markup {
@@ -132,12 +153,6 @@ fn receipt_of(form: &FormData, receipt: &Receipt) -> Markup {
             } }
         }
         @if let Some(change) = &result.change { p { a href={ "/changes/" (change) } { "Show the change" } } }
-        (links(form))
-        (table("", "Events", "none", &receipt.events, &[
-            ("Event", &|event| event_link(event.id)),
-            ("Type", &|event| html! { (event.kind) }),
-            ("Subject", &|event| html! { span .id { (event.subject) } }),
-        ]))
     }
 }
 
@@ -219,7 +234,7 @@ fn with_known_request(action: &Action, problem: &Problem) -> Problem {
 fn where_recorded(action: &Action, form: &FormData) -> Markup {
     let request = |id| format!("/requests?id={}", encoded(form.get(id)));
     let path = action.menu_path();
-    let title = MENU.iter().find(|(known, ..)| *known == path).map_or("Overview", |(_, title, _)| title);
+    let title = menu_title(path).unwrap_or("Overview");
     html! {
         @if action.operation.has_verdict {
             p { "Request " a .id href=(request(forms::REQUEST)) { (form.get(forms::REQUEST)) } " has the outcome." }

@@ -8,15 +8,15 @@
   const SILENCE = 25000; // The server sends a heartbeat every ten seconds.
   const AGAIN = 2000;
   const APART = 1000; // Between two loads of the page.
-  const LINES = 5000;
   const LOGIN = 600000; // The longest time that a login takes at a provider.
 
   // The token is a prefix of every path (session_path.rs). It moves to localStorage, which no other port can read.
   const PREFIX = /^\/s\/[0-9a-f]{32}(?=\/)/;
   const own = location.pathname.match(PREFIX)?.[0] ?? "";
   const plain = (path) => path.replace(PREFIX, "");
-  const here = plain(location.pathname) + location.search;
-  const visitor = (page) => page.querySelector(".who .id")?.textContent;
+  // The answer to a form is the page that the form was on.
+  const here = body.dataset.url ?? plain(location.pathname) + location.search;
+  const visitor = (page) => page.querySelector(".who")?.dataset.user;
   const storage = (() => {
     try {
       return localStorage;
@@ -88,7 +88,8 @@
   const ages = () => {
     for (const at of document.querySelectorAll("[data-since]")) {
       const ms = now() - Number(at.dataset.since);
-      at.textContent = ms < 0 ? `in ${span(-ms)}` : `${span(ms)} ago`;
+      const age = Math.abs(ms) < 1000 ? "just now" : ms < 0 ? `in ${span(-ms)}` : `${span(ms)} ago`;
+      if (at.textContent !== age) at.textContent = age;
     }
     for (const at of document.querySelectorAll("[data-until]")) {
       const ms = Number(at.dataset.until) - now();
@@ -97,48 +98,25 @@
   };
   setInterval(ages, 1000);
 
-  const follow = () => {
-    const log = document.getElementById("log");
-    const place = document.getElementById("follow");
-    if (!log || !place) return;
-    const button = document.createElement("button");
-    const state = document.createElement("span");
-    state.setAttribute("role", "status");
-    let stop = null;
-    const idle = (why) => {
-      stop = null;
-      button.textContent = "Follow";
-      state.textContent = why;
-    };
-    const run = () => {
-      const [stream, text] = [new EventSource(inSession(log.dataset.follow)), new TextDecoder()];
-      let opened = false;
-      stop = (why) => {
-        stream.close();
-        idle(why);
-      };
-      button.textContent = "Stop following";
-      state.textContent = " New lines are added below.";
-      stream.onopen = () => (opened = true);
-      stream.addEventListener("log", ({ data }) => {
-        const value = text.decode(Uint8Array.from(atob(data), (c) => c.charCodeAt(0)), { stream: true });
-        const stays = log.scrollTop + log.clientHeight >= log.scrollHeight - 8;
-        const lines = (log.textContent + value).split("\n");
-        log.textContent = lines.slice(-LINES).join("\n");
-        if (stays) log.scrollTop = log.scrollHeight;
-      });
-      // A new stream would repeat lines.
-      stream.onerror = () => {
-        const at = new Date(now()).toISOString().slice(11, 19);
-        stop(opened ? ` The stream ended at ${at} UTC.` : " The log cannot be followed: reload the page.");
-      };
-    };
-    button.addEventListener("click", () => (stop ? stop(" Stopped.") : run()));
-    idle("");
-    place.append(button, state);
-    log.scrollTop = log.scrollHeight;
+  // For the scripts of single pages.
+  window.holdfast = { inSession, now };
+
+  // The panel of a toolbar closes with Escape or a click beside it.
+  const closePanels = (except) => {
+    for (const panel of document.querySelectorAll(".toolbar > details[open]")) panel.open = panel.contains(except);
   };
-  follow();
+  addEventListener("click", ({ target }) => closePanels(target));
+  addEventListener("keydown", (event) => {
+    const { key, target } = event;
+    if (key === "Escape") {
+      target.closest(".toolbar > details")?.querySelector("summary").focus();
+      closePanels(null);
+    }
+    const isShortcut = key === "/" || (key === "k" && (event.ctrlKey || event.metaKey));
+    if (!isShortcut || target.closest("input, textarea, select")) return;
+    event.preventDefault();
+    document.getElementById("q")?.select();
+  });
 
   if (!body.dataset.live || !window.EventSource) return;
 
@@ -182,15 +160,17 @@
     say("Your session has ended. The data on this page is old.", true);
   };
 
-  // Replaces the parts that have changed, except open ones, and keeps the focus.
+  // Forms have new request ids each time, and ages are updated here.
+  const content = (part) => part.innerHTML.replace(/(?<=name="request_id" value=")[^"]*|[^<>]*(?=<\/time>)/g, "");
+  const isEdited = (part) => [...part.querySelectorAll("input, textarea")].some((it) => it.value !== it.defaultValue);
+
+  // Replaces the parts that have changed, except open and edited ones, and keeps the focus.
   const renew = (next) => {
     const kept = document.activeElement;
     const sign = kept && (kept.getAttribute("href") || kept.id);
     for (const old of document.querySelectorAll("[data-renewed][id]")) {
       const fresh = next.getElementById(old.id);
-      if (!fresh || old.querySelector("details[open]")) continue;
-      // Forms have new request ids each time: they are replaced only when `of` changes.
-      if (old.innerHTML === fresh.innerHTML || (old.dataset.of && old.dataset.of === fresh.dataset.of)) continue;
+      if (!fresh || old.querySelector("details[open]") || isEdited(old) || content(old) === content(fresh)) continue;
       const had = old.contains(kept);
       old.replaceChildren(...document.importNode(fresh, true).childNodes);
       for (const name of Object.keys(fresh.dataset)) old.dataset[name] = fresh.dataset[name];
@@ -203,6 +183,7 @@
     body.dataset.now = next.body.dataset.now;
     ahead = Number(next.body.dataset.now) - Date.now();
     ages();
+    dispatchEvent(new Event("renewed"));
   };
 
   const read = async () => {
@@ -295,9 +276,9 @@
 
   // Without a stream, check server and session first: otherwise the input could be lost.
   addEventListener("submit", async (event) => {
-    if (stream) return;
-    event.preventDefault();
     const form = event.target;
+    if (stream || form.method !== "post") return;
+    event.preventDefault();
     const answers = (error) => {
       failed(error);
       return error.message.startsWith("answers");

@@ -1,20 +1,23 @@
 //! One file per resource, named as in `api` and in `holdfast_server::resources`. Each page reads rows from the API and renders
 //! them with a pure function; `ACTIONS` are its forms.
 
+pub(crate) mod activity;
+pub(crate) mod app;
 pub(crate) mod apps;
 pub(crate) mod audit;
 pub(crate) mod certificates;
 pub(crate) mod channels;
 pub(crate) mod cluster;
 pub(crate) mod config;
-pub(crate) mod environments;
 pub(crate) mod events;
-pub(crate) mod logs;
+pub(crate) mod graphs;
+pub(crate) mod new_app;
 mod node_diagram;
 pub(crate) mod nodes;
 pub(crate) mod overview;
 pub(crate) mod requests;
 pub(crate) mod routes;
+pub(crate) mod search;
 pub(crate) mod system;
 pub(crate) mod tokens;
 pub(crate) mod users;
@@ -28,7 +31,11 @@ use maud::{Markup, html};
 /// All actions, with the path of their page in the menu.
 pub(crate) static ACTIONS: &[(&str, &[Action])] = &[
     ("/apps", apps::ACTIONS),
-    ("/apps", environments::ACTIONS),
+    ("/", app::ACTIONS),
+    ("/", app::deploys::ACTIONS),
+    ("/", app::settings::ACTIONS),
+    ("/", app::tasks::ACTIONS),
+    ("/", new_app::ACTIONS),
     ("/config", config::namespaces::LIST_ACTIONS),
     ("/config", config::namespaces::ACTIONS),
     ("/config", config::rollouts::ACTIONS),
@@ -51,9 +58,20 @@ pub(crate) fn router() -> Router<Console> {
     Router::new()
         .route("/", get(overview::show))
         .route("/apps", get(apps::show))
-        .route("/apps/{app}/{env}", get(environments::show))
-        .route("/apps/{app}/{env}/deploys/{deploy}", get(environments::deploy))
-        .route("/apps/{app}/{env}/instances/{id}", get(logs::instance))
+        .route("/new", get(new_app::show))
+        .route("/search", get(search::show))
+        .route("/activity", get(activity::show))
+        .route("/apps/{app}/{env}", get(app::summary::show))
+        .route("/apps/{app}/{env}/activity", get(activity::of_app))
+        .route("/apps/{app}/{env}/deploys", get(app::deploys::list))
+        .route("/apps/{app}/{env}/deploys/{deploy}", get(app::deploys::show))
+        .route("/apps/{app}/{env}/rollback", get(app::deploys::rollback))
+        .route("/apps/{app}/{env}/graphs", get(graphs::of_app))
+        .route("/apps/{app}/{env}/settings", get(app::settings::show))
+        .route("/apps/{app}/{env}/tasks", get(app::tasks::list))
+        .route("/apps/{app}/{env}/runs/{run}", get(app::tasks::run))
+        .route("/apps/{app}/{env}/logs", get(app::logs::merged))
+        .route("/apps/{app}/{env}/instances/{id}", get(app::logs::instance))
         .route("/apps/{app}/{env}/volumes/{volume}", get(volumes::show))
         .route("/volumes", get(volumes::all))
         .route("/config", get(config::namespaces::list))
@@ -66,6 +84,7 @@ pub(crate) fn router() -> Router<Console> {
         .route("/changes/{change}", get(config::changes::show))
         .route("/routes", get(routes::show))
         .route("/nodes", get(nodes::show))
+        .route("/nodes/{node}", get(nodes::one))
         .route("/cluster", get(cluster::show))
         .route("/events", get(events::show))
         .route("/audit", get(audit::show))

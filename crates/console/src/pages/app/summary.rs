@@ -13,36 +13,6 @@ use holdfast_api::{DeployRow, DeployState, EnvStatus, InstanceRow, Page, Release
 use holdfast_types::Timestamp;
 use maud::{Markup, html};
 
-pub(crate) static ACTIONS: &[Action] = &[
-    Action::new("scale", "Scale a process", &routes::SCALE)
-        .command("scale {process}={replicas} --app {app} --env {env}")
-        .note("0 instances stop the process. Its routes then have no backends.")
-        .fields(&[
-            Field::new("process", "Process", Kind::Choice(&[])),
-            Field::new("replicas", "Instances", Kind::Number),
-        ]),
-    Action::new("restart", "Restart", &routes::RESTART)
-        .command("restart {process} --app {app} --env {env}")
-        .note("Replaces the instances one after the other.")
-        .fields(&[Field::new("process", "Process", Kind::Choice(&[("", "all")]))]),
-    Action::new("rollback", "Roll back", &routes::ROLLBACK)
-        .command("rollback {release} --app {app} --env {env}")
-        .note("Deploys an earlier release. The number of instances stays as it is.")
-        .fields(&[Field::new("release", "Release", Kind::Choice(&[("", "the previous one that worked")]))]),
-    Action::new("deploy", "Deploy an image", &routes::DEPLOY)
-        .command("deploy --image {image} --process {process} --app {app} --env {env}")
-        .note("Deploys it with the current manifest. A tag is resolved to its digest.")
-        .fields(&[
-            Field::new("image", "Image", Kind::Text),
-            Field::new("process", "Process", Kind::Choice(&[("", "those with the app's image")])),
-        ]),
-    Action::new("delete-env", "Delete an environment", &routes::ENV_DELETE)
-        .command("envs delete {env} --app {app} --reason {reason}")
-        .note("Deletes its instances, routes and secrets too, and the volumes of a preview.")
-        .fields(&[REASON])
-        .confirm("{app}/{env}"),
-];
-
 struct Environment {
     now: Timestamp,
     status: EnvStatus,

@@ -1,0 +1,162 @@
+//! The pages of one environment of an app, below one header.
+
+pub(crate) mod summary;
+
+pub(crate) mod deploys;
+
+pub(crate) mod logs;
+
+pub(crate) mod tasks;
+
+pub(crate) mod terminal;
+
+pub(crate) mod settings;
+
+use crate::{
+    Console,
+    actions::Action,
+    components::{self, time},
+    forms::{Field, Forms, Kind},
+    layout::{self, Refresh},
+    page_context::{ApiResult, PageContext},
+};
+use axum::{
+    extract::{FromRequestParts, Path},
+    http::request::Parts,
+    response::{IntoResponse, Response},
+};
+use holdfast_api::{EnvStatus, ProcessStatus, operation::Declared, routes};
+use maud::{Markup, html};
+use std::collections::BTreeSet;
+
+/// The forms in the header.
+pub(crate) static ACTIONS: &[Action] = &[
+    Action::new("deploy", "Deploy", &routes::DEPLOY)
+        .command("deploy --image {image} --process {process} --app {app} --env {env}")
+        .note("Deploys the image with the current manifest. A tag is resolved to its digest.")
+        .fields(&[
+            Field::new("image", "Image", Kind::Text),
+            Field::new("process", "Process", Kind::Choice(&[("", "those with the app's image")])),
+        ]),
+    Action::new("scale", "Scale", &routes::SCALE)
+        .command("scale {process}={replicas} --app {app} --env {env}")
+        .note("0 instances stop the process. Its routes then have no backends.")
+        .fields(&[
+            Field::new("process", "Process", Kind::Choice(&[])),
+            Field::new("replicas", "Instances", Kind::Number),
+        ]),
+    Action::new("restart", "Restart", &routes::RESTART)
+        .command("restart --app {app} --env {env}")
+        .note("Replaces all instances, one after the other."),
+];
+
+/// The tabs: path below the environment, title, and the operation that the page reads.
+static TABS: [(&str, &str, Declared); 7] = [
+    ("", "Summary", routes::ENV.declared()),
+    ("/deploys", "Deploys", routes::DEPLOYS.declared()),
+    ("/logs", "Logs", routes::ENV_LOGS.declared()),
+    ("/graphs", "Graphs", routes::ENV.declared()),
+    ("/tasks", "Tasks", routes::TASKS.declared()),
+    ("/activity", "Activity", routes::EVENTS.declared()),
+    ("/settings", "Settings", routes::ENV.declared()),
+];
+
+/// Addresses that the header shows.
+const ADDRESSES: usize = 4;
+
+/// The context of a page whose path has `{app}` and `{env}`.
+pub(crate) struct AppPage {
+    pub(crate) page: PageContext,
+    pub(crate) status: EnvStatus,
+}
+
+#[derive(serde::Deserialize)]
+struct EnvPath {
+    app: String,
+    env: String,
+}
+
+impl FromRequestParts<Console> for AppPage {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Response> {
+        let page = PageContext::from_request_parts(parts, console).await?;
+        let path = Path::<EnvPath>::from_request_parts(parts, console).await;
+        let Path(EnvPath { app, env }) = path.map_err(|error| layout::secured(error.into_response()))?;
+        match page.get(&routes::ENV, &[&app, &env], "").await {
+            Ok(status) => Ok(Self { page, status }),
+            Err(problem) => Err(page.render(&format!("{app}/{env}"), Refresh::Never, Err(problem))),
+        }
+    }
+}
+
+impl AppPage {
+    /// The names of app and environment, as parameters of API paths.
+    pub(crate) fn names(&self) -> [&str; 2] {
+        [self.status.app.as_str(), self.status.env.as_str()]
+    }
+
+    /// The URL of one of its pages, such as `/logs`.
+    pub(crate) fn url(&self, below: impl std::fmt::Display) -> String {
+        format!("/apps/{}/{}{below}", self.status.app, self.status.env)
+    }
+
+    /// Forms that are about this environment.
+    pub(crate) fn forms(&self) -> Forms {
+        Forms::default().hidden("app", &self.status.app).hidden("env", &self.status.env)
+    }
+
+    /// Renders content, or the problem that prevents it, below the header with this tab open. Its headings begin at `h2`.
+    pub(crate) fn render(&self, tab: &str, content: ApiResult<Markup>) -> Response {
+        let (page, [app, env]) = (&self.page, self.names());
+        let title = format!("{tab} · {app}/{env}");
+        let tabs = TABS.iter().filter(|(.., read)| holdfast_server::browser::may(&page.user.roles, read));
+        let tabs = components::tabs("App", tabs.map(|(path, title, _)| (self.url(path), *title, *title == tab)));
+        let whole = html! {
+            (self.header()) (tabs)
+            @match &content { Ok(content) => (content), Err(problem) => (page.problem(problem)) }
+        };
+        let response = page.render(&title, Refresh::OnEventsAndTimer, Ok(whole));
+        match content {
+            Ok(_) => response,
+            Err(problem) => layout::with_status(response, &problem),
+        }
+    }
+
+    fn header(&self) -> Markup {
+        let (page, status) = (&self.page, &self.status);
+        let sum = |count: fn(&ProcessStatus) -> u32| status.processes.iter().map(count).sum::<u32>();
+        let urls: BTreeSet<&String> = status.routes.iter().filter_map(|route| route.url.as_ref()).collect();
+        let forms = self
+            .forms()
+            .choices("process", status.processes.iter().map(|process| (&process.process, &process.process)))
+            .value("replicas", status.processes.first().map_or(1, |process| process.desired))
+            .value("image", status.release.as_ref().map_or("", |release| release.image.reference.as_str()));
+        html! {
+            div .head {
+                div #app-status data-renewed {
+                    h1 { (status.app) span .quiet { "/" (status.env) } }
+                    p .facts {
+                        (components::health(status.verdict.health))
+                        " · " span title="Instances that are ready, of those desired" { (sum(|it| it.ready)) "/" (sum(|it| it.desired)) }
+                        @if let Some(serving) = &status.serving {
+                            " · " a href=(self.url(format_args!("/deploys/{}", serving.deploy))) { "release " (serving.release) }
+                            " · " (serving.by) ", " (time(serving.at, page.now))
+                        } @else { " · no release serves" }
+                        @if let Some(at) = status.expires { " · preview, deleted with its volumes " (time(at, page.now)) }
+                    }
+                    p .addresses {
+                        @for url in urls.iter().take(ADDRESSES) { a href=(url) target="_blank" { (url) } " " }
+                        @if urls.len() > ADDRESSES { a href=(self.url("/settings#routes")) { (urls.len() - ADDRESSES) " more" } }
+                    }
+                }
+                div .toolbar #app-actions data-renewed {
+                    (forms.folded(page, &ACTIONS[..2]))
+                    @if page.may(&routes::ROLLBACK) { a .button #rollback-link href=(self.url("/rollback")) { "Roll back" } }
+                    (forms.folded(page, &ACTIONS[2..]))
+                    (terminal::button(self, None))
+                }
+            }
+        }
+    }
+}
