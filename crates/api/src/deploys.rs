@@ -108,6 +108,9 @@ pub struct DeployRow {
     pub id: DeployId,
     /// What started it: `deploy`, `rollback`, `restart` or `scale`.
     pub kind: String,
+    /// The user or token that started it; empty if this server does not know yet.
+    #[serde(default)]
+    pub by: String,
     /// The number of its release.
     pub release: u64,
     /// Its lifecycle state.
@@ -134,6 +137,70 @@ pub struct DeployRow {
     pub last_failed: Option<FailedInstance>,
     /// Progress so far and the next step, as readable lines.
     pub steps: Vec<String>,
+}
+
+/// The deploy that brought the release which serves. Later restarts and new secrets do not count.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Deployed {
+    /// The number of the release.
+    pub release: u64,
+    /// The deploy.
+    pub deploy: DeployId,
+    /// The user or token that started it.
+    pub by: String,
+    /// When it started.
+    pub at: Timestamp,
+}
+
+/// What a deploy changed, and what its instances and runs did while it lasted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeployTimeline {
+    /// When it started.
+    pub from: Timestamp,
+    /// When it ended, or now.
+    pub to: Timestamp,
+    /// The instances and runs that it placed or drained, in that order.
+    pub bars: Vec<TimelineBar>,
+    /// Whether there were more bars or phases than are kept.
+    pub is_partial: bool,
+    /// If it failed: the instance or run whose output most likely tells why.
+    pub failed: Option<InstanceId>,
+    /// The number of the release that served when it started.
+    pub previous_release: Option<u64>,
+    /// Differences from that release.
+    pub changes: Vec<Difference>,
+}
+
+/// One instance or run in a deploy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TimelineBar {
+    /// Its id.
+    pub instance: InstanceId,
+    /// Its process or task.
+    pub process: Name,
+    /// The name of its node, or its id if the node was removed.
+    pub node: String,
+    /// The number of its release.
+    pub release: u64,
+    /// Whether it is the run of a task.
+    pub is_task: bool,
+    /// Whether it is of an earlier deploy. Its bar begins when it drains.
+    pub is_old: bool,
+    /// Its phases, oldest first.
+    pub phases: Vec<TimelinePhase>,
+    /// Why it last failed or waited.
+    pub reason: Option<String>,
+}
+
+/// One phase of an instance or run, by the time at which its reports were recorded.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TimelinePhase {
+    /// `waiting`, `pulling`, `starting`, `ready`, `stable`, `running` (a task), `failed` or `draining`.
+    pub name: String,
+    /// When it began.
+    pub from: Timestamp,
+    /// When it ended, or the timeline does.
+    pub to: Timestamp,
 }
 
 /// An instance of a deploy that failed.

@@ -6,6 +6,7 @@ use crate::{
 };
 use holdfast_types::{ByteSize, EnvHealth, EnvId, EventId, Name, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
 /// An environment in a list.
@@ -48,6 +49,12 @@ pub struct EnvStatus {
     pub release: Option<ReleaseRow>,
     /// The last deploy.
     pub deploy: Option<DeployRow>,
+    /// The release that serves, and who deployed it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serving: Option<crate::Deployed>,
+    /// The `depends_on` of each process and task that has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub depends_on: BTreeMap<Name, Vec<Name>>,
     /// Each process.
     pub processes: Vec<ProcessStatus>,
     /// Each route.

@@ -99,8 +99,8 @@ pub use config::values::{
 pub use config::watch::{AGE_UNKNOWN, ConfigNews, ConfigNewsPage, WatchQuery};
 pub use confirmation::{ActRequest, ConfirmedBy, Explained, Override, Proof, UnknownConfirmedBy};
 pub use deploys::{
-    DeployRequest, DeployRow, DeployState, FailedInstance, ReleaseRow, RestartRequest, RollbackPlan,
-    RollbackQuery, RollbackRequest, ScaleRequest,
+    DeployRequest, DeployRow, DeployState, DeployTimeline, Deployed, FailedInstance, ReleaseRow,
+    RestartRequest, RollbackPlan, RollbackQuery, RollbackRequest, ScaleRequest, TimelineBar, TimelinePhase,
 };
 pub use dns::{DnsEdge, DnsName, DnsStatus, TestConnection};
 pub use environments::{EnvRow, EnvStatus, Explanation, ExplanationLine, PlacementRow, ProcessStatus};

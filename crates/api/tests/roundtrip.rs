@@ -76,6 +76,7 @@ impl Seed {
         DeployRow {
             id: DeployId::from_u128(self.bits),
             kind: self.text.clone(),
+            by: self.text.clone(),
             release: self.n,
             state: states[(self.n % 5) as usize],
             started: Timestamp::from_ms(self.n),
@@ -189,6 +190,7 @@ proptest! {
         same(EnvStatus {
             id: EnvId::from_u128(seed.bits), org: seed.name.clone(), app: seed.name.clone(), env: seed.name.clone(),
             release: seed.maybe(seed.release()), deploy: seed.maybe(seed.deploy()), expires: None,
+            serving: None, depends_on: [(seed.name.clone(), vec![seed.name.clone()])].into(),
             processes: vec![ProcessStatus {
                 process: seed.name.clone(), desired: seed.small(), placed: 1, ready: 2, current: 3, starting: 4,
                 draining: 5, failing: 6, routed: 7, why: seed.maybe(seed.text.clone()),

@@ -11,6 +11,7 @@ pub use crate::config::view::{
     Became, ChangeRow, Configs, NamespaceRow, Outgoing, ProposedRow, Publication, StepRow, Unreviewed,
     VersionRow,
 };
+pub use crate::deploys::timeline::{Bar, Phase, Placed, Timeline};
 pub use crate::deploys::view::{DeployHistory, DeployRow, DeployStep};
 pub use crate::scope_view::{SCHEDULED_SCOPES_KEPT, SubjectScopes};
 

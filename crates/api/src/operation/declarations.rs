@@ -93,6 +93,9 @@ operations! {
     /// Get a deploy
     DEPLOY_ONE: One<DeployRow> =
         one("/v1/orgs/{org}/apps/{app}/envs/{env}/deploys/{deploy}").by_leader_first();
+    /// Get the timeline of a deploy, and its differences from the release before
+    DEPLOY_TIMELINE: One<crate::DeployTimeline> =
+        one("/v1/orgs/{org}/apps/{app}/envs/{env}/deploys/{deploy}/timeline");
     /// List instances
     INSTANCES: List<InstanceRow> =
         list("/v1/orgs/{org}/apps/{app}/envs/{env}/instances", Read).by_leader_first();

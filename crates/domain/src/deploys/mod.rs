@@ -7,6 +7,7 @@ mod progress;
 pub(crate) mod releases;
 pub(crate) mod requirements;
 pub(crate) mod state;
+pub(crate) mod timeline;
 pub(crate) mod view;
 
 use crate::routes::ports::Ports;

@@ -1,12 +1,15 @@
 //! The history of deploys: the decision state forgets a deploy when another one has replaced it.
 
-use super::{DeployFailure, DeployKind};
+use super::{
+    DeployFailure, DeployKind,
+    timeline::{Placed, Timeline},
+};
 use crate::{
-    event::{Envelope, Event},
+    event::{Actor, Envelope, Event, Subject},
     state::DeployState,
     view::{Fault, Mark, SubjectScopes, View, missing},
 };
-use holdfast_types::{DeployId, EnvId, ReleaseId, Timestamp};
+use holdfast_types::{DeployId, EnvId, InstanceId, ReleaseId, Timestamp};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -29,6 +32,8 @@ pub struct DeployRow {
     pub release: ReleaseId,
     /// Why.
     pub kind: DeployKind,
+    /// Who started it.
+    pub by: Actor,
     /// Where it is.
     pub state: DeployState,
     /// When it fails if it is not done.
@@ -39,6 +44,8 @@ pub struct DeployRow {
     pub failure: Option<DeployFailure>,
     /// How it went, oldest first.
     pub steps: Vec<DeployStep>,
+    /// What its instances and runs did meanwhile.
+    pub timeline: Timeline,
 }
 
 /// The deploys of every environment that is not deleted.
@@ -50,6 +57,8 @@ pub struct DeployHistory {
     pub deploys: OrdMap<DeployId, Arc<DeployRow>>,
     /// Where apps and their parts are or were.
     pub scopes: SubjectScopes,
+    /// The instances that are not collected yet, for the deploy that drains them.
+    pub(super) placed: OrdMap<InstanceId, Arc<Placed>>,
 }
 
 impl View for DeployHistory {
@@ -57,6 +66,9 @@ impl View for DeployHistory {
 
     fn apply(&mut self, envelope: &Envelope) -> Result<(), Fault> {
         self.scopes.apply(&envelope.event);
+        if let Subject::Instance(instance) = envelope.event.subject() {
+            self.follow_instance(envelope, instance);
+        }
         let (id, state) = match &envelope.event {
             Event::DeployStarted { .. } => {
                 self.start(envelope);
@@ -91,7 +103,9 @@ impl DeployHistory {
         };
         let state = DeployState::Started;
         let steps = vec![DeployStep { state, mark: Mark::of(envelope) }];
-        let made = DeployRow { env, release, kind, state, deadline, attempts, failure: None, steps };
+        let (by, timeline) = (envelope.actor, Timeline::default());
+        let made =
+            DeployRow { env, release, kind, by, state, deadline, attempts, failure: None, steps, timeline };
         self.deploys.insert(deploy, Arc::new(made));
         self.envs.entry(env).or_default().push(deploy);
     }

@@ -1,8 +1,8 @@
 //! Deploys of an environment.
 
-use super::environments::EnvironmentRef;
+use super::{environments::EnvironmentRef, secrets::name_of};
 use crate::http::{Order, Read, Result, missing, page};
-use holdfast_api::{DeployRow, FailedInstance, Page};
+use holdfast_api::{DeployRow, Deployed, FailedInstance, Page};
 use holdfast_domain::{
     DeployFailure, DeployKind, State,
     plan::{self, Observed},
@@ -10,7 +10,7 @@ use holdfast_domain::{
     state::{Deploy, DeployState, Instance, InstanceState},
     view::DeployHistory,
 };
-use holdfast_types::{DeployId, SecretKey, Timestamp};
+use holdfast_types::{DeployId, EnvId, SecretKey, Timestamp};
 use std::{collections::BTreeSet, sync::Arc};
 
 /// Such lines in the status of an environment.
@@ -59,6 +59,34 @@ pub(crate) async fn show(read: Read, env: EnvironmentRef) -> Result<DeployRow> {
     text.parse().ok().and_then(find).ok_or_else(|| missing(format_args!("deploy {text}")))
 }
 
+/// The deploy that brought the release which serves in an environment.
+pub(crate) fn serving(Snapshot { state, history, .. }: &Snapshot, env: EnvId) -> Option<Deployed> {
+    let id = state.envs.get(&env)?.serving?;
+    let deploy = state.deploys.get(&id)?;
+    let release = u64::from(state.releases.get(&deploy.release)?.number);
+    // The view may lag behind the state.
+    let mut found = Deployed { release, deploy: id, by: "unknown".to_owned(), at: deploy.started };
+    for earlier in history.envs.get(&env).into_iter().flatten().rev().skip_while(|other| **other != id) {
+        let kept = history.deploys.get(earlier);
+        let Some(kept) = kept.filter(|kept| *earlier == id || kept.state == DeployState::Succeeded) else {
+            continue;
+        };
+        if kept.release != deploy.release {
+            break;
+        }
+        found = Deployed { release, deploy: *earlier, by: name_of(state, kept.by), at: started(kept) };
+        if matches!(kept.kind, DeployKind::Apply | DeployKind::Rollback) {
+            break;
+        }
+    }
+    Some(found)
+}
+
+/// When a deploy of the view started.
+pub(super) fn started(kept: &holdfast_domain::view::DeployRow) -> Timestamp {
+    kept.steps.first().map(|step| step.mark.at).unwrap_or_default()
+}
+
 pub(crate) const fn state_to_api(state: DeployState) -> holdfast_api::DeployState {
     use holdfast_api::DeployState as ApiState;
     match state {
@@ -89,7 +117,7 @@ fn from_view(kept: &holdfast_domain::view::DeployRow) -> Deploy {
         release: kept.release,
         kind: kept.kind,
         state: kept.state,
-        started: kept.steps.first().map(|step| step.mark.at).unwrap_or_default(),
+        started: started(kept),
         deadline: kept.deadline,
         attempts: kept.attempts,
         failures: 0,
@@ -104,7 +132,7 @@ fn from_view(kept: &holdfast_domain::view::DeployRow) -> Deploy {
 }
 
 fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Timestamp>) -> DeployRow {
-    let Snapshot { state, observed, now, .. } = snapshot;
+    let Snapshot { state, history, observed, now } = snapshot;
     let release = state.releases.get(&deploy.release);
     let kind = match deploy.kind {
         DeployKind::Apply => "deploy",
@@ -124,6 +152,7 @@ fn row_of(snapshot: &Snapshot, id: DeployId, deploy: &Deploy, ended: Option<Time
     DeployRow {
         id,
         kind: kind.to_owned(),
+        by: history.deploys.get(&id).map(|kept| name_of(state, kept.by)).unwrap_or_default(),
         release: release.map_or(0, |release| u64::from(release.number)),
         state: state_to_api(deploy.state),
         started: deploy.started,

@@ -9,6 +9,7 @@ pub(crate) mod certificates;
 mod channels;
 mod cluster;
 mod config;
+mod deploy_timeline;
 mod deploys;
 mod dns;
 mod environments;
@@ -68,6 +69,7 @@ handlers! {
     RELEASES: read(releases::list),
     DEPLOYS: read(deploys::list),
     DEPLOY_ONE: read(deploys::show),
+    DEPLOY_TIMELINE: read(deploy_timeline::show),
     INSTANCES: read(instances::list),
     TASKS: read(tasks::list),
     RUNS: read(tasks::runs),

@@ -47,6 +47,12 @@ pub(crate) fn changes(
     changes
 }
 
+/// The differences between two releases as they are declared, whatever they were scaled to.
+pub(crate) fn between(before: &Release, after: &Release) -> Vec<Difference> {
+    let values = |release: &Release| flat(&release.manifest, &release.images, &BTreeMap::new());
+    compare(&values(before), &values(after))
+}
+
 /// The scale of each process, after the current deploy if there is one.
 fn target_scale(state: &State, env: &Environment) -> BTreeMap<Name, u32> {
     let rolling = env.rolling.and_then(|id| state.deploys.get(&id));

@@ -20,7 +20,10 @@ use holdfast_domain::{
     state::{Instance, InstanceState},
 };
 use holdfast_types::{Generation, InstanceId, Name, manifest::EnvLabel};
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Everything about one environment.
 pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
@@ -38,6 +41,8 @@ pub(crate) fn of(read: &Read, env: &EnvironmentRef) -> Result<EnvStatus> {
         expires: state.expires(env.id),
         release: target.and_then(|id| releases::row(state, &env.record, id)),
         deploy: env.record.latest.and_then(|id| deploys::row(snapshot, id)),
+        serving: deploys::serving(snapshot, env.id),
+        depends_on: depends_on(snapshot, env),
         processes: processes(snapshot, env, &verdict.reasons),
         routes: routes.filter_map(|(id, route)| routes::row(state, &edges, observed, id, route)).collect(),
         volumes: Rows { state, observed, now: *now }.of_env(env.id),
@@ -91,6 +96,13 @@ fn sentence(line: &plan::Difference) -> String {
     } else {
         format!("{}: wanted {desired}, is {}: {}", line.subject, line.actual, line.why)
     }
+}
+
+fn depends_on(snapshot: &Snapshot, env: &EnvironmentRef) -> BTreeMap<Name, Vec<Name>> {
+    let release = diff::target(&snapshot.state, &env.record);
+    let workloads = release.into_iter().flat_map(|release| release.manifest.workloads());
+    let dependent = workloads.filter(|(_, workload)| !workload.depends_on.is_empty());
+    dependent.map(|(name, workload)| (name.clone(), workload.depends_on.iter().cloned().collect())).collect()
 }
 
 fn processes(
